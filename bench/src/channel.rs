@@ -55,7 +55,7 @@ fn security() -> io::Result<&'static Arc<Security>> {
 }
 
 impl Channel {
-    /// Connects in blocking mode.
+    /// Opens a blocking TCP connection to `address`.
     pub fn connect(address: SocketAddr) -> io::Result<Channel> {
         let mut socket = TcpStream::connect(address)?;
         socket.set_nodelay(true)?;

@@ -2,7 +2,7 @@
 
 use crate::load::connection;
 use crate::load::process::Processes;
-use crate::load::template::{KEYS_MAX, KEYS_PER_CALL, List, NUMBERS_PER_CALL, Projection};
+use crate::load::template::{KEYS_MAX, KEYS_PER_CALL, ListOptions, NUMBERS_PER_CALL, Projection};
 use ringd::config::values::duration;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -35,7 +35,7 @@ pub struct Flags {
     pub keys: u64,
     pub sequential: bool,
     pub value_bytes: usize,
-    pub list: List,
+    pub list: ListOptions,
     pub paginate: bool,
     /// Each list covers the keys that differ only in this many trailing digits.
     pub prefix_digits: u32,
@@ -51,7 +51,7 @@ pub struct Flags {
     /// Background puts per second; `renewal_rate` is the same for lease renewals.
     pub put_rate: f64,
     pub renewal_rate: f64,
-    /// Seconds.
+    /// Seconds between compactions.
     pub compact_interval: Option<f64>,
     pub compact_index_delta: i64,
 }
@@ -74,7 +74,7 @@ impl Default for Flags {
             keys: 1_000_000,
             sequential: false,
             value_bytes: 256,
-            list: List::default(),
+            list: ListOptions::default(),
             paginate: false,
             prefix_digits: 0,
             read_share: 50,

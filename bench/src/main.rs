@@ -100,7 +100,7 @@ fn describe(process: Option<process::Processes>, report: &Report) -> std::io::Re
         "drained_seconds": report.drained.map(|drained| drained.as_secs_f64()),
         "beside": background.collect::<serde_json::Map<_, _>>(),
         "latency": series::distribution(&report.latency_ns),
-        "series": report.series.iter().map(series::Second::to_json).collect::<Vec<_>>(),
+        "series": report.series.iter().map(series::PerSecondStats::to_json).collect::<Vec<_>>(),
     });
     if let Some((name, number)) = report.extra_metric {
         described[name] = json!(number);

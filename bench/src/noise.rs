@@ -1,12 +1,12 @@
 //! A fast seeded generator of pseudo-random numbers and bytes (wyrand).
 
 #[derive(Clone, Copy)]
-pub struct Noise(u64);
+pub struct SeededRng(u64);
 
-impl Noise {
-    /// An independent sequence for every combination of `parts`.
-    pub fn of(parts: &[u64]) -> Noise {
-        Noise(parts.iter().fold(0, |state, part| Noise(state ^ part).next()))
+impl SeededRng {
+    /// Seeds a generator. Every combination of `parts` gives an independent sequence.
+    pub fn of(parts: &[u64]) -> SeededRng {
+        SeededRng(parts.iter().fold(0, |state, part| SeededRng(state ^ part).next()))
     }
 
     #[inline]

@@ -2,11 +2,11 @@
 
 use crate::flags::Flags;
 use crate::load::group::GroupSpec;
-use crate::load::template::{List, Template};
+use crate::load::template::{ListOptions, Template};
 use crate::load::workload::{
-    Churn, Compactions, Fill, Flood, Heartbeats, LeaseCycles, Leases, Lists, Mix, Relist, Stm, Workload,
+    PodChurn, Compactions, FillWorkload, LeaseFlood, Heartbeats, LeaseCycles, LeaseWorkload, ListWorkload, MixedWorkload, RelistWorkload, Stm, Workload,
 };
-use crate::load::{Options, Until};
+use crate::load::{Options, StopCondition};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -85,10 +85,10 @@ pub fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Scenario, St
     let until = match name.as_str() {
         "fill" | "lease-flood" => {
             flags.total = Some(flags.keys);
-            Until::Exhausted
+            StopCondition::Exhausted
         }
-        _ if flags.total.is_some() => Until::Exhausted,
-        _ => Until::Elapsed {
+        _ if flags.total.is_some() => StopCondition::Exhausted,
+        _ => StopCondition::Elapsed {
             warm_up: measured / 5,
             measured,
         },
@@ -161,7 +161,7 @@ fn workload(name: &str, flags: &Flags) -> Result<Box<dyn Workload>, String> {
     let (keys, value_bytes) = (flags.keys, flags.value_bytes);
     let slots = flags.connections * flags.streams;
     let mix = |templates: Vec<Template>, operations: usize| -> Box<dyn Workload> {
-        Box::new(Mix {
+        Box::new(MixedWorkload {
             second_share: if templates.len() > 1 { flags.read_share } else { 0 },
             templates,
             keys: keys - (operations as u64 - 1),
@@ -171,7 +171,7 @@ fn workload(name: &str, flags: &Flags) -> Result<Box<dyn Workload>, String> {
     let get = || Template::get(flags.list.serializable, value_bytes);
     let txn_put = || Template::txn_put(flags.txn_ops, value_bytes);
     Ok(match name {
-        "fill" => Box::new(Fill {
+        "fill" => Box::new(FillWorkload {
             templates: vec![Template::put(value_bytes)],
             keys,
             next: 0,
@@ -186,14 +186,14 @@ fn workload(name: &str, flags: &Flags) -> Result<Box<dyn Workload>, String> {
             let (per_txn, write_percent) = (flags.keys_per_txn, flags.write_percent);
             Box::new(Stm::new(slots, keys, per_txn, write_percent, value_bytes))
         }
-        "range" if flags.paginate => Box::new(Relist::new(slots, 1, keys, flags.list, false)),
+        "range" if flags.paginate => Box::new(RelistWorkload::new(slots, 1, keys, flags.list, false)),
         "range" => Box::new(lists(flags)?),
-        "lease-grant" => Box::new(Leases::granted()),
-        "lease-keepalive" => Box::new(Leases::renewed(keys)),
+        "lease-grant" => Box::new(LeaseWorkload::granted()),
+        "lease-keepalive" => Box::new(LeaseWorkload::renewed(keys)),
         "lease-churn" => Box::new(LeaseCycles::new(slots, value_bytes)),
-        "lease-flood" => Box::new(Flood::new(slots, keys, value_bytes)),
+        "lease-flood" => Box::new(LeaseFlood::new(slots, keys, value_bytes)),
         "heartbeats" => Box::new(Heartbeats::new(keys, value_bytes)),
-        "churn" | "list-storm" => Box::new(Churn::new(slots, value_bytes)),
+        "churn" | "list-storm" => Box::new(PodChurn::new(slots, value_bytes)),
         "apiserver-restart" => {
             let resources = flags.streams as u64;
             if !keys.is_multiple_of(resources) {
@@ -201,14 +201,14 @@ fn workload(name: &str, flags: &Flags) -> Result<Box<dyn Workload>, String> {
                     "apiserver-restart: {keys} keys can't be divided evenly among {resources} resources"
                 ));
             }
-            Box::new(Relist::new(flags.connections, flags.streams, keys, flags.list, true))
+            Box::new(RelistWorkload::new(flags.connections, flags.streams, keys, flags.list, true))
         }
         _ => return Err(format!("unknown scenario {name:?}")),
     })
 }
 
 /// The workload of unpaginated lists.
-fn lists(flags: &Flags) -> Result<Lists, String> {
+fn lists(flags: &Flags) -> Result<ListWorkload, String> {
     let part = match flags.prefix_digits {
         0 => flags.list.limit,
         digits => 10_u64.pow(digits),
@@ -217,18 +217,18 @@ fn lists(flags: &Flags) -> Result<Lists, String> {
         return Err(format!("a list of {part} keys exceeds --keys {}", flags.keys));
     }
     let rows = if part == 0 { flags.keys } else { part };
-    let list = List {
+    let list = ListOptions {
         has_end: flags.prefix_digits > 0,
         ..flags.list
     };
-    Ok(Lists {
+    Ok(ListWorkload {
         templates: vec![Template::list(list, rows)],
         keys: flags.keys,
         part,
     })
 }
 
-/// The background load.
+/// The connection groups that generate background load.
 fn background(flags: &Flags) -> Vec<GroupSpec> {
     let mut parts = Vec::new();
     let mut add = |name, workload: Box<dyn Workload>, connections, streams, rate| {
@@ -244,11 +244,11 @@ fn background(flags: &Flags) -> Vec<GroupSpec> {
         });
     };
     if flags.lists > 0 {
-        let lists = Relist::new(flags.lists, 1, flags.keys, flags.list, false);
+        let lists = RelistWorkload::new(flags.lists, 1, flags.keys, flags.list, false);
         add("lists", Box::new(lists), flags.lists, 1, None);
     }
     if flags.put_rate > 0.0 {
-        let puts = Mix {
+        let puts = MixedWorkload {
             templates: vec![Template::put(flags.value_bytes)],
             keys: flags.keys,
             second_share: 0,
@@ -257,7 +257,7 @@ fn background(flags: &Flags) -> Vec<GroupSpec> {
         add("puts", Box::new(puts), 1, 64, Some(flags.put_rate));
     }
     if flags.renewal_rate > 0.0 {
-        let renewals = Leases::renewed(RENEWED_LEASES);
+        let renewals = LeaseWorkload::renewed(RENEWED_LEASES);
         add("renewals", Box::new(renewals), 1, 64, Some(flags.renewal_rate));
     }
     if let Some(seconds) = flags.compact_interval {

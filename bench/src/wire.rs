@@ -23,9 +23,9 @@ pub const LAST_STREAM: u32 = 0x7fff_fff0;
 const CONNECTION_WINDOW: u32 = 1 << 30;
 const LIST_BYTES: usize = 16 << 10;
 
-pub struct Wire {
+pub struct Http2Connection {
     channel: Channel,
-    input: Input,
+    input: ReceiveBuffer,
     /// The send buffer; callers append frames to it.
     pub output: Vec<u8>,
     written: usize,
@@ -38,13 +38,13 @@ pub struct Wire {
 
 /// The receive buffer, which yields frames.
 #[derive(Default)]
-pub struct Input {
+pub struct ReceiveBuffer {
     bytes: Box<[u8]>,
     start: usize,
     end: usize,
 }
 
-impl Input {
+impl ReceiveBuffer {
     /// The next complete frame.
     #[inline]
     pub fn next(&mut self) -> Option<(FrameHeader, &[u8])> {
@@ -57,12 +57,12 @@ impl Input {
     }
 }
 
-impl Wire {
+impl Http2Connection {
     /// Connects in blocking mode, and queues the preface, SETTINGS and a WINDOW_UPDATE.
-    pub fn connect(address: SocketAddr, input_bytes: usize, stream_window: u32) -> io::Result<Wire> {
-        let mut wire = Wire {
+    pub fn connect(address: SocketAddr, input_bytes: usize, stream_window: u32) -> io::Result<Http2Connection> {
+        let mut wire = Http2Connection {
             channel: Channel::connect(address)?,
-            input: Input {
+            input: ReceiveBuffer {
                 bytes: vec![0; input_bytes].into(),
                 start: 0,
                 end: 0,
@@ -159,9 +159,10 @@ impl Wire {
         Ok(())
     }
 
-    /// Reads once; `None` if there was no data. Return the input with `put_back` after handling its frames.
-    pub fn read(&mut self) -> io::Result<Option<Input>> {
-        let Input { bytes, end, .. } = &mut self.input;
+    /// Reads from the socket once; `None` if there was no data. Return the buffer with `put_back` after handling its
+    /// frames.
+    pub fn read(&mut self) -> io::Result<Option<ReceiveBuffer>> {
+        let ReceiveBuffer { bytes, end, .. } = &mut self.input;
         loop {
             match self.channel.read(&mut bytes[*end..]) {
                 Ok(0) => {
@@ -180,7 +181,7 @@ impl Wire {
     }
 
     /// Keeps any incomplete frame for the next `read`.
-    pub fn put_back(&mut self, mut input: Input) {
+    pub fn put_back(&mut self, mut input: ReceiveBuffer) {
         input.bytes.copy_within(input.start..input.end, 0);
         input.end -= input.start;
         input.start = 0;

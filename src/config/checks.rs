@@ -6,7 +6,7 @@ use super::http_access::HttpAccess;
 use super::io_driver::IoDriver;
 use super::log::Log;
 use super::raw::RawConfig;
-use super::security::{Side, TlsSettings};
+use super::security::{TlsScope, TlsSettings};
 use super::{
     ConfigError, WalWriter, auto_compaction, listen_urls, memory_budget, progress_interval, unsigned, urls, values,
 };
@@ -47,8 +47,8 @@ pub fn problems(raw: &RawConfig) -> Vec<String> {
         |raw| listen_urls(raw, "listen-peer-urls").map(drop),
         |raw| urls(raw, "advertise-client-urls").map(drop),
         |raw| HttpAccess::from_raw(raw).map(drop),
-        |raw| TlsSettings::from_raw(raw, Side::Clients).map(drop),
-        |raw| TlsSettings::from_raw(raw, Side::Peers).map(drop),
+        |raw| TlsSettings::from_raw(raw, TlsScope::Clients).map(drop),
+        |raw| TlsSettings::from_raw(raw, TlsScope::Peers).map(drop),
     ];
     let found = checks.iter().filter_map(|check| check(raw).err());
     problems.extend(found.map(|problem| problem.to_string()));

@@ -25,7 +25,7 @@ pub(super) struct LocalMember<'a> {
     pub name: &'a str,
     /// `--initial-advertise-peer-urls`.
     pub peer_urls: &'a [String],
-    /// Whether it has a WAL, and so has run before.
+    /// Whether the member has a WAL, and so has run before.
     pub has_log: bool,
 }
 

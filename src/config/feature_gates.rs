@@ -8,38 +8,38 @@ use std::collections::BTreeMap;
 
 /// The maturity of a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum FeatureStage {
     /// Disabled by default.
     Alpha,
     /// Enabled by default.
     Beta,
 }
 
-impl Stage {
+impl FeatureStage {
     /// The name that etcd uses in metrics.
     pub fn name(self) -> &'static str {
         match self {
-            Stage::Alpha => "ALPHA",
-            Stage::Beta => "BETA",
+            FeatureStage::Alpha => "ALPHA",
+            FeatureStage::Beta => "BETA",
         }
     }
 }
 
 /// All gates except `AllAlpha` and `AllBeta`.
-const GATES: &[(&str, Stage)] = &[
-    ("CompactHashCheck", Stage::Alpha),
-    ("FastLeaseKeepAlive", Stage::Beta),
-    ("InitialCorruptCheck", Stage::Alpha),
-    ("LeaseCheckpoint", Stage::Alpha),
-    ("LeaseCheckpointPersist", Stage::Alpha),
-    ("PriorityRequest", Stage::Alpha),
-    ("SetMemberLocalAddr", Stage::Alpha),
-    ("StopGRPCServiceOnDefrag", Stage::Alpha),
-    ("TxnModeWriteWithSharedBuffer", Stage::Beta),
+const GATES: &[(&str, FeatureStage)] = &[
+    ("CompactHashCheck", FeatureStage::Alpha),
+    ("FastLeaseKeepAlive", FeatureStage::Beta),
+    ("InitialCorruptCheck", FeatureStage::Alpha),
+    ("LeaseCheckpoint", FeatureStage::Alpha),
+    ("LeaseCheckpointPersist", FeatureStage::Alpha),
+    ("PriorityRequest", FeatureStage::Alpha),
+    ("SetMemberLocalAddr", FeatureStage::Alpha),
+    ("StopGRPCServiceOnDefrag", FeatureStage::Alpha),
+    ("TxnModeWriteWithSharedBuffer", FeatureStage::Beta),
 ];
 
 /// The gates that set a whole stage.
-const STAGES: &[(&str, Stage)] = &[("AllAlpha", Stage::Alpha), ("AllBeta", Stage::Beta)];
+const STAGES: &[(&str, FeatureStage)] = &[("AllAlpha", FeatureStage::Alpha), ("AllBeta", FeatureStage::Beta)];
 
 /// The explicitly set feature gates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl FeatureGates {
         Ok(())
     }
 
-    /// Sets one gate.
+    /// Enables or disables the feature gate `name`.
     pub fn set(&mut self, name: &str, value: bool) -> Result<(), ConfigError> {
         let known = GATES.iter().chain(STAGES).map(|(known, _)| *known);
         let Some(name) = known.clone().find(|known| *known == name) else {
@@ -86,11 +86,11 @@ impl FeatureGates {
         let of_stage = STAGES.iter().find(|(_, all)| all == stage);
         let of_stage = of_stage.and_then(|(all, _)| self.set.get(all));
         let set = self.set.get(name).or(of_stage);
-        set.copied().unwrap_or(*stage == Stage::Beta)
+        set.copied().unwrap_or(*stage == FeatureStage::Beta)
     }
 
     /// Every gate with its stage and whether it is enabled, starting with `AllAlpha` and `AllBeta`.
-    pub fn all(&self) -> impl Iterator<Item = (&'static str, Stage, bool)> {
+    pub fn all(&self) -> impl Iterator<Item = (&'static str, FeatureStage, bool)> {
         let stages = STAGES
             .iter()
             .map(|(name, stage)| (*name, *stage, self.set.get(name).copied().unwrap_or(false)));
@@ -149,9 +149,9 @@ mod tests {
         let listed: Vec<_> = listed.all().collect();
         assert_eq!(listed.len(), GATES.len() + STAGES.len());
         assert!(listed.is_sorted_by_key(|(name, ..)| *name), "{listed:?}");
-        assert!(listed.contains(&("AllBeta", Stage::Beta, false)));
-        assert!(listed.contains(&("FastLeaseKeepAlive", Stage::Beta, true)));
-        assert!(listed.contains(&("TxnModeWriteWithSharedBuffer", Stage::Beta, false)));
+        assert!(listed.contains(&("AllBeta", FeatureStage::Beta, false)));
+        assert!(listed.contains(&("FastLeaseKeepAlive", FeatureStage::Beta, true)));
+        assert!(listed.contains(&("TxnModeWriteWithSharedBuffer", FeatureStage::Beta, false)));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! Durations are in nanoseconds, and related settings are nested. A config file overrides all flags and variables.
 
-use super::flags::Kind;
+use super::flags::FlagType;
 use super::names::{self, Setting, nearest};
 use super::raw::RawConfig;
 use super::yaml::{self, Entry, Node};
@@ -20,7 +20,7 @@ pub fn read(path: &Path) -> Result<RawConfig, ConfigError> {
 fn parse(bytes: &[u8]) -> Result<RawConfig, ConfigError> {
     let document = yaml::decode(bytes).and_then(|text| yaml::parse(&text));
     let document = document.map_err(ConfigError::new)?;
-    let mut reader = Reader::default();
+    let mut reader = ConfigFileReader::default();
     reader.raw.is_from_file = true;
     match &*document.root {
         Node::Mapping(entries) => reader.mapping("", entries),
@@ -31,7 +31,7 @@ fn parse(bytes: &[u8]) -> Result<RawConfig, ConfigError> {
             ));
         }
     }
-    let Reader { mut raw, unknown } = reader;
+    let ConfigFileReader { mut raw, unknown } = reader;
     if !unknown.is_empty() {
         let names = unknown.join(", ");
         raw.warnings
@@ -47,13 +47,13 @@ fn parse(bytes: &[u8]) -> Result<RawConfig, ConfigError> {
 }
 
 #[derive(Default)]
-struct Reader {
+struct ConfigFileReader {
     raw: RawConfig,
     /// Unknown keys, with their line numbers.
     unknown: Vec<String>,
 }
 
-impl Reader {
+impl ConfigFileReader {
     /// Reads the settings of a block. `block` is its path with a trailing dot, or empty at the top level.
     fn mapping(&mut self, block: &str, entries: &[Entry]) {
         let mut seen: BTreeMap<String, usize> = BTreeMap::new();
@@ -104,10 +104,10 @@ impl Reader {
             (value, Some(setting)) => {
                 let kind = match setting {
                     Setting::Flag(flag) => flag.kind,
-                    Setting::Gate(_) => Kind::Boolean,
+                    Setting::Gate(_) => FlagType::Boolean,
                 };
                 match text(kind, value) {
-                    Some(text) if text.is_empty() && matches!(kind, Kind::Boolean | Kind::Integer | Kind::Duration) => {
+                    Some(text) if text.is_empty() && matches!(kind, FlagType::Boolean | FlagType::Integer | FlagType::Duration) => {
                     }
                     Some(text) => {
                         self.raw.warn_if_deprecated(path, &location, setting);
@@ -122,11 +122,11 @@ impl Reader {
 }
 
 /// Converts a YAML value to the equivalent command-line value.
-fn text(kind: Kind, value: &Node) -> Option<String> {
+fn text(kind: FlagType, value: &Node) -> Option<String> {
     match value {
         Node::Scalar(scalar) => Some(match (kind, yaml::integer(&scalar.text), scalar.boolean()) {
-            (Kind::Duration, Some(nanoseconds), _) => format!("{nanoseconds}ns"),
-            (Kind::Boolean, _, Some(value)) => value.to_string(),
+            (FlagType::Duration, Some(nanoseconds), _) => format!("{nanoseconds}ns"),
+            (FlagType::Boolean, _, Some(value)) => value.to_string(),
             _ => scalar.text.clone(),
         }),
         // Aliases of nested lists could expand to any size.

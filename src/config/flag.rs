@@ -2,7 +2,7 @@
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum FlagType {
     /// Any text.
     Text,
     /// A keyword or other string for which an empty value means the default.
@@ -23,24 +23,24 @@ pub enum Kind {
 
 /// How ringd handles a flag that is set to a non-default value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Handling {
-    /// It takes effect.
+pub enum FlagHandling {
+    /// The flag takes effect.
     Used,
-    /// It tunes a part of etcd that ringd does not have or does not tune yet: ignored, with a warning.
+    /// The flag tunes a part of etcd that ringd does not have or does not tune yet: ignored, with a warning.
     Ignored,
-    /// It applies only to https URLs, as in etcd.
+    /// The flag applies only to https URLs, as in etcd.
     TlsOnly,
 }
 
-/// One flag.
+/// The definition of a command-line flag.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
     /// The name without dashes.
     pub name: &'static str,
-    /// Its default as text.
+    /// The flag's default value, as text.
     pub default: &'static str,
-    /// The type of its value.
-    pub kind: Kind,
-    /// How ringd handles it.
-    pub handling: Handling,
+    /// The type of the flag's value.
+    pub kind: FlagType,
+    /// Whether ringd uses or ignores the flag.
+    pub handling: FlagHandling,
 }

@@ -3,9 +3,9 @@
 //! One row drives the command line, the `ETCD_*` environment, the config file and the help text. Names and defaults are
 //! those of etcd 3.7.
 
-pub use super::flag::{Flag, Handling, Kind};
+pub use super::flag::{Flag, FlagHandling, FlagType};
 
-const fn flag(name: &'static str, default: &'static str, kind: Kind, handling: Handling) -> Flag {
+const fn flag(name: &'static str, default: &'static str, kind: FlagType, handling: FlagHandling) -> Flag {
     Flag {
         name,
         default,
@@ -15,17 +15,17 @@ const fn flag(name: &'static str, default: &'static str, kind: Kind, handling: H
 }
 
 /// A flag that applies only to https URLs, with the usual default for its type.
-const fn tls_flag(name: &'static str, kind: Kind) -> Flag {
-    let default = if matches!(kind, Kind::Boolean) { "false" } else { "" };
+const fn tls_flag(name: &'static str, kind: FlagType) -> Flag {
+    let default = if matches!(kind, FlagType::Boolean) { "false" } else { "" };
     flag(name, default, kind, TlsOnly)
 }
 
-use Handling::{Ignored, TlsOnly, Used};
-use Kind::{Boolean, Duration, Integer, List, Path, Text, Urls, Word};
+use FlagHandling::{Ignored, TlsOnly, Used};
+use FlagType::{Boolean, Duration, Integer, List, Path, Text, Urls, Word};
 
 /// All flags. `help.txt` describes them.
 pub const FLAGS: &[Flag] = &[
-    // Member.
+    // Member flags.
     flag("name", "default", Text, Used),
     flag("data-dir", "", Path, Used),
     flag("wal-dir", "", Path, Used),
@@ -57,7 +57,7 @@ pub const FLAGS: &[Flag] = &[
     flag("raft-write-timeout", "5s", Duration, Ignored),
     flag("feature-gates", "", Text, Used),
     flag("max-learners", "1", Integer, Used),
-    // Clustering.
+    // Clustering flags.
     flag("initial-advertise-peer-urls", "http://localhost:2380", Urls, Used),
     flag("initial-cluster", "", Text, Used),
     flag("initial-cluster-state", "new", Word, Used),
@@ -84,7 +84,7 @@ pub const FLAGS: &[Flag] = &[
     flag("auto-compaction-retention", "0", Text, Used),
     flag("auto-compaction-mode", "periodic", Word, Used),
     flag("v2-deprecation", "write-only", Word, Ignored),
-    // Security.
+    // Security flags.
     tls_flag("cert-file", Path),
     tls_flag("key-file", Path),
     tls_flag("trusted-ca-file", Path),
@@ -114,7 +114,7 @@ pub const FLAGS: &[Flag] = &[
     flag("auth-token", "simple", Text, Used),
     flag("bcrypt-cost", "10", Integer, Used),
     flag("auth-token-ttl", "300", Integer, Used),
-    // Observability.
+    // Observability flags.
     flag("listen-metrics-urls", "", Urls, Used),
     flag("metrics", "basic", Word, Used),
     flag("enable-pprof", "false", Boolean, Ignored),
@@ -136,7 +136,7 @@ pub const FLAGS: &[Flag] = &[
     flag("distributed-tracing-service-name", "etcd", Text, Used),
     flag("distributed-tracing-instance-id", "", Text, Used),
     flag("distributed-tracing-sampling-rate", "0", Integer, Used),
-    // Features.
+    // Feature flags.
     flag("corrupt-check-time", "0s", Duration, Used),
     flag("compact-hash-check-time", "1m", Duration, Used),
     flag("compaction-batch-limit", "0", Integer, Ignored),
@@ -144,10 +144,10 @@ pub const FLAGS: &[Flag] = &[
     flag("watch-progress-notify-interval", "10m", Duration, Used),
     flag("bootstrap-defrag-threshold-megabytes", "0", Integer, Ignored),
     flag("downgrade-check-time", "5s", Duration, Ignored),
-    // Unsafe.
+    // Unsafe flags.
     flag("force-new-cluster", "false", Boolean, Used),
     flag("unsafe-no-fsync", "false", Boolean, Used),
-    // ringd's own.
+    // Flags that only ringd has.
     flag("cores", "0", Integer, Used),
     flag("memory-budget", "0", Text, Used),
     flag("io-driver", "auto", Text, Used),

@@ -29,7 +29,7 @@ fn variable(flag: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::flags::{FLAGS, Handling};
+    use crate::config::flags::{FLAGS, FlagHandling};
     use crate::config::parse::{Request, read};
 
     #[test]
@@ -45,7 +45,7 @@ mod tests {
             });
             assert!(line.ends_with(&format!(" {}", variable(flag.name))), "{line}");
             let sections = (tls.contains(line), ignored.contains(line));
-            let expected = (flag.handling == Handling::TlsOnly, flag.handling == Handling::Ignored);
+            let expected = (flag.handling == FlagHandling::TlsOnly, flag.handling == FlagHandling::Ignored);
             assert_eq!(sections, expected, "{line}");
         }
         let flags = help.lines().filter(|line| line.starts_with("  --"));

@@ -1,4 +1,4 @@
-//! `--io-driver`.
+//! `--io-driver`: the choice between io_uring and epoll.
 
 use super::ConfigError;
 

@@ -13,7 +13,7 @@ pub struct Log {
     pub level: LogLevel,
     /// Whether the format is JSON rather than console.
     pub is_json: bool,
-    /// The outputs. Empty if logging is disabled.
+    /// The log destinations. Empty if logging is disabled.
     pub outputs: Vec<LogOutput>,
     /// How the single file among the outputs is rotated, if at all.
     pub rotation: Option<Rotation>,
@@ -22,7 +22,7 @@ pub struct Log {
 /// The minimum level that is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogLevel {
-    /// Everything.
+    /// Debug messages and all higher levels.
     Debug,
     /// Normal events.
     Info,
@@ -45,7 +45,7 @@ pub enum LogOutput {
     File(PathBuf),
 }
 
-/// `--log-rotation-config-json`.
+/// Log file rotation settings, from `--log-rotation-config-json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rotation {
     /// The size at which the file is rotated.

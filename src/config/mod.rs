@@ -37,7 +37,7 @@ use feature_gates::FeatureGates;
 use http_access::HttpAccess;
 use log::Log;
 use raw::RawConfig;
-use security::{Side, TlsSettings};
+use security::{TlsScope, TlsSettings};
 use std::collections::HashSet;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -270,15 +270,15 @@ impl Config {
             force_new_cluster: boolean(&raw, "force-new-cluster")?,
             corrupt_check_time: duration(&raw, "corrupt-check-time")?,
             compact_hash_check_time: duration(&raw, "compact-hash-check-time")?,
-            client_tls: TlsSettings::from_raw(&raw, Side::Clients)?,
-            peer_tls: TlsSettings::from_raw(&raw, Side::Peers)?,
+            client_tls: TlsSettings::from_raw(&raw, TlsScope::Clients)?,
+            peer_tls: TlsSettings::from_raw(&raw, TlsScope::Peers)?,
             gates: raw.gates,
             warnings: raw.warnings,
         })
     }
 }
 
-/// As in etcd, an unknown value means `basic`. ringd also warns about it.
+/// Whether `--metrics` is `extensive`. As in etcd, an unknown value means `basic`; ringd also warns about it.
 fn extensive_metrics(raw: &mut RawConfig) -> bool {
     let word = raw.get("metrics");
     if !["basic", "extensive"].contains(&word) {

@@ -5,7 +5,7 @@ use super::flags::{self, FLAGS, Flag};
 /// The setting that a name refers to.
 #[derive(Clone, Copy, Debug)]
 pub enum Setting {
-    /// A flag.
+    /// A command-line flag.
     Flag(&'static Flag),
     /// A feature gate that used to be a flag.
     Gate(&'static str),

@@ -4,7 +4,7 @@
 //! The syntax is Go's: one or two dashes, `-x v` or `-x=v`, a boolean's value only after `=`, and the last of a
 //! repeated flag wins. Arguments and variables are bytes; only non-path values that ringd reads must be UTF-8.
 
-use super::flags::Kind;
+use super::flags::FlagType;
 use super::names::{IGNORED, Setting, is_deprecated, nearest, resolve};
 use super::raw::RawConfig;
 use super::{ConfigError, checks, values};
@@ -24,7 +24,7 @@ pub enum Request {
 }
 
 /// An `ETCD_*` environment variable.
-struct Variable {
+struct EnvironmentVariable {
     name: String,
     /// The corresponding flag name, which may be unknown.
     flag: String,
@@ -57,7 +57,7 @@ pub fn read(
             _ => apply_flag(&mut raw, &name, inline, || arguments.next())?,
         }
     }
-    let environment: Vec<Variable> = environment.into_iter().filter_map(Variable::of).collect();
+    let environment: Vec<EnvironmentVariable> = environment.into_iter().filter_map(EnvironmentVariable::of).collect();
     let file = environment.iter().find(|variable| variable.flag == "config-file");
     let file = match raw.path("config-file") {
         path if path.as_os_str().is_empty() => file.map(|variable| variable.value.clone()),
@@ -90,20 +90,20 @@ fn stray(argument: &OsStr) -> ConfigError {
     ConfigError::new(format!("{argument:?} is not a valid flag"))
 }
 
-impl Variable {
+impl EnvironmentVariable {
     /// Returns `None` for unrelated variables. As in etcd, an empty variable keeps the default; environment files often
     /// contain such lines.
-    fn of((name, value): (OsString, OsString)) -> Option<Variable> {
+    fn of((name, value): (OsString, OsString)) -> Option<EnvironmentVariable> {
         const NOT_FLAGS: &[&str] = &["ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY"];
         let name = name.into_string().ok()?;
         let flag = name.strip_prefix("ETCD_")?.to_ascii_lowercase().replace('_', "-");
         let is_relevant = !value.is_empty() && !NOT_FLAGS.contains(&name.as_str());
-        is_relevant.then_some(Variable { name, flag, value })
+        is_relevant.then_some(EnvironmentVariable { name, flag, value })
     }
 }
 
 /// A warning that lists the flags and variables whose values the config file overrides.
-fn overridden(arguments: &RawConfig, environment: &[Variable], file: &RawConfig) -> Option<String> {
+fn overridden(arguments: &RawConfig, environment: &[EnvironmentVariable], file: &RawConfig) -> Option<String> {
     let differs = |name: &str, value: &OsStr| name != "config-file" && file.os_str(name) != value;
     let flags = arguments.names().filter(|name| differs(name, arguments.os_str(name)));
     let mut overridden: Vec<String> = flags.map(|name| format!("--{name}")).collect();
@@ -144,7 +144,7 @@ fn apply_flag(
         return Err(unknown(name));
     };
     let is_boolean = match setting {
-        Setting::Flag(flag) => flag.kind == Kind::Boolean,
+        Setting::Flag(flag) => flag.kind == FlagType::Boolean,
         Setting::Gate(_) => true,
     };
     let value = match inline {
@@ -159,12 +159,12 @@ fn apply_flag(
 }
 
 /// Applies the environment variables whose flags were not given.
-fn variables(raw: &mut RawConfig, mut variables: Vec<Variable>) {
+fn variables(raw: &mut RawConfig, mut variables: Vec<EnvironmentVariable>) {
     let from_arguments: Vec<&str> = raw.names().collect();
     // Current names come last, so that they override deprecated ones.
     variables.sort_by_key(|variable| !is_deprecated(&variable.flag));
     let mut unknown = Vec::new();
-    for Variable { name, flag, value } in variables {
+    for EnvironmentVariable { name, flag, value } in variables {
         match resolve(&flag) {
             None => unknown.push(name),
             Some(Setting::Flag(flag)) if from_arguments.contains(&flag.name) => raw.warnings.push(format!(

@@ -3,7 +3,7 @@
 //! Problems are collected so that they can be reported together.
 
 use super::feature_gates::FeatureGates;
-use super::flags::{self, FLAGS, Flag, Handling, Kind};
+use super::flags::{self, FLAGS, Flag, FlagHandling, FlagType};
 use super::names::{Setting, is_deprecated};
 use super::{values, yaml};
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub struct RawConfig {
     pub gates: FeatureGates,
     /// Warnings to log once the logger is installed.
     pub warnings: Vec<String>,
-    /// Errors found so far.
+    /// Configuration errors found so far.
     problems: Vec<String>,
 }
 
@@ -75,7 +75,7 @@ impl RawConfig {
     }
 
     fn set_flag(&mut self, flag: &'static Flag, value: OsString) {
-        let default_if_empty = matches!(flag.kind, Kind::Word | Kind::List | Kind::Urls);
+        let default_if_empty = matches!(flag.kind, FlagType::Word | FlagType::List | FlagType::Urls);
         if flag.name == "feature-gates" {
             self.append_gates(value.to_str().unwrap_or_default());
         } else if value.is_empty() && default_if_empty {
@@ -118,8 +118,8 @@ impl RawConfig {
         for flag in set {
             match flag.handling {
                 // Whether TLS flags have an effect depends on the URLs (see `security::warnings`).
-                Handling::Used | Handling::TlsOnly => {}
-                Handling::Ignored => ignored.push(format!("--{}", flag.name)),
+                FlagHandling::Used | FlagHandling::TlsOnly => {}
+                FlagHandling::Ignored => ignored.push(format!("--{}", flag.name)),
             }
         }
         if !ignored.is_empty() {
@@ -140,7 +140,7 @@ impl RawConfig {
         let text = self.get(flag.name);
         self.is_set(flag.name)
             && match flag.kind {
-                Kind::Duration => values::duration(text) != values::duration(flag.default),
+                FlagType::Duration => values::duration(text) != values::duration(flag.default),
                 _ => self.os_str(flag.name) != flag.default,
             }
     }
@@ -148,21 +148,21 @@ impl RawConfig {
 
 /// Checks a value against the flag's type and normalizes it.
 fn normalize(flag: &Flag, value: OsString) -> Result<OsString, String> {
-    if flag.kind == Kind::Path {
+    if flag.kind == FlagType::Path {
         return Ok(value);
     }
     let text = value.to_str().ok_or_else(|| format!("{value:?} is not UTF-8"))?;
     let text = match flag.kind {
-        Kind::Boolean => values::boolean(text.trim())?.to_string(),
-        Kind::Integer => integer(flag, text.trim())?.to_string(),
+        FlagType::Boolean => values::boolean(text.trim())?.to_string(),
+        FlagType::Integer => integer(flag, text.trim())?.to_string(),
         // Go takes negative durations, and etcd treats them like 0: off, or the default.
-        Kind::Duration => match text.trim().strip_prefix('-') {
+        FlagType::Duration => match text.trim().strip_prefix('-') {
             _ if text.trim() == "+0" => "0s".to_string(),
             Some(magnitude) if values::duration(magnitude).is_ok() => "0s".to_string(),
             _ => values::duration(text.trim()).map(|_| text.trim().to_string())?,
         },
-        Kind::Word | Kind::Urls | Kind::List => text.trim().to_string(),
-        Kind::Text | Kind::Path => text.to_string(),
+        FlagType::Word | FlagType::Urls | FlagType::List => text.trim().to_string(),
+        FlagType::Text | FlagType::Path => text.to_string(),
     };
     Ok(text.into())
 }

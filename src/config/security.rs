@@ -1,6 +1,6 @@
 //! TLS settings, separately for client and peer connections.
 
-use super::flags::Handling;
+use super::flags::FlagHandling;
 use super::raw::RawConfig;
 use super::values::{self, Url};
 use super::{ConfigError, boolean, directories, unsigned};
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 /// Which connections a set of TLS settings applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum TlsScope {
     /// Client and metrics connections.
     Clients,
     /// Connections between members.
@@ -36,12 +36,12 @@ pub struct KeyPair {
 /// Which of the certificates signed by a trusted CA are accepted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum AllowedNames {
-    /// All of them.
+    /// Every certificate that a trusted CA signed.
     #[default]
     All,
-    /// Those with one of these common names.
+    /// Certificates with one of these common names.
     CommonNames(Vec<String>),
-    /// Those valid for one of these host names.
+    /// Certificates that are valid for one of these host names.
     Hosts(Vec<String>),
 }
 
@@ -68,11 +68,11 @@ pub struct Protocol {
 /// A self-signed certificate that the member generates if it has none yet (`--auto-tls`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Generated {
-    /// The directory in which it is stored.
+    /// The directory in which the certificate is stored.
     pub directory: PathBuf,
-    /// Its subject alternative names.
+    /// The certificate's subject alternative names.
     pub hosts: Vec<String>,
-    /// Its validity period.
+    /// The certificate's validity period, in years.
     pub years: u32,
 }
 
@@ -202,11 +202,11 @@ impl TlsSettings {
 
     /// The settings of one side. Client settings apply only if a URL uses TLS. Peer settings always apply, because
     /// another member may switch to https at any time.
-    pub(super) fn from_raw(raw: &RawConfig, side: Side) -> Result<TlsSettings, ConfigError> {
+    pub(super) fn from_raw(raw: &RawConfig, side: TlsScope) -> Result<TlsSettings, ConfigError> {
         let plain = TlsSettings::plain(Protocol::from_raw(raw)?);
         match side {
-            Side::Clients if !applies(raw, CLIENT_FLAGS.certificate) => Ok(plain),
-            Side::Peers if !applies(raw, PEER_FLAGS.certificate) => Ok(TlsSettings {
+            TlsScope::Clients if !applies(raw, CLIENT_FLAGS.certificate) => Ok(plain),
+            TlsScope::Peers if !applies(raw, PEER_FLAGS.certificate) => Ok(TlsSettings {
                 is_optional: true,
                 ..TlsSettings::from_flags(raw, side, plain.clone()).unwrap_or(plain)
             }),
@@ -214,15 +214,15 @@ impl TlsSettings {
         }
     }
 
-    fn from_flags(raw: &RawConfig, side: Side, settings: TlsSettings) -> Result<TlsSettings, ConfigError> {
+    fn from_flags(raw: &RawConfig, side: TlsScope, settings: TlsSettings) -> Result<TlsSettings, ConfigError> {
         let flags = match side {
-            Side::Clients => CLIENT_FLAGS,
-            Side::Peers => PEER_FLAGS,
+            TlsScope::Clients => CLIENT_FLAGS,
+            TlsScope::Peers => PEER_FLAGS,
         };
         let listen_urls: Vec<Url> = flags.listen_urls.iter().flat_map(|name| urls(raw, name)).collect();
         let key_pair = pair(raw, flags.certificate, flags.key)?;
         let settings = TlsSettings {
-            checks_address: side == Side::Peers && !boolean(raw, "peer-skip-client-san-verification")?,
+            checks_address: side == TlsScope::Peers && !boolean(raw, "peer-skip-client-san-verification")?,
             server_name: server_name(raw, &flags),
             ..settings
         };
@@ -265,14 +265,14 @@ impl TlsSettings {
 /// Warnings about TLS flags that have no effect, alone or in combination.
 pub(super) fn warnings(raw: &RawConfig) -> Vec<String> {
     let mut warnings = Vec::new();
-    let tls_only = raw.changed().filter(|flag| flag.handling == Handling::TlsOnly);
+    let tls_only = raw.changed().filter(|flag| flag.handling == FlagHandling::TlsOnly);
     let unused = tls_only.filter(|flag| !applies(raw, flag.name));
     let unused: Vec<String> = unused.map(|flag| format!("--{}", flag.name)).collect();
     let (of_peers, unused): (Vec<String>, Vec<String>) =
         unused.into_iter().partition(|flag| flag.starts_with("--peer-"));
     if !of_peers.is_empty() {
         let plain = Protocol::from_raw(raw).map(TlsSettings::plain);
-        let settings = plain.and_then(|plain| TlsSettings::from_flags(raw, Side::Peers, plain));
+        let settings = plain.and_then(|plain| TlsSettings::from_flags(raw, TlsScope::Peers, plain));
         let effect = match settings {
             Ok(_) => "used only to dial members with https URLs".to_string(),
             Err(problem) => format!("ignored ({problem})"),
@@ -377,11 +377,11 @@ fn server_name(raw: &RawConfig, flags: &FlagNames) -> Option<String> {
     (is_for_domain && !domain.is_empty()).then(|| domain.to_string())
 }
 
-fn generated(raw: &RawConfig, side: Side, listen_urls: &[Url]) -> Result<Generated, ConfigError> {
+fn generated(raw: &RawConfig, side: TlsScope, listen_urls: &[Url]) -> Result<Generated, ConfigError> {
     let (data_directory, _) = directories(raw, raw.get("name"));
     let kind = match side {
-        Side::Clients => "client",
-        Side::Peers => "peer",
+        TlsScope::Clients => "client",
+        TlsScope::Peers => "peer",
     };
     let hosts = listen_urls.iter().filter_map(|url| match &url.address {
         values::NetAddress::Tcp { host, .. } => Some(host.clone()),

@@ -14,12 +14,12 @@ use hosts_file::HostsFile;
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
-use syntax::{Parsed, ip_and_zone, split_host_port};
+use syntax::{ParsedUrl, ip_and_zone, split_host_port};
 
 /// A URL that this server listens on or advertises.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Url {
-    /// The canonical text.
+    /// The URL in canonical form, as Go prints it.
     pub text: String,
     /// The address to bind. An empty port is 0.
     pub address: NetAddress,
@@ -28,7 +28,7 @@ pub struct Url {
 /// The address that a URL names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NetAddress {
-    /// A port of a host.
+    /// A TCP host and port.
     Tcp {
         /// A name, an IP address without brackets and possibly with `%zone`, or empty for this machine.
         host: String,
@@ -161,7 +161,7 @@ fn read(text: &str, empty_port: u16) -> Result<Url, &'static str> {
             false => "URL has no scheme; write http://host:port",
         });
     }
-    let parsed = Parsed::new(text)?;
+    let parsed = ParsedUrl::new(text)?;
     let address = if has_unix_scheme(text) {
         NetAddress::Unix(parsed.socket_path())
     } else {
@@ -221,7 +221,7 @@ impl Url {
         uses_tls(&self.text)
     }
 
-    /// Whether it can be bound: as in etcd, `localhost` is the only host name that can.
+    /// Whether the URL's address can be bound: as in etcd, `localhost` is the only host name that can.
     pub fn is_bindable(&self) -> bool {
         match &self.address {
             NetAddress::Unix(path) => !path.as_os_str().is_empty(),
@@ -253,7 +253,7 @@ pub fn bind_address(host: &str, port: u16) -> Result<SocketAddr, String> {
 
 /// The addresses to dial for a host that is not a name; `None` for a name.
 pub fn literal_addresses(host: &str, port: u16) -> Option<Result<Vec<SocketAddr>, String>> {
-    // Both mean this machine, by whichever family it listens on.
+    // An empty host and `::` both mean this machine, by whichever address family it listens on.
     if host.is_empty() || host.parse() == Ok(Ipv6Addr::UNSPECIFIED) {
         let loopback = [(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()];
         return Some(Ok(loopback.into()));

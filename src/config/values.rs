@@ -86,7 +86,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
 /// The auto-compaction policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// Disabled.
+    /// Auto-compaction is disabled.
     #[default]
     Off,
     /// Compacts revisions older than this.
@@ -96,7 +96,7 @@ pub enum AutoCompaction {
 }
 
 impl AutoCompaction {
-    /// From `--auto-compaction-mode` and `--auto-compaction-retention`. As in etcd a whole number is hours or
+    /// Parses `--auto-compaction-mode` and `--auto-compaction-retention`. As in etcd a whole number is hours or
     /// revisions, and anything else a duration, whose nanoseconds are revisions in mode `revision`.
     pub fn parse(mode: &str, retention: &str) -> Result<AutoCompaction, String> {
         let invalid =

@@ -1,4 +1,4 @@
-//! `--wal-writer`.
+//! `--wal-writer`: how WAL writes are issued and synced.
 
 use super::ConfigError;
 

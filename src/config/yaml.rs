@@ -12,9 +12,9 @@ const DEPTH_MAX: usize = 32;
 /// A node of the document.
 #[derive(Debug)]
 pub enum Node {
-    /// A single value.
+    /// A YAML scalar: a string, number, boolean or null.
     Scalar(Scalar),
-    /// A list.
+    /// A YAML sequence.
     List(Vec<Rc<Node>>),
     /// Keys with their values.
     Mapping(Vec<Entry>),
@@ -27,16 +27,16 @@ pub struct Entry {
     pub key: String,
     /// The key's line number, starting at 1.
     pub line: usize,
-    /// The value.
+    /// The key's value.
     pub value: Rc<Node>,
 }
 
-/// A single value.
+/// A YAML scalar, not yet interpreted as a string, number or boolean.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scalar {
-    /// As written, without its quotes.
+    /// The scalar as written, without its quotes.
     pub text: String,
-    /// Whether it was quoted, which makes it a string.
+    /// Whether the scalar was quoted, which makes it a string.
     pub is_quoted: bool,
 }
 
@@ -92,7 +92,7 @@ pub fn parse(text: &str) -> Result<Document, String> {
 }
 
 fn load(text: &str) -> Result<Document, String> {
-    let mut loader = Loader {
+    let mut loader = DocumentBuilder {
         parser: Parser::new_from_str(text),
         anchors: BTreeMap::new(),
         line: 1,
@@ -113,15 +113,15 @@ fn load(text: &str) -> Result<Document, String> {
     Ok(Document { root, second })
 }
 
-struct Loader<'a> {
+struct DocumentBuilder<'a> {
     parser: Parser<'a, StrInput<'a>>,
     /// Anchored nodes, for resolving aliases.
     anchors: BTreeMap<usize, Rc<Node>>,
-    /// The line of the last event.
+    /// The line number of the last parser event.
     line: usize,
 }
 
-impl<'a> Loader<'a> {
+impl<'a> DocumentBuilder<'a> {
     fn next(&mut self) -> Result<Event<'a>, String> {
         match self.parser.next_event() {
             Some(Ok((event, span))) => {
@@ -231,7 +231,7 @@ impl Scalar {
         !self.is_quoted && matches!(self.text.as_str(), "" | "~" | "null" | "Null" | "NULL")
     }
 
-    /// `true`, `yes`, `on`, and their opposites.
+    /// The scalar as a boolean: `true`, `yes`, `on`, and their opposites.
     pub fn boolean(&self) -> Option<bool> {
         match self.text.as_str() {
             _ if self.is_quoted => None,

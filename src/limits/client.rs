@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Maximum request and response size of a blocking unary call.
 pub const UNARY_REQUEST_BYTES_MAX: usize = 60 << 10;
 pub const UNARY_RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// Maximum size of the response headers of such a call.
+/// Maximum size of the response headers of a blocking unary call.
 pub const UNARY_HEADER_BYTES_MAX: usize = 64 << 10;
 
 /// DNS client: timeout per name server, rounds over all servers, and maximum size of a UDP response.

@@ -170,7 +170,8 @@ pub const HTTP_OUTPUT_BYTES: usize = 262_144;
 pub const HTTP_CONTROL_BYTES: usize = 65_536;
 /// Bytes a stream may queue behind flow control before its producer gets backpressure.
 pub const HTTP_STREAM_QUEUE_BYTES: usize = 262_144;
-/// The same for all streams of a connection together. A single record or event may exceed it.
+/// Bytes that all streams of a connection together may queue behind flow control. A single record or event may exceed
+/// it.
 pub const HTTP_CONNECTION_QUEUE_BYTES: usize = 1 << 20;
 /// New streams are refused when a connection has this many complete responses queued and its queues also exceed their
 /// memory budget.
@@ -255,9 +256,9 @@ const _: () = assert!(LEASE_EXPIRIES_PER_SECOND < LEASE_REVOKE_RATE_PER_SECOND);
 
 /// Bytes of records in one block of the event window; a larger record has a block of its own.
 pub const WINDOW_BLOCK_BYTES: usize = 1 << 20;
-/// Dropped blocks are kept for reuse up to this fraction of the window's share.
+/// Dropped blocks are kept for reuse up to 1/N of the event window's memory limit.
 pub const WINDOW_SPARE_PART: usize = 16;
-/// Minimum capacity of a block's record header table.
+/// Minimum capacity of the record header table of an event window block.
 pub const WINDOW_BLOCK_RECORDS_MIN: usize = 512;
 /// Initial estimate of the record size, used to size the header table of the first block.
 pub const WINDOW_RECORD_BYTES_MIN: usize = 64;
@@ -317,7 +318,7 @@ pub const RESTORE_KEY_BYTES: usize = 8 << 20;
 pub const BOOT_DECODERS_MAX: usize = 4;
 /// Bytes of entries applied since the last checkpoint that trigger the next. A small memory budget lowers it.
 pub const CHECKPOINT_DIRTY_BYTES: u64 = 32 << 20;
-/// With this many times as much unstored, large writes are delayed until checkpoints have caught up.
+/// Large writes are delayed while the bytes not yet checkpointed exceed this many times the checkpoint trigger size.
 pub const CHECKPOINT_LAG_FACTOR: u64 = 3;
 /// Maximum interval between checkpoints while there are changes.
 pub const CHECKPOINT_INTERVAL: std::time::Duration = std::time::Duration::from_secs(30);
@@ -333,9 +334,11 @@ pub const COMPACTION_RETRY: std::time::Duration = std::time::Duration::from_secs
 pub const CHECKPOINT_SPACE_RETRY: std::time::Duration = std::time::Duration::from_secs(2);
 /// Within 1/N of the quota, checkpoints are run to reclaim space.
 pub const CHECKPOINT_QUOTA_MARGIN: u64 = 8;
-/// Interval between such checkpoints. Doubles after each that reclaims nothing, up to [`CHECKPOINT_INTERVAL`].
+/// Interval between the checkpoints that reclaim space near the quota. Doubles after each that reclaims nothing, up to
+/// [`CHECKPOINT_INTERVAL`].
 pub const CHECKPOINT_QUOTA_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
-/// Percentage of the page file that must be garbage for such checkpoints: slightly above what the page store tolerates.
+/// Percentage of the page file that must be garbage for a checkpoint to be run to reclaim space: slightly above what
+/// the page store tolerates.
 pub const CHECKPOINT_GARBAGE_PERCENT: u64 = pages::RELOCATE_FREE_PERCENT as u64 + 5;
 /// After this many consecutive checkpoints that reclaim nothing, no more space is expected.
 pub const CHECKPOINT_NO_PROGRESS_MAX: u32 = 5;
@@ -345,7 +348,7 @@ pub const UNSTORED_BYTES_MAX: u64 = 8 * CHECKPOINT_DIRTY_BYTES;
 pub const LEASE_BYTES: usize = 256;
 /// Concurrent page reads with which the log core loads the values that an entry needs.
 pub const LOADER_READS: u64 = 64;
-/// Records that the loader scans ahead to batch those reads.
+/// Records that the log core's loader scans ahead to batch its page reads.
 pub const LOADER_AHEAD_RECORDS: usize = 256;
 /// Records written, or fetched, in one slice of apply.
 pub const APPLY_SLICE_RECORDS: usize = 1000;
@@ -382,7 +385,7 @@ const _: () = assert!(UNSTORED_BYTES_MAX > CHECKPOINT_DIRTY_BYTES);
 pub const APPLY_SLICE_KEYS: usize = 1024;
 /// Cost of scanning one index slice, in units of the apply budget. Writing a record costs 1.
 pub const APPLY_SLICE_COST: usize = 128;
-/// Each this many bytes of a put's record cost 1 more.
+/// A put costs one more unit of the apply budget for every this many bytes of its record.
 pub const APPLY_BYTES_PER_COST: usize = 4096;
 /// Largest main revision accepted in a stored record. Leaves headroom for 2^16 more.
 pub const RESTORE_REVISION_MAX: i64 = i64::MAX - (1 << 16);
@@ -398,7 +401,7 @@ pub const IMPORT_SKIPPED_MAX: usize = 16;
 
 // api.
 
-/// The lane of requests to the log core.
+/// The mailbox lane for requests to the log core.
 pub const API_MAILBOX_LANE: usize = 0;
 /// Bytes of each request retained for the slow-request log line. Usually covers its keys.
 pub const API_REQUEST_PREFIX_BYTES: usize = 192;
@@ -425,7 +428,7 @@ pub const API_RENEWERS: usize = 65_536;
 pub const API_HELD_BYTES: usize = 16 << 20;
 /// Rows that a range returns inline. A larger range runs as a task.
 pub const API_DIRECT_ROWS: usize = 16;
-/// Rows that a task returns without yielding, if their records are in memory.
+/// Rows that a range task returns without yielding, if their records are in memory.
 pub const API_WHOLE_ROWS: u64 = 256;
 /// Leaves read ahead for a short range while the page cache has free capacity.
 pub const API_READ_AHEAD_PAGES: usize = 8;
@@ -434,9 +437,10 @@ pub const API_READ_AHEAD_PAGES: usize = 8;
 pub const API_READ_AHEAD_STORE_BYTES: u64 = 1 << 30;
 /// Page loads after which a short range is handled as a long one.
 pub const API_SHORT_LOADS: usize = 4 * API_DIRECT_ROWS;
-/// The same for a transaction, or the response to a write, where each attempt costs more.
+/// The page load limit for a transaction or the response to a write. Lower than [`API_SHORT_LOADS`], because each
+/// attempt costs more.
 pub const API_SMALL_LOADS: usize = 8;
-/// Rows that a task visits between yields.
+/// Rows that a read or hash task visits between yields.
 pub const API_SLICE_ROWS: usize = 1000;
 /// Rows that a long range fetches from the index at a time.
 pub const API_WALK_ROWS: usize = 128;
@@ -451,7 +455,7 @@ pub const FETCHED_RECORD_BYTES: usize = 96;
 /// Responses up to this size are built inline even when response memory is over budget: a waiting call would use about
 /// as much.
 pub const API_DIRECT_BYTES: usize = 4 << 10;
-/// Response bytes that a task produces at a time.
+/// Response bytes that a read task produces at a time.
 pub const API_PART_BYTES: usize = 64 << 10;
 /// Minimum rows in every chunk of a RangeStream but the last.
 pub const API_STREAM_ROWS_MIN: usize = 10;
@@ -485,9 +489,9 @@ pub const SNAPSHOT_WRITE_BYTES: usize = 1 << 20;
 /// Bytes truncated per step when a received snapshot is removed. Each step may block other writes: 130 ms for 64 MiB on
 /// a slow disk.
 pub const SNAPSHOT_REMOVE_BYTES: u64 = 32 << 20;
-/// Each step is followed by a pause this many times as long, to let other writes proceed.
+/// Each truncation of a received snapshot is followed by a pause this many times as long, to let other writes proceed.
 pub const SNAPSHOT_REMOVE_PAUSES: u32 = 2;
-/// Upper limit of that pause.
+/// Maximum pause between two truncations of a received snapshot.
 pub const SNAPSHOT_REMOVE_PAUSE_MAX: std::time::Duration = std::time::Duration::from_millis(300);
 /// How long to wait for the log core to accept or reject a received snapshot, and how often to poll.
 pub const SNAPSHOT_ACCEPT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
@@ -498,7 +502,7 @@ pub const STARTUP_PEERS_POLL_INTERVAL: std::time::Duration = std::time::Duration
 pub const MEMBER_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// Timeout for fetching the member list from a peer at startup.
 pub const MEMBER_LIST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
-/// Maximum size of that response, in bytes.
+/// Maximum size of a peer's member list response, in bytes.
 pub const MEMBER_LIST_BYTES_MAX: u64 = 4 << 20;
 /// Requests that the log core dequeues from one mailbox per loop iteration.
 pub const LOG_REQUESTS_PER_TURN: usize = 4096;
@@ -537,7 +541,8 @@ pub const REPLACED_STORE_GRACE: std::time::Duration = std::time::Duration::from_
 pub const REPLACED_STORE_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 /// A reader that blocks reuse of more than this many bytes of the page file is aborted.
 pub const PIN_BYTES_MAX: u64 = 4 << 30;
-/// The lower limit for readers older than [`PIN_AGE_MAX`]. Age alone is no reason to abort, since backups can be slow.
+/// Replaces [`PIN_BYTES_MAX`] for readers older than [`PIN_AGE_MAX`]. Age alone is no reason to abort, since backups
+/// can be slow.
 pub const PIN_OLD_BYTES_MAX: u64 = 1 << 30;
 
 // metrics.
@@ -558,5 +563,5 @@ pub const COMPACTION_HASHES_KEPT: usize = 10;
 /// about this size. Spans grow if there would be too many. A compaction rereads each span that it removes records from.
 pub const COMPACTION_SPAN_BYTES: u64 = 128 << 10;
 pub const COMPACTION_SPANS_MAX: usize = 64 << 10;
-/// Span checksums combined per slice.
+/// Span checksums that one slice of a compaction hash combines.
 pub const COMPACTION_SPANS_SLICE: usize = 1024;

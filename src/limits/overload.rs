@@ -14,7 +14,7 @@ pub const UNBLOCKING_PUT_BYTES_MAX: usize = 1024;
 /// adds latency: with 8192, keep-alives under put overload took two to three times as long and put throughput was
 /// unchanged.
 pub const WRITES_IN_FLIGHT_MAX: usize = 3072;
-/// Minimum share of that limit per core.
+/// Minimum share of [`WRITES_IN_FLIGHT_MAX`] per serve core.
 pub const WRITES_PER_CORE_MIN: usize = 1024;
 /// In-flight writes that a connection is always allowed.
 pub const WRITES_PER_CONNECTION_MIN: u32 = 8;
@@ -31,7 +31,7 @@ pub const WRITES_IN_FLIGHT_MIN: usize = 64;
 pub const LARGE_WRITE_BYTES: usize = 2 << 10;
 /// Large writes of one serve core in flight at the log core: two WAL batches, so that the disk is never idle.
 pub const LARGE_WRITES_IN_FLIGHT_BYTES: usize = 2 * super::WAL_BATCH_BYTES_MAX;
-/// The longest that backpressure from watches or checkpoints delays a write, and a small one at first.
+/// The longest that backpressure from watches or checkpoints delays a write, and the initial delay of a small write.
 pub const THROTTLE_DELAY_MAX: Duration = Duration::from_millis(400);
 pub const THROTTLE_DELAY_SMALL: Duration = Duration::from_millis(25);
 /// How often a core with delayed writes checks whether the backpressure has ended.
@@ -45,6 +45,7 @@ const _: () = assert!(WRITES_IN_FLIGHT_MAX < super::PROPOSALS_PENDING_MAX);
 /// Background tasks that run round-robin before new ones must wait. One still starts if none has for this interval.
 pub const BACKGROUND_STARTED_MAX: usize = 32;
 pub const BACKGROUND_START_INTERVAL: Duration = Duration::from_millis(5);
-/// When more than this many wait to start, the newest starts first, except that every Nth start takes the oldest.
+/// When more than this many background tasks wait, the newest starts first, except that every Nth start takes the
+/// oldest.
 pub const BACKGROUND_LIFO_THRESHOLD: usize = 128;
 pub const BACKGROUND_FIFO_PERIOD: u32 = 8;

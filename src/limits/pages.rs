@@ -9,7 +9,7 @@ pub const PAGE_BYTES: usize = 8192;
 pub const KEY_MAX_BYTES: usize = 1024;
 /// Longest value stored in a leaf; longer ones go into an extent.
 pub const INLINE_VALUE_MAX_BYTES: usize = 512;
-/// Values up to half of this share an extent of up to this size.
+/// Maximum size of an extent that several values share. Values of up to half this size are packed into one.
 pub const EXTENT_PACK_BYTES: usize = 32 << 10;
 /// A shared extent is closed at this size if its pages are well filled: reading one value reads the whole extent.
 pub const EXTENT_TARGET_BYTES: usize = 16 << 10;
@@ -22,7 +22,8 @@ pub const MEMBERSHIP_MAX_BYTES: usize = 4096;
 
 /// Longest compression dictionary, which is LZ4's window. Longer values are not sampled. Part of the file format.
 pub const DICTIONARY_BYTES_MAX: usize = 64 << 10;
-/// A dictionary of several samples drops its oldest bytes beyond this, so that the window still reaches all of it.
+/// A dictionary built from several samples drops its oldest bytes beyond this size, so that LZ4's window still reaches
+/// all of it.
 pub const DICTIONARY_TARGET_BYTES: usize = 48 << 10;
 /// Memory for a store's dictionaries where no memory budget applies, as in an offline restore.
 pub const DICTIONARIES_BYTES: usize = 64 << 20;
@@ -35,9 +36,9 @@ pub const DECODE_SPARE_BUFFERS: usize = 8;
 pub const DECODE_SPARE_BYTES: usize = 64 << 10;
 /// Bytes of one read when the dictionaries are loaded at startup.
 pub const DICTIONARY_READ_BYTES: usize = 256 << 10;
-/// Key classes that the encoder tracks.
+/// Maximum key classes that the compression encoder tracks.
 pub const CLASSES_MAX: usize = 128;
-/// Shorter values use only their class's dictionary.
+/// Values shorter than this are compressed only with their key class's dictionary, not with a family's.
 pub const FAMILY_VALUE_BYTES_MIN: usize = 2 << 10;
 /// Families whose candidate dictionaries the encoder keeps, and the longest backoff of one, in values.
 pub const FAMILY_CANDIDATES_MAX: usize = 128;
@@ -47,7 +48,7 @@ pub const FAMILY_POOR_RUN: u32 = 8;
 /// Values that a candidate dictionary is tried on, and how much smaller they must get for it to be adopted.
 pub const TRIAL_VALUES: usize = 16;
 pub const TRIAL_GAIN_PERCENT: usize = 8;
-/// Values of a class before its first trial. The interval doubles after each trial, up to the maximum.
+/// Values of a key class before its first dictionary trial. The interval doubles after each trial, up to the maximum.
 pub const TRIAL_INTERVAL_MIN: usize = 4;
 pub const TRIAL_INTERVAL_MAX: usize = 64 << 10;
 /// After this many incompressible values in a row, a class tries to compress only one value per interval.
@@ -80,7 +81,7 @@ pub const PRELOAD_READS: usize = 4;
 pub const CHUNK_PAGES: u32 = 32;
 /// Bytes of a checkpoint that are queued or being written.
 pub const IN_FLIGHT_BYTES: usize = 4 << 20;
-/// The part of those that is submitted to the disk. Higher values doubled the WAL's tail latency.
+/// The part of [`IN_FLIGHT_BYTES`] that is submitted to the disk. Higher values doubled the WAL's tail latency.
 pub const WRITING_BYTES: usize = 512 << 10;
 /// Size of one write of a long extent.
 pub const WRITE_BYTES: usize = 256 << 10;
@@ -90,7 +91,7 @@ pub const OPERATIONS: usize = 64;
 pub const STEP_UNITS: usize = 8;
 /// Records appended by one unit of work.
 pub const APPEND_UNIT_RECORDS: usize = 32;
-/// Freed runs that one unit of work makes available.
+/// Runs of freed pages that one unit of checkpoint work makes available for reuse.
 pub const RECLAIM_UNIT_RUNS: usize = 32;
 /// Pages read ahead by a checkpoint.
 pub const READ_AHEAD: usize = 32;
@@ -99,7 +100,8 @@ pub const WRITER_CACHE_BYTES: usize = 8 << 20;
 pub const WRITER_CACHE_BYTES_MIN: usize = 4 * READ_AHEAD * PAGE_BYTES;
 /// Entries a page cache keeps even above its capacity, so that a reader makes progress: a tree path and two extents.
 pub const CACHE_MIN_ENTRIES: usize = HEIGHT_MAX as usize + 4;
-/// Of these, extents larger than [`EXTENT_PACK_BYTES`]: a record and its previous version.
+/// The part of [`CACHE_MIN_ENTRIES`] that may be extents larger than [`EXTENT_PACK_BYTES`]: a record and its previous
+/// version.
 pub const CACHE_MIN_LARGE_EXTENTS: usize = 2;
 /// A cache is shrunk once it exceeds the store's used size by a quarter plus this many bytes.
 pub const CACHE_EXCESS_BYTES: usize = 16 << 20;
@@ -110,7 +112,7 @@ pub const CACHE_SHED_ENTRIES: usize = 2048;
 pub const EVICTION_STEP_RECORDS: usize = 384;
 /// Pause after a step that evicts at least one in [`EVICTION_STEP_DIVISOR`] of its records.
 pub const EVICTION_PAUSE_MIN: Duration = Duration::from_millis(1);
-/// After any other step the pause doubles, up to this.
+/// Maximum pause between version eviction steps. The pause doubles after each step that evicts too little.
 pub const EVICTION_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Roughly the maximum number of records examined per record evicted.
 pub const EVICTION_STEP_DIVISOR: usize = 4;
@@ -120,8 +122,8 @@ pub const EVICTION_LEAF_DIVISOR: usize = 8;
 pub const EVICTION_PERIOD: Duration = Duration::from_secs(1);
 /// Periods for which a page is exempt from version eviction after it was loaded or scanned.
 pub const EVICTION_GRACE_PERIODS: u32 = 2;
-/// The same for a partial leaf that had to be reloaded. A leaf without live records is dropped entirely and not
-/// remembered, so a watch on old history reads the disk each time.
+/// Periods for which a reloaded partial leaf is exempt from version eviction. A leaf without live records is dropped
+/// entirely and not remembered, so a watch on old history reads the disk each time.
 pub const EVICTION_RELOAD_GRACE_PERIODS: u32 = 60;
 /// Minimum periods for which versions visible to a historical read stay cached: enough to request a list's next page.
 pub const EVICTION_OLD_READ_PERIODS: u32 = 10;
@@ -135,7 +137,7 @@ pub const EVICTION_RELEASE_BYTES: usize = 16 << 20;
 pub const DELETE_PAGES: u32 = 4096;
 /// Default number of pages reserved for the checkpoint and the compaction that run when the disk is full.
 pub const RESERVE_PAGES: u32 = 2048;
-/// Maximum part of the reserve that covers writes not yet checkpointed.
+/// Maximum part of the disk space reserve that covers writes not yet checkpointed.
 pub const RESERVE_WRITES_BYTES_MAX: u64 = 80 << 20;
 /// Maximum extra reserve for the tombstones of live keys, since deletions are accepted on a full disk.
 pub const RESERVE_TOMBSTONES_BYTES_MAX: usize = 128 << 20;
@@ -163,7 +165,8 @@ pub const BOOT_LEAVES_MIN: usize = 64;
 pub const BOOT_READ_BYTES: usize = 1 << 20;
 /// Reads that the startup scan has in flight.
 pub const BOOT_READS: usize = 64;
-/// The same after a snapshot was received, when other members may be serving from the same disk.
+/// Reads that the startup scan has in flight after a snapshot was received, when other members may be serving from the
+/// same disk.
 pub const BOOT_READS_AFTER_SNAPSHOT: usize = 2;
 /// Idle loop iterations after which startup sleeps between iterations, and for how long: it is waiting for a retry
 /// timer.

@@ -20,5 +20,5 @@ pub const CIPHERTEXT_BYTES_MAX: usize = 64 << 10;
 pub const SESSIONS_MAX: usize = 256;
 /// A rejected connection is logged once in this time for each remote address and reason.
 pub const REJECTIONS_WINDOW: Duration = Duration::from_secs(10);
-/// Log lines about rejected connections per window, counted separately for clients and peers.
+/// Log lines about rejected connections per [`REJECTIONS_WINDOW`], counted separately for clients and peers.
 pub const REJECTIONS_LOGGED_MAX: usize = 32;

@@ -29,11 +29,11 @@ pub const STREAM_QUEUE_MESSAGES: usize = 4096;
 pub const APPEND_QUEUE_BYTES: usize = 32 << 20;
 // A follower's in-flight entries must fit even when all of them are resent.
 const _: () = assert!(2 * super::RAFT_INFLIGHT_BYTES_MAX <= APPEND_QUEUE_BYTES);
-/// Bytes that wait for the message stream.
+/// Bytes queued per peer for the message stream.
 pub const MESSAGE_QUEUE_BYTES: usize = 16 << 20;
 /// Messages queued for the pipeline. Same as etcd.
 pub const PIPELINE_QUEUE_MESSAGES: usize = 64;
-/// Bytes that wait for the pipeline.
+/// Bytes queued per peer for the pipeline.
 pub const PIPELINE_QUEUE_BYTES: usize = 16 << 20;
 /// Concurrent requests per pipeline. Same as etcd.
 pub const PIPELINE_CONNECTIONS: usize = 4;
@@ -75,7 +75,7 @@ pub const LEADER_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub const SNAPSHOT_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Incoming peer connections served at once, excluding members' streams. A new one evicts the oldest.
 pub const SERVED_CONNECTIONS_MAX: usize = 256;
-/// Peers that are not known members, but whose URLs were learned from their requests.
+/// Maximum peers that are not known members, but whose URLs were learned from their requests.
 pub const LEARNED_MAX: usize = 16;
 /// Maximum URLs per member.
 pub const URLS_MAX: usize = 16;

@@ -3,43 +3,47 @@
 
 /// Records scanned per batch.
 pub const WATCH_BATCH_RECORDS: usize = 2048;
-/// Events of a batch, counted per watch.
+/// Maximum events in a batch, counted once per receiving watch.
 pub const WATCH_BATCH_EVENTS: usize = 4096;
-/// Encoded events of a batch, each counted once.
+/// Maximum bytes of encoded events in a batch, each event counted once.
 pub const WATCH_BATCH_BYTES: usize = 1 << 20;
-/// A batch with `prev_kv` ends at this fraction of that, second encodings included, so that it stays in the CPU cache.
+/// A batch with `prev_kv` ends at 1/N of [`WATCH_BATCH_BYTES`], second encodings included, so that it stays in the CPU
+/// cache.
 pub const WATCH_BATCH_PREVIOUS_PART: usize = 2;
 /// Main revisions in a batch: etcd's limit for one message to an unsynced watch.
 pub const WATCH_BATCH_REVISIONS: usize = 1000;
 /// Size of the encoded events, including `prev_kv`, above which a batch accepts no more. A revision that does not fit
 /// is oversized.
 pub const WATCH_OVERSIZED_BYTES: usize = 2 << 20;
-/// The same in events counted per watch, beyond an allowance for each watch of the group.
+/// The event count (once per watch) above which a batch accepts no more, on top of an allowance for each watch of the
+/// group.
 pub const WATCH_OVERSIZED_EVENTS: usize = 32_768;
-/// That allowance: a full transaction is still encoded once for any number of watches, at 28 bytes for each event.
+/// Each watch's allowance on top of [`WATCH_OVERSIZED_EVENTS`], so that a full transaction is still encoded once for
+/// any number of watches, at 28 bytes for each event.
 pub const WATCH_OVERSIZED_EVENTS_PER_WATCH: usize = 128;
 /// Records of an oversized revision that are read in one step.
 pub const WATCH_TRANSFER_RECORDS: usize = 256;
-/// Size at which a part of its message is complete.
+/// Size of the parts in which the message of an oversized revision is sent.
 pub const WATCH_TRANSFER_PART_BYTES: usize = 64 << 10;
-/// Bytes of it that count as one unit of `WATCH_ADVANCE_WORK`.
+/// Bytes of an oversized revision's message that count as one unit of `WATCH_ADVANCE_WORK`.
 pub const WATCH_TRANSFER_BYTES_PER_WORK: usize = 512;
 /// Bytes of a watch's key and range end that do not count against the memory budget.
 pub const WATCH_KEY_BYTES_FREE: usize = 1024;
-/// Records, events and messages that one call processes for the synced watches, and again for the unsynced ones.
+/// Records, events and messages that one `Hub::advance` call processes for the synced watches, and again for the
+/// unsynced ones.
 pub const WATCH_ADVANCE_WORK: usize = 4096;
 /// Bytes of events in one slice for unsynced watches; sending one costs about as much as a few RPCs. Messages are never
 /// split to fit.
 pub const WATCH_SLICE_BYTES: usize = 32 << 10;
 /// Unsynced watches earn one slice per wait of this length, which is longer than the sockets need to drain one.
 pub const WATCH_SLICE_WAIT: std::time::Duration = std::time::Duration::from_micros(100);
-/// They get one more slice per iteration for every this many loop iterations without other work.
+/// Unsynced watches get one more slice per iteration for every this many loop iterations without other work.
 pub const WATCH_SLICE_GROWTH_TURNS: usize = 4;
-/// Watches that one call moves from one set to another.
+/// Watches that one `Hub::advance` call moves from one set to another.
 pub const WATCH_MOVES: usize = 1024;
 /// Missing pages that a batch requests at once.
 pub const WATCH_MISSING_PAGES: usize = 32;
-/// Bytes of those pages that are read ahead, and at most this fraction of the page cache.
+/// Bytes of missing pages that a batch reads ahead, and the fraction (1/N) of the page cache that they may take.
 pub const WATCH_MISSING_BYTES: usize = 1 << 20;
 pub const WATCH_MISSING_CACHE_PART: usize = 4;
 /// With a smaller page cache only one batch or transfer loads pages at a time: several could evict each other's.
@@ -48,7 +52,7 @@ pub const WATCH_CONCURRENT_LOADS_CACHE_BYTES: usize = 32 << 20;
 pub const WATCH_BACKLOG_SYNCED: i64 = 16;
 pub const WATCH_BACKLOG_UNSYNCED: i64 = 256;
 pub const WATCH_BACKLOG_TIME: std::time::Duration = std::time::Duration::from_millis(10);
-/// A group whose cursor has not moved for this long no longer does.
+/// A watch group whose cursor has not moved for this long no longer triggers backpressure.
 pub const WATCH_BACKLOG_STUCK: std::time::Duration = std::time::Duration::from_secs(2);
 /// Unsynced groups whose lag is sampled: the oldest ones, which a compaction would reach first.
 pub const WATCH_BACKLOG_GROUPS: usize = 64;

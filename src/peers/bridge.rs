@@ -19,9 +19,9 @@ use std::time::Instant;
 
 /// The transport's ends of the mailboxes that it shares with the log core.
 pub struct PeerMailboxes {
-    /// To the log core.
+    /// Sends events to the log core.
     pub events: Sender<FromPeers, 1>,
-    /// From the log core.
+    /// Receives commands from the log core.
     pub commands: Receiver<ToPeers, 1>,
 }
 
@@ -40,7 +40,7 @@ struct LogCoreLink {
     backlog: RefCell<VecDeque<FromPeers>>,
     /// The directory for received snapshots.
     directory: PathBuf,
-    /// How their values are compressed on import.
+    /// How the values of received snapshots are compressed on import.
     compression: CompressionOptions,
     /// Only one snapshot is received at a time.
     receiving: Cell<bool>,
@@ -154,7 +154,7 @@ impl Sink for LinkSink {
     }
 
     fn unreachable(&self, id: u64) {
-        // Safe to drop: the next lost message reports it again.
+        // The event is safe to drop: the next lost message reports the peer as unreachable again.
         self.0.try_send(FromPeers::Unreachable(id));
     }
 

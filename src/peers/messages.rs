@@ -8,9 +8,9 @@ use raft::eraftpb::Message;
 /// A snapshot imported into a durable page file named [`RECEIVED_FILE`](super::snapshot_receiver::RECEIVED_FILE).
 #[derive(Debug)]
 pub struct ReceivedSnapshot {
-    /// The `MsgSnap` that preceded it.
+    /// The `MsgSnap` that preceded the snapshot's data.
     pub message: Box<Message>,
-    /// The last entry that it contains.
+    /// The position of the last log entry that the snapshot contains.
     pub position: Position,
 }
 
@@ -55,7 +55,7 @@ pub enum FromPeers {
     /// An outgoing snapshot transfer has finished.
     SnapshotSent {
         id: u64,
-        /// Whether the peer acknowledged it.
+        /// Whether the peer acknowledged the snapshot.
         received: bool,
     },
 }

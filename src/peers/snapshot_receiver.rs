@@ -51,7 +51,7 @@ impl SnapshotReceiver {
         })
     }
 
-    /// Appends the next bytes. After an error, the caller must call `abandon`.
+    /// Appends the next bytes of the snapshot to its file. After an error, the caller must call `abandon`.
     pub fn append<D: Disk>(&mut self, disk: &mut D, mut bytes: &[u8]) -> Result<(), String> {
         while !bytes.is_empty() {
             let length = bytes.len().min(self.pending.len() - self.filled);

@@ -77,7 +77,7 @@ impl SnapshotSender {
             self.insert(read_ahead.pages().await)?;
         }
         if !self.cache.contains(&missing) {
-            // Last, so that read-ahead can't evict it.
+            // The missing page is loaded last, so that read-ahead can't evict it.
             let mut addresses = self.upcoming_pages();
             addresses.retain(|address| *address != missing);
             addresses.push(missing);

@@ -27,9 +27,9 @@ const IN_FLIGHT: usize = 64;
 const WATCHERS: usize = 3;
 const ACK_BYTES: usize = 64;
 const BLOCK: usize = 4096;
-/// The file is overwritten in a cycle.
+/// The size of the data file, which is overwritten in a cycle.
 const FILE_BYTES: usize = 128 << 20;
-/// One batch is received, one written and one sent.
+/// The number of batch buffers: one is being received, one written and one sent.
 const BATCHES: usize = 3;
 const READ_BYTES: usize = 256 << 10;
 
@@ -37,7 +37,7 @@ struct Options {
     directory: PathBuf,
     seconds: f64,
     value_bytes: usize,
-    /// Requests in one write, at most.
+    /// The maximum number of requests in one disk write.
     batch: usize,
     server_cpu: usize,
     load_cpu: usize,
@@ -67,15 +67,15 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
     Some(options)
 }
 
-struct Batch {
+struct WriteBatch {
     memory: Vec<u8>,
-    /// Requests, by connection.
+    /// The number of requests in the batch from each writer connection.
     requests: [usize; WRITERS],
 }
 
-impl Batch {
-    fn new(bytes: usize) -> Batch {
-        Batch {
+impl WriteBatch {
+    fn new(bytes: usize) -> WriteBatch {
+        WriteBatch {
             memory: vec![0; bytes + 2 * BLOCK],
             requests: [0; WRITERS],
         }
@@ -92,7 +92,7 @@ fn preallocate(directory: &Path) -> io::Result<File> {
     const CHUNK: usize = 1 << 20;
     let flags = libc::O_TMPFILE | libc::O_DIRECT | libc::O_DSYNC;
     let file = OpenOptions::new().write(true).custom_flags(flags).open(directory)?;
-    let mut zeros = Batch::new(CHUNK);
+    let mut zeros = WriteBatch::new(CHUNK);
     for offset in (0..FILE_BYTES).step_by(CHUNK) {
         file.write_all_at(&zeros.aligned()[..CHUNK], offset as u64)?;
     }
@@ -143,8 +143,8 @@ fn commit(
     options: &Options,
     file: &File,
     writers: &[TcpStream],
-    free: Receiver<Batch>,
-    durable: Sender<Batch>,
+    free: Receiver<WriteBatch>,
+    durable: Sender<WriteBatch>,
 ) -> io::Result<()> {
     let size = options.value_bytes;
     let mut interests: Vec<_> = writers.iter().map(interest).collect();
@@ -182,7 +182,7 @@ fn commit(
 }
 
 /// Acknowledges durable batches and sends their events.
-fn publish(options: &Options, sockets: &[TcpStream], durable: Receiver<Batch>, free: Sender<Batch>) -> io::Result<()> {
+fn publish(options: &Options, sockets: &[TcpStream], durable: Receiver<WriteBatch>, free: Sender<WriteBatch>) -> io::Result<()> {
     let (writers, watchers) = sockets.split_at(WRITERS);
     let acks = [0; IN_FLIGHT * ACK_BYTES];
     for mut batch in durable {
@@ -204,13 +204,13 @@ fn publish(options: &Options, sockets: &[TcpStream], durable: Receiver<Batch>, f
     Ok(())
 }
 
-struct Load {
-    /// Writers, then watchers.
+struct LoadGenerator {
+    /// The writers' sockets, followed by the watchers'.
     sockets: Vec<TcpStream>,
     value_bytes: usize,
     values: Vec<u8>,
     input: Vec<u8>,
-    /// Bytes, by socket.
+    /// Bytes sent on each writer socket.
     sent: [usize; WRITERS],
     received: [usize; WRITERS + WATCHERS],
 }
@@ -223,7 +223,7 @@ fn nonblocking(result: io::Result<usize>) -> io::Result<usize> {
     }
 }
 
-impl Load {
+impl LoadGenerator {
     /// Runs for `seconds`; returns the number of updates that have reached every watcher so far.
     fn run(&mut self, seconds: f64) -> io::Result<usize> {
         let deadline = Instant::now() + Duration::from_secs_f64(seconds);
@@ -254,7 +254,7 @@ impl Load {
 
 fn measure(options: &Options, sockets: Vec<TcpStream>) -> io::Result<serde_json::Value> {
     pin(options.load_cpu)?;
-    let mut load = Load {
+    let mut load = LoadGenerator {
         sockets,
         value_bytes: options.value_bytes,
         values: vec![0; IN_FLIGHT * options.value_bytes],
@@ -262,7 +262,7 @@ fn measure(options: &Options, sockets: Vec<TcpStream>) -> io::Result<serde_json:
         sent: [0; WRITERS],
         received: [0; WRITERS + WATCHERS],
     };
-    noise::Noise::of(&[1]).fill(&mut load.values);
+    noise::SeededRng::of(&[1]).fill(&mut load.values);
     let clocks = || [libc::CLOCK_PROCESS_CPUTIME_ID, libc::CLOCK_THREAD_CPUTIME_ID].map(cpu_seconds);
     let before = load.run(options.seconds / 5.0)?;
     let (began, [process, thread]) = (Instant::now(), clocks());
@@ -296,7 +296,7 @@ fn run(options: &Options) -> io::Result<serde_json::Value> {
     }
     let ((free, free_batches), (durable, durable_batches)) = (channel(), channel());
     for _ in 0..BATCHES {
-        let batch = Batch::new(options.batch * options.value_bytes);
+        let batch = WriteBatch::new(options.batch * options.value_bytes);
         free.send(batch).map_err(io::Error::other)?;
     }
     // The load ends the run by disconnecting; any other error of the server is fatal.

@@ -4,10 +4,10 @@
 //! It obeys the server's windows and settings, and acknowledges pings. It does not allocate per call, except for large
 //! messages. Frames that the benchmarked servers never send (padding, CONTINUATION, push) abort the run with an error.
 
-use super::fields::Fields;
+use super::fields::HeaderEncoder;
 use super::reply::Reply;
-use super::template::{Call, Expected, Template};
-use crate::wire::{INITIAL_WINDOW, LAST_STREAM, PREFIX_LENGTH, TABLE_BYTES, Wire, message_length, write_prefix};
+use super::template::{Call, ResponseCheck, Template};
+use crate::wire::{INITIAL_WINDOW, LAST_STREAM, PREFIX_LENGTH, TABLE_BYTES, Http2Connection, message_length, write_prefix};
 use ringd::http::ErrorCode;
 use ringd::http::frame::{FrameHeader, HEADER_LENGTH, flag, kind, setting};
 use std::io::{self, ErrorKind};
@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 const INPUT_BYTES: usize = 256 << 10;
-/// The maximum window, which also limits the size of a response.
+/// The receive window of a stream: the largest that HTTP/2 allows. It also limits the size of a response.
 const STREAM_WINDOW: u32 = 0x7fff_ffff;
 /// The largest DATA frame that every server accepts, RFC 9113 §6.5.2.
 const FRAME_BYTES: usize = 16_384;
@@ -28,13 +28,13 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Holds one in-flight call. A long-lived stream keeps its slot between calls.
 #[derive(Clone, Default)]
-struct Slot {
+struct CallSlot {
     /// The stream ID, or 0 if there is no stream.
     stream: u32,
     call: Call,
     began: Option<Instant>,
     streaming: bool,
-    accept: Option<Expected>,
+    accept: Option<ResponseCheck>,
     /// DATA bytes received; `reply` is parsed from the first of them.
     bytes: u64,
     reply: Reply,
@@ -48,7 +48,7 @@ struct Slot {
     rest: Vec<u8>,
 }
 
-impl Slot {
+impl CallSlot {
     /// Handles a chunk of a response, and parses the response once all of it, or a full frame, has arrived.
     #[inline]
     fn begin_reply(&mut self, payload: &[u8]) {
@@ -76,7 +76,7 @@ impl Slot {
 }
 
 /// The result of a call.
-pub struct Finished {
+pub struct CallResult {
     pub slot: usize,
     pub call: Call,
     pub began: Instant,
@@ -90,10 +90,10 @@ pub struct Finished {
 }
 
 pub struct Connection {
-    pub wire: Wire,
+    pub wire: Http2Connection,
     /// A cached block of OK trailers that only references the HPACK table; cleared when the table may change.
     known_ok: Vec<u8>,
-    fields: Fields,
+    fields: HeaderEncoder,
     started: bool,
     settings_received: bool,
     send_window: i64,
@@ -101,7 +101,7 @@ pub struct Connection {
     streams_max: usize,
     table_bytes: u32,
     next_stream: u32,
-    slots: Vec<Slot>,
+    slots: Vec<CallSlot>,
     /// The slot of each open stream, indexed by stream ID / 2 modulo the length.
     slot_by_stream: Vec<Option<usize>>,
     free: Vec<usize>,
@@ -125,12 +125,12 @@ fn token() -> Option<&'static str> {
 impl Connection {
     /// Connects and waits for the server's SETTINGS. `methods` is the number of templates that its calls use.
     pub fn open(address: SocketAddr, methods: usize, streams: usize) -> io::Result<Self> {
-        let wire = Wire::connect(address, INPUT_BYTES, STREAM_WINDOW)?;
+        let wire = Http2Connection::connect(address, INPUT_BYTES, STREAM_WINDOW)?;
         wire.socket().set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
         let mut connection = Self {
             wire,
             known_ok: Vec::with_capacity(64),
-            fields: Fields::new(address.to_string(), token(), methods, TABLE_BYTES as u32),
+            fields: HeaderEncoder::new(address.to_string(), token(), methods, TABLE_BYTES as u32),
             started: false,
             settings_received: false,
             send_window: INITIAL_WINDOW.into(),
@@ -138,7 +138,7 @@ impl Connection {
             streams_max: streams,
             table_bytes: TABLE_BYTES as u32,
             next_stream: 1,
-            slots: vec![Slot::default(); streams],
+            slots: vec![CallSlot::default(); streams],
             slot_by_stream: vec![None; (2 * streams).next_power_of_two()],
             free: (0..streams).rev().collect(),
             in_flight: 0,
@@ -150,7 +150,7 @@ impl Connection {
             connection.wire.flush()?;
         }
         if connection.table_bytes < TABLE_BYTES as u32 {
-            connection.fields = Fields::new(address.to_string(), token(), methods, connection.table_bytes);
+            connection.fields = HeaderEncoder::new(address.to_string(), token(), methods, connection.table_bytes);
         }
         connection.wire.socket().set_nonblocking(true)?;
         Ok(connection)
@@ -295,8 +295,8 @@ impl Connection {
         state.rest.drain(..sent);
     }
 
-    /// Reads once and calls `done` for every completed call.
-    pub fn receive(&mut self, done: &mut impl FnMut(Finished)) -> io::Result<()> {
+    /// Reads from the socket once and calls `done` for every completed call.
+    pub fn receive(&mut self, done: &mut impl FnMut(CallResult)) -> io::Result<()> {
         let Some(mut input) = self.wire.read()? else {
             // During the handshake the socket is blocking, so no data means that the read timed out.
             return match self.settings_received {
@@ -317,7 +317,7 @@ impl Connection {
         header: FrameHeader,
         payload: &[u8],
         now: Instant,
-        done: &mut impl FnMut(Finished),
+        done: &mut impl FnMut(CallResult),
     ) -> io::Result<()> {
         match header.kind {
             kind::DATA if !header.has(flag::PADDED) && !header.has(flag::END_STREAM) => {
@@ -363,7 +363,7 @@ impl Connection {
     }
 
     #[inline]
-    fn data(&mut self, stream: u32, payload: &[u8], now: Instant, done: &mut impl FnMut(Finished)) {
+    fn data(&mut self, stream: u32, payload: &[u8], now: Instant, done: &mut impl FnMut(CallResult)) {
         self.wire.take_from_window(payload.len());
         let Some(slot) = self.slot_of(stream) else {
             return;
@@ -407,7 +407,7 @@ impl Connection {
     }
 
     #[inline]
-    fn finish(&mut self, stream: u32, ok: bool, now: Instant, done: &mut impl FnMut(Finished)) -> io::Result<()> {
+    fn finish(&mut self, stream: u32, ok: bool, now: Instant, done: &mut impl FnMut(CallResult)) -> io::Result<()> {
         let Some(slot) = self.slot_of(stream) else {
             // RST_STREAM(NO_ERROR) may follow a whole reply.
             return Ok(());
@@ -428,17 +428,17 @@ impl Connection {
 
     /// Completes the call in `slot`.
     #[inline]
-    fn end(&mut self, slot: usize, ok: bool, now: Instant, done: &mut impl FnMut(Finished)) {
+    fn end(&mut self, slot: usize, ok: bool, now: Instant, done: &mut impl FnMut(CallResult)) {
         let state = &mut self.slots[slot];
         let Some(began) = state.began.take() else { return };
         let accepted = match state.accept {
-            Some(Expected::Bytes(least)) => state.bytes >= u64::from(least),
-            Some(Expected::Succeeded) => state.reply.second == 1,
-            Some(Expected::Decided) => state.bytes > 0,
-            Some(Expected::Alive) => state.reply.third > 0,
+            Some(ResponseCheck::Bytes(least)) => state.bytes >= u64::from(least),
+            Some(ResponseCheck::Succeeded) => state.reply.second == 1,
+            Some(ResponseCheck::Decided) => state.bytes > 0,
+            Some(ResponseCheck::Alive) => state.reply.third > 0,
             None => false,
         };
-        let finished = Finished {
+        let finished = CallResult {
             slot,
             call: state.call,
             began,
@@ -508,7 +508,7 @@ mod tests {
         write_prefix(&mut bytes, response.encoded_len());
         bytes.extend(response.encode_to_vec());
         for size in 1..=bytes.len() {
-            let mut slot = Slot::default();
+            let mut slot = CallSlot::default();
             for piece in bytes.chunks(size) {
                 slot.begin_reply(piece);
                 slot.bytes += piece.len() as u64;

@@ -11,21 +11,21 @@ const NEWEST: usize = 62;
 /// The entry of the first call's :path. It precedes the regular fields because pseudo-headers must come first.
 const FIRST_PATH: usize = 1;
 
-pub struct Fields {
+pub struct HeaderEncoder {
     authority: String,
     /// The regular fields shared by all methods: static table index (or 0), literal name (or empty), and value.
     shared: Vec<(u8, &'static str, String)>,
     indexed: bool,
-    /// Entries in the table.
+    /// The number of entries added to the server's dynamic table.
     inserted: usize,
-    /// Per path, its entry.
+    /// For each method path, its entry in the dynamic table.
     entries: Vec<Option<usize>>,
-    /// Per path, the block of later calls.
+    /// For each method path, the header block that calls after the first one send.
     blocks: Vec<Vec<u8>>,
 }
 
-impl Fields {
-    /// For a server that announced a table of `table_bytes`. `token` is the auth token, if any.
+impl HeaderEncoder {
+    /// Creates an encoder for a server whose HPACK table has `table_bytes`. `token` is the auth token, if any.
     pub fn new(authority: String, token: Option<&str>, paths: usize, table_bytes: u32) -> Self {
         let mut shared = vec![
             (31, "", "application/grpc".to_string()),
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn header_blocks_round_trip() {
         for (table, token) in [(4096, None), (0, None), (4096, Some("abc.1")), (0, Some("abc.1"))] {
-            let mut fields = Fields::new("127.0.0.1:2379".into(), token, 3, table);
+            let mut fields = HeaderEncoder::new("127.0.0.1:2379".into(), token, 3, table);
             let mut decoder = Decoder::new(table as usize);
             let mut list = HeaderList::new(4096);
             for which in [1, 1, 0, 1, 2, 0, 2, 1] {

@@ -1,7 +1,7 @@
 //! A group of connections that share a workload, a schedule and counters. The measured load is one group, and each
 //! background load is another.
 
-use super::connection::{Connection, Finished};
+use super::connection::{Connection, CallResult};
 use super::ready::Poller;
 use super::series;
 use super::template::{Call, Template};
@@ -14,7 +14,7 @@ use std::ops::AddAssign;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-/// The configuration of a group.
+/// The configuration of a connection group.
 pub struct GroupSpec {
     pub name: &'static str,
     pub workload: Box<dyn Workload>,
@@ -32,7 +32,7 @@ pub struct GroupSpec {
     pub deadline: Option<Duration>,
 }
 
-/// Counters for the whole run.
+/// A group's call counters, over the whole run.
 #[derive(Clone, Copy, Default)]
 pub struct Counters {
     pub started: u64,
@@ -66,15 +66,15 @@ impl AddAssign for Counters {
     }
 }
 
-pub struct Group {
+pub struct ConnectionGroup {
     pub name: &'static str,
     pub connections: Vec<Connection>,
     /// The maximum number of calls in flight per connection.
     streams: usize,
-    pub ledger: Ledger,
+    pub state: WorkloadState,
     /// Connections that may have free slots or unsent output.
     touched: Vec<usize>,
-    schedule: Schedule,
+    schedule: CallSchedule,
     message_bytes_max: usize,
     random: u64,
     total: u64,
@@ -85,7 +85,7 @@ pub struct Group {
 }
 
 /// A group's workload and its results.
-pub struct Ledger {
+pub struct WorkloadState {
     pub workload: Box<dyn Workload>,
     templates: Vec<Template>,
     /// Follow-up calls that are waiting to start.
@@ -97,8 +97,8 @@ pub struct Ledger {
     pub newest: i64,
 }
 
-/// When calls are due.
-struct Schedule {
+/// Tracks when a group's calls are due and when they time out.
+struct CallSchedule {
     /// The time between calls of an open loop.
     interval: Option<Duration>,
     due: Instant,
@@ -113,10 +113,10 @@ struct Schedule {
     blocked: bool,
 }
 
-impl Ledger {
+impl WorkloadState {
     /// Records a completed call. Returns the latency of the operation that it completes, if any.
     #[inline]
-    fn ended(&mut self, slot: usize, call: &Finished) -> Option<Duration> {
+    fn ended(&mut self, slot: usize, call: &CallResult) -> Option<Duration> {
         if !call.ok {
             let refused = call.refused && self.tolerates_refusals;
             self.counts.refused += u64::from(refused);
@@ -151,7 +151,7 @@ impl Ledger {
     }
 }
 
-impl Group {
+impl ConnectionGroup {
     pub fn open(part: GroupSpec, address: SocketAddr, seed: u64) -> io::Result<Self> {
         let templates = part.workload.templates().to_vec();
         let connections = (0..part.connections)
@@ -163,7 +163,7 @@ impl Group {
             connections,
             streams: part.streams,
             message_bytes_max: templates.iter().map(Template::length).max().unwrap_or_default(),
-            ledger: Ledger {
+            state: WorkloadState {
                 workload: part.workload,
                 templates,
                 pending: VecDeque::new(),
@@ -172,7 +172,7 @@ impl Group {
                 latency_ns: series::histogram()?,
                 newest: 0,
             },
-            schedule: Schedule {
+            schedule: CallSchedule {
                 interval: part.rate.map(|rate| Duration::from_secs_f64(1.0 / rate)),
                 due: Instant::now(),
                 end: None,
@@ -189,11 +189,11 @@ impl Group {
     }
 
     pub fn in_flight(&self) -> u64 {
-        let counts = &self.ledger.counts;
+        let counts = &self.state.counts;
         counts.started - counts.ok - counts.failed - counts.refused - counts.timed_out
     }
 
-    /// Whether calls are due at a rate.
+    /// Whether the group starts calls at a fixed rate (open loop).
     pub fn is_open_loop(&self) -> bool {
         self.schedule.interval.is_some()
     }
@@ -207,7 +207,7 @@ impl Group {
     pub fn has_ended(&self) -> bool {
         let Some(end) = self.schedule.end else { return false };
         let may_start = self.is_call_due(end) && !self.schedule.blocked;
-        let has_more = self.is_open_loop() && (may_start || !self.ledger.pending.is_empty());
+        let has_more = self.is_open_loop() && (may_start || !self.state.pending.is_empty());
         self.in_flight() == 0 && !has_more
     }
 
@@ -220,7 +220,7 @@ impl Group {
     pub fn drop_overdue(&mut self, now: Instant) {
         while self.is_open_loop() && self.is_call_due(now) {
             let waited = now.saturating_duration_since(self.schedule.due);
-            self.ledger.latency_ns.saturating_record(waited.as_nanos() as u64);
+            self.state.latency_ns.saturating_record(waited.as_nanos() as u64);
             self.schedule.due += self.schedule.interval.unwrap_or_default();
         }
     }
@@ -245,7 +245,7 @@ impl Group {
         {
             self.schedule.awaited.pop_front();
             if self.connections[which].time_out(slot, stream) {
-                self.ledger.counts.timed_out += 1;
+                self.state.counts.timed_out += 1;
                 self.touch(which);
             }
         }
@@ -277,7 +277,7 @@ impl Group {
     /// revision.
     pub fn start_calls(&mut self, began: bool, newest: i64, now: Instant) {
         let is_over = self.schedule.end.is_some() && !self.is_open_loop();
-        if is_over || !began && self.ledger.workload.is_prepared() {
+        if is_over || !began && self.state.workload.is_prepared() {
             return;
         }
         self.start_pending(now);
@@ -287,7 +287,7 @@ impl Group {
             self.start_free(newest, now);
         }
         self.start_pending(now);
-        self.exhausted &= self.in_flight() == 0 && self.ledger.pending.is_empty();
+        self.exhausted &= self.in_flight() == 0 && self.state.pending.is_empty();
     }
 
     /// Closed loop: fills the free slots of each touched connection.
@@ -329,7 +329,7 @@ impl Group {
     /// With a deadline, calls that become due while all streams are busy are skipped instead of queued.
     fn skip_due(&mut self, now: Instant) {
         while self.schedule.deadline.is_some() && self.is_call_due(now) {
-            self.ledger.counts.skipped += 1;
+            self.state.counts.skipped += 1;
             self.schedule.due += self.schedule.interval.unwrap_or_default();
         }
     }
@@ -346,10 +346,10 @@ impl Group {
             due,
             newest,
         };
-        let Some(call) = self.ledger.workload.next(turn) else {
+        let Some(call) = self.state.workload.next(turn) else {
             return false;
         };
-        self.ledger.collect_follow_ups();
+        self.state.collect_follow_ups();
         self.begun += 1;
         self.start(which, slot, call, due);
         true
@@ -357,8 +357,8 @@ impl Group {
 
     /// Starts the follow-up calls whose slots can send.
     fn start_pending(&mut self, now: Instant) {
-        for _ in 0..self.ledger.pending.len() {
-            let Some((slot, call)) = self.ledger.pending.pop_front() else {
+        for _ in 0..self.state.pending.len() {
+            let Some((slot, call)) = self.state.pending.pop_front() else {
                 return;
             };
             let (which, local_slot) = (slot / self.streams, slot % self.streams);
@@ -366,22 +366,22 @@ impl Group {
                 self.start(which, local_slot, call, now);
                 self.touched.push(which);
             } else {
-                self.ledger.pending.push_back((slot, call));
+                self.state.pending.push_back((slot, call));
             }
         }
     }
 
     #[inline]
     fn start(&mut self, which: usize, slot: usize, call: Call, began: Instant) {
-        self.ledger.counts.started += 1;
+        self.state.counts.started += 1;
         let stream =
-            self.connections[which].start(slot, &self.ledger.templates[call.template], call, self.random, began);
+            self.connections[which].start(slot, &self.state.templates[call.template], call, self.random, began);
         if let Some(deadline) = self.schedule.deadline {
             self.schedule.awaited.push_back((began + deadline, which, slot, stream));
         }
     }
 
-    /// splitmix64.
+    /// The next pseudo-random number (splitmix64).
     #[inline]
     fn next_random(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -394,12 +394,12 @@ impl Group {
     /// Reads once from a connection. `latency` is called for each completed operation; if `None`, no latency is
     /// recorded.
     pub fn receive(&mut self, which: usize, mut latency: Option<impl FnMut(u64)>) -> io::Result<()> {
-        let (ledger, first_slot) = (&mut self.ledger, which * self.streams);
-        self.connections[which].receive(&mut |call: Finished| {
-            let took = ledger.ended(first_slot + call.slot, &call);
+        let (state, first_slot) = (&mut self.state, which * self.streams);
+        self.connections[which].receive(&mut |call: CallResult| {
+            let took = state.ended(first_slot + call.slot, &call);
             if let (Some(took), Some(latency)) = (took, &mut latency) {
                 let latency_ns = took.as_nanos() as u64;
-                ledger.latency_ns.saturating_record(latency_ns);
+                state.latency_ns.saturating_record(latency_ns);
                 latency(latency_ns);
             }
         })

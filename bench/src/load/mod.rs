@@ -19,11 +19,11 @@ mod watchers;
 pub mod workload;
 
 use connection::Connection;
-use group::{Counters, Group, GroupSpec};
+use group::{Counters, ConnectionGroup, GroupSpec};
 use hdrhistogram::Histogram;
 use process::cpu_time;
 use ready::Poller;
-use series::{Second, Series};
+use series::{PerSecondStats, TimeSeries};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
@@ -38,19 +38,19 @@ const LATENCY_NS_MAX: u64 = 600_000_000_000;
 /// How often the revision is polled while leases expire after a run.
 const REVISION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// When a run ends.
+/// The condition that ends a run.
 #[derive(Clone, Copy, Debug)]
-pub enum Until {
-    /// After a warm-up and a measurement of these lengths.
+pub enum StopCondition {
+    /// Stop after a warm-up and a measurement of these lengths.
     Elapsed { warm_up: Duration, measured: Duration },
-    /// When the workload has no more calls and all have completed.
+    /// Stop when the workload has no more calls and all have completed.
     Exhausted,
 }
 
 #[derive(Clone, Debug)]
 pub struct Options {
     pub address: SocketAddr,
-    pub until: Until,
+    pub until: StopCondition,
     pub seed: u64,
     /// The server's process.
     pub process: Option<process::Processes>,
@@ -61,11 +61,11 @@ pub struct Options {
 /// The results of a run. Times cover the measurement; `finished`, `failed` and `expected` cover the whole run.
 pub struct Report {
     pub measured: u64,
-    /// Bytes of the replies.
+    /// Total size of the responses, in bytes.
     pub bytes: u64,
     pub elapsed: Duration,
     pub latency_ns: Histogram<u64>,
-    pub series: Vec<Second>,
+    pub series: Vec<PerSecondStats>,
     pub server_cpu: Option<Duration>,
     pub client_cpu: Duration,
     pub finished: u64,
@@ -78,7 +78,7 @@ pub struct Report {
     pub expected: u64,
     /// Calls that timed out in flight, whose writes may or may not have been applied.
     pub unknown: u64,
-    /// An additional field from the workload.
+    /// The name and value of a workload-specific metric.
     pub extra_metric: Option<(&'static str, u64)>,
     pub background: Vec<BackgroundReport>,
     /// Events received by the background watches.
@@ -95,28 +95,28 @@ pub struct BackgroundReport {
     pub latency_ns: Histogram<u64>,
 }
 
-/// The counters at one instant.
+/// The call, event and CPU counters at one instant.
 #[derive(Clone)]
-struct Sample {
+struct CounterSample {
     at: Instant,
-    /// By group.
+    /// The counters of each connection group.
     counts: Vec<Counters>,
     events: u64,
     server_cpu: Option<Duration>,
     client_cpu: Duration,
 }
 
-struct Run<'a> {
+struct LoadRun<'a> {
     options: &'a Options,
     /// The first group is the measured one.
-    groups: Vec<Group>,
+    groups: Vec<ConnectionGroup>,
     watchers: Watchers,
     /// The group and connection of each epoll token. Watchers use the index after the last group.
     sockets_by_token: Vec<(usize, usize)>,
     ready: Poller,
     /// Whether each socket is polled for writability, by token.
     full: Vec<bool>,
-    series: Series,
+    series: TimeSeries,
     newest: i64,
     began: Option<Instant>,
     /// When the measurement ended.
@@ -126,7 +126,7 @@ struct Run<'a> {
 /// Runs the load. The first groups of all threads are measured together; the first thread also runs background groups.
 pub fn run(options: &Options, threads: Vec<Vec<GroupSpec>>) -> io::Result<Report> {
     let before = revision(options.address)?;
-    let open = |(thread, parts)| Run::open(options, parts, options.seed + ((thread as u64) << 48), before);
+    let open = |(thread, parts)| LoadRun::open(options, parts, options.seed + ((thread as u64) << 48), before);
     let runs = threads
         .into_iter()
         .enumerate()
@@ -146,11 +146,11 @@ pub fn run(options: &Options, threads: Vec<Vec<GroupSpec>>) -> io::Result<Report
         from.counts[0] += other_from.counts[0];
         to.counts[0] += other_to.counts[0];
     }
-    let sum = |count: fn(&Counters) -> u64| run.groups.iter().map(|group| count(&group.ledger.counts)).sum::<u64>();
+    let sum = |count: fn(&Counters) -> u64| run.groups.iter().map(|group| count(&group.state.counts)).sum::<u64>();
     let expiry_revisions = run
         .groups
         .iter()
-        .map(|group| group.ledger.workload.expiry_revisions())
+        .map(|group| group.state.workload.expiry_revisions())
         .sum::<u64>();
     let expected = sum(|counts| counts.expected) + expiry_revisions;
     let drained = match expiry_revisions {
@@ -167,7 +167,7 @@ pub fn run(options: &Options, threads: Vec<Vec<GroupSpec>>) -> io::Result<Report
         name: group.name,
         measured: to.counts[at + 1].measured - from.counts[at + 1].measured,
         bytes: to.counts[at + 1].bytes - from.counts[at + 1].bytes,
-        latency_ns: group.ledger.latency_ns,
+        latency_ns: group.state.latency_ns,
     });
     Ok(Report {
         measured: to.counts[0].measured - from.counts[0].measured,
@@ -178,8 +178,8 @@ pub fn run(options: &Options, threads: Vec<Vec<GroupSpec>>) -> io::Result<Report
             .zip(from.server_cpu)
             .map(|(to, from)| to.saturating_sub(from)),
         client_cpu: to.client_cpu.saturating_sub(from.client_cpu),
-        extra_metric: main.ledger.workload.extra_metric(),
-        latency_ns: main.ledger.latency_ns,
+        extra_metric: main.state.workload.extra_metric(),
+        latency_ns: main.state.latency_ns,
         series: run.series.seconds,
         finished,
         failed,
@@ -246,12 +246,12 @@ fn stall_error() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, format!("no response for {STALL_TIMEOUT:?}"))
 }
 
-impl<'a> Run<'a> {
-    fn open(options: &'a Options, parts: Vec<GroupSpec>, seed: u64, newest: i64) -> io::Result<Run<'a>> {
+impl<'a> LoadRun<'a> {
+    fn open(options: &'a Options, parts: Vec<GroupSpec>, seed: u64, newest: i64) -> io::Result<LoadRun<'a>> {
         let opened = parts
             .into_iter()
             .enumerate()
-            .map(|(at, part)| Group::open(part, options.address, seed + ((at as u64) << 32)));
+            .map(|(at, part)| ConnectionGroup::open(part, options.address, seed + ((at as u64) << 32)));
         let groups = opened.collect::<io::Result<Vec<_>>>()?;
         let watchers = Watchers::open(options.address, options.watchers)?;
         let ready = Poller::new()?;
@@ -266,14 +266,14 @@ impl<'a> Run<'a> {
             ready.add(socket.as_fd(), sockets_by_token.len())?;
             sockets_by_token.push(owner);
         }
-        Ok(Run {
+        Ok(LoadRun {
             options,
             full: vec![false; sockets_by_token.len()],
             groups,
             watchers,
             sockets_by_token,
             ready,
-            series: Series::new(options.process)?,
+            series: TimeSeries::new(options.process)?,
             newest,
             began: None,
             ended: None,
@@ -281,8 +281,8 @@ impl<'a> Run<'a> {
     }
 
     /// Merges another thread's results.
-    fn merge(&mut self, other: Run<'_>) -> io::Result<()> {
-        let (ours, theirs) = (&mut self.groups[0].ledger, &other.groups[0].ledger);
+    fn merge(&mut self, other: LoadRun<'_>) -> io::Result<()> {
+        let (ours, theirs) = (&mut self.groups[0].state, &other.groups[0].state);
         ours.counts += theirs.counts;
         ours.latency_ns.add(&theirs.latency_ns).map_err(io::Error::other)?;
         for (second, other) in self.series.seconds.iter_mut().zip(&other.series.seconds) {
@@ -292,7 +292,7 @@ impl<'a> Run<'a> {
     }
 
     /// Runs the load, then drains the calls in flight. Returns the samples at the start and end of the measurement.
-    fn drive(mut self) -> io::Result<(Run<'a>, Sample, Sample)> {
+    fn drive(mut self) -> io::Result<(LoadRun<'a>, CounterSample, CounterSample)> {
         let (mut from, mut to) = (None, None);
         let mut events = Vec::new();
         let mut last_activity = Instant::now();
@@ -300,14 +300,14 @@ impl<'a> Run<'a> {
         loop {
             let now = Instant::now();
             let main = &self.groups[0];
-            let may_sample = main.is_open_loop() || main.ledger.counts.measured > measured;
-            measured = main.ledger.counts.measured;
-            if self.began.is_none() && self.groups.iter().all(|group| group.ledger.workload.is_prepared()) {
+            let may_sample = main.is_open_loop() || main.state.counts.measured > measured;
+            measured = main.state.counts.measured;
+            if self.began.is_none() && self.groups.iter().all(|group| group.state.workload.is_prepared()) {
                 self.began = Some(now);
                 self.groups.iter_mut().for_each(|group| group.begin(now));
             }
             if from.is_none() && self.has_warmed_up(now, may_sample) {
-                self.groups.iter_mut().for_each(|group| group.ledger.latency_ns.reset());
+                self.groups.iter_mut().for_each(|group| group.state.latency_ns.reset());
                 from = Some(self.sample(now)?);
                 self.series.begin(now)?;
             }
@@ -320,7 +320,7 @@ impl<'a> Run<'a> {
                 }
             }
             if let (Some(from), Some(to)) = (&from, &to) {
-                if self.groups.iter().all(Group::has_ended) && self.watchers.received_all(self.changes())? {
+                if self.groups.iter().all(ConnectionGroup::has_ended) && self.watchers.received_all(self.changes())? {
                     let (from, to) = (from.clone(), to.clone());
                     return Ok((self, from, to));
                 }
@@ -336,7 +336,7 @@ impl<'a> Run<'a> {
             if self.ended.is_none()
                 && self.groups[0].exhausted
                 && self.began.is_some()
-                && matches!(self.options.until, Until::Elapsed { .. })
+                && matches!(self.options.until, StopCondition::Elapsed { .. })
             {
                 return Err(io::Error::other("the workload has no call to make"));
             }
@@ -355,34 +355,34 @@ impl<'a> Run<'a> {
     }
 
     fn in_flight(&self) -> u64 {
-        self.groups.iter().map(Group::in_flight).sum()
+        self.groups.iter().map(ConnectionGroup::in_flight).sum()
     }
 
     fn changes(&self) -> u64 {
-        self.groups.iter().map(|group| group.ledger.counts.changes).sum()
+        self.groups.iter().map(|group| group.state.counts.changes).sum()
     }
 
     /// Whether the warm-up is over. Unless `may_sample` is set, it is extended by up to `STALL_TIMEOUT`.
     fn has_warmed_up(&self, now: Instant, may_sample: bool) -> bool {
         let Some(began) = self.began else { return false };
         match self.options.until {
-            Until::Elapsed { warm_up, .. } => now - began >= warm_up + grace(may_sample),
-            Until::Exhausted => true,
+            StopCondition::Elapsed { warm_up, .. } => now - began >= warm_up + grace(may_sample),
+            StopCondition::Exhausted => true,
         }
     }
 
-    /// Whether the measurement is over, by the same rule. If the server was stalled throughout, it continues until a
-    /// call completes.
-    fn is_measured(&self, from: &Sample, now: Instant, may_sample: bool) -> bool {
+    /// Whether the measurement is over. Unless `may_sample` is set, it is extended as the warm-up is. If the server was
+    /// stalled throughout, the measurement continues until a call completes.
+    fn is_measured(&self, from: &CounterSample, now: Instant, may_sample: bool) -> bool {
         let ended = |counts: &Counters| counts.measured + counts.failed + counts.refused + counts.timed_out;
-        let may_sample = may_sample && ended(&self.groups[0].ledger.counts) > ended(&from.counts[0]);
+        let may_sample = may_sample && ended(&self.groups[0].state.counts) > ended(&from.counts[0]);
         match self.options.until {
-            Until::Elapsed { measured, .. } => now - from.at >= measured + grace(may_sample),
-            Until::Exhausted => self.groups[0].exhausted,
+            StopCondition::Elapsed { measured, .. } => now - from.at >= measured + grace(may_sample),
+            StopCondition::Exhausted => self.groups[0].exhausted,
         }
     }
 
-    /// Sends what the groups have queued.
+    /// Sends the queued output of all connections.
     fn flush(&mut self) -> io::Result<()> {
         let mut first = 0;
         for group in &mut self.groups {
@@ -413,7 +413,7 @@ impl<'a> Run<'a> {
                     }
                 });
                 group.receive(which, latency)?;
-                self.newest = self.newest.max(group.ledger.newest);
+                self.newest = self.newest.max(group.state.newest);
             }
             group.touch(which);
         }
@@ -429,7 +429,7 @@ impl<'a> Run<'a> {
         if self.ended.is_some() || self.began.is_none() {
             return longest;
         }
-        let due = self.groups.iter().filter_map(Group::next_due).min();
+        let due = self.groups.iter().filter_map(ConnectionGroup::next_due).min();
         match due {
             Some(due) => due
                 .saturating_duration_since(Instant::now())
@@ -438,10 +438,10 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn sample(&self, at: Instant) -> io::Result<Sample> {
-        Ok(Sample {
+    fn sample(&self, at: Instant) -> io::Result<CounterSample> {
+        Ok(CounterSample {
             at,
-            counts: self.groups.iter().map(|group| group.ledger.counts).collect(),
+            counts: self.groups.iter().map(|group| group.state.counts).collect(),
             events: self.watchers.events,
             server_cpu: self.options.process.map(cpu_time).transpose()?,
             client_cpu: cpu_time(std::process::id())?,

@@ -1,6 +1,6 @@
 //! Extracts the few response fields that workloads and their checks need, without decoding the whole message.
 
-/// The start of a reply message.
+/// The fields parsed from the start of a response message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reply {
     /// The header's revision; 0 if there is none.

@@ -10,8 +10,8 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// One second of a run.
-pub struct Second {
+/// The statistics of one second of a run.
+pub struct PerSecondStats {
     /// The time since the measurement began.
     pub at: Duration,
     pub calls: u64,
@@ -23,9 +23,9 @@ pub struct Second {
     pub resident_bytes: Option<u64>,
 }
 
-impl Second {
+impl PerSecondStats {
     /// Merges the same second of another thread. Each percentile becomes the higher of the two.
-    pub fn merge(&mut self, other: &Second) {
+    pub fn merge(&mut self, other: &PerSecondStats) {
         self.calls += other.calls;
         self.p50_ns = self.p50_ns.max(other.p50_ns);
         self.p99_ns = self.p99_ns.max(other.p99_ns);
@@ -72,16 +72,16 @@ pub fn store(latency_ns: &Histogram<u64>, path: &Path) -> io::Result<()> {
         .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
 }
 
-pub struct Series {
+pub struct TimeSeries {
     process: Option<Processes>,
-    pub seconds: Vec<Second>,
+    pub seconds: Vec<PerSecondStats>,
     latency_ns: Histogram<u64>,
     began: Option<Instant>,
     ticked: Instant,
     server_cpu: Option<Duration>,
 }
 
-impl Series {
+impl TimeSeries {
     pub fn new(process: Option<Processes>) -> io::Result<Self> {
         Ok(Self {
             process,
@@ -114,7 +114,7 @@ impl Series {
         }
         let Some(began) = self.began else { return Ok(()) };
         let cpu = self.process.map(cpu_time).transpose()?;
-        self.seconds.push(Second {
+        self.seconds.push(PerSecondStats {
             at: now - began,
             calls: self.latency_ns.len(),
             p50_ns: self.latency_ns.value_at_quantile(0.5),
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn each_second_is_counted_separately() {
-        let mut series = Series::new(Some(std::process::id().into())).unwrap();
+        let mut series = TimeSeries::new(Some(std::process::id().into())).unwrap();
         let began = Instant::now();
         series.record(5);
         series.begin(began).unwrap();

@@ -4,7 +4,7 @@
 //! varints. Each call overwrites them in place.
 
 use super::reply::Reply;
-use crate::noise::Noise;
+use crate::noise::SeededRng;
 use prost::Message;
 use ringd::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use ringd::proto::etcdserverpb::request_op::Request;
@@ -33,12 +33,12 @@ const PADDING: u8 = b'v';
 /// The first integer placeholder; the others count down from it. Its nine-byte varint has space for any 63-bit number.
 const NUMBER: i64 = 0x5a5a_5a5a_5a5a_5a5a;
 const NUMBER_LENGTH: usize = 9;
-/// Seconds; longer than any run.
+/// The TTL in seconds of leases that must outlast any run.
 pub const LEASE_TTL: i64 = 36_000;
 
 /// A field that is overwritten for each call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Patch {
+enum PatchedField {
     /// The key at this offset from the call's key.
     Key(u64),
     End,
@@ -50,8 +50,8 @@ enum Patch {
 
 /// The check that a response must pass, in addition to status OK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expected {
-    /// At least this many bytes.
+pub enum ResponseCheck {
+    /// The response has at least this many bytes.
     Bytes(u32),
     /// A Txn that succeeded.
     Succeeded,
@@ -64,16 +64,16 @@ pub enum Expected {
 /// A pre-encoded request.
 #[derive(Clone, Debug)]
 pub struct Template {
-    /// The method's path.
+    /// The gRPC method's path.
     pub path: &'static str,
     message: Vec<u8>,
-    patches: Vec<(usize, Patch)>,
+    patches: Vec<(usize, PatchedField)>,
     /// Whether calls are messages on one long-lived stream, each with one response message.
     pub streaming: bool,
-    pub accept: Expected,
+    pub accept: ResponseCheck,
     /// How many revisions a call creates.
     pub revisions: u64,
-    /// How many keys it changes.
+    /// How many keys a call changes.
     pub changes: u64,
 }
 
@@ -115,25 +115,25 @@ impl Template {
                 .parse()
                 .ok()?
             {
-                END_MARK => Some((digits, Patch::End)),
-                key => Some((digits, Patch::Key(key))),
+                END_MARK => Some((digits, PatchedField::End)),
+                key => Some((digits, PatchedField::Key(key))),
             }
         });
         let stamps = offsets(STAMP.to_vec()).map(|offset| {
             let padding = message[offset + STAMP.len()..]
                 .iter()
                 .take_while(|byte| **byte == PADDING);
-            (offset, Patch::Value(STAMP.len() + padding.count()))
+            (offset, PatchedField::Value(STAMP.len() + padding.count()))
         });
         let numbers = (0..NUMBERS_PER_CALL)
-            .flat_map(|which| offsets(number_mark(which)).map(move |offset| (offset, Patch::Number(which))));
+            .flat_map(|which| offsets(number_mark(which)).map(move |offset| (offset, PatchedField::Number(which))));
         let patches = keys.chain(stamps).chain(numbers).collect();
         Self {
             path,
             message,
             patches,
             streaming: false,
-            accept: Expected::Bytes(1),
+            accept: ResponseCheck::Bytes(1),
             revisions: 0,
             changes: 0,
         }
@@ -143,7 +143,7 @@ impl Template {
         self.writes_keys(1)
     }
 
-    /// In one revision.
+    /// Declares that each call changes `changes` keys in one revision.
     fn writes_keys(self, changes: u64) -> Self {
         Self {
             revisions: u64::from(changes > 0),
@@ -152,7 +152,7 @@ impl Template {
         }
     }
 
-    fn accept(self, accept: Expected) -> Self {
+    fn accept(self, accept: ResponseCheck) -> Self {
         Self { accept, ..self }
     }
 
@@ -173,7 +173,7 @@ impl Template {
             serializable,
             ..Default::default()
         };
-        Self::new("/etcdserverpb.KV/Range", &request).accept(Expected::Bytes(value_bytes as u32))
+        Self::new("/etcdserverpb.KV/Range", &request).accept(ResponseCheck::Bytes(value_bytes as u32))
     }
 
     /// A count-only get of the call's key, whose response is small regardless of the value.
@@ -186,7 +186,7 @@ impl Template {
     }
 
     /// A range from the call's key that must return at least `rows` keys.
-    pub fn list(list: List, rows: u64) -> Self {
+    pub fn list(list: ListOptions, rows: u64) -> Self {
         let end = match list.has_end {
             true => key_of(END_MARK),
             false => KEYS_END.to_vec(),
@@ -207,7 +207,7 @@ impl Template {
             "/etcdserverpb.KV/Range"
         };
         let least = (rows * list.row_bytes).clamp(1, u64::from(u32::MAX));
-        Self::new(path, &request).accept(Expected::Bytes(least as u32))
+        Self::new(path, &request).accept(ResponseCheck::Bytes(least as u32))
     }
 
     /// A watch on the call's key range from revision `number`, with an apiserver's options. It stays open once created,
@@ -226,7 +226,7 @@ impl Template {
         };
         Self {
             streaming: true,
-            ..Self::new("/etcdserverpb.Watch/Watch", &request).accept(Expected::Alive)
+            ..Self::new("/etcdserverpb.Watch/Watch", &request).accept(ResponseCheck::Alive)
         }
     }
 
@@ -234,7 +234,7 @@ impl Template {
     pub fn txn_put(operations: usize, value_bytes: usize) -> Self {
         let puts = (0..operations as u64).map(|at| Request::RequestPut(put(at, value_bytes, 0)));
         Self::new("/etcdserverpb.KV/Txn", &txn(vec![], puts.collect(), vec![]))
-            .accept(Expected::Succeeded)
+            .accept(ResponseCheck::Succeeded)
             .writes_keys(operations as u64)
     }
 
@@ -252,7 +252,7 @@ impl Template {
             "/etcdserverpb.KV/Txn",
             &txn(vec![], vec![Request::RequestRange(get)], vec![]),
         )
-        .accept(Expected::Succeeded)
+        .accept(ResponseCheck::Succeeded)
     }
 
     /// The commit of a software transaction, as in etcd's `concurrency.STM`: if `keys` consecutive keys still have the
@@ -262,7 +262,7 @@ impl Template {
         let puts = (0..writes as u64).map(|at| Request::RequestPut(put(at, value_bytes, 0)));
         let gets = (0..keys as u64).map(|at| Request::RequestRange(get(at)));
         Self::new("/etcdserverpb.KV/Txn", &txn(compares, puts.collect(), gets.collect()))
-            .accept(Expected::Decided)
+            .accept(ResponseCheck::Decided)
             .writes_keys(writes as u64)
     }
 
@@ -281,7 +281,7 @@ impl Template {
         let put = Request::RequestPut(put(0, value_bytes, 0));
         let request = txn(vec![unchanged(0)], vec![put], vec![Request::RequestRange(get(0))]);
         Self::new("/etcdserverpb.KV/Txn", &request)
-            .accept(Expected::Succeeded)
+            .accept(ResponseCheck::Succeeded)
             .writes()
     }
 
@@ -293,14 +293,14 @@ impl Template {
         });
         let request = txn(vec![unchanged(0)], vec![delete], vec![Request::RequestRange(get(0))]);
         Self::new("/etcdserverpb.KV/Txn", &request)
-            .accept(Expected::Succeeded)
+            .accept(ResponseCheck::Succeeded)
             .writes()
     }
 
     /// Grants the lease `number` with a TTL in seconds.
     pub fn lease_grant(ttl_s: i64) -> Self {
         let request = LeaseGrantRequest { ttl: ttl_s, id: NUMBER };
-        Self::new("/etcdserverpb.Lease/LeaseGrant", &request).accept(Expected::Alive)
+        Self::new("/etcdserverpb.Lease/LeaseGrant", &request).accept(ResponseCheck::Alive)
     }
 
     /// Revokes the lease `number`; `keys` is whether it has a key attached.
@@ -317,16 +317,16 @@ impl Template {
         );
         Self {
             streaming: true,
-            ..template.accept(Expected::Alive)
+            ..template.accept(ResponseCheck::Alive)
         }
     }
 
     /// Whether a successful response means that the writes were applied.
     pub fn has_changed(&self, reply: &Reply) -> bool {
-        self.accept != Expected::Decided || reply.second == 1
+        self.accept != ResponseCheck::Decided || reply.second == 1
     }
 
-    /// Bytes of a call's message.
+    /// The length of the request message, in bytes.
     pub fn length(&self) -> usize {
         self.message.len()
     }
@@ -339,16 +339,16 @@ impl Template {
         for &(offset, patch) in &self.patches {
             let part = &mut out[start + offset..];
             match patch {
-                Patch::Key(delta) => write_digits(&mut part[..KEY_DIGITS], call.key + delta),
-                Patch::End => write_digits(&mut part[..KEY_DIGITS], call.end),
-                Patch::Value(length) => {
+                PatchedField::Key(delta) => write_digits(&mut part[..KEY_DIGITS], call.key + delta),
+                PatchedField::End => write_digits(&mut part[..KEY_DIGITS], call.end),
+                PatchedField::Value(length) => {
                     part[..STAMP.len()].copy_from_slice(&stamp.to_le_bytes());
                     write_text(
                         &mut part[STAMP.len()..length],
-                        Noise::of(&[stamp, call.key, offset as u64]),
+                        SeededRng::of(&[stamp, call.key, offset as u64]),
                     );
                 }
-                Patch::Number(which) => write_number(&mut part[..NUMBER_LENGTH], call.number(which)),
+                PatchedField::Number(which) => write_number(&mut part[..NUMBER_LENGTH], call.number(which)),
             }
         }
     }
@@ -356,15 +356,15 @@ impl Template {
 
 /// The options of a list request.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct List {
+pub struct ListOptions {
     pub serializable: bool,
     /// The maximum number of keys; 0 for no limit.
     pub limit: u64,
     /// Whether to use RangeStream.
     pub stream: bool,
-    /// Whether it stops at the call's range end instead of covering all keys.
+    /// Whether the list stops at the call's range end instead of covering all keys.
     pub has_end: bool,
-    /// Whether it reads at revision `number`, where 0 is the latest.
+    /// Whether the list reads at the revision `Call::number`, where 0 is the latest.
     pub at_revision: bool,
     pub projection: Projection,
     /// The minimum response size per key.
@@ -429,7 +429,7 @@ fn txn(compare: Vec<Compare>, then: Vec<Request>, otherwise: Vec<Request>) -> Tx
     }
 }
 
-/// The key with this number.
+/// The benchmark key with the index `number`.
 pub fn key_of(number: u64) -> Vec<u8> {
     let mut key = KEY_PREFIX.to_vec();
     key.resize(KEY_PREFIX.len() + KEY_DIGITS, b'0');
@@ -437,9 +437,10 @@ pub fn key_of(number: u64) -> Vec<u8> {
     key
 }
 
-/// Random characters of six bits each. They compress 1.3 times at best, like Kubernetes' small objects.
+/// Fills `text` with random characters of six bits each. They compress 1.3 times at best, like Kubernetes' small
+/// objects.
 #[inline]
-fn write_text(text: &mut [u8], mut noise: Noise) {
+fn write_text(text: &mut [u8], mut noise: SeededRng) {
     noise.fill(text);
     for byte in text {
         *byte = b'0' + (*byte & 63);
@@ -526,10 +527,10 @@ mod tests {
 
     #[test]
     fn list_range_covers_the_last_key() {
-        let list = List {
+        let list = ListOptions {
             serializable: true,
             limit: 500,
-            ..List::default()
+            ..ListOptions::default()
         };
         let request = RangeRequest::decode(&written(&Template::list(list, 0), 0, 0)[..]).unwrap();
         assert!(request.range_end[..] > key_of(999_999_999)[..] && request.range_end.len() == KEY_PREFIX.len());
@@ -538,11 +539,11 @@ mod tests {
 
     #[test]
     fn page_and_watch_are_patched_with_range_end_and_revision() {
-        let list = List {
+        let list = ListOptions {
             has_end: true,
             at_revision: true,
             projection: Projection::Keys,
-            ..List::default()
+            ..ListOptions::default()
         };
         for revision in [0, 77] {
             let request = RangeRequest::decode(&written(&Template::list(list, 0), 20, revision)[..]).unwrap();

@@ -3,28 +3,28 @@
 
 use super::template::{KEYS_END, key_of};
 use super::{STALL_TIMEOUT, ready::Poller, stall_error};
-use crate::watch::streams::Streams;
+use crate::watch::streams::WatchStreams;
 use ringd::proto::etcdserverpb::WatchCreateRequest;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 
-/// Streams on one connection.
+/// The number of watch streams per connection.
 const STREAMS: usize = 100;
 
 pub struct Watchers {
-    pub connections: Vec<Streams>,
+    pub connections: Vec<WatchStreams>,
     pub count: usize,
     pub events: u64,
 }
 
 impl Watchers {
-    /// Connects, and waits until all are created.
+    /// Connects, and waits until all `count` watches are created.
     pub fn open(address: SocketAddr, count: usize) -> io::Result<Self> {
         let mut ready = Poller::new()?;
         let mut connections = Vec::new();
         for which in 0..count.div_ceil(STREAMS) {
-            let mut connection = Streams::open(address)?;
+            let mut connection = WatchStreams::open(address)?;
             for _ in 0..STREAMS.min(count - which * STREAMS) {
                 connection.watch(vec![WatchCreateRequest {
                     key: key_of(0).into(),
@@ -58,7 +58,7 @@ impl Watchers {
         Ok(watchers)
     }
 
-    /// Reads once.
+    /// Reads once from the connection `which`.
     pub fn receive(&mut self, which: usize) -> io::Result<()> {
         let events = &mut self.events;
         self.connections[which].receive(&mut |_| *events += 1)

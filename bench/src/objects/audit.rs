@@ -9,8 +9,8 @@ use std::time::Instant;
 
 /// An acknowledged update of a pod.
 #[derive(Clone, Copy)]
-pub struct Write {
-    /// The event that every watch must receive for it.
+pub struct AcknowledgedWrite {
+    /// The event that every watch must receive for this write.
     pub event: Event,
     pub submitted: Instant,
     pub acknowledged: Instant,
@@ -18,7 +18,7 @@ pub struct Write {
 }
 
 #[derive(Default)]
-struct Watch {
+struct WatchProgress {
     start_revision: i64,
     /// The revision of the last event received.
     received: i64,
@@ -27,21 +27,21 @@ struct Watch {
     unchecked: VecDeque<(Event, Instant)>,
 }
 
-pub struct Audit {
+pub struct EventAudit {
     first_revision: i64,
-    /// By revision, from `first_revision` on. Heartbeats leave gaps.
-    writes: Vec<Option<Write>>,
-    watches: Vec<Watch>,
+    /// The acknowledged writes, indexed by revision from `first_revision` on. Heartbeats leave gaps.
+    writes: Vec<Option<AcknowledgedWrite>>,
+    watches: Vec<WatchProgress>,
     pub since_submission: Histogram<u64>,
     pub since_acknowledgement: Histogram<u64>,
 }
 
-impl Audit {
-    pub fn new(first_revision: i64, watches: usize) -> io::Result<Audit> {
-        let mut audit = Audit {
+impl EventAudit {
+    pub fn new(first_revision: i64, watches: usize) -> io::Result<EventAudit> {
+        let mut audit = EventAudit {
             first_revision,
             writes: Vec::new(),
-            watches: (0..watches).map(|_| Watch::default()).collect(),
+            watches: (0..watches).map(|_| WatchProgress::default()).collect(),
             since_submission: histogram()?,
             since_acknowledgement: histogram()?,
         };
@@ -51,14 +51,14 @@ impl Audit {
 
     /// From now on `watch` must deliver the writes from `start_revision` on.
     pub fn restart(&mut self, watch: usize, start_revision: i64) {
-        self.watches[watch] = Watch {
+        self.watches[watch] = WatchProgress {
             start_revision,
             received: start_revision - 1,
-            ..Watch::default()
+            ..WatchProgress::default()
         };
     }
 
-    pub fn acknowledged(&mut self, write: Write) -> io::Result<()> {
+    pub fn acknowledged(&mut self, write: AcknowledgedWrite) -> io::Result<()> {
         let revision = write.event.row.mod_revision;
         let index = usize::try_from(revision - self.first_revision).ok();
         // The bound keeps a wild revision from exhausting memory.
@@ -152,14 +152,14 @@ mod tests {
     }
 
     /// Audits `events`, which all arrive before the writes 10, 12 and 13 are acknowledged.
-    fn audit(events: &[Event]) -> io::Result<(bool, Audit)> {
-        let (mut audit, start) = (Audit::new(10, 1)?, Instant::now());
+    fn audit(events: &[Event]) -> io::Result<(bool, EventAudit)> {
+        let (mut audit, start) = (EventAudit::new(10, 1)?, Instant::now());
         for event in events {
             audit.received(0, *event, start + Duration::from_millis(5))?;
             audit.check()?;
         }
         for revision in [12, 10, 13] {
-            audit.acknowledged(Write {
+            audit.acknowledged(AcknowledgedWrite {
                 event: event(revision),
                 submitted: start,
                 acknowledged: start + Duration::from_millis(6),

@@ -1,10 +1,10 @@
 //! gRPC connections for requests of varying size, with responses read by [`Scanner`].
 
-use super::scan::{Method, Response, Scanner};
+use super::scan::{RpcMethod, Response, Scanner};
 use crate::load::connection::TOO_MANY;
-use crate::load::fields::Fields;
+use crate::load::fields::HeaderEncoder;
 use crate::load::ready::Poller;
-use crate::wire::{INITIAL_WINDOW, PREFIX_LENGTH, TABLE_BYTES, Wire};
+use crate::wire::{INITIAL_WINDOW, PREFIX_LENGTH, TABLE_BYTES, Http2Connection};
 use ringd::http::ErrorCode;
 use ringd::http::frame::{FrameHeader, flag, kind, setting};
 use std::collections::BTreeMap;
@@ -13,20 +13,20 @@ use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-/// Small enough to stay in the L2 cache, large enough that system calls do not matter.
+/// The receive buffer size: small enough to stay in the L2 cache, large enough that system calls do not matter.
 const INPUT_BYTES: usize = 256 << 10;
 /// The largest window that grpc-go's bandwidth estimation reaches.
 const STREAM_WINDOW: u32 = 16 << 20;
 const FRAME_BYTES: usize = 16_384;
-/// Reads of one connection before the others get a turn. More than the events of all writes in flight take, so that
-/// a saturated load generator slows its writers and does not fall behind on its watches.
+/// Socket reads on one connection before the others are served. Covers the events of all writes in flight, so that a
+/// saturated load generator slows its writers and does not fall behind on its watches.
 const READS_PER_TURN: usize = 64;
 /// A server that sends nothing for so long while a response is due has failed.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Stream<T> {
     tag: T,
-    method: Method,
+    method: RpcMethod,
     scanner: Scanner,
     send_window: i64,
     /// The part of the request that flow control holds back.
@@ -35,10 +35,10 @@ struct Stream<T> {
     received: u32,
 }
 
-/// One connection. `T` is the caller's tag for a call.
+/// One gRPC connection. `T` is the caller's tag for a call.
 pub struct Client<T> {
-    wire: Wire,
-    fields: Fields,
+    wire: Http2Connection,
+    fields: HeaderEncoder,
     streams: BTreeMap<u32, Stream<T>>,
     next_stream: u32,
     send_window: i64,
@@ -56,9 +56,9 @@ impl<T, F: FnMut(T, &mut Response, Instant) -> io::Result<()>> Handler<T> for F 
 
 impl<T: Copy> Client<T> {
     fn connect(address: SocketAddr) -> io::Result<Self> {
-        let fields = |table_bytes| Fields::new(address.to_string(), None, Method::COUNT, table_bytes);
+        let fields = |table_bytes| HeaderEncoder::new(address.to_string(), None, RpcMethod::COUNT, table_bytes);
         let mut client = Client {
-            wire: Wire::connect(address, INPUT_BYTES, STREAM_WINDOW)?,
+            wire: Http2Connection::connect(address, INPUT_BYTES, STREAM_WINDOW)?,
             fields: fields(0),
             streams: BTreeMap::new(),
             next_stream: 1,
@@ -85,7 +85,7 @@ impl<T: Copy> Client<T> {
     }
 
     /// Starts a call whose request `encode` appends to a buffer.
-    pub fn call(&mut self, method: Method, tag: T, encode: impl FnOnce(&mut Vec<u8>)) {
+    pub fn call(&mut self, method: RpcMethod, tag: T, encode: impl FnOnce(&mut Vec<u8>)) {
         let (id, mut bytes) = (self.next_stream, std::mem::take(&mut self.scratch));
         self.next_stream += 2;
         bytes.clear();
@@ -134,7 +134,7 @@ impl<T: Copy> Client<T> {
         }
     }
 
-    /// Reads once; returns whether anything arrived.
+    /// Reads from the socket once; returns whether any bytes arrived.
     fn read(&mut self, handler: &mut impl Handler<T>) -> io::Result<bool> {
         let Some(mut input) = self.wire.read()? else {
             return Ok(false);
@@ -160,7 +160,7 @@ impl<T: Copy> Client<T> {
                 if stream.received >= STREAM_WINDOW / 4 {
                     self.wire.grant(head.stream, std::mem::take(&mut stream.received));
                 }
-                if stream.method == Method::Watch {
+                if stream.method == RpcMethod::Watch {
                     handler(stream.tag, &mut stream.scanner.response, now)?;
                 }
             }
@@ -176,7 +176,7 @@ impl<T: Copy> Client<T> {
                 {
                     let ok = self.wire.list.get("grpc-status") == Some(b"0") && scanner.response.messages == 1;
                     scanner.response.refused = self.wire.list.get("grpc-message") == Some(TOO_MANY);
-                    if !(ok || scanner.response.refused) || method == Method::Watch {
+                    if !(ok || scanner.response.refused) || method == RpcMethod::Watch {
                         return Err(io::Error::other(format!("{method:?} failed:{}", self.wire.fields())));
                     }
                     handler(tag, &mut scanner.response, now)?;
@@ -224,14 +224,14 @@ impl<T: Copy> Client<T> {
 
 impl<T> Stream<T> {
     /// Queues as much of the request's remaining `bytes` as the windows allow, and returns how much that is.
-    fn send(&mut self, id: u32, bytes: &[u8], wire: &mut Wire, connection_window: &mut i64) -> usize {
+    fn send(&mut self, id: u32, bytes: &[u8], wire: &mut Http2Connection, connection_window: &mut i64) -> usize {
         let allowed = bytes
             .len()
             .min(self.send_window.min(*connection_window).max(0) as usize);
         let mut left = bytes.len();
         for part in bytes[..allowed].chunks(FRAME_BYTES) {
             left -= part.len();
-            let last = left == 0 && self.method != Method::Watch;
+            let last = left == 0 && self.method != RpcMethod::Watch;
             wire.frame(kind::DATA, if last { flag::END_STREAM } else { 0 }, id, part.len());
             wire.output.extend_from_slice(part);
         }
@@ -271,7 +271,7 @@ impl<T: Copy> Pool<T> {
         })
     }
 
-    /// Sends what is queued, waits for at most `timeout`, and handles what has arrived.
+    /// Sends queued requests, waits for at most `timeout`, and passes the responses that arrived to `handler`.
     pub fn poll(&mut self, timeout: Duration, handler: &mut impl Handler<T>) -> io::Result<()> {
         for (index, client) in self.clients.iter_mut().enumerate() {
             client.wire.flush()?;

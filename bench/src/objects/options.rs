@@ -49,7 +49,7 @@ pub struct Options {
     pub rate: Option<f64>,
     pub watchers: usize,
     pub heartbeat_rate: f64,
-    /// In seconds, like the next two.
+    /// Seconds between compactions. `warm_up` is in seconds too.
     pub compact_interval: f64,
     pub warm_up: f64,
     pub seconds: f64,

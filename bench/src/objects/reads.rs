@@ -4,10 +4,10 @@ use super::client::Pool;
 use super::generator::{Generator, MEAN_BYTES, PODS_PREFIX};
 use super::options::Options;
 use super::requests;
-use super::scan::{Method, Response, key_hash};
-use super::usage::Usage;
+use super::scan::{RpcMethod, Response, key_hash};
+use super::usage::UsageSample;
 use crate::load::series::histogram;
-use crate::noise::Noise;
+use crate::noise::SeededRng;
 use serde_json::{Value, json};
 use std::io;
 use std::time::{Duration, Instant};
@@ -19,10 +19,10 @@ pub fn list(options: &Options) -> io::Result<Value> {
     let mut latency = histogram()?;
     let (mut key, mut revision, mut more) = (PODS_PREFIX.to_vec(), 0, true);
     let (mut rows, mut bytes, mut refused) = (0, 0, 0);
-    let (start, began) = (Usage::now(options)?, Instant::now());
+    let (start, began) = (UsageSample::now(options)?, Instant::now());
     while more && began.elapsed().as_secs_f64() < options.seconds {
         let request = |out: &mut Vec<u8>| requests::page(out, &key, options.limit, revision);
-        pool.clients[0].call(Method::Range, Instant::now(), request);
+        pool.clients[0].call(RpcMethod::Range, Instant::now(), request);
         while pool.clients[0].in_flight() > 0 {
             pool.poll(POLL, &mut |sent: Instant, page: &mut Response, now: Instant| {
                 if page.refused {
@@ -42,7 +42,7 @@ pub fn list(options: &Options) -> io::Result<Value> {
             })?;
         }
     }
-    let (end, seconds) = (Usage::now(options)?, began.elapsed().as_secs_f64());
+    let (end, seconds) = (UsageSample::now(options)?, began.elapsed().as_secs_f64());
     if !more && rows != options.keys {
         return Err(io::Error::other(format!(
             "listed {rows} pods, expected {}",
@@ -60,9 +60,9 @@ pub fn list(options: &Options) -> io::Result<Value> {
 pub fn get(options: &Options, generator: &Generator) -> io::Result<Value> {
     let mut pool = Pool::connect(&options.endpoints, options.connections)?;
     let mut latency = histogram()?;
-    let (mut noise, mut key) = (Noise::of(&[options.seed]), Vec::new());
+    let (mut noise, mut key) = (SeededRng::of(&[options.seed]), Vec::new());
     let (mut sent, mut bytes, mut refused) = (0, 0, 0);
-    let (start, began) = (Usage::now(options)?, Instant::now());
+    let (start, began) = (UsageSample::now(options)?, Instant::now());
     loop {
         let now = Instant::now();
         let has_time = (now - began).as_secs_f64() < options.seconds;
@@ -70,7 +70,7 @@ pub fn get(options: &Options, generator: &Generator) -> io::Result<Value> {
             while has_time && sent - refused < options.total && client.in_flight() < options.streams {
                 key.clear();
                 generator.key(noise.below(options.keys), &mut key);
-                client.call(Method::Range, (now, key_hash(&key)), |out| requests::get(out, &key));
+                client.call(RpcMethod::Range, (now, key_hash(&key)), |out| requests::get(out, &key));
                 sent += 1;
             }
         }
@@ -92,7 +92,7 @@ pub fn get(options: &Options, generator: &Generator) -> io::Result<Value> {
             Ok(())
         })?;
     }
-    let mut report = start.report(&Usage::now(options)?, latency.len(), &latency);
+    let mut report = start.report(&UsageSample::now(options)?, latency.len(), &latency);
     report["refused"] = json!(refused);
     report["bytes"] = json!(bytes);
     Ok(report)

@@ -5,27 +5,27 @@ use crate::wire::PREFIX_LENGTH;
 use std::io;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Method {
+pub enum RpcMethod {
     Txn,
     Range,
     Compact,
     Watch,
 }
 
-impl Method {
+impl RpcMethod {
     pub const COUNT: usize = 4;
 
     pub fn path(self) -> &'static str {
         match self {
-            Method::Txn => "/etcdserverpb.KV/Txn",
-            Method::Range => "/etcdserverpb.KV/Range",
-            Method::Compact => "/etcdserverpb.KV/Compact",
-            Method::Watch => "/etcdserverpb.Watch/Watch",
+            RpcMethod::Txn => "/etcdserverpb.KV/Txn",
+            RpcMethod::Range => "/etcdserverpb.KV/Range",
+            RpcMethod::Compact => "/etcdserverpb.KV/Compact",
+            RpcMethod::Watch => "/etcdserverpb.Watch/Watch",
         }
     }
 }
 
-/// A `KeyValue` without its bytes.
+/// A `KeyValue`'s metadata, without the key and value bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Row {
     pub mod_revision: i64,
@@ -37,11 +37,11 @@ pub struct Row {
 pub struct Event {
     pub key_hash: u32,
     pub row: Row,
-    /// All zeros without `prev_kv`.
+    /// The event's `prev_kv`; all zeros if it has none.
     pub previous: Row,
 }
 
-/// The fields of a stream's responses so far.
+/// The fields extracted so far from a stream's responses.
 #[derive(Debug, Default)]
 pub struct Response {
     pub messages: u64,
@@ -64,8 +64,8 @@ pub struct Response {
 
 /// The protobuf type of a length-delimited field.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Type {
-    Root(Method),
+enum MessageType {
+    Root(RpcMethod),
     Header,
     ResponseOp,
     Event,
@@ -74,7 +74,7 @@ enum Type {
 }
 
 #[derive(Clone, Copy)]
-enum State {
+enum ScanState {
     Prefix { read: usize },
     Tag,
     Number { field: u64 },
@@ -84,12 +84,12 @@ enum State {
 
 pub struct Scanner {
     pub response: Response,
-    method: Method,
-    state: State,
-    /// Bytes consumed.
+    method: RpcMethod,
+    state: ScanState,
+    /// Bytes of the stream consumed so far.
     position: u64,
     /// The messages being read, outermost first, with the positions of their ends.
-    open: Vec<(Type, u64)>,
+    open: Vec<(MessageType, u64)>,
     /// The varint or message length being read.
     number: u64,
     shift: u32,
@@ -106,11 +106,11 @@ fn malformed() -> io::Error {
 }
 
 impl Scanner {
-    pub fn new(method: Method) -> Scanner {
+    pub fn new(method: RpcMethod) -> Scanner {
         Scanner {
             response: Response::default(),
             method,
-            state: State::Prefix { read: 0 },
+            state: ScanState::Prefix { read: 0 },
             position: 0,
             open: Vec::new(),
             number: 0,
@@ -121,7 +121,7 @@ impl Scanner {
     /// Consumes the next bytes of the stream, which may be split anywhere.
     pub fn feed(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while let Some(&byte) = bytes.first() {
-            if let State::Bytes { left, is_key } = self.state {
+            if let ScanState::Bytes { left, is_key } = self.state {
                 let (part, rest) = bytes.split_at(bytes.len().min(left as usize));
                 if is_key {
                     self.response.key.extend_from_slice(part);
@@ -133,7 +133,7 @@ impl Scanner {
             }
             bytes = &bytes[1..];
             self.position += 1;
-            if let State::Prefix { read } = self.state {
+            if let ScanState::Prefix { read } = self.state {
                 self.prefix_byte(read + 1, byte)?;
                 continue;
             }
@@ -150,27 +150,27 @@ impl Scanner {
 
     fn prefix_byte(&mut self, read: usize, byte: u8) -> io::Result<()> {
         self.number = self.number << 8 | u64::from(byte);
-        self.state = State::Prefix { read };
+        self.state = ScanState::Prefix { read };
         if read < PREFIX_LENGTH {
             return Ok(());
         }
         // The first byte is the compression flag, which must be 0.
         let length = u32::try_from(std::mem::take(&mut self.number)).map_err(|_| malformed())?;
         self.open
-            .push((Type::Root(self.method), self.position + u64::from(length)));
+            .push((MessageType::Root(self.method), self.position + u64::from(length)));
         self.end_field()
     }
 
     fn varint(&mut self, number: u64) -> io::Result<()> {
         let &(parent, end) = self.open.last().ok_or_else(malformed)?;
         match self.state {
-            State::Tag if number & 7 == 0 => self.state = State::Number { field: number >> 3 },
-            State::Tag if number & 7 == 2 => self.state = State::Length { field: number >> 3 },
-            State::Number { field } => {
+            ScanState::Tag if number & 7 == 0 => self.state = ScanState::Number { field: number >> 3 },
+            ScanState::Tag if number & 7 == 2 => self.state = ScanState::Length { field: number >> 3 },
+            ScanState::Number { field } => {
                 self.response.set(parent, field, number);
                 return self.end_field();
             }
-            State::Length { field } if number <= end.saturating_sub(self.position) => {
+            ScanState::Length { field } if number <= end.saturating_sub(self.position) => {
                 return self.begin_bytes(parent, field, number);
             }
             _ => return Err(malformed()),
@@ -178,52 +178,52 @@ impl Scanner {
         Ok(())
     }
 
-    fn begin_bytes(&mut self, parent: Type, field: u64, length: u64) -> io::Result<()> {
+    fn begin_bytes(&mut self, parent: MessageType, field: u64, length: u64) -> io::Result<()> {
         let response = &mut self.response;
         let child = match (parent, field) {
-            (Type::Root(_), 1) if self.open.len() == 1 => Type::Header,
-            (Type::Root(Method::Txn), 3) => Type::ResponseOp,
-            (Type::ResponseOp, 1) => Type::Root(Method::Range),
-            (Type::Root(Method::Range), 2) | (Type::Event, 2) => {
+            (MessageType::Root(_), 1) if self.open.len() == 1 => MessageType::Header,
+            (MessageType::Root(RpcMethod::Txn), 3) => MessageType::ResponseOp,
+            (MessageType::ResponseOp, 1) => MessageType::Root(RpcMethod::Range),
+            (MessageType::Root(RpcMethod::Range), 2) | (MessageType::Event, 2) => {
                 response.row = Row::default();
                 response.key.clear();
                 response.rows += 1;
-                Type::KeyValue
+                MessageType::KeyValue
             }
-            (Type::Root(Method::Watch), 11) => Type::Event,
-            (Type::Event, 3) => Type::PreviousKeyValue,
-            (Type::KeyValue, 5) => {
+            (MessageType::Root(RpcMethod::Watch), 11) => MessageType::Event,
+            (MessageType::Event, 3) => MessageType::PreviousKeyValue,
+            (MessageType::KeyValue, 5) => {
                 response.row.value_bytes = length as u32;
                 response.value_bytes += length;
                 return self.skip(length, false);
             }
-            (Type::PreviousKeyValue, 5) => {
+            (MessageType::PreviousKeyValue, 5) => {
                 response.previous.value_bytes = length as u32;
                 return self.skip(length, false);
             }
-            _ => return self.skip(length, (parent, field) == (Type::KeyValue, 1)),
+            _ => return self.skip(length, (parent, field) == (MessageType::KeyValue, 1)),
         };
         self.open.push((child, self.position + length));
         self.end_field()
     }
 
     fn skip(&mut self, left: u64, is_key: bool) -> io::Result<()> {
-        self.state = State::Bytes { left, is_key };
+        self.state = ScanState::Bytes { left, is_key };
         if left == 0 { self.end_field() } else { Ok(()) }
     }
 
-    /// Closes the messages that end here.
+    /// Closes the nested messages that end at the current position.
     fn end_field(&mut self) -> io::Result<()> {
         while let Some(&(kind, end)) = self.open.last() {
             if self.position < end {
-                self.state = State::Tag;
+                self.state = ScanState::Tag;
                 return Ok(());
             }
             if self.position > end {
                 return Err(malformed());
             }
             self.open.pop();
-            if kind == Type::Event {
+            if kind == MessageType::Event {
                 let response = &mut self.response;
                 response.events.push(Event {
                     key_hash: key_hash(&response.key),
@@ -233,23 +233,23 @@ impl Scanner {
             }
         }
         self.response.messages += 1;
-        self.state = State::Prefix { read: 0 };
+        self.state = ScanState::Prefix { read: 0 };
         Ok(())
     }
 }
 
 impl Response {
-    fn set(&mut self, parent: Type, field: u64, number: u64) {
+    fn set(&mut self, parent: MessageType, field: u64, number: u64) {
         match (parent, field) {
-            (Type::Header, 3) => self.revision = number as i64,
-            (Type::Root(Method::Txn), 2) => self.succeeded = number != 0,
-            (Type::Root(Method::Range), 3) => self.more = number != 0,
-            (Type::Root(Method::Watch), 3) => self.created = number != 0,
-            (Type::Root(Method::Watch), 4) => self.cancelled = number != 0,
-            (Type::KeyValue, 3) => self.row.mod_revision = number as i64,
-            (Type::KeyValue, 4) => self.row.version = number,
-            (Type::PreviousKeyValue, 3) => self.previous.mod_revision = number as i64,
-            (Type::PreviousKeyValue, 4) => self.previous.version = number,
+            (MessageType::Header, 3) => self.revision = number as i64,
+            (MessageType::Root(RpcMethod::Txn), 2) => self.succeeded = number != 0,
+            (MessageType::Root(RpcMethod::Range), 3) => self.more = number != 0,
+            (MessageType::Root(RpcMethod::Watch), 3) => self.created = number != 0,
+            (MessageType::Root(RpcMethod::Watch), 4) => self.cancelled = number != 0,
+            (MessageType::KeyValue, 3) => self.row.mod_revision = number as i64,
+            (MessageType::KeyValue, 4) => self.row.version = number,
+            (MessageType::PreviousKeyValue, 3) => self.previous.mod_revision = number as i64,
+            (MessageType::PreviousKeyValue, 4) => self.previous.version = number,
             _ => {}
         }
     }
@@ -308,7 +308,7 @@ mod tests {
             previous,
         });
         for size in 1..=bytes.len() {
-            let mut scanner = Scanner::new(Method::Watch);
+            let mut scanner = Scanner::new(RpcMethod::Watch);
             bytes.chunks(size).for_each(|part| scanner.feed(part).unwrap());
             assert_eq!(scanner.response.events, expected, "in pieces of {size}");
             assert_eq!((scanner.response.messages, scanner.response.cancelled), (3, true));
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn page_yields_totals_and_last_key() {
-        let mut scanner = Scanner::new(Method::Range);
+        let mut scanner = Scanner::new(RpcMethod::Range);
         let page = RangeResponse {
             header: Some(ResponseHeader {
                 revision: 9,
@@ -342,7 +342,7 @@ mod tests {
             &[0, 0, 0, 0, 1, 8, 1],
             &overlong,
         ] {
-            assert!(Scanner::new(Method::Range).feed(bytes).is_err(), "{bytes:?}");
+            assert!(Scanner::new(RpcMethod::Range).feed(bytes).is_err(), "{bytes:?}");
         }
     }
 }

@@ -3,15 +3,15 @@
 //! At a fixed rate latency counts from the moment a request was due, so a stalled server is charged for every request
 //! that had to wait. Requests that were due in the measured window are all sent and awaited.
 
-use super::audit::{Audit, Write};
+use super::audit::{EventAudit, AcknowledgedWrite};
 use super::client::{Client, Pool, TIMEOUT};
 use super::generator::Generator;
 use super::options::Options;
 use super::requests;
-use super::scan::{Event, Method, Response, Row, key_hash};
-use super::usage::{Usage, percentiles};
+use super::scan::{Event, RpcMethod, Response, Row, key_hash};
+use super::usage::{UsageSample, percentiles};
 use crate::load::series::histogram;
-use crate::noise::Noise;
+use crate::noise::SeededRng;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 use std::io;
@@ -23,14 +23,14 @@ const HEARTBEAT_PERIOD_SECONDS: f64 = 10.0;
 const POLL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum ObjectKind {
     Pod,
     Lease,
 }
 
 #[derive(Clone, Copy)]
 struct Txn {
-    kind: Kind,
+    kind: ObjectKind,
     object: usize,
     key_hash: u32,
     value_bytes: u32,
@@ -46,8 +46,8 @@ enum Call {
 }
 
 /// The objects of one kind and the connections that write them.
-struct Writer {
-    kind: Kind,
+struct ObjectWriter {
+    kind: ObjectKind,
     clients: Range<usize>,
     rate: Option<f64>,
     rows: Vec<Row>,
@@ -63,9 +63,9 @@ struct Writer {
     value: Vec<u8>,
 }
 
-impl Writer {
-    fn new(kind: Kind, objects: usize, clients: Range<usize>, rate: Option<f64>) -> io::Result<Writer> {
-        Ok(Writer {
+impl ObjectWriter {
+    fn new(kind: ObjectKind, objects: usize, clients: Range<usize>, rate: Option<f64>) -> io::Result<ObjectWriter> {
+        Ok(ObjectWriter {
             kind,
             clients,
             rate,
@@ -93,7 +93,7 @@ impl Writer {
         let row = self.rows[object];
         self.key.clear();
         self.value.clear();
-        if self.kind == Kind::Pod {
+        if self.kind == ObjectKind::Pod {
             generator.key(object as u64, &mut self.key);
             generator.value(object as u64, row.version, &mut self.value);
         } else {
@@ -109,7 +109,7 @@ impl Writer {
             submitted: Instant::now(),
         };
         let request = |out: &mut Vec<u8>| requests::update(out, &self.key, row.mod_revision, &self.value);
-        client.call(Method::Txn, Call::Txn(txn), request);
+        client.call(RpcMethod::Txn, Call::Txn(txn), request);
         self.sent += 1;
     }
 
@@ -179,23 +179,23 @@ impl Writer {
 /// Runs the `objects-load` subcommand.
 pub fn load(options: &Options, generator: &Generator) -> io::Result<Value> {
     let mut pool = Pool::connect(&options.endpoints, options.connections)?;
-    let mut pods = Writer::new(Kind::Pod, options.keys as usize, 0..options.connections, None)?;
-    let start = Usage::now(options)?;
+    let mut pods = ObjectWriter::new(ObjectKind::Pod, options.keys as usize, 0..options.connections, None)?;
+    let start = UsageSample::now(options)?;
     pods.create(&mut pool, generator, options.streams)?;
-    let mut report = start.report(&Usage::now(options)?, options.keys, &pods.latency_ns);
+    let mut report = start.report(&UsageSample::now(options)?, options.keys, &pods.latency_ns);
     report["refused"] = json!(pods.refused);
     report["bytes"] = json!(pods.rows.iter().map(|row| u64::from(row.value_bytes)).sum::<u64>());
     Ok(report)
 }
 
-/// The state that responses update.
-struct Progress {
-    /// By [`Kind`].
-    writers: [Writer; 2],
-    audit: Audit,
+/// The writers, event audit and counters of a run, which the response handler updates.
+struct RunState {
+    /// The pod writer and the Lease writer, indexed by [`ObjectKind`].
+    writers: [ObjectWriter; 2],
+    audit: EventAudit,
     measured: Range<Instant>,
     newest: i64,
-    /// By watch: whether it has to be created.
+    /// For each watch, whether it has to be created.
     needs_watch: Vec<bool>,
     watches_cancelled: u64,
     compactions: u64,
@@ -203,7 +203,7 @@ struct Progress {
     last_event: Instant,
 }
 
-impl Progress {
+impl RunState {
     fn handle(&mut self, call: Call, response: &mut Response, now: Instant) -> io::Result<()> {
         match call {
             Call::Txn(txn) if response.refused => self.writers[txn.kind as usize].retries.push(txn),
@@ -219,8 +219,8 @@ impl Progress {
                 if measured {
                     writer.latency_ns.saturating_record((now - txn.due).as_nanos() as u64);
                 }
-                if txn.kind == Kind::Pod {
-                    self.audit.acknowledged(Write {
+                if txn.kind == ObjectKind::Pod {
+                    self.audit.acknowledged(AcknowledgedWrite {
                         event,
                         submitted: txn.submitted,
                         acknowledged: now,
@@ -245,28 +245,28 @@ impl Progress {
     }
 }
 
-/// Connections, in order: pod writers, watches, heartbeats, compactions.
-struct Run<'a> {
+/// A run of the update workload. Its connections are, in order: pod writers, watches, heartbeats, compactions.
+struct UpdateRun<'a> {
     options: &'a Options,
     generator: &'a Generator,
     pool: Pool<Call>,
-    progress: Progress,
-    noise: Noise,
+    progress: RunState,
+    noise: SeededRng,
     began: Instant,
     /// The time of the last compaction tick, and the newest revision then.
     compaction_tick: (Instant, i64),
     compacted: i64,
 }
 
-impl<'a> Run<'a> {
-    fn prepare(options: &'a Options, generator: &'a Generator) -> io::Result<Run<'a>> {
+impl<'a> UpdateRun<'a> {
+    fn prepare(options: &'a Options, generator: &'a Generator) -> io::Result<UpdateRun<'a>> {
         let heartbeats = options.connections + options.watchers;
         let mut pool = Pool::connect(&options.endpoints, heartbeats + 2)?;
         let nodes = (options.heartbeat_rate * HEARTBEAT_PERIOD_SECONDS).ceil() as usize;
         let mut writers = [
-            Writer::new(Kind::Pod, options.keys as usize, 0..options.connections, options.rate)?,
-            Writer::new(
-                Kind::Lease,
+            ObjectWriter::new(ObjectKind::Pod, options.keys as usize, 0..options.connections, options.rate)?,
+            ObjectWriter::new(
+                ObjectKind::Lease,
                 nodes,
                 heartbeats..heartbeats + 1,
                 Some(options.heartbeat_rate),
@@ -280,9 +280,9 @@ impl<'a> Run<'a> {
         }
         let began = Instant::now();
         let start = began + Duration::from_secs_f64(options.warm_up);
-        let progress = Progress {
+        let progress = RunState {
             writers,
-            audit: Audit::new(newest + 1, options.watchers)?,
+            audit: EventAudit::new(newest + 1, options.watchers)?,
             measured: start..start + Duration::from_secs_f64(options.seconds),
             newest,
             needs_watch: vec![true; options.watchers],
@@ -291,19 +291,19 @@ impl<'a> Run<'a> {
             compactions_refused: 0,
             last_event: began,
         };
-        Ok(Run {
+        Ok(UpdateRun {
             options,
             generator,
             pool,
             progress,
-            noise: Noise::of(&[options.seed, newest as u64]),
+            noise: SeededRng::of(&[options.seed, newest as u64]),
             began,
             compaction_tick: (began, newest),
             compacted: 0,
         })
     }
 
-    /// Sends what is due and handles responses, waiting no longer than `deadline`.
+    /// Sends the requests that are due and handles responses, waiting no longer than `deadline`.
     fn step(&mut self, deadline: Instant) -> io::Result<()> {
         let now = Instant::now();
         self.create_watches()?;
@@ -347,7 +347,7 @@ impl<'a> Run<'a> {
                 progress.audit.check()?;
                 progress.audit.restart(watch, start);
                 client.cancel_all();
-                client.call(Method::Watch, Call::Watch(watch), |out| requests::watch(out, start));
+                client.call(RpcMethod::Watch, Call::Watch(watch), |out| requests::watch(out, start));
             }
         }
         Ok(())
@@ -358,7 +358,7 @@ impl<'a> Run<'a> {
         let is_due = interval > 0.0 && (now - last).as_secs_f64() >= interval && now < self.progress.measured.end;
         if is_due && let Some(client) = self.pool.clients.last_mut().filter(|client| client.in_flight() == 0) {
             if revision > self.compacted {
-                client.call(Method::Compact, Call::Compact, |out| requests::compact(out, revision));
+                client.call(RpcMethod::Compact, Call::Compact, |out| requests::compact(out, revision));
                 self.compacted = revision;
             }
             self.compaction_tick = (now, self.progress.newest);
@@ -366,19 +366,19 @@ impl<'a> Run<'a> {
     }
 
     /// Runs until `deadline`; returns the usage then, and the pod updates completed so far.
-    fn run_until(&mut self, deadline: Instant) -> io::Result<(Usage, u64)> {
+    fn run_until(&mut self, deadline: Instant) -> io::Result<(UsageSample, u64)> {
         while Instant::now() < deadline {
             self.step(deadline)?;
         }
-        let updates = self.progress.writers[Kind::Pod as usize].completed;
-        Ok((Usage::now(self.options)?, updates))
+        let updates = self.progress.writers[ObjectKind::Pod as usize].completed;
+        Ok((UsageSample::now(self.options)?, updates))
     }
 
     /// Waits for the remaining responses and events.
     fn drain(&mut self) -> io::Result<()> {
         loop {
             let (now, progress) = (Instant::now(), &mut self.progress);
-            let is_done = |writer: &Writer| {
+            let is_done = |writer: &ObjectWriter| {
                 let has_backlog = !writer.rows.is_empty() && writer.next_due(self.began, now) < progress.measured.end;
                 writer.completed == writer.sent && !has_backlog
             };
@@ -396,7 +396,7 @@ impl<'a> Run<'a> {
 
 /// Runs the `objects` subcommand.
 pub fn run(options: &Options, generator: &Generator) -> io::Result<Value> {
-    let mut run = Run::prepare(options, generator)?;
+    let mut run = UpdateRun::prepare(options, generator)?;
     let (start, before) = run.run_until(run.progress.measured.start)?;
     let (mut end, mut after) = run.run_until(run.progress.measured.end)?;
     run.drain()?;
@@ -404,7 +404,7 @@ pub fn run(options: &Options, generator: &Generator) -> io::Result<Value> {
         // The whole window fell into one stall of the server, so it is extended to the stall's end.
         (end, after) = run.run_until(Instant::now())?;
     }
-    let Progress {
+    let RunState {
         writers: [pods, leases],
         audit,
         ..

@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-pub struct Usage {
+pub struct UsageSample {
     at: Instant,
     client_cpu: Duration,
     server: Option<ServerUsage>,
@@ -18,13 +18,13 @@ pub struct Usage {
 
 struct ServerUsage {
     cpu: Duration,
-    /// Bytes read and written; `None` without permission to see them.
+    /// Disk bytes read and written; `None` without permission to see them.
     disk: Option<(u64, u64)>,
     resident: (u64, u64),
 }
 
-impl Usage {
-    pub fn now(options: &Options) -> io::Result<Usage> {
+impl UsageSample {
+    pub fn now(options: &Options) -> io::Result<UsageSample> {
         let server = |process| {
             io::Result::Ok(ServerUsage {
                 cpu: cpu_time(process)?,
@@ -32,7 +32,7 @@ impl Usage {
                 resident: resident_bytes(process)?,
             })
         };
-        Ok(Usage {
+        Ok(UsageSample {
             at: Instant::now(),
             client_cpu: cpu_time(std::process::id())?,
             server: options.process.map(server).transpose()?,
@@ -40,8 +40,8 @@ impl Usage {
         })
     }
 
-    /// The figures of `calls` calls that completed between `self` and `end`.
-    pub fn report(&self, end: &Usage, calls: u64, latency_ns: &Histogram<u64>) -> Value {
+    /// The JSON report for the `calls` calls that completed between the samples `self` and `end`.
+    pub fn report(&self, end: &UsageSample, calls: u64, latency_ns: &Histogram<u64>) -> Value {
         let (seconds, per_call) = ((end.at - self.at).as_secs_f64(), 1.0 / calls.max(1) as f64);
         let client_cpu = end.client_cpu.saturating_sub(self.client_cpu).as_secs_f64();
         let mut report = percentiles(latency_ns);

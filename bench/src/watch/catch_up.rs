@@ -1,6 +1,6 @@
 //! Measures how fast a server replays its history to watches that start at revision 1.
 
-use super::streams::Streams;
+use super::streams::WatchStreams;
 use super::{Options, STALL_TIMEOUT, await_any};
 use crate::load::process::{self, cpu_time};
 use crate::load::revision;
@@ -16,7 +16,7 @@ pub(super) fn run(options: &Options) -> io::Result<()> {
     let (began, cpu) = (Instant::now(), server_cpu()?);
     let mut watching = Vec::new();
     for _ in 0..options.connections {
-        let mut connection = Streams::open(options.address)?;
+        let mut connection = WatchStreams::open(options.address)?;
         for _ in 0..options.streams {
             let watch = WatchCreateRequest {
                 key: vec![0].into(),

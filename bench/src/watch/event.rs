@@ -1,16 +1,16 @@
 //! Parses only the fields of a `WatchResponse` that counting needs. Field numbers are from etcd's `rpc.proto` and
 //! `kv.proto`.
 
-/// An event.
+/// The revision and value of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event<'a> {
     pub mod_revision: u64,
     pub value: &'a [u8],
 }
 
-/// The fields of a response other than its events.
+/// The fields of a `WatchResponse` other than its events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Head {
+pub struct WatchResponseFields {
     pub watch_id: u64,
     pub created: bool,
     pub canceled: bool,
@@ -18,7 +18,7 @@ pub struct Head {
 
 /// The bytes are not a valid `WatchResponse`.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Malformed;
+pub struct MalformedResponse;
 
 enum Field<'a> {
     Number(u64),
@@ -27,7 +27,7 @@ enum Field<'a> {
 
 /// Consumes the next field of a message.
 #[inline]
-fn next_field<'a>(rest: &mut &'a [u8]) -> Result<Option<(u64, Field<'a>)>, Malformed> {
+fn next_field<'a>(rest: &mut &'a [u8]) -> Result<Option<(u64, Field<'a>)>, MalformedResponse> {
     if rest.is_empty() {
         return Ok(None);
     }
@@ -36,17 +36,17 @@ fn next_field<'a>(rest: &mut &'a [u8]) -> Result<Option<(u64, Field<'a>)>, Malfo
         0 => Field::Number(varint(rest)?),
         2 => {
             let length = varint(rest)? as usize;
-            let (bytes, after) = rest.split_at_checked(length).ok_or(Malformed)?;
+            let (bytes, after) = rest.split_at_checked(length).ok_or(MalformedResponse)?;
             *rest = after;
             Field::Bytes(bytes)
         }
-        _ => return Err(Malformed),
+        _ => return Err(MalformedResponse),
     };
     Ok(Some((tag >> 3, field)))
 }
 
 #[inline]
-fn varint(rest: &mut &[u8]) -> Result<u64, Malformed> {
+fn varint(rest: &mut &[u8]) -> Result<u64, MalformedResponse> {
     let mut value = 0;
     for (index, byte) in rest.iter().enumerate().take(10) {
         value |= u64::from(byte & 0x7f) << (7 * index);
@@ -55,12 +55,12 @@ fn varint(rest: &mut &[u8]) -> Result<u64, Malformed> {
             return Ok(value);
         }
     }
-    Err(Malformed)
+    Err(MalformedResponse)
 }
 
 /// Parses a response and calls `event` for each event.
-pub fn read(mut message: &[u8], mut event: impl FnMut(Event<'_>)) -> Result<Head, Malformed> {
-    let mut head = Head::default();
+pub fn read(mut message: &[u8], mut event: impl FnMut(Event<'_>)) -> Result<WatchResponseFields, MalformedResponse> {
+    let mut head = WatchResponseFields::default();
     while let Some(field) = next_field(&mut message)? {
         match field {
             (2, Field::Number(id)) => head.watch_id = id,
@@ -73,7 +73,7 @@ pub fn read(mut message: &[u8], mut event: impl FnMut(Event<'_>)) -> Result<Head
     Ok(head)
 }
 
-fn read_event(mut message: &[u8]) -> Result<Event<'_>, Malformed> {
+fn read_event(mut message: &[u8]) -> Result<Event<'_>, MalformedResponse> {
     let mut event = Event {
         mod_revision: 0,
         value: &[],
@@ -123,14 +123,14 @@ mod tests {
         let bytes = response.encode_to_vec();
         let mut found = Vec::new();
         let head = read(&bytes, |event| found.push((event.mod_revision, event.value.to_vec())));
-        let expected = Head {
+        let expected = WatchResponseFields {
             watch_id: 300,
             created: true,
             canceled: false,
         };
         assert_eq!(head, Ok(expected));
         assert_eq!(found, [(1 << 40, b"one".to_vec()), (5, Vec::new())]);
-        assert_eq!(read(&bytes[..bytes.len() - 1], |_| ()), Err(Malformed));
-        assert_eq!(read(&[0xff; 12], |_| ()), Err(Malformed));
+        assert_eq!(read(&bytes[..bytes.len() - 1], |_| ()), Err(MalformedResponse));
+        assert_eq!(read(&[0xff; 12], |_| ()), Err(MalformedResponse));
     }
 }

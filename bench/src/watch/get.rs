@@ -1,14 +1,14 @@
 //! Gets while watches catch up, like etcd's `benchmark watch-get`. Watches on one key start at the first of a few
 //! events, while a client sends serializable gets, one at a time, until every watch has every event.
 
-use super::streams::Streams;
+use super::streams::WatchStreams;
 use super::{Options, STALL_TIMEOUT, await_any};
 use crate::load::connection::Connection;
 use crate::load::process::cpu_time;
 use crate::load::revision;
 use crate::load::series;
 use crate::load::template::{Call, Template, key_of};
-use crate::wire::Wire;
+use crate::wire::Http2Connection;
 use hdrhistogram::Histogram;
 use ringd::proto::etcdserverpb::WatchCreateRequest;
 use serde_json::json;
@@ -20,7 +20,7 @@ const CREATING: usize = 500;
 const PUT: usize = 0;
 const GET: usize = 1;
 
-struct Results {
+struct WatchGetResults {
     events: u64,
     elapsed: Duration,
     server_cpu: Option<Duration>,
@@ -53,7 +53,7 @@ fn catch_up(
     client: &mut Connection,
     templates: &[Template; 2],
     start_revision: i64,
-) -> io::Result<Results> {
+) -> io::Result<WatchGetResults> {
     let expected = options.events * (options.connections * options.streams * options.watches) as u64;
     let server_cpu = || options.process.map(cpu_time).transpose();
     let (began, server_began, client_began) = (Instant::now(), server_cpu()?, cpu_time(std::process::id())?);
@@ -91,7 +91,7 @@ fn catch_up(
             "received {events} events, expected {expected}"
         )));
     }
-    Ok(Results {
+    Ok(WatchGetResults {
         events,
         elapsed: began.elapsed(),
         server_cpu: server_cpu()?
@@ -102,7 +102,7 @@ fn catch_up(
     })
 }
 
-fn describe(results: &Results, revision_increase: i64) -> serde_json::Value {
+fn describe(results: &WatchGetResults, revision_increase: i64) -> serde_json::Value {
     let seconds = results.elapsed.as_secs_f64();
     let per_event = |cpu: Duration| cpu.as_secs_f64() * 1e6 / results.events.max(1) as f64;
     let at = |share: f64| results.latency_ns.value_at_quantile(share) as f64 / 1e3;
@@ -128,7 +128,7 @@ fn describe(results: &Results, revision_increase: i64) -> serde_json::Value {
 
 /// A connection and the watches that it has yet to request.
 struct WatchConnection {
-    streams: Streams,
+    streams: WatchStreams,
     stream_ids: Vec<u32>,
     watch: WatchCreateRequest,
     requested: usize,
@@ -137,7 +137,7 @@ struct WatchConnection {
 
 impl WatchConnection {
     fn open(options: &Options, start_revision: i64) -> io::Result<WatchConnection> {
-        let mut streams = Streams::open(options.address)?;
+        let mut streams = WatchStreams::open(options.address)?;
         Ok(WatchConnection {
             stream_ids: (0..options.streams).map(|_| streams.open_stream()).collect(),
             streams,
@@ -188,6 +188,6 @@ fn put(client: &mut Connection, templates: &[Template; 2]) -> io::Result<()> {
 
 fn await_all(client: &Connection, watching: &[WatchConnection]) -> io::Result<Vec<libc::pollfd>> {
     let watching = watching.iter().map(|connection| &connection.streams.wire);
-    let wires: Vec<&Wire> = std::iter::once(&client.wire).chain(watching).collect();
+    let wires: Vec<&Http2Connection> = std::iter::once(&client.wire).chain(watching).collect();
     await_any(wires.into_iter(), STALL_TIMEOUT)
 }

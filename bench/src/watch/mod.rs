@@ -13,7 +13,7 @@ use crate::load::connection::Connection;
 use crate::load::process::{self, Processes, cpu_time};
 use crate::load::series;
 use crate::load::template::{Call, Template, key_of};
-use crate::wire::Wire;
+use crate::wire::Http2Connection;
 use hdrhistogram::Histogram;
 use ringd::proto::etcdserverpb::WatchCreateRequest;
 use serde_json::json;
@@ -23,7 +23,7 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
-use streams::Streams;
+use streams::WatchStreams;
 
 pub const USAGE: &str = "usage: ringd-bench watch|watch-latency|watch-get [FLAG VALUE]...
   watch           one writer and many single-key watches; all events are counted and checked
@@ -192,7 +192,7 @@ pub fn main() -> Option<ExitCode> {
 
 /// Runs the load and prints the results.
 fn run(options: &Options) -> io::Result<()> {
-    let mut load = Load::open(options)?;
+    let mut load = WatchLoad::open(options)?;
     let (from, to) = load.drive()?;
     if load.latency_ns.is_empty() {
         return Err(io::Error::other("no event was received"));
@@ -208,9 +208,9 @@ fn number<T: std::str::FromStr<Err: std::fmt::Display>>(flag: &str, value: &str)
     value.parse().map_err(|error| format!("{flag} {value:?}: {error}"))
 }
 
-/// The counters at one instant.
+/// The put, event and CPU counters at one instant.
 #[derive(Clone, Copy)]
-struct Sample {
+struct CounterSample {
     at: Instant,
     puts: u64,
     events: u64,
@@ -218,12 +218,12 @@ struct Sample {
     client_cpu: Duration,
 }
 
-struct Load<'a> {
+struct WatchLoad<'a> {
     options: &'a Options,
     put: Template,
     writer: Connection,
-    watching: Vec<Streams>,
-    /// Watches of each key.
+    watching: Vec<WatchStreams>,
+    /// The number of watches on each key.
     fan_out: u64,
     began: Instant,
     /// Puts sent; `done` counts the acknowledged ones.
@@ -233,11 +233,11 @@ struct Load<'a> {
     latency_ns: Histogram<u64>,
 }
 
-impl Load<'_> {
+impl WatchLoad<'_> {
     /// Connects, and waits until every watch is created.
-    fn open(options: &Options) -> io::Result<Load<'_>> {
+    fn open(options: &Options) -> io::Result<WatchLoad<'_>> {
         let watches = options.connections * options.streams * options.watches;
-        let mut load = Load {
+        let mut load = WatchLoad {
             options,
             put: Template::put(options.value_bytes),
             writer: Connection::open(options.address, 1, WRITES)?,
@@ -250,7 +250,7 @@ impl Load<'_> {
             latency_ns: series::histogram()?,
         };
         for _ in 0..options.connections {
-            load.watching.push(Streams::open(options.address)?);
+            load.watching.push(WatchStreams::open(options.address)?);
         }
         let mut requested = 0;
         for _ in 0..options.streams {
@@ -282,10 +282,10 @@ impl Load<'_> {
 
     /// Sends puts until the time is up, then waits for all events. Returns the samples at the start and end of the
     /// measurement.
-    fn drive(&mut self) -> io::Result<(Sample, Sample)> {
+    fn drive(&mut self) -> io::Result<(CounterSample, CounterSample)> {
         self.began = Instant::now();
         let warm_up = self.options.measured / 5;
-        let (mut from, mut to): (Option<Sample>, Option<Sample>) = (None, None);
+        let (mut from, mut to): (Option<CounterSample>, Option<CounterSample>) = (None, None);
         loop {
             let now = Instant::now();
             if from.is_none() && now - self.began >= warm_up {
@@ -377,8 +377,8 @@ impl Load<'_> {
         Ok(())
     }
 
-    fn sample(&self, at: Instant) -> io::Result<Sample> {
-        Ok(Sample {
+    fn sample(&self, at: Instant) -> io::Result<CounterSample> {
+        Ok(CounterSample {
             at,
             puts: self.done,
             events: self.events,
@@ -387,7 +387,7 @@ impl Load<'_> {
         })
     }
 
-    fn describe(&self, from: Sample, to: Sample) -> io::Result<serde_json::Value> {
+    fn describe(&self, from: CounterSample, to: CounterSample) -> io::Result<serde_json::Value> {
         let seconds = (to.at - from.at).as_secs_f64();
         let events = to.events - from.events;
         let per_event = |cpu: Duration| cpu.as_secs_f64() * 1e6 / events.max(1) as f64;
@@ -416,7 +416,7 @@ impl Load<'_> {
 }
 
 /// Waits until a connection is readable, or writable if it has output, or until `wait` has passed.
-fn await_any<'a>(wires: impl Iterator<Item = &'a Wire>, wait: Duration) -> io::Result<Vec<libc::pollfd>> {
+fn await_any<'a>(wires: impl Iterator<Item = &'a Http2Connection>, wait: Duration) -> io::Result<Vec<libc::pollfd>> {
     let polled = wires.map(|wire| libc::pollfd {
         fd: wire.socket().as_raw_fd(),
         events: libc::POLLIN | if wire.has_output() { libc::POLLOUT } else { 0 },

@@ -2,9 +2,9 @@
 //!
 //! Messages are consumed immediately. A watch that is closed or canceled aborts the run.
 
-use super::event::{self, Event, Head};
-use crate::load::fields::Fields;
-use crate::wire::{PREFIX_LENGTH, Wire, message_length, write_prefix};
+use super::event::{self, Event, WatchResponseFields};
+use crate::load::fields::HeaderEncoder;
+use crate::wire::{PREFIX_LENGTH, Http2Connection, message_length, write_prefix};
 use prost::Message;
 use ringd::http::frame::{FrameHeader, flag, kind};
 use ringd::proto::etcdserverpb::WatchCreateRequest;
@@ -17,7 +17,7 @@ const STREAM_WINDOW: u32 = 16 << 20;
 
 /// One stream with its watches.
 struct Stream {
-    /// An incomplete message.
+    /// The bytes of a partially received message.
     partial: Vec<u8>,
     /// Bytes received since the stream's last WINDOW_UPDATE.
     received: u32,
@@ -26,22 +26,22 @@ struct Stream {
 }
 
 /// A connection and its streams, whose IDs start at 1.
-pub struct Streams {
-    pub wire: Wire,
-    fields: Fields,
+pub struct WatchStreams {
+    pub wire: Http2Connection,
+    fields: HeaderEncoder,
     streams: Vec<Stream>,
-    /// Watches that were created.
+    /// The number of watches that the server has reported as created.
     pub created: usize,
 }
 
-impl Streams {
-    pub fn open(address: SocketAddr) -> io::Result<Streams> {
-        let wire = Wire::connect(address, INPUT_BYTES, STREAM_WINDOW)?;
+impl WatchStreams {
+    pub fn open(address: SocketAddr) -> io::Result<WatchStreams> {
+        let wire = Http2Connection::connect(address, INPUT_BYTES, STREAM_WINDOW)?;
         wire.socket().set_nonblocking(true)?;
-        Ok(Streams {
+        Ok(WatchStreams {
             wire,
             // The size of the server's HPACK table is not known yet, so do not use it.
-            fields: Fields::new(address.to_string(), None, 1, 0),
+            fields: HeaderEncoder::new(address.to_string(), None, 1, 0),
             streams: Vec::new(),
             created: 0,
         })
@@ -83,7 +83,7 @@ impl Streams {
         self.streams[stream_id as usize / 2].newest.push(0);
     }
 
-    /// Reads once and calls `event` for each event.
+    /// Reads from the socket once and calls `event` for each watch event.
     pub fn receive(&mut self, event: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
         let Some(mut input) = self.wire.read()? else {
             return Ok(());
@@ -171,7 +171,7 @@ impl Stream {
             last = found.mod_revision;
             event(found);
         });
-        let Head {
+        let WatchResponseFields {
             watch_id,
             created,
             canceled,

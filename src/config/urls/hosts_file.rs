@@ -16,7 +16,7 @@ fn words(line: &str) -> impl Iterator<Item = &str> {
 }
 
 impl HostsFile {
-    /// The system's file as it is now.
+    /// Reads the system's current /etc/hosts.
     pub fn of_system() -> HostsFile {
         HostsFile(read("/etc/hosts"))
     }

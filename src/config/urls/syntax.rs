@@ -18,7 +18,7 @@ const KEPT: &[u8] = b"!$&'()*+,;=:@[]%/?";
 const GIVEN_IN_USER: &[u8] = b":!$&'()*+,;=%@";
 
 /// The parts of a URL that ringd uses.
-pub(super) struct Parsed {
+pub(super) struct ParsedUrl {
     /// The URL as Go prints it.
     pub canonical: String,
     /// Host and port, unescaped.
@@ -29,9 +29,9 @@ pub(super) struct Parsed {
     opaque: String,
 }
 
-impl Parsed {
+impl ParsedUrl {
     /// Parses a URL that has a scheme.
-    pub fn new(text: &str) -> Result<Parsed, &'static str> {
+    pub fn new(text: &str) -> Result<ParsedUrl, &'static str> {
         let (text, fragment) = text.split_once('#').unwrap_or((text, ""));
         if text.contains(|letter: char| letter.is_ascii_control()) {
             return Err("invalid control character in URL");
@@ -58,7 +58,7 @@ impl Parsed {
         if !fragment.is_empty() {
             canonical += &format!("#{}", respell(fragment, IN_FRAGMENT)?);
         }
-        Ok(Parsed {
+        Ok(ParsedUrl {
             canonical,
             host,
             path: unescape(rest, |_| true)?,

@@ -86,7 +86,7 @@ impl Default for PeerCounters {
 #[derive(Debug)]
 pub struct Counters {
     peers: [OnceLock<(u64, PeerCounters)>; COUNTED_PEERS_MAX],
-    /// Shared by the peers that do not fit into `peers`.
+    /// The counters shared by all peers that do not fit into `peers`.
     overflow: PeerCounters,
 }
 

@@ -39,7 +39,7 @@ pub struct LocalMember {
 
 /// Why a peer's request is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Incompatible {
+pub enum CompatibilityError {
     /// The peer's version is too old for this member, or the other way round.
     #[error("peer version is `{theirs}` and requires `{required}` or later; the local version is {ours}")]
     Version {
@@ -53,12 +53,12 @@ pub enum Incompatible {
     Cluster { theirs: String, ours: u64 },
 }
 
-impl Incompatible {
-    /// The response body.
+impl CompatibilityError {
+    /// The body of the 412 response for this error.
     pub fn text(&self) -> &'static str {
         match self {
-            Incompatible::Version { .. } => INCOMPATIBLE_VERSION,
-            Incompatible::Cluster { .. } => CLUSTER_ID_MISMATCH,
+            CompatibilityError::Version { .. } => INCOMPATIBLE_VERSION,
+            CompatibilityError::Cluster { .. } => CLUSTER_ID_MISMATCH,
         }
     }
 }
@@ -76,7 +76,7 @@ impl LocalMember {
     }
 
     /// Checks a request's version and cluster ID headers. Versions are compared by major and minor only.
-    pub fn check_compatible<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> Result<(), Incompatible> {
+    pub fn check_compatible<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> Result<(), CompatibilityError> {
         let header = |name| get(name).filter(|text| !text.is_empty());
         let theirs = header(field::VERSION).unwrap_or(DEFAULT_VERSION);
         let required = header(field::MIN_CLUSTER_VERSION).unwrap_or(DEFAULT_VERSION);
@@ -91,7 +91,7 @@ impl LocalMember {
             _ => false,
         };
         if !is_compatible {
-            return Err(Incompatible::Version {
+            return Err(CompatibilityError::Version {
                 theirs: truncated(theirs),
                 required: truncated(required),
                 ours: self.version,
@@ -99,7 +99,7 @@ impl LocalMember {
         }
         let theirs = get(field::CLUSTER_ID).unwrap_or_default();
         if theirs != format!("{:x}", self.cluster_id) {
-            return Err(Incompatible::Cluster {
+            return Err(CompatibilityError::Cluster {
                 theirs: truncated(theirs),
                 ours: self.cluster_id,
             });
@@ -153,7 +153,7 @@ pub fn truncated(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn check_compatible(fields: &[(&str, &str)]) -> Result<(), Incompatible> {
+    fn check_compatible(fields: &[(&str, &str)]) -> Result<(), CompatibilityError> {
         let local = LocalMember {
             member_id: 1,
             cluster_id: 0xabc,

@@ -50,7 +50,7 @@ impl Queue {
         }
     }
 
-    /// A message larger than the byte limit is accepted if the queue is empty.
+    /// Queues a message if it fits. One larger than the byte limit is accepted if the queue is empty.
     fn push(&mut self, message: Message) -> bool {
         let length = wire::encoded_length(&message);
         let is_over = self.bytes + length > self.bytes_max && !self.messages.is_empty();
@@ -69,7 +69,7 @@ impl Queue {
     }
 }
 
-/// The queues to one peer.
+/// The send queues for one peer, one per channel.
 #[derive(Debug)]
 pub struct Outbox {
     queues: [Queue; 3],

@@ -66,9 +66,9 @@ impl Workload for Heartbeats {
     }
 }
 
-/// One pod per slot at a time: created, updated `UPDATES` times and deleted, each by a Txn on its `mod_revision`, with
-/// gets in between.
-pub struct Churn {
+/// A workload in which each slot handles one pod at a time: it creates the pod, updates it `UPDATES` times and deletes
+/// it, each by a Txn on its `mod_revision`, with gets in between.
+pub struct PodChurn {
     templates: [Template; 3],
     pods: Vec<Pod>,
     /// The first pod's key.
@@ -85,13 +85,13 @@ struct Pod {
 /// Pod keys start here, at an offset taken from the clock: a pod must not exist when it is created, and earlier runs
 /// leave pods behind.
 const PODS_FROM: u64 = KEYS_MAX / 2;
-/// Status updates of a starting pod.
+/// The number of status updates between a pod's creation and its deletion.
 const UPDATES: usize = 3;
 const PUT: usize = 0;
 const DELETE: usize = 1;
 const GET: usize = 2;
 
-impl Churn {
+impl PodChurn {
     pub fn new(slots: usize, value_bytes: usize) -> Self {
         Self {
             templates: [
@@ -104,7 +104,7 @@ impl Churn {
         }
     }
 
-    /// Create, then a get before each update, then delete.
+    /// The template for a step of a pod's lifecycle: create, then a get before each update, then delete.
     fn template(step: usize) -> usize {
         match step {
             0 => PUT,
@@ -115,7 +115,7 @@ impl Churn {
     }
 }
 
-impl Workload for Churn {
+impl Workload for PodChurn {
     fn templates(&self) -> &[Template] {
         &self.templates
     }
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn pod_is_created_read_updated_and_deleted() {
-        let mut churn = Churn::new(2, 64);
+        let mut churn = PodChurn::new(2, 64);
         let mut seen = Vec::new();
         for revision in 10..18 {
             let call = churn.next(turn(1, 0)).unwrap();

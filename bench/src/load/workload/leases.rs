@@ -55,15 +55,15 @@ impl Workload for LeaseCycles {
 }
 
 /// Grants leases with distinct IDs. With `renewed`, the grants are setup and the renewals are measured.
-pub struct Leases {
+pub struct LeaseWorkload {
     templates: Vec<Template>,
     leases: u64,
     granted: u64,
     acknowledged: u64,
 }
 
-impl Leases {
-    /// Renewals of `leases` leases, at random.
+impl LeaseWorkload {
+    /// A workload that renews `leases` leases in random order.
     pub fn renewed(leases: u64) -> Self {
         Self {
             templates: vec![Template::lease_grant(LEASE_TTL), Template::lease_keep_alive()],
@@ -73,7 +73,7 @@ impl Leases {
         }
     }
 
-    /// Grants new leases indefinitely.
+    /// A workload that grants new leases indefinitely.
     pub fn granted() -> Self {
         Self {
             templates: vec![Template::lease_grant(LEASE_TTL)],
@@ -84,7 +84,7 @@ impl Leases {
     }
 }
 
-impl Workload for Leases {
+impl Workload for LeaseWorkload {
     fn templates(&self) -> &[Template] {
         &self.templates
     }
@@ -115,7 +115,7 @@ impl Workload for Leases {
 }
 
 /// Many leases with the minimum TTL, left to expire. A grant and its put count as one operation.
-pub struct Flood {
+pub struct LeaseFlood {
     templates: [Template; 2],
     leases: u64,
     granted: u64,
@@ -126,13 +126,13 @@ pub struct Flood {
 
 /// The minimum TTL that servers grant: 1.5 election timeouts, rounded up to whole seconds.
 const FLOOD_TTL: i64 = 2;
-/// The first key of `Flood`, in a range that no other workload uses.
+/// The first key of `LeaseFlood`, in a range that no other workload uses.
 const FLOOD_FROM: u64 = KEYS_MAX / 4;
 const FLOOD_KEYS: u64 = KEYS_MAX / 8;
 /// The first key of `LeaseCycles`.
 const CYCLES_FROM: u64 = FLOOD_FROM + FLOOD_KEYS;
 
-impl Flood {
+impl LeaseFlood {
     pub fn new(slots: usize, leases: u64, value_bytes: usize) -> Self {
         Self {
             templates: [Template::lease_grant(FLOOD_TTL), Template::put_with_lease(value_bytes)],
@@ -144,7 +144,7 @@ impl Flood {
     }
 }
 
-impl Workload for Flood {
+impl Workload for LeaseFlood {
     fn templates(&self) -> &[Template] {
         &self.templates
     }
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn leases_are_renewed_once_all_are_granted() {
-        let mut leases = Leases::renewed(1);
+        let mut leases = LeaseWorkload::renewed(1);
         let grant = leases.next(turn(0, 0)).unwrap();
         assert!(leases.next(turn(1, 0)).is_none() && !leases.is_prepared());
         leases.done(0, &grant, &reply(0));
@@ -222,7 +222,7 @@ mod tests {
 
     #[test]
     fn flood_stops_after_its_leases_and_expects_their_expiry() {
-        let mut flood = Flood::new(2, 1, 8);
+        let mut flood = LeaseFlood::new(2, 1, 8);
         let due = turn(1, 0);
         let grant = flood.next(due).unwrap();
         assert!(flood.next(turn(0, 0)).is_none());

@@ -2,19 +2,19 @@
 
 use super::{CountsAs, FreeSlot, Workload};
 use crate::load::reply::Reply;
-use crate::load::template::{Call, List, Template};
+use crate::load::template::{Call, ListOptions, Template};
 use std::collections::VecDeque;
 use std::time::Instant;
 
 /// Repeatedly lists all keys, or a randomly chosen partition of them.
-pub struct Lists {
+pub struct ListWorkload {
     pub templates: Vec<Template>,
     pub keys: u64,
     /// Keys per partition; 0 to list all keys.
     pub part: u64,
 }
 
-impl Workload for Lists {
+impl Workload for ListWorkload {
     fn templates(&self) -> &[Template] {
         &self.templates
     }
@@ -33,23 +33,23 @@ impl Workload for Lists {
 /// Groups of slots that repeatedly list all keys. Each slot pages through its partition at the revision of its first
 /// page and, if `watch` is set, then watches from the next revision. A group counts as one operation, which completes
 /// when all of its slots have. A watch stays open until its slot starts again.
-pub struct Relist {
+pub struct RelistWorkload {
     templates: Vec<Template>,
     /// Slots per group; `part` is the number of keys per slot.
     slots: usize,
     part: u64,
     page: u64,
     watch: bool,
-    groups: Vec<Group>,
+    groups: Vec<SlotGroup>,
     /// Per slot, the revision of its first page.
     revisions: Vec<i64>,
     queue: VecDeque<(usize, Call)>,
 }
 
 #[derive(Clone, Copy)]
-struct Group {
+struct SlotGroup {
     began: Instant,
-    /// Slots that have not completed.
+    /// The number of the group's slots that have not finished their list.
     left: usize,
 }
 
@@ -58,12 +58,12 @@ const PAGE: usize = 0;
 const LAST_PAGE: usize = 1;
 const WATCH: usize = 2;
 
-impl Relist {
+impl RelistWorkload {
     /// `keys` must be a multiple of `slots`, the number of slots per group.
-    pub fn new(groups: usize, slots: usize, keys: u64, list: List, watch: bool) -> Self {
+    pub fn new(groups: usize, slots: usize, keys: u64, list: ListOptions, watch: bool) -> Self {
         let part = keys / slots as u64;
         let page = if list.limit == 0 { part } else { list.limit.min(part) };
-        let list = List {
+        let list = ListOptions {
             has_end: true,
             at_revision: true,
             ..list
@@ -79,7 +79,7 @@ impl Relist {
             page,
             watch,
             groups: vec![
-                Group {
+                SlotGroup {
                     began: Instant::now(),
                     left: 0
                 };
@@ -108,7 +108,7 @@ impl Relist {
     }
 }
 
-impl Workload for Relist {
+impl Workload for RelistWorkload {
     fn templates(&self) -> &[Template] {
         &self.templates
     }
@@ -118,7 +118,7 @@ impl Workload for Relist {
         if self.groups[group].left > 0 {
             return None;
         }
-        self.groups[group] = Group {
+        self.groups[group] = SlotGroup {
             began: turn.due,
             left: self.slots,
         };
@@ -168,11 +168,11 @@ mod tests {
 
     #[test]
     fn group_completes_with_its_last_slot() {
-        let list = List {
+        let list = ListOptions {
             limit: 4,
-            ..List::default()
+            ..ListOptions::default()
         };
-        let mut relist = Relist::new(2, 2, 20, list, true);
+        let mut relist = RelistWorkload::new(2, 2, 20, list, true);
         let due = turn(2, 0);
         let first = relist.next(due).unwrap();
         assert_eq!((first.template, first.key, first.end, first.number), (PAGE, 0, 10, 0));
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn single_page_partition_uses_the_last_page_template() {
-        let mut relist = Relist::new(1, 1, 10, List::default(), false);
+        let mut relist = RelistWorkload::new(1, 1, 10, ListOptions::default(), false);
         let call = relist.next(turn(0, 0)).unwrap();
         assert_eq!((call.template, call.key, call.end), (LAST_PAGE, 0, 10));
         assert!(matches!(relist.done(0, &call, &reply(5)), CountsAs::Since(_)));

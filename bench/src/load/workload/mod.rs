@@ -9,10 +9,10 @@ mod lists;
 mod points;
 mod stm;
 
-pub use kubernetes::{Churn, Heartbeats};
-pub use leases::{Flood, LeaseCycles, Leases};
-pub use lists::{Lists, Relist};
-pub use points::{Compactions, Fill, Mix};
+pub use kubernetes::{PodChurn, Heartbeats};
+pub use leases::{LeaseFlood, LeaseCycles, LeaseWorkload};
+pub use lists::{ListWorkload, RelistWorkload};
+pub use points::{Compactions, FillWorkload, MixedWorkload};
 pub use stm::Stm;
 
 use super::reply::Reply;
@@ -34,15 +34,15 @@ pub struct FreeSlot {
 /// How a successful call counts in the results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CountsAs {
-    /// As one operation.
+    /// The call counts as one operation.
     Call,
-    /// As an intermediate step of an operation, which is not counted.
+    /// The call is an intermediate step of an operation, and is not counted.
     Step,
-    /// As the last step of an operation that began at this time.
+    /// The call is the last step of an operation that began at this time.
     Since(Instant),
 }
 
-/// A source of calls.
+/// Generates the calls of a benchmark scenario.
 pub trait Workload: Send {
     /// The request templates, indexed by `Call::template`.
     fn templates(&self) -> &[Template];

@@ -3,17 +3,17 @@
 use super::{FreeSlot, Workload};
 use crate::load::template::{Call, Template};
 
-/// One or two kinds of calls.
-pub struct Mix {
+/// A workload of single-key calls that mixes up to two request templates.
+pub struct MixedWorkload {
     pub templates: Vec<Template>,
     pub keys: u64,
-    /// The percentage of calls that are of the second kind.
+    /// The percentage of calls that use the second template.
     pub second_share: u64,
     /// The next sequential key; `None` for random keys.
     pub next: Option<u64>,
 }
 
-impl Workload for Mix {
+impl Workload for MixedWorkload {
     fn templates(&self) -> &[Template] {
         &self.templates
     }
@@ -32,14 +32,14 @@ impl Workload for Mix {
     }
 }
 
-/// Every key once, in order.
-pub struct Fill {
+/// A workload that makes one call for every key, in key order.
+pub struct FillWorkload {
     pub templates: Vec<Template>,
     pub keys: u64,
     pub next: u64,
 }
 
-impl Workload for Fill {
+impl Workload for FillWorkload {
     fn templates(&self) -> &[Template] {
         &self.templates
     }
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn sequential_keys_wrap_around() {
-        let mut mix = Mix {
+        let mut mix = MixedWorkload {
             templates: vec![Template::put(8)],
             keys: 2,
             second_share: 0,

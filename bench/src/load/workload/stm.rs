@@ -23,7 +23,7 @@ pub struct Stm {
 #[derive(Clone, Copy)]
 struct Txn {
     began: Instant,
-    /// The first of its consecutive keys.
+    /// The first of the transaction's consecutive keys.
     key: u64,
     read: usize,
     revisions: [i64; NUMBERS_PER_CALL],

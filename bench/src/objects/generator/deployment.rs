@@ -1,6 +1,6 @@
 //! The parts of a pod that all replicas of a Deployment share, encoded once.
 
-use crate::noise::Noise;
+use crate::noise::SeededRng;
 use crate::objects::encode::Encode;
 
 const WORDS: [&str; 64] = [
@@ -14,7 +14,7 @@ const WORDS: [&str; 64] = [
 const ROLES: [&str; 6] = ["server", "worker", "frontend", "sync", "gateway", "indexer"];
 /// The alphabet of Kubernetes' generated names.
 const NAME_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
-/// Smaller pods have no sidecar.
+/// The pod size from which pods have a sidecar container.
 const SIDECAR_FROM_BYTES: usize = 7000;
 /// Mean bytes that a pod adds to the shared parts in its lifetime, and that each container's status adds.
 const POD_BYTES: usize = 1480;
@@ -30,7 +30,7 @@ pub struct Container {
 
 pub struct Deployment {
     pub namespace: String,
-    /// The `generateName` of its pods.
+    /// The `generateName` of the Deployment's pods.
     pub pod_prefix: String,
     /// Labels, annotations, the owner reference and the controller's managed fields.
     pub metadata: Vec<u8>,
@@ -72,7 +72,7 @@ impl DescribedMessage {
 
 impl Deployment {
     /// A Deployment whose pods have about `bytes` on average.
-    pub fn new(mut noise: Noise, bytes: usize) -> Deployment {
+    pub fn new(mut noise: SeededRng, bytes: usize) -> Deployment {
         let noise = &mut noise;
         let app = format!("{}-{}", noise.pick(&WORDS), noise.pick(&ROLES));
         let namespace = format!("org-{}", noise.pick(&WORDS));
@@ -85,7 +85,7 @@ impl Deployment {
         let mut sidecar = DescribedMessage::default();
         if bytes >= SIDECAR_FROM_BYTES {
             // The same image in every Deployment, as a service mesh injects it.
-            let mesh = container(&mut Noise::of(&[0]), "mesh", "quay.example.net/mesh/agent", "v2.8.1");
+            let mesh = container(&mut SeededRng::of(&[0]), "mesh", "quay.example.net/mesh/agent", "v2.8.1");
             sidecar = container_spec(noise, &mesh, &["readinessProbe"], 0);
             containers.push(mesh);
         }
@@ -113,7 +113,7 @@ impl Deployment {
     }
 }
 
-fn metadata(noise: &mut Noise, app: &str, namespace: &str, hash: &str) -> DescribedMessage {
+fn metadata(noise: &mut SeededRng, app: &str, namespace: &str, hash: &str) -> DescribedMessage {
     let mut encoded = Vec::new();
     let labels = [
         ("app.kubernetes.io/name", app),
@@ -162,7 +162,7 @@ fn pod_settings(app: &str) -> DescribedMessage {
     DescribedMessage { encoded, fields }
 }
 
-fn container(noise: &mut Noise, name: &str, repository: &str, tag: &str) -> Container {
+fn container(noise: &mut SeededRng, name: &str, repository: &str, tag: &str) -> Container {
     let mut allocation = Vec::new();
     allocation.message(8, |out| {
         for bound in [1, 2] {
@@ -181,7 +181,7 @@ fn container(noise: &mut Noise, name: &str, repository: &str, tag: &str) -> Cont
 }
 
 /// A container's spec, with environment variables added until it takes `bytes`.
-fn container_spec(noise: &mut Noise, container: &Container, probes: &[&str], bytes: usize) -> DescribedMessage {
+fn container_spec(noise: &mut SeededRng, container: &Container, probes: &[&str], bytes: usize) -> DescribedMessage {
     let mut spec = DescribedMessage::default();
     spec.encoded.bytes(1, &container.name);
     spec.encoded.bytes(2, &container.image);
@@ -206,7 +206,7 @@ fn container_spec(noise: &mut Noise, container: &Container, probes: &[&str], byt
     DescribedMessage { encoded, ..spec }
 }
 
-fn variable(noise: &mut Noise, spec: &mut DescribedMessage) {
+fn variable(noise: &mut SeededRng, spec: &mut DescribedMessage) {
     let (word, other) = (noise.pick(&WORDS), noise.pick(&WORDS));
     let (suffix, value) = match noise.below(8) {
         0 | 1 => {

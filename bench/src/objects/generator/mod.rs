@@ -10,13 +10,13 @@ mod deployment;
 mod tests;
 
 use super::encode::Encode;
-use crate::noise::Noise;
+use crate::noise::SeededRng;
 use deployment::{Container, Deployment, managed, name_suffix};
 use std::ops::RangeInclusive;
 
 pub const PODS_PREFIX: &[u8] = b"/registry/pods/";
 pub const PODS_END: &[u8] = b"/registry/pods0";
-/// Mean sizes that the generator can make.
+/// The range of mean pod sizes that the generator supports.
 pub const MEAN_BYTES: RangeInclusive<usize> = 5000..=1_000_000;
 const REPLICAS: u64 = 30;
 /// Pods are numbered as concurrent rollouts create them: a burst from each Deployment in turn.
@@ -40,7 +40,7 @@ const EVICTION_MESSAGE: &str = "Evicted by the autoscaler: utilization stayed be
     being drained. Replacement capacity exists in zone B; SIGTERM was delivered with a grace period of 30 seconds.";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Stage {
+enum PodStage {
     Created,
     Scheduled,
     Starting,
@@ -51,15 +51,15 @@ enum Stage {
     Terminated,
 }
 
-const STAGES: [Stage; 8] = [
-    Stage::Created,
-    Stage::Scheduled,
-    Stage::Starting,
-    Stage::Running,
-    Stage::Ready,
-    Stage::Annotated,
-    Stage::Restarted,
-    Stage::Terminated,
+const STAGES: [PodStage; 8] = [
+    PodStage::Created,
+    PodStage::Scheduled,
+    PodStage::Starting,
+    PodStage::Running,
+    PodStage::Ready,
+    PodStage::Annotated,
+    PodStage::Restarted,
+    PodStage::Terminated,
 ];
 
 pub struct Generator {
@@ -76,11 +76,11 @@ struct Pod<'a> {
     name_suffix: [u8; 5],
     /// Identifies this incarnation of the pod.
     incarnation: u64,
-    stage: Stage,
+    stage: PodStage,
 }
 
 impl Generator {
-    /// For the objects `0..objects`. An object does not depend on how many there are.
+    /// Creates a generator for the objects `0..objects`. An object's content does not depend on how many there are.
     pub fn new(seed: u64, objects: u64, mean_bytes: usize, incompressible: bool) -> Generator {
         let conditions = CONDITIONS.map(|name| {
             let leaves = managed(&["lastProbeTime", "lastTransitionTime", "status", "type"]);
@@ -88,7 +88,7 @@ impl Generator {
         });
         let rest = managed(&["containerStatuses", "hostIP", "phase", "podIP", "podIPs", "startTime"]);
         let deployment = |number| {
-            let mut noise = Noise::of(&[seed, 1, number]);
+            let mut noise = SeededRng::of(&[seed, 1, number]);
             let bytes = mean_bytes * (82 + noise.below(37) as usize) / 100;
             Deployment::new(noise, bytes)
         };
@@ -105,12 +105,12 @@ impl Generator {
         let wave = object / (REPLICAS * CONCURRENT_ROLLOUTS);
         let deployment = wave * CONCURRENT_ROLLOUTS + object / BURST % CONCURRENT_ROLLOUTS;
         // Pods start at different stages, so that the mean size is the same from the first version on.
-        let step = version + Noise::of(&[self.seed, 2, object]).below(STAGES.len() as u64);
+        let step = version + SeededRng::of(&[self.seed, 2, object]).below(STAGES.len() as u64);
         Pod {
             deployment: &self.deployments[deployment as usize],
             // The factor is coprime to 27, so names within a Deployment are distinct.
             name_suffix: name_suffix(object * 8_868_113),
-            incarnation: Noise::of(&[self.seed, 3, object, step / STAGES.len() as u64]).next(),
+            incarnation: SeededRng::of(&[self.seed, 3, object, step / STAGES.len() as u64]).next(),
             stage: STAGES[step as usize % STAGES.len()],
         }
     }
@@ -146,7 +146,7 @@ impl Generator {
     /// Appends a node's Lease object, in which only the renewal time changes.
     pub fn lease_value(&self, node: u64, version: u64, out: &mut Vec<u8>) {
         let (start, name) = (out.len(), format!("worker-{node:05}"));
-        let mut noise = Noise::of(&[self.seed, 5, node]);
+        let mut noise = SeededRng::of(&[self.seed, 5, node]);
         let renewed = EPOCH_SECONDS + 10 * version;
         out.extend_from_slice(b"k8s\0");
         out.pair(1, "coordination.k8s.io/v1", "Lease");
@@ -168,7 +168,7 @@ impl Generator {
                 out.number(2, 40);
                 out.message(4, |out| {
                     out.number(1, renewed);
-                    out.number(2, Noise::of(&[node, version]).below(1_000_000) * 1000);
+                    out.number(2, SeededRng::of(&[node, version]).below(1_000_000) * 1000);
                 });
             });
         });
@@ -180,19 +180,19 @@ impl Generator {
         if self.incompressible {
             let (prefix, rest) = value.split_at_mut(ENCRYPTED_PREFIX.len());
             prefix.copy_from_slice(ENCRYPTED_PREFIX);
-            Noise::of(&[self.seed, kind, object, version]).fill(rest);
+            SeededRng::of(&[self.seed, kind, object, version]).fill(rest);
         }
     }
 }
 
 impl Pod<'_> {
-    /// Randomness for what is decided at `stage` of this incarnation.
-    fn noise(&self, stage: Stage, index: u64) -> Noise {
-        Noise::of(&[self.incarnation ^ (stage as u64) << 8 ^ index])
+    /// The random generator for the fields that this incarnation of the pod gets at `stage`.
+    fn noise(&self, stage: PodStage, index: u64) -> SeededRng {
+        SeededRng::of(&[self.incarnation ^ (stage as u64) << 8 ^ index])
     }
 
     /// Appends the time at which this incarnation reached `stage`.
-    fn time(&self, field: u64, stage: Stage, out: &mut Vec<u8>) {
+    fn time(&self, field: u64, stage: PodStage, out: &mut Vec<u8>) {
         let seconds = EPOCH_SECONDS + self.incarnation % 3600 + 200 * stage as u64;
         out.message(field, |out| out.number(1, seconds));
     }
@@ -206,22 +206,22 @@ impl Pod<'_> {
         out.message(1, |out| self.name(out));
         out.bytes(2, &self.deployment.pod_prefix);
         out.bytes(3, &self.deployment.namespace);
-        out.bytes(5, self.noise(Stage::Created, 0).uuid());
-        self.time(8, Stage::Created, out);
-        if self.stage == Stage::Terminated {
-            self.time(9, Stage::Terminated, out);
+        out.bytes(5, self.noise(PodStage::Created, 0).uuid());
+        self.time(8, PodStage::Created, out);
+        if self.stage == PodStage::Terminated {
+            self.time(9, PodStage::Terminated, out);
         }
-        if self.stage >= Stage::Starting {
+        if self.stage >= PodStage::Starting {
             out.pair(12, "policy.example.org/report", POLICY_REPORT);
         }
-        if self.stage >= Stage::Running {
+        if self.stage >= PodStage::Running {
             out.pair(12, "network.example.net/status", NETWORK_STATUS);
         }
-        if self.stage >= Stage::Annotated {
-            out.pair(12, "example.org/trace", self.noise(Stage::Annotated, 0).hex::<32>());
+        if self.stage >= PodStage::Annotated {
+            out.pair(12, "example.org/trace", self.noise(PodStage::Annotated, 0).hex::<32>());
         }
         out.extend_from_slice(&self.deployment.metadata);
-        if self.stage >= Stage::Starting {
+        if self.stage >= PodStage::Starting {
             out.large(17, kubelet_fields.len(), |out| {
                 out.pair(1, "kubelet", "Update");
                 self.time(4, self.stage, out);
@@ -233,32 +233,32 @@ impl Pod<'_> {
     fn spec(&self, out: &mut Vec<u8>) {
         out.pair(1, "api-access", name_suffix::<5>(self.incarnation));
         out.extend_from_slice(&self.deployment.spec);
-        if self.stage >= Stage::Scheduled {
+        if self.stage >= PodStage::Scheduled {
             out.message(10, |out| {
                 out.extend_from_slice(b"worker-");
-                decimal(self.noise(Stage::Scheduled, 0).below(300), out);
+                decimal(self.noise(PodStage::Scheduled, 0).below(300), out);
             });
         }
     }
 
     fn status(&self, out: &mut Vec<u8>) {
         let phase = match self.stage {
-            Stage::Created | Stage::Scheduled | Stage::Starting => "Pending",
-            Stage::Terminated => "Succeeded",
+            PodStage::Created | PodStage::Scheduled | PodStage::Starting => "Pending",
+            PodStage::Terminated => "Succeeded",
             _ => "Running",
         };
         out.bytes(1, phase);
-        if self.stage >= Stage::Scheduled {
-            self.condition("PodScheduled", Stage::Scheduled, out);
+        if self.stage >= PodStage::Scheduled {
+            self.condition("PodScheduled", PodStage::Scheduled, out);
         }
-        if self.stage >= Stage::Starting {
-            let since = [Stage::Running, Stage::Starting, Stage::Ready, Stage::Ready];
+        if self.stage >= PodStage::Starting {
+            let since = [PodStage::Running, PodStage::Starting, PodStage::Ready, PodStage::Ready];
             for (name, since) in CONDITIONS.into_iter().zip(since) {
                 self.condition(name, since, out);
             }
-            self.address(5, Stage::Scheduled, out);
-            if self.stage >= Stage::Running {
-                self.address(6, Stage::Running, out);
+            self.address(5, PodStage::Scheduled, out);
+            if self.stage >= PodStage::Running {
+                self.address(6, PodStage::Running, out);
             }
             out.large(10, 300, |out| self.init_status(out));
             for (index, container) in (1..).zip(&self.deployment.containers) {
@@ -266,20 +266,20 @@ impl Pod<'_> {
             }
         }
         match self.stage {
-            Stage::Scheduled => out.bytes(3, SCHEDULER_MESSAGE),
-            Stage::Terminated => out.bytes(3, EVICTION_MESSAGE),
+            PodStage::Scheduled => out.bytes(3, SCHEDULER_MESSAGE),
+            PodStage::Terminated => out.bytes(3, EVICTION_MESSAGE),
             _ => {}
         }
         out.bytes(9, "Burstable");
     }
 
     /// Appends a condition that holds from `since` until the pod terminates.
-    fn condition(&self, name: &str, since: Stage, out: &mut Vec<u8>) {
+    fn condition(&self, name: &str, since: PodStage, out: &mut Vec<u8>) {
         out.message(2, |out| {
             out.bytes(1, name);
             let (status, changed, reason) = match self.stage {
-                stage if stage < since => ("False", Stage::Starting, "ContainersNotReady"),
-                Stage::Terminated if since >= Stage::Running => ("False", Stage::Terminated, "PodCompleted"),
+                stage if stage < since => ("False", PodStage::Starting, "ContainersNotReady"),
+                PodStage::Terminated if since >= PodStage::Running => ("False", PodStage::Terminated, "PodCompleted"),
                 _ => ("True", since, ""),
             };
             out.bytes(2, status);
@@ -288,7 +288,7 @@ impl Pod<'_> {
         });
     }
 
-    fn address(&self, field: u64, assigned: Stage, out: &mut Vec<u8>) {
+    fn address(&self, field: u64, assigned: PodStage, out: &mut Vec<u8>) {
         let mut noise = self.noise(assigned, 0);
         out.message(field, |out| {
             out.extend_from_slice(b"10.96");
@@ -302,9 +302,9 @@ impl Pod<'_> {
     fn init_status(&self, out: &mut Vec<u8>) {
         out.bytes(1, "prepare-volumes");
         out.bytes(6, "quay.example.net/platform/toolbox:stable");
-        if self.stage >= Stage::Running {
+        if self.stage >= PodStage::Running {
             out.pair(2, "Completed", "");
-            out.bytes(7, Noise::of(&[0]).hex::<64>());
+            out.bytes(7, SeededRng::of(&[0]).hex::<64>());
         }
     }
 
@@ -315,18 +315,18 @@ impl Pod<'_> {
                 out.extend_from_slice(&self.noise(started, index).hex::<64>());
             });
         };
-        let restarted = self.stage >= Stage::Restarted && index == 1;
-        let started = if restarted { Stage::Restarted } else { Stage::Running };
+        let restarted = self.stage >= PodStage::Restarted && index == 1;
+        let started = if restarted { PodStage::Restarted } else { PodStage::Running };
         out.bytes(1, &container.name);
         match self.stage {
-            Stage::Starting => out.pair(2, "ContainerCreating", ""),
-            Stage::Terminated => out.message(2, |out| {
+            PodStage::Starting => out.pair(2, "ContainerCreating", ""),
+            PodStage::Terminated => out.message(2, |out| {
                 out.bytes(3, "Completed");
                 out.bytes(
                     4,
                     "received signal 15; flushed queues, closed 12 idle connections, exiting with status 0",
                 );
-                self.time(6, Stage::Terminated, out);
+                self.time(6, PodStage::Terminated, out);
                 id(7, started, out);
             }),
             _ => self.time(2, started, out),
@@ -334,13 +334,13 @@ impl Pod<'_> {
         if restarted {
             out.message(3, |out| {
                 out.bytes(3, "Error");
-                id(7, Stage::Running, out);
+                id(7, PodStage::Running, out);
             });
         }
-        out.number(4, u64::from((Stage::Ready..Stage::Terminated).contains(&self.stage)));
+        out.number(4, u64::from((PodStage::Ready..PodStage::Terminated).contains(&self.stage)));
         out.number(5, u64::from(restarted));
         out.bytes(6, &container.image);
-        if self.stage >= Stage::Running {
+        if self.stage >= PodStage::Running {
             out.bytes(7, &container.image_id);
             id(8, started, out);
         }

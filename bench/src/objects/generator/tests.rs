@@ -1,4 +1,4 @@
-//! The generator against figures recorded from the pods of a Kubernetes 1.34 control plane.
+//! Compares the generator's output with figures recorded from the pods of a Kubernetes 1.34 control plane.
 
 use super::*;
 use std::collections::HashSet;
@@ -14,7 +14,7 @@ fn value(generator: &Generator, object: u64, version: u64) -> Vec<u8> {
 
 /// Objects spread over all Deployments.
 fn sample() -> impl Iterator<Item = u64> {
-    let mut noise = Noise::of(&[7]);
+    let mut noise = SeededRng::of(&[7]);
     (0..640).map(move |_| noise.below(OBJECTS))
 }
 
@@ -107,7 +107,7 @@ fn compression_ratios_match_the_recorded_pods() {
             ("median patch", patches[patches.len() / 2] as f64, 130.0),
             ("batches of a rollout, zstd", rollout[0], 30.8),
             ("batches of a rollout, lz4", rollout[1], 10.1),
-            // Recorded over all resources.
+            // This reference ratio was recorded over all resource types.
             ("dictionary, zstd", ratios(&trained)[0], 6.0),
         ]);
     }

@@ -9,11 +9,11 @@
 //!
 //! Both ends track the term and index at which the previous append ended, so type 1 omits them.
 
-use super::input::Input;
+use super::input::InputBuffer;
 use super::message::bounded;
 use super::{CodecError, Item};
 use crate::limits::transport::{MESSAGE_BYTES_MAX, MESSAGE_ENTRIES_MAX};
-use crate::peers::transport::wire::{self, Unsendable};
+use crate::peers::transport::wire::{self, EncodeError};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 
@@ -46,7 +46,7 @@ pub struct AppendEncoder {
 
 impl AppendEncoder {
     /// Encodes a `MsgApp` at the end of `out`.
-    pub fn encode(&mut self, message: &Message, out: &mut Vec<u8>) -> Result<(), Unsendable> {
+    pub fn encode(&mut self, message: &Message, out: &mut Vec<u8>) -> Result<(), EncodeError> {
         assert_eq!(
             message.msg_type(),
             MessageType::MsgAppend,
@@ -85,8 +85,8 @@ impl AppendEncoder {
 /// Decodes one msgapp stream. It is stateful, so each stream needs a new decoder.
 #[derive(Debug)]
 pub struct AppendDecoder {
-    input: Input,
-    state: State,
+    input: InputBuffer,
+    state: DecoderState,
     end: AppendEnd,
     local: u64,
     remote: u64,
@@ -94,7 +94,7 @@ pub struct AppendDecoder {
 
 /// The field that the decoder expects next.
 #[derive(Debug)]
-enum State {
+enum DecoderState {
     /// An item's type byte.
     Type,
     /// The number of entries.
@@ -117,23 +117,23 @@ enum State {
 #[derive(Debug)]
 struct PartialAppend {
     message: Message,
-    /// Bytes of its entries.
+    /// Total size of the append's entries, in bytes.
     bytes: usize,
 }
 
 impl AppendDecoder {
-    /// A decoder for what `remote` sends to `local`.
+    /// Creates a decoder for the msgapp stream from member `remote` to member `local`.
     pub fn new(local: u64, remote: u64) -> AppendDecoder {
         AppendDecoder {
-            input: Input::default(),
-            state: State::Type,
+            input: InputBuffer::default(),
+            state: DecoderState::Type,
             end: AppendEnd::default(),
             local,
             remote,
         }
     }
 
-    /// Feeds input. Call this only after [`next_item`](Self::next_item) has returned `None`.
+    /// Adds received bytes to the decoder. Call this only after [`next_item`](Self::next_item) has returned `None`.
     pub fn receive(&mut self, bytes: Bytes) {
         self.input.receive(bytes);
     }
@@ -141,47 +141,47 @@ impl AppendDecoder {
     /// Returns the next item, or `None` if more input is needed. The decoder is unusable after an error.
     pub fn next_item(&mut self) -> Result<Option<Item>, CodecError> {
         loop {
-            match std::mem::replace(&mut self.state, State::Type) {
-                State::Type => match self.input.byte() {
+            match std::mem::replace(&mut self.state, DecoderState::Type) {
+                DecoderState::Type => match self.input.byte() {
                     None => return Ok(None),
                     Some(HEARTBEAT) => return Ok(Some(Item::Heartbeat)),
-                    Some(ENTRIES) => self.state = State::Count,
-                    Some(APPEND) => self.state = State::MessageLength,
+                    Some(ENTRIES) => self.state = DecoderState::Count,
+                    Some(APPEND) => self.state = DecoderState::MessageLength,
                     Some(other) => return Err(CodecError::ItemType(other)),
                 },
-                State::Count => match self.input.number() {
-                    None => return self.wait(State::Count),
+                DecoderState::Count => match self.input.number() {
+                    None => return self.wait(DecoderState::Count),
                     Some(count) => self.state = self.begin(count)?,
                 },
-                State::Length { left: 0, append } => match self.input.number() {
-                    None => return self.wait(State::Length { left: 0, append }),
+                DecoderState::Length { left: 0, append } => match self.input.number() {
+                    None => return self.wait(DecoderState::Length { left: 0, append }),
                     Some(commit) => return Ok(Some(self.finish(append, commit))),
                 },
-                State::Length { left, append } => match self.input.number() {
-                    None => return self.wait(State::Length { left, append }),
+                DecoderState::Length { left, append } => match self.input.number() {
+                    None => return self.wait(DecoderState::Length { left, append }),
                     Some(length) => {
                         let length = bounded("entry", length, MESSAGE_BYTES_MAX - append.bytes)?;
-                        self.state = State::Entry { left, length, append };
+                        self.state = DecoderState::Entry { left, length, append };
                     }
                 },
-                State::Entry {
+                DecoderState::Entry {
                     left,
                     length,
                     mut append,
                 } => match self.input.piece(length) {
-                    None => return self.wait(State::Entry { left, length, append }),
+                    None => return self.wait(DecoderState::Entry { left, length, append }),
                     Some(bytes) => {
                         append.bytes += bytes.len();
                         append.message.entries.push(wire::decode_entry(bytes)?);
-                        self.state = State::Length { left: left - 1, append };
+                        self.state = DecoderState::Length { left: left - 1, append };
                     }
                 },
-                State::MessageLength => match self.input.number() {
-                    None => return self.wait(State::MessageLength),
-                    Some(length) => self.state = State::Message(bounded("message", length, MESSAGE_BYTES_MAX)?),
+                DecoderState::MessageLength => match self.input.number() {
+                    None => return self.wait(DecoderState::MessageLength),
+                    Some(length) => self.state = DecoderState::Message(bounded("message", length, MESSAGE_BYTES_MAX)?),
                 },
-                State::Message(length) => match self.input.piece(length) {
-                    None => return self.wait(State::Message(length)),
+                DecoderState::Message(length) => match self.input.piece(length) {
+                    None => return self.wait(DecoderState::Message(length)),
                     Some(bytes) => return Ok(Some(self.decode_full_message(bytes)?)),
                 },
             }
@@ -190,15 +190,15 @@ impl AppendDecoder {
 
     /// Whether the decoder is between items, where the stream may end.
     pub fn is_at_boundary(&self) -> bool {
-        matches!(self.state, State::Type)
+        matches!(self.state, DecoderState::Type)
     }
 
-    fn wait(&mut self, state: State) -> Result<Option<Item>, CodecError> {
+    fn wait(&mut self, state: DecoderState) -> Result<Option<Item>, CodecError> {
         self.state = state;
         Ok(None)
     }
 
-    fn begin(&self, count: u64) -> Result<State, CodecError> {
+    fn begin(&self, count: u64) -> Result<DecoderState, CodecError> {
         let max = MESSAGE_ENTRIES_MAX;
         let within = usize::try_from(count).ok().filter(|within| *within <= max);
         let left = within.ok_or(CodecError::TooMany { count, max })?;
@@ -212,7 +212,7 @@ impl AppendDecoder {
         };
         message.set_msg_type(MessageType::MsgAppend);
         let append = Box::new(PartialAppend { message, bytes: 0 });
-        Ok(State::Length { left, append })
+        Ok(DecoderState::Length { left, append })
     }
 
     fn finish(&mut self, append: Box<PartialAppend>, commit: u64) -> Item {

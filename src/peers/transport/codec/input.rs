@@ -7,13 +7,13 @@ const RESERVE_MAX: usize = 64 << 10;
 
 /// Unconsumed input, and the piece being assembled.
 #[derive(Debug, Default)]
-pub(super) struct Input {
+pub(super) struct InputBuffer {
     received: Bytes,
     piece: Vec<u8>,
 }
 
-impl Input {
-    /// Feeds input. The previous input must have been consumed.
+impl InputBuffer {
+    /// Adds received bytes. The previous input must have been consumed.
     pub fn receive(&mut self, bytes: Bytes) {
         assert!(self.received.is_empty(), "the previous input was not consumed");
         self.received = bytes;

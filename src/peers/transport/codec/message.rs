@@ -1,14 +1,14 @@
-//! The message stream.
+//! The encoder and decoder of rafthttp's message stream: length-prefixed raft messages.
 
-use super::input::Input;
+use super::input::InputBuffer;
 use super::{CodecError, Item};
 use crate::limits::transport::MESSAGE_BYTES_MAX;
-use crate::peers::transport::wire::{self, Unsendable, WireError};
+use crate::peers::transport::wire::{self, EncodeError, WireError};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 
 /// Appends a message to `out`.
-pub fn encode_message(message: &Message, out: &mut Vec<u8>) -> Result<(), Unsendable> {
+pub fn encode_message(message: &Message, out: &mut Vec<u8>) -> Result<(), EncodeError> {
     let start = out.len();
     out.extend_from_slice(&(wire::encoded_length(message) as u64).to_be_bytes());
     let encoded = wire::encode(message, out);
@@ -29,7 +29,7 @@ pub fn encode_heartbeat(out: &mut Vec<u8>) {
 /// Decodes a message stream.
 #[derive(Debug)]
 pub struct MessageDecoder {
-    input: Input,
+    input: InputBuffer,
     /// The length of the message being received.
     length: Option<usize>,
     max: usize,
@@ -45,13 +45,13 @@ impl MessageDecoder {
     /// A decoder that accepts messages of up to `max` bytes.
     pub fn new(max: usize) -> MessageDecoder {
         MessageDecoder {
-            input: Input::default(),
+            input: InputBuffer::default(),
             length: None,
             max,
         }
     }
 
-    /// Feeds input. Call this only after [`next_item`](Self::next_item) has returned `None`.
+    /// Adds received bytes to the decoder. Call this only after [`next_item`](Self::next_item) has returned `None`.
     pub fn receive(&mut self, bytes: Bytes) {
         self.input.receive(bytes);
     }

@@ -2,8 +2,8 @@
 //!
 //! Each serve core has its own client. A fair semaphore limits the requests in flight; further ones wait for a permit.
 
-use super::connections::Connections;
-use super::dial::{DialError, Exchange};
+use super::connections::ConnectionRegistry;
+use super::dial::{DialError, OutgoingConnection};
 use crate::limits::transport as limits;
 use crate::peers::transport::identity::LocalMember;
 use crate::reactor::serve::{self, Notify};
@@ -16,7 +16,7 @@ use std::time::Duration;
 pub struct PeerRequest<'a> {
     /// The peer's URL, without a path.
     pub url: &'a str,
-    /// Method and path.
+    /// The HTTP method and path of the request line.
     pub line: &'a str,
     pub content_type: &'a str,
     pub body: &'a [u8],
@@ -34,14 +34,14 @@ pub struct PeerResponse {
 /// Sends requests to other members from one serve core. Clones share the connection pool.
 #[derive(Clone)]
 pub struct PeerClient {
-    shared: Rc<Shared>,
+    shared: Rc<PeerClientState>,
 }
 
-struct Shared {
+struct PeerClientState {
     local: LocalMember,
-    open: Rc<Connections>,
+    open: Rc<ConnectionRegistry>,
     /// Idle connections with their URLs, most recently used last.
-    idle: RefCell<Vec<(String, Exchange)>>,
+    idle: RefCell<Vec<(String, OutgoingConnection)>>,
     in_flight: Cell<usize>,
     waiting: RefCell<VecDeque<Rc<Waiter>>>,
 }
@@ -55,7 +55,7 @@ struct Waiter {
 }
 
 /// The right to have one request in flight. Dropping it hands it to the next waiter.
-struct Permit<'a>(&'a Shared);
+struct Permit<'a>(&'a PeerClientState);
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
@@ -72,7 +72,7 @@ impl Drop for Permit<'_> {
 
 /// Passes a granted permit on if the waiter is cancelled before it claims it.
 struct WaitGuard<'a> {
-    shared: &'a Shared,
+    shared: &'a PeerClientState,
     waiter: Rc<Waiter>,
 }
 
@@ -88,7 +88,7 @@ impl PeerClient {
     /// Creates a client for the calling serve core.
     pub fn new(local: LocalMember) -> PeerClient {
         PeerClient {
-            shared: Rc::new(Shared {
+            shared: Rc::new(PeerClientState {
                 local,
                 open: Rc::default(),
                 idle: RefCell::default(),
@@ -137,7 +137,7 @@ impl PeerClient {
             }
         }
         let shared = &self.shared;
-        let connection = Exchange::connect(
+        let connection = OutgoingConnection::connect(
             request.url,
             &shared.local,
             &shared.open,
@@ -147,13 +147,13 @@ impl PeerClient {
         self.send_on(connection, request).await
     }
 
-    fn take_idle(&self, url: &str) -> Option<Exchange> {
+    fn take_idle(&self, url: &str) -> Option<OutgoingConnection> {
         let mut idle = self.shared.idle.borrow_mut();
         let at = idle.iter().rposition(|(idle_url, _)| idle_url == url)?;
         Some(idle.remove(at).1)
     }
 
-    async fn send_on(&self, mut exchange: Exchange, request: &PeerRequest<'_>) -> Result<PeerResponse, DialError> {
+    async fn send_on(&self, mut exchange: OutgoingConnection, request: &PeerRequest<'_>) -> Result<PeerResponse, DialError> {
         let mut fields = vec![
             ("Content-Type", request.content_type.to_string()),
             ("Content-Length", request.body.len().to_string()),

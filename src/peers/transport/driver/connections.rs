@@ -9,42 +9,42 @@ use std::rc::Rc;
 
 /// One peer's connections, or incoming connections that are not yet attributed to a peer.
 #[derive(Default)]
-pub(super) struct Connections {
-    /// Keyed by sequence number, so the oldest comes first.
+pub(super) struct ConnectionRegistry {
+    /// The open connections, keyed by sequence number so that the oldest comes first.
     open: RefCell<BTreeMap<u64, Stream>>,
     next: Cell<u64>,
     closed: Cell<bool>,
 }
 
 /// Unregisters a connection when dropped.
-pub(super) struct Registration {
-    connections: Rc<Connections>,
+pub(super) struct ConnectionGuard {
+    connections: Rc<ConnectionRegistry>,
     number: u64,
 }
 
-impl Registration {
+impl ConnectionGuard {
     /// Unregisters the connection early, when it moves to another registry.
     pub fn unregister(&self) {
         self.connections.open.borrow_mut().remove(&self.number);
     }
 }
 
-impl Drop for Registration {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.unregister();
     }
 }
 
-impl Connections {
+impl ConnectionRegistry {
     /// Registers a connection. `None` once the registry is closed.
-    pub fn register(self: &Rc<Self>, stream: &Stream) -> Option<Registration> {
+    pub fn register(self: &Rc<Self>, stream: &Stream) -> Option<ConnectionGuard> {
         if self.closed.get() {
             return None;
         }
         let number = self.next.get();
         self.next.set(number + 1);
         self.open.borrow_mut().insert(number, stream.clone());
-        Some(Registration {
+        Some(ConnectionGuard {
             connections: self.clone(),
             number,
         })

@@ -1,6 +1,6 @@
 //! Outgoing HTTP/1.1 connections to peers.
 
-use super::connections::{Connections, Registration};
+use super::connections::{ConnectionRegistry, ConnectionGuard};
 use super::wait;
 use crate::config::values::{NetAddress, uses_tls};
 use crate::http::http1::client::{ClientError, ResponseEvent, ResponseHead, Responses};
@@ -46,13 +46,13 @@ impl DialError {
 }
 
 /// A connection to a peer that carries one request at a time.
-pub(super) struct Exchange {
+pub(super) struct OutgoingConnection {
     stream: Stream,
     responses: Responses,
     authority: String,
     /// How long a write may make no progress.
     write_timeout: Duration,
-    _registration: Registration,
+    _registration: ConnectionGuard,
 }
 
 /// Connects to a peer, with TLS if the URL requires it.
@@ -66,14 +66,14 @@ async fn connect_stream(url: &str, place: &NetAddress, local: &LocalMember) -> i
     secured.await.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
 }
 
-impl Exchange {
+impl OutgoingConnection {
     /// Connects to a peer's URL. Response bodies are limited to `body_max` bytes.
     pub async fn connect(
         url: &str,
         local: &LocalMember,
-        connections: &Rc<Connections>,
+        connections: &Rc<ConnectionRegistry>,
         body_max: u64,
-    ) -> Result<Exchange, DialError> {
+    ) -> Result<OutgoingConnection, DialError> {
         let place = NetAddress::for_dial(url).map_err(|problem| {
             let text = format!("invalid peer URL {:?}: {problem}", truncated(url));
             io::Error::new(io::ErrorKind::InvalidInput, text)
@@ -83,7 +83,7 @@ impl Exchange {
             io::Error::new(error.kind(), text)
         })?;
         let registration = connections.register(&stream).ok_or(DialError::Stopped)?;
-        Ok(Exchange {
+        Ok(OutgoingConnection {
             stream,
             responses: Responses::new(body_max),
             authority: place.authority(),

@@ -23,7 +23,7 @@ mod write;
 pub use client::{PeerClient, PeerRequest, PeerResponse};
 pub use served::SnapshotBody;
 
-use self::connections::Connections;
+use self::connections::ConnectionRegistry;
 use self::peer::Peer;
 use super::counters::Counters;
 use super::identity::LocalMember;
@@ -71,12 +71,12 @@ pub trait Sink {
 
 /// Produces the database of an outgoing snapshot, in parts.
 pub trait SnapshotSource {
-    /// The next part; `None` at the end.
+    /// The next part of the database; `None` at its end.
     fn next_part(&mut self) -> LocalFuture<'_, io::Result<Option<Bytes>>>;
 }
 
 /// State shared by the transport's tasks.
-struct Inner {
+struct TransportState {
     local: LocalMember,
     sink: Rc<dyn Sink>,
     counters: Arc<Counters>,
@@ -85,7 +85,7 @@ struct Inner {
     remotes: RefCell<BTreeMap<u64, Rc<Peer>>>,
     removed: RefCell<BTreeSet<u64>>,
     /// Incoming connections.
-    served: Rc<Connections>,
+    served: Rc<ConnectionRegistry>,
     /// Memory held by request bodies that are still being received.
     body_bytes: Cell<usize>,
     /// The last warning logged about each peer, to suppress repeats.
@@ -96,7 +96,7 @@ struct Inner {
     removed_by: RefCell<BTreeSet<u64>>,
 }
 
-impl Inner {
+impl TransportState {
     fn is_removed(&self, id: u64) -> bool {
         self.removed.borrow().contains(&id)
     }
@@ -160,7 +160,7 @@ impl Inner {
         }
     }
 
-    /// Rate limits warnings.
+    /// Whether the rate limit allows another peer warning to be logged.
     fn may_warn(&self) -> bool {
         let now = Instant::now();
         let (since, lines) = self.warning_window.get().unwrap_or((now, 0));
@@ -197,14 +197,14 @@ fn truncated_reason(reason: &str) -> String {
 /// A member's connections to and from its peers. Clones share the same state.
 #[derive(Clone)]
 pub struct Transport {
-    inner: Rc<Inner>,
+    inner: Rc<TransportState>,
 }
 
 impl Transport {
     /// Creates a transport without peers on the calling serve core. `counters` may be read from any core.
     pub fn new(local: LocalMember, sink: Rc<dyn Sink>, counters: Arc<Counters>) -> Transport {
         let transport = Transport {
-            inner: Rc::new(Inner {
+            inner: Rc::new(TransportState {
                 local,
                 sink,
                 counters,
@@ -220,7 +220,7 @@ impl Transport {
         };
         let security = transport.inner.local.security.clone();
         if let Some(security) = security.filter(|security| security.can_revoke()) {
-            let end = |inner: Rc<Inner>, revocations: &_| {
+            let end = |inner: Rc<TransportState>, revocations: &_| {
                 inner.served.close_revoked(revocations);
                 let members = inner.members.borrow();
                 members
@@ -288,7 +288,7 @@ impl Transport {
             }
         }
         for (id, urls) in wanted {
-            // As a remote it only had the pipeline; as a member it gets streams.
+            // As a remote the peer only had the pipeline; as a member it gets streams.
             if let Some(peer) = inner.remotes.borrow_mut().remove(&id) {
                 peer.stop();
             }

@@ -1,9 +1,9 @@
 //! Per-peer state: send queues, activity status and connections.
 
-use super::Inner;
-use super::connections::Connections;
+use super::TransportState;
+use super::connections::ConnectionRegistry;
 use super::dial::DialError;
-use super::picker::Picker;
+use super::picker::UrlPicker;
 use crate::limits::transport as limits;
 use crate::peers::transport::counters::PeerCounters;
 use crate::peers::transport::outbox::{Channel, Outbox};
@@ -18,17 +18,17 @@ use std::time::Instant;
 /// Logged when a connection to an inactive peer fails or breaks.
 const UNREACHABLE: &str = "peer is unreachable";
 
-/// Shared by the peer's tasks, which exit when its connections are closed.
+/// The state of one peer, shared by its tasks. They exit when the peer's connections are closed.
 pub(super) struct Peer {
     pub id: u64,
-    pub inner: Rc<Inner>,
-    pub urls: RefCell<Picker>,
+    pub inner: Rc<TransportState>,
+    pub urls: RefCell<UrlPicker>,
     pub outbox: RefCell<Outbox>,
     /// For each stream channel, notified when a message is queued.
     wake: [RefCell<Rc<Notify>>; 2],
     /// For each stream channel, the sequence number of the current stream. A newer stream replaces an older one.
     pub stream_number: [Cell<u64>; 2],
-    pub connections: Rc<Connections>,
+    pub connections: Rc<ConnectionRegistry>,
     /// The number of running pipeline workers.
     pub workers: Cell<usize>,
     active_since: Cell<Option<Instant>>,
@@ -40,11 +40,11 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    pub fn new(inner: &Rc<Inner>, id: u64, urls: Vec<String>) -> Rc<Peer> {
+    pub fn new(inner: &Rc<TransportState>, id: u64, urls: Vec<String>) -> Rc<Peer> {
         Rc::new(Peer {
             id,
             inner: inner.clone(),
-            urls: RefCell::new(Picker::new(urls)),
+            urls: RefCell::new(UrlPicker::new(urls)),
             outbox: RefCell::default(),
             wake: Default::default(),
             stream_number: Default::default(),
@@ -174,7 +174,7 @@ impl Peer {
     /// Replaces the peer's URLs.
     pub fn update(&self, urls: Vec<String>) {
         if self.urls.borrow().urls() != urls {
-            *self.urls.borrow_mut() = Picker::new(urls);
+            *self.urls.borrow_mut() = UrlPicker::new(urls);
         }
     }
 

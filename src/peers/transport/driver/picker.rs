@@ -2,17 +2,17 @@
 
 use std::io;
 
-/// Sticks to one URL until it fails, then moves to the next.
+/// Selects a peer URL: keeps one until it fails, then moves to the next.
 #[derive(Debug, Default)]
-pub(super) struct Picker {
+pub(super) struct UrlPicker {
     urls: Vec<String>,
     picked: usize,
 }
 
-impl Picker {
-    pub fn new(mut urls: Vec<String>) -> Picker {
+impl UrlPicker {
+    pub fn new(mut urls: Vec<String>) -> UrlPicker {
         urls.truncate(crate::limits::transport::URLS_MAX);
-        Picker { urls, picked: 0 }
+        UrlPicker { urls, picked: 0 }
     }
 
     pub fn urls(&self) -> &[String] {
@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn the_next_url_is_used_when_one_fails() {
-        let mut picker = Picker::new(vec!["a".into(), "b".into()]);
+        let mut picker = UrlPicker::new(vec!["a".into(), "b".into()]);
         assert_eq!(picker.pick().unwrap(), "a");
         picker.failed("b");
         assert_eq!(picker.pick().unwrap(), "a");
@@ -47,6 +47,6 @@ mod tests {
         assert_eq!(picker.pick().unwrap(), "b");
         picker.failed("b");
         assert_eq!(picker.pick().unwrap(), "a");
-        assert!(Picker::default().pick().is_err());
+        assert!(UrlPicker::default().pick().is_err());
     }
 }

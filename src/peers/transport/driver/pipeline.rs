@@ -1,6 +1,6 @@
 //! The pipeline: sends each message as its own HTTP request while no stream is open.
 
-use super::dial::{DialError, Exchange};
+use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use crate::limits::transport as limits;
 use crate::peers::transport::outbox::Channel;
@@ -52,7 +52,7 @@ async fn work(peer: Rc<Peer>) {
     peer.workers.set(peer.workers.get() - 1);
 }
 
-async fn post(peer: &Peer, url: &str, idle: &mut Option<Exchange>, message: &Message) -> Result<(), DialError> {
+async fn post(peer: &Peer, url: &str, idle: &mut Option<OutgoingConnection>, message: &Message) -> Result<(), DialError> {
     let mut body = Vec::new();
     if let Err(error) = wire::encode(message, &mut body) {
         tracing::error!(
@@ -64,7 +64,7 @@ async fn post(peer: &Peer, url: &str, idle: &mut Option<Exchange>, message: &Mes
     let mut exchange = match idle.take() {
         Some(exchange) => exchange,
         None => {
-            Exchange::connect(
+            OutgoingConnection::connect(
                 url,
                 &peer.inner.local,
                 &peer.connections,

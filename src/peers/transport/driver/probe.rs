@@ -1,7 +1,7 @@
 //! Probes a peer to measure its round-trip time and clock drift.
 
 use super::clock;
-use super::dial::{DialError, Exchange};
+use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use crate::limits::transport as limits;
 use crate::reactor::serve;
@@ -65,11 +65,11 @@ fn difference(theirs: Duration) -> Duration {
 }
 
 /// Returns the peer's clock, if the response includes it.
-async fn probe(peer: &Peer, url: &str, idle: &mut Option<Exchange>) -> Result<Option<Duration>, DialError> {
+async fn probe(peer: &Peer, url: &str, idle: &mut Option<OutgoingConnection>) -> Result<Option<Duration>, DialError> {
     let mut exchange = match idle.take() {
         Some(exchange) => exchange,
         None => {
-            Exchange::connect(
+            OutgoingConnection::connect(
                 url,
                 &peer.inner.local,
                 &peer.connections,

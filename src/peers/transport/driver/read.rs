@@ -1,6 +1,6 @@
 //! Stream readers: dial a peer, request one of its message streams, and decode it.
 
-use super::dial::{DialError, Exchange};
+use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use crate::limits::transport as limits;
 use crate::peers::transport::codec::{AppendDecoder, CodecError, Item, MessageDecoder};
@@ -39,7 +39,7 @@ pub(super) async fn run(peer: Rc<Peer>, channel: Channel) {
     }
 }
 
-async fn open(peer: &Peer, channel: Channel) -> Result<Exchange, DialError> {
+async fn open(peer: &Peer, channel: Channel) -> Result<OutgoingConnection, DialError> {
     let url = peer.urls.borrow().pick()?;
     let opened = open_at(peer, channel, &url).await;
     if opened.is_err() {
@@ -48,8 +48,8 @@ async fn open(peer: &Peer, channel: Channel) -> Result<Exchange, DialError> {
     opened
 }
 
-async fn open_at(peer: &Peer, channel: Channel, url: &str) -> Result<Exchange, DialError> {
-    let mut exchange = Exchange::connect(url, &peer.inner.local, &peer.connections, u64::MAX).await?;
+async fn open_at(peer: &Peer, channel: Channel, url: &str) -> Result<OutgoingConnection, DialError> {
+    let mut exchange = OutgoingConnection::connect(url, &peer.inner.local, &peer.connections, u64::MAX).await?;
     let local = &peer.inner.local;
     let kind = if channel == Channel::Append {
         "msgapp"
@@ -70,7 +70,7 @@ async fn open_at(peer: &Peer, channel: Channel, url: &str) -> Result<Exchange, D
     Ok(exchange)
 }
 
-/// A decoder of either kind of stream.
+/// A decoder for either a message stream or a msgapp stream.
 enum Decoder {
     Append(AppendDecoder),
     Message(MessageDecoder),
@@ -110,7 +110,7 @@ enum ReadError {
     Truncated,
 }
 
-async fn decode(peer: &Peer, channel: Channel, exchange: &mut Exchange) -> Result<(), ReadError> {
+async fn decode(peer: &Peer, channel: Channel, exchange: &mut OutgoingConnection) -> Result<(), ReadError> {
     let mut decoder = if channel == Channel::Append {
         Decoder::Append(AppendDecoder::new(peer.inner.local.member_id, peer.id))
     } else {

@@ -1,13 +1,13 @@
 //! HTTP handlers for `/raft` and the paths below it, with etcd's status codes and response bodies.
 
 use super::clock;
-use super::connections::Registration;
+use super::connections::ConnectionGuard;
 use super::served::{IncomingConnection, Response, SnapshotBody};
-use super::{Inner, write};
+use super::{TransportState, write};
 use crate::http::http1::{Connection, Request};
 use crate::limits::transport as limits;
 use crate::peers::transport::codec::{Item, MessageDecoder};
-use crate::peers::transport::identity::{Incompatible, field, parse_id, truncated};
+use crate::peers::transport::identity::{CompatibilityError, field, parse_id, truncated};
 use crate::peers::transport::outbox::Channel;
 use crate::peers::transport::{validate, wire};
 use crate::reactor::serve::Stream;
@@ -23,7 +23,7 @@ pub(super) fn is_raft_path(path: &str) -> bool {
 }
 
 /// Serves a connection, starting with `request` if its head has already been read.
-pub(super) async fn run(inner: Rc<Inner>, stream: Stream, connection: Connection, request: Option<Request>) {
+pub(super) async fn run(inner: Rc<TransportState>, stream: Stream, connection: Connection, request: Option<Request>) {
     // Members need few connections, and their streams move to another registry, so the oldest connection here most
     // likely does not belong to a member.
     if inner.served.evict_oldest(limits::SERVED_CONNECTIONS_MAX) {
@@ -56,10 +56,10 @@ pub(super) async fn run(inner: Rc<Inner>, stream: Stream, connection: Connection
 
 /// Handles a request. Returns the connection if it can be reused.
 async fn route(
-    inner: &Rc<Inner>,
+    inner: &Rc<TransportState>,
     served: IncomingConnection,
     request: &Request,
-    registration: &Registration,
+    registration: &ConnectionGuard,
 ) -> Option<IncomingConnection> {
     match request.path() {
         "/raft" => pipeline(inner, served, request).await,
@@ -101,7 +101,7 @@ fn sender(request: &Request) -> String {
 
 /// The checks shared by pipeline and snapshot requests: method, version and cluster ID. Adds an unknown sender as a
 /// remote.
-fn admit(inner: &Rc<Inner>, request: &Request) -> Result<(), Response> {
+fn admit(inner: &Rc<TransportState>, request: &Request) -> Result<(), Response> {
     if request.method != "POST" {
         return Err(not_allowed("POST"));
     }
@@ -112,21 +112,21 @@ fn admit(inner: &Rc<Inner>, request: &Request) -> Result<(), Response> {
     Ok(())
 }
 
-fn check_compatible(inner: &Inner, request: &Request) -> Result<(), Response> {
+fn check_compatible(inner: &TransportState, request: &Request) -> Result<(), Response> {
     inner
         .local
         .check_compatible(|name| header(request, name))
         .map_err(|incompatible| {
             let event = match incompatible {
-                Incompatible::Version { .. } => "failed version compatibility check",
-                Incompatible::Cluster { .. } => "request cluster ID mismatch",
+                CompatibilityError::Version { .. } => "failed version compatibility check",
+                CompatibilityError::Cluster { .. } => "request cluster ID mismatch",
             };
             inner.warn(&sender(request), event, &incompatible);
             Response::error(412, incompatible.text())
         })
 }
 
-fn with_cluster_id(inner: &Inner, response: Response) -> Response {
+fn with_cluster_id(inner: &TransportState, response: Response) -> Response {
     response.with(field::CLUSTER_ID, format!("{:x}", inner.local.cluster_id))
 }
 
@@ -151,7 +151,7 @@ impl Drop for BodyReservation<'_> {
     }
 }
 
-async fn pipeline(inner: &Rc<Inner>, mut served: IncomingConnection, request: &Request) -> Option<IncomingConnection> {
+async fn pipeline(inner: &Rc<TransportState>, mut served: IncomingConnection, request: &Request) -> Option<IncomingConnection> {
     if let Err(response) = admit(inner, request) {
         let response = if response.status == 405 {
             response
@@ -205,7 +205,7 @@ async fn pipeline(inner: &Rc<Inner>, mut served: IncomingConnection, request: &R
 }
 
 /// Validates a message and passes it to raft.
-fn process(inner: &Inner, request: &Request, message: Message) -> Response {
+fn process(inner: &TransportState, request: &Request, message: Message) -> Response {
     let refuse = |response: Response, reason: &dyn std::fmt::Display| {
         inner.warn(&sender(request), "failed to process Raft message", reason);
         response
@@ -222,7 +222,7 @@ fn process(inner: &Inner, request: &Request, message: Message) -> Response {
     Response::empty(204)
 }
 
-fn validate_message(inner: &Inner, request: &Request, message: &Message) -> Result<(), Response> {
+fn validate_message(inner: &TransportState, request: &Request, message: &Message) -> Result<(), Response> {
     let from = header(request, field::FROM).and_then(parse_id);
     let checked = if inner.is_removed(message.from) {
         Err(validate::InvalidMessage::Removed(message.from))
@@ -237,10 +237,10 @@ fn validate_message(inner: &Inner, request: &Request, message: &Message) -> Resu
 }
 
 async fn stream(
-    inner: &Rc<Inner>,
+    inner: &Rc<TransportState>,
     mut served: IncomingConnection,
     request: &Request,
-    registration: &Registration,
+    registration: &ConnectionGuard,
 ) -> Option<IncomingConnection> {
     if request.method != "GET" {
         return finish(served, not_allowed("GET")).await;
@@ -262,7 +262,7 @@ async fn stream(
     None
 }
 
-fn admit_stream(inner: &Rc<Inner>, request: &Request) -> Result<(Channel, Rc<super::peer::Peer>), Response> {
+fn admit_stream(inner: &Rc<TransportState>, request: &Request) -> Result<(Channel, Rc<super::peer::Peer>), Response> {
     check_compatible(inner, request)?;
     let (kind, from) = request.path().rsplit_once('/').unwrap_or_default();
     let channel = match kind {
@@ -294,7 +294,7 @@ fn admit_stream(inner: &Rc<Inner>, request: &Request) -> Result<(Channel, Rc<sup
     Ok((channel, peer))
 }
 
-async fn snapshot(inner: &Rc<Inner>, mut served: IncomingConnection, request: &Request) -> Option<IncomingConnection> {
+async fn snapshot(inner: &Rc<TransportState>, mut served: IncomingConnection, request: &Request) -> Option<IncomingConnection> {
     if let Err(response) = admit(inner, request) {
         let response = if response.status == 405 {
             response
@@ -359,7 +359,7 @@ async fn snapshot(inner: &Rc<Inner>, mut served: IncomingConnection, request: &R
 
 /// Reads the `MsgSnap` at the start of a snapshot body, and the bytes after it. `None` if it is another message type.
 async fn read_snapshot_message(
-    inner: &Inner,
+    inner: &TransportState,
     served: &mut IncomingConnection,
 ) -> io::Result<Option<(Message, bytes::Bytes)>> {
     let mut bytes = BodyReservation {

@@ -61,7 +61,7 @@ impl IncomingConnection {
         }
     }
 
-    /// The next event; `None` once the connection is closed.
+    /// The next HTTP event on the connection; `None` once it is closed.
     pub async fn event(&mut self) -> io::Result<Option<Event>> {
         loop {
             if let Some(event) = self.connection.next_event() {
@@ -155,12 +155,12 @@ impl SnapshotBody {
         (body, served)
     }
 
-    /// Bytes consumed so far.
+    /// Bytes of the snapshot body consumed so far.
     pub fn consumed(&self) -> u64 {
         self.consumed
     }
 
-    /// The next part; `None` at the end of the body. Fails if the sender disconnects or times out.
+    /// The next part of the snapshot body; `None` at its end. Fails if the sender disconnects or times out.
     pub async fn next_part(&mut self) -> io::Result<Option<Bytes>> {
         if !self.first.is_empty() {
             let first = std::mem::take(&mut self.first);

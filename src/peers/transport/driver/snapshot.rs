@@ -1,6 +1,6 @@
 //! Sends a snapshot as one request: the `MsgSnap`, followed by the database as it is read.
 
-use super::dial::{DialError, Exchange};
+use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use super::{LocalFuture, SnapshotSource};
 use crate::limits::transport as limits;
@@ -68,11 +68,11 @@ pub(super) async fn run(peer: Rc<Peer>, message: Message, mut source: Box<dyn Sn
     }
 }
 
-/// Returns the number of bytes sent.
+/// Posts the snapshot to `url`. Returns the number of bytes sent.
 async fn post(peer: &Peer, url: &str, message: &Message, source: &mut dyn SnapshotSource) -> Result<u64, DialError> {
     // Produce the first part before connecting: it takes a long time, and the receiver would time out.
     let mut next = next_part(source).await?;
-    let mut exchange = Exchange::connect(
+    let mut exchange = OutgoingConnection::connect(
         url,
         &peer.inner.local,
         &peer.connections,
@@ -109,7 +109,7 @@ fn next_part(source: &mut dyn SnapshotSource) -> LocalFuture<'_, io::Result<Opti
 }
 
 /// Sends one HTTP chunk. Empty parts are skipped, because an empty chunk terminates the body.
-async fn chunk(exchange: &mut Exchange, part: &[u8]) -> Result<(), DialError> {
+async fn chunk(exchange: &mut OutgoingConnection, part: &[u8]) -> Result<(), DialError> {
     if part.is_empty() {
         return Ok(());
     }

@@ -5,20 +5,20 @@ use super::served::IncomingConnection;
 use crate::limits::transport as limits;
 use crate::peers::transport::codec::{AppendEncoder, encode_heartbeat, encode_message};
 use crate::peers::transport::outbox::Channel;
-use crate::peers::transport::wire::Unsendable;
+use crate::peers::transport::wire::EncodeError;
 use crate::reactor::serve::{self, Either, Notify};
 use raft::eraftpb::Message;
 use std::io;
 use std::rc::Rc;
 
-/// Encodes for either kind of stream.
+/// An encoder for either a message stream or a msgapp stream.
 enum Encoder {
     Append(AppendEncoder),
     Message,
 }
 
 impl Encoder {
-    fn encode(&mut self, message: &Message, out: &mut Vec<u8>) -> Result<(), Unsendable> {
+    fn encode(&mut self, message: &Message, out: &mut Vec<u8>) -> Result<(), EncodeError> {
         match self {
             Encoder::Append(encoder) => encoder.encode(message, out),
             Encoder::Message => encode_message(message, out),

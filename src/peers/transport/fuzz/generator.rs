@@ -1,14 +1,14 @@
 //! Builds messages from fuzzer input, close enough to a member's state that some pass validation.
 
-use super::member::Member;
+use super::member::InMemoryMember;
 use crate::peers::transport::validate::RaftState;
 use crate::peers::transport::wire::{Change, ConfChange, kind_of};
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, Snapshot, SnapshotMetadata};
 
 /// The remaining fuzzer input.
-pub struct Generator<'a>(pub &'a [u8]);
+pub struct MessageGenerator<'a>(pub &'a [u8]);
 
-impl Generator<'_> {
+impl MessageGenerator<'_> {
     pub fn byte(&mut self) -> u8 {
         let Some((&first, rest)) = self.0.split_first() else {
             return 0;
@@ -39,7 +39,7 @@ impl Generator<'_> {
     }
 
     /// A message to `member` from one of its peers.
-    pub fn message(&mut self, member: &Member) -> Message {
+    pub fn message(&mut self, member: &InMemoryMember) -> Message {
         let kind = self.byte();
         let mut message = Message {
             msg_type: match kind_of(u64::from(kind % 19)) {

@@ -8,7 +8,7 @@ use raft::{Config, RawNode, StateRole};
 use std::collections::VecDeque;
 
 /// A member whose state is in memory.
-pub struct Member {
+pub struct InMemoryMember {
     pub raw: RawNode<MemStorage>,
     /// Unpersisted `Ready`s, as their number and the index of their snapshot.
     unpersisted: VecDeque<(u64, u64)>,
@@ -21,8 +21,8 @@ pub struct Member {
     pub sent: Vec<Message>,
 }
 
-impl Member {
-    pub fn new(id: u64, voters: &[u64], learners: &[u64]) -> Member {
+impl InMemoryMember {
+    pub fn new(id: u64, voters: &[u64], learners: &[u64]) -> InMemoryMember {
         let config = Config {
             id,
             election_tick: 10,
@@ -36,7 +36,7 @@ impl Member {
         };
         let storage = MemStorage::new_with_conf_state((voters.to_vec(), learners.to_vec()));
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        Member {
+        InMemoryMember {
             raw: RawNode::new(&config, storage, &logger).expect("a valid configuration"),
             unpersisted: VecDeque::new(),
             committed: VecDeque::new(),
@@ -78,7 +78,7 @@ impl Member {
         }
     }
 
-    /// Completes the oldest write.
+    /// Marks the oldest unpersisted `Ready` as persisted.
     pub fn persist(&mut self) {
         let Some((number, snapshot)) = self.unpersisted.pop_front() else {
             return;
@@ -89,7 +89,7 @@ impl Member {
         }
     }
 
-    /// Completes all writes, including those that the completions cause.
+    /// Persists all `Ready`s, including those that persisting causes.
     pub fn persist_all(&mut self) {
         self.turn();
         while !self.unpersisted.is_empty() {
@@ -98,7 +98,7 @@ impl Member {
         }
     }
 
-    /// Applies what is committed and persisted.
+    /// Applies the entries that are committed and persisted.
     pub fn apply(&mut self) {
         while let Some(entry) = self.committed.pop_front() {
             if entry.get_entry_type() == EntryType::EntryConfChange {
@@ -163,7 +163,7 @@ impl Member {
     }
 }
 
-impl RaftState for Member {
+impl RaftState for InMemoryMember {
     fn id(&self) -> u64 {
         self.raw.raft.id
     }

@@ -3,8 +3,8 @@
 pub(super) mod generator;
 pub(super) mod member;
 
-use self::generator::Generator;
-use self::member::Member;
+use self::generator::MessageGenerator;
+use self::member::InMemoryMember;
 use super::codec::{AppendDecoder, AppendEncoder, Item, MessageDecoder, encode_message};
 use super::{validate, wire};
 use bytes::Bytes;
@@ -85,13 +85,13 @@ fn append_stream(stream: &[u8], length: usize) -> Vec<Message> {
 
 /// Runs a raft node through random ticks, writes, proposals and validated messages. raft must not panic.
 pub fn validation(input: &[u8]) {
-    let mut generator = Generator(input);
+    let mut generator = MessageGenerator(input);
     let mut member = match generator.byte() % 4 {
         // A joining member, which knows no configuration yet.
-        0 => Member::new(1, &[], &[]),
-        1 => Member::new(1, &[1, 2], &[]),
-        2 => Member::new(1, &[2, 3], &[1]),
-        _ => Member::new(1, &[1, 2, 3], &[4]),
+        0 => InMemoryMember::new(1, &[], &[]),
+        1 => InMemoryMember::new(1, &[1, 2], &[]),
+        2 => InMemoryMember::new(1, &[2, 3], &[1]),
+        _ => InMemoryMember::new(1, &[1, 2, 3], &[4]),
     };
     while !generator.0.is_empty() && !member.stopped {
         match generator.byte() {
@@ -110,7 +110,7 @@ pub fn validation(input: &[u8]) {
             72..=79 => member.elect(),
             _ => {
                 let message = generator.message(&member);
-                // Rejections are expected.
+                // Validation is expected to reject some generated messages.
                 let _ = member.receive(message);
             }
         }

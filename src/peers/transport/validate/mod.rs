@@ -133,7 +133,7 @@ pub fn stateless(message: &Message, local: u64, sender: Option<u64>) -> Result<(
     Ok(())
 }
 
-/// raft does unchecked arithmetic on these fields.
+/// Rejects implausibly large indexes and terms, because raft does unchecked arithmetic on them.
 fn check_ranges(message: &Message) -> Result<(), InvalidMessage> {
     let fields = [
         ("index", message.index),
@@ -176,7 +176,7 @@ fn check_entry_sequence(message: &Message) -> Result<(), InvalidMessage> {
     Ok(())
 }
 
-/// An empty proposal makes a leader panic.
+/// Validates a proposal: an empty one makes a leader panic.
 fn check_proposal(message: &Message) -> Result<(), InvalidMessage> {
     if message.entries.is_empty() {
         return Err(InvalidMessage::Entries("empty proposal".to_string()));
@@ -204,7 +204,8 @@ pub fn is_applicable(entry: &Entry) -> bool {
     check_entry_content(entry.entry_type, &entry.data).is_ok()
 }
 
-/// raft uses the first entry without checking that there is one, and keeps its data as the ReadIndex context.
+/// Validates a ReadIndex message: raft uses the first entry without checking that there is one, and keeps its data as
+/// the ReadIndex context.
 fn check_read_index(message: &Message) -> Result<(), InvalidMessage> {
     let [entry] = &message.entries[..] else {
         return Err(InvalidMessage::Entries(format!(
@@ -218,7 +219,7 @@ fn check_read_index(message: &Message) -> Result<(), InvalidMessage> {
     }
 }
 
-/// raft restores a snapshot's configuration and panics if the result differs from the snapshot's.
+/// Validates snapshot metadata: raft restores the configuration and panics if the result differs from the snapshot's.
 fn check_snapshot(message: &Message) -> Result<(), InvalidMessage> {
     let invalid = |text| Err(InvalidMessage::Snapshot(text));
     let metadata = message.get_snapshot().get_metadata();

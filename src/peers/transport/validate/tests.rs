@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::peers::transport::fuzz;
-use crate::peers::transport::fuzz::member::Member;
+use crate::peers::transport::fuzz::member::InMemoryMember;
 use proptest::prelude::*;
 use raft::eraftpb::{Entry, Snapshot};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -37,8 +37,8 @@ fn append(term: u64, log_term: u64, index: u64, entries: Vec<Entry>) -> Message 
 }
 
 /// A follower with entries 1 to 5 of term 1, of which 3 are committed and applied.
-fn follower() -> Member {
-    let mut member = Member::new(1, &[1, 2, 3], &[4]);
+fn follower() -> InMemoryMember {
+    let mut member = InMemoryMember::new(1, &[1, 2, 3], &[4]);
     let entries = (1..=5).map(|index| entry(1, index)).collect();
     let mut first = append(1, 0, 0, entries);
     first.commit = 3;
@@ -49,7 +49,7 @@ fn follower() -> Member {
     member
 }
 
-fn leader() -> Member {
+fn leader() -> InMemoryMember {
     let mut member = follower();
     member.elect();
     member.persist_all();
@@ -58,7 +58,7 @@ fn leader() -> Member {
     member
 }
 
-fn committed_leader() -> Member {
+fn committed_leader() -> InMemoryMember {
     let mut member = leader();
     let response = Message {
         index: 6,
@@ -71,7 +71,7 @@ fn committed_leader() -> Member {
 }
 
 /// A candidate with an unpersisted entry. Only `may_campaign` keeps it from winning the election.
-fn unpersisted_candidate() -> Member {
+fn unpersisted_candidate() -> InMemoryMember {
     let mut member = follower();
     member.receive(append(1, 1, 5, vec![entry(1, 6)])).unwrap();
     member.raw.campaign().unwrap();
@@ -95,7 +95,7 @@ fn snapshot(term: u64, metadata_term: u64, index: u64, voters: &[u64], learners:
 }
 
 /// A description, a member, and a message that makes raft-rs 0.7 panic on that member, at once or later.
-type PanicCase = (&'static str, Member, Message);
+type PanicCase = (&'static str, InMemoryMember, Message);
 
 fn panicking_snapshots() -> Vec<PanicCase> {
     let mut odd = snapshot(1, 1, 9, &[1], &[]);
@@ -164,7 +164,7 @@ fn panicking_messages() -> Vec<PanicCase> {
         ("a leadership transfer sent to a follower", follower(), transfer),
         (
             "a vote with term 0",
-            Member::new(1, &[1, 2], &[]),
+            InMemoryMember::new(1, &[1, 2], &[]),
             message(MsgRequestVote, 0),
         ),
         (
@@ -205,7 +205,7 @@ fn messages_that_panic_raft_are_rejected() {
 #[test]
 fn messages_that_would_corrupt_raft_state_are_rejected() {
     use MessageType::*;
-    let refused = |member: &Member, message: Message| against_raft_state(&message, member).unwrap_err();
+    let refused = |member: &InMemoryMember, message: Message| against_raft_state(&message, member).unwrap_err();
     let member = leader();
     let response = Message {
         index: 7,
@@ -238,7 +238,7 @@ fn messages_that_would_corrupt_raft_state_are_rejected() {
     );
     assert_eq!(against_raft_state(&timeout, &member), Ok(()));
     assert_eq!(
-        refused(&Member::new(1, &[2], &[1]), timeout),
+        refused(&InMemoryMember::new(1, &[2], &[1]), timeout),
         InvalidMessage::MayNotLead
     );
 }

@@ -4,8 +4,8 @@
 //! index, and other fields only if they are nonzero. etcd 3.7 writes only the fields that are set, older versions also
 //! write zeros, and all versions read both forms.
 
-use super::fields::{Fields, Length, Sink, Value};
-use super::{Unsendable, WireError};
+use super::fields::{FieldReader, LengthCounter, EncodeTarget, FieldValue};
+use super::{EncodeError, WireError};
 use crate::limits::transport as limits;
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata};
@@ -57,14 +57,14 @@ pub fn name(kind: MessageType) -> &'static str {
 }
 
 /// The raftpb number of a sendable message's type. Types that both libraries have share their numbers.
-fn number_of(message: &Message) -> Result<u64, Unsendable> {
+fn number_of(message: &Message) -> Result<u64, EncodeError> {
     if message.request_snapshot != 0 {
-        return Err(Unsendable::RequestSnapshot);
+        return Err(EncodeError::RequestSnapshot);
     }
     let number = u64::try_from(message.msg_type).ok();
     number
         .filter(|number| kind_of(*number).is_some())
-        .ok_or(Unsendable::Local(message.msg_type))
+        .ok_or(EncodeError::Local(message.msg_type))
 }
 
 /// The commit index to send or accept. In raftpb only appends, heartbeats and snapshots have one.
@@ -77,7 +77,7 @@ fn commit_of(message: &Message) -> u64 {
 }
 
 /// Appends the encoded message to `out`.
-pub fn encode(message: &Message, out: &mut Vec<u8>) -> Result<(), Unsendable> {
+pub fn encode(message: &Message, out: &mut Vec<u8>) -> Result<(), EncodeError> {
     number_of(message)?;
     out.reserve(encoded_length(message));
     put_message(out, message);
@@ -99,13 +99,13 @@ pub fn entry_length(entry: &Entry) -> usize {
     measure(|length| put_entry(length, entry))
 }
 
-fn measure(write: impl FnOnce(&mut Length)) -> usize {
-    let mut length = Length::default();
+fn measure(write: impl FnOnce(&mut LengthCounter)) -> usize {
+    let mut length = LengthCounter::default();
     write(&mut length);
     length.0
 }
 
-fn put_message(out: &mut impl Sink, message: &Message) {
+fn put_message(out: &mut impl EncodeTarget, message: &Message) {
     out.field(1, message.msg_type as u64);
     out.nonzero(2, message.to);
     out.nonzero(3, message.from);
@@ -126,14 +126,14 @@ fn put_message(out: &mut impl Sink, message: &Message) {
     out.bytes(12, &message.context);
 }
 
-fn put_entry(out: &mut impl Sink, entry: &Entry) {
+fn put_entry(out: &mut impl EncodeTarget, entry: &Entry) {
     out.field(1, entry.entry_type as u64);
     out.field(2, entry.term);
     out.field(3, entry.index);
     out.bytes(4, &entry.data);
 }
 
-fn put_snapshot(out: &mut impl Sink, snapshot: &Snapshot) {
+fn put_snapshot(out: &mut impl EncodeTarget, snapshot: &Snapshot) {
     out.bytes(1, &snapshot.data);
     if let Some(metadata) = &snapshot.metadata {
         out.head(2, measure(|length| put_metadata(length, metadata)));
@@ -141,7 +141,7 @@ fn put_snapshot(out: &mut impl Sink, snapshot: &Snapshot) {
     }
 }
 
-fn put_metadata(out: &mut impl Sink, metadata: &SnapshotMetadata) {
+fn put_metadata(out: &mut impl EncodeTarget, metadata: &SnapshotMetadata) {
     if let Some(state) = &metadata.conf_state {
         out.head(1, measure(|length| put_conf_state(length, state)));
         put_conf_state(out, state);
@@ -150,7 +150,7 @@ fn put_metadata(out: &mut impl Sink, metadata: &SnapshotMetadata) {
     out.field(3, metadata.term);
 }
 
-fn put_conf_state(out: &mut impl Sink, state: &ConfState) {
+fn put_conf_state(out: &mut impl EncodeTarget, state: &ConfState) {
     let lists = [
         &state.voters,
         &state.learners,
@@ -166,7 +166,7 @@ fn put_conf_state(out: &mut impl Sink, state: &ConfState) {
 /// Decodes a message. Its payloads share `bytes`.
 pub fn decode(bytes: Bytes) -> Result<Message, WireError> {
     let mut message = Message::default();
-    let mut fields = Fields(bytes);
+    let mut fields = FieldReader(bytes);
     let mut number = 0;
     while let Some((field, value)) = fields.next()? {
         match field {
@@ -207,7 +207,7 @@ pub fn decode(bytes: Bytes) -> Result<Message, WireError> {
 /// Decodes an entry. Its payload shares `bytes`.
 pub fn decode_entry(bytes: Bytes) -> Result<Entry, WireError> {
     let mut entry = Entry::default();
-    let mut fields = Fields(bytes);
+    let mut fields = FieldReader(bytes);
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => {
@@ -227,9 +227,9 @@ pub fn decode_entry(bytes: Bytes) -> Result<Entry, WireError> {
     Ok(entry)
 }
 
-/// Protobuf merges repeated occurrences of an embedded message.
+/// Decodes a snapshot field into `snapshot`. Protobuf merges repeated occurrences of an embedded message.
 fn merge_snapshot(snapshot: &mut Snapshot, bytes: Bytes) -> Result<(), WireError> {
-    let mut fields = Fields(bytes);
+    let mut fields = FieldReader(bytes);
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => snapshot.data = value.bytes("data")?,
@@ -244,7 +244,7 @@ fn merge_snapshot(snapshot: &mut Snapshot, bytes: Bytes) -> Result<(), WireError
 }
 
 fn merge_metadata(metadata: &mut SnapshotMetadata, bytes: Bytes) -> Result<(), WireError> {
-    let mut fields = Fields(bytes);
+    let mut fields = FieldReader(bytes);
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => {
@@ -261,7 +261,7 @@ fn merge_metadata(metadata: &mut SnapshotMetadata, bytes: Bytes) -> Result<(), W
 
 fn merge_conf_state(state: &mut ConfState, bytes: Bytes) -> Result<(), WireError> {
     let max = limits::CONFIGURATION_MEMBERS_MAX;
-    let mut fields = Fields(bytes);
+    let mut fields = FieldReader(bytes);
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => value.numbers("voters", &mut state.voters, max)?,
@@ -275,7 +275,7 @@ fn merge_conf_state(state: &mut ConfState, bytes: Bytes) -> Result<(), WireError
     Ok(())
 }
 
-fn bounded(field: &'static str, value: Value, max: usize) -> Result<Bytes, WireError> {
+fn bounded(field: &'static str, value: FieldValue, max: usize) -> Result<Bytes, WireError> {
     let bytes = value.bytes(field)?;
     let length = bytes.len();
     if length > max {

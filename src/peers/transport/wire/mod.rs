@@ -48,7 +48,7 @@ pub enum WireError {
 
 /// Why a message cannot be encoded for a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unsendable {
+pub enum EncodeError {
     #[error("message type {0} is local and cannot be sent to a peer")]
     Local(i32),
     #[error("raft-rs snapshot requests have no equivalent in raftpb")]

@@ -66,14 +66,14 @@ fn raft_rs_only_fields_are_neither_sent_nor_decoded() {
     };
     response.set_msg_type(MessageType::MsgAppendResponse);
     assert_eq!(decode(encoded(&response).into()).unwrap().commit, 0);
-    // 13 is a vote in raftpb, 14 responses to storage.
+    // In raftpb, field 13 is a vote and field 14 holds responses to storage.
     let with_vote = [&plain[..], &[0x68, 9, 0x72, 0, 0x78, 1, 0x80, 1, 1]].concat();
     assert_eq!(decode(with_vote.into()), Ok(vote));
     let snapshot = Message {
         request_snapshot: 3,
         ..response
     };
-    assert_eq!(encode(&snapshot, &mut Vec::new()), Err(Unsendable::RequestSnapshot));
+    assert_eq!(encode(&snapshot, &mut Vec::new()), Err(EncodeError::RequestSnapshot));
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn local_message_types_are_neither_sent_nor_decoded() {
             msg_type: number,
             ..Message::default()
         };
-        assert_eq!(encode(&message, &mut Vec::new()), Err(Unsendable::Local(number)));
+        assert_eq!(encode(&message, &mut Vec::new()), Err(EncodeError::Local(number)));
         let bytes = Bytes::from(vec![0x08, number as u8]);
         assert_eq!(decode(bytes), Err(WireError::MessageType(number as u64)));
     }
