@@ -5,7 +5,7 @@ use std::path::Path;
 
 /// A Rust source file.
 pub struct Source {
-    /// Relative to the repository root.
+    /// The file's path, relative to the repository root.
     pub path: String,
     pub text: String,
 }

@@ -15,7 +15,7 @@ pub type Path = Vec<String>;
 #[derive(Debug, Default)]
 pub struct Module {
     pub file: String,
-    /// `src/a/b.rs` and `src/a/b/mod.rs` are both `a::b`.
+    /// The module path: `src/a/b.rs` and `src/a/b/mod.rs` are both `a::b`.
     pub path: Path,
     /// Names of the items that the file defines.
     pub defined: BTreeSet<String>,

@@ -26,8 +26,8 @@ const FLAGS: [&str; 2] = ["--metrics=extensive", "--quota-backend-bytes=90000000
 /// Longer than the interval between two peer round-trip probes.
 const PROBE_WAIT: Duration = Duration::from_millis(4500);
 
-/// Expects `cause` to fire exactly these alerts. Retries for a while, because a loaded machine also slows requests
-/// down.
+/// Expects `cause` to fire exactly the `expected` alerts. Retries for a while, because a loaded machine also slows
+/// requests down.
 async fn expect(members: &[Server], expected: &[&str], cause: impl AsyncFn()) {
     let deadline = Instant::now() + CLUSTER_TIMEOUT;
     loop {

@@ -141,7 +141,7 @@ const STEPS: &[(&[usize], &[&str])] = &[
     (FOLLOWER, &["endpoint", "health", "--cluster"]),
     (LEADER, &["member", "list"]),
     (FOLLOWER, &["member", "list", "--consistency=s"]),
-    // Rejected requests.
+    // Requests that the cluster rejects.
     (LEADER, &["member", "add", "four", "--peer-urls=127.0.0.1:1"]),
     (LEADER, &["member", "add", "four", "--peer-urls=http://127.0.0.1"]),
     (
@@ -172,7 +172,7 @@ const STEPS: &[(&[usize], &[&str])] = &[
     (LEADER, &["move-leader", "1234"]),
     (FOLLOWER, &["move-leader", "{two}"]),
     (LEADER, &["move-leader", "{one}"]),
-    // A voter that does not start.
+    // Add a voter that is never started.
     (FOLLOWER, &["member", "add", "four", "--peer-urls=http://127.0.0.1:1"]),
     (LEADER, &["member", "add", "five", "--peer-urls=http://127.0.0.1:2"]),
     (LEADER, &["member", "promote", "{four}"]),
@@ -188,7 +188,7 @@ const STEPS: &[(&[usize], &[&str])] = &[
         &["member", "update", "{four}", "--peer-urls=http://127.0.0.1:4"],
     ),
     (LEADER, &["member", "promote", "{four}"]),
-    // A learner that does not start.
+    // Add a learner that is never started.
     (
         FOLLOWER,
         &["member", "add", "six", "--learner", "--peer-urls=http://127.0.0.1:5"],

@@ -31,7 +31,7 @@ async fn count(cluster: &Cluster, member: usize, prefix: &str) -> i64 {
     found.count
 }
 
-/// `extra`, plus the flags that keep a ringd member small.
+/// Returns the `extra` flags, plus those that keep a ringd member small.
 fn flags(program: Program, extra: &[&'static str]) -> Vec<&'static str> {
     let mut flags = extra.to_vec();
     if program == Program::Ringd {
@@ -74,7 +74,7 @@ fn last_member_forms_a_new_cluster_that_others_can_join() {
     });
     let listed = cluster.etcdctl(&[], &["member", "list"]);
     assert_eq!(listed.out.lines().count(), 1, "{listed:?}");
-    // From here on the member restarts without the flag.
+    // From here on the member restarts without `--force-new-cluster`.
     cluster.members[0].stop();
     cluster.members[0].set_arguments(&flags(program, &["--strict-reconfig-check=false"]));
     cluster.members[0].restart();

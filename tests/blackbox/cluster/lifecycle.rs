@@ -20,7 +20,7 @@ fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-/// Scripts wait for this log line before they write.
+/// Scripts wait for the readiness log line before they write.
 #[test]
 fn readiness_is_logged_only_once_there_is_a_leader() {
     let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &["--log-level=info"]);

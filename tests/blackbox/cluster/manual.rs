@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::{env, fs};
 
-/// A generous timeout: some commands are retried until a server is ready.
+/// The timeout of a page's script. It is generous: some commands are retried until a server is ready.
 const TIMEOUT_SECONDS: &str = "240";
 
 /// Most pages assume a member at the default URLs.
@@ -21,7 +21,7 @@ until etcdctl endpoint health; do sleep 1; done
 const PUT: &str = "etcdctl put kept here\n";
 const KEPT: &str = "until test \"$(etcdctl get kept --print-value-only)\" = here; do sleep 1; done\n";
 
-/// An etcd under systemd.
+/// Setup commands for pages that assume an etcd under systemd.
 const ETCD: &str = "\
 etcd --data-dir etcd 2>etcd.log & etcd=$!
 systemctl() { kill $etcd; wait $etcd || true; }

@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 
 use rcgen::KeyPair;
 
-use self::resolver::{Records, with_resolver};
+use self::resolver::{DnsAnswer, with_resolver};
 use crate::support::{
-    certificates::{Authority, Files, Identity, as_args},
+    certificates::{Authority, TlsFiles, Identity, as_args},
     cluster::{CLUSTER_TIMEOUT, Cluster},
     http::status_with_tls,
     server::{Program, Server},
 };
 use crate::versions::write;
 
-const LOOPBACK: Records = Records::Addresses(&["127.0.0.1"]);
+const LOOPBACK: DnsAnswer = DnsAnswer::Addresses(&["127.0.0.1"]);
 
 pub fn peer_port(member: &Server) -> String {
     let address = member.peer_address();
@@ -73,7 +73,7 @@ fn black_hole(address: &str) -> (TcpListener, TcpStream) {
 fn every_address_of_a_name_is_dialled() {
     with_resolver(|resolver| {
         resolver.set_hosts("::1 localhost\n127.0.0.1 localhost\n127.0.0.9 hole.test\n127.0.0.1 hole.test dot.test\n");
-        resolver.set("dual.test", Records::Addresses(&["::1", "127.0.0.2", "127.0.0.1"]));
+        resolver.set("dual.test", DnsAnswer::Addresses(&["::1", "127.0.0.2", "127.0.0.1"]));
         let mut holes = Vec::new();
         let mut clusters = ["localhost", "dual.test", "hole.test", "DOT.test."].map(|host| {
             // etcd spends its whole dial timeout on a silent first address.
@@ -101,7 +101,7 @@ fn hanging_lookups_of_a_dead_member_do_not_block_other_peers() {
         let hosts = ["three.test", "one.test", "two.test"];
         hosts.iter().for_each(|host| resolver.set(host, LOOPBACK));
         let authority = Authority::new("peers");
-        let files = Files::of(&authority, &certify(&authority, &hosts));
+        let files = TlsFiles::of(&authority, &certify(&authority, &hosts));
         let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &as_args(&files.for_peers()));
         let urls = [
             "https://one.test:PORT",
@@ -111,8 +111,8 @@ fn hanging_lookups_of_a_dead_member_do_not_block_other_peers() {
         set_peer_urls(&mut cluster, &urls.map(|url| ("https://127.0.0.1:PORT", url)));
         spawn_all(&mut cluster);
         cluster.wait();
-        resolver.set("three.test", Records::Silent);
-        resolver.set("1.0.0.127.in-addr.arpa", Records::Silent);
+        resolver.set("three.test", DnsAnswer::Silent);
+        resolver.set("1.0.0.127.in-addr.arpa", DnsAnswer::Silent);
         cluster.members[2].kill();
         cluster.members[1].kill();
         cluster.members[1].restart();
@@ -129,16 +129,16 @@ fn hanging_lookups_of_a_dead_member_do_not_block_other_peers() {
 fn peer_certificate_may_match_any_name_of_its_address() {
     with_resolver(|resolver| {
         let authority = Authority::new("peers");
-        let files = Files::of(&authority, &authority.certify("member"));
+        let files = TlsFiles::of(&authority, &authority.certify("member"));
         let server = Server::subject(&as_args(&files.for_peers()));
         let is_accepted = |host: &str| {
             let client = authority.client(Some(&certify(&authority, &[host])));
             status_with_tls(&server.peer_address(), &client, "/version").is_ok_and(|line| line == "HTTP/1.1 200 OK")
         };
-        let pointers = Records::Pointers(&["pod.a.test", "pod.b.test", "pod.c.test"]);
+        let pointers = DnsAnswer::Pointers(&["pod.a.test", "pod.b.test", "pod.c.test"]);
         resolver.set("1.0.0.127.in-addr.arpa", pointers);
-        resolver.set("here.test", Records::Addresses(&["127.0.0.2", "127.0.0.1"]));
-        resolver.set("elsewhere.test", Records::Addresses(&["127.0.0.2"]));
+        resolver.set("here.test", DnsAnswer::Addresses(&["127.0.0.2", "127.0.0.1"]));
+        resolver.set("elsewhere.test", DnsAnswer::Addresses(&["127.0.0.2"]));
         for host in ["*.a.test", "*.b.test", "pod.c.test", "here.test"] {
             assert!(is_accepted(host), "{host}");
         }
@@ -162,10 +162,10 @@ fn own_name_in_the_initial_cluster_may_resolve_late() {
             eventually("the name is looked up", || resolver.was_queried(host));
             server
         };
-        resolver.set("silent.test", Records::Silent);
+        resolver.set("silent.test", DnsAnswer::Silent);
         let [mut late, mut wrong] = ["late.test", "wrong.test"].map(spawned);
         resolver.set("late.test", LOOPBACK);
-        resolver.set("wrong.test", Records::Addresses(&["127.0.0.2"]));
+        resolver.set("wrong.test", DnsAnswer::Addresses(&["127.0.0.2"]));
         late.wait_until_healthy().expect("it starts");
         let problem = wrong.wait_until_healthy().expect_err("the name is another host's");
         if Program::subject() == Program::Ringd {

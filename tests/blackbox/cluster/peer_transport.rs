@@ -4,12 +4,12 @@ mod hostile;
 mod member;
 mod mixed;
 
-use self::member::{Command, Member, Setup};
+use self::member::{Command, Member, MemberConfig};
 use crate::support::server::ports::Port;
 use std::net::TcpListener;
 use std::time::Duration;
 
-/// etcd's default. Shorter ticks cause elections on a loaded machine.
+/// The raft tick interval, at etcd's default. Shorter ticks cause elections on a loaded machine.
 const TICK: Duration = Duration::from_millis(100);
 
 fn listener() -> (TcpListener, String) {
@@ -18,9 +18,9 @@ fn listener() -> (TcpListener, String) {
     (listener, url)
 }
 
-fn setups(urls: Vec<String>) -> Vec<Setup> {
+fn setups(urls: Vec<String>) -> Vec<MemberConfig> {
     let members: Vec<_> = (0xa1..).zip(urls).collect();
-    let of = |id: &u64| Setup {
+    let of = |id: &u64| MemberConfig {
         id: *id,
         cluster_id: 0xc1,
         members: members.clone(),

@@ -33,7 +33,7 @@ fn peer_port_serves_version_and_members() {
         assert_eq!(request(&peers, "GET", path).status, 404, "{path}");
     }
     assert_eq!(request(&server.address(), "GET", "/members").status, 404);
-    // Neither is gRPC.
+    // The peer port does not serve gRPC either.
     support::block_on(async {
         let put = support::etcd::put("a", "b");
         let channel = support::grpc::Channel::connect(&peers).await.expect("a connection");

@@ -26,7 +26,7 @@ use crate::support::{
 
 /// Keeps the log short, so that a lagging member soon needs a snapshot.
 const FLAGS: [&str; 2] = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
-/// Writes while a member is down: enough for a checkpoint, which happens after a few megabytes.
+/// The number of writes while a member is down: enough for a checkpoint, which happens after a few megabytes.
 const WRITES: usize = 200;
 const VALUE_BYTES: usize = 100_000;
 
@@ -342,7 +342,7 @@ fn begin_snapshot(address: &str, to: &pb::ResponseHeader) -> TcpStream {
     stream
 }
 
-/// Truncates the request here, and returns the response.
+/// Ends a snapshot request before its body is complete, and returns the response.
 fn truncate(mut stream: TcpStream) -> String {
     stream.shutdown(Shutdown::Write).expect("an end");
     stream.set_read_timeout(Some(CLUSTER_TIMEOUT)).expect("a timeout");

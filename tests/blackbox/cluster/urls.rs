@@ -102,7 +102,7 @@ fn members_are_reached_by_every_form_of_url() {
             cluster
         };
         let mut clusters: Vec<Cluster> = forms.iter().map(|form| start([Program::Ringd; 2], *form)).collect();
-        // Both derive the same IDs from URLs that Go normalizes.
+        // ringd and etcd derive the same IDs from URLs that Go normalizes.
         let normalized = ("http://127.0.0.1:PORT", "HTTP://%41!@127.0.0.1:0PORT#");
         clusters.push(start([Program::Ringd, Program::Reference], normalized));
         clusters.iter_mut().for_each(Cluster::wait);

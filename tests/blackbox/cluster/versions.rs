@@ -101,7 +101,7 @@ fn etcd_3_6_and_ringd_members_replace_each_other() {
     expect(&cluster, "3.6.0");
     let mut keys = vec!["key/0".to_string()];
     write(&cluster, 0, "key/0");
-    // Replace in both directions. The last 3.6 member holds the cluster version down.
+    // Replace etcd by ringd and vice versa. The last 3.6 member holds the cluster version down.
     let steps = [
         (0, Program::Ringd, "four", "3.6.0"),
         (0, Program::Ringd, "five", "3.6.0"),

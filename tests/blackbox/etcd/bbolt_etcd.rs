@@ -65,10 +65,10 @@ fn describe_bucket(file: &File, path: &[u8], bucket: &Bucket, source: &mut std::
 }
 
 /// A bucket: name, key count, key length, and range of value lengths.
-type Shape<'a> = (&'a str, u32, usize, Range<usize>);
+type BucketShape<'a> = (&'a str, u32, usize, Range<usize>);
 
 /// Writes a database file with ringd's writer.
-fn write_file(path: &Path, buckets: &[Shape]) {
+fn write_file(path: &Path, buckets: &[BucketShape]) {
     let key = |at: u32, length: usize| [&at.to_be_bytes()[..], &vec![b'k'; length - 4]].concat();
     let value = |at: u32, lengths: &Range<usize>| vec![at as u8; lengths.start + at as usize * 7919 % lengths.len()];
     let mut measure = Measure::new();
@@ -94,18 +94,18 @@ fn write_file(path: &Path, buckets: &[Shape]) {
 #[test]
 fn bbolt_reads_and_modifies_files_written_by_ringd() {
     let directory = tempfile::tempdir().unwrap();
-    let shapes: &[&[Shape]] = &[
+    let shapes: &[&[BucketShape]] = &[
         &[],
         &[("key", 0, 17, 0..1)],
         &[("key", 1, 17, 0..1)],
         &[("key", 240, 17, 0..1), ("meta", 3, 5, 0..10)],
-        // Three levels.
+        // The `key` bucket's tree has three levels.
         &[
             ("key", 15_000, 17, 0..40),
             ("lease", 2_000, 8, 0..30),
             ("meta", 3, 5, 0..10),
         ],
-        // Three levels.
+        // The `key` bucket's tree has three levels, with longer values.
         &[("key", 24_000, 17, 0..3_000), ("meta", 3, 5, 0..10)],
         &[("key", 300, 17, 0..200_000)],
         &[("long", 200, 30_000, 0..100), ("longer", 60, 32_768, 0..9_000)],
@@ -143,7 +143,7 @@ fn branch_pages_are_valid_at_split_boundaries() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("x.db");
     for leaves in (120..128).chain(243..250) {
-        // Two of these fill a leaf.
+        // Two values of this size fill a leaf page.
         write_file(&path, &[("key", leaves * 2, 17, 16_000..16_001)]);
         assert_eq!(bbolt("describe", &path, None), describe(&path), "{leaves} leaves");
         bbolt("change", &path, Some(u64::from(leaves)));

@@ -20,11 +20,11 @@ use crate::support::{
 
 /// How long a compaction may take in the background.
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// More than the number of retained compaction hashes.
+/// The number of compactions in a test: more than the number of retained compaction hashes.
 const COMPACTIONS: usize = 13;
 
 /// The program under test and etcd, which receive the same requests.
-struct Pair {
+struct ServerPair {
     servers: [Server; 2],
     channels: Vec<Channel>,
     newest: i64,
@@ -32,10 +32,10 @@ struct Pair {
     compacted: Vec<i64>,
 }
 
-impl Pair {
-    async fn start(subject: Program) -> Pair {
+impl ServerPair {
+    async fn start(subject: Program) -> ServerPair {
         let programs = [subject, Program::Reference];
-        let mut pair = Pair {
+        let mut pair = ServerPair {
             servers: programs.map(|program| Server::start(program, &["--unsafe-no-fsync"])),
             channels: Vec::new(),
             newest: 1,
@@ -147,7 +147,7 @@ impl Pair {
 fn compactions(seed: u64, keys: u32, bytes: usize) {
     block_on(async {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let mut pair = Pair::start(Program::subject()).await;
+        let mut pair = ServerPair::start(Program::subject()).await;
         for nth in 0..COMPACTIONS {
             for _ in 0..random.random_range(1..40) {
                 pair.change(&mut random, keys, bytes).await;
@@ -155,7 +155,7 @@ fn compactions(seed: u64, keys: u32, bytes: usize) {
             if pair.newest <= pair.compact_revision() {
                 continue;
             }
-            // Often at the newest revision, which may be a deletion.
+            // Often compact at the newest revision, which may be a deletion.
             let revision = match random.random_ratio(1, 3) {
                 true => pair.newest,
                 false => random.random_range(pair.compact_revision() + 1..=pair.newest),
@@ -182,7 +182,7 @@ fn hashes_match_etcd_with_large_values() {
 fn hashes_match_etcd_after_back_to_back_compactions() {
     block_on(async {
         let mut random = ChaCha8Rng::seed_from_u64(4);
-        let mut pair = Pair::start(Program::Ringd).await;
+        let mut pair = ServerPair::start(Program::Ringd).await;
         for round in 0..3 {
             for _ in 0..150 {
                 pair.change(&mut random, 50, 3000).await;
@@ -217,7 +217,7 @@ fn hashes_match_etcd_after_back_to_back_compactions() {
 fn hashes_match_etcd_after_restarts() {
     block_on(async {
         let mut random = ChaCha8Rng::seed_from_u64(3);
-        let mut pair = Pair::start(Program::subject()).await;
+        let mut pair = ServerPair::start(Program::subject()).await;
         for kills in [false, true, false] {
             for _ in 0..2 {
                 for _ in 0..40 {
@@ -247,7 +247,7 @@ fn hashes_match_etcd_after_restarts() {
 #[test]
 fn hashes_match_etcd_on_an_empty_store() {
     block_on(async {
-        let mut pair = Pair::start(Program::subject()).await;
+        let mut pair = ServerPair::start(Program::subject()).await;
         pair.compare("of an empty store").await;
         pair.compact(0, true).await;
         pair.compare("compacted at 0").await;

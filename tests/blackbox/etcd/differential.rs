@@ -15,7 +15,7 @@ mod requests;
 pub mod responses;
 mod watch_stream;
 
-use self::pair::{Difference, Pair};
+use self::pair::{Difference, ServerPair};
 use crate::support::{block_on, four_serve_cores, server::Program};
 
 /// Default number of requests in a random run.
@@ -59,7 +59,7 @@ fn compare_random(runs: &[(u64, u64)], flags: &[&str], connections: usize) {
     block_on(async {
         for &(seed, count) in runs {
             println!("RINGD_DIFFERENTIAL={seed}:{count}");
-            let mut pair = Pair::start_with(Program::subject(), flags, connections).await;
+            let mut pair = ServerPair::start_with(Program::subject(), flags, connections).await;
             expect_same(pair.run_random(seed, count).await);
             println!("seed {seed}: {count} requests, all responses match");
             pair.tally()
@@ -73,7 +73,7 @@ fn compare_random(runs: &[(u64, u64)], flags: &[&str], connections: usize) {
 #[test]
 fn version_3_5_1_differs_as_listed() {
     block_on(async {
-        let mut pair = Pair::start(Program::Etcd351).await;
+        let mut pair = ServerPair::start(Program::Etcd351).await;
         expect_same(pair.run_random(VERSION_SEED, VERSION_COUNT).await);
         let used = pair
             .tally()

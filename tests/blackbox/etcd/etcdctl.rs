@@ -42,13 +42,13 @@ struct CommandOutput {
 }
 
 /// etcdctl of one version with one server.
-struct Ctl {
+struct EtcdctlRunner {
     program: PathBuf,
     server: Server,
     lease: String,
 }
 
-impl Ctl {
+impl EtcdctlRunner {
     fn new(version: &str, program: Program) -> Self {
         let server = Server::start(
             program,
@@ -233,7 +233,7 @@ const WRITES: &[&[&str]] = &[
     &["get", "--prefix", "", "-w", "json"],
 ];
 
-/// Run last: once a server-chosen lease id is attached to a key, the hashes differ.
+/// The lease commands. They run last: once a server-chosen lease id is attached to a key, the hashes differ.
 const LEASES: &[&[&str]] = &[
     &["lease", "list"],
     &["lease", "grant", "500"],
@@ -282,8 +282,8 @@ const TRANSACTIONS: &[&str] = &[
 ];
 
 fn compare_version(version: &str) {
-    let mut subject = Ctl::new(version, Program::subject());
-    let mut reference = Ctl::new(version, Program::Reference);
+    let mut subject = EtcdctlRunner::new(version, Program::subject());
+    let mut reference = EtcdctlRunner::new(version, Program::Reference);
     let mut both = |arguments: &[&str], input: &str| {
         let (ours, theirs) = (subject.run(arguments, input), reference.run(arguments, input));
         assert_eq!(
@@ -319,8 +319,8 @@ fn etcdctl_3_5_1_output_matches() {
 
 /// Compares watches from past revisions, of prefixes, with previous values and with progress notifications.
 fn compare_watches(version: &str) {
-    let mut subject = Ctl::new(version, Program::subject());
-    let mut reference = Ctl::new(version, Program::Reference);
+    let mut subject = EtcdctlRunner::new(version, Program::subject());
+    let mut reference = EtcdctlRunner::new(version, Program::Reference);
     for arguments in FILL {
         assert_eq!(subject.run(arguments, ""), reference.run(arguments, ""));
     }
@@ -413,7 +413,7 @@ const MAKE_USERS: &[&[&str]] = &[
     &["put", "own/key", "v"],
 ];
 
-/// Run with authentication enabled.
+/// The commands that run with authentication enabled.
 const USE_USERS: &[&[&str]] = &[
     &["auth", "status"],
     &["auth", "disable"],
@@ -460,8 +460,8 @@ const REMOVE_USERS: &[&[&str]] = &[
 
 /// Compares user and role commands and permission checks, including locks and elections.
 fn compare_users(version: &str) {
-    let mut sides = [Program::subject(), Program::Reference].map(|program| Ctl::new(version, program));
-    let run = |sides: &mut [Ctl; 2], arguments: &[&str]| {
+    let mut sides = [Program::subject(), Program::Reference].map(|program| EtcdctlRunner::new(version, program));
+    let run = |sides: &mut [EtcdctlRunner; 2], arguments: &[&str]| {
         let typed = arguments.contains(&"--interactive=false");
         let input = if typed { "secret\n" } else { "" };
         let [ours, theirs] = sides.each_mut().map(|side| side.run(arguments, input));

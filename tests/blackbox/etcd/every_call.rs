@@ -517,7 +517,7 @@ async fn leaders(recorder: &mut Recorder) {
 /// Runs all calls on a new cluster. Returns the transcript and the methods that succeeded.
 async fn run_all_calls(program: Program, count: usize) -> (Vec<String>, BTreeSet<&'static str>) {
     let mut recorder = Recorder::start(program, count).await;
-    // Followers first, then the leader.
+    // Call the followers first, then the leader.
     for member in (0..count).rev() {
         // The previous round's canceled downgrade may have lowered the cluster version for a few seconds.
         recorder.wait_until_ready(member).await;

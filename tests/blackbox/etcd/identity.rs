@@ -14,7 +14,7 @@ use tungstenite::client::IntoClientRequest;
 
 use crate::support::{
     block_on,
-    certificates::{Authority, Files, as_args},
+    certificates::{Authority, TlsFiles, as_args},
     etcd,
     grpc::Channel,
     server::{Program, Server, ports::Port},
@@ -106,7 +106,7 @@ const CALLERS: [(Option<&str>, Option<&str>); 10] = [
 ];
 
 const ADMITTED: &str = "admitted";
-/// How `Observe` refuses.
+/// The outcome of a refused `Observe` call.
 const NO_RESPONSE: &str = "no response";
 
 /// Reduces a response or error to what it says about the caller.
@@ -129,14 +129,14 @@ trait Socket: Read + Write {}
 impl<S: Read + Write> Socket for S {}
 
 /// A member with authentication on, which serves clients with TLS on one port and without on another.
-struct Side {
+struct AuthServer {
     server: Server,
     plain: Port,
     tokens: [(&'static str, String); 3],
 }
 
-impl Side {
-    async fn start(program: Program, files: &Files) -> Side {
+impl AuthServer {
+    async fn start(program: Program, files: &TlsFiles) -> AuthServer {
         let (mut server, plain) = (Server::prepare(program, &[]), Port::reserve());
         let mut flags = files.for_clients();
         let urls = format!("https://{},http://127.0.0.1:{}", server.address(), plain.number());
@@ -145,7 +145,7 @@ impl Side {
         server.set_arguments(&as_args(&flags));
         server.restart();
         let tokens = ["root", "ann", "expired"].map(|user| (user, "expired.1".to_string()));
-        let mut side = Side { server, plain, tokens };
+        let mut side = AuthServer { server, plain, tokens };
         let channel = side.channel(None).await;
         for (method, request) in [
             (Method::UserAdd, r#"{"name":"root","password":"root"}"#),
@@ -214,7 +214,7 @@ impl Side {
         self.restore(method, outcome).await
     }
 
-    /// The outcome in the first line of the body. HTTP/1.0 has no chunks.
+    /// Makes a JSON call, and returns the outcome in the first line of the body. HTTP/1.0 has no chunks.
     fn json(&self, tls: Option<&Arc<ClientConfig>>, user: Option<&str>, path: &str, body: &str) -> &'static str {
         let token = self.token(user).map(|token| format!("Authorization: {token}\r\n"));
         let (token, length) = (token.unwrap_or_default(), body.len());
@@ -247,7 +247,7 @@ impl Side {
     }
 }
 
-/// The outcome in the first message, or in the status.
+/// Makes a gRPC call, and returns the outcome in the first message, or in the status.
 async fn grpc(channel: &Channel, method: Method, request: &str, metadata: &[(&str, &str)]) -> &'static str {
     let (service, name) = method.path();
     let (schema, _) = schema::call(service, name).expect("a schema");
@@ -284,11 +284,11 @@ fn every_method_on_every_protocol_identifies_callers_as_etcd_does() {
         );
     }
     let authority = Authority::new("clients");
-    let files = Files::of(&authority, &authority.certify("member"));
+    let files = TlsFiles::of(&authority, &authority.certify("member"));
     let mut differences = Vec::new();
     block_on(async {
-        let mut ours = Side::start(Program::Ringd, &files).await;
-        let mut etcd = Side::start(Program::Reference, &files).await;
+        let mut ours = AuthServer::start(Program::Ringd, &files).await;
+        let mut etcd = AuthServer::start(Program::Reference, &files).await;
         for (name, user) in CALLERS {
             let tls = name.map(|name| authority.client(Some(&authority.certify(name))));
             let tls = tls.as_ref();
@@ -326,11 +326,11 @@ fn every_method_on_every_protocol_identifies_callers_as_etcd_does() {
 #[test]
 fn certificate_of_a_grpc_gateway_is_not_a_user() {
     let authority = Authority::new("clients");
-    let files = Files::of(&authority, &authority.certify("member"));
+    let files = TlsFiles::of(&authority, &authority.certify("member"));
     let tls = authority.client(Some(&authority.certify("root")));
     block_on(async {
         for program in [Program::Reference, Program::Ringd] {
-            let side = Side::start(program, &files).await;
+            let side = AuthServer::start(program, &files).await;
             let channel = side.channel(Some(&tls)).await;
             for (method, request) in [(Method::Range, KEY), (Method::Leader, ELECTION)] {
                 assert_eq!(grpc(&channel, method, request, &[]).await, ADMITTED);

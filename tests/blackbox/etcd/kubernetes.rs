@@ -21,12 +21,12 @@ const PROGRESS_SINCE: [u64; 3] = [3, 5, 13];
 const PREFIX: &str = "/registry/pods/";
 
 /// The storage layer of one apiserver.
-struct Storage {
+struct ApiserverStorage {
     _server: Server,
     channel: Channel,
 }
 
-impl Storage {
+impl ApiserverStorage {
     async fn start(arguments: &[&str]) -> Self {
         let server = Server::subject(arguments);
         let channel = Channel::connect(&server.address()).await.expect("a connection");
@@ -144,7 +144,7 @@ fn read_of(response: &pb::TxnResponse) -> &pb::RangeResponse {
 #[test]
 fn create_update_and_delete_are_optimistic() {
     block_on(async {
-        let storage = Storage::start(&[]).await;
+        let storage = ApiserverStorage::start(&[]).await;
         let key = "/registry/pods/default/one";
         let created = storage.create(key, "first").await;
 
@@ -184,7 +184,7 @@ fn create_update_and_delete_are_optimistic() {
 #[test]
 fn the_compactor_elects_by_version_and_compacts() {
     block_on(async {
-        let storage = Storage::start(&[]).await;
+        let storage = ApiserverStorage::start(&[]).await;
         let key = "compact_rev_key";
         for number in 0..4 {
             storage.create(&format!("{PREFIX}{number}"), "value").await;
@@ -230,7 +230,7 @@ fn the_compactor_elects_by_version_and_compacts() {
 #[test]
 fn errors_have_the_exact_codes_and_texts() {
     block_on(async {
-        let storage = Storage::start(&[]).await;
+        let storage = ApiserverStorage::start(&[]).await;
         for number in 0..4 {
             storage.create(&format!("{PREFIX}{number}"), "value").await;
         }
@@ -258,7 +258,7 @@ fn errors_have_the_exact_codes_and_texts() {
 #[test]
 fn paginated_lists_report_the_remaining_count() {
     block_on(async {
-        let storage = Storage::start(&[]).await;
+        let storage = ApiserverStorage::start(&[]).await;
         const KEYS: i64 = 23;
         const PAGE: i64 = 10;
         for number in 0..KEYS {
@@ -275,7 +275,7 @@ fn paginated_lists_report_the_remaining_count() {
             let page = storage.list(&request).await.expect("a page");
             counts.push((page.kvs.len() as i64, page.count, page.more));
             seen.extend(page.kvs.iter().map(|kv| kv.key.clone()));
-            // Written between two pages: a list at a revision does not see it.
+            // This key is written between two pages: a list at a revision does not see it.
             storage.create(&format!("{PREFIX}zz{}", seen.len()), "later").await;
             if !page.more {
                 break;
@@ -308,7 +308,7 @@ fn paginated_lists_report_the_remaining_count() {
 #[test]
 fn range_stream_chunks_merge_into_the_unary_response() {
     block_on(async {
-        let storage = Storage::start(&[]).await;
+        let storage = ApiserverStorage::start(&[]).await;
         for number in 0..300 {
             storage
                 .create(&format!("{PREFIX}{number:03}"), &"v".repeat(number * 20))
@@ -358,7 +358,7 @@ fn range_stream_chunks_merge_into_the_unary_response() {
 #[test]
 fn a_watch_delivers_events_with_previous_values() {
     block_on(async {
-        let storage = Storage::start(&[]).await;
+        let storage = ApiserverStorage::start(&[]).await;
         let key = &format!("{PREFIX}watched");
         let created = storage.create(key, "first").await;
         let mut watch = storage.watch(created).await;
@@ -396,7 +396,7 @@ fn a_watch_delivers_events_with_previous_values() {
 #[test]
 fn watch_of_compacted_history_is_canceled() {
     block_on(async {
-        let storage = Storage::start(&[]).await;
+        let storage = ApiserverStorage::start(&[]).await;
         for number in 0..5 {
             storage.create(&format!("{PREFIX}{number}"), "value").await;
         }
@@ -411,7 +411,7 @@ fn watch_of_compacted_history_is_canceled() {
 #[test]
 fn progress_responses_never_overtake_events() {
     block_on(async {
-        let storage = Storage::start(&[]).await;
+        let storage = ApiserverStorage::start(&[]).await;
         let mut watch = storage.watch(0).await;
         let mut slowest = Duration::ZERO;
         for number in 0..50 {
@@ -453,7 +453,7 @@ fn progress_responses_never_overtake_events() {
 #[test]
 fn progress_is_notified_periodically() {
     block_on(async {
-        let storage = Storage::start(&["--watch-progress-notify-interval=200ms"]).await;
+        let storage = ApiserverStorage::start(&["--watch-progress-notify-interval=200ms"]).await;
         let mut watch = storage.watch(0).await;
         let written = storage.create("/registry/services/unrelated", "value").await;
         loop {
@@ -469,7 +469,7 @@ fn progress_is_notified_periodically() {
 #[test]
 fn one_stream_carries_several_watches() {
     block_on(async {
-        let storage = Storage::start(&[]).await;
+        let storage = ApiserverStorage::start(&[]).await;
         let mut watch = storage.watch(0).await;
         let second = pb::WatchCreateRequest {
             key: "compact_rev_key".into(),
@@ -496,7 +496,7 @@ fn one_stream_carries_several_watches() {
 #[test]
 fn leases_are_granted_with_ids_and_reused() {
     block_on(async {
-        let storage = Storage::start(&[]).await;
+        let storage = ApiserverStorage::start(&[]).await;
         let request = pb::LeaseGrantRequest { ttl: 3660, id: 0 };
         let granted: pb::LeaseGrantResponse = storage
             .channel
@@ -531,7 +531,7 @@ fn leases_are_granted_with_ids_and_reused() {
 #[test]
 fn status_version_enables_progress_requests() {
     block_on(async {
-        let storage = Storage::start(&[]).await;
+        let storage = ApiserverStorage::start(&[]).await;
         let status: pb::StatusResponse = storage
             .channel
             .call(etcd::STATUS, &pb::StatusRequest {})

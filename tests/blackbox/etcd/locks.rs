@@ -22,17 +22,17 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const QUIET_PERIOD: Duration = Duration::from_millis(300);
 
 /// An etcdctl process that is killed on drop.
-struct Ctl(Child);
+struct EtcdctlProcess(Child);
 
-impl Ctl {
-    fn start(server: &Server, arguments: &[&str]) -> Ctl {
+impl EtcdctlProcess {
+    fn start(server: &Server, arguments: &[&str]) -> EtcdctlProcess {
         let mut command = Command::new(tool("reference/etcdctl"));
         command.arg(format!("--endpoints={}", server.address())).args(arguments);
         let quiet = command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
-        Ctl(quiet.spawn().expect("etcdctl starts"))
+        EtcdctlProcess(quiet.spawn().expect("etcdctl starts"))
     }
 
     /// Waits until etcdctl prints its key, then sends SIGINT, which makes it release the lock or resign.
@@ -47,7 +47,7 @@ impl Ctl {
     }
 }
 
-impl Drop for Ctl {
+impl Drop for EtcdctlProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -73,18 +73,18 @@ fn lock(name: &'static str) -> LockRequest {
     LockRequest { name, lease }
 }
 
-/// The service waits for the library, and the library for the service.
+/// The Lock service waits for a lock held through the client library, and vice versa.
 async fn locks_exclude_each_other(program: Program) {
     let server = Server::start(program, &["--unsafe-no-fsync"]);
     let channel = Channel::connect(&server.address()).await.expect("a connection");
-    let mut first = Ctl::start(&server, &["lock", "job"]);
+    let mut first = EtcdctlProcess::start(&server, &["lock", "job"]);
     wait_for_keys(&channel, "job", 1).await;
     let request = lock("job");
     let mut second = Box::pin(channel.call::<LockResponse>(etcd::LOCK, &request));
     let early = tokio::time::timeout(QUIET_PERIOD, &mut second).await;
     assert!(early.is_err(), "{program:?}: {early:?} while etcdctl has the lock");
     wait_for_keys(&channel, "job", 2).await;
-    let third = Ctl::start(&server, &["lock", "job", "--", "true"]);
+    let third = EtcdctlProcess::start(&server, &["lock", "job", "--", "true"]);
     wait_for_keys(&channel, "job", 3).await;
     first.interrupt();
     let second = tokio::time::timeout(TIMEOUT, second)
@@ -218,7 +218,7 @@ async fn observed(program: Program) -> Vec<String> {
     };
     let first: CampaignResponse = channel.call(etcd::CAMPAIGN, &campaign("one")).await.expect("campaign");
     observe("one").await;
-    let mut second = Ctl::start(&server, &["elect", "post", "two"]);
+    let mut second = EtcdctlProcess::start(&server, &["elect", "post", "two"]);
     wait_for_keys(&channel, "post", 2).await;
     let request = campaign("three");
     let mut third = Box::pin(channel.call::<CampaignResponse>(etcd::CAMPAIGN, &request));

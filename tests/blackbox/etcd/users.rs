@@ -26,18 +26,18 @@ const ENDS: [&str; 8] = ["", "", "\0", "b", "c", "d", "a", "e"];
 const UNAUTHENTICATED: i32 = 16;
 
 /// A server, and a logged-in client for each user.
-struct Side {
+struct ServerSession {
     _server: Server,
     channel: Channel,
     clients: BTreeMap<&'static str, Client>,
 }
 
-impl Side {
-    async fn start(program: Program) -> Side {
+impl ServerSession {
+    async fn start(program: Program) -> ServerSession {
         let server = Server::start(program, &["--unsafe-no-fsync", "--bcrypt-cost=4"]);
         let channel = Channel::connect(&server.address()).await.expect("a connection");
         let root = users::enable(&channel).await;
-        Side {
+        ServerSession {
             _server: server,
             channel,
             clients: BTreeMap::from([("root", root)]),
@@ -228,7 +228,7 @@ impl Generator {
 }
 
 /// Logs a user in on both servers, which must both succeed or both fail. The password is the user name.
-async fn login(sides: &mut [Side; 2], name: &'static str) {
+async fn login(sides: &mut [ServerSession; 2], name: &'static str) {
     let mut tokens = Vec::new();
     for side in &*sides {
         tokens.push(Client::login(&side.channel, name, name).await);
@@ -250,8 +250,8 @@ async fn login(sides: &mut [Side; 2], name: &'static str) {
 async fn run(seed: u64, count: u64) -> BTreeMap<String, u64> {
     println!("RINGD_USERS={seed}:{count}");
     let mut sides = [
-        Side::start(Program::subject()).await,
-        Side::start(Program::Reference).await,
+        ServerSession::start(Program::subject()).await,
+        ServerSession::start(Program::Reference).await,
     ];
     let mut generator = Generator(ChaCha8Rng::seed_from_u64(seed));
     let mut tally = BTreeMap::new();

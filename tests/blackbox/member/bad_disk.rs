@@ -15,7 +15,7 @@ use ringd::proto::etcdserverpb as pb;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const TIMED_OUT: &str = "etcdserver: request timed out";
 const CORRUPT: &str = "etcdserver: corrupt cluster";
-/// Enough for three WAL segments and part of the page file.
+/// A disk size that holds three WAL segments and part of the page file.
 const SMALL_BYTES: u64 = 400 << 20;
 const VALUE_BYTES: usize = 256 << 10;
 /// If writes are rejected for this long, they will be until space is freed.
@@ -63,7 +63,7 @@ async fn fill(channel: &Channel, mut accepted: usize) -> usize {
                     "more was accepted than the disk holds"
                 );
             }
-            // A loaded machine can be this slow.
+            // A put can time out on a loaded machine.
             Err(status) if status.message == TIMED_OUT => {}
             Err(status) => {
                 assert_eq!(
@@ -155,7 +155,7 @@ fn full_disk_rejects_writes_until_space_is_freed() {
     });
 }
 
-/// As in etcd, except that no defragmentation is needed.
+/// Recovery works as in etcd, except that no defragmentation is needed.
 #[test]
 fn compaction_and_one_disarm_recover_from_a_full_quota() {
     block_on(async {
@@ -245,7 +245,7 @@ fn corrupt_page_raises_the_corrupt_alarm_and_is_logged() {
         let path = server.data_directory().join("member/snap/db.ringd");
         let file = File::options().write(true).open(&path).expect("the page file");
         let length = file.metadata().expect("its length").len();
-        // All but the two meta pages.
+        // Overwrite all pages but the two meta pages.
         file.write_all_at(&vec![0xa5; (length - 16384) as usize], 16384)
             .expect("damage");
         file.sync_all().expect("a sync");

@@ -18,7 +18,7 @@ const UNCOMPRESSED: [&str; 2] = ["--value-compression=false", "--memory-budget=1
 const PREFIX: &str = "/registry/pods/";
 const OBJECT_BYTES: usize = 10_000;
 const PAGE_BYTES: usize = 8192;
-/// Generous, for loaded machines.
+/// A generous timeout, for loaded machines.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn key(number: usize) -> String {
@@ -208,7 +208,7 @@ fn compressed_store_is_a_quarter_of_its_values_and_reads_like_an_uncompressed_on
 
 #[test]
 fn migration_survives_kills_at_random_moments() {
-    /// Six steps of the migration, with a pause of 100 ms between two.
+    /// Enough objects for six steps of the migration, with a pause of 100 ms between two.
     const OBJECTS: usize = 10_000;
     const KILLS: usize = 4;
     let mut server = Server::start(Program::Ringd, &UNCOMPRESSED);
@@ -272,7 +272,7 @@ fn misses(server: &Server) -> f64 {
 
 #[test]
 fn updates_watched_with_prev_kv_read_nothing_from_disk_if_the_store_fits_the_budget() {
-    /// More than the event window holds, so that previous versions come from the page file.
+    /// More objects than the event window holds, so that previous versions come from the page file.
     const OBJECTS: usize = 4000;
     let mut server = Server::start(Program::Ringd, &["--log-level=info", "--memory-budget=128MiB"]);
     let update = |server: &Server, version| {

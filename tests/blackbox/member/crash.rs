@@ -26,21 +26,21 @@ use tokio::task::LocalSet;
 const QUICK_ROUNDS: u64 = 6;
 /// Concurrent connections, each of which writes its own keys.
 const WRITERS: usize = 6;
-/// Keys of each writer.
+/// The number of keys of each writer.
 const KEYS: usize = 8;
 /// How long the server runs before it is killed, in milliseconds.
 const UPTIME_MS: std::ops::Range<u64> = 50..600;
 /// A kill also waits for this many acknowledged requests, for up to a minute.
 const ACKNOWLEDGED_MIN: u64 = 10;
 const UPTIME_MAX: Duration = Duration::from_secs(60);
-/// A lease that outlives the test.
+/// A lease TTL that outlasts the test.
 const LEASE_TTL: i64 = 100_000;
 /// How many revisions a compaction keeps.
 const KEPT_REVISIONS: i64 = 200;
 
 /// The possible states of a key: the last acknowledged one, and later writes without a response.
 #[derive(Clone, Debug, Default)]
-struct Expected {
+struct ExpectedKey {
     acknowledged: Option<Vec<u8>>,
     /// The revision of the acknowledged write.
     revision: i64,
@@ -49,8 +49,8 @@ struct Expected {
 
 /// The expected state, shared by all writers.
 #[derive(Debug, Default)]
-struct Ledger {
-    keys: BTreeMap<String, Expected>,
+struct ExpectedState {
+    keys: BTreeMap<String, ExpectedKey>,
     /// Leases by id: whether the grant was acknowledged and a revoke was not sent.
     leases: BTreeMap<i64, bool>,
     /// The highest revision in any response.
@@ -61,7 +61,7 @@ struct Ledger {
     acknowledged: u64,
 }
 
-impl Ledger {
+impl ExpectedState {
     fn record_response(&mut self, header: &Option<pb::ResponseHeader>) -> i64 {
         let revision = header.as_ref().expect("a header").revision;
         self.revision = self.revision.max(revision);
@@ -70,8 +70,8 @@ impl Ledger {
     }
 }
 
-/// One connection's load. Returns when the server is killed.
-async fn write(address: String, writer: usize, mut random: ChaCha8Rng, ledger: Rc<RefCell<Ledger>>) {
+/// Sends one connection's share of the load. Returns when the server is killed.
+async fn write(address: String, writer: usize, mut random: ChaCha8Rng, ledger: Rc<RefCell<ExpectedState>>) {
     let Ok(channel) = Channel::connect(&address).await else {
         return;
     };
@@ -95,7 +95,7 @@ async fn write(address: String, writer: usize, mut random: ChaCha8Rng, ledger: R
     }
 }
 
-fn send(ledger: &Rc<RefCell<Ledger>>, key: &str, value: Option<Vec<u8>>) {
+fn send(ledger: &Rc<RefCell<ExpectedState>>, key: &str, value: Option<Vec<u8>>) {
     ledger
         .borrow_mut()
         .keys
@@ -105,25 +105,25 @@ fn send(ledger: &Rc<RefCell<Ledger>>, key: &str, value: Option<Vec<u8>>) {
         .push(value);
 }
 
-fn acknowledge(ledger: &Rc<RefCell<Ledger>>, key: &str, value: Option<Vec<u8>>, header: &Option<pb::ResponseHeader>) {
+fn acknowledge(ledger: &Rc<RefCell<ExpectedState>>, key: &str, value: Option<Vec<u8>>, header: &Option<pb::ResponseHeader>) {
     let mut ledger = ledger.borrow_mut();
     let revision = ledger.record_response(header);
     let expected = ledger.keys.get_mut(key).expect("it was sent");
-    *expected = Expected {
+    *expected = ExpectedKey {
         acknowledged: value,
         revision,
         unanswered: Vec::new(),
     };
 }
 
-async fn put(channel: &Channel, ledger: &Rc<RefCell<Ledger>>, key: &str, value: Vec<u8>) -> Result<(), Status> {
+async fn put(channel: &Channel, ledger: &Rc<RefCell<ExpectedState>>, key: &str, value: Vec<u8>) -> Result<(), Status> {
     send(ledger, key, Some(value.clone()));
     let response: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(key, &value)).await?;
     acknowledge(ledger, key, Some(value), &response.header);
     Ok(())
 }
 
-async fn delete(channel: &Channel, ledger: &Rc<RefCell<Ledger>>, key: &str) -> Result<(), Status> {
+async fn delete(channel: &Channel, ledger: &Rc<RefCell<ExpectedState>>, key: &str) -> Result<(), Status> {
     send(ledger, key, None);
     let response: pb::DeleteRangeResponse = channel.call(etcd::DELETE_RANGE, &etcd::delete(key)).await?;
     acknowledge(ledger, key, None, &response.header);
@@ -133,7 +133,7 @@ async fn delete(channel: &Channel, ledger: &Rc<RefCell<Ledger>>, key: &str) -> R
 /// Writes two keys in one revision: after a crash both are present or neither.
 async fn txn(
     channel: &Channel,
-    ledger: &Rc<RefCell<Ledger>>,
+    ledger: &Rc<RefCell<ExpectedState>>,
     writer: usize,
     key: &str,
     value: Vec<u8>,
@@ -152,7 +152,7 @@ async fn txn(
     Ok(())
 }
 
-async fn grant(channel: &Channel, ledger: &Rc<RefCell<Ledger>>, id: i64) -> Result<(), Status> {
+async fn grant(channel: &Channel, ledger: &Rc<RefCell<ExpectedState>>, id: i64) -> Result<(), Status> {
     let request = pb::LeaseGrantRequest { ttl: LEASE_TTL, id };
     let response: pb::LeaseGrantResponse = channel.call(etcd::LEASE_GRANT, &request).await?;
     let mut ledger = ledger.borrow_mut();
@@ -162,7 +162,7 @@ async fn grant(channel: &Channel, ledger: &Rc<RefCell<Ledger>>, id: i64) -> Resu
 }
 
 /// Revokes a lease that no other writer picks.
-async fn revoke(channel: &Channel, ledger: &Rc<RefCell<Ledger>>, writer: usize) -> Result<(), Status> {
+async fn revoke(channel: &Channel, ledger: &Rc<RefCell<ExpectedState>>, writer: usize) -> Result<(), Status> {
     let mine = |id: i64| id as usize % WRITERS == writer;
     let id = ledger
         .borrow()
@@ -179,7 +179,7 @@ async fn revoke(channel: &Channel, ledger: &Rc<RefCell<Ledger>>, writer: usize) 
     Ok(())
 }
 
-async fn compact(channel: &Channel, ledger: &Rc<RefCell<Ledger>>) -> Result<(), Status> {
+async fn compact(channel: &Channel, ledger: &Rc<RefCell<ExpectedState>>) -> Result<(), Status> {
     let revision = ledger.borrow().revision - KEPT_REVISIONS;
     if revision <= ledger.borrow().compaction_sent {
         return Ok(());
@@ -202,8 +202,8 @@ async fn compact(channel: &Channel, ledger: &Rc<RefCell<Ledger>>) -> Result<(), 
     }
 }
 
-/// Compares the restarted server with the ledger, and records the outcome of writes that had no response.
-async fn check(channel: &Channel, ledger: &mut Ledger) {
+/// Compares the restarted server with the expected state, and records the outcome of writes that had no response.
+async fn check(channel: &Channel, ledger: &mut ExpectedState) {
     let everything = pb::RangeRequest {
         range_end: "\0".into(),
         ..etcd::get("\0")
@@ -238,7 +238,7 @@ async fn check(channel: &Channel, ledger: &mut Ledger) {
             (0, false) => revision,
             (at, _) => at,
         };
-        *expected = Expected {
+        *expected = ExpectedKey {
             acknowledged: value,
             revision: at,
             unanswered: Vec::new(),
@@ -254,7 +254,7 @@ async fn check(channel: &Channel, ledger: &mut Ledger) {
 }
 
 /// A twin is only written together with another key of its writer, by one txn.
-fn check_twins(ledger: &Ledger) {
+fn check_twins(ledger: &ExpectedState) {
     for (key, twin) in ledger.keys.iter().filter(|(key, _)| key.ends_with("/twin")) {
         let Some(value) = &twin.acknowledged else { continue };
         let prefix = key.trim_end_matches("twin");
@@ -276,7 +276,7 @@ fn check_twins(ledger: &Ledger) {
 }
 
 /// Compacted revisions stay compacted, and the compaction's own revision can be read.
-async fn check_compaction(channel: &Channel, ledger: &Ledger) {
+async fn check_compaction(channel: &Channel, ledger: &ExpectedState) {
     if ledger.compacted == 0 {
         return;
     }
@@ -302,7 +302,7 @@ async fn check_compaction(channel: &Channel, ledger: &Ledger) {
     }
 }
 
-async fn check_leases(channel: &Channel, ledger: &mut Ledger) {
+async fn check_leases(channel: &Channel, ledger: &mut ExpectedState) {
     let response: pb::LeaseLeasesResponse = channel
         .call(etcd::LEASE_LEASES, &pb::LeaseLeasesRequest {})
         .await
@@ -341,7 +341,7 @@ fn kill_repeatedly(mut server: Server) {
     let seed = number_from_environment("RINGD_CRASH_SEED", u64::from(now.subsec_nanos()));
     println!("RINGD_CRASH_SEED={seed} RINGD_CRASH_ROUNDS={rounds}");
     let mut random = ChaCha8Rng::seed_from_u64(seed);
-    let ledger = Rc::new(RefCell::new(Ledger {
+    let ledger = Rc::new(RefCell::new(ExpectedState {
         revision: 1,
         ..Default::default()
     }));

@@ -3,7 +3,7 @@
 
 use crate::support;
 use crate::support::etcd;
-use crate::support::exited::Exited;
+use crate::support::exited::ProcessOutput;
 use crate::support::grpc::Channel;
 use crate::support::mount::Mount;
 use crate::support::server::{Program, Server};
@@ -58,7 +58,7 @@ fn count(server: &Server) -> usize {
 fn expect_etcd_refuses(server: &Server) {
     let before = contents(&server.data_directory());
     for program in ETCDS {
-        let exited = Exited::of(server.command(program));
+        let exited = ProcessOutput::of(server.command(program));
         assert_ne!(exited.code, Some(0), "{program:?}: {}", exited.output);
         for expected in ["failed to open database", "member/snap/db", "invalid database"] {
             assert!(exited.output.contains(expected), "{program:?}: {}", exited.output);
@@ -91,14 +91,14 @@ fn etcd_refuses_a_ringd_directory() {
 /// While ringd runs its ports are in use too, so this checks only that etcd fails.
 fn expect_etcd_fails_while_ringd_runs(server: &Server) {
     for program in ETCDS {
-        assert_ne!(Exited::of(server.command(program)).code, Some(0), "{program:?}");
+        assert_ne!(ProcessOutput::of(server.command(program)).code, Some(0), "{program:?}");
     }
 }
 
 /// Starts ringd on an etcd directory, and expects an error.
 fn ringd_refuses(server: &Server, expected: &[&str]) {
     let before = contents(&server.data_directory());
-    Exited::of(server.command(Program::Ringd)).expect(1, expected);
+    ProcessOutput::of(server.command(Program::Ringd)).expect(1, expected);
     assert_eq!(contents(&server.data_directory()), before, "ringd changed something");
 }
 
@@ -135,9 +135,9 @@ fn wal_truncated_before_its_first_entry_is_refused() {
         .write(true)
         .open(segment)
         .expect("the first segment");
-    // Within the header, before the first entry.
+    // Truncate the WAL within its header, before the first entry.
     log.set_len(100).expect("the WAL is truncated");
-    let exited = Exited::of(server.command(Program::Ringd));
+    let exited = ProcessOutput::of(server.command(Program::Ringd));
     exited.expect(
         1,
         &[
@@ -161,7 +161,7 @@ fn wal_truncated_at_a_record_boundary_is_refused() {
     let end = (last + 1).next_multiple_of(8) as u64;
     let log = fs::OpenOptions::new().write(true).open(segment).expect("the segment");
     log.set_len(end).expect("the WAL is truncated");
-    let exited = Exited::of(server.command(Program::Ringd));
+    let exited = ProcessOutput::of(server.command(Program::Ringd));
     let offset = format!("is corrupt at offset {end}: the file is truncated; expected 64000000 bytes");
     exited.expect(1, &[&offset, "start it with an empty directory"]);
     // Restoring the length restores the file, because the rest was zeros.
@@ -217,7 +217,7 @@ fn directory_accessible_to_other_users_causes_a_warning() {
     }
 }
 
-/// As under systemd's `ProtectSystem=strict`.
+/// The data directory is read-only, as under systemd's `ProtectSystem=strict`.
 #[test]
 fn read_only_directory_is_refused_with_the_remedy() {
     let Some(mount) = Mount::tmpfs(1 << 20) else { return };
@@ -227,6 +227,6 @@ fn read_only_directory_is_refused_with_the_remedy() {
     for (flag, path) in [("data-dir", mount.path()), ("wal-dir", mount.path().join("new"))] {
         let server = Server::prepare(Program::Ringd, &[&format!("--{flag}={}", path.display())]);
         let remedy = format!("ReadWritePaths={}", path.display());
-        Exited::of(server.command(Program::Ringd)).expect(1, &[flag, &remedy]);
+        ProcessOutput::of(server.command(Program::Ringd)).expect(1, &[flag, &remedy]);
     }
 }

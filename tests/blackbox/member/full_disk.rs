@@ -10,14 +10,14 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-/// Enough for three WAL segments and part of a fourth.
+/// A disk size that holds three WAL segments and part of a fourth.
 const DISK_BYTES: u64 = 224 << 20;
 const VALUE_BYTES: usize = 1 << 20;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 /// Time limit for noticing that the disk is full, or has space again.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Puts until a put is rejected, or accepted.
+/// Puts until a put is rejected (if `is_refused`) or accepted (otherwise).
 async fn put_until(channel: &Channel, is_refused: bool) {
     let began = Instant::now();
     loop {
@@ -55,7 +55,7 @@ fn full_disk_is_logged_once_and_shown_in_readyz_and_metrics() {
         );
         assert!(ready.ends_with("\nok\n") && page("/readyz") == "ok\n", "{ready}");
         assert!(page("/metrics").contains("\nringd_disk_full 1\n"));
-        // The message is not repeated.
+        // The log message about the full disk is not repeated.
         for _ in 0..20 {
             put_until(&channel, true).await;
             tokio::time::sleep(Duration::from_millis(100)).await;

@@ -17,7 +17,7 @@ async fn hashes(server: &Server) -> (u32, u32) {
     (whole.hash, history.hash)
 }
 
-/// Keys, with and without leases, some of them replaced or deleted, half of it compacted.
+/// Writes keys with and without leases, replaces or deletes some, and compacts half of the history.
 async fn write(server: &Server, lease: i64) {
     let channel = Channel::connect(&server.address()).await.expect("a connection");
     let grant = pb::LeaseGrantRequest { ttl: 1000, id: lease };

@@ -20,7 +20,7 @@ use crate::support::{
     block_on, confined, etcd,
     frames::{self, RawConnection},
     grpc::{self, Channel},
-    server::{Server, Usage},
+    server::{Server, ResourceUsage},
 };
 use prost::Message;
 use rand::{Rng, RngCore, SeedableRng};
@@ -46,12 +46,12 @@ struct ClientStats {
 }
 
 /// A client that puts and reads until it is stopped.
-struct WellBehaved {
+struct WellBehavedClient {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<ClientStats>,
 }
 
-impl WellBehaved {
+impl WellBehavedClient {
     fn start(server: &Server) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let (address, stop_flag) = (server.address(), stop.clone());
@@ -93,8 +93,8 @@ impl WellBehaved {
     }
 }
 
-/// Runs `attack` and checks the guarantees above. The attack writes `stored` bytes, which the server may hold twice: in
-/// the event window, and for the page file.
+/// Runs `attack` and checks the guarantees in the module comment. The attack writes `stored` bytes, which the server
+/// may hold twice: in the event window, and for the page file.
 fn survives(name: &str, stored: u64, attack: impl FnOnce(&Server)) {
     survives_within(BUDGET, ATTACKED_BYTES, name, stored, attack);
 }
@@ -105,7 +105,7 @@ fn survives_within(budget: &str, attacked_bytes: u64, name: &str, stored: u64, a
     let server = Server::subject_of_fixed_size(budget, &[]);
     warm_up(&server);
     let before = server.usage();
-    let client = WellBehaved::start(&server);
+    let client = WellBehavedClient::start(&server);
     let began = Instant::now();
     attack(&server);
     let took = began.elapsed();
@@ -172,7 +172,7 @@ async fn grant_many(channel: &Channel, count: i64, ttl: i64) {
 }
 
 /// Waits until descriptors and memory are back at the baseline, or for the time limit.
-fn settled(server: &Server, before: Usage, stored: u64) -> Usage {
+fn settled(server: &Server, before: ResourceUsage, stored: u64) -> ResourceUsage {
     let deadline = Instant::now() + RECOVERY;
     loop {
         let usage = server.usage();
@@ -207,7 +207,7 @@ fn slow_and_half_open_connections() {
         }
         for round in 0..20 {
             for (number, socket) in sockets.iter_mut().enumerate() {
-                // Half of them are closed by now.
+                // Half of the sockets are closed by now.
                 let _ = socket.write_all(if number % 6 == 1 { b"a" } else { b"" });
             }
             thread::sleep(Duration::from_millis(if round == 0 { 1000 } else { 50 }));
@@ -312,13 +312,13 @@ fn oversized_header_lists() {
             for _ in 0..50 {
                 let mut raw = connect(server);
                 match kind {
-                    // One list in one block, far too large.
+                    // One header list in one block, far too large.
                     0 => {
                         let mut fields = call(etcd::RANGE);
                         fields.extend((0..500).map(|_| (&b"x-large"[..], &value[..])));
                         push(&mut raw, &frames::header_frames(1, &fields, true));
                     }
-                    // Empty continuations.
+                    // Empty CONTINUATION frames.
                     1 => {
                         push(&mut raw, &frames::frame(frames::HEADERS, 0, 1, b""));
                         for _ in 0..10_000 {
@@ -336,7 +336,7 @@ fn oversized_header_lists() {
                             &frames::frame(frames::HEADERS, frames::END_HEADERS, 1, &block),
                         );
                     }
-                    // Many lists that fill the HPACK table.
+                    // Many header lists that fill the HPACK table.
                     _ => {
                         let flags = frames::END_HEADERS | frames::END_STREAM;
                         for number in 0..500_u32 {

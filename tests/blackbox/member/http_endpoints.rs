@@ -222,7 +222,7 @@ const COUNTED: &[&str] = &[
     r#"etcd_server_request_duration_seconds_count{success="true",type="LeaseGrant"}"#,
 ];
 
-/// The same for the gRPC families: family, status code (if it has that label), service, method.
+/// The gRPC series that `requests` changes: family, status code (if it has that label), service, method.
 const COUNTED_CALLS: &[(&str, &str, &str, &str)] = &[
     ("grpc_server_started_total", "", "etcdserverpb.KV", "Put"),
     ("grpc_server_handled_total", "OK", "etcdserverpb.KV", "Put"),
@@ -262,7 +262,7 @@ fn counted_names() -> Vec<String> {
     COUNTED.iter().map(|name| name.to_string()).chain(calls).collect()
 }
 
-/// Puts (one refused), reads (one refused), deletes, a transaction, leases, a compaction.
+/// Sends puts (one refused), reads (one refused), deletes, a transaction, lease requests and a compaction.
 async fn requests(channel: &Channel) {
     let put: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("a", "one")).await.expect("a put");
     let overwriting = pb::PutRequest {

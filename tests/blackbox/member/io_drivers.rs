@@ -150,7 +150,7 @@ fn epoll_driver_never_calls_io_uring() {
     });
 }
 
-/// A child that is killed when it is dropped.
+/// A child process that is killed on drop.
 struct KillOnDrop(Child);
 
 impl Drop for KillOnDrop {
@@ -160,7 +160,8 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// Kernels that count rings as locked memory refuse them here, and others allow them. The member serves either way.
+/// Kernels that count io_uring rings as locked memory refuse them here, and others allow them. The member serves either
+/// way.
 #[test]
 fn member_serves_with_a_low_memlock_limit() {
     let server = Server::prepare(Program::Ringd, &[AUTO_DRIVER]);

@@ -15,16 +15,16 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A watch of the prefix `key/`.
 const WATCH: &str = r#"{"create_request":{"key":"a2V5Lw==","range_end":"a2V5MA==","prev_kv":true}}"#;
 
-struct Post(BufReader<TcpStream>);
+struct StreamingPost(BufReader<TcpStream>);
 
-impl Post {
-    fn send(server: &Server, path: &str, body: &str) -> Post {
+impl StreamingPost {
+    fn send(server: &Server, path: &str, body: &str) -> StreamingPost {
         let mut socket = TcpStream::connect(server.address()).expect("a connection");
         socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         let length = body.len();
         let request = format!("POST {path} HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}");
         socket.write_all(request.as_bytes()).expect("a request");
-        Post(BufReader::new(socket))
+        StreamingPost(BufReader::new(socket))
     }
 
     fn line(&mut self) -> String {
@@ -37,7 +37,7 @@ impl Post {
         line.trim_end().to_string()
     }
 
-    fn accepted(mut self) -> Post {
+    fn accepted(mut self) -> StreamingPost {
         assert_eq!(self.line(), "HTTP/1.1 200 OK");
         while !self.line().is_empty() {}
         self
@@ -60,7 +60,7 @@ fn events(result: &Value) -> usize {
 fn each_watch_message_is_one_chunk_and_one_websocket_message() {
     const KEYS: usize = 30;
     let server = start_small();
-    let mut post = Post::send(&server, "/v3/watch", WATCH).accepted();
+    let mut post = StreamingPost::send(&server, "/v3/watch", WATCH).accepted();
     assert_eq!(post.result()["created"], true);
     let socket = TcpStream::connect(server.address()).expect("a connection");
     socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
@@ -88,7 +88,7 @@ fn each_watch_message_is_one_chunk_and_one_websocket_message() {
             .await
             .expect("done");
         receive(KEYS);
-        // The JSON of these is long although their protobuf is short.
+        // The events of these puts are long in JSON although they are short in protobuf.
         let puts = (0..100).map(|number| etcd::put(format!("key/{number}"), [b'v'; 550]));
         let puts = puts.map(|put| etcd::operation(pb::request_op::Request::RequestPut(put)));
         let txn = pb::TxnRequest {
@@ -104,7 +104,7 @@ fn each_watch_message_is_one_chunk_and_one_websocket_message() {
 fn post_with_thousands_of_stream_messages_gets_every_response() {
     const WATCHES: usize = 9000;
     let server = Server::subject(&[]);
-    let mut post = Post::send(&server, "/v3/watch", &WATCH.repeat(WATCHES)).accepted();
+    let mut post = StreamingPost::send(&server, "/v3/watch", &WATCH.repeat(WATCHES)).accepted();
     for _ in 0..WATCHES {
         assert_eq!(post.result()["created"], true);
     }
@@ -137,11 +137,11 @@ fn disconnect_is_noticed_behind_pipelined_bytes() {
     };
     let mut clients = Vec::new();
     for extra in [1, 200_000] {
-        let mut watch = Post::send(&server, "/v3/watch", WATCH).accepted();
+        let mut watch = StreamingPost::send(&server, "/v3/watch", WATCH).accepted();
         watch.result();
         clients.extend([
             (watch, extra),
-            (Post::send(&server, "/v3/lock/lock", r#"{"name":"am9i"}"#), extra),
+            (StreamingPost::send(&server, "/v3/lock/lock", r#"{"name":"am9i"}"#), extra),
         ]);
     }
     wait_until("the calls did not begin", || queued() == 3);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// HTTP/2's initial window: far less than the responses here.
+/// HTTP/2's initial flow-control window: far less than the responses in these tests.
 const WINDOW: u32 = 65_535;
 
 fn all_with_prev_kv() -> pb::WatchCreateRequest {

@@ -16,21 +16,21 @@ use prost::Message;
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 use tokio::{task::LocalSet, time::sleep};
 
-/// The size of a run.
-struct Load {
+/// The workload size of a list test.
+struct WorkloadSize {
     keys: usize,
     clients: usize,
     bytes_per_second: u64,
     duration: Duration,
 }
 
-const QUICK: Load = Load {
+const QUICK: WorkloadSize = WorkloadSize {
     keys: 20_000,
     clients: 10,
     bytes_per_second: 50_000_000,
     duration: Duration::from_secs(8),
 };
-const LONG: Load = Load {
+const LONG: WorkloadSize = WorkloadSize {
     keys: 200_000,
     clients: 10,
     bytes_per_second: 50_000_000,
@@ -43,7 +43,7 @@ const SLACK_MIB: u64 = 64;
 const VALUE_LENGTH: usize = 1024;
 /// Keys written by one txn while filling.
 const KEYS_PER_TXN: usize = 100;
-/// A client can receive this much ahead of its rate.
+/// The stream's flow-control window: a client can receive this much ahead of its rate.
 const STREAM_WINDOW: u32 = 1 << 20;
 /// The error of a call that waited 30 seconds for memory, and how long such a call is retried.
 const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";

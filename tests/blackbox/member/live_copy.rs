@@ -4,7 +4,7 @@
 use crate::support::etcd;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, exited::Exited};
+use crate::support::{block_on, exited::ProcessOutput};
 use ringd::proto::etcdserverpb as pb;
 use std::fs;
 use std::io::{Read, Write};
@@ -34,7 +34,7 @@ async fn put_numbers(address: &str, writer: u64, acknowledged: &[AtomicU64], sto
             return;
         }
         let key = number % KEYS;
-        // Short enough to be stored in the leaves, all of which startup reads.
+        // The value is short enough to be stored in the leaves, all of which startup reads.
         let put = etcd::put(format!("key/{key}"), format!("{number:0400}"));
         let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
         acknowledged[key as usize].store(number, SeqCst);
@@ -72,7 +72,7 @@ fn copy(from: &Path, to: &Path, pause: Duration) {
 fn opens(copy: &mut Server, before: &[u64]) -> bool {
     copy.spawn().expect("it is started");
     if copy.wait_until_healthy().is_err() {
-        let exited = Exited::of(copy.command(Program::Ringd));
+        let exited = ProcessOutput::of(copy.command(Program::Ringd));
         let causes = ["is damaged", "is corrupt", "log stop at entry", "is missing"];
         assert_eq!(exited.code, Some(1), "{}", exited.output);
         assert!(

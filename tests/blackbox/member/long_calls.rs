@@ -10,14 +10,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{
     block_on,
-    certificates::{Authority, Files, as_args},
+    certificates::{Authority, TlsFiles, as_args},
     etcd,
     grpc::{Channel, Status, Stream},
     server::{Program, Server},
     users::{self, Client},
 };
 
-/// Long enough for the calls between a login and the expiry on a loaded machine.
+/// A token TTL that is long enough for the calls between a login and the expiry on a loaded machine.
 const TOKEN_TTL_S: u64 = 3;
 
 async fn ok(client: &Client, channel: &Channel, method: &str, request: &impl Message) {
@@ -126,7 +126,7 @@ fn watch_survives_a_later_create_with_an_expired_token() {
 #[test]
 fn auth_enable_keeps_the_watches_that_a_certificate_permits() {
     let authority = Authority::new("clients");
-    let files = Files::of(&authority, &authority.certify("member"));
+    let files = TlsFiles::of(&authority, &authority.certify("member"));
     let server = Server::start(
         Program::Ringd,
         &[&as_args(&files.for_clients())[..], &["--bcrypt-cost=4"]].concat(),

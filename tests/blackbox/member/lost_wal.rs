@@ -1,7 +1,7 @@
 //! A member whose WAL, or the end of it, is missing refuses to start, and explains how to recover.
 
 use crate::data_directory::contents;
-use crate::support::exited::Exited;
+use crate::support::exited::ProcessOutput;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd};
@@ -9,7 +9,7 @@ use ringd::proto::etcdserverpb as pb;
 use std::fs;
 use std::path::PathBuf;
 
-/// No checkpoint is due within a few puts, nor right after them.
+/// With this memory budget no checkpoint is due within a few puts, nor right after them.
 const BUDGET: &str = "--memory-budget=2GiB";
 
 fn put(server: &Server, length: usize) -> i64 {
@@ -32,7 +32,7 @@ fn segments(server: &Server) -> Vec<PathBuf> {
 fn expect_refusal(server: &Server, expected: &[&str]) {
     let data = server.data_directory();
     let before = contents(&data.join("member/snap"));
-    let exited = Exited::of(server.command(Program::Ringd));
+    let exited = ProcessOutput::of(server.command(Program::Ringd));
     exited.expect(1, expected);
     let restore = format!("ringctl snapshot restore {}/member/snap/db.ringd", data.display());
     exited.expect(1, &[&restore, "--wal-dir", "etcdctl member remove"]);
@@ -64,7 +64,7 @@ fn last_segment_deleted_or_truncated_after_kill_is_refused() {
 
 #[test]
 fn missing_empty_or_foreign_wal_directory_is_refused_before_and_after_the_first_checkpoint() {
-    // The same flags give it the same member and cluster IDs.
+    // The same flags give the other server the same member and cluster IDs.
     let mut other = Server::start(Program::Ringd, &[BUDGET]);
     other.kill();
     let foreign = format!("--wal-dir={}/member/wal", other.data_directory().display());

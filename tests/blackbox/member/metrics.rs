@@ -173,7 +173,7 @@ const COUNTED: &[(&str, f64)] = &[
         14.0,
     ),
     ("etcd_mvcc_put_total", 7.0),
-    // One by a request, one by a transaction, two by revoking the lease.
+    // One delete by a request, one by a transaction, two by revoking the lease.
     ("etcd_mvcc_delete_total", 4.0),
     // Two transactions, and the revocation that deleted two keys.
     ("etcd_mvcc_txn_total", 3.0),
@@ -206,7 +206,7 @@ fn page(server: &Server) -> String {
     server.http_body("/metrics").expect("the page")
 }
 
-/// The value of a series, 0 if it is not there.
+/// The value of a series; 0 if it is absent.
 fn series(page: &str, name: &str) -> f64 {
     let found = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     found.map_or(0.0, |value| value.parse().expect("a number"))
@@ -252,7 +252,7 @@ async fn load(channel: &Channel) -> Stream {
     }
     stream.send(&etcd::cancel_watch(2)).expect("a cancel request");
     assert!(next(&mut stream).await.canceled);
-    // (key, events of the two watches)
+    // Each key, with the number of events that its put causes on the two watches.
     for (key, messages) in [("a", 1), ("b", 2), ("x", 0)] {
         put(channel, key, 0).await;
         for _ in 0..messages {

@@ -13,20 +13,20 @@ use std::time::{Duration, Instant};
 const IN_FLIGHT: usize = 1000;
 /// A slow WAL sync, relative to the usual client timeout of five seconds.
 const SYNC: Duration = Duration::from_millis(1500);
-/// Generous, for steps that take a few seconds.
+/// A generous timeout for steps that take a few seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESOURCE_EXHAUSTED: i32 = 8;
 
 /// The flooding client, and the results of its puts.
 #[derive(Default)]
-struct Flood {
+struct FloodingClient {
     accepted: Cell<usize>,
     refused: Cell<usize>,
     is_over: Cell<bool>,
 }
 
-impl Flood {
+impl FloodingClient {
     async fn run(&self, channel: &Channel) {
         futures::future::join_all((0..IN_FLIGHT).map(|writer| self.write(channel, writer))).await;
     }
@@ -83,7 +83,7 @@ fn slow_wal_sheds_only_excess_writes() {
             let _: pb::LeaseGrantResponse = other.call(etcd::LEASE_GRANT, &grant).await.expect("a lease");
         }
         files.delay_syncs(SYNC);
-        let flood = Flood::default();
+        let flood = FloodingClient::default();
         let checks = async {
             flood.wait_until("a write is refused", || flood.refused.get() > 0).await;
             check_other_requests(&flooded, &other).await;

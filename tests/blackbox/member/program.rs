@@ -1,7 +1,7 @@
 //! The binary itself: its flags, `--version`, its use of CPUs and memory, and unimplemented calls.
 
 use crate::support::block_on;
-use crate::support::exited::Exited;
+use crate::support::exited::ProcessOutput;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use bytes::Bytes;
@@ -18,7 +18,7 @@ const DERIVED: [&str; 2] = ["initial-cluster", "log-rotation-config-json"];
 fn flags_of_etcd() -> BTreeMap<String, String> {
     let mut command = Command::new(Program::Reference.path());
     command.arg("--help");
-    let help = Exited::of(command).output;
+    let help = ProcessOutput::of(command).output;
     let mut flags = BTreeMap::new();
     let mut name = String::new();
     for line in help.lines() {
@@ -62,7 +62,7 @@ fn version_prints_the_same_four_lines_as_etcd() {
     let reported = |program: Program| {
         let mut command = Command::new(program.path());
         command.arg("--version");
-        let exited = Exited::of(command);
+        let exited = ProcessOutput::of(command);
         exited.expect(0, &[]);
         let lines = exited.output.lines().map(|line| line.split_once(": ").expect("a name"));
         let lines = lines.map(|(name, value)| (name.to_string(), value.to_string()));
@@ -138,7 +138,7 @@ fn memory_budget_above_available_memory_warns() {
     assert!(!server.log().contains("is more than the"), "{}", server.log());
 }
 
-/// As under `taskset`: the mask is inherited.
+/// The process inherits its CPU affinity mask, as under `taskset`.
 #[test]
 fn no_thread_leaves_the_mask_of_the_process() {
     let allowed = CpuSet::of_this_thread().expect("a mask").cpus();

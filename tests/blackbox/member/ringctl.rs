@@ -9,7 +9,7 @@ mod progress;
 mod refused;
 mod restored;
 
-use crate::support::exited::Exited;
+use crate::support::exited::ProcessOutput;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server, tool};
 use crate::support::{block_on, etcd, incompressible};
@@ -45,7 +45,7 @@ pub fn etcdutl(arguments: &[&str]) -> String {
 
 /// Asserts that ringctl fails with this exit code and these messages.
 fn refuses(arguments: &[&str], code: i32, expected: &[&str]) {
-    Exited::of(command(arguments)).expect(code, expected);
+    ProcessOutput::of(command(arguments)).expect(code, expected);
 }
 
 /// Asserts that two lists of responses are equal, and abbreviates them if not.

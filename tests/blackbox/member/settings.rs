@@ -1,7 +1,7 @@
 //! Startup with the configurations that etcd's users have: its sample file, a kubeadm manifest, container environment
 //! variables, a systemd unit. The tests wait for ringd's sd_notify readiness message.
 
-use crate::support::exited::Exited;
+use crate::support::exited::ProcessOutput;
 use crate::support::server::ports::Port;
 use crate::support::server::{Program, bound_to_this_thread};
 use rcgen::{KeyPair, PKCS_RSA_SHA256};
@@ -25,7 +25,7 @@ struct Sandbox {
 }
 
 /// A running ringd. Dropping it kills the process.
-struct Running<'a> {
+struct RunningServer<'a> {
     sandbox: &'a Sandbox,
     child: Child,
 }
@@ -56,22 +56,22 @@ impl Sandbox {
         command
     }
 
-    fn spawn(&self, mut command: Command) -> Running<'_> {
+    fn spawn(&self, mut command: Command) -> RunningServer<'_> {
         let log = std::fs::File::create(self.path("log")).expect("a file");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         let child = command.spawn().expect("ringd starts");
-        Running { sandbox: self, child }
+        RunningServer { sandbox: self, child }
     }
 
     /// Starts ringd and waits for its readiness notification.
-    fn start(&self, command: Command) -> Running<'_> {
+    fn start(&self, command: Command) -> RunningServer<'_> {
         let mut running = self.spawn(command);
         assert_eq!(running.next_notification(&self.manager), "READY=1");
         running
     }
 }
 
-impl Running<'_> {
+impl RunningServer<'_> {
     /// The next notification to the service manager.
     fn next_notification(&mut self, manager: &UnixDatagram) -> String {
         let until = Instant::now() + TIMEOUT;
@@ -90,7 +90,7 @@ impl Running<'_> {
         std::fs::read_to_string(self.sandbox.path("log")).unwrap_or_default()
     }
 
-    /// Stops it as systemd does.
+    /// Stops ringd as systemd does.
     fn stop(mut self) {
         let id = self.child.id().to_string();
         let status = Command::new("kill").args(["-TERM", &id]).status();
@@ -100,7 +100,7 @@ impl Running<'_> {
     }
 }
 
-impl Drop for Running<'_> {
+impl Drop for RunningServer<'_> {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -226,10 +226,10 @@ fn setting_with_invalid_utf_8_is_named() {
     let sandbox = Sandbox::new();
     let mut command = sandbox.command();
     command.env("ETCD_NAME", OsString::from_vec(b"M\xfcller".to_vec()));
-    Exited::of(command).expect(2, &[r#"ETCD_NAME: "M\xFCller" is not UTF-8"#]);
+    ProcessOutput::of(command).expect(2, &[r#"ETCD_NAME: "M\xFCller" is not UTF-8"#]);
     let mut command = sandbox.command();
     command.arg(OsString::from_vec(b"--initial-cluster=M\xfcller".to_vec()));
-    Exited::of(command).expect(2, &["--initial-cluster: ", "is not UTF-8"]);
+    ProcessOutput::of(command).expect(2, &["--initial-cluster: ", "is not UTF-8"]);
 }
 
 /// Unix sockets for clients and peers, a single-component relative WAL directory, and an abstract notification socket.

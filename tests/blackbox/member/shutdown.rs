@@ -17,7 +17,7 @@ use tokio::task::LocalSet;
 
 /// Time limit for a shutdown with a client that does not read: the 5-second grace period, a checkpoint, a slow machine.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(30);
-/// Enough for a list that is many times larger than the client's flow-control window.
+/// Enough keys for a list that is many times larger than the client's flow-control window.
 const KEYS: usize = 40;
 const VALUE_BYTES: usize = 32 << 10;
 
@@ -183,7 +183,7 @@ fn writes_acknowledged_during_shutdown_are_kept() {
             };
             let found: pb::RangeResponse = channel.call(etcd::RANGE, &request).await.expect("a read");
             let found = found.count as usize;
-            // One more may have been written whose response was lost.
+            // One more key may have been written whose response was lost.
             assert!(
                 found == written || found == written + 1,
                 "writer {writer}: {found} of {written}"

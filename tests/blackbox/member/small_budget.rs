@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const TXN_OPERATIONS: usize = 128;
-/// Generous, for loaded machines.
+/// A generous timeout, for loaded machines.
 const EVENTUALLY: Duration = Duration::from_secs(120);
 
 async fn connect(server: &Server) -> Channel {
     Channel::connect(&server.address()).await.expect("a connection")
 }
 
-/// Returns the revision.
+/// Puts an incompressible value of `length` bytes, and returns the revision.
 async fn put(channel: &Channel, key: &str, length: usize) -> Result<i64, Status> {
     let response: pb::PutResponse = channel
         .call(etcd::PUT, &etcd::put(key, incompressible(key, length)))
@@ -148,7 +148,7 @@ fn mass_deletion_and_compaction_recover_a_restarted_member_from_a_full_disk() {
         let channel = connect(&server).await;
         assert_eq!(count(&channel, "kept/").await, KEYS as i64 / 10);
         assert_eq!(count(&channel, "gone/").await, 0);
-        // More than may wait for a checkpoint, so this needs the space that was freed.
+        // Write more than may wait for a checkpoint, which therefore needs the space that was freed.
         let (began, mut written) = (Instant::now(), 0);
         while written < 20 {
             match put(&channel, &format!("new/{written}"), 1 << 20).await {

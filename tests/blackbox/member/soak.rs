@@ -13,7 +13,7 @@ use crate::support::{
     block_on, etcd,
     grpc::{Channel, Status, Stream},
     incompressible, number_from_environment,
-    server::{Program, Server, Usage},
+    server::{Program, Server, ResourceUsage},
 };
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -38,16 +38,16 @@ const LENGTHS_MAX: u32 = 3;
 const WRITERS: u64 = 16;
 const KEYS: u64 = 2000;
 const VALUE_BYTES_MAX: usize = 6000;
-/// Per writer.
+/// The write rate of each writer.
 const WRITES_PER_SECOND: u64 = 150;
 /// gRPC's code for an unknown lease.
 const NOT_FOUND: i32 = 5;
-/// Leases expire unless they are revoked first.
+/// A short lease TTL: leases expire unless they are revoked first.
 const LEASE_TTL: i64 = 3;
 /// Little memory and few old WAL segments, so that both reach their limits in a short run.
 const ARGUMENTS: [&str; 2] = ["--unsafe-no-fsync", "--max-wals=1"];
 const BUDGET: &str = "64MiB";
-/// A resource has leveled off if a line fitted to its minima after the warm-up rises by at maximum this fraction of the
+/// A resource has leveled off if a line fitted to its minima after the warm-up rises by at most this fraction of the
 /// mean, or by the resource's step if that is more: files grow in steps.
 const GROWTH_ALLOWED: f64 = 0.05;
 /// The warm-up, in which caches fill, is one in this many minima: half of a short run on a loaded machine.
@@ -60,13 +60,13 @@ const WAL_STEP: f64 = 64e6;
 const DESCRIPTORS_STEP: f64 = 4.0;
 
 /// State shared by the tasks of a run.
-struct Run {
+struct SoakState {
     /// The highest revision in any response.
     revision: Cell<i64>,
     is_over: Cell<bool>,
 }
 
-async fn write(address: String, seed: u64, run: Rc<Run>) {
+async fn write(address: String, seed: u64, run: Rc<SoakState>) {
     let channel = Channel::connect(&address).await.expect("a connection");
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let pause = Duration::from_secs(1) / WRITES_PER_SECOND as u32;
@@ -130,7 +130,7 @@ async fn lease(channel: &Channel) -> i64 {
         .id
 }
 
-async fn compact(address: String, interval: Duration, run: Rc<Run>) -> u32 {
+async fn compact(address: String, interval: Duration, run: Rc<SoakState>) -> u32 {
     let channel = Channel::connect(&address).await.expect("a connection");
     let mut compactions = 0;
     loop {
@@ -151,7 +151,7 @@ async fn compact(address: String, interval: Duration, run: Rc<Run>) -> u32 {
 }
 
 /// Opens and closes streams and connections, which must leak neither descriptors nor memory.
-async fn churn_connections(address: String, run: Rc<Run>) {
+async fn churn_connections(address: String, run: Rc<SoakState>) {
     while !run.is_over.get() {
         let channel = Channel::connect(&address).await.expect("a connection");
         let mut watches: Vec<Stream> = Vec::new();
@@ -179,8 +179,8 @@ async fn churn_connections(address: String, run: Rc<Run>) {
     }
 }
 
-/// Samples for `length`, or longer until enough is written.
-async fn sample(server: &Server, length: Duration, interval: Duration, run: &Run) -> Vec<Usage> {
+/// Samples the server's resource usage for `length`, or longer until enough is written.
+async fn sample(server: &Server, length: Duration, interval: Duration, run: &SoakState) -> Vec<ResourceUsage> {
     let (began, mut samples) = (Instant::now(), Vec::new());
     loop {
         sleep(interval / SAMPLES_PER_COMPACTION).await;
@@ -194,7 +194,7 @@ async fn sample(server: &Server, length: Duration, interval: Duration, run: &Run
 }
 
 /// A resource's name, its usage, and its step.
-type Resource = (&'static str, fn(&Usage) -> u64, f64);
+type Resource = (&'static str, fn(&ResourceUsage) -> u64, f64);
 
 const RESOURCES: [Resource; 4] = [
     ("memory", |usage| usage.resident_bytes, MEMORY_STEP),
@@ -219,7 +219,7 @@ fn rise(values: &[f64]) -> (f64, f64) {
 }
 
 /// The lowest sample of each period between two compactions.
-fn minima(samples: &[Usage], resource: fn(&Usage) -> u64) -> Vec<u64> {
+fn minima(samples: &[ResourceUsage], resource: fn(&ResourceUsage) -> u64) -> Vec<u64> {
     let periods = samples.chunks_exact(SAMPLES_PER_COMPACTION as usize);
     periods.filter_map(|period| period.iter().map(resource).min()).collect()
 }
@@ -230,11 +230,11 @@ fn grows(values: &[f64], step: f64) -> bool {
 }
 
 /// The names of the resources that have not leveled off.
-fn growing(samples: &[Usage]) -> Vec<&'static str> {
+fn growing(samples: &[ResourceUsage]) -> Vec<&'static str> {
     let mut grown = Vec::new();
     for (name, resource, step) in RESOURCES {
         let minima = minima(samples, resource);
-        // The rest is long enough to separate a trend from the store's fluctuation.
+        // The minima after the warm-up are enough to separate a trend from the store's fluctuation.
         let values: Vec<f64> = minima[minima.len() / WARM_UP_PART..]
             .iter()
             .map(|low| *low as f64)
@@ -277,7 +277,7 @@ fn resource_usage_levels_off() {
     let server = Server::subject_of_fixed_size(BUDGET, arguments);
     let address = server.address();
     let samples = block_on(LocalSet::new().run_until(async {
-        let run = Rc::new(Run {
+        let run = Rc::new(SoakState {
             revision: Cell::new(1),
             is_over: Cell::new(false),
         });

@@ -2,7 +2,7 @@
 //! invalid command line, 1 for a problem with the environment.
 
 use crate::support::confined;
-use crate::support::exited::Exited;
+use crate::support::exited::ProcessOutput;
 use crate::support::server::{Program, Server, bound_to_this_thread};
 use socket2::{Domain, Socket, Type};
 use std::net::{SocketAddr, TcpListener};
@@ -22,9 +22,9 @@ fn ringd(directory: &Path) -> Command {
 }
 
 /// Runs ringd with these flags, and asserts that it exits before it creates the data directory.
-fn refused(flags: &[&str]) -> Exited {
+fn refused(flags: &[&str]) -> ProcessOutput {
     let directory = tempfile::tempdir().expect("a directory");
-    let exited = Exited::of({
+    let exited = ProcessOutput::of({
         let mut command = ringd(directory.path());
         command.args(flags);
         command
@@ -97,7 +97,7 @@ fn io_uring_setup_errors_name_their_cause() {
         let mut command = ringd(directory.path());
         command.arg("--io-driver=io_uring");
         confined::without_io_uring(&mut command, errno);
-        Exited::of(command).expect(1, &[expected]);
+        ProcessOutput::of(command).expect(1, &[expected]);
     }
 }
 
@@ -139,7 +139,7 @@ fn locked_directory_is_refused() {
     let second = |directory: &Path, log: &str| {
         let mut command = ringd(directory);
         command.args(["--initial-advertise-peer-urls=http://127.0.0.1:2380", log]);
-        Exited::of(command)
+        ProcessOutput::of(command)
     };
     let data = server.data_directory();
     let locked = "directory is locked by another ringd process";
@@ -167,7 +167,7 @@ fn unreadable_jwt_key_is_named() {
 fn directory_that_cannot_be_created_is_named() {
     let directory = tempfile::tempdir().expect("a directory");
     std::fs::write(directory.path().join("data"), "a file").expect("a file");
-    let exited = Exited::of(ringd(directory.path()));
+    let exited = ProcessOutput::of(ringd(directory.path()));
     exited.expect(1, &["--data-dir: ", "failed to create directory"]);
     assert_eq!(
         exited.output.matches("failed to create directory").count(),

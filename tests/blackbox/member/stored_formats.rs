@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 const KEYS: usize = 200;
 const LEASES: [i64; 3] = [7, 8, 1 << 40];
-/// Longer than any test runs.
+/// A lease TTL that is longer than any test runs.
 const TTL_S: i64 = 1_000_000;
 /// The folder of recorded responses in a fixture.
 const RESPONSES: &str = "answers";
@@ -107,7 +107,7 @@ async fn responses(channel: &Channel, has_users: bool) -> Vec<(String, Vec<u8>)>
 }
 
 fn value(key: usize, round: usize) -> Vec<u8> {
-    // Most are short, and some too long for a leaf of the page file.
+    // Most values are short, and some are too long for a leaf of the page file.
     let length = if key.is_multiple_of(50) {
         300_000
     } else {
@@ -195,7 +195,7 @@ fn tar(arguments: &[&str], directory: &Path) {
     assert!(done.expect("tar runs").success(), "tar {arguments:?}");
 }
 
-/// Run by `scripts/make-fixture`, with the program in `RINGD_BINARY`.
+/// Creates a fixture. Run by `scripts/make-fixture`, with the program in `RINGD_BINARY`.
 #[test]
 #[ignore = "makes a fixture"]
 fn make() {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request, response_op::Response};
 use tokio::task::LocalSet;
 
-/// Leaves far less for pages than is stored, so that pages are evicted.
+/// A memory budget that leaves far less for pages than is stored, so that pages are evicted.
 const BUDGET: &str = "64MiB";
 const KEYS: usize = 1500;
 const READERS: usize = 40;

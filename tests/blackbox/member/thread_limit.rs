@@ -20,10 +20,10 @@ const USER: &str = "--reuid=65534";
 const WORKERS_GONE: Duration = Duration::from_secs(25);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A server that is killed when this is dropped.
-struct Limited(Child);
+/// A server process under a thread limit, killed on drop.
+struct ThreadLimitedServer(Child);
 
-impl Drop for Limited {
+impl Drop for ThreadLimitedServer {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -64,14 +64,14 @@ fn evict_workers(process: u32) -> bool {
     let last = cpus.last().expect("a CPU").to_string();
     let workers = workers(process);
     for worker in &workers {
-        // It may have exited meanwhile.
+        // The worker may have exited meanwhile.
         let _ = as_user().args(["taskset", "-pc", &last]).arg(worker).output();
     }
     workers.is_empty()
 }
 
 /// Starts `server`, waits until it has no kernel worker, and forbids new threads.
-fn start_limited(server: &Server, log: &Path) -> Option<Limited> {
+fn start_limited(server: &Server, log: &Path) -> Option<ThreadLimitedServer> {
     if !as_user().arg("true").status().is_ok_and(|status| status.success()) {
         skipped("running a server as another user");
         return None;
@@ -80,7 +80,7 @@ fn start_limited(server: &Server, log: &Path) -> Option<Limited> {
     command.arg(plain.get_program()).args(plain.get_args());
     command.stdin(Stdio::null()).stdout(Stdio::null());
     command.stderr(fs::File::create(log).expect("a log file"));
-    let limited = Limited(command.spawn().expect("a process"));
+    let limited = ThreadLimitedServer(command.spawn().expect("a process"));
     let log = || fs::read_to_string(log).expect("the log");
     let is_healthy = || server.http_get("/health").is_ok_and(|body| body.contains("\"true\""));
     assert!(eventually(TIMEOUT, is_healthy), "{}", log());

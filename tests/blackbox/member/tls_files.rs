@@ -7,8 +7,8 @@ use pem::Pem;
 use rcgen::{CertificateRevocationList, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PKCS_RSA_SHA256};
 
 use crate::support::{
-    certificates::{Authority, Files, Identity, LOOPBACK_SANS, as_args, unwrap_pkcs8},
-    exited::Exited,
+    certificates::{Authority, TlsFiles, Identity, LOOPBACK_SANS, as_args, unwrap_pkcs8},
+    exited::ProcessOutput,
     http::status_with_tls,
     server::{Program, Server, tool},
 };
@@ -37,20 +37,20 @@ fn with_crlf(text: &str) -> String {
     text.replace("\r\n", "\n").replace('\n', "\r\n")
 }
 
-/// As Windows' editors and PowerShell's `>` write text.
+/// Encodes text in UTF-16, as Windows' editors and PowerShell's `>` write it.
 fn utf16(text: &str) -> Vec<u8> {
     let units = with_crlf(text);
     let units = std::iter::once(0xfeff).chain(units.encode_utf16());
     units.flat_map(u16::to_le_bytes).collect()
 }
 
-/// What `openssl x509 -text` puts before a certificate.
+/// Prepends a description like the one that `openssl x509 -text` puts before a certificate.
 fn described(text: &str) -> String {
     format!("Certificate:\n    Data:\n        Version: 3 (0x2)\n        Serial Number: 1 (0x1)\n{text}")
 }
 
 /// A server's files in one combination of encodings.
-struct Form {
+struct EncodedTlsFiles {
     what: &'static str,
     certificate: Vec<u8>,
     key: Vec<u8>,
@@ -58,8 +58,8 @@ struct Form {
     revoked: Vec<u8>,
 }
 
-/// Four such combinations.
-fn forms(authority: &Authority, revoked: &CertificateRevocationList) -> [Form; 4] {
+/// A server's TLS files in four combinations of encodings.
+fn forms(authority: &Authority, revoked: &CertificateRevocationList) -> [EncodedTlsFiles; 4] {
     let intermediate = authority.authority("intermediate");
     let keys = [
         KeyPair::generate_for(&PKCS_RSA_SHA256).expect("a key"),
@@ -72,28 +72,28 @@ fn forms(authority: &Authority, revoked: &CertificateRevocationList) -> [Form; 4
     let chain = |identity: &Identity| identity.certificate.pem() + &intermediate.pem();
     let list = revoked.pem().expect("a CRL in PEM");
     [
-        Form {
+        EncodedTlsFiles {
             what: "CRLF line endings, an RSA key as PKCS#1, a CRL as DER",
             certificate: with_crlf(&chain(&rsa)).into(),
             key: with_crlf(&text("RSA PRIVATE KEY", unwrap_pkcs8(&rsa.key))).into(),
             trusted: with_crlf(&authority.pem()).into(),
             revoked: revoked.der().to_vec(),
         },
-        Form {
+        EncodedTlsFiles {
             what: "a byte order mark, a key as SEC1, a CRL as PEM",
             certificate: format!("\u{feff}{}", chain(&curve)).into(),
             key: format!("\u{feff}{}", sec1(&curve.key)).into(),
             trusted: format!("\u{feff}{}", authority.pem()).into(),
             revoked: format!("\u{feff}{list}").into(),
         },
-        Form {
+        EncodedTlsFiles {
             what: "UTF-16",
             certificate: utf16(&chain(&other)),
             key: utf16(&other.key.serialize_pem()),
             trusted: utf16(&authority.pem()),
             revoked: utf16(&list),
         },
-        Form {
+        EncodedTlsFiles {
             what: "text before each block, the intermediate CA first, an unrelated trusted CA",
             certificate: (described(&intermediate.pem()) + &described(&last.certificate.pem())).into(),
             key: described(&last.key.serialize_pem()).into(),
@@ -108,7 +108,7 @@ fn every_file_encoding_is_accepted() {
     let authority = Authority::new("authority");
     let (valid, revoked) = (authority.certify("valid"), authority.certify("revoked"));
     for form in forms(&authority, &authority.revoke([&revoked])) {
-        let files = Files::of(&authority, &valid);
+        let files = TlsFiles::of(&authority, &valid);
         files.write("server.crt", &form.certificate);
         files.write("server.key", &form.key);
         files.write("ca.crt", &form.trusted);
@@ -138,7 +138,7 @@ fn key_and_ca_are_read_by_content_whatever_their_pem_label() {
         (&ec, "RSA PRIVATE KEY", sec1),
         (&ed25519, "ED25519 PRIVATE KEY", ed25519.key.serialize_der()),
     ] {
-        let files = Files::of(&authority, identity);
+        let files = TlsFiles::of(&authority, identity);
         let key = text(label, der).replacen("-----\r\n", "-----\r\nComment: NOT ENCRYPTED\r\n\r\n", 1);
         files.write("server.key", key);
         files.write("ca.crt", authority.pem().replace("CERTIFICATE", "TRUSTED CERTIFICATE"));
@@ -154,7 +154,7 @@ fn key_and_ca_are_read_by_content_whatever_their_pem_label() {
 fn combined_key_and_certificate_without_sans_serves() {
     let authority = Authority::new("authority");
     let nameless = authority.certify_key("server", &[], ec_key());
-    let files = Files::of(&authority, &nameless);
+    let files = TlsFiles::of(&authority, &nameless);
     let both = nameless.key.serialize_pem() + &nameless.certificate.pem();
     files.write("server.crt", &both);
     files.write("server.key", &both);
@@ -179,7 +179,7 @@ fn combined_key_and_certificate_without_sans_serves() {
 fn unusable_file_is_named_at_startup() {
     let authority = Authority::new("authority");
     let (own, other) = (authority.certify("server"), authority.certify("other"));
-    let files = Files::of(&authority, &own);
+    let files = TlsFiles::of(&authority, &own);
     let encrypted = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
     let legacy = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nAAAA\n\
                   -----END RSA PRIVATE KEY-----\n";
@@ -223,10 +223,10 @@ fn unusable_file_is_named_at_startup() {
 }
 
 /// Runs ringd with this file for one flag and valid files for the others.
-fn refused(files: &Files, flag: &str, file: &str) -> Exited {
+fn refused(files: &TlsFiles, flag: &str, file: &str) -> ProcessOutput {
     let flag = format!("--{flag}=");
     let mut flags = files.for_clients();
     flags.retain(|usual| !usual.starts_with(&flag));
     flags.push(format!("{flag}{}", files.path(file).display()));
-    Exited::of(Server::prepare(Program::Ringd, &as_args(&flags)).command(Program::Ringd))
+    ProcessOutput::of(Server::prepare(Program::Ringd, &as_args(&flags)).command(Program::Ringd))
 }

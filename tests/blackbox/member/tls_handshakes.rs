@@ -16,7 +16,7 @@ use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore, Strea
 
 use crate::support::{
     block_on,
-    certificates::{Authority, Files, as_args},
+    certificates::{Authority, TlsFiles, as_args},
     etcd,
     grpc::Channel,
     http,
@@ -28,13 +28,13 @@ const OK: &str = "HTTP/1.1 200 OK";
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// A root, an intermediate CA and a client's certificate.
-struct Chain {
+struct CertificateChain {
     certificates: Vec<rcgen::Certificate>,
     key: KeyPair,
 }
 
-impl Chain {
-    fn new(common_name: DnValue, not_after: [SystemTime; 3]) -> Chain {
+impl CertificateChain {
+    fn new(common_name: DnValue, not_after: [SystemTime; 3]) -> CertificateChain {
         let names = ["root CA".into(), "intermediate CA".into(), common_name];
         let (mut certificates, mut issuer) = (Vec::new(), None);
         let keys = [(); 3].map(|()| KeyPair::generate().expect("a key"));
@@ -54,7 +54,7 @@ impl Chain {
             issuer = Some(Issuer::new(params, key));
         }
         let [_, _, key] = keys;
-        Chain { certificates, key }
+        CertificateChain { certificates, key }
     }
 
     /// A client that presents the chain, and has a session cache of its own.
@@ -76,16 +76,16 @@ impl Chain {
 }
 
 /// A connection on which the client has not sent anything yet.
-struct Attempt(StreamOwned<ClientConnection, TcpStream>);
+struct HandshakeAttempt(StreamOwned<ClientConnection, TcpStream>);
 
-impl Attempt {
-    fn new(address: &str, client: &Arc<ClientConfig>) -> Attempt {
+impl HandshakeAttempt {
+    fn new(address: &str, client: &Arc<ClientConfig>) -> HandshakeAttempt {
         let socket = TcpStream::connect(address).expect("a connection");
         socket
             .set_read_timeout(Some(Duration::from_secs(60)))
             .expect("an option");
         let connection = ClientConnection::new(client.clone(), ServerName::try_from("localhost").expect("a name"));
-        Attempt(StreamOwned::new(connection.expect("a TLS client"), socket))
+        HandshakeAttempt(StreamOwned::new(connection.expect("a TLS client"), socket))
     }
 
     /// Sends the first half of the ClientHello as a record of its own, and returns the second as another.
@@ -110,14 +110,14 @@ impl Attempt {
 }
 
 fn served(address: &str, client: &Arc<ClientConfig>) -> io::Result<HandshakeKind> {
-    Attempt::new(address, client).finish(&[])
+    HandshakeAttempt::new(address, client).finish(&[])
 }
 
 #[test]
 fn session_is_not_resumed_after_any_certificate_of_its_chain_has_expired() {
     let authority = Authority::new("servers");
     let members = [0, 1, 2].map(|position| {
-        let files = Files::of(&authority, &authority.certify("member"));
+        let files = TlsFiles::of(&authority, &authority.certify("member"));
         let server = Server::start(
             Program::Ringd,
             &as_args(&[files.for_clients(), files.for_peers()].concat()),
@@ -129,7 +129,7 @@ fn session_is_not_resumed_after_any_certificate_of_its_chain_has_expired() {
     for (position, files, server) in &members {
         let mut not_after = [expiry + HOUR; 3];
         not_after[*position] = expiry;
-        let chain = Chain::new("client".into(), not_after);
+        let chain = CertificateChain::new("client".into(), not_after);
         files.write("ca.crt", chain.certificates[0].pem());
         for address in [server.address(), server.peer_address()] {
             for version in [&TLS12, &TLS13] {
@@ -138,7 +138,7 @@ fn session_is_not_resumed_after_any_certificate_of_its_chain_has_expired() {
                 // On a loaded machine the certificate may have expired already.
                 let is_late = SystemTime::now() + Duration::from_secs(1) >= expiry;
                 assert!(is_late || kinds[1] == Some(HandshakeKind::Resumed), "{kinds:?}");
-                let mut delayed = Attempt::new(&address, &client);
+                let mut delayed = HandshakeAttempt::new(&address, &client);
                 let rest = delayed.begin_hello();
                 let case = format!("certificate {position}, {address}, {version:?}");
                 sessions.push((case, address.clone(), client, delayed, rest));
@@ -160,7 +160,7 @@ fn session_is_not_resumed_after_any_certificate_of_its_chain_has_expired() {
 fn certificate_that_is_revoked_during_its_handshake_is_rejected() {
     let authority = Authority::new("authority");
     let (files, revoked) = (
-        Files::of(&authority, &authority.certify("member")),
+        TlsFiles::of(&authority, &authority.certify("member")),
         authority.certify("client"),
     );
     files.write("crl", authority.revoke([]).der());
@@ -169,13 +169,13 @@ fn certificate_that_is_revoked_during_its_handshake_is_rejected() {
     let server = Server::start(Program::Ringd, &as_args(&flags));
     let attempts = [server.address(), server.peer_address()].map(|address| {
         let client = authority.client(Some(&revoked));
-        let mut attempt = Attempt::new(&address, &client);
+        let mut attempt = HandshakeAttempt::new(&address, &client);
         let rest = attempt.begin_hello();
         served(&address, &client).expect("it is not revoked yet");
         (attempt, rest)
     });
     files.write("crl", authority.revoke([&revoked]).der());
-    // By then the open connections were checked against the new list.
+    // After this pause the server has checked the open connections against the new CRL.
     sleep(Duration::from_secs(2));
     for (attempt, rest) in attempts {
         assert_eq!(attempt.finish(&rest).ok(), None);
@@ -193,8 +193,8 @@ fn common_name_in_any_string_type_is_a_user() {
         DnValue::BmpString("root".try_into().expect("a string")),
         DnValue::BmpString("root\0".try_into().expect("a string")),
     ];
-    let chains = chains.map(|name| (Chain::new(name.clone(), [SystemTime::now() + HOUR; 3]), name));
-    let files = Files::of(&authority, &authority.certify("member"));
+    let chains = chains.map(|name| (CertificateChain::new(name.clone(), [SystemTime::now() + HOUR; 3]), name));
+    let files = TlsFiles::of(&authority, &authority.certify("member"));
     files.write(
         "ca.crt",
         chains.each_ref().map(|(chain, _)| chain.certificates[0].pem()).concat(),
@@ -218,7 +218,7 @@ fn common_name_in_any_string_type_is_a_user() {
 #[test]
 fn one_port_serves_http_and_https() {
     let authority = Authority::new("authority");
-    let files = Files::of(&authority, &authority.certify("member"));
+    let files = TlsFiles::of(&authority, &authority.certify("member"));
     let mut server = Server::prepare(Program::subject(), &[]);
     let address = server.address();
     let urls = format!("--listen-client-urls=http://{address},https://{address}");
@@ -257,7 +257,7 @@ fn one_port_serves_http_and_https() {
 #[test]
 fn rejections_are_logged_once_with_their_reason_and_closed_connections_not_at_all() {
     let authority = Authority::new("authority");
-    let files = Files::of(&authority, &authority.certify("member"));
+    let files = TlsFiles::of(&authority, &authority.certify("member"));
     let flags = [
         files.for_clients(),
         files.for_peers(),
@@ -271,7 +271,7 @@ fn rejections_are_logged_once_with_their_reason_and_closed_connections_not_at_al
     let began = Instant::now();
     for _ in 0..10 {
         drop(TcpStream::connect(&clients).expect("a connection"));
-        Attempt::new(&clients, &intruder).begin_hello();
+        HandshakeAttempt::new(&clients, &intruder).begin_hello();
         assert!(served(&peers, &intruder).is_err() && served(&clients, &untrusted).is_err());
     }
     let reasons = [

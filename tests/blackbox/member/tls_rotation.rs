@@ -38,7 +38,7 @@ struct Secret {
 }
 
 impl Secret {
-    /// Mounts these files.
+    /// Creates a mounted secret with these files.
     fn mount(files: &[(&str, Vec<u8>)]) -> Self {
         let mut secret = Self {
             directory: tempfile::tempdir().expect("a temporary directory"),
@@ -51,7 +51,7 @@ impl Secret {
         secret
     }
 
-    /// Replaces the files.
+    /// Replaces the secret's files atomically.
     fn rotate(&mut self, files: &[(&str, Vec<u8>)]) {
         let before = format!("..{}", self.version);
         self.version += 1;
@@ -157,12 +157,12 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 }
 
 /// Clients with valid certificates that run until `is_over`: one keeps its connection, and one keeps reconnecting.
-struct Load {
+struct BackgroundClients {
     is_over: Rc<Cell<bool>>,
     tasks: Vec<JoinHandle<u64>>,
 }
 
-impl Load {
+impl BackgroundClients {
     fn begin(address: &str, pki: &Pki) -> Self {
         let is_over = Rc::new(Cell::new(false));
         let (_, client) = pki.client(&pki.authority);
@@ -268,7 +268,7 @@ fn rotation_affects_only_revoked_and_untrusted_clients() {
     let mut secret = Secret::mount(&pki.files(&pki.authority.certify("server"), false));
     let server = start(&secret, &[]);
     block_on(LocalSet::new().run_until(async {
-        let load = Load::begin(&server.address(), &pki);
+        let load = BackgroundClients::begin(&server.address(), &pki);
         for round in 1..=number_from_environment("RINGD_EXCHANGES", 4) {
             rotate(&mut secret, &mut pki, &server, round).await;
         }
@@ -327,13 +327,13 @@ fn failed_reload_keeps_the_previous_files() {
         presented == identity.certificate.der().to_vec()
     };
     block_on(LocalSet::new().run_until(async {
-        // The second is the record header of a ClientHello: type, version and length.
+        // One client sends nothing, the other only the record header of a ClientHello: type, version and length.
         let silent = [&b""[..], b"\x16\x03\x01\x02\x00"];
         let ports = [server.address(), server.peer_address()];
         let silent = ports.iter().flat_map(|port| silent.map(|sent| (port.clone(), sent)));
         let silent = silent.map(|(port, sent)| tokio::task::spawn_local(expect_idle_close(port, sent)));
         let silent: Vec<_> = silent.collect();
-        let load = Load::begin(&server.address(), &pki);
+        let load = BackgroundClients::begin(&server.address(), &pki);
 
         let replaced = |name: &str, content: Vec<u8>| {
             let mut files = good.clone();

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::support::{
     block_on,
-    certificates::{Authority, Files, as_args},
+    certificates::{Authority, TlsFiles, as_args},
     etcd,
     grpc::{Channel, Status},
     http::response_with_tls,
@@ -81,7 +81,7 @@ fn etcd_auth_advisories_do_not_reproduce() {
             response.canceled && response.cancel_reason.ends_with(DENIED),
             "{response:?}"
         );
-        // GHSA-q8m4-xhhv-38mg: without a token.
+        // GHSA-q8m4-xhhv-38mg: calls without a token.
         for method in [
             etcd::MEMBER_LIST,
             etcd::ALARM,
@@ -272,7 +272,7 @@ fn jwt_is_invalidated_by_a_new_key_or_password() {
         );
         let (_server, channel, root, ann) = start_with_auth(&[&flag]).await;
         let get = etcd::get("a");
-        // Changes to other users do not invalidate it.
+        // Changes to other users do not invalidate the JWT.
         root.call::<pb::AuthUserAddResponse>(&channel, etcd::USER_ADD, &users::user("bob", "b"))
             .await
             .expect("a user");
@@ -307,7 +307,7 @@ fn jwt_is_invalidated_by_a_new_key_or_password() {
 fn certificate_common_name_identifies_the_user() {
     block_on(async {
         let authority = Authority::new("clients");
-        let files = Files::of(&authority, &authority.certify("member"));
+        let files = TlsFiles::of(&authority, &authority.certify("member"));
         let flags = files.for_clients();
         let server = Server::start(Program::Ringd, &[&as_args(&flags)[..], &["--bcrypt-cost=4"]].concat());
         let connect = async |name: &str| {

@@ -25,8 +25,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The size of a run.
-struct Load {
+/// The workload size of a watch test.
+struct WorkloadSize {
     watches: usize,
     streams: usize,
     /// Threads that read the streams; the puts have one of their own.
@@ -41,7 +41,7 @@ struct Load {
     catch_up: Duration,
 }
 
-const QUICK: Load = Load {
+const QUICK: WorkloadSize = WorkloadSize {
     watches: 2000,
     streams: 20,
     threads: 1,
@@ -53,7 +53,7 @@ const QUICK: Load = Load {
     catch_up: Duration::from_secs(60),
 };
 
-const LONG: Load = Load {
+const LONG: WorkloadSize = WorkloadSize {
     watches: 20_000,
     streams: 100,
     threads: 2,
@@ -65,7 +65,7 @@ const LONG: Load = Load {
     catch_up: Duration::from_secs(300),
 };
 
-/// Small enough that an unread stream soon blocks the server's sending.
+/// A flow-control window small enough that an unread stream soon blocks the server's sending.
 const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECTION_WINDOW: u32 = 256 << 20;
 /// Streams on one connection.
@@ -188,8 +188,8 @@ impl WatchStream {
     }
 }
 
-/// Puts at the load's rate, and returns how many.
-async fn put_all(address: &str, load: &Load) -> u64 {
+/// Puts at the workload's rate, and returns the number of puts.
+async fn put_all(address: &str, load: &WorkloadSize) -> u64 {
     let began = Instant::now();
     let done = Rc::new(Cell::new(0_u64));
     let total = load.puts_per_second * load.duration.as_secs();
@@ -241,7 +241,7 @@ async fn versions(address: &str) -> Versions {
 /// Opens one thread's streams, signals `opened`, and reads all events. Returns the number of progress responses.
 fn read_streams(
     address: &str,
-    load: &Load,
+    load: &WorkloadSize,
     streams_per_connection: usize,
     thread: usize,
     opened: mpsc::Sender<()>,

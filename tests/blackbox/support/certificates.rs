@@ -82,7 +82,7 @@ impl Authority {
         Issuer::from_params(&self.params, &self.key)
     }
 
-    /// Its certificate in PEM.
+    /// The CA's certificate in PEM.
     pub fn pem(&self) -> String {
         self.certificate.pem()
     }
@@ -184,11 +184,11 @@ fn element(der: &[u8]) -> (&[u8], &[u8]) {
 }
 
 /// The certificate and key files for a server's flags.
-pub struct Files {
+pub struct TlsFiles {
     directory: TempDir,
 }
 
-impl Files {
+impl TlsFiles {
     /// Writes the files of a member that presents `identity` to clients and peers, and trusts `authority`.
     pub fn of(authority: &Authority, identity: &Identity) -> Self {
         let files = Self {
@@ -200,12 +200,12 @@ impl Files {
         files
     }
 
-    /// Writes a file.
+    /// Writes a file into the certificate directory.
     pub fn write(&self, name: &str, content: impl AsRef<[u8]>) {
         fs::write(self.path(name), content).expect("a file is written");
     }
 
-    /// A file's path.
+    /// The path of a file in the certificate directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }

@@ -58,7 +58,7 @@ impl Cluster {
         Self { members }
     }
 
-    /// Starts them as the members of a new cluster, and does not wait for them.
+    /// Starts the prepared servers as the members of a new cluster, and does not wait for them.
     pub fn bootstrap(&mut self) {
         self.configure_initial_cluster();
         for member in &mut self.members {
@@ -66,7 +66,7 @@ impl Cluster {
         }
     }
 
-    /// Configures them as the initial members of a new cluster, and starts none.
+    /// Configures the prepared servers as the initial members of a new cluster, and starts none.
     pub fn configure_initial_cluster(&mut self) {
         let members = NAMES.iter().zip(&self.members);
         let members = members.map(|(name, member)| format!("{name}={}", member.peer_url()));

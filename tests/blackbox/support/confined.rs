@@ -9,9 +9,9 @@ const CAP_IPC_LOCK: libc::c_int = 14;
 /// What a seccomp filter does about `io_uring_setup`.
 #[derive(Clone, Copy, Debug)]
 pub enum IoUring {
-    /// It fails with this error number, as in containers.
+    /// `io_uring_setup` fails with this error number, as in containers.
     Fails(i32),
-    /// It kills the process.
+    /// `io_uring_setup` kills the process.
     Kills,
 }
 
@@ -32,7 +32,7 @@ pub fn without_io_uring(command: &mut Command, errno: i32) {
     }
 }
 
-/// Runs `test` on a thread with such a filter. Processes started there inherit it.
+/// Runs `test` on a thread with a seccomp filter for `io_uring_setup`. Processes started there inherit the filter.
 pub fn confine(io_uring: IoUring, test: impl FnOnce() + Send + 'static) {
     let confined = thread::spawn(move || {
         filter(libc::SYS_io_uring_setup as u32, io_uring.action()).expect("a filter for this thread");

@@ -7,19 +7,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Time limit for such a program.
+/// Time limit for a program to exit by itself.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of a program that has exited.
 #[derive(Debug)]
-pub struct Exited {
-    /// Its exit code; `None` if a signal killed it.
+pub struct ProcessOutput {
+    /// The exit code; `None` if a signal killed the program.
     pub code: Option<i32>,
-    /// Its stdout and stderr.
+    /// The program's stdout and stderr.
     pub output: String,
 }
 
-impl Exited {
+impl ProcessOutput {
     /// Runs a program until it exits. On timeout it is killed and the test fails.
     pub fn of(mut command: Command) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");

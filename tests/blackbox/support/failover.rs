@@ -21,7 +21,7 @@ pub struct FailoverClient {
 }
 
 impl FailoverClient {
-    /// Starts with the member at index `at`.
+    /// Creates a client that first uses the member at index `at`.
     pub fn new(addresses: Vec<String>, at: usize) -> Self {
         let at = at % addresses.len();
         Self {

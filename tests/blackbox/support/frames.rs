@@ -10,7 +10,7 @@ use ringd::http::{HeaderList, hpack::Decoder};
 
 /// The bytes that open an HTTP/2 connection.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Frame types.
+/// HTTP/2 frame types.
 pub const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;
 pub const RST_STREAM: u8 = 3;
@@ -19,7 +19,7 @@ pub const PING: u8 = 6;
 pub const GOAWAY: u8 = 7;
 pub const WINDOW_UPDATE: u8 = 8;
 pub const CONTINUATION: u8 = 9;
-/// Flags.
+/// HTTP/2 frame flags.
 pub const END_STREAM: u8 = 1;
 pub const ACK: u8 = 1;
 pub const END_HEADERS: u8 = 4;
@@ -30,7 +30,7 @@ const LONGEST_PAYLOAD: usize = 16_384;
 /// The size limit for received header lists.
 const HEADER_LIST: usize = 1 << 20;
 
-/// A received frame.
+/// A received HTTP/2 frame.
 #[derive(Clone, Debug)]
 pub struct Frame {
     pub kind: u8,
@@ -71,7 +71,7 @@ fn push_text(block: &mut Vec<u8>, text: &[u8]) {
     block.extend_from_slice(text);
 }
 
-/// A connection.
+/// An HTTP/2 connection that sends raw bytes and receives frames.
 pub struct RawConnection {
     socket: TcpStream,
     received: Vec<u8>,

@@ -99,11 +99,11 @@ impl Reply {
     }
 }
 
-/// A connection.
+/// A gRPC client connection.
 #[derive(Clone)]
 pub struct Channel {
     sender: client::SendRequest<Bytes>,
-    /// The URL of its server, without a path.
+    /// The server's URL, without a path.
     server: String,
 }
 
@@ -153,7 +153,7 @@ impl Channel {
         Ok(Self { sender, server })
     }
 
-    /// A unary call with a message, decoded.
+    /// Makes a unary call and decodes the response.
     pub async fn call<R: Message + Default>(&self, path: &str, request: &impl Message) -> Result<R, Status> {
         self.unary(path, request.encode_to_vec().into(), &[]).await.message()
     }

@@ -27,12 +27,12 @@ pub struct PassThrough {
     _session: fuser::BackgroundSession,
     mounted: TempDir,
     _backing: TempDir,
-    table: Arc<Mutex<Table>>,
+    table: Arc<Mutex<InodeTable>>,
 }
 
 /// Files by inode number. Except for the root, the numbers are those of the backing directory.
 #[derive(Default)]
-struct Table {
+struct InodeTable {
     paths: HashMap<INodeNo, PathBuf>,
     open: HashMap<u64, Arc<File>>,
     unsynced: BTreeSet<INodeNo>,
@@ -56,9 +56,9 @@ impl PassThrough {
     fn mount_with(config: &fuser::Config) -> Option<PassThrough> {
         let directory = || tempfile::tempdir().expect("a temporary directory");
         let (mounted, backing) = (directory(), directory());
-        let table = Arc::new(Mutex::new(Table::default()));
+        let table = Arc::new(Mutex::new(InodeTable::default()));
         lock(&table).paths.insert(INodeNo::ROOT, backing.path().to_path_buf());
-        let files = Files { table: table.clone() };
+        let files = FuseHandler { table: table.clone() };
         match fuser::spawn_mount(files, mounted.path(), config) {
             Ok(session) => Some(PassThrough {
                 _session: session,
@@ -92,16 +92,16 @@ impl PassThrough {
     }
 }
 
-fn lock(table: &Mutex<Table>) -> MutexGuard<'_, Table> {
+fn lock(table: &Mutex<InodeTable>) -> MutexGuard<'_, InodeTable> {
     table.lock().expect("no request panics")
 }
 
 /// The FUSE request handler.
-struct Files {
-    table: Arc<Mutex<Table>>,
+struct FuseHandler {
+    table: Arc<Mutex<InodeTable>>,
 }
 
-impl Files {
+impl FuseHandler {
     fn path(&self, inode: INodeNo) -> io::Result<PathBuf> {
         let found = lock(&self.table).paths.get(&inode).cloned();
         found.ok_or_else(|| io::Error::from_raw_os_error(libc::ENOENT))
@@ -187,7 +187,7 @@ fn reply_attributes(result: io::Result<FileAttr>, reply: ReplyAttr) {
     }
 }
 
-impl Filesystem for Files {
+impl Filesystem for FuseHandler {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         reply_entry(self.below(parent, name).and_then(|path| self.entry(path)), reply);
     }

@@ -21,7 +21,7 @@ const DEFAULT_EPHEMERAL: RangeInclusive<u16> = 32_768..=60_999;
 /// Processes begin their search this far apart, so that they rarely collide.
 const STRIDE: u32 = 64;
 
-/// A port that is reserved until this is dropped.
+/// A port that stays reserved until it is dropped.
 pub struct Port {
     number: u16,
     _reservation: net::UnixListener,
@@ -61,7 +61,7 @@ impl Port {
         })
     }
 
-    /// Its number.
+    /// The port number.
     pub fn number(&self) -> u16 {
         self.number
     }

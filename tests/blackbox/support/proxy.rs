@@ -28,15 +28,15 @@ use tokio::{
 
 use super::cluster::Cluster;
 
-/// Bytes forwarded at once.
+/// The most bytes that a proxy forwards at once.
 const PIECE: usize = 64 * 1024;
 
 /// Which links are cut: from the first index to the second.
-type Cuts = Vec<Vec<bool>>;
+type CutMatrix = Vec<Vec<bool>>;
 
 /// A proxy in front of every member of a cluster. They run until the test process exits.
 pub struct Proxies {
-    cuts: watch::Sender<Cuts>,
+    cuts: watch::Sender<CutMatrix>,
     processes: Arc<[AtomicU32]>,
     delay_ms: Arc<AtomicU64>,
 }
@@ -96,7 +96,7 @@ impl Proxies {
 struct Proxy {
     to: usize,
     member: String,
-    cuts: watch::Sender<Cuts>,
+    cuts: watch::Sender<CutMatrix>,
     processes: Arc<[AtomicU32]>,
     delay_ms: Arc<AtomicU64>,
 }
@@ -170,12 +170,12 @@ fn hexadecimal(address: SocketAddrV4) -> String {
 struct Link {
     from: usize,
     to: usize,
-    cuts: watch::Receiver<Cuts>,
+    cuts: watch::Receiver<CutMatrix>,
     delay_ms: Arc<AtomicU64>,
 }
 
 impl Link {
-    /// Waits while it is cut.
+    /// Waits while the link is cut.
     async fn open(&mut self) -> Result<()> {
         let (from, to) = (self.from, self.to);
         let open = self.cuts.wait_for(|cuts| !cuts[from][to]).await;

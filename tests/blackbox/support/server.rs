@@ -38,7 +38,7 @@ const DEFAULT_SUBJECT: Program = Program::Ringd;
 /// A program that serves etcd's API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Program {
-    /// ringd.
+    /// The ringd binary.
     Ringd,
     /// etcd 3.7.4, started by `tests/reference`.
     Reference,
@@ -167,7 +167,7 @@ impl Server {
         self.peers_at = Some(address);
     }
 
-    /// The peer address that it advertises.
+    /// The peer address that the server advertises.
     pub fn advertised_peer_address(&self) -> String {
         self.peers_at
             .map_or_else(|| self.peer_address(), |address| address.to_string())
@@ -183,7 +183,7 @@ impl Server {
         self.overrides = flags.to_vec();
     }
 
-    /// Its member name.
+    /// The server's member name.
     pub fn name(&self) -> &str {
         self.initial_cluster
             .as_ref()
@@ -438,7 +438,7 @@ impl Server {
         self.child.as_ref().expect("the server is running").id()
     }
 
-    /// Whether it was started, and not stopped or killed since.
+    /// Whether the server was started, and not stopped or killed since.
     pub fn is_started(&self) -> bool {
         self.child.is_some()
     }
@@ -453,7 +453,7 @@ impl Server {
         self.child.as_mut()?.try_wait().expect("wait for a child")
     }
 
-    /// Which program this is.
+    /// The program that the server runs.
     pub fn program(&self) -> Program {
         self.program
     }
@@ -471,7 +471,7 @@ impl Server {
         }
     }
 
-    /// The peer URL that it advertises.
+    /// The peer URL that the server advertises.
     pub fn peer_url(&self) -> String {
         let scheme = self.scheme("--peer-cert-file=");
         format!("{scheme}://{}", self.advertised_peer_address())
@@ -491,7 +491,7 @@ impl Server {
         self.directory.path().join("log")
     }
 
-    /// What the server wrote to stdout and stderr since it was first started.
+    /// The server's stdout and stderr since it was first started.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.log_path()).unwrap_or_default()).into_owned()
     }
@@ -506,8 +506,8 @@ impl Server {
     }
 
     /// The process's current resource usage.
-    pub fn usage(&self) -> Usage {
-        Usage::read(self.process_id(), &self.data_directory())
+    pub fn usage(&self) -> ResourceUsage {
+        ResourceUsage::read(self.process_id(), &self.data_directory())
     }
 }
 
@@ -537,7 +537,7 @@ pub fn bound_to_this_thread(program: PathBuf) -> Command {
 
 /// Resource usage of a server process.
 #[derive(Clone, Copy, Debug)]
-pub struct Usage {
+pub struct ResourceUsage {
     /// Resident memory.
     pub resident_bytes: u64,
     /// Peak resident memory.
@@ -550,7 +550,7 @@ pub struct Usage {
     pub store_bytes: u64,
 }
 
-impl Usage {
+impl ResourceUsage {
     fn read(process: u32, data: &Path) -> Self {
         let status = fs::read_to_string(format!("/proc/{process}/status")).expect("the process runs");
         let kibibytes = |name: &str| -> u64 {

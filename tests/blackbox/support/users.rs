@@ -42,7 +42,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Logs in.
+    /// Logs in, and returns a client with the user's token.
     pub async fn login(channel: &Channel, name: &str, password: &str) -> Result<Client, Status> {
         let (name, password) = (name.into(), password.into());
         let request = pb::AuthenticateRequest { name, password };
@@ -68,7 +68,7 @@ impl Client {
         channel.stream(method, &metadata).await
     }
 
-    /// Makes a call.
+    /// Makes a call as this user, and decodes the response.
     pub async fn call<R: Message + Default>(
         &self,
         channel: &Channel,

@@ -2,7 +2,7 @@
 //! start revision, exactly once, in order and in whole revisions, even across restarts of the member. Progress
 //! notifications must neither overtake events nor go backwards.
 
-use super::load::Profile;
+use super::load::WorkloadProfile;
 use super::model::{Model, Record};
 use prost::Message;
 use ringd::io::medium::Random;
@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
-/// The state that a response is checked against.
+/// The state that a watch response is checked against.
 #[derive(Clone, Copy)]
-pub struct Expected<'a> {
+pub struct ExpectedState<'a> {
     pub model: &'a Model,
     /// The published compact revision.
     pub compact_revision: i64,
@@ -50,7 +50,7 @@ impl fmt::Debug for ClientWatch {
 
 impl ClientWatch {
     /// A random watch on one key, a range or all keys, starting at the current, a past or a future revision.
-    pub fn draw(random: &mut Random, profile: &Profile, model: &Model) -> ClientWatch {
+    pub fn draw(random: &mut Random, profile: &WorkloadProfile, model: &Model) -> ClientWatch {
         let key = |at: u64| format!("key{at:04}").into_bytes();
         let at = random.below(profile.keys);
         let (key, range_end) = match random.below(4) {
@@ -110,7 +110,7 @@ impl ClientWatch {
         })
     }
 
-    fn check_event(&self, state: Expected<'_>, event: &Event, record: &Record) -> Result<(), String> {
+    fn check_event(&self, state: ExpectedState<'_>, event: &Event, record: &Record) -> Result<(), String> {
         let main = record.revision.main;
         let expected = KeyValue {
             mod_revision: main,
@@ -134,7 +134,7 @@ impl ClientWatch {
     }
 
     /// Checks the events of a complete response.
-    fn on_events(&mut self, state: Expected<'_>, events: &[Event]) -> Result<(), String> {
+    fn on_events(&mut self, state: ExpectedState<'_>, events: &[Event]) -> Result<(), String> {
         let mut due = self.due(state.model);
         let mut last = 0;
         for event in events {
@@ -150,7 +150,7 @@ impl ClientWatch {
         Ok(())
     }
 
-    fn on_progress(&mut self, state: Expected<'_>, revision: i64) -> Result<(), String> {
+    fn on_progress(&mut self, state: ExpectedState<'_>, revision: i64) -> Result<(), String> {
         if let Some(record) = self.due(state.model).next()
             && record.revision.main <= revision
         {
@@ -164,7 +164,7 @@ impl ClientWatch {
     }
 
     /// The watch's next revision was compacted, so it resumes at the compact revision.
-    fn on_compaction(&mut self, state: Expected<'_>, compact_revision: i64) -> Result<(), String> {
+    fn on_compaction(&mut self, state: ExpectedState<'_>, compact_revision: i64) -> Result<(), String> {
         let next = self.seen.map_or(i64::MAX, |seen| seen + 1);
         if next >= compact_revision || compact_revision > state.compact_revision {
             return Err(format!(
@@ -193,7 +193,7 @@ pub enum FollowUp {
 
 /// A client with one stream.
 pub struct Client {
-    /// Changes on every reconnect.
+    /// The client's watch stream, which changes on every reconnect.
     pub stream: StreamId,
     /// Responses that the client has not read yet.
     pub inbox: VecDeque<WatchResponse>,
@@ -210,7 +210,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client without watches.
+    /// Creates a client without watches.
     pub fn new(capacity: usize) -> Client {
         Client {
             stream: 0,
@@ -238,8 +238,8 @@ impl Client {
         again
     }
 
-    /// Checks the next response.
-    pub fn receive(&mut self, state: Expected<'_>, response: WatchResponse) -> Result<FollowUp, String> {
+    /// Checks the next watch response against the model.
+    pub fn receive(&mut self, state: ExpectedState<'_>, response: WatchResponse) -> Result<FollowUp, String> {
         let revision = response.header.as_ref().map_or(-1, |header| header.revision);
         if revision > state.model.revision() {
             return Err(format!("got revision {revision}, which does not exist"));
@@ -291,7 +291,7 @@ impl Client {
         Ok(FollowUp::Nothing)
     }
 
-    fn on_canceled(&mut self, state: Expected<'_>, response: &WatchResponse) -> Result<FollowUp, String> {
+    fn on_canceled(&mut self, state: ExpectedState<'_>, response: &WatchResponse) -> Result<FollowUp, String> {
         let id = response.watch_id;
         if response.compact_revision > 0 {
             let mut watch = self.watches.remove(&id).ok_or("a watch was canceled twice")?;
@@ -312,7 +312,7 @@ impl Client {
         Ok(FollowUp::Nothing)
     }
 
-    fn on_progress(&mut self, state: Expected<'_>, revision: i64) -> Result<FollowUp, String> {
+    fn on_progress(&mut self, state: ExpectedState<'_>, revision: i64) -> Result<FollowUp, String> {
         if revision < self.floor {
             return Err(format!("got progress {revision} after {}", self.floor));
         }
@@ -330,7 +330,7 @@ impl Client {
         self.floor
     }
 
-    /// Checks that no watch is missing anything. Call this only when no response is pending.
+    /// Checks that no watch is missing an event. Call this only when no response is pending.
     pub fn check_complete(&self, model: &Model) -> Result<(), String> {
         if !self.creating.is_empty() {
             return Err("a watch was never created".to_string());

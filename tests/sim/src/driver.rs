@@ -29,16 +29,16 @@ pub struct DefaultSeeds {
 /// A simulation test and its seed selection.
 #[derive(Clone, Copy, Debug)]
 pub struct Suite {
-    /// The prefix of its environment variables.
+    /// The prefix of the suite's environment variables.
     pub env_prefix: &'static str,
-    /// The `cargo test` arguments that run it, for the reproduction command.
+    /// The `cargo test` arguments that run the suite, for the reproduction command.
     pub test: &'static str,
     pub default_seeds: DefaultSeeds,
 }
 
 /// The results of the successful runs.
 #[derive(Debug)]
-pub struct Runs<R> {
+pub struct SuiteResults<R> {
     pub reports: Vec<R>,
     elapsed: Duration,
     is_single: bool,
@@ -83,7 +83,7 @@ impl Suite {
     }
 
     /// Runs the selected seeds. If one fails, panics with a command that reproduces it.
-    pub fn run<R: Send>(&self, run: impl Fn(u64) -> Result<R, Failure> + Sync) -> Runs<R> {
+    pub fn run<R: Send>(&self, run: impl Fn(u64) -> Result<R, Failure> + Sync) -> SuiteResults<R> {
         let (seeds, is_time_limited) = self.seeds();
         let started = Instant::now();
         let next = AtomicUsize::new(0);
@@ -126,7 +126,7 @@ impl Suite {
                 self.test
             );
         }
-        Runs {
+        SuiteResults {
             reports,
             elapsed: started.elapsed(),
             is_single: seeds.len() == 1,
@@ -135,11 +135,11 @@ impl Suite {
 }
 
 /// A label, and a function that reads the corresponding counter from a report.
-pub type Count<R> = (&'static str, fn(&R) -> u64);
+pub type ReportCounter<R> = (&'static str, fn(&R) -> u64);
 
-impl<R> Runs<R> {
+impl<R> SuiteResults<R> {
     /// Prints the totals. Panics if an event never occurred, because the suite then no longer covers it.
-    pub fn summarize(&self, counts: &[Count<R>]) {
+    pub fn summarize(&self, counts: &[ReportCounter<R>]) {
         let sums: Vec<(&str, u64)> = counts
             .iter()
             .map(|(label, field)| (*label, self.reports.iter().map(field).sum()))

@@ -38,7 +38,7 @@ impl LeaseTimes {
         }
     }
 
-    /// A lease was revoked by a client.
+    /// Records that a client revoked a lease.
     pub fn revoked(&mut self, id: i64) {
         self.leases.remove(&id);
     }

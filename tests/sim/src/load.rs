@@ -20,7 +20,7 @@ pub const SHORT_LEASES: Range<i64> = 100..103;
 
 /// A run's workload parameters.
 #[derive(Clone, Copy, Debug)]
-pub struct Profile {
+pub struct WorkloadProfile {
     /// The size of the key space.
     pub keys: u64,
     /// The longest value, in bytes.
@@ -28,19 +28,19 @@ pub struct Profile {
     /// The percentage of requests that are compactions.
     pub compactions: u64,
     /// The large requests of a swarm run.
-    pub bulk: Option<Bulk>,
+    pub bulk: Option<BulkProfile>,
 }
 
 /// Long keys, large values, and requests that touch many keys.
 #[derive(Clone, Copy, Debug)]
-pub struct Bulk {
+pub struct BulkProfile {
     /// The shortest value, in bytes.
     pub value_bytes_min: u64,
     /// The length of long keys.
     pub key_bytes: u64,
     /// Every n-th key is long.
     pub long_key_stride: u64,
-    /// The longest request.
+    /// The size of the longest request, in bytes.
     pub request_bytes: u64,
     /// The percentage of requests that put a run of keys.
     pub sweeps: u64,
@@ -53,7 +53,7 @@ pub struct Bulk {
 /// etcd's default for `--max-txn-ops`.
 const TXN_OPERATIONS_MAX: u64 = 128;
 
-/// At least `length` incompressible bytes.
+/// Returns at least `length` incompressible bytes.
 fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut random = Random::new(seed);
     let mut bytes = Vec::with_capacity(length + 8);
@@ -63,12 +63,12 @@ fn noise(seed: u64, length: usize) -> Vec<u8> {
     bytes
 }
 
-impl Profile {
-    pub fn draw(random: &mut Random) -> Profile {
+impl WorkloadProfile {
+    pub fn draw(random: &mut Random) -> WorkloadProfile {
         let keys = [4, 30, 300][random.below(3) as usize];
         let value_bytes_max = [40, 40, 700, 3_000, 20_000][random.below(5) as usize];
         let compactions = [0, 1, 5][random.below(3) as usize];
-        Profile {
+        WorkloadProfile {
             keys,
             value_bytes_max,
             compactions,
@@ -82,7 +82,7 @@ impl Profile {
             return self.draw_simple_op(random, model);
         };
         if model.bytes() >= bulk.bytes_max {
-            let small = Profile {
+            let small = WorkloadProfile {
                 value_bytes_max: self.value_bytes_max.min(200),
                 bulk: None,
                 ..*self
@@ -106,7 +106,7 @@ impl Profile {
     }
 
     /// Puts consecutive keys, or every second one, which leaves shared extents half used.
-    fn sweep(&self, random: &mut Random, bulk: Bulk) -> Op {
+    fn sweep(&self, random: &mut Random, bulk: BulkProfile) -> Op {
         let first = random.below(self.keys.min(4 * TXN_OPERATIONS_MAX)) / TXN_OPERATIONS_MAX * TXN_OPERATIONS_MAX;
         let keys = (first..self.keys).step_by(1 + random.below(2) as usize);
         let mut bytes = 0;
@@ -187,7 +187,7 @@ impl Profile {
         let least = self.bulk.map_or(0, |bulk| bulk.value_bytes_min);
         let length = (least + random.below(self.value_bytes_max - least)) as usize;
         let seed = random.bits();
-        // A quarter compresses by itself, a quarter against a dictionary, and the rest not at all.
+        // A quarter of the values compresses by itself, a quarter against a dictionary, and the rest not at all.
         let mut value = match seed % 4 {
             0 => seed.to_be_bytes().repeat(length.div_ceil(8)),
             1 => [noise(seed, length / 8), noise(0, length / 2).repeat(2), vec![0]].concat(),

@@ -5,21 +5,22 @@ use ringd::limits::{MEMORY_BUDGET_MIN, WAL_BATCH_BYTES_MAX, WAL_READ_BYTES, WIND
 use ringd::log_core::core::LogCore;
 use ringd::server::budget::Budget;
 
-/// A window block with its table of heads, which for the shortest records is three times as large as the block.
+/// The size of an event window block with its table of heads, which for the shortest records is three times as large as
+/// the block.
 const BLOCK_BYTES_MAX: usize = 4 * WINDOW_BLOCK_BYTES;
 
-/// Tracks one member across restarts.
+/// Checks one member's memory use against its budget, across restarts.
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryChecker {
     budget: Budget,
     request_bytes: usize,
-    /// The most that the member held while it served.
+    /// The log core's peak memory use while the member served, in bytes.
     serving_peak: usize,
     index_peak: usize,
 }
 
 impl MemoryChecker {
-    /// For a member with this budget, whose requests have at most `request_bytes`.
+    /// Creates a checker for a member with this budget, whose requests have at most `request_bytes`.
     pub fn new(budget: Budget, request_bytes: usize) -> MemoryChecker {
         MemoryChecker {
             budget,
@@ -29,7 +30,8 @@ impl MemoryChecker {
         }
     }
 
-    /// After every turn. A share may be exceeded by what one request adds, since an entry is applied whole.
+    /// Checks the log core's memory use after a turn. A share may be exceeded by what one request adds, since an entry
+    /// is applied whole.
     pub fn check_serving(&mut self, core: &LogCore, voters: usize) -> Result<(), String> {
         let (used, shares, request) = (core.memory(), self.budget.log_core, self.request_bytes);
         self.serving_peak = self.serving_peak.max(used.total());
@@ -50,7 +52,8 @@ impl MemoryChecker {
         self.check_total("the log core", used.total())
     }
 
-    /// After a startup, which may add the WAL's read window and the records of entries that had not been applied.
+    /// Checks the memory use of a startup, which may add the WAL's read window and the records of entries that had not
+    /// been applied.
     pub fn check_startup(&self, core: &LogCore) -> Result<(), String> {
         let read_window = 2 * WAL_READ_BYTES + WAL_BATCH_BYTES_MAX.max(self.request_bytes);
         let replayed = 2 * (self.budget.log_core.pending_max + WINDOW_BLOCK_BYTES);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-/// A request.
+/// A request that the model can apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
     /// Puts a key.
@@ -67,7 +67,7 @@ impl Op {
 pub struct Put {
     pub key: String,
     pub value: Vec<u8>,
-    /// The lease, 0 for none.
+    /// The lease ID; 0 for none.
     pub lease: i64,
 }
 
@@ -93,13 +93,13 @@ pub struct Record {
     pub revision: Revision,
     pub key: String,
     pub value: Vec<u8>,
-    /// Main revision of its creation; 0 in a tombstone.
+    /// The main revision at which the key was created; 0 in a tombstone.
     pub create_revision: i64,
-    /// 1 for the first; 0 in a tombstone.
+    /// The key's version: 1 after its first put; 0 in a tombstone.
     pub version: i64,
-    /// The lease; 0 for none.
+    /// The lease ID; 0 for none.
     pub lease: i64,
-    /// Whether it is a deletion.
+    /// Whether the record is a deletion.
     pub tombstone: bool,
 }
 
@@ -129,7 +129,7 @@ impl Record {
 /// The expected response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// The store's revision afterwards.
+    /// The store's revision after the request.
     pub revision: i64,
     /// Whether the request succeeded.
     pub is_ok: bool,
@@ -141,7 +141,7 @@ pub struct Response {
     pub found: Vec<Vec<Revision>>,
 }
 
-/// The store.
+/// The reference model of the store.
 #[derive(Clone, Debug)]
 pub struct Model {
     history: Vec<Arc<Record>>,

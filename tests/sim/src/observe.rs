@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 /// A record as it was read: revision, whether it is a tombstone, and the stored bytes.
-pub type Stored = (Revision, bool, Bytes);
+pub type StoredRecord = (Revision, bool, Bytes);
 
 /// Loads one of a root's pages into a cache, from the current contents of the simulated disk.
 pub fn load_page(disk: &FaultyDisk, root: &Root, cache: &mut PageCache, address: &PageAddress) -> Result<(), String> {
@@ -37,16 +37,16 @@ pub fn load_page(disk: &FaultyDisk, root: &Root, cache: &mut PageCache, address:
 }
 
 /// Reads a view's records from the event window and the page file.
-pub struct Reader<'a> {
+pub struct RecordReader<'a> {
     disk: &'a FaultyDisk,
     cache: PageCache,
 }
 
-impl<'a> Reader<'a> {
-    /// Reads the page file on `disk` directly, bypassing its queue of operations.
-    pub fn new(disk: &'a FaultyDisk) -> Reader<'a> {
+impl<'a> RecordReader<'a> {
+    /// Creates a reader that accesses the page file on `disk` directly, bypassing the disk's queue of operations.
+    pub fn new(disk: &'a FaultyDisk) -> RecordReader<'a> {
         let cache = PageCache::new(LOG_CORE_CACHE_BYTES);
-        Reader { disk, cache }
+        RecordReader { disk, cache }
     }
 
     /// Retries a read, loading missing pages, until it succeeds or fails otherwise.
@@ -63,7 +63,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A record's stored bytes. If both the window and the page store have the record, they must agree.
+    /// A record's stored bytes. If both the event window and the page store have the record, they must agree.
     pub fn record(&mut self, view: &View, revision: Revision) -> Result<Bytes, String> {
         let in_window = view
             .window
@@ -88,7 +88,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The stored records after main revision `after`, in order.
-    pub fn records_after(&mut self, view: &View, after: i64) -> Result<Vec<Stored>, String> {
+    pub fn records_after(&mut self, view: &View, after: i64) -> Result<Vec<StoredRecord>, String> {
         let mut found = Vec::new();
         let held = view.pages.fields().revision;
         if after < held {
@@ -115,17 +115,17 @@ impl<'a> Reader<'a> {
 }
 
 /// A member's entire state at one moment.
-pub struct Observed {
+pub struct ObservedState {
     readable: ReadableRevisions,
-    records: Vec<Stored>,
+    records: Vec<StoredRecord>,
     leases: BTreeMap<i64, Vec<String>>,
     is_full: bool,
 }
 
-impl Observed {
-    pub fn of(core: &LogCore, disk: &FaultyDisk) -> Result<Observed, String> {
+impl ObservedState {
+    pub fn of(core: &LogCore, disk: &FaultyDisk) -> Result<ObservedState, String> {
         let view = published(core);
-        let records = Reader::new(disk).records_after(&view, 0)?;
+        let records = RecordReader::new(disk).records_after(&view, 0)?;
         let lessor = core.state().lessor();
         let keys_of = |id: i64| {
             let lease = lessor.time_to_live(id, true, std::time::Duration::ZERO);
@@ -139,7 +139,7 @@ impl Observed {
             revision: view.revision,
             compact_revision: view.compact_revision,
         };
-        Ok(Observed {
+        Ok(ObservedState {
             readable,
             records,
             leases,
@@ -147,7 +147,7 @@ impl Observed {
         })
     }
 
-    /// For the `DroppedRecord` canary.
+    /// Drops the newest record, for the `DroppedRecord` canary.
     pub fn drop_newest(&mut self) {
         self.records.pop();
     }
@@ -194,7 +194,7 @@ pub fn key_of(stored: &[u8]) -> Option<String> {
 
 /// All records above the compact revision must exist, and so must older ones that are visible at it. Records that
 /// compaction removes may still exist.
-fn differing_record(records: &[Stored], model: &Model) -> Option<String> {
+fn differing_record(records: &[StoredRecord], model: &Model) -> Option<String> {
     let compact_revision = model.compact_revision();
     let kept = model.newest_at(compact_revision);
     let is_required = |record: &Record| {
@@ -248,7 +248,7 @@ pub fn check_view(
             model.revision()
         ));
     }
-    let mut reader = Reader::new(disk);
+    let mut reader = RecordReader::new(disk);
     let lowest = model.compact_revision().max(1);
     let older = lowest + random.below((model.revision() - lowest + 1) as u64) as i64;
     for main in [model.revision(), older, lowest] {
@@ -261,7 +261,7 @@ pub fn check_view(
     Ok(())
 }
 
-fn check_keys(core: &LogCore, view: &View, reader: &mut Reader<'_>, model: &Model, main: i64) -> Result<(), String> {
+fn check_keys(core: &LogCore, view: &View, reader: &mut RecordReader<'_>, model: &Model, main: i64) -> Result<(), String> {
     let index = core.state().index();
     let mut rows: Vec<(String, KeyMeta)> = Vec::new();
     for_each(&index.pin(), b"\0", b"\0", main, |key, meta| {
@@ -299,11 +299,11 @@ pub fn check_lagging_member(core: &LogCore, disk: &FaultyDisk, model: &Model) ->
     if view.compact_revision != model.compact_revision() || view.revision > model.revision() {
         return Ok(());
     }
-    let records = Reader::new(disk).records_after(&view, 0)?;
+    let records = RecordReader::new(disk).records_after(&view, 0)?;
     check_hash(core, &view, &records, model, view.revision)
 }
 
-fn check_hash(core: &LogCore, view: &View, records: &[Stored], model: &Model, main: i64) -> Result<(), String> {
+fn check_hash(core: &LogCore, view: &View, records: &[StoredRecord], model: &Model, main: i64) -> Result<(), String> {
     let readable = ReadableRevisions {
         revision: view.revision,
         compact_revision: view.compact_revision,

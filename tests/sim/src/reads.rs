@@ -13,23 +13,23 @@ use ringd::proto::etcdserverpb::RangeRequest;
 use ringd::state::outcome::{ApplyResponse, OperationOutcome, Outcome, RangeOutcome};
 use ringd::state::range::RangeRun;
 
-/// Concurrent sliced reads.
+/// The maximum number of concurrent sliced reads.
 const REGISTERED_MAX: usize = 3;
 /// On average, a read advances once in this many turns.
 const TURNS_PER_STEP: u64 = 12;
 
 /// How a read protects its revision from compaction.
-enum Pin {
+enum RevisionPin {
     Hold(#[expect(dead_code, reason = "held for its destructor")] Hold),
     Registered,
     Nothing,
 }
 
-/// A range and its expected result.
-struct Read {
+/// A range read in progress, and its expected result.
+struct PendingRead {
     run: RangeRun,
     expected: Vec<Revision>,
-    pin: Pin,
+    pin: RevisionPin,
 }
 
 /// The serve core's reads in progress.
@@ -37,7 +37,7 @@ pub struct SlowReads {
     canary: Canary,
     random: Random,
     readers: Readers,
-    reads: Vec<Read>,
+    reads: Vec<PendingRead>,
 }
 
 impl SlowReads {
@@ -78,17 +78,17 @@ impl SlowReads {
                 RangeOutcome::Skipped => RangeRun::resolved(request, 0, 0),
             };
             let pin = match &hold {
-                Some(hold) if self.canary != Canary::DroppedHold => Pin::Hold(hold.clone()),
-                _ => Pin::Nothing,
+                Some(hold) if self.canary != Canary::DroppedHold => RevisionPin::Hold(hold.clone()),
+                _ => RevisionPin::Nothing,
             };
             let expected = expected.clone();
-            self.reads.push(Read { run, expected, pin });
+            self.reads.push(PendingRead { run, expected, pin });
         }
     }
 
     /// Starts a read of all keys at a random uncompacted revision.
     pub fn begin(&mut self, core: &LogCore, model: &Model) {
-        let registered = self.reads.iter().filter(|read| !matches!(read.pin, Pin::Hold(_)));
+        let registered = self.reads.iter().filter(|read| !matches!(read.pin, RevisionPin::Hold(_)));
         if registered.count() >= REGISTERED_MAX {
             return;
         }
@@ -98,10 +98,10 @@ impl SlowReads {
         let run = RangeRun::resolved(&range_request("key", Some("key9"), at_main), view.revision, at_main);
         let expected = model.range("key", Some("key9"), at_main);
         let pin = match self.canary {
-            Canary::UnregisteredRead => Pin::Nothing,
-            _ => Pin::Registered,
+            Canary::UnregisteredRead => RevisionPin::Nothing,
+            _ => RevisionPin::Registered,
         };
-        self.reads.push(Read { run, expected, pin });
+        self.reads.push(PendingRead { run, expected, pin });
         self.publish();
     }
 
@@ -128,7 +128,7 @@ impl SlowReads {
 
     /// Publishes the lowest registered revision to the log core.
     fn publish(&self) {
-        let registered = self.reads.iter().filter(|read| matches!(read.pin, Pin::Registered));
+        let registered = self.reads.iter().filter(|read| matches!(read.pin, RevisionPin::Registered));
         let lowest = registered.map(|read| read.run.at_main()).min();
         self.readers.set(0, lowest.unwrap_or(i64::MAX));
     }

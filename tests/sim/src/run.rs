@@ -6,16 +6,16 @@ pub(super) mod serve;
 pub(super) mod settle;
 
 use super::leases::LeaseTimes;
-use super::load::{Profile, SHORT_LEASES};
+use super::load::{WorkloadProfile, SHORT_LEASES};
 use super::member::{draw, page_file, page_options};
 use super::memory::MemoryChecker;
 use super::model::{Model, Op};
-use super::observe::{Observed, check_view, published};
+use super::observe::{ObservedState, check_view, published};
 use super::reads::SlowReads;
 use super::report::{Canary, Failure, Report};
 use super::startup::SimulatedClock;
-use super::storage::Storage;
-use super::swarm::Swarm;
+use super::storage::PageStoreDriver;
+use super::swarm::SwarmConfig;
 use super::watchers::Watchers;
 use ringd::io::faulty::{Fault, FaultyDisk};
 use ringd::io::medium::Random;
@@ -32,12 +32,12 @@ use std::time::Duration;
 const IN_FLIGHT_MAX: usize = 40;
 /// The most history that a swarm run writes in large requests.
 const SWARM_BYTES_MAX: u64 = 64 << 20;
-/// Checks that read everything become rarer as the history grows beyond this.
+/// Checks that read the whole state become rarer as the history grows beyond this many bytes.
 const CHECKED_BYTES: u64 = 512 << 10;
 
 /// The member's state after a turn.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Status {
+pub(super) enum MemberStatus {
     Running,
     /// An injected I/O error was fatal.
     Failed,
@@ -47,7 +47,7 @@ pub(super) struct Run {
     pub canary: Canary,
     pub random: Random,
     pub boot: Boot,
-    pub profile: Profile,
+    pub profile: WorkloadProfile,
     pub disk: FaultyDisk,
     pub model: Model,
     pub in_flight: VecDeque<InFlightRequest>,
@@ -61,7 +61,7 @@ pub(super) struct Run {
     /// Leases that the member may have revoked, unobserved, before it last stopped.
     near_expiry: Vec<i64>,
     pub watchers: Watchers,
-    pub storage: Storage,
+    pub storage: PageStoreDriver,
     pub reads: SlowReads,
     /// An earlier view, for the stale read canary.
     pub earlier: Option<View>,
@@ -70,7 +70,7 @@ pub(super) struct Run {
     /// Whether possibly fatal I/O errors were injected.
     pub errors_injected: bool,
     /// In a swarm run, the configuration and its memory checker.
-    pub swarm: Option<(Swarm, MemoryChecker)>,
+    pub swarm: Option<(SwarmConfig, MemoryChecker)>,
     /// Whether the disk stays full across restarts.
     pub is_disk_stuck_full: bool,
     pub report: Report,
@@ -83,16 +83,16 @@ pub fn run(seed: u64, canary: Canary) -> Result<Report, Failure> {
 
 /// Runs a seed that also selects the configuration.
 pub fn run_swarm(seed: u64, canary: Canary) -> Result<Report, Failure> {
-    let swarm = Swarm::draw(seed, SWARM_BYTES_MAX);
+    let swarm = SwarmConfig::draw(seed, SWARM_BYTES_MAX);
     run_with(seed, canary, Some(swarm)).map_err(|failure| Failure {
         reason: format!("{}\n{swarm:?}", failure.reason),
         ..failure
     })
 }
 
-fn run_with(seed: u64, canary: Canary, swarm: Option<Swarm>) -> Result<Report, Failure> {
+fn run_with(seed: u64, canary: Canary, swarm: Option<SwarmConfig>) -> Result<Report, Failure> {
     let mut random = Random::new(seed);
-    let profile = swarm.map_or_else(|| Profile::draw(&mut random), |swarm| swarm.profile);
+    let profile = swarm.map_or_else(|| WorkloadProfile::draw(&mut random), |swarm| swarm.profile);
     let mut boot = draw(&mut random, profile.value_bytes_max);
     if let Some(swarm) = &swarm {
         swarm.configure(&mut boot);
@@ -124,7 +124,7 @@ fn run_with(seed: u64, canary: Canary, swarm: Option<Swarm>) -> Result<Report, F
         leases: LeaseTimes::default(),
         near_expiry: Vec::new(),
         watchers,
-        storage: Storage::new(seed, swarm.map(|swarm| swarm.budget.resident_pages)),
+        storage: PageStoreDriver::new(seed, swarm.map(|swarm| swarm.budget.resident_pages)),
         reads,
         earlier: None,
         canary_fired: false,
@@ -160,7 +160,7 @@ impl Run {
         Ok(())
     }
 
-    /// Whether a check that reads everything is due; `times` is its period for a short history.
+    /// Whether a check that reads the whole state is due; `times` is its period for a short history.
     pub fn is_check_due(&mut self, times: u64) -> bool {
         let growth = self.swarm.map_or(0, |_| self.model.bytes() / CHECKED_BYTES);
         self.one_in(times * (1 + growth))
@@ -265,7 +265,7 @@ impl Run {
     /// Determines which of the requests in flight at the crash were applied. They must be a prefix in log order that
     /// includes everything acknowledged or observed.
     fn reconcile(&mut self, core: &LogCore) -> Result<(), String> {
-        let mut observed = Observed::of(core, &self.disk)?;
+        let mut observed = ObservedState::of(core, &self.disk)?;
         if self.canary == Canary::DroppedRecord {
             observed.drop_newest();
         }
@@ -285,7 +285,7 @@ impl Run {
     }
 
     /// A lease revocation that the member itself logged before the crash, after all client requests.
-    fn next_expiry(&self, observed: &Observed) -> Option<Op> {
+    fn next_expiry(&self, observed: &ObservedState) -> Option<Op> {
         let gone = self.near_expiry.iter().copied();
         let gone = gone.filter(|id| self.model.leases().contains_key(id) && !observed.has_lease(*id));
         let gone: Vec<i64> = gone.collect();
@@ -295,7 +295,7 @@ impl Run {
 
     /// Compares all readable state with the model. No request may be in flight.
     pub fn check(&mut self, core: &LogCore) -> Result<(), String> {
-        let observed = Observed::of(core, &self.disk)?;
+        let observed = ObservedState::of(core, &self.disk)?;
         if let Some(difference) = observed.differs(&self.model) {
             return Err(difference);
         }
@@ -317,7 +317,7 @@ impl Run {
         self.disk.set_capacity(self.disk_bytes());
         let steps = 20 + self.random.below(400);
         for _ in 0..steps {
-            if self.step(&mut core)? == Status::Failed {
+            if self.step(&mut core)? == MemberStatus::Failed {
                 self.report.disk_errors += 1;
                 break;
             }
@@ -347,7 +347,7 @@ impl Run {
         self.swarm.and_then(|(swarm, _)| swarm.disk_bytes)
     }
 
-    fn step(&mut self, core: &mut LogCore) -> Result<Status, String> {
+    fn step(&mut self, core: &mut LogCore) -> Result<MemberStatus, String> {
         self.vary_disk();
         let expiring = self.is_expiring();
         if self.in_flight.is_empty() && self.one_in(if expiring { 2 } else { 12 }) {
@@ -362,7 +362,7 @@ impl Run {
             }
         }
         let status = self.turn(core)?;
-        if status == Status::Running && self.in_flight.is_empty() && !self.is_expiring() && self.is_check_due(20) {
+        if status == MemberStatus::Running && self.in_flight.is_empty() && !self.is_expiring() && self.is_check_due(20) {
             self.check(core)?;
         }
         Ok(status)

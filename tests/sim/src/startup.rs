@@ -4,17 +4,17 @@ use ringd::log_core::boot::StartupClock;
 use std::cell::Cell;
 use std::time::Duration;
 
-/// Far more than replaying any simulated WAL takes.
+/// The turn limit of a startup: far more than replaying any simulated WAL takes.
 const TURNS_MAX: u32 = 50_000;
 
-/// Time passes only while startup sleeps.
+/// A clock on which time passes only while startup sleeps.
 pub struct SimulatedClock {
     now: Cell<Duration>,
     turns: Cell<u32>,
 }
 
 impl SimulatedClock {
-    /// Starts at `now`.
+    /// Creates a clock that starts at `now`.
     pub fn at(now: Duration) -> SimulatedClock {
         SimulatedClock {
             now: Cell::new(now),

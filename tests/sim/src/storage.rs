@@ -10,31 +10,31 @@ use ringd::log_core::core::LogCore;
 /// The resident set of a run without a memory budget: small enough that pages are evicted.
 const RESIDENT_BYTES: usize = 256 << 10;
 
-/// See the module's description.
-pub struct Storage {
+/// Varies the page store's options between lifetimes, and runs its compression jobs.
+pub struct PageStoreDriver {
     random: Random,
     is_plain: bool,
     resident_bytes: usize,
 }
 
-impl Storage {
-    /// For a run whose memory budget, if it has one, has `resident_bytes` for the resident set.
-    pub fn new(seed: u64, resident_bytes: Option<usize>) -> Storage {
-        Storage {
+impl PageStoreDriver {
+    /// Creates the driver for a run whose memory budget, if it has one, has `resident_bytes` for the resident set.
+    pub fn new(seed: u64, resident_bytes: Option<usize>) -> PageStoreDriver {
+        PageStoreDriver {
             random: Random::new(seed.rotate_left(32)),
             is_plain: seed % 2 == 1,
             resident_bytes: resident_bytes.unwrap_or(RESIDENT_BYTES),
         }
     }
 
-    /// Draws the options of the next lifetime.
+    /// Draws the page store's options for the next lifetime.
     pub fn configure(&mut self, boot: &mut Boot) {
         boot.pages.compression.is_enabled = !self.is_plain && self.random.below(3) > 0;
         let is_resident = !self.is_plain && self.random.below(3) > 0;
         boot.pages.resident_bytes = if is_resident { self.resident_bytes } else { 0 };
     }
 
-    /// Before a turn: runs the compression job that is queued, sometimes a few turns late.
+    /// Runs the queued compression job before a turn, sometimes a few turns late.
     pub fn turn(&mut self, core: &mut LogCore) {
         core.compression().offload();
         if self.random.coin()

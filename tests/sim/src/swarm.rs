@@ -1,6 +1,6 @@
 //! Swarm testing: each seed selects its own configuration and workload, which covers combinations that nobody planned.
 
-use super::load::{Bulk, Profile};
+use super::load::{BulkProfile, WorkloadProfile};
 use super::memory::MemoryChecker;
 use ringd::io::medium::Random;
 use ringd::limits::pages::{
@@ -16,7 +16,7 @@ const MIB: u64 = 1 << 20;
 const REQUEST_BYTES: u64 = 3 * MIB / 2;
 
 /// The bounds of the page store's size classes: inline, packed into shared extents, an extent of its own within a
-/// chunk, across chunks, and a window block of its own.
+/// chunk, across chunks, and an event window block of its own.
 const VALUE_CLASSES: [u64; 9] = [
     0,
     64,
@@ -29,12 +29,12 @@ const VALUE_CLASSES: [u64; 9] = [
     REQUEST_BYTES - 4 * KIB,
 ];
 
-/// One seed's configuration.
+/// The member configuration and workload that one seed selects.
 #[derive(Clone, Copy, Debug)]
-pub struct Swarm {
+pub struct SwarmConfig {
     /// The memory budget. The smallest is below the allowed minimum: its shares fill after a few MB.
     pub budget: Budget,
-    pub profile: Profile,
+    pub profile: WorkloadProfile,
     /// `--quota-backend-bytes`.
     pub quota_bytes: Option<u64>,
     /// The size of the disk, if it is small enough to fill up.
@@ -49,9 +49,9 @@ fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
     choices[random.below(choices.len() as u64) as usize]
 }
 
-impl Swarm {
+impl SwarmConfig {
     /// A seed's configuration. The run writes at most about `bytes_max`.
-    pub fn draw(seed: u64, bytes_max: u64) -> Swarm {
+    pub fn draw(seed: u64, bytes_max: u64) -> SwarmConfig {
         let random = &mut Random::new(!seed);
         let min = MEMORY_BUDGET_MIN;
         let total = pick(random, &[min / 8, min / 8, min, min, min, 2 * min, 4 * min, 12 << 30]);
@@ -72,11 +72,11 @@ impl Swarm {
         let key_bytes = key_bytes.min(request_bytes * 2 / 3);
         let keys = pick(random, &[4, 30, 300, 2000]);
         let bytes_max = pick(random, &[4 * MIB, 4 * MIB, 16 * MIB, 16 * MIB, 64 * MIB]).min(bytes_max);
-        let profile = Profile {
+        let profile = WorkloadProfile {
             keys,
             value_bytes_max,
             compactions: pick(random, &[0, 1, 5]),
-            bulk: Some(Bulk {
+            bulk: Some(BulkProfile {
                 value_bytes_min,
                 key_bytes,
                 long_key_stride: (keys * key_bytes).div_ceil(bytes_max / 2).max(1),
@@ -88,7 +88,7 @@ impl Swarm {
         };
         let least = (bytes_max / 4).max(8 * request_bytes);
         let quota_bytes = (random.below(4) == 0).then(|| least + random.below(least));
-        Swarm {
+        SwarmConfig {
             budget: Budget::shares(total, request_bytes as usize, quota_bytes),
             profile,
             quota_bytes,
@@ -116,7 +116,7 @@ impl Swarm {
         boot.pages.resident_bytes = self.budget.resident_pages;
         boot.pages.cache_bytes = memory.cache;
         boot.pages.boot_leaves = memory.boot_leaves(boot.decoders);
-        // Scaled like the budget.
+        // The page reserve is scaled like the memory budget.
         boot.pages.reserve_pages = memory.reserve_pages() / (MEMORY_BUDGET_MIN / self.budget.total).clamp(1, 4) as u32;
     }
 }

@@ -1,8 +1,8 @@
 //! The simulated serve core's watches: the production hub, with clients that are slow, reconnect, and resume their
 //! watches after every restart of the member.
 
-use super::client::{Client, ClientWatch, Expected, FollowUp};
-use super::load::Profile;
+use super::client::{Client, ClientWatch, ExpectedState, FollowUp};
+use super::load::WorkloadProfile;
 use super::member::{CLUSTER_ID, MEMBER_ID};
 use super::model::Model;
 use super::observe::{load_page, published};
@@ -23,16 +23,16 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Clients, each with a stream.
+/// The number of watch clients, each with one stream.
 const CLIENTS: usize = 4;
-/// Watches per client.
+/// The maximum number of watches per client.
 const WATCHES_MAX: usize = 5;
-/// Longer responses are fragmented.
+/// Watch responses longer than this are fragmented.
 const FRAGMENT_BYTES: usize = 2_000;
 /// While draining, the number of rounds within which the next event must arrive.
 const DRAIN_ROUNDS: u32 = 10_000;
 
-/// The hub's access to the page cache and the index.
+/// The watch hub's access to the page cache and the index.
 struct HubHistory<'a> {
     cache: &'a mut PageCache,
     index: &'a Index<View>,
@@ -58,18 +58,18 @@ impl History for HubHistory<'_> {
 }
 
 /// Responses that arrive in parts: for each stream, the total length and the bytes so far.
-type Partial = BTreeMap<StreamId, (usize, Vec<u8>)>;
+type PartialResponses = BTreeMap<StreamId, (usize, Vec<u8>)>;
 
 /// Delivers the hub's responses to the clients.
-struct Sink<'a> {
+struct ClientSink<'a> {
     clients: &'a mut [Client],
-    partial: &'a mut Partial,
+    partial: &'a mut PartialResponses,
     canary: Canary,
     /// Whether a one-shot canary has fired.
     canary_fired: &'a Cell<bool>,
 }
 
-impl WatchSink for Sink<'_> {
+impl WatchSink for ClientSink<'_> {
     fn can_send(&self, stream: StreamId) -> bool {
         let client = self.clients.iter().find(|client| client.stream == stream);
         client.is_none_or(|client| client.inbox.len() < client.capacity)
@@ -95,7 +95,7 @@ impl WatchSink for Sink<'_> {
     }
 }
 
-impl Sink<'_> {
+impl ClientSink<'_> {
     fn deliver(&mut self, stream: StreamId, bytes: &[u8]) {
         assert!(!self.partial.contains_key(&stream), "a message is sent inside another");
         let mut response = WatchResponse::decode(bytes).expect("the hub encodes a WatchResponse");
@@ -128,7 +128,7 @@ pub struct Watchers {
     canary: Canary,
     canary_fired: Cell<bool>,
     random: Random,
-    profile: Profile,
+    profile: WorkloadProfile,
     hub: Hub,
     cache: PageCache,
     /// Pages that the hub is waiting for, and the view that they belong to.
@@ -136,9 +136,9 @@ pub struct Watchers {
     /// The remaining turns in which the hub is not advanced.
     stalled: u64,
     clients: Vec<Client>,
-    partial: Partial,
+    partial: PartialResponses,
     next_stream: StreamId,
-    /// Responses received.
+    /// The number of watch responses received.
     pub messages: u64,
     /// Watches canceled by a compaction.
     pub compacted: u64,
@@ -160,14 +160,14 @@ fn new_hub(random: &mut Random, revision: i64) -> Hub {
 
 impl Watchers {
     /// Creates clients without watches.
-    pub fn new(canary: Canary, seed: u64, profile: Profile) -> Watchers {
+    pub fn new(canary: Canary, seed: u64, profile: WorkloadProfile) -> Watchers {
         let mut random = Random::new(seed);
         let clients = (0..CLIENTS).map(|_| Client::new(1 + random.below(30) as usize));
         Watchers {
             canary,
             canary_fired: Cell::new(false),
             clients: clients.collect(),
-            partial: Partial::new(),
+            partial: PartialResponses::new(),
             hub: new_hub(&mut random, 1),
             random,
             profile,
@@ -234,7 +234,7 @@ impl Watchers {
 
     fn create_watch(&mut self, at: usize, mut watch: ClientWatch, view: &View, now: Duration) {
         let stream = self.clients[at].stream;
-        let mut sink = Sink {
+        let mut sink = ClientSink {
             clients: &mut self.clients,
             partial: &mut self.partial,
             canary: self.canary,
@@ -248,7 +248,7 @@ impl Watchers {
         let client = &mut self.clients[at];
         client.canceling.push(id);
         let stream = client.stream;
-        let mut sink = Sink {
+        let mut sink = ClientSink {
             clients: &mut self.clients,
             partial: &mut self.partial,
             canary: self.canary,
@@ -279,7 +279,7 @@ impl Watchers {
         self.advance(core, view, now).map(drop)
     }
 
-    /// A random client sends a request. As in the server, a stream under backpressure is not read.
+    /// Lets a random client send a request. As in the server, a stream under backpressure is not read.
     fn act(&mut self, model: &Model, view: &View, now: Duration) {
         let at = self.random.below(CLIENTS as u64) as usize;
         let client = &self.clients[at];
@@ -307,7 +307,7 @@ impl Watchers {
         }
     }
 
-    /// A client reads up to `count` responses.
+    /// Lets a client read up to `count` responses.
     fn consume(&mut self, at: usize, count: u64, model: &Model, view: &View, now: Duration) -> Result<(), String> {
         let client = &self.clients[at];
         let was_full = client.inbox.len() >= client.capacity;
@@ -317,7 +317,7 @@ impl Watchers {
                 break;
             };
             self.messages += 1;
-            let state = Expected {
+            let state = ExpectedState {
                 model,
                 compact_revision: view.compact_revision,
             };
@@ -355,7 +355,7 @@ impl Watchers {
             cache: &mut self.cache,
             index: core.state().index(),
         };
-        let mut sink = Sink {
+        let mut sink = ClientSink {
             clients: &mut self.clients,
             partial: &mut self.partial,
             canary: self.canary,
@@ -378,8 +378,8 @@ impl Watchers {
         Ok(has_more)
     }
 
-    /// Delivers all pending responses, then checks that nothing is missing and that progress reaches the newest
-    /// revision.
+    /// Delivers all pending responses, then checks that no watch is missing an event and that progress reaches the
+    /// newest revision.
     pub fn drain(&mut self, core: &LogCore, disk: &FaultyDisk, model: &Model, now: Duration) -> Result<(), String> {
         self.stalled = 0;
         self.run_until_idle(core, disk, model, now)?;

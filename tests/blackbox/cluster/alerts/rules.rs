@@ -20,7 +20,7 @@ const FAILURES: [&str; 7] = [
 /// How far `etcdExcessiveDatabaseGrowth` looks ahead.
 const GROWTH_S: f64 = 4.0 * 3600.0;
 
-/// Labels and their values.
+/// The label names and values of a series.
 pub type Labels = BTreeMap<String, String>;
 
 /// One scrape of a member. `series` is `None` if the member was down.
@@ -78,13 +78,13 @@ fn sample(line: &str) -> Option<((String, Labels), f64)> {
     Some(((name.to_string(), pairs.collect()), value))
 }
 
-/// One member between two scrapes.
-struct Window<'a> {
+/// Two successive scrapes of one member.
+struct MemberScrapes<'a> {
     before: &'a Scrape,
     after: &'a Scrape,
 }
 
-impl Window<'_> {
+impl MemberScrapes<'_> {
     fn seconds(&self) -> f64 {
         (self.after.at - self.before.at).as_secs_f64()
     }
@@ -125,15 +125,15 @@ fn quantile(q: f64, mut buckets: Vec<(f64, f64)>) -> Option<f64> {
     Some(lower + (upper - lower) * (rank - before) / (below - before))
 }
 
-/// All members of a cluster between two scrapes.
-struct Members<'a>(Vec<Window<'a>>);
+/// Two successive scrapes of every member of a cluster.
+struct ClusterScrapes<'a>(Vec<MemberScrapes<'a>>);
 
-impl Members<'_> {
+impl ClusterScrapes<'_> {
     fn up(&self) -> usize {
         self.0.iter().filter(|window| window.after.series.is_some()).count()
     }
 
-    fn any(&self, holds: impl Fn(&Window) -> Option<bool>) -> bool {
+    fn any(&self, holds: impl Fn(&MemberScrapes) -> Option<bool>) -> bool {
         self.0.iter().any(|window| holds(window) == Some(true))
     }
 
@@ -149,12 +149,12 @@ const QUOTA: &str = "etcd_server_quota_backend_bytes";
 const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 
 /// An alert's name, with its threshold if two alerts share the name, and its condition.
-type Rule = (&'static str, fn(&Members) -> bool);
+type Rule = (&'static str, fn(&ClusterScrapes) -> bool);
 
-/// In etcd's order.
+/// The alert rules, in etcd's order.
 const RULES: [Rule; 16] = [
     ("etcdMembersDown", |members| members.up() < members.0.len()),
-    // The second half of that alert's condition, which fires even if Prometheus does not know the member.
+    // The second half of the condition of `etcdMembersDown`, which fires even if Prometheus does not know the member.
     ("etcdMembersDown, by the others", |members| members.any(peers_fail)),
     ("etcdInsufficientMembers", |members| {
         2 * members.up() < members.0.len() + 1
@@ -203,28 +203,28 @@ const RULES: [Rule; 16] = [
     }),
 ];
 
-/// The alerts that fire.
+/// The names of the alerts that fire between two scrapes.
 pub fn firing(before: &[Scrape], after: &[Scrape]) -> Vec<&'static str> {
     let windows = before.iter().zip(after);
-    let members = Members(windows.map(|(before, after)| Window { before, after }).collect());
+    let members = ClusterScrapes(windows.map(|(before, after)| MemberScrapes { before, after }).collect());
     let fire = RULES.iter().filter(|(_, holds)| holds(&members));
     fire.map(|(name, _)| *name).collect()
 }
 
-fn peers_fail(window: &Window) -> Option<bool> {
+fn peers_fail(window: &MemberScrapes) -> Option<bool> {
     let mut peers = window.rates("etcd_network_peer_sent_failures_total");
     Some(peers.any(|(_, rate)| rate > 0.01))
 }
 
 /// The increase of the highest leader change count. One member's count may lag behind the others'.
-fn leader_changes(members: &Members) -> f64 {
+fn leader_changes(members: &ClusterScrapes) -> f64 {
     let seen = |scrape: &Scrape| scrape.gauge("etcd_server_leader_changes_seen_total").unwrap_or(0.0);
     let before = members.0.iter().map(|window| seen(window.before)).fold(0.0, f64::max);
     members.0.iter().map(|window| seen(window.after)).fold(0.0, f64::max) - before
 }
 
 /// The highest percentage of failed calls of any method.
-fn failed_calls(window: &Window) -> f64 {
+fn failed_calls(window: &MemberScrapes) -> f64 {
     let mut methods: BTreeMap<(&str, &str), [f64; 2]> = BTreeMap::new();
     for (labels, rate) in window.rates("grpc_server_handled_total") {
         let sums = methods

@@ -36,12 +36,12 @@ pub const RENEWED_TTL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE: Duration = Duration::from_millis(700);
 /// The TTL of leases that are left to expire: etcd's minimum.
 pub const EXPIRING_TTL: Duration = Duration::from_secs(2);
-/// The interval between grants of such leases.
+/// The interval between grants of leases that are left to expire.
 const EXPIRING_PAUSE: Duration = Duration::from_secs(1);
 
 /// State shared by the clients.
 #[derive(Default)]
-pub struct Load {
+pub struct ClientState {
     pub history: History,
     pub stop: Cell<bool>,
     /// The revision at which watchers stop; 0 until it is known.
@@ -58,7 +58,7 @@ pub struct Load {
 /// The clients' knowledge of a lease.
 pub struct Lease {
     pub ttl: Duration,
-    /// Whether its key was acknowledged.
+    /// Whether the put of the lease's key was acknowledged.
     pub has_key: bool,
     /// When the last successful renewal, or else the grant, was sent.
     pub since: Instant,
@@ -67,7 +67,7 @@ pub struct Lease {
     pub lost: Option<Instant>,
 }
 
-impl Load {
+impl ClientState {
     fn number(&self) -> u64 {
         self.numbers.set(self.numbers.get() + 1);
         self.numbers.get()
@@ -134,7 +134,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Sends plain puts and compare-and-swap transactions, through changing members.
-pub async fn write(load: Rc<Load>, addresses: Vec<String>, at: usize) {
+pub async fn write(load: Rc<ClientState>, addresses: Vec<String>, at: usize) {
     let mut client = FailoverClient::new(addresses, at);
     while !load.stop.get() {
         let key = format!("key/{}", rand::random_range(0..KEYS));
@@ -149,8 +149,8 @@ pub async fn write(load: Rc<Load>, addresses: Vec<String>, at: usize) {
     }
 }
 
-/// Reads through one of these members.
-pub async fn read(load: Rc<Load>, addresses: Vec<String>) {
+/// Reads repeatedly through one of the members at `addresses`.
+pub async fn read(load: Rc<ClientState>, addresses: Vec<String>) {
     let mut client = FailoverClient::new(addresses, 0);
     while !load.stop.get() {
         load.read(&mut client, READ_PATIENCE).await;
@@ -159,7 +159,7 @@ pub async fn read(load: Rc<Load>, addresses: Vec<String>) {
 }
 
 /// Keeps a lease with one key alive, and grants a new one whenever it is lost.
-pub async fn renew_leases(load: Rc<Load>, addresses: Vec<String>, at: usize) {
+pub async fn renew_leases(load: Rc<ClientState>, addresses: Vec<String>, at: usize) {
     let mut client = FailoverClient::new(addresses, at);
     while !load.stop.get() {
         let Some((id, key)) = grant(&load, &mut client, "kept", RENEWED_TTL).await else {
@@ -190,7 +190,7 @@ pub async fn renew_leases(load: Rc<Load>, addresses: Vec<String>, at: usize) {
 }
 
 /// Grants leases that are never renewed.
-pub async fn let_leases_expire(load: Rc<Load>, addresses: Vec<String>) {
+pub async fn let_leases_expire(load: Rc<ClientState>, addresses: Vec<String>) {
     let mut client = FailoverClient::new(addresses, 0);
     while !load.stop.get() {
         grant(&load, &mut client, "expiring", EXPIRING_TTL).await;
@@ -199,7 +199,7 @@ pub async fn let_leases_expire(load: Rc<Load>, addresses: Vec<String>) {
 }
 
 /// Grants a lease and attaches a key. Returns the lease ID and the key.
-async fn grant(load: &Load, client: &mut FailoverClient, kind: &str, ttl: Duration) -> Option<(i64, String)> {
+async fn grant(load: &ClientState, client: &mut FailoverClient, kind: &str, ttl: Duration) -> Option<(i64, String)> {
     let id = load.number() as i64;
     let since = Instant::now();
     let request = pb::LeaseGrantRequest {
@@ -242,7 +242,7 @@ async fn renew(client: &mut FailoverClient, stream: &mut Option<Stream>, id: i64
 
 /// A watch of all keys from the first revision, which resumes after the last event seen whenever it fails.
 pub struct Watcher {
-    load: Rc<Load>,
+    load: Rc<ClientState>,
     client: FailoverClient,
     /// Whether the watcher requires a leader and may fail over to another member.
     roams: bool,
@@ -251,7 +251,7 @@ pub struct Watcher {
 
 impl Watcher {
     /// Creates a watcher. With several addresses, it leaves members that are silent or have no leader.
-    pub fn new(load: Rc<Load>, addresses: Vec<String>) -> Self {
+    pub fn new(load: Rc<ClientState>, addresses: Vec<String>) -> Self {
         Self {
             load,
             roams: addresses.len() > 1,
@@ -264,7 +264,7 @@ impl Watcher {
         1 + self.records.len() as i64
     }
 
-    /// Watches up to the revision `Load::until`, and returns the events seen.
+    /// Watches up to the revision `ClientState::until`, and returns the events seen.
     pub async fn watch(mut self) -> Vec<Record> {
         while !self.is_done() {
             self.load.watches.set(self.load.watches.get() + 1);

@@ -16,28 +16,28 @@ const DELAY_MAX_MS: u64 = 1500;
 /// A fault of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// SIGKILL, and a later restart.
+    /// The leader gets SIGKILL, and is restarted later.
     Killed,
-    /// SIGSTOP, and SIGCONT later.
+    /// The leader gets SIGSTOP, and SIGCONT later.
     Paused,
-    /// Partitioned in both directions.
+    /// The leader is partitioned in both directions.
     Partitioned,
-    /// Its outgoing messages are dropped.
+    /// The leader's outgoing messages are dropped.
     OutgoingDropped,
-    /// Its incoming messages are dropped.
+    /// The leader's incoming messages are dropped.
     IncomingDropped,
 }
 
 /// Recovery times by fault.
 #[derive(Default)]
-struct Times {
-    /// From the fault until the first write sent after it is acknowledged.
+struct RecoveryTimes {
+    /// The time from the fault until the first write sent after it is acknowledged.
     outages: BTreeMap<Fault, Vec<Duration>>,
-    /// From the end of the fault until the former leader acknowledges a write.
+    /// The time from the end of the fault until the former leader acknowledges a write.
     returns: BTreeMap<Fault, Vec<Duration>>,
 }
 
-impl Times {
+impl RecoveryTimes {
     fn print(&self) {
         println!(
             "{:<15} {:>5} {:>26} {:>26}",
@@ -59,10 +59,10 @@ impl Times {
 }
 
 /// A cluster of three whose members reach each other through proxies.
-struct Faults {
+struct FaultInjector {
     workload: Workload,
     proxies: Proxies,
-    times: Times,
+    times: RecoveryTimes,
 }
 
 /// Injects each fault `times` times, then checks the clients' history.
@@ -73,10 +73,10 @@ pub fn run(faults: &[Fault], times: u64) {
     proxies.register_processes(&cluster);
     cluster.wait();
     block_on(LocalSet::new().run_until(async {
-        let mut run = Faults {
+        let mut run = FaultInjector {
             workload: Workload::new(cluster, &[0, 1, 2]),
             proxies,
-            times: Times::default(),
+            times: RecoveryTimes::default(),
         };
         run.workload.wait_for_write(&[0, 1, 2]).await;
         for _ in 0..times {
@@ -89,7 +89,7 @@ pub fn run(faults: &[Fault], times: u64) {
     }));
 }
 
-impl Faults {
+impl FaultInjector {
     /// Injects and heals one fault, and waits until the former leader accepts writes again.
     async fn run_fault(&mut self, fault: Fault) {
         let leader = self.workload.cluster.leader().await;

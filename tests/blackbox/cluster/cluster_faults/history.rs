@@ -15,7 +15,7 @@ use std::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub key: String,
-    /// Empty for a deletion.
+    /// The value written; empty for a deletion.
     pub value: String,
 }
 
@@ -36,7 +36,7 @@ pub enum Request {
 #[derive(Clone, Debug)]
 pub enum Response {
     Written,
-    /// The condition did not hold.
+    /// The write's mod revision compare failed.
     Refused,
     /// The keys found, with their mod revisions.
     Found(Vec<(String, i64)>),
@@ -80,7 +80,7 @@ impl History {
         operations.len() - 1
     }
 
-    /// Records the response, which has just arrived.
+    /// Records the response to request `number`, which has just arrived.
     pub fn complete(&self, number: usize, revision: i64, response: Response) {
         self.highest.set(self.highest.get().max(revision));
         self.operations.borrow_mut()[number].response = Some((revision, response));
@@ -88,7 +88,7 @@ impl History {
 
     /// Checks all operations against the store's history, whose first record has revision 2.
     pub fn check(&self, records: &[Record]) -> Result<Summary, String> {
-        let store = Store::new(records)?;
+        let store = IndexedHistory::new(records)?;
         let mut summary = Summary::default();
         for operation in self.operations.borrow().iter() {
             let point = store
@@ -124,13 +124,13 @@ struct LinearizationPoint {
 }
 
 /// The store's history, indexed by value and by key.
-struct Store<'a> {
+struct IndexedHistory<'a> {
     records: &'a [Record],
     values: BTreeMap<&'a str, i64>,
     keys: BTreeMap<&'a str, Vec<i64>>,
 }
 
-impl<'a> Store<'a> {
+impl<'a> IndexedHistory<'a> {
     fn new(records: &'a [Record]) -> Result<Self, String> {
         let (mut values, mut keys) = (BTreeMap::new(), BTreeMap::<&str, Vec<i64>>::new());
         for (record, revision) in records.iter().zip(2..) {

@@ -51,7 +51,7 @@ async fn replace(workload: &mut Workload, old: usize, new: usize, others: &[usiz
     let members = [&[old], others].concat();
     let id = workload.cluster.id(old).await;
     let addresses = members.iter().map(|member| workload.cluster.members[*member].address());
-    let mut admin = Admin(FailoverClient::new(addresses.collect(), old));
+    let mut admin = MembershipClient(FailoverClient::new(addresses.collect(), old));
     let url = format!("http://{}", workload.cluster.members[new].advertised_peer_address());
     let added = admin.add(url).await;
     workload.cluster.join(new, &format!("new-{new}"), &members);
@@ -77,9 +77,9 @@ async fn replace(workload: &mut Workload, old: usize, new: usize, others: &[usiz
 }
 
 /// A client that retries membership changes until they have taken effect.
-struct Admin(FailoverClient);
+struct MembershipClient(FailoverClient);
 
-impl Admin {
+impl MembershipClient {
     async fn attempt<R: Message + Default>(&mut self, path: &str, request: &impl Message) -> Result<R, Status> {
         let result = self.0.once(path, request, ATTEMPT).await;
         if result.is_err() {

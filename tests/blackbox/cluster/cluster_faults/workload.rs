@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::{
-    clients::{Load, Watcher, let_leases_expire, read, renew_leases, write},
+    clients::{ClientState, Watcher, let_leases_expire, read, renew_leases, write},
     history::Record,
 };
 use crate::support::{
@@ -24,7 +24,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(25);
 /// A cluster and its clients.
 pub struct Workload {
     pub cluster: Cluster,
-    load: Rc<Load>,
+    load: Rc<ClientState>,
     clients: Vec<JoinHandle<()>>,
     watchers: Vec<JoinHandle<Vec<Record>>>,
 }

@@ -17,22 +17,22 @@ const FILES: [(&str, &str); 4] = [
     ("resolv.conf", "nameserver 127.0.0.1\noptions timeout:30 attempts:5\n"),
     ("nsswitch.conf", "hosts: files dns\n"),
     ("hosts", ""),
-    // Without `multi on`, as in many container images.
+    // host.conf lacks `multi on`, as in many container images.
     ("host.conf", ""),
 ];
 
 /// The server's response for a name. Unknown names get NXDOMAIN.
 #[derive(Clone)]
-pub enum Records {
+pub enum DnsAnswer {
     Addresses(&'static [&'static str]),
     Pointers(&'static [&'static str]),
-    /// Queries are dropped.
+    /// The name server drops queries for the name.
     Silent,
 }
 
-/// The server's zone, and the hosts file.
+/// The mock name server's zone, and the hosts file.
 pub struct Resolver {
-    zone: Mutex<BTreeMap<String, Records>>,
+    zone: Mutex<BTreeMap<String, DnsAnswer>>,
     queried: Mutex<Vec<String>>,
     etc: tempfile::TempDir,
     is_stopped: AtomicBool,
@@ -92,7 +92,7 @@ impl Resolver {
     }
 
     /// Replaces the records of a name, which is in lower case and has no trailing dot.
-    pub fn set(&self, name: &str, records: Records) {
+    pub fn set(&self, name: &str, records: DnsAnswer) {
         self.zone.lock().unwrap().insert(name.to_string(), records);
     }
 
@@ -124,9 +124,9 @@ impl Resolver {
         let records = self.zone.lock().unwrap().get(&name).cloned();
         self.queried.lock().unwrap().push(name);
         let mut data: Vec<(u8, Vec<u8>)> = match records {
-            Some(Records::Silent) => return None,
-            Some(Records::Addresses(addresses)) => addresses.iter().copied().map(address_record).collect(),
-            Some(Records::Pointers(names)) => names.iter().copied().map(pointer_record).collect(),
+            Some(DnsAnswer::Silent) => return None,
+            Some(DnsAnswer::Addresses(addresses)) => addresses.iter().copied().map(address_record).collect(),
+            Some(DnsAnswer::Pointers(names)) => names.iter().copied().map(pointer_record).collect(),
             None => Vec::new(),
         };
         let code = if records.is_some() { 0 } else { 3 };

@@ -1,6 +1,6 @@
 //! Unknown peers and protocol violations: each gets the right status, or its connection is closed.
 
-use super::member::{Command, Member, Setup};
+use super::member::{Command, Member, MemberConfig};
 use super::{TICK, listener};
 use crate::support::http::{HttpResponse, exchange, send_raw};
 use raft::eraftpb::{Message, MessageType};
@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 pub const CLUSTER: u64 = 0xc1;
-/// The member under test, another member, and a removed one.
+/// The IDs of the member under test, another member, and a removed one.
 pub const OURS: u64 = 0xa1;
 const OTHER: u64 = 0xa2;
 const REMOVED: u64 = 0xa9;
@@ -24,7 +24,7 @@ const BOUND: Duration = Duration::from_secs(60);
 fn member(other: String) -> (Member, String) {
     let (listener, url) = listener();
     let address = url.replace("http://", "");
-    let setup = Setup {
+    let setup = MemberConfig {
         id: OURS,
         cluster_id: CLUSTER,
         members: vec![(OURS, url), (OTHER, other)],
@@ -204,7 +204,7 @@ fn invalid_messages_and_unknown_peers_are_rejected() {
     ] {
         assert!(log.contains(reason), "{reason} in {log}");
     }
-    // Repeats are not logged again.
+    // Repeated rejections are not logged again.
     for _ in 0..20 {
         send(&address, "POST /raft", &wrong_cluster, &[]);
     }
@@ -233,7 +233,7 @@ fn bodies_are_bounded() {
         answer.status == 400 && answer.body.contains("exceeds the limit"),
         "{answer:?}"
     );
-    // A truncated database.
+    // A snapshot whose database is truncated.
     let mut message = message(MessageType::MsgSnapshot, OTHER, OURS);
     let metadata = message.mut_snapshot().mut_metadata();
     (metadata.index, metadata.term) = (9, 1);
@@ -270,7 +270,7 @@ fn idle_connections_time_out() {
     let body = connect_and_send(&request("POST /raft", CLUSTER, &[("Content-Length", "10")], &[]));
     for mut stream in [nothing, half, body] {
         let mut rest = Vec::new();
-        // A reset also counts as closed.
+        // A connection reset also counts as a close.
         let _ = stream.read_to_end(&mut rest);
     }
     assert!(
@@ -407,7 +407,7 @@ fn answer(status: u16, text: &str) -> Vec<u8> {
 
 #[test]
 fn truncated_or_silent_stream_is_dialed_again() {
-    // Half a message, and nothing more; on the other stream a heartbeat, and nothing more.
+    // The mock peer sends half a message on one stream and a heartbeat on the other, then goes silent.
     let (url, count) = mock_peer(|head| {
         let mut chunk = vec![0, 0, 0, 0, 0, 0, 0, 9, 8];
         if head.contains("/message/") {

@@ -19,10 +19,10 @@ use std::time::{Duration, Instant};
 
 /// A member's identity and its cluster.
 #[derive(Clone)]
-pub struct Setup {
+pub struct MemberConfig {
     pub id: u64,
     pub cluster_id: u64,
-    /// All members, including this one.
+    /// The ID and peer URL of every member, including this one.
     pub members: Vec<(u64, String)>,
     pub removed: Vec<u64>,
     pub tick: Duration,
@@ -31,7 +31,7 @@ pub struct Setup {
 /// A command to a running member.
 pub enum Command {
     Propose(Vec<u8>),
-    /// Transfers leadership to this member.
+    /// Transfers leadership to the member with this ID.
     Transfer(u64),
     SetMembers(Vec<(u64, String)>, Vec<u64>),
     /// Sends a snapshot of `bytes` bytes.
@@ -49,7 +49,7 @@ pub struct MemberState {
     pub term: u64,
     pub is_leader: bool,
     pub committed: u64,
-    /// Payloads that were applied.
+    /// The payloads of the applied entries.
     pub applied: Vec<Vec<u8>>,
     pub active: usize,
     pub served: usize,
@@ -65,7 +65,7 @@ pub struct MemberState {
 
 /// A running member.
 pub struct Member {
-    pub setup: Setup,
+    pub setup: MemberConfig,
     pub counters: Arc<Counters>,
     core: Option<ServeCore>,
     commands: mpsc::Sender<Command>,
@@ -74,7 +74,7 @@ pub struct Member {
 
 impl Member {
     /// Starts a member that accepts on `listener`.
-    pub fn start(setup: Setup, listener: TcpListener) -> Member {
+    pub fn start(setup: MemberConfig, listener: TcpListener) -> Member {
         let (commands, receiver) = mpsc::channel();
         let state = Arc::new(Mutex::new(MemberState::default()));
         let counters = Arc::new(Counters::default());
@@ -141,10 +141,10 @@ impl Drop for Member {
 #[derive(Default)]
 struct Inbox {
     messages: RefCell<VecDeque<Message>>,
-    reports: RefCell<Vec<Report>>,
+    reports: RefCell<Vec<TransportReport>>,
 }
 
-enum Report {
+enum TransportReport {
     Unreachable(u64),
     SnapshotSent(u64, bool),
     Learned(u64, Vec<String>),
@@ -152,28 +152,28 @@ enum Report {
     SnapshotReceived(u64),
 }
 
-struct Handle(Rc<Inbox>);
+struct InboxSink(Rc<Inbox>);
 
-impl Sink for Handle {
+impl Sink for InboxSink {
     fn step(&self, message: Message) -> bool {
         self.0.messages.borrow_mut().push_back(message);
         true
     }
 
     fn unreachable(&self, id: u64) {
-        self.0.reports.borrow_mut().push(Report::Unreachable(id));
+        self.0.reports.borrow_mut().push(TransportReport::Unreachable(id));
     }
 
     fn snapshot_sent(&self, id: u64, ok: bool) {
-        self.0.reports.borrow_mut().push(Report::SnapshotSent(id, ok));
+        self.0.reports.borrow_mut().push(TransportReport::SnapshotSent(id, ok));
     }
 
     fn learned(&self, id: u64, urls: Vec<String>) {
-        self.0.reports.borrow_mut().push(Report::Learned(id, urls));
+        self.0.reports.borrow_mut().push(TransportReport::Learned(id, urls));
     }
 
     fn removed(&self, by: u64) {
-        self.0.reports.borrow_mut().push(Report::Removed(by));
+        self.0.reports.borrow_mut().push(TransportReport::Removed(by));
     }
 
     fn receive_snapshot(&self, message: Message, mut body: SnapshotBody) -> LocalFuture<'static, Result<u64, String>> {
@@ -185,7 +185,7 @@ impl Sink for Handle {
                 }
             }
             assert_eq!(message.msg_type(), MessageType::MsgSnapshot);
-            let report = Report::SnapshotReceived(body.consumed());
+            let report = TransportReport::SnapshotReceived(body.consumed());
             inbox.reports.borrow_mut().push(report);
             Ok(body.consumed())
         })
@@ -193,9 +193,9 @@ impl Sink for Handle {
 }
 
 /// A mock database of this many bytes, all 7.
-struct Sevens(usize);
+struct MockSnapshot(usize);
 
-impl SnapshotSource for Sevens {
+impl SnapshotSource for MockSnapshot {
     fn next_part(&mut self) -> LocalFuture<'_, io::Result<Option<bytes::Bytes>>> {
         Box::pin(async move {
             let length = self.0.min(100_000);
@@ -213,7 +213,7 @@ struct Replica {
 
 impl Replica {
     /// Creates the log that an etcd cluster bootstraps with: one committed entry of term 1 per member, ordered by ID.
-    fn new(setup: &Setup) -> Replica {
+    fn new(setup: &MemberConfig) -> Replica {
         let mut ids: Vec<u64> = setup.members.iter().map(|(id, _)| *id).collect();
         ids.sort_unstable();
         let storage = MemStorage::new_with_conf_state((ids.clone(), vec![]));
@@ -345,7 +345,7 @@ fn with_lists(members: &[(u64, String)]) -> Vec<(u64, Vec<String>)> {
     members.iter().map(|(id, url)| (*id, vec![url.clone()])).collect()
 }
 
-fn local(setup: &Setup) -> LocalMember {
+fn local(setup: &MemberConfig) -> LocalMember {
     let own = setup.members.iter().find(|(id, _)| *id == setup.id);
     LocalMember {
         member_id: setup.id,
@@ -357,14 +357,14 @@ fn local(setup: &Setup) -> LocalMember {
 }
 
 async fn run(
-    setup: Setup,
+    setup: MemberConfig,
     listener: TcpListener,
     commands: mpsc::Receiver<Command>,
     state: Arc<Mutex<MemberState>>,
     counters: Arc<Counters>,
 ) {
     let inbox = Rc::new(Inbox::default());
-    let transport = Transport::new(local(&setup), Rc::new(Handle(inbox.clone())), counters);
+    let transport = Transport::new(local(&setup), Rc::new(InboxSink(inbox.clone())), counters);
     transport.set_members(with_lists(&setup.members), setup.removed.clone());
     let mut replica = Replica::new(&setup);
     let mut next_tick = Instant::now() + setup.tick;
@@ -384,7 +384,7 @@ async fn run(
                     transport.set_members(with_lists(&members), removed);
                 }
                 Command::Snapshot { to, bytes } => {
-                    transport.send_snapshot(snapshot(&replica, to), Box::new(Sevens(bytes)));
+                    transport.send_snapshot(snapshot(&replica, to), Box::new(MockSnapshot(bytes)));
                 }
             }
         }
@@ -424,14 +424,14 @@ fn take_reports(inbox: &Inbox, replica: &mut Replica, state: &Mutex<MemberState>
     let mut state = state.lock().unwrap();
     for report in inbox.reports.borrow_mut().drain(..) {
         match report {
-            Report::Unreachable(id) => {
+            TransportReport::Unreachable(id) => {
                 replica.raw.report_unreachable(id);
                 state.unreachable += 1;
             }
-            Report::SnapshotSent(id, ok) => state.snapshots_sent.push((id, ok)),
-            Report::Learned(id, urls) => state.learned.push((id, urls)),
-            Report::Removed(by) => state.removed_by.push(by),
-            Report::SnapshotReceived(bytes) => state.snapshots_received.push(bytes),
+            TransportReport::SnapshotSent(id, ok) => state.snapshots_sent.push((id, ok)),
+            TransportReport::Learned(id, urls) => state.learned.push((id, urls)),
+            TransportReport::Removed(by) => state.removed_by.push(by),
+            TransportReport::SnapshotReceived(bytes) => state.snapshots_received.push(bytes),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Clusters of a real etcd and a minimal member on ringd's transport: either can lead, and entries replicate.
 
 use super::hostile::request;
-use super::member::{Command, Member, Setup};
+use super::member::{Command, Member, MemberConfig};
 use super::{TICK, listener};
 use crate::support;
 use crate::support::etcd::{get, put};
@@ -28,7 +28,7 @@ fn member_id(url: &str) -> u64 {
 }
 
 /// A two-member cluster of etcd and the minimal member.
-struct Mixed {
+struct MixedCluster {
     etcd: Child,
     etcd_id: u64,
     client: String,
@@ -37,8 +37,8 @@ struct Mixed {
     _directory: tempfile::TempDir,
 }
 
-impl Mixed {
-    fn start(program: Program) -> Mixed {
+impl MixedCluster {
+    fn start(program: Program) -> MixedCluster {
         let ports: Vec<_> = (0..3).map(|_| Port::reserve()).collect();
         let [etcd_peer, client, own_peer] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", ports[at].number()));
         let [etcd_url, own_url] = [&etcd_peer, &own_peer].map(|address| format!("http://{address}"));
@@ -48,7 +48,7 @@ impl Mixed {
         let cluster = sorted
             .iter()
             .fold(Sha1::new(), |hash, id| hash.chain_update(id.to_be_bytes()));
-        let setup = Setup {
+        let setup = MemberConfig {
             id: ids[1],
             cluster_id: first_eight(cluster),
             members: vec![(ids[0], etcd_url.clone()), (ids[1], own_url.clone())],
@@ -74,7 +74,7 @@ impl Mixed {
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a second handle"))
             .stderr(log);
-        Mixed {
+        MixedCluster {
             etcd: command.spawn().expect("etcd starts"),
             etcd_id: ids[0],
             client,
@@ -153,7 +153,7 @@ impl Mixed {
     }
 }
 
-impl Drop for Mixed {
+impl Drop for MixedCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.log());
@@ -164,7 +164,7 @@ impl Drop for Mixed {
 }
 
 fn works_with(program: Program) {
-    let mixed = Mixed::start(program);
+    let mixed = MixedCluster::start(program);
     mixed.ours.wait("for a leader", |state| state.leader != 0);
     mixed.replicates("first");
     mixed.transfer_leadership_to_ours();
@@ -215,7 +215,7 @@ fn raft_endpoints_match_etcd() {
     let id = list[0]["id"].as_u64().expect("an id");
     let (listener, url) = listener();
     let ours = url.replace("http://", "");
-    let setup = Setup {
+    let setup = MemberConfig {
         id,
         cluster_id,
         members: vec![(id, url)],

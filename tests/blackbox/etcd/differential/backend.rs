@@ -21,15 +21,15 @@ use ringd::{
     state::backend::{Export, ExportError, ExportProgress, Import, ImportProgress, Imported, Row, names},
 };
 
-use super::{expect_same, pair::Pair};
+use super::{expect_same, pair::ServerPair};
 use crate::support::{
     block_on, etcd,
     grpc::Channel,
     server::{Program, Server, tool},
 };
 
-/// Buckets, keys and values.
-type Contents = BTreeMap<String, BTreeMap<Vec<u8>, Vec<u8>>>;
+/// The contents of a bbolt database: keys and values by bucket.
+type DatabaseContents = BTreeMap<String, BTreeMap<Vec<u8>, Vec<u8>>>;
 
 fn options() -> pages::Options {
     pages::Options::new(0..64)
@@ -76,10 +76,10 @@ fn import(disk: &mut ThreadDisk, database: &Path, pages: &Path) -> Imported {
     }
 }
 
-fn contents(path: &Path) -> Contents {
+fn contents(path: &Path) -> DatabaseContents {
     let mut source = fs::File::open(path).expect("a database file");
     let file = File::open(&mut source, &path.display().to_string()).unwrap_or_else(|error| panic!("{error}"));
-    let mut contents = Contents::new();
+    let mut contents = DatabaseContents::new();
     let mut buckets = file.cursor(&file.root());
     while let Some(element) = buckets.next(&mut source).expect("a valid file") {
         let Content::Bucket(bucket) = element.content else {
@@ -100,8 +100,8 @@ fn contents(path: &Path) -> Contents {
 }
 
 /// Asserts that two databases are equal, listing every differing key.
-fn expect_same_contents(ours: &Contents, theirs: &Contents) {
-    let of = |contents: &Contents, bucket: &str| contents.get(bucket).cloned().unwrap_or_default();
+fn expect_same_contents(ours: &DatabaseContents, theirs: &DatabaseContents) {
+    let of = |contents: &DatabaseContents, bucket: &str| contents.get(bucket).cloned().unwrap_or_default();
     let buckets = ours
         .keys()
         .chain(theirs.keys())
@@ -154,7 +154,7 @@ fn exported_and_imported_stores_match_etcd() {
     let bell = Doorbell::new("test").expect("a doorbell");
     let mut disk = ThreadDisk::new(DiskOptions::default(), &bell).expect("a disk");
     let (mut pair, revisions, expected) = block_on(async {
-        let mut pair = Pair::start(Program::Ringd).await;
+        let mut pair = ServerPair::start(Program::Ringd).await;
         expect_same(pair.run_random(11, 2_000).await);
         let newest = expect_revision(&pair).await;
         let revisions = [newest, newest - 1, newest - 20, newest / 2, 2];
@@ -213,7 +213,7 @@ fn exported_and_imported_stores_match_etcd() {
     expect_same_contents(&contents(&at("again.db")), &contents(&database(theirs)));
 }
 
-async fn expect_revision(pair: &Pair) -> i64 {
+async fn expect_revision(pair: &ServerPair) -> i64 {
     let [subject, _] = pair.servers();
     let channel = Channel::connect(&subject.address()).await.expect("a connection");
     let range: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("x")).await.expect("a read");
@@ -276,7 +276,7 @@ fn raise_alarm(server: &Server) {
 }
 
 /// Counts the rows of each kind. Every row must decode, and re-encode to the same bytes.
-fn kinds(contents: &Contents) -> Vec<String> {
+fn kinds(contents: &DatabaseContents) -> Vec<String> {
     let mut kinds = BTreeMap::<String, usize>::new();
     for (bucket, pairs) in contents.iter().filter(|(bucket, _)| *bucket != "key") {
         for (key, value) in pairs {

@@ -8,7 +8,7 @@ use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 
 use super::{
     expect_same,
-    pair::Pair,
+    pair::ServerPair,
     requests::{REQUEST_LIMIT, nested_txn},
     watch_stream::{WatchItem, WatchStream},
 };
@@ -29,7 +29,8 @@ fn put_operation(key: String) -> pb::RequestOp {
 
 /// Encodes a txn that is nested too deeply for a recursive encoder.
 fn nested_bytes(depth: usize) -> Bytes {
-    // Written from the end, so that each length is known: tag and length of `success`, then of `request_txn`.
+    // The txn is encoded back to front, so that each length is known: tag and length of `success`, then of
+    // `request_txn`.
     let mut reversed: Vec<u8> = Vec::new();
     for _ in 1..depth {
         for tag in [0x22, 0x12] {
@@ -47,7 +48,7 @@ fn nested_bytes(depth: usize) -> Bytes {
 #[test]
 fn nested_transactions() {
     block_on(async {
-        let mut pair = Pair::start(Program::subject()).await;
+        let mut pair = ServerPair::start(Program::subject()).await;
         for depth in [1, 2, 48, 49, 50, 51, 52, 99, 100, 101, 127, 128, 129, 200] {
             let innermost = pb::TxnRequest {
                 success: vec![put_operation(format!("depth{depth}"))],
@@ -59,7 +60,7 @@ fn nested_transactions() {
                     .await,
             );
         }
-        // Deep enough to overflow the stack of a server with unbounded recursion.
+        // These depths would overflow the stack of a server with unbounded recursion.
         for depth in [1000, 5000, 20_000, 100_000] {
             expect_same(pair.check_bytes(etcd::TXN, nested_bytes(depth)).await);
         }
@@ -72,7 +73,7 @@ fn nested_transactions() {
 #[test]
 fn wide_transactions() {
     block_on(async {
-        let mut pair = Pair::start(Program::subject()).await;
+        let mut pair = ServerPair::start(Program::subject()).await;
         for (outer, inner) in [
             (127, 0),
             (128, 0),
@@ -127,7 +128,7 @@ fn wide_transactions() {
 #[test]
 fn txn_may_put_a_key_inside_its_from_key_delete() {
     block_on(async {
-        let mut pair = Pair::start(Program::subject()).await;
+        let mut pair = ServerPair::start(Program::subject()).await;
         for key in ["a", "b", "c"] {
             expect_same(pair.check(etcd::PUT, &etcd::put(key, "old")).await);
         }
@@ -239,7 +240,7 @@ async fn read_key_state(channel: &Channel) -> (pb::RangeResponse, Vec<Bytes>, u3
 #[test]
 fn oversized_requests() {
     block_on(async {
-        let mut pair = Pair::start(Program::subject()).await;
+        let mut pair = ServerPair::start(Program::subject()).await;
         for size in [
             REQUEST_LIMIT - ENVELOPE * 2,
             REQUEST_LIMIT - ENVELOPE,
@@ -319,7 +320,7 @@ fn malformed_requests() {
         ("a fixed number in place of a flag", b"\x0a\x01k\x2512345678"),
     ];
     block_on(async {
-        let mut pair = Pair::start(Program::subject()).await;
+        let mut pair = ServerPair::start(Program::subject()).await;
         for (name, message) in messages {
             for method in [
                 etcd::PUT,
@@ -358,7 +359,7 @@ fn malformed_frames() {
         ("two messages", two.freeze()),
     ];
     block_on(async {
-        let mut pair = Pair::start(Program::subject()).await;
+        let mut pair = ServerPair::start(Program::subject()).await;
         for (name, frame) in frames {
             if let Err(difference) = pair.check_framed(etcd::PUT, frame).await {
                 panic!("{name}: {difference}");
@@ -371,7 +372,7 @@ fn malformed_frames() {
 #[test]
 fn lease_expiry_matches_etcd() {
     block_on(async {
-        let mut pair = Pair::start(Program::subject()).await;
+        let mut pair = ServerPair::start(Program::subject()).await;
         for (id, ttl) in [(12, 0), (13, -1), (14, i64::MIN), (15, 200), (0, 500)] {
             expect_same(pair.check(etcd::LEASE_GRANT, &pb::LeaseGrantRequest { id, ttl }).await);
         }
@@ -380,7 +381,7 @@ fn lease_expiry_matches_etcd() {
         let shortest = pb::LeaseGrantRequest { id: 10, ttl: 1 };
         expect_same(pair.check(etcd::LEASE_GRANT, &shortest).await);
         pair.wait_for_lease_expiry(10).await;
-        // Long enough for a few requests on a loaded machine.
+        // This lease's TTL is long enough for a few requests on a loaded machine.
         expect_same(
             pair.check(etcd::LEASE_GRANT, &pb::LeaseGrantRequest { id: 11, ttl: 6 })
                 .await,
@@ -424,7 +425,7 @@ fn lease_expiry_matches_etcd() {
 #[test]
 fn hashes_after_compaction() {
     block_on(async {
-        let mut pair = Pair::start(Program::subject()).await;
+        let mut pair = ServerPair::start(Program::subject()).await;
         for round in 0..5 {
             for key in ["a", "b", "c", "d"] {
                 expect_same(pair.check(etcd::PUT, &etcd::put(key, format!("{key}{round}"))).await);
@@ -464,7 +465,7 @@ fn hashes_after_compaction() {
 #[test]
 fn fragmented_watches() {
     block_on(async {
-        let mut pair = Pair::start(Program::subject()).await;
+        let mut pair = ServerPair::start(Program::subject()).await;
         for stream in pair.streams() {
             for (watch_id, fragment) in [(1, false), (2, true)] {
                 let request = pb::WatchCreateRequest {
@@ -515,7 +516,7 @@ fn fragmented_watches() {
 #[test]
 fn progress_waits_for_a_watch_from_the_future() {
     block_on(async {
-        let mut pair = Pair::start(Program::subject()).await;
+        let mut pair = ServerPair::start(Program::subject()).await;
         expect_same(pair.check(etcd::PUT, &etcd::put("k", "2")).await);
         let request = etcd::create_watch(pb::WatchCreateRequest {
             key: "k".into(),
@@ -560,15 +561,15 @@ fn watches_from_compacted_and_future_revisions() {
             stream.wait_for_end(ended).await?;
         }
         stream.wait_for_progress(newest).await?;
-        // Created last, because etcd reports no progress on a stream with such a watch.
+        // This watch is created last, because etcd reports no progress on a stream with a far-future watch.
         stream.create(&watch(4, i64::MAX)).await?;
         stream.receive_for(Duration::from_millis(300)).await?;
         Ok(stream.take_seen().into_values().flatten().collect())
     }
-    /// After five puts and a delete.
+    /// The store's revision after five puts and a delete.
     const NEWEST: i64 = 7;
     block_on(async {
-        let mut pair = Pair::start(Program::subject()).await;
+        let mut pair = ServerPair::start(Program::subject()).await;
         for number in 0..5 {
             expect_same(pair.check(etcd::PUT, &etcd::put("k", format!("{number}"))).await);
         }

@@ -12,15 +12,15 @@ use super::requests::Step;
 use super::responses::{each_range, normalize_all_ties};
 use crate::support::{etcd, grpc::Reply, server::Program};
 
-/// One known difference.
+/// One known difference from etcd 3.7.4.
 struct Exception {
-    /// The change in behaviour that explains it.
+    /// The change in behaviour that explains the difference.
     change: &'static str,
     /// Takes the method, the request and both replies, and rewrites the subject's reply to what 3.7.4 would return.
     explain: fn(&str, &[u8], &mut Reply, &Reply),
 }
 
-/// Found by running 3.5.1 against 3.7.4.
+/// The differences of etcd 3.5.1, found by running it against 3.7.4.
 const SINCE_3_5_1: &[Exception] = &[
     Exception {
         change: "3.7 adds KV.RangeStream",

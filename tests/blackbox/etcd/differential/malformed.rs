@@ -61,7 +61,7 @@ impl Generator {
             0 if !request.is_empty() => request.truncate(self.random.random_range(0..request.len())),
             1 => request.extend((0..self.below(4) + 1).map(|_| self.random.random::<u8>())),
             2 => request.extend([0xf8, 0x7f, 1]),
-            // A field twice, or two messages merged.
+            // Duplicate the request's bytes: a field occurs twice, or two messages are merged.
             3 => request.extend_from_within(..),
             4 if !request.is_empty() => {
                 let index = self.below(request.len());

@@ -53,7 +53,7 @@ impl fmt::Display for Difference {
 }
 
 /// One server and its long-lived streams.
-struct Side {
+struct ServerSession {
     server: Server,
     channel: Channel,
     /// All connections; `channel` rotates through them.
@@ -62,7 +62,7 @@ struct Side {
     watch_streams: Vec<WatchStream>,
 }
 
-impl Side {
+impl ServerSession {
     async fn start(program: Program, flags: &[&str], connections: usize) -> Result<Self, String> {
         let server = Server::start(program, &[&["--unsafe-no-fsync"], flags].concat());
         let (address, mut channels) = (server.address(), VecDeque::new());
@@ -184,23 +184,23 @@ fn sentinel_watch() -> pb::WatchRequest {
 
 /// Alters one of the subject's replies to prove that the comparison detects it. Called with each method and reply until
 /// it returns true.
-pub type Tampering = fn(&str, &mut Reply) -> bool;
+pub type TamperFn = fn(&str, &mut Reply) -> bool;
 
 /// The program under test (the subject) and etcd 3.7.4 (the reference).
-pub struct Pair {
-    subject: Side,
-    reference: Side,
+pub struct ServerPair {
+    subject: ServerSession,
+    reference: ServerSession,
     exceptions: Exceptions,
     /// Number of requests sent.
     number: u64,
     seed: Option<(u64, u64)>,
-    tampering: Option<Tampering>,
+    tampering: Option<TamperFn>,
     loses_event: bool,
-    /// Count per method and outcome, to show what a run covered.
+    /// The number of requests per method and outcome, to show what a run covered.
     tally: BTreeMap<String, u64>,
 }
 
-impl Pair {
+impl ServerPair {
     /// Starts both servers.
     pub async fn start(subject: Program) -> Self {
         Self::start_with(subject, &[], 1).await
@@ -216,8 +216,8 @@ impl Pair {
 
     async fn try_start(subject: Program, flags: &[&str], connections: usize) -> Result<Self, String> {
         Ok(Self {
-            subject: Side::start(subject, flags, connections).await?,
-            reference: Side::start(Program::Reference, &[], 1).await?,
+            subject: ServerSession::start(subject, flags, connections).await?,
+            reference: ServerSession::start(Program::Reference, &[], 1).await?,
             exceptions: Exceptions::of(subject),
             number: 0,
             seed: None,
@@ -233,11 +233,11 @@ impl Pair {
     }
 
     /// Alters one of the subject's replies before the comparison.
-    pub fn tamper(&mut self, tampering: Tampering) {
+    pub fn tamper(&mut self, tampering: TamperFn) {
         self.tampering = Some(tampering);
     }
 
-    /// Count per method and outcome.
+    /// The number of requests per method and outcome.
     pub fn tally(&self) -> &BTreeMap<String, u64> {
         &self.tally
     }

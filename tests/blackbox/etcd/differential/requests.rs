@@ -61,7 +61,7 @@ pub struct Generator {
 }
 
 impl Generator {
-    /// Starts with an empty store.
+    /// Creates a generator that assumes an empty store.
     pub fn new(random: ChaCha8Rng) -> Self {
         Self {
             random,
@@ -72,7 +72,7 @@ impl Generator {
         }
     }
 
-    /// The next step.
+    /// Generates the next random step.
     pub fn step(&mut self) -> Step {
         match self.random.random_range(0..1000) {
             0..260 => call(etcd::PUT, &self.put()),
@@ -242,7 +242,7 @@ impl Generator {
         }
     }
 
-    /// Usually without sorting and filters, which RangeStream rejects.
+    /// A RangeStream request, usually without sorting and filters, which RangeStream rejects.
     pub(super) fn range_for_stream(&mut self) -> pb::RangeRequest {
         let range = self.range();
         if self.one_in(4) {
@@ -378,7 +378,7 @@ impl Generator {
                 let innermost = self.small_txn(0);
                 nested_txn(depth, innermost)
             }
-            // Compares and operations at every level, within the operation limit.
+            // A txn with compares and operations at every level, within the operation limit.
             40 => self.deep_txn(),
             2..8 => self.small_txn(3),
             8..14 => self.kubernetes_txn(),
@@ -386,7 +386,7 @@ impl Generator {
         }
     }
 
-    /// Compares and operations at every level, down either branch.
+    /// A nested txn with compares and operations at every level, down either branch.
     fn deep_txn(&mut self) -> pb::TxnRequest {
         let depth = self.random.random_range(3..52);
         let mut txn = self.small_txn(0);
@@ -416,7 +416,7 @@ impl Generator {
         txn
     }
 
-    /// The maximum number of operations or compares, or one more.
+    /// A txn with the maximum number of operations or compares, or one more.
     fn wide_txn(&mut self) -> pb::TxnRequest {
         let many = MAX_OPERATIONS + self.below(2);
         let puts = |prefix: &'static str| {
@@ -473,7 +473,7 @@ impl Generator {
         let id = self.pick(&LEASES);
         match self.below(12) {
             0..4 => {
-                // Long enough not to expire during a run; short leases have their own test.
+                // The TTLs are long enough not to expire during a run; short leases have their own test.
                 let ttl = self.pick(&[100_000, 1_000_000, 9_000_000_000, 9_000_000_001, i64::MAX]);
                 call(etcd::LEASE_GRANT, &pb::LeaseGrantRequest { ttl, id })
             }
@@ -552,7 +552,7 @@ pub fn call(method: &'static str, request: &impl Message) -> Step {
     }
 }
 
-/// `innermost` inside `depth - 1` transactions that hold nothing else.
+/// Nests `innermost` inside `depth - 1` transactions that hold nothing else.
 pub fn nested_txn(depth: usize, innermost: pb::TxnRequest) -> pb::TxnRequest {
     (1..depth).fold(innermost, |inner, _| pb::TxnRequest {
         success: vec![etcd::operation(pb::request_op::Request::RequestTxn(inner))],

@@ -16,7 +16,7 @@ use crate::support::{
 /// Allowed difference in a lease's remaining TTL, in seconds. The servers grant the lease and are queried at slightly
 /// different times, more so on a loaded machine.
 const TTL_TOLERANCE: u64 = 3;
-/// The tolerance grows by one second per this many granted seconds, since long leases are queried much later.
+/// The TTL tolerance grows by one second per this many granted seconds, since long leases are queried much later.
 const TTL_TOLERANCE_SHARE: u64 = 1000;
 
 /// Replaces no-break spaces by spaces. Go's protobuf picks one of the two for its errors based on the binary's hash, to
@@ -65,7 +65,7 @@ pub fn compare(method: &str, request: &[u8], subject: &Reply, reference: &Reply)
         }),
         etcd::STATUS => same::<pb::StatusResponse>(subject, reference, |response| {
             (response.db_size, response.db_size_in_use) = (0, 0);
-            // Go prints one space or two between fields, as the build has it.
+            // Go prints one space or two between fields, depending on the build.
             response
                 .errors
                 .iter_mut()

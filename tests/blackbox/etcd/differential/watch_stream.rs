@@ -25,13 +25,13 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(30);
 /// An item that a watch received, and that the same watch on the other server must receive too.
 #[derive(Clone, Debug, PartialEq)]
 pub enum WatchItem {
-    /// An event.
+    /// A put or delete event.
     Event(mvccpb::Event),
     /// Cancellation of the watch, with the compact revision and the reason.
     Canceled(i64, String),
 }
 
-/// A watch stream.
+/// A watch stream, and the items that its watches received.
 pub struct WatchStream {
     stream: Stream,
     created: VecDeque<pb::WatchResponse>,

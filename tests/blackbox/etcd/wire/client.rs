@@ -13,7 +13,7 @@ use crate::support::{
     server::Server,
 };
 
-/// Long enough for a loaded machine.
+/// The timeout for a response, long enough for a loaded machine.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait to confirm that no more frames arrive. If the servers disagree, the case is repeated with
 /// `LONG_SILENCE`, since one of them may just have been slow.
@@ -40,12 +40,12 @@ pub enum Action {
 
 /// When the client stops reading.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Until {
-    /// When the last opened stream ends.
+pub enum StopCondition {
+    /// Stop reading when the last opened stream ends.
     End,
-    /// After the silence period.
+    /// Stop reading after the silence period.
     Silence,
-    /// When the last opened stream has ended and the silence period has passed.
+    /// Stop reading when the last opened stream has ended and the silence period has passed.
     SilenceAfterEnd,
 }
 
@@ -53,7 +53,7 @@ pub enum Until {
 pub struct Case {
     name: String,
     actions: Vec<Action>,
-    until: Until,
+    until: StopCondition,
 }
 
 /// A case that ends with its last call.
@@ -61,7 +61,7 @@ pub fn case(name: impl Into<String>, actions: Vec<Action>) -> Case {
     Case {
         name: name.into(),
         actions,
-        until: Until::End,
+        until: StopCondition::End,
     }
 }
 
@@ -70,7 +70,7 @@ pub fn silent(name: impl Into<String>, actions: Vec<Action>) -> Case {
     Case {
         name: name.into(),
         actions,
-        until: Until::Silence,
+        until: StopCondition::Silence,
     }
 }
 
@@ -79,7 +79,7 @@ pub fn silent_after_end(name: impl Into<String>, actions: Vec<Action>) -> Case {
     Case {
         name: name.into(),
         actions,
-        until: Until::SilenceAfterEnd,
+        until: StopCondition::SilenceAfterEnd,
     }
 }
 
@@ -166,7 +166,7 @@ pub fn read_with(name: impl Into<String>, fields: Fields) -> Case {
 
 /// Runs a case and returns one line per observed event.
 fn perform(server: &Server, case: &Case, silence: Duration) -> Vec<String> {
-    let mut listener = Listener {
+    let mut listener = FrameRecorder {
         raw: RawConnection::connect(&server.address()).expect("a connection"),
         seen: Vec::new(),
     };
@@ -183,7 +183,7 @@ fn perform(server: &Server, case: &Case, silence: Duration) -> Vec<String> {
             Action::Data { stream, bytes, end } => raw.data(*stream, bytes, *end),
             Action::Bytes(bytes) => raw.send(bytes),
             Action::AwaitResponse(stream) => {
-                listener.listen(Until::SilenceAfterEnd, silence, *stream);
+                listener.listen(StopCondition::SilenceAfterEnd, silence, *stream);
                 Ok(())
             }
         };
@@ -193,20 +193,20 @@ fn perform(server: &Server, case: &Case, silence: Duration) -> Vec<String> {
 }
 
 /// A connection, and the events observed on it.
-struct Listener {
+struct FrameRecorder {
     raw: RawConnection,
     seen: Vec<String>,
 }
 
-impl Listener {
-    fn listen(&mut self, until: Until, silence: Duration, stream: u32) {
+impl FrameRecorder {
+    fn listen(&mut self, until: StopCondition, silence: Duration, stream: u32) {
         let in_silence = |listener: &mut Self| listener.until_end(Instant::now() + silence, None);
         match until {
-            Until::Silence => drop(in_silence(self)),
-            Until::End | Until::SilenceAfterEnd => {
+            StopCondition::Silence => drop(in_silence(self)),
+            StopCondition::End | StopCondition::SilenceAfterEnd => {
                 match self.until_end(Instant::now() + RESPONSE_TIMEOUT, Some(stream)) {
                     ListenResult::TimedOut => self.seen.push("timed out before the call ended".into()),
-                    ListenResult::StreamEnded if until == Until::SilenceAfterEnd => drop(in_silence(self)),
+                    ListenResult::StreamEnded if until == StopCondition::SilenceAfterEnd => drop(in_silence(self)),
                     ListenResult::StreamEnded | ListenResult::ConnectionClosed => {}
                 }
             }
@@ -295,7 +295,7 @@ pub fn perform_on_both(arguments: &[&str], cases: Vec<Case>) -> Vec<(String, Vec
     let both = |case: Case| {
         let both = |silence| (perform(&subject, &case, silence), perform(&reference, &case, silence));
         let (mut ours, mut theirs) = both(SILENCE);
-        if ours != theirs && case.until == Until::Silence {
+        if ours != theirs && case.until == StopCondition::Silence {
             (ours, theirs) = both(LONG_SILENCE);
         }
         (case.name, ours, theirs)

@@ -22,7 +22,7 @@ fn run(mut command: Command, line: &str, backup: &Path) -> (Option<i32>, String,
     (output.status.code(), printed, names)
 }
 
-/// Their output is compared, too.
+/// Command lines whose output is compared as well.
 const PRINTING: &[&str] = &[
     "--rev 250 hashkv F",
     "--rev=1 -w table hashkv --rev 0xfa F -wjson",

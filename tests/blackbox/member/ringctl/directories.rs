@@ -68,7 +68,7 @@ fn verify_names_the_corrupt_file() {
     flip(&segment, 30_000);
     refuses(&verify, 1, &[text(&segment), "is corrupt at offset"]);
     flip(&segment, 30_000);
-    // The large value is certain to be in use.
+    // Corrupt the large value, whose pages are certain to be in use.
     let page_file = data.join("member/snap/db.ringd");
     let bytes = fs::read(&page_file).expect("the page file");
     flip(&page_file, large_value_offset(&bytes) as u64);
@@ -88,7 +88,7 @@ fn defrag_shrinks_the_page_file_and_keeps_its_data() {
     });
     assert!(server.stop().success());
     server.restart();
-    // Too little for the server to shrink the file by itself.
+    // Delete too little for the server to shrink the page file by itself.
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
         let delete = pb::DeleteRangeRequest {

@@ -2,7 +2,7 @@
 
 use super::{command, expect_same, fill, large_value_offset, refuses, ringctl, text};
 use crate::data_directory::contents;
-use crate::support::exited::Exited;
+use crate::support::exited::ProcessOutput;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, users};
@@ -20,7 +20,7 @@ fn restore(lost: &Server, revision: i64, flags: &[&str]) -> Server {
     let (pages, data) = (page_file(lost), restored.data_directory());
     let before = contents(&lost.data_directory());
     let arguments = ["snapshot", "restore", text(&pages), "--data-dir", text(&data)];
-    let exited = Exited::of(command(&[&arguments, flags].concat()));
+    let exited = ProcessOutput::of(command(&[&arguments, flags].concat()));
     exited.expect(0, &[&format!("recovered revision {revision},")]);
     assert_eq!(contents(&lost.data_directory()), before);
     restored.restart();

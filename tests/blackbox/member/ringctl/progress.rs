@@ -1,4 +1,4 @@
-//! Progress of long operations, which is terminal_output only on a terminal.
+//! The progress of long operations, which is shown only on a terminal.
 
 use super::{backup, command, printed, text};
 use crate::support::pass_through::PassThrough;
@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// A few such syncs make a restore last more than a second.
+/// The delay of each sync: a few of them make a restore last more than a second.
 const SYNC: Duration = Duration::from_millis(300);
 
 fn restore<'a>(backup: &'a Path, data: &'a Path) -> [&'a str; 5] {

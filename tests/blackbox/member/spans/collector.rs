@@ -14,7 +14,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::support::block_on;
 
-/// Stores the spans that it receives. Until it listens, connections are refused.
+/// A collector that stores the spans it receives. Until it listens, connections are refused.
 pub struct Collector {
     socket: Socket,
     received: Arc<Mutex<Vec<ResourceSpans>>>,
@@ -52,7 +52,7 @@ impl Collector {
         address.as_socket().expect("of TCP").to_string()
     }
 
-    /// Everything received so far.
+    /// The spans received so far.
     pub fn received(&self) -> Vec<ResourceSpans> {
         self.received.lock().expect("no panic").clone()
     }

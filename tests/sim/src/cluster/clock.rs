@@ -32,13 +32,13 @@ impl Clock {
         anchor + (local_us.saturating_sub(reading) * NOMINAL_RATE).div_ceil(self.rate)
     }
 
-    /// From `true_us` on, runs fast or slow by `by` parts per million.
+    /// From `true_us` on, makes the clock run fast or slow by `by` parts per million.
     pub fn drift(&mut self, true_us: u64, by: i64) {
         self.anchor_us = (true_us, self.at(true_us));
         self.rate = NOMINAL_RATE.saturating_add_signed(by);
     }
 
-    /// Jumps forward.
+    /// Moves the clock forward by `by_us`.
     pub fn jump(&mut self, true_us: u64, by_us: u64) {
         self.anchor_us = (true_us, self.at(true_us) + by_us);
     }

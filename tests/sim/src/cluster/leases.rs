@@ -27,18 +27,18 @@ struct Lease {
 
 /// A lease revocation proposed by a member.
 #[derive(Debug)]
-struct Expiry {
+struct ProposedExpiry {
     proposed: Clocks,
     ttl_s: i64,
     /// The sequence number of the expired grant.
     grant: u64,
 }
 
-/// All tracked leases.
+/// The grant, renewal and revocation times of all leases.
 #[derive(Debug, Default)]
 pub struct LeaseTimes {
     leases: BTreeMap<i64, Lease>,
-    expiries: BTreeMap<i64, Expiry>,
+    expiries: BTreeMap<i64, ProposedExpiry>,
     grants: u64,
     /// When members proposed revocations, by request ID.
     proposed: BTreeMap<u64, Clocks>,
@@ -91,7 +91,7 @@ impl LeaseTimes {
         self.proposed.entry(request).or_insert(clocks);
     }
 
-    /// A client's revocation was applied.
+    /// Records that a client's lease revocation was applied.
     pub fn revoked(&mut self, id: i64) {
         self.leases.remove(&id);
         self.expiries.remove(&id);
@@ -110,7 +110,7 @@ impl LeaseTimes {
                 lease.ttl_s, lease.since
             ));
         }
-        let expiry = Expiry {
+        let expiry = ProposedExpiry {
             proposed,
             ttl_s: lease.ttl_s,
             grant: lease.grant,

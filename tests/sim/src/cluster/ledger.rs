@@ -25,7 +25,7 @@ pub enum LeaseEvent {
         id: i64,
         request: u64,
     },
-    /// Revoked by a client or, if `own`, by a member because it expired.
+    /// The lease was revoked by a client or, if `own`, by a member because it expired.
     Revoked {
         id: i64,
         request: u64,
@@ -34,7 +34,7 @@ pub enum LeaseEvent {
 }
 
 #[derive(Default)]
-pub struct Ledger {
+pub struct AppliedLog {
     entries: Vec<AppliedEntry>,
     /// Client requests by ID.
     requests: BTreeMap<u64, Op>,
@@ -47,18 +47,18 @@ pub fn request_id(request: &InternalRaftRequest) -> u64 {
     request.header.as_ref().map_or(0, |header| header.id)
 }
 
-impl Ledger {
+impl AppliedLog {
     /// Registers a client's request.
     pub fn register(&mut self, id: u64, op: Op) {
         self.requests.insert(id, op);
     }
 
-    /// The state after the last entry.
+    /// The model state after the last applied entry.
     pub fn model(&self) -> &Model {
         &self.model
     }
 
-    /// Entries that some member applied.
+    /// The number of entries that some member applied.
     pub fn applied(&self) -> u64 {
         self.entries.len() as u64
     }
@@ -68,7 +68,7 @@ impl Ledger {
         self.answers.get(&id)
     }
 
-    /// A client's request.
+    /// The client request with this ID.
     pub fn op(&self, id: u64) -> Option<&Op> {
         self.requests.get(&id)
     }
@@ -115,7 +115,7 @@ impl Ledger {
     fn apply_to_model(&mut self, request: &InternalRaftRequest) -> Result<Option<LeaseEvent>, String> {
         let id = request_id(request);
         let Some(op) = self.requests.get(&id) else {
-            // Proposed by a member, not a client.
+            // The request was proposed by a member, not a client.
             let Some(revoke) = &request.lease_revoke else {
                 return Ok(None);
             };

@@ -13,7 +13,7 @@ const STEPS_MAX: usize = 4_000_000;
 
 /// A client's request.
 #[derive(Clone, Debug)]
-pub enum Input {
+pub enum OperationInput {
     /// A request that goes through the log.
     Write(Op),
     /// A linearizable read of `[key, end)`, or of the single key if `end` is `None`.
@@ -22,7 +22,7 @@ pub enum Input {
 
 /// The response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
+pub enum OperationOutput {
     /// The response to a write.
     Written {
         /// The store's revision after the write.
@@ -45,32 +45,32 @@ pub enum Output {
 /// One operation in the history. Times are sequence numbers of a global event order.
 #[derive(Clone, Debug)]
 pub struct Operation {
-    pub input: Input,
+    pub input: OperationInput,
     /// The time of invocation.
     pub called: u64,
     /// The time and content of the response; `None` if the outcome is unknown.
-    pub returned: Option<(u64, Output)>,
+    pub returned: Option<(u64, OperationOutput)>,
 }
 
-/// Checks a history.
+/// Checks that the history of `operations` is linearizable.
 pub fn check(operations: &[Operation], model: &Model) -> Result<(), String> {
-    Search::new(operations, model).run()
+    LinearizationSearch::new(operations, model).run()
 }
 
 /// A node in the doubly linked list of calls and returns. Unlinked nodes keep their links for backtracking.
 #[derive(Clone, Copy)]
-struct Event {
+struct HistoryEvent {
     operation: usize,
     is_call: bool,
     previous: usize,
     next: usize,
 }
 
-struct Search<'a> {
+struct LinearizationSearch<'a> {
     operations: &'a [Operation],
     model: &'a Model,
-    /// The first and last elements are sentinels.
-    events: Vec<Event>,
+    /// The linked list of calls and returns. The first and last elements are sentinels.
+    events: Vec<HistoryEvent>,
     /// For each operation, the indexes of its call and return events.
     positions: Vec<(usize, Option<usize>)>,
     /// A bitset of the linearized operations.
@@ -83,8 +83,8 @@ struct Search<'a> {
     deepest: (usize, Option<usize>),
 }
 
-impl<'a> Search<'a> {
-    fn new(operations: &'a [Operation], model: &'a Model) -> Search<'a> {
+impl<'a> LinearizationSearch<'a> {
+    fn new(operations: &'a [Operation], model: &'a Model) -> LinearizationSearch<'a> {
         let mut moments = Vec::new();
         for (number, operation) in operations.iter().enumerate() {
             moments.push((operation.called, number, true));
@@ -93,13 +93,13 @@ impl<'a> Search<'a> {
         moments.sort_unstable();
         let end = (u64::MAX, usize::MAX, false);
         let events = [end].into_iter().chain(moments).chain([end]).enumerate();
-        let events = events.map(|(position, (_, operation, is_call))| Event {
+        let events = events.map(|(position, (_, operation, is_call))| HistoryEvent {
             operation,
             is_call,
             previous: position.saturating_sub(1),
             next: position + 1,
         });
-        let mut search = Search {
+        let mut search = LinearizationSearch {
             operations,
             model,
             events: events.collect(),
@@ -181,7 +181,7 @@ impl<'a> Search<'a> {
         self.revision = revision;
         let (call, returned) = self.positions[operation];
         for position in [Some(call), returned].into_iter().flatten() {
-            let Event { previous, next, .. } = self.events[position];
+            let HistoryEvent { previous, next, .. } = self.events[position];
             self.events[previous].next = next;
             self.events[next].previous = previous;
         }
@@ -193,7 +193,7 @@ impl<'a> Search<'a> {
         self.revision = revision;
         let (call, returned) = self.positions[operation];
         for position in [returned, Some(call)].into_iter().flatten() {
-            let Event { previous, next, .. } = self.events[position];
+            let HistoryEvent { previous, next, .. } = self.events[position];
             self.events[previous].next = position;
             self.events[next].previous = position;
         }
@@ -203,16 +203,16 @@ impl<'a> Search<'a> {
     fn fits(&self, operation: usize) -> Option<i64> {
         let Operation { input, returned, .. } = &self.operations[operation];
         match (input, returned.as_ref().map(|(_, output)| output)) {
-            (Input::Read { key, end }, Some(Output::Found { revision, rows })) => {
+            (OperationInput::Read { key, end }, Some(OperationOutput::Found { revision, rows })) => {
                 (*revision == self.revision && *rows == self.alive(key, end.as_deref())).then_some(self.revision)
             }
-            (Input::Read { .. }, _) => None,
-            (Input::Write(_), Some(Output::Written { is_ok: false, .. })) => Some(self.revision),
-            (Input::Write(op), output) => self.write_fits(op, output),
+            (OperationInput::Read { .. }, _) => None,
+            (OperationInput::Write(_), Some(OperationOutput::Written { is_ok: false, .. })) => Some(self.revision),
+            (OperationInput::Write(op), output) => self.write_fits(op, output),
         }
     }
 
-    fn write_fits(&self, op: &Op, output: Option<&Output>) -> Option<i64> {
+    fn write_fits(&self, op: &Op, output: Option<&OperationOutput>) -> Option<i64> {
         let (effect, detail) = self.effect(op);
         let mut written = self.model.events_after(self.revision).iter();
         let revision = self.revision + i64::from(!effect.is_empty());
@@ -225,7 +225,7 @@ impl<'a> Search<'a> {
             return None;
         }
         match output {
-            Some(Output::Written {
+            Some(OperationOutput::Written {
                 revision: output_revision,
                 detail: output_detail,
                 ..
@@ -242,9 +242,9 @@ impl<'a> Search<'a> {
     }
 
     /// A request's effects in the current state, and the `detail` of its response.
-    fn effect<'o>(&self, op: &'o Op) -> (Vec<Effect<'o>>, i64) {
+    fn effect<'o>(&self, op: &'o Op) -> (Vec<WriteEffect<'o>>, i64) {
         match op {
-            Op::Put(put) => (vec![Effect::Put(put)], 0),
+            Op::Put(put) => (vec![WriteEffect::Put(put)], 0),
             Op::Delete { key, end } => {
                 let deletions = self.deletions(key, end.as_deref());
                 let count = deletions.len() as i64;
@@ -270,32 +270,32 @@ impl<'a> Search<'a> {
                 let keys = self.model.range("", Some("~"), self.revision).into_iter();
                 let records = keys.filter_map(|revision| self.model.record(revision));
                 let leased = records.filter(|record| record.lease == *id);
-                (leased.map(|record| Effect::Delete(record.key.clone())).collect(), 0)
+                (leased.map(|record| WriteEffect::Delete(record.key.clone())).collect(), 0)
             }
             _ => (Vec::new(), 0),
         }
     }
 
-    fn deletions<'o>(&self, key: &str, end: Option<&str>) -> Vec<Effect<'o>> {
+    fn deletions<'o>(&self, key: &str, end: Option<&str>) -> Vec<WriteEffect<'o>> {
         let found = self.model.range(key, end, self.revision).into_iter();
         let records = found.filter_map(|revision| self.model.record(revision));
-        records.map(|record| Effect::Delete(record.key.clone())).collect()
+        records.map(|record| WriteEffect::Delete(record.key.clone())).collect()
     }
 }
 
 /// One record that a request writes.
-enum Effect<'o> {
+enum WriteEffect<'o> {
     Put(&'o Put),
     Delete(String),
 }
 
-impl Effect<'_> {
+impl WriteEffect<'_> {
     fn is(&self, record: &Record) -> bool {
         match self {
-            Effect::Put(put) => {
+            WriteEffect::Put(put) => {
                 !record.tombstone && record.key == put.key && record.value == put.value && record.lease == put.lease
             }
-            Effect::Delete(key) => record.tombstone && record.key == *key,
+            WriteEffect::Delete(key) => record.tombstone && record.key == *key,
         }
     }
 }
@@ -313,13 +313,13 @@ mod tests {
     }
 
     fn wrote(value: &str, called: u64, returned: u64, revision: i64) -> Operation {
-        let output = Output::Written {
+        let output = OperationOutput::Written {
             revision,
             is_ok: true,
             detail: 0,
         };
         Operation {
-            input: Input::Write(put(value)),
+            input: OperationInput::Write(put(value)),
             called,
             returned: Some((returned, output)),
         }
@@ -327,7 +327,7 @@ mod tests {
 
     fn unknown(value: &str, called: u64) -> Operation {
         Operation {
-            input: Input::Write(put(value)),
+            input: OperationInput::Write(put(value)),
             called,
             returned: None,
         }
@@ -336,12 +336,12 @@ mod tests {
     fn read(called: u64, returned: u64, revision: i64) -> Operation {
         let rows = if revision > 1 { vec![revision] } else { Vec::new() };
         Operation {
-            input: Input::Read {
+            input: OperationInput::Read {
                 key: "a".into(),
                 end: None,
             },
             called,
-            returned: Some((returned, Output::Found { revision, rows })),
+            returned: Some((returned, OperationOutput::Found { revision, rows })),
         }
     }
 

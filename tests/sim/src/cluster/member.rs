@@ -1,13 +1,13 @@
 //! One member of a simulated cluster: the production log core with its own disk, clock and watches.
 
 use super::clock::Clock;
-use crate::load::Profile;
+use crate::load::WorkloadProfile;
 use crate::member::{CLUSTER_ID, draw};
 use crate::memory::MemoryChecker;
 use crate::reads::SlowReads;
 use crate::report;
 use crate::startup::SimulatedClock;
-use crate::swarm::Swarm;
+use crate::swarm::SwarmConfig;
 use crate::watchers::Watchers;
 use raft::eraftpb::Message;
 use ringd::consensus::replica::Identity;
@@ -28,9 +28,9 @@ use std::time::Duration;
 /// A member, across all of its lifetimes.
 pub struct Member {
     pub id: u64,
-    /// The disk runs on true time.
+    /// The member's disk, which runs on true time.
     pub disk: FaultyDisk,
-    /// `None` while the member is down.
+    /// The log core; `None` while the member is down.
     pub core: Option<LogCore>,
     boot: Boot,
     /// The number of startups so far.
@@ -60,28 +60,28 @@ pub struct Member {
     pub deadlines: BTreeMap<i64, Duration>,
     /// The member was removed from the cluster and has exited.
     pub is_gone: bool,
-    /// Only one snapshot is received at a time.
+    /// Whether a snapshot is being received. Only one is received at a time.
     pub is_receiving: bool,
     /// The log core's decision about the received snapshot.
     pub decision: Option<Result<SnapshotDecision, String>>,
     /// Whether a disk fault was injected.
     pub is_disk_failing: bool,
-    /// In a swarm run.
+    /// The memory checker, present in swarm runs only.
     pub memory: Option<MemoryChecker>,
 }
 
-/// The output of one turn.
-pub struct Turn {
+/// The output of one turn of a member's log core.
+pub struct TurnOutput {
     pub replies: Vec<Reply>,
     pub messages: Vec<Message>,
     /// Snapshots to send.
     pub snapshots: Vec<(Message, Root)>,
-    /// Set if the log core stopped.
+    /// The fatal condition that stopped the log core, if any.
     pub end: Option<Fatal>,
 }
 
 /// A disk fault that interrupts a startup.
-pub struct Interruption {
+pub struct StartupFault {
     /// The kind of operation that starts to fail.
     pub operation: &'static str,
     /// How many operations of that kind succeed first.
@@ -104,8 +104,8 @@ pub fn member_record(id: u64) -> MemberRecord {
 
 /// The configuration shared by all members of a run.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    pub profile: Profile,
+pub struct ClusterConfig {
+    pub profile: WorkloadProfile,
     /// `--snapshot-catchup-entries`.
     pub catchup_entries: u64,
     /// The entry bytes after which a checkpoint is due.
@@ -118,12 +118,12 @@ pub struct Plan {
     /// The canary for the watch checks.
     pub watch_canary: report::Canary,
     /// In a swarm run, the configuration that overrides the sizes above.
-    pub swarm: Option<Swarm>,
+    pub swarm: Option<SwarmConfig>,
 }
 
 impl Member {
     /// Creates a member that has never run. `founders` are the initial members, or empty for a member that joins later.
-    pub fn new(id: u64, founders: &[u64], plan: &Plan, random: &mut Random) -> Member {
+    pub fn new(id: u64, founders: &[u64], plan: &ClusterConfig, random: &mut Random) -> Member {
         let mut boot = draw(random, plan.profile.value_bytes_max);
         boot.replica.identity = Some(Identity {
             cluster_id: CLUSTER_ID,
@@ -169,7 +169,7 @@ impl Member {
             is_receiving: false,
             decision: None,
             is_disk_failing: false,
-            memory: plan.swarm.as_ref().map(Swarm::memory_checker),
+            memory: plan.swarm.as_ref().map(SwarmConfig::memory_checker),
         }
     }
 
@@ -232,7 +232,7 @@ impl Member {
     }
 
     /// Starts the member with a disk fault, and crashes it during or right after startup.
-    pub fn start_interrupted(&mut self, true_us: u64, interruption: &Interruption) {
+    pub fn start_interrupted(&mut self, true_us: u64, interruption: &StartupFault) {
         self.disk.add_fault(Fault {
             operation: interruption.operation,
             path: String::new(),
@@ -276,7 +276,7 @@ impl Member {
     }
 
     /// One turn of the log core, in the same order as in the server.
-    pub fn turn(&mut self, true_us: u64) -> Turn {
+    pub fn turn(&mut self, true_us: u64) -> TurnOutput {
         let now = self.now(true_us);
         self.disk.set_now(true_us);
         let core = self.core.as_mut().expect("the member is up");
@@ -317,7 +317,7 @@ impl Member {
             .true_time_at(self.started_us + core.deadline().as_micros() as u64);
         let next = self.disk.next_due().unwrap_or(deadline).min(deadline);
         self.wake_us = if busy { true_us + 20 } else { next.max(true_us + 20) };
-        Turn {
+        TurnOutput {
             replies,
             messages,
             snapshots,

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 /// The network's latency and fault rates.
 #[derive(Clone, Debug)]
-pub struct Conditions {
+pub struct NetworkConditions {
     /// The usual latency, in microseconds.
     pub delay_us: Range<u64>,
     /// Messages lost, per thousand.
@@ -21,10 +21,10 @@ pub struct Conditions {
     pub late: u64,
 }
 
-impl Conditions {
+impl NetworkConditions {
     /// Low latency and no faults.
-    pub fn healthy() -> Conditions {
-        Conditions {
+    pub fn healthy() -> NetworkConditions {
+        NetworkConditions {
             delay_us: 50..400,
             lost: 0,
             repeated: 0,
@@ -32,9 +32,9 @@ impl Conditions {
         }
     }
 
-    pub fn draw(random: &mut Random) -> Conditions {
+    pub fn draw(random: &mut Random) -> NetworkConditions {
         let delays = [50..400, 100..5_000, 5_000..40_000, 1_000..150_000];
-        Conditions {
+        NetworkConditions {
             delay_us: delays[random.below(4) as usize].clone(),
             lost: [0, 0, 10, 100, 300][random.below(5) as usize],
             repeated: [0, 20, 200][random.below(3) as usize],
@@ -44,10 +44,10 @@ impl Conditions {
 }
 
 pub struct Network {
-    conditions: Conditions,
+    conditions: NetworkConditions,
     /// Blocked directions, as (from, to).
     cut: BTreeSet<(u64, u64)>,
-    /// Keyed by arrival time and a random tiebreaker.
+    /// Messages in flight, keyed by arrival time and a random tiebreaker.
     in_flight: BTreeMap<(u64, u64), Message>,
     random: Random,
     /// Messages lost.
@@ -60,7 +60,7 @@ impl Network {
     /// Creates a healthy network.
     pub fn new(seed: u64) -> Network {
         Network {
-            conditions: Conditions::healthy(),
+            conditions: NetworkConditions::healthy(),
             cut: BTreeSet::new(),
             in_flight: BTreeMap::new(),
             random: Random::new(seed),
@@ -69,11 +69,11 @@ impl Network {
         }
     }
 
-    pub fn set_conditions(&mut self, conditions: Conditions) {
+    pub fn set_conditions(&mut self, conditions: NetworkConditions) {
         self.conditions = conditions;
     }
 
-    /// Blocks one direction.
+    /// Blocks the messages from `from` to `to`.
     pub fn cut(&mut self, from: u64, to: u64) {
         self.cut.insert((from, to));
     }

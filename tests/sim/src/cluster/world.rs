@@ -7,16 +7,16 @@ pub(super) mod nemesis;
 pub(super) mod snapshots;
 
 use super::leases::{Clocks, LeaseTimes};
-use super::ledger::{LeaseEvent, Ledger, request_id};
+use super::ledger::{LeaseEvent, AppliedLog, request_id};
 use super::linearizability::Operation;
-use super::member::{Interruption, Member, Plan};
+use super::member::{StartupFault, Member, ClusterConfig};
 use super::network::Network;
 use super::{Canary, Failure, Report};
-use crate::load::Profile;
+use crate::load::WorkloadProfile;
 use crate::model::Op;
 use crate::observe::check_lagging_member;
 use crate::report;
-use crate::swarm::Swarm;
+use crate::swarm::SwarmConfig;
 use clients::Client;
 use nemesis::Nemesis;
 use prost::Message as _;
@@ -26,7 +26,7 @@ use ringd::log_core::core::Fatal;
 use ringd::log_core::mailbox::messages::MemberChange;
 use ringd::peers::messages::FromPeers;
 use ringd::proto::etcdserverpb::InternalRaftRequest;
-use snapshots::Transfer;
+use snapshots::SnapshotTransfer;
 use std::collections::BTreeMap;
 
 const CLIENTS: u64 = 5;
@@ -38,20 +38,20 @@ const SWARM_BYTES_MAX: u64 = 16 << 20;
 pub struct World {
     pub(super) canary: Canary,
     pub(super) random: Random,
-    pub(super) plan: Plan,
+    pub(super) plan: ClusterConfig,
     /// True time, in microseconds.
     pub(super) now_us: u64,
     pub(super) members: BTreeMap<u64, Member>,
     pub(super) network: Network,
     /// Snapshot transfers in progress.
-    pub(super) transfers: Vec<Transfer>,
+    pub(super) transfers: Vec<SnapshotTransfer>,
     pub(super) nemesis: Nemesis,
     pub(super) clients: Vec<Client>,
     /// Clients pause for less than this between two requests.
     pub(super) pause_us: u64,
     /// Whether clients send new requests.
     pub(super) is_load_running: bool,
-    pub(super) ledger: Ledger,
+    pub(super) ledger: AppliedLog,
     pub(super) history: Vec<Operation>,
     pub(super) moments: u64,
     pub(super) tokens: u64,
@@ -72,10 +72,10 @@ pub fn run(seed: u64, canary: Canary) -> Result<Report, Failure> {
 
 /// Runs a seed that also selects the memory budget and request sizes.
 pub fn run_swarm(seed: u64) -> Result<Report, Failure> {
-    run_with(seed, Canary::None, Some(Swarm::draw(seed, SWARM_BYTES_MAX)))
+    run_with(seed, Canary::None, Some(SwarmConfig::draw(seed, SWARM_BYTES_MAX)))
 }
 
-fn run_with(seed: u64, canary: Canary, swarm: Option<Swarm>) -> Result<Report, Failure> {
+fn run_with(seed: u64, canary: Canary, swarm: Option<SwarmConfig>) -> Result<Report, Failure> {
     let mut world = World::new(seed, canary, swarm);
     let result = world.run();
     let seconds = world.now_us as f64 / 1e6;
@@ -95,16 +95,16 @@ fn run_with(seed: u64, canary: Canary, swarm: Option<Swarm>) -> Result<Report, F
 }
 
 impl World {
-    fn new(seed: u64, canary: Canary, swarm: Option<Swarm>) -> World {
+    fn new(seed: u64, canary: Canary, swarm: Option<SwarmConfig>) -> World {
         let mut random = Random::new(seed);
-        let mut profile = Profile::draw(&mut random);
+        let mut profile = WorkloadProfile::draw(&mut random);
         profile.keys = profile.keys.min(30);
         profile.value_bytes_max = profile.value_bytes_max.min(3_000);
         let watch_canary = match canary {
             Canary::DroppedEvent => report::Canary::DroppedEvent,
             _ => report::Canary::None,
         };
-        let plan = Plan {
+        let plan = ClusterConfig {
             profile: swarm.map_or(profile, |swarm| swarm.profile),
             catchup_entries: [5, 5, 50, 1_000_000][random.below(4) as usize],
             checkpoint_at: [2 << 10, 16 << 10, 256 << 10, 32 << 20][random.below(4) as usize],
@@ -135,7 +135,7 @@ impl World {
             now_us: 0,
             members,
             is_load_running: true,
-            ledger: Ledger::default(),
+            ledger: AppliedLog::default(),
             history: Vec::new(),
             moments: 0,
             tokens: 0,
@@ -233,7 +233,7 @@ impl World {
         checked.map_err(|reason| format!("member {id} after startup: {reason}"))
     }
 
-    fn draw_interruption(&mut self) -> Interruption {
+    fn draw_interruption(&mut self) -> StartupFault {
         let operations = [
             "write",
             "sync",
@@ -244,7 +244,7 @@ impl World {
             "close",
             "truncate",
         ];
-        Interruption {
+        StartupFault {
             operation: operations[self.random.below(operations.len() as u64) as usize],
             skip: self.random.below(10),
             seed: self.random.bits(),
@@ -260,7 +260,7 @@ impl World {
         let times = wakes
             .chain(clients)
             .chain(self.network.next_due())
-            .chain(self.transfers.iter().map(Transfer::next_us))
+            .chain(self.transfers.iter().map(SnapshotTransfer::next_us))
             .chain([self.nemesis.next_us()]);
         let next = times.min().expect("the nemesis never sleeps");
         self.now_us = self.now_us.max(next);
@@ -315,7 +315,7 @@ impl World {
         let lifetime = self.members[&id].lifetimes;
         for (message, root) in turn.snapshots {
             self.report.snapshots += 1;
-            self.transfers.push(Transfer::new(message, root, lifetime, self.now_us));
+            self.transfers.push(SnapshotTransfer::new(message, root, lifetime, self.now_us));
         }
         for message in turn.messages {
             let to = message.to;
@@ -388,7 +388,7 @@ impl World {
     }
 
     /// The member's next unobserved applied entry, up to `applied`. The inner `None` is an entry that is no longer in
-    /// the member's memory and that the ledger already has.
+    /// the member's memory and that the `AppliedLog` already has.
     fn next_applied(&mut self, id: u64, applied: u64) -> Result<Option<Option<Entry>>, String> {
         let member = self.members.get_mut(&id).expect("the member exists");
         if member.applied >= applied {

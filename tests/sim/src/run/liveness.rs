@@ -10,7 +10,7 @@ use ringd::log_core::core::LogCore;
 use ringd::log_core::mailbox::messages::Request;
 use std::time::Duration;
 
-/// Turns for a background job, however much data it handles.
+/// The most turns that a background job may take, however much data it handles.
 const JOB_TURNS: u32 = 20_000;
 /// The value size of the puts that fill a disk.
 const FILL_BYTES: usize = 100 << 10;

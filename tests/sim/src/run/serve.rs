@@ -2,9 +2,9 @@
 
 use crate::load::{SHORT_LEASES, SHORT_TTL_S, range_request, request};
 use crate::model::{Op, Response};
-use crate::observe::{Reader, check_view, published};
+use crate::observe::{RecordReader, check_view, published};
 use crate::report::Canary;
-use crate::run::{Run, Status};
+use crate::run::{Run, MemberStatus};
 use bytes::Bytes;
 use prost::Message;
 use ringd::io::disk::Disk;
@@ -170,7 +170,7 @@ impl Run {
     }
 
     /// One turn of the log core, of the serve core, and of the clock.
-    pub(crate) fn turn(&mut self, core: &mut LogCore) -> Result<Status, String> {
+    pub(crate) fn turn(&mut self, core: &mut LogCore) -> Result<MemberStatus, String> {
         // Runs on other threads also hold epoch guards, which would keep this run's old views and their pages alive.
         core.state().index().wait_for_guards();
         let now = self.now();
@@ -207,13 +207,13 @@ impl Run {
                 return self.fatal_error(core, error.to_string());
             }
         }
-        Ok(Status::Running)
+        Ok(MemberStatus::Running)
     }
 
     /// The serve core's other work: watches and reads.
     fn serve(&mut self, core: &LogCore) -> Result<(), String> {
         if self.canary == Canary::AnswerBeforePersist {
-            // With this canary the model is ahead of the visible state.
+            // With the `AnswerBeforePersist` canary the model is ahead of the visible state.
             return Ok(());
         }
         let now = self.now();
@@ -229,7 +229,7 @@ impl Run {
     }
 
     /// Handles a fatal error, which is only acceptable after an injected I/O error.
-    fn fatal_error(&mut self, core: &mut LogCore, error: String) -> Result<Status, String> {
+    fn fatal_error(&mut self, core: &mut LogCore, error: String) -> Result<MemberStatus, String> {
         if !self.errors_injected {
             return Err(format!("unexpected fatal error: {error}"));
         }
@@ -240,7 +240,7 @@ impl Run {
                 self.dropped(token, reason)?;
             }
         }
-        Ok(Status::Failed)
+        Ok(MemberStatus::Failed)
     }
 
     fn replied(&mut self, reply: Reply) -> Result<(), String> {
@@ -347,7 +347,7 @@ impl Run {
     fn check_previous(&self, actual: &Response, view: &View) -> Result<(), String> {
         let readable = actual.previous.filter(|previous| view.compact_revision < previous.main);
         if let Some(previous) = readable {
-            let stored = Reader::new(&self.disk).record(view, previous)?;
+            let stored = RecordReader::new(&self.disk).record(view, previous)?;
             let expected = self.model.record(previous).map(|record| record.stored());
             if expected.as_deref() != Some(&stored[..]) {
                 return Err(format!("the previous record {previous:?} is not what was put"));
@@ -368,7 +368,7 @@ impl Run {
             if gone.is_empty() {
                 break;
             }
-            let records = Reader::new(&self.disk).records_after(&published(core), self.model.revision())?;
+            let records = RecordReader::new(&self.disk).records_after(&published(core), self.model.revision())?;
             let key = records
                 .first()
                 .and_then(|(_, _, stored)| crate::observe::key_of(stored));
@@ -390,7 +390,7 @@ impl Run {
         self.model.leases().contains_key(&id) && !core.state().lessor().contains(id) && !revoking(&self.in_flight, id)
     }
 
-    /// A linearizable read of everything.
+    /// Checks a linearizable read of all keys against the model.
     fn read(&mut self, core: &LogCore) -> Result<(), String> {
         let newest = published(core);
         let view = match &self.earlier {

@@ -5,7 +5,7 @@ use crate::load::LONG_TTL_S;
 use crate::model::Op;
 use crate::report::Canary;
 use crate::run::serve::is_full;
-use crate::run::{Run, Status};
+use crate::run::{Run, MemberStatus};
 use ringd::log_core::core::LogCore;
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ impl Run {
                 return Ok(());
             }
             self.renew(core)?;
-            if self.turn(core)? == Status::Failed {
+            if self.turn(core)? == MemberStatus::Failed {
                 return Err("fatal error after faults had stopped".to_string());
             }
             overdue += u32::from(self.leases.overdue(self.now()).is_some());
@@ -160,7 +160,7 @@ impl Run {
         ))
     }
 
-    /// Shuts down cleanly, and checks that the page store then holds everything.
+    /// Shuts down cleanly, and checks that the page store then holds the entire state.
     pub(crate) fn finish(&mut self, core: &mut LogCore) -> Result<(), String> {
         for _ in 0..SETTLE_TURNS {
             if core.finish_shutdown() {

@@ -1,7 +1,7 @@
 //! Simulated clients. Each sends one request at a time to some member, with a timeout.
 
 use crate::cluster::leases::Clocks;
-use crate::cluster::linearizability::{Input, Operation, Output};
+use crate::cluster::linearizability::{OperationInput, Operation, OperationOutput};
 use crate::cluster::{Canary, World};
 use crate::load::{LONG_TTL_S, SHORT_LEASES, request};
 use crate::model::Op;
@@ -29,7 +29,7 @@ struct PendingRequest {
 }
 
 enum RequestKind {
-    /// An index into the history.
+    /// A read or write, by its index in the history.
     Operation(usize),
     Renewal {
         id: i64,
@@ -89,7 +89,7 @@ impl World {
     pub(in crate::cluster) fn record_expiry(&mut self, id: i64) {
         let called = self.moment();
         self.history.push(Operation {
-            input: Input::Write(Op::Revoke { id }),
+            input: OperationInput::Write(Op::Revoke { id }),
             called,
             returned: None,
         });
@@ -179,16 +179,16 @@ impl World {
             quota_bytes: 1,
         };
         self.history.push(Operation {
-            input: Input::Write(op.clone()),
+            input: OperationInput::Write(op.clone()),
             called,
             returned: None,
         });
         let number = self.history.len() - 1;
         // A put without a lease cannot fail.
         if self.canary == Canary::AnswerBeforeCommit && matches!(&op, Op::Put(put) if put.lease == 0) {
-            // Acknowledged when it is sent.
+            // The canary acknowledges the put as soon as it is sent.
             let returned = self.moment();
-            self.history[number].returned = Some((returned, Output::Done));
+            self.history[number].returned = Some((returned, OperationOutput::Done));
         }
         if matches!(op, Op::Grant { .. }) {
             self.grant_times.insert(token, clocks);
@@ -207,13 +207,13 @@ impl World {
             .then(|| format!("key{:04}", first + 1 + self.random.below(keys)));
         let key = self.plan.profile.key_at(first);
         self.history.push(Operation {
-            input: Input::Read { key, end },
+            input: OperationInput::Read { key, end },
             called,
             returned: None,
         });
         let number = self.history.len() - 1;
         if self.canary == Canary::StaleRead {
-            // Skip ReadIndex.
+            // The `StaleRead` canary skips ReadIndex.
             return self.read_for(number, member);
         }
         let token = self.next_token();
@@ -287,7 +287,7 @@ impl World {
 
     /// Performs a linearizable read's range and records the result.
     fn read_for(&mut self, number: usize, member: u64) {
-        let Input::Read { key, end } = self.history[number].input.clone() else {
+        let OperationInput::Read { key, end } = self.history[number].input.clone() else {
             unreachable!("operation {number} is not a read");
         };
         let Some(core) = self.members[&member].core.as_ref() else {
@@ -299,7 +299,7 @@ impl World {
         let revision = view.revision;
         self.report.reads += 1;
         let moment = self.moment();
-        self.history[number].returned = Some((moment, Output::Found { revision, rows }));
+        self.history[number].returned = Some((moment, OperationOutput::Found { revision, rows }));
     }
 
     /// Handles a member's reply.
@@ -376,7 +376,7 @@ impl World {
     }
 
     /// Checks a response against the model.
-    fn check_response(&self, token: u64, outcome: &Outcome) -> Result<Output, String> {
+    fn check_response(&self, token: u64, outcome: &Outcome) -> Result<OperationOutput, String> {
         let op = self.ledger.op(token);
         let Some(expected) = self.ledger.answer(token) else {
             return Err(format!("{op:?} was acknowledged, but no member applied it"));
@@ -385,7 +385,7 @@ impl World {
         if actual != *expected {
             return Err(format!("{op:?} returned {actual:?}, expected {expected:?}"));
         }
-        Ok(Output::Written {
+        Ok(OperationOutput::Written {
             revision: actual.revision,
             is_ok: actual.is_ok,
             detail: actual.detail,

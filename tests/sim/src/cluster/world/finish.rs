@@ -2,7 +2,7 @@
 
 use crate::cluster::{World, linearizability};
 use crate::load::SHORT_LEASES;
-use crate::observe::{Observed, check_view, published};
+use crate::observe::{ObservedState, check_view, published};
 
 /// A cluster without faults must have a leader and serve requests within this time, in microseconds.
 const RECOVERY_TIMEOUT_US: u64 = 20_000_000;
@@ -120,7 +120,7 @@ impl World {
             let now = member.clock.at(self.now_us);
             let model = self.ledger.model();
             let view = published(core);
-            let checked = Observed::of(core, &member.disk).and_then(|observed| match observed.differs(model) {
+            let checked = ObservedState::of(core, &member.disk).and_then(|observed| match observed.differs(model) {
                 Some(difference) => Err(difference),
                 None => check_view(core, &view, &member.disk, model, &mut self.random),
             });

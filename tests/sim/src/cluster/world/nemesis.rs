@@ -1,6 +1,6 @@
 //! The nemesis: injects faults and later heals them.
 
-use crate::cluster::network::Conditions;
+use crate::cluster::network::NetworkConditions;
 use crate::cluster::{Canary, World};
 use crate::load::SHORT_LEASES;
 use ringd::io::faulty::Fault;
@@ -95,7 +95,7 @@ impl World {
             4..6 => self.pause_member(),
             6..10 => self.partition_network(),
             10..12 => {
-                let conditions = Conditions::draw(&mut self.random);
+                let conditions = NetworkConditions::draw(&mut self.random);
                 self.network.set_conditions(conditions);
             }
             12..14 => self.slow_a_disk(),
@@ -140,7 +140,7 @@ impl World {
     /// Heals all faults and stops injecting new ones.
     pub(in crate::cluster) fn stop_faults(&mut self) -> Result<(), String> {
         self.network.heal();
-        self.network.set_conditions(Conditions::healthy());
+        self.network.set_conditions(NetworkConditions::healthy());
         self.nemesis.cut_until_us = 0;
         self.nemesis.next_us = u64::MAX;
         for until in self.nemesis.down.values_mut().chain(self.nemesis.full.values_mut()) {
@@ -157,7 +157,7 @@ impl World {
 
     pub(in crate::cluster) fn pick_member(&mut self) -> Option<u64> {
         let leading = self.leading();
-        // Prefer leaders.
+        // Prefer a leader as the target of a fault.
         if !leading.is_empty() && self.random.coin() {
             return leading.last().copied();
         }

@@ -23,10 +23,10 @@ const SEND_TIMEOUT_US: u64 = 8_000_000;
 const CRASH_OPERATIONS_MAX: u64 = 60;
 
 /// One snapshot transfer.
-pub struct Transfer {
+pub struct SnapshotTransfer {
     message: Message,
-    body: Body,
-    stage: Stage,
+    body: TransferBody,
+    stage: TransferStage,
     /// The bytes sent so far, kept for a duplicate transfer.
     sent: Vec<u8>,
     /// The lifetimes of sender and receiver that the transfer belongs to. A duplicate has no sender.
@@ -37,14 +37,14 @@ pub struct Transfer {
     until_us: u64,
 }
 
-enum Body {
-    /// Read from the sender's pages.
+enum TransferBody {
+    /// The snapshot is exported from the sender's pages.
     Pages(Box<(Export, PageCache)>),
     /// The recorded bytes of an earlier transfer.
     Copy(Vec<u8>),
 }
 
-enum Stage {
+enum TransferStage {
     Dialing,
     Sending(SnapshotReceiver),
     /// All bytes have arrived and are to be imported.
@@ -57,10 +57,10 @@ enum Stage {
     Responding(bool),
 }
 
-/// The result of one step of a transfer.
-enum Next {
-    /// Continue with this stage at this time.
-    At(u64, Box<Stage>),
+/// The result of one step of a snapshot transfer.
+enum TransferStep {
+    /// The transfer continues with this stage at this time.
+    At(u64, Box<TransferStage>),
     Done,
 }
 
@@ -69,14 +69,14 @@ fn directory() -> PathBuf {
     page_file().parent().expect("it is in a directory").to_path_buf()
 }
 
-impl Transfer {
+impl SnapshotTransfer {
     /// Starts a transfer of the state at `root`.
-    pub fn new(message: Message, root: Root, sender: u64, now_us: u64) -> Transfer {
+    pub fn new(message: Message, root: Root, sender: u64, now_us: u64) -> SnapshotTransfer {
         let body = (Export::new(root), PageCache::new(SNAPSHOT_CACHE_BYTES));
-        Transfer {
+        SnapshotTransfer {
             message,
-            body: Body::Pages(Box::new(body)),
-            stage: Stage::Dialing,
+            body: TransferBody::Pages(Box::new(body)),
+            stage: TransferStage::Dialing,
             sent: Vec::new(),
             sender: Some(sender),
             receiver: None,
@@ -88,28 +88,28 @@ impl Transfer {
     /// The transfer's state, for a failure message.
     pub fn describe(&self) -> String {
         let stage = match self.stage {
-            Stage::Dialing => "dialing",
-            Stage::Sending(_) => "sending",
-            Stage::Received(_) => "importing",
-            Stage::AwaitingDecision => "awaiting the decision",
-            Stage::Staging => "staging",
-            Stage::Responding(_) => "responding",
+            TransferStage::Dialing => "dialing",
+            TransferStage::Sending(_) => "sending",
+            TransferStage::Received(_) => "importing",
+            TransferStage::AwaitingDecision => "awaiting the decision",
+            TransferStage::Staging => "staging",
+            TransferStage::Responding(_) => "responding",
         };
         let (from, to) = (self.message.from, self.message.to);
         format!("snapshot from {from} to {to}: {stage}")
     }
 
-    /// The time of the next step.
+    /// The time of the transfer's next step.
     pub fn next_us(&self) -> u64 {
         self.next_us
     }
 
-    /// The next part; `None` at the end.
+    /// The next part of the snapshot; `None` at the end.
     fn part(&mut self, disk: Option<&FaultyDisk>) -> Result<Option<Vec<u8>>, String> {
         let (export, cache) = match &mut self.body {
-            Body::Copy(bytes) if bytes.is_empty() => return Ok(None),
-            Body::Copy(bytes) => return Ok(Some(std::mem::take(bytes))),
-            Body::Pages(body) => (&mut body.0, &mut body.1),
+            TransferBody::Copy(bytes) if bytes.is_empty() => return Ok(None),
+            TransferBody::Copy(bytes) => return Ok(Some(std::mem::take(bytes))),
+            TransferBody::Pages(body) => (&mut body.0, &mut body.1),
         };
         let disk = disk.ok_or("the sender has no disk")?;
         loop {
@@ -143,16 +143,16 @@ impl World {
     pub(in crate::cluster) fn advance_transfers(&mut self) -> Result<(), String> {
         let (due, waiting) = std::mem::take(&mut self.transfers)
             .into_iter()
-            .partition(|transfer: &Transfer| transfer.next_us <= self.now_us);
+            .partition(|transfer: &SnapshotTransfer| transfer.next_us <= self.now_us);
         self.transfers = waiting;
         for transfer in due {
-            let transfer: Transfer = transfer;
+            let transfer: SnapshotTransfer = transfer;
             self.advance_transfer(transfer)?;
         }
         Ok(())
     }
 
-    fn advance_transfer(&mut self, mut transfer: Transfer) -> Result<(), String> {
+    fn advance_transfer(&mut self, mut transfer: SnapshotTransfer) -> Result<(), String> {
         let (from, to) = (transfer.message.from, transfer.message.to);
         let lifetimes = |member: Option<&Member>| {
             member
@@ -161,7 +161,7 @@ impl World {
         };
         if transfer.sender.is_some() && transfer.sender != lifetimes(self.members.get(&from)) {
             transfer.sender = None;
-            if matches!(transfer.body, Body::Pages(_)) && matches!(transfer.stage, Stage::Dialing | Stage::Sending(_)) {
+            if matches!(transfer.body, TransferBody::Pages(_)) && matches!(transfer.stage, TransferStage::Dialing | TransferStage::Sending(_)) {
                 self.report.broken_snapshots += 1;
                 return self.abort_transfer(transfer);
             }
@@ -169,13 +169,13 @@ impl World {
         if transfer.receiver.is_some() && transfer.receiver != lifetimes(self.members.get(&to)) {
             // The receiver's next startup deletes the partial snapshot.
             transfer.receiver = None;
-            if !matches!(transfer.stage, Stage::Responding(_)) {
-                transfer.stage = Stage::Responding(false);
+            if !matches!(transfer.stage, TransferStage::Responding(_)) {
+                transfer.stage = TransferStage::Responding(false);
             }
         }
         if self.is_blocked(&transfer) {
             transfer.next_us = self.now_us + 50_000 + self.random.below(100_000);
-            let may_end = matches!(transfer.stage, Stage::Dialing | Stage::Sending(_));
+            let may_end = matches!(transfer.stage, TransferStage::Dialing | TransferStage::Sending(_));
             if may_end && transfer.next_us > transfer.until_us {
                 self.report.broken_snapshots += 1;
                 return self.abort_transfer(transfer);
@@ -183,16 +183,16 @@ impl World {
             self.transfers.push(transfer);
             return Ok(());
         }
-        let stage = std::mem::replace(&mut transfer.stage, Stage::Dialing);
+        let stage = std::mem::replace(&mut transfer.stage, TransferStage::Dialing);
         let next = match stage {
-            Stage::Dialing => self.dial(&mut transfer),
-            Stage::Sending(incoming) => self.send_part(&mut transfer, incoming)?,
-            Stage::Received(incoming) => self.import(&mut transfer, incoming),
-            Stage::AwaitingDecision => self.poll_decision(&transfer),
-            Stage::Staging => self.stage_snapshot(&transfer),
-            Stage::Responding(received) => self.respond_to_sender(&transfer, received),
+            TransferStage::Dialing => self.dial(&mut transfer),
+            TransferStage::Sending(incoming) => self.send_part(&mut transfer, incoming)?,
+            TransferStage::Received(incoming) => self.import(&mut transfer, incoming),
+            TransferStage::AwaitingDecision => self.poll_decision(&transfer),
+            TransferStage::Staging => self.stage_snapshot(&transfer),
+            TransferStage::Responding(received) => self.respond_to_sender(&transfer, received),
         };
-        if let Next::At(time, stage) = next {
+        if let TransferStep::At(time, stage) = next {
             (transfer.stage, transfer.next_us) = (*stage, time);
             self.transfers.push(transfer);
         }
@@ -200,25 +200,25 @@ impl World {
     }
 
     /// Whether either member is paused or the network between them is partitioned.
-    fn is_blocked(&self, transfer: &Transfer) -> bool {
+    fn is_blocked(&self, transfer: &SnapshotTransfer) -> bool {
         let (from, to) = (transfer.message.from, transfer.message.to);
         let is_paused = |id: u64| {
             let member = self.members.get(&id);
             member.is_some_and(|member| member.core.is_some() && !member.is_awake(self.now_us))
         };
         match transfer.stage {
-            Stage::Dialing | Stage::Sending(_) => {
+            TransferStage::Dialing | TransferStage::Sending(_) => {
                 let is_cut = !self.network.connects(from, to) || !self.network.connects(to, from);
                 is_cut || is_paused(to) || transfer.sender.is_some() && is_paused(from)
             }
-            Stage::Responding(_) => false,
+            TransferStage::Responding(_) => false,
             _ => is_paused(to),
         }
     }
 
     /// Aborts a transfer: the receiver sees a truncated body, and the sender a failure.
-    fn abort_transfer(&mut self, mut transfer: Transfer) -> Result<(), String> {
-        if let Stage::Sending(incoming) = transfer.stage
+    fn abort_transfer(&mut self, mut transfer: SnapshotTransfer) -> Result<(), String> {
+        if let TransferStage::Sending(incoming) = transfer.stage
             && let Some(receiver) = self.members.get_mut(&transfer.message.to)
             && transfer.receiver.is_some()
         {
@@ -226,7 +226,7 @@ impl World {
             receiver.is_receiving = false;
         }
         if transfer.sender.is_some() {
-            (transfer.stage, transfer.next_us) = (Stage::Responding(false), self.now_us + 1_000);
+            (transfer.stage, transfer.next_us) = (TransferStage::Responding(false), self.now_us + 1_000);
             self.transfers.push(transfer);
         }
         Ok(())
@@ -237,11 +237,11 @@ impl World {
         self.now_us + delay
     }
 
-    fn fails(&mut self) -> Next {
-        Next::At(self.after_latency(), Box::new(Stage::Responding(false)))
+    fn fails(&mut self) -> TransferStep {
+        TransferStep::At(self.after_latency(), Box::new(TransferStage::Responding(false)))
     }
 
-    fn dial(&mut self, transfer: &mut Transfer) -> Next {
+    fn dial(&mut self, transfer: &mut SnapshotTransfer) -> TransferStep {
         let (from, to) = (transfer.message.from, transfer.message.to);
         let Some(receiver) = self.members.get_mut(&to).filter(|member| member.core.is_some()) else {
             return self.fails();
@@ -262,10 +262,10 @@ impl World {
         };
         receiver.is_receiving = true;
         transfer.receiver = Some(receiver.lifetimes);
-        Next::At(self.after_latency(), Box::new(Stage::Sending(incoming)))
+        TransferStep::At(self.after_latency(), Box::new(TransferStage::Sending(incoming)))
     }
 
-    fn send_part(&mut self, transfer: &mut Transfer, mut incoming: SnapshotReceiver) -> Result<Next, String> {
+    fn send_part(&mut self, transfer: &mut SnapshotTransfer, mut incoming: SnapshotReceiver) -> Result<TransferStep, String> {
         let (from, to) = (transfer.message.from, transfer.message.to);
         let disk = self.members.get(&from).map(|member| &member.disk);
         let part = transfer.part(disk)?;
@@ -279,7 +279,7 @@ impl World {
                 return Ok(self.fails());
             }
             self.repeat(transfer);
-            return Ok(Next::At(self.after_latency(), Box::new(Stage::Received(incoming))));
+            return Ok(TransferStep::At(self.after_latency(), Box::new(TransferStage::Received(incoming))));
         };
         if self.canary == Canary::AlteredSnapshot {
             alter_value(&mut part);
@@ -291,20 +291,20 @@ impl World {
         }
         transfer.sent.extend(part);
         transfer.until_us = self.now_us + SEND_TIMEOUT_US;
-        Ok(Next::At(self.after_latency(), Box::new(Stage::Sending(incoming))))
+        Ok(TransferStep::At(self.after_latency(), Box::new(TransferStage::Sending(incoming))))
     }
 
     /// Occasionally schedules a duplicate of the transfer, for which no sender is waiting.
-    fn repeat(&mut self, transfer: &Transfer) {
+    fn repeat(&mut self, transfer: &SnapshotTransfer) {
         if !self.one_in(5) {
             return;
         }
         let next_us = self.now_us + self.random.below(4_000_000);
         self.report.repeated_snapshots += 1;
-        self.transfers.push(Transfer {
+        self.transfers.push(SnapshotTransfer {
             message: transfer.message.clone(),
-            body: Body::Copy(transfer.sent.clone()),
-            stage: Stage::Dialing,
+            body: TransferBody::Copy(transfer.sent.clone()),
+            stage: TransferStage::Dialing,
             sent: Vec::new(),
             sender: None,
             receiver: None,
@@ -321,7 +321,7 @@ impl World {
         }
     }
 
-    fn import(&mut self, transfer: &mut Transfer, incoming: SnapshotReceiver) -> Next {
+    fn import(&mut self, transfer: &mut SnapshotTransfer, incoming: SnapshotReceiver) -> TransferStep {
         let (to, left) = (transfer.message.to, self.operations_until_crash());
         let receiver = self.members.get_mut(&to).expect("the member is up");
         let mut helper_disk = receiver.disk.helper(left);
@@ -337,24 +337,24 @@ impl World {
         receiver.decision = None;
         receiver.inbox.push(FromPeers::Snapshot(received));
         receiver.wake(self.now_us);
-        Next::At(self.now_us + POLL_INTERVAL_US, Box::new(Stage::AwaitingDecision))
+        TransferStep::At(self.now_us + POLL_INTERVAL_US, Box::new(TransferStage::AwaitingDecision))
     }
 
-    fn poll_decision(&mut self, transfer: &Transfer) -> Next {
+    fn poll_decision(&mut self, transfer: &SnapshotTransfer) -> TransferStep {
         let receiver = self.members.get_mut(&transfer.message.to).expect("the member is up");
         let Some(decision) = receiver.decision.take() else {
-            return Next::At(self.now_us + POLL_INTERVAL_US, Box::new(Stage::AwaitingDecision));
+            return TransferStep::At(self.now_us + POLL_INTERVAL_US, Box::new(TransferStage::AwaitingDecision));
         };
         if decision == Ok(SnapshotDecision::Install) {
-            return Next::At(self.after_latency(), Box::new(Stage::Staging));
+            return TransferStep::At(self.after_latency(), Box::new(TransferStage::Staging));
         }
         snapshot_receiver::discard(&mut receiver.disk.helper(u64::MAX), &directory());
         receiver.is_receiving = false;
         self.report.known_snapshots += u64::from(decision.is_ok());
-        Next::At(self.after_latency(), Box::new(Stage::Responding(decision.is_ok())))
+        TransferStep::At(self.after_latency(), Box::new(TransferStage::Responding(decision.is_ok())))
     }
 
-    fn stage_snapshot(&mut self, transfer: &Transfer) -> Next {
+    fn stage_snapshot(&mut self, transfer: &SnapshotTransfer) -> TransferStep {
         let (to, left) = (transfer.message.to, self.operations_until_crash());
         // Staging takes two operations, and the crash may fall between them.
         let left = if left == u64::MAX { left } else { 1 + left % 3 };
@@ -368,14 +368,14 @@ impl World {
         receiver.is_receiving = false;
         receiver.inbox.push(FromPeers::SnapshotStaged(staged.clone()));
         receiver.wake(self.now_us);
-        Next::At(
+        TransferStep::At(
             self.after_latency(),
-            Box::new(Stage::Responding(staged == StagingResult::Staged)),
+            Box::new(TransferStage::Responding(staged == StagingResult::Staged)),
         )
     }
 
     /// If the response is lost, the sender reports a failure.
-    fn respond_to_sender(&mut self, transfer: &Transfer, received: bool) -> Next {
+    fn respond_to_sender(&mut self, transfer: &SnapshotTransfer, received: bool) -> TransferStep {
         let (from, to) = (transfer.message.from, transfer.message.to);
         let arrives = self.network.connects(to, from) && !self.network.breaks();
         if transfer.sender.is_some()
@@ -385,6 +385,6 @@ impl World {
             sender.inbox.push(FromPeers::SnapshotSent { id: to, received });
             sender.wake(self.now_us);
         }
-        Next::Done
+        TransferStep::Done
     }
 }
