@@ -19,7 +19,7 @@ pub struct Compaction {
 /// A hash of the history up to a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KvHash {
-    /// CRC-32C.
+    /// The CRC-32C of the history.
     pub hash: u32,
     /// The compact revision when the hash was taken. For a compaction's own hash, the previous compact revision.
     pub compact_revision: i64,
@@ -30,8 +30,8 @@ pub struct KvHash {
 /// The last compactions and their hashes. The log core writes the former, one serve core the latter.
 #[derive(Debug, Default)]
 pub struct CompactionHistory {
-    applied: Ring<2>,
-    hashed: Ring<3>,
+    applied: SingleWriterRing<2>,
+    hashed: SingleWriterRing<3>,
 }
 
 impl CompactionHistory {
@@ -80,22 +80,22 @@ const SLOTS: usize = 2 * COMPACTION_HASHES_KEPT;
 
 /// A lock-free ring of the last [`COMPACTION_HASHES_KEPT`] entries, with one writer and any number of readers.
 #[derive(Debug)]
-struct Ring<const WORDS: usize> {
+struct SingleWriterRing<const WORDS: usize> {
     /// The number of entries ever written. Entry n is in slot n modulo [`SLOTS`].
     written: AtomicU64,
     slots: [[AtomicI64; WORDS]; SLOTS],
 }
 
-impl<const WORDS: usize> Default for Ring<WORDS> {
+impl<const WORDS: usize> Default for SingleWriterRing<WORDS> {
     fn default() -> Self {
-        Ring {
+        SingleWriterRing {
             written: AtomicU64::new(0),
             slots: std::array::from_fn(|_| std::array::from_fn(|_| AtomicI64::new(0))),
         }
     }
 }
 
-impl<const WORDS: usize> Ring<WORDS> {
+impl<const WORDS: usize> SingleWriterRing<WORDS> {
     fn push(&self, entry: [i64; WORDS]) {
         let nth = self.written.load(Ordering::SeqCst);
         for (slot, number) in self.slots[nth as usize % SLOTS].iter().zip(entry) {
@@ -110,7 +110,7 @@ impl<const WORDS: usize> Ring<WORDS> {
         (oldest..written).rev().map_while(|nth| self.read(nth))
     }
 
-    /// `None` if the writer may have started to reuse the slot.
+    /// Reads entry number `nth`. `None` if the writer may have started to reuse its slot.
     fn read(&self, nth: u64) -> Option<[i64; WORDS]> {
         let slot = &self.slots[nth as usize % SLOTS];
         let entry = std::array::from_fn(|at| slot[at].load(Ordering::SeqCst));
@@ -158,7 +158,7 @@ mod tests {
     /// A reader never sees a partly written entry, however fast the writer is.
     #[test]
     fn no_entry_is_torn() {
-        let recent = Ring::<3>::default();
+        let recent = SingleWriterRing::<3>::default();
         std::thread::scope(|scope| {
             scope.spawn(|| (0..200_000).for_each(|number| recent.push([number; 3])));
             let mut last = 0;

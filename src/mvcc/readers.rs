@@ -12,7 +12,7 @@ use super::compactions::CompactionHistory;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// The lowest revision read on each core.
+/// The lowest revision that in-flight reads need, for each core.
 #[derive(Clone, Debug)]
 pub struct Readers {
     lowest: Arc<[AtomicI64]>,
@@ -33,7 +33,7 @@ impl Readers {
         &self.compactions
     }
 
-    /// How many cores there are.
+    /// The number of cores whose reads are tracked.
     pub fn cores(&self) -> usize {
         self.lowest.len()
     }
@@ -44,7 +44,7 @@ impl Readers {
         self.lowest[core].store(lowest, Ordering::SeqCst);
     }
 
-    /// The lowest revision read anywhere.
+    /// The lowest revision that any core is reading.
     pub fn lowest(&self) -> i64 {
         self.lowest
             .iter()

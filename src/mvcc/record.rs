@@ -11,7 +11,7 @@ use bytes::BufMut;
 /// The fields of an `mvccpb.KeyValue`, borrowed from its encoded bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyValueView<'a> {
-    /// Field 1.
+    /// Field 1: the key.
     pub key: &'a [u8],
     /// Field 2: main revision of the key's creation; 0 in a tombstone.
     pub create_revision: i64,
@@ -19,9 +19,9 @@ pub struct KeyValueView<'a> {
     pub mod_revision: i64,
     /// Field 4: 1 for the first version of a generation.
     pub version: i64,
-    /// Field 5.
+    /// Field 5: the value.
     pub value: &'a [u8],
-    /// Field 6: 0 when no lease is attached.
+    /// Field 6: the lease ID; 0 when no lease is attached.
     pub lease: i64,
 }
 
@@ -38,7 +38,7 @@ impl<'a> KeyValueView<'a> {
         }
     }
 
-    /// The same without the value; see [`Self::encoded_length_with`].
+    /// Like [`Self::of_event`], but without the value; see [`Self::encoded_length_with`].
     pub fn of_head(head: &RecordHead<'a>) -> KeyValueView<'a> {
         KeyValueView {
             key: head.key,

@@ -1,7 +1,7 @@
 //! The revision of a record: the store revision that wrote it, and its position within that transaction.
 //!
-//! Keyed order is (main, sub). The byte form is etcd's key of the `key` bucket: eight bytes of `main`, `_`, eight bytes
-//! of `sub`, all big endian, and a trailing `t` for a tombstone.
+//! Revisions are ordered by (main, sub). The byte form is etcd's key of the `key` bucket: eight bytes of `main`, `_`,
+//! eight bytes of `sub`, all big endian, and a trailing `t` for a tombstone.
 
 /// Length of a revision's byte form without the tombstone mark.
 pub const REVISION_BYTES: usize = 17;

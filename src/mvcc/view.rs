@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub struct View {
     /// The store revision.
     pub revision: i64,
-    /// Reads below it fail; -1 before the first compaction.
+    /// The compact revision, below which reads fail; -1 before the first compaction.
     pub compact_revision: i64,
     /// Raft index of the last entry applied.
     pub applied_index: u64,
@@ -18,10 +18,10 @@ pub struct View {
     pub term: u64,
     /// Whether this member is the only voter, in which case a linearizable read needs no ReadIndex.
     pub sole_voter: bool,
-    /// The newest part of the history.
+    /// The event window, which holds the newest part of the history.
     pub window: WindowView,
-    /// The history up to the last checkpoint. Overlaps the window.
+    /// The page store root, which holds the history up to the last checkpoint. Overlaps the event window.
     pub pages: Root,
-    /// `None` while authentication is disabled.
+    /// The users' permissions; `None` while authentication is disabled.
     pub permissions: Option<Arc<Permissions>>,
 }

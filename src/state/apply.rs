@@ -18,17 +18,17 @@ use crate::state::plan::{Planner, needed_by_put, needed_by_txn};
 use crate::state::quota;
 use crate::state::read::Records;
 use crate::state::run::txn::{CompareRecords, TxnRun};
-use crate::state::run::{Deletion, Running, Work, Writing};
+use crate::state::run::{Deletion, RunningEntry, PendingWork, WriteContext};
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// A committed entry.
+/// A committed raft entry with its decoded request.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'e> {
-    /// The raft index. It must be greater than that of the previous entry.
+    /// The entry's raft index, which must be greater than that of the previous entry.
     pub index: u64,
-    /// The raft term.
+    /// The entry's raft term.
     pub term: u64,
     /// The request, which `validate` checked before it was proposed.
     pub request: &'e InternalRaftRequest,
@@ -104,9 +104,9 @@ impl State {
         }
         (self.applied_index, self.applied_term) = (entry.index, entry.term);
         match started {
-            Ok(Started::Done(response)) => self.done(Ok(response)),
-            Ok(Started::Work(work)) => self.run_slice(
-                Box::new(Running::new(work, Writing::new(self.revision, entry.wants_response))),
+            Ok(ApplyStart::Done(response)) => self.done(Ok(response)),
+            Ok(ApplyStart::Work(work)) => self.run_slice(
+                Box::new(RunningEntry::new(work, WriteContext::new(self.revision, entry.wants_response))),
                 budget,
             ),
             Err(error) => self.done(Err(error)),
@@ -122,7 +122,7 @@ impl State {
         self.run_slice(running, budget)
     }
 
-    fn run_slice(&mut self, running: Box<Running>, budget: usize) -> Progress {
+    fn run_slice(&mut self, running: Box<RunningEntry>, budget: usize) -> Progress {
         match self.run(running, budget.max(1)) {
             Ok(response) => self.done(response),
             Err(running) => {
@@ -139,14 +139,14 @@ impl State {
         })
     }
 
-    /// If an entry holds more than one request, the first in etcd's dispatch order wins.
-    fn begin(&mut self, entry: &Entry<'_>, fetched: &impl Records) -> Result<Started, StateError> {
+    /// Starts applying an entry. If it holds more than one request, the first in etcd's dispatch order wins.
+    fn begin(&mut self, entry: &Entry<'_>, fetched: &impl Records) -> Result<ApplyStart, StateError> {
         let request = entry.request;
         if let Some(started) = self.begin_cluster(request) {
             return started;
         }
         if let Some(response) = self.accounts.apply(request, self.applied_index, entry.now) {
-            return Ok(Started::Done(ApplyResponse::Access(response?)));
+            return Ok(ApplyStart::Done(ApplyResponse::Access(response?)));
         }
         self.check_alarms(request)?;
         self.check_permission(request)?;
@@ -168,7 +168,7 @@ impl State {
         self.begin_lease_or_alarm(entry)
     }
 
-    fn begin_cluster(&mut self, request: &InternalRaftRequest) -> Option<Result<Started, StateError>> {
+    fn begin_cluster(&mut self, request: &InternalRaftRequest) -> Option<Result<ApplyStart, StateError>> {
         let result = if let Some(version) = &request.cluster_version_set {
             self.members.set_version(version)
         } else if let Some(attributes) = &request.cluster_member_attr_set {
@@ -180,7 +180,7 @@ impl State {
             request.downgrade_version_test.as_ref()?;
             Ok(())
         };
-        Some(result.map(|()| Started::Done(ApplyResponse::Cluster)))
+        Some(result.map(|()| ApplyStart::Done(ApplyResponse::Cluster)))
     }
 
     /// Rejects requests that an active alarm forbids. CORRUPT takes precedence over NOSPACE.
@@ -210,13 +210,13 @@ impl State {
         authz::check_entry(permissions.proposer(request), request, &self.lessor)
     }
 
-    fn begin_range(&self, range: &RangeRequest) -> Result<Started, StateError> {
+    fn begin_range(&self, range: &RangeRequest) -> Result<ApplyStart, StateError> {
         let at_main = self.readable().resolve(range.revision)?;
         let deferred = RangeOutcome::Deferred {
             revision: self.revision,
             at_main,
         };
-        Ok(Started::Done(ApplyResponse::Range(deferred)))
+        Ok(ApplyStart::Done(ApplyResponse::Range(deferred)))
     }
 
     fn apply_put(
@@ -224,21 +224,21 @@ impl State {
         put: &PutRequest,
         fetched: &impl Records,
         wants_response: bool,
-    ) -> Result<Started, StateError> {
+    ) -> Result<ApplyStart, StateError> {
         let window = self.window.view();
         let records = LayeredRecords {
             window: &window,
             fetched,
         };
         let inherited = self.planner(&records, &RangeCompares::default(), |planner| planner.check_put(put))?;
-        Ok(Started::Done(self.run_one_put(put, inherited.as_ref(), wants_response)))
+        Ok(ApplyStart::Done(self.run_one_put(put, inherited.as_ref(), wants_response)))
     }
 
-    fn begin_delete(&self, delete: &DeleteRangeRequest) -> Started {
-        Started::Work(Work::Delete(Deletion::new(delete, self.revision)))
+    fn begin_delete(&self, delete: &DeleteRangeRequest) -> ApplyStart {
+        ApplyStart::Work(PendingWork::Delete(Deletion::new(delete, self.revision)))
     }
 
-    fn begin_txn(&self, txn: &TxnRequest, fetched: &impl Records) -> Result<Started, StateError> {
+    fn begin_txn(&self, txn: &TxnRequest, fetched: &impl Records) -> Result<ApplyStart, StateError> {
         let window = self.window.view();
         let records = LayeredRecords {
             window: &window,
@@ -247,7 +247,7 @@ impl State {
         let comparing = RangeCompares::new(txn);
         if comparing.is_done() {
             let steps = self.planner(&records, &comparing, |planner| planner.plan(txn))?;
-            return Ok(Started::Work(Work::Txn(TxnRun::execute(steps))));
+            return Ok(ApplyStart::Work(PendingWork::Txn(TxnRun::execute(steps))));
         }
         let mut records = HashMap::new();
         for revision in needed_by_txn(txn, self.keys(), self.revision) {
@@ -262,7 +262,7 @@ impl State {
             window,
             fetched: records,
         };
-        Ok(Started::Work(Work::Txn(TxnRun::compare(txn.clone(), records))))
+        Ok(ApplyStart::Work(PendingWork::Txn(TxnRun::compare(txn.clone(), records))))
     }
 
     pub(crate) fn planner<R: Records, T>(
@@ -281,20 +281,20 @@ impl State {
         })
     }
 
-    fn begin_compaction(&mut self, request: &CompactionRequest) -> Result<Started, StateError> {
+    fn begin_compaction(&mut self, request: &CompactionRequest) -> Result<ApplyStart, StateError> {
         self.compaction.schedule(request.revision, self.revision)?;
-        Ok(Started::Done(ApplyResponse::Compaction))
+        Ok(ApplyStart::Done(ApplyResponse::Compaction))
     }
 
-    fn begin_lease_or_alarm(&mut self, entry: &Entry<'_>) -> Result<Started, StateError> {
+    fn begin_lease_or_alarm(&mut self, entry: &Entry<'_>) -> Result<ApplyStart, StateError> {
         let request = entry.request;
         if let Some(LeaseGrantRequest { id, ttl }) = request.lease_grant {
             let ttl_s = self.lessor.grant(id, ttl, entry.now)?;
-            return Ok(Started::Done(ApplyResponse::LeaseGrant { id, ttl_s }));
+            return Ok(ApplyStart::Done(ApplyResponse::LeaseGrant { id, ttl_s }));
         }
         if let Some(revoke) = &request.lease_revoke {
             let keys = self.lessor.take_keys(revoke.id).ok_or(StateError::LeaseNotFound)?;
-            return Ok(Started::Work(Work::Revoke {
+            return Ok(ApplyStart::Work(PendingWork::Revoke {
                 id: revoke.id,
                 keys: Box::new(keys),
             }));
@@ -304,16 +304,16 @@ impl State {
                 self.lessor
                     .checkpoint(checkpoint.id, checkpoint.remaining_ttl, entry.now);
             }
-            return Ok(Started::Done(ApplyResponse::LeaseCheckpoint));
+            return Ok(ApplyStart::Done(ApplyResponse::LeaseCheckpoint));
         }
         if let Some(alarm) = &request.alarm {
-            return Ok(Started::Done(ApplyResponse::Alarm(self.alarms.apply(alarm))));
+            return Ok(ApplyStart::Done(ApplyResponse::Alarm(self.alarms.apply(alarm))));
         }
         Err(StateError::EmptyRequest { index: entry.index })
     }
 }
 
-enum Started {
+enum ApplyStart {
     Done(ApplyResponse),
-    Work(Work),
+    Work(PendingWork),
 }

@@ -8,10 +8,10 @@ use crate::proto::etcdserverpb::{
 };
 use crate::state::lease::Lessor;
 
-type Permitted = Result<(), AuthError>;
+type AuthzResult = Result<(), AuthError>;
 
 /// Checks the key or lease request of a log entry.
-pub(super) fn check_entry(principal: Principal<'_>, request: &InternalRaftRequest, lessor: &Lessor) -> Permitted {
+pub(super) fn check_entry(principal: Principal<'_>, request: &InternalRaftRequest, lessor: &Lessor) -> AuthzResult {
     if let Some(range) = &request.range {
         check_range(principal, range)
     } else if let Some(put) = &request.put {
@@ -27,17 +27,17 @@ pub(super) fn check_entry(principal: Principal<'_>, request: &InternalRaftReques
     }
 }
 
-/// Checks a range.
-pub fn check_range(principal: Principal<'_>, range: &RangeRequest) -> Permitted {
+/// Checks that the principal may read the keys of a range request.
+pub fn check_range(principal: Principal<'_>, range: &RangeRequest) -> AuthzResult {
     principal.may_read(&range.key, &range.range_end)
 }
 
-/// Checks a transaction that only reads.
-pub fn check_read_txn(principal: Principal<'_>, txn: &TxnRequest) -> Permitted {
+/// Checks the principal's permissions for a read-only transaction.
+pub fn check_read_txn(principal: Principal<'_>, txn: &TxnRequest) -> AuthzResult {
     check_txn(principal, txn, &|put| principal.may_write(&put.key, b""))
 }
 
-fn check_put(principal: Principal<'_>, put: &PutRequest, lessor: &Lessor) -> Permitted {
+fn check_put(principal: Principal<'_>, put: &PutRequest, lessor: &Lessor) -> AuthzResult {
     principal.may_write(&put.key, b"")?;
     // Attaching a key to a lease requires permission to revoke that lease.
     may_write_lease(principal, put.lease, lessor)?;
@@ -47,7 +47,7 @@ fn check_put(principal: Principal<'_>, put: &PutRequest, lessor: &Lessor) -> Per
     }
 }
 
-fn check_delete(principal: Principal<'_>, delete: &DeleteRangeRequest) -> Permitted {
+fn check_delete(principal: Principal<'_>, delete: &DeleteRangeRequest) -> AuthzResult {
     principal.may_write(&delete.key, &delete.range_end)?;
     match delete.prev_kv {
         true => principal.may_read(&delete.key, &delete.range_end),
@@ -56,7 +56,7 @@ fn check_delete(principal: Principal<'_>, delete: &DeleteRangeRequest) -> Permit
 }
 
 /// Checks both branches and all nested transactions. `depth` has bounded the nesting, and with it the recursion.
-fn check_txn(principal: Principal<'_>, txn: &TxnRequest, check_put: &dyn Fn(&PutRequest) -> Permitted) -> Permitted {
+fn check_txn(principal: Principal<'_>, txn: &TxnRequest, check_put: &dyn Fn(&PutRequest) -> AuthzResult) -> AuthzResult {
     for compare in &txn.compare {
         principal.may_read(&compare.key, &compare.range_end)?;
     }
@@ -73,12 +73,12 @@ fn check_txn(principal: Principal<'_>, txn: &TxnRequest, check_put: &dyn Fn(&Put
 }
 
 /// Requires write permission on every key of the lease. An unknown lease has no keys, so it passes.
-fn may_write_lease(principal: Principal<'_>, id: i64, lessor: &Lessor) -> Permitted {
+fn may_write_lease(principal: Principal<'_>, id: i64, lessor: &Lessor) -> AuthzResult {
     check_leases(principal, Some(id), true, lessor)
 }
 
 /// Requires read (or, if `writes`, write) permission on every key of the lease, or of all leases if `id` is `None`.
-pub(super) fn check_leases(principal: Principal<'_>, id: Option<i64>, writes: bool, lessor: &Lessor) -> Permitted {
+pub(super) fn check_leases(principal: Principal<'_>, id: Option<i64>, writes: bool, lessor: &Lessor) -> AuthzResult {
     if principal.may_administer().is_ok() {
         return Ok(());
     }

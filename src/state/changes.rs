@@ -26,13 +26,13 @@ use crate::state::read::for_each;
 use prost::Message;
 use std::ops::ControlFlow;
 
-/// One change of a tree.
+/// A put or delete of one key in a small tree of the page store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Update {
+pub struct TreeUpdate {
     pub tree: TreeId,
-    /// etcd's key.
+    /// The key, in etcd's encoding.
     pub key: Vec<u8>,
-    /// etcd's value; `None` deletes.
+    /// The value, in etcd's encoding; `None` deletes the key.
     pub value: Option<Vec<u8>>,
 }
 
@@ -41,16 +41,16 @@ pub struct Update {
 pub struct Changes {
     /// The store's revision.
     pub revision: i64,
-    /// The compact revision; -1 before the first.
+    /// The compact revision; -1 before the first compaction.
     pub compact_revision: i64,
     /// The index of the last applied entry.
     pub applied_index: u64,
-    /// The term of that entry.
+    /// The term of the last applied entry.
     pub applied_term: u64,
     /// The event window. Its records after the last checkpoint are new.
     pub window: WindowView,
     /// Changes to the small trees since the last [`State::take_changes`].
-    pub updates: Vec<Update>,
+    pub updates: Vec<TreeUpdate>,
     /// Records that compaction removed since the last [`State::take_changes`], in order, each with its tombstone flag.
     /// Some may exist only in the window; those must not be written at all.
     pub removed: Vec<(Revision, bool)>,
@@ -68,7 +68,7 @@ impl State {
             self.applied_index
         );
         let mut updates = Vec::new();
-        let mut add = |tree, key, value| updates.push(Update { tree, key, value });
+        let mut add = |tree, key, value| updates.push(TreeUpdate { tree, key, value });
         for (key, value) in self.lessor.take_changes() {
             add(TreeId::Leases, key, value);
         }

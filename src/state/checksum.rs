@@ -37,12 +37,12 @@ pub struct Checksum {
 }
 
 impl Checksum {
-    /// For a sequence of `bytes` bytes with this CRC-32C.
+    /// The checksum of a sequence of `bytes` bytes whose CRC-32C is `crc`.
     pub fn new(crc: u32, bytes: u64) -> Checksum {
         Checksum { crc, bytes }
     }
 
-    /// The CRC-32C.
+    /// The CRC-32C of the sequence.
     pub fn crc(self) -> u32 {
         self.crc
     }

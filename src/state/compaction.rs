@@ -20,11 +20,11 @@ const FIRST_MAIN: i64 = 2;
 /// The result of [`State::compaction_step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompactionProgress {
-    /// There is nothing to remove.
+    /// No compaction has records left to remove.
     Idle,
-    /// The budget is exhausted.
+    /// The step's budget is exhausted, and more records remain.
     More,
-    /// The window no longer has these records. Read them from the page store and pass them to
+    /// The event window no longer has the next records. Read them from the page store and pass them to
     /// [`State::compact_records`], in slices.
     NeedsRecords {
         /// The first record needed.
@@ -130,7 +130,7 @@ impl State {
         !self.compaction.removed.is_empty()
     }
 
-    /// Scans up to `budget` records of the window. Readers see the removals after the next publish.
+    /// Scans up to `budget` records of the event window. Readers see the removals after the next publish.
     pub fn compaction_step(&mut self, budget: usize) -> CompactionProgress {
         assert!(
             self.running.is_none(),

@@ -31,12 +31,12 @@ pub struct StoredRecord<'a> {
 pub enum StoredBytes<'a> {
     /// The encoding itself.
     Bytes(&'a [u8]),
-    /// Its checksum, for a record whose value was not read.
+    /// The checksum of the encoding, for a record whose value was not read.
     Checksum(Checksum),
 }
 
 impl StoredBytes<'_> {
-    /// For a stored put whose value has the CRC-32C `value_checksum`. `buffer` is scratch space.
+    /// The checksum form of a stored put whose value has the CRC-32C `value_checksum`. `buffer` is scratch space.
     pub fn of_head(head: &RecordHead<'_>, value_checksum: u32, buffer: &mut Vec<u8>) -> StoredBytes<'static> {
         let (mut checksum, lease) = (Checksum::default(), head.lease);
         buffer.clear();
@@ -85,7 +85,7 @@ pub trait HashSource {
 pub struct CompactionHasher {
     /// The revision of the last compaction, or -1 if there was none.
     through: i64,
-    spans: Spans,
+    spans: RevisionSpans,
 }
 
 impl CompactionHasher {
@@ -96,8 +96,8 @@ impl CompactionHasher {
 
     /// Like `new`, with spans of about `span_bytes`.
     pub(super) fn with_spans(through: i64, span_bytes: u64) -> CompactionHasher {
-        let mut spans = Spans::new(span_bytes);
-        spans.list.push(Span {
+        let mut spans = RevisionSpans::new(span_bytes);
+        spans.list.push(RevisionSpan {
             first: Revision::ZERO,
             kept: Checksum::default(),
             is_stale: true,
@@ -119,7 +119,7 @@ impl CompactionHasher {
         let previous = self.through;
         let before = self.refresh(store, previous).await?;
         let (mut since, mut keeps_deletion) = (Checksum::default(), false);
-        let mut added = Spans::new(self.spans.span_bytes);
+        let mut added = RevisionSpans::new(self.spans.span_bytes);
         let new = first_of(previous + 1)..first_of(revision + 1);
         let is_kept = |record: &StoredRecord<'_>| {
             add(&mut since, record);
@@ -150,7 +150,7 @@ impl CompactionHasher {
     /// Recomputes the stale spans from the records that a compaction at `at_main` keeps, and combines all spans.
     async fn refresh<C: HashSource>(&mut self, store: &C, at_main: i64) -> Result<Checksum, C::Error> {
         let end = first_of(self.through + 1);
-        let mut spans = Spans::new(self.spans.span_bytes);
+        let mut spans = RevisionSpans::new(self.spans.span_bytes);
         for (nth, span) in self.spans.list.iter().enumerate() {
             if span.is_stale {
                 let until = self.spans.list.get(nth + 1).map_or(end, |next| next.first);
@@ -172,7 +172,7 @@ impl CompactionHasher {
 
 /// The records from `first` up to the start of the next span.
 #[derive(Clone, Copy, Debug)]
-struct Span {
+struct RevisionSpan {
     first: Revision,
     /// Checksum of the records that are kept.
     kept: Checksum,
@@ -182,16 +182,16 @@ struct Span {
 
 /// Contiguous spans in revision order.
 #[derive(Debug)]
-struct Spans {
-    list: Vec<Span>,
+struct RevisionSpans {
+    list: Vec<RevisionSpan>,
     /// Approximate size of the kept records of one span.
     span_bytes: u64,
 }
 
-impl Spans {
-    fn new(span_bytes: u64) -> Spans {
+impl RevisionSpans {
+    fn new(span_bytes: u64) -> RevisionSpans {
         let list = Vec::new();
-        Spans { list, span_bytes }
+        RevisionSpans { list, span_bytes }
     }
 
     /// Whether no span keeps a record.
@@ -207,7 +207,7 @@ impl Spans {
 
     /// Appends a span, merging it into the last one if both are small, so that the number of spans is proportional to
     /// the kept bytes.
-    fn push(&mut self, span: Span) {
+    fn push(&mut self, span: RevisionSpan) {
         match self.list.last_mut() {
             Some(last) if last.kept.bytes() + span.kept.bytes() <= self.span_bytes => last.kept.append(span.kept),
             _ => self.list.push(span),
@@ -215,7 +215,7 @@ impl Spans {
     }
 
     /// Appends `next`, doubling the span size while there are too many spans.
-    fn append(&mut self, next: Spans) {
+    fn append(&mut self, next: RevisionSpans) {
         next.list.into_iter().for_each(|span| self.push(span));
         while self.list.len() > COMPACTION_SPANS_MAX {
             self.span_bytes *= 2;
@@ -250,7 +250,7 @@ impl Spans {
             };
             store.read(first, &mut visit).await?;
             let is_stale = false;
-            self.push(Span { first, kept, is_stale });
+            self.push(RevisionSpan { first, kept, is_stale });
         }
         Ok(())
     }

@@ -97,7 +97,7 @@ impl RangeCompares {
         self.cost
     }
 
-    /// The result of `compare`, if it was evaluated here.
+    /// The result of `compare`, if it is a range compare that has been evaluated.
     pub(crate) fn decided(&self, compare: &Compare) -> Option<bool> {
         self.decided.get(&address(compare)).copied()
     }

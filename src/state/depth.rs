@@ -127,42 +127,42 @@ struct ScanResult {
 }
 
 #[derive(Clone, Copy)]
-struct Frame {
-    /// `None` inside a group, where every field is unknown.
+struct NestingFrame {
+    /// The schema of the message; `None` inside a group, where every field is unknown.
     schema: Option<&'static Schema>,
     end: usize,
-    group: Option<Group>,
+    group: Option<ProtobufGroup>,
 }
 
 /// A protobuf group. No message declares one, so all of its content is unknown.
 #[derive(Clone, Copy)]
-struct Group {
+struct ProtobufGroup {
     field: u64,
     /// Whether the field number is known, with another wire type.
     is_mistyped: bool,
 }
 
-impl Frame {
+impl NestingFrame {
     fn is_txn(&self) -> bool {
         self.schema.is_some_and(|schema| schema.is(TxnRequest::SCHEMA))
     }
 }
 
 /// The next item of a message.
-enum Item {
+enum WireItem {
     /// A value, which is skipped.
     Value,
     /// A value with the wrong wire type for its field, which is skipped.
     Mistyped,
     /// A message or a group begins.
-    Begin(Frame),
+    Begin(NestingFrame),
     /// A group of this field ends.
     GroupEnd(u64),
 }
 
 /// Scans the message without recursion. Fails on malformed input and on nesting beyond the limits.
 fn scan(schema: &'static Schema, bytes: &[u8], unreached_level: usize) -> Result<ScanResult, StateError> {
-    let mut frame = Frame {
+    let mut frame = NestingFrame {
         schema: Some(schema),
         end: bytes.len(),
         group: None,
@@ -173,8 +173,8 @@ fn scan(schema: &'static Schema, bytes: &[u8], unreached_level: usize) -> Result
         unreached: Vec::new(),
     };
     let (mut txns, mut groups) = (scanned.txns, 0);
-    let mut parents: Vec<Frame> = Vec::new();
-    let mut input = Input {
+    let mut parents: Vec<NestingFrame> = Vec::new();
+    let mut input = WireReader {
         bytes,
         at: 0,
         key: 0..0,
@@ -189,9 +189,9 @@ fn scan(schema: &'static Schema, bytes: &[u8], unreached_level: usize) -> Result
             continue;
         }
         match input.item(&frame)? {
-            Item::Value => {}
-            Item::Mistyped => scanned.mistyped.push(input.key.clone()),
-            Item::GroupEnd(field) => {
+            WireItem::Value => {}
+            WireItem::Mistyped => scanned.mistyped.push(input.key.clone()),
+            WireItem::GroupEnd(field) => {
                 let group = frame.group.filter(|group| group.field == field);
                 let (Some(group), Some(parent)) = (group, parents.pop()) else {
                     return input.malformed("end-group tag without a matching start-group tag");
@@ -200,7 +200,7 @@ fn scan(schema: &'static Schema, bytes: &[u8], unreached_level: usize) -> Result
                 groups -= 1;
                 frame = parent;
             }
-            Item::Begin(child) => {
+            WireItem::Begin(child) => {
                 scanned
                     .mistyped
                     .extend(child.group.filter(|group| group.is_mistyped).map(|_| input.key.clone()));
@@ -235,14 +235,14 @@ const GROUP_START: u8 = 3;
 const GROUP_END: u8 = 4;
 const FIXED_32: u8 = 5;
 
-struct Input<'a> {
+struct WireReader<'a> {
     bytes: &'a [u8],
     at: usize,
     /// The byte range of the last key read.
     key: Range<usize>,
 }
 
-impl Input<'_> {
+impl WireReader<'_> {
     fn malformed<T>(&self, reason: &'static str) -> Result<T, StateError> {
         Err(StateError::Malformed {
             offset: self.at,
@@ -251,7 +251,7 @@ impl Input<'_> {
     }
 
     /// Consumes the next key, and also its value unless that is a nested message or group.
-    fn item(&mut self, frame: &Frame) -> Result<Item, StateError> {
+    fn item(&mut self, frame: &NestingFrame) -> Result<WireItem, StateError> {
         let (number, wire_type) = self.key(frame.end)?;
         let field = frame.schema.and_then(|schema| schema.field(number));
         let is_mistyped = field.is_some_and(|field| !field.accepts(wire_type));
@@ -265,25 +265,25 @@ impl Input<'_> {
             DELIMITED => usize::try_from(self.varint(frame.end)?).unwrap_or(usize::MAX),
             GROUP_START => {
                 let field = number;
-                return Ok(Item::Begin(Frame {
+                return Ok(WireItem::Begin(NestingFrame {
                     schema: None,
                     end: frame.end,
-                    group: Some(Group { field, is_mistyped }),
+                    group: Some(ProtobufGroup { field, is_mistyped }),
                 }));
             }
-            GROUP_END => return Ok(Item::GroupEnd(number)),
+            GROUP_END => return Ok(WireItem::GroupEnd(number)),
             _ => return self.malformed("unknown wire type"),
         };
         let end = self.end_of(length, frame.end)?;
         if let Some(schema) = field.and_then(Field::child).filter(|_| !is_mistyped) {
-            return Ok(Item::Begin(Frame {
+            return Ok(WireItem::Begin(NestingFrame {
                 schema: Some(schema),
                 end,
                 group: None,
             }));
         }
         self.at = end;
-        Ok(if is_mistyped { Item::Mistyped } else { Item::Value })
+        Ok(if is_mistyped { WireItem::Mistyped } else { WireItem::Value })
     }
 
     /// Reads a key: field number and wire type.

@@ -73,8 +73,8 @@ impl KvHasher {
         self.probe.is_none()
     }
 
-    /// Adds the next record, in revision order. `stored` is its encoded `KeyValue`. Returns false once the records are
-    /// past the requested revision.
+    /// Hashes the next record, in revision order. `stored` is its encoded `KeyValue`. Returns false once the records
+    /// are past the requested revision.
     pub fn feed(
         &mut self,
         keys: &impl KeyReader,

@@ -23,7 +23,7 @@ pub fn check_duplicate_keys(request: &TxnRequest) -> Result<(), StateError> {
 #[derive(Default)]
 struct WriteSet<'a> {
     puts: BTreeSet<&'a [u8]>,
-    deletes: Intervals<'a>,
+    deletes: KeyIntervalSet<'a>,
 }
 
 impl<'a> WriteSet<'a> {
@@ -63,7 +63,7 @@ impl<'a> WriteSet<'a> {
         Ok(())
     }
 
-    /// Adds all of `other`, the smaller into the larger, so that a key is moved at most log n times on its way up.
+    /// Adds the writes of `other`. Merges the smaller set into the larger, so that a key moves at most log n times.
     fn merge(&mut self, mut other: WriteSet<'a>) {
         if self.puts.len() < other.puts.len() {
             std::mem::swap(&mut self.puts, &mut other.puts);
@@ -83,15 +83,15 @@ fn by_size<'s, 'a>(
     if a.len() <= b.len() { (a, b) } else { (b, a) }
 }
 
-/// A set of keys made of single keys and of half-open intervals, the intervals disjoint.
+/// A set of keys, stored as single keys and disjoint half-open intervals.
 #[derive(Default)]
-struct Intervals<'a> {
+struct KeyIntervalSet<'a> {
     points: BTreeSet<&'a [u8]>,
-    /// Start to end, start below end.
+    /// Maps the start of each non-empty interval to its exclusive end.
     ranges: BTreeMap<&'a [u8], &'a [u8]>,
 }
 
-impl<'a> Intervals<'a> {
+impl<'a> KeyIntervalSet<'a> {
     fn len(&self) -> usize {
         self.points.len() + self.ranges.len()
     }
@@ -132,7 +132,7 @@ impl<'a> Intervals<'a> {
         self.points.iter().any(|key| keys.contains(key)) || self.ranges.iter().any(in_range)
     }
 
-    fn merge(&mut self, other: Intervals<'a>) {
+    fn merge(&mut self, other: KeyIntervalSet<'a>) {
         self.points.extend(other.points);
         for (start, end) in other.ranges {
             self.insert_range(start, end);
@@ -244,7 +244,7 @@ mod tests {
 
     type NaiveWrites = Result<(HashSet<Bytes>, Vec<(Bytes, Bytes)>), ()>;
 
-    /// A naive implementation of the rule.
+    /// A naive implementation of the duplicate-key rule.
     fn naive(operations: &[RequestOp]) -> NaiveWrites {
         let holds = |deletes: &[(Bytes, Bytes)], key: &Bytes| {
             deletes.iter().any(|(start, end)| {

@@ -17,7 +17,7 @@ pub struct Member {
     pub peer_urls: Vec<String>,
     #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_learner: bool,
-    /// Empty until the member has started.
+    /// The member's name; empty until the member has started.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
     #[serde(
@@ -48,7 +48,7 @@ fn list<'de, D: Deserializer<'de>>(json: D) -> Result<Vec<String>, D::Error> {
 /// An active or canceled downgrade, as etcd stores it in JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Downgrade {
-    /// Empty if no downgrade is active.
+    /// The version to downgrade to; empty if no downgrade is active.
     #[serde(rename = "target-version")]
     pub target_version: String,
     /// Whether a downgrade is active.

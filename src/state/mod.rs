@@ -39,7 +39,7 @@ pub mod validate;
 pub mod version;
 
 pub use apply::{Entry, Progress};
-pub use changes::{Changes, Restore, RestoreError, Update};
+pub use changes::{Changes, Restore, RestoreError, TreeUpdate};
 pub use compaction::CompactionProgress;
 pub use error::StateError;
 
@@ -53,10 +53,10 @@ use compaction::Compaction;
 use lease::{Lessor, LessorConfig};
 use members::Members;
 use range::ReadableRevisions;
-use run::Running;
+use run::RunningEntry;
 use std::sync::Arc;
 
-/// Everything that applying entries changes.
+/// The replicated state machine: all state that applying log entries changes.
 pub struct State {
     index: IndexWriter<View>,
     window: WindowWriter,
@@ -70,11 +70,11 @@ pub struct State {
     members: Members,
     accounts: Accounts,
     /// The entry that is partly applied because its budget ran out.
-    running: Option<Box<Running>>,
+    running: Option<Box<RunningEntry>>,
 }
 
 impl State {
-    /// A new store.
+    /// The state of a new, empty store.
     pub fn new(config: LessorConfig) -> State {
         Restore::new(config, &Root::empty(Default::default())).finish()
     }
@@ -122,7 +122,7 @@ impl State {
         self.applied_term
     }
 
-    /// The leases.
+    /// The lessor, which holds the leases.
     pub fn lessor(&self) -> &Lessor {
         &self.lessor
     }
@@ -132,12 +132,12 @@ impl State {
         &mut self.lessor
     }
 
-    /// The alarms.
+    /// The raised alarms.
     pub fn alarms(&self) -> &Alarms {
         &self.alarms
     }
 
-    /// The members.
+    /// The cluster's members, version and downgrade status.
     pub fn members(&self) -> &Members {
         &self.members
     }
@@ -178,8 +178,8 @@ impl State {
         self.index.collect()
     }
 
-    /// Makes everything applied so far visible to readers, together with the page store's newest root. Returns the
-    /// view, which is sent along with the outcomes of the batch.
+    /// Makes all applied entries visible to readers, together with the page store's newest root. Returns the view,
+    /// which is sent along with the outcomes of the batch.
     ///
     /// # Panics
     /// While an entry is half applied.

@@ -9,7 +9,7 @@ use crate::proto::etcdserverpb::AlarmMember;
 use crate::state::error::StateError;
 use crate::state::range::RangeRun;
 
-/// The result of one entry.
+/// The result of applying one log entry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Outcome {
     /// The store's revision after the entry.
@@ -67,7 +67,7 @@ impl RangeOutcome {
     fn reads_at(&self) -> Option<i64> {
         match self {
             RangeOutcome::Deferred { at_main, .. } => Some(*at_main),
-            // Later writes of the transaction may have replaced its rows.
+            // Later writes of the transaction may have replaced the range's rows.
             RangeOutcome::Evaluated(run) => Some(run.at_main() - 1),
             RangeOutcome::Skipped => None,
         }
@@ -77,42 +77,42 @@ impl RangeOutcome {
 /// The response to an applied request, by request type.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ApplyResponse {
-    /// `Range`, if it went through the log.
+    /// The response to a `Range` that went through the log.
     Range(RangeOutcome),
-    /// `Put`.
+    /// The response to a `Put`.
     Put(PutOutcome),
-    /// `DeleteRange`.
+    /// The response to a `DeleteRange`.
     Delete(DeleteOutcome),
-    /// `Txn`.
+    /// The response to a `Txn`.
     Txn(TxnOutcome),
-    /// `Compact`. Physical removal continues afterwards.
+    /// The response to a `Compact`. Physical removal continues afterwards.
     Compaction,
-    /// `LeaseGrant`.
+    /// The response to a `LeaseGrant`.
     LeaseGrant {
         id: i64,
         /// The time to live granted, in seconds.
         ttl_s: i64,
     },
-    /// `LeaseRevoke`.
+    /// The response to a `LeaseRevoke`.
     LeaseRevoke {
         /// The lease ID, for requests that are waiting for this revocation.
         id: i64,
         /// The number of keys deleted.
         deleted: usize,
     },
-    /// `LeaseCheckpoint`.
+    /// The response to a `LeaseCheckpoint`.
     LeaseCheckpoint,
     /// `Alarm`: the alarms of the response. `None` for an unknown action, for which etcd returns nothing.
     Alarm(Option<Vec<AlarmMember>>),
-    /// A cluster version, member attribute or downgrade request.
+    /// The response to a cluster version, member attribute or downgrade request.
     Cluster,
-    /// An auth request.
+    /// The response to an auth request.
     Access(auth::AuthResponse),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PutOutcome {
-    /// The header's revision.
+    /// The revision in the response header.
     pub revision: i64,
     /// The previous record, if `prev_kv` was set and the key existed.
     pub previous: Option<Revision>,
@@ -120,7 +120,7 @@ pub struct PutOutcome {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteOutcome {
-    /// The header's revision.
+    /// The revision in the response header.
     pub revision: i64,
     /// How many keys were deleted.
     pub deleted: i64,
@@ -130,24 +130,24 @@ pub struct DeleteOutcome {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct TxnOutcome {
-    /// The header's revision; 0 in a nested transaction, whose header is empty.
+    /// The revision in the response header; 0 in a nested transaction, whose header is empty.
     pub revision: i64,
-    /// Which branch was taken.
+    /// Whether the compares held, so that the success branch was taken.
     pub succeeded: bool,
-    /// One for each operation of the branch.
+    /// The result of each operation of the branch taken.
     pub operations: Vec<OperationOutcome>,
 }
 
 /// The result of one operation of a transaction.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OperationOutcome {
-    /// A range.
+    /// The result of a range.
     Range(RangeOutcome),
-    /// A put.
+    /// The result of a put.
     Put(PutOutcome),
-    /// A deletion.
+    /// The result of a delete range.
     Delete(DeleteOutcome),
-    /// A nested transaction.
+    /// The result of a nested transaction.
     Txn(TxnOutcome),
     /// An operation without a request.
     Empty,
@@ -159,7 +159,7 @@ pub enum RangeOutcome {
     /// The caller runs the request at `at_main` on the view that accompanies the outcome (`RangeRun::resolved`), even
     /// if that view reports the revision as compacted.
     Deferred {
-        /// The header's revision.
+        /// The revision in the response header.
         revision: i64,
         /// The revision to read at.
         at_main: i64,

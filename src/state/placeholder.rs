@@ -113,7 +113,7 @@ mod tests {
                 .filter(|at| chosen >> at & 1 == 1)
                 .map(|at| values[at])
                 .collect();
-            // Half of them in a nested transaction.
+            // Put half of the compares in a nested transaction.
             let (outer, inner) = wanted.split_at(wanted.len() / 2);
             let nested = Request::RequestTxn(txn(inner, vec![]));
             let operation = RequestOp { request: Some(nested) };

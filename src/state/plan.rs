@@ -19,7 +19,7 @@ use bytes::Bytes;
 use std::ops::ControlFlow;
 
 /// One step of a planned transaction.
-pub(crate) enum Step {
+pub(crate) enum TxnStep {
     /// The operations of a (nested) transaction follow, up to the matching `Leave`.
     Enter {
         succeeded: bool,
@@ -58,27 +58,27 @@ pub(crate) struct Planner<'a, K, R> {
 
 impl<K: KeyReader, R: Records> Planner<'_, K, R> {
     /// Returns the steps of the transaction, or the error that rejects it.
-    pub fn plan(&self, request: &TxnRequest) -> Result<Vec<Step>, StateError> {
+    pub fn plan(&self, request: &TxnRequest) -> Result<Vec<TxnStep>, StateError> {
         let mut steps = Vec::with_capacity(2 + request.success.len().max(request.failure.len()));
         self.plan_level(request, &mut steps)?;
         let mut follow = false;
         for step in steps.iter_mut().rev() {
             match step {
-                Step::Range { writes_follow, .. } => *writes_follow = follow,
-                Step::Put { .. } | Step::Delete(_) => follow = true,
-                Step::Enter { .. } | Step::Leave | Step::Empty => {}
+                TxnStep::Range { writes_follow, .. } => *writes_follow = follow,
+                TxnStep::Put { .. } | TxnStep::Delete(_) => follow = true,
+                TxnStep::Enter { .. } | TxnStep::Leave | TxnStep::Empty => {}
             }
         }
         Ok(steps)
     }
 
-    fn plan_level(&self, request: &TxnRequest, steps: &mut Vec<Step>) -> Result<(), StateError> {
+    fn plan_level(&self, request: &TxnRequest, steps: &mut Vec<TxnStep>) -> Result<(), StateError> {
         let succeeded = self.compares_hold(request)?;
-        steps.push(Step::Enter { succeeded });
+        steps.push(TxnStep::Enter { succeeded });
         for operation in if succeeded { &request.success } else { &request.failure } {
             self.plan_operation(operation, steps)?;
         }
-        steps.push(Step::Leave);
+        steps.push(TxnStep::Leave);
         Ok(())
     }
 
@@ -95,28 +95,29 @@ impl<K: KeyReader, R: Records> Planner<'_, K, R> {
         Ok(true)
     }
 
-    fn plan_operation(&self, operation: &RequestOp, steps: &mut Vec<Step>) -> Result<(), StateError> {
+    fn plan_operation(&self, operation: &RequestOp, steps: &mut Vec<TxnStep>) -> Result<(), StateError> {
         let step = match &operation.request {
             Some(Request::RequestRange(range)) => {
                 self.check_range(range)?;
-                Step::Range {
+                TxnStep::Range {
                     request: range.clone(),
                     writes_follow: false,
                 }
             }
-            Some(Request::RequestPut(put)) => Step::Put {
+            Some(Request::RequestPut(put)) => TxnStep::Put {
                 inherited: self.check_put(put)?,
                 request: put.clone(),
             },
-            Some(Request::RequestDeleteRange(delete)) => Step::Delete(delete.clone()),
+            Some(Request::RequestDeleteRange(delete)) => TxnStep::Delete(delete.clone()),
             Some(Request::RequestTxn(nested)) => return self.plan_level(nested, steps),
-            None => Step::Empty,
+            None => TxnStep::Empty,
         };
         steps.push(step);
         Ok(())
     }
 
-    /// Not the same as [`ReadableRevisions::resolve`]: a negative revision is compared with the compact revision here.
+    /// Checks a range's revision. Unlike in [`ReadableRevisions::resolve`], a negative revision is compared with the
+    /// compact revision.
     fn check_range(&self, request: &RangeRequest) -> Result<(), StateError> {
         match request.revision {
             0 => Ok(()),
@@ -126,7 +127,7 @@ impl<K: KeyReader, R: Records> Planner<'_, K, R> {
         }
     }
 
-    /// Checks a put and returns what it inherits from the previous record.
+    /// Checks a put and returns the fields that it inherits from the previous record.
     pub fn check_put(&self, request: &PutRequest) -> Result<Option<InheritedFields>, StateError> {
         if request.lease != 0 && !(self.lease_exists)(request.lease) {
             return Err(StateError::LeaseNotFound);
@@ -172,15 +173,15 @@ pub fn needed_by_txn(request: &TxnRequest, keys: &impl KeyReader, at_main: i64) 
 struct NeededRecords<'a> {
     revisions: Vec<Revision>,
     /// Key ranges whose newest records are all needed. They are merged first, because many compares may overlap.
-    intervals: Vec<Interval<'a>>,
+    intervals: Vec<KeyInterval<'a>>,
 }
 
-type Interval<'a> = (&'a [u8], RangeEnd<'a>);
+type KeyInterval<'a> = (&'a [u8], RangeEnd<'a>);
 
 /// Merges intervals into disjoint ones that cover the same keys.
-fn union(mut intervals: Vec<Interval<'_>>) -> Vec<Interval<'_>> {
+fn union(mut intervals: Vec<KeyInterval<'_>>) -> Vec<KeyInterval<'_>> {
     intervals.sort_unstable_by_key(|(start, _)| *start);
-    let mut disjoint: Vec<Interval<'_>> = Vec::new();
+    let mut disjoint: Vec<KeyInterval<'_>> = Vec::new();
     for (start, end) in intervals {
         match (disjoint.last_mut(), end) {
             (Some((_, RangeEnd::Unbounded)), _) => break,
@@ -238,11 +239,11 @@ pub fn needed_by_put(request: &PutRequest, keys: &impl KeyReader) -> Option<Revi
 /// A planned read-only transaction: the ranges of the branch taken, to be run and finished one by one.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ReadTxn {
-    /// The header's revision.
+    /// The revision in the response header.
     pub revision: i64,
-    /// Which branch was taken.
+    /// Whether the compares held, so that the success branch was taken.
     pub succeeded: bool,
-    /// One for each operation of the branch.
+    /// The range of each operation of the branch taken.
     pub ranges: Vec<RangeRun>,
 }
 
@@ -282,9 +283,9 @@ pub fn decide_compared(
     };
     for step in planner.plan(request)? {
         match step {
-            Step::Enter { succeeded } => decided.succeeded = succeeded,
-            Step::Range { request, .. } => decided.ranges.push(RangeRun::new(&request, readable)?),
-            Step::Leave | Step::Empty | Step::Put { .. } | Step::Delete(_) => {}
+            TxnStep::Enter { succeeded } => decided.succeeded = succeeded,
+            TxnStep::Range { request, .. } => decided.ranges.push(RangeRun::new(&request, readable)?),
+            TxnStep::Leave | TxnStep::Empty | TxnStep::Put { .. } | TxnStep::Delete(_) => {}
         }
     }
     Ok(decided)

@@ -67,9 +67,9 @@ pub enum Projection {
 /// The result of a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeRows {
-    /// The header's revision.
+    /// The revision in the response header.
     pub revision: i64,
-    /// Sorted and limited as requested.
+    /// The rows, sorted and limited as requested.
     pub rows: Vec<Row>,
     /// Whether the limit cut rows off.
     pub more: bool,
@@ -86,14 +86,14 @@ pub struct RangeRun {
     /// Stop collecting after this many rows: one more than the limit, to detect `more`.
     stop_after: usize,
     projection: Projection,
-    next: Next,
+    next: RangePhase,
     /// Rows found so far, including those that `take_rows` removed.
     found: usize,
     result: RangeRows,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Next {
+enum RangePhase {
     /// Collect rows from this key on.
     Rows(Bytes),
     /// Rows are complete; count from this key on.
@@ -123,9 +123,9 @@ impl RangeRun {
             stop_after: if limited { limit.saturating_add(1) } else { usize::MAX },
             projection,
             next: if request.count_only {
-                Next::Count(start)
+                RangePhase::Count(start)
             } else {
-                Next::Rows(start)
+                RangePhase::Rows(start)
             },
             found: 0,
             result: RangeRows {
@@ -171,19 +171,19 @@ impl RangeRun {
 
     /// Runs one slice that collects at most `rows_max` rows. Returns true when the range is complete.
     pub fn step_within(&mut self, keys: &impl KeyReader, rows_max: usize) -> bool {
-        match std::mem::replace(&mut self.next, Next::Done) {
-            Next::Rows(start) => self.collect(keys, &start, rows_max),
-            Next::Count(start) => {
+        match std::mem::replace(&mut self.next, RangePhase::Done) {
+            RangePhase::Rows(start) => self.collect(keys, &start, rows_max),
+            RangePhase::Count(start) => {
                 let end = RangeEnd::from_request(&self.request.range_end);
                 let (counted, resume) = keys.count(&start, end, self.at_main);
                 self.result.count += counted as i64;
                 if let Some(key) = resume {
-                    self.next = Next::Count(key.into());
+                    self.next = RangePhase::Count(key.into());
                 }
             }
-            Next::Done => {}
+            RangePhase::Done => {}
         }
-        matches!(self.next, Next::Done)
+        matches!(self.next, RangePhase::Done)
     }
 
     fn collect(&mut self, keys: &impl KeyReader, start: &[u8], rows_max: usize) {
@@ -212,9 +212,9 @@ impl RangeRun {
         if let Some(key) = resume {
             let key = Bytes::from(key);
             self.next = if self.found < self.stop_after {
-                Next::Rows(key)
+                RangePhase::Rows(key)
             } else {
-                Next::Count(key)
+                RangePhase::Count(key)
             };
         }
     }

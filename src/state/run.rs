@@ -18,14 +18,14 @@ use crate::state::run::txn::TxnRun;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-/// An entry that is applied in slices.
-pub(crate) struct Running {
-    work: Work,
-    writing: Writing,
+/// A log entry that is partly applied and continues in the next slice.
+pub(crate) struct RunningEntry {
+    work: PendingWork,
+    writing: WriteContext,
 }
 
 /// Tracks the main revision that an entry creates if it writes anything.
-pub(crate) struct Writing {
+pub(crate) struct WriteContext {
     /// The store revision before the entry.
     pub begin: i64,
     /// Keys written so far.
@@ -34,8 +34,8 @@ pub(crate) struct Writing {
     pub wants_response: bool,
 }
 
-/// The remaining work of an entry.
-pub(crate) enum Work {
+/// The work that remains to apply a log entry.
+pub(crate) enum PendingWork {
     Delete(Deletion),
     Txn(TxnRun),
     Revoke {
@@ -69,15 +69,15 @@ impl Deletion {
     }
 }
 
-impl Running {
-    pub fn new(work: Work, writing: Writing) -> Running {
-        Running { work, writing }
+impl RunningEntry {
+    pub fn new(work: PendingWork, writing: WriteContext) -> RunningEntry {
+        RunningEntry { work, writing }
     }
 }
 
-impl Writing {
-    pub fn new(begin: i64, wants_response: bool) -> Writing {
-        Writing {
+impl WriteContext {
+    pub fn new(begin: i64, wants_response: bool) -> WriteContext {
+        WriteContext {
             begin,
             changes: 0,
             wants_response,
@@ -104,19 +104,19 @@ impl State {
     /// Runs until the work is done or the budget is exhausted.
     pub(crate) fn run(
         &mut self,
-        mut running: Box<Running>,
+        mut running: Box<RunningEntry>,
         mut budget: usize,
-    ) -> Result<Result<ApplyResponse, StateError>, Box<Running>> {
-        let Running { work, writing } = &mut *running;
+    ) -> Result<Result<ApplyResponse, StateError>, Box<RunningEntry>> {
+        let RunningEntry { work, writing } = &mut *running;
         let response = match work {
-            Work::Delete(deletion) => self
+            PendingWork::Delete(deletion) => self
                 .run_deletion(writing, deletion, &mut budget)
                 .map(ApplyResponse::Delete)
                 .map(Ok),
-            Work::Txn(txn) => self
+            PendingWork::Txn(txn) => self
                 .run_txn(writing, txn, &mut budget)
                 .map(|outcome| outcome.map(ApplyResponse::Txn)),
-            Work::Revoke { id, keys } => self.run_revoke(writing, *id, keys, budget).map(Ok),
+            PendingWork::Revoke { id, keys } => self.run_revoke(writing, *id, keys, budget).map(Ok),
         };
         if response.is_some() {
             self.revision = writing.revision();
@@ -131,7 +131,7 @@ impl State {
         inherited: Option<&InheritedFields>,
         wants_response: bool,
     ) -> ApplyResponse {
-        let mut writing = Writing::new(self.revision, wants_response);
+        let mut writing = WriteContext::new(self.revision, wants_response);
         let outcome = self.run_put(&mut writing, request, inherited);
         self.revision = writing.revision();
         ApplyResponse::Put(outcome)
@@ -139,7 +139,7 @@ impl State {
 
     pub(crate) fn run_put(
         &mut self,
-        writing: &mut Writing,
+        writing: &mut WriteContext,
         request: &PutRequest,
         inherited: Option<&InheritedFields>,
     ) -> PutOutcome {
@@ -177,7 +177,7 @@ impl State {
     }
 
     /// Deletes a key if it exists, and returns the revision of the deleted version.
-    fn run_delete(&mut self, writing: &mut Writing, key: &[u8]) -> Option<Revision> {
+    fn run_delete(&mut self, writing: &mut WriteContext, key: &[u8]) -> Option<Revision> {
         let revision = Revision::new(writing.begin + 1, writing.changes);
         let previous = self.index.delete(key, revision)?;
         writing.next_record();
@@ -195,7 +195,7 @@ impl State {
 
     pub(crate) fn run_deletion(
         &mut self,
-        writing: &mut Writing,
+        writing: &mut WriteContext,
         deletion: &mut Deletion,
         budget: &mut usize,
     ) -> Option<DeleteOutcome> {
@@ -236,7 +236,7 @@ impl State {
 
     fn run_revoke(
         &mut self,
-        writing: &mut Writing,
+        writing: &mut WriteContext,
         id: i64,
         keys: &mut dyn Iterator<Item = Box<[u8]>>,
         budget: usize,

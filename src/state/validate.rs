@@ -1,6 +1,6 @@
 //! Stateless validation of client requests, with the same errors as etcd.
 //!
-//! They run before a request is proposed. `apply` does not repeat them.
+//! The checks run before a request is proposed. `apply` does not repeat them.
 
 use crate::proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, range_request::SortOrder,
@@ -90,7 +90,7 @@ fn check_key(key: &[u8]) -> Result<(), StateError> {
     }
 }
 
-/// Whether the rows come in the order the index has them, so that a limit can be applied while reading.
+/// Whether the request has no sort order or ascending key order, so that its limit applies while reading the index.
 pub(crate) fn has_default_order(request: &RangeRequest) -> bool {
     let (key, ascend) = (SortTarget::Key as i32, SortOrder::Ascend as i32);
     request.sort_order == SortOrder::None as i32 || (request.sort_target == key && request.sort_order == ascend)

@@ -17,7 +17,7 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-/// The shared side: read only.
+/// The readers' side of an append-only byte block.
 pub struct AppendBlock {
     bytes: Box<[UnsafeCell<u8>]>,
     length: AtomicUsize,
@@ -34,7 +34,7 @@ pub struct AppendWriter {
 }
 
 impl AppendBlock {
-    /// The filled bytes.
+    /// The bytes appended to the block so far.
     #[cfg(not(loom))]
     pub fn filled(&self) -> &[u8] {
         let length = self.length.load(Ordering::Acquire);
@@ -69,7 +69,7 @@ impl AppendWriter {
         }
     }
 
-    /// An empty block in the memory of `block`, if nothing else holds that.
+    /// An empty block in the memory of `block`, if there is no other reference to it.
     #[cfg(not(loom))]
     pub fn reuse(mut block: Arc<AppendBlock>) -> Result<AppendWriter, Arc<AppendBlock>> {
         match Arc::get_mut(&mut block) {
@@ -79,17 +79,17 @@ impl AppendWriter {
         Ok(AppendWriter { block })
     }
 
-    /// The shared side.
+    /// The readers' side of the block.
     pub fn block(&self) -> &Arc<AppendBlock> {
         &self.block
     }
 
-    /// Bytes still free.
+    /// The block's remaining capacity, in bytes.
     pub fn free(&self) -> usize {
         self.block.capacity() - self.length()
     }
 
-    /// Bytes filled.
+    /// The number of bytes appended to the block.
     pub fn length(&self) -> usize {
         self.block.length.load(Ordering::Relaxed)
     }
@@ -120,7 +120,7 @@ fn zeroed(capacity: usize) -> Box<[UnsafeCell<u8>]> {
     (0..capacity).map(|_| UnsafeCell::new(0)).collect()
 }
 
-/// Lets `fill` write these bytes.
+/// Passes `bytes` to `fill` as a mutable slice.
 ///
 /// # Safety
 /// No other access to them may be concurrent with the call.

@@ -11,7 +11,7 @@ use std::marker::PhantomData;
 use std::ptr::null_mut;
 use std::sync::Arc;
 
-/// A cell for values of type `T`; `G` is what a replacement makes unreachable.
+/// An RCU cell for values of type `T`. `G` is the garbage that replacing a value makes unreachable.
 pub struct PublishCell<T, G> {
     current: AtomicPtr<T>,
     release_list: Arc<ReleaseList<T, G>>,
@@ -46,7 +46,7 @@ impl<T: Send + Sync + 'static, G: Send + 'static> PublishCell<T, G> {
     pub fn replace(&self, value: T, garbage: G) {
         let old = self.current.swap(Box::into_raw(Box::new(value)), Ordering::AcqRel);
         let guard = pin();
-        let retired = Box::into_raw(Box::new(Retired {
+        let retired = Box::into_raw(Box::new(RetiredValue {
             value: old,
             garbage,
             next: null_mut(),
@@ -65,8 +65,8 @@ impl<T: Send + Sync + 'static, G: Send + 'static> PublishCell<T, G> {
     }
 
     /// Takes the released values, oldest last, for the writer to drop.
-    pub fn released(&self) -> Released<T, G> {
-        Released(self.release_list.0.swap(null_mut(), Ordering::Acquire))
+    pub fn released(&self) -> ReleasedValues<T, G> {
+        ReleasedValues(self.release_list.0.swap(null_mut(), Ordering::Acquire))
     }
 }
 
@@ -79,18 +79,18 @@ impl<T, G> Drop for PublishCell<T, G> {
 }
 
 /// A replaced value and its garbage, as a node of a linked list.
-struct Retired<T, G> {
+struct RetiredValue<T, G> {
     /// From `Box::into_raw`. Must stay a raw pointer until released, because readers may still reference it.
     value: *mut T,
     garbage: G,
-    next: *mut Retired<T, G>,
+    next: *mut RetiredValue<T, G>,
 }
 
 /// A lock-free stack of released values. Any thread pushes; the writer takes the whole list.
-struct ReleaseList<T, G>(AtomicPtr<Retired<T, G>>);
+struct ReleaseList<T, G>(AtomicPtr<RetiredValue<T, G>>);
 
 impl<T, G> ReleaseList<T, G> {
-    fn push(&self, retired: *mut Retired<T, G>) {
+    fn push(&self, retired: *mut RetiredValue<T, G>) {
         let mut first = self.0.load(Ordering::Relaxed);
         loop {
             // SAFETY: the node is not in the list yet, so access is exclusive.
@@ -108,14 +108,14 @@ impl<T, G> ReleaseList<T, G> {
 
 impl<T, G> Drop for ReleaseList<T, G> {
     fn drop(&mut self) {
-        Released(self.0.swap(null_mut(), Ordering::Acquire)).for_each(drop);
+        ReleasedValues(self.0.swap(null_mut(), Ordering::Acquire)).for_each(drop);
     }
 }
 
 /// Values that no reader can hold any more, each with its garbage.
-pub struct Released<T, G>(*mut Retired<T, G>);
+pub struct ReleasedValues<T, G>(*mut RetiredValue<T, G>);
 
-impl<T, G> Iterator for Released<T, G> {
+impl<T, G> Iterator for ReleasedValues<T, G> {
     type Item = (Box<T>, G);
 
     fn next(&mut self) -> Option<(Box<T>, G)> {
@@ -134,7 +134,7 @@ impl<T, G> Iterator for Released<T, G> {
     }
 }
 
-impl<T, G> Drop for Released<T, G> {
+impl<T, G> Drop for ReleasedValues<T, G> {
     fn drop(&mut self) {
         self.for_each(drop);
     }

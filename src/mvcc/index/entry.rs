@@ -10,21 +10,21 @@ use std::mem::offset_of;
 use std::ptr::null_mut;
 
 #[repr(C)]
-struct Head {
-    /// Null in a separator.
+struct EntryHead {
+    /// The key's revision list; null in a separator.
     list: AtomicPtr<Header>,
     key_length: u32,
 }
 
 /// The offset of the key, which directly follows the head's last field.
-const KEY: usize = offset_of!(Head, key_length) + size_of::<u32>();
+const KEY: usize = offset_of!(EntryHead, key_length) + size_of::<u32>();
 
 /// A pointer to an entry. Copying it copies the pointer; freeing is explicit.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Entry(*mut Head);
+pub struct Entry(*mut EntryHead);
 
 impl Entry {
-    /// Fills the unused slots of a node. Never dereferenced.
+    /// The null entry, which fills the unused slots of a node. Never dereferenced.
     pub const NONE: Entry = Entry(null_mut());
 
     /// The entry of a key of the index.
@@ -32,7 +32,7 @@ impl Entry {
         Entry::allocate(key, list.address())
     }
 
-    /// A key without revisions.
+    /// A separator for an inner node: an entry with a key but no revision list.
     pub fn separator(key: &[u8]) -> Entry {
         Entry::allocate(key, null_mut())
     }
@@ -41,7 +41,7 @@ impl Entry {
         let key_length = u32::try_from(key.len()).expect("a key is far shorter than 4 GiB: requests are bounded");
         let layout = layout(key.len());
         // SAFETY: the layout is never of size zero.
-        let head = unsafe { alloc(layout) }.cast::<Head>();
+        let head = unsafe { alloc(layout) }.cast::<EntryHead>();
         if head.is_null() {
             handle_alloc_error(layout);
         }
@@ -61,12 +61,12 @@ impl Entry {
         self.0.cast()
     }
 
-    /// The key.
+    /// The entry's key.
     ///
     /// # Safety
     /// The entry must not be freed during `'a`.
     pub unsafe fn key<'a>(self) -> &'a [u8] {
-        // SAFETY: the caller guarantees that it is alive; length and key never change.
+        // SAFETY: the caller guarantees that the entry is alive; length and key never change.
         unsafe {
             let length = (&raw const (*self.0).key_length).read();
             std::slice::from_raw_parts(self.0.cast::<u8>().add(KEY), length as usize)
@@ -79,7 +79,8 @@ impl Entry {
     /// The entry must not be freed or a separator. The list is valid for as long as the epoch that it was read in is
     /// pinned; for the writer, until it retires it.
     pub unsafe fn list(self) -> List {
-        // SAFETY: the caller guarantees that it is alive; only ever set to lists. Acquire makes their content visible.
+        // SAFETY: the caller guarantees that the entry is alive; the field only ever points to lists. Acquire makes
+        // their content visible.
         unsafe { List::from_address(self.list_field().load(Ordering::Acquire)) }
     }
 
@@ -97,16 +98,16 @@ impl Entry {
     /// # Safety
     /// The entry must not be freed or a separator; writer only.
     pub unsafe fn set_list(self, list: List) {
-        // SAFETY: the caller guarantees that it is alive.
+        // SAFETY: the caller guarantees that the entry is alive.
         unsafe { self.list_field() }.store(list.address(), Ordering::Release);
     }
 
-    /// Bytes of the allocation.
+    /// The size of the entry's allocation, in bytes.
     ///
     /// # Safety
     /// The entry must not be freed.
     pub unsafe fn size(self) -> usize {
-        // SAFETY: the caller guarantees that it is alive.
+        // SAFETY: the caller guarantees that the entry is alive.
         layout(unsafe { self.key() }.len()).size()
     }
 
@@ -115,16 +116,16 @@ impl Entry {
     /// # Safety
     /// Once per entry, when nobody can read it any more.
     pub unsafe fn free(self) {
-        // SAFETY: the caller guarantees that it is alive until here; the layout is the one it was made with.
+        // SAFETY: the caller guarantees that the entry is alive until here; the layout is the one it was made with.
         unsafe { dealloc(self.0.cast(), layout(self.key().len())) };
     }
 
     unsafe fn list_field<'a>(self) -> &'a AtomicPtr<Header> {
-        // SAFETY: the caller guarantees that it is alive; the reference covers this field alone.
+        // SAFETY: the caller guarantees that the entry is alive; the reference covers this field alone.
         unsafe { &(*self.0).list }
     }
 }
 
 fn layout(key_length: usize) -> Layout {
-    Layout::from_size_align(KEY + key_length, align_of::<Head>()).expect("a key's length fits an allocation")
+    Layout::from_size_align(KEY + key_length, align_of::<EntryHead>()).expect("a key's length fits an allocation")
 }

@@ -2,7 +2,7 @@
 
 use super::entry::Entry;
 use super::list::List;
-use super::node::{Kind, Node};
+use super::node::{NodeKind, Node};
 
 /// Memory that is no longer reachable from the tree.
 pub enum Garbage {
@@ -33,7 +33,7 @@ impl Drop for Garbage {
 }
 
 impl Garbage {
-    /// The address to prefetch.
+    /// The address of the allocation, to prefetch it before it is freed.
     pub fn address(&self) -> *const u8 {
         match self {
             Garbage::Node(node) | Garbage::Subtree(node) => node.cast(),
@@ -47,7 +47,7 @@ impl Garbage {
     pub fn free(self, parts: &mut Vec<Garbage>) {
         if let Garbage::Subtree(node) = self
             // SAFETY: as in `drop`.
-            && let Kind::Inner(inner) = unsafe { &(*node).kind }
+            && let NodeKind::Inner(inner) = unsafe { &(*node).kind }
         {
             parts.extend(
                 inner.children[..inner.len()]
@@ -73,13 +73,13 @@ pub unsafe fn free_below(node: *mut Node) {
     // SAFETY: guaranteed by the caller.
     unsafe {
         match &(*node).kind {
-            Kind::Leaf(leaf) => {
+            NodeKind::Leaf(leaf) => {
                 for entry in leaf.keys.entries() {
                     entry.list().free();
                     entry.free();
                 }
             }
-            Kind::Inner(inner) => {
+            NodeKind::Inner(inner) => {
                 inner.children[..inner.len()]
                     .iter()
                     .for_each(|child| free_below(*child));

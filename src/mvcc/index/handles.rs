@@ -16,7 +16,7 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 
 /// A root and the view that belongs to it.
-struct Published<V> {
+struct PublishedState<V> {
     root: *mut Node,
     /// Main revision of the newest change below the root. Lists may hold newer ones by now.
     last_main: i64,
@@ -24,13 +24,13 @@ struct Published<V> {
 }
 
 // SAFETY: the root is only read through this type, under a guard that keeps it from being freed.
-unsafe impl<V: Send> Send for Published<V> {}
+unsafe impl<V: Send> Send for PublishedState<V> {}
 // SAFETY: as above.
-unsafe impl<V: Sync> Sync for Published<V> {}
+unsafe impl<V: Sync> Sync for PublishedState<V> {}
 
 /// The readers' handle to an index, shared by all threads.
 pub struct Index<V> {
-    current: PublishCell<Published<V>, Vec<Garbage>>,
+    current: PublishCell<PublishedState<V>, Vec<Garbage>>,
     /// Owns the tree after the writer is dropped, until the last reader is gone.
     abandoned: OnceLock<Tree>,
 }
@@ -39,7 +39,7 @@ impl<V: Send + Sync + 'static> Index<V> {
     /// Pins the newest published state with one atomic load. Its memory is not freed until the pin is dropped.
     pub fn pin(&self) -> Pinned<'_, V> {
         let guard = pin();
-        let published: *const Published<V> = self.current.load(&guard);
+        let published: *const PublishedState<V> = self.current.load(&guard);
         Pinned {
             published,
             _guard: guard,
@@ -59,8 +59,8 @@ impl<V: Send + Sync + 'static> Index<V> {
 
 /// A pinned, immutable root and its view. Must not be held across a yield or sent to another thread.
 pub struct Pinned<'i, V> {
-    /// Valid while the guard is.
-    published: *const Published<V>,
+    /// The pinned state, which is valid as long as `_guard` is held.
+    published: *const PublishedState<V>,
     _guard: Guard,
     index: PhantomData<&'i Index<V>>,
 }
@@ -124,7 +124,7 @@ impl<V> Pinned<'_, V> {
         at_main.min(self.published().last_main)
     }
 
-    fn published(&self) -> &Published<V> {
+    fn published(&self) -> &PublishedState<V> {
         // SAFETY: the pointer was loaded under `_guard`, and the result borrows `self`, which owns the guard.
         unsafe { &*self.published }
     }
@@ -151,7 +151,7 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
     pub fn new(mut tree: Tree, view: V) -> IndexWriter<V> {
         // The tree was never shared, so nothing waits to be freed.
         drop(tree.seal());
-        let current = PublishCell::new(Published {
+        let current = PublishCell::new(PublishedState {
             root: tree.root,
             last_main: tree.last_revision().main,
             view,
@@ -167,16 +167,16 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         }
     }
 
-    /// The readers' handle.
+    /// The readers' handle to the index.
     pub fn index(&self) -> &Arc<Index<V>> {
         &self.index
     }
 
-    /// Makes all changes so far and `view` visible at once. Readers that pinned before keep what they have.
+    /// Makes all changes so far and `view` visible at once. Readers that pinned earlier keep their older state.
     pub fn publish(&mut self, view: V) {
         let garbage = self.tree.seal();
         let retired = garbage.len();
-        let published = Published {
+        let published = PublishedState {
             root: self.tree.root,
             last_main: self.tree.last_revision().main,
             view,
@@ -240,7 +240,7 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         self.tree.prune(key, compact_main, removed);
     }
 
-    /// The writer's own state, for reading: unpublished changes included.
+    /// The writer's tree, for reads that include unpublished changes.
     pub fn tree(&self) -> &Tree {
         &self.tree
     }

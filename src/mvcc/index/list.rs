@@ -22,12 +22,12 @@ const CAPACITY_SHIFT: u32 = 2;
 /// The most revisions that one key can have in the index at a time: 2^30, some 16 GiB.
 const MAX_CAPACITY: usize = (u32::MAX >> CAPACITY_SHIFT) as usize;
 
-const ALIGN: usize = align_of::<Slot<Element>>();
+const ALIGN: usize = align_of::<Slot<RevisionElement>>();
 const ELEMENTS: usize = size_of::<Header>().next_multiple_of(ALIGN);
 
 /// One revision of a key.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Element {
+pub struct RevisionElement {
     main: i64,
     sub: u32,
     /// Position within its generation, counted from 1 at the first element of it that is in this list; 0 is a
@@ -35,7 +35,7 @@ pub struct Element {
     ordinal: u32,
 }
 
-impl Element {
+impl RevisionElement {
     fn revision(self) -> Revision {
         Revision::new(self.main, self.sub)
     }
@@ -47,14 +47,14 @@ impl Element {
 
 /// The create revision and version of a list's first element, if the start of its generation was compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Origin {
+pub struct GenerationOrigin {
     pub create_revision: i64,
     pub version: i64,
 }
 
 pub struct Header {
     length: AtomicU32,
-    /// Capacity and the two flags.
+    /// The list's capacity, and flags for whether it has leases and an origin.
     shape: u32,
 }
 
@@ -64,7 +64,7 @@ pub struct List(NonNull<Header>);
 
 impl List {
     /// An empty list with the given capacity.
-    pub fn new(capacity: usize, origin: Option<Origin>, leases: bool) -> List {
+    pub fn new(capacity: usize, origin: Option<GenerationOrigin>, leases: bool) -> List {
         assert!(
             (1..=MAX_CAPACITY).contains(&capacity),
             "a key cannot have {capacity} revisions in the index: the limit is {MAX_CAPACITY}"
@@ -86,9 +86,9 @@ impl List {
             for index in 0..capacity {
                 memory
                     .add(ELEMENTS)
-                    .cast::<Slot<Element>>()
+                    .cast::<Slot<RevisionElement>>()
                     .add(index)
-                    .write(Slot::new(Element::default()));
+                    .write(Slot::new(RevisionElement::default()));
             }
             if leases {
                 for index in 0..capacity {
@@ -100,7 +100,7 @@ impl List {
                 }
             }
             if let Some(origin) = origin {
-                memory.add(origin_offset(shape)).cast::<Origin>().write(origin);
+                memory.add(origin_offset(shape)).cast::<GenerationOrigin>().write(origin);
             }
         }
         List(header)
@@ -120,34 +120,34 @@ impl List {
         self.0.as_ptr()
     }
 
-    /// Bytes of the allocation.
+    /// The size of the list's allocation, in bytes.
     ///
     /// # Safety
     /// The list must not be freed.
     pub unsafe fn size(self) -> usize {
-        // SAFETY: the caller guarantees that it is alive.
+        // SAFETY: the caller guarantees that the list is alive.
         layout(unsafe { self.shape() }).size()
     }
 
-    /// Frees the memory.
+    /// Frees the list.
     ///
     /// # Safety
     /// Once per list, when nobody can read it any more.
     pub unsafe fn free(self) {
-        // SAFETY: the caller guarantees that it is alive until here; the layout is the one it was made with.
+        // SAFETY: the caller guarantees that the list is alive until here; the layout is the one it was made with.
         unsafe {
             #[cfg(loom)]
-            (0..self.capacity()).for_each(|index| self.element(index).write(Element::default()));
+            (0..self.capacity()).for_each(|index| self.element(index).write(RevisionElement::default()));
             free(self.0.as_ptr().cast(), layout(self.shape()));
         }
     }
 
-    /// The elements visible now.
+    /// The revisions that have been appended to the list so far.
     ///
     /// # Safety
     /// The list must not be freed during `'a`.
     pub unsafe fn revisions<'a>(self) -> Revisions<'a> {
-        // SAFETY: the caller guarantees that it is alive. Acquire makes the elements below the length visible.
+        // SAFETY: the caller guarantees that the list is alive. Acquire makes the elements below the length visible.
         let length = unsafe { (*self.0.as_ptr()).length.load(Ordering::Acquire) } as usize;
         Revisions {
             list: self,
@@ -162,10 +162,10 @@ impl List {
     /// # Safety
     /// The list must not be freed; only one thread appends.
     pub unsafe fn push(self, revision: Revision, tombstone: bool, lease: i64) -> bool {
-        // SAFETY: the caller guarantees that it is alive.
+        // SAFETY: the caller guarantees that the list is alive.
         let revisions = unsafe { self.revisions() };
         let last = revisions.last();
-        let element = Element {
+        let element = RevisionElement {
             main: revision.main,
             sub: revision.sub,
             ordinal: if tombstone {
@@ -180,8 +180,8 @@ impl List {
 
     /// # Safety
     /// As `push`.
-    unsafe fn push_element(self, element: Element, lease: i64) -> bool {
-        // SAFETY: the caller guarantees that it is alive, and no element at or beyond the length has a reader.
+    unsafe fn push_element(self, element: RevisionElement, lease: i64) -> bool {
+        // SAFETY: the caller guarantees that the list is alive, and no element at or beyond the length has a reader.
         unsafe {
             let length = (*self.0.as_ptr()).length.load(Ordering::Relaxed) as usize;
             let leases = self.shape() & HAS_LEASES != 0;
@@ -202,7 +202,7 @@ impl List {
     /// # Safety
     /// The list must not be freed.
     pub unsafe fn grown(self, leases: bool) -> List {
-        // SAFETY: the caller guarantees that it is alive; the copy is ours alone.
+        // SAFETY: the caller guarantees that the list is alive; the copy is not shared yet.
         unsafe {
             let revisions = self.revisions();
             let capacity = revisions.length + (revisions.length / 2).max(2);
@@ -220,13 +220,13 @@ impl List {
     /// # Safety
     /// The list must not be freed, and `from` must be below its length.
     pub unsafe fn suffix(self, from: usize) -> List {
-        // SAFETY: the caller guarantees that it is alive; the copy is ours alone.
+        // SAFETY: the caller guarantees that the list is alive; the copy is not shared yet.
         unsafe {
             let revisions = self.revisions();
             assert!(from < revisions.length, "a list is never empty");
             let first = revisions.element(from);
             let meta = revisions.meta(from);
-            let origin = meta.and_then(|meta| Origin::of(meta.create_revision, meta.version, first.main));
+            let origin = meta.and_then(|meta| GenerationOrigin::of(meta.create_revision, meta.version, first.main));
             let leases = (from..revisions.length).any(|index| revisions.lease(index) != 0);
             let copy = List::new(revisions.length - from, origin, leases);
             // Renumber what remains of the first generation from 1.
@@ -244,7 +244,7 @@ impl List {
     }
 
     unsafe fn shape(self) -> u32 {
-        // SAFETY: the caller guarantees that it is alive; the shape never changes.
+        // SAFETY: the caller guarantees that the list is alive; the shape never changes.
         unsafe { (*self.0.as_ptr()).shape }
     }
 
@@ -253,15 +253,15 @@ impl List {
         (unsafe { self.shape() } >> CAPACITY_SHIFT) as usize
     }
 
-    unsafe fn element<'a>(self, index: usize) -> &'a Slot<Element> {
-        // SAFETY: alive, and `index` is below the capacity, as the caller guarantees.
+    unsafe fn element<'a>(self, index: usize) -> &'a Slot<RevisionElement> {
+        // SAFETY: the list is alive and `index` is below its capacity, as the caller guarantees.
         unsafe {
             &*self
                 .0
                 .as_ptr()
                 .cast::<u8>()
                 .add(ELEMENTS)
-                .cast::<Slot<Element>>()
+                .cast::<Slot<RevisionElement>>()
                 .add(index)
         }
     }
@@ -280,11 +280,11 @@ impl List {
     }
 }
 
-impl Origin {
+impl GenerationOrigin {
     /// The origin to store for a list whose first element is this version, written at `main`. `None` if that element
     /// starts its generation.
-    pub fn of(create_revision: i64, version: i64, main: i64) -> Option<Origin> {
-        (version != 1 || create_revision != main).then_some(Origin {
+    pub fn of(create_revision: i64, version: i64, main: i64) -> Option<GenerationOrigin> {
+        (version != 1 || create_revision != main).then_some(GenerationOrigin {
             create_revision,
             version,
         })
@@ -292,7 +292,7 @@ impl Origin {
 }
 
 fn leases_offset(shape: u32) -> usize {
-    ELEMENTS + (shape >> CAPACITY_SHIFT) as usize * size_of::<Slot<Element>>()
+    ELEMENTS + (shape >> CAPACITY_SHIFT) as usize * size_of::<Slot<RevisionElement>>()
 }
 
 fn origin_offset(shape: u32) -> usize {
@@ -306,7 +306,7 @@ fn origin_offset(shape: u32) -> usize {
 
 fn layout(shape: u32) -> Layout {
     let origin = if shape & HAS_ORIGIN != 0 {
-        size_of::<Origin>()
+        size_of::<GenerationOrigin>()
     } else {
         0
     };
@@ -338,7 +338,7 @@ impl Revisions<'_> {
     }
 
     /// The last position whose element satisfies a condition that holds for a prefix of the list.
-    fn position_by(&self, holds: impl Fn(Element) -> bool) -> Option<usize> {
+    fn position_by(&self, holds: impl Fn(RevisionElement) -> bool) -> Option<usize> {
         let (mut low, mut high) = (0, self.length);
         if high > 0 && holds(self.element(high - 1)) {
             return Some(high - 1);
@@ -353,12 +353,12 @@ impl Revisions<'_> {
         low.checked_sub(1)
     }
 
-    /// The version at a position; `None` for a tombstone.
+    /// The key's version at position `index`; `None` for a tombstone.
     pub fn meta(&self, index: usize) -> Option<KeyMeta> {
         let element = self.element(index);
         let back = element.ordinal.checked_sub(1)?;
         let first = index - back as usize;
-        let generation_start = Origin {
+        let generation_start = GenerationOrigin {
             create_revision: self.element(first).main,
             version: 1,
         };
@@ -385,7 +385,7 @@ impl Revisions<'_> {
         self.length.checked_sub(1).and_then(|index| self.meta(index))
     }
 
-    /// A revision and whether it is a tombstone.
+    /// The revision at position `index`, and whether it is a tombstone.
     pub fn revision(&self, index: usize) -> (Revision, bool) {
         let element = self.element(index);
         (element.revision(), element.is_tombstone())
@@ -403,11 +403,11 @@ impl Revisions<'_> {
         }
     }
 
-    fn last(&self) -> Option<Element> {
+    fn last(&self) -> Option<RevisionElement> {
         self.length.checked_sub(1).map(|index| self.element(index))
     }
 
-    fn element(&self, index: usize) -> Element {
+    fn element(&self, index: usize) -> RevisionElement {
         assert!(index < self.length, "element {index} of {}", self.length);
         // SAFETY: the list is alive during the borrow; below the acquired length nobody writes.
         unsafe { self.list.element(index).read() }
@@ -424,7 +424,7 @@ impl Revisions<'_> {
         }
     }
 
-    fn origin(&self) -> Option<Origin> {
+    fn origin(&self) -> Option<GenerationOrigin> {
         // SAFETY: the list is alive during the borrow; the flag says that an origin was written when it was made.
         unsafe {
             let shape = self.list.shape();
@@ -433,7 +433,7 @@ impl Revisions<'_> {
                 .address()
                 .cast::<u8>()
                 .add(origin_offset(shape))
-                .cast::<Origin>();
+                .cast::<GenerationOrigin>();
             (shape & HAS_ORIGIN != 0).then(|| pointer.read())
         }
     }

@@ -21,8 +21,8 @@ pub struct KeyMeta {
 /// The result of a put. The key's lease changed if `previous` and `current` have different leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Put {
-    /// The version before, if the key existed.
+    /// The key's version before the put, if the key existed.
     pub previous: Option<KeyMeta>,
-    /// The version written.
+    /// The version that the put wrote.
     pub current: KeyMeta,
 }

@@ -28,7 +28,7 @@
 //! can produce; a key deleted and written again under one main revision, which etcd's transactions forbid, keeps its
 //! newest.
 //!
-//! The module knows nothing of views: `V` is whatever the store publishes beside the root.
+//! The index does not interpret views: `V` is any value that the store publishes together with the root.
 
 pub mod append;
 mod cell;

@@ -38,7 +38,7 @@ impl State {
 
 impl Drop for State {
     fn drop(&mut self) {
-        // SAFETY: loom checks that nobody reads.
+        // SAFETY: loom checks that no reader accesses the slot.
         unsafe { self.view.write(-1) };
     }
 }
@@ -53,7 +53,7 @@ unsafe impl Send for RetiredList {}
 
 impl Drop for RetiredList {
     fn drop(&mut self) {
-        // SAFETY: retired once.
+        // SAFETY: the list is retired only once.
         unsafe { self.0.free() };
     }
 }
@@ -85,7 +85,7 @@ fn append(entry: Entry, main: i64, lease: i64) -> Vec<RetiredList> {
 fn read(cell: &Cell) -> i64 {
     let guard = pin();
     let state = cell.load(&guard);
-    // SAFETY: pinned. loom checks the accesses.
+    // SAFETY: the state is pinned. loom checks the accesses.
     let (view, revisions) = unsafe { (state.view.read(), state.entry.revisions()) };
     assert_eq!(view, state.last_main, "the view is the state's own");
     let meta = revisions
@@ -164,7 +164,7 @@ fn two_readers_and_a_replaced_entry() {
             .collect();
         // SAFETY: only the writer frees the entry, and this is the writer.
         let list = unsafe { old.list() };
-        // SAFETY: alive until it is retired below.
+        // SAFETY: the list is alive until it is retired below.
         let new = Entry::new(b"k", unsafe { list.suffix(0) });
         let mut garbage = append(new, 3, 0);
         garbage.push(RetiredList(list));

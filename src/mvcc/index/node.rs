@@ -23,7 +23,7 @@ pub const LEAF_KEYS: usize = 64;
 pub const INNER_CHILDREN: usize = 26;
 /// Bytes of the common prefix stored in the node. A longer prefix is compared against one of the keys.
 const PREFIX_BYTES: usize = 56;
-/// Fragments in a cache line.
+/// The number of key fragments in a cache line.
 const LINE: usize = 8;
 /// A search only reads this many bytes at the start of a node. The `repr(C)` field order ensures this.
 pub const SEARCHED_BYTES: usize = 2 * size_of::<u64>() + offset_of!(Leaf, keys.entries);
@@ -34,12 +34,12 @@ const _: () = assert!(offset_of!(Inner, separators.entries) <= offset_of!(Leaf, 
 #[repr(C)]
 pub struct Node {
     pub batch: u64,
-    pub kind: Kind,
+    pub kind: NodeKind,
 }
 
 #[derive(Clone)]
 #[repr(u8)]
-pub enum Kind {
+pub enum NodeKind {
     Leaf(Leaf),
     Inner(Inner),
 }
@@ -47,7 +47,7 @@ pub enum Kind {
 #[derive(Clone)]
 #[repr(C)]
 pub struct Leaf {
-    pub keys: Keys<LEAF_KEYS>,
+    pub keys: NodeKeys<LEAF_KEYS>,
     /// Bit `i` is set when key `i` exists, at `changed` and ever since.
     pub live: u64,
     /// Main revision of the newest creation or deletion among the keys.
@@ -59,21 +59,21 @@ pub struct Leaf {
 pub struct Inner {
     pub children: [*mut Node; INNER_CHILDREN],
     /// Separator `i` is above every key of child `i` and not above any key of child `i + 1`.
-    pub separators: Keys<{ INNER_CHILDREN - 1 }>,
+    pub separators: NodeKeys<{ INNER_CHILDREN - 1 }>,
     /// Live keys below each child.
     pub counts: [u64; INNER_CHILDREN],
-    /// The newest creation or deletion below each child.
+    /// Main revision of the newest creation or deletion below each child.
     pub changed: [i64; INNER_CHILDREN],
 }
 
-/// Up to `N` sorted keys.
+/// Up to `N` sorted keys of a node.
 #[derive(Clone)]
 #[repr(C)]
-pub struct Keys<const N: usize> {
+pub struct NodeKeys<const N: usize> {
     length: u32,
     /// The length of the common prefix of all keys.
     prefix: u32,
-    /// The start of that prefix.
+    /// The first bytes of the keys' common prefix.
     prefix_bytes: [u8; PREFIX_BYTES],
     fragments: [u64; N],
     entries: [Entry; N],
@@ -83,38 +83,38 @@ impl Node {
     pub fn leaf(batch: u64, leaf: Leaf) -> *mut Node {
         Box::into_raw(Box::new(Node {
             batch,
-            kind: Kind::Leaf(leaf),
+            kind: NodeKind::Leaf(leaf),
         }))
     }
 
     pub fn inner(batch: u64, inner: Inner) -> *mut Node {
         Box::into_raw(Box::new(Node {
             batch,
-            kind: Kind::Inner(inner),
+            kind: NodeKind::Inner(inner),
         }))
     }
 
     /// Live keys below this node, for a read at [`Node::changed`] or later.
     pub fn live(&self) -> u64 {
         match &self.kind {
-            Kind::Leaf(leaf) => u64::from(leaf.live.count_ones()),
-            Kind::Inner(inner) => inner.counts[..inner.len()].iter().sum(),
+            NodeKind::Leaf(leaf) => u64::from(leaf.live.count_ones()),
+            NodeKind::Inner(inner) => inner.counts[..inner.len()].iter().sum(),
         }
     }
 
     /// Main revision of the newest creation or deletion below this node; 0 when there is none.
     pub fn changed(&self) -> i64 {
         match &self.kind {
-            Kind::Leaf(leaf) => leaf.changed,
-            Kind::Inner(inner) => inner.changed[..inner.len()].iter().copied().max().unwrap_or(0),
+            NodeKind::Leaf(leaf) => leaf.changed,
+            NodeKind::Inner(inner) => inner.changed[..inner.len()].iter().copied().max().unwrap_or(0),
         }
     }
 
     /// Whether the node is underfull and should be merged with a sibling.
     pub fn is_sparse(&self) -> bool {
         match &self.kind {
-            Kind::Leaf(leaf) => leaf.keys.len() < LEAF_KEYS / 4,
-            Kind::Inner(inner) => inner.len() < INNER_CHILDREN / 4,
+            NodeKind::Leaf(leaf) => leaf.keys.len() < LEAF_KEYS / 4,
+            NodeKind::Inner(inner) => inner.len() < INNER_CHILDREN / 4,
         }
     }
 }
@@ -128,7 +128,7 @@ impl Leaf {
             .enumerate()
             .map(|(at, (_, live))| u64::from(*live) << at);
         Leaf {
-            keys: Keys::of(&entries),
+            keys: NodeKeys::of(&entries),
             live: live.sum(),
             changed,
         }
@@ -165,7 +165,7 @@ impl Leaf {
     /// Moves the keys from `at` on into a new leaf.
     pub fn split_off(&mut self, at: usize) -> Leaf {
         let right = Leaf {
-            keys: Keys::of(&self.keys.entries()[at..]),
+            keys: NodeKeys::of(&self.keys.entries()[at..]),
             live: if at < LEAF_KEYS { self.live >> at } else { 0 },
             changed: self.changed,
         };
@@ -194,7 +194,7 @@ impl Inner {
             "a separator between every two children"
         );
         let mut inner = Inner {
-            separators: Keys::of(separators),
+            separators: NodeKeys::of(separators),
             children: [std::ptr::null_mut(); INNER_CHILDREN],
             counts: [0; INNER_CHILDREN],
             changed: [0; INNER_CHILDREN],
@@ -211,7 +211,7 @@ impl Inner {
         self.separators.len() + 1
     }
 
-    /// The child that holds `key` if any does.
+    /// The position of the child whose key range contains `key`.
     pub fn child_for(&self, key: &[u8]) -> usize {
         match self.separators.search(key) {
             Ok(at) => at + 1,
@@ -269,10 +269,10 @@ impl Inner {
     }
 }
 
-impl<const N: usize> Keys<N> {
-    /// Sorted keys, at most `N`.
-    pub fn of(entries: &[Entry]) -> Keys<N> {
-        let mut keys = Keys {
+impl<const N: usize> NodeKeys<N> {
+    /// Builds the keys of a node from at most `N` sorted entries.
+    pub fn of(entries: &[Entry]) -> NodeKeys<N> {
+        let mut keys = NodeKeys {
             length: entries.len() as u32,
             prefix: 0,
             prefix_bytes: [0; PREFIX_BYTES],

@@ -7,7 +7,7 @@
 pub(super) mod prefetch;
 
 use super::entry::Entry;
-use super::node::{Kind, Leaf, Node};
+use super::node::{NodeKind, Leaf, Node};
 use super::{KeyMeta, ResumeKey};
 use crate::limits::INDEX_SLICE_ENTRIES;
 use crate::mvcc::revision::Revision;
@@ -20,13 +20,13 @@ pub struct Root<'t>(&'t Node);
 
 /// The part of a range that concerns a node. A bound is `None` if the range extends past that end of the node.
 #[derive(Clone, Copy)]
-struct Bounds<'a> {
+struct KeyBounds<'a> {
     start: Option<&'a [u8]>,
     end: Option<&'a [u8]>,
 }
 
 /// A walk over the leaves of an interval with a bound on its work.
-struct Walk<F> {
+struct LeafWalk<F> {
     at_main: i64,
     budget: usize,
     visit: F,
@@ -46,8 +46,8 @@ impl<'t> Root<'t> {
         let mut node = self.0;
         loop {
             match &node.kind {
-                Kind::Inner(inner) => node = inner.child(inner.child_for(key)),
-                Kind::Leaf(leaf) => return leaf.keys.search(key).ok().map(|at| leaf.keys.entries()[at]),
+                NodeKind::Inner(inner) => node = inner.child(inner.child_for(key)),
+                NodeKind::Leaf(leaf) => return leaf.keys.search(key).ok().map(|at| leaf.keys.entries()[at]),
             }
         }
     }
@@ -77,14 +77,14 @@ impl<'t> Root<'t> {
         at_main: i64,
         mut visit: impl FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
     ) -> Option<ResumeKey> {
-        let Some(bounds) = Bounds::new(start, end) else {
+        let Some(bounds) = KeyBounds::new(start, end) else {
             // A single key needs no resume key, even if `visit` breaks.
             if let Some(meta) = self.get(start, at_main) {
                 let _ = visit(start, meta);
             }
             return None;
         };
-        let mut walk = Walk {
+        let mut walk = LeafWalk {
             at_main,
             budget: INDEX_SLICE_ENTRIES,
             visit,
@@ -93,11 +93,11 @@ impl<'t> Root<'t> {
     }
 
     pub fn count(self, start: &[u8], end: RangeEnd<'_>, at_main: i64) -> (u64, Option<ResumeKey>) {
-        let Some(bounds) = Bounds::new(start, end) else {
+        let Some(bounds) = KeyBounds::new(start, end) else {
             return (u64::from(self.get(start, at_main).is_some()), None);
         };
         let mut total = 0;
-        let mut walk = Walk {
+        let mut walk = LeafWalk {
             at_main,
             budget: INDEX_SLICE_ENTRIES,
             visit: |keys: u64| total += keys,
@@ -107,26 +107,26 @@ impl<'t> Root<'t> {
     }
 }
 
-impl<'a> Bounds<'a> {
-    /// `None` for a single key.
-    fn new(start: &'a [u8], end: RangeEnd<'a>) -> Option<Bounds<'a>> {
+impl<'a> KeyBounds<'a> {
+    /// The bounds of the range from `start` to `end`; `None` if the range is a single key.
+    fn new(start: &'a [u8], end: RangeEnd<'a>) -> Option<KeyBounds<'a>> {
         let end = match end {
             RangeEnd::Single => return None,
             RangeEnd::Before(end) => Some(end),
             RangeEnd::Unbounded => None,
         };
         let start = Some(start);
-        Some(Bounds { start, end })
+        Some(KeyBounds { start, end })
     }
 
     /// The children of a node that overlap the range, each with its own bounds.
-    fn children<'n>(self, inner: &'n super::node::Inner) -> impl Iterator<Item = (usize, Bounds<'a>)> + use<'n, 'a> {
+    fn children<'n>(self, inner: &'n super::node::Inner) -> impl Iterator<Item = (usize, KeyBounds<'a>)> + use<'n, 'a> {
         let first = self.start.map_or(0, |start| inner.child_for(start));
         let last = self.end.map_or(inner.len() - 1, |end| inner.child_before(end));
         (first..=last).map(move |at| {
             let start = self.start.filter(|_| at == first);
             let end = self.end.filter(|_| at == last);
-            (at, Bounds { start, end })
+            (at, KeyBounds { start, end })
         })
     }
 
@@ -142,16 +142,16 @@ impl<'a> Bounds<'a> {
     }
 }
 
-impl<F: FnMut(&[u8], KeyMeta) -> ControlFlow<()>> Walk<F> {
+impl<F: FnMut(&[u8], KeyMeta) -> ControlFlow<()>> LeafWalk<F> {
     /// Visits the live keys below a node. Breaks with the key to resume from.
-    fn range(&mut self, node: &Node, bounds: Bounds<'_>) -> ControlFlow<ResumeKey> {
+    fn range(&mut self, node: &Node, bounds: KeyBounds<'_>) -> ControlFlow<ResumeKey> {
         match &node.kind {
-            Kind::Inner(inner) => {
+            NodeKind::Inner(inner) => {
                 for (at, bounds) in bounds.children(inner) {
                     self.range(inner.child(at), bounds)?;
                 }
             }
-            Kind::Leaf(leaf) => {
+            NodeKind::Leaf(leaf) => {
                 let live_bits_valid = leaf.changed <= self.at_main;
                 for at in bounds.positions(leaf) {
                     let key = leaf.keys.key(at);
@@ -171,11 +171,11 @@ impl<F: FnMut(&[u8], KeyMeta) -> ControlFlow<()>> Walk<F> {
     }
 }
 
-impl<F: FnMut(u64)> Walk<F> {
+impl<F: FnMut(u64)> LeafWalk<F> {
     /// Reports the number of live keys below a node. Breaks with the key to resume from.
-    fn count(&mut self, node: &Node, bounds: Bounds<'_>) -> ControlFlow<ResumeKey> {
+    fn count(&mut self, node: &Node, bounds: KeyBounds<'_>) -> ControlFlow<ResumeKey> {
         match &node.kind {
-            Kind::Inner(inner) => {
+            NodeKind::Inner(inner) => {
                 for (at, bounds) in bounds.children(inner) {
                     match bounds.covers_all() && inner.changed[at] <= self.at_main {
                         true => (self.visit)(inner.counts[at]),
@@ -183,7 +183,7 @@ impl<F: FnMut(u64)> Walk<F> {
                     }
                 }
             }
-            Kind::Leaf(leaf) => {
+            NodeKind::Leaf(leaf) => {
                 let positions = bounds.positions(leaf);
                 if leaf.changed <= self.at_main {
                     (self.visit)(leaf.live_between(positions.start, positions.end));
@@ -199,7 +199,7 @@ impl<F: FnMut(u64)> Walk<F> {
     }
 }
 
-impl<F> Walk<F> {
+impl<F> LeafWalk<F> {
     /// Breaks before `key` if the slice's budget is exhausted.
     fn spend(&mut self, key: &[u8]) -> ControlFlow<ResumeKey> {
         match self.budget.checked_sub(1) {

@@ -9,7 +9,7 @@ pub trait KeyReader {
     /// The version of `key` that a read at `at_main` sees.
     fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta>;
 
-    /// One slice of the keys of an interval.
+    /// Visits one slice of the keys from `start` to `end`. Returns the key to resume from, if any.
     fn range(
         &self,
         start: &[u8],
@@ -18,6 +18,6 @@ pub trait KeyReader {
         visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
     ) -> Option<ResumeKey>;
 
-    /// One slice of counting.
+    /// Counts one slice of the keys from `start` to `end`. Also returns the key to resume from, if any.
     fn count(&self, start: &[u8], end: RangeEnd<'_>, at_main: i64) -> (u64, Option<ResumeKey>);
 }

@@ -77,7 +77,7 @@ impl RestoreBatch {
         self.order.clear();
     }
 
-    /// Bytes of the keys.
+    /// The total length of the batch's keys, in bytes.
     pub fn key_bytes(&self) -> usize {
         self.keys.len()
     }
@@ -87,7 +87,7 @@ impl RestoreBatch {
         Some((self.rows.first()?.revision, self.rows.last()?.revision))
     }
 
-    /// Whether a record has a lease.
+    /// Whether any record of the batch has a lease.
     pub fn has_leases(&self) -> bool {
         self.rows.iter().any(|row| row.lease != 0)
     }

@@ -90,7 +90,7 @@ mod modelled {
     }
 
     /// A deferred release, and the guards that were alive when it was deferred.
-    struct Deferred {
+    struct DeferredRelease {
         guards: Vec<u64>,
         release: Box<dyn FnOnce()>,
     }
@@ -99,7 +99,7 @@ mod modelled {
     struct Epoch {
         next: u64,
         alive: Vec<u64>,
-        waiting: Vec<Deferred>,
+        waiting: Vec<DeferredRelease>,
     }
 
     // SAFETY: loom runs a model's threads one at a time on one thread of the system.
@@ -144,7 +144,7 @@ mod modelled {
         let release = unsafe { std::mem::transmute::<Box<dyn FnOnce() + '_>, Box<dyn FnOnce()>>(release) };
         let mut epoch = EPOCH.lock().expect("no panic while held");
         let guards = epoch.alive.clone();
-        epoch.waiting.push(Deferred { guards, release });
+        epoch.waiting.push(DeferredRelease { guards, release });
     }
 
     /// Leaks the memory, so that loom reports a late read as a race instead of reading another object.

@@ -10,8 +10,8 @@ mod restore;
 
 use super::entry::Entry;
 use super::garbage::{Garbage, free_below};
-use super::list::{List, Origin};
-use super::node::{INNER_CHILDREN, Inner, Kind, LEAF_KEYS, Leaf, Node, common_prefix};
+use super::list::{List, GenerationOrigin};
+use super::node::{INNER_CHILDREN, Inner, NodeKind, LEAF_KEYS, Leaf, Node, common_prefix};
 use super::read::Root;
 use super::{KeyMeta, KeyReader, Put, ResumeKey};
 use crate::mvcc::revision::Revision;
@@ -25,9 +25,9 @@ use std::ptr::null_mut;
 /// Startup and snapshot installation fill a standalone tree; an [`super::IndexWriter`] shares one with readers.
 pub struct Tree {
     pub(super) root: *mut Node,
-    /// Nodes of this batch were never published.
+    /// The number of the current write batch. Nodes that it created are unpublished.
     batch: u64,
-    /// Whether anything of the tree was ever published; if not, what is removed is freed at once.
+    /// Whether the tree was ever published; if not, removed nodes, entries and lists are freed at once.
     shared: bool,
     garbage: Vec<Garbage>,
     entry_cache: EntryCache,
@@ -43,7 +43,7 @@ unsafe impl Send for Tree {}
 unsafe impl Sync for Tree {}
 
 /// The result of splitting a node: its new right sibling, and the separator between the two.
-struct Split {
+struct NodeSplit {
     separator: Entry,
     right: *mut Node,
 }
@@ -92,7 +92,7 @@ impl Tree {
         self.revisions
     }
 
-    /// The newest change.
+    /// The revision of the newest change in the tree.
     pub fn last_revision(&self) -> Revision {
         self.last
     }
@@ -118,7 +118,7 @@ impl Tree {
 
     /// Like [`super::Pinned::get`], including unpublished changes.
     pub fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta> {
-        // SAFETY: found in the writer's tree.
+        // SAFETY: the entry was found in the writer's tree.
         unsafe { self.entry(key)?.revisions() }.meta_at(at_main)
     }
 
@@ -156,7 +156,7 @@ impl Tree {
         let found = self.entry(key);
         self.advance(revision);
         let previous = match found {
-            // SAFETY: found in the writer's tree.
+            // SAFETY: the entry was found in the writer's tree.
             Some(entry) => unsafe { entry.revisions() }.newest(),
             None => None,
         };
@@ -189,7 +189,7 @@ impl Tree {
     /// As [`Tree::put`].
     pub fn delete(&mut self, key: &[u8], revision: Revision) -> Option<KeyMeta> {
         let entry = self.entry(key)?;
-        // SAFETY: found in the writer's tree.
+        // SAFETY: the entry was found in the writer's tree.
         let previous = unsafe { entry.revisions() }.newest()?;
         self.advance(revision);
         self.append(entry, revision, true, 0);
@@ -207,7 +207,7 @@ impl Tree {
         let Some(entry) = self.root().entry(key) else {
             return;
         };
-        // SAFETY: found in the writer's tree.
+        // SAFETY: the entry was found in the writer's tree.
         let (list, revisions) = unsafe { (entry.list(), entry.revisions()) };
         let obsolete = revisions.obsolete_at(compact_main);
         if obsolete == 0 {
@@ -272,7 +272,7 @@ impl Tree {
         key: &[u8],
         revision: Revision,
         tombstone: bool,
-        origin: Option<Origin>,
+        origin: Option<GenerationOrigin>,
         lease: i64,
     ) -> Entry {
         let list = List::new(1, origin, lease != 0);
@@ -291,7 +291,7 @@ impl Tree {
     fn insert_entry(&mut self, entry: Entry, live: bool, main: i64) {
         let (root, split) = self.insert(self.root, entry, live, main);
         self.root = root;
-        if let Some(Split { separator, right }) = split {
+        if let Some(NodeSplit { separator, right }) = split {
             self.root = self.alloc_inner(Inner::of(&[root, right], &[separator]));
         }
     }
@@ -311,7 +311,7 @@ impl Tree {
         loop {
             // SAFETY: a writable node is unpublished, so only the writer can reach it.
             match unsafe { &mut (*node).kind } {
-                Kind::Inner(inner) => {
+                NodeKind::Inner(inner) => {
                     let at = inner.child_for(key);
                     if let Some((live, main)) = created {
                         inner.counts[at] = if live {
@@ -324,7 +324,7 @@ impl Tree {
                     node = self.make_writable(inner.children[at]);
                     inner.children[at] = node;
                 }
-                Kind::Leaf(leaf) => match leaf.keys.search(key) {
+                NodeKind::Leaf(leaf) => match leaf.keys.search(key) {
                     Ok(at) => return (leaf, at),
                     Err(_) => unreachable!("the key was found in this tree before"),
                 },
@@ -333,17 +333,17 @@ impl Tree {
     }
 
     /// Inserts a new entry below `node`. Returns the writable node, and a split if it was full.
-    fn insert(&mut self, node: *mut Node, entry: Entry, live: bool, main: i64) -> (*mut Node, Option<Split>) {
+    fn insert(&mut self, node: *mut Node, entry: Entry, live: bool, main: i64) -> (*mut Node, Option<NodeSplit>) {
         let node = self.make_writable(node);
         // SAFETY: the entry is alive; a writable node is unpublished, so only the writer can reach it.
         let (key, kind): (&[u8], _) = unsafe { (entry.key(), &mut (*node).kind) };
         let split = match kind {
-            Kind::Leaf(leaf) => {
+            NodeKind::Leaf(leaf) => {
                 let at = leaf.keys.search(key).expect_err("a key is created once");
                 leaf.changed = leaf.changed.max(main);
                 self.insert_in_leaf(leaf, at, entry, live)
             }
-            Kind::Inner(inner) => {
+            NodeKind::Inner(inner) => {
                 let at = inner.child_for(key);
                 let (child, split) = self.insert(inner.children[at], entry, live, main);
                 inner.set_child(at, child);
@@ -353,7 +353,7 @@ impl Tree {
         (node, split)
     }
 
-    fn insert_in_leaf(&mut self, leaf: &mut Leaf, at: usize, entry: Entry, live: bool) -> Option<Split> {
+    fn insert_in_leaf(&mut self, leaf: &mut Leaf, at: usize, entry: Entry, live: bool) -> Option<NodeSplit> {
         if !leaf.keys.is_full() {
             leaf.insert(at, entry, live);
             return None;
@@ -367,17 +367,17 @@ impl Tree {
         }
         let separator = self.alloc_separator(leaf, &right);
         let right = self.alloc_leaf(right);
-        Some(Split { separator, right })
+        Some(NodeSplit { separator, right })
     }
 
-    fn insert_in_inner(&mut self, inner: &mut Inner, at: usize, split: Split) -> Option<Split> {
+    fn insert_in_inner(&mut self, inner: &mut Inner, at: usize, split: NodeSplit) -> Option<NodeSplit> {
         if inner.len() < INNER_CHILDREN {
             inner.insert(at, split.separator, split.right);
             return None;
         }
         if at == INNER_CHILDREN {
             let right = self.alloc_inner(Inner::of(&[split.right], &[]));
-            return Some(Split { right, ..split });
+            return Some(NodeSplit { right, ..split });
         }
         let cut = INNER_CHILDREN / 2;
         let (separator, mut right) = inner.split_off(cut);
@@ -386,7 +386,7 @@ impl Tree {
             false => right.insert(at - cut, split.separator, split.right),
         }
         let right = self.alloc_inner(right);
-        Some(Split { separator, right })
+        Some(NodeSplit { separator, right })
     }
 
     /// Removes a deleted key from the tree. The caller retires its entry.
@@ -394,7 +394,7 @@ impl Tree {
         self.keys -= 1;
         self.root = self.remove_below(self.root, key);
         // SAFETY: the root is the writer's own after the removal.
-        while let Kind::Inner(inner) = unsafe { &(*self.root).kind }
+        while let NodeKind::Inner(inner) = unsafe { &(*self.root).kind }
             && inner.len() == 1
         {
             let only = inner.children[0];
@@ -407,11 +407,11 @@ impl Tree {
         let node = self.make_writable(node);
         // SAFETY: a writable node is unpublished, so only the writer can reach it.
         match unsafe { &mut (*node).kind } {
-            Kind::Leaf(leaf) => {
+            NodeKind::Leaf(leaf) => {
                 let at = leaf.keys.search(key).expect("the key was found in this tree before");
                 leaf.remove(at);
             }
-            Kind::Inner(inner) => {
+            NodeKind::Inner(inner) => {
                 let at = inner.child_for(key);
                 let child = self.remove_below(inner.children[at], key);
                 inner.set_child(at, child);
@@ -430,11 +430,11 @@ impl Tree {
         let separator = inner.remove(at);
         // SAFETY: writable nodes are unpublished, so only the writer can reach them, and the two are distinct.
         let split = match unsafe { (&mut (*left).kind, &mut (*right).kind) } {
-            (Kind::Leaf(one), Kind::Leaf(two)) => {
+            (NodeKind::Leaf(one), NodeKind::Leaf(two)) => {
                 self.retire_entry(separator);
                 merge_leaves(one, two).then(|| self.alloc_separator(one, two))
             }
-            (Kind::Inner(one), Kind::Inner(two)) => merge_inners(one, separator, two),
+            (NodeKind::Inner(one), NodeKind::Inner(two)) => merge_inners(one, separator, two),
             _ => unreachable!("neighbours are of one kind"),
         };
         inner.set_child(at - 1, left);
@@ -494,7 +494,7 @@ impl Tree {
     }
 
     fn retire_entry(&mut self, entry: Entry) {
-        // SAFETY: not freed before it is retired.
+        // SAFETY: the entry is not freed before it is retired.
         let (key, size) = unsafe { (entry.key(), entry.size()) };
         self.entry_cache.remove(key);
         self.bytes -= cost(size);
@@ -502,7 +502,7 @@ impl Tree {
     }
 
     fn retire_list(&mut self, list: List) {
-        // SAFETY: not freed before it is retired.
+        // SAFETY: the list is not freed before it is retired.
         self.bytes -= cost(unsafe { list.size() });
         self.retire(Garbage::List(list));
     }
@@ -544,7 +544,7 @@ fn merge_inners(one: &mut Inner, separator: Entry, two: &mut Inner) -> Option<En
     Some(separators[keep - 1])
 }
 
-/// Like `merge_inners`. Returns whether both remain.
+/// Merges or rebalances two sibling leaves, like `merge_inners`. Returns whether both remain.
 fn merge_leaves(one: &mut Leaf, two: &mut Leaf) -> bool {
     let keys: Vec<(Entry, bool)> = one.marked_keys().chain(two.marked_keys()).collect();
     let changed = one.changed.max(two.changed);

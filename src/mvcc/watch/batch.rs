@@ -15,7 +15,7 @@
 mod previous;
 
 use super::History;
-use super::change::{Body, Change, Previous};
+use super::change::{EventBody, Change, PreviousLocation};
 use super::message::put_event_head;
 use super::set::WatchSet;
 use super::watch::Watch;
@@ -30,7 +30,7 @@ use std::ops::{ControlFlow, Range};
 
 /// Limits on the size of a batch and the work per call. Tests use small values.
 #[derive(Clone, Copy)]
-pub(super) struct Bounds {
+pub(super) struct BatchLimits {
     pub records: usize,
     pub events: usize,
     pub bytes: usize,
@@ -45,8 +45,8 @@ pub(super) struct Bounds {
     pub moves: usize,
 }
 
-impl Bounds {
-    pub const LIMITS: Bounds = Bounds {
+impl BatchLimits {
+    pub const LIMITS: BatchLimits = BatchLimits {
         records: limits::WATCH_BATCH_RECORDS,
         events: limits::WATCH_BATCH_EVENTS,
         bytes: limits::WATCH_BATCH_BYTES,
@@ -94,14 +94,14 @@ impl Bounds {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum BatchStage {
     Gathering,
     Completing,
     Sending,
 }
 
-/// How a stage ended.
-pub(super) enum Progress {
+/// The result of running one stage of a batch.
+pub(super) enum StageResult {
     /// The next stage can begin.
     Done,
     /// The work budget of this call is spent.
@@ -118,13 +118,13 @@ struct Event {
     /// The element of `WatchResponse.events`, and the KeyValue in it.
     plain: Range<usize>,
     kv: Range<usize>,
-    /// The same with `prev_kv`; empty when there is none.
+    /// The event's encoding with `prev_kv`; empty when there is none.
     with_previous: Range<usize>,
 }
 
 impl Event {
     /// The encoding to send for a match.
-    fn part(&self, found: &Match) -> Range<usize> {
+    fn part(&self, found: &EventMatch) -> Range<usize> {
         if found.with_previous && !self.with_previous.is_empty() {
             self.with_previous.clone()
         } else {
@@ -133,19 +133,19 @@ impl Event {
     }
 }
 
-/// An event for a watch.
+/// A pairing of an event with a watch that wants it.
 #[derive(Clone, Copy)]
-struct Match {
+struct EventMatch {
     watch: u32,
     event: u32,
     with_previous: bool,
 }
 
-/// The events of one message.
+/// The events that one message delivers to one watch.
 #[derive(Clone)]
 pub(super) struct Delivery {
     pub watch: u32,
-    /// Main revision of its first event and of its last.
+    /// Main revisions of the message's first and last event.
     pub first: i64,
     pub last: i64,
     /// The revision in the message's header.
@@ -155,10 +155,10 @@ pub(super) struct Delivery {
     parts: Range<usize>,
 }
 
-/// The events of consecutive main revisions for one group.
+/// The events of consecutive main revisions for one group of watches.
 pub(super) struct Batch {
-    bounds: Bounds,
-    stage: Stage,
+    bounds: BatchLimits,
+    stage: BatchStage,
     /// The first main revision to scan.
     first: i64,
     /// The last main revision to scan.
@@ -170,8 +170,8 @@ pub(super) struct Batch {
     records: usize,
     revisions: usize,
     events: Vec<Event>,
-    matches: Vec<Match>,
-    pending: Vec<(u32, Previous)>,
+    matches: Vec<EventMatch>,
+    pending: Vec<(u32, PreviousLocation)>,
     bytes: BytesMut,
     /// Estimate of what the previous records will add to `bytes`.
     expected_bytes: usize,
@@ -203,7 +203,7 @@ fn extend_range(needed: &mut BTreeMap<u32, Range<u32>>, watch: u32, sub: u32) {
 }
 
 /// The inputs of the gathering stage: the history to scan and the watches to match.
-pub(super) struct Search<'a, H> {
+pub(super) struct GatherContext<'a, H> {
     pub set: &'a WatchSet,
     pub watches: &'a Slab<Watch>,
     pub view: &'a View,
@@ -217,10 +217,10 @@ pub(super) struct Search<'a, H> {
 
 impl Batch {
     /// An empty batch that starts at main revision `first`.
-    pub fn new(first: i64, bounds: Bounds) -> Batch {
+    pub fn new(first: i64, bounds: BatchLimits) -> Batch {
         Batch {
             bounds,
-            stage: Stage::Gathering,
+            stage: BatchStage::Gathering,
             first,
             until: first - 1,
             next: Revision::new(first, 0),
@@ -243,7 +243,7 @@ impl Batch {
         }
     }
 
-    pub fn stage(&self) -> Stage {
+    pub fn stage(&self) -> BatchStage {
         self.stage
     }
 
@@ -256,18 +256,18 @@ impl Batch {
         self.next.main
     }
 
-    /// Whether nothing has been scanned yet.
+    /// Whether the batch has not scanned any record yet.
     pub fn is_fresh(&self) -> bool {
-        self.stage == Stage::Gathering && self.next == Revision::new(self.first, 0)
+        self.stage == BatchStage::Gathering && self.next == Revision::new(self.first, 0)
     }
 
-    /// Memory held, in bytes.
+    /// The memory that the batch holds, in bytes.
     #[cfg(test)]
     pub fn capacity(&self) -> usize {
         self.bytes.capacity()
             + self.shared.len()
             + self.events.capacity() * size_of::<Event>()
-            + self.matches.capacity() * size_of::<Match>()
+            + self.matches.capacity() * size_of::<EventMatch>()
             + self.sends.capacity() * size_of::<Delivery>()
             + self.parts.capacity() * size_of::<Range<usize>>()
     }
@@ -283,7 +283,7 @@ impl Batch {
 
     /// Resets the batch to scan main revisions `first..=until` for the watches created before `serial_limit`.
     pub fn restart(&mut self, first: i64, until: i64, serial_limit: u64) {
-        self.stage = Stage::Gathering;
+        self.stage = BatchStage::Gathering;
         self.first = first;
         self.until = until;
         self.next = Revision::new(first, 0);
@@ -306,23 +306,23 @@ impl Batch {
     }
 
     /// Scans records until the batch is full, ending at a main revision boundary.
-    pub fn gather<H: History>(&mut self, search: &mut Search<'_, H>) -> Result<Progress, ReadFailure> {
-        while self.stage == Stage::Gathering {
+    pub fn gather<H: History>(&mut self, search: &mut GatherContext<'_, H>) -> Result<StageResult, ReadFailure> {
+        while self.stage == BatchStage::Gathering {
             if self.next.main > self.until {
                 self.close(self.until + 1);
             } else if *search.work == 0 {
-                return Ok(Progress::Paused);
+                return Ok(StageResult::Paused);
             } else if self.next.main >= search.view.window.first_main() {
                 self.gather_window(search);
             } else if let Some(missing) = self.gather_pages(search)? {
                 search.missing.extend(missing);
-                return Ok(Progress::Blocked);
+                return Ok(StageResult::Blocked);
             }
         }
-        Ok(Progress::Done)
+        Ok(StageResult::Done)
     }
 
-    fn gather_window<H: History>(&mut self, search: &mut Search<'_, H>) {
+    fn gather_window<H: History>(&mut self, search: &mut GatherContext<'_, H>) {
         for record in search.view.window.scan(self.next) {
             let change = Change::of_window(&record);
             if self
@@ -335,10 +335,10 @@ impl Batch {
         self.next = Revision::new(self.until + 1, 0);
     }
 
-    /// Returns the pages to load when some are missing.
+    /// Gathers records from the page store. Returns the pages to load when some are missing.
     fn gather_pages<H: History>(
         &mut self,
-        search: &mut Search<'_, H>,
+        search: &mut GatherContext<'_, H>,
     ) -> Result<Option<Vec<PageAddress>>, ReadFailure> {
         let root = &search.view.pages;
         let window = search.view.window.first_main();
@@ -371,7 +371,7 @@ impl Batch {
             }
             Err(failure) => return Err(failure),
         }
-        if reached_window && self.stage == Stage::Gathering {
+        if reached_window && self.stage == BatchStage::Gathering {
             self.next = self.next.max(Revision::new(window, 0));
         }
         Ok(None)
@@ -467,7 +467,7 @@ impl Batch {
     /// Ends gathering before main revision `next`.
     fn close(&mut self, next: i64) {
         self.next = Revision::new(next, 0);
-        self.stage = Stage::Completing;
+        self.stage = BatchStage::Completing;
     }
 
     /// Adds a match for every watch that wants the change. Returns the steps of the search.
@@ -477,7 +477,7 @@ impl Batch {
         set.find(change.key, |number| {
             let watch = &watches[number as usize];
             if watch.wants(change.revision.main, change.tombstone) {
-                matches.push(Match {
+                matches.push(EventMatch {
                     watch: number,
                     event,
                     with_previous: watch.options.prev_kv,
@@ -499,14 +499,14 @@ impl Batch {
         }
         let start = self.bytes.len();
         let length = match &change.body {
-            Body::Encoded(bytes) => bytes.len(),
-            Body::Fields(fields) => fields.encoded_length(),
+            EventBody::Encoded(bytes) => bytes.len(),
+            EventBody::Fields(fields) => fields.encoded_length(),
         };
         put_event_head(&mut self.bytes, change.tombstone, length, None);
         let kv = self.bytes.len()..self.bytes.len() + length;
         match &change.body {
-            Body::Encoded(bytes) => self.bytes.extend_from_slice(bytes),
-            Body::Fields(fields) => fields.encode(&mut self.bytes),
+            EventBody::Encoded(bytes) => self.bytes.extend_from_slice(bytes),
+            EventBody::Fields(fields) => fields.encode(&mut self.bytes),
         }
         let wants_previous = self.matches[matched..].iter().any(|found| found.with_previous);
         if wants_previous && !change.is_creation() {
@@ -526,9 +526,9 @@ impl Batch {
     /// Builds the messages. With `header_revision`, each watch gets one message with that header revision; otherwise
     /// one message per main revision, with that revision in its header.
     pub fn assemble(&mut self, header_revision: Option<i64>) {
-        assert!(self.stage == Stage::Completing && self.pending.is_empty());
+        assert!(self.stage == BatchStage::Completing && self.pending.is_empty());
         let events = &self.events;
-        let main = |found: &Match| events[found.event as usize].main;
+        let main = |found: &EventMatch| events[found.event as usize].main;
         for run in self
             .matches
             .chunk_by_mut(|one, other| header_revision.is_some() || main(one) == main(other))
@@ -559,7 +559,7 @@ impl Batch {
             parts: 0..0,
         }));
         self.shared = std::mem::take(&mut self.bytes).freeze();
-        self.stage = Stage::Sending;
+        self.stage = BatchStage::Sending;
     }
 
     /// Returns the next message and marks it as sent.
@@ -577,8 +577,8 @@ impl Batch {
     /// Events that are matched but not yet sent, counted per watch.
     pub fn unsent(&self) -> usize {
         match self.stage {
-            Stage::Gathering | Stage::Completing => self.matches.len(),
-            Stage::Sending => {
+            BatchStage::Gathering | BatchStage::Completing => self.matches.len(),
+            BatchStage::Sending => {
                 let sent = self
                     .sends
                     .get(self.sent)

@@ -7,9 +7,9 @@ use crate::pages::RecordView;
 
 /// The location of an event's previous record.
 #[derive(Clone, Copy)]
-pub(super) enum Previous {
+pub(super) enum PreviousLocation {
     At(Revision),
-    /// It must be looked up in the index.
+    /// The previous record must be looked up in the index.
     InIndex,
 }
 
@@ -18,11 +18,11 @@ pub(super) struct Change<'a> {
     pub revision: Revision,
     pub tombstone: bool,
     pub key: &'a [u8],
-    pub previous: Previous,
-    pub body: Body<'a>,
+    pub previous: PreviousLocation,
+    pub body: EventBody<'a>,
 }
 
-pub(super) enum Body<'a> {
+pub(super) enum EventBody<'a> {
     /// The event's KeyValue.
     Encoded(&'a [u8]),
     Fields(KeyValueView<'a>),
@@ -37,10 +37,10 @@ impl<'a> Change<'a> {
             key: record.key(),
             // Ignore earlier writes of the same transaction: etcd reads `prev_kv` at the preceding revision.
             previous: match record.previous {
-                Some(previous) if previous.main < record.revision.main => Previous::At(previous),
-                _ => Previous::InIndex,
+                Some(previous) if previous.main < record.revision.main => PreviousLocation::At(previous),
+                _ => PreviousLocation::InIndex,
             },
-            body: Body::Encoded(record.event()),
+            body: EventBody::Encoded(record.event()),
         }
     }
 
@@ -50,16 +50,16 @@ impl<'a> Change<'a> {
             revision: Revision::new(record.id.main, record.id.sub),
             tombstone: record.tombstone,
             key: record.key,
-            previous: Previous::InIndex,
-            body: Body::Fields(KeyValueView::of_event(record)),
+            previous: PreviousLocation::InIndex,
+            body: EventBody::Fields(KeyValueView::of_event(record)),
         }
     }
 
-    /// Whether it is the first version of its key, which has no previous one.
+    /// Whether the change creates its key, and so has no previous record.
     pub fn is_creation(&self) -> bool {
         let created = match &self.body {
-            Body::Encoded(bytes) => KeyValueView::decode(bytes).map_or(0, |fields| fields.create_revision),
-            Body::Fields(fields) => fields.create_revision,
+            EventBody::Encoded(bytes) => KeyValueView::decode(bytes).map_or(0, |fields| fields.create_revision),
+            EventBody::Fields(fields) => fields.create_revision,
         };
         !self.tombstone && created == self.revision.main
     }

@@ -7,9 +7,9 @@ mod outbox;
 mod progress;
 
 use super::WatchSink;
-use super::batch::{Batch, Bounds};
-use super::message::{Head, Message};
-use super::set::{Span, WatchSet};
+use super::batch::{Batch, BatchLimits};
+use super::message::{ResponseHead, Message};
+use super::set::{KeySpan, WatchSet};
 use super::slice_budget::SliceBudget;
 use super::watch::{CreateRequest, SYNCED, Stream, StreamId, Watch, WatchState, span};
 use crate::limits::{WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS, WATCH_SLICE_WAIT};
@@ -31,15 +31,15 @@ const NO_MEMORY: &str = "etcdserver: too many requests: the keys of watches exce
 /// The fixed configuration of a hub.
 #[derive(Clone, Copy, Debug)]
 pub struct HubConfig {
-    /// For response headers.
+    /// The cluster ID for response headers.
     pub cluster_id: u64,
-    /// For response headers.
+    /// The member ID for response headers.
     pub member_id: u64,
     /// A response to a watch with `fragment` is split from this length on: etcd's `--max-request-bytes` plus 512 KiB.
     pub fragment_bytes: usize,
     /// `--watch-progress-notify-interval`. Each stream adds up to 10% of random jitter.
     pub progress_interval: Duration,
-    /// Seed for the jitter.
+    /// Seed for the jitter of progress notifications.
     pub seed: u64,
     /// Memory for long watch keys, in bytes. A watch that would exceed it is rejected.
     pub key_bytes_max: usize,
@@ -50,7 +50,7 @@ pub struct HubConfig {
 pub struct Counters {
     /// Records scanned.
     pub records: u64,
-    /// Steps of searches by key.
+    /// Steps taken to find the watches that match changed keys.
     pub search_steps: u64,
     /// Events sent, counted per watch.
     pub events: u64,
@@ -63,8 +63,8 @@ pub struct Counters {
 }
 
 /// Watches that share a cursor.
-pub(super) struct Group {
-    /// All members have been sent the main revisions below this.
+pub(super) struct WatchGroup {
+    /// The group's cursor: all its watches have been sent the main revisions below this.
     pub next: i64,
     pub set: WatchSet,
     /// The store revision when the group first started catching up. Only events up to it are rate-limited in slices:
@@ -73,9 +73,9 @@ pub(super) struct Group {
     pub backlog: backlog::Backlog,
 }
 
-impl Group {
-    fn new(next: i64, set: WatchSet) -> Group {
-        Group {
+impl WatchGroup {
+    fn new(next: i64, set: WatchSet) -> WatchGroup {
+        WatchGroup {
             next,
             set,
             backlog_until: None,
@@ -87,13 +87,13 @@ impl Group {
 /// The watches of one serve core.
 pub struct Hub {
     pub(super) config: HubConfig,
-    pub(super) bounds: Bounds,
+    pub(super) bounds: BatchLimits,
     random: u64,
     pub(super) streams: HashMap<StreamId, Stream>,
     pub(super) watches: Slab<Watch>,
     pub(super) next_serial: u64,
     /// The group `SYNCED`, which is never removed, and the unsynced groups.
-    pub(super) groups: Slab<Group>,
+    pub(super) groups: Slab<WatchGroup>,
     pub(super) synced: Batch,
     /// Unsynced groups waiting for their turn, ordered by cursor.
     pub(super) waiting: BTreeSet<(i64, usize)>,
@@ -113,12 +113,12 @@ pub struct Hub {
     runnable: VecDeque<StreamId>,
     /// The revision of each outbox that still reads the history.
     transferred: BTreeSet<(i64, StreamId)>,
-    /// Sum of `Span::charged_bytes` of all watches.
+    /// Sum of `KeySpan::charged_bytes` of all watches.
     key_bytes: usize,
     pub(super) counters: Counters,
-    /// Watches that are not canceled.
+    /// The number of watches that are not canceled.
     active: usize,
-    /// Active watches that are unsynced.
+    /// The number of active watches that are unsynced.
     pub(super) unsynced: usize,
     head: Vec<u8>,
 }
@@ -126,12 +126,12 @@ pub struct Hub {
 impl Hub {
     /// A hub without streams, synced to the store at `revision`.
     pub fn new(config: HubConfig, revision: i64) -> Hub {
-        Hub::with_bounds(config, revision, Bounds::LIMITS)
+        Hub::with_bounds(config, revision, BatchLimits::LIMITS)
     }
 
-    pub(super) fn with_bounds(config: HubConfig, revision: i64, bounds: Bounds) -> Hub {
+    pub(super) fn with_bounds(config: HubConfig, revision: i64, bounds: BatchLimits) -> Hub {
         let mut groups = Slab::new();
-        let synced = groups.insert(Group::new(revision + 1, WatchSet::new()));
+        let synced = groups.insert(WatchGroup::new(revision + 1, WatchSet::new()));
         assert_eq!(synced, SYNCED);
         Hub {
             config: HubConfig {
@@ -175,7 +175,7 @@ impl Hub {
         }
     }
 
-    /// The counters since creation.
+    /// The hub's counters, cumulative since its creation.
     pub fn counters(&self) -> Counters {
         self.counters
     }
@@ -256,18 +256,18 @@ impl Hub {
             return;
         }
         let created = match self.register(id, &request, view, now) {
-            Ok(watch_id) => Head {
+            Ok(watch_id) => ResponseHead {
                 watch_id,
-                ..Head::default()
+                ..ResponseHead::default()
             },
-            Err(cancel_reason) => Head {
+            Err(cancel_reason) => ResponseHead {
                 watch_id: NO_WATCH,
                 canceled: true,
                 cancel_reason,
-                ..Head::default()
+                ..ResponseHead::default()
             },
         };
-        let created = Head {
+        let created = ResponseHead {
             created: true,
             revision: view.revision,
             ..created
@@ -359,11 +359,11 @@ impl Hub {
         stream.notifications_due.remove(&number);
         stream.future.remove(&(self.watches[number as usize].start, number));
         self.remove(number);
-        let canceled = Head {
+        let canceled = ResponseHead {
             watch_id,
             canceled: true,
             revision: view.revision,
-            ..Head::default()
+            ..ResponseHead::default()
         };
         self.send(id, canceled, view, sink);
     }
@@ -418,7 +418,7 @@ impl Hub {
         let group = match known {
             Some((_, group)) => *group,
             None => {
-                let group = self.groups.insert(Group::new(next, WatchSet::new()));
+                let group = self.groups.insert(WatchGroup::new(next, WatchSet::new()));
                 self.waiting.insert((next, group));
                 group
             }
@@ -472,12 +472,12 @@ impl Hub {
         if let Some(stream) = self.streams.get_mut(&stream) {
             stream.future.remove(&(start, number));
         }
-        let canceled = Head {
+        let canceled = ResponseHead {
             watch_id,
             canceled: true,
             compact_revision,
             cancel_reason,
-            ..Head::default()
+            ..ResponseHead::default()
         };
         self.send(stream, canceled, view, sink);
     }
@@ -495,8 +495,8 @@ impl Hub {
             .filter(|(_, watch)| watch.state != WatchState::Canceled);
         let ended = active.filter_map(|(number, watch)| {
             let reason = match &watch.span {
-                Span::Key(key) => reason(watch.stream, key, b""),
-                Span::Range(start, end) => reason(watch.stream, start, end.as_deref().unwrap_or(b"\0")),
+                KeySpan::Key(key) => reason(watch.stream, key, b""),
+                KeySpan::Range(start, end) => reason(watch.stream, start, end.as_deref().unwrap_or(b"\0")),
             };
             reason.map(|reason| (number as u32, reason))
         });
@@ -505,7 +505,7 @@ impl Hub {
         }
     }
 
-    /// Sends progress up to `revision`.
+    /// Sends a progress message that reports `revision`.
     pub(super) fn send_progress(
         &mut self,
         id: StreamId,
@@ -515,10 +515,10 @@ impl Hub {
         sink: &mut impl WatchSink,
     ) {
         let watch_id = watch.map_or(NO_WATCH, |number| self.watches[number as usize].id);
-        let progress = Head {
+        let progress = ResponseHead {
             watch_id,
             revision,
-            ..Head::default()
+            ..ResponseHead::default()
         };
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.progress_floor = stream.progress_floor.max(revision);
@@ -527,15 +527,15 @@ impl Hub {
     }
 
     /// Sends a message without events.
-    fn send(&mut self, stream: StreamId, head: Head<'_>, view: &View, sink: &mut impl WatchSink) {
+    fn send(&mut self, stream: StreamId, head: ResponseHead<'_>, view: &View, sink: &mut impl WatchSink) {
         self.send_events(stream, head, view, &Bytes::new(), &[], sink);
     }
 
-    /// Sends a message. Ids and term of its header are filled in here.
+    /// Sends a message with its events, after filling in the IDs and the term of its header.
     pub(super) fn send_events(
         &mut self,
         stream: StreamId,
-        head: Head<'_>,
+        head: ResponseHead<'_>,
         view: &View,
         batch: &Bytes,
         events: &[std::ops::Range<usize>],
@@ -558,8 +558,8 @@ impl Hub {
     }
 
     /// Fills in the fields that are the same in every message.
-    pub(super) fn full_head<'a>(&self, head: Head<'a>, view: &View) -> Head<'a> {
-        Head {
+    pub(super) fn full_head<'a>(&self, head: ResponseHead<'a>, view: &View) -> ResponseHead<'a> {
+        ResponseHead {
             cluster_id: self.config.cluster_id,
             member_id: self.config.member_id,
             raft_term: view.term,
@@ -567,7 +567,7 @@ impl Hub {
         }
     }
 
-    /// splitmix64.
+    /// The next pseudo-random number (splitmix64).
     fn next_random(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.random;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The exclusive end of an interval; `None` if unbounded.
-pub(super) type End = Option<Arc<[u8]>>;
+pub(super) type IntervalEnd = Option<Arc<[u8]>>;
 
 /// Index of a node; `NONE` for no node.
 type NodeId = u32;
@@ -16,9 +16,9 @@ const NONE: NodeId = NodeId::MAX;
 
 struct Node {
     start: Arc<[u8]>,
-    end: End,
-    /// The furthest end in this subtree.
-    furthest: End,
+    end: IntervalEnd,
+    /// The largest interval end in this subtree.
+    furthest: IntervalEnd,
     /// Random heap priority, which keeps the tree balanced. A parent's is at least its children's.
     priority: u64,
     left: NodeId,
@@ -34,7 +34,7 @@ pub(super) struct IntervalTree {
     random: u64,
 }
 
-fn compare_ends(one: &End, other: &End) -> Ordering {
+fn compare_ends(one: &IntervalEnd, other: &IntervalEnd) -> Ordering {
     match (one, other) {
         (None, None) => Ordering::Equal,
         (None, Some(_)) => Ordering::Greater,
@@ -44,7 +44,7 @@ fn compare_ends(one: &End, other: &End) -> Ordering {
 }
 
 /// Whether an interval with this end reaches beyond `key`.
-fn reaches(end: &End, key: &[u8]) -> bool {
+fn reaches(end: &IntervalEnd, key: &[u8]) -> bool {
     end.as_ref().is_none_or(|end| key < &**end)
 }
 
@@ -59,12 +59,12 @@ impl IntervalTree {
     }
 
     /// Adds a watch to the interval `start..end`.
-    pub fn insert(&mut self, start: &Arc<[u8]>, end: &End, watch: u32) {
+    pub fn insert(&mut self, start: &Arc<[u8]>, end: &IntervalEnd, watch: u32) {
         self.root = self.insert_below(self.root, start, end, watch);
     }
 
     /// Removes a watch from the interval `start..end`. Returns whether it was present.
-    pub fn remove(&mut self, start: &[u8], end: &End, watch: u32) -> bool {
+    pub fn remove(&mut self, start: &[u8], end: &IntervalEnd, watch: u32) -> bool {
         let mut node = self.root;
         while node != NONE {
             match self.compare(start, end, node) {
@@ -113,12 +113,12 @@ impl IntervalTree {
         &mut self.nodes[id as usize]
     }
 
-    fn compare(&self, start: &[u8], end: &End, id: NodeId) -> Ordering {
+    fn compare(&self, start: &[u8], end: &IntervalEnd, id: NodeId) -> Ordering {
         let node = self.node(id);
         start.cmp(&node.start).then_with(|| compare_ends(end, &node.end))
     }
 
-    /// xorshift: the shape of the tree is the same in every run.
+    /// The next random priority (xorshift). Deterministic, so the shape of the tree is the same in every run.
     fn next_random(&mut self) -> u64 {
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
@@ -126,7 +126,7 @@ impl IntervalTree {
         self.random
     }
 
-    fn add_node(&mut self, start: &Arc<[u8]>, end: &End, watch: u32) -> NodeId {
+    fn add_node(&mut self, start: &Arc<[u8]>, end: &IntervalEnd, watch: u32) -> NodeId {
         let node = Node {
             start: start.clone(),
             end: end.clone(),
@@ -149,7 +149,7 @@ impl IntervalTree {
     }
 
     /// Inserts into the subtree of `id` and returns its new root.
-    fn insert_below(&mut self, id: NodeId, start: &Arc<[u8]>, end: &End, watch: u32) -> NodeId {
+    fn insert_below(&mut self, id: NodeId, start: &Arc<[u8]>, end: &IntervalEnd, watch: u32) -> NodeId {
         if id == NONE {
             return self.add_node(start, end, watch);
         }
@@ -167,8 +167,8 @@ impl IntervalTree {
         id
     }
 
-    /// Removes the node of this interval, which is there, and returns the subtree's new root.
-    fn remove_below(&mut self, id: NodeId, start: &[u8], end: &End) -> NodeId {
+    /// Removes this interval's node, which must exist, and returns the subtree's new root.
+    fn remove_below(&mut self, id: NodeId, start: &[u8], end: &IntervalEnd) -> NodeId {
         let side = self.compare(start, end, id);
         if side == Ordering::Equal {
             let (left, right) = (self.node(id).left, self.node(id).right);
@@ -263,14 +263,14 @@ mod tests {
             probes in prop::collection::vec(key(), 20),
         ) {
             let mut tree = IntervalTree::new();
-            let mut list: Vec<(Arc<[u8]>, End, u32)> = Vec::new();
+            let mut list: Vec<(Arc<[u8]>, IntervalEnd, u32)> = Vec::new();
             for (number, (start, end, remove, which)) in steps.into_iter().enumerate() {
                 if remove && !list.is_empty() {
                     let (start, end, watch) = list.swap_remove(which.index(list.len()));
                     prop_assert!(tree.remove(&start, &end, watch));
                     prop_assert!(!tree.remove(&start, &end, watch));
                 } else {
-                    let (start, end): (Arc<[u8]>, End) = (start.into(), end.map(Into::into));
+                    let (start, end): (Arc<[u8]>, IntervalEnd) = (start.into(), end.map(Into::into));
                     tree.insert(&start, &end, number as u32);
                     list.push((start, end, number as u32));
                 }
@@ -297,7 +297,7 @@ mod tests {
         let mut tree = IntervalTree::new();
         for number in 0..20_000u32 {
             let start: Arc<[u8]> = format!("/registry/{number:05}/").into_bytes().into();
-            let end: End = Some(format!("/registry/{number:05}0").into_bytes().into());
+            let end: IntervalEnd = Some(format!("/registry/{number:05}0").into_bytes().into());
             tree.insert(&start, &end, number);
         }
         let mut watches = 0;

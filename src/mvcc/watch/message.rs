@@ -19,7 +19,7 @@ const DELETE: u8 = 1;
 
 /// The fields of a response that precede its events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Head<'a> {
+pub(super) struct ResponseHead<'a> {
     pub cluster_id: u64,
     pub member_id: u64,
     pub revision: i64,
@@ -32,8 +32,8 @@ pub(super) struct Head<'a> {
     pub fragment: bool,
 }
 
-impl Head<'_> {
-    /// Appends the encoding.
+impl ResponseHead<'_> {
+    /// Appends the protobuf encoding of these fields to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_slice(&HeaderField::new(&ResponseHeader {
             cluster_id: self.cluster_id,
@@ -89,7 +89,7 @@ pub(super) fn put_event_head(out: &mut BytesMut, tombstone: bool, kv: usize, pre
     put_varint(out, kv as u64);
 }
 
-/// Appends what precedes the bytes of a `prev_kv` of this length.
+/// Appends the tag and length that precede a `prev_kv` of `length` bytes.
 pub(super) fn put_previous_head(out: &mut BytesMut, length: usize) {
     out.put_u8(EVENT_PREVIOUS_TAG);
     put_varint(out, length as u64);
@@ -115,7 +115,7 @@ pub struct Message<'a> {
 }
 
 impl Message<'_> {
-    /// Bytes of the encoding.
+    /// The length of the encoded message, in bytes.
     pub fn length(&self) -> usize {
         self.head.len() + self.events_length()
     }
@@ -124,7 +124,7 @@ impl Message<'_> {
         self.events.iter().map(|event| event.len()).sum()
     }
 
-    /// Appends the encoding, copied.
+    /// Appends a copy of the encoded message to `out`.
     pub fn copy_to(&self, out: &mut impl BufMut) {
         out.put_slice(self.head);
         for event in self.events {
@@ -192,7 +192,7 @@ mod tests {
             assert_eq!(batch[kv], put_bytes);
             events.push(start..batch.len());
         }
-        for (head, reason) in [(Head::default(), ""), (full_head(), "because")] {
+        for (head, reason) in [(ResponseHead::default(), ""), (full_head(), "because")] {
             let mut bytes = Vec::new();
             head.encode(&mut bytes);
             let batch = batch.clone().freeze();
@@ -217,8 +217,8 @@ mod tests {
         }
     }
 
-    fn full_head() -> Head<'static> {
-        Head {
+    fn full_head() -> ResponseHead<'static> {
+        ResponseHead {
             cluster_id: u64::MAX,
             member_id: 7,
             revision: 1 << 40,

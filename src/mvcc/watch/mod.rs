@@ -75,7 +75,7 @@ pub trait WatchSink {
     /// complete.
     fn begin(&mut self, stream: StreamId, length: usize);
 
-    /// Sends the next part of that message.
+    /// Sends the next part of the message that `begin` started.
     fn send_part(&mut self, stream: StreamId, part: Bytes);
 
     /// The stream is no longer [busy](Hub::is_busy): its requests may be read again.
@@ -93,8 +93,8 @@ pub trait History {
     /// The compact revision that is published now, which may be newer than the view.
     fn compact_revision(&self) -> i64;
 
-    /// The oldest main revision that can still be read: below the compact revision while the owner keeps a compaction
-    /// from removing what [`Hub::oldest_read_revision`] needs.
+    /// The oldest main revision that can still be read. It is below the compact revision while the owner keeps a
+    /// compaction from removing the records at [`Hub::oldest_read_revision`].
     fn retained_revision(&self) -> i64 {
         self.compact_revision()
     }
@@ -127,13 +127,13 @@ pub struct Advance {
     pub aborted: Vec<StreamId>,
 }
 
-/// The history cannot be read.
+/// The reason why a part of the history cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryFailure {
     /// Reading a page failed.
     #[error(transparent)]
     Read(#[from] ReadFailure),
-    /// Neither the window nor the page store has a record that must be there.
+    /// Neither the event window nor the page store has a record that must exist.
     #[error("the record of revision {}.{} is missing although it was not compacted", .0.main, .0.sub)]
     MissingRecord(Revision),
 }

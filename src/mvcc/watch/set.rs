@@ -1,6 +1,6 @@
 //! A set of watches, searched by the key of a change: exact keys by hash, ranges by the interval tree.
 
-use super::interval_tree::{End, IntervalTree};
+use super::interval_tree::{IntervalEnd, IntervalTree};
 use crate::limits::WATCH_KEY_BYTES_FREE;
 use hashbrown::HashMap;
 use std::collections::BTreeSet;
@@ -8,26 +8,26 @@ use std::sync::Arc;
 
 /// The keys that a watch covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Span {
+pub(super) enum KeySpan {
     /// One key.
     Key(Arc<[u8]>),
     /// A key range with an exclusive end.
-    Range(Arc<[u8]>, End),
+    Range(Arc<[u8]>, IntervalEnd),
 }
 
-impl Span {
+impl KeySpan {
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
-            Span::Key(own) => **own == *key,
-            Span::Range(start, end) => **start <= *key && end.as_deref().is_none_or(|end| key < end),
+            KeySpan::Key(own) => **own == *key,
+            KeySpan::Range(start, end) => **start <= *key && end.as_deref().is_none_or(|end| key < end),
         }
     }
 
-    /// The bytes of its keys that count against the memory budget.
+    /// The bytes of the span's keys that count against the hub's memory budget.
     pub fn charged_bytes(&self) -> usize {
         let bytes = match self {
-            Span::Key(key) => key.len(),
-            Span::Range(start, end) => start.len() + end.as_deref().map_or(0, <[u8]>::len),
+            KeySpan::Key(key) => key.len(),
+            KeySpan::Range(start, end) => start.len() + end.as_deref().map_or(0, <[u8]>::len),
         };
         bytes.saturating_sub(WATCH_KEY_BYTES_FREE)
     }
@@ -49,27 +49,27 @@ impl WatchSet {
         }
     }
 
-    /// The watches in it, by number.
+    /// The watches in the set, by slab index.
     pub fn members(&self) -> &BTreeSet<u32> {
         &self.members
     }
 
-    /// Adds a watch, which must not be in it.
-    pub fn insert(&mut self, watch: u32, span: &Span) {
+    /// Adds a watch, which must not be in the set.
+    pub fn insert(&mut self, watch: u32, span: &KeySpan) {
         assert!(self.members.insert(watch), "watch {watch} is in the set twice");
         match span {
-            Span::Key(key) => {
+            KeySpan::Key(key) => {
                 self.keys.entry(key.clone()).or_default().insert(watch);
             }
-            Span::Range(start, end) => self.ranges.insert(start, end, watch),
+            KeySpan::Range(start, end) => self.ranges.insert(start, end, watch),
         }
     }
 
-    /// Removes a watch, which must be in it.
-    pub fn remove(&mut self, watch: u32, span: &Span) {
+    /// Removes a watch, which must be in the set.
+    pub fn remove(&mut self, watch: u32, span: &KeySpan) {
         assert!(self.members.remove(&watch), "watch {watch} is not in the set");
         let removed = match span {
-            Span::Key(key) => {
+            KeySpan::Key(key) => {
                 let watches = self.keys.get_mut(key);
                 let removed = watches.is_some_and(|watches| watches.remove(&watch));
                 if self.keys.get(key).is_some_and(|watches| watches.is_empty()) {
@@ -77,7 +77,7 @@ impl WatchSet {
                 }
                 removed
             }
-            Span::Range(start, end) => self.ranges.remove(start, end, watch),
+            KeySpan::Range(start, end) => self.ranges.remove(start, end, watch),
         };
         assert!(removed, "watch {watch} is not indexed under its span");
     }
@@ -99,10 +99,10 @@ mod tests {
     fn finds_keys_and_ranges_until_they_are_removed() {
         let mut set = WatchSet::new();
         let spans = [
-            Span::Key(b"b"[..].into()),
-            Span::Key(b"b"[..].into()),
-            Span::Range(b"a"[..].into(), Some(b"c"[..].into())),
-            Span::Range(b"b"[..].into(), None),
+            KeySpan::Key(b"b"[..].into()),
+            KeySpan::Key(b"b"[..].into()),
+            KeySpan::Range(b"a"[..].into(), Some(b"c"[..].into())),
+            KeySpan::Range(b"b"[..].into(), None),
         ];
         for (watch, span) in spans.iter().enumerate() {
             set.insert(watch as u32, span);

@@ -6,7 +6,7 @@
 
 use crate::limits::WATCH_SLICE_GROWTH_TURNS;
 
-/// Tracks the core's other work to size the budget.
+/// Sizes the per-iteration budget of unsynced watches according to the core's other work.
 #[derive(Default)]
 pub(super) struct SliceBudget {
     /// RPCs, revisions and messages since the last iteration.

@@ -4,10 +4,10 @@
 //! encode it, a part at a time as the stream takes it. A watch with `fragment` gets several messages that way. Nothing
 //! is pinned between two steps, so each step checks that no compaction has removed what it read.
 
-use super::batch::Bounds;
-use super::change::{Body, Change, Previous};
-use super::message::{Head, event_length, put_event};
-use super::set::Span;
+use super::batch::BatchLimits;
+use super::change::{EventBody, Change, PreviousLocation};
+use super::message::{ResponseHead, event_length, put_event};
+use super::set::KeySpan;
 use super::watch::{Watch, WatchOptions};
 use super::{History, HistoryFailure, with_corruption};
 use crate::limits::{WATCH_TRANSFER_BYTES_PER_WORK, WATCH_TRANSFER_PART_BYTES};
@@ -20,9 +20,9 @@ use std::ops::{ControlFlow, Range};
 
 /// The state of streaming one watch's events of an oversized revision.
 pub(super) struct Transfer {
-    span: Span,
+    span: KeySpan,
     options: WatchOptions,
-    head: Head<'static>,
+    head: ResponseHead<'static>,
     /// Length from which a message is fragmented.
     fragment_bytes: usize,
     main: i64,
@@ -31,10 +31,10 @@ pub(super) struct Transfer {
     with_previous: bool,
     /// Whether the client has been sent any of the revision.
     has_begun: bool,
-    phase: Phase,
+    phase: TransferPhase,
 }
 
-enum Phase {
+enum TransferPhase {
     Measuring(MeasuredEvents),
     /// Sends the events before sub revision `end`, of which `unsent` bytes are left.
     Sending {
@@ -51,38 +51,38 @@ struct MeasuredEvents {
     bytes: usize,
 }
 
-/// The result of a step.
-pub(super) enum Step {
-    /// Nothing to send yet; step again.
+/// The result of one step of a transfer.
+pub(super) enum TransferStep {
+    /// The message is still being measured; step again.
     Measuring,
     /// Pages have to be loaded first.
     Blocked,
     /// A message of `length` bytes begins with `head`.
     Begin { length: usize, events: usize, head: Bytes },
-    /// The next part of that message.
+    /// The next part of the message that `Begin` started.
     Part(Bytes),
 }
 
 /// Why a transfer cannot continue.
-pub(super) enum Interrupted {
+pub(super) enum TransferError {
     Compacted,
     Unreadable(HistoryFailure),
 }
 
 /// The data sources of a step, and the destination for its missing pages.
-pub(super) struct Source<'a, H> {
+pub(super) struct TransferContext<'a, H> {
     pub view: &'a View,
     pub history: &'a mut H,
-    pub bounds: Bounds,
+    pub bounds: BatchLimits,
     pub missing: &'a mut Vec<PageAddress>,
     /// The remaining work budget of the call.
     pub work: &'a mut usize,
 }
 
 /// The watch's events among a few consecutive records.
-struct Slice {
+struct EventSlice {
     events: Vec<Event>,
-    /// Their encoded `KeyValue`s.
+    /// The events' encoded `KeyValue`s.
     bytes: Vec<u8>,
     /// The first sub revision that was not read.
     end: u32,
@@ -92,16 +92,16 @@ struct Event {
     sub: u32,
     tombstone: bool,
     kv: Range<usize>,
-    /// `None` if no `prev_kv` is sent with it.
-    previous: Option<Previous>,
+    /// The location of the previous record; `None` if the event is sent without `prev_kv`.
+    previous: Option<PreviousLocation>,
 }
 
 impl Transfer {
-    /// For the events of `watch` among the sub revisions `subs` of `main`. As in etcd, they have no `prev_kv` if the
-    /// revision before is compacted.
+    /// Starts a transfer of the events of `watch` among the sub revisions `subs` of `main`. As in etcd, they have no
+    /// `prev_kv` if the revision before is compacted.
     pub fn new(
         watch: &Watch,
-        head: Head<'static>,
+        head: ResponseHead<'static>,
         fragment_bytes: usize,
         (main, subs): (i64, Range<u32>),
         compact_revision: i64,
@@ -112,7 +112,7 @@ impl Transfer {
             head,
             fragment_bytes,
             main,
-            phase: Phase::measuring(subs.start),
+            phase: TransferPhase::measuring(subs.start),
             rest: subs,
             with_previous: watch.options.prev_kv && main > compact_revision,
             has_begun: false,
@@ -128,43 +128,43 @@ impl Transfer {
     }
 
     /// Does a bounded amount of work. The stream must be able to accept a part.
-    pub fn step<H: History>(&mut self, source: &mut Source<'_, H>) -> Result<Step, Interrupted> {
+    pub fn step<H: History>(&mut self, source: &mut TransferContext<'_, H>) -> Result<TransferStep, TransferError> {
         let step = match self.phase {
-            Phase::Measuring(measured) => self.measure(measured, source),
-            Phase::Sending { end, unsent } => self.encode(end, unsent, source),
+            TransferPhase::Measuring(measured) => self.measure(measured, source),
+            TransferPhase::Sending { end, unsent } => self.encode(end, unsent, source),
         };
         // Checked after the read, because the index is pruned concurrently.
         let retained = source.history.retained_revision();
         let lacks_previous = self.with_previous && self.main <= retained;
         let lacks_events = self.main < retained.min(source.view.window.first_main());
         if lacks_events || (lacks_previous && self.has_begun) {
-            return Err(Interrupted::Compacted);
+            return Err(TransferError::Compacted);
         }
         if lacks_previous {
             self.with_previous = false;
-            self.phase = Phase::measuring(self.rest.start);
-            return Ok(Step::Measuring);
+            self.phase = TransferPhase::measuring(self.rest.start);
+            return Ok(TransferStep::Measuring);
         }
-        self.has_begun |= matches!(step, Ok(Step::Begin { .. }));
-        step.map_err(Interrupted::Unreadable)
+        self.has_begun |= matches!(step, Ok(TransferStep::Begin { .. }));
+        step.map_err(TransferError::Unreadable)
     }
 
     fn measure<H: History>(
         &mut self,
         mut so_far: MeasuredEvents,
-        source: &mut Source<'_, H>,
-    ) -> Result<Step, HistoryFailure> {
+        source: &mut TransferContext<'_, H>,
+    ) -> Result<TransferStep, HistoryFailure> {
         let Some(slice) = self.read(so_far.end..self.rest.end, source)? else {
-            return Ok(Step::Blocked);
+            return Ok(TransferStep::Blocked);
         };
         let (whole_head, fragment_head) = (self.encode_head(false).len(), self.encode_head(true).len());
         for (at, event) in slice.events.iter().enumerate() {
             so_far.end = event.sub;
             let previous = match self.previous_length(event, &slice, source) {
                 Err(HistoryFailure::Read(ReadFailure::Missing(needed))) => {
-                    self.phase = Phase::Measuring(so_far);
+                    self.phase = TransferPhase::Measuring(so_far);
                     self.prefetch(&slice, at, needed, source, Transfer::previous_length);
-                    return Ok(Step::Blocked);
+                    return Ok(TransferStep::Blocked);
                 }
                 length => length?,
             };
@@ -180,8 +180,8 @@ impl Transfer {
         }
         so_far.end = slice.end;
         if so_far.end < self.rest.end {
-            self.phase = Phase::Measuring(so_far);
-            return Ok(Step::Measuring);
+            self.phase = TransferPhase::Measuring(so_far);
+            return Ok(TransferStep::Measuring);
         }
         if slice.events.last().is_none_or(|last| last.sub + 1 != self.rest.end) {
             return Err(HistoryFailure::MissingRecord(Revision::new(
@@ -192,10 +192,10 @@ impl Transfer {
         Ok(self.begin(so_far))
     }
 
-    fn begin(&mut self, MeasuredEvents { end, events, bytes }: MeasuredEvents) -> Step {
+    fn begin(&mut self, MeasuredEvents { end, events, bytes }: MeasuredEvents) -> TransferStep {
         let head = self.encode_head(end < self.rest.end);
-        self.phase = Phase::Sending { end, unsent: bytes };
-        Step::Begin {
+        self.phase = TransferPhase::Sending { end, unsent: bytes };
+        TransferStep::Begin {
             length: head.len() + bytes,
             events,
             head: head.into(),
@@ -204,7 +204,7 @@ impl Transfer {
 
     fn encode_head(&self, fragment: bool) -> Vec<u8> {
         let mut head = Vec::new();
-        Head { fragment, ..self.head }.encode(&mut head);
+        ResponseHead { fragment, ..self.head }.encode(&mut head);
         head
     }
 
@@ -212,10 +212,10 @@ impl Transfer {
         &mut self,
         end: u32,
         unsent: usize,
-        source: &mut Source<'_, H>,
-    ) -> Result<Step, HistoryFailure> {
+        source: &mut TransferContext<'_, H>,
+    ) -> Result<TransferStep, HistoryFailure> {
         let Some(slice) = self.read(self.rest.start..end, source)? else {
-            return Ok(Step::Blocked);
+            return Ok(TransferStep::Blocked);
         };
         let (mut part, mut next) = (BytesMut::new(), slice.end);
         for (at, event) in slice.events.iter().enumerate() {
@@ -227,7 +227,7 @@ impl Transfer {
                 Err(HistoryFailure::Read(ReadFailure::Missing(needed))) if at == 0 => {
                     self.rest.start = event.sub;
                     self.prefetch(&slice, at, needed, source, Transfer::previous);
-                    return Ok(Step::Blocked);
+                    return Ok(TransferStep::Blocked);
                 }
                 Err(HistoryFailure::Read(ReadFailure::Missing(_))) => {
                     next = event.sub;
@@ -243,16 +243,16 @@ impl Transfer {
         let unsent = unsent.checked_sub(part.len()).filter(|left| *left == 0 || next < end);
         let unsent = unsent.ok_or(HistoryFailure::MissingRecord(Revision::new(self.main, self.rest.start)))?;
         (self.rest.start, self.phase) = match unsent {
-            0 => (end, Phase::measuring(end)),
-            _ => (next, Phase::Sending { end, unsent }),
+            0 => (end, TransferPhase::measuring(end)),
+            _ => (next, TransferPhase::Sending { end, unsent }),
         };
-        Ok(Step::Part(part.freeze()))
+        Ok(TransferStep::Part(part.freeze()))
     }
 
     /// Reads the first few records of `subs`. `None` if pages have to be loaded first.
-    fn read<H: History>(&self, subs: Range<u32>, source: &mut Source<'_, H>) -> Result<Option<Slice>, ReadFailure> {
+    fn read<H: History>(&self, subs: Range<u32>, source: &mut TransferContext<'_, H>) -> Result<Option<EventSlice>, ReadFailure> {
         let (view, records_max) = (source.view, source.bounds.transfer_records);
-        let mut slice = Slice {
+        let mut slice = EventSlice {
             events: Vec::new(),
             bytes: Vec::new(),
             end: subs.start,
@@ -292,15 +292,15 @@ impl Transfer {
         Ok(Some(slice))
     }
 
-    fn add(&self, change: &Change<'_>, slice: &mut Slice) {
+    fn add(&self, change: &Change<'_>, slice: &mut EventSlice) {
         slice.end = change.revision.sub + 1;
         if self.options.filters(change.tombstone) || !self.span.contains(change.key) {
             return;
         }
         let start = slice.bytes.len();
         match &change.body {
-            Body::Encoded(bytes) => slice.bytes.extend_from_slice(bytes),
-            Body::Fields(fields) => fields.encode(&mut slice.bytes),
+            EventBody::Encoded(bytes) => slice.bytes.extend_from_slice(bytes),
+            EventBody::Fields(fields) => fields.encode(&mut slice.bytes),
         }
         slice.events.push(Event {
             sub: change.revision.sub,
@@ -311,10 +311,10 @@ impl Transfer {
     }
 
     /// The revision of an event's `prev_kv`.
-    fn locate(&self, event: &Event, slice: &Slice, history: &impl History) -> Option<Revision> {
+    fn locate(&self, event: &Event, slice: &EventSlice, history: &impl History) -> Option<Revision> {
         match event.previous? {
-            Previous::At(revision) => Some(revision),
-            Previous::InIndex => {
+            PreviousLocation::At(revision) => Some(revision),
+            PreviousLocation::InIndex => {
                 let key = KeyValueView::decode(&slice.bytes[event.kv.clone()])?.key;
                 history.revision_at(key, self.main - 1)
             }
@@ -325,8 +325,8 @@ impl Transfer {
     fn previous_length<H: History>(
         &self,
         event: &Event,
-        slice: &Slice,
-        source: &mut Source<'_, H>,
+        slice: &EventSlice,
+        source: &mut TransferContext<'_, H>,
     ) -> Result<Option<usize>, HistoryFailure> {
         let Some(revision) = self.locate(event, slice, source.history) else {
             return Ok(None);
@@ -345,8 +345,8 @@ impl Transfer {
     fn previous<H: History>(
         &self,
         event: &Event,
-        slice: &Slice,
-        source: &mut Source<'_, H>,
+        slice: &EventSlice,
+        source: &mut TransferContext<'_, H>,
     ) -> Result<Option<Vec<u8>>, HistoryFailure> {
         let Some(revision) = self.locate(event, slice, source.history) else {
             return Ok(None);
@@ -367,11 +367,11 @@ impl Transfer {
     /// Requests the page that event `at` needs, and reads ahead those that `read` lacks for the following events.
     fn prefetch<H: History, T>(
         &self,
-        slice: &Slice,
+        slice: &EventSlice,
         at: usize,
         needed: PageAddress,
-        source: &mut Source<'_, H>,
-        read: impl Fn(&Transfer, &Event, &Slice, &mut Source<'_, H>) -> Result<T, HistoryFailure>,
+        source: &mut TransferContext<'_, H>,
+        read: impl Fn(&Transfer, &Event, &EventSlice, &mut TransferContext<'_, H>) -> Result<T, HistoryFailure>,
     ) {
         for event in slice.events[at + 1..].iter().take(source.bounds.missing_pages) {
             if let Err(HistoryFailure::Read(ReadFailure::Missing(ahead))) = read(self, event, slice, source)
@@ -384,21 +384,21 @@ impl Transfer {
                 source.missing.push(ahead);
             }
         }
-        // Last, so that a small cache still has it at the next step.
+        // Request the needed page last, so that a small cache still has it at the next step.
         source.missing.push(needed);
     }
 }
 
-impl Phase {
-    fn measuring(from: u32) -> Phase {
-        Phase::Measuring(MeasuredEvents {
+impl TransferPhase {
+    fn measuring(from: u32) -> TransferPhase {
+        TransferPhase::Measuring(MeasuredEvents {
             end: from,
             ..MeasuredEvents::default()
         })
     }
 }
 
-impl<H> Source<'_, H> {
+impl<H> TransferContext<'_, H> {
     fn spend(&mut self, work: usize) {
         *self.work = self.work.saturating_sub(work);
     }

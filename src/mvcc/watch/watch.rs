@@ -1,6 +1,6 @@
 //! A hub's per-watch and per-stream state.
 
-use super::set::Span;
+use super::set::KeySpan;
 use crate::proto::interval::RangeEnd;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,15 +34,15 @@ impl WatchOptions {
 /// A `WatchCreateRequest`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CreateRequest<'a> {
-    /// As on the wire; empty means `"\0"`.
+    /// The key as on the wire; empty means `"\0"`.
     pub key: &'a [u8],
-    /// As on the wire: empty for the single key, `"\0"` for every key from `key` on.
+    /// The range end as on the wire: empty for the single key, `"\0"` for every key from `key` on.
     pub range_end: &'a [u8],
     /// The first revision wanted; 0 for future events only.
     pub start_revision: i64,
-    /// 0 lets the hub choose.
+    /// The requested watch ID; 0 lets the hub choose.
     pub watch_id: i64,
-    /// Filters and flags.
+    /// The watch's filters and flags.
     pub options: WatchOptions,
     /// The caller's reason to reject the watch (permission, token), checked on the raw `range_end`.
     pub refusal: Option<&'a str>,
@@ -54,13 +54,13 @@ pub(super) const SYNCED: usize = 0;
 pub(super) struct Watch {
     pub stream: StreamId,
     pub id: i64,
-    pub span: Span,
+    pub span: KeySpan,
     pub options: WatchOptions,
     /// `start_revision` of the request.
     pub start: i64,
-    /// Main revisions below it were sent, or are not wanted.
+    /// The watch's cursor: main revisions below it were sent, or are not wanted.
     pub next: i64,
-    /// Increases with every watch that the hub creates.
+    /// The watch's creation number, which increases with every watch that the hub creates.
     pub serial: u64,
     pub state: WatchState,
     /// Whether the next tick sends a progress notification: no event was sent since the last one.
@@ -70,16 +70,16 @@ pub(super) struct Watch {
 /// A watch's delivery state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WatchState {
-    /// It follows the cursor of this group.
+    /// The watch follows the cursor of this group.
     Group(usize),
-    /// It waits for its stream to become writable; `next` is its cursor.
+    /// The watch waits for its stream to become writable; `next` is its cursor.
     Parked,
-    /// It gets no events. After a cancellation by the server it stays registered until the client cancels it too.
+    /// The watch gets no events. If the server canceled it, it stays registered until the client cancels it too.
     Canceled,
 }
 
 impl Watch {
-    /// Whether a change of a key in its span is to be sent.
+    /// Whether a change of a key in the watch's span is to be sent.
     pub fn wants(&self, main: i64, tombstone: bool) -> bool {
         main >= self.next && !self.options.filters(tombstone)
     }
@@ -107,11 +107,11 @@ pub(super) struct Stream {
     pub progress_floor: i64,
     /// Watches with a future start revision, ordered by it. While there are any, progress requests get no response.
     pub future: BTreeSet<(i64, u32)>,
-    /// Time between two ticks.
+    /// The time between two progress notification ticks.
     pub interval: Duration,
-    /// The first tick.
+    /// The time of the stream's first progress notification tick.
     pub first_tick: Duration,
-    /// The next tick, if it is in the hub's list.
+    /// The time of the next progress notification tick, if the hub has scheduled one.
     pub tick: Option<Duration>,
 }
 
@@ -139,7 +139,7 @@ impl Stream {
         self.pending_progress > 0 && revision >= self.progress_floor
     }
 
-    /// The first tick after `now`.
+    /// The time of the first progress notification tick after `now`.
     pub fn next_tick(&self, now: Duration) -> Duration {
         let passed = now.saturating_sub(self.first_tick).as_nanos();
         let interval = self.interval.as_nanos().max(1);
@@ -153,7 +153,7 @@ impl Stream {
 }
 
 /// The span of a request, or etcd's reason to reject it.
-pub(super) fn span(key: &[u8], range_end: &[u8]) -> Result<Span, &'static str> {
+pub(super) fn span(key: &[u8], range_end: &[u8]) -> Result<KeySpan, &'static str> {
     let key = if key.is_empty() { b"\0" } else { key };
     let end = RangeEnd::from_request(range_end);
     if end.is_empty(key) {
@@ -161,9 +161,9 @@ pub(super) fn span(key: &[u8], range_end: &[u8]) -> Result<Span, &'static str> {
     }
     let start: Arc<[u8]> = key.into();
     Ok(match end {
-        RangeEnd::Single => Span::Key(start),
-        RangeEnd::Before(end) => Span::Range(start, Some(end.into())),
-        RangeEnd::Unbounded => Span::Range(start, None),
+        RangeEnd::Single => KeySpan::Key(start),
+        RangeEnd::Before(end) => KeySpan::Range(start, Some(end.into())),
+        RangeEnd::Unbounded => KeySpan::Range(start, None),
     })
 }
 
@@ -173,11 +173,11 @@ mod tests {
 
     #[test]
     fn reads_spans_as_etcd_does() {
-        assert_eq!(span(b"", b""), Ok(Span::Key(b"\0"[..].into())));
-        assert_eq!(span(b"a", b"\0"), Ok(Span::Range(b"a"[..].into(), None)));
+        assert_eq!(span(b"", b""), Ok(KeySpan::Key(b"\0"[..].into())));
+        assert_eq!(span(b"a", b"\0"), Ok(KeySpan::Range(b"a"[..].into(), None)));
         assert_eq!(
             span(b"a", b"b"),
-            Ok(Span::Range(b"a"[..].into(), Some(b"b"[..].into())))
+            Ok(KeySpan::Range(b"a"[..].into(), Some(b"b"[..].into())))
         );
         assert!(span(b"b", b"b").is_err() && span(b"b", b"a").is_err());
     }

@@ -17,7 +17,7 @@ const TOMBSTONE: u8 = 1;
 
 /// A record's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Head {
+struct EventHead {
     revision: Revision,
     /// The record this one replaced; `ZERO` for none.
     previous: Revision,
@@ -31,7 +31,7 @@ struct Head {
     key_length: u32,
 }
 
-impl Head {
+impl EventHead {
     fn encode(&self, out: &mut [u8]) {
         out[0..8].copy_from_slice(&self.revision.main.to_le_bytes());
         out[8..16].copy_from_slice(&self.previous.main.to_le_bytes());
@@ -49,10 +49,10 @@ impl Head {
         out[40] = if self.tombstone { TOMBSTONE } else { 0 };
     }
 
-    fn decode(bytes: &[u8]) -> Head {
+    fn decode(bytes: &[u8]) -> EventHead {
         let long = |at: usize| i64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         let word = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
-        Head {
+        EventHead {
             revision: Revision::new(long(0), word(16)),
             previous: Revision::new(long(8), word(20)),
             tombstone: bytes[40] == TOMBSTONE,
@@ -82,7 +82,7 @@ fn widen(heads: &[u8], from: usize, count: usize, revision: Revision) -> (usize,
     (low, (low + step).min(count))
 }
 
-/// The readers' side of a block.
+/// The readers' side of a block of the event window.
 pub struct Block {
     /// Revision of the first record.
     pub first: Revision,
@@ -99,7 +99,7 @@ impl Block {
     /// The record at index `at`.
     pub fn record(&self, at: usize) -> RecordRef<'_> {
         let heads = self.heads.filled();
-        let head = Head::decode(&heads[at * HEAD_BYTES..(at + 1) * HEAD_BYTES]);
+        let head = EventHead::decode(&heads[at * HEAD_BYTES..(at + 1) * HEAD_BYTES]);
         let (start, length) = (head.start as usize, head.length as usize);
         let event = &self.bytes.filled()[start..start + length];
         RecordRef {
@@ -147,7 +147,7 @@ impl Block {
         if revision_of(head, 0) != revision {
             return None;
         }
-        let Head { start, length, .. } = Head::decode(head);
+        let EventHead { start, length, .. } = EventHead::decode(head);
         Some(&self.bytes.filled()[start as usize..][..length as usize])
     }
 
@@ -202,7 +202,7 @@ impl BlockWriter {
         self.bytes.free() >= length && self.heads.free() >= HEAD_BYTES
     }
 
-    /// The readers' side.
+    /// The readers' side of this block, whose first record has revision `first`.
     pub fn block(&self, first: Revision) -> Block {
         Block {
             first,
@@ -227,7 +227,7 @@ impl BlockWriter {
         let stored_length = if tombstone { key_alone.encoded_length() } else { length };
         let start = self.bytes.length();
         self.bytes.append(length, |mut out| view.encode(&mut out));
-        let head = Head {
+        let head = EventHead {
             revision,
             previous: previous.unwrap_or(Revision::ZERO),
             tombstone,

@@ -28,14 +28,14 @@ const PREFETCH_LINES: usize = 6;
 /// Blocks probed around the interpolated position before falling back to binary search.
 const BLOCK_STEPS: usize = 3;
 
-/// One change, borrowed from the window.
+/// One change, borrowed from the event window.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordRef<'a> {
     /// The revision of the change.
     pub revision: Revision,
-    /// The record of the same key that it replaced; none for a creation.
+    /// The revision of the key's record that this change replaced; `None` for a creation.
     pub previous: Option<Revision>,
-    /// Whether it is a deletion.
+    /// Whether the change is a deletion.
     pub tombstone: bool,
     /// The encoded `KeyValue` as sent in events and responses. A tombstone has only the key and mod revision.
     event: &'a [u8],
@@ -54,7 +54,7 @@ impl<'a> RecordRef<'a> {
         &self.event[..self.stored_length]
     }
 
-    /// The key.
+    /// The record's key.
     pub fn key(&self) -> &'a [u8] {
         // Field 1 comes first: a tag of one byte, the length, the key.
         let start = if self.key_length == 0 {
@@ -65,31 +65,31 @@ impl<'a> RecordRef<'a> {
         &self.event[start..start + self.key_length]
     }
 
-    /// The fields.
+    /// The record's decoded `KeyValue` fields.
     pub fn fields(&self) -> KeyValueView<'a> {
         KeyValueView::decode(self.event).expect("the window holds what apply encoded")
     }
 }
 
-/// The window up to one revision.
+/// An immutable view of the event window, up to one revision.
 #[derive(Clone)]
 pub struct WindowView {
     /// Each block with its first revision, so that the block search does not dereference any block.
     blocks: Arc<Vec<(Revision, Arc<Block>)>>,
-    /// The newest visible record; `ZERO` if there is none.
+    /// The revision of the newest visible record; `ZERO` if there is none.
     last: Revision,
-    /// The oldest main revision whose records are all in the window.
+    /// The oldest main revision whose records are all in the event window.
     first_main: i64,
 }
 
 impl WindowView {
-    /// The oldest main revision of which every record is in the window. Everything newer is there as well; when the
-    /// window is empty it is the main revision that will be written next.
+    /// The oldest main revision whose records are all in the event window, as are all newer records. If the window is
+    /// empty, the main revision that will be written next.
     pub fn first_main(&self) -> i64 {
         self.first_main
     }
 
-    /// The part from main revision `main` on, which does not keep older blocks alive.
+    /// The part of this view from main revision `main` on, which does not keep older blocks alive.
     pub fn since(&self, main: i64) -> WindowView {
         let first = self.block_of(Revision::new(main, 0));
         WindowView {
@@ -99,7 +99,7 @@ impl WindowView {
         }
     }
 
-    /// The newest visible record.
+    /// The revision of the newest visible record.
     pub fn last(&self) -> Revision {
         self.last
     }
@@ -145,14 +145,14 @@ impl WindowView {
 
     /// Maps each record from `from` on. `make` also gets the bytes of the record's block, for zero-copy slices.
     pub fn map_from<T>(self, from: Revision, make: impl Fn(RecordRef<'_>, &Bytes) -> T) -> impl Iterator<Item = T> {
-        let Scan {
+        let WindowScan {
             mut block,
             mut position,
             ..
         } = self.scan(from);
         let mut shared = None;
         std::iter::from_fn(move || {
-            let mut scan = Scan {
+            let mut scan = WindowScan {
                 view: &self,
                 block,
                 position,
@@ -170,10 +170,10 @@ impl WindowView {
     }
 
     /// Records from `from` on, in revision order.
-    pub fn scan(&self, from: Revision) -> Scan<'_> {
+    pub fn scan(&self, from: Revision) -> WindowScan<'_> {
         let block = self.block_of(from);
         let position = self.blocks.get(block).map_or(0, |(_, block)| block.position(from));
-        Scan {
+        WindowScan {
             view: self,
             block,
             position,
@@ -217,14 +217,14 @@ impl std::fmt::Debug for WindowView {
     }
 }
 
-/// Records of a view in revision order.
-pub struct Scan<'a> {
+/// An iterator over the records of a [`WindowView`], in revision order.
+pub struct WindowScan<'a> {
     view: &'a WindowView,
     block: usize,
     position: usize,
 }
 
-impl<'a> Iterator for Scan<'a> {
+impl<'a> Iterator for WindowScan<'a> {
     type Item = RecordRef<'a>;
 
     fn next(&mut self) -> Option<RecordRef<'a>> {
@@ -245,7 +245,7 @@ impl<'a> Iterator for Scan<'a> {
     }
 }
 
-/// The single writer of the window.
+/// The single writer of the event window.
 pub struct WindowWriter {
     blocks: Arc<Vec<(Revision, Arc<Block>)>>,
     newest: Option<BlockWriter>,
@@ -254,7 +254,7 @@ pub struct WindowWriter {
     bytes: usize,
     /// Bytes of all records ever appended.
     appended_bytes: u64,
-    /// The part of those from records whose value a checkpoint would compress.
+    /// The part of `appended_bytes` from records whose value a checkpoint would compress.
     large_bytes: u64,
     /// Memory of dropped blocks, oldest first. Reusing it saves a page fault for every 4 KiB that is appended.
     spare: VecDeque<Arc<AppendBlock>>,
@@ -263,7 +263,7 @@ pub struct WindowWriter {
 }
 
 impl WindowWriter {
-    /// An empty window that starts after main revision `revision`.
+    /// An empty event window that starts after main revision `revision`.
     pub fn new(revision: i64) -> WindowWriter {
         WindowWriter {
             blocks: Arc::new(Vec::new()),
@@ -329,7 +329,7 @@ impl WindowWriter {
         self.large_bytes
     }
 
-    /// The window as it is now.
+    /// A view of the event window with all records appended so far.
     pub fn view(&self) -> WindowView {
         WindowView {
             blocks: self.blocks.clone(),
@@ -338,7 +338,7 @@ impl WindowWriter {
         }
     }
 
-    /// Memory of the blocks, in bytes.
+    /// The memory that the event window's blocks take, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -33,7 +33,7 @@ pub enum ExportError {
     /// The membership in the commit is invalid.
     #[error("the page file's commit has {0}; {remedy}", remedy = REMEDY)]
     Membership(&'static str),
-    /// An earlier step failed.
+    /// An earlier step of the export failed.
     #[error("the export already failed; start a new one")]
     Failed,
 }
@@ -41,7 +41,7 @@ pub enum ExportError {
 /// The result of one step of an export.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ExportProgress {
-    /// The first pass is in progress.
+    /// The first pass, which measures the file, is in progress.
     Measuring,
     /// The first pass is complete. Holds the file's length in bytes.
     Measured(u64),
@@ -49,13 +49,13 @@ pub enum ExportProgress {
     Chunk(Vec<u8>),
     /// The second pass is in progress and no chunk is full yet.
     Writing,
-    /// All bytes have been returned.
+    /// All bytes of the file have been returned.
     End,
 }
 
-/// The current pass, which receives the rows.
+/// The export's current pass over the root, which receives the rows.
 #[derive(Debug)]
-enum Pass {
+enum ExportPass {
     Measure(Measure),
     Measured(Plan),
     Write(Writer),
@@ -63,45 +63,45 @@ enum Pass {
     Failed,
 }
 
-/// An export in progress.
+/// An in-progress export of a page store root as an etcd database file.
 #[derive(Debug)]
 pub struct Export {
     root: Root,
-    pass: Pass,
-    position: Position,
+    pass: ExportPass,
+    position: ScanPosition,
     length: Option<u64>,
-    /// Reused to encode each record.
+    /// A buffer that is reused to encode each record.
     buffer: Vec<u8>,
 }
 
 /// The scan position: a bucket and its remaining rows.
 #[derive(Debug)]
-struct Position {
+struct ScanPosition {
     bucket: usize,
-    /// `None` until the bucket is started.
-    rows: Option<Rows>,
+    /// The bucket's remaining rows; `None` until the bucket is started.
+    rows: Option<BucketRows>,
 }
 
-/// The rows of a bucket that are left.
+/// The rows of a bucket that are not exported yet.
 #[derive(Debug)]
-enum Rows {
+enum BucketRows {
     /// A small tree. `Some(true)` selects only the removed-member markers, `Some(false)` only the other rows.
     Tree(TreeScan, Option<bool>),
     Records(RecordScan),
     None,
 }
 
-/// A key and a value.
-type Pair = (Vec<u8>, Vec<u8>);
+/// A key-value pair of a bucket.
+type KeyValuePair = (Vec<u8>, Vec<u8>);
 
-const START: Position = Position { bucket: 0, rows: None };
+const START: ScanPosition = ScanPosition { bucket: 0, rows: None };
 
 impl Export {
     /// Begins an export of this root.
     pub fn new(root: Root) -> Export {
         Export {
             root,
-            pass: Pass::Measure(Measure::new()),
+            pass: ExportPass::Measure(Measure::new()),
             position: START,
             length: None,
             buffer: Vec::new(),
@@ -120,38 +120,38 @@ impl Export {
     /// Processes up to `budget` records or rows. The step can be retried after [`ReadFailure::Missing`]; other errors
     /// are final.
     pub fn step(&mut self, cache: &mut PageCache, budget: usize) -> Result<ExportProgress, ExportError> {
-        if let Pass::Measured(plan) = &self.pass {
-            (self.pass, self.position) = (Pass::Write(Writer::new(plan.clone())), START);
+        if let ExportPass::Measured(plan) = &self.pass {
+            (self.pass, self.position) = (ExportPass::Write(Writer::new(plan.clone())), START);
         }
         match self.pass {
-            Pass::Done => return Ok(ExportProgress::End),
-            Pass::Failed => return Err(ExportError::Failed),
+            ExportPass::Done => return Ok(ExportProgress::End),
+            ExportPass::Failed => return Err(ExportError::Failed),
             _ => {}
         }
         if self.position.bucket < names::BUCKETS.len() {
             self.advance(cache, budget)?;
         }
         let is_end = self.position.bucket == names::BUCKETS.len();
-        match std::mem::replace(&mut self.pass, Pass::Failed) {
-            Pass::Measure(measure) if is_end => {
+        match std::mem::replace(&mut self.pass, ExportPass::Failed) {
+            ExportPass::Measure(measure) if is_end => {
                 let plan = measure.finish();
                 let length = plan.length();
                 self.length = Some(length);
-                self.pass = Pass::Measured(plan);
+                self.pass = ExportPass::Measured(plan);
                 Ok(ExportProgress::Measured(length))
             }
-            Pass::Write(writer) if is_end => {
+            ExportPass::Write(writer) if is_end => {
                 let chunk = writer.finish()?;
-                self.pass = Pass::Done;
+                self.pass = ExportPass::Done;
                 Ok(ExportProgress::Chunk(chunk))
             }
-            Pass::Write(mut writer) if writer.ready() >= EXPORT_CHUNK_BYTES => {
+            ExportPass::Write(mut writer) if writer.ready() >= EXPORT_CHUNK_BYTES => {
                 let chunk = writer.take();
-                self.pass = Pass::Write(writer);
+                self.pass = ExportPass::Write(writer);
                 Ok(ExportProgress::Chunk(chunk))
             }
             pass => {
-                let is_writing = matches!(pass, Pass::Write(_));
+                let is_writing = matches!(pass, ExportPass::Write(_));
                 self.pass = pass;
                 Ok(if is_writing {
                     ExportProgress::Writing
@@ -165,7 +165,7 @@ impl Export {
     /// Up to `count` uncached pages that the next steps will read, so that they can be loaded together.
     pub fn read_ahead_pages(&self, cache: &mut PageCache, count: usize) -> Vec<PageAddress> {
         match &self.position.rows {
-            Some(Rows::Records(scan)) => scan.ahead(&self.root, cache, count, matches!(self.pass, Pass::Write(_))),
+            Some(BucketRows::Records(scan)) => scan.ahead(&self.root, cache, count, matches!(self.pass, ExportPass::Write(_))),
             _ => Vec::new(),
         }
     }
@@ -187,22 +187,22 @@ impl Export {
             }
         };
         let scanned = match rows {
-            Rows::None => Scanned::End,
-            Rows::Tree(scan, removed) => scan.step(root, cache, budget, |key, value| match removed {
+            BucketRows::None => Scanned::End,
+            BucketRows::Tree(scan, removed) => scan.step(root, cache, budget, |key, value| match removed {
                 Some(removed) if (value == names::REMOVED) != *removed => ControlFlow::Continue(()),
                 _ => flow(pass.put(key, value)),
             })?,
-            Rows::Records(scan) if matches!(pass, Pass::Measure(_)) => {
+            BucketRows::Records(scan) if matches!(pass, ExportPass::Measure(_)) => {
                 scan.step_heads(root, cache, budget, |head| flow(pass.measure(&head)))?
             }
-            Rows::Records(scan) => scan.step(root, cache, budget, |record| flow(pass.record(&record, buffer)))?,
+            BucketRows::Records(scan) => scan.step(root, cache, budget, |record| flow(pass.record(&record, buffer)))?,
         };
         if let Some(error) = failed {
-            self.pass = Pass::Failed;
+            self.pass = ExportPass::Failed;
             return Err(error.into());
         }
         if scanned == Scanned::End {
-            self.position = Position {
+            self.position = ScanPosition {
                 bucket: self.position.bucket + 1,
                 rows: None,
             };
@@ -211,28 +211,28 @@ impl Export {
     }
 
     fn begin(&mut self, cache: &mut PageCache, name: &[u8]) -> Result<(), ExportError> {
-        // Reading these may fail on a missing page and be retried, so read them all before writing anything.
+        // Reading the fixed rows may fail on a missing page and be retried, so read them all before writing any.
         let fixed = self.fixed_rows(cache, name)?;
         self.pass.bucket(name)?;
         for (key, value) in fixed {
             self.pass.put(&key, &value)?;
         }
-        let tree = |tree, removed| Rows::Tree(TreeScan::new(tree, b""), removed);
+        let tree = |tree, removed| BucketRows::Tree(TreeScan::new(tree, b""), removed);
         self.position.rows = Some(match name {
             names::ALARM => tree(TreeId::Alarms, None),
             names::AUTH_ROLES => tree(TreeId::Roles, None),
             names::AUTH_USERS => tree(TreeId::Users, None),
-            names::KEY => Rows::Records(RecordScan::new(RecordId::ZERO)),
+            names::KEY => BucketRows::Records(RecordScan::new(RecordId::ZERO)),
             names::LEASE => tree(TreeId::Leases, None),
             names::MEMBERS => tree(TreeId::Members, Some(false)),
             names::MEMBERS_REMOVED => tree(TreeId::Members, Some(true)),
-            _ => Rows::None,
+            _ => BucketRows::None,
         });
         Ok(())
     }
 
     /// The rows of a bucket whose keys are fixed, sorted.
-    fn fixed_rows(&self, cache: &mut PageCache, name: &[u8]) -> Result<Vec<Pair>, ExportError> {
+    fn fixed_rows(&self, cache: &mut PageCache, name: &[u8]) -> Result<Vec<KeyValuePair>, ExportError> {
         let stored: &[&[u8]] = match name {
             names::AUTH => &[names::AUTH_ENABLED, names::AUTH_REVISION],
             names::CLUSTER => &[names::CLUSTER_VERSION, names::DOWNGRADE],
@@ -276,29 +276,29 @@ fn storage_version(cluster: &[u8]) -> Option<Row> {
     ((major, minor) >= (3, 6)).then(|| Row::StorageVersion(format!("{major}.{minor}.0")))
 }
 
-impl Pass {
+impl ExportPass {
     fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
         match self {
-            Pass::Measure(measure) => measure.bucket(name),
-            Pass::Write(writer) => writer.bucket(name),
-            Pass::Measured(_) | Pass::Done | Pass::Failed => unreachable!("no pass is active"),
+            ExportPass::Measure(measure) => measure.bucket(name),
+            ExportPass::Write(writer) => writer.bucket(name),
+            ExportPass::Measured(_) | ExportPass::Done | ExportPass::Failed => unreachable!("no pass is active"),
         }
     }
 
     /// Adds a row. Returns false once a chunk is full.
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<bool, WriteError> {
         match self {
-            Pass::Measure(measure) => measure.put(key, value.len()).map(|()| true),
-            Pass::Write(writer) => {
+            ExportPass::Measure(measure) => measure.put(key, value.len()).map(|()| true),
+            ExportPass::Write(writer) => {
                 writer.put(key, value)?;
                 Ok(writer.ready() < EXPORT_CHUNK_BYTES)
             }
-            Pass::Measured(_) | Pass::Done | Pass::Failed => unreachable!("no pass is active"),
+            ExportPass::Measured(_) | ExportPass::Done | ExportPass::Failed => unreachable!("no pass is active"),
         }
     }
 
     fn measure(&mut self, head: &RecordHead<'_>) -> Result<bool, WriteError> {
-        let Pass::Measure(measure) = self else {
+        let ExportPass::Measure(measure) = self else {
             unreachable!("only the first pass reads record heads")
         };
         let value = KeyValueView::of_stored(&RecordView {

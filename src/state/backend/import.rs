@@ -46,7 +46,7 @@ pub enum ImportError {
         /// Why the checkpoint was aborted.
         source: Aborted,
     },
-    /// It is a bbolt file, but not etcd's.
+    /// The file is a bbolt database, but not etcd's.
     #[error("{file} is not an etcd database: it has no bucket {}", bucket.escape_ascii())]
     NotEtcd {
         /// The database file.
@@ -94,7 +94,7 @@ pub struct Imported {
     pub skipped: Vec<String>,
 }
 
-/// An import in progress.
+/// An in-progress import of an etcd database file into a page file.
 pub struct Import {
     file: bbolt::File,
     source: DiskFile,
@@ -308,7 +308,7 @@ impl StoreBuilder {
         Ok(())
     }
 
-    /// Makes everything durable and closes the page file.
+    /// Makes the imported store durable and closes the page file.
     pub fn finish(&mut self, disk: &mut dyn Disk) -> Result<Imported, ImportError> {
         self.bump_revision()?;
         self.commit(disk, self.fields())?;

@@ -1,24 +1,24 @@
 //! etcd's names of buckets and of their fixed keys.
 
-/// The history, by revision.
+/// The bucket of the history, keyed by revision.
 pub const KEY: &[u8] = b"key";
-/// The consistent index and term, and the compaction revisions.
+/// The bucket of the consistent index and term, and the compaction revisions.
 pub const META: &[u8] = b"meta";
-/// Leases by id.
+/// The bucket of leases, keyed by ID.
 pub const LEASE: &[u8] = b"lease";
-/// Alarms that are raised.
+/// The bucket of raised alarms.
 pub const ALARM: &[u8] = b"alarm";
-/// The cluster's version, and its downgrade.
+/// The bucket of the cluster version and the downgrade status.
 pub const CLUSTER: &[u8] = b"cluster";
-/// Members by id.
+/// The bucket of members, keyed by ID.
 pub const MEMBERS: &[u8] = b"members";
-/// Ids of members that were removed.
+/// The bucket of the IDs of removed members.
 pub const MEMBERS_REMOVED: &[u8] = b"members_removed";
-/// Whether authentication is on, and its revision.
+/// The bucket of the auth revision and of whether authentication is enabled.
 pub const AUTH: &[u8] = b"auth";
-/// Users by name.
+/// The bucket of users, keyed by name.
 pub const AUTH_USERS: &[u8] = b"authUsers";
-/// Roles by name.
+/// The bucket of roles, keyed by name.
 pub const AUTH_ROLES: &[u8] = b"authRoles";
 
 /// The buckets that every backend has, in file order.
@@ -35,18 +35,18 @@ pub const BUCKETS: [&[u8]; 10] = [
     META,
 ];
 
-/// In `auth`.
+/// The key in the `auth` bucket that stores whether authentication is enabled.
 pub const AUTH_ENABLED: &[u8] = b"authEnabled";
 pub const AUTH_REVISION: &[u8] = b"authRevision";
-/// In `cluster`.
+/// The key in the `cluster` bucket that stores the cluster version.
 pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 pub const DOWNGRADE: &[u8] = b"downgrade";
-/// In `meta`.
+/// The key in the `meta` bucket that stores raft's `ConfState`.
 pub const CONF_STATE: &[u8] = b"confState";
 pub const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 pub const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 pub const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 pub const TERM: &[u8] = b"term";
-/// In `members_removed`: every id's value.
+/// The value of every ID in the `members_removed` bucket.
 pub const REMOVED: &[u8] = b"removed";

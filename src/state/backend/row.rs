@@ -51,9 +51,9 @@ pub enum Row {
     Downgrade(Downgrade),
     /// The raft index of the last applied entry.
     ConsistentIndex(u64),
-    /// The term of that entry.
+    /// The term of the last applied entry.
     Term(u64),
-    /// The raft membership as of that entry.
+    /// The raft membership as of the last applied entry.
     ConfState(ConfState),
     /// The revision of the last requested compaction.
     ScheduledCompaction(i64),
@@ -89,7 +89,7 @@ impl Row {
         }))
     }
 
-    /// Bucket, key and value.
+    /// Encodes the row as etcd's bucket, key and value.
     pub fn encode(&self) -> (&'static [u8], Vec<u8>, Vec<u8>) {
         let fixed = |bucket, key: &[u8], value| (bucket, key.to_vec(), value);
         let number = |number: u64| number.to_be_bytes().to_vec();
@@ -115,7 +115,7 @@ impl Row {
 }
 
 impl ConfState {
-    /// Reads the JSON of etcd or of a commit of the page store.
+    /// Decodes a `ConfState` from JSON, as etcd or a page store commit stores it.
     pub fn decode(value: &[u8]) -> Result<ConfState, &'static str> {
         serde_json::from_slice(value).map_err(|_| "invalid membership JSON")
     }

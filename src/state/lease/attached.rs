@@ -5,12 +5,12 @@
 use crate::limits::LEASE_KEYS_IN_LIST;
 use std::collections::BTreeSet;
 
-/// A set of keys, in order.
+/// The keys attached to a lease, in order.
 #[derive(Debug)]
 pub enum AttachedKeys {
-    /// Sorted.
+    /// A sorted list, for a lease with few keys.
     Few(Vec<Box<[u8]>>),
-    /// More than [`LEASE_KEYS_IN_LIST`] keys at some point.
+    /// A tree, for a lease that had more than [`LEASE_KEYS_IN_LIST`] keys at some point.
     Many(BTreeSet<Box<[u8]>>),
 }
 
@@ -21,7 +21,7 @@ impl Default for AttachedKeys {
 }
 
 impl AttachedKeys {
-    /// Adds a key; nothing happens if it is there.
+    /// Adds a key, unless it is already attached.
     pub fn insert(&mut self, key: &[u8]) {
         match self {
             AttachedKeys::Few(list) => {
@@ -42,7 +42,7 @@ impl AttachedKeys {
         }
     }
 
-    /// Removes a key; nothing happens if it is not there.
+    /// Removes a key, if it is attached.
     pub fn remove(&mut self, key: &[u8]) {
         match self {
             AttachedKeys::Few(list) => {
@@ -66,7 +66,7 @@ impl AttachedKeys {
         }
     }
 
-    /// The keys, in order.
+    /// Iterates over the attached keys, in order.
     pub fn iter(&self) -> Box<dyn Iterator<Item = &[u8]> + '_> {
         match self {
             AttachedKeys::Few(list) => Box::new(list.iter().map(|key| &key[..])),

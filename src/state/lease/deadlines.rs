@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::Duration;
 
-/// Times are relative to the origin of the lessor's clock.
+/// A min-heap of lease deadlines. Times are relative to the origin of the lessor's clock.
 #[derive(Debug, Default)]
 pub struct Deadlines {
     heap: BinaryHeap<Reverse<(Duration, i64)>>,
@@ -18,7 +18,7 @@ pub struct Deadlines {
 }
 
 impl Deadlines {
-    /// Adds an entry for lease `id`.
+    /// Adds a deadline for lease `id`.
     pub fn push(&mut self, at: Duration, id: i64) {
         self.heap.push(Reverse((at, id)));
     }
@@ -32,7 +32,7 @@ impl Deadlines {
         self.heap.pop().map(|Reverse(entry)| entry)
     }
 
-    /// The earliest time at which something may be due.
+    /// The earliest deadline in the heap, which may be stale.
     pub fn next(&self) -> Option<Duration> {
         self.heap.peek().map(|Reverse((at, _))| *at)
     }
@@ -51,7 +51,7 @@ impl Deadlines {
         }
     }
 
-    /// Drops all entries.
+    /// Drops all deadlines.
     pub fn clear(&mut self) {
         *self = Deadlines::default();
     }

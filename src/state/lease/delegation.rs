@@ -13,28 +13,28 @@ use std::time::Duration;
 const NOT_DELEGATED: u64 = 0;
 
 #[derive(Debug)]
-struct Expiry {
-    /// In nanoseconds of the lessor's clock.
+struct SharedExpiry {
+    /// The lease's expiry time, in nanoseconds of the lessor's clock.
     at_ns: AtomicU64,
     ttl_s: i64,
 }
 
 /// The lessor's handle to the shared expiry of one lease. Reclaims it on drop.
 #[derive(Debug)]
-pub(super) struct Delegation(Arc<Expiry>);
+pub(super) struct Delegation(Arc<SharedExpiry>);
 
 /// A serve core's handle, which renews one lease until the lessor reclaims it.
 #[derive(Clone, Debug)]
-pub struct Renewer(Arc<Expiry>);
+pub struct Renewer(Arc<SharedExpiry>);
 
 fn nanoseconds(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 impl Delegation {
-    /// Starts out not delegated.
+    /// Creates the shared expiry of a lease, initially not delegated.
     pub fn new(ttl_s: i64) -> Delegation {
-        Delegation(Arc::new(Expiry {
+        Delegation(Arc::new(SharedExpiry {
             at_ns: AtomicU64::new(NOT_DELEGATED),
             ttl_s,
         }))
@@ -73,7 +73,7 @@ fn decode_expiry(at_ns: u64) -> Option<Duration> {
     (at_ns != NOT_DELEGATED).then(|| Duration::from_nanos(at_ns))
 }
 
-impl Expiry {
+impl SharedExpiry {
     fn renew(&self, now: Duration) -> Option<i64> {
         let now_ns = nanoseconds(now);
         let ttl_ns = self.ttl_s.unsigned_abs().saturating_mul(1_000_000_000);

@@ -44,11 +44,11 @@ impl Default for LessorConfig {
     }
 }
 
-/// All leases.
+/// The lessor, which owns all leases, their attached keys and their expiry times.
 #[derive(Debug, Default)]
 pub struct Lessor {
     config: LessorConfig,
-    /// An `IndexMap`, so that the takeover can iterate by position across calls.
+    /// The leases by ID. An `IndexMap`, so that the takeover can iterate by position across calls.
     leases: IndexMap<i64, Lease>,
     primary: bool,
     /// Whether serve cores may renew leases.
@@ -66,7 +66,7 @@ struct Lease {
     ttl_s: i64,
     /// The remaining TTL at the last lease checkpoint, in seconds; 0 if there is none.
     remaining_ttl_s: i64,
-    /// `None` on followers. May be outdated while renewal is delegated; use [`Lease::expiry`].
+    /// The expiry time; `None` on followers. May be outdated while renewal is delegated; use [`Lease::expiry`].
     expiry: Option<Duration>,
     /// The expiry shared with the serve cores, created on the first delegation.
     delegation: Option<Delegation>,
@@ -80,7 +80,7 @@ struct Lease {
 /// The result of [`Lessor::renew`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
-    /// Renewed for this many seconds.
+    /// The lease was renewed for its full time to live.
     Renewed {
         /// The lease's time to live.
         ttl_s: i64,
@@ -99,7 +99,7 @@ pub enum Renewal {
 /// The result of `LeaseTimeToLive`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimeToLive {
-    /// As granted, in seconds.
+    /// The time to live that was granted, in seconds.
     pub granted_ttl_s: i64,
     /// Seconds left, truncated toward zero and negative between expiry and revocation; `None` on followers.
     pub remaining_s: Option<i64>,
@@ -308,7 +308,7 @@ impl Lessor {
         Some(delegation.delegate(lease.expiry?))
     }
 
-    /// `None` if the lease does not exist.
+    /// The result of `LeaseTimeToLive` for a lease; `None` if the lease does not exist.
     pub fn time_to_live(&self, id: i64, with_keys: bool, now: Duration) -> Option<TimeToLive> {
         let lease = self.leases.get(&id)?;
         let remaining_s = self.expiry_of(lease).map(|expiry| match expiry.checked_sub(now) {
@@ -428,7 +428,7 @@ impl Lessor {
         due
     }
 
-    /// When `expired` may next have something to do.
+    /// The time at which `expired` may next have work to do.
     pub fn next_expiry(&self) -> Option<Duration> {
         match self.takeover {
             Some(_) => Some(Duration::ZERO),
@@ -487,7 +487,7 @@ impl Lessor {
         let expiry = now.saturating_add(lease.effective_ttl());
         lease.expiry = Some(expiry);
         match lease.wake_at {
-            // The entry fires early and is pushed again then.
+            // The existing heap entry fires early, and is then pushed again with the later expiry.
             Some(at) if at <= expiry => {}
             Some(_) => {
                 self.schedule_expiry(id);

@@ -20,7 +20,7 @@ pub(super) struct Takeover {
 }
 
 impl Takeover {
-    /// `spreads` limits the expiries per second, so that they do not exceed the revocation rate.
+    /// Starts a takeover. `spreads` limits the expiries per second, so that they do not exceed the revocation rate.
     pub fn new(began: Duration, extend: Duration, leases: usize, spreads: bool) -> Takeover {
         Takeover {
             began,
@@ -35,7 +35,7 @@ impl Takeover {
         self.began.saturating_add(self.extend).saturating_add(ttl)
     }
 
-    /// Assigns an expiry, postponed to the first second that is not full.
+    /// Assigns a lease's expiry, postponed to the first second that is below the limit of expiries per second.
     pub fn assign(&mut self, ttl: Duration) -> Duration {
         let wanted = ttl.as_secs();
         let second = self.seconds.as_mut().map_or(wanted, |seconds| seconds.take(wanted));

@@ -8,10 +8,10 @@ use crate::state::State;
 use crate::state::compare::RangeCompares;
 use crate::state::error::StateError;
 use crate::state::outcome::{OperationOutcome, RangeOutcome, TxnOutcome};
-use crate::state::plan::Step;
+use crate::state::plan::TxnStep;
 use crate::state::range::RangeRun;
 use crate::state::read::Records;
-use crate::state::run::{Deletion, Writing};
+use crate::state::run::{Deletion, WriteContext};
 use bytes::Bytes;
 use std::collections::HashMap;
 
@@ -24,13 +24,13 @@ pub(crate) enum TxnRun {
         records: CompareRecords,
     },
     /// The transaction can no longer fail.
-    Execute(Executing),
+    Execute(TxnExecution),
 }
 
 /// The records that the compares and the plan need, held until planning is done.
 pub(crate) struct CompareRecords {
     pub window: WindowView,
-    /// The records that are not in the window.
+    /// The records that were fetched because they are not in the event window.
     pub fetched: HashMap<Revision, Bytes>,
 }
 
@@ -49,22 +49,22 @@ impl Records for CompareRecords {
     }
 }
 
-/// A plan being executed.
-pub(crate) struct Executing {
-    steps: std::vec::IntoIter<Step>,
+/// The state of executing a transaction's planned steps.
+pub(crate) struct TxnExecution {
+    steps: std::vec::IntoIter<TxnStep>,
     /// The (nested) transactions that are not finished, outermost first.
     open: Vec<TxnOutcome>,
     current: Option<ActiveStep>,
 }
 
-/// A step that takes several slices.
+/// A transaction step that takes several slices.
 enum ActiveStep {
     Deletion(Deletion),
     Range(Box<RangeRun>),
 }
 
 impl TxnRun {
-    /// Starts with the range compares.
+    /// A transaction run that starts by evaluating the range compares.
     pub fn compare(request: TxnRequest, records: CompareRecords) -> TxnRun {
         let request = Box::new(request);
         let comparing = RangeCompares::new(&request);
@@ -75,9 +75,9 @@ impl TxnRun {
         }
     }
 
-    /// Starts with the execution of a plan.
-    pub fn execute(steps: Vec<Step>) -> TxnRun {
-        TxnRun::Execute(Executing {
+    /// A transaction run that starts by executing the planned `steps`.
+    pub fn execute(steps: Vec<TxnStep>) -> TxnRun {
+        TxnRun::Execute(TxnExecution {
             steps: steps.into_iter(),
             open: Vec::new(),
             current: None,
@@ -88,7 +88,7 @@ impl TxnRun {
 impl State {
     pub(crate) fn run_txn(
         &mut self,
-        writing: &mut Writing,
+        writing: &mut WriteContext,
         run: &mut TxnRun,
         budget: &mut usize,
     ) -> Option<Result<TxnOutcome, StateError>> {
@@ -115,7 +115,7 @@ impl State {
         }
     }
 
-    fn run_steps(&mut self, writing: &mut Writing, run: &mut Executing, budget: &mut usize) -> Option<TxnOutcome> {
+    fn run_steps(&mut self, writing: &mut WriteContext, run: &mut TxnExecution, budget: &mut usize) -> Option<TxnOutcome> {
         loop {
             let outcome = match run.current.take() {
                 Some(ActiveStep::Deletion(mut deletion)) => {
@@ -159,14 +159,14 @@ impl State {
 
     fn run_step(
         &mut self,
-        writing: &mut Writing,
-        step: Step,
+        writing: &mut WriteContext,
+        step: TxnStep,
         open: &mut Vec<TxnOutcome>,
         budget: &mut usize,
     ) -> StepResult {
         *budget -= 1;
         StepResult::Operation(match step {
-            Step::Enter { succeeded } => {
+            TxnStep::Enter { succeeded } => {
                 open.push(TxnOutcome {
                     revision: 0,
                     succeeded,
@@ -174,7 +174,7 @@ impl State {
                 });
                 return StepResult::Entered;
             }
-            Step::Leave => {
+            TxnStep::Leave => {
                 let left = open.pop().expect("every Leave has a matching Enter");
                 if open.is_empty() {
                     return StepResult::Left(TxnOutcome {
@@ -184,21 +184,21 @@ impl State {
                 }
                 OperationOutcome::Txn(left)
             }
-            Step::Delete(request) => {
+            TxnStep::Delete(request) => {
                 return StepResult::Started(ActiveStep::Deletion(Deletion::new(&request, writing.revision())));
             }
-            Step::Range { request, writes_follow } => match begin_range(writing, &request, writes_follow) {
+            TxnStep::Range { request, writes_follow } => match begin_range(writing, &request, writes_follow) {
                 Ok(outcome) => OperationOutcome::Range(outcome),
                 Err(run) => return StepResult::Started(ActiveStep::Range(run)),
             },
-            Step::Put { request, inherited } => {
+            TxnStep::Put { request, inherited } => {
                 let before = self.window.appended_bytes();
                 let outcome = self.run_put(writing, &request, inherited.as_ref());
                 let bytes = self.window.appended_bytes() - before;
                 *budget = budget.saturating_sub(bytes as usize / APPLY_BYTES_PER_COST);
                 OperationOutcome::Put(outcome)
             }
-            Step::Empty => OperationOutcome::Empty,
+            TxnStep::Empty => OperationOutcome::Empty,
         })
     }
 }
@@ -212,7 +212,7 @@ enum StepResult {
 
 /// A range sees the state at its position in the transaction. Between two writes no main revision identifies that
 /// state, so such a range has to run now; its run is returned as `Err`.
-fn begin_range(writing: &Writing, request: &RangeRequest, writes_follow: bool) -> Result<RangeOutcome, Box<RangeRun>> {
+fn begin_range(writing: &WriteContext, request: &RangeRequest, writes_follow: bool) -> Result<RangeOutcome, Box<RangeRun>> {
     if !writing.wants_response {
         return Ok(RangeOutcome::Skipped);
     }

@@ -16,7 +16,7 @@ use crate::state::lease::LessorConfig;
 use crate::state::outcome::{self, OperationOutcome, RangeOutcome, TxnOutcome};
 use crate::state::plan::{decide_compared, needed_by_txn};
 use crate::state::range::{Projection, RangeRun, ReadableRevisions};
-use crate::state::tests::model::Answer;
+use crate::state::tests::model::EntryResponse;
 use crate::state::{CompactionProgress, Entry, Progress, Restore, State, StateError};
 use bytes::Bytes;
 use prost::Message;
@@ -30,7 +30,7 @@ pub struct Member {
     /// The budget of each apply call.
     pub budget: usize,
     pub wants_response: bool,
-    /// Everything in the page store: records as stored, and the trees.
+    /// The contents of the page store: records as stored, and the trees.
     records: BTreeMap<Revision, (bool, Bytes)>,
     trees: BTreeMap<(TreeId, Vec<u8>), Vec<u8>>,
     root: Root,
@@ -115,16 +115,16 @@ impl Member {
         }
     }
 
-    pub fn apply(&mut self, request: &InternalRaftRequest) -> Result<Answer, StateError> {
+    pub fn apply(&mut self, request: &InternalRaftRequest) -> Result<EntryResponse, StateError> {
         let outcome = self.apply_raw(request);
         Ok(match outcome.result? {
             outcome::ApplyResponse::Range(range) => {
-                Answer::Range(self.render_range(request.range.as_ref().unwrap(), range))
+                EntryResponse::Range(self.render_range(request.range.as_ref().unwrap(), range))
             }
-            outcome::ApplyResponse::Put(put) => Answer::Put(self.render_put(&put)),
-            outcome::ApplyResponse::Delete(delete) => Answer::Delete(self.render_delete(&delete)),
-            outcome::ApplyResponse::Txn(txn) => Answer::Txn(self.render_txn(request.txn.as_ref().unwrap(), txn)),
-            _ => Answer::Other,
+            outcome::ApplyResponse::Put(put) => EntryResponse::Put(self.render_put(&put)),
+            outcome::ApplyResponse::Delete(delete) => EntryResponse::Delete(self.render_delete(&delete)),
+            outcome::ApplyResponse::Txn(txn) => EntryResponse::Txn(self.render_txn(request.txn.as_ref().unwrap(), txn)),
+            _ => EntryResponse::Other,
         })
     }
 
@@ -311,7 +311,7 @@ impl Member {
         self.view = self.state.publish(1, true, self.root.clone());
     }
 
-    /// A checkpoint.
+    /// Writes the state's changes to the test page store, as a checkpoint does.
     pub fn checkpoint(&mut self) {
         let changes = self.state.take_changes();
         let new = Revision::new(self.root.fields().revision + 1, 0);
@@ -360,7 +360,7 @@ impl Member {
         self.view = self.state.publish(1, true, self.root.clone());
     }
 
-    /// All records of window and page store, in order.
+    /// All records of the event window and the page store, in order.
     pub fn history(&self) -> BTreeMap<Revision, (bool, Bytes)> {
         let mut all = self.records.clone();
         for record in self.view.window.scan(Revision::ZERO) {

@@ -22,7 +22,7 @@ pub struct Record {
 
 /// The response of an entry.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
+pub enum EntryResponse {
     Range(pb::RangeResponse),
     Put(pb::PutResponse),
     Delete(pb::DeleteRangeResponse),
@@ -35,9 +35,9 @@ pub struct Model {
     pub history: Vec<Record>,
     pub revision: i64,
     pub compact_revision: i64,
-    /// Id to TTL.
+    /// The TTL of each lease, by ID.
     pub leases: BTreeMap<i64, i64>,
-    /// Records of the entry being applied.
+    /// The number of records that the current entry has written.
     changes: u32,
 }
 
@@ -159,7 +159,7 @@ impl Model {
         Ok(before)
     }
 
-    /// `kept` is the key's version before the entry.
+    /// Applies a put. `kept` is the key's version before the entry.
     fn put(&mut self, request: &PutRequest, kept: Option<KeyValue>) -> pb::PutResponse {
         let before = self.get(&request.key, self.current()).cloned();
         let revision = self.next_revision();
@@ -291,26 +291,26 @@ impl Model {
         Ok(response)
     }
 
-    pub fn apply(&mut self, request: &InternalRaftRequest) -> Result<Answer, StateError> {
+    pub fn apply(&mut self, request: &InternalRaftRequest) -> Result<EntryResponse, StateError> {
         let answer = self.apply_one(request);
         self.revision = self.current();
         self.changes = 0;
         answer
     }
 
-    fn apply_one(&mut self, request: &InternalRaftRequest) -> Result<Answer, StateError> {
+    fn apply_one(&mut self, request: &InternalRaftRequest) -> Result<EntryResponse, StateError> {
         if let Some(range) = &request.range {
-            return self.range(range).map(Answer::Range);
+            return self.range(range).map(EntryResponse::Range);
         }
         if let Some(put) = &request.put {
             let kept = self.check_put(put)?;
-            return Ok(Answer::Put(self.put(put, kept)));
+            return Ok(EntryResponse::Put(self.put(put, kept)));
         }
         if let Some(delete) = &request.delete_range {
-            return Ok(Answer::Delete(self.delete(delete)));
+            return Ok(EntryResponse::Delete(self.delete(delete)));
         }
         if let Some(txn) = &request.txn {
-            return self.txn(txn).map(Answer::Txn);
+            return self.txn(txn).map(EntryResponse::Txn);
         }
         if let Some(compaction) = &request.compaction {
             if compaction.revision <= self.compact_revision {
@@ -336,7 +336,7 @@ impl Model {
                 });
             }
         }
-        Ok(Answer::Other)
+        Ok(EntryResponse::Other)
     }
 
     /// The keys of a lease, in order.

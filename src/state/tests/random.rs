@@ -121,7 +121,7 @@ impl Generator {
             4 => Some(TargetUnion::Lease(self.lease())),
             _ => None,
         };
-        // Mostly the target that belongs to the union.
+        // Usually pick the compare target that matches the target union.
         let target = match &union {
             Some(TargetUnion::Version(_)) => 0,
             Some(TargetUnion::CreateRevision(_)) => 1,
@@ -240,7 +240,7 @@ impl Generator {
     }
 }
 
-struct Pair {
+struct MemberAndModel {
     generator: Generator,
     member: Member,
     model: Model,
@@ -248,15 +248,15 @@ struct Pair {
     log: Vec<InternalRaftRequest>,
 }
 
-impl Pair {
-    fn new(seed: u64) -> Pair {
+impl MemberAndModel {
+    fn new(seed: u64) -> MemberAndModel {
         let random = ChaCha8Rng::seed_from_u64(seed);
         let generator = Generator {
             random,
             revision: 1,
             compact_revision: -1,
         };
-        Pair {
+        MemberAndModel {
             generator,
             member: Member::new(),
             model: Model::new(),
@@ -334,7 +334,7 @@ impl Pair {
         }
     }
 
-    /// Nothing is left that compaction should have removed, and the rest is byte for byte what etcd stores.
+    /// Checks that compaction left no obsolete record, and that the rest is byte for byte what etcd stores.
     fn compare_stored(&mut self) {
         self.member.compact(3);
         self.member.checkpoint();
@@ -368,7 +368,7 @@ impl Pair {
 fn random_requests_match_the_model() {
     let mut seen = [0; 3];
     for seed in 0..100 {
-        let mut pair = Pair::new(seed);
+        let mut pair = MemberAndModel::new(seed);
         for _ in 0..120 {
             pair.step();
         }
@@ -387,7 +387,7 @@ fn random_requests_match_the_model() {
 #[test]
 fn same_entries_produce_the_same_state() {
     for seed in 100..120 {
-        let mut pair = Pair::new(seed);
+        let mut pair = MemberAndModel::new(seed);
         let mut other = Member::new();
         (other.budget, other.wants_response) = (1, false);
         for _ in 0..150 {

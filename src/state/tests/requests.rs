@@ -1,7 +1,7 @@
 //! Request builders, and shortcuts that apply one request to a test member.
 
 use super::harness::Member;
-use super::model::Answer;
+use super::model::EntryResponse;
 use crate::proto::etcdserverpb::{
     self as pb, AlarmMember, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
     request_op::Request, response_op::Response,
@@ -58,7 +58,7 @@ impl Member {
             put: Some(put),
             ..Default::default()
         })? {
-            Answer::Put(response) => Ok(response),
+            EntryResponse::Put(response) => Ok(response),
             answer => panic!("{answer:?}"),
         }
     }
@@ -68,7 +68,7 @@ impl Member {
             delete_range: Some(delete),
             ..Default::default()
         }) {
-            Ok(Answer::Delete(response)) => response,
+            Ok(EntryResponse::Delete(response)) => response,
             answer => panic!("{answer:?}"),
         }
     }
@@ -78,7 +78,7 @@ impl Member {
             txn: Some(txn),
             ..Default::default()
         })? {
-            Answer::Txn(response) => Ok(response),
+            EntryResponse::Txn(response) => Ok(response),
             answer => panic!("{answer:?}"),
         }
     }

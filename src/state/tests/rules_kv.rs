@@ -217,7 +217,7 @@ fn compares() {
     );
 }
 
-/// Three keys, one of them put twice.
+/// A test member with three keys, one of them put twice.
 fn three_keys() -> Member {
     let mut member = Member::new();
     for (key, value) in [("a", "3"), ("b", "2"), ("c", "1"), ("b", "0")] {

@@ -5,7 +5,7 @@
 
 use crate::mvcc::index::KeyMeta;
 use crate::mvcc::index::entry::Entry;
-use crate::mvcc::index::node::{Kind, Node, SEARCHED_BYTES};
+use crate::mvcc::index::node::{NodeKind, Node, SEARCHED_BYTES};
 use crate::mvcc::index::read::Root;
 use crate::pages::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_all};
 use std::ptr::from_ref;
@@ -27,8 +27,8 @@ impl<'t> Root<'t> {
     pub fn entries(self, keys: &[&[u8]]) -> [Option<Entry>; PREFETCH_BATCH] {
         let nodes = self.leaves(keys);
         let leaves = nodes.iter().zip(keys).map(|(node, key)| match &node.kind {
-            Kind::Leaf(leaf) => (&leaf.keys, *key),
-            Kind::Inner(_) => unreachable!("all leaves are equally deep"),
+            NodeKind::Leaf(leaf) => (&leaf.keys, *key),
+            NodeKind::Inner(_) => unreachable!("all leaves are equally deep"),
         });
         let mut near = [None; PREFETCH_BATCH];
         for (near, (leaf, key)) in near.iter_mut().zip(leaves.clone()) {
@@ -56,9 +56,9 @@ impl<'t> Root<'t> {
         );
         let mut all = [self.node(); PREFETCH_BATCH];
         let nodes = &mut all[..keys.len()];
-        while let Some(Kind::Inner(_)) = nodes.first().map(|node| &node.kind) {
+        while let Some(NodeKind::Inner(_)) = nodes.first().map(|node| &node.kind) {
             for (node, key) in nodes.iter_mut().zip(keys) {
-                if let Kind::Inner(inner) = &node.kind {
+                if let NodeKind::Inner(inner) = &node.kind {
                     *node = inner.child(inner.child_for(key));
                 }
             }

@@ -1,12 +1,12 @@
 //! Checks a tree's invariants, and compares its reads with the model.
 
 use super::model::Model;
-use crate::mvcc::index::node::{INNER_CHILDREN, Kind, Node};
+use crate::mvcc::index::node::{INNER_CHILDREN, NodeKind, Node};
 use crate::mvcc::index::{IndexWriter, KeyMeta, KeyReader, Tree};
 use crate::proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 
-/// Whole intervals, read slice after slice.
+/// Reads a whole key range by resuming slice after slice.
 pub trait Reader: KeyReader {
     /// A whole range, read in slices of at most `limit` keys.
     fn range_all(&self, start: &[u8], end: RangeEnd<'_>, at_main: i64, limit: usize) -> Vec<(Vec<u8>, KeyMeta)> {
@@ -68,7 +68,7 @@ pub fn same_at(reader: &dyn Reader, model: &Model, at_main: i64, bounds: &[Vec<u
 
 /// Checks the tree's structure and counters.
 pub fn check_invariants(tree: &Tree) {
-    let mut totals = Totals::default();
+    let mut totals = TreeTotals::default();
     // SAFETY: the root of a borrowed tree.
     node(
         unsafe { &*tree.root },
@@ -83,7 +83,7 @@ pub fn check_invariants(tree: &Tree) {
 }
 
 #[derive(Default)]
-struct Totals {
+struct TreeTotals {
     keys: usize,
     revisions: usize,
     bytes: usize,
@@ -93,12 +93,12 @@ fn cost(size: usize) -> usize {
     (size + 8).next_multiple_of(16)
 }
 
-/// Checks what is below a node, whose keys must lie in `low..high`; returns its depth.
-fn node(node_: &Node, low: Option<&[u8]>, high: Option<&[u8]>, last_main: i64, totals: &mut Totals) -> usize {
+/// Checks the subtree of a node, whose keys must lie in `low..high`, and returns its depth.
+fn node(node_: &Node, low: Option<&[u8]>, high: Option<&[u8]>, last_main: i64, totals: &mut TreeTotals) -> usize {
     totals.bytes += size_of::<Node>();
     assert!(node_.changed() <= last_main);
     match &node_.kind {
-        Kind::Leaf(leaf) => {
+        NodeKind::Leaf(leaf) => {
             let keys: Vec<&[u8]> = (0..leaf.keys.len()).map(|at| leaf.keys.key(at)).collect();
             ordered(&keys, low, high);
             for (at, entry) in leaf.keys.entries().iter().enumerate() {
@@ -123,7 +123,7 @@ fn node(node_: &Node, low: Option<&[u8]>, high: Option<&[u8]>, last_main: i64, t
             );
             1
         }
-        Kind::Inner(inner) => {
+        NodeKind::Inner(inner) => {
             let separators: Vec<&[u8]> = (0..inner.len() - 1).map(|at| inner.separators.key(at)).collect();
             ordered(&separators, low, high);
             for separator in inner.separators.entries() {

@@ -38,7 +38,7 @@ impl Drop for View {
 }
 
 /// A precomputed history, so that readers can check every state without synchronizing with the writer.
-struct Plan {
+struct PlannedHistory {
     /// Per main revision the changes: key, and the version or `None` for a deletion.
     changes: Vec<Vec<(usize, Option<KeyMeta>)>>,
     /// Per key its revisions in order.
@@ -51,11 +51,11 @@ fn key(number: usize) -> Vec<u8> {
     format!("/registry/{}/namespace-{}/{number:04}", number % 3, number % 11).into_bytes()
 }
 
-impl Plan {
-    fn new(seed: u64, mains: usize) -> Plan {
+impl PlannedHistory {
+    fn new(seed: u64, mains: usize) -> PlannedHistory {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let mut live: Vec<Option<KeyMeta>> = vec![None; KEYS];
-        let mut plan = Plan {
+        let mut plan = PlannedHistory {
             changes: vec![Vec::new(); 2],
             histories: vec![Vec::new(); KEYS],
             counts: vec![0; 2],
@@ -93,7 +93,7 @@ impl Plan {
     }
 }
 
-fn write(plan: &Plan, writer: &mut IndexWriter<View>, alive: &Arc<AtomicUsize>, random: &mut ChaCha8Rng) {
+fn write(plan: &PlannedHistory, writer: &mut IndexWriter<View>, alive: &Arc<AtomicUsize>, random: &mut ChaCha8Rng) {
     let mut compact_main = 0;
     let mut removed = Vec::new();
     for (main, changes) in plan.changes.iter().enumerate().skip(2) {
@@ -125,7 +125,7 @@ fn write(plan: &Plan, writer: &mut IndexWriter<View>, alive: &Arc<AtomicUsize>, 
 }
 
 /// Checks one pinned state at one revision, in one of several ways.
-fn check_read(plan: &Plan, index: &Index<View>, random: &mut ChaCha8Rng, seen: &mut i64) {
+fn check_read(plan: &PlannedHistory, index: &Index<View>, random: &mut ChaCha8Rng, seen: &mut i64) {
     let pinned = index.pin();
     let View { main, compact_main, .. } = *pinned.view();
     assert!(main >= *seen, "the view went back from {seen} to {main}");
@@ -179,7 +179,7 @@ fn check_read(plan: &Plan, index: &Index<View>, random: &mut ChaCha8Rng, seen: &
 }
 
 fn stress(seed: u64, mains: usize) {
-    let plan = Plan::new(seed, mains);
+    let plan = PlannedHistory::new(seed, mains);
     let alive = Arc::new(AtomicUsize::new(0));
     let mut writer = IndexWriter::new(Tree::new(), View::new(1, 0, &alive));
     let done = AtomicBool::new(false);
@@ -195,14 +195,14 @@ fn stress(seed: u64, mains: usize) {
                 }
             });
         }
-        // Ends the readers also when the writer panics.
-        struct Done<'a>(&'a AtomicBool);
-        impl Drop for Done<'_> {
+        // Stops the reader threads even if the writer panics.
+        struct StopReadersGuard<'a>(&'a AtomicBool);
+        impl Drop for StopReadersGuard<'_> {
             fn drop(&mut self) {
                 self.0.store(true, Ordering::Release);
             }
         }
-        let _done = Done(&done);
+        let _done = StopReadersGuard(&done);
         write(&plan, &mut writer, &alive, &mut ChaCha8Rng::seed_from_u64(seed));
     });
     drop(writer);

@@ -95,7 +95,7 @@ impl Model {
         (generation, newest)
     }
 
-    /// Removes what etcd's `compact` removes of a key.
+    /// Removes the revisions of a key that etcd's `compact` removes.
     pub fn prune(&mut self, key: &[u8], main: i64) -> Vec<(Revision, bool)> {
         let generations = self.generations(key);
         let (generation, newest) = self.compaction(key, main);

@@ -23,7 +23,7 @@ enum Step {
     Compact(f64),
     /// Compacts one key.
     CompactKey(usize, f64),
-    /// Starts again from the records.
+    /// Rebuilds the index from the records, as at startup.
     Restart,
     /// Pins the published state until the end.
     Pin,
@@ -60,8 +60,8 @@ fn steps(keys: usize, length: usize) -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..length)
 }
 
-/// The index and the model side by side.
-struct Pair {
+/// An index and the reference model, which receive the same changes.
+struct IndexAndModel {
     writer: IndexWriter<i64>,
     model: Model,
     revision: Revision,
@@ -69,9 +69,9 @@ struct Pair {
     pruned_main: i64,
 }
 
-impl Pair {
-    fn new() -> Pair {
-        Pair {
+impl IndexAndModel {
+    fn new() -> IndexAndModel {
+        IndexAndModel {
             writer: IndexWriter::new(Tree::new(), 0),
             model: Model::default(),
             revision: Revision::new(2, 0),
@@ -139,7 +139,7 @@ fn rewritten_in_one_main(model: &Model, key: &[u8], main: i64) -> bool {
 }
 
 /// Runs the steps. A state pinned along the way is checked after all later steps.
-fn walk(pair: &mut Pair, steps: &[Step]) {
+fn walk(pair: &mut IndexAndModel, steps: &[Step]) {
     for (number, step) in steps.iter().enumerate() {
         match *step {
             Step::Put(number, lease) => {
@@ -182,7 +182,7 @@ fn bounds() -> Vec<Vec<u8>> {
 }
 
 fn run(steps: Vec<Step>) {
-    let mut pair = Pair::new();
+    let mut pair = IndexAndModel::new();
     walk(&mut pair, &steps);
     let bounds = bounds();
     let newest = pair.revision.main;

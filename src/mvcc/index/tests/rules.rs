@@ -3,7 +3,7 @@
 use super::check::{Reader, check_invariants};
 use super::model::Model;
 use crate::mvcc::index::entry::Entry;
-use crate::mvcc::index::node::Keys;
+use crate::mvcc::index::node::NodeKeys;
 use crate::mvcc::index::{IndexWriter, KeyMeta, NEWEST, RestoreBatch, RestoreError, Tree};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
@@ -14,7 +14,7 @@ fn at(main: i64, sub: u32) -> Revision {
     Revision::new(main, sub)
 }
 
-/// put 2, put 3, delete 4, put 5, delete 6.
+/// A tree with one key's history: put at 2, put at 3, delete at 4, put at 5, delete at 6.
 fn two_generations() -> Tree {
     let mut tree = Tree::new();
     tree.put(b"k", at(2, 0), 0);
@@ -322,10 +322,10 @@ fn restore_skips_compacted_records_that_are_still_stored() {
 fn a_node_that_has_lost_its_last_long_key_can_be_searched() {
     let key = [b'k'; 100];
     let separator = Entry::separator(&key);
-    let mut keys = Keys::<4>::of(&[separator]);
+    let mut keys = NodeKeys::<4>::of(&[separator]);
     keys.remove(0);
     assert_eq!(keys.search(&key), Err(0));
-    // SAFETY: no node has it any more.
+    // SAFETY: no node refers to the separator any more.
     unsafe { separator.free() };
 
     let mut tree = Tree::new();

@@ -4,8 +4,8 @@
 //! updates the counts of its ancestors only when it moves on to the next leaf.
 
 use super::super::entry::Entry;
-use super::super::list::Origin;
-use super::super::node::{Kind, Leaf, Node};
+use super::super::list::GenerationOrigin;
+use super::super::node::{NodeKind, Leaf, Node};
 use super::super::restore::RestoreBatch;
 use super::super::{KeyMeta, RestoreError};
 use super::Tree;
@@ -36,7 +36,7 @@ impl Tree {
             let (revision, last) = (first, self.last);
             return Err(RestoreError::OutOfOrder { revision, last });
         }
-        let mut loader = Loader {
+        let mut loader = BatchLoader {
             tree: self,
             cursor: None,
         };
@@ -57,7 +57,7 @@ impl Tree {
 }
 
 /// Loads one batch into an unpublished tree.
-struct Loader<'t> {
+struct BatchLoader<'t> {
     tree: &'t mut Tree,
     cursor: Option<LeafCursor>,
 }
@@ -72,7 +72,7 @@ struct LeafCursor {
     counted: bool,
 }
 
-impl Loader<'_> {
+impl BatchLoader<'_> {
     /// The leaf that `key` belongs in.
     fn leaf(&mut self, key: &[u8]) -> &mut Leaf {
         // SAFETY: only changes to inner nodes free separators, and the cursor is cleared before those.
@@ -119,7 +119,7 @@ impl Loader<'_> {
         };
         let entry = keys.entries()[at];
         self.leave_leaf();
-        // SAFETY: found in the writer's tree.
+        // SAFETY: the entry was found in the writer's tree.
         let (list, revisions) = unsafe { (entry.list(), entry.revisions()) };
         removed.extend((0..revisions.len()).map(|index| revisions.revision(index)));
         self.tree.revisions -= revisions.len();
@@ -138,7 +138,7 @@ impl Loader<'_> {
         let keys = &self.leaf(record.key).keys;
         let position = keys.search(record.key);
         let found = position.map(|at| keys.entries()[at]);
-        // SAFETY: found in the writer's tree.
+        // SAFETY: the entry was found in the writer's tree.
         let previous = found.ok().and_then(|entry| unsafe { entry.revisions() }.newest());
         if !tombstone {
             check_record(revision, record, found.is_ok(), previous)?;
@@ -154,7 +154,7 @@ impl Loader<'_> {
             (Err(at), _) | (_, Err(at)) => {
                 let origin = match tombstone {
                     true => None,
-                    false => Origin::of(record.create_revision, record.version, revision.main),
+                    false => GenerationOrigin::of(record.create_revision, record.version, revision.main),
                 };
                 let entry = self.tree.new_entry(record.key, revision, tombstone, origin, lease);
                 if self.leaf(record.key).keys.is_full() {
@@ -176,12 +176,12 @@ fn seek_leaf(mut node: *mut Node, key: &[u8]) -> LeafCursor {
     loop {
         // SAFETY: the tree is unpublished and mutably borrowed.
         match unsafe { &mut (*node).kind } {
-            Kind::Inner(inner) => {
+            NodeKind::Inner(inner) => {
                 let at = inner.child_for(key);
                 end = inner.separators.entries().get(at).copied().or(end);
                 node = inner.children[at];
             }
-            Kind::Leaf(leaf) => {
+            NodeKind::Leaf(leaf) => {
                 return LeafCursor {
                     leaf,
                     end,
@@ -195,7 +195,7 @@ fn seek_leaf(mut node: *mut Node, key: &[u8]) -> LeafCursor {
 /// Recomputes the cached counts on the path from `node` to `key`.
 fn recount(node: *mut Node, key: &[u8]) {
     // SAFETY: as in `seek_leaf`.
-    if let Kind::Inner(inner) = unsafe { &mut (*node).kind } {
+    if let NodeKind::Inner(inner) = unsafe { &mut (*node).kind } {
         let at = inner.child_for(key);
         let child = inner.children[at];
         recount(child, key);

@@ -1,9 +1,9 @@
 //! The completing stage of a batch: fetches the previous records for `prev_kv`.
 
-use super::{Batch, Progress};
+use super::{Batch, StageResult};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::view::View;
-use crate::mvcc::watch::change::Previous;
+use crate::mvcc::watch::change::PreviousLocation;
 use crate::mvcc::watch::message::{put_event_head, put_previous_head};
 use crate::mvcc::watch::{History, HistoryFailure, with_corruption};
 use crate::pages::{PageAddress, ReadFailure, RecordId};
@@ -17,7 +17,7 @@ impl Batch {
         history: &mut H,
         missing: &mut Vec<PageAddress>,
         failures: &mut Vec<(HistoryFailure, Vec<u32>)>,
-    ) -> Progress {
+    ) -> StageResult {
         let mut pending = std::mem::take(&mut self.pending).into_iter();
         while self.bytes.len() - self.dead_bytes <= self.bounds.oversized_bytes
             && let Some((event, previous)) = pending.next()
@@ -47,10 +47,10 @@ impl Batch {
         }
         self.pending.extend(pending);
         let Some((event, _)) = self.pending.first() else {
-            return Progress::Done;
+            return StageResult::Done;
         };
         if self.bytes.len() - self.dead_bytes <= self.bounds.oversized_bytes {
-            return Progress::Blocked;
+            return StageResult::Blocked;
         }
         // Keep only the completed revisions, or the first one if there are none.
         let next = self.events[*event as usize].main.max(self.events[0].main + 1);
@@ -59,7 +59,7 @@ impl Batch {
             return self.complete(view, history, missing, failures);
         }
         self.make_oversized(self.matches.len());
-        Progress::Done
+        StageResult::Done
     }
 
     /// Encodes the event again with its previous record. etcd omits `prev_kv` exactly when the revision before the
@@ -67,7 +67,7 @@ impl Batch {
     fn fetch_previous<H: History>(
         &mut self,
         event: usize,
-        previous: Previous,
+        previous: PreviousLocation,
         view: &View,
         history: &mut H,
     ) -> Result<(), HistoryFailure> {
@@ -78,8 +78,8 @@ impl Batch {
             return Ok(());
         }
         let revision = match previous {
-            Previous::At(revision) => revision,
-            Previous::InIndex => {
+            PreviousLocation::At(revision) => revision,
+            PreviousLocation::InIndex => {
                 let key = KeyValueView::decode(&self.bytes[self.events[event].kv.clone()])
                     .map_or(&b""[..], |fields| fields.key);
                 match history.revision_at(key, before) {

@@ -2,9 +2,9 @@
 
 use crate::limits::WATCH_CONCURRENT_LOADS_CACHE_BYTES;
 use crate::mvcc::view::View;
-use crate::mvcc::watch::batch::{Batch, Progress, Search, Stage};
-use crate::mvcc::watch::hub::{Group, Hub};
-use crate::mvcc::watch::message::{Head, Message};
+use crate::mvcc::watch::batch::{Batch, StageResult, GatherContext, BatchStage};
+use crate::mvcc::watch::hub::{WatchGroup, Hub};
+use crate::mvcc::watch::message::{ResponseHead, Message};
 use crate::mvcc::watch::set::WatchSet;
 use crate::mvcc::watch::watch::{SYNCED, StreamId, WatchState};
 use crate::mvcc::watch::{Advance, History, HistoryFailure, WatchSink};
@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// The arguments and the result of one `advance` call.
-pub(super) struct Context<'a, H, S> {
+pub(super) struct AdvanceContext<'a, H, S> {
     pub view: &'a View,
     pub history: &'a mut H,
     pub sink: &'a mut S,
@@ -22,7 +22,7 @@ pub(super) struct Context<'a, H, S> {
     bytes_left: usize,
 }
 
-impl<H: History, S> Context<'_, H, S> {
+impl<H: History, S> AdvanceContext<'_, H, S> {
     /// The newest compact revision known.
     pub fn compact_revision(&self) -> i64 {
         self.view.compact_revision.max(self.history.compact_revision())
@@ -49,7 +49,7 @@ impl Hub {
         sink: &mut S,
         now: Duration,
     ) -> Advance {
-        let mut context = Context {
+        let mut context = AdvanceContext {
             view,
             history,
             sink,
@@ -70,13 +70,14 @@ impl Hub {
     }
 
     /// Sends new events to the synced watches. Returns whether they have reached the view's revision.
-    fn advance_synced<H: History, S: WatchSink>(&mut self, context: &mut Context<'_, H, S>) -> bool {
+    fn advance_synced<H: History, S: WatchSink>(&mut self, context: &mut AdvanceContext<'_, H, S>) -> bool {
         let revision = context.view.revision;
         let mut work = self.bounds.work;
         let mut batch = std::mem::replace(&mut self.synced, Batch::new(0, self.bounds));
         let is_idle = loop {
-            // Discard a batch gathered before the window was reset: the page store may lack its compacted records.
-            let is_overtaken = batch.stage() != Stage::Sending && batch.first() < context.view.window.first_main();
+            // Discard a batch gathered before the event window was reset: the page store may lack its compacted
+            // records.
+            let is_overtaken = batch.stage() != BatchStage::Sending && batch.first() < context.view.window.first_main();
             if batch.is_fresh() || is_overtaken {
                 if batch.first() > revision {
                     break true;
@@ -92,26 +93,27 @@ impl Hub {
                 break true;
             }
             match self.process_batch(SYNCED, &mut batch, &mut work, context) {
-                Progress::Done => {
+                StageResult::Done => {
                     self.groups[SYNCED].next = batch.end();
                     batch.restart(batch.end(), revision, self.next_serial);
                 }
-                Progress::Paused => {
+                StageResult::Paused => {
                     context.outcome.more = true;
                     break false;
                 }
-                Progress::Blocked => break false,
+                StageResult::Blocked => break false,
             }
         };
         self.synced = batch;
         is_idle
     }
 
-    /// Turns the synced watches into an unsynced group, when the window starts after their cursor (snapshot install).
+    /// Turns the synced watches into an unsynced group, when a snapshot install moved the event window past their
+    /// cursor.
     fn unsync_all(&mut self) {
         let next = self.groups[SYNCED].next;
         let set = std::mem::replace(&mut self.groups[SYNCED].set, WatchSet::new());
-        let group = self.groups.insert(Group::new(next, set));
+        let group = self.groups.insert(WatchGroup::new(next, set));
         for number in self.groups[group].set.members() {
             let watch = &mut self.watches[*number as usize];
             watch.state = WatchState::Group(group);
@@ -127,7 +129,7 @@ impl Hub {
     }
 
     /// Lets the unsynced groups catch up, one at a time.
-    fn catch_up<H: History, S: WatchSink>(&mut self, is_idle: bool, context: &mut Context<'_, H, S>) {
+    fn catch_up<H: History, S: WatchSink>(&mut self, is_idle: bool, context: &mut AdvanceContext<'_, H, S>) {
         let mut work = self.bounds.work;
         if is_idle {
             self.sync_caught_up(context);
@@ -139,24 +141,24 @@ impl Hub {
                 .or_else(|| self.next_to_catch_up(&mut work, context));
             let Some((group, mut batch)) = current else { return };
             let progress = if self.groups[group].set.members().is_empty() {
-                Progress::Done
+                StageResult::Done
             } else {
                 self.process_batch(group, &mut batch, &mut work, context)
             };
             match progress {
-                Progress::Done => {
+                StageResult::Done => {
                     self.requeue(group, batch.end(), &mut work);
                     self.spare = Some(batch);
                     if is_idle {
                         self.sync_caught_up(context);
                     }
                 }
-                Progress::Paused => {
+                StageResult::Paused => {
                     self.catching_up = Some((group, batch));
                     context.outcome.more = true;
                     return;
                 }
-                Progress::Blocked => {
+                StageResult::Blocked => {
                     self.catching_up = Some((group, batch));
                     return;
                 }
@@ -168,7 +170,7 @@ impl Hub {
     fn next_to_catch_up<H: History, S: WatchSink>(
         &mut self,
         work: &mut usize,
-        context: &mut Context<'_, H, S>,
+        context: &mut AdvanceContext<'_, H, S>,
     ) -> Option<(usize, Batch)> {
         loop {
             let end = (context.view.revision + 1, 0);
@@ -199,7 +201,7 @@ impl Hub {
     }
 
     /// Cancels the watches of a group that would have to read below the compact revision. Returns the group's cursor.
-    fn cancel_compacted<H: History, S: WatchSink>(&mut self, group: usize, context: &mut Context<'_, H, S>) -> i64 {
+    fn cancel_compacted<H: History, S: WatchSink>(&mut self, group: usize, context: &mut AdvanceContext<'_, H, S>) -> i64 {
         let compact = context.compact_revision();
         let next = self.groups[group].next;
         if next >= compact {
@@ -248,7 +250,7 @@ impl Hub {
     }
 
     /// Moves groups that have caught up into the synced group, which must have reached the view's revision.
-    fn sync_caught_up<H, S>(&mut self, context: &mut Context<'_, H, S>) {
+    fn sync_caught_up<H, S>(&mut self, context: &mut AdvanceContext<'_, H, S>) {
         let next = self.groups[SYNCED].next;
         let mut moves = self.bounds.moves;
         while let Some((_, group)) = self.waiting.range((next, 0)..=(next, usize::MAX)).next().copied() {
@@ -281,21 +283,21 @@ impl Hub {
         group: usize,
         batch: &mut Batch,
         work: &mut usize,
-        context: &mut Context<'_, H, S>,
-    ) -> Progress {
+        context: &mut AdvanceContext<'_, H, S>,
+    ) -> StageResult {
         loop {
             let progress = match batch.stage() {
-                Stage::Gathering => self.gather(group, batch, work, context),
-                Stage::Completing => self.complete(group, batch, context),
-                Stage::Sending => {
+                BatchStage::Gathering => self.gather(group, batch, work, context),
+                BatchStage::Completing => self.complete(group, batch, context),
+                BatchStage::Sending => {
                     let progress = self.send_batch(group, batch, work, context);
-                    if matches!(progress, Progress::Done) {
-                        return Progress::Done;
+                    if matches!(progress, StageResult::Done) {
+                        return StageResult::Done;
                     }
                     progress
                 }
             };
-            if !matches!(progress, Progress::Done) {
+            if !matches!(progress, StageResult::Done) {
                 return progress;
             }
         }
@@ -306,10 +308,10 @@ impl Hub {
         group: usize,
         batch: &mut Batch,
         work: &mut usize,
-        context: &mut Context<'_, H, S>,
-    ) -> Progress {
+        context: &mut AdvanceContext<'_, H, S>,
+    ) -> StageResult {
         let before = batch.records();
-        let result = batch.gather(&mut Search {
+        let result = batch.gather(&mut GatherContext {
             set: &self.groups[group].set,
             watches: &self.watches,
             view: context.view,
@@ -324,7 +326,7 @@ impl Hub {
             Err(failure) => {
                 let members = self.groups[group].set.members().iter().copied().collect();
                 self.fail(HistoryFailure::Read(failure), members, context);
-                Progress::Blocked
+                StageResult::Blocked
             }
         }
     }
@@ -333,8 +335,8 @@ impl Hub {
         &mut self,
         group: usize,
         batch: &mut Batch,
-        context: &mut Context<'_, H, S>,
-    ) -> Progress {
+        context: &mut AdvanceContext<'_, H, S>,
+    ) -> StageResult {
         let mut failures = Vec::new();
         let progress = batch.complete(
             context.view,
@@ -349,21 +351,21 @@ impl Hub {
                 .collect();
             self.fail(failure, watches, context);
         }
-        if !matches!(progress, Progress::Done) {
+        if !matches!(progress, StageResult::Done) {
             return progress;
         }
         if group == SYNCED {
             batch.assemble(None);
-            return Progress::Done;
+            return StageResult::Done;
         }
         if batch.first() < context.compact_revision() {
             // A concurrent compaction may have removed records that the batch needed, so discard it.
             let next = self.cancel_compacted(group, context);
             batch.restart(next, next - 1, self.next_serial);
-            return Progress::Done;
+            return StageResult::Done;
         }
         batch.assemble(Some(context.view.revision));
-        Progress::Done
+        StageResult::Done
     }
 
     fn is_member(&self, number: u32, group: usize, batch: &Batch) -> bool {
@@ -376,7 +378,7 @@ impl Hub {
         &mut self,
         failure: HistoryFailure,
         watches: Vec<u32>,
-        context: &mut Context<'_, H, S>,
+        context: &mut AdvanceContext<'_, H, S>,
     ) {
         context.outcome.more = true;
         if let HistoryFailure::Read(ReadFailure::Expired { .. } | ReadFailure::Missing(_)) = failure {
@@ -394,14 +396,14 @@ impl Hub {
         group: usize,
         batch: &mut Batch,
         work: &mut usize,
-        context: &mut Context<'_, H, S>,
-    ) -> Progress {
+        context: &mut AdvanceContext<'_, H, S>,
+    ) -> StageResult {
         let is_backlog = self.groups[group]
             .backlog_until
             .is_some_and(|last| batch.first() <= last);
         while *work > 0 && (!is_backlog || context.bytes_left > 0 || batch.unsent() == 0) {
             let Some(send) = batch.next_send() else {
-                return Progress::Done;
+                return StageResult::Done;
             };
             *work -= 1;
             if !self.is_member(send.watch, group, batch) {
@@ -410,7 +412,7 @@ impl Hub {
             let stream = self.watches[send.watch as usize].stream;
             if context.sink.is_flushing(stream) && !self.is_busy(stream) {
                 batch.retry_send();
-                return Progress::Paused;
+                return StageResult::Paused;
             }
             let is_writable = match send.oversized {
                 None => self.can_send(stream, context.sink),
@@ -423,10 +425,10 @@ impl Hub {
             let watch = &mut self.watches[send.watch as usize];
             watch.next = send.last + 1;
             watch.quiet = false;
-            let head = Head {
+            let head = ResponseHead {
                 watch_id: watch.id,
                 revision: send.revision,
-                ..Head::default()
+                ..ResponseHead::default()
             };
             let fragment = watch.options.fragment;
             if let Some(stream) = self.streams.get_mut(&stream) {
@@ -440,7 +442,7 @@ impl Hub {
             context.bytes_left = context.bytes_left.saturating_sub(events.iter().map(Range::len).sum());
             self.send_fragmented(stream, head, fragment, batch, events, context);
         }
-        Progress::Paused
+        StageResult::Paused
     }
 
     /// Sends events as one message, or as fragments if they are too long and the watch allows it. As in etcd, each
@@ -448,14 +450,14 @@ impl Hub {
     fn send_fragmented<H, S: WatchSink>(
         &mut self,
         stream: StreamId,
-        head: Head<'_>,
+        head: ResponseHead<'_>,
         fragment: bool,
         batch: &Batch,
         events: &[Range<usize>],
-        context: &mut Context<'_, H, S>,
+        context: &mut AdvanceContext<'_, H, S>,
     ) {
         let (bytes, view) = (batch.bytes(), context.view);
-        let length = |head: Head<'_>, events: &[Range<usize>]| {
+        let length = |head: ResponseHead<'_>, events: &[Range<usize>]| {
             let mut encoded = Vec::new();
             self.full_head(head, view).encode(&mut encoded);
             let message = Message {
@@ -469,7 +471,7 @@ impl Hub {
         if !fragment || events.len() < 2 || length(head, events) < limit {
             return self.send_events(stream, head, view, bytes, events, context.sink);
         }
-        let piece_head = Head { fragment: true, ..head };
+        let piece_head = ResponseHead { fragment: true, ..head };
         let head_length = length(piece_head, &[]);
         let mut rest = events;
         while !rest.is_empty() {
@@ -480,7 +482,7 @@ impl Hub {
             });
             let (piece, remaining) = rest.split_at(1 + more.count());
             rest = remaining;
-            let head = Head {
+            let head = ResponseHead {
                 fragment: !rest.is_empty(),
                 ..head
             };

@@ -15,14 +15,14 @@ use std::time::Duration;
 #[derive(Default)]
 pub(in crate::mvcc::watch) struct Backlog {
     smallest: Option<i64>,
-    /// Since when the lag has exceeded the smallest by more than the slack.
+    /// The time since which the lag has exceeded its minimum by more than the slack.
     growing_since: Option<Duration>,
     /// The group's cursor, and when it last moved or had nothing to do.
     progress: (i64, Duration),
 }
 
 impl Backlog {
-    /// Samples a group whose cursor is at `next`. Returns whether the group has been losing ground for a while.
+    /// Samples a group whose cursor is at `next`. Returns whether the group's lag has been growing for a while.
     fn sample(&mut self, next: i64, revision: i64, slack: i64, now: Duration) -> bool {
         let lag = (revision + 1 - next).max(0);
         if next != self.progress.0 || self.growing_since.is_none() {

@@ -5,9 +5,9 @@
 //! backpressure. An entry is a cursor or a short response, never events.
 
 use super::Hub;
-use super::advance::Context;
-use crate::mvcc::watch::message::{Head, Message};
-use crate::mvcc::watch::transfer::{Interrupted, Source, Step, Transfer};
+use super::advance::AdvanceContext;
+use crate::mvcc::watch::message::{ResponseHead, Message};
+use crate::mvcc::watch::transfer::{TransferError, TransferContext, TransferStep, Transfer};
 use crate::mvcc::watch::watch::{StreamId, WatchState};
 use crate::mvcc::watch::{History, HistoryFailure, WatchSink};
 use crate::pages::ReadFailure;
@@ -27,9 +27,9 @@ pub(in crate::mvcc::watch) struct Outbox {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// In the hub's round robin.
+    /// The outbox is in the hub's round-robin queue.
     Runnable,
-    /// Waits for [`Hub::writable`].
+    /// The stream is full; the outbox waits for [`Hub::writable`].
     Blocked,
     /// A message could not be finished; waits for [`Hub::close`].
     Aborted,
@@ -38,12 +38,12 @@ enum State {
 enum Entry {
     /// An encoded response without events.
     Response(Box<[u8]>),
-    Events(Deferred),
+    Events(DeferredEvents),
 }
 
-/// The events of one watch.
+/// One watch's events of the oversized revision, queued in an outbox.
 #[derive(Clone)]
-struct Deferred {
+struct DeferredEvents {
     watch: u32,
     serial: u64,
     /// The revision of the message's header.
@@ -51,7 +51,7 @@ struct Deferred {
     subs: Range<u32>,
 }
 
-/// How the result of an outbox ended.
+/// The reason why draining an outbox stopped.
 enum DrainResult {
     Drained,
     StreamFull,
@@ -98,7 +98,7 @@ impl Hub {
                 state: State::Runnable,
             }
         });
-        outbox.queue.push_back(Entry::Events(Deferred {
+        outbox.queue.push_back(Entry::Events(DeferredEvents {
             watch: number,
             serial: watch.serial,
             revision,
@@ -106,7 +106,7 @@ impl Hub {
         }));
     }
 
-    /// Queues the response in `self.head` if the stream is busy. Returns whether it was.
+    /// Queues the response in `self.head` if the stream is busy. Returns whether it was queued.
     pub(super) fn defer_response(&mut self, id: StreamId) -> bool {
         let Some(outbox) = self.outboxes.get_mut(&id) else {
             return false;
@@ -134,10 +134,10 @@ impl Hub {
     }
 
     /// Serves the outboxes round robin. One that needs pages stays first, so that others do not evict those pages.
-    pub(super) fn drain_outboxes<H: History, S: WatchSink>(&mut self, context: &mut Context<'_, H, S>) {
+    pub(super) fn drain_outboxes<H: History, S: WatchSink>(&mut self, context: &mut AdvanceContext<'_, H, S>) {
         let mut work = self.bounds.work;
         while let Some(id) = self.runnable.pop_front() {
-            // Remove it from the map while it drains, so that the hub sends directly instead of queueing.
+            // Remove the outbox from the map while it drains, so that the hub sends directly instead of queueing.
             let mut outbox = self.outboxes.remove(&id).expect("runnable streams have outboxes");
             let result = self.drain(id, &mut outbox, &mut work, context);
             match result {
@@ -172,7 +172,7 @@ impl Hub {
         id: StreamId,
         outbox: &mut Outbox,
         work: &mut usize,
-        context: &mut Context<'_, H, S>,
+        context: &mut AdvanceContext<'_, H, S>,
     ) -> DrainResult {
         while let Some(entry) = outbox.queue.front() {
             if *work == 0 {
@@ -206,18 +206,18 @@ impl Hub {
         &mut self,
         id: StreamId,
         outbox: &mut Outbox,
-        deferred: &Deferred,
+        deferred: &DeferredEvents,
         work: &mut usize,
-        context: &mut Context<'_, H, S>,
+        context: &mut AdvanceContext<'_, H, S>,
     ) -> Option<DrainResult> {
         if !outbox.transfer.as_ref().is_some_and(Transfer::has_begun) {
             let watch = self.watches.get(deferred.watch as usize);
             let watch = watch.filter(|watch| watch.serial == deferred.serial && watch.state != WatchState::Canceled)?;
             outbox.transfer.get_or_insert_with(|| {
-                let head = Head {
+                let head = ResponseHead {
                     watch_id: watch.id,
                     revision: deferred.revision,
-                    ..Head::default()
+                    ..ResponseHead::default()
                 };
                 let (head, events) = (self.full_head(head, context.view), (outbox.main, deferred.subs.clone()));
                 Transfer::new(
@@ -234,7 +234,7 @@ impl Hub {
             if !context.sink.can_send(id) {
                 return Some(DrainResult::StreamFull);
             }
-            let step = transfer.step(&mut Source {
+            let step = transfer.step(&mut TransferContext {
                 view: context.view,
                 history: context.history,
                 bounds: self.bounds,
@@ -242,19 +242,19 @@ impl Hub {
                 work,
             });
             match step {
-                Ok(Step::Measuring) => {}
-                Ok(Step::Blocked) => return Some(DrainResult::NeedsPages),
-                Ok(Step::Begin { length, events, head }) => {
+                Ok(TransferStep::Measuring) => {}
+                Ok(TransferStep::Blocked) => return Some(DrainResult::NeedsPages),
+                Ok(TransferStep::Begin { length, events, head }) => {
                     self.counters.messages += 1;
                     self.counters.event_messages += 1;
                     self.counters.events += events as u64;
                     context.sink.begin(id, length);
                     context.sink.send_part(id, head);
                 }
-                Ok(Step::Part(part)) if part.is_empty() => {}
-                Ok(Step::Part(part)) => context.sink.send_part(id, part),
-                // The next view has another root.
-                Err(Interrupted::Unreadable(HistoryFailure::Read(ReadFailure::Expired { .. }))) => {
+                Ok(TransferStep::Part(part)) if part.is_empty() => {}
+                Ok(TransferStep::Part(part)) => context.sink.send_part(id, part),
+                // The page store root has expired; retry with the next view, which has a newer one.
+                Err(TransferError::Unreadable(HistoryFailure::Read(ReadFailure::Expired { .. }))) => {
                     return Some(DrainResult::BudgetSpent);
                 }
                 Err(reason) => return self.interrupt(deferred.watch, transfer.has_begun(), reason, context),
@@ -271,12 +271,12 @@ impl Hub {
         &mut self,
         watch: u32,
         has_begun: bool,
-        reason: Interrupted,
-        context: &mut Context<'_, H, S>,
+        reason: TransferError,
+        context: &mut AdvanceContext<'_, H, S>,
     ) -> Option<DrainResult> {
         let (compact_revision, text) = match reason {
-            Interrupted::Compacted => (context.compact_revision(), String::new()),
-            Interrupted::Unreadable(failure) => {
+            TransferError::Compacted => (context.compact_revision(), String::new()),
+            TransferError::Unreadable(failure) => {
                 let text = failure.to_string();
                 context.outcome.failures.push(failure);
                 (0, text)

@@ -1,14 +1,14 @@
 //! Progress: periodic notifications, and the responses to progress requests.
 
 use super::Hub;
-use super::advance::Context;
+use super::advance::AdvanceContext;
 use crate::mvcc::watch::WatchSink;
 use crate::mvcc::watch::watch::{SYNCED, StreamId, WatchState};
 use std::time::Duration;
 
 impl Hub {
     /// Sends periodic progress notifications on the streams whose timer has expired.
-    pub(super) fn tick<H, S: WatchSink>(&mut self, now: Duration, context: &mut Context<'_, H, S>) {
+    pub(super) fn tick<H, S: WatchSink>(&mut self, now: Duration, context: &mut AdvanceContext<'_, H, S>) {
         while let Some((due, id)) = self.ticks.first().copied().filter(|(due, _)| *due <= now) {
             self.ticks.remove(&(due, id));
             let stream = self.streams.get_mut(&id).expect("ticks are of open streams");
@@ -29,7 +29,7 @@ impl Hub {
     }
 
     /// Sends a stream's due notifications. If the stream is full, the rest wait for [`Hub::writable`].
-    fn notify<H, S: WatchSink>(&mut self, id: StreamId, context: &mut Context<'_, H, S>) {
+    fn notify<H, S: WatchSink>(&mut self, id: StreamId, context: &mut AdvanceContext<'_, H, S>) {
         let sent = self.synced_revision();
         while let Some(number) = self.streams[&id].notifications_due.first().copied() {
             let watch = &self.watches[number as usize];
@@ -55,7 +55,7 @@ impl Hub {
     }
 
     /// Responds to pending progress requests.
-    pub(super) fn respond_to_progress_requests<H, S: WatchSink>(&mut self, context: &mut Context<'_, H, S>) {
+    pub(super) fn respond_to_progress_requests<H, S: WatchSink>(&mut self, context: &mut AdvanceContext<'_, H, S>) {
         let synced = self.synced_revision();
         for id in self.progress_requested.clone() {
             let stream = self
@@ -93,12 +93,12 @@ impl Hub {
         self.progress_requested.remove(&id);
     }
 
-    /// The revision up to which all synced watches have been sent everything.
+    /// The revision up to which all synced watches have been sent their events.
     pub(super) fn synced_revision(&self) -> i64 {
         self.groups[SYNCED].next - 1
     }
 
-    /// The revision up to which every watch of the stream has been sent everything; `None` if it has no active watch.
+    /// The revision up to which every watch of the stream has been sent its events; `None` if it has no active watch.
     /// Never above the synced cursor, even if all the stream's watches are ahead of it.
     fn sent_to_all(&self, id: StreamId) -> Option<i64> {
         let stream = self.streams.get(&id)?;

@@ -1,11 +1,11 @@
 //! Backpressure: the hub reports overload when the server falls behind, and never because a client does.
 
-use super::setup::{Setup, T0, from, key, mains};
+use super::setup::{HubFixture, T0, from, key, mains};
 use super::*;
 use crate::limits::WATCH_BACKLOG_TIME;
 
 /// Writes `count` revisions, then advances the hub once, at the time of `turn`, with an empty stream.
-fn turn(setup: &mut Setup, turn: u32, count: usize) -> (Advance, Vec<i64>) {
+fn turn(setup: &mut HubFixture, turn: u32, count: usize) -> (Advance, Vec<i64>) {
     for _ in 0..count {
         setup.world.write(&[put("k", "v")]);
     }
@@ -22,7 +22,7 @@ fn turn(setup: &mut Setup, turn: u32, count: usize) -> (Advance, Vec<i64>) {
 
 #[test]
 fn a_stream_that_waits_for_a_flush_stays_synced_and_causes_backpressure() {
-    let mut setup = Setup::new();
+    let mut setup = HubFixture::new();
     setup.create(key("k"));
     setup.sink.capacity.insert(1, 10);
     setup.sink.flushing.push(1);
@@ -41,7 +41,7 @@ fn a_stream_that_waits_for_a_flush_stays_synced_and_causes_backpressure() {
 
 #[test]
 fn a_slow_client_causes_no_backpressure() {
-    let mut setup = Setup::new();
+    let mut setup = HubFixture::new();
     setup.create(key("k"));
     for number in 0..20 {
         setup.sink.capacity.insert(1, usize::from(number % 2 == 0));
@@ -55,7 +55,7 @@ fn a_slow_client_causes_no_backpressure() {
 fn a_replay_causes_backpressure_only_while_it_loses_ground() {
     let mut hub = small_hub(1);
     hub.open(1, T0);
-    let mut setup = Setup { hub, ..Setup::new() };
+    let mut setup = HubFixture { hub, ..HubFixture::new() };
     turn(&mut setup, 0, 2000);
     setup.create(from("k", 2));
     assert!((1..20).all(|number| !turn(&mut setup, number, 1).0.is_overloaded));
@@ -67,9 +67,9 @@ fn a_replay_causes_backpressure_only_while_it_loses_ground() {
 
 #[test]
 fn a_group_that_is_stuck_stops_causing_backpressure() {
-    let mut setup = Setup::new();
+    let mut setup = HubFixture::new();
     turn(&mut setup, 0, 10);
-    // Its pages are never loaded.
+    // The pages that the watch needs are never loaded.
     setup.world.checkpoint(3);
     setup.create(from("k", 2));
     assert!(!turn(&mut setup, 1, 0).0.missing.is_empty());

@@ -20,7 +20,7 @@ pub struct WatchSpec {
 #[derive(Debug)]
 pub struct ClientWatch {
     pub spec: WatchSpec,
-    /// Every event up to here was received.
+    /// The revision up to which the watch has received every event.
     pub seen: i64,
     /// Events of an incomplete fragmented response.
     partial: Vec<mvccpb::Event>,
@@ -28,7 +28,7 @@ pub struct ClientWatch {
 }
 
 impl ClientWatch {
-    /// The first main revision that it wants.
+    /// The first main revision that the watch wants.
     fn start(&self) -> i64 {
         match self.spec.start {
             0 => self.spec.revision + 1,
@@ -36,7 +36,7 @@ impl ClientWatch {
         }
     }
 
-    /// The lower bound of its progress: the requested start revision, or else the store revision at creation.
+    /// The lower bound of the watch's progress: the requested start revision, or else the store revision at creation.
     fn begins(&self) -> i64 {
         match self.spec.start {
             0 => self.spec.revision,
@@ -44,12 +44,12 @@ impl ClientWatch {
         }
     }
 
-    /// Whether `revision` has reached its start.
+    /// Whether `revision` has reached the watch's start revision.
     pub fn has_begun(&self, revision: i64) -> bool {
         self.begins() <= revision
     }
 
-    /// The events expected next.
+    /// The events that the watch must receive next.
     fn due<'a>(&'a self, history: &'a [NewRecord]) -> impl Iterator<Item = &'a NewRecord> {
         let from = self.start().max(self.seen + 1);
         let start = history.partition_point(|record| record.id.main < from);
@@ -65,7 +65,7 @@ impl ClientWatch {
         })
     }
 
-    fn check_event(&self, world: &World, event: &mvccpb::Event, record: &NewRecord) -> Result<(), String> {
+    fn check_event(&self, world: &TestStore, event: &mvccpb::Event, record: &NewRecord) -> Result<(), String> {
         let encoded = |record: &NewRecord| {
             let mut bytes = Vec::new();
             fields(record).encode(&mut bytes);
@@ -80,14 +80,14 @@ impl ClientWatch {
         match (&event.prev_kv, previous) {
             (Some(found), Some(previous)) if *found == encoded(previous) => Ok(()),
             (None, None) => Ok(()),
-            // It may have been compacted, but only if the revision before the event was.
+            // The previous record may be missing, but only if the revision before the event was compacted.
             (None, Some(_)) if before < world.compact_revision => Ok(()),
             (found, previous) => Err(format!("prev_kv {found:?} where {previous:?} was expected")),
         }
     }
 
     /// Checks the events of a complete message.
-    fn take_events(&mut self, world: &World, events: Vec<mvccpb::Event>) -> Result<(), String> {
+    fn take_events(&mut self, world: &TestStore, events: Vec<mvccpb::Event>) -> Result<(), String> {
         let last = {
             let mut due = self.due(&world.history);
             let mut last = 0;
@@ -107,7 +107,7 @@ impl ClientWatch {
         Ok(())
     }
 
-    fn take_progress(&mut self, world: &World, revision: i64) -> Result<(), String> {
+    fn take_progress(&mut self, world: &TestStore, revision: i64) -> Result<(), String> {
         if let Some(record) = self
             .due(&world.history)
             .next()
@@ -123,7 +123,7 @@ impl ClientWatch {
     }
 }
 
-/// The clients of all streams.
+/// Models the clients of all streams and checks the messages that they receive.
 #[derive(Default)]
 pub struct Checker {
     spec: BTreeMap<StreamId, VecDeque<WatchSpec>>,
@@ -142,7 +142,7 @@ impl Checker {
         self.spec.entry(stream).or_default().push_back(spec);
     }
 
-    /// The stream was closed.
+    /// Drops the state of a closed stream.
     pub fn forget(&mut self, stream: StreamId) {
         self.spec.remove(&stream);
         self.progress.remove(&stream);
@@ -159,7 +159,7 @@ impl Checker {
     }
 
     /// Checks the next message of a stream.
-    pub fn take(&mut self, world: &World, stream: StreamId, response: WatchResponse) -> Result<(), String> {
+    pub fn take(&mut self, world: &TestStore, stream: StreamId, response: WatchResponse) -> Result<(), String> {
         let header = response.header.as_ref().map_or(-1, |header| header.revision);
         if header > world.revision {
             return Err(format!("header revision {header} is ahead of the store's"));
@@ -239,7 +239,7 @@ impl Checker {
         }
     }
 
-    fn take_stream_progress(&mut self, world: &World, stream: StreamId, revision: i64) -> Result<(), String> {
+    fn take_stream_progress(&mut self, world: &TestStore, stream: StreamId, revision: i64) -> Result<(), String> {
         self.progresses += 1;
         let last = self.progress.insert(stream, revision).unwrap_or(0);
         if revision < last {
@@ -256,7 +256,7 @@ impl Checker {
     }
 
     /// Checks that no event is outstanding once all streams are drained.
-    pub fn finish(&self, world: &World) -> Result<(), String> {
+    pub fn finish(&self, world: &TestStore) -> Result<(), String> {
         for (key, watch) in self.watches.iter().filter(|(_, watch)| !watch.is_canceled) {
             if let Some(record) = watch.due(&world.history).next() {
                 return Err(format!("watch {key:?} never got {record:?}: {watch:?}"));

@@ -9,7 +9,7 @@ fn now() -> Duration {
 /// With 20 000 watches on 100 streams, half on keys and half on ranges, only the matching ones add cost.
 #[test]
 fn change_cost_depends_on_matching_watches_only() {
-    let mut world = World::new();
+    let mut world = TestStore::new();
     let mut hub = Hub::new(CONFIG, 1);
     let mut sink = Sink::default();
     let view = world.view();
@@ -54,7 +54,7 @@ fn change_cost_depends_on_matching_watches_only() {
 /// Unsynced watches at the same revision share one scan, and groups merge when their cursors meet.
 #[test]
 fn unsynced_watches_share_scans() {
-    let mut world = World::new();
+    let mut world = TestStore::new();
     for number in 0..500 {
         world.write(&[put(&format!("k{}", number % 10), "x")]);
     }
@@ -86,7 +86,7 @@ fn unsynced_watches_share_scans() {
 /// Memory for a stalled stream does not grow with its unread events, and it gets all of them later.
 #[test]
 fn a_stalled_stream_costs_cursors_only() {
-    let mut world = World::new();
+    let mut world = TestStore::new();
     let mut hub = Hub::new(CONFIG, 1);
     let mut sink = Sink::default();
     let view = world.view();
@@ -156,7 +156,7 @@ fn a_stalled_stream_costs_cursors_only() {
 /// Each call does bounded work, however much is pending, and repeated calls finish it.
 #[test]
 fn advance_does_bounded_work() {
-    let mut world = World::new();
+    let mut world = TestStore::new();
     for _ in 0..20 {
         let keys: Vec<_> = (0..30).map(|number| put(&format!("k{number:02}"), "x")).collect();
         world.write(&keys);
@@ -196,7 +196,7 @@ fn advance_does_bounded_work() {
 /// A batch in one message holds at most etcd's thousand revisions.
 #[test]
 fn a_message_holds_a_thousand_revisions() {
-    let mut world = World::new();
+    let mut world = TestStore::new();
     for _ in 0..2500 {
         world.write(&[put("k", "x")]);
     }
@@ -224,7 +224,7 @@ fn a_message_holds_a_thousand_revisions() {
 /// Revisions written while a core had no watches are not scanned when it gets one.
 #[test]
 fn first_watch_does_not_scan_earlier_revisions() {
-    let mut world = World::new();
+    let mut world = TestStore::new();
     let mut hub = Hub::new(CONFIG, 1);
     let mut sink = Sink::default();
     hub.open(1, now());
@@ -253,8 +253,8 @@ fn first_watch_does_not_scan_earlier_revisions() {
 /// An RPC waits for one slice of the unsynced watches. They get more slices on a busy core or an idle one.
 #[test]
 fn unsynced_slice_budget_grows_with_other_work() {
-    let mut world = World::new();
-    // Four of these fill a slice.
+    let mut world = TestStore::new();
+    // Four of these events fill a slice.
     world.write(&[put("k", &"x".repeat(crate::limits::WATCH_SLICE_BYTES / 4))]);
     let (mut hub, mut sink) = (Hub::new(CONFIG, world.revision), Sink::default());
     hub.open(1, now());
@@ -283,7 +283,7 @@ fn unsynced_slice_budget_grows_with_other_work() {
 
 #[test]
 fn watch_syncs_when_its_last_message_fills_the_slice() {
-    let mut world = World::new();
+    let mut world = TestStore::new();
     world.write(&[put("k", &"x".repeat(crate::limits::WATCH_SLICE_BYTES))]);
     let (mut hub, mut sink) = (Hub::new(CONFIG, world.revision), Sink::default());
     hub.open(1, now());
@@ -294,7 +294,7 @@ fn watch_syncs_when_its_last_message_fills_the_slice() {
 
 #[test]
 fn watches_sync_while_their_key_is_written() {
-    let mut world = World::new();
+    let mut world = TestStore::new();
     let value = "x".repeat(crate::limits::WATCH_SLICE_BYTES / 4);
     world.write(&[put("k", &value)]);
     let (mut hub, mut sink) = (Hub::new(CONFIG, world.revision), Sink::default());
@@ -302,7 +302,7 @@ fn watches_sync_while_their_key_is_written() {
     for _ in 0..40 {
         hub.create(1, setup::from("k", 2), &world.view(), now(), &mut sink);
     }
-    // The backlog is two events for each, which makes twenty slices.
+    // The backlog is two events for each watch, which makes twenty slices.
     for _ in 0..20 {
         assert_eq!(hub.sizes(), (1, 40, 40));
         world.write(&[put("k", &value)]);

@@ -1,4 +1,4 @@
-//! Tests of the hub against a store that is kept twice: as window, pages and views, and as a reference list of records.
+//! Tests of the hub against a store that is kept twice: as event window, pages and views, and as a reference list.
 
 mod backlog;
 mod checker;
@@ -9,7 +9,7 @@ mod random;
 mod rules;
 mod setup;
 
-use super::batch::Bounds;
+use super::batch::BatchLimits;
 use super::*;
 use crate::io::disk::Disk;
 use crate::io::memory::MemoryDisk;
@@ -48,8 +48,8 @@ fn delete(key: &str) -> Operation {
     Operation::Delete(key.into())
 }
 
-/// The store.
-struct World {
+/// A test store: an event window, a page store, and a reference list of all records.
+struct TestStore {
     /// Every record ever written.
     history: Vec<NewRecord>,
     window: WindowWriter,
@@ -93,15 +93,15 @@ fn newest<'a>(history: &'a [NewRecord], key: &[u8], main: i64) -> Option<&'a New
     (!found.tombstone).then_some(found)
 }
 
-impl World {
-    fn new() -> World {
+impl TestStore {
+    fn new() -> TestStore {
         let mut disk = MemoryDisk::new();
         let options = Options {
             reserve_pages: 0,
             ..Options::new(0..32)
         };
         let pages = PageStore::create(&mut disk, Path::new("/db"), options).unwrap();
-        World {
+        TestStore {
             history: Vec::new(),
             window: WindowWriter::new(1),
             disk,
@@ -165,7 +165,7 @@ impl World {
         self.compact_revision = revision;
     }
 
-    /// Writes everything to the page store, without what is compacted, and lets the window begin at `first_main`.
+    /// Writes the new records that compaction keeps to the page store, and starts the event window at `first_main`.
     fn checkpoint(&mut self, first_main: i64) {
         let fields = StateFields {
             revision: self.revision,
@@ -235,7 +235,7 @@ impl World {
         outcome.more || !outcome.missing.is_empty()
     }
 
-    /// Calls `advance` until there is nothing left to do.
+    /// Calls `advance` until the hub has no work left.
     fn settle(&mut self, hub: &mut Hub, sink: &mut Sink, now: Duration) {
         for _ in 0..100_000 {
             if !self.step(hub, sink, now) {
@@ -279,7 +279,7 @@ struct Sink {
 }
 
 impl Sink {
-    /// Everything that was sent to a stream since the last time.
+    /// Takes the responses sent to a stream since the last call.
     fn take(&mut self, stream: StreamId) -> Vec<WatchResponse> {
         self.queues.entry(stream).or_default().drain(..).collect()
     }
@@ -324,7 +324,7 @@ impl WatchSink for Sink {
 
 /// A hub with bounds that even a short history exceeds.
 fn small_hub(revision: i64) -> Hub {
-    let bounds = Bounds {
+    let bounds = BatchLimits {
         records: 7,
         events: 9,
         bytes: 500,
@@ -341,9 +341,9 @@ fn small_hub(revision: i64) -> Hub {
     Hub::with_bounds(CONFIG, revision, bounds)
 }
 
-/// The same, for which most revisions of several keys are oversized.
+/// Like `small_hub`, but most revisions that change several keys are oversized.
 fn streaming_hub(revision: i64) -> Hub {
-    let bounds = Bounds {
+    let bounds = BatchLimits {
         oversized_bytes: 70,
         oversized_events: 4,
         ..small_hub(revision).bounds

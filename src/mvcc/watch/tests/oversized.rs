@@ -1,6 +1,6 @@
 //! Revisions that are too large for a batch, and keys that are too large for the budget.
 
-use super::setup::{Setup, T0, header, key, mains};
+use super::setup::{HubFixture, T0, header, key, mains};
 use super::*;
 
 const PREV_KV: WatchOptions = WatchOptions {
@@ -11,9 +11,9 @@ const PREV_KV: WatchOptions = WatchOptions {
     progress_notify: false,
 };
 
-fn with_hub(mut hub: Hub) -> Setup {
+fn with_hub(mut hub: Hub) -> HubFixture {
     hub.open(1, T0);
-    Setup { hub, ..Setup::new() }
+    HubFixture { hub, ..HubFixture::new() }
 }
 
 fn all_keys(options: WatchOptions) -> CreateRequest<'static> {
@@ -25,13 +25,13 @@ fn all_keys(options: WatchOptions) -> CreateRequest<'static> {
 }
 
 /// Puts `count` keys in revision 2 and moves them to the pages.
-fn fill(setup: &mut Setup, count: usize, value: impl Fn(usize) -> usize) {
+fn fill(setup: &mut HubFixture, count: usize, value: impl Fn(usize) -> usize) {
     let puts = (0..count).map(|at| put(&format!("k{at:03}"), &"v".repeat(value(at))));
     setup.world.write(&puts.collect::<Vec<_>>());
     setup.world.checkpoint(3);
 }
 
-fn delete_all(setup: &mut Setup, count: usize) -> i64 {
+fn delete_all(setup: &mut HubFixture, count: usize) -> i64 {
     let deletes = (0..count).map(|at| delete(&format!("k{at:03}")));
     setup.world.write(&deletes.collect::<Vec<_>>())
 }
@@ -57,7 +57,7 @@ fn streamed_revision_has_the_same_messages_as_a_batched_one() {
 #[test]
 fn batch_stays_small_when_previous_values_are_large() {
     for one_revision in [true, false] {
-        let mut setup = Setup::new();
+        let mut setup = HubFixture::new();
         fill(&mut setup, 200, |_| 100_000);
         setup.create(all_keys(PREV_KV));
         if one_revision {
@@ -77,7 +77,7 @@ fn batch_stays_small_when_previous_values_are_large() {
 }
 
 /// A hub whose stream has stalled inside the message of revision 3.
-fn stalled() -> Setup {
+fn stalled() -> HubFixture {
     let mut setup = with_hub(streaming_hub(1));
     fill(&mut setup, 20, |_| 50);
     setup.create(all_keys(PREV_KV));
@@ -89,7 +89,7 @@ fn stalled() -> Setup {
     setup
 }
 
-fn resume(setup: &mut Setup) -> Vec<WatchResponse> {
+fn resume(setup: &mut HubFixture) -> Vec<WatchResponse> {
     setup.sink.stalling.clear();
     setup.hub.writable(1);
     setup.settle()
@@ -124,7 +124,7 @@ fn compaction_inside_a_message_aborts_the_stream() {
 
 #[test]
 fn watch_is_refused_when_long_keys_exceed_their_share() {
-    let mut setup = Setup::new();
+    let mut setup = HubFixture::new();
     let long = "k".repeat(5000);
     let first = setup.create(key(&long));
     assert!(!first.canceled && !setup.create(key(&long)).canceled);

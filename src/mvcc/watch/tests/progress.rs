@@ -5,7 +5,7 @@ use super::*;
 
 #[test]
 fn quiet_watches_get_periodic_progress_notifications() {
-    let mut setup = Setup::new();
+    let mut setup = HubFixture::new();
     let options = WatchOptions {
         progress_notify: true,
         ..WatchOptions::default()
@@ -45,7 +45,7 @@ fn quiet_watches_get_periodic_progress_notifications() {
 
 #[test]
 fn manual_progress_is_the_lowest_of_the_stream_and_never_goes_back() {
-    let mut setup = Setup::new();
+    let mut setup = HubFixture::new();
     assert_eq!(setup.progress(), [], "no response without a watch");
     setup.create(key("a"));
     setup.world.write(&[put("a", "1")]);
@@ -97,7 +97,7 @@ fn manual_progress_is_the_lowest_of_the_stream_and_never_goes_back() {
 
 #[test]
 fn a_new_watch_in_the_past_holds_progress_back() {
-    let mut setup = Setup::new();
+    let mut setup = HubFixture::new();
     setup.create(key("a"));
     for value in 0..20 {
         setup.world.write(&[put("b", &value.to_string())]);
@@ -131,7 +131,7 @@ fn a_new_watch_in_the_past_holds_progress_back() {
 /// A response below an event of another watch of the stream would move kube-apiserver's cache backwards.
 #[test]
 fn manual_progress_does_not_go_behind_an_event() {
-    let mut setup = Setup::new();
+    let mut setup = HubFixture::new();
     for value in 0..30 {
         setup.world.write(&[put("b", &value.to_string())]);
     }
@@ -181,7 +181,7 @@ fn check_responses(sent: &[WatchResponse]) {
 /// The future watch starts at revision 4, which the unsynced watch is sent before the synced ones are.
 #[test]
 fn manual_progress_is_not_ahead_of_a_watch_that_begins() {
-    let mut setup = Setup::new();
+    let mut setup = HubFixture::new();
     setup.hub = small_hub(1);
     setup.hub.open(1, T0);
     setup.hub.open(2, T0);
@@ -209,7 +209,7 @@ fn manual_progress_is_not_ahead_of_a_watch_that_begins() {
 /// The synced watch was notified, and the stream-wide response reaches it too.
 #[test]
 fn manual_progress_does_not_go_behind_a_notification() {
-    let mut setup = Setup::new();
+    let mut setup = HubFixture::new();
     let options = WatchOptions {
         progress_notify: true,
         ..WatchOptions::default()
@@ -233,7 +233,7 @@ fn manual_progress_does_not_go_behind_a_notification() {
 /// A watch created while the store is ahead of the synced cursor is not notified of that older cursor.
 #[test]
 fn a_notification_does_not_go_behind_the_creation() {
-    let mut setup = Setup::new();
+    let mut setup = HubFixture::new();
     setup.hub = small_hub(1);
     setup.hub.open(1, T0);
     setup.create(from("m", 0));
@@ -257,7 +257,7 @@ fn a_notification_does_not_go_behind_the_creation() {
 
 #[test]
 fn notification_on_a_full_stream_is_sent_once_writable() {
-    let mut setup = Setup::new();
+    let mut setup = HubFixture::new();
     let options = WatchOptions {
         progress_notify: true,
         ..WatchOptions::default()

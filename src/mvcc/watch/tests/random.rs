@@ -20,7 +20,7 @@ enum Step {
     Create {
         stream: StreamId,
         span: Index,
-        /// How far behind the store revision it starts; in the future if negative, 0 for "now".
+        /// How far behind the store revision the watch starts; in the future if negative, 0 for "now".
         behind: i64,
         options: WatchOptions,
     },
@@ -28,7 +28,7 @@ enum Step {
     /// Cancels a watch and recreates it after the last revision seen.
     Resume(StreamId, Index),
     Reopen(StreamId),
-    /// The client reads that many messages.
+    /// The stream's client reads this many messages.
     Read(StreamId, usize),
     /// Sets how many messages a stream buffers.
     SetCapacity(StreamId, usize),
@@ -36,7 +36,7 @@ enum Step {
     Stall(StreamId, bool),
     Compact(i64),
     Checkpoint(i64),
-    /// The window is reset, as after a snapshot install.
+    /// Resets the event window, as after a snapshot install.
     ResetWindow,
     Advance,
     Settle,
@@ -139,8 +139,8 @@ fn progress_step() -> impl Strategy<Value = Step> {
 }
 
 /// A store, a hub and its clients.
-struct Run {
-    world: World,
+struct RandomRun {
+    world: TestStore,
     hub: Hub,
     sink: Sink,
     checker: Checker,
@@ -148,10 +148,10 @@ struct Run {
     window_was_reset: bool,
 }
 
-impl Run {
-    fn new(hub: Hub) -> Run {
-        let mut run = Run {
-            world: World::new(),
+impl RandomRun {
+    fn new(hub: Hub) -> RandomRun {
+        let mut run = RandomRun {
+            world: TestStore::new(),
             hub,
             sink: Sink::default(),
             checker: Checker::default(),
@@ -279,7 +279,7 @@ impl Run {
         self.hub.open(stream, self.now);
     }
 
-    /// Checks what the aborted streams received, and reopens them.
+    /// Checks the messages that the aborted streams received, and reopens those streams.
     fn reopen_aborted(&mut self) -> Result<(), String> {
         for stream in std::mem::take(&mut self.sink.aborted) {
             if self.world.compact_revision < 0 {
@@ -366,7 +366,7 @@ proptest! {
 
     #[test]
     fn guarantees_hold_under_random_steps(steps in prop::collection::vec(step(), 1..160)) {
-        let mut run = Run::new(small_hub(1));
+        let mut run = RandomRun::new(small_hub(1));
         if let Err(reason) = run.run(&steps) {
             panic!("{reason}");
         }
@@ -374,7 +374,7 @@ proptest! {
 
     #[test]
     fn guarantees_hold_with_oversized_revisions(steps in prop::collection::vec(step_with_stalls(), 1..200)) {
-        let mut run = Run::new(streaming_hub(1));
+        let mut run = RandomRun::new(streaming_hub(1));
         if let Err(reason) = run.run(&steps) {
             panic!("{reason}");
         }
@@ -382,7 +382,7 @@ proptest! {
 
     #[test]
     fn no_progress_is_ahead_or_goes_back(steps in prop::collection::vec(progress_step(), 1..120)) {
-        let mut run = Run::new(small_hub(1));
+        let mut run = RandomRun::new(small_hub(1));
         if let Err(reason) = run.run(&steps) {
             panic!("{reason}");
         }
@@ -390,7 +390,7 @@ proptest! {
 }
 
 /// Runs a deterministic series. Returns the coverage counters and the first violation.
-fn fixed_runs(count: usize, prepare: impl Fn(&mut Run)) -> (Checker, Option<String>) {
+fn fixed_runs(count: usize, prepare: impl Fn(&mut RandomRun)) -> (Checker, Option<String>) {
     let mut runner = TestRunner::deterministic();
     let mut total = Checker::default();
     for _ in 0..count {
@@ -398,7 +398,7 @@ fn fixed_runs(count: usize, prepare: impl Fn(&mut Run)) -> (Checker, Option<Stri
             .new_tree(&mut runner)
             .unwrap()
             .current();
-        let mut run = Run::new(small_hub(1));
+        let mut run = RandomRun::new(small_hub(1));
         prepare(&mut run);
         let result = run.run(&steps);
         total.events += run.checker.events;

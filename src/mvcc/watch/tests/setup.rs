@@ -4,19 +4,19 @@ use super::*;
 
 pub const T0: Duration = Duration::ZERO;
 
-/// A world, a hub with one stream, number 1, and its sink.
-pub struct Setup {
-    pub world: World,
+/// A test store, a hub with one stream (number 1), and the hub's sink.
+pub struct HubFixture {
+    pub world: TestStore,
     pub hub: Hub,
     pub sink: Sink,
 }
 
-impl Setup {
-    pub fn new() -> Setup {
+impl HubFixture {
+    pub fn new() -> HubFixture {
         let mut hub = Hub::new(CONFIG, 1);
         hub.open(1, T0);
-        Setup {
-            world: World::new(),
+        HubFixture {
+            world: TestStore::new(),
             hub,
             sink: Sink::default(),
         }

@@ -1,4 +1,4 @@
-//! Tests of etcd's backend: rows against what etcd stores, and stores that are exported and imported again.
+//! Tests of etcd's backend format: row encodings compared with etcd's, and stores that are exported and imported again.
 
 mod rejected;
 mod round_trip;
@@ -24,7 +24,7 @@ const STORE: &str = "/db.ringd";
 const DATABASE: &str = "/snapshot.db";
 const IMPORTED: &str = "/imported.ringd";
 
-/// Buckets, keys and values.
+/// The key-value pairs of a database file, by bucket.
 type Contents = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 
 fn options() -> pages::Options {

@@ -144,7 +144,7 @@ fn unknown_keys_are_skipped_and_reported() {
     assert!(imported.skipped.is_empty());
 }
 
-/// As `etcdutl snapshot restore --bump-revision` leaves it.
+/// The database ends with the marker that `etcdutl snapshot restore --bump-revision` writes.
 #[test]
 fn bumped_revision_is_preserved() {
     let (imported, fields) = import_with(b"key", &key(1_000_000, false), b"").unwrap();

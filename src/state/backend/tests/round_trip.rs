@@ -252,7 +252,7 @@ proptest! {
     }
 }
 
-/// More than one checkpoint's worth.
+/// The file holds more data than fits in one checkpoint.
 #[test]
 fn a_large_file_is_imported_in_batches() {
     let mut disk = MemoryDisk::new();
