@@ -1,7 +1,7 @@
 //! A TCP connection, with TLS if `RINGD_BENCH_TLS` is set. The server's certificate is not verified.
 //! `RINGD_BENCH_CERT` and `RINGD_BENCH_KEY` name the PEM files of a client certificate, for mutual TLS.
 
-use ringd::config::security::{KeyPair, NamedFile, Protocol, TlsSettings, TlsVersion};
+use ringd::config::security::{KeyPair, NamedFile, TlsProtocolSettings, TlsSettings, TlsVersion};
 use ringd::limits::tls::RECORD_BYTES_MAX;
 use ringd::tls::Security;
 use rustls::ClientConnection;
@@ -40,7 +40,7 @@ fn security() -> io::Result<&'static Arc<Security>> {
         let settings = TlsSettings {
             insecure_skip_verify: true,
             client_key_pair: client_certificate(),
-            ..TlsSettings::plain(Protocol {
+            ..TlsSettings::plain(TlsProtocolSettings {
                 min_version: TlsVersion::V1_3,
                 max_version: TlsVersion::V1_3,
                 ciphers: Vec::new(),

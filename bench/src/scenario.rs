@@ -4,7 +4,8 @@ use crate::flags::Flags;
 use crate::load::group::GroupSpec;
 use crate::load::template::{ListOptions, Template};
 use crate::load::workload::{
-    PodChurn, Compactions, FillWorkload, LeaseFlood, Heartbeats, LeaseCycles, LeaseWorkload, ListWorkload, MixedWorkload, RelistWorkload, Stm, Workload,
+    Compactions, FillWorkload, Heartbeats, LeaseCycles, LeaseFlood, LeaseWorkload, ListWorkload, MixedWorkload,
+    PodChurn, RelistWorkload, Stm, Workload,
 };
 use crate::load::{Options, StopCondition};
 use std::path::PathBuf;
@@ -201,7 +202,13 @@ fn workload(name: &str, flags: &Flags) -> Result<Box<dyn Workload>, String> {
                     "apiserver-restart: {keys} keys can't be divided evenly among {resources} resources"
                 ));
             }
-            Box::new(RelistWorkload::new(flags.connections, flags.streams, keys, flags.list, true))
+            Box::new(RelistWorkload::new(
+                flags.connections,
+                flags.streams,
+                keys,
+                flags.list,
+                true,
+            ))
         }
         _ => return Err(format!("unknown scenario {name:?}")),
     })

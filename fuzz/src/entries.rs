@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 use ringd::peers::transport;
 use ringd::proto::json;
-use ringd::proto::plain::{self, Plain};
+use ringd::proto::plain::{self, PlainMessage};
 use ringd::proto::schema::HasSchema;
 use ringd::proto::{etcdserverpb as pb, health};
 use ringd::state::backend;
@@ -145,7 +145,10 @@ fn again<M: HasSchema + Message + Default + PartialEq + Debug>(bytes: Bytes) {
     }
 }
 
-fn checked<M: HasSchema + Message + Plain + PartialEq + Debug>(bytes: Bytes, check: fn(&M) -> Result<(), StateError>) {
+fn checked<M: HasSchema + Message + PlainMessage + PartialEq + Debug>(
+    bytes: Bytes,
+    check: fn(&M) -> Result<(), StateError>,
+) {
     plain_is_prosts::<M>(&bytes);
     if let Ok(request) = depth::decode::<M>(bytes) {
         let _ = check(&request);
@@ -154,7 +157,7 @@ fn checked<M: HasSchema + Message + Plain + PartialEq + Debug>(bytes: Bytes, che
 }
 
 /// If the single-pass decoder accepts the input, it must agree with prost's decoder.
-fn plain_is_prosts<M: HasSchema + Message + Plain + PartialEq + Debug>(bytes: &Bytes) {
+fn plain_is_prosts<M: HasSchema + Message + PlainMessage + PartialEq + Debug>(bytes: &Bytes) {
     if let Some(request) = plain::decode::<M>(bytes) {
         assert_eq!(depth::decode(bytes.clone()), Ok(request));
     }

@@ -12,8 +12,8 @@ use ringd::limits::pages::OPERATIONS;
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
 use ringd::pages::{
-    Options, PageCache, PageStore, ReadFailure, RecordId, RecordScan, Root, Scanned, StoreFailure, TreeId, TreeScan,
-    is_page_file,
+    Options, PageCache, PageStore, ReadFailure, RecordId, RecordScan, Root, ScanProgress, StoreFailure, TreeId,
+    TreeScan, is_page_file,
 };
 use ringd::state::backend::names;
 use std::error::Error;
@@ -234,7 +234,7 @@ fn walk(
 fn run_scan(
     store: &PageStore,
     disk: &mut ReadOnlyDisk,
-    mut step: impl FnMut(&Root, &mut PageCache, &mut bool) -> Result<Scanned, ReadFailure>,
+    mut step: impl FnMut(&Root, &mut PageCache, &mut bool) -> Result<ScanProgress, ReadFailure>,
 ) -> Result<(), DatabaseError> {
     let page = |failure| DatabaseError::Page {
         path: store.path().to_path_buf(),
@@ -244,8 +244,8 @@ fn run_scan(
     let mut is_stopped = false;
     while !is_stopped {
         match step(root, &mut cache, &mut is_stopped) {
-            Ok(Scanned::End) => break,
-            Ok(Scanned::More) => {}
+            Ok(ScanProgress::End) => break,
+            Ok(ScanProgress::More) => {}
             Err(ReadFailure::Missing(address)) => {
                 let (buffer, filled) = disk.read(store.file(), address.offset(), address.length())?;
                 let filled = filled.min(address.length());

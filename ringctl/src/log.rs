@@ -2,12 +2,12 @@
 
 use crate::disk::ReadOnlyDisk;
 use crate::progress::Progress;
-use ringd::wal::{self, Options, Recovered, TOKENS};
+use ringd::wal::{self, Options, RecoveredWal, TOKENS};
 use std::error::Error;
 use std::path::Path;
 
 /// Reads and validates the whole WAL.
-pub fn read(directory: &Path) -> Result<Recovered, Box<dyn Error>> {
+pub fn read(directory: &Path) -> Result<RecoveredWal, Box<dyn Error>> {
     // Nothing is written, so the key for new writes does not matter.
     let options = Options::new(0, 0..TOKENS);
     let mut disk = ReadOnlyDisk::open()?;
@@ -16,6 +16,6 @@ pub fn read(directory: &Path) -> Result<Recovered, Box<dyn Error>> {
 }
 
 /// The index of the WAL's last entry.
-pub fn last(log: &Recovered) -> u64 {
+pub fn last(log: &RecoveredWal) -> u64 {
     log.entries.last().map_or(log.entries_after, |entry| entry.index)
 }

@@ -3,10 +3,10 @@
 use crate::database::Database;
 use crate::disk::{self, ReadOnlyDisk};
 use ringd::io::buffer::ALIGNMENT;
-use ringd::log_core::boot::backup::{Backup, Restore};
+use ringd::log_core::boot::backup::{Backup, BackupRestorer};
 use ringd::log_core::boot::directory::{PAGE_FILE, is_guard};
 use ringd::pages::is_page_file;
-use ringd::state::backend::Imported;
+use ringd::state::backend::ImportSummary;
 use std::error::Error;
 use std::fs::File;
 use std::io::Read;
@@ -35,9 +35,9 @@ pub fn open(path: &Path, timeout: Duration) -> Result<Option<Database>, Box<dyn 
 }
 
 /// Creates the member's directory from the last checkpoint in `source`, verifying every page that it reads.
-pub fn restore(mut source: Database, backup: &Backup) -> Result<Imported, Box<dyn Error>> {
+pub fn restore(mut source: Database, backup: &Backup) -> Result<ImportSummary, Box<dyn Error>> {
     let mut disk = disk::open()?;
-    let mut restore = Restore::begin(&mut disk, backup)?;
+    let mut restore = BackupRestorer::begin(&mut disk, backup)?;
     for bucket in source.buckets()? {
         let mut failure = None;
         let visited = source.for_each(&bucket, &mut |key, value| {

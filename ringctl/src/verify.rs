@@ -9,9 +9,9 @@ use crate::{log, output};
 use ringd::io::corruption::WAL_REMEDY;
 use ringd::limits::pages::OPERATIONS;
 use ringd::log_core::boot::directory::open_tracker;
-use ringd::log_core::boot::{Applied, check_state};
+use ringd::log_core::boot::{AppliedState, check_state};
 use ringd::pages::{Options, PageStore};
-use ringd::wal::Recovered;
+use ringd::wal::RecoveredWal;
 use std::error::Error;
 use std::fmt::Write;
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     }
 }
 
-fn describe(log: &Recovered) -> String {
+fn describe(log: &RecoveredWal) -> String {
     let first = log.entries_after + 1;
     let mut text = match log::last(log) {
         last if last < first => format!("sound; no entries behind {}", log.entries_after),
@@ -69,7 +69,7 @@ fn describe(log: &Recovered) -> String {
 }
 
 /// Describes any inconsistency between the page file and the WAL.
-fn find_mismatch(state: &Applied, log: &Recovered) -> Option<String> {
+fn find_mismatch(state: &AppliedState, log: &RecoveredWal) -> Option<String> {
     let (applied, after, last) = (state.position.index, log.entries_after, log::last(log));
     if let Err(error) = state.check_wal(log) {
         return Some(error.to_string());
@@ -86,7 +86,7 @@ fn find_mismatch(state: &Applied, log: &Recovered) -> Option<String> {
 
 /// Checks the page file's pages, and that its records and rows form a consistent state. Returns a summary and the
 /// applied state that the WAL must match.
-fn pages(directory: &Directory) -> Result<(String, Applied), Box<dyn Error>> {
+fn pages(directory: &Directory) -> Result<(String, AppliedState), Box<dyn Error>> {
     let mut disk = ReadOnlyDisk::open()?;
     let options = Options::new(0..OPERATIONS as u64);
     let mut store = PageStore::open(&mut disk, &directory.page_file, options)?;

@@ -4,7 +4,7 @@
 
 use crate::auth::AuthError;
 use crate::grpc::{Code, Status};
-use crate::log_core::mailbox::messages::Dropped;
+use crate::log_core::mailbox::messages::DropReason;
 use crate::state::StateError;
 
 /// The status for an error of the state machine.
@@ -79,22 +79,22 @@ fn decode_error_text(error: &StateError) -> Option<&'static str> {
 }
 
 /// The status for a request that the log core dropped.
-pub fn dropped(reason: Dropped) -> Status {
+pub fn dropped(reason: DropReason) -> Status {
     match reason {
-        Dropped::NoLeader => Status::new(Code::Unavailable, "etcdserver: leader changed"),
-        Dropped::Deadline => Status::new(Code::DeadlineExceeded, "context deadline exceeded"),
-        Dropped::TimedOut => timed_out(),
-        Dropped::ConnectionLost => Status::new(
+        DropReason::NoLeader => Status::new(Code::Unavailable, "etcdserver: leader changed"),
+        DropReason::Deadline => Status::new(Code::DeadlineExceeded, "context deadline exceeded"),
+        DropReason::TimedOut => timed_out(),
+        DropReason::ConnectionLost => Status::new(
             Code::Unavailable,
             "etcdserver: request timed out, possibly due to connection lost",
         ),
-        Dropped::LeaderFailed => Status::new(
+        DropReason::LeaderFailed => Status::new(
             Code::Unavailable,
             "etcdserver: request timed out, possibly due to previous leader failure",
         ),
-        Dropped::TooManyRequests => Status::new(Code::ResourceExhausted, "etcdserver: too many requests"),
-        Dropped::NoSpace => status(&StateError::NoSpace),
-        Dropped::Stopping => stopped(),
+        DropReason::TooManyRequests => Status::new(Code::ResourceExhausted, "etcdserver: too many requests"),
+        DropReason::NoSpace => status(&StateError::NoSpace),
+        DropReason::Stopping => stopped(),
     }
 }
 
@@ -165,19 +165,23 @@ mod tests {
     fn dropped_proposal_statuses_match_etcd() {
         let timed_out = "etcdserver: request timed out";
         for (reason, code, text) in [
-            (Dropped::NoLeader, 14, "etcdserver: leader changed".to_string()),
-            (Dropped::TimedOut, 14, timed_out.to_string()),
+            (DropReason::NoLeader, 14, "etcdserver: leader changed".to_string()),
+            (DropReason::TimedOut, 14, timed_out.to_string()),
             (
-                Dropped::ConnectionLost,
+                DropReason::ConnectionLost,
                 14,
                 format!("{timed_out}, possibly due to connection lost"),
             ),
             (
-                Dropped::LeaderFailed,
+                DropReason::LeaderFailed,
                 14,
                 format!("{timed_out}, possibly due to previous leader failure"),
             ),
-            (Dropped::TooManyRequests, 8, "etcdserver: too many requests".to_string()),
+            (
+                DropReason::TooManyRequests,
+                8,
+                "etcdserver: too many requests".to_string(),
+            ),
         ] {
             let status = dropped(reason);
             assert_eq!((status.code as u32, &*status.message), (code, &*text), "{reason:?}");

@@ -44,7 +44,7 @@ enum AccountName {
 
 /// A change to the auth store since the last checkpoint, in etcd's encoding. A value of `None` is a deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum AccountChange {
     /// A user's name and encoded record.
     User(String, Option<Vec<u8>>),
     /// A role's name and encoded record.
@@ -154,23 +154,23 @@ impl Accounts {
     }
 
     /// Returns the changes to the auth store since the last call.
-    pub fn take_changes(&mut self) -> Vec<Change> {
+    pub fn take_changes(&mut self) -> Vec<AccountChange> {
         let stored = |name| match name {
             AccountName::User(name) => {
                 let value = self.users.get(&name).map(Message::encode_to_vec);
-                Change::User(name, value)
+                AccountChange::User(name, value)
             }
             AccountName::Role(name) => {
                 let value = self.roles.get(&name).map(Message::encode_to_vec);
-                Change::Role(name, value)
+                AccountChange::Role(name, value)
             }
         };
-        let mut changes: Vec<Change> = std::mem::take(&mut self.changed).into_iter().map(stored).collect();
+        let mut changes: Vec<AccountChange> = std::mem::take(&mut self.changed).into_iter().map(stored).collect();
         if std::mem::take(&mut self.is_revision_changed) {
-            changes.push(Change::Revision(self.revision));
+            changes.push(AccountChange::Revision(self.revision));
         }
         if std::mem::take(&mut self.is_enabled_changed) {
-            changes.push(Change::Enabled(self.is_enabled));
+            changes.push(AccountChange::Enabled(self.is_enabled));
         }
         changes
     }

@@ -1,7 +1,7 @@
 //! Writes a file sequentially, without seeking.
 //!
 //! The meta pages come first and refer to the last page, and a receiver needs the length before the first byte. So the
-//! contents are processed twice: [`Measure`] takes keys and value lengths and produces a [`Plan`]; [`Writer`] takes
+//! contents are processed twice: [`MeasuringPass`] takes keys and value lengths and produces a [`FileLayout`]; [`Writer`] takes
 //! keys and values and produces the bytes. Both buffer only a few pages, however large the file is.
 
 use super::format::{
@@ -48,13 +48,13 @@ pub enum WriteError {
 
 /// The layout of a file, computed by the first pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
+pub struct FileLayout {
     root: u64,
     pages: u64,
     elements: u64,
 }
 
-impl Plan {
+impl FileLayout {
     /// The file's length in bytes.
     pub fn length(&self) -> u64 {
         self.pages * PAGE_BYTES as u64
@@ -177,11 +177,11 @@ impl FileBuilder {
             .put(BUCKET_FLAG, &open.name, Value::Bytes(value), &mut self.pages);
     }
 
-    fn finish(mut self) -> (Plan, PageSink) {
+    fn finish(mut self) -> (FileLayout, PageSink) {
         self.close();
         let root = self.buckets.finish(&mut self.pages);
         let root = root.unwrap_or_else(|| self.pages.add_empty_leaf());
-        let plan = Plan {
+        let plan = FileLayout {
             root,
             pages: self.pages.next,
             elements: self.elements,
@@ -202,19 +202,19 @@ fn check_key(bucket: &[u8], key: &[u8]) -> Result<(), WriteError> {
 
 /// The first pass, which computes the file's length.
 #[derive(Debug)]
-pub struct Measure {
+pub struct MeasuringPass {
     builder: FileBuilder,
 }
 
-impl Default for Measure {
-    fn default() -> Measure {
-        Measure::new()
+impl Default for MeasuringPass {
+    fn default() -> MeasuringPass {
+        MeasuringPass::new()
     }
 }
 
-impl Measure {
-    pub fn new() -> Measure {
-        Measure {
+impl MeasuringPass {
+    pub fn new() -> MeasuringPass {
+        MeasuringPass {
             builder: FileBuilder::new(None),
         }
     }
@@ -233,7 +233,7 @@ impl Measure {
     }
 
     /// Ends the measuring pass and returns the file's layout.
-    pub fn finish(self) -> Plan {
+    pub fn finish(self) -> FileLayout {
         self.builder.finish().0
     }
 }
@@ -241,13 +241,13 @@ impl Measure {
 /// The second pass, which produces the bytes. It must get the same buckets and keys, and values of the same lengths.
 #[derive(Debug)]
 pub struct Writer {
-    plan: Plan,
+    plan: FileLayout,
     builder: FileBuilder,
 }
 
 impl Writer {
     /// Starts writing the file that the first pass measured.
-    pub fn new(plan: Plan) -> Writer {
+    pub fn new(plan: FileLayout) -> Writer {
         let mut bytes = Vec::with_capacity(FIRST_DATA_PAGE as usize * PAGE_BYTES);
         for id in 0..FIRST_DATA_PAGE {
             let kind = match id {

@@ -2,7 +2,7 @@
 
 use super::connection::Connection;
 use crate::config::values::NetAddress;
-use crate::http::http1::client::{ResponseEvent, ResponseHead, Responses};
+use crate::http::http1::client::{ResponseEvent, ResponseHead, ResponseParser};
 use crate::tls::Security;
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ pub fn get(
     let host = address.authority();
     let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     connection.write_all(request.as_bytes())?;
-    let mut responses = Responses::new(body_max);
+    let mut responses = ResponseParser::new(body_max);
     let (mut head, mut body) = (None, Vec::new());
     loop {
         match responses.next_event().map_err(io::Error::other)? {

@@ -4,7 +4,7 @@ use super::cluster;
 use super::distributed_tracing::DistributedTracing;
 use super::http_access::HttpAccess;
 use super::io_driver::IoDriver;
-use super::log::Log;
+use super::log::LogConfig;
 use super::raw::RawConfig;
 use super::security::{TlsScope, TlsSettings};
 use super::{
@@ -18,7 +18,7 @@ type Check = fn(&RawConfig) -> Result<(), ConfigError>;
 /// Completes parsing. If any value is malformed, returns an error that lists all problems.
 pub fn finish(raw: &mut RawConfig) -> Result<(), ConfigError> {
     let mut found = raw.finish();
-    raw.warnings.extend(Log::warning(raw));
+    raw.warnings.extend(LogConfig::warning(raw));
     if !found.is_empty() {
         // Report the other problems too, to save the operator another failed start.
         found.extend(problems(raw));
@@ -30,7 +30,7 @@ pub fn finish(raw: &mut RawConfig) -> Result<(), ConfigError> {
 pub fn problems(raw: &RawConfig) -> Vec<String> {
     let mut problems = relations(raw);
     let checks: [Check; 16] = [
-        |raw| Log::from_raw(raw).map(drop),
+        |raw| LogConfig::from_raw(raw).map(drop),
         |raw| match raw.get("auto-compaction-mode") {
             "periodic" | "revision" => auto_compaction(raw).map(drop),
             _ => Ok(()),

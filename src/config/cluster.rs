@@ -42,7 +42,7 @@ pub enum Discovery {
     /// DNS SRV records.
     Srv(ServiceRecords),
     /// etcd's v3 discovery service.
-    Registry(Box<Registry>),
+    DiscoveryService(Box<DiscoveryService>),
 }
 
 /// `--discovery-srv` and `--discovery-srv-name`.
@@ -56,7 +56,7 @@ pub struct ServiceRecords {
 
 /// `--discovery-endpoints` and related flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Registry {
+pub struct DiscoveryService {
     /// The client URLs of the discovery service.
     pub endpoints: Vec<Url>,
     /// TLS settings for endpoints that use TLS.
@@ -106,7 +106,7 @@ impl Discovery {
         let tls = TlsSettings::for_discovery(raw)?;
         let has_tls_flags = tls.key_pair.is_some() || tls.trusted_ca.is_some() || tls.insecure_skip_verify;
         let is_plain = super::boolean(raw, "discovery-insecure-transport")? && !has_tls_flags;
-        Ok(Some(Discovery::Registry(Box::new(Registry {
+        Ok(Some(Discovery::DiscoveryService(Box::new(DiscoveryService {
             endpoints: endpoints
                 .iter()
                 .map(|endpoint| url(endpoint, is_plain))
@@ -307,7 +307,7 @@ mod tests {
             let Ok(Request::Start(raw)) = read([&*endpoints, "--discovery-token=t", flag], []) else {
                 panic!("{endpoint} {flag}");
             };
-            let Ok(Some(Discovery::Registry(registry))) = Discovery::from_raw(&raw, false) else {
+            let Ok(Some(Discovery::DiscoveryService(registry))) = Discovery::from_raw(&raw, false) else {
                 panic!("{endpoint}");
             };
             let url = &registry.endpoints[0];

@@ -107,8 +107,9 @@ impl ConfigFileReader {
                     Setting::Gate(_) => FlagType::Boolean,
                 };
                 match text(kind, value) {
-                    Some(text) if text.is_empty() && matches!(kind, FlagType::Boolean | FlagType::Integer | FlagType::Duration) => {
-                    }
+                    Some(text)
+                        if text.is_empty()
+                            && matches!(kind, FlagType::Boolean | FlagType::Integer | FlagType::Duration) => {}
                     Some(text) => {
                         self.raw.warn_if_deprecated(path, &location, setting);
                         self.warn_if_top_level(path, &location, setting);

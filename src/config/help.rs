@@ -45,7 +45,10 @@ mod tests {
             });
             assert!(line.ends_with(&format!(" {}", variable(flag.name))), "{line}");
             let sections = (tls.contains(line), ignored.contains(line));
-            let expected = (flag.handling == FlagHandling::TlsOnly, flag.handling == FlagHandling::Ignored);
+            let expected = (
+                flag.handling == FlagHandling::TlsOnly,
+                flag.handling == FlagHandling::Ignored,
+            );
             assert_eq!(sections, expected, "{line}");
         }
         let flags = help.lines().filter(|line| line.starts_with("  --"));

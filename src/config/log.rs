@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The logging settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Log {
+pub struct LogConfig {
     /// `--log-level`.
     pub level: LogLevel,
     /// Whether the format is JSON rather than console.
@@ -16,7 +16,7 @@ pub struct Log {
     /// The log destinations. Empty if logging is disabled.
     pub outputs: Vec<LogOutput>,
     /// How the single file among the outputs is rotated, if at all.
-    pub rotation: Option<Rotation>,
+    pub rotation: Option<LogRotation>,
 }
 
 /// The minimum level that is logged.
@@ -47,7 +47,7 @@ pub enum LogOutput {
 
 /// Log file rotation settings, from `--log-rotation-config-json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rotation {
+pub struct LogRotation {
     /// The size at which the file is rotated.
     pub bytes_max: u64,
     /// How long rotated files are kept. `None` is forever.
@@ -58,8 +58,8 @@ pub struct Rotation {
     pub compresses: bool,
 }
 
-impl Log {
-    pub(super) fn from_raw(raw: &RawConfig) -> Result<Log, ConfigError> {
+impl LogConfig {
+    pub(super) fn from_raw(raw: &RawConfig) -> Result<LogConfig, ConfigError> {
         let level = raw.get("log-level");
         let level = match level.to_ascii_lowercase().as_str() {
             "debug" => LogLevel::Debug,
@@ -75,11 +75,11 @@ impl Log {
         };
         let outputs = outputs(raw.get("log-outputs"));
         let rotates = boolean(raw, "enable-log-rotation")? && has_one_file(&outputs);
-        let rotation = rotates.then(|| Rotation::parse(raw.get("log-rotation-config-json")));
+        let rotation = rotates.then(|| LogRotation::parse(raw.get("log-rotation-config-json")));
         let rotation = rotation
             .transpose()
             .map_err(|problem| ConfigError::new(format!("--log-rotation-config-json: {problem}")))?;
-        Ok(Log {
+        Ok(LogConfig {
             level,
             is_json: raw.get("log-format") == "json",
             outputs,
@@ -125,10 +125,10 @@ fn has_one_file(outputs: &[LogOutput]) -> bool {
     files.count() == 1
 }
 
-impl Rotation {
+impl LogRotation {
     /// Parses etcd's rotation settings: `maxsize` in MB, `maxage` in days, `maxbackups` and `compress`. `localtime` is
     /// ignored: it only affects the names of rotated files, which always use UTC here.
-    fn parse(json: &str) -> Result<Rotation, String> {
+    fn parse(json: &str) -> Result<LogRotation, String> {
         let settings: Map<String, Value> = serde_json::from_str(json).map_err(|error| error.to_string())?;
         let setting = |name: &str| {
             let found = settings.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
@@ -148,7 +148,7 @@ impl Rotation {
         };
         let megabytes = Some(number("maxsize")?).filter(|size| *size > 0).unwrap_or(100);
         let days = Some(number("maxage")?).filter(|days| *days > 0);
-        Ok(Rotation {
+        Ok(LogRotation {
             bytes_max: megabytes.saturating_mul(1 << 20),
             age_max: days.map(|days| Duration::from_secs(days.saturating_mul(24 * 3600))),
             backups_max: Some(number("maxbackups")? as usize).filter(|backups| *backups > 0),
@@ -162,9 +162,9 @@ mod tests {
     use super::super::parse::{Request, read};
     use super::*;
 
-    fn log(arguments: &[&str]) -> Result<Log, String> {
+    fn log(arguments: &[&str]) -> Result<LogConfig, String> {
         match read(arguments, []).unwrap() {
-            Request::Start(raw) => Log::from_raw(&raw).map_err(|error| error.to_string()),
+            Request::Start(raw) => LogConfig::from_raw(&raw).map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }
@@ -209,7 +209,7 @@ mod tests {
             ])
             .map(|log| log.rotation.unwrap())
         };
-        let mut expected = Rotation {
+        let mut expected = LogRotation {
             bytes_max: 100 << 20,
             age_max: None,
             backups_max: None,

@@ -35,7 +35,7 @@ use cluster::{Discovery, InitialCluster, LocalMember};
 use distributed_tracing::DistributedTracing;
 use feature_gates::FeatureGates;
 use http_access::HttpAccess;
-use log::Log;
+use log::LogConfig;
 use raw::RawConfig;
 use security::{TlsScope, TlsSettings};
 use std::collections::HashSet;
@@ -168,7 +168,7 @@ pub struct Config {
     /// `--warning-apply-duration`.
     pub expected_duration: Duration,
     /// `--log-level` and the other logging flags.
-    pub log: Log,
+    pub log: LogConfig,
     /// `--auth-token` and the other authentication flags.
     pub auth: AuthConfig,
     /// The tracing settings, if `--enable-distributed-tracing` is set.
@@ -258,7 +258,7 @@ impl Config {
             unsafe_no_fsync: boolean(&raw, "unsafe-no-fsync")?,
             extensive_metrics: extensive_metrics(&mut raw),
             expected_duration: duration(&raw, "warning-apply-duration")?,
-            log: Log::from_raw(&raw)?,
+            log: LogConfig::from_raw(&raw)?,
             auth: AuthConfig::from_raw(&mut raw)?,
             distributed_tracing: DistributedTracing::from_raw(&raw)?,
             cores: unsigned(&raw, "cores")? as usize,

@@ -56,7 +56,7 @@ pub enum TlsVersion {
 
 /// The allowed TLS versions and cipher suites.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Protocol {
+pub struct TlsProtocolSettings {
     /// `--tls-min-version`.
     pub min_version: TlsVersion,
     /// `--tls-max-version`.
@@ -67,7 +67,7 @@ pub struct Protocol {
 
 /// A self-signed certificate that the member generates if it has none yet (`--auto-tls`).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Generated {
+pub struct SelfSignedCertificate {
     /// The directory in which the certificate is stored.
     pub directory: PathBuf,
     /// The certificate's subject alternative names.
@@ -96,9 +96,9 @@ pub struct TlsSettings {
     /// Whether a client certificate must be valid for the address that the connection comes from.
     pub checks_address: bool,
     /// A self-signed certificate to use instead of `key_pair`.
-    pub generated: Option<Generated>,
+    pub generated: Option<SelfSignedCertificate>,
     /// The allowed TLS versions and cipher suites.
-    pub protocol: Protocol,
+    pub protocol: TlsProtocolSettings,
     /// The name that server certificates must be valid for, if not the dialed host.
     pub server_name: Option<String>,
     /// Whether the member starts even if the files cannot be loaded, because none of its own URLs needs them.
@@ -183,7 +183,7 @@ const OTHER_CIPHERS: &[&str] = &[
 
 impl TlsSettings {
     /// Settings without certificates that trust the system's CAs.
-    pub fn plain(protocol: Protocol) -> TlsSettings {
+    pub fn plain(protocol: TlsProtocolSettings) -> TlsSettings {
         TlsSettings {
             key_pair: None,
             client_key_pair: None,
@@ -203,7 +203,7 @@ impl TlsSettings {
     /// The settings of one side. Client settings apply only if a URL uses TLS. Peer settings always apply, because
     /// another member may switch to https at any time.
     pub(super) fn from_raw(raw: &RawConfig, side: TlsScope) -> Result<TlsSettings, ConfigError> {
-        let plain = TlsSettings::plain(Protocol::from_raw(raw)?);
+        let plain = TlsSettings::plain(TlsProtocolSettings::from_raw(raw)?);
         match side {
             TlsScope::Clients if !applies(raw, CLIENT_FLAGS.certificate) => Ok(plain),
             TlsScope::Peers if !applies(raw, PEER_FLAGS.certificate) => Ok(TlsSettings {
@@ -257,7 +257,7 @@ impl TlsSettings {
             key_pair: pair(raw, "discovery-cert", "discovery-key")?,
             trusted_ca: named(raw, "discovery-cacert"),
             insecure_skip_verify: boolean(raw, "discovery-insecure-skip-tls-verify")?,
-            ..TlsSettings::plain(Protocol::from_raw(raw)?)
+            ..TlsSettings::plain(TlsProtocolSettings::from_raw(raw)?)
         })
     }
 }
@@ -271,7 +271,7 @@ pub(super) fn warnings(raw: &RawConfig) -> Vec<String> {
     let (of_peers, unused): (Vec<String>, Vec<String>) =
         unused.into_iter().partition(|flag| flag.starts_with("--peer-"));
     if !of_peers.is_empty() {
-        let plain = Protocol::from_raw(raw).map(TlsSettings::plain);
+        let plain = TlsProtocolSettings::from_raw(raw).map(TlsSettings::plain);
         let settings = plain.and_then(|plain| TlsSettings::from_flags(raw, TlsScope::Peers, plain));
         let effect = match settings {
             Ok(_) => "used only to dial members with https URLs".to_string(),
@@ -377,7 +377,7 @@ fn server_name(raw: &RawConfig, flags: &FlagNames) -> Option<String> {
     (is_for_domain && !domain.is_empty()).then(|| domain.to_string())
 }
 
-fn generated(raw: &RawConfig, side: TlsScope, listen_urls: &[Url]) -> Result<Generated, ConfigError> {
+fn generated(raw: &RawConfig, side: TlsScope, listen_urls: &[Url]) -> Result<SelfSignedCertificate, ConfigError> {
     let (data_directory, _) = directories(raw, raw.get("name"));
     let kind = match side {
         TlsScope::Clients => "client",
@@ -387,7 +387,7 @@ fn generated(raw: &RawConfig, side: TlsScope, listen_urls: &[Url]) -> Result<Gen
         values::NetAddress::Tcp { host, .. } => Some(host.clone()),
         values::NetAddress::Unix(_) => None,
     });
-    Ok(Generated {
+    Ok(SelfSignedCertificate {
         directory: data_directory.join("fixtures").join(kind),
         hosts: hosts.collect(),
         years: u32::try_from(unsigned(raw, "self-signed-cert-validity")?)
@@ -405,8 +405,8 @@ fn canonical_cipher_name(name: &str) -> String {
     }
 }
 
-impl Protocol {
-    fn from_raw(raw: &RawConfig) -> Result<Protocol, ConfigError> {
+impl TlsProtocolSettings {
+    fn from_raw(raw: &RawConfig) -> Result<TlsProtocolSettings, ConfigError> {
         let version = |flag: &str| match raw.get(flag).to_ascii_uppercase().as_str() {
             "" => Ok(None),
             "TLS1.2" => Ok(Some(TlsVersion::V1_2)),
@@ -429,7 +429,7 @@ impl Protocol {
             let problem = "cipher suites cannot be configured when only TLS1.3 is enabled";
             return Err(ConfigError::new(problem.to_string()));
         }
-        Ok(Protocol {
+        Ok(TlsProtocolSettings {
             min_version,
             max_version,
             ciphers,

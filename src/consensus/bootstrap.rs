@@ -3,7 +3,7 @@
 
 use super::convert::{from_wal, to_wal, wal_state};
 use super::position::Position;
-use super::start::{Applied, Identity, InitialMember, ReplicaError, ReplicaOptions, make_durable};
+use super::start::{AppliedState, Identity, InitialMember, ReplicaError, ReplicaOptions, make_durable};
 use super::storage::LogStorage;
 use crate::io::disk::Disk;
 use crate::wal;
@@ -77,7 +77,10 @@ fn bootstrap_entry((member, index): (&InitialMember, u64)) -> Entry {
 }
 
 /// Builds raft's storage from a recovered WAL. The commit index is raised to the page store's applied index (rule 5).
-pub(super) fn from_recovered(recovered: &wal::Recovered, applied: &Applied) -> Result<LogStorage, ReplicaError> {
+pub(super) fn from_recovered(
+    recovered: &wal::RecoveredWal,
+    applied: &AppliedState,
+) -> Result<LogStorage, ReplicaError> {
     let released_term = match recovered.term_after {
         Some(term) => term,
         None if recovered.entries_after == applied.position.index => applied.position.term,
@@ -128,7 +131,7 @@ pub fn create_from_backup<D: Disk>(
     directory: &Path,
     identity: Identity,
     options: wal::Options,
-    applied: &Applied,
+    applied: &AppliedState,
 ) -> Result<(), ReplicaError> {
     let metadata = wal::Metadata {
         node_id: identity.member_id,
@@ -149,7 +152,7 @@ pub fn restart_from_snapshot<D: Disk>(
     disk: &mut D,
     directory: &Path,
     options: &ReplicaOptions,
-    applied: &Applied,
+    applied: &AppliedState,
 ) -> Result<(), ReplicaError> {
     let Position { index, term } = applied.position;
     let recovered = wal::recover(disk, directory, options.wal.clone(), index, 0)?;
@@ -167,7 +170,7 @@ fn write_snapshot_record<D: Disk>(
     disk: &mut D,
     mut writer: wal::Writer,
     hard_state: &HardState,
-    applied: &Applied,
+    applied: &AppliedState,
 ) -> Result<(), ReplicaError> {
     let recorded = wal::ConfState {
         voters: applied.conf_state.voters.clone(),

@@ -8,9 +8,9 @@
 
 use super::bootstrap::initial_conf_state;
 use super::convert::kind;
-use super::start::{Applied, ReplicaError, make_durable};
+use super::start::{AppliedState, ReplicaError, make_durable};
 use crate::io::disk::Disk;
-use crate::wal::{self, Recovered};
+use crate::wal::{self, RecoveredWal};
 use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::{ConfChange, EntryType};
@@ -19,9 +19,9 @@ use std::collections::BTreeSet;
 /// Makes this member the only member. The change is durable on return.
 pub(super) fn force<D: Disk>(
     disk: &mut D,
-    mut recovered: Recovered,
-    applied: &Applied,
-) -> Result<Recovered, ReplicaError> {
+    mut recovered: RecoveredWal,
+    applied: &AppliedState,
+) -> Result<RecoveredWal, ReplicaError> {
     let last = recovered
         .entries
         .last()
@@ -68,7 +68,7 @@ struct VotersAndLearners {
 }
 
 /// The membership at the commit index.
-fn members(recovered: &Recovered, applied: &Applied, commit: u64) -> VotersAndLearners {
+fn members(recovered: &RecoveredWal, applied: &AppliedState, commit: u64) -> VotersAndLearners {
     let is_unapplied = applied.position.index == 0;
     let state = match is_unapplied {
         true => initial_conf_state(&recovered.entries),

@@ -1,7 +1,7 @@
 //! Histograms of the WAL's group commits: fsync latency and batch size.
 
 use crate::metrics::{Histogram, exponential};
-use crate::wal::Persisted;
+use crate::wal::PersistedBatch;
 use std::time::Duration;
 
 /// etcd's buckets for disk latency: 1 ms to 8.192 s.
@@ -50,7 +50,7 @@ impl GroupCommits {
     }
 
     /// Records the size of a durable batch.
-    pub fn done(&mut self, batch: &Persisted) {
+    pub fn done(&mut self, batch: &PersistedBatch) {
         self.entries.observe(batch.entries as f64);
         self.bytes.observe(batch.bytes as f64);
     }

@@ -24,7 +24,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::time::Duration;
 
-pub use super::start::{Applied, Identity, InitialMember, ReplicaError, ReplicaOptions};
+pub use super::start::{AppliedState, Identity, InitialMember, ReplicaError, ReplicaOptions};
 
 /// A raft node and its WAL.
 pub struct Replica {
@@ -53,9 +53,9 @@ impl Replica {
         disk: &mut D,
         directory: &Path,
         options: ReplicaOptions,
-        applied: &Applied,
+        applied: &AppliedState,
         initial_members: &[InitialMember],
-    ) -> Result<(Replica, Option<wal::Repair>), ReplicaError> {
+    ) -> Result<(Replica, Option<wal::TailRepair>), ReplicaError> {
         let after = applied.position.index;
         let recovered = recover(disk, directory, &options, applied)?;
         let recovery_bytes = recovered.as_ref().map_or(0, |recovered| recovered.peak_bytes);
@@ -246,7 +246,12 @@ impl Replica {
 
     /// Records that a durable checkpoint holds everything up to `position`, with this membership. `retained` says which
     /// of its entries stay available to lagging followers.
-    pub fn checkpointed(&mut self, position: Position, conf_state: ConfState, retained: RetainedEntries) -> wal::Ticket {
+    pub fn checkpointed(
+        &mut self,
+        position: Position,
+        conf_state: ConfState,
+        retained: RetainedEntries,
+    ) -> wal::Ticket {
         let recorded = wal::ConfState {
             voters: conf_state.voters.clone(),
             learners: conf_state.learners.clone(),
@@ -281,8 +286,8 @@ fn recover<D: Disk>(
     disk: &mut D,
     directory: &Path,
     options: &ReplicaOptions,
-    applied: &Applied,
-) -> Result<Option<wal::Recovered>, ReplicaError> {
+    applied: &AppliedState,
+) -> Result<Option<wal::RecoveredWal>, ReplicaError> {
     if !wal::exists(disk, directory)? {
         return Ok(None);
     }
@@ -334,7 +339,7 @@ mod tests {
     }
 
     /// Starts a replica and makes it leader. Also returns the entries committed on the way.
-    fn start(disk: &mut impl Disk, applied: &Applied) -> (Replica, Vec<(u64, Bytes)>) {
+    fn start(disk: &mut impl Disk, applied: &AppliedState) -> (Replica, Vec<(u64, Bytes)>) {
         let directory = Path::new("/data/member/wal");
         let (mut replica, _) =
             Replica::start(disk, directory, options(Some(IDENTITY)), applied, &initial_members()).unwrap();
@@ -394,7 +399,7 @@ mod tests {
         const SECOND: Duration = Duration::from_secs(1);
         let mut disk = FaultyDisk::new(1);
         make_directories(&mut disk);
-        let (mut replica, _) = start(&mut disk, &Applied::default());
+        let (mut replica, _) = start(&mut disk, &AppliedState::default());
         settle_at(&mut replica, &mut disk, SECOND);
         let capacity = disk.volume().allocated();
         disk.set_capacity(Some(capacity));
@@ -422,7 +427,7 @@ mod tests {
     #[test]
     fn proposals_come_back_committed_and_survive_a_restart() {
         let mut disk = disk();
-        let (mut replica, _) = start(&mut disk, &Applied::default());
+        let (mut replica, _) = start(&mut disk, &AppliedState::default());
         let proposed = replica.node().propose(vec!["a".into(), "b".into()]);
         let ProposeOutcome::Appended(first) = proposed else {
             panic!("{proposed:?}");
@@ -431,10 +436,10 @@ mod tests {
         let expected = vec![(first.index, Bytes::from("a")), (first.index + 1, Bytes::from("b"))];
         assert_eq!(committed(&mut replica), expected);
         drop(replica);
-        let (replica, found) = start(&mut disk, &Applied::default());
+        let (replica, found) = start(&mut disk, &AppliedState::default());
         assert_eq!(found, expected);
         drop(replica);
-        let applied = Applied {
+        let applied = AppliedState {
             position: Position {
                 index: first.index,
                 term: first.term,
@@ -450,13 +455,13 @@ mod tests {
     #[test]
     fn wal_that_does_not_match_the_state_is_refused() {
         let mut disk = disk();
-        let (mut replica, _) = start(&mut disk, &Applied::default());
+        let (mut replica, _) = start(&mut disk, &AppliedState::default());
         replica.node().propose(vec!["a".into(), "b".into()]);
         settle(&mut replica, &mut disk);
         let term = replica.node().term();
         drop(replica);
         let mut refused = |index, term, owner| {
-            let applied = Applied {
+            let applied = AppliedState {
                 position: Position { index, term },
                 conf_state: ConfState::from((vec![0x7], vec![])),
                 owner: Some(owner),
@@ -483,7 +488,7 @@ mod tests {
     #[test]
     fn commit_index_alone_causes_no_write() {
         let mut disk = disk();
-        let (mut replica, _) = start(&mut disk, &Applied::default());
+        let (mut replica, _) = start(&mut disk, &AppliedState::default());
         replica.node().propose(vec!["a".into()]);
         replica.pump(&mut disk, Duration::ZERO);
         settle(&mut replica, &mut disk);
@@ -506,12 +511,12 @@ mod tests {
                 disk,
                 directory,
                 options(identity),
-                &Applied::default(),
+                &AppliedState::default(),
                 &initial_members(),
             )
         };
         assert!(matches!(begin(&mut disk, None), Err(ReplicaError::WalMissing { .. })));
-        drop(start(&mut disk, &Applied::default()));
+        drop(start(&mut disk, &AppliedState::default()));
         let other = Identity {
             cluster_id: 0xd,
             member_id: 0x8,

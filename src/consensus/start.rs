@@ -28,7 +28,7 @@ pub struct InitialMember {
 
 /// The state machine's applied state when a replica starts.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Applied {
+pub struct AppliedState {
     /// The last entry that the state machine has applied.
     pub position: Position,
     /// The membership as of `position`; empty if nothing was applied yet.
@@ -37,9 +37,9 @@ pub struct Applied {
     pub owner: Option<Identity>,
 }
 
-impl Applied {
+impl AppliedState {
     /// Fails if the WAL can't have produced this state.
-    pub fn check_wal(&self, log: &wal::Recovered) -> Result<(), ReplicaError> {
+    pub fn check_wal(&self, log: &wal::RecoveredWal) -> Result<(), ReplicaError> {
         let wal::Metadata { node_id, cluster_id } = log.metadata;
         let found = Identity {
             cluster_id,

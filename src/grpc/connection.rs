@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::CallId;
 use super::gzip;
-use super::message::{ReceivedMessage, MessageReader, PREFIX_LENGTH, compressed_prefix, message_prefix};
-use super::request::{Request, ContentSubtype, HeaderValidation, not_grpc, validate};
+use super::message::{MessageReader, PREFIX_LENGTH, ReceivedMessage, compressed_prefix, message_prefix};
+use super::request::{ContentSubtype, HeaderValidation, Request, not_grpc, validate};
 use super::status::{Code, Status, encode_message};
 use crate::http::{self, CloseReason, ErrorCode, Field, SendError};
 use crate::limits::{GRPC_ASSEMBLY_BYTES, GRPC_COMPRESSED_BYTES};

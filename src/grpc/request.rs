@@ -327,7 +327,11 @@ mod tests {
         for (text, subtype, response) in [
             ("application/grpc", ContentSubtype::None, "application/grpc"),
             ("application/grpc+", ContentSubtype::None, "application/grpc"),
-            ("application/grpc+proto", ContentSubtype::Proto, "application/grpc+proto"),
+            (
+                "application/grpc+proto",
+                ContentSubtype::Proto,
+                "application/grpc+proto",
+            ),
             (
                 "application/grpc;proto",
                 ContentSubtype::Other(b"proto"[..].into()),

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// A calendar date and time of day in UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Civil {
+pub struct UtcDateTime {
     pub year: u64,
     /// The month, starting at 1.
     pub month: u64,
@@ -27,9 +27,9 @@ const DAYS_OF_400_YEARS: u64 = 146_097;
 /// Days from the first of March of the year 0 to 1970.
 const DAYS_BEFORE_1970: u64 = 719_468;
 
-impl Civil {
+impl UtcDateTime {
     /// Converts seconds since the Unix epoch to a UTC date and time.
-    pub fn from_unix(seconds: u64) -> Civil {
+    pub fn from_unix(seconds: u64) -> UtcDateTime {
         let days = seconds / 86_400;
         let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
         // In years that begin in March, the leap day comes last.
@@ -44,7 +44,7 @@ impl Civil {
         } else {
             from_march - 9
         };
-        Civil {
+        UtcDateTime {
             year: era * 400 + year_of_era + u64::from(month <= 2),
             month,
             day,
@@ -56,10 +56,10 @@ impl Civil {
     }
 }
 
-impl fmt::Display for Civil {
+impl fmt::Display for UtcDateTime {
     /// The HTTP date format, RFC 9110 §5.6.7.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Civil {
+        let UtcDateTime {
             year,
             month,
             day,
@@ -91,15 +91,15 @@ mod tests {
             (1_735_689_599, "Tue, 31 Dec 2024 23:59:59 GMT"),
         ];
         for (seconds, text) in table {
-            assert_eq!(Civil::from_unix(seconds).to_string(), text);
+            assert_eq!(UtcDateTime::from_unix(seconds).to_string(), text);
         }
     }
 
     #[test]
     fn every_day_follows_the_day_before() {
-        let mut before = Civil::from_unix(0);
+        let mut before = UtcDateTime::from_unix(0);
         for day in 1..200_000 {
-            let date = Civil::from_unix(day * 86_400);
+            let date = UtcDateTime::from_unix(day * 86_400);
             let next_day = date.day == before.day + 1 && date.month == before.month;
             let next_month = date.day == 1 && before.day >= 28 && date.month == before.month % 12 + 1;
             assert!(next_day || next_month, "{before:?} {date:?}");

@@ -155,7 +155,7 @@ pub fn responses(input: &[u8]) {
     let Some((&length, stream)) = input.split_first() else {
         return;
     };
-    let mut responses = http1::client::Responses::new(10_000);
+    let mut responses = http1::client::ResponseParser::new(10_000);
     let mut body = 0;
     for part in stream.chunks(1 + usize::from(length)).chain([&[][..]]) {
         responses.receive(part);

@@ -328,7 +328,12 @@ mod tests {
         for (name, value) in fields {
             let valid = is_valid_field(name.as_bytes(), value.as_bytes());
             if list.admit(name.len(), value.len()) {
-                list.push(FieldClass::of(name.as_bytes()), valid, name.as_bytes(), value.as_bytes());
+                list.push(
+                    FieldClass::of(name.as_bytes()),
+                    valid,
+                    name.as_bytes(),
+                    value.as_bytes(),
+                );
             }
         }
         list

@@ -385,7 +385,9 @@ impl FaultyDisk {
             DurabilityEffect::Change { inode, change, durable } => {
                 self.medium.change(inode, change, durable && !self.syncs_lie);
             }
-            DurabilityEffect::Sync { inode } if !self.syncs_lie && !self.barriers_lie => self.medium.sync(inode, covered),
+            DurabilityEffect::Sync { inode } if !self.syncs_lie && !self.barriers_lie => {
+                self.medium.sync(inode, covered)
+            }
             DurabilityEffect::SyncDirectory { inode } if !self.syncs_lie => {
                 self.medium.sync_directory(inode, covered);
                 let volume = &self.volume;

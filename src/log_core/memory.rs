@@ -14,7 +14,7 @@ pub const INDEX_PARTS: u64 = 7;
 
 /// The log core's shares of `--memory-budget`, in bytes. The default has every limit at its maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Memory {
+pub struct MemoryLimits {
     /// The event window's size after a checkpoint. Until the next one it may grow by the changes not yet checkpointed.
     pub window: usize,
     /// Bytes not yet checkpointed (unstored) that trigger a checkpoint.
@@ -30,7 +30,7 @@ pub struct Memory {
     pub index_max: usize,
 }
 
-impl Memory {
+impl MemoryLimits {
     /// Bytes of entries kept in memory after a checkpoint for lagging followers.
     pub fn catchup_max(&self) -> usize {
         (self.unstored_max as usize / 3).min(RAFT_CATCHUP_BYTES_MAX)
@@ -76,9 +76,9 @@ impl Memory {
     }
 }
 
-impl Default for Memory {
-    fn default() -> Memory {
-        Memory {
+impl Default for MemoryLimits {
+    fn default() -> MemoryLimits {
+        MemoryLimits {
             window: WINDOW_BYTES_MAX,
             checkpoint_at: CHECKPOINT_DIRTY_BYTES,
             unstored_max: UNSTORED_BYTES_MAX,
@@ -109,7 +109,7 @@ pub struct MemoryUse {
     /// Compression dictionaries.
     pub dictionaries: CacheUsage,
     /// The limit of each share.
-    pub limits: Memory,
+    pub limits: MemoryLimits,
 }
 
 impl MemoryUse {

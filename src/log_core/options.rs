@@ -1,6 +1,6 @@
 //! The log core's configuration.
 
-use super::memory::Memory;
+use super::memory::MemoryLimits;
 use crate::config::values::AutoCompaction;
 use crate::limits::PROPOSAL_TIMEOUT;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub struct Options {
     /// Bytes of data at which writes are refused; `None` for no quota.
     pub quota_bytes: Option<u64>,
     /// The log core's shares of the memory budget.
-    pub memory: Memory,
+    pub memory: MemoryLimits,
     /// The TTL of auth tokens, counted from their last use.
     pub simple_token_ttl: Duration,
     /// The auto compaction mode and retention.

@@ -5,7 +5,7 @@
 //! high enough (rule 10). There is one word per core, written by that core and read by the log core.
 //!
 //! The response to a write is built from the index after apply, later and on another core. That core cannot register
-//! the read before the outcome arrives, so the log core attaches a [`Hold`], which protects the revision until it is
+//! the read before the outcome arrives, so the log core attaches a [`RevisionHold`], which protects the revision until it is
 //! dropped (rule 13).
 
 use super::compactions::CompactionHistory;
@@ -56,13 +56,13 @@ impl Readers {
 
 /// Prevents compaction from removing the records that a response will read, until it and all its clones are dropped.
 #[derive(Clone, Debug)]
-pub struct Hold {
+pub struct RevisionHold {
     at_main: i64,
-    /// The reference count tells [`Holds`] whether the hold is still alive.
+    /// The reference count tells [`RevisionHolds`] whether the hold is still alive.
     _count: Arc<()>,
 }
 
-impl Hold {
+impl RevisionHold {
     /// The protected revision. A long read registers it in [`Readers`] and then drops the hold.
     pub fn at_main(&self) -> i64 {
         self.at_main
@@ -71,17 +71,17 @@ impl Hold {
 
 /// The log core's record of the outstanding holds.
 #[derive(Debug, Default)]
-pub struct Holds {
+pub struct RevisionHolds {
     outstanding: Vec<(i64, Arc<()>)>,
 }
 
-impl Holds {
+impl RevisionHolds {
     /// Protects the records that a read at `at_main` sees.
-    pub fn acquire(&mut self, at_main: i64) -> Hold {
+    pub fn acquire(&mut self, at_main: i64) -> RevisionHold {
         self.forget_dropped();
         let count = Arc::new(());
         self.outstanding.push((at_main, count.clone()));
-        Hold { at_main, _count: count }
+        RevisionHold { at_main, _count: count }
     }
 
     /// The lowest revision held; `i64::MAX` for none.
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_hold_lasts_until_its_last_clone() {
-        let mut holds = Holds::default();
+        let mut holds = RevisionHolds::default();
         let (low, high) = (holds.acquire(5), holds.acquire(9));
         let clone = low.clone();
         assert_eq!(holds.lowest(), 5);

@@ -46,7 +46,7 @@ pub struct LeafBatch {
 
 /// The result of decoding a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decoded {
+pub enum DecodeOutcome {
     /// All records were visited.
     Complete,
     /// A user key is stored in an extent. Discard the visited records and visit the batch again with
@@ -56,21 +56,21 @@ pub enum Decoded {
 
 impl LeafBatch {
     /// Verifies the leaves and visits their records in order.
-    pub fn heads(&self, mut visit: impl FnMut(RecordHead<'_>)) -> Result<Decoded, Corrupt> {
+    pub fn heads(&self, mut visit: impl FnMut(RecordHead<'_>)) -> Result<DecodeOutcome, Corrupt> {
         let mut migration = Migration::default();
         for (index, address) in self.addresses.iter().enumerate() {
             let leaf = self.leaf(index, address)?;
             for entry in (0..leaf.count()).map(|index| leaf.leaf_entry(index)) {
                 let parsed = parse(&entry).ok_or_else(|| not_a_record(address))?;
                 if overflow_key_extent(&entry, &parsed).is_some() {
-                    return Ok(Decoded::OverflowKeys);
+                    return Ok(DecodeOutcome::OverflowKeys);
                 }
                 migration.note(&parsed.head);
                 visit(parsed.head);
             }
         }
         self.migration.set(migration);
-        Ok(Decoded::Complete)
+        Ok(DecodeOutcome::Complete)
     }
 
     fn leaf(&self, index: usize, address: &PageAddress) -> Result<Node<'_>, Corrupt> {

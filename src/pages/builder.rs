@@ -249,7 +249,13 @@ impl Builder {
         &mut self.levels[level]
     }
 
-    fn push_child(&mut self, level: usize, key: &[u8], child: &NodeRef, out: &mut CheckpointOutput) -> Result<(), LimitReached> {
+    fn push_child(
+        &mut self,
+        level: usize,
+        key: &[u8],
+        child: &NodeRef,
+        out: &mut CheckpointOutput,
+    ) -> Result<(), LimitReached> {
         let write = |entries: &mut Vec<u8>| node::encode_inner_entry(entries, key, child);
         self.level(level).push(None, child.highest, write);
         self.emit_full(level, out)

@@ -57,7 +57,7 @@ pub enum StoreFailure {
 
 /// Why a checkpoint was aborted. The store is unchanged.
 #[derive(Debug, thiserror::Error)]
-pub enum Aborted {
+pub enum AbortReason {
     /// The disk is full.
     #[error("not enough space for a checkpoint: {0}")]
     DiskFull(DiskError),

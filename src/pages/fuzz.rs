@@ -1,6 +1,6 @@
 //! Fuzzing entry points: arbitrary bytes as a file, a page or a free list. None may panic or use much memory.
 
-use super::boot::{BootScan, Decoded};
+use super::boot::{BootScan, DecodeOutcome};
 use super::compression::Dictionaries;
 use super::failure::StoreFailure;
 use super::free::FreeSpace;
@@ -52,8 +52,8 @@ pub fn file(bytes: &[u8]) -> bool {
     };
     while let Ok(Some(batch)) = scan.next(&store, &mut disk) {
         let visited = match batch.heads(|_| {}) {
-            Ok(Decoded::Complete) => Ok(()),
-            Ok(Decoded::OverflowKeys) => scan.heads(&store, &mut disk, &batch, |_| Ok::<(), StoreFailure>(())),
+            Ok(DecodeOutcome::Complete) => Ok(()),
+            Ok(DecodeOutcome::OverflowKeys) => scan.heads(&store, &mut disk, &batch, |_| Ok::<(), StoreFailure>(())),
             Err(_) => return false,
         };
         if visited.is_err() {

@@ -408,7 +408,10 @@ mod tests {
             };
             bytes.fill(0);
             empty.encode(&mut bytes);
-            assert_eq!(matches!(inspect(&bytes), MetaPageState::Valid(_)), file_pages == FIRST_DATA_PAGE);
+            assert_eq!(
+                matches!(inspect(&bytes), MetaPageState::Valid(_)),
+                file_pages == FIRST_DATA_PAGE
+            );
         }
     }
 

@@ -4,7 +4,7 @@
 //! written with few operations.
 
 use super::compression::ValueWriter;
-use super::free::{FreeSpace, FreedRun, AllocationJournal, LimitReached};
+use super::free::{AllocationJournal, FreeSpace, FreedRun, LimitReached};
 use super::page::{ExtentRef, Kind, PageAddress, pages_for};
 use super::resident::ResidentSet;
 use crate::io::buffer::AlignedBuffer;

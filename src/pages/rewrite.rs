@@ -162,7 +162,11 @@ impl Rewriter {
 
     /// Does one unit of work, and returns the new tree when finished. After `Missing`, call again once those pages are
     /// cached.
-    pub fn advance(&mut self, cache: &mut PageCache, out: &mut CheckpointOutput) -> Result<Option<TreeRef>, RewriteInterruption> {
+    pub fn advance(
+        &mut self,
+        cache: &mut PageCache,
+        out: &mut CheckpointOutput,
+    ) -> Result<Option<TreeRef>, RewriteInterruption> {
         match &mut self.state {
             RewriteState::Start(start) => {
                 let start = *start;

@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 
 /// The outcome of a successful scan step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scanned {
+pub enum ScanProgress {
     /// There are no entries at or after the position.
     End,
     /// The budget is spent or the visitor stopped the step.
@@ -45,7 +45,7 @@ impl RecordScan {
         cache: &mut PageCache,
         budget: usize,
         mut visit: impl FnMut(RecordView<'_>) -> ControlFlow<()>,
-    ) -> Result<Scanned, ReadFailure> {
+    ) -> Result<ScanProgress, ReadFailure> {
         let visit = |head: RecordHead<'_>, value: Option<&[u8]>| visit(head.with_value(value.unwrap_or_default()));
         self.step_with(root, cache, budget, |_| true, visit)
     }
@@ -57,7 +57,7 @@ impl RecordScan {
         cache: &mut PageCache,
         budget: usize,
         mut visit: impl FnMut(RecordHead<'_>) -> ControlFlow<()>,
-    ) -> Result<Scanned, ReadFailure> {
+    ) -> Result<ScanProgress, ReadFailure> {
         self.step_with(root, cache, budget, |_| false, |head, _| visit(head))
     }
 
@@ -69,7 +69,7 @@ impl RecordScan {
         budget: usize,
         needs_value: impl Fn(&RecordHead<'_>) -> bool,
         mut visit: impl FnMut(RecordHead<'_>, Option<&[u8]>) -> ControlFlow<()>,
-    ) -> Result<Scanned, ReadFailure> {
+    ) -> Result<ScanProgress, ReadFailure> {
         let (mut buffer, mut value_bytes) = (Vec::new(), 0);
         self.walk(root, cache, budget, |parsed, overflow, leaf, cache| {
             let needs_value = needs_value(&parsed.head);
@@ -109,11 +109,11 @@ impl RecordScan {
             &PageAddress,
             &mut PageCache,
         ) -> Result<ControlFlow<()>, ReadFailure>,
-    ) -> Result<Scanned, ReadFailure> {
+    ) -> Result<ScanProgress, ReadFailure> {
         let mut left = budget;
         while left > 0 {
             let Some(found) = root.seek(cache, TreeId::Records, &self.next.encode())? else {
-                return Ok(Scanned::End);
+                return Ok(ScanProgress::End);
             };
             let node = Node::new(found.leaf.bytes());
             for index in found.index..node.count() {
@@ -123,16 +123,16 @@ impl RecordScan {
                 self.next = parsed.head.id.next();
                 left -= 1;
                 if left == 0 || flow.is_break() {
-                    return Ok(Scanned::More);
+                    return Ok(ScanProgress::More);
                 }
             }
             match found.upper.as_deref().map(RecordId::decode) {
-                None => return Ok(Scanned::End),
+                None => return Ok(ScanProgress::End),
                 Some(Some(upper)) if upper >= self.next => self.next = upper,
                 Some(_) => return Err(out_of_bounds(&found.address)),
             }
         }
-        Ok(Scanned::More)
+        Ok(ScanProgress::More)
     }
 
     /// Up to `count` uncached pages that the scan will need next, in order, for read-ahead. Considers the leaves of one
@@ -222,11 +222,11 @@ impl TreeScan {
         cache: &mut PageCache,
         budget: usize,
         mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) -> Result<Scanned, ReadFailure> {
+    ) -> Result<ScanProgress, ReadFailure> {
         let mut left = budget;
         while left > 0 {
             let Some(found) = root.seek(cache, self.tree, &self.next)? else {
-                return Ok(Scanned::End);
+                return Ok(ScanProgress::End);
             };
             let node = Node::new(found.leaf.bytes());
             for index in found.index..node.count() {
@@ -244,16 +244,16 @@ impl TreeScan {
                 self.next.push(0);
                 left -= 1;
                 if left == 0 || flow.is_break() {
-                    return Ok(Scanned::More);
+                    return Ok(ScanProgress::More);
                 }
             }
             match found.upper {
-                None => return Ok(Scanned::End),
+                None => return Ok(ScanProgress::End),
                 Some(upper) if upper >= self.next => self.next = upper,
                 Some(_) => return Err(out_of_bounds(&found.address)),
             }
         }
-        Ok(Scanned::More)
+        Ok(ScanProgress::More)
     }
 }
 

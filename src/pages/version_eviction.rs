@@ -99,7 +99,7 @@ mod tests {
     use crate::io::memory::MemoryDisk;
     use crate::limits::pages::{EVICTION_GRACE_PERIODS, EVICTION_RELOAD_GRACE_PERIODS};
     use crate::pages::tests::{Batch, Model, created, load, model::random_batch, record};
-    use crate::pages::{LeafCursor, PageStore, Record, RecordId, RecordScan, Scanned};
+    use crate::pages::{LeafCursor, PageStore, Record, RecordId, RecordScan, ScanProgress};
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
     use std::ops::ControlFlow;
@@ -135,7 +135,7 @@ mod tests {
                     ControlFlow::Continue(())
                 })
             });
-            assert_eq!(end.unwrap(), Scanned::End);
+            assert_eq!(end.unwrap(), ScanProgress::End);
             ids
         }
 

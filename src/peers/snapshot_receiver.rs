@@ -12,7 +12,7 @@ use crate::limits::{
     self, SNAPSHOT_REMOVE_BYTES, SNAPSHOT_REMOVE_PAUSE_MAX, SNAPSHOT_REMOVE_PAUSES, SNAPSHOT_WRITE_BYTES,
 };
 use crate::pages;
-use crate::state::backend::{Import, ImportProgress, Imported};
+use crate::state::backend::{Import, ImportProgress, ImportSummary};
 use raft::eraftpb::Message;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -140,7 +140,7 @@ fn import_database<D: Disk>(
     disk: &mut D,
     directory: &Path,
     compression: pages::CompressionOptions,
-) -> Result<Imported, String> {
+) -> Result<ImportSummary, String> {
     let options = pages::Options {
         compression,
         ..pages::Options::new(0..limits::pages::OPERATIONS as u64)

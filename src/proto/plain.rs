@@ -14,32 +14,32 @@ use super::wire::take_field;
 use bytes::Bytes;
 
 /// A message that the fast path can decode.
-pub trait Plain: Default {
+pub trait PlainMessage: Default {
     /// Merges one field, whose bytes are a slice of `whole`. `None` if the field is not plain.
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()>;
 }
 
 /// Decodes a plain message; the bytes fields of the result share `bytes`.
 #[inline]
-pub fn decode<M: Plain>(bytes: &Bytes) -> Option<M> {
+pub fn decode<M: PlainMessage>(bytes: &Bytes) -> Option<M> {
     decode_part(bytes, bytes)
 }
 
 /// Decodes into an empty message, which may be partly filled if the result is `None`.
 #[inline]
-pub fn fill<M: Plain>(empty: &mut M, bytes: &Bytes) -> Option<()> {
+pub fn fill<M: PlainMessage>(empty: &mut M, bytes: &Bytes) -> Option<()> {
     merge_all(empty, bytes, bytes)
 }
 
 #[inline]
-fn decode_part<M: Plain>(bytes: &[u8], whole: &Bytes) -> Option<M> {
+fn decode_part<M: PlainMessage>(bytes: &[u8], whole: &Bytes) -> Option<M> {
     let mut message = M::default();
     merge_all(&mut message, bytes, whole)?;
     Some(message)
 }
 
 #[inline]
-fn merge_all<M: Plain>(message: &mut M, mut bytes: &[u8], whole: &Bytes) -> Option<()> {
+fn merge_all<M: PlainMessage>(message: &mut M, mut bytes: &[u8], whole: &Bytes) -> Option<()> {
     while !bytes.is_empty() {
         message.merge_plain(take_field(&mut bytes)?, whole)?;
     }
@@ -48,14 +48,14 @@ fn merge_all<M: Plain>(message: &mut M, mut bytes: &[u8], whole: &Bytes) -> Opti
 
 /// Decodes a singular message field. A second occurrence would need merging, so it is not plain.
 #[inline]
-fn once<M: Plain>(field: &mut Option<M>, bytes: &[u8], whole: &Bytes) -> Option<()> {
+fn once<M: PlainMessage>(field: &mut Option<M>, bytes: &[u8], whole: &Bytes) -> Option<()> {
     match field {
         Some(_) => None,
         None => merge_all(field.insert(M::default()), bytes, whole),
     }
 }
 
-impl Plain for RangeRequest {
+impl PlainMessage for RangeRequest {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
@@ -74,7 +74,7 @@ impl Plain for RangeRequest {
     }
 }
 
-impl Plain for PutRequest {
+impl PlainMessage for PutRequest {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
@@ -90,7 +90,7 @@ impl Plain for PutRequest {
     }
 }
 
-impl Plain for DeleteRangeRequest {
+impl PlainMessage for DeleteRangeRequest {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
@@ -103,7 +103,7 @@ impl Plain for DeleteRangeRequest {
     }
 }
 
-impl Plain for Compare {
+impl PlainMessage for Compare {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
@@ -122,7 +122,7 @@ impl Plain for Compare {
     }
 }
 
-impl Plain for RequestOp {
+impl PlainMessage for RequestOp {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         self.request = Some(match field {
@@ -136,7 +136,7 @@ impl Plain for RequestOp {
     }
 }
 
-impl Plain for TxnRequest {
+impl PlainMessage for TxnRequest {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
@@ -149,7 +149,7 @@ impl Plain for TxnRequest {
     }
 }
 
-impl Plain for RequestHeader {
+impl PlainMessage for RequestHeader {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), _: &Bytes) -> Option<()> {
         match field {
@@ -162,7 +162,7 @@ impl Plain for RequestHeader {
     }
 }
 
-impl Plain for InternalRaftRequest {
+impl PlainMessage for InternalRaftRequest {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
@@ -212,7 +212,7 @@ mod tests {
         out
     }
 
-    fn agrees_with_prost<M: Plain + Message + HasSchema + PartialEq + Debug>() {
+    fn agrees_with_prost<M: PlainMessage + Message + HasSchema + PartialEq + Debug>() {
         let (mut rng, mut plain) = (StdRng::seed_from_u64(1), BTreeSet::new());
         for round in 0..20_000 {
             let mut bytes = random_encoding(&mut rng, M::SCHEMA, 5);

@@ -39,7 +39,7 @@ pub enum Placement {
 pub type AcceptedReceiver = mailbox::Receiver<AcceptedConnection, 1>;
 
 /// One serve core as the acceptor sees it.
-pub struct Target {
+pub struct TargetCore {
     clock: CoreClock,
     sender: mailbox::Sender<AcceptedConnection, 1>,
     cpu_time: Duration,
@@ -62,11 +62,11 @@ const LOAD_PER_CONNECTION: f64 = 0.01;
 /// Cores whose loads differ by less than this count as equally loaded.
 const LOAD_STEP: f64 = 0.05;
 
-impl Target {
+impl TargetCore {
     /// Creates the connection mailbox for the core that owns `clock` and `bell`.
-    pub fn new(clock: CoreClock, bell: &Doorbell, acceptor: &Doorbell) -> (Target, AcceptedReceiver) {
+    pub fn new(clock: CoreClock, bell: &Doorbell, acceptor: &Doorbell) -> (TargetCore, AcceptedReceiver) {
         let (sender, receiver) = mailbox::mailbox([limits::ACCEPTED_QUEUE], bell, acceptor);
-        let target = Target {
+        let target = TargetCore {
             clock,
             sender,
             cpu_time: clock.cpu_time(),
@@ -99,7 +99,7 @@ impl Acceptor {
     /// Starts accepting from `listeners`. `bell` must be the acceptor doorbell that the targets were created with.
     pub fn start(
         listeners: Vec<(ListenSocket, Placement)>,
-        targets: Vec<Target>,
+        targets: Vec<TargetCore>,
         bell: &Doorbell,
     ) -> io::Result<Acceptor> {
         Acceptor::start_for_peers(listeners, targets, bell).inspect(Acceptor::open_to_clients)
@@ -108,7 +108,7 @@ impl Acceptor {
     /// As `start`, but only the listeners of [`Placement::FirstCore`] are served until [`Self::open_to_clients`].
     pub fn start_for_peers(
         listeners: Vec<(ListenSocket, Placement)>,
-        targets: Vec<Target>,
+        targets: Vec<TargetCore>,
         bell: &Doorbell,
     ) -> io::Result<Acceptor> {
         assert!(!targets.is_empty(), "the acceptor needs a serve core");
@@ -152,7 +152,12 @@ impl Drop for Acceptor {
     }
 }
 
-fn accept_until(control: &AcceptorFlags, listeners: &[(ListenSocket, Placement)], mut targets: Vec<Target>, bell: &Doorbell) {
+fn accept_until(
+    control: &AcceptorFlags,
+    listeners: &[(ListenSocket, Placement)],
+    mut targets: Vec<TargetCore>,
+    bell: &Doorbell,
+) {
     let mut sampled = Instant::now();
     let mut warnings = WarningLimiter::default();
     while !control.stop.load(Ordering::Acquire) {
@@ -208,7 +213,7 @@ fn wait(listeners: &[(ListenSocket, Placement)], bell: &Doorbell, control: &Acce
 }
 
 /// Updates each core's utilization, as a moving average in which the new sample has half the weight.
-fn sample(targets: &mut [Target], interval: Duration) {
+fn sample(targets: &mut [TargetCore], interval: Duration) {
     for target in targets {
         let cpu_time = target.clock.cpu_time();
         let busy = cpu_time.saturating_sub(target.cpu_time).as_secs_f64() / interval.as_secs_f64();
@@ -222,7 +227,7 @@ fn sample(targets: &mut [Target], interval: Duration) {
 fn accept_from(
     listener: &ListenSocket,
     index: usize,
-    targets: &mut [Target],
+    targets: &mut [TargetCore],
     last: u64,
     warnings: &mut WarningLimiter,
 ) {
@@ -296,7 +301,7 @@ fn is_connection_error(error: &io::Error) -> bool {
 }
 
 /// Sends a connection to the least loaded core whose mailbox is not full. If all are, closes it and returns `false`.
-fn hand_over(mut connection: AcceptedConnection, targets: &mut [Target]) -> bool {
+fn hand_over(mut connection: AcceptedConnection, targets: &mut [TargetCore]) -> bool {
     let loads: Vec<CoreLoad> = targets.iter().map(|target| target.load).collect();
     for index in by_load(&loads) {
         let target = &mut targets[index];

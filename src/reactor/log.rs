@@ -14,18 +14,18 @@ use std::time::{Duration, Instant};
 
 /// The disk backend of the log core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Writer {
+pub enum DiskBackend {
     /// An io_uring ring, with the given method for durable writes.
     Ring(WriteMethod),
     /// Blocking system calls on threads; needs no io_uring.
     Threads,
 }
 
-impl Default for Writer {
+impl Default for DiskBackend {
     /// The default backend has the lowest tail latency and CPU use with many writes in flight. With one write in
     /// flight, all backends are equally fast.
-    fn default() -> Writer {
-        Writer::Ring(WriteMethod::Dsync)
+    fn default() -> DiskBackend {
+        DiskBackend::Ring(WriteMethod::Dsync)
     }
 }
 
@@ -86,10 +86,10 @@ pub struct LogReactor {
 
 impl LogReactor {
     /// Creates a reactor for the calling thread. `bell` is the doorbell that its incoming mailboxes ring.
-    pub fn new(writer: Writer, options: DiskOptions, bell: &Doorbell) -> io::Result<LogReactor> {
+    pub fn new(writer: DiskBackend, options: DiskOptions, bell: &Doorbell) -> io::Result<LogReactor> {
         let disk = match writer {
-            Writer::Ring(method) => LogDisk::Ring(Box::new(RingDisk::new(options, method, bell)?)),
-            Writer::Threads => LogDisk::Threads(Box::new(ThreadDisk::new(options, bell)?)),
+            DiskBackend::Ring(method) => LogDisk::Ring(Box::new(RingDisk::new(options, method, bell)?)),
+            DiskBackend::Threads => LogDisk::Threads(Box::new(ThreadDisk::new(options, bell)?)),
         };
         Ok(LogReactor {
             disk,
@@ -100,13 +100,13 @@ impl LogReactor {
     }
 
     /// Like [`LogReactor::new`], but falls back to threads with a warning if the ring cannot be created.
-    pub fn with_fallback(writer: Writer, options: DiskOptions, bell: &Doorbell) -> io::Result<LogReactor> {
+    pub fn with_fallback(writer: DiskBackend, options: DiskOptions, bell: &Doorbell) -> io::Result<LogReactor> {
         LogReactor::new(writer, options, bell).or_else(|error| match writer {
-            Writer::Ring(_) => {
+            DiskBackend::Ring(_) => {
                 start::log_fallback("log", limits::LOG_RING_ENTRIES, error);
-                LogReactor::new(Writer::Threads, options, bell)
+                LogReactor::new(DiskBackend::Threads, options, bell)
             }
-            Writer::Threads => Err(error),
+            DiskBackend::Threads => Err(error),
         })
     }
 
@@ -170,7 +170,7 @@ mod tests {
     fn turn_duration_excludes_earlier_time() {
         const LONG: Duration = Duration::from_secs(60);
         let bell = Doorbell::new("log").unwrap();
-        let mut reactor = LogReactor::new(Writer::Threads, DiskOptions::default(), &bell).unwrap();
+        let mut reactor = LogReactor::new(DiskBackend::Threads, DiskOptions::default(), &bell).unwrap();
         let long_ago = || {
             Instant::now()
                 .checked_sub(LONG)
@@ -190,9 +190,9 @@ mod tests {
     #[test]
     fn one_wait_serves_messages_completions_and_time() {
         for writer in [
-            Writer::Ring(WriteMethod::Dsync),
-            Writer::Ring(WriteMethod::Thread),
-            Writer::Threads,
+            DiskBackend::Ring(WriteMethod::Dsync),
+            DiskBackend::Ring(WriteMethod::Thread),
+            DiskBackend::Threads,
         ] {
             const COUNT: u64 = 200;
             let directory = tempfile::tempdir().unwrap();

@@ -3,14 +3,14 @@
 use std::io;
 
 /// SIGTERM and SIGINT, blocked so that a thread can wait for them.
-pub struct Termination {
+pub struct TerminationSignals {
     signals: libc::sigset_t,
 }
 
-impl Termination {
+impl TerminationSignals {
     /// Blocks the signals in the calling thread and all threads that it spawns later. Call this first in `main`: a
     /// thread that already exists could still receive them and kill the process.
-    pub fn block() -> io::Result<Termination> {
+    pub fn block() -> io::Result<TerminationSignals> {
         // SAFETY: sigset_t is a bit mask, for which zeros are a valid value; it is emptied before it is used.
         let mut signals: libc::sigset_t = unsafe { std::mem::zeroed() };
         // SAFETY: `signals` outlives the calls and the numbers are those of signals.
@@ -23,7 +23,7 @@ impl Termination {
         if result != 0 {
             return Err(io::Error::from_raw_os_error(result));
         }
-        Ok(Termination { signals })
+        Ok(TerminationSignals { signals })
     }
 
     /// Waits for SIGTERM or SIGINT, and returns the signal's name.
@@ -57,7 +57,7 @@ mod tests {
     #[test]
     fn blocked_signal_is_returned_by_wait() {
         std::thread::spawn(|| {
-            let termination = Termination::block().unwrap();
+            let termination = TerminationSignals::block().unwrap();
             for (signal, name) in [(libc::SIGTERM, "SIGTERM"), (libc::SIGINT, "SIGINT")] {
                 // SAFETY: raise sends the signal to the calling thread, which has blocked it.
                 assert_eq!(unsafe { libc::raise(signal) }, 0);

@@ -83,7 +83,7 @@ fn discovered(config: &Config, discovery: &Discovery) -> Result<Config, String> 
         Discovery::Srv(records) => {
             config.initial_cluster = discovery::from_srv(&config, records, &Resolver::of_system())?;
         }
-        Discovery::Registry(registry) => {
+        Discovery::DiscoveryService(registry) => {
             config.cluster_token = registry.token.clone();
             let id = own_id(&config);
             config.initial_cluster = discovery::from_registry(&config, registry, id)?;

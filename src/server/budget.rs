@@ -5,7 +5,7 @@ use crate::limits::{
     CHECKPOINT_DIRTY_BYTES, GRPC_OVERHEAD_BYTES, LOG_CORE_CACHE_BYTES, MEMORY_BUDGET_MIN, PAGE_CACHE_BYTES_MAX,
     PAGE_CACHE_BYTES_MIN, PROPOSALS_PENDING_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
 };
-use crate::log_core::memory::{BUDGET_PARTS, INDEX_PARTS, Memory};
+use crate::log_core::memory::{BUDGET_PARTS, INDEX_PARTS, MemoryLimits};
 use crate::pages::CompressionOptions;
 use crate::reactor::cgroup;
 
@@ -16,7 +16,7 @@ pub struct Budget {
     /// The whole budget.
     pub total: u64,
     /// The log core's shares: event window, changes not yet checkpointed, caches, index and proposals.
-    pub log_core: Memory,
+    pub log_core: MemoryLimits,
     /// The page caches of all serve cores.
     pub page_caches: usize,
     /// The resident set of pages, which all cores share.
@@ -61,7 +61,7 @@ impl Budget {
         let share = |parts: u64| usize::try_from(total / BUDGET_PARTS * parts).unwrap_or(usize::MAX);
         let message = max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
         let unstored = (share(3) as u64).min(UNSTORED_BYTES_MAX);
-        let log_core = Memory {
+        let log_core = MemoryLimits {
             window: share(7).min(WINDOW_BYTES_MAX),
             checkpoint_at: (unstored / 3).min(CHECKPOINT_DIRTY_BYTES),
             // Unstored changes are held twice, so this takes six parts of the budget.

@@ -4,7 +4,7 @@ use super::Server;
 use super::ServerError;
 use super::ServerEvent;
 use super::budget::Budget;
-use super::log_thread::{LogCoreHandles, PeerPort, ServeCorePort, LogCorePorts};
+use super::log_thread::{LogCoreHandles, LogCorePorts, PeerPort, ServeCorePort};
 use super::resources::listener_kinds;
 use super::security::TlsContexts;
 use super::spans::SpanExporter;
@@ -32,7 +32,7 @@ use crate::peers::bridge::{PeerBridge, PeerMailboxes};
 use crate::peers::transport::Transport;
 use crate::peers::transport::identity::LocalMember;
 use crate::reactor::Doorbell;
-use crate::reactor::accept::Target;
+use crate::reactor::accept::TargetCore;
 use crate::reactor::mailbox::{Receiver, Sender, mailbox};
 use crate::reactor::serve::{self, BellWaiter, CoreOptions, Notify, PageFileReader, ServeCore};
 use crate::state::members;
@@ -63,7 +63,7 @@ pub struct ServeCores {
     /// The cores' threads.
     pub serving: Vec<ServeCore>,
     /// The acceptor's mailboxes to the cores.
-    pub targets: Vec<Target>,
+    pub targets: Vec<TargetCore>,
     /// The log core's ends of the mailboxes.
     pub ports: LogCorePorts,
     /// One stop handle per core.
@@ -195,11 +195,14 @@ impl ServeCores {
                 driver: *driver,
             };
             let core = ServeCore::start(options, move || init.serve())?;
-            let (target, receiver) = Target::new(core.clock(), &accept_bell, &cores.acceptor_bell);
+            let (target, receiver) = TargetCore::new(core.clock(), &accept_bell, &cores.acceptor_bell);
             let _ = accepted_sender.send((receiver, accept_bell));
             cores.serving.push(core);
             cores.targets.push(target);
-            cores.ports.cores.push(ServeCorePort::new(request_receiver, reply_sender));
+            cores
+                .ports
+                .cores
+                .push(ServeCorePort::new(request_receiver, reply_sender));
             cores.stops.push(StopHandle { flag: stop, bell });
         }
         let stats = thread_stats::collect(&cores.serving, &member.activity, &cores.ports, &cores.targets);

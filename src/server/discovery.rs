@@ -3,7 +3,7 @@
 
 use crate::client::unary::{CallError, Timeouts, call};
 use crate::config::Config;
-use crate::config::cluster::{InitialCluster, Registry, ServiceRecords};
+use crate::config::cluster::{DiscoveryService, InitialCluster, ServiceRecords};
 use crate::config::urls::{self, Url};
 use crate::limits::client::{DISCOVERY_BACKOFF_DOUBLINGS, DISCOVERY_POLL_INTERVAL, RESOLVE_TIMEOUT};
 use crate::proto::etcdserverpb::{
@@ -98,7 +98,7 @@ fn srv_members(config: &Config, scheme: &str, targets: &[SrvRecord]) -> Result<V
 
 /// A client of the v3 discovery service.
 struct DiscoveryClient<'a> {
-    registry: &'a Registry,
+    registry: &'a DiscoveryService,
     security: Arc<Security>,
     /// Index of the endpoint to try first.
     endpoint: usize,
@@ -107,7 +107,7 @@ struct DiscoveryClient<'a> {
 }
 
 /// Registers this member under `id`, and waits until all initial members have registered.
-pub fn from_registry(config: &Config, registry: &Registry, id: u64) -> Result<InitialCluster, String> {
+pub fn from_registry(config: &Config, registry: &DiscoveryService, id: u64) -> Result<InitialCluster, String> {
     let mut client = DiscoveryClient {
         registry,
         security: Security::open(&registry.tls).map_err(|error| error.to_string())?,

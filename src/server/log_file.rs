@@ -1,8 +1,8 @@
 //! A log file with rotation like that of etcd's logger (lumberjack). A full file is renamed with a timestamp, for
 //! example from `ringd.log` to `ringd-2026-01-02T15-04-05.000.log`, and old files are compressed and removed.
 
-use crate::config::log::Rotation;
-use crate::http::date::Civil;
+use crate::config::log::LogRotation;
+use crate::http::date::UtcDateTime;
 use flate2::{Compression, write::GzEncoder};
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -15,12 +15,12 @@ pub struct LogFile {
     path: PathBuf,
     file: File,
     length: u64,
-    rotation: Option<Rotation>,
+    rotation: Option<LogRotation>,
 }
 
 impl LogFile {
     /// Opens the file for appending, creating it and its directory if needed.
-    pub fn open(path: &Path, rotation: Option<Rotation>) -> io::Result<LogFile> {
+    pub fn open(path: &Path, rotation: Option<LogRotation>) -> io::Result<LogFile> {
         if let Some(directory) = path.parent() {
             fs::create_dir_all(directory)?;
         }
@@ -48,7 +48,7 @@ impl LogFile {
         self.file.write_all(line)
     }
 
-    fn rotate(&mut self, rotation: Rotation) -> io::Result<()> {
+    fn rotate(&mut self, rotation: LogRotation) -> io::Result<()> {
         let backups = RotatedFiles::of(&self.path);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         fs::rename(&self.path, backups.path(now))?;
@@ -97,7 +97,7 @@ impl RotatedFiles {
     }
 
     /// Removes files beyond the count or age limit, and compresses the rest if configured.
-    fn clean_up(&self, rotation: Rotation, now: Duration) {
+    fn clean_up(&self, rotation: LogRotation, now: Duration) {
         // Two rotations in a row must not compress the same file at once.
         static CLEANUP: Mutex<()> = Mutex::new(());
         let _guard = CLEANUP.lock().unwrap_or_else(PoisonError::into_inner);
@@ -135,9 +135,9 @@ impl RotatedFiles {
 
 /// Formats a timestamp so that file names sort by age.
 fn stamp(since_1970: Duration) -> String {
-    let civil = Civil::from_unix(since_1970.as_secs());
-    let Civil { year, month, day, .. } = civil;
-    let Civil {
+    let civil = UtcDateTime::from_unix(since_1970.as_secs());
+    let UtcDateTime { year, month, day, .. } = civil;
+    let UtcDateTime {
         hour, minute, second, ..
     } = civil;
     let milliseconds = since_1970.subsec_millis();
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
     use std::io::Read;
 
-    const ROTATION: Rotation = Rotation {
+    const ROTATION: LogRotation = LogRotation {
         bytes_max: 10,
         age_max: None,
         backups_max: None,

@@ -2,7 +2,7 @@
 
 use super::log_file::LogFile;
 use super::systemd::Journal;
-use crate::config::log::{Log, LogOutput};
+use crate::config::log::{LogConfig, LogOutput};
 use std::io::{self, Write};
 use std::sync::{Mutex, PoisonError};
 use tracing::{Level, Metadata};
@@ -28,7 +28,7 @@ enum LogWriter {
 
 impl LogWriters {
     /// Opens the configured outputs.
-    pub fn open(log: &Log) -> Result<LogWriters, OutputError> {
+    pub fn open(log: &LogConfig) -> Result<LogWriters, OutputError> {
         let open = |output: &LogOutput| {
             let failed = |name: &dyn std::fmt::Display, source| OutputError {
                 name: name.to_string(),

@@ -13,7 +13,7 @@ use crate::limits::{
     BURST_BYTES, BURST_POLL_INTERVAL, LOG_REQUESTS_PER_TURN, PEER_LANE, PUBLISHED_LANE, REPLY_LANE, SHUTDOWN_LOG,
     SHUTDOWN_TRANSFER, SHUTDOWN_TRANSFER_POLL_INTERVAL,
 };
-use crate::log_core::boot::{self, Boot, BootError};
+use crate::log_core::boot::{self, BootError, BootOptions};
 use crate::log_core::core::{Fatal, LogCore};
 use crate::log_core::mailbox::messages::{Reply, Request};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
@@ -21,7 +21,7 @@ use crate::peers::messages::{FromPeers, ToPeers};
 use crate::reactor::activity::Activity;
 use crate::reactor::allocator::{self, BurstDetector};
 use crate::reactor::disk::DiskOptions;
-use crate::reactor::log::{LogReactor, Writer};
+use crate::reactor::log::{DiskBackend, LogReactor};
 use crate::reactor::mailbox::{Receiver, Reservation, SendError, Sender};
 use crate::reactor::{Doorbell, roles};
 use crate::state::members;
@@ -78,13 +78,13 @@ pub struct LogThread {
     /// The thread's name and CPUs.
     pub role: roles::Role,
     /// The disk backend.
-    pub writer: Writer,
+    pub writer: DiskBackend,
     /// Options of the disk backend.
     pub disk: DiskOptions,
     /// The CPUs that the thread and its helpers use during startup, when the other cores are idle or waiting for it.
     pub boot_cpus: roles::CpuSet,
     /// The log core's startup parameters.
-    pub boot: Boot,
+    pub boot: BootOptions,
     /// The thread's doorbell.
     pub bell: Doorbell,
     /// Shutdown signals.
@@ -148,7 +148,11 @@ pub type StartupResult = Result<LogCoreHandles, BootError>;
 
 impl LogThread {
     /// Runs the log core until it exits. Reports the result of startup on `started`, then waits for its `ports`.
-    pub fn run(mut self, started: &mpsc::Sender<StartupResult>, ports: &mpsc::Receiver<LogCorePorts>) -> Result<(), ServerError> {
+    pub fn run(
+        mut self,
+        started: &mpsc::Sender<StartupResult>,
+        ports: &mpsc::Receiver<LogCorePorts>,
+    ) -> Result<(), ServerError> {
         let (began, activity) = (Instant::now(), Activity::of_this_thread());
         let (mut reactor, mut core, mut store) = match self.start(began) {
             Ok(started) => started,

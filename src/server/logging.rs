@@ -4,10 +4,10 @@
 //! parts separated by tabs, with the fields as an object at the end. Times are in UTC. An event is always one line of
 //! printable characters, whatever text clients and peers supply.
 
-use super::log_outputs::{OutputError, LogWriters};
-use crate::config::log::{Log, LogLevel};
+use super::log_outputs::{LogWriters, OutputError};
+use crate::config::log::{LogConfig, LogLevel};
 use crate::config::{Config, ETCD_VERSION};
-use crate::http::date::Civil;
+use crate::http::date::UtcDateTime;
 use crate::reactor::roles::Roles;
 use crate::server::budget::Budget;
 use std::fmt::{self, Write};
@@ -20,7 +20,7 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 /// Installs the global logger. Call once.
-pub fn start(log: &Log) -> Result<(), OutputError> {
+pub fn start(log: &LogConfig) -> Result<(), OutputError> {
     let level = match log.level {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Info => LevelFilter::INFO,
@@ -160,7 +160,7 @@ fn short_path(file: Option<&str>) -> &str {
 
 /// RFC 3339 with a fixed six-digit fraction, so that lines sort by time.
 fn timestamp(since_1970: Duration) -> String {
-    let Civil {
+    let UtcDateTime {
         year,
         month,
         day,
@@ -168,7 +168,7 @@ fn timestamp(since_1970: Duration) -> String {
         minute,
         second,
         ..
-    } = Civil::from_unix(since_1970.as_secs());
+    } = UtcDateTime::from_unix(since_1970.as_secs());
     let fraction = since_1970.subsec_micros();
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{fraction:06}Z")
 }

@@ -25,15 +25,15 @@ use crate::config::cluster::has_log;
 use crate::config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver, WalWriter};
 use crate::consensus::replica::ReplicaOptions;
 use crate::limits::{BOOT_DECODERS_MAX, GRPC_OVERHEAD_BYTES, LOADER_READS, PIN_BYTES_MAX};
-use crate::log_core::boot::{Boot, BootError};
+use crate::log_core::boot::{BootError, BootOptions};
 use crate::log_core::core::{Fatal, Options};
 use crate::mvcc::readers::Readers;
 use crate::reactor::Doorbell;
 use crate::reactor::accept::Acceptor;
 use crate::reactor::disk::{DiskOptions, WriteMethod};
-use crate::reactor::log::Writer;
+use crate::reactor::log::DiskBackend;
 use crate::reactor::roles::{AvailableCpus, Roles, RolesError, assign};
-use crate::reactor::signals::{self, Termination};
+use crate::reactor::signals::{self, TerminationSignals};
 use crate::reactor::socket::BindError;
 use crate::reactor::start::{Driver, StartError, choose};
 use crate::state::lease::LessorConfig;
@@ -241,7 +241,7 @@ impl Server<'_> {
             role: self.roles.log.clone(),
             writer: match self.driver {
                 Driver::IoUring => writer(self.config.wal_writer),
-                Driver::Epoll => Writer::Threads,
+                Driver::Epoll => DiskBackend::Threads,
             },
             disk: DiskOptions {
                 no_fsync: self.config.unsafe_no_fsync,
@@ -359,12 +359,12 @@ fn system(what: &'static str) -> impl FnOnce(std::io::Error) -> ServerError {
 }
 
 /// Blocks the termination signals for `watch_signals`, and ignores SIGXFSZ.
-fn block_signals() -> Result<Termination, ServerError> {
+fn block_signals() -> Result<TerminationSignals, ServerError> {
     signals::ignore_file_size_signal().map_err(system("ignore SIGXFSZ"))?;
-    Termination::block().map_err(system("set up signal handling"))
+    TerminationSignals::block().map_err(system("set up signal handling"))
 }
 
-fn watch_signals(termination: Termination, events: mpsc::Sender<ServerEvent>) -> Result<(), ServerError> {
+fn watch_signals(termination: TerminationSignals, events: mpsc::Sender<ServerEvent>) -> Result<(), ServerError> {
     let waiting = move || {
         loop {
             let signal = termination.wait();
@@ -379,7 +379,7 @@ fn watch_signals(termination: Termination, events: mpsc::Sender<ServerEvent>) ->
     Ok(())
 }
 
-fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, bootstrap: Bootstrap) -> Boot {
+fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, bootstrap: Bootstrap) -> BootOptions {
     let election_ticks = config
         .election_timeout
         .as_millis()
@@ -399,7 +399,7 @@ fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, boot
     };
     let decoders = (roles.cores() - 1).min(BOOT_DECODERS_MAX);
     let min_ttl_s = (3 * config.election_timeout / 2).as_secs_f64().ceil() as i64;
-    Boot {
+    BootOptions {
         data_directory: config.data_directory.clone(),
         wal_directory: config.wal_directory.clone(),
         replica: ReplicaOptions {
@@ -468,12 +468,12 @@ fn requested_driver(choice: IoDriver) -> Option<Driver> {
 }
 
 /// Maps `--wal-writer` to a disk backend.
-fn writer(choice: WalWriter) -> Writer {
+fn writer(choice: WalWriter) -> DiskBackend {
     match choice {
-        WalWriter::Ring => Writer::Ring(WriteMethod::Dsync),
-        WalWriter::RingLinked => Writer::Ring(WriteMethod::LinkedSync),
-        WalWriter::RingHelper => Writer::Ring(WriteMethod::Thread),
-        WalWriter::Threads => Writer::Threads,
+        WalWriter::Ring => DiskBackend::Ring(WriteMethod::Dsync),
+        WalWriter::RingLinked => DiskBackend::Ring(WriteMethod::LinkedSync),
+        WalWriter::RingHelper => DiskBackend::Ring(WriteMethod::Thread),
+        WalWriter::Threads => DiskBackend::Threads,
     }
 }
 

@@ -51,7 +51,10 @@ pub struct SpanExporter(Option<JoinHandle<()>>);
 
 impl SpanExporter {
     /// Starts the thread if tracing is enabled, and returns one tracer per core.
-    pub fn start(tracing: Option<&DistributedTracing>, cores: &[Doorbell]) -> io::Result<(SpanExporter, IntoIter<Tracer>)> {
+    pub fn start(
+        tracing: Option<&DistributedTracing>,
+        cores: &[Doorbell],
+    ) -> io::Result<(SpanExporter, IntoIter<Tracer>)> {
         let Some(tracing) = tracing.cloned() else {
             return Ok((SpanExporter(None), Vec::new().into_iter()));
         };

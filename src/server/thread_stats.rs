@@ -1,12 +1,12 @@
 //! Collects the handles through which metrics observe a member's threads and mailboxes.
 
 use super::log_thread::LogCorePorts;
-use crate::reactor::accept::Target;
+use crate::reactor::accept::TargetCore;
 use crate::reactor::activity::{Activity, MailboxGauge, ThreadStats};
 use crate::reactor::serve::ServeCore;
 
 /// Collects the handles of all cores, of their mailboxes to the log core (`ports`) and from the acceptor (`targets`).
-pub fn collect(serving: &[ServeCore], log: &Activity, ports: &LogCorePorts, targets: &[Target]) -> ThreadStats {
+pub fn collect(serving: &[ServeCore], log: &Activity, ports: &LogCorePorts, targets: &[TargetCore]) -> ThreadStats {
     let serve: Vec<_> = serving.iter().map(ServeCore::activity).collect();
     let mut mailboxes = Vec::new();
     let mut add = |core: &str, name, gauge| {

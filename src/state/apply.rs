@@ -18,7 +18,7 @@ use crate::state::plan::{Planner, needed_by_put, needed_by_txn};
 use crate::state::quota;
 use crate::state::read::Records;
 use crate::state::run::txn::{CompareRecords, TxnRun};
-use crate::state::run::{Deletion, RunningEntry, PendingWork, WriteContext};
+use crate::state::run::{Deletion, PendingWork, RunningEntry, WriteContext};
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -106,7 +106,10 @@ impl State {
         match started {
             Ok(ApplyStart::Done(response)) => self.done(Ok(response)),
             Ok(ApplyStart::Work(work)) => self.run_slice(
-                Box::new(RunningEntry::new(work, WriteContext::new(self.revision, entry.wants_response))),
+                Box::new(RunningEntry::new(
+                    work,
+                    WriteContext::new(self.revision, entry.wants_response),
+                )),
                 budget,
             ),
             Err(error) => self.done(Err(error)),
@@ -231,7 +234,11 @@ impl State {
             fetched,
         };
         let inherited = self.planner(&records, &RangeCompares::default(), |planner| planner.check_put(put))?;
-        Ok(ApplyStart::Done(self.run_one_put(put, inherited.as_ref(), wants_response)))
+        Ok(ApplyStart::Done(self.run_one_put(
+            put,
+            inherited.as_ref(),
+            wants_response,
+        )))
     }
 
     fn begin_delete(&self, delete: &DeleteRangeRequest) -> ApplyStart {
@@ -262,7 +269,10 @@ impl State {
             window,
             fetched: records,
         };
-        Ok(ApplyStart::Work(PendingWork::Txn(TxnRun::compare(txn.clone(), records))))
+        Ok(ApplyStart::Work(PendingWork::Txn(TxnRun::compare(
+            txn.clone(),
+            records,
+        ))))
     }
 
     pub(crate) fn planner<R: Records, T>(

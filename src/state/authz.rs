@@ -56,7 +56,11 @@ fn check_delete(principal: Principal<'_>, delete: &DeleteRangeRequest) -> AuthzR
 }
 
 /// Checks both branches and all nested transactions. `depth` has bounded the nesting, and with it the recursion.
-fn check_txn(principal: Principal<'_>, txn: &TxnRequest, check_put: &dyn Fn(&PutRequest) -> AuthzResult) -> AuthzResult {
+fn check_txn(
+    principal: Principal<'_>,
+    txn: &TxnRequest,
+    check_put: &dyn Fn(&PutRequest) -> AuthzResult,
+) -> AuthzResult {
     for compare in &txn.compare {
         principal.may_read(&compare.key, &compare.range_end)?;
     }

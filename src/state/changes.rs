@@ -4,7 +4,7 @@
 //! etcd keeps in its `cluster` and `meta` buckets, under the same keys. The revision, applied index and term are in the
 //! page store's own commit fields.
 
-use crate::auth::{Accounts, Change};
+use crate::auth::{AccountChange, Accounts};
 use crate::io::corruption::REMEDY;
 use crate::limits::RESTORE_REVISION_MAX;
 use crate::mvcc::index::{self, IndexWriter, NEWEST, RestoreBatch, Tree};
@@ -86,10 +86,10 @@ impl State {
         }
         for change in self.accounts.take_changes() {
             let (tree, key, value) = match change {
-                Change::User(name, value) => (TreeId::Users, name.into_bytes(), value),
-                Change::Role(name, value) => (TreeId::Roles, name.into_bytes(), value),
-                Change::Enabled(enabled) => (TreeId::Meta, AUTH_ENABLED.to_vec(), Some(vec![u8::from(enabled)])),
-                Change::Revision(revision) => {
+                AccountChange::User(name, value) => (TreeId::Users, name.into_bytes(), value),
+                AccountChange::Role(name, value) => (TreeId::Roles, name.into_bytes(), value),
+                AccountChange::Enabled(enabled) => (TreeId::Meta, AUTH_ENABLED.to_vec(), Some(vec![u8::from(enabled)])),
+                AccountChange::Revision(revision) => {
                     let value = revision.to_be_bytes().to_vec();
                     (TreeId::Meta, AUTH_REVISION.to_vec(), Some(value))
                 }
@@ -138,7 +138,7 @@ pub enum RestoreError {
 
 /// Rebuilds a [`State`] from the page store. Takes the key-value pairs of the trees in any order, then the records in
 /// revision order.
-pub struct Restore {
+pub struct StateRestorer {
     root: Root,
     keys: Tree,
     /// Whether any record has a lease.
@@ -153,10 +153,10 @@ pub struct Restore {
     removed: Vec<(Revision, bool)>,
 }
 
-impl Restore {
+impl StateRestorer {
     /// Starts a restore of `root`.
-    pub fn new(config: LessorConfig, root: &Root) -> Restore {
-        Restore {
+    pub fn new(config: LessorConfig, root: &Root) -> StateRestorer {
+        StateRestorer {
             root: root.clone(),
             keys: Tree::new(),
             has_leases: false,

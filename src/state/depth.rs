@@ -12,7 +12,7 @@
 
 use crate::limits::{MAX_GROUP_LEVELS, MAX_MESSAGE_LEVELS, MAX_TXN_LEVELS};
 use crate::proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
-use crate::proto::plain::{self, Plain};
+use crate::proto::plain::{self, PlainMessage};
 use crate::proto::schema::{Field, HasSchema, Schema};
 use crate::proto::wire::take_varint;
 use crate::state::error::StateError;
@@ -30,7 +30,7 @@ pub fn decode<M: Message + Default + HasSchema>(bytes: Bytes) -> Result<M, State
 
 /// Like [`decode`], but tries the `proto::plain` fast path first.
 #[inline]
-pub fn decode_hot<M: Message + HasSchema + Plain>(bytes: &Bytes) -> Result<M, StateError> {
+pub fn decode_hot<M: Message + HasSchema + PlainMessage>(bytes: &Bytes) -> Result<M, StateError> {
     plain::decode(bytes).map_or_else(|| decode(bytes.clone()), Ok)
 }
 
@@ -283,7 +283,11 @@ impl WireReader<'_> {
             }));
         }
         self.at = end;
-        Ok(if is_mistyped { WireItem::Mistyped } else { WireItem::Value })
+        Ok(if is_mistyped {
+            WireItem::Mistyped
+        } else {
+            WireItem::Value
+        })
     }
 
     /// Reads a key: field number and wire type.

@@ -39,7 +39,7 @@ pub mod validate;
 pub mod version;
 
 pub use apply::{Entry, Progress};
-pub use changes::{Changes, Restore, RestoreError, TreeUpdate};
+pub use changes::{Changes, RestoreError, StateRestorer, TreeUpdate};
 pub use compaction::CompactionProgress;
 pub use error::StateError;
 
@@ -76,7 +76,7 @@ pub struct State {
 impl State {
     /// The state of a new, empty store.
     pub fn new(config: LessorConfig) -> State {
-        Restore::new(config, &Root::empty(Default::default())).finish()
+        StateRestorer::new(config, &Root::empty(Default::default())).finish()
     }
 
     /// The readers' handle to the index.

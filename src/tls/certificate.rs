@@ -55,7 +55,9 @@ impl Certificate {
     pub fn parse(der: &CertificateDer<'_>) -> Result<Certificate, MalformedCertificate> {
         let malformed = |problem: &str| MalformedCertificate(problem.to_string());
         let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
-        let (rest, parsed) = parser.parse(der).map_err(|error| MalformedCertificate(error.to_string()))?;
+        let (rest, parsed) = parser
+            .parse(der)
+            .map_err(|error| MalformedCertificate(error.to_string()))?;
         if !rest.is_empty() {
             return Err(malformed("trailing data"));
         }

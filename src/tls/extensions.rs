@@ -93,7 +93,10 @@ impl Extensions {
             37 => {
                 let listed = value.read(SEQUENCE)?.all(Der::oid)?;
                 let is_limited = !listed.is_empty() && !listed.contains(&ANY_USAGE);
-                let all = [(CertificateRole::Client, CLIENT_AUTH), (CertificateRole::Server, SERVER_AUTH)];
+                let all = [
+                    (CertificateRole::Client, CLIENT_AUTH),
+                    (CertificateRole::Server, SERVER_AUTH),
+                ];
                 let missing = all.into_iter().filter(|(_, oid)| is_limited && !listed.contains(oid));
                 self.forbidden_usages = missing.map(|(usage, _)| usage).collect();
             }

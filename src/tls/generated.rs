@@ -2,7 +2,7 @@
 
 use super::certificate::Certificate;
 use super::files::{File, TlsError};
-use crate::config::security::{Generated, KeyPair, NamedFile};
+use crate::config::security::{KeyPair, NamedFile, SelfSignedCertificate};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose,
     PKCS_ECDSA_P521_SHA512, SanType,
@@ -17,7 +17,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Returns the certificate and key files, generating them if one is missing or the certificate is not currently valid.
-pub(super) fn pair(generated: &Generated) -> Result<KeyPair, TlsError> {
+pub(super) fn pair(generated: &SelfSignedCertificate) -> Result<KeyPair, TlsError> {
     let named = |name: &str| NamedFile {
         flag: "auto-tls",
         path: generated.directory.join(name),
@@ -47,7 +47,7 @@ fn has_valid_certificate(named: &NamedFile) -> bool {
     certificate.is_some_and(|certificate| certificate.valid.contains(&(now as i64)))
 }
 
-fn generate(generated: &Generated, pair: &KeyPair) -> io::Result<()> {
+fn generate(generated: &SelfSignedCertificate, pair: &KeyPair) -> io::Result<()> {
     let key = rcgen::KeyPair::generate_for(&PKCS_ECDSA_P521_SHA512).map_err(io::Error::other)?;
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name = DistinguishedName::new();

@@ -1,13 +1,13 @@
 //! The enabled TLS versions and cipher suites.
 
-use crate::config::security::{Protocol, TlsVersion};
+use crate::config::security::{TlsProtocolSettings, TlsVersion};
 use rustls::SupportedProtocolVersion;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::version::{TLS12, TLS13};
 use std::sync::Arc;
 
 /// The crypto provider, restricted to the configured cipher suites. As in etcd, TLS 1.3 suites are not configurable.
-pub(super) fn provider(protocol: &Protocol) -> Arc<CryptoProvider> {
+pub(super) fn provider(protocol: &TlsProtocolSettings) -> Arc<CryptoProvider> {
     let mut provider = aws_lc_rs::default_provider();
     // Prefer AES-128, as Go does: it is cheaper, and secure enough.
     provider
@@ -23,7 +23,7 @@ pub(super) fn provider(protocol: &Protocol) -> Arc<CryptoProvider> {
 }
 
 /// The TLS versions within the configured range.
-pub(super) fn versions(protocol: &Protocol) -> Vec<&'static SupportedProtocolVersion> {
+pub(super) fn versions(protocol: &TlsProtocolSettings) -> Vec<&'static SupportedProtocolVersion> {
     let known = [(TlsVersion::V1_2, &TLS12), (TlsVersion::V1_3, &TLS13)];
     let enabled = known
         .into_iter()

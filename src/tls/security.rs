@@ -173,7 +173,12 @@ impl Security {
         Ok(config)
     }
 
-    fn verifier(&self, state: &TlsMaterial, authorities: Option<Arc<TrustedCas>>, revocations: Arc<Revocations>) -> Verifier {
+    fn verifier(
+        &self,
+        state: &TlsMaterial,
+        authorities: Option<Arc<TrustedCas>>,
+        revocations: Arc<Revocations>,
+    ) -> Verifier {
         let allowed = match authorities {
             Some(_) => self.settings.allowed.clone(),
             None => AllowedNames::All,

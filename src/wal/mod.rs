@@ -24,11 +24,11 @@ mod writer;
 pub use error::Error;
 pub use readback::ReadBack;
 pub use record::{ConfState, Entry, HardState, Metadata, ProtobufError, Snapshot};
-pub use recovery::repair::Repair;
-pub use recovery::{Recovered, create, exists, recover, recover_all};
+pub use recovery::repair::TailRepair;
+pub use recovery::{RecoveredWal, create, exists, recover, recover_all};
 pub use segment::SegmentName;
 pub use tracker::{Tracker, TrackerError};
-pub use writer::{Persisted, Ticket, Writer};
+pub use writer::{PersistedBatch, Ticket, Writer};
 
 use crate::limits;
 use std::ops::Range;

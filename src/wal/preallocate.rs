@@ -267,7 +267,9 @@ impl Preallocator {
         self.no_space = true;
         self.chunk = None;
         self.step = match self.step {
-            PreallocationStep::Allocate(file) | PreallocationStep::Zero(file) | PreallocationStep::Sync(file) => PreallocationStep::Close(file),
+            PreallocationStep::Allocate(file) | PreallocationStep::Zero(file) | PreallocationStep::Sync(file) => {
+                PreallocationStep::Close(file)
+            }
             _ => PreallocationStep::Wait(self.now + WAL_SPACE_RETRY),
         };
     }

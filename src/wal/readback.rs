@@ -157,7 +157,9 @@ impl ReadBack {
             }
             (ReadBackStep::Read(file, _), Err(error)) => (ReadBackStep::Close(file), Some(error.into())),
             (ReadBackStep::Close(_), Ok(_)) => (ReadBackStep::Done, None),
-            (ReadBackStep::Open | ReadBackStep::Close(_) | ReadBackStep::Done, Err(error)) => (ReadBackStep::Done, Some(error.into())),
+            (ReadBackStep::Open | ReadBackStep::Close(_) | ReadBackStep::Done, Err(error)) => {
+                (ReadBackStep::Done, Some(error.into()))
+            }
             (step, Ok(outcome)) => unreachable!("WAL read-back: {step:?} completed with {outcome:?}"),
         };
         self.step = step;

@@ -472,15 +472,24 @@ mod tests {
     #[test]
     fn malformed_messages_report_the_reason() {
         assert_eq!(HardState::decode(&[0x08]), Err(ProtobufError("unterminated varint")));
-        assert_eq!(HardState::decode(&[0x08, 0x80]), Err(ProtobufError("unterminated varint")));
+        assert_eq!(
+            HardState::decode(&[0x08, 0x80]),
+            Err(ProtobufError("unterminated varint"))
+        );
         assert_eq!(
             Entry::decode(&[0x22, 5, 1]),
             Err(ProtobufError("field extends past the end of the message"))
         );
         assert_eq!(Entry::decode(&[0x0b]), Err(ProtobufError("invalid wire type")));
-        assert_eq!(Entry::decode(&[0x00, 0x00]), Err(ProtobufError("invalid field number 0")));
+        assert_eq!(
+            Entry::decode(&[0x00, 0x00]),
+            Err(ProtobufError("invalid field number 0"))
+        );
         let too_long = [0x08, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02];
-        assert_eq!(HardState::decode(&too_long), Err(ProtobufError("varint exceeds 64 bits")));
+        assert_eq!(
+            HardState::decode(&too_long),
+            Err(ProtobufError("varint exceeds 64 bits"))
+        );
         assert!(ConfState::decode(&[0x0d, 1, 2, 3, 4]).is_err());
     }
 

@@ -19,11 +19,11 @@ use crate::io::disk::{Disk, FileId, OpenMode, Operation};
 use crate::limits::WAL_PIECE_BYTES;
 use bytes::Bytes;
 use reader::Segment;
-use repair::{Repair, rewrite_tail, torn_tail};
+use repair::{TailRepair, rewrite_tail, torn_tail};
 use std::path::{Path, PathBuf};
 
 /// The contents of a recovered WAL.
-pub struct Recovered {
+pub struct RecoveredWal {
     /// The member and cluster that the WAL belongs to.
     pub metadata: Metadata,
     /// raft's hard state.
@@ -40,12 +40,12 @@ pub struct Recovered {
     /// The most memory that recovery held, in bytes.
     pub peak_bytes: usize,
     /// The torn tail that was truncated, if any.
-    pub repair: Option<Repair>,
+    pub repair: Option<TailRepair>,
     /// The writer that continues the WAL.
     pub writer: Writer,
 }
 
-impl Recovered {
+impl RecoveredWal {
     /// The index and term of the first entry at or after `index`, if it is incompatible with entry `index` having
     /// `term`. In that case this is another member's WAL.
     pub fn contradiction(&self, index: u64, term: u64) -> Option<(u64, u64)> {
@@ -202,7 +202,7 @@ pub fn recover<D: Disk + ?Sized>(
     options: Options,
     after: u64,
     margin: u64,
-) -> Result<Recovered, Error> {
+) -> Result<RecoveredWal, Error> {
     if !exists(disk, directory)? {
         return Err(Error::Missing {
             directory: directory.to_path_buf(),
@@ -246,7 +246,7 @@ pub fn recover<D: Disk + ?Sized>(
     let last_index = log.last_index;
     let mut writer = Writer::new(options, directory, metadata, log.hard_state, names, active, last_index);
     writer.set_positions(log.positions);
-    Ok(Recovered {
+    Ok(RecoveredWal {
         metadata,
         hard_state: log.hard_state,
         snapshots: log.snapshots,
@@ -260,7 +260,7 @@ pub fn recover<D: Disk + ?Sized>(
 }
 
 /// Like `recover`, but from the first segment on, for tools that inspect the whole WAL.
-pub fn recover_all<D: Disk + ?Sized>(disk: &mut D, directory: &Path, options: Options) -> Result<Recovered, Error> {
+pub fn recover_all<D: Disk + ?Sized>(disk: &mut D, directory: &Path, options: Options) -> Result<RecoveredWal, Error> {
     let names = synced_names(disk, directory, &options)?;
     let first = names.get(first_contiguous(&names)).copied().unwrap_or_default();
     recover(disk, directory, options, first.first_index.saturating_sub(1), 0)

@@ -33,7 +33,7 @@ pub struct Ticket(pub u64);
 
 /// Describes a batch that has become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Persisted {
+pub struct PersistedBatch {
     /// Every append with this ticket or a lower one is durable.
     pub through: Ticket,
     /// The highest index of the durable log.
@@ -57,7 +57,7 @@ enum InFlight {
     Batch {
         /// The segment as it is once the batch is durable: offset, tail, checksum.
         end: (u64, Vec<u8>, u32),
-        persisted: Persisted,
+        persisted: PersistedBatch,
     },
     Rotation {
         step: RotationStep,
@@ -215,7 +215,11 @@ impl Writer {
     }
 
     /// Handles the completion of one of the writer's operations.
-    pub fn completed(&mut self, token: u64, result: Result<Outcome, DiskError>) -> Result<Option<Persisted>, Error> {
+    pub fn completed(
+        &mut self,
+        token: u64,
+        result: Result<Outcome, DiskError>,
+    ) -> Result<Option<PersistedBatch>, Error> {
         let outcome = match token - self.options.tokens.start {
             0 => self.log_completed(result),
             1 => self.preallocator.completed(result).map(|()| None),
@@ -446,7 +450,7 @@ impl Writer {
         self.preallocator.count_batch(written as u64, entries as u64);
         self.current = InFlight::Batch {
             end: (active.offset + written as u64, tail, crc),
-            persisted: Persisted {
+            persisted: PersistedBatch {
                 through,
                 last_index: self.written_index,
                 entries,
@@ -525,7 +529,7 @@ impl Writer {
         disk.submit(self.options.tokens.start, operation);
     }
 
-    fn log_completed(&mut self, result: Result<Outcome, DiskError>) -> Result<Option<Persisted>, Error> {
+    fn log_completed(&mut self, result: Result<Outcome, DiskError>) -> Result<Option<PersistedBatch>, Error> {
         match std::mem::replace(&mut self.current, InFlight::Failed) {
             InFlight::Batch { end, persisted } => {
                 if let Outcome::Written { buffer } = result? {

@@ -5,9 +5,9 @@ use crate::commit::GroupCommit;
 use crate::job::{self, Job, REQUEST_BYTES};
 use ringd::io::buffer::AlignedBuffer;
 use ringd::io::disk::{Disk, OpenMode, Operation};
-use ringd::reactor::accept::{AcceptedReceiver, Acceptor, Placement, Target};
+use ringd::reactor::accept::{AcceptedReceiver, Acceptor, Placement, TargetCore};
 use ringd::reactor::disk::DiskOptions;
-use ringd::reactor::log::{LogReactor, Writer};
+use ringd::reactor::log::{LogReactor, DiskBackend};
 use ringd::reactor::mailbox::{Receiver, Sender, mailbox};
 use ringd::reactor::serve::{BellWaiter, CoreOptions, ServeCore, Stream, spawn};
 use ringd::reactor::socket::{ListenAddress, ListenOptions};
@@ -50,7 +50,7 @@ pub fn serve(job: &Job) -> Result<(), Box<dyn Error>> {
             accept(accepted, BellWaiter::new(&bell), commits).await;
         }
     })?;
-    let (target, accepted) = Target::new(core.clock(), &accepted_bell, &acceptor_bell);
+    let (target, accepted) = TargetCore::new(core.clock(), &accepted_bell, &acceptor_bell);
     give_connections.send((accepted, accepted_bell))?;
     let listener = ListenSocket::bind(&ListenAddress::Tcp(job.listen), ListenOptions::default())?;
     let address = listener.local_address();
@@ -112,7 +112,7 @@ fn run_log(
     mut write_receiver: Receiver<WriteRequest, 1>,
     mut done: Sender<(), 1>,
 ) -> Result<(), Box<dyn Error>> {
-    let mut reactor = LogReactor::new(Writer::default(), DiskOptions::default(), bell)?;
+    let mut reactor = LogReactor::new(DiskBackend::default(), DiskOptions::default(), bell)?;
     let (file, _) = reactor.disk().open(path, OpenMode::Existing)?;
     let mut completions = Vec::new();
     loop {

@@ -9,7 +9,7 @@ use ringd::io::buffer::AlignedBuffer;
 use ringd::io::disk::{Disk, FileId, OpenMode, Operation, Outcome};
 use ringd::reactor::Doorbell;
 use ringd::reactor::disk::{DiskOptions, WriteMethod};
-use ringd::reactor::log::{LogReactor, Writer};
+use ringd::reactor::log::{DiskBackend, LogReactor};
 use ringd::reactor::roles::CpuSet;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -23,7 +23,7 @@ const FILE_BYTES: usize = 16 << 20;
 #[derive(Clone, Copy)]
 enum WritePath {
     ThisThread,
-    Reactor(Writer),
+    Reactor(DiskBackend),
     Socket,
 }
 
@@ -55,18 +55,18 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     let mut methods = [
         method("pwritev2(RWF_DSYNC), calling thread", WritePath::ThisThread),
-        method("threads: pwritev2(RWF_DSYNC)", WritePath::Reactor(Writer::Threads)),
+        method("threads: pwritev2(RWF_DSYNC)", WritePath::Reactor(DiskBackend::Threads)),
         method(
             "ring: write RWF_DSYNC",
-            WritePath::Reactor(Writer::Ring(WriteMethod::Dsync)),
+            WritePath::Reactor(DiskBackend::Ring(WriteMethod::Dsync)),
         ),
         method(
             "ring: write, linked fdatasync",
-            WritePath::Reactor(Writer::Ring(WriteMethod::LinkedSync)),
+            WritePath::Reactor(DiskBackend::Ring(WriteMethod::LinkedSync)),
         ),
         method(
             "ring, durable writes on a thread",
-            WritePath::Reactor(Writer::Ring(WriteMethod::Thread)),
+            WritePath::Reactor(DiskBackend::Ring(WriteMethod::Thread)),
         ),
         method("calling thread, requested over a socket", WritePath::Socket),
     ];
@@ -115,7 +115,7 @@ fn cpu_time() -> Duration {
 }
 
 fn through_reactor(
-    writer: Writer,
+    writer: DiskBackend,
     path: &std::path::Path,
     writes: usize,
     bytes: usize,
@@ -172,7 +172,7 @@ fn blocking_writer(
     bytes: usize,
 ) -> Result<impl FnMut(usize) -> io::Result<()>, Box<dyn std::error::Error>> {
     let bell = Doorbell::new("bench")?;
-    let mut reactor = LogReactor::new(Writer::Threads, DiskOptions::default(), &bell)?;
+    let mut reactor = LogReactor::new(DiskBackend::Threads, DiskOptions::default(), &bell)?;
     let (file, _) = reactor.disk().open(path, OpenMode::CreateNew)?;
     prepare(reactor.disk(), file)?;
     let mut options = std::fs::OpenOptions::new();

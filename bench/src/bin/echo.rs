@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ringd::grpc::{Config, Request, Status};
 use ringd::net::{Call, ClientInfo, Connections, Handler, Net, Options};
 use ringd::reactor::Doorbell;
-use ringd::reactor::accept::{Acceptor, Placement, Target};
+use ringd::reactor::accept::{Acceptor, Placement, TargetCore};
 use ringd::reactor::roles::CpuSet;
 use ringd::reactor::serve::{BellWaiter, CoreOptions, ServeCore, run_blocking};
 use ringd::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
@@ -91,7 +91,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             core.accept_all(accepted, waiter).await;
         }
     })?;
-    let (target, receiver) = Target::new(core.clock(), &bell, &accept_bell);
+    let (target, receiver) = TargetCore::new(core.clock(), &bell, &accept_bell);
     pass.send(receiver)?;
     let _acceptor = Acceptor::start(vec![(listener, Placement::LeastLoaded)], vec![target], &accept_bell)?;
     let (mut requests, mut sends, mut cpu) = (0, 0, Duration::ZERO);

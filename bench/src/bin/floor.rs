@@ -182,7 +182,12 @@ fn commit(
 }
 
 /// Acknowledges durable batches and sends their events.
-fn publish(options: &Options, sockets: &[TcpStream], durable: Receiver<WriteBatch>, free: Sender<WriteBatch>) -> io::Result<()> {
+fn publish(
+    options: &Options,
+    sockets: &[TcpStream],
+    durable: Receiver<WriteBatch>,
+    free: Sender<WriteBatch>,
+) -> io::Result<()> {
     let (writers, watchers) = sockets.split_at(WRITERS);
     let acks = [0; IN_FLIGHT * ACK_BYTES];
     for mut batch in durable {

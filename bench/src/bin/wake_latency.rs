@@ -5,7 +5,7 @@
 
 use ringd::reactor::Doorbell;
 use ringd::reactor::disk::DiskOptions;
-use ringd::reactor::log::{LogReactor, Writer};
+use ringd::reactor::log::{DiskBackend, LogReactor};
 use ringd::reactor::mailbox::mailbox;
 use ringd::reactor::roles::CpuSet;
 use ringd::reactor::serve::{BellWaiter, CoreOptions, ServeCore};
@@ -22,7 +22,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (mut replies, mut at_serve) = mailbox::<u64, 2>([1024, 1024], &serve_bell, &log_bell);
     let log = std::thread::spawn(move || {
         log_cpu.pin_this_thread();
-        let Ok(mut reactor) = LogReactor::new(Writer::default(), DiskOptions::default(), &log_bell) else {
+        let Ok(mut reactor) = LogReactor::new(DiskBackend::default(), DiskOptions::default(), &log_bell) else {
             return;
         };
         while !at_log.is_closed() {

@@ -7,7 +7,9 @@
 use super::fields::HeaderEncoder;
 use super::reply::Reply;
 use super::template::{Call, ResponseCheck, Template};
-use crate::wire::{INITIAL_WINDOW, LAST_STREAM, PREFIX_LENGTH, TABLE_BYTES, Http2Connection, message_length, write_prefix};
+use crate::wire::{
+    Http2Connection, INITIAL_WINDOW, LAST_STREAM, PREFIX_LENGTH, TABLE_BYTES, message_length, write_prefix,
+};
 use ringd::http::ErrorCode;
 use ringd::http::frame::{FrameHeader, HEADER_LENGTH, flag, kind, setting};
 use std::io::{self, ErrorKind};

@@ -1,7 +1,7 @@
 //! A group of connections that share a workload, a schedule and counters. The measured load is one group, and each
 //! background load is another.
 
-use super::connection::{Connection, CallResult};
+use super::connection::{CallResult, Connection};
 use super::ready::Poller;
 use super::series;
 use super::template::{Call, Template};

@@ -19,7 +19,7 @@ mod watchers;
 pub mod workload;
 
 use connection::Connection;
-use group::{Counters, ConnectionGroup, GroupSpec};
+use group::{ConnectionGroup, Counters, GroupSpec};
 use hdrhistogram::Histogram;
 use process::cpu_time;
 use ready::Poller;

@@ -1,10 +1,10 @@
 //! gRPC connections for requests of varying size, with responses read by [`Scanner`].
 
-use super::scan::{RpcMethod, Response, Scanner};
+use super::scan::{Response, RpcMethod, Scanner};
 use crate::load::connection::TOO_MANY;
 use crate::load::fields::HeaderEncoder;
 use crate::load::ready::Poller;
-use crate::wire::{INITIAL_WINDOW, PREFIX_LENGTH, TABLE_BYTES, Http2Connection};
+use crate::wire::{Http2Connection, INITIAL_WINDOW, PREFIX_LENGTH, TABLE_BYTES};
 use ringd::http::ErrorCode;
 use ringd::http::frame::{FrameHeader, flag, kind, setting};
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@ use super::client::Pool;
 use super::generator::{Generator, MEAN_BYTES, PODS_PREFIX};
 use super::options::Options;
 use super::requests;
-use super::scan::{RpcMethod, Response, key_hash};
+use super::scan::{Response, RpcMethod, key_hash};
 use super::usage::UsageSample;
 use crate::load::series::histogram;
 use crate::noise::SeededRng;

@@ -3,12 +3,12 @@
 //! At a fixed rate latency counts from the moment a request was due, so a stalled server is charged for every request
 //! that had to wait. Requests that were due in the measured window are all sent and awaited.
 
-use super::audit::{EventAudit, AcknowledgedWrite};
+use super::audit::{AcknowledgedWrite, EventAudit};
 use super::client::{Client, Pool, TIMEOUT};
 use super::generator::Generator;
 use super::options::Options;
 use super::requests;
-use super::scan::{Event, RpcMethod, Response, Row, key_hash};
+use super::scan::{Event, Response, Row, RpcMethod, key_hash};
 use super::usage::{UsageSample, percentiles};
 use crate::load::series::histogram;
 use crate::noise::SeededRng;
@@ -264,7 +264,12 @@ impl<'a> UpdateRun<'a> {
         let mut pool = Pool::connect(&options.endpoints, heartbeats + 2)?;
         let nodes = (options.heartbeat_rate * HEARTBEAT_PERIOD_SECONDS).ceil() as usize;
         let mut writers = [
-            ObjectWriter::new(ObjectKind::Pod, options.keys as usize, 0..options.connections, options.rate)?,
+            ObjectWriter::new(
+                ObjectKind::Pod,
+                options.keys as usize,
+                0..options.connections,
+                options.rate,
+            )?,
             ObjectWriter::new(
                 ObjectKind::Lease,
                 nodes,
@@ -358,7 +363,9 @@ impl<'a> UpdateRun<'a> {
         let is_due = interval > 0.0 && (now - last).as_secs_f64() >= interval && now < self.progress.measured.end;
         if is_due && let Some(client) = self.pool.clients.last_mut().filter(|client| client.in_flight() == 0) {
             if revision > self.compacted {
-                client.call(RpcMethod::Compact, Call::Compact, |out| requests::compact(out, revision));
+                client.call(RpcMethod::Compact, Call::Compact, |out| {
+                    requests::compact(out, revision)
+                });
                 self.compacted = revision;
             }
             self.compaction_tick = (now, self.progress.newest);

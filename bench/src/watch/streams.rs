@@ -4,7 +4,7 @@
 
 use super::event::{self, Event, WatchResponseFields};
 use crate::load::fields::HeaderEncoder;
-use crate::wire::{PREFIX_LENGTH, Http2Connection, message_length, write_prefix};
+use crate::wire::{Http2Connection, PREFIX_LENGTH, message_length, write_prefix};
 use prost::Message;
 use ringd::http::frame::{FrameHeader, flag, kind};
 use ringd::proto::etcdserverpb::WatchCreateRequest;

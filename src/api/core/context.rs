@@ -15,15 +15,15 @@ use super::store::Store;
 use super::submit::{propose, query, read_index};
 use crate::api::error;
 use crate::api::method::Method;
-use crate::api::read::memory::{MemoryGrant, GrowResult, ReadMemory};
+use crate::api::read::memory::{GrowResult, MemoryGrant, ReadMemory};
 use crate::api::read::records::{PageReader, RecordError, Records};
 use crate::auth::Permissions;
 use crate::grpc::Status;
 use crate::limits::{
     API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, COMPACTION_READER_GRACE, FETCHED_RECORD_BYTES, PIN_AGE_MAX,
 };
-use crate::log_core::mailbox::messages::{Dropped, Request};
-use crate::log_core::mailbox::rpc::{self, Applied, Rpc};
+use crate::log_core::mailbox::messages::{DropReason, Request};
+use crate::log_core::mailbox::rpc::{self, AppliedProposal, Rpc};
 use crate::mvcc::index::Index;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
@@ -220,7 +220,7 @@ impl ApiCore {
         }
         let mut grant = self.settings.read_memory.grant();
         if grant.grow(bytes.len()) != GrowResult::Granted {
-            return Err(error::dropped(Dropped::TooManyRequests));
+            return Err(error::dropped(DropReason::TooManyRequests));
         }
         let bytes = Bytes::copy_from_slice(bytes);
         self.spawn_task(caller, Priority::Background, None, |task| async move {
@@ -324,7 +324,7 @@ impl Context {
             payload,
             quota_bytes,
         };
-        let Applied {
+        let AppliedProposal {
             outcome,
             view,
             apply_time,
@@ -391,7 +391,7 @@ impl Context {
                 GrowResult::Granted => return Ok(()),
                 GrowResult::TooLarge => return Err(TaskExit::Failed(error::exceeds_read_memory(self.memory.max()))),
                 GrowResult::Busy if Instant::now() >= deadline || self.is_overdue() => {
-                    return Err(TaskExit::Failed(error::dropped(Dropped::TooManyRequests)));
+                    return Err(TaskExit::Failed(error::dropped(DropReason::TooManyRequests)));
                 }
                 GrowResult::Busy => serve::sleep(API_MEMORY_POLL).await,
             }

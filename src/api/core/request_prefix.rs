@@ -97,7 +97,10 @@ static DELETE_RANGE: [(u32, FieldFormat); 3] = [
     (3, FieldFormat::Number("prev_kv")),
 ];
 static COMPARE: [(u32, FieldFormat); 9] = [
-    (1, FieldFormat::Enum("result", &["EQUAL", "GREATER", "LESS", "NOT_EQUAL"])),
+    (
+        1,
+        FieldFormat::Enum("result", &["EQUAL", "GREATER", "LESS", "NOT_EQUAL"]),
+    ),
     (
         2,
         FieldFormat::Enum("target", &["VERSION", "CREATE", "MOD", "VALUE", "LEASE"]),

@@ -8,8 +8,8 @@ use super::waiter::{Oneshot, PendingRead, Waiter, WriteRequest};
 use crate::api::error;
 use crate::grpc::Status;
 use crate::limits::overload::THROTTLE_POLL;
-use crate::log_core::mailbox::messages::{Dropped, Reply, Request};
-use crate::log_core::mailbox::rpc::{self, Applied, Propose, Rpc};
+use crate::log_core::mailbox::messages::{DropReason, Reply, Request};
+use crate::log_core::mailbox::rpc::{self, AppliedProposal, Propose, Rpc};
 use crate::net::{Connections, Net};
 use crate::reactor::serve;
 
@@ -19,7 +19,7 @@ pub async fn query<Q: Rpc>(connections: &Connections<ApiCore>, question: Q) -> R
 }
 
 /// Proposes an entry and waits until it is applied.
-pub(super) async fn propose(connections: &Connections<ApiCore>, proposal: Propose) -> Result<Applied, Status> {
+pub(super) async fn propose(connections: &Connections<ApiCore>, proposal: Propose) -> Result<AppliedProposal, Status> {
     round_trip(connections, proposal, true).await
 }
 
@@ -56,7 +56,7 @@ impl ApiCore {
     fn send_sized(&mut self, net: &mut Net, waiter: Waiter, bytes: usize, request: impl FnOnce(u64) -> Request) {
         match self.log.has_capacity(bytes) {
             true => self.log.send(net.now(), waiter, bytes, request),
-            false => self.fail_waiter(net, waiter, &error::dropped(Dropped::TooManyRequests)),
+            false => self.fail_waiter(net, waiter, &error::dropped(DropReason::TooManyRequests)),
         }
     }
 
@@ -72,7 +72,7 @@ impl ApiCore {
         match self.log.admit_write(connection.slot()) {
             WriteAdmission::Accept => {}
             WriteAdmission::AcceptAndPause => net.pause_reading(connection),
-            WriteAdmission::Reject => return Err(error::dropped(Dropped::TooManyRequests)),
+            WriteAdmission::Reject => return Err(error::dropped(DropReason::TooManyRequests)),
         }
         let id = self.log.next_request_id();
         let header = self.auth(caller).request_header(id)?;
@@ -109,7 +109,7 @@ impl ApiCore {
     pub(in crate::api) fn enqueue_read(&mut self, net: &mut Net, read: PendingRead) {
         let bytes = read.bytes();
         if !self.log.read_index.has_capacity(bytes) {
-            return self.fail_read(net, read, &error::dropped(Dropped::TooManyRequests));
+            return self.fail_read(net, read, &error::dropped(DropReason::TooManyRequests));
         }
         self.log.read_index.push(read, bytes);
         self.start_read_index(net);
@@ -131,7 +131,10 @@ impl ApiCore {
     pub(in crate::api) fn take_waiter(&mut self, net: &Net, reply: Reply) -> Option<(Waiter, Reply)> {
         let waiter = self.log.take(reply.token()?, net.now())?;
         if let Reply::Dropped { reason, .. } = reply
-            && !matches!(reason, Dropped::TooManyRequests | Dropped::NoSpace | Dropped::Stopping)
+            && !matches!(
+                reason,
+                DropReason::TooManyRequests | DropReason::NoSpace | DropReason::Stopping
+            )
         {
             self.metrics.proposals_failed.add(u64::from(waiter.is_write()));
         }

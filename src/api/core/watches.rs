@@ -11,7 +11,7 @@ use crate::metrics::CoreMetrics;
 use crate::mvcc::index::Index;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::mvcc::watch::{Advance, Counters, CreateRequest, History, Hub, HubConfig, StreamId};
+use crate::mvcc::watch::{AdvanceResult, Counters, CreateRequest, History, Hub, HubConfig, StreamId};
 use crate::net::Net;
 use crate::pages::{Corrupt, PageAddress, PageCache};
 use std::cell::RefMut;
@@ -230,7 +230,7 @@ impl Watches {
         index: &Index<View>,
         pages: &PageReader,
         metrics: &CoreMetrics,
-    ) -> Advance {
+    ) -> AdvanceResult {
         let now = net.now();
         let mut reads = HubHistory {
             cache: pages.cache(),

@@ -16,7 +16,7 @@ use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::{Connections, Net};
-use crate::pages::{RecordHead, RecordId, RecordScan, Scanned};
+use crate::pages::{RecordHead, RecordId, RecordScan, ScanProgress};
 use crate::proto::etcdserverpb::{HashKvRequest, HashKvResponse, HashRequest, HashResponse, ResponseHeader};
 use crate::reactor::serve;
 use crate::state::compaction_hash::StoredBytes;
@@ -193,7 +193,7 @@ impl<'a> History<'a> {
                     })
                 })
                 .await?;
-            if scanned == Scanned::End {
+            if scanned == ScanProgress::End {
                 break;
             }
             serve::yield_now().await;

@@ -330,7 +330,10 @@ mod tests {
             find_mismatch(&[(7, other.clone()), (8, other.clone())]),
             HashComparison::Differs(vec![1])
         );
-        assert_eq!(find_mismatch(&[(7, other), (8, None)]), HashComparison::Differs(vec![0]));
+        assert_eq!(
+            find_mismatch(&[(7, other), (8, None)]),
+            HashComparison::Differs(vec![0])
+        );
     }
 
     #[test]

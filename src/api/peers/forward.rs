@@ -5,7 +5,7 @@ use crate::api::core::{ApiCore, query};
 use crate::api::error;
 use crate::grpc::Status;
 use crate::limits::transport::LEADER_RETRY_DELAY;
-use crate::log_core::mailbox::messages::{Dropped, LeaderAddress, MemberError};
+use crate::log_core::mailbox::messages::{DropReason, LeaderAddress, MemberError};
 use crate::log_core::mailbox::rpc;
 use crate::net::Connections;
 use crate::peers::transport::{PeerClient, PeerRequest, PeerResponse};
@@ -42,7 +42,7 @@ impl ForwardedRequest {
             client: core.peers.client.clone(),
             deadline: Instant::now() + core.settings.request_timeout,
             token: None,
-            _slot: slot.ok_or_else(|| error::dropped(Dropped::TooManyRequests))?,
+            _slot: slot.ok_or_else(|| error::dropped(DropReason::TooManyRequests))?,
         })
     }
 

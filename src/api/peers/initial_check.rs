@@ -46,7 +46,10 @@ impl PeerComparisons<'_> {
     /// Whether to wait for unreachable peers: their hashes could still form a matching quorum after a mismatch, or too
     /// few peers have responded for a quorum.
     fn needs_more(&self) -> bool {
-        let reached = self.0.iter().filter(|found| !matches!(found, PeerComparison::Unreachable(_)));
+        let reached = self
+            .0
+            .iter()
+            .filter(|found| !matches!(found, PeerComparison::Unreachable(_)));
         let reached = reached.count();
         reached < self.0.len() && (self.has_failed() || !self.is_quorum(reached))
     }
@@ -84,7 +87,10 @@ pub async fn run(connections: &Connections<ApiCore>, members: &[Member]) -> Resu
 }
 
 fn conclude(id: &str, tally: &PeerComparisons<'_>) -> Result<(), String> {
-    let (equal, different) = (tally.count(&PeerComparison::Equal), tally.count(&PeerComparison::Different));
+    let (equal, different) = (
+        tally.count(&PeerComparison::Equal),
+        tally.count(&PeerComparison::Different),
+    );
     if tally.has_failed() {
         return Err(format!("{id} found data inconsistency with peers"));
     } else if different > 0 {
@@ -130,7 +136,10 @@ fn compare_hashes(own: &KvHash, peer: &str, peer_hash: &PeerHash) -> PeerCompari
         return PeerComparison::Equal;
     }
     let (outcome, what) = match peer_hash.compact_revision == own.compact_revision {
-        true => (PeerComparison::Different, "found different hash values from remote peer"),
+        true => (
+            PeerComparison::Different,
+            "found different hash values from remote peer",
+        ),
         false => (
             PeerComparison::Incomparable,
             "found different compact revision values from remote peer",

@@ -181,7 +181,9 @@ async fn promote(
     };
     let mut result = query(connections, change.clone()).await?;
     if result == Err(MemberError::NotLeader) {
-        result = ForwardedRequest::begin(connections)?.promote(&change, member, token).await?;
+        result = ForwardedRequest::begin(connections)?
+            .promote(&change, member, token)
+            .await?;
     }
     let response = promoted(cluster_id, result);
     if response.status == 200 {

@@ -14,8 +14,8 @@ use crate::api::read::short_range::{finish_cached, is_small_page};
 use crate::api::read::write_response::{WriteResponse, failure_after_apply};
 use crate::grpc::Status;
 use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS};
-use crate::mvcc::index::{KeyReader, Pinned};
-use crate::mvcc::readers::Hold;
+use crate::mvcc::index::{KeyReader, PinnedIndex};
+use crate::mvcc::readers::RevisionHold;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::Net;
@@ -153,7 +153,7 @@ pub(in crate::api) fn respond_to_write(
     caller: Caller,
     write: AppliedWrite,
     view: &View,
-    hold: Option<Hold>,
+    hold: Option<RevisionHold>,
 ) {
     respond_to_write_within(core, net, caller, write, view, hold, API_SMALL_LOADS);
 }
@@ -165,7 +165,7 @@ fn respond_to_write_within(
     caller: Caller,
     write: AppliedWrite,
     view: &View,
-    hold: Option<Hold>,
+    hold: Option<RevisionHold>,
     loads: usize,
 ) {
     if !core.reads.store.owns(view) {
@@ -294,7 +294,7 @@ async fn encode_read_txn(
 fn read_small_txn(
     request: &TxnRequest,
     readable: ReadableRevisions,
-    keys: &Pinned<'_, View>,
+    keys: &PinnedIndex<'_, View>,
     pages: &PageReader,
     identity: encode::Identity,
     net: &mut Net,

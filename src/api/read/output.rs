@@ -6,7 +6,7 @@
 use crate::api::core::{Context, TaskExit};
 use crate::api::encode;
 use crate::api::error;
-use crate::api::read::memory::{MemoryGrant, GrowResult};
+use crate::api::read::memory::{GrowResult, MemoryGrant};
 use crate::api::read::walk::{RowWalk, fill, row_length, with_row};
 use crate::limits::API_PART_BYTES;
 use crate::net::Reservation;

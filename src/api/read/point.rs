@@ -8,7 +8,7 @@ use crate::api::encode;
 use crate::api::read::records;
 use crate::api::read::short_range::serve_range;
 use crate::limits::API_PART_BYTES;
-use crate::mvcc::index::{KeyMeta, Pinned};
+use crate::mvcc::index::{KeyMeta, PinnedIndex};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
@@ -80,7 +80,7 @@ fn try_fast_get(
     net: &mut Net,
     caller: Caller,
     request: &RangeRequest,
-    pinned: &Pinned<'_, View>,
+    pinned: &PinnedIndex<'_, View>,
     PrefetchedKey { newest, leaves }: PrefetchedKey<'_>,
     header: &[u8],
 ) -> bool {
@@ -145,7 +145,7 @@ fn reply_get(core: &mut ApiCore, net: &mut Net, caller: Caller, length: usize, w
 /// returns the leaves that it found.
 fn look_up(
     core: &ApiCore,
-    pinned: &Pinned<'_, View>,
+    pinned: &PinnedIndex<'_, View>,
     ranges: &[(Caller, RangeRequest)],
 ) -> ([Option<KeyMeta>; PREFETCH_BATCH], LeafHints) {
     let mut keys: [&[u8]; PREFETCH_BATCH] = [&[]; PREFETCH_BATCH];

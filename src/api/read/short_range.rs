@@ -8,7 +8,7 @@ use crate::api::read::long_range::spawn_range;
 use crate::api::read::records::{CacheLookup, PageReader, Records};
 use crate::grpc::Status;
 use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SHORT_LOADS, API_WHOLE_ROWS};
-use crate::mvcc::index::Pinned;
+use crate::mvcc::index::PinnedIndex;
 use crate::mvcc::view::View;
 use crate::net::Net;
 use crate::pages::{PageAddress, RecordId};
@@ -28,7 +28,7 @@ pub(in crate::api) enum ShortRange {
 /// Encodes the response to a range whose rows have been found.
 pub(in crate::api) fn encode_short_range(
     run: &RangeRun,
-    keys: &Pinned<'_, View>,
+    keys: &PinnedIndex<'_, View>,
     view: &View,
     pages: &PageReader,
     identity: Identity,
@@ -46,10 +46,10 @@ pub(in crate::api) fn encode_short_range(
 
 /// Runs `finish`, fetching the records that it misses from the page cache and retrying. Fails if that is not possible.
 pub(in crate::api) fn finish_cached<T>(
-    keys: &Pinned<'_, View>,
+    keys: &PinnedIndex<'_, View>,
     records: &mut Records<'_>,
     pages: &PageReader,
-    finish: impl Fn(&mut RangeResolver<'_, Pinned<'_, View>>) -> T,
+    finish: impl Fn(&mut RangeResolver<'_, PinnedIndex<'_, View>>) -> T,
 ) -> Result<T, CacheLookup> {
     loop {
         let mut runs = RangeResolver {
@@ -76,7 +76,7 @@ pub(in crate::api) fn serve_range(
     net: &mut Net,
     caller: Caller,
     request: &RangeRequest,
-    pinned: &Pinned<'_, View>,
+    pinned: &PinnedIndex<'_, View>,
 ) -> Result<(), Status> {
     core.metrics.ranges.add(1);
     let view = pinned.view();

@@ -2,7 +2,7 @@
 
 use crate::api::core::ApiCore;
 use crate::limits::pages::{EVICTION_PAUSE_MAX, EVICTION_PAUSE_MIN, EVICTION_PERIOD, EVICTION_RELEASE_BYTES};
-use crate::mvcc::index::Pinned;
+use crate::mvcc::index::PinnedIndex;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::Connections;
@@ -48,7 +48,7 @@ fn release_memory_if_shrunk(bytes: usize, peak_bytes: &mut usize) {
 }
 
 /// Which of the records are visible to a read at `horizon` or later.
-fn are_live(heads: &[RecordHead<'_>], keys: &Pinned<'_, View>, horizon: i64) -> [bool; PREFETCH_BATCH] {
+fn are_live(heads: &[RecordHead<'_>], keys: &PinnedIndex<'_, View>, horizon: i64) -> [bool; PREFETCH_BATCH] {
     let horizon = horizon.max(keys.view().compact_revision).min(keys.view().revision);
     let names: [&[u8]; PREFETCH_BATCH] = array::from_fn(|at| heads.get(at).map_or(&[][..], |head| head.key));
     let visible = keys.get_all(&names[..heads.len()], horizon);

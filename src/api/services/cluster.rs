@@ -91,7 +91,9 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
     let mut result = cx.query(request.clone()).await?;
     if let (Err(MemberError::NotLeader), Some(id)) = (&result, promoted) {
         let token = cx.connections.with(|core, _| core.auth(cx.caller).token());
-        result = ForwardedRequest::begin(&cx.connections)?.promote(&request, id, token).await?;
+        result = ForwardedRequest::begin(&cx.connections)?
+            .promote(&request, id, token)
+            .await?;
     }
     result.map(|members| messages_of(&members)).map_err(member_error_status)
 }

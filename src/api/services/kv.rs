@@ -7,7 +7,7 @@ use crate::api::read::buffered::{self, AppliedWrite};
 use crate::api::read::short_range::serve_range;
 use crate::api::read::{point, write_response};
 use crate::grpc::Status;
-use crate::log_core::mailbox::rpc::Applied;
+use crate::log_core::mailbox::rpc::AppliedProposal;
 use crate::net::Net;
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
@@ -98,8 +98,14 @@ pub(super) async fn compact(cx: &Context, request: CompactionRequest) -> Result<
 }
 
 /// Responds to a write that has been applied.
-pub(super) fn applied(core: &mut ApiCore, net: &mut Net, caller: Caller, payload: WriteRequest, applied: Applied) {
-    let Applied {
+pub(super) fn applied(
+    core: &mut ApiCore,
+    net: &mut Net,
+    caller: Caller,
+    payload: WriteRequest,
+    applied: AppliedProposal,
+) {
+    let AppliedProposal {
         outcome, view, hold, ..
     } = applied;
     let answer = match outcome.result {

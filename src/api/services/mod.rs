@@ -20,7 +20,7 @@ use super::{error, hash, http};
 use crate::grpc::Status;
 use crate::http::http1;
 use crate::log_core::mailbox::messages::Reply;
-use crate::log_core::mailbox::rpc::{self, Applied, Propose, ReadIndex, Renew};
+use crate::log_core::mailbox::rpc::{self, AppliedProposal, Propose, ReadIndex, Renew};
 use crate::net::{Exchange, Net};
 use bytes::Bytes;
 
@@ -102,7 +102,7 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
     let outcome = match waiter {
         Waiter::Write { caller, payload } => match rpc::response::<Propose>(reply) {
             Ok(applied) => {
-                let Applied { apply_time, .. } = applied;
+                let AppliedProposal { apply_time, .. } = applied;
                 let at = net.now();
                 core.calls
                     .set_progress(caller, CallProgress::Applied { at, apply_time });

@@ -3,7 +3,7 @@
 mod corruption;
 mod model;
 
-use super::{Content, File, Measure, ReadError, Source, WriteError, Writer};
+use super::{Content, File, MeasuringPass, ReadError, Source, WriteError, Writer};
 use std::collections::BTreeMap;
 
 /// Buckets, keys and values.
@@ -11,7 +11,7 @@ pub(crate) type Contents = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 
 /// Writes `contents` as a bbolt file in two passes, draining the writer whenever it has output.
 pub(crate) fn written(contents: &Contents) -> Result<Vec<u8>, WriteError> {
-    let mut measure = Measure::new();
+    let mut measure = MeasuringPass::new();
     for (name, bucket) in contents {
         measure.bucket(name)?;
         for (key, value) in bucket {

@@ -56,7 +56,10 @@ fn a_sole_voter_leads_and_commits_only_what_is_persisted() {
         index: 2,
         term: node.term(),
     };
-    assert_eq!(node.propose(vec!["a".into(), "b".into()]), ProposeOutcome::Appended(expected));
+    assert_eq!(
+        node.propose(vec!["a".into(), "b".into()]),
+        ProposeOutcome::Appended(expected)
+    );
     while node.next_committed().is_some() {}
     let batch = node.next_batch().unwrap();
     assert!(batch.must_sync);
@@ -72,7 +75,11 @@ fn a_sole_voter_leads_and_commits_only_what_is_persisted() {
         .collect();
     assert_eq!(applied, ["a", "b"]);
     node.applied(3);
-    node.checkpointed(Position { index: 2, term: 1 }, ConfState::default(), RetainedEntries::NOTHING);
+    node.checkpointed(
+        Position { index: 2, term: 1 },
+        ConfState::default(),
+        RetainedEntries::NOTHING,
+    );
     assert_eq!(node.term_at(2), Some(node.term()));
 }
 

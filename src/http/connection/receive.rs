@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Connection, ShutdownState, Event, Fault, PartialBlock, ConnectionPhase, ParseStep};
+use super::{Connection, ConnectionPhase, Event, Fault, ParseStep, PartialBlock, ShutdownState};
 use crate::http::flow::{MAX_WINDOW, ReceiveWindow, SendWindow};
 use crate::http::frame::{self, ErrorCode, FrameHeader, flag, kind, read_u32, setting};
 use crate::http::stream::{Stream, StreamKey};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Connection, Event};
 use crate::http::frame::{self, ErrorCode, FrameHeader, HEADER_LENGTH, flag, kind};
 use crate::http::hpack::Field;
-use crate::http::stream::{OwnedField, OwnedFields, SendState, Stream, StreamKey, ResponseEnd};
+use crate::http::stream::{OwnedField, OwnedFields, ResponseEnd, SendState, Stream, StreamKey};
 use crate::limits::{
     HTTP_CONNECTION_QUEUE_BYTES, HTTP_DIRECT_BYTES, HTTP_DIRECT_FRAMES_BYTES, HTTP_FRAME_BYTES, HTTP_OUTPUT_BYTES,
     HTTP_PINGS_PER_DATA, HTTP_RESET_MEMORY, HTTP_STREAM_QUEUE_BYTES, HTTP_WINDOW_UPDATES_PER_DATA,
@@ -86,7 +86,11 @@ impl Connection {
             if !prefix.is_empty() {
                 self.enqueue(stream, Bytes::copy_from_slice(prefix), ResponseEnd::None);
             }
-            self.enqueue(stream, data, if end { ResponseEnd::EndStream } else { ResponseEnd::None });
+            self.enqueue(
+                stream,
+                data,
+                if end { ResponseEnd::EndStream } else { ResponseEnd::None },
+            );
         }
         Ok(())
     }

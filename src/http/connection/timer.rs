@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{CloseReason, Connection, ShutdownState, Event, ConnectionPhase};
+use super::{CloseReason, Connection, ConnectionPhase, Event, ShutdownState};
 use crate::http::flow::MAX_WINDOW;
 use crate::http::frame::{self, ErrorCode, HEADER_LENGTH};
 use crate::http::keepalive::KeepaliveAction;

@@ -89,7 +89,11 @@ impl Body {
                         return Ok(BodyPiece::More);
                     };
                     let left = left - data.len() as u64;
-                    self.state = if left == 0 { BodyState::ChunkEnd } else { BodyState::Chunk(left) };
+                    self.state = if left == 0 {
+                        BodyState::ChunkEnd
+                    } else {
+                        BodyState::Chunk(left)
+                    };
                     return Ok(BodyPiece::Data(data));
                 }
                 BodyState::ChunkSize => {
@@ -100,7 +104,11 @@ impl Body {
                     if size > max.saturating_sub(self.taken) {
                         return Err(BodyError::TooLarge);
                     }
-                    self.state = if size == 0 { BodyState::Trailers } else { BodyState::Chunk(size) };
+                    self.state = if size == 0 {
+                        BodyState::Trailers
+                    } else {
+                        BodyState::Chunk(size)
+                    };
                 }
                 BodyState::ChunkEnd => {
                     let Some(line) = take_line(input)? else {

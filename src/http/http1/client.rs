@@ -52,7 +52,7 @@ pub enum ClientError {
 
 /// Parses the consecutive responses on one connection.
 #[derive(Debug)]
-pub struct Responses {
+pub struct ResponseParser {
     input: BytesMut,
     ended: bool,
     state: ParserState,
@@ -69,10 +69,10 @@ enum ParserState {
     },
 }
 
-impl Responses {
+impl ResponseParser {
     /// Creates a parser that accepts bodies of up to `body_max` bytes.
-    pub fn new(body_max: u64) -> Responses {
-        Responses {
+    pub fn new(body_max: u64) -> ResponseParser {
+        ResponseParser {
             input: BytesMut::new(),
             ended: false,
             state: ParserState::Head,
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     fn read(bytes: &[u8], step: usize, body_max: u64) -> Result<Vec<ResponseEvent>, ClientError> {
-        let (mut responses, mut events) = (Responses::new(body_max), Vec::new());
+        let (mut responses, mut events) = (ResponseParser::new(body_max), Vec::new());
         for piece in bytes.chunks(step).chain([&[][..]]) {
             responses.receive(piece);
             loop {

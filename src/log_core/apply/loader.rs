@@ -9,7 +9,7 @@ use crate::limits::{APPLY_SLICE_BYTES, APPLY_SLICE_RECORDS, LOADER_AHEAD_RECORDS
 use crate::log_core::fatal::LoadError;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::pages::{CacheUsage, PageAddress, PageCache, ReadFailure, RecordId, RecordScan, Root, Scanned};
+use crate::pages::{CacheUsage, PageAddress, PageCache, ReadFailure, RecordId, RecordScan, Root, ScanProgress};
 use crate::state::placeholder::Placeholders;
 use bytes::Bytes;
 use std::collections::HashMap;
@@ -240,9 +240,9 @@ impl RecordLoader {
         });
         let end = Revision::new(through + 1, 0);
         match scanned {
-            Ok(Scanned::End) => Ok(Some((keys, end))),
-            Ok(Scanned::More) if passed => Ok(Some((keys, end))),
-            Ok(Scanned::More) => {
+            Ok(ScanProgress::End) => Ok(Some((keys, end))),
+            Ok(ScanProgress::More) if passed => Ok(Some((keys, end))),
+            Ok(ScanProgress::More) => {
                 let next = scan.position();
                 Ok(Some((keys, Revision::new(next.main, next.sub).min(end))))
             }

@@ -1,8 +1,8 @@
 //! Outcomes of applied entries, held back until a published view contains them.
 
-use crate::log_core::mailbox::messages::{Dropped, MemberError, Reply};
+use crate::log_core::mailbox::messages::{DropReason, MemberError, Reply};
 use crate::log_core::mailbox::replies::{Replies, Waiter};
-use crate::mvcc::readers::Holds;
+use crate::mvcc::readers::RevisionHolds;
 use crate::state::State;
 use crate::state::members::Member;
 use crate::state::outcome::Outcome;
@@ -18,7 +18,7 @@ pub struct PendingOutcomes {
     /// When the current batch started.
     busy_since: Option<Duration>,
     /// Revisions that replies already sent still read from the index; compaction must keep them.
-    holds: Holds,
+    holds: RevisionHolds,
 }
 
 impl PendingOutcomes {
@@ -91,7 +91,7 @@ impl PendingOutcomes {
     /// Fails the queued outcomes when the log core stops: their entries were not published here, and may never be.
     pub fn abort(&mut self, replies: &mut Replies) {
         let waiting = self.outcomes.drain(..).map(|(waiter, _)| waiter);
-        replies.fail_all(waiting, Dropped::TimedOut);
+        replies.fail_all(waiting, DropReason::TimedOut);
         replies.append(&mut self.members);
     }
 }

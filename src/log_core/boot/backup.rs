@@ -7,11 +7,11 @@
 use super::directory::{PAGE_FILE, make_guard};
 use crate::consensus::bootstrap::create_from_backup;
 use crate::consensus::position::Position;
-use crate::consensus::replica::{Applied, Identity, ReplicaError};
+use crate::consensus::replica::{AppliedState, Identity, ReplicaError};
 use crate::io::disk::{Disk, DiskError, Operation};
 use crate::limits::pages::OPERATIONS;
 use crate::pages::{Options, StateFields};
-use crate::state::backend::{Import, ImportError, ImportProgress, Imported, StoreBuilder};
+use crate::state::backend::{Import, ImportError, ImportProgress, ImportSummary, StoreBuilder};
 use crate::state::identity::cluster_id;
 use crate::state::members::Member;
 use crate::wal;
@@ -21,7 +21,7 @@ use std::path::PathBuf;
 /// The parameters of a restore.
 #[derive(Clone, Debug)]
 pub struct Backup {
-    /// The backup: an etcd database file, or the file that the pairs given to [`Restore`] come from.
+    /// The backup: an etcd database file, or the file that the pairs given to [`BackupRestorer`] come from.
     pub database: PathBuf,
     /// The future `member` directory of the data directory. Its parent must exist.
     pub directory: PathBuf,
@@ -51,7 +51,11 @@ pub enum BackupError {
 
 /// Creates the directory, which is durable on return. `progress` receives the number of records imported. After an
 /// error the directory is unusable.
-pub fn restore<D: Disk>(disk: &mut D, backup: &Backup, mut progress: impl FnMut(u64)) -> Result<Imported, BackupError> {
+pub fn restore<D: Disk>(
+    disk: &mut D,
+    backup: &Backup,
+    mut progress: impl FnMut(u64),
+) -> Result<ImportSummary, BackupError> {
     let pages = make_directories(disk, backup)?;
     let mut import = Import::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
     import.bootstrap_cluster(&backup.initial_members, backup.raise_revision)?;
@@ -65,19 +69,19 @@ pub fn restore<D: Disk>(disk: &mut D, backup: &Backup, mut progress: impl FnMut(
 }
 
 /// Like [`restore`], for key-value pairs that the caller supplies: those of a page file whose WAL is lost.
-pub struct Restore<'a, D> {
+pub struct BackupRestorer<'a, D> {
     disk: &'a mut D,
     backup: &'a Backup,
     builder: StoreBuilder,
 }
 
-impl<'a, D: Disk> Restore<'a, D> {
+impl<'a, D: Disk> BackupRestorer<'a, D> {
     /// Creates the directory with an empty page file.
     pub fn begin(disk: &'a mut D, backup: &'a Backup) -> Result<Self, BackupError> {
         let pages = make_directories(disk, backup)?;
         let mut builder = StoreBuilder::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
         builder.bootstrap_cluster(&backup.initial_members, backup.raise_revision)?;
-        Ok(Restore { disk, backup, builder })
+        Ok(BackupRestorer { disk, backup, builder })
     }
 
     /// See [`StoreBuilder::put`].
@@ -86,7 +90,7 @@ impl<'a, D: Disk> Restore<'a, D> {
     }
 
     /// Completes the directory, durable when this returns.
-    pub fn finish(mut self) -> Result<Imported, BackupError> {
+    pub fn finish(mut self) -> Result<ImportSummary, BackupError> {
         let imported = self.builder.finish(self.disk)?;
         complete(self.disk, self.backup, imported)
     }
@@ -103,7 +107,7 @@ fn make_directories<D: Disk>(disk: &mut D, backup: &Backup) -> Result<PathBuf, D
     Ok(snap.join(PAGE_FILE))
 }
 
-fn complete<D: Disk>(disk: &mut D, backup: &Backup, imported: Imported) -> Result<Imported, BackupError> {
+fn complete<D: Disk>(disk: &mut D, backup: &Backup, imported: ImportSummary) -> Result<ImportSummary, BackupError> {
     create_wal(disk, backup, &imported.fields)?;
     for path in [backup.directory.join("snap"), backup.directory.clone()] {
         disk.call(Operation::SyncDirectory { path })?;
@@ -118,7 +122,7 @@ fn create_wal<D: Disk>(disk: &mut D, backup: &Backup, fields: &StateFields) -> R
         cluster_id: cluster_id(&voters),
         member_id: backup.member_id,
     };
-    let applied = Applied {
+    let applied = AppliedState {
         position: Position {
             index: fields.applied_index,
             term: fields.term,

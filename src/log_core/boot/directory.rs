@@ -7,7 +7,7 @@
 //! opens that file first, finds no database, and exits with an error that names it. Without the guard, etcd would
 //! replay or skip ringd's WAL and serve the result.
 
-use super::{Boot, BootError};
+use super::{BootError, BootOptions};
 use crate::consensus::replica::ReplicaError;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskError, OpenMode, Operation};
@@ -46,7 +46,7 @@ pub fn open_tracker<D: Disk>(disk: &mut D, data: &Path, wal: &Path) -> Result<wa
 }
 
 /// Opens the page store, creating the directories, the guard and the page file if they are missing.
-pub(super) fn open_pages<D: Disk>(disk: &mut D, boot: &Boot) -> Result<PageStore, BootError> {
+pub(super) fn open_pages<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<PageStore, BootError> {
     let member = boot.data_directory.join("member");
     let snap = member.join("snap");
     let pages = snap.join(PAGE_FILE);

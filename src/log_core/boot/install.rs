@@ -4,7 +4,7 @@
 //! snapshot, and renames the snapshot's page file over the old one.
 
 use super::directory::PAGE_FILE;
-use super::{Boot, BootError, applied};
+use super::{BootError, BootOptions, applied};
 use crate::consensus::bootstrap::restart_from_snapshot;
 use crate::io::disk::{Disk, DiskError, Operation};
 use crate::pages::PageStore;
@@ -12,7 +12,7 @@ use crate::peers::snapshot_receiver::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_F
 use std::path::Path;
 
 /// Finishes an installation that the previous log core began, and removes snapshots that were only received.
-pub(in crate::log_core) fn finish<D: Disk>(disk: &mut D, boot: &Boot) -> Result<(), BootError> {
+pub(in crate::log_core) fn finish<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<(), BootError> {
     let snap = boot.data_directory.join("member").join("snap");
     let names = match disk.list(&snap) {
         Err(error) if error.is_not_found() => return Ok(()),

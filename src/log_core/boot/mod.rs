@@ -32,11 +32,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-pub use crate::consensus::replica::Applied;
+pub use crate::consensus::replica::AppliedState;
 
 /// Everything needed to start a log core.
 #[derive(Clone, Debug)]
-pub struct Boot {
+pub struct BootOptions {
     /// The data directory.
     pub data_directory: PathBuf,
     /// The WAL directory.
@@ -66,7 +66,7 @@ pub struct Boot {
     pub readers: Readers,
 }
 
-impl Boot {
+impl BootOptions {
     /// Adjusts the options for restarting the log core in the same process after a snapshot was installed: the identity
     /// comes from the WAL, `--force-new-cluster` is not repeated, and fewer page reads run concurrently, since the
     /// serve cores are running.
@@ -159,7 +159,7 @@ pub enum BootError {
 
 /// Starts a log core. On return a sole voter is the leader, has applied an entry of its own term and has published its
 /// attributes. Any other member has applied what it knows to be committed, and does the rest while serving.
-pub fn start<D: Disk>(disk: &mut D, boot: Boot, clock: impl StartupClock) -> Result<LogCore, BootError> {
+pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock) -> Result<LogCore, BootError> {
     let tracker = open_tracker(disk, &boot.data_directory, &boot.wal_directory)?;
     install::finish(disk, &boot)?;
     let store = open_pages(disk, &boot)?;
@@ -224,7 +224,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: Boot, clock: impl StartupClock) -> Res
 
 /// Checks offline that startup could restore the state from a page file. Returns the position that the WAL must
 /// continue.
-pub fn check_state<D: Disk>(disk: &mut D, store: &PageStore) -> Result<Applied, BootError> {
+pub fn check_state<D: Disk>(disk: &mut D, store: &PageStore) -> Result<AppliedState, BootError> {
     let applied = applied(store.root(), store.path())?;
     restore(disk, store, LessorConfig::default(), 0)?;
     Ok(applied)
@@ -243,7 +243,7 @@ fn initial_member(member: &Member) -> InitialMember {
     }
 }
 
-fn applied(root: &Root, path: &Path) -> Result<Applied, BootError> {
+fn applied(root: &Root, path: &Path) -> Result<AppliedState, BootError> {
     let fields = root.fields();
     let not_json = |error| BootError::Page {
         path: path.to_path_buf(),
@@ -255,7 +255,7 @@ fn applied(root: &Root, path: &Path) -> Result<Applied, BootError> {
         index: fields.applied_index,
         term: fields.term,
     };
-    Ok(Applied {
+    Ok(AppliedState {
         position,
         conf_state,
         owner,

@@ -11,11 +11,11 @@ use crate::mvcc::index::{self, RestoreBatch};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::{
-    BootScan, Corrupt, Decoded, LeafBatch, Migration, PageCache, PageStore, ReadFailure, RecordHead, Root, Scanned,
-    StoreFailure, TreeId, TreeScan,
+    BootScan, Corrupt, DecodeOutcome, LeafBatch, Migration, PageCache, PageStore, ReadFailure, RecordHead, Root,
+    ScanProgress, StoreFailure, TreeId, TreeScan,
 };
 use crate::state::lease::LessorConfig;
-use crate::state::{Restore, RestoreError, State};
+use crate::state::{RestoreError, State, StateRestorer};
 use std::ops::ControlFlow;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::Scope;
@@ -28,7 +28,7 @@ pub(super) fn restore<D: Disk>(
     decoders: usize,
 ) -> Result<(State, Migration), BootError> {
     let root = store.root().clone();
-    let mut restore = Restore::new(lessor, &root);
+    let mut restore = StateRestorer::new(lessor, &root);
     for tree in TreeId::ALL.into_iter().filter(|tree| *tree != TreeId::Records) {
         restore_tree(disk, store, &root, tree, &mut restore)?;
     }
@@ -56,7 +56,7 @@ fn restore_tree<D: Disk>(
     store: &PageStore,
     root: &Root,
     tree: TreeId,
-    restore: &mut Restore,
+    restore: &mut StateRestorer,
 ) -> Result<(), BootError> {
     let page_error = |failure: ReadFailure| BootError::Page {
         path: store.path().to_path_buf(),
@@ -77,8 +77,8 @@ fn restore_tree<D: Disk>(
             return Err(error.into());
         }
         match scanned {
-            Ok(Scanned::End) => return Ok(()),
-            Ok(Scanned::More) => {}
+            Ok(ScanProgress::End) => return Ok(()),
+            Ok(ScanProgress::More) => {}
             Err(ReadFailure::Missing(address)) => {
                 let (buffer, length) = disk.read(store.file(), address.offset(), address.length())?;
                 let length = length.min(address.length());
@@ -137,8 +137,8 @@ fn decode(leaves: &LeafBatch, records: &mut RestoreBatch) -> Result<(), DecodeEr
         }
     });
     match decoded.map_err(DecodeError::Page)? {
-        Decoded::OverflowKeys => return Err(DecodeError::OverflowKeys),
-        Decoded::Complete => pushed.map_err(DecodeError::Records)?,
+        DecodeOutcome::OverflowKeys => return Err(DecodeError::OverflowKeys),
+        DecodeOutcome::Complete => pushed.map_err(DecodeError::Records)?,
     }
     records.sort();
     Ok(())
@@ -160,7 +160,7 @@ fn push(records: &mut RestoreBatch, head: &RecordHead<'_>) -> Result<(), index::
 struct RecordPipeline<'a> {
     store: &'a PageStore,
     scan: BootScan,
-    restore: &'a mut Restore,
+    restore: &'a mut StateRestorer,
     decoders: Vec<DecoderThread>,
     /// Batches are sent to the decoders round-robin and received in the same order.
     sent: usize,

@@ -7,7 +7,7 @@ use crate::io::disk::Disk;
 use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_SLICE_BYTES};
 use crate::log_core::apply::compaction::CompactionStep;
 use crate::log_core::apply::entry::{DecodedEntry, prefetch_committed_keys};
-use crate::log_core::mailbox::messages::Dropped;
+use crate::log_core::mailbox::messages::DropReason;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::changes::count_promotion;
 use crate::pages::prefetch::PREFETCH_BATCH;
@@ -78,7 +78,7 @@ impl LogCore {
         match entry.get_entry_type() {
             EntryType::EntryNormal if entry.data.is_empty() => {
                 // raft replaces a membership change by an empty entry if another one is pending.
-                self.replies.fail_all(waiter, Dropped::NoLeader);
+                self.replies.fail_all(waiter, DropReason::NoLeader);
                 self.state.skip(position.index, position.term);
                 Ok(false)
             }

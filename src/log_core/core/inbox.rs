@@ -2,7 +2,7 @@
 
 use super::{Counters, LogCore};
 use crate::consensus::position::Position;
-use crate::log_core::mailbox::messages::{Dropped, MemberChange, MemberError, NotPrimary, Reply, Request, Status};
+use crate::log_core::mailbox::messages::{DropReason, MemberChange, MemberError, NotPrimary, Reply, Request, Status};
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::attributes;
 use crate::log_core::membership::changes::count_promotion;
@@ -78,13 +78,13 @@ impl LogCore {
     /// Admits or refuses a client's proposal.
     fn propose(&mut self, waiter: Waiter, id: u64, payload: Bytes, quota_bytes: usize, now: Duration) {
         let refused = if self.shutdown.is_stopping() {
-            Some(Dropped::Stopping)
+            Some(DropReason::Stopping)
         } else if self.proposals.is_full(payload.len()) {
-            Some(Dropped::TooManyRequests)
+            Some(DropReason::TooManyRequests)
         } else if quota_bytes > 0 && !self.has_space(quota_bytes, now)
             || self.is_backlog_full() && !space::is_remedy(&payload)
         {
-            Some(Dropped::NoSpace)
+            Some(DropReason::NoSpace)
         } else {
             None
         };
@@ -134,7 +134,7 @@ impl LogCore {
         now: Duration,
     ) {
         if self.shutdown.is_stopping() {
-            return self.replies.fail(waiter, Dropped::Stopping);
+            return self.replies.fail(waiter, DropReason::Stopping);
         }
         let (node, members) = (self.replica.node_ref(), self.state.members());
         let allowed = self

@@ -35,7 +35,7 @@ use super::replication::proposals::Proposals;
 use super::replication::read_index::ReadIndexRounds;
 use super::replication::snapshot_install::SnapshotInstall;
 use super::replication::ticker::Ticker;
-use super::storage::checkpoint::{Checkpoints, CheckpointEvent};
+use super::storage::checkpoint::{CheckpointEvent, Checkpoints};
 use super::storage::compression::CheckpointCompression;
 use super::storage::space::{self, SpaceTracker};
 use super::storage::views::ViewPublisher;

@@ -10,7 +10,7 @@ use super::{Counters, LogCore};
 use crate::limits::SHUTDOWN_COMMIT;
 use crate::log_core::apply::compaction::Compaction;
 use crate::log_core::leases::Leases;
-use crate::log_core::mailbox::messages::Dropped;
+use crate::log_core::mailbox::messages::DropReason;
 use crate::log_core::mailbox::replies::Replies;
 use crate::log_core::membership::changes::MemberChanges;
 use crate::log_core::membership::removal::RemovalTracker;
@@ -78,10 +78,10 @@ impl LogCore {
         }
         self.shutdown.is_stopping = true;
         let replies = &mut self.replies;
-        replies.fail_all(self.proposals.take_waiters(), Dropped::Stopping);
-        replies.fail_all(self.reads.take_waiters(), Dropped::Stopping);
-        replies.fail_all(self.changes.take_waiters(), Dropped::Stopping);
-        replies.fail_all(self.leadership.take_waiter(), Dropped::Stopping);
+        replies.fail_all(self.proposals.take_waiters(), DropReason::Stopping);
+        replies.fail_all(self.reads.take_waiters(), DropReason::Stopping);
+        replies.fail_all(self.changes.take_waiters(), DropReason::Stopping);
+        replies.fail_all(self.leadership.take_waiter(), DropReason::Stopping);
         self.leases.fail_renewals(replies);
     }
 
@@ -113,10 +113,10 @@ impl LogCore {
         let replies = &mut self.replies;
         self.leases.fail_renewals(replies);
         // Entries that this member appended or began to apply may or may not be in the snapshot.
-        replies.fail_all(self.proposals.take_all_appended(), Dropped::LeaderFailed);
-        replies.fail_all(self.applier.take_waiter(), Dropped::TimedOut);
-        replies.fail_all(self.compaction.take_waiters(), Dropped::TimedOut);
-        replies.fail_all(self.checkpoints.take_waiters(), Dropped::TimedOut);
+        replies.fail_all(self.proposals.take_all_appended(), DropReason::LeaderFailed);
+        replies.fail_all(self.applier.take_waiter(), DropReason::TimedOut);
+        replies.fail_all(self.compaction.take_waiters(), DropReason::TimedOut);
+        replies.fail_all(self.checkpoints.take_waiters(), DropReason::TimedOut);
         self.outcomes.abort(replies);
         self.counters.log_bytes += self.replica.wal().written_bytes();
         self.counters.group_commits = self.replica.group_commits().clone();

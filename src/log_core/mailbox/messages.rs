@@ -7,7 +7,7 @@ use crate::auth::AuthError;
 use crate::consensus::node::status::RaftStatus;
 use crate::log_core::counters::Counters;
 use crate::log_core::memory::MemoryUse;
-use crate::mvcc::readers::Hold;
+use crate::mvcc::readers::RevisionHold;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
 use crate::state::lease::{Renewer, TimeToLive};
@@ -145,7 +145,7 @@ pub enum Reply {
         view: Arc<View>,
         /// Keeps compaction from removing the revisions that the outcome's ranges will read; drop it once they are
         /// sent. `None` if the batch has no such ranges.
-        hold: Option<Hold>,
+        hold: Option<RevisionHold>,
         /// How long the batch took to apply.
         apply_time: Duration,
     },
@@ -153,7 +153,7 @@ pub enum Reply {
     Dropped {
         token: u64,
         /// Why the request was dropped.
-        reason: Dropped,
+        reason: DropReason,
     },
     /// The result of a lease renewal.
     Renewed {
@@ -305,7 +305,7 @@ pub enum MoveError {
 
 /// Why a request was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dropped {
+pub enum DropReason {
     /// The leader changed, or there is none. The entry is in no log that this member knows of, but one that was already
     /// sent may still be committed.
     NoLeader,

@@ -1,6 +1,6 @@
 //! The queue of replies to the serve cores.
 
-use super::messages::{Dropped, Reply};
+use super::messages::{DropReason, Reply};
 
 /// Identifies a request that waits for a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,13 +29,13 @@ impl Replies {
     }
 
     /// Replies with `Dropped`.
-    pub fn fail(&mut self, waiter: Waiter, reason: Dropped) {
+    pub fn fail(&mut self, waiter: Waiter, reason: DropReason) {
         let token = waiter.token;
         self.send(waiter.core, Reply::Dropped { token, reason });
     }
 
     /// Replies to each waiter with `Dropped`.
-    pub fn fail_all(&mut self, waiters: impl IntoIterator<Item = Waiter>, reason: Dropped) {
+    pub fn fail_all(&mut self, waiters: impl IntoIterator<Item = Waiter>, reason: DropReason) {
         for waiter in waiters {
             self.fail(waiter, reason);
         }

@@ -1,10 +1,10 @@
 //! Typed calls from the serve cores to the log core: each request type is paired with its response type.
 
 use super::messages::{
-    DbSize, Dropped, LeaderAddress, MemberChange, MemberError, MoveError, NotPrimary, Reply, Request,
+    DbSize, DropReason, LeaderAddress, MemberChange, MemberError, MoveError, NotPrimary, Reply, Request,
 };
 use crate::auth::AuthError;
-use crate::mvcc::readers::Hold;
+use crate::mvcc::readers::RevisionHold;
 use crate::mvcc::view::View;
 use crate::state::lease::{Renewer, TimeToLive as LeaseTimeToLive};
 use crate::state::members::Member;
@@ -26,7 +26,7 @@ pub trait Rpc: Sized {
 }
 
 /// Converts a reply into the response to `Q`, or the reason why the request was dropped.
-pub fn response<Q: Rpc>(reply: Reply) -> Result<Q::Response, Dropped> {
+pub fn response<Q: Rpc>(reply: Reply) -> Result<Q::Response, DropReason> {
     Q::response(reply).map_err(|reply| match reply {
         Reply::Dropped { reason, .. } => reason,
         // The log core always replies with the kind that matches the request.
@@ -71,21 +71,21 @@ macro_rules! rpcs {
 
 /// The result of an applied proposal.
 #[derive(Debug)]
-pub struct Applied {
+pub struct AppliedProposal {
     /// The entry's outcome.
     pub outcome: Outcome,
     /// The view published after the entry's batch.
     pub view: Arc<View>,
     /// Keeps compaction from removing the revisions that the outcome's ranges will read.
-    pub hold: Option<Hold>,
+    pub hold: Option<RevisionHold>,
     /// How long the batch took to apply.
     pub apply_time: Duration,
 }
 
 rpcs! {
     /// Proposes a request and waits until it is applied.
-    Propose { id: u64, payload: Bytes, quota_bytes: usize } -> Applied {
-        Applied { outcome, view, hold, apply_time } => Applied { outcome, view, hold, apply_time }
+    Propose { id: u64, payload: Bytes, quota_bytes: usize } -> AppliedProposal {
+        Applied { outcome, view, hold, apply_time } => AppliedProposal { outcome, view, hold, apply_time }
     }
     /// Renews a lease. Returns the TTL in seconds: 0 if the lease does not exist, `None` on a non-leader.
     Renew { id: i64 } -> (Option<i64>, Option<Renewer>) {

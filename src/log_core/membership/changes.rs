@@ -5,7 +5,7 @@ use super::conf_change::{self, AppliedConfChange};
 use crate::consensus::node::{Node, quorum};
 use crate::limits::PROMOTION_MATCH_PERCENT;
 use crate::log_core::counters::Counters;
-use crate::log_core::mailbox::messages::{Dropped, MemberChange, MemberError};
+use crate::log_core::mailbox::messages::{DropReason, MemberChange, MemberError};
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
 use crate::log_core::replication::connectivity::Connectivity;
@@ -69,7 +69,7 @@ impl MemberChanges {
             }
             let change = self.waiting.pop_front().expect("the queue is not empty");
             match is_expired {
-                true => replies.fail_all(change.waiter, Dropped::Deadline),
+                true => replies.fail_all(change.waiter, DropReason::Deadline),
                 false => proposals.submit_conf_change(change, node, replies),
             }
         }

@@ -94,7 +94,12 @@ pub struct AppliedConfChange {
 }
 
 /// Applies a committed change. Fails if the entry is not a valid etcd `ConfChange`.
-pub fn apply(entry: &Entry, node: &mut Node, members: &mut Members, learners_max: usize) -> Result<AppliedConfChange, String> {
+pub fn apply(
+    entry: &Entry,
+    node: &mut Node,
+    members: &mut Members,
+    learners_max: usize,
+) -> Result<AppliedConfChange, String> {
     let change = ConfChange::decode(entry.data.clone()).map_err(|error| error.to_string())?;
     let result = match validate(&change, members, learners_max)? {
         Ok(context) => {

@@ -4,7 +4,7 @@ use super::connectivity::Connectivity;
 use crate::consensus::node::{Node, quorum};
 use crate::consensus::replica::Replica;
 use crate::log_core::counters::Counters;
-use crate::log_core::mailbox::messages::{Dropped, LeaderAddress, MoveError, Reply};
+use crate::log_core::mailbox::messages::{DropReason, LeaderAddress, MoveError, Reply};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
@@ -129,17 +129,17 @@ impl Leadership {
     }
 
     /// The likely cause, as etcd would report it, of a forwarded proposal that has just timed out.
-    pub fn timeout_reason(&self, node: &Node, connected: &Connectivity, now: Duration) -> Dropped {
+    pub fn timeout_reason(&self, node: &Node, connected: &Connectivity, now: Duration) -> DropReason {
         let began = now.saturating_sub(self.timeout);
         let leader = node.leader();
         if leader == 0 {
-            Dropped::TimedOut
+            DropReason::TimedOut
         } else if began < self.since && self.since < began + 2 * self.election_timeout {
-            Dropped::LeaderFailed
+            DropReason::LeaderFailed
         } else if leader != self.member_id && !connected.is_connected_since(leader, began) {
-            Dropped::ConnectionLost
+            DropReason::ConnectionLost
         } else {
-            Dropped::TimedOut
+            DropReason::TimedOut
         }
     }
 

@@ -5,7 +5,7 @@ use super::waiters::Waiters;
 use crate::consensus::node::{Node, ProposeOutcome};
 use crate::consensus::position::Position;
 use crate::limits::{PROPOSALS_PENDING_MAX, RAFT_MESSAGE_BYTES_MAX};
-use crate::log_core::mailbox::messages::Dropped;
+use crate::log_core::mailbox::messages::DropReason;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
 use crate::proto::etcdserverpb::InternalRaftRequest;
@@ -151,7 +151,7 @@ impl Proposals {
             if !proposal.leader_only && proposal.deadline > now {
                 self.push(proposal);
             } else if let Some(waiter) = proposal.waiter {
-                replies.fail(waiter, Dropped::Deadline);
+                replies.fail(waiter, DropReason::Deadline);
             }
         }
     }
@@ -175,11 +175,11 @@ impl Proposals {
                     };
                     self.in_flight.appended(position, waiter, bytes, &mut replaced);
                 }
-                replies.fail_all(replaced, Dropped::NoLeader);
+                replies.fail_all(replaced, DropReason::NoLeader);
             }
             ProposeOutcome::Forwarded | ProposeOutcome::Dropped => {
                 let waiters = waiters.drain(..).filter_map(|(waiter, _)| waiter);
-                replies.fail_all(waiters, Dropped::NoLeader);
+                replies.fail_all(waiters, DropReason::NoLeader);
             }
         }
         self.appending = waiters;
@@ -192,7 +192,7 @@ impl Proposals {
         let payloads = proposals.iter().map(|proposal| proposal.payload.clone());
         if node.propose(payloads) != ProposeOutcome::Forwarded {
             let waiters = proposals.into_iter().filter_map(|proposal| proposal.waiter);
-            return replies.fail_all(waiters, Dropped::NoLeader);
+            return replies.fail_all(waiters, DropReason::NoLeader);
         }
         let term = node.term();
         for proposal in proposals {
@@ -210,13 +210,13 @@ impl Proposals {
             ProposeOutcome::Appended(position) => {
                 let mut replaced = Vec::new();
                 self.in_flight.appended(position, waiter, bytes, &mut replaced);
-                replies.fail_all(replaced, Dropped::NoLeader);
+                replies.fail_all(replaced, DropReason::NoLeader);
             }
             ProposeOutcome::Forwarded => {
                 self.in_flight
                     .forwarded(change.id, node.term(), waiter, bytes, change.deadline);
             }
-            ProposeOutcome::Dropped => replies.fail_all(waiter, Dropped::NoLeader),
+            ProposeOutcome::Dropped => replies.fail_all(waiter, DropReason::NoLeader),
         }
     }
 
@@ -224,7 +224,7 @@ impl Proposals {
     pub fn take_appended(&mut self, applied: Position, replies: &mut Replies) -> Option<Waiter> {
         let mut replaced = Vec::new();
         let waiter = self.in_flight.take(applied, &mut replaced);
-        replies.fail_all(replaced, Dropped::NoLeader);
+        replies.fail_all(replaced, DropReason::NoLeader);
         waiter
     }
 
@@ -240,7 +240,7 @@ impl Proposals {
 
     /// Fails proposals forwarded to leaders before `term`. Call it once an entry of `term` is applied.
     pub fn expire_before_term(&mut self, term: u64, replies: &mut Replies) {
-        replies.fail_all(self.in_flight.expire_before_term(term), Dropped::LeaderFailed);
+        replies.fail_all(self.in_flight.expire_before_term(term), DropReason::LeaderFailed);
     }
 
     /// Takes the waiters of all entries that this member appended as the leader.

@@ -15,7 +15,7 @@
 use crate::consensus::node::Node;
 use crate::limits::{RAFT_READ_CONTEXTS, RAFT_READ_RETRY_TICKS};
 use crate::log_core::counters::Counters;
-use crate::log_core::mailbox::messages::Dropped;
+use crate::log_core::mailbox::messages::DropReason;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -203,7 +203,7 @@ impl ReadIndexRounds {
         counters.reads_timed_out += u64::from(!expired.is_empty());
         replies.fail_all(
             expired.into_iter().map(|(_, waiter)| waiter.waiter()),
-            Dropped::TimedOut,
+            DropReason::TimedOut,
         );
     }
 

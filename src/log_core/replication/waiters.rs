@@ -123,7 +123,8 @@ impl Waiters {
     }
 
     fn remove_forwarded(&mut self, is_lost: impl Fn(&ForwardedProposal) -> bool) -> Vec<Waiter> {
-        let mut lost: Vec<(u64, ForwardedProposal)> = self.forwarded.extract_if(|_, forwarded| is_lost(forwarded)).collect();
+        let mut lost: Vec<(u64, ForwardedProposal)> =
+            self.forwarded.extract_if(|_, forwarded| is_lost(forwarded)).collect();
         // Use request order rather than the hash map's.
         lost.sort_unstable_by_key(|(id, _)| *id);
         self.bytes -= lost.iter().map(|(_, forwarded)| forwarded.bytes).sum::<usize>();

@@ -27,9 +27,9 @@ use crate::limits::{
 };
 use crate::log_core::fatal::Fatal;
 use crate::log_core::mailbox::replies::Waiter;
-use crate::log_core::memory::Memory;
+use crate::log_core::memory::MemoryLimits;
 use crate::log_core::options::Options;
-use crate::pages::{Aborted, Commit, Migration, PageStore, Progress, Root, StoreFailure};
+use crate::pages::{AbortReason, Commit, Migration, PageStore, Progress, Root, StoreFailure};
 use crate::state::{Changes, State};
 use crate::wal::Ticket;
 use bytes::Bytes;
@@ -90,7 +90,7 @@ pub struct Checkpoints {
     store: PageStore,
     /// Decides how much of the raft log is kept after a checkpoint.
     retention: LogRetention,
-    memory: Memory,
+    memory: MemoryLimits,
     /// Bytes applied since the last checkpoint started, and bytes in the checkpoint that is not durable yet.
     dirty_bytes: u64,
     cut_bytes: u64,
@@ -179,7 +179,7 @@ impl Checkpoints {
     }
 
     /// The log core's shares of the memory budget.
-    pub fn memory(&self) -> Memory {
+    pub fn memory(&self) -> MemoryLimits {
         self.memory
     }
 
@@ -544,29 +544,31 @@ impl Checkpoints {
         }
     }
 
-    fn aborted(&mut self, reason: Aborted, now: Duration) -> CheckpointEvent {
+    fn aborted(&mut self, reason: AbortReason, now: Duration) -> CheckpointEvent {
         self.dirty_bytes += std::mem::take(&mut self.cut_bytes);
         self.running = None;
         self.next_waiters.append(&mut self.running_waiters);
         self.deletions.aborted();
-        if matches!(reason, Aborted::Corrupt(_) | Aborted::Read(_)) {
+        if matches!(reason, AbortReason::Corrupt(_) | AbortReason::Read(_)) {
             self.compression.skip_migrating();
         }
         self.retry_at = now + (CHECKPOINT_RETRY * (1 << self.failures.min(CHECKPOINT_RETRY_DOUBLINGS)));
         self.failures += 1;
         self.last_failure = Some(format!("page file {}: {reason}", self.store.path().display()));
-        self.is_out_of_space = matches!(reason, Aborted::DiskFull(_) | Aborted::Limit { .. });
+        self.is_out_of_space = matches!(reason, AbortReason::DiskFull(_) | AbortReason::Limit { .. });
         // The missing space may be held by pages that readers pin.
         self.expire_pins(now);
         match reason {
-            Aborted::DiskFull(_) => {
+            AbortReason::DiskFull(_) => {
                 let path = self.store.path().display();
                 CheckpointEvent::NoSpace(format!("the file system of {path} is full: {reason}"))
             }
-            Aborted::Limit { .. } => CheckpointEvent::NoSpace(reason.to_string()),
-            Aborted::Corrupt(_) => CheckpointEvent::Corrupt(format!("page file {}: {reason}", self.store.path().display())),
+            AbortReason::Limit { .. } => CheckpointEvent::NoSpace(reason.to_string()),
+            AbortReason::Corrupt(_) => {
+                CheckpointEvent::Corrupt(format!("page file {}: {reason}", self.store.path().display()))
+            }
             // A failed read does not mean that the stored data is corrupt, so the checkpoint is retried.
-            Aborted::Read(_) => CheckpointEvent::Unreadable(reason.to_string()),
+            AbortReason::Read(_) => CheckpointEvent::Unreadable(reason.to_string()),
         }
     }
 }

@@ -71,7 +71,9 @@ impl CheckpointCompression {
         let new_bytes = large_bytes - std::mem::replace(&mut self.large_bytes, large_bytes);
         if self.is_offloaded && new_bytes >= COMPRESS_OFFLOAD_BYTES {
             let records = new_records(changes.window.clone(), store.root().fields().revision, changes.revision);
-            self.job = store.compression_job(Box::new(records)).map_or(JobState::None, JobState::Queued);
+            self.job = store
+                .compression_job(Box::new(records))
+                .map_or(JobState::None, JobState::Queued);
         }
     }
 

@@ -4,7 +4,7 @@
 use super::checkpoint::{Checkpoints, SpacePressure};
 use crate::limits::overload::UNBLOCKING_PUT_BYTES_MAX;
 use crate::limits::{CHECKPOINT_QUOTA_MARGIN, LEASE_BYTES};
-use crate::log_core::memory::Memory;
+use crate::log_core::memory::MemoryLimits;
 use crate::log_core::options::Options;
 use crate::mvcc::index::NEWEST;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
@@ -29,7 +29,7 @@ pub enum SpaceAdmission {
 /// The member's space limits and current shortages.
 pub struct SpaceTracker {
     quota_bytes: Option<u64>,
-    memory: Memory,
+    memory: MemoryLimits,
     /// How long to wait for a proposed alarm to be applied.
     alarm_timeout: Duration,
     /// The deadline of this member's pending NOSPACE proposal.
@@ -251,7 +251,7 @@ pub fn is_remedy(payload: &Bytes) -> bool {
 
 /// Logs at startup the conditions that already block writes: stored alarms, and an index beyond its share of the memory
 /// budget.
-pub fn log_write_blockers(state: &State, memory: &Memory) {
+pub fn log_write_blockers(state: &State, memory: &MemoryLimits) {
     for alarm in state.alarms().list(AlarmType::None as i32) {
         let kind = AlarmType::try_from(alarm.alarm).unwrap_or(AlarmType::None);
         tracing::warn!(

@@ -2,7 +2,7 @@
 
 use super::entry::Entry;
 use super::list::List;
-use super::node::{NodeKind, Node};
+use super::node::{Node, NodeKind};
 
 /// Memory that is no longer reachable from the tree.
 pub enum Garbage {

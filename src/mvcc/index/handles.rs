@@ -37,10 +37,10 @@ pub struct Index<V> {
 
 impl<V: Send + Sync + 'static> Index<V> {
     /// Pins the newest published state with one atomic load. Its memory is not freed until the pin is dropped.
-    pub fn pin(&self) -> Pinned<'_, V> {
+    pub fn pin(&self) -> PinnedIndex<'_, V> {
         let guard = pin();
         let published: *const PublishedState<V> = self.current.load(&guard);
-        Pinned {
+        PinnedIndex {
             published,
             _guard: guard,
             index: PhantomData,
@@ -58,14 +58,14 @@ impl<V: Send + Sync + 'static> Index<V> {
 }
 
 /// A pinned, immutable root and its view. Must not be held across a yield or sent to another thread.
-pub struct Pinned<'i, V> {
+pub struct PinnedIndex<'i, V> {
     /// The pinned state, which is valid as long as `_guard` is held.
     published: *const PublishedState<V>,
     _guard: Guard,
     index: PhantomData<&'i Index<V>>,
 }
 
-impl<V> Pinned<'_, V> {
+impl<V> PinnedIndex<'_, V> {
     /// The view that was published with this state.
     pub fn view(&self) -> &V {
         &self.published().view
@@ -87,7 +87,7 @@ impl<V> Pinned<'_, V> {
         self.root().get_before(key, revision.min(newest))
     }
 
-    /// Batched [`Pinned::get`] for at most [`PREFETCH_BATCH`] keys, with prefetching.
+    /// Batched [`PinnedIndex::get`] for at most [`PREFETCH_BATCH`] keys, with prefetching.
     pub fn get_all(&self, keys: &[&[u8]], at_main: i64) -> [Option<KeyMeta>; PREFETCH_BATCH] {
         self.root().get_all(keys, self.clamp_revision(at_main))
     }
@@ -114,7 +114,7 @@ impl<V> Pinned<'_, V> {
     }
 
     /// Whether HashKV at `compact_main` keeps this revision of the key, as etcd's `keyIndex.keep` does: it is the key's
-    /// newest at or below `compact_main`, and not a tombstone. The kept revisions are thus those that [`Pinned::range`]
+    /// newest at or below `compact_main`, and not a tombstone. The kept revisions are thus those that [`PinnedIndex::range`]
     /// visits at `compact_main`. If there are none, etcd hashes all revisions.
     pub fn is_kept(&self, key: &[u8], revision: Revision, compact_main: i64) -> bool {
         self.root().is_kept(key, revision, self.clamp_revision(compact_main))
@@ -255,9 +255,9 @@ impl<V: Send + Sync + 'static> Drop for IndexWriter<V> {
     }
 }
 
-impl<V: Send + Sync + 'static> KeyReader for Pinned<'_, V> {
+impl<V: Send + Sync + 'static> KeyReader for PinnedIndex<'_, V> {
     fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta> {
-        Pinned::get(self, key, at_main)
+        PinnedIndex::get(self, key, at_main)
     }
 
     fn range(
@@ -267,10 +267,10 @@ impl<V: Send + Sync + 'static> KeyReader for Pinned<'_, V> {
         at_main: i64,
         visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
     ) -> Option<ResumeKey> {
-        Pinned::range(self, start, end, at_main, visit)
+        PinnedIndex::range(self, start, end, at_main, visit)
     }
 
     fn count(&self, start: &[u8], end: RangeEnd<'_>, at_main: i64) -> (u64, Option<ResumeKey>) {
-        Pinned::count(self, start, end, at_main)
+        PinnedIndex::count(self, start, end, at_main)
     }
 }

@@ -100,7 +100,10 @@ impl List {
                 }
             }
             if let Some(origin) = origin {
-                memory.add(origin_offset(shape)).cast::<GenerationOrigin>().write(origin);
+                memory
+                    .add(origin_offset(shape))
+                    .cast::<GenerationOrigin>()
+                    .write(origin);
             }
         }
         List(header)

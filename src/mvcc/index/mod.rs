@@ -8,7 +8,7 @@
 //! into a cell as one immutable object (see `cell`). A reader pins it with [`Index::pin`], and ignores revisions in the
 //! lists that are newer than the root it holds. So a pinned state is exact and unchanging, prunings included.
 //!
-//! A [`Pinned`] keeps the epoch from advancing, and so keeps memory from being freed: it must not live across a yield.
+//! A [`PinnedIndex`] keeps the epoch from advancing, and so keeps memory from being freed: it must not live across a yield.
 //! A long read stops after a slice, keeps the key to resume from, and seeks again in a new pin at its own revision.
 //!
 //! # Cost
@@ -46,7 +46,7 @@ mod tree;
 
 use super::revision::Revision;
 use crate::io::corruption::REMEDY;
-pub use handles::{Index, IndexWriter, Pinned};
+pub use handles::{Index, IndexWriter, PinnedIndex};
 pub use meta::{KeyMeta, NEWEST, Put};
 pub use reader::KeyReader;
 pub use restore::RestoreBatch;

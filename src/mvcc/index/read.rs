@@ -7,7 +7,7 @@
 pub(super) mod prefetch;
 
 use super::entry::Entry;
-use super::node::{NodeKind, Leaf, Node};
+use super::node::{Leaf, Node, NodeKind};
 use super::{KeyMeta, ResumeKey};
 use crate::limits::INDEX_SLICE_ENTRIES;
 use crate::mvcc::revision::Revision;

@@ -4,7 +4,7 @@ use super::{KeyMeta, ResumeKey};
 use crate::proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 
-/// Reads an index. [`Pinned`](super::Pinned) documents the methods.
+/// Reads an index. [`PinnedIndex`](super::Pinned) documents the methods.
 pub trait KeyReader {
     /// The version of `key` that a read at `at_main` sees.
     fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta>;

@@ -10,8 +10,8 @@ mod restore;
 
 use super::entry::Entry;
 use super::garbage::{Garbage, free_below};
-use super::list::{List, GenerationOrigin};
-use super::node::{INNER_CHILDREN, Inner, NodeKind, LEAF_KEYS, Leaf, Node, common_prefix};
+use super::list::{GenerationOrigin, List};
+use super::node::{INNER_CHILDREN, Inner, LEAF_KEYS, Leaf, Node, NodeKind, common_prefix};
 use super::read::Root;
 use super::{KeyMeta, KeyReader, Put, ResumeKey};
 use crate::mvcc::revision::Revision;
@@ -103,7 +103,7 @@ impl Tree {
     }
 
     /// Looks up a batch of keys that are about to be written and caches their entries. The batch limit is that of
-    /// [`super::Pinned::get_all`].
+    /// [`super::PinnedIndex::get_all`].
     pub fn prefetch(&mut self, keys: &[&[u8]]) {
         for (key, entry) in keys.iter().zip(self.root().entries(keys)) {
             if let Some(entry) = entry {
@@ -116,18 +116,18 @@ impl Tree {
         self.entry_cache.get(key).or_else(|| self.root().entry(key))
     }
 
-    /// Like [`super::Pinned::get`], including unpublished changes.
+    /// Like [`super::PinnedIndex::get`], including unpublished changes.
     pub fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta> {
         // SAFETY: the entry was found in the writer's tree.
         unsafe { self.entry(key)?.revisions() }.meta_at(at_main)
     }
 
-    /// Like [`super::Pinned::get_before`], including unpublished changes.
+    /// Like [`super::PinnedIndex::get_before`], including unpublished changes.
     pub fn get_before(&self, key: &[u8], revision: Revision) -> Option<KeyMeta> {
         self.root().get_before(key, revision)
     }
 
-    /// Like [`super::Pinned::range`], including unpublished changes.
+    /// Like [`super::PinnedIndex::range`], including unpublished changes.
     pub fn range(
         &self,
         start: &[u8],
@@ -138,12 +138,12 @@ impl Tree {
         self.root().range(start, end, at_main, visit)
     }
 
-    /// Like [`super::Pinned::count`], including unpublished changes.
+    /// Like [`super::PinnedIndex::count`], including unpublished changes.
     pub fn count(&self, start: &[u8], end: RangeEnd<'_>, at_main: i64) -> (u64, Option<ResumeKey>) {
         self.root().count(start, end, at_main)
     }
 
-    /// Like [`super::Pinned::is_kept`], including unpublished changes.
+    /// Like [`super::PinnedIndex::is_kept`], including unpublished changes.
     pub fn is_kept(&self, key: &[u8], revision: Revision, compact_main: i64) -> bool {
         self.root().is_kept(key, revision, compact_main)
     }

@@ -15,14 +15,14 @@
 mod previous;
 
 use super::History;
-use super::change::{EventBody, Change, PreviousLocation};
+use super::change::{Change, EventBody, PreviousLocation};
 use super::message::put_event_head;
 use super::set::WatchSet;
 use super::watch::Watch;
 use crate::limits;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::pages::{PageAddress, ReadFailure, RecordId, RecordScan, Scanned};
+use crate::pages::{PageAddress, ReadFailure, RecordId, RecordScan, ScanProgress};
 use bytes::{Bytes, BytesMut};
 use slab::Slab;
 use std::collections::BTreeMap;
@@ -356,8 +356,8 @@ impl Batch {
             flow
         });
         match result {
-            Ok(Scanned::End) => reached_window = true,
-            Ok(Scanned::More) => {}
+            Ok(ScanProgress::End) => reached_window = true,
+            Ok(ScanProgress::More) => {}
             Err(ReadFailure::Missing(address)) => {
                 if let Some(corrupt) = search.history.corruption(&address) {
                     return Err(ReadFailure::Corrupt(corrupt));

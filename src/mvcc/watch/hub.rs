@@ -8,7 +8,7 @@ mod progress;
 
 use super::WatchSink;
 use super::batch::{Batch, BatchLimits};
-use super::message::{ResponseHead, Message};
+use super::message::{Message, ResponseHead};
 use super::set::{KeySpan, WatchSet};
 use super::slice_budget::SliceBudget;
 use super::watch::{CreateRequest, SYNCED, Stream, StreamId, Watch, WatchState, span};

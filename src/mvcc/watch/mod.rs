@@ -113,7 +113,7 @@ fn with_corruption(history: &impl History, failure: ReadFailure) -> ReadFailure 
 
 /// The result of [`Hub::advance`].
 #[derive(Debug, Default)]
-pub struct Advance {
+pub struct AdvanceResult {
     /// Pages of the view's root to load into the cache before the next call. There may be work without them as well.
     pub missing: Vec<PageAddress>,
     /// More work is ready; the owner yields and calls again.

@@ -5,7 +5,7 @@
 //! is pinned between two steps, so each step checks that no compaction has removed what it read.
 
 use super::batch::BatchLimits;
-use super::change::{EventBody, Change, PreviousLocation};
+use super::change::{Change, EventBody, PreviousLocation};
 use super::message::{ResponseHead, event_length, put_event};
 use super::set::KeySpan;
 use super::watch::{Watch, WatchOptions};
@@ -14,7 +14,7 @@ use crate::limits::{WATCH_TRANSFER_BYTES_PER_WORK, WATCH_TRANSFER_PART_BYTES};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::pages::{LeafCursor, PageAddress, ReadFailure, RecordHead, RecordId, RecordScan, Scanned};
+use crate::pages::{LeafCursor, PageAddress, ReadFailure, RecordHead, RecordId, RecordScan, ScanProgress};
 use bytes::{Bytes, BytesMut};
 use std::ops::{ControlFlow, Range};
 
@@ -250,7 +250,11 @@ impl Transfer {
     }
 
     /// Reads the first few records of `subs`. `None` if pages have to be loaded first.
-    fn read<H: History>(&self, subs: Range<u32>, source: &mut TransferContext<'_, H>) -> Result<Option<EventSlice>, ReadFailure> {
+    fn read<H: History>(
+        &self,
+        subs: Range<u32>,
+        source: &mut TransferContext<'_, H>,
+    ) -> Result<Option<EventSlice>, ReadFailure> {
         let (view, records_max) = (source.view, source.bounds.transfer_records);
         let mut slice = EventSlice {
             events: Vec::new(),
@@ -275,7 +279,7 @@ impl Transfer {
             let visit = |record: crate::pages::RecordView<'_>| visit(Change::of_stored(&record));
             let scanned = scan.step(&view.pages, source.history.cache(), records_max, visit);
             match scanned.map_err(|failure| with_corruption(source.history, failure)) {
-                Ok(scanned) => is_over |= scanned == Scanned::End,
+                Ok(scanned) => is_over |= scanned == ScanProgress::End,
                 Err(ReadFailure::Missing(needed)) if slice.end == subs.start => {
                     let pages = source.bounds.pages_of_scan(&scan, view, source.history, needed);
                     source.missing.extend(pages);

@@ -5,7 +5,7 @@ use crate::grpc::{self, Code, Request, Status};
 use crate::http;
 use crate::limits;
 use crate::reactor::Doorbell;
-use crate::reactor::accept::{AcceptedConnection, Acceptor, Placement, Target};
+use crate::reactor::accept::{AcceptedConnection, Acceptor, Placement, TargetCore};
 use crate::reactor::serve::{BellWaiter, CoreOptions, ServeCore, Stream, run_blocking, sleep, spawn};
 use crate::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use bytes::{Bytes, BytesMut};
@@ -239,7 +239,7 @@ impl Server {
             core.shutdown(Duration::from_secs(2)).await;
         })
         .unwrap();
-        let (target, receiver) = Target::new(core.clock(), &bell, &acceptor_bell);
+        let (target, receiver) = TargetCore::new(core.clock(), &bell, &acceptor_bell);
         pass.send(receiver).unwrap();
         let acceptor = Acceptor::start(vec![(listener, Placement::LeastLoaded)], vec![target], &acceptor_bell).unwrap();
         Server {

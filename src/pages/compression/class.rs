@@ -5,7 +5,7 @@
 //! of the values.
 
 use super::dictionaries::{Dictionary, NO_DICTIONARY};
-use super::lz4::{ReferenceData, Compressor, PreparedDictionary};
+use super::lz4::{Compressor, PreparedDictionary, ReferenceData};
 use crate::limits::pages::{
     DICTIONARY_NAME_BYTES_MAX, DICTIONARY_TARGET_BYTES, INCOMPRESSIBLE_PROBE_INTERVAL, INCOMPRESSIBLE_RUN,
     TRIAL_GAIN_PERCENT, TRIAL_INTERVAL_MAX, TRIAL_INTERVAL_MIN, TRIAL_VALUES,

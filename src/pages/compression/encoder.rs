@@ -3,7 +3,7 @@
 use super::class::{KeyClass, class_of};
 use super::dictionaries::{Dictionaries, Dictionary, NO_DICTIONARY};
 use super::family::{CandidateDictionaries, family_of};
-use super::lz4::{ReferenceData, Compressor};
+use super::lz4::{Compressor, ReferenceData};
 use super::table::{NewDictionaries, encode_content};
 use crate::limits::pages::{CLASSES_MAX, DICTIONARY_BYTES_MAX, FAMILY_POOR_RUN, FAMILY_VALUE_BYTES_MIN, WRITE_BYTES};
 use bytes::{Bytes, BytesMut};
@@ -55,7 +55,8 @@ impl DictionaryRegistry {
         let limit = self.bytes_max - if is_first { 0 } else { self.bytes_max / 8 };
         let name = name.into();
         let (dictionary, mut block) = (Dictionary { id, name, content }, Vec::new());
-        if self.bytes + dictionary.bytes() > limit || !compressor.compress(&dictionary.content, ReferenceData::None, &mut block)
+        if self.bytes + dictionary.bytes() > limit
+            || !compressor.compress(&dictionary.content, ReferenceData::None, &mut block)
         {
             return None;
         }
@@ -206,7 +207,10 @@ impl Encoder {
     /// Adopts a dictionary, and makes `block` the block of `value` for it, so that a record uses it from the start.
     fn adopt(&mut self, name: &[u8], content: Arc<[u8]>, value: &[u8]) -> Option<Dictionary> {
         let mut block = Vec::new();
-        (self.compressor.compress(value, ReferenceData::Content(&content), &mut block)).then_some(())?;
+        (self
+            .compressor
+            .compress(value, ReferenceData::Content(&content), &mut block))
+        .then_some(())?;
         let dictionary = self.registry.adopt(name, content, &mut self.compressor)?;
         self.block = block;
         Some(dictionary)

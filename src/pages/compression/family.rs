@@ -4,7 +4,7 @@
 //! it would have saved about its own stored size over the class's dictionary.
 
 use super::class::class_of;
-use super::lz4::{ReferenceData, Compressor};
+use super::lz4::{Compressor, ReferenceData};
 use crate::limits::pages::{DICTIONARY_NAME_BYTES_MAX, FAMILY_BACKOFF_MAX, FAMILY_CANDIDATES_MAX};
 use indexmap::IndexMap;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Drives the store to completion on a disk that nothing else uses: for startup, tests and tools.
 
 use crate::io::disk::Disk;
-use crate::pages::failure::{Aborted, StoreFailure};
+use crate::pages::failure::{AbortReason, StoreFailure};
 use crate::pages::store::checkpoint::{Commit, Cut, Progress};
-use crate::pages::store::{StoreActivity, PageStore};
+use crate::pages::store::{PageStore, StoreActivity};
 
 impl PageStore {
     /// Finishes the space management that follows a checkpoint, so that the next one can begin.
@@ -23,7 +23,7 @@ impl PageStore {
     }
 
     /// Runs a whole checkpoint with a disk on which nothing else is in flight.
-    pub fn run(&mut self, disk: &mut dyn Disk, cut: Cut) -> Result<Result<Commit, Aborted>, StoreFailure> {
+    pub fn run(&mut self, disk: &mut dyn Disk, cut: Cut) -> Result<Result<Commit, AbortReason>, StoreFailure> {
         if let Err(error) = self.begin(cut) {
             panic!("invalid cut: {error}");
         }

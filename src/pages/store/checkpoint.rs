@@ -13,16 +13,16 @@ use crate::limits::pages::{
 use crate::pages::cache::PageCache;
 use crate::pages::changes::{Changes, Records, TreeUpdates};
 use crate::pages::compression::{CompressedValues, DictionaryTable, ValueWriter};
-use crate::pages::failure::{Aborted, CutError, StoreFailure};
-use crate::pages::free::{FreedByCommit, Cursor, FreeSpace};
+use crate::pages::failure::{AbortReason, CutError, StoreFailure};
+use crate::pages::free::{Cursor, FreeSpace, FreedByCommit};
 use crate::pages::meta::{FORMAT_COMPRESSED, Meta};
 use crate::pages::migration::Migration;
 use crate::pages::output::{CheckpointOutput, QueuedWrite};
 use crate::pages::page::{ExtentRef, PageAddress, TREE_COUNT, TreeId};
 use crate::pages::record::RecordId;
-use crate::pages::rewrite::{Rewriter, RewriteInterruption};
+use crate::pages::rewrite::{RewriteInterruption, Rewriter};
 use crate::pages::root::{Root, StateFields, TreeRef};
-use crate::pages::store::{StoreActivity, InFlight, PageStore, read_outcome};
+use crate::pages::store::{InFlight, PageStore, StoreActivity, read_outcome};
 use std::collections::BTreeMap;
 
 /// An immutable cut of the state machine at one raft index.
@@ -115,7 +115,7 @@ pub enum Progress {
     /// The checkpoint is durable. A few steps of space management follow.
     Committed(Commit),
     /// The checkpoint was aborted; the store is unchanged.
-    Aborted(Aborted),
+    Aborted(AbortReason),
 }
 
 /// The phases of a checkpoint, in order.
@@ -159,7 +159,7 @@ pub(in crate::pages) struct Checkpoint {
     needed: Option<PageAddress>,
     needed_bytes: Option<(AlignedBuffer, usize)>,
     remaining_deletes: Vec<RecordId>,
-    aborted: Option<Aborted>,
+    aborted: Option<AbortReason>,
     /// Pages whose write failed with ENOSPC.
     unbacked: Vec<(u32, u32)>,
     /// Whether the write submitted last allocates blocks.
@@ -171,7 +171,7 @@ impl Checkpoint {
         &self.out.space
     }
 
-    fn abort(&mut self, reason: Aborted) {
+    fn abort(&mut self, reason: AbortReason) {
         self.aborted.get_or_insert(reason);
     }
 
@@ -180,7 +180,7 @@ impl Checkpoint {
         match result.map(read_outcome) {
             Ok(read) if self.needed == Some(address) => self.needed_bytes = Some(read),
             Ok(read) => self.insert(address, read, cache),
-            Err(error) => self.abort(Aborted::Read(error)),
+            Err(error) => self.abort(AbortReason::Read(error)),
         }
         if self.reads == 0
             && self.wanted.is_empty()
@@ -192,7 +192,7 @@ impl Checkpoint {
 
     fn insert(&mut self, address: PageAddress, (buffer, length): (AlignedBuffer, usize), cache: &mut PageCache) {
         if let Err(corrupt) = cache.insert(&address, &buffer[..length]) {
-            self.abort(Aborted::Corrupt(corrupt));
+            self.abort(AbortReason::Corrupt(corrupt));
         }
     }
 
@@ -228,7 +228,7 @@ impl Checkpoint {
                 self.needed = addresses.first().copied();
                 self.wanted = addresses;
             }
-            Err(RewriteInterruption::LimitReached) => self.abort(Aborted::Limit { limit_bytes }),
+            Err(RewriteInterruption::LimitReached) => self.abort(AbortReason::Limit { limit_bytes }),
         }
     }
 }
@@ -412,7 +412,7 @@ impl PageStore {
                     let limit_bytes = u64::from(checkpoint.out.space.limit) * PAGE_BYTES as u64;
                     match checkpoint.out.free_list(self.free_list.map(|(extent, _)| extent)) {
                         Ok(free_list) => checkpoint.phase = Phase::Data { free_list },
-                        Err(_) => checkpoint.abort(Aborted::Limit { limit_bytes }),
+                        Err(_) => checkpoint.abort(AbortReason::Limit { limit_bytes }),
                     }
                 }
                 _ => return,
@@ -522,7 +522,7 @@ impl PageStore {
                 Err(error) if error.is_no_space() => {
                     checkpoint.out.space.full = true;
                     checkpoint.unbacked.push((page, (bytes / PAGE_BYTES) as u32));
-                    checkpoint.abort(Aborted::DiskFull(error));
+                    checkpoint.abort(AbortReason::DiskFull(error));
                     return Ok(());
                 }
                 Err(error) => ("writing pages", error),

@@ -10,7 +10,7 @@ use crate::pages::meta::Meta;
 use crate::pages::page::{Corrupt, ReadFailure, TreeId};
 use crate::pages::resident::ResidentSet;
 use crate::pages::root::Root;
-use crate::pages::scan::{Scanned, TreeScan};
+use crate::pages::scan::{ScanProgress, TreeScan};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub(super) fn read(
             None => ControlFlow::Break(()),
         };
         match scan.step(&root, &mut cache, usize::MAX, load) {
-            Ok(Scanned::End) if dictionaries.is_complete() => return Ok(dictionaries),
+            Ok(ScanProgress::End) if dictionaries.is_complete() => return Ok(dictionaries),
             Err(ReadFailure::Missing(address)) => {
                 let offset = address.offset();
                 if offset < start || offset + address.length() as u64 > start + filled as u64 {

@@ -10,7 +10,7 @@ use crate::limits::pages::{
 };
 use crate::pages::free::Cursor;
 use crate::pages::store::checkpoint::Progress;
-use crate::pages::store::{StoreActivity, InFlight, PageStore};
+use crate::pages::store::{InFlight, PageStore, StoreActivity};
 use std::collections::VecDeque;
 
 /// One operation that releases or preallocates space.
@@ -198,11 +198,13 @@ impl PageStore {
                 file,
                 length: bytes(pages),
             },
-            SpaceOperation::Preallocate { start, length } | SpaceOperation::Probe { start, length } => Operation::Allocate {
-                file,
-                offset: bytes(start),
-                length: bytes(length),
-            },
+            SpaceOperation::Preallocate { start, length } | SpaceOperation::Probe { start, length } => {
+                Operation::Allocate {
+                    file,
+                    offset: bytes(start),
+                    length: bytes(length),
+                }
+            }
             SpaceOperation::Punch { start, length } => Operation::PunchHole {
                 file,
                 offset: bytes(start),
@@ -234,7 +236,9 @@ impl PageStore {
                 self.space.punched.subtract(start..start + length);
                 self.space.full = false;
             }
-            (SpaceOperation::Probe { start, length }, result) if result.as_ref().err().is_none_or(DiskError::is_no_space) => {
+            (SpaceOperation::Probe { start, length }, result)
+                if result.as_ref().err().is_none_or(DiskError::is_no_space) =>
+            {
                 match result {
                     Ok(_) => self.space.unbacked.subtract(start..start + length),
                     Err(_) => self.space.punched.unite(start..start + length),
@@ -249,7 +253,9 @@ impl PageStore {
                 self.space.file_pages += pages;
                 self.space.full = false;
             }
-            (SpaceOperation::Allocate { .. } | SpaceOperation::Preallocate { .. }, Err(error)) if error.is_no_space() => {
+            (SpaceOperation::Allocate { .. } | SpaceOperation::Preallocate { .. }, Err(error))
+                if error.is_no_space() =>
+            {
                 work.steps.clear();
                 self.space.full = true;
             }

@@ -255,7 +255,7 @@ fn startup_scan_reads_all_heads_in_order() {
             let fields =
                 |head: RecordHead<'_>| (head.id, head.key.to_vec(), head.version, head.lease, head.value_length);
             let mut of_batch = Vec::new();
-            if batch.heads(|head| of_batch.push(fields(head))).unwrap() == Decoded::OverflowKeys {
+            if batch.heads(|head| of_batch.push(fields(head))).unwrap() == DecodeOutcome::OverflowKeys {
                 of_batch.clear();
                 let take = |head: RecordHead<'_>| {
                     of_batch.push(fields(head));
@@ -327,7 +327,7 @@ fn file_never_exceeds_its_size_limit() {
         batch.fields.revision = main + 200;
         match store.run(&mut disk, batch.cut()).unwrap() {
             Ok(_) => model.apply(&batch),
-            Err(Aborted::Limit { limit_bytes }) => {
+            Err(AbortReason::Limit { limit_bytes }) => {
                 assert_eq!(limit_bytes, 1 << 20);
                 refused += 1;
                 let deletes = model.records.keys().copied().filter(|_| rng.random_bool(0.8)).collect();

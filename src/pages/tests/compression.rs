@@ -88,7 +88,7 @@ impl CompressionFixture {
 pub(super) fn unmigrated(disk: &mut dyn Disk, store: &PageStore) -> Migration {
     let mut scan = BootScan::new(store, disk).unwrap();
     while let Some(leaves) = scan.next(store, disk).unwrap() {
-        if leaves.heads(|_| {}).unwrap() == Decoded::OverflowKeys {
+        if leaves.heads(|_| {}).unwrap() == DecodeOutcome::OverflowKeys {
             (scan.heads(store, disk, &leaves, |_| Ok::<(), StoreFailure>(()))).unwrap();
         }
         scan.recycle(leaves);
@@ -157,7 +157,8 @@ fn dictionaries_stay_within_their_limit() {
 
 #[test]
 fn secrets_are_compressed_but_never_sampled() {
-    let check = CompressionFixture::new(compressing()).commit(&batch(2..102, "cluster-a/secrets", |main| object(1, main, 10_000)));
+    let check = CompressionFixture::new(compressing())
+        .commit(&batch(2..102, "cluster-a/secrets", |main| object(1, main, 10_000)));
     assert_eq!((check.compressed, check.dictionaries), (100, 0));
 }
 

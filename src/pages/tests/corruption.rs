@@ -132,7 +132,7 @@ fn corrupt_page_aborts_only_checkpoints_that_read_it() {
         ..Batch::default()
     };
     match store.run(&mut disk, batch.cut()).unwrap() {
-        Err(Aborted::Corrupt(corrupt)) => assert_eq!(corrupt.offset, ahead.offset()),
+        Err(AbortReason::Corrupt(corrupt)) => assert_eq!(corrupt.offset, ahead.offset()),
         other => panic!("{other:?}"),
     }
     batch.deletes = vec![RecordId::new(600, 0)];

@@ -38,7 +38,7 @@ fn drive(
     store: &mut PageStore,
     batch: &Batch,
     inspect_disk: impl FnMut(&FaultyDisk, bool),
-) -> Result<Option<Aborted>, StoreFailure> {
+) -> Result<Option<AbortReason>, StoreFailure> {
     drive_cut(disk, store, batch.cut(), inspect_disk)
 }
 
@@ -47,7 +47,7 @@ pub(super) fn drive_cut(
     store: &mut PageStore,
     cut: Cut,
     mut inspect_disk: impl FnMut(&FaultyDisk, bool),
-) -> Result<Option<Aborted>, StoreFailure> {
+) -> Result<Option<AbortReason>, StoreFailure> {
     store.begin(cut).unwrap();
     let mut completions: Vec<Completion> = Vec::new();
     let mut committed = false;
@@ -120,7 +120,8 @@ fn tear_newer_meta(disk: &mut FaultyDisk) -> Option<u64> {
         let mut pages = [vec![0; PAGE_BYTES], vec![0; PAGE_BYTES]];
         contents.read(0, &mut pages[0]);
         contents.read(PAGE_BYTES as u64, &mut pages[1]);
-        let [MetaPageState::Valid(first), MetaPageState::Valid(second)] = [inspect(&pages[0]), inspect(&pages[1])] else {
+        let [MetaPageState::Valid(first), MetaPageState::Valid(second)] = [inspect(&pages[0]), inspect(&pages[1])]
+        else {
             return;
         };
         let newer = usize::from(second.generation > first.generation);
@@ -288,7 +289,7 @@ fn enospc_at_any_write_aborts_the_checkpoint_and_a_retry_succeeds() {
             });
             match drive(&mut disk, &mut store, &batch, |_, _| {}) {
                 Ok(None) => break,
-                Ok(Some(Aborted::DiskFull(_))) => {}
+                Ok(Some(AbortReason::DiskFull(_))) => {}
                 // The meta write cannot be rolled back.
                 Err(StoreFailure::Disk {
                     doing: "writing a meta page",
@@ -335,7 +336,7 @@ fn disk_errors_are_typed_and_never_retried() {
                     );
                     break;
                 }
-                Ok(Some(Aborted::Read(_))) => {
+                Ok(Some(AbortReason::Read(_))) => {
                     assert_eq!(operation, "read");
                     assert_matches_model(&mut disk, &store, &model);
                 }
@@ -409,7 +410,7 @@ fn on_a_full_disk_the_reserve_lets_a_compaction_through() {
         let batch = next_batch(&model, 500);
         match store.run(&mut disk, batch.cut()).unwrap() {
             Ok(_) => model.apply(&batch),
-            Err(Aborted::DiskFull(_)) => break batch,
+            Err(AbortReason::DiskFull(_)) => break batch,
             Err(other) => panic!("{other}"),
         }
         filled += 1;
@@ -471,7 +472,7 @@ fn full_flag_clears_once_the_disk_has_space() {
                     errno: libc::ENOSPC,
                 });
                 let refused = store.run(&mut disk, batch.cut()).unwrap();
-                assert!(matches!(refused, Err(Aborted::DiskFull(_))), "{refused:?}");
+                assert!(matches!(refused, Err(AbortReason::DiskFull(_))), "{refused:?}");
                 disk.clear_faults();
             }
             store.run(&mut disk, batch.cut()).unwrap().unwrap();

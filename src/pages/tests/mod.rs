@@ -129,13 +129,13 @@ pub(super) fn dump(disk: &mut dyn Disk, store: &PageStore, root: &Root) -> Resul
                 ControlFlow::Continue(())
             })
         })?;
-        if scanned == Scanned::End {
+        if scanned == ScanProgress::End {
             break;
         }
     }
     for tree in TreeId::ALL.into_iter().skip(1) {
         let mut scan = TreeScan::new(tree, b"");
-        while Scanned::More
+        while ScanProgress::More
             == load(disk, store, root, &mut cache, |cache| {
                 scan.step(root, cache, 5, |key, value| {
                     model.trees.insert((tree, key.to_vec()), Bytes::copy_from_slice(value));

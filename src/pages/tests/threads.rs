@@ -38,8 +38,8 @@ fn read_round(disk: &mut SharedDisk, store_file: crate::io::disk::FileId, root: 
             ControlFlow::Continue(())
         });
         match scanned {
-            Ok(Scanned::End) => break,
-            Ok(Scanned::More) => {}
+            Ok(ScanProgress::End) => break,
+            Ok(ScanProgress::More) => {}
             Err(ReadFailure::Missing(address)) => {
                 let (bytes, length) = disk.read(store_file, address.offset(), address.length()).unwrap();
                 root.insert(cache, &address, &bytes[..length]).unwrap();

@@ -5,7 +5,7 @@
 //! disk completions, helpers, mailboxes and a timeout.
 
 use super::DiskOptions;
-use super::attempt::{SubmissionAttempt, AttemptOutcome};
+use super::attempt::{AttemptOutcome, SubmissionAttempt};
 use super::blocking::{self, Job, PUNCH_HOLE, TransferProgress};
 use super::files::{FileTable, OpenFile};
 use super::pending::PendingOperation;
@@ -277,7 +277,10 @@ impl RingDisk {
             TransferKind::Sync | TransferKind::Fallocate { .. } => TransferProgress::Complete(0),
         };
         match (progress, &mut transfer.kind) {
-            (TransferProgress::Continue(reached), TransferKind::Read { done, .. } | TransferKind::Write { done, .. }) if may_continue => {
+            (
+                TransferProgress::Continue(reached),
+                TransferKind::Read { done, .. } | TransferKind::Write { done, .. },
+            ) if may_continue => {
                 *done = reached;
                 self.backlog.push_back(key);
             }

@@ -2,13 +2,13 @@
 //! plus an fdatasync where the file system may ignore that flag.
 
 use super::DiskOptions;
-use super::blocking::{JobOutput, Job};
+use super::blocking::{Job, JobOutput};
 use super::files::FileTable;
 use super::pending::PendingOperation;
 use super::workers::Workers;
 use crate::io::disk::{Completion, Disk, Operation, Outcome};
 use crate::reactor::Doorbell;
-use crate::reactor::readers::{FileRead, ReaderPool, CompletedRead};
+use crate::reactor::readers::{CompletedRead, FileRead, ReaderPool};
 use slab::Slab;
 use std::collections::VecDeque;
 use std::io;
@@ -80,7 +80,9 @@ impl ThreadDisk {
 impl Disk for ThreadDisk {
     fn submit(&mut self, token: u64, operation: Operation) {
         let file = self.files.resolve(&operation);
-        let key = self.in_flight.insert(PendingOperation::new(token, &operation, file.clone()));
+        let key = self
+            .in_flight
+            .insert(PendingOperation::new(token, &operation, file.clone()));
         match (operation, file) {
             (Operation::Read { offset, buffer, .. }, Some(file)) => {
                 let done = 0;

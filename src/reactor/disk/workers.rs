@@ -2,7 +2,7 @@
 //! another file's sync.
 
 use super::DiskOptions;
-use super::blocking::{self, JobOutput, Job};
+use super::blocking::{self, Job, JobOutput};
 use crate::io::disk::Operation;
 use crate::reactor::Doorbell;
 use std::io;

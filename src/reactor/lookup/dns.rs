@@ -135,8 +135,12 @@ impl Resolver {
             for server in &self.servers {
                 match self.query(*server, name, kind) {
                     Ok(DnsResponse::Records(records)) if !records.is_empty() => return Ok(records),
-                    Ok(DnsResponse::Records(_) | DnsResponse::Code(3)) => return Err(format!("lookup {name}: no such host")),
-                    Ok(DnsResponse::Code(code)) => last = format!("lookup {name} on {server}: server returned RCODE {code}"),
+                    Ok(DnsResponse::Records(_) | DnsResponse::Code(3)) => {
+                        return Err(format!("lookup {name}: no such host"));
+                    }
+                    Ok(DnsResponse::Code(code)) => {
+                        last = format!("lookup {name} on {server}: server returned RCODE {code}")
+                    }
                     Ok(DnsResponse::Truncated) => last = format!("lookup {name} on {server}: truncated response"),
                     Err(error) => last = format!("lookup {name} on {server}: {error}"),
                 }

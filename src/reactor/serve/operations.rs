@@ -4,7 +4,7 @@
 //! An operation's resources are owned by its entry here, or by a reader thread, until it completes, even if it was
 //! cancelled.
 
-use super::driver::{Cancellation, IoCompletion, Driver, IoRequest};
+use super::driver::{Cancellation, Driver, IoCompletion, IoRequest};
 use crate::reactor::{Doorbell, start};
 use slab::Slab;
 use std::cell::RefCell;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::config::values::NetAddress;
 use crate::io::buffer::ALIGNMENT;
-use crate::reactor::accept::{Acceptor, Placement, Target};
+use crate::reactor::accept::{Acceptor, Placement, TargetCore};
 use crate::reactor::mailbox::mailbox;
 use crate::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use crate::reactor::start::Driver;
@@ -308,7 +308,7 @@ fn echo_cores(driver: Driver, count: usize) -> (Vec<ServeCore>, Acceptor, Socket
             count.send(connections).unwrap();
         })
         .unwrap();
-        let (target, receiver) = Target::new(core.clock(), &bell, &acceptor_bell);
+        let (target, receiver) = TargetCore::new(core.clock(), &bell, &acceptor_bell);
         pass.send(receiver).unwrap();
         targets.push(target);
         cores.push(core);

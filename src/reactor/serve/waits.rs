@@ -146,7 +146,10 @@ pub(super) async fn run_handshake<T: Send + 'static>(function: impl FnOnce() -> 
         .expect("the caller is still waiting")
 }
 
-async fn run<T: Send + 'static>(function: impl FnOnce() -> T + Send + 'static, choose: fn(&HelperPool) -> &Worker) -> T {
+async fn run<T: Send + 'static>(
+    function: impl FnOnce() -> T + Send + 'static,
+    choose: fn(&HelperPool) -> &Worker,
+) -> T {
     let (sender, outcome) = mpsc::channel();
     let mut call = Some((function, sender));
     poll_fn(|context| {

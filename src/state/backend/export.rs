@@ -10,13 +10,14 @@
 
 use super::names;
 use super::row::{ConfState, Row};
-use crate::bbolt::{Measure, Plan, WriteError, Writer};
+use crate::bbolt::{FileLayout, MeasuringPass, WriteError, Writer};
 use crate::io::corruption::REMEDY;
 use crate::limits::EXPORT_CHUNK_BYTES;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::{
-    PageAddress, PageCache, ReadFailure, RecordHead, RecordId, RecordScan, RecordView, Root, Scanned, TreeId, TreeScan,
+    PageAddress, PageCache, ReadFailure, RecordHead, RecordId, RecordScan, RecordView, Root, ScanProgress, TreeId,
+    TreeScan,
 };
 use crate::state::members::parse_version;
 use std::ops::ControlFlow;
@@ -56,8 +57,8 @@ pub enum ExportProgress {
 /// The export's current pass over the root, which receives the rows.
 #[derive(Debug)]
 enum ExportPass {
-    Measure(Measure),
-    Measured(Plan),
+    MeasuringPass(MeasuringPass),
+    Measured(FileLayout),
     Write(Writer),
     Done,
     Failed,
@@ -101,7 +102,7 @@ impl Export {
     pub fn new(root: Root) -> Export {
         Export {
             root,
-            pass: ExportPass::Measure(Measure::new()),
+            pass: ExportPass::MeasuringPass(MeasuringPass::new()),
             position: START,
             length: None,
             buffer: Vec::new(),
@@ -133,7 +134,7 @@ impl Export {
         }
         let is_end = self.position.bucket == names::BUCKETS.len();
         match std::mem::replace(&mut self.pass, ExportPass::Failed) {
-            ExportPass::Measure(measure) if is_end => {
+            ExportPass::MeasuringPass(measure) if is_end => {
                 let plan = measure.finish();
                 let length = plan.length();
                 self.length = Some(length);
@@ -165,7 +166,9 @@ impl Export {
     /// Up to `count` uncached pages that the next steps will read, so that they can be loaded together.
     pub fn read_ahead_pages(&self, cache: &mut PageCache, count: usize) -> Vec<PageAddress> {
         match &self.position.rows {
-            Some(BucketRows::Records(scan)) => scan.ahead(&self.root, cache, count, matches!(self.pass, ExportPass::Write(_))),
+            Some(BucketRows::Records(scan)) => {
+                scan.ahead(&self.root, cache, count, matches!(self.pass, ExportPass::Write(_)))
+            }
             _ => Vec::new(),
         }
     }
@@ -187,12 +190,12 @@ impl Export {
             }
         };
         let scanned = match rows {
-            BucketRows::None => Scanned::End,
+            BucketRows::None => ScanProgress::End,
             BucketRows::Tree(scan, removed) => scan.step(root, cache, budget, |key, value| match removed {
                 Some(removed) if (value == names::REMOVED) != *removed => ControlFlow::Continue(()),
                 _ => flow(pass.put(key, value)),
             })?,
-            BucketRows::Records(scan) if matches!(pass, ExportPass::Measure(_)) => {
+            BucketRows::Records(scan) if matches!(pass, ExportPass::MeasuringPass(_)) => {
                 scan.step_heads(root, cache, budget, |head| flow(pass.measure(&head)))?
             }
             BucketRows::Records(scan) => scan.step(root, cache, budget, |record| flow(pass.record(&record, buffer)))?,
@@ -201,7 +204,7 @@ impl Export {
             self.pass = ExportPass::Failed;
             return Err(error.into());
         }
-        if scanned == Scanned::End {
+        if scanned == ScanProgress::End {
             self.position = ScanPosition {
                 bucket: self.position.bucket + 1,
                 rows: None,
@@ -279,7 +282,7 @@ fn storage_version(cluster: &[u8]) -> Option<Row> {
 impl ExportPass {
     fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
         match self {
-            ExportPass::Measure(measure) => measure.bucket(name),
+            ExportPass::MeasuringPass(measure) => measure.bucket(name),
             ExportPass::Write(writer) => writer.bucket(name),
             ExportPass::Measured(_) | ExportPass::Done | ExportPass::Failed => unreachable!("no pass is active"),
         }
@@ -288,7 +291,7 @@ impl ExportPass {
     /// Adds a row. Returns false once a chunk is full.
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<bool, WriteError> {
         match self {
-            ExportPass::Measure(measure) => measure.put(key, value.len()).map(|()| true),
+            ExportPass::MeasuringPass(measure) => measure.put(key, value.len()).map(|()| true),
             ExportPass::Write(writer) => {
                 writer.put(key, value)?;
                 Ok(writer.ready() < EXPORT_CHUNK_BYTES)
@@ -298,7 +301,7 @@ impl ExportPass {
     }
 
     fn measure(&mut self, head: &RecordHead<'_>) -> Result<bool, WriteError> {
-        let ExportPass::Measure(measure) = self else {
+        let ExportPass::MeasuringPass(measure) = self else {
             unreachable!("only the first pass reads record heads")
         };
         let value = KeyValueView::of_stored(&RecordView {

@@ -16,7 +16,7 @@ use crate::limits::{IMPORT_BATCH_BYTES, IMPORT_SKIPPED_MAX, RESTORE_REVISION_MAX
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::{
-    Aborted, Cut, NewRecord, Options, PageStore, RecordId, StateFields, StoreFailure, TreeId, TreeUpdates,
+    AbortReason, Cut, NewRecord, Options, PageStore, RecordId, StateFields, StoreFailure, TreeId, TreeUpdates,
 };
 use crate::state::members::{Member, parse_version};
 use bytes::Bytes;
@@ -44,7 +44,7 @@ pub enum ImportError {
         /// The database file.
         file: String,
         /// Why the checkpoint was aborted.
-        source: Aborted,
+        source: AbortReason,
     },
     /// The file is a bbolt database, but not etcd's.
     #[error("{file} is not an etcd database: it has no bucket {}", bucket.escape_ascii())]
@@ -78,12 +78,12 @@ pub enum ImportProgress {
     /// The import continues. Holds the number of records imported so far.
     More(u64),
     /// The page file is complete and durable.
-    Done(Imported),
+    Done(ImportSummary),
 }
 
 /// A summary of a finished import.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Imported {
+pub struct ImportSummary {
     /// The fields of the page file's commit: revision, compact revision, applied index, term and membership.
     pub fields: StateFields,
     /// The number of records imported from the `key` bucket.
@@ -309,14 +309,14 @@ impl StoreBuilder {
     }
 
     /// Makes the imported store durable and closes the page file.
-    pub fn finish(&mut self, disk: &mut dyn Disk) -> Result<Imported, ImportError> {
+    pub fn finish(&mut self, disk: &mut dyn Disk) -> Result<ImportSummary, ImportError> {
         self.bump_revision()?;
         self.commit(disk, self.fields())?;
         // Commit again, so that both meta pages refer to the complete store.
         self.commit(disk, self.fields())?;
         let file = self.store.file();
         disk.call(Operation::Close { file })?;
-        Ok(Imported {
+        Ok(ImportSummary {
             fields: self.fields(),
             records: self.metadata.records,
             rows: self.metadata.rows,

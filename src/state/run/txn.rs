@@ -115,7 +115,12 @@ impl State {
         }
     }
 
-    fn run_steps(&mut self, writing: &mut WriteContext, run: &mut TxnExecution, budget: &mut usize) -> Option<TxnOutcome> {
+    fn run_steps(
+        &mut self,
+        writing: &mut WriteContext,
+        run: &mut TxnExecution,
+        budget: &mut usize,
+    ) -> Option<TxnOutcome> {
         loop {
             let outcome = match run.current.take() {
                 Some(ActiveStep::Deletion(mut deletion)) => {
@@ -212,7 +217,11 @@ enum StepResult {
 
 /// A range sees the state at its position in the transaction. Between two writes no main revision identifies that
 /// state, so such a range has to run now; its run is returned as `Err`.
-fn begin_range(writing: &WriteContext, request: &RangeRequest, writes_follow: bool) -> Result<RangeOutcome, Box<RangeRun>> {
+fn begin_range(
+    writing: &WriteContext,
+    request: &RangeRequest,
+    writes_follow: bool,
+) -> Result<RangeOutcome, Box<RangeRun>> {
     if !writing.wants_response {
         return Ok(RangeOutcome::Skipped);
     }

@@ -17,7 +17,7 @@ use crate::state::outcome::{self, OperationOutcome, RangeOutcome, TxnOutcome};
 use crate::state::plan::{decide_compared, needed_by_txn};
 use crate::state::range::{Projection, RangeRun, ReadableRevisions};
 use crate::state::tests::model::EntryResponse;
-use crate::state::{CompactionProgress, Entry, Progress, Restore, State, StateError};
+use crate::state::{CompactionProgress, Entry, Progress, State, StateError, StateRestorer};
 use bytes::Bytes;
 use prost::Message;
 use std::cell::Cell;
@@ -344,7 +344,7 @@ impl Member {
 
     /// Restarts from the last checkpoint. The caller replays the later entries.
     pub fn restart(&mut self) {
-        let mut restore = Restore::new(LessorConfig::default(), &self.root);
+        let mut restore = StateRestorer::new(LessorConfig::default(), &self.root);
         for ((tree, key), value) in &self.trees {
             restore.pair(*tree, key, value).unwrap();
         }

@@ -11,7 +11,7 @@ use crate::proto::membershippb;
 use crate::state::lease::Renewal;
 use crate::state::members::Member as ClusterMember;
 use crate::state::outcome;
-use crate::state::{CompactionProgress, Restore, RestoreError, StateError};
+use crate::state::{CompactionProgress, RestoreError, StateError, StateRestorer};
 use std::time::Duration;
 
 #[test]
@@ -356,7 +356,7 @@ fn cluster_requests_apply_and_survive_restart() {
 fn restore_rejects_corrupt_stores() {
     use crate::pages::{Root, TreeId};
     let root = Root::empty(Default::default());
-    let mut restore = Restore::new(Default::default(), &root);
+    let mut restore = StateRestorer::new(Default::default(), &root);
     let id = 7i64.to_be_bytes();
     for (tree, key, value) in [
         (TreeId::Leases, &id[..], &b"\x08\x08"[..]),

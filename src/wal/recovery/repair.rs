@@ -23,7 +23,7 @@ const ENTRY_OVERHEAD: usize = 2 * ALIGNMENT;
 
 /// Describes a torn tail that was truncated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Repair {
+pub struct TailRepair {
     /// The path of the repaired segment.
     pub path: PathBuf,
     /// The offset of the torn tail; the file is zeroed from here on.
@@ -35,7 +35,7 @@ pub struct Repair {
 }
 
 /// The torn tail of the last segment, if any. Fails if the corruption is not a torn write.
-pub fn torn_tail(segment: &Segment, scanned: &ScanResult, options: &Options) -> Result<Option<Repair>, Error> {
+pub fn torn_tail(segment: &Segment, scanned: &ScanResult, options: &Options) -> Result<Option<TailRepair>, Error> {
     let Some(corruption) = &scanned.corruption else {
         return Ok(None);
     };
@@ -48,7 +48,7 @@ pub fn torn_tail(segment: &Segment, scanned: &ScanResult, options: &Options) -> 
         return Err(corrupt(segment, corruption));
     }
     assert_eq!(corruption.offset, scanned.end);
-    Ok(Some(Repair {
+    Ok(Some(TailRepair {
         path: segment.path.clone(),
         offset: corruption.offset,
         bytes: corruption.bytes,
@@ -69,7 +69,7 @@ pub fn rewrite_tail<D: Disk + ?Sized>(
     directory: &Path,
     segment: &mut Segment,
     scanned: &ScanResult,
-    repair: Option<&Repair>,
+    repair: Option<&TailRepair>,
     options: &Options,
 ) -> Result<(), Error> {
     let length = (segment.length as usize).next_multiple_of(ALIGNMENT);

@@ -32,7 +32,7 @@ impl Model {
     }
 
     /// Whether `recovered` matches this model.
-    fn is(&self, recovered: &Recovered) -> bool {
+    fn is(&self, recovered: &RecoveredWal) -> bool {
         let after = recovered.entries_after as usize;
         let snapshots: Vec<&Snapshot> = self
             .snapshots
@@ -165,7 +165,7 @@ impl CrashTestRun {
     }
 
     /// Recovers from `disk` and finds how many records survived: at least those acknowledged.
-    fn recover(&self, disk: &mut FaultyDisk) -> Result<(Recovered, usize), String> {
+    fn recover(&self, disk: &mut FaultyDisk) -> Result<(RecoveredWal, usize), String> {
         let recovered = recover(disk, Path::new(DIRECTORY), self.options.clone(), self.applied, 0);
         let recovered = recovered.map_err(|error| error.to_string())?;
         let mut model = self.durable_model();

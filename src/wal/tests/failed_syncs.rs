@@ -28,10 +28,10 @@ fn fail_recovery_sync(disk: &mut FaultyDisk, options: &Options, skip: u64, seed:
 /// recovery's result.
 fn append_and_recover(
     disk: FaultyDisk,
-    recovered: Recovered,
+    recovered: RecoveredWal,
     options: &Options,
     seed: u64,
-) -> (Vec<Entry>, Result<Recovered, Error>) {
+) -> (Vec<Entry>, Result<RecoveredWal, Error>) {
     let mut expected = recovered.entries;
     let next = expected.len() as u64 + 1;
     let mut harness = Harness {

@@ -7,7 +7,9 @@ mod rules;
 mod space;
 mod tracker;
 
-use super::{Entry, Error, HardState, Metadata, Options, Persisted, Recovered, Ticket, Writer, create, recover};
+use super::{
+    Entry, Error, HardState, Metadata, Options, PersistedBatch, RecoveredWal, Ticket, Writer, create, recover,
+};
 use crate::io::disk::{Completion, Disk};
 use crate::io::faulty::FaultyDisk;
 use crate::io::medium::Random;
@@ -48,7 +50,7 @@ impl Harness {
     }
 
     /// Submits the writer's due operations and waits for the next completion.
-    fn step(&mut self) -> Result<Vec<Persisted>, Error> {
+    fn step(&mut self) -> Result<Vec<PersistedBatch>, Error> {
         self.submit();
         let mut completions: Vec<Completion> = Vec::new();
         if self.disk.in_flight() == 0 {
@@ -113,7 +115,7 @@ fn entry(term: u64, index: u64, length: usize) -> Entry {
     }
 }
 
-fn reopen(disk: &mut FaultyDisk, after: u64) -> Result<Recovered, Error> {
+fn reopen(disk: &mut FaultyDisk, after: u64) -> Result<RecoveredWal, Error> {
     recover(disk, Path::new(DIRECTORY), options(), after, 0)
 }
 

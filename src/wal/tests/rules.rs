@@ -245,7 +245,7 @@ fn rule_3_the_tail_block_is_rewritten_with_an_identical_prefix() {
 
 /// Recovers after power loss on a device that corrupts the whole block being written. Without padding, that block holds
 /// acknowledged bytes.
-fn after_a_shorn_block(pad_batches: bool) -> Result<Recovered, Error> {
+fn after_a_shorn_block(pad_batches: bool) -> Result<RecoveredWal, Error> {
     let options = Options {
         pad_batches,
         ..options()

@@ -9,7 +9,7 @@ use rcgen::KeyPair;
 
 use self::resolver::{DnsAnswer, with_resolver};
 use crate::support::{
-    certificates::{Authority, TlsFiles, Identity, as_args},
+    certificates::{Authority, Identity, TlsFiles, as_args},
     cluster::{CLUSTER_TIMEOUT, Cluster},
     http::status_with_tls,
     server::{Program, Server},

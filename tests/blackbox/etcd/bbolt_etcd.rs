@@ -2,7 +2,7 @@
 //! `tests/blackbox/bbolt-tool` is the Go helper that wraps bbolt; it is built on first use.
 
 use crate::support::go;
-use ringd::bbolt::{Bucket, Content, File, Measure, Writer};
+use ringd::bbolt::{Bucket, Content, File, MeasuringPass, Writer};
 use std::fmt::Write;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -71,7 +71,7 @@ type BucketShape<'a> = (&'a str, u32, usize, Range<usize>);
 fn write_file(path: &Path, buckets: &[BucketShape]) {
     let key = |at: u32, length: usize| [&at.to_be_bytes()[..], &vec![b'k'; length - 4]].concat();
     let value = |at: u32, lengths: &Range<usize>| vec![at as u8; lengths.start + at as usize * 7919 % lengths.len()];
-    let mut measure = Measure::new();
+    let mut measure = MeasuringPass::new();
     for (name, count, key_length, lengths) in buckets {
         measure.bucket(name.as_bytes()).unwrap();
         for at in 0..*count {

@@ -5,9 +5,9 @@ use crate::support::go;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
 use ringd::peers::transport::codec::{
-    AppendDecoder, AppendEncoder, Item, MessageDecoder, encode_heartbeat, encode_message,
+    AppendDecoder, AppendEncoder, MessageDecoder, StreamItem, encode_heartbeat, encode_message,
 };
-use ringd::peers::transport::wire::{self, Change, ConfChange};
+use ringd::peers::transport::wire::{self, ConfChange, ConfChangeKind};
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -126,7 +126,7 @@ fn entry(term: u64, index: u64) -> Entry {
     }
 }
 
-fn read(stream: Vec<u8>) -> Vec<Item> {
+fn read(stream: Vec<u8>) -> Vec<StreamItem> {
     let mut decoder = MessageDecoder::default();
     decoder.receive(stream.into());
     std::iter::from_fn(|| decoder.next_item().expect("a stream of messages")).collect()
@@ -156,7 +156,7 @@ fn we_read_etcds_messages_as_etcd_does() {
     let mut known = 0;
     for (item, line) in items.iter().zip(theirs.lines()) {
         match item {
-            Item::Message(message) => {
+            StreamItem::Message(message) => {
                 let mut line = line.to_string();
                 // ringd decodes `commit` only for the message types that use it.
                 if !["MsgApp ", "MsgHeartbeat ", "MsgSnap "]
@@ -169,8 +169,8 @@ fn we_read_etcds_messages_as_etcd_does() {
                 assert_eq!(describe(message), line);
                 known += 1;
             }
-            Item::Heartbeat => panic!("unexpected link heartbeat: every generated message has a sender"),
-            Item::Unknown(_) => assert!(
+            StreamItem::Heartbeat => panic!("unexpected link heartbeat: every generated message has a sender"),
+            StreamItem::Unknown(_) => assert!(
                 [
                     "MsgHup",
                     "MsgBeat",
@@ -248,7 +248,7 @@ fn etcd_reads_our_appends_and_writes_the_same() {
     let items = std::iter::from_fn(|| decoder.next_item().expect("a stream of appends"));
     let read: Vec<_> = items
         .filter_map(|item| match item {
-            Item::Message(message) => Some(*message),
+            StreamItem::Message(message) => Some(*message),
             _ => None,
         })
         .collect();
@@ -258,10 +258,10 @@ fn etcd_reads_our_appends_and_writes_the_same() {
 #[test]
 fn conf_change_encoding_matches_etcd() {
     for (change, name) in [
-        (Change::AddNode, "ConfChangeAddNode"),
-        (Change::RemoveNode, "ConfChangeRemoveNode"),
-        (Change::UpdateNode, "ConfChangeUpdateNode"),
-        (Change::AddLearnerNode, "ConfChangeAddLearnerNode"),
+        (ConfChangeKind::AddNode, "ConfChangeAddNode"),
+        (ConfChangeKind::RemoveNode, "ConfChangeRemoveNode"),
+        (ConfChangeKind::UpdateNode, "ConfChangeUpdateNode"),
+        (ConfChangeKind::AddLearnerNode, "ConfChangeAddLearnerNode"),
     ] {
         let change = ConfChange {
             id: 5,

@@ -8,7 +8,7 @@ use ringd::io::disk::{Completion, Disk, OpenMode, Operation};
 use ringd::io::memory::MemoryDisk;
 use ringd::reactor::Doorbell;
 use ringd::reactor::disk::{DiskOptions, RingDisk, ThreadDisk, WriteMethod};
-use ringd::wal::{self, ConfState, Entry, HardState, Metadata, Options, Recovered, Snapshot, Writer};
+use ringd::wal::{self, ConfState, Entry, HardState, Metadata, Options, RecoveredWal, Snapshot, Writer};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -84,7 +84,7 @@ fn import(from: &Path) -> MemoryDisk {
 }
 
 /// Describes the recovered state in the Go helper's output format.
-fn describe(recovered: &Recovered) -> String {
+fn describe(recovered: &RecoveredWal) -> String {
     let mut text = String::new();
     let Metadata { node_id, cluster_id } = recovered.metadata;
     writeln!(text, "member {node_id:x} cluster {cluster_id:x}").unwrap();
@@ -119,7 +119,7 @@ fn describe(recovered: &Recovered) -> String {
     text
 }
 
-fn recover<D: Disk>(disk: &mut D, after: u64) -> Recovered {
+fn recover<D: Disk>(disk: &mut D, after: u64) -> RecoveredWal {
     wal::recover(disk, Path::new(WAL), options(), after, 0).unwrap_or_else(|error| panic!("{error}"))
 }
 

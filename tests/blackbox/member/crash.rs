@@ -105,7 +105,12 @@ fn send(ledger: &Rc<RefCell<ExpectedState>>, key: &str, value: Option<Vec<u8>>) 
         .push(value);
 }
 
-fn acknowledge(ledger: &Rc<RefCell<ExpectedState>>, key: &str, value: Option<Vec<u8>>, header: &Option<pb::ResponseHeader>) {
+fn acknowledge(
+    ledger: &Rc<RefCell<ExpectedState>>,
+    key: &str,
+    value: Option<Vec<u8>>,
+    header: &Option<pb::ResponseHeader>,
+) {
     let mut ledger = ledger.borrow_mut();
     let revision = ledger.record_response(header);
     let expected = ledger.keys.get_mut(key).expect("it was sent");

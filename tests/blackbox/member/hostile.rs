@@ -20,7 +20,7 @@ use crate::support::{
     block_on, confined, etcd,
     frames::{self, RawConnection},
     grpc::{self, Channel},
-    server::{Server, ResourceUsage},
+    server::{ResourceUsage, Server},
 };
 use prost::Message;
 use rand::{Rng, RngCore, SeedableRng};

@@ -141,7 +141,10 @@ fn disconnect_is_noticed_behind_pipelined_bytes() {
         watch.result();
         clients.extend([
             (watch, extra),
-            (StreamingPost::send(&server, "/v3/lock/lock", r#"{"name":"am9i"}"#), extra),
+            (
+                StreamingPost::send(&server, "/v3/lock/lock", r#"{"name":"am9i"}"#),
+                extra,
+            ),
         ]);
     }
     wait_until("the calls did not begin", || queued() == 3);

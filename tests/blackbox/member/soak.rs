@@ -13,7 +13,7 @@ use crate::support::{
     block_on, etcd,
     grpc::{Channel, Status, Stream},
     incompressible, number_from_environment,
-    server::{Program, Server, ResourceUsage},
+    server::{Program, ResourceUsage, Server},
 };
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;

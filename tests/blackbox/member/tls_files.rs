@@ -7,7 +7,7 @@ use pem::Pem;
 use rcgen::{CertificateRevocationList, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PKCS_RSA_SHA256};
 
 use crate::support::{
-    certificates::{Authority, TlsFiles, Identity, LOOPBACK_SANS, as_args, unwrap_pkcs8},
+    certificates::{Authority, Identity, LOOPBACK_SANS, TlsFiles, as_args, unwrap_pkcs8},
     exited::ProcessOutput,
     http::status_with_tls,
     server::{Program, Server, tool},

@@ -3,10 +3,10 @@
 use ringd::consensus::replica::{Identity, ReplicaOptions};
 use ringd::io::medium::Random;
 use ringd::limits;
-use ringd::log_core::boot::Boot;
+use ringd::log_core::boot::BootOptions;
 use ringd::log_core::boot::directory::PAGE_FILE;
 use ringd::log_core::core::Options;
-use ringd::log_core::memory::Memory;
+use ringd::log_core::memory::MemoryLimits;
 use ringd::mvcc::readers::Readers;
 use ringd::state::lease::LessorConfig;
 use ringd::state::members::Member;
@@ -34,7 +34,7 @@ pub fn page_options() -> pages::Options {
 /// A random configuration with files small enough that a short run exercises segment rotation, purging and the quota.
 ///
 /// As in production, a WAL segment is always larger than a batch.
-pub fn draw(random: &mut Random, value_bytes_max: u64) -> Boot {
+pub fn draw(random: &mut Random, value_bytes_max: u64) -> BootOptions {
     let segment_bytes = match value_bytes_max {
         ..100 => 64 << 10,
         100..4000 => 1 << 20,
@@ -65,7 +65,7 @@ pub fn draw(random: &mut Random, value_bytes_max: u64) -> Boot {
         peer_urls: vec!["http://127.0.0.1:2380".into()],
         ..Default::default()
     };
-    Boot {
+    BootOptions {
         data_directory: DATA.into(),
         wal_directory: PathBuf::from(DATA).join("member").join("wal"),
         replica: ReplicaOptions {
@@ -89,9 +89,9 @@ pub fn draw(random: &mut Random, value_bytes_max: u64) -> Boot {
             strict_reconfiguration: true,
             catchup_entries,
             quota_bytes,
-            memory: Memory {
+            memory: MemoryLimits {
                 window: 64 << 10,
-                ..Memory::default()
+                ..MemoryLimits::default()
             },
             simple_token_ttl: Duration::from_secs(300),
             auto_compaction: Default::default(),

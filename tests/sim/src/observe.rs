@@ -12,7 +12,7 @@ use ringd::mvcc::index::KeyMeta;
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
 use ringd::mvcc::view::View;
-use ringd::pages::{PageAddress, PageCache, ReadFailure, RecordId, RecordScan, Root, Scanned};
+use ringd::pages::{PageAddress, PageCache, ReadFailure, RecordId, RecordScan, Root, ScanProgress};
 use ringd::proto::etcdserverpb::AlarmType;
 use ringd::state::hash::KvHasher;
 use ringd::state::range::ReadableRevisions;
@@ -102,7 +102,7 @@ impl<'a> RecordReader<'a> {
                     found.push((revision, record.tombstone, Bytes::from(bytes)));
                     ControlFlow::Continue(())
                 })
-            })? != Scanned::End
+            })? != ScanProgress::End
             {}
         }
         let later = view.window.scan(Revision::new(after.max(held) + 1, 0));
@@ -261,7 +261,13 @@ pub fn check_view(
     Ok(())
 }
 
-fn check_keys(core: &LogCore, view: &View, reader: &mut RecordReader<'_>, model: &Model, main: i64) -> Result<(), String> {
+fn check_keys(
+    core: &LogCore,
+    view: &View,
+    reader: &mut RecordReader<'_>,
+    model: &Model,
+    main: i64,
+) -> Result<(), String> {
     let index = core.state().index();
     let mut rows: Vec<(String, KeyMeta)> = Vec::new();
     for_each(&index.pin(), b"\0", b"\0", main, |key, meta| {

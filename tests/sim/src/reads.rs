@@ -7,7 +7,7 @@ use super::observe::published;
 use super::report::Canary;
 use ringd::io::medium::Random;
 use ringd::log_core::core::LogCore;
-use ringd::mvcc::readers::{Hold, Readers};
+use ringd::mvcc::readers::{Readers, RevisionHold};
 use ringd::mvcc::revision::Revision;
 use ringd::proto::etcdserverpb::RangeRequest;
 use ringd::state::outcome::{ApplyResponse, OperationOutcome, Outcome, RangeOutcome};
@@ -20,7 +20,7 @@ const TURNS_PER_STEP: u64 = 12;
 
 /// How a read protects its revision from compaction.
 enum RevisionPin {
-    Hold(#[expect(dead_code, reason = "held for its destructor")] Hold),
+    RevisionHold(#[expect(dead_code, reason = "held for its destructor")] RevisionHold),
     Registered,
     Nothing,
 }
@@ -62,7 +62,7 @@ impl SlowReads {
         outcome: &Outcome,
         found: &[Vec<Revision>],
         requests: &[RangeRequest],
-        hold: Option<Hold>,
+        hold: Option<RevisionHold>,
     ) {
         let Ok(ApplyResponse::Txn(txn)) = &outcome.result else {
             return;
@@ -78,7 +78,7 @@ impl SlowReads {
                 RangeOutcome::Skipped => RangeRun::resolved(request, 0, 0),
             };
             let pin = match &hold {
-                Some(hold) if self.canary != Canary::DroppedHold => RevisionPin::Hold(hold.clone()),
+                Some(hold) if self.canary != Canary::DroppedHold => RevisionPin::RevisionHold(hold.clone()),
                 _ => RevisionPin::Nothing,
             };
             let expected = expected.clone();
@@ -88,7 +88,10 @@ impl SlowReads {
 
     /// Starts a read of all keys at a random uncompacted revision.
     pub fn begin(&mut self, core: &LogCore, model: &Model) {
-        let registered = self.reads.iter().filter(|read| !matches!(read.pin, RevisionPin::Hold(_)));
+        let registered = self
+            .reads
+            .iter()
+            .filter(|read| !matches!(read.pin, RevisionPin::RevisionHold(_)));
         if registered.count() >= REGISTERED_MAX {
             return;
         }
@@ -128,7 +131,10 @@ impl SlowReads {
 
     /// Publishes the lowest registered revision to the log core.
     fn publish(&self) {
-        let registered = self.reads.iter().filter(|read| matches!(read.pin, RevisionPin::Registered));
+        let registered = self
+            .reads
+            .iter()
+            .filter(|read| matches!(read.pin, RevisionPin::Registered));
         let lowest = registered.map(|read| read.run.at_main()).min();
         self.readers.set(0, lowest.unwrap_or(i64::MAX));
     }

@@ -6,7 +6,7 @@ pub(super) mod serve;
 pub(super) mod settle;
 
 use super::leases::LeaseTimes;
-use super::load::{WorkloadProfile, SHORT_LEASES};
+use super::load::{SHORT_LEASES, WorkloadProfile};
 use super::member::{draw, page_file, page_options};
 use super::memory::MemoryChecker;
 use super::model::{Model, Op};
@@ -19,9 +19,9 @@ use super::swarm::SwarmConfig;
 use super::watchers::Watchers;
 use ringd::io::faulty::{Fault, FaultyDisk};
 use ringd::io::medium::Random;
-use ringd::log_core::boot::{Boot, start};
+use ringd::log_core::boot::{BootOptions, start};
 use ringd::log_core::core::LogCore;
-use ringd::log_core::memory::Memory;
+use ringd::log_core::memory::MemoryLimits;
 use ringd::mvcc::view::View;
 use ringd::pages::PageStore;
 use ringd::state::lease::Renewer;
@@ -46,7 +46,7 @@ pub(super) enum MemberStatus {
 pub(super) struct Run {
     pub canary: Canary,
     pub random: Random,
-    pub boot: Boot,
+    pub boot: BootOptions,
     pub profile: WorkloadProfile,
     pub disk: FaultyDisk,
     pub model: Model,
@@ -101,7 +101,7 @@ fn run_with(seed: u64, canary: Canary, swarm: Option<SwarmConfig>) -> Result<Rep
         boot.options.quota_bytes = None;
     }
     if canary == Canary::BudgetIgnored {
-        boot.options.memory = Memory::default();
+        boot.options.memory = MemoryLimits::default();
     }
     let disk = FaultyDisk::new(random.bits());
     let mut watchers = Watchers::new(canary, random.bits(), profile);
@@ -362,7 +362,8 @@ impl Run {
             }
         }
         let status = self.turn(core)?;
-        if status == MemberStatus::Running && self.in_flight.is_empty() && !self.is_expiring() && self.is_check_due(20) {
+        if status == MemberStatus::Running && self.in_flight.is_empty() && !self.is_expiring() && self.is_check_due(20)
+        {
             self.check(core)?;
         }
         Ok(status)

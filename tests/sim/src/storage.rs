@@ -4,7 +4,7 @@
 //! format 1 and no resident set, so that every read goes to the disk and every value takes its full size.
 
 use ringd::io::medium::Random;
-use ringd::log_core::boot::Boot;
+use ringd::log_core::boot::BootOptions;
 use ringd::log_core::core::LogCore;
 
 /// The resident set of a run without a memory budget: small enough that pages are evicted.
@@ -28,7 +28,7 @@ impl PageStoreDriver {
     }
 
     /// Draws the page store's options for the next lifetime.
-    pub fn configure(&mut self, boot: &mut Boot) {
+    pub fn configure(&mut self, boot: &mut BootOptions) {
         boot.pages.compression.is_enabled = !self.is_plain && self.random.below(3) > 0;
         let is_resident = !self.is_plain && self.random.below(3) > 0;
         boot.pages.resident_bytes = if is_resident { self.resident_bytes } else { 0 };

@@ -7,7 +7,7 @@ use ringd::limits::pages::{
     CHUNK_PAGES, EXTENT_PACK_BYTES, EXTENT_TARGET_BYTES, INLINE_VALUE_MAX_BYTES, KEY_MAX_BYTES, PAGE_BYTES,
 };
 use ringd::limits::{MEMORY_BUDGET_MIN, WINDOW_BLOCK_BYTES};
-use ringd::log_core::boot::Boot;
+use ringd::log_core::boot::BootOptions;
 use ringd::server::budget::Budget;
 
 const KIB: u64 = 1 << 10;
@@ -104,7 +104,7 @@ impl SwarmConfig {
     }
 
     /// Configures a member as the server would, but with WAL segments of a few requests.
-    pub fn configure(&self, boot: &mut Boot) {
+    pub fn configure(&self, boot: &mut BootOptions) {
         let memory = self.budget.log_core;
         boot.options.memory = memory;
         boot.options.quota_bytes = self.quota_bytes;

@@ -9,8 +9,8 @@ mod lists;
 mod points;
 mod stm;
 
-pub use kubernetes::{PodChurn, Heartbeats};
-pub use leases::{LeaseFlood, LeaseCycles, LeaseWorkload};
+pub use kubernetes::{Heartbeats, PodChurn};
+pub use leases::{LeaseCycles, LeaseFlood, LeaseWorkload};
 pub use lists::{ListWorkload, RelistWorkload};
 pub use points::{Compactions, FillWorkload, MixedWorkload};
 pub use stm::Stm;

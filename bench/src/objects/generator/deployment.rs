@@ -85,7 +85,12 @@ impl Deployment {
         let mut sidecar = DescribedMessage::default();
         if bytes >= SIDECAR_FROM_BYTES {
             // The same image in every Deployment, as a service mesh injects it.
-            let mesh = container(&mut SeededRng::of(&[0]), "mesh", "quay.example.net/mesh/agent", "v2.8.1");
+            let mesh = container(
+                &mut SeededRng::of(&[0]),
+                "mesh",
+                "quay.example.net/mesh/agent",
+                "v2.8.1",
+            );
             sidecar = container_spec(noise, &mesh, &["readinessProbe"], 0);
             containers.push(mesh);
         }

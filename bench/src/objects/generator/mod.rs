@@ -316,7 +316,11 @@ impl Pod<'_> {
             });
         };
         let restarted = self.stage >= PodStage::Restarted && index == 1;
-        let started = if restarted { PodStage::Restarted } else { PodStage::Running };
+        let started = if restarted {
+            PodStage::Restarted
+        } else {
+            PodStage::Running
+        };
         out.bytes(1, &container.name);
         match self.stage {
             PodStage::Starting => out.pair(2, "ContainerCreating", ""),
@@ -337,7 +341,10 @@ impl Pod<'_> {
                 id(7, PodStage::Running, out);
             });
         }
-        out.number(4, u64::from((PodStage::Ready..PodStage::Terminated).contains(&self.stage)));
+        out.number(
+            4,
+            u64::from((PodStage::Ready..PodStage::Terminated).contains(&self.stage)),
+        );
         out.number(5, u64::from(restarted));
         out.bytes(6, &container.image);
         if self.stage >= PodStage::Running {

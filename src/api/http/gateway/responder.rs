@@ -8,7 +8,7 @@
 use super::{JSON, error_response, http_status, ok_response, status_json};
 use crate::api::core::ApiCore;
 use crate::api::http::response::{AllowedOrigin, Response, respond, start};
-use crate::api::read::memory::{MemoryGrant, GrowResult};
+use crate::api::read::memory::{GrowResult, MemoryGrant};
 use crate::grpc::{Code, Status};
 use crate::http::http1::ResponseError;
 use crate::limits::{API_MEMORY_POLL, API_PART_BYTES, JSON_BUFFER_WAIT};

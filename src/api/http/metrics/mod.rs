@@ -17,7 +17,7 @@ use crate::api::method::Method;
 use crate::config::feature_gates::FeatureGates;
 use crate::log_core::mailbox::messages::Status;
 use crate::metrics::Kind::{Counter, Gauge, Histogram};
-use crate::metrics::{self, CoreMetrics, Registry, SharedHistogram, MetricsText};
+use crate::metrics::{self, CoreMetrics, MetricsText, Registry, SharedHistogram};
 use crate::proto::etcdserverpb::AlarmType;
 use crate::proto::interval::RangeEnd;
 use requests::{put_clients, put_grpc, put_handling, put_requests};

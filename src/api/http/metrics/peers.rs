@@ -1,7 +1,7 @@
 //! Per-peer network metrics. A single-node cluster has none.
 
 use crate::metrics::Kind::{self, Counter, Gauge, Histogram};
-use crate::metrics::{Cell, SharedHistogram, MetricsText};
+use crate::metrics::{Cell, MetricsText, SharedHistogram};
 use crate::peers::transport::counters::{Counters, PeerCounters, SnapshotCounters};
 
 /// Selects one counter of a peer.

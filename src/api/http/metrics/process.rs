@@ -2,7 +2,7 @@
 
 use super::put_numbers;
 use crate::metrics::Kind::{Counter, Gauge};
-use crate::metrics::{ProcessStats, Registry, MetricsText};
+use crate::metrics::{MetricsText, ProcessStats, Registry};
 
 /// All series about the process and about scrapes.
 pub(super) fn put(text: &mut MetricsText, registry: &Registry) {

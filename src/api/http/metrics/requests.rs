@@ -2,7 +2,7 @@
 
 use crate::api::method::Method;
 use crate::metrics::Kind::{Counter, Histogram};
-use crate::metrics::{self, CODES, LatencySum, MethodMetrics, Registry, SharedHistogram, MetricsText};
+use crate::metrics::{self, CODES, LatencySum, MethodMetrics, MetricsText, Registry, SharedHistogram};
 use std::collections::BTreeMap;
 
 /// The type of a method as `grpc_prometheus` names it.

@@ -2,7 +2,7 @@
 
 use super::{HistogramSelector, put_times};
 use crate::metrics::Kind::{Counter, Gauge};
-use crate::metrics::{Registry, MetricsText};
+use crate::metrics::{MetricsText, Registry};
 
 /// All series about watches.
 pub(super) fn put(text: &mut MetricsText, registry: &Registry) {

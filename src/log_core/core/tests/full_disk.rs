@@ -7,7 +7,7 @@ use crate::limits::overload::APPLY_STALL;
 
 const KEYS: usize = 4000;
 
-fn tight() -> Boot {
+fn tight() -> BootOptions {
     let mut boot = boot();
     let memory = &mut boot.options.memory;
     (memory.checkpoint_at, memory.unstored_max, memory.pending_max) = (64 << 10, 192 << 10, 64 << 10);
@@ -62,7 +62,7 @@ fn deletions_and_a_compaction_are_applied_while_checkpoints_lack_space() {
     let accepted = (0..KEYS).take_while(|number| harness.request(delete(key(*number), ""), 0).is_ok());
     let accepted = accepted.count();
     assert!((200..500).contains(&accepted), "{accepted} deletions were accepted");
-    assert_eq!(harness.request(delete(key(0), ""), 0).err(), Some(Dropped::NoSpace));
+    assert_eq!(harness.request(delete(key(0), ""), 0).err(), Some(DropReason::NoSpace));
     harness.compact().unwrap().result.unwrap();
 }
 

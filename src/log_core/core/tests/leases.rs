@@ -46,7 +46,7 @@ fn leases_expire_through_the_log() {
 
 #[test]
 fn remaining_ttl_survives_a_restart_and_a_renewal_resets_it() {
-    let boot = || Boot {
+    let boot = || BootOptions {
         lessor: LessorConfig {
             checkpoint_interval: Some(Duration::from_secs(300)),
             ..LessorConfig::default()

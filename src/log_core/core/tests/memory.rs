@@ -252,7 +252,7 @@ fn ignore_value_puts_count_toward_the_quota() {
         matches!(
             reply,
             Reply::Dropped {
-                reason: Dropped::NoSpace,
+                reason: DropReason::NoSpace,
                 ..
             }
         )
@@ -296,7 +296,7 @@ fn an_index_that_fills_its_share_refuses_what_adds_to_it() {
         matches!(
             reply,
             Reply::Dropped {
-                reason: Dropped::NoSpace,
+                reason: DropReason::NoSpace,
                 ..
             }
         )
@@ -333,7 +333,7 @@ fn pending_proposals_are_bounded_but_one_is_always_accepted() {
         matches!(
             reply,
             Reply::Dropped {
-                reason: Dropped::TooManyRequests,
+                reason: DropReason::TooManyRequests,
                 ..
             }
         )

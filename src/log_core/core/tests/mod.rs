@@ -14,9 +14,9 @@ use crate::config::values::AutoCompaction;
 use crate::consensus::replica::{Identity, ReplicaOptions};
 use crate::io::disk::{Disk, Operation};
 use crate::io::memory::MemoryDisk;
-use crate::log_core::boot::{Boot, start};
-use crate::log_core::mailbox::messages::{Dropped, Reply, Request};
-use crate::log_core::memory::Memory;
+use crate::log_core::boot::{BootOptions, start};
+use crate::log_core::mailbox::messages::{DropReason, Reply, Request};
+use crate::log_core::memory::MemoryLimits;
 use crate::mvcc::readers::Readers;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::{
@@ -35,7 +35,7 @@ use std::time::Duration;
 const CHECKPOINT_STEPS_AHEAD: u32 = 40;
 const TICK: Duration = Duration::from_millis(100);
 
-fn boot() -> Boot {
+fn boot() -> BootOptions {
     let identity = Identity {
         cluster_id: 0xc,
         member_id: 0x7,
@@ -54,7 +54,7 @@ fn boot() -> Boot {
         wal,
         read_token: wal::TOKENS,
     };
-    Boot {
+    BootOptions {
         data_directory: "/data".into(),
         wal_directory: "/data/member/wal".into(),
         replica,
@@ -73,9 +73,9 @@ fn boot() -> Boot {
             strict_reconfiguration: true,
             catchup_entries: 10,
             quota_bytes: None,
-            memory: Memory {
+            memory: MemoryLimits {
                 window: 1 << 20,
-                ..Memory::default()
+                ..MemoryLimits::default()
             },
             simple_token_ttl: Duration::from_secs(300),
             auto_compaction: Default::default(),
@@ -109,13 +109,13 @@ struct Harness<D = MemoryDisk> {
 }
 
 impl Harness {
-    fn new(boot: Boot) -> Harness {
+    fn new(boot: BootOptions) -> Harness {
         Harness::start(MemoryDisk::new(), boot)
     }
 }
 
 impl<D: Disk> Harness<D> {
-    fn start(mut disk: D, boot: Boot) -> Harness<D> {
+    fn start(mut disk: D, boot: BootOptions) -> Harness<D> {
         let core = start(&mut disk, boot, || Duration::ZERO).unwrap();
         Harness {
             core,
@@ -126,7 +126,7 @@ impl<D: Disk> Harness<D> {
         }
     }
 
-    fn restart(self, boot: Boot) -> Harness<D> {
+    fn restart(self, boot: BootOptions) -> Harness<D> {
         Harness::start(self.disk, boot)
     }
 
@@ -404,7 +404,7 @@ fn a_full_quota_raises_nospace_and_refuses_writes() {
             reply,
             Reply::Dropped {
                 token: 1,
-                reason: Dropped::NoSpace
+                reason: DropReason::NoSpace
             }
         )
     };

@@ -1,7 +1,7 @@
 //! Compaction concurrent with reads of the revisions that it would remove.
 
 use super::*;
-use crate::mvcc::readers::Hold;
+use crate::mvcc::readers::RevisionHold;
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::state::outcome::{OperationOutcome, RangeOutcome};
 
@@ -90,7 +90,7 @@ fn range_in_txn(revision: i64) -> InternalRaftRequest {
 }
 
 /// The revision hold in a reply, and the revision at which the reply's range will be read.
-fn late_range(replies: Vec<Reply>, wanted: u64) -> (Option<Hold>, i64) {
+fn late_range(replies: Vec<Reply>, wanted: u64) -> (Option<RevisionHold>, i64) {
     let answer = replies.into_iter().find_map(|reply| match reply {
         Reply::Applied {
             token, outcome, hold, ..

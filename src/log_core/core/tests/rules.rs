@@ -11,7 +11,7 @@ const FIRST_SEGMENT: &str = "/data/member/wal/0000000000000000-0000000000000000.
 const PUTS: i64 = 600;
 
 /// Options for frequent checkpoints and minimal WAL retention.
-pub(super) fn frugal() -> Boot {
+pub(super) fn frugal() -> BootOptions {
     let mut boot = boot();
     (boot.options.memory.checkpoint_at, boot.options.memory.window) = (64 << 10, 64 << 10);
     (boot.options.catchup_entries, boot.replica.catchup_entries) = (0, 0);

@@ -19,7 +19,7 @@ const QUOTA_BYTES: u64 = 4 << 20;
 /// Long enough for all periodic work to run.
 const LONG: Duration = Duration::from_secs(100);
 
-fn small() -> Boot {
+fn small() -> BootOptions {
     let mut boot = boot();
     (boot.options.memory.checkpoint_at, boot.options.memory.window) = (256 << 10, 256 << 10);
     boot.pages.reserve_pages = 160;
@@ -28,7 +28,7 @@ fn small() -> Boot {
 }
 
 impl Harness<FaultyDisk> {
-    pub(super) fn request(&mut self, request: InternalRaftRequest, quota_bytes: usize) -> Result<Outcome, Dropped> {
+    pub(super) fn request(&mut self, request: InternalRaftRequest, quota_bytes: usize) -> Result<Outcome, DropReason> {
         self.next_token += 1;
         let (wanted, payload) = (self.next_token, request.encode_to_vec().into());
         let propose = Request::Propose {
@@ -46,7 +46,7 @@ impl Harness<FaultyDisk> {
         replied.expect("a reply")
     }
 
-    fn try_put(&mut self, key: usize) -> Result<Outcome, Dropped> {
+    fn try_put(&mut self, key: usize) -> Result<Outcome, DropReason> {
         let put = PutRequest {
             key: format!("key {key:06}").into(),
             value: vec![key as u8; VALUE_BYTES].into(),
@@ -65,7 +65,7 @@ impl Harness<FaultyDisk> {
             self.pass(Duration::from_millis(20));
             match self.try_put(key) {
                 Ok(outcome) => outcome.result.is_err(),
-                Err(reason) => reason == Dropped::NoSpace,
+                Err(reason) => reason == DropReason::NoSpace,
             }
         });
         refused.expect("the disk gets full")
@@ -134,7 +134,7 @@ impl Harness<FaultyDisk> {
         );
     }
 
-    pub(super) fn compact(&mut self) -> Result<Outcome, Dropped> {
+    pub(super) fn compact(&mut self) -> Result<Outcome, DropReason> {
         let compaction = Some(CompactionRequest {
             revision: self.core.state().readable().revision,
             physical: false,
@@ -172,7 +172,7 @@ fn fill_and_recover(harness: &mut Harness<FaultyDisk>) -> (usize, String) {
         harness.pass(Duration::from_secs(5));
         assert_eq!(
             harness.try_put(KEYS).err(),
-            Some(Dropped::NoSpace),
+            Some(DropReason::NoSpace),
             "the disk is still full"
         );
         assert!(harness.renew(5), "leases are kept alive");
@@ -215,7 +215,7 @@ fn full_disk_refuses_writes_until_a_compaction_frees_space() {
     // Space freed by other processes is detected too.
     let again = harness.fill(KEYS / 2);
     harness.pass(Duration::from_secs(30));
-    assert_eq!(harness.try_put(KEYS).err(), Some(Dropped::NoSpace));
+    assert_eq!(harness.try_put(KEYS).err(), Some(DropReason::NoSpace));
     harness.disk.set_capacity(None);
     harness.await_space(KEYS);
     let revision = harness.core.state().readable().revision;
@@ -340,7 +340,7 @@ fn quota_full_of_pinned_pages_causes_few_checkpoints() {
     harness.disarm();
     let made = harness.checkpoints_in(LONG);
     assert!((1..=20).contains(&made), "{made} checkpoints");
-    assert_eq!(harness.try_put(KEYS).err(), Some(Dropped::NoSpace));
+    assert_eq!(harness.try_put(KEYS).err(), Some(DropReason::NoSpace));
     assert_eq!(harness.alarms(), [AlarmType::Nospace as i32]);
     drop(held);
     harness.pass(LONG);

@@ -5,7 +5,7 @@
 
 use crate::mvcc::index::KeyMeta;
 use crate::mvcc::index::entry::Entry;
-use crate::mvcc::index::node::{NodeKind, Node, SEARCHED_BYTES};
+use crate::mvcc::index::node::{Node, NodeKind, SEARCHED_BYTES};
 use crate::mvcc::index::read::Root;
 use crate::pages::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_all};
 use std::ptr::from_ref;

@@ -1,7 +1,7 @@
 //! Checks a tree's invariants, and compares its reads with the model.
 
 use super::model::Model;
-use crate::mvcc::index::node::{INNER_CHILDREN, NodeKind, Node};
+use crate::mvcc::index::node::{INNER_CHILDREN, Node, NodeKind};
 use crate::mvcc::index::{IndexWriter, KeyMeta, KeyReader, Tree};
 use crate::proto::interval::RangeEnd;
 use std::ops::ControlFlow;

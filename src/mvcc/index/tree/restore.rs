@@ -5,7 +5,7 @@
 
 use super::super::entry::Entry;
 use super::super::list::GenerationOrigin;
-use super::super::node::{NodeKind, Leaf, Node};
+use super::super::node::{Leaf, Node, NodeKind};
 use super::super::restore::RestoreBatch;
 use super::super::{KeyMeta, RestoreError};
 use super::Tree;

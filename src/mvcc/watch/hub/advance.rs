@@ -2,12 +2,12 @@
 
 use crate::limits::WATCH_CONCURRENT_LOADS_CACHE_BYTES;
 use crate::mvcc::view::View;
-use crate::mvcc::watch::batch::{Batch, StageResult, GatherContext, BatchStage};
-use crate::mvcc::watch::hub::{WatchGroup, Hub};
-use crate::mvcc::watch::message::{ResponseHead, Message};
+use crate::mvcc::watch::batch::{Batch, BatchStage, GatherContext, StageResult};
+use crate::mvcc::watch::hub::{Hub, WatchGroup};
+use crate::mvcc::watch::message::{Message, ResponseHead};
 use crate::mvcc::watch::set::WatchSet;
 use crate::mvcc::watch::watch::{SYNCED, StreamId, WatchState};
-use crate::mvcc::watch::{Advance, History, HistoryFailure, WatchSink};
+use crate::mvcc::watch::{AdvanceResult, History, HistoryFailure, WatchSink};
 use crate::pages::ReadFailure;
 use std::ops::Range;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub(super) struct AdvanceContext<'a, H, S> {
     pub view: &'a View,
     pub history: &'a mut H,
     pub sink: &'a mut S,
-    pub outcome: Advance,
+    pub outcome: AdvanceResult,
     /// Bytes of events that may still be sent.
     bytes_left: usize,
 }
@@ -48,12 +48,12 @@ impl Hub {
         history: &mut H,
         sink: &mut S,
         now: Duration,
-    ) -> Advance {
+    ) -> AdvanceResult {
         let mut context = AdvanceContext {
             view,
             history,
             sink,
-            outcome: Advance::default(),
+            outcome: AdvanceResult::default(),
             bytes_left: usize::MAX,
         };
         let (sent, messages) = (self.synced_revision(), self.counters.messages);
@@ -201,7 +201,11 @@ impl Hub {
     }
 
     /// Cancels the watches of a group that would have to read below the compact revision. Returns the group's cursor.
-    fn cancel_compacted<H: History, S: WatchSink>(&mut self, group: usize, context: &mut AdvanceContext<'_, H, S>) -> i64 {
+    fn cancel_compacted<H: History, S: WatchSink>(
+        &mut self,
+        group: usize,
+        context: &mut AdvanceContext<'_, H, S>,
+    ) -> i64 {
         let compact = context.compact_revision();
         let next = self.groups[group].next;
         if next >= compact {

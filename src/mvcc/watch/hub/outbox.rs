@@ -6,8 +6,8 @@
 
 use super::Hub;
 use super::advance::AdvanceContext;
-use crate::mvcc::watch::message::{ResponseHead, Message};
-use crate::mvcc::watch::transfer::{TransferError, TransferContext, TransferStep, Transfer};
+use crate::mvcc::watch::message::{Message, ResponseHead};
+use crate::mvcc::watch::transfer::{Transfer, TransferContext, TransferError, TransferStep};
 use crate::mvcc::watch::watch::{StreamId, WatchState};
 use crate::mvcc::watch::{History, HistoryFailure, WatchSink};
 use crate::pages::ReadFailure;

@@ -5,7 +5,7 @@ use super::*;
 use crate::limits::WATCH_BACKLOG_TIME;
 
 /// Writes `count` revisions, then advances the hub once, at the time of `turn`, with an empty stream.
-fn turn(setup: &mut HubFixture, turn: u32, count: usize) -> (Advance, Vec<i64>) {
+fn turn(setup: &mut HubFixture, turn: u32, count: usize) -> (AdvanceResult, Vec<i64>) {
     for _ in 0..count {
         setup.world.write(&[put("k", "v")]);
     }
@@ -55,7 +55,10 @@ fn a_slow_client_causes_no_backpressure() {
 fn a_replay_causes_backpressure_only_while_it_loses_ground() {
     let mut hub = small_hub(1);
     hub.open(1, T0);
-    let mut setup = HubFixture { hub, ..HubFixture::new() };
+    let mut setup = HubFixture {
+        hub,
+        ..HubFixture::new()
+    };
     turn(&mut setup, 0, 2000);
     setup.create(from("k", 2));
     assert!((1..20).all(|number| !turn(&mut setup, number, 1).0.is_overloaded));

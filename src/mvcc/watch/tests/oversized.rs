@@ -13,7 +13,10 @@ const PREV_KV: WatchOptions = WatchOptions {
 
 fn with_hub(mut hub: Hub) -> HubFixture {
     hub.open(1, T0);
-    HubFixture { hub, ..HubFixture::new() }
+    HubFixture {
+        hub,
+        ..HubFixture::new()
+    }
 }
 
 fn all_keys(options: WatchOptions) -> CreateRequest<'static> {

@@ -11,7 +11,7 @@
 
 use super::input::InputBuffer;
 use super::message::bounded;
-use super::{CodecError, Item};
+use super::{CodecError, StreamItem};
 use crate::limits::transport::{MESSAGE_BYTES_MAX, MESSAGE_ENTRIES_MAX};
 use crate::peers::transport::wire::{self, EncodeError};
 use bytes::Bytes;
@@ -139,12 +139,12 @@ impl AppendDecoder {
     }
 
     /// Returns the next item, or `None` if more input is needed. The decoder is unusable after an error.
-    pub fn next_item(&mut self) -> Result<Option<Item>, CodecError> {
+    pub fn next_item(&mut self) -> Result<Option<StreamItem>, CodecError> {
         loop {
             match std::mem::replace(&mut self.state, DecoderState::Type) {
                 DecoderState::Type => match self.input.byte() {
                     None => return Ok(None),
-                    Some(HEARTBEAT) => return Ok(Some(Item::Heartbeat)),
+                    Some(HEARTBEAT) => return Ok(Some(StreamItem::Heartbeat)),
                     Some(ENTRIES) => self.state = DecoderState::Count,
                     Some(APPEND) => self.state = DecoderState::MessageLength,
                     Some(other) => return Err(CodecError::ItemType(other)),
@@ -193,7 +193,7 @@ impl AppendDecoder {
         matches!(self.state, DecoderState::Type)
     }
 
-    fn wait(&mut self, state: DecoderState) -> Result<Option<Item>, CodecError> {
+    fn wait(&mut self, state: DecoderState) -> Result<Option<StreamItem>, CodecError> {
         self.state = state;
         Ok(None)
     }
@@ -215,20 +215,20 @@ impl AppendDecoder {
         Ok(DecoderState::Length { left, append })
     }
 
-    fn finish(&mut self, append: Box<PartialAppend>, commit: u64) -> Item {
+    fn finish(&mut self, append: Box<PartialAppend>, commit: u64) -> StreamItem {
         let PartialAppend { mut message, .. } = *append;
         message.commit = commit;
         // The index comes from the peer; validation rejects one that overflows.
         self.end.index = self.end.index.wrapping_add(message.entries.len() as u64);
-        Item::Message(Box::new(message))
+        StreamItem::Message(Box::new(message))
     }
 
-    fn decode_full_message(&mut self, bytes: Bytes) -> Result<Item, CodecError> {
+    fn decode_full_message(&mut self, bytes: Bytes) -> Result<StreamItem, CodecError> {
         let message = wire::decode(bytes)?;
         if message.msg_type() != MessageType::MsgAppend {
             return Err(CodecError::NotAppend(wire::name(message.msg_type())));
         }
         self.end = AppendEnd::of(&message);
-        Ok(Item::Message(Box::new(message)))
+        Ok(StreamItem::Message(Box::new(message)))
     }
 }

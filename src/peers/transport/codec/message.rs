@@ -1,7 +1,7 @@
 //! The encoder and decoder of rafthttp's message stream: length-prefixed raft messages.
 
 use super::input::InputBuffer;
-use super::{CodecError, Item};
+use super::{CodecError, StreamItem};
 use crate::limits::transport::MESSAGE_BYTES_MAX;
 use crate::peers::transport::wire::{self, EncodeError, WireError};
 use bytes::Bytes;
@@ -57,14 +57,14 @@ impl MessageDecoder {
     }
 
     /// Returns the next item, or `None` if more input is needed. The decoder is unusable after an error.
-    pub fn next_item(&mut self) -> Result<Option<Item>, CodecError> {
+    pub fn next_item(&mut self) -> Result<Option<StreamItem>, CodecError> {
         let Some(bytes) = self.next_bytes()? else {
             return Ok(None);
         };
         Ok(Some(match wire::decode(bytes) {
-            Ok(message) if is_heartbeat(&message) => Item::Heartbeat,
-            Ok(message) => Item::Message(Box::new(message)),
-            Err(WireError::MessageType(number)) => Item::Unknown(number),
+            Ok(message) if is_heartbeat(&message) => StreamItem::Heartbeat,
+            Ok(message) => StreamItem::Message(Box::new(message)),
+            Err(WireError::MessageType(number)) => StreamItem::Unknown(number),
             Err(error) => return Err(error.into()),
         }))
     }

@@ -23,7 +23,7 @@ use raft::eraftpb::Message;
 
 /// An item decoded from a stream.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Item {
+pub enum StreamItem {
     /// A link heartbeat, which keeps the connection alive.
     Heartbeat,
     /// A message for raft.

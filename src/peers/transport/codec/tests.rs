@@ -32,7 +32,7 @@ fn entry(term: u64, index: u64) -> Entry {
     }
 }
 
-fn read_appends(stream: &[u8], lengths: &[usize]) -> Result<Vec<Item>, CodecError> {
+fn read_appends(stream: &[u8], lengths: &[usize]) -> Result<Vec<StreamItem>, CodecError> {
     let mut decoder = AppendDecoder::new(1, 2);
     let mut items = Vec::new();
     for piece in pieces(stream, lengths) {
@@ -45,7 +45,7 @@ fn read_appends(stream: &[u8], lengths: &[usize]) -> Result<Vec<Item>, CodecErro
     Ok(items)
 }
 
-fn read_messages(stream: &[u8], lengths: &[usize]) -> Result<Vec<Item>, CodecError> {
+fn read_messages(stream: &[u8], lengths: &[usize]) -> Result<Vec<StreamItem>, CodecError> {
     let mut decoder = MessageDecoder::default();
     let mut items = Vec::new();
     for piece in pieces(stream, lengths) {
@@ -79,17 +79,20 @@ fn contiguous_appends_use_the_compact_encoding() {
     let items = read_appends(&stream, &[1]).unwrap();
     let expected = messages
         .into_iter()
-        .flat_map(|message| [Item::Message(Box::new(message)), Item::Heartbeat]);
+        .flat_map(|message| [StreamItem::Message(Box::new(message)), StreamItem::Heartbeat]);
     assert_eq!(items, expected.collect::<Vec<_>>());
 }
 
 #[test]
 fn link_heartbeats_are_encoded_as_in_etcd() {
-    assert_eq!(read_appends(&[0, 0], &[1]).unwrap(), [Item::Heartbeat, Item::Heartbeat]);
+    assert_eq!(
+        read_appends(&[0, 0], &[1]).unwrap(),
+        [StreamItem::Heartbeat, StreamItem::Heartbeat]
+    );
     let mut stream = Vec::new();
     encode_heartbeat(&mut stream);
     assert_eq!(stream, [0, 0, 0, 0, 0, 0, 0, 2, 8, 8]);
-    assert_eq!(read_messages(&stream, &[3]).unwrap(), [Item::Heartbeat]);
+    assert_eq!(read_messages(&stream, &[3]).unwrap(), [StreamItem::Heartbeat]);
 }
 
 #[test]
@@ -97,7 +100,7 @@ fn unknown_message_types_are_skipped() {
     let stream = [0, 0, 0, 0, 0, 0, 0, 2, 8, 40, 0, 0, 0, 0, 0, 0, 0, 2, 8, 8];
     assert_eq!(
         read_messages(&stream, &[20]).unwrap(),
-        [Item::Unknown(40), Item::Heartbeat]
+        [StreamItem::Unknown(40), StreamItem::Heartbeat]
     );
 }
 
@@ -157,8 +160,8 @@ proptest! {
         let expected: Vec<_> = messages
             .into_iter()
             .map(|message| match message.msg_type() {
-                MessageType::MsgHeartbeat if message.from == 0 && message.to == 0 => Item::Heartbeat,
-                _ => Item::Message(Box::new(message)),
+                MessageType::MsgHeartbeat if message.from == 0 && message.to == 0 => StreamItem::Heartbeat,
+                _ => StreamItem::Message(Box::new(message)),
             })
             .collect();
         prop_assert_eq!(items, expected);
@@ -183,7 +186,7 @@ proptest! {
             encoder.encode(&message, &mut stream).unwrap();
             index += count as u64;
             log_term = if count > 0 { term } else { log_term };
-            expected.push(Item::Message(Box::new(message)));
+            expected.push(StreamItem::Message(Box::new(message)));
         }
         prop_assert_eq!(read_appends(&stream, &lengths).unwrap(), expected);
     }

@@ -153,7 +153,11 @@ impl PeerClient {
         Some(idle.remove(at).1)
     }
 
-    async fn send_on(&self, mut exchange: OutgoingConnection, request: &PeerRequest<'_>) -> Result<PeerResponse, DialError> {
+    async fn send_on(
+        &self,
+        mut exchange: OutgoingConnection,
+        request: &PeerRequest<'_>,
+    ) -> Result<PeerResponse, DialError> {
         let mut fields = vec![
             ("Content-Type", request.content_type.to_string()),
             ("Content-Length", request.body.len().to_string()),

@@ -1,11 +1,11 @@
 //! RFC 3339 timestamps, which probe responses use to report the peer's clock.
 
-use crate::http::date::Civil;
+use crate::http::date::UtcDateTime;
 use std::time::Duration;
 
 /// Formats a time since the Unix epoch in UTC as Go does: `2026-11-30T16:10:08.25Z`.
 pub(super) fn format(since_epoch: Duration) -> String {
-    let Civil {
+    let UtcDateTime {
         year,
         month,
         day,
@@ -13,7 +13,7 @@ pub(super) fn format(since_epoch: Duration) -> String {
         minute,
         second,
         ..
-    } = Civil::from_unix(since_epoch.as_secs());
+    } = UtcDateTime::from_unix(since_epoch.as_secs());
     let fraction = match since_epoch.subsec_nanos() {
         0 => String::new(),
         nanos => format!(".{nanos:09}").trim_end_matches('0').to_string(),

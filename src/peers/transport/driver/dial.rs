@@ -1,9 +1,9 @@
 //! Outgoing HTTP/1.1 connections to peers.
 
-use super::connections::{ConnectionRegistry, ConnectionGuard};
+use super::connections::{ConnectionGuard, ConnectionRegistry};
 use super::wait;
 use crate::config::values::{NetAddress, uses_tls};
-use crate::http::http1::client::{ClientError, ResponseEvent, ResponseHead, Responses};
+use crate::http::http1::client::{ClientError, ResponseEvent, ResponseHead, ResponseParser};
 use crate::limits::transport as limits;
 use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, LocalMember, truncated};
 use crate::reactor::serve::{self, Stream};
@@ -48,7 +48,7 @@ impl DialError {
 /// A connection to a peer that carries one request at a time.
 pub(super) struct OutgoingConnection {
     stream: Stream,
-    responses: Responses,
+    responses: ResponseParser,
     authority: String,
     /// How long a write may make no progress.
     write_timeout: Duration,
@@ -85,7 +85,7 @@ impl OutgoingConnection {
         let registration = connections.register(&stream).ok_or(DialError::Stopped)?;
         Ok(OutgoingConnection {
             stream,
-            responses: Responses::new(body_max),
+            responses: ResponseParser::new(body_max),
             authority: place.authority(),
             write_timeout: limits::CONNECTION_IO_TIMEOUT,
             _registration: registration,

@@ -52,7 +52,12 @@ async fn work(peer: Rc<Peer>) {
     peer.workers.set(peer.workers.get() - 1);
 }
 
-async fn post(peer: &Peer, url: &str, idle: &mut Option<OutgoingConnection>, message: &Message) -> Result<(), DialError> {
+async fn post(
+    peer: &Peer,
+    url: &str,
+    idle: &mut Option<OutgoingConnection>,
+    message: &Message,
+) -> Result<(), DialError> {
     let mut body = Vec::new();
     if let Err(error) = wire::encode(message, &mut body) {
         tracing::error!(

@@ -3,7 +3,7 @@
 use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use crate::limits::transport as limits;
-use crate::peers::transport::codec::{AppendDecoder, CodecError, Item, MessageDecoder};
+use crate::peers::transport::codec::{AppendDecoder, CodecError, MessageDecoder, StreamItem};
 use crate::peers::transport::identity::{Version, field};
 use crate::peers::transport::outbox::Channel;
 use crate::peers::transport::{validate, wire};
@@ -84,7 +84,7 @@ impl Decoder {
         }
     }
 
-    fn next_item(&mut self) -> Result<Option<Item>, CodecError> {
+    fn next_item(&mut self) -> Result<Option<StreamItem>, CodecError> {
         match self {
             Decoder::Append(decoder) => decoder.next_item(),
             Decoder::Message(decoder) => decoder.next_item(),
@@ -121,9 +121,9 @@ async fn decode(peer: &Peer, channel: Channel, exchange: &mut OutgoingConnection
         decoder.receive(bytes);
         while let Some(item) = decoder.next_item()? {
             match item {
-                Item::Heartbeat => {}
-                Item::Message(message) => deliver(peer, *message),
-                Item::Unknown(number) => {
+                StreamItem::Heartbeat => {}
+                StreamItem::Message(message) => deliver(peer, *message),
+                StreamItem::Unknown(number) => {
                     let reason = wire::WireError::MessageType(number);
                     drop_message(peer, &reason);
                 }

@@ -6,7 +6,7 @@ use super::served::{IncomingConnection, Response, SnapshotBody};
 use super::{TransportState, write};
 use crate::http::http1::{Connection, Request};
 use crate::limits::transport as limits;
-use crate::peers::transport::codec::{Item, MessageDecoder};
+use crate::peers::transport::codec::{MessageDecoder, StreamItem};
 use crate::peers::transport::identity::{CompatibilityError, field, parse_id, truncated};
 use crate::peers::transport::outbox::Channel;
 use crate::peers::transport::{validate, wire};
@@ -151,7 +151,11 @@ impl Drop for BodyReservation<'_> {
     }
 }
 
-async fn pipeline(inner: &Rc<TransportState>, mut served: IncomingConnection, request: &Request) -> Option<IncomingConnection> {
+async fn pipeline(
+    inner: &Rc<TransportState>,
+    mut served: IncomingConnection,
+    request: &Request,
+) -> Option<IncomingConnection> {
     if let Err(response) = admit(inner, request) {
         let response = if response.status == 405 {
             response
@@ -294,7 +298,11 @@ fn admit_stream(inner: &Rc<TransportState>, request: &Request) -> Result<(Channe
     Ok((channel, peer))
 }
 
-async fn snapshot(inner: &Rc<TransportState>, mut served: IncomingConnection, request: &Request) -> Option<IncomingConnection> {
+async fn snapshot(
+    inner: &Rc<TransportState>,
+    mut served: IncomingConnection,
+    request: &Request,
+) -> Option<IncomingConnection> {
     if let Err(response) = admit(inner, request) {
         let response = if response.status == 405 {
             response
@@ -373,7 +381,7 @@ async fn read_snapshot_message(
         }
         decoder.receive(part);
         match decoder.next_item().map_err(io::Error::other)? {
-            Some(Item::Message(message)) if message.msg_type() == MessageType::MsgSnapshot => {
+            Some(StreamItem::Message(message)) if message.msg_type() == MessageType::MsgSnapshot => {
                 return Ok(Some((*message, decoder.into_rest())));
             }
             Some(_) => return Ok(None),

@@ -2,7 +2,7 @@
 
 use super::member::InMemoryMember;
 use crate::peers::transport::validate::RaftState;
-use crate::peers::transport::wire::{Change, ConfChange, kind_of};
+use crate::peers::transport::wire::{ConfChange, ConfChangeKind, kind_of};
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, Snapshot, SnapshotMetadata};
 
 /// The remaining fuzzer input.
@@ -89,10 +89,10 @@ impl MessageGenerator<'_> {
         let mut data = vec![kind; usize::from(kind & 31)];
         if entry_type == EntryType::EntryConfChange as i32 && kind < 248 {
             let changes = [
-                Change::AddNode,
-                Change::RemoveNode,
-                Change::UpdateNode,
-                Change::AddLearnerNode,
+                ConfChangeKind::AddNode,
+                ConfChangeKind::RemoveNode,
+                ConfChangeKind::UpdateNode,
+                ConfChangeKind::AddLearnerNode,
             ];
             let change = ConfChange {
                 change: changes[usize::from(kind & 3)],

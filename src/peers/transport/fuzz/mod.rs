@@ -5,7 +5,7 @@ pub(super) mod member;
 
 use self::generator::MessageGenerator;
 use self::member::InMemoryMember;
-use super::codec::{AppendDecoder, AppendEncoder, Item, MessageDecoder, encode_message};
+use super::codec::{AppendDecoder, AppendEncoder, MessageDecoder, StreamItem, encode_message};
 use super::{validate, wire};
 use bytes::Bytes;
 use raft::eraftpb::Message;
@@ -57,7 +57,7 @@ fn message_stream(stream: &[u8], length: usize) -> Vec<Message> {
         decoder.receive(Bytes::copy_from_slice(piece));
         loop {
             match decoder.next_item() {
-                Ok(Some(Item::Message(message))) => messages.push(*message),
+                Ok(Some(StreamItem::Message(message))) => messages.push(*message),
                 Ok(Some(_)) => {}
                 Ok(None) => break,
                 Err(_) => return messages,
@@ -73,7 +73,7 @@ fn append_stream(stream: &[u8], length: usize) -> Vec<Message> {
         decoder.receive(Bytes::copy_from_slice(piece));
         loop {
             match decoder.next_item() {
-                Ok(Some(Item::Message(message))) => messages.push(*message),
+                Ok(Some(StreamItem::Message(message))) => messages.push(*message),
                 Ok(Some(_)) => {}
                 Ok(None) => break,
                 Err(_) => return messages,

@@ -308,7 +308,7 @@ fn removed_leader_rejects_append_responses() {
     let mut member = leader();
     let mut data = Vec::new();
     let removal = ConfChange {
-        change: wire::Change::RemoveNode,
+        change: wire::ConfChangeKind::RemoveNode,
         node_id: 1,
         ..ConfChange::default()
     };

@@ -1,14 +1,14 @@
 //! `raftpb.ConfChange`, the payload of an `EntryConfChange` entry.
 
 use super::WireError;
-use super::fields::{FieldReader, EncodeTarget};
+use super::fields::{EncodeTarget, FieldReader};
 use bytes::Bytes;
 use raft::eraftpb;
 
 /// `raftpb.ConfChangeType`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
-pub enum Change {
+pub enum ConfChangeKind {
     /// Adds a voter or promotes a learner.
     #[default]
     AddNode = 0,
@@ -23,7 +23,7 @@ pub enum Change {
 pub struct ConfChange {
     /// The proposer's request ID.
     pub id: u64,
-    pub change: Change,
+    pub change: ConfChangeKind,
     pub node_id: u64,
     /// The member as etcd's JSON; empty for a removal.
     pub context: Bytes,
@@ -47,10 +47,10 @@ impl ConfChange {
                 1 => change.id = value.number("id")?,
                 2 => {
                     change.change = match value.number("type")? {
-                        0 => Change::AddNode,
-                        1 => Change::RemoveNode,
-                        2 => Change::UpdateNode,
-                        3 => Change::AddLearnerNode,
+                        0 => ConfChangeKind::AddNode,
+                        1 => ConfChangeKind::RemoveNode,
+                        2 => ConfChangeKind::UpdateNode,
+                        3 => ConfChangeKind::AddLearnerNode,
                         other => return Err(WireError::ChangeType(other)),
                     }
                 }
@@ -65,10 +65,10 @@ impl ConfChange {
     /// Converts the change for raft-rs. `None` if it does not affect raft.
     pub fn for_raft(&self) -> Option<eraftpb::ConfChange> {
         let change_type = match self.change {
-            Change::AddNode => eraftpb::ConfChangeType::AddNode,
-            Change::RemoveNode => eraftpb::ConfChangeType::RemoveNode,
-            Change::AddLearnerNode => eraftpb::ConfChangeType::AddLearnerNode,
-            Change::UpdateNode => return None,
+            ConfChangeKind::AddNode => eraftpb::ConfChangeType::AddNode,
+            ConfChangeKind::RemoveNode => eraftpb::ConfChangeType::RemoveNode,
+            ConfChangeKind::AddLearnerNode => eraftpb::ConfChangeType::AddLearnerNode,
+            ConfChangeKind::UpdateNode => return None,
         };
         Some(eraftpb::ConfChange {
             change_type: change_type as i32,

@@ -4,7 +4,7 @@
 //! index, and other fields only if they are nonzero. etcd 3.7 writes only the fields that are set, older versions also
 //! write zeros, and all versions read both forms.
 
-use super::fields::{FieldReader, LengthCounter, EncodeTarget, FieldValue};
+use super::fields::{EncodeTarget, FieldReader, FieldValue, LengthCounter};
 use super::{EncodeError, WireError};
 use crate::limits::transport as limits;
 use bytes::Bytes;

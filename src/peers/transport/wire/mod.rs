@@ -19,7 +19,7 @@ mod message;
 #[cfg(test)]
 mod tests;
 
-pub use change::{Change, ConfChange};
+pub use change::{ConfChange, ConfChangeKind};
 pub use message::{decode, decode_entry, encode, encode_entry, encoded_length, entry_length, kind_of, name};
 
 /// A decoding error.

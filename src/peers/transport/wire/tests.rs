@@ -165,7 +165,7 @@ fn lists_and_contexts_are_bounded() {
 fn conf_change_numbers_match_raftpb() {
     let change = ConfChange {
         id: 4,
-        change: Change::AddLearnerNode,
+        change: ConfChangeKind::AddLearnerNode,
         node_id: 9,
         context: "c".into(),
     };
@@ -177,7 +177,7 @@ fn conf_change_numbers_match_raftpb() {
     assert_eq!(for_raft.get_change_type(), ConfChangeType::AddLearnerNode);
     assert_eq!((for_raft.id, for_raft.node_id), (4, 9));
     let update = ConfChange {
-        change: Change::UpdateNode,
+        change: ConfChangeKind::UpdateNode,
         ..change
     };
     assert_eq!(update.for_raft(), None);
@@ -186,8 +186,8 @@ fn conf_change_numbers_match_raftpb() {
         Err(WireError::ChangeType(4))
     );
     for (ours, theirs) in [
-        (Change::AddNode, ConfChangeType::AddNode),
-        (Change::RemoveNode, ConfChangeType::RemoveNode),
+        (ConfChangeKind::AddNode, ConfChangeType::AddNode),
+        (ConfChangeKind::RemoveNode, ConfChangeType::RemoveNode),
     ] {
         let change = ConfChange {
             change: ours,

@@ -7,7 +7,7 @@
 use super::{Cancellation, IoCompletion, IoRequest};
 use crate::limits::SERVE_EVENTS;
 use crate::reactor::Doorbell;
-use crate::reactor::readers::{ReaderPool, CompletedRead};
+use crate::reactor::readers::{CompletedRead, ReaderPool};
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;

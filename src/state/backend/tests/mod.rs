@@ -4,13 +4,13 @@ mod rejected;
 mod round_trip;
 
 use super::*;
-use crate::bbolt::{Content, File, Measure, Writer};
+use crate::bbolt::{Content, File, MeasuringPass, Writer};
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, OpenMode, Operation};
 use crate::io::memory::MemoryDisk;
 use crate::pages::{
-    self, Cut, NewRecord, PageCache, PageStore, ReadFailure, RecordId, RecordScan, Root, Scanned, StateFields, TreeId,
-    TreeScan, TreeUpdates,
+    self, Cut, NewRecord, PageCache, PageStore, ReadFailure, RecordId, RecordScan, Root, ScanProgress, StateFields,
+    TreeId, TreeScan, TreeUpdates,
 };
 use crate::proto::etcdserverpb::AlarmMember;
 use crate::proto::leasepb::Lease;
@@ -115,7 +115,7 @@ fn everything(disk: &mut MemoryDisk, store: &PageStore) -> (Vec<String>, StateFi
         missing,
     )
     .unwrap()
-        == Scanned::More
+        == ScanProgress::More
     {}
     for tree in TreeId::ALL.into_iter().filter(|tree| *tree != TreeId::Records) {
         let mut scan = TreeScan::new(tree, b"");
@@ -132,7 +132,7 @@ fn everything(disk: &mut MemoryDisk, store: &PageStore) -> (Vec<String>, StateFi
             missing,
         )
         .unwrap()
-            == Scanned::More
+            == ScanProgress::More
         {}
     }
     (found, root.fields().clone())
@@ -154,7 +154,7 @@ fn put_file(disk: &mut MemoryDisk, path: &str, bytes: &[u8]) {
 }
 
 /// Imports the database file.
-fn imported(disk: &mut MemoryDisk) -> Result<Imported, ImportError> {
+fn imported(disk: &mut MemoryDisk) -> Result<ImportSummary, ImportError> {
     let mut import = Import::new(disk, Path::new(DATABASE), Path::new(IMPORTED), options())?;
     loop {
         match import.step(disk) {
@@ -170,7 +170,7 @@ fn imported(disk: &mut MemoryDisk) -> Result<Imported, ImportError> {
 
 /// A database file with these contents.
 fn database(contents: &Contents) -> Vec<u8> {
-    let mut measure = Measure::new();
+    let mut measure = MeasuringPass::new();
     for (name, bucket) in contents {
         measure.bucket(name).unwrap();
         bucket

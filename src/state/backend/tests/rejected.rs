@@ -13,7 +13,7 @@ fn key(main: i64, tombstone: bool) -> Vec<u8> {
 }
 
 /// Imports a database that holds only this pair.
-fn import_with(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(Imported, StateFields), String> {
+fn import_with(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(ImportSummary, StateFields), String> {
     let mut contents: Contents = names::BUCKETS.map(|name| (name.to_vec(), BTreeMap::new())).into();
     contents
         .entry(bucket.to_vec())

@@ -18,7 +18,7 @@ use ringd::{
         Doorbell,
         disk::{DiskOptions, ThreadDisk},
     },
-    state::backend::{Export, ExportError, ExportProgress, Import, ImportProgress, Imported, Row, names},
+    state::backend::{Export, ExportError, ExportProgress, Import, ImportProgress, ImportSummary, Row, names},
 };
 
 use super::{expect_same, pair::ServerPair};
@@ -66,7 +66,7 @@ fn export(disk: &mut ThreadDisk, pages: &Path, to: &Path) {
 }
 
 /// Imports an etcd database into a page file.
-fn import(disk: &mut ThreadDisk, database: &Path, pages: &Path) -> Imported {
+fn import(disk: &mut ThreadDisk, database: &Path, pages: &Path) -> ImportSummary {
     let mut import = Import::new(disk, database, pages, options()).unwrap_or_else(|error| panic!("{error}"));
     loop {
         match import.step(disk).unwrap_or_else(|error| panic!("{error}")) {

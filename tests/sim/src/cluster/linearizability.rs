@@ -270,7 +270,10 @@ impl<'a> LinearizationSearch<'a> {
                 let keys = self.model.range("", Some("~"), self.revision).into_iter();
                 let records = keys.filter_map(|revision| self.model.record(revision));
                 let leased = records.filter(|record| record.lease == *id);
-                (leased.map(|record| WriteEffect::Delete(record.key.clone())).collect(), 0)
+                (
+                    leased.map(|record| WriteEffect::Delete(record.key.clone())).collect(),
+                    0,
+                )
             }
             _ => (Vec::new(), 0),
         }

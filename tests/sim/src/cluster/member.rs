@@ -14,7 +14,7 @@ use ringd::consensus::replica::Identity;
 use ringd::io::disk::Disk;
 use ringd::io::faulty::{Fault, FaultyDisk};
 use ringd::io::medium::Random;
-use ringd::log_core::boot::{Boot, BootError, start};
+use ringd::log_core::boot::{BootError, BootOptions, start};
 use ringd::log_core::core::{Fatal, LogCore};
 use ringd::log_core::mailbox::messages::{Reply, Request};
 use ringd::mvcc::readers::Readers;
@@ -32,7 +32,7 @@ pub struct Member {
     pub disk: FaultyDisk,
     /// The log core; `None` while the member is down.
     pub core: Option<LogCore>,
-    boot: Boot,
+    boot: BootOptions,
     /// The number of startups so far.
     pub lifetimes: u64,
     pub clock: Clock,

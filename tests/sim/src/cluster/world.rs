@@ -7,9 +7,9 @@ pub(super) mod nemesis;
 pub(super) mod snapshots;
 
 use super::leases::{Clocks, LeaseTimes};
-use super::ledger::{LeaseEvent, AppliedLog, request_id};
+use super::ledger::{AppliedLog, LeaseEvent, request_id};
 use super::linearizability::Operation;
-use super::member::{StartupFault, Member, ClusterConfig};
+use super::member::{ClusterConfig, Member, StartupFault};
 use super::network::Network;
 use super::{Canary, Failure, Report};
 use crate::load::WorkloadProfile;
@@ -315,7 +315,8 @@ impl World {
         let lifetime = self.members[&id].lifetimes;
         for (message, root) in turn.snapshots {
             self.report.snapshots += 1;
-            self.transfers.push(SnapshotTransfer::new(message, root, lifetime, self.now_us));
+            self.transfers
+                .push(SnapshotTransfer::new(message, root, lifetime, self.now_us));
         }
         for message in turn.messages {
             let to = message.to;

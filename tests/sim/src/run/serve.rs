@@ -4,13 +4,13 @@ use crate::load::{SHORT_LEASES, SHORT_TTL_S, range_request, request};
 use crate::model::{Op, Response};
 use crate::observe::{RecordReader, check_view, published};
 use crate::report::Canary;
-use crate::run::{Run, MemberStatus};
+use crate::run::{MemberStatus, Run};
 use bytes::Bytes;
 use prost::Message;
 use ringd::io::disk::Disk;
 use ringd::log_core::core::LogCore;
-use ringd::log_core::mailbox::messages::{Dropped, Reply, Request};
-use ringd::mvcc::readers::Hold;
+use ringd::log_core::mailbox::messages::{DropReason, Reply, Request};
+use ringd::mvcc::readers::RevisionHold;
 use ringd::mvcc::view::View;
 use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd::proto::etcdserverpb::{AlarmType, InternalRaftRequest, LeaseRevokeRequest, RangeRequest};
@@ -259,14 +259,14 @@ impl Run {
     }
 
     /// Handles a rejection. For the first request over the quota, the member proposes the NOSPACE alarm in its place.
-    fn dropped(&mut self, token: u64, reason: Dropped) -> Result<(), String> {
+    fn dropped(&mut self, token: u64, reason: DropReason) -> Result<(), String> {
         self.report.refused += 1;
         let at = self.in_flight.iter().position(|flight| flight.token == token);
         let Some(at) = at.filter(|at| self.in_flight[*at].answer.is_none()) else {
             return Err(format!("request {token} was dropped after it was applied"));
         };
         let flight = &mut self.in_flight[at];
-        if reason == Dropped::NoSpace && flight.raises_alarm {
+        if reason == DropReason::NoSpace && flight.raises_alarm {
             flight.op = Op::Alarm;
             flight.token = NO_WAITER;
             self.report.alarms += 1;
@@ -295,7 +295,13 @@ impl Run {
     }
 
     /// Handles an acknowledgement, which implies that all earlier entries were applied, acknowledged or not.
-    fn applied(&mut self, token: u64, outcome: &Outcome, view: &View, hold: Option<Hold>) -> Result<(), String> {
+    fn applied(
+        &mut self,
+        token: u64,
+        outcome: &Outcome,
+        view: &View,
+        hold: Option<RevisionHold>,
+    ) -> Result<(), String> {
         let Some(at) = self.in_flight.iter().position(|flight| flight.token == token) else {
             return Err(format!("response to unknown request {token}"));
         };

@@ -5,7 +5,7 @@ use crate::load::LONG_TTL_S;
 use crate::model::Op;
 use crate::report::Canary;
 use crate::run::serve::is_full;
-use crate::run::{Run, MemberStatus};
+use crate::run::{MemberStatus, Run};
 use ringd::log_core::core::LogCore;
 use std::time::Duration;
 

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Enough ticks for an election, including failed attempts.
 const ELECTION_TICKS: usize = 100;
 
-fn boot_of(id: u64, initial_members: &[u64]) -> Boot {
+fn boot_of(id: u64, initial_members: &[u64]) -> BootOptions {
     let mut boot = boot();
     boot.replica.identity = Some(Identity {
         cluster_id: 0xc,

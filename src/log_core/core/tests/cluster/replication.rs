@@ -76,7 +76,7 @@ fn partitioned_leader_acknowledges_nothing_and_its_proposals_are_replaced() {
         matches!(
             cluster.take_reply(lost),
             Some(Reply::Dropped {
-                reason: Dropped::NoLeader,
+                reason: DropReason::NoLeader,
                 ..
             })
         )
@@ -139,10 +139,10 @@ fn forwarded_proposal_timeout_has_etcds_reason() {
         }
         panic!("no reply");
     };
-    assert_eq!(reason_within(&mut cluster, 75), Dropped::ConnectionLost);
+    assert_eq!(reason_within(&mut cluster, 75), DropReason::ConnectionLost);
     cluster.connect_all();
-    assert_eq!(reason_within(&mut cluster, 75), Dropped::TimedOut);
-    assert_eq!(reason_within(&mut cluster, 30), Dropped::LeaderFailed);
+    assert_eq!(reason_within(&mut cluster, 75), DropReason::TimedOut);
+    assert_eq!(reason_within(&mut cluster, 30), DropReason::LeaderFailed);
 }
 
 /// Heartbeats continue while a leader's disk stalls, so the leader must detect the stall itself.

@@ -303,7 +303,7 @@ fn rule_9_snapshot_install_is_atomic_and_startup_finishes_it() {
     // Simulate a startup that crashes after restarting the WAL, before it moves the page file into place.
     let boot = boot_of(3, &[1, 2, 3]);
     let conf_state = raft::eraftpb::ConfState::from((vec![1, 2, 3], vec![]));
-    let state = crate::consensus::replica::Applied {
+    let state = crate::consensus::replica::AppliedState {
         position,
         conf_state,
         owner: None,

@@ -1,7 +1,7 @@
 //! Simulated clients. Each sends one request at a time to some member, with a timeout.
 
 use crate::cluster::leases::Clocks;
-use crate::cluster::linearizability::{OperationInput, Operation, OperationOutput};
+use crate::cluster::linearizability::{Operation, OperationInput, OperationOutput};
 use crate::cluster::{Canary, World};
 use crate::load::{LONG_TTL_S, SHORT_LEASES, request};
 use crate::model::Op;
@@ -9,8 +9,8 @@ use crate::observe::published;
 use crate::run::serve::{gets, response_of};
 use prost::Message as _;
 use ringd::log_core::core::LogCore;
-use ringd::log_core::mailbox::messages::{Dropped, Reply, Request};
-use ringd::mvcc::readers::Hold;
+use ringd::log_core::mailbox::messages::{DropReason, Reply, Request};
+use ringd::mvcc::readers::RevisionHold;
 use ringd::mvcc::revision::Revision;
 use ringd::proto::etcdserverpb::RequestHeader;
 use ringd::state::outcome::Outcome;
@@ -342,8 +342,8 @@ impl World {
             (RequestKind::Operation(number), Reply::ReadIndexConfirmed { .. }) => self.read_for(number, member),
             (RequestKind::Operation(number), Reply::Dropped { reason, .. }) => {
                 self.report.dropped += 1;
-                self.report.refused += u64::from(reason == Dropped::NoSpace);
-                let is_refused = matches!(reason, Dropped::TooManyRequests | Dropped::NoSpace);
+                self.report.refused += u64::from(reason == DropReason::NoSpace);
+                let is_refused = matches!(reason, DropReason::TooManyRequests | DropReason::NoSpace);
                 if is_refused && self.ledger.answer(token).is_some() {
                     return Err(format!("{:?} was rejected but took effect", self.history[number].input));
                 }
@@ -366,7 +366,7 @@ impl World {
     }
 
     /// Queues a transaction's ranges, which are evaluated some time after apply.
-    fn run_ranges(&mut self, member: u64, token: u64, outcome: &Outcome, hold: Option<Hold>) {
+    fn run_ranges(&mut self, member: u64, token: u64, outcome: &Outcome, hold: Option<RevisionHold>) {
         if let (Some(op), Some(answer)) = (self.ledger.op(token), self.ledger.answer(token)) {
             let member = self.members.get_mut(&member).expect("the member has replied");
             member

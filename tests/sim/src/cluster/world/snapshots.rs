@@ -161,7 +161,9 @@ impl World {
         };
         if transfer.sender.is_some() && transfer.sender != lifetimes(self.members.get(&from)) {
             transfer.sender = None;
-            if matches!(transfer.body, TransferBody::Pages(_)) && matches!(transfer.stage, TransferStage::Dialing | TransferStage::Sending(_)) {
+            if matches!(transfer.body, TransferBody::Pages(_))
+                && matches!(transfer.stage, TransferStage::Dialing | TransferStage::Sending(_))
+            {
                 self.report.broken_snapshots += 1;
                 return self.abort_transfer(transfer);
             }
@@ -265,7 +267,11 @@ impl World {
         TransferStep::At(self.after_latency(), Box::new(TransferStage::Sending(incoming)))
     }
 
-    fn send_part(&mut self, transfer: &mut SnapshotTransfer, mut incoming: SnapshotReceiver) -> Result<TransferStep, String> {
+    fn send_part(
+        &mut self,
+        transfer: &mut SnapshotTransfer,
+        mut incoming: SnapshotReceiver,
+    ) -> Result<TransferStep, String> {
         let (from, to) = (transfer.message.from, transfer.message.to);
         let disk = self.members.get(&from).map(|member| &member.disk);
         let part = transfer.part(disk)?;
@@ -279,7 +285,10 @@ impl World {
                 return Ok(self.fails());
             }
             self.repeat(transfer);
-            return Ok(TransferStep::At(self.after_latency(), Box::new(TransferStage::Received(incoming))));
+            return Ok(TransferStep::At(
+                self.after_latency(),
+                Box::new(TransferStage::Received(incoming)),
+            ));
         };
         if self.canary == Canary::AlteredSnapshot {
             alter_value(&mut part);
@@ -291,7 +300,10 @@ impl World {
         }
         transfer.sent.extend(part);
         transfer.until_us = self.now_us + SEND_TIMEOUT_US;
-        Ok(TransferStep::At(self.after_latency(), Box::new(TransferStage::Sending(incoming))))
+        Ok(TransferStep::At(
+            self.after_latency(),
+            Box::new(TransferStage::Sending(incoming)),
+        ))
     }
 
     /// Occasionally schedules a duplicate of the transfer, for which no sender is waiting.
@@ -337,13 +349,19 @@ impl World {
         receiver.decision = None;
         receiver.inbox.push(FromPeers::Snapshot(received));
         receiver.wake(self.now_us);
-        TransferStep::At(self.now_us + POLL_INTERVAL_US, Box::new(TransferStage::AwaitingDecision))
+        TransferStep::At(
+            self.now_us + POLL_INTERVAL_US,
+            Box::new(TransferStage::AwaitingDecision),
+        )
     }
 
     fn poll_decision(&mut self, transfer: &SnapshotTransfer) -> TransferStep {
         let receiver = self.members.get_mut(&transfer.message.to).expect("the member is up");
         let Some(decision) = receiver.decision.take() else {
-            return TransferStep::At(self.now_us + POLL_INTERVAL_US, Box::new(TransferStage::AwaitingDecision));
+            return TransferStep::At(
+                self.now_us + POLL_INTERVAL_US,
+                Box::new(TransferStage::AwaitingDecision),
+            );
         };
         if decision == Ok(SnapshotDecision::Install) {
             return TransferStep::At(self.after_latency(), Box::new(TransferStage::Staging));
@@ -351,7 +369,10 @@ impl World {
         snapshot_receiver::discard(&mut receiver.disk.helper(u64::MAX), &directory());
         receiver.is_receiving = false;
         self.report.known_snapshots += u64::from(decision.is_ok());
-        TransferStep::At(self.after_latency(), Box::new(TransferStage::Responding(decision.is_ok())))
+        TransferStep::At(
+            self.after_latency(),
+            Box::new(TransferStage::Responding(decision.is_ok())),
+        )
     }
 
     fn stage_snapshot(&mut self, transfer: &SnapshotTransfer) -> TransferStep {
