@@ -275,11 +275,24 @@ def markdown(results):
 def update_perf(perf=PERF, target=TARGET):
     """Writes the figures of the commit that was compared last into PERF.md; returns the commands they are from."""
     found = latest_results(target)
+    if all(map(objects.is_alone, found["compare"])):
+        perf.write_text(with_objects_table(perf.read_text(), found["compare"]))
+        return [results["settings"]["command"] for results in found["compare"]]
     text, figures = perf.read_text(), figures_part(found)
     commands, kept = not_measured_again(text, figures)
     text = replaced(text, "machine", "\n".join([machine_part(found), *commands]))
     perf.write_text(replaced(text, "figures", "\n\n".join([figures, *kept])))
     return [results["settings"]["command"] for every in found.values() for results in every]
+
+
+def with_objects_table(text: str, comparisons: list[objects.Json]) -> str:
+    """PERF.md with a new table of Kubernetes-sized objects and its commands; all other tables are kept."""
+    text = re.sub(rf"^### {objects.TITLE}\n.*?(?=^### |^<!-- end of)", "", text, flags=re.MULTILINE | re.DOTALL)
+    text = re.sub(r"^\| `[^`]*--only objects.*\n", "", text, flags=re.MULTILINE)
+    table = f"### {objects.TITLE}\n\n{objects_table(objects.merged(comparisons))}\n\n"
+    commands = "".join(f"| {' | '.join(run_row(results))} |\n" for results in comparisons)
+    text = re.sub(r"^<!-- figures: .*\n\n", lambda mark: mark[0] + table, text, flags=re.MULTILINE)
+    return re.sub(r"^\| command \| commit .*\n.*\n", lambda header: header[0] + commands, text, flags=re.MULTILINE)
 
 
 def not_measured_again(text, figures):

@@ -72,6 +72,19 @@ class Rows(unittest.TestCase):
         self.assertTrue(report.page(results).split("<h2>")[1].startswith(objects.TITLE))
         self.assertTrue(tables.terminal(results).split("\n\n")[1].startswith("| work | figure | ringd | etcd |"))
 
+    def test_objects_alone_replace_only_their_table_in_perf_md(self) -> None:
+        def updated(text: str, rate: float) -> str:
+            results = json.loads(STORED.read_text()) | {"scenarios": [], "sweeps": []}
+            results["settings"]["command"] = "scripts/compare.sh --only objects"
+            return tables.with_objects_table(text, [results | {"objects": table(full={"ringd": [run(rate)]})}])
+
+        before = tables.PERF.read_text()
+        text = updated(updated(before, 9001), 9002)
+        self.assertEqual(text, updated(before, 9002))
+        self.assertIn("| updates | 9 002/s |", text)
+        self.assertEqual(text.count("| `scripts/compare.sh --only objects` |"), 1)
+        self.assertEqual(text.partition("### Calls\n")[2], before.partition("### Calls\n")[2])
+
 
 class Runs(unittest.TestCase):
     def test_selection(self) -> None:
