@@ -27,7 +27,7 @@ enum WritePath {
     Socket,
 }
 
-struct WriteMethod {
+struct MeasuredMethod {
     name: &'static str,
     write_path: WritePath,
     samples: Vec<Duration>,
@@ -47,7 +47,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         Some(cpu) => CpuSet::of(&[cpu.parse()?]),
         None => CpuSet::of_this_thread()?,
     };
-    let method = |name, write_path| WriteMethod {
+    let method = |name, write_path| MeasuredMethod {
         name,
         write_path,
         samples: Vec::new(),
