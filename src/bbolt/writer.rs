@@ -1,8 +1,8 @@
 //! Writes a file sequentially, without seeking.
 //!
 //! The meta pages come first and refer to the last page, and a receiver needs the length before the first byte. So the
-//! contents are processed twice: [`MeasuringPass`] takes keys and value lengths and produces a [`FileLayout`]; [`Writer`] takes
-//! keys and values and produces the bytes. Both buffer only a few pages, however large the file is.
+//! contents are processed twice: [`MeasuringPass`] takes keys and value lengths and produces a [`FileLayout`];
+//! [`Writer`] takes keys and values and produces the bytes. Both buffer only a few pages, however large the file is.
 
 use super::format::{
     BUCKET_FLAG, BUCKET_HEADER, FIRST_DATA_PAGE, FREE_LIST_PAGE, META_PAGES, Meta, PAGE_BYTES, PAGE_HEADER, PageHeader,

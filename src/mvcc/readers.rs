@@ -5,8 +5,8 @@
 //! high enough (rule 10). There is one word per core, written by that core and read by the log core.
 //!
 //! The response to a write is built from the index after apply, later and on another core. That core cannot register
-//! the read before the outcome arrives, so the log core attaches a [`RevisionHold`], which protects the revision until it is
-//! dropped (rule 13).
+//! the read before the outcome arrives, so the log core attaches a [`RevisionHold`], which protects the revision until
+//! it is dropped (rule 13).
 
 use super::compactions::CompactionHistory;
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use super::options::Options;
 use super::table::Net;
 use crate::limits::{self, tls::HANDSHAKE_TIMEOUT};
 use crate::reactor::accept::{AcceptedConnection, AcceptedReceiver};
-use crate::reactor::serve::{self, BellWaiter, Notify, Stream};
+use crate::reactor::serve::{self, DoorbellWaiter, Notify, Stream};
 use crate::tls::{Acceptor, HANDSHAKE_RECORD, Security, common_name};
 use std::cell::RefCell;
 use std::io;
@@ -77,7 +77,7 @@ impl<H: Handler> Connections<H> {
     }
 
     /// Receives connections from the acceptor thread until it stops.
-    pub async fn accept_all(&self, mut accepted: AcceptedReceiver, mut waiter: BellWaiter) {
+    pub async fn accept_all(&self, mut accepted: AcceptedReceiver, mut waiter: DoorbellWaiter) {
         loop {
             match accepted.pop() {
                 Some(connection) => self.accept(connection),

@@ -322,7 +322,7 @@ impl PageStore {
         Some(CompressionJob { encoder, records })
     }
 
-    /// Bytes up to the end of the last used page, excluding the reserve: etcd's database size.
+    /// etcd's database size: bytes up to the end of the last used page, without the space reserved for a full disk.
     pub fn size(&self) -> u64 {
         self.sizes.0
     }

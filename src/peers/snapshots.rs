@@ -251,6 +251,6 @@ pub async fn discard(directory: PathBuf) {
 
 /// A `Disk` for use on a blocking thread.
 fn disk() -> Result<ThreadDisk, String> {
-    let disk = Doorbell::new("snapshot").and_then(|bell| ThreadDisk::new(DiskOptions::default(), &bell));
+    let disk = Doorbell::new("snapshot").and_then(|doorbell| ThreadDisk::new(DiskOptions::default(), &doorbell));
     disk.map_err(|error| format!("failed to set up disk I/O for a snapshot: {error}"))
 }

@@ -63,9 +63,9 @@ const LOAD_PER_CONNECTION: f64 = 0.01;
 const LOAD_STEP: f64 = 0.05;
 
 impl TargetCore {
-    /// Creates the connection mailbox for the core that owns `clock` and `bell`.
-    pub fn new(clock: CoreClock, bell: &Doorbell, acceptor: &Doorbell) -> (TargetCore, AcceptedReceiver) {
-        let (sender, receiver) = mailbox::mailbox([limits::ACCEPTED_QUEUE], bell, acceptor);
+    /// Creates the connection mailbox for the core that owns `clock` and `doorbell`.
+    pub fn new(clock: CoreClock, doorbell: &Doorbell, acceptor: &Doorbell) -> (TargetCore, AcceptedReceiver) {
+        let (sender, receiver) = mailbox::mailbox([limits::ACCEPTED_QUEUE], doorbell, acceptor);
         let target = TargetCore {
             clock,
             sender,
@@ -91,35 +91,35 @@ struct AcceptorFlags {
 /// The acceptor thread.
 pub struct Acceptor {
     control: Arc<AcceptorFlags>,
-    bell: Doorbell,
+    doorbell: Doorbell,
     thread: Option<thread::JoinHandle<()>>,
 }
 
 impl Acceptor {
-    /// Starts accepting from `listeners`. `bell` must be the acceptor doorbell that the targets were created with.
+    /// Starts accepting from `listeners`. `doorbell` must be the acceptor doorbell that the targets were created with.
     pub fn start(
         listeners: Vec<(ListenSocket, Placement)>,
         targets: Vec<TargetCore>,
-        bell: &Doorbell,
+        doorbell: &Doorbell,
     ) -> io::Result<Acceptor> {
-        Acceptor::start_for_peers(listeners, targets, bell).inspect(Acceptor::open_to_clients)
+        Acceptor::start_for_peers(listeners, targets, doorbell).inspect(Acceptor::open_to_clients)
     }
 
     /// As `start`, but only the listeners of [`Placement::FirstCore`] are served until [`Self::open_to_clients`].
     pub fn start_for_peers(
         listeners: Vec<(ListenSocket, Placement)>,
         targets: Vec<TargetCore>,
-        bell: &Doorbell,
+        doorbell: &Doorbell,
     ) -> io::Result<Acceptor> {
         assert!(!targets.is_empty(), "the acceptor needs a serve core");
         let control = Arc::<AcceptorFlags>::default();
-        let (thread_control, thread_bell) = (control.clone(), bell.clone());
+        let (thread_control, thread_doorbell) = (control.clone(), doorbell.clone());
         let thread = thread::Builder::new().name("accept".to_string()).spawn(move || {
-            accept_until(&thread_control, &listeners, targets, &thread_bell);
+            accept_until(&thread_control, &listeners, targets, &thread_doorbell);
         })?;
         Ok(Acceptor {
             control,
-            bell: bell.clone(),
+            doorbell: doorbell.clone(),
             thread: Some(thread),
         })
     }
@@ -127,7 +127,7 @@ impl Acceptor {
     /// Accepts from all listeners from now on.
     pub fn open_to_clients(&self) {
         self.control.accepts_clients.store(true, Ordering::Release);
-        self.bell.ring();
+        self.doorbell.ring();
     }
 
     /// Stops accepting and closes the listeners; connections that wait in the kernel's queue are refused.
@@ -137,7 +137,7 @@ impl Acceptor {
 
     fn end(&mut self) {
         self.control.stop.store(true, Ordering::Release);
-        self.bell.ring();
+        self.doorbell.ring();
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
@@ -156,13 +156,13 @@ fn accept_until(
     control: &AcceptorFlags,
     listeners: &[(ListenSocket, Placement)],
     mut targets: Vec<TargetCore>,
-    bell: &Doorbell,
+    doorbell: &Doorbell,
 ) {
     let mut sampled = Instant::now();
     let mut warnings = WarningLimiter::default();
     while !control.stop.load(Ordering::Acquire) {
         let accepts_clients = control.accepts_clients.load(Ordering::Acquire);
-        wait(listeners, bell, control, accepts_clients);
+        wait(listeners, doorbell, control, accepts_clients);
         if sampled.elapsed() >= limits::LOAD_SAMPLE {
             sample(&mut targets, sampled.elapsed());
             sampled = Instant::now();
@@ -190,7 +190,7 @@ fn last_descriptor(placement: Placement, max: u64) -> u64 {
 }
 
 /// Sleeps until a listener has a connection or the doorbell rings.
-fn wait(listeners: &[(ListenSocket, Placement)], bell: &Doorbell, control: &AcceptorFlags, accepts_clients: bool) {
+fn wait(listeners: &[(ListenSocket, Placement)], doorbell: &Doorbell, control: &AcceptorFlags, accepts_clients: bool) {
     let entry = |fd| libc::pollfd {
         fd,
         events: libc::POLLIN,
@@ -200,15 +200,15 @@ fn wait(listeners: &[(ListenSocket, Placement)], bell: &Doorbell, control: &Acce
         .iter()
         .filter(|(_, placement)| accepts_clients || *placement == Placement::FirstCore);
     let mut entries: Vec<_> = listeners.map(|(listener, _)| entry(listener.as_raw_fd())).collect();
-    entries.push(entry(bell.as_raw_fd()));
-    bell.about_to_sleep();
+    entries.push(entry(doorbell.as_raw_fd()));
+    doorbell.about_to_sleep();
     if !control.stop.load(Ordering::Acquire) && control.accepts_clients.load(Ordering::Acquire) == accepts_clients {
         // SAFETY: the pointer and the length describe `entries`, which outlives the call.
         unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, -1) };
     }
-    bell.awake();
+    doorbell.awake();
     if entries.last().is_some_and(|entry| entry.revents != 0) {
-        bell.clear();
+        doorbell.clear();
     }
 }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// A handle to one thread's doorbell; clones ring the same one.
 #[derive(Clone, Debug)]
 pub struct Doorbell {
-    bell: Arc<DoorbellState>,
+    doorbell: Arc<DoorbellState>,
 }
 
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl Doorbell {
     /// Creates a doorbell for the thread named `owner`. The name is used only in log messages.
     pub fn new(owner: &str) -> io::Result<Doorbell> {
         Ok(Doorbell {
-            bell: Arc::new(DoorbellState {
+            doorbell: Arc::new(DoorbellState {
                 owner: owner.to_string(),
                 sleeping: AtomicBool::new(false),
                 rung: AtomicBool::new(false),
@@ -45,39 +45,39 @@ impl Doorbell {
 
     /// Wakes the owning thread if it sleeps or is about to. The caller's earlier writes are then visible to it.
     pub fn ring(&self) {
-        self.bell.rung.store(true, Ordering::Release);
+        self.doorbell.rung.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
-        if self.bell.sleeping.load(Ordering::Relaxed) && self.bell.sleeping.swap(false, Ordering::AcqRel) {
-            self.bell.rung_at_ns.store(stall::now_ns(), Ordering::Relaxed);
-            self.bell.event.signal();
+        if self.doorbell.sleeping.load(Ordering::Relaxed) && self.doorbell.sleeping.swap(false, Ordering::AcqRel) {
+            self.doorbell.rung_at_ns.store(stall::now_ns(), Ordering::Relaxed);
+            self.doorbell.event.signal();
         }
     }
 
     /// Whether the doorbell was rung since the last call, even while its owner was awake. If so, the ringer's earlier
     /// writes are visible.
     pub(super) fn was_rung(&self) -> bool {
-        self.bell.rung.load(Ordering::Relaxed) && self.bell.rung.swap(false, Ordering::AcqRel)
+        self.doorbell.rung.load(Ordering::Relaxed) && self.doorbell.rung.swap(false, Ordering::AcqRel)
     }
 
     /// Announces that the owner will sleep, unless one more check after this call finds work.
     pub fn about_to_sleep(&self) {
-        self.bell.sleeping.store(true, Ordering::Relaxed);
+        self.doorbell.sleeping.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
     /// Announces that the owner is awake, so that ringing needs no system call. Logs a stall if the wakeup was slow.
     pub fn awake(&self) {
-        self.bell.sleeping.store(false, Ordering::Relaxed);
-        let rung_at_ns = self.bell.rung_at_ns.swap(0, Ordering::Relaxed);
+        self.doorbell.sleeping.store(false, Ordering::Relaxed);
+        let rung_at_ns = self.doorbell.rung_at_ns.swap(0, Ordering::Relaxed);
         if rung_at_ns != 0 {
             let waited = Duration::from_nanos(stall::now_ns().saturating_sub(rung_at_ns));
-            stall::report(waited, &format_args!("mailboxes of {}", self.bell.owner));
+            stall::report(waited, &format_args!("mailboxes of {}", self.doorbell.owner));
         }
     }
 
     /// Drains the eventfd after an external poll, so that stale signals do not end the next wait.
     pub(super) fn clear(&self) {
-        self.bell.event.wait(Some(Duration::ZERO));
+        self.doorbell.event.wait(Some(Duration::ZERO));
     }
 
     /// Sleeps until the doorbell rings, for at most `timeout`, unless `has_work` returns true after the doorbell is
@@ -85,7 +85,7 @@ impl Doorbell {
     pub fn sleep_unless(&self, timeout: Option<Duration>, has_work: impl FnOnce() -> bool) {
         self.about_to_sleep();
         if !has_work() {
-            self.bell.event.wait(timeout);
+            self.doorbell.event.wait(timeout);
         }
         self.awake();
     }
@@ -93,7 +93,7 @@ impl Doorbell {
 
 impl AsRawFd for Doorbell {
     fn as_raw_fd(&self) -> RawFd {
-        self.bell.event.as_raw_fd()
+        self.doorbell.event.as_raw_fd()
     }
 }
 
@@ -107,10 +107,10 @@ mod tests {
     #[test]
     fn no_wake_up_is_lost() {
         const ROUNDS: usize = 20_000;
-        let bells = [Doorbell::new("left").unwrap(), Doorbell::new("right").unwrap()];
+        let doorbells = [Doorbell::new("left").unwrap(), Doorbell::new("right").unwrap()];
         let turn = Arc::new(AtomicUsize::new(0));
         let player = |side: usize| {
-            let (mine, other, turn) = (bells[side].clone(), bells[1 - side].clone(), turn.clone());
+            let (mine, other, turn) = (doorbells[side].clone(), doorbells[1 - side].clone(), turn.clone());
             thread::spawn(move || {
                 for round in 0..ROUNDS {
                     let expected = 2 * round + side;
@@ -131,12 +131,12 @@ mod tests {
 
     #[test]
     fn ringing_an_awake_owner_does_not_signal_the_eventfd() {
-        let bell = Doorbell::new("test").unwrap();
-        bell.ring();
-        assert!(!bell.bell.event.wait(Some(Duration::ZERO)));
-        bell.about_to_sleep();
-        bell.ring();
-        bell.ring();
-        assert!(bell.bell.event.wait(Some(Duration::ZERO)));
+        let doorbell = Doorbell::new("test").unwrap();
+        doorbell.ring();
+        assert!(!doorbell.doorbell.event.wait(Some(Duration::ZERO)));
+        doorbell.about_to_sleep();
+        doorbell.ring();
+        doorbell.ring();
+        assert!(doorbell.doorbell.event.wait(Some(Duration::ZERO)));
     }
 }

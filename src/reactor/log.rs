@@ -85,11 +85,11 @@ pub struct LogReactor {
 }
 
 impl LogReactor {
-    /// Creates a reactor for the calling thread. `bell` is the doorbell that its incoming mailboxes ring.
-    pub fn new(writer: DiskBackend, options: DiskOptions, bell: &Doorbell) -> io::Result<LogReactor> {
+    /// Creates a reactor for the calling thread. `doorbell` is the doorbell that its incoming mailboxes ring.
+    pub fn new(writer: DiskBackend, options: DiskOptions, doorbell: &Doorbell) -> io::Result<LogReactor> {
         let disk = match writer {
-            DiskBackend::Ring(method) => LogDisk::Ring(Box::new(RingDisk::new(options, method, bell)?)),
-            DiskBackend::Threads => LogDisk::Threads(Box::new(ThreadDisk::new(options, bell)?)),
+            DiskBackend::Ring(method) => LogDisk::Ring(Box::new(RingDisk::new(options, method, doorbell)?)),
+            DiskBackend::Threads => LogDisk::Threads(Box::new(ThreadDisk::new(options, doorbell)?)),
         };
         Ok(LogReactor {
             disk,
@@ -100,11 +100,11 @@ impl LogReactor {
     }
 
     /// Like [`LogReactor::new`], but falls back to threads with a warning if the ring cannot be created.
-    pub fn with_fallback(writer: DiskBackend, options: DiskOptions, bell: &Doorbell) -> io::Result<LogReactor> {
-        LogReactor::new(writer, options, bell).or_else(|error| match writer {
+    pub fn with_fallback(writer: DiskBackend, options: DiskOptions, doorbell: &Doorbell) -> io::Result<LogReactor> {
+        LogReactor::new(writer, options, doorbell).or_else(|error| match writer {
             DiskBackend::Ring(_) => {
                 start::log_fallback("log", limits::LOG_RING_ENTRIES, error);
-                LogReactor::new(DiskBackend::Threads, options, bell)
+                LogReactor::new(DiskBackend::Threads, options, doorbell)
             }
             DiskBackend::Threads => Err(error),
         })
@@ -169,8 +169,8 @@ mod tests {
     #[test]
     fn turn_duration_excludes_earlier_time() {
         const LONG: Duration = Duration::from_secs(60);
-        let bell = Doorbell::new("log").unwrap();
-        let mut reactor = LogReactor::new(DiskBackend::Threads, DiskOptions::default(), &bell).unwrap();
+        let doorbell = Doorbell::new("log").unwrap();
+        let mut reactor = LogReactor::new(DiskBackend::Threads, DiskOptions::default(), &doorbell).unwrap();
         let long_ago = || {
             Instant::now()
                 .checked_sub(LONG)
@@ -196,13 +196,13 @@ mod tests {
         ] {
             const COUNT: u64 = 200;
             let directory = tempfile::tempdir().unwrap();
-            let bells = [Doorbell::new("log").unwrap(), Doorbell::new("serve").unwrap()];
-            let (mut sender, mut requests) = mailbox::<u64, 1>([64], &bells[0], &bells[1]);
-            let (mut answers, mut receiver) = mailbox::<u64, 1>([64], &bells[1], &bells[0]);
-            let log_bell = bells[0].clone();
+            let doorbells = [Doorbell::new("log").unwrap(), Doorbell::new("serve").unwrap()];
+            let (mut sender, mut requests) = mailbox::<u64, 1>([64], &doorbells[0], &doorbells[1]);
+            let (mut answers, mut receiver) = mailbox::<u64, 1>([64], &doorbells[1], &doorbells[0]);
+            let log_doorbell = doorbells[0].clone();
             let path = directory.path().join("log");
             let log = thread::spawn(move || {
-                let mut reactor = LogReactor::new(writer, DiskOptions::default(), &log_bell).unwrap();
+                let mut reactor = LogReactor::new(writer, DiskOptions::default(), &log_doorbell).unwrap();
                 let (file, _) = reactor.disk().open(&path, OpenMode::CreateNew).unwrap();
                 let mut completions = Vec::new();
                 let mut answered = 0;
@@ -235,7 +235,7 @@ mod tests {
                 loop {
                     match receiver.pop() {
                         Some(answer) => break assert_eq!(answer, number),
-                        None => bells[1].sleep_unless(None, || !receiver.is_empty()),
+                        None => doorbells[1].sleep_unless(None, || !receiver.is_empty()),
                     }
                 }
             }

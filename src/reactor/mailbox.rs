@@ -76,7 +76,7 @@ impl fmt::Debug for Gauge {
 pub struct Sender<T, const LANES: usize> {
     lanes: [SendLane<T>; LANES],
     shared: Arc<MailboxState>,
-    receiver_bell: Doorbell,
+    receiver_doorbell: Doorbell,
     unannounced: bool,
 }
 
@@ -89,17 +89,17 @@ struct SendLane<T> {
 pub struct Receiver<T, const LANES: usize> {
     lanes: [spsc::Consumer<T>; LANES],
     shared: Arc<MailboxState>,
-    sender_bell: Doorbell,
+    sender_doorbell: Doorbell,
     popped_since_check: usize,
     check_every: usize,
 }
 
-/// Creates a mailbox with one lane per capacity (powers of two), highest priority first. `receiver_bell` wakes the
-/// receiver for new messages, and `sender_bell` wakes the sender when a full lane has space again.
+/// Creates a mailbox with one lane per capacity (powers of two), highest priority first. `receiver_doorbell` wakes the
+/// receiver for new messages, and `sender_doorbell` wakes the sender when a full lane has space again.
 pub fn mailbox<T: Send + 'static, const LANES: usize>(
     capacities: [usize; LANES],
-    receiver_bell: &Doorbell,
-    sender_bell: &Doorbell,
+    receiver_doorbell: &Doorbell,
+    sender_doorbell: &Doorbell,
 ) -> (Sender<T, LANES>, Receiver<T, LANES>) {
     let smallest = capacities.iter().copied().min().unwrap_or(1);
     let mut consumers = Vec::with_capacity(LANES);
@@ -121,7 +121,7 @@ pub fn mailbox<T: Send + 'static, const LANES: usize>(
     let sender = Sender {
         lanes,
         shared: shared.clone(),
-        receiver_bell: receiver_bell.clone(),
+        receiver_doorbell: receiver_doorbell.clone(),
         unannounced: false,
     };
     let receiver = Receiver {
@@ -131,7 +131,7 @@ pub fn mailbox<T: Send + 'static, const LANES: usize>(
                 .unwrap_or_else(|| unreachable!("one consumer per capacity"))
         }),
         shared,
-        sender_bell: sender_bell.clone(),
+        sender_doorbell: sender_doorbell.clone(),
         popped_since_check: 0,
         check_every: (smallest / 4).max(1),
     };
@@ -162,7 +162,7 @@ impl<T, const LANES: usize> Sender<T, LANES> {
     pub fn ring(&mut self) {
         if self.unannounced {
             self.unannounced = false;
-            self.receiver_bell.ring();
+            self.receiver_doorbell.ring();
         }
     }
 
@@ -267,7 +267,7 @@ impl<T, const LANES: usize> Receiver<T, LANES> {
         fence(Ordering::SeqCst);
         let wanted = &self.shared.wants_space;
         if wanted.load(Ordering::Relaxed) && wanted.swap(false, Ordering::AcqRel) {
-            self.sender_bell.ring();
+            self.sender_doorbell.ring();
         }
     }
 }
@@ -275,14 +275,14 @@ impl<T, const LANES: usize> Receiver<T, LANES> {
 impl<T, const LANES: usize> Drop for Sender<T, LANES> {
     fn drop(&mut self) {
         self.shared.closed.store(true, Ordering::Release);
-        self.receiver_bell.ring();
+        self.receiver_doorbell.ring();
     }
 }
 
 impl<T, const LANES: usize> Drop for Receiver<T, LANES> {
     fn drop(&mut self) {
         self.shared.closed.store(true, Ordering::Release);
-        self.sender_bell.ring();
+        self.sender_doorbell.ring();
     }
 }
 
@@ -292,8 +292,8 @@ mod tests {
     use std::thread;
 
     fn pair<const LANES: usize>(capacities: [usize; LANES]) -> (Sender<u64, LANES>, Receiver<u64, LANES>) {
-        let bell = Doorbell::new("test").unwrap();
-        mailbox(capacities, &bell, &bell)
+        let doorbell = Doorbell::new("test").unwrap();
+        mailbox(capacities, &doorbell, &doorbell)
     }
 
     #[test]
@@ -365,14 +365,14 @@ mod tests {
     #[test]
     fn stress_with_both_ends_sleeping() {
         const COUNT: u64 = 100_000;
-        let bells = [Doorbell::new("sender").unwrap(), Doorbell::new("receiver").unwrap()];
-        let (mut sender, mut receiver) = mailbox::<u64, 2>([8, 8], &bells[1], &bells[0]);
-        let sender_bell = bells[0].clone();
+        let doorbells = [Doorbell::new("sender").unwrap(), Doorbell::new("receiver").unwrap()];
+        let (mut sender, mut receiver) = mailbox::<u64, 2>([8, 8], &doorbells[1], &doorbells[0]);
+        let sender_doorbell = doorbells[0].clone();
         let sending = thread::spawn(move || {
             for number in 0..COUNT {
                 let lane = (number % 2) as usize;
                 while let Err(SendError::Full(_)) = sender.send(lane, number) {
-                    sender_bell.sleep_unless(None, || sender.has_space(lane));
+                    sender_doorbell.sleep_unless(None, || sender.has_space(lane));
                 }
             }
         });
@@ -386,7 +386,7 @@ mod tests {
                     next[lane] += 2;
                     received += 1;
                 }
-                None => bells[1].sleep_unless(None, || !receiver.is_empty()),
+                None => doorbells[1].sleep_unless(None, || !receiver.is_empty()),
             }
         }
         sending.join().unwrap();

@@ -39,7 +39,7 @@ pub(super) struct CompletedRead {
 /// The reader threads. A new one starts when all others are busy. They are detached, and exit after their last read.
 pub(super) struct ReaderPool {
     owner: String,
-    bell: Doorbell,
+    doorbell: Doorbell,
     threads: Vec<Reader>,
     waiting: VecDeque<(usize, FileRead)>,
     report: mpsc::Sender<(usize, CompletedRead)>,
@@ -55,12 +55,12 @@ struct Reader {
 }
 
 impl ReaderPool {
-    /// Creates a pool without threads. `bell`, the doorbell of `owner`, is rung after every completed read.
-    pub(super) fn new(owner: &str, bell: &Doorbell) -> ReaderPool {
+    /// Creates a pool without threads. `doorbell`, the doorbell of `owner`, is rung after every completed read.
+    pub(super) fn new(owner: &str, doorbell: &Doorbell) -> ReaderPool {
         let (report, reports) = mpsc::channel();
         ReaderPool {
             owner: owner.to_string(),
-            bell: bell.clone(),
+            doorbell: doorbell.clone(),
             threads: Vec::new(),
             waiting: VecDeque::new(),
             report,
@@ -138,7 +138,7 @@ impl ReaderPool {
 
     fn start(&mut self) -> io::Result<()> {
         let (reads, queued) = mpsc::channel::<(usize, FileRead)>();
-        let (number, report, bell) = (self.threads.len(), self.report.clone(), self.bell.clone());
+        let (number, report, doorbell) = (self.threads.len(), self.report.clone(), self.doorbell.clone());
         let thread = thread::Builder::new().name(format!("{}-read-{number}", self.owner));
         thread.spawn(move || {
             for (key, mut read) in queued {
@@ -146,7 +146,7 @@ impl ReaderPool {
                 if report.send((number, CompletedRead { key, read, result })).is_err() {
                     return;
                 }
-                bell.ring();
+                doorbell.ring();
             }
         })?;
         self.threads.push(Reader { reads, queued: 0 });
@@ -171,8 +171,8 @@ mod tests {
         let bytes: Vec<u8> = (0..READS * ALIGNMENT).map(|index| (index / ALIGNMENT) as u8).collect();
         std::fs::write(&path, bytes).unwrap();
         let file = Arc::new(open(&path, OpenMode::ReadOnly, true).unwrap().0);
-        let bell = Doorbell::new("test").unwrap();
-        let mut readers = ReaderPool::new("test", &bell);
+        let doorbell = Doorbell::new("test").unwrap();
+        let mut readers = ReaderPool::new("test", &doorbell);
         for key in 0..READS {
             let read = FileRead {
                 file: file.clone(),
@@ -195,7 +195,7 @@ mod tests {
                     assert!(!readers.cancel(key));
                     reported += 1;
                 }
-                None => bell.sleep_unless(Some(Duration::from_millis(100)), || false),
+                None => doorbell.sleep_unless(Some(Duration::from_millis(100)), || false),
             }
         }
         assert_eq!(queued(&readers), 0);

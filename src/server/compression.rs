@@ -12,8 +12,8 @@ pub struct CompressionThread {
 }
 
 impl CompressionThread {
-    /// Starts the compression thread on any of `cpus`. It rings the doorbell `bell` after each job.
-    pub fn start(cpus: roles::CpuSet, bell: Doorbell) -> std::io::Result<CompressionThread> {
+    /// Starts the compression thread on any of `cpus`. It rings the doorbell `doorbell` after each job.
+    pub fn start(cpus: roles::CpuSet, doorbell: Doorbell) -> std::io::Result<CompressionThread> {
         let (jobs, job_receiver) = channel::<CompressionJob>();
         let (result_sender, results) = channel();
         std::thread::Builder::new()
@@ -24,7 +24,7 @@ impl CompressionThread {
                     if result_sender.send(job.run()).is_err() {
                         return;
                     }
-                    bell.ring();
+                    doorbell.ring();
                 }
             })?;
         let result = None;

@@ -34,7 +34,7 @@ use crate::peers::transport::identity::LocalMember;
 use crate::reactor::Doorbell;
 use crate::reactor::accept::TargetCore;
 use crate::reactor::mailbox::{Receiver, Sender, mailbox};
-use crate::reactor::serve::{self, BellWaiter, CoreOptions, Notify, PageFileReader, ServeCore};
+use crate::reactor::serve::{self, CoreOptions, DoorbellWaiter, Notify, PageFileReader, ServeCore};
 use crate::state::members;
 use crate::{grpc, http, net};
 use std::path::PathBuf;
@@ -47,14 +47,14 @@ use std::time::Duration;
 /// A handle for stopping a serve core.
 pub struct StopHandle {
     flag: Arc<AtomicBool>,
-    bell: Doorbell,
+    doorbell: Doorbell,
 }
 
 impl StopHandle {
     /// Signals the core to stop, without waiting for it.
     pub fn stop(&self) {
         self.flag.store(true, Ordering::Release);
-        self.bell.ring();
+        self.doorbell.ring();
     }
 }
 
@@ -69,7 +69,7 @@ pub struct ServeCores {
     /// One stop handle per core.
     pub stops: Vec<StopHandle>,
     /// The acceptor thread's doorbell.
-    pub acceptor_bell: Doorbell,
+    pub acceptor_doorbell: Doorbell,
     /// Exports the cores' tracing spans.
     pub exporter: SpanExporter,
 }
@@ -96,7 +96,7 @@ struct ServeCoreInit {
     tracer: Option<Tracer>,
     /// The JWT signing keys.
     token_keys: Option<KeyFiles>,
-    bell: Doorbell,
+    doorbell: Doorbell,
     stop: Arc<AtomicBool>,
     accepted: mpsc::Receiver<(crate::reactor::accept::AcceptedReceiver, Doorbell)>,
 }
@@ -105,10 +105,10 @@ fn new_doorbell(name: &str) -> Result<Doorbell, ServerError> {
     Doorbell::new(name).map_err(system("create a doorbell"))
 }
 
-/// Creates the mailboxes between the log core and the peer transport, which runs on the core that owns `bell`.
-fn peer_mailboxes(log_bell: &Doorbell, bell: &Doorbell) -> (PeerPort, PeerMailboxes) {
-    let (event_sender, events) = mailbox([PEER_MAILBOX], log_bell, bell);
-    let (command_sender, commands) = mailbox([PEER_MAILBOX], bell, log_bell);
+/// Creates the mailboxes between the log core and the peer transport, which runs on the core that owns `doorbell`.
+fn peer_mailboxes(log_doorbell: &Doorbell, doorbell: &Doorbell) -> (PeerPort, PeerMailboxes) {
+    let (event_sender, events) = mailbox([PEER_MAILBOX], log_doorbell, doorbell);
+    let (command_sender, commands) = mailbox([PEER_MAILBOX], doorbell, log_doorbell);
     let port = PeerPort {
         events,
         commands: command_sender,
@@ -136,7 +136,7 @@ impl ServeCores {
     /// Starts all serve cores. They are idle until the acceptor hands them connections.
     pub fn start(
         server: &Server<'_>,
-        log_bell: &Doorbell,
+        log_doorbell: &Doorbell,
         readers: &Readers,
         member: &LogCoreHandles,
         initial_check_job: Option<mpsc::Sender<ServerEvent>>,
@@ -149,24 +149,24 @@ impl ServeCores {
             security,
             ..
         } = server;
-        let acceptor_bell = new_doorbell("accept")?;
-        let bells = roles.serve.iter().map(|role| new_doorbell(&role.name));
-        let bells: Vec<Doorbell> = bells.collect::<Result<_, _>>()?;
-        let (peer_port, mailboxes) = peer_mailboxes(log_bell, &bells[PEER_CORE]);
+        let acceptor_doorbell = new_doorbell("accept")?;
+        let doorbells = roles.serve.iter().map(|role| new_doorbell(&role.name));
+        let doorbells: Vec<Doorbell> = doorbells.collect::<Result<_, _>>()?;
+        let (peer_port, mailboxes) = peer_mailboxes(log_doorbell, &doorbells[PEER_CORE]);
         let local = local(config, security, member.identity);
         let mut peers = Some((local.clone(), mailboxes));
         let mut initial_check_job = initial_check_job.map(|events| (member.members.clone(), events));
-        let exporter = SpanExporter::start(config.distributed_tracing.as_ref(), &bells);
+        let exporter = SpanExporter::start(config.distributed_tracing.as_ref(), &doorbells);
         let (exporter, mut tracers) = exporter.map_err(system("start the span exporter"))?;
-        let mut cores = ServeCores::empty(peer_port, acceptor_bell, exporter);
+        let mut cores = ServeCores::empty(peer_port, acceptor_doorbell, exporter);
         let settings = settings(config, budget, member, local, roles.serve.len());
         cores.ports.write_throttle = settings.write_throttle.clone();
         let net = net_options(config, security, budget, roles.serve.len());
         for (number, role) in roles.serve.iter().enumerate() {
-            let bell = bells[number].clone();
-            let accept_bell = new_doorbell(&role.name)?;
-            let (requests, request_receiver) = mailbox([REQUEST_MAILBOX], log_bell, &bell);
-            let (reply_sender, replies) = mailbox([REPLY_MAILBOX, PUBLISHED_MAILBOX], &bell, log_bell);
+            let doorbell = doorbells[number].clone();
+            let accept_doorbell = new_doorbell(&role.name)?;
+            let (requests, request_receiver) = mailbox([REQUEST_MAILBOX], log_doorbell, &doorbell);
+            let (reply_sender, replies) = mailbox([REPLY_MAILBOX, PUBLISHED_MAILBOX], &doorbell, log_doorbell);
             let stop = Arc::new(AtomicBool::new(false));
             let (accepted_sender, accepted) = mpsc::channel();
             let init = ServeCoreInit {
@@ -185,7 +185,7 @@ impl ServeCores {
                 initial_check_job: initial_check_job.take_if(|_| number == PEER_CORE),
                 corruption_checks: corruption_checks(config),
                 tracer: tracers.next(),
-                bell: bell.clone(),
+                doorbell: doorbell.clone(),
                 stop: stop.clone(),
                 accepted,
             };
@@ -195,22 +195,22 @@ impl ServeCores {
                 driver: *driver,
             };
             let core = ServeCore::start(options, move || init.serve())?;
-            let (target, receiver) = TargetCore::new(core.clock(), &accept_bell, &cores.acceptor_bell);
-            let _ = accepted_sender.send((receiver, accept_bell));
+            let (target, receiver) = TargetCore::new(core.clock(), &accept_doorbell, &cores.acceptor_doorbell);
+            let _ = accepted_sender.send((receiver, accept_doorbell));
             cores.serving.push(core);
             cores.targets.push(target);
             cores
                 .ports
                 .cores
                 .push(ServeCorePort::new(request_receiver, reply_sender));
-            cores.stops.push(StopHandle { flag: stop, bell });
+            cores.stops.push(StopHandle { flag: stop, doorbell });
         }
         let stats = thread_stats::collect(&cores.serving, &member.activity, &cores.ports, &cores.targets);
         let _ = settings.activities.set(stats);
         Ok(cores)
     }
 
-    fn empty(peers: PeerPort, acceptor_bell: Doorbell, exporter: SpanExporter) -> ServeCores {
+    fn empty(peers: PeerPort, acceptor_doorbell: Doorbell, exporter: SpanExporter) -> ServeCores {
         ServeCores {
             serving: Vec::new(),
             targets: Vec::new(),
@@ -221,7 +221,7 @@ impl ServeCores {
                 write_throttle: Default::default(),
             },
             stops: Vec::new(),
-            acceptor_bell,
+            acceptor_doorbell,
             exporter,
         }
     }
@@ -267,16 +267,16 @@ impl ServeCoreInit {
                 core.sign_tokens(keys);
             }
         });
-        let Ok((accepted, accept_bell)) = self.accepted.recv() else {
+        let Ok((accepted, accept_doorbell)) = self.accepted.recv() else {
             return;
         };
         let accepting = connections.clone();
-        let waiter = BellWaiter::new(&accept_bell);
+        let waiter = DoorbellWaiter::new(&accept_doorbell);
         serve::spawn(async move { accepting.accept_all(accepted, waiter).await });
         let done = Rc::new(Notify::new());
         serve::spawn(run_timers(connections.clone(), done.clone()));
         serve::spawn(api::read::version_eviction::run(connections.clone()));
-        let waiter = BellWaiter::new(&self.bell);
+        let waiter = DoorbellWaiter::new(&self.doorbell);
         let peers = self.peers.map(|(local, mailboxes)| {
             let peers = PeerBridge::start(local, counters, mailboxes, &self.page_file, self.compression);
             connections.with(|core, _| api::hash::compaction::enable(core));
@@ -346,7 +346,7 @@ async fn dispatch_replies(
     connections: net::Connections<ApiCore>,
     mut replies: Receiver<Reply, 2>,
     mut peers: Option<PeerBridge>,
-    mut waiter: BellWaiter,
+    mut waiter: DoorbellWaiter,
     stop: &AtomicBool,
 ) {
     let mut stopping = false;

@@ -86,7 +86,7 @@ pub struct LogThread {
     /// The log core's startup parameters.
     pub boot: BootOptions,
     /// The thread's doorbell.
-    pub bell: Doorbell,
+    pub doorbell: Doorbell,
     /// Shutdown signals.
     pub shutdown: Arc<Shutdown>,
     /// Notified once, when the member becomes ready.
@@ -106,9 +106,9 @@ pub struct Shutdown {
 
 impl Shutdown {
     /// Requests a leadership transfer and waits for it, which takes no longer than an election.
-    pub fn transfer_leadership(&self, bell: &Doorbell) {
+    pub fn transfer_leadership(&self, doorbell: &Doorbell) {
         self.transfer.store(true, Ordering::Release);
-        bell.ring();
+        doorbell.ring();
         let began = Instant::now();
         while !self.transfer_done.load(Ordering::Acquire) && began.elapsed() < SHUTDOWN_TRANSFER {
             std::thread::sleep(SHUTDOWN_TRANSFER_POLL_INTERVAL);
@@ -116,9 +116,9 @@ impl Shutdown {
     }
 
     /// Requests the final checkpoint and exit, without waiting.
-    pub fn stop(&self, bell: &Doorbell) {
+    pub fn stop(&self, doorbell: &Doorbell) {
         self.stop.store(true, Ordering::Release);
-        bell.ring();
+        doorbell.ring();
     }
 
     fn is_in_progress(&self) -> bool {
@@ -202,7 +202,7 @@ impl LogThread {
         if !core.pages().compresses() {
             return None;
         }
-        let thread = CompressionThread::start(self.boot_cpus.clone(), self.bell.clone());
+        let thread = CompressionThread::start(self.boot_cpus.clone(), self.doorbell.clone());
         let warn =
             |error: &_| tracing::warn!("failed to spawn the compression thread; compressing on the log core: {error}");
         thread.inspect(|_| core.compression().offload()).inspect_err(warn).ok()
@@ -212,7 +212,7 @@ impl LogThread {
     fn start(&self, began: Instant) -> Result<(LogReactor, LogCore, Arc<Store>), BootError> {
         self.boot_cpus.pin_this_thread();
         let mut reactor =
-            LogReactor::with_fallback(self.writer, self.disk, &self.bell).map_err(|source| DiskError {
+            LogReactor::with_fallback(self.writer, self.disk, &self.doorbell).map_err(|source| DiskError {
                 operation: "set up the disk for",
                 path: self.boot.data_directory.clone(),
                 source,

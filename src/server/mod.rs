@@ -233,7 +233,7 @@ impl Server<'_> {
         &self,
         bootstrap: Bootstrap,
         readers: &Readers,
-        bell: &Doorbell,
+        doorbell: &Doorbell,
         shutdown: &Arc<Shutdown>,
     ) -> LogThread {
         let boot = boot(self.config, &self.roles, &self.budget, readers, bootstrap);
@@ -249,7 +249,7 @@ impl Server<'_> {
             },
             boot_cpus: self.roles.cpus(),
             boot,
-            bell: bell.clone(),
+            doorbell: doorbell.clone(),
             shutdown: shutdown.clone(),
             ready: Some(self.events.clone()),
         }
@@ -261,9 +261,9 @@ impl Server<'_> {
         let runs_initial_check =
             self.config.gates.is_enabled("InitialCorruptCheck") && bootstrap == Bootstrap::default();
         let log_shutdown = Arc::new(Shutdown::default());
-        let log_bell = Doorbell::new("log").map_err(system("create a doorbell"))?;
+        let log_doorbell = Doorbell::new("log").map_err(system("create a doorbell"))?;
         let readers = Readers::new(self.roles.serve.len());
-        let thread = self.log_thread(bootstrap, &readers, &log_bell, &log_shutdown);
+        let thread = self.log_thread(bootstrap, &readers, &log_doorbell, &log_shutdown);
         let events = self.events.clone();
         let check_result = runs_initial_check.then(|| events.clone());
         let (ports_sender, ports_receiver) = mpsc::channel();
@@ -280,9 +280,9 @@ impl Server<'_> {
             Ok(member) => member?,
             Err(_) => return exit_result(self.event_receiver.recv()),
         };
-        let cores = ServeCores::start(&self, &log_bell, &readers, &member, check_result)?;
+        let cores = ServeCores::start(&self, &log_doorbell, &readers, &member, check_result)?;
         // Members that start together compare with each other, so peers are served during the check.
-        let acceptor = Acceptor::start_for_peers(startup_peers.stop(), cores.targets, &cores.acceptor_bell);
+        let acceptor = Acceptor::start_for_peers(startup_peers.stop(), cores.targets, &cores.acceptor_doorbell);
         let acceptor = acceptor.map_err(system("start the acceptor thread"))?;
         if runs_initial_check {
             let event = self.event_receiver.recv();
@@ -305,11 +305,11 @@ impl Server<'_> {
         tracing::info!("stopping");
         systemd::notify(systemd::STOPPING);
         if matches!(event, Ok(ServerEvent::Signal)) {
-            log_shutdown.transfer_leadership(&log_bell);
+            log_shutdown.transfer_leadership(&log_doorbell);
         }
         acceptor.stop();
         cores::stop(&cores.stops, cores.serving);
-        log_shutdown.stop(&log_bell);
+        log_shutdown.stop(&log_doorbell);
         cores.exporter.stop();
         match event {
             Ok(ServerEvent::Signal) => {

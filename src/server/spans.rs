@@ -58,8 +58,8 @@ impl SpanExporter {
         let Some(tracing) = tracing.cloned() else {
             return Ok((SpanExporter(None), Vec::new().into_iter()));
         };
-        let bell = Doorbell::new("spans")?;
-        let mailboxes = cores.iter().map(|core| mailbox([SPANS_MAILBOX], &bell, core));
+        let doorbell = Doorbell::new("spans")?;
+        let mailboxes = cores.iter().map(|core| mailbox([SPANS_MAILBOX], &doorbell, core));
         let (senders, spans): (Vec<_>, Vec<_>) = mailboxes.unzip();
         let gauges = senders.iter().map(|sender| sender.gauge()).collect();
         let rate = tracing.sampling_rate;
@@ -70,7 +70,7 @@ impl SpanExporter {
             dropped: DroppedSpans::new(gauges),
         };
         let thread = thread::Builder::new().name("spans".to_string());
-        let thread = thread.spawn(move || export.run(&bell))?;
+        let thread = thread.spawn(move || export.run(&doorbell))?;
         Ok((SpanExporter(Some(thread)), tracers.into_iter()))
     }
 
@@ -91,10 +91,10 @@ struct ExportLoop {
 }
 
 impl ExportLoop {
-    fn run(mut self, bell: &Doorbell) {
+    fn run(mut self, doorbell: &Doorbell) {
         let mut is_last = false;
         while !is_last {
-            bell.sleep_unless(Some(SPANS_INTERVAL), || self.cores_have_exited());
+            doorbell.sleep_unless(Some(SPANS_INTERVAL), || self.cores_have_exited());
             // Check before sending, so that the last spans are flushed.
             is_last = self.cores_have_exited();
             let sent = self.send();

@@ -212,7 +212,10 @@ impl Tracker {
             }
             // The WAL must go on: deletions and compactions are what frees the space.
             (Some(TrackerStep::Create | TrackerStep::Rename(_)), Err(error)) if error.is_no_space() => {
-                tracing::warn!(%error, "failed to track the newest WAL segment; its loss would go unnoticed");
+                tracing::warn!(
+                    %error,
+                    "failed to record the newest WAL segment on disk; startup would not detect its loss"
+                );
                 None
             }
             (_, Err(error)) => return Err(error.into()),

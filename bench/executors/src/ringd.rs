@@ -9,7 +9,7 @@ use ringd::reactor::accept::{AcceptedReceiver, Acceptor, Placement, TargetCore};
 use ringd::reactor::disk::DiskOptions;
 use ringd::reactor::log::{LogReactor, DiskBackend};
 use ringd::reactor::mailbox::{Receiver, Sender, mailbox};
-use ringd::reactor::serve::{BellWaiter, CoreOptions, ServeCore, Stream, spawn};
+use ringd::reactor::serve::{DoorbellWaiter, CoreOptions, ServeCore, Stream, spawn};
 use ringd::reactor::socket::{ListenAddress, ListenOptions};
 use ringd::reactor::start::{self, Driver};
 use ringd::reactor::{Doorbell, ListenSocket};
@@ -44,10 +44,10 @@ pub fn serve(job: &Job) -> Result<(), Box<dyn Error>> {
             commits.clone(),
             write_sender,
             written,
-            BellWaiter::new(&serve_bell),
+            DoorbellWaiter::new(&serve_bell),
         ));
         if let Ok((accepted, bell)) = connections.recv() {
-            accept(accepted, BellWaiter::new(&bell), commits).await;
+            accept(accepted, DoorbellWaiter::new(&bell), commits).await;
         }
     })?;
     let (target, accepted) = TargetCore::new(core.clock(), &accepted_bell, &acceptor_bell);
@@ -59,7 +59,7 @@ pub fn serve(job: &Job) -> Result<(), Box<dyn Error>> {
     run_log(&job.path(), &log_bell, write_receiver, done)
 }
 
-async fn accept(mut accepted: AcceptedReceiver, mut bell: BellWaiter, commits: Rc<GroupCommit>) {
+async fn accept(mut accepted: AcceptedReceiver, mut bell: DoorbellWaiter, commits: Rc<GroupCommit>) {
     loop {
         match accepted.pop() {
             Some(connection) => spawn(converse(Stream::from_socket(connection.socket), commits.clone())),
@@ -89,7 +89,7 @@ async fn write(
     commits: Rc<GroupCommit>,
     mut write_sender: Sender<WriteRequest, 1>,
     mut written: Receiver<(), 1>,
-    mut bell: BellWaiter,
+    mut bell: DoorbellWaiter,
 ) {
     loop {
         let write = commits.next_write().await;

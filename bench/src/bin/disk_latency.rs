@@ -121,8 +121,8 @@ fn through_reactor(
     bytes: usize,
     samples: &mut Vec<Duration>,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    let bell = Doorbell::new("bench")?;
-    let mut reactor = LogReactor::new(writer, DiskOptions::default(), &bell)?;
+    let doorbell = Doorbell::new("bench")?;
+    let mut reactor = LogReactor::new(writer, DiskOptions::default(), &doorbell)?;
     let (file, _) = reactor.disk().open(path, OpenMode::CreateNew)?;
     prepare(reactor.disk(), file)?;
     let mut buffer = AlignedBuffer::zeroed(bytes);
@@ -171,8 +171,8 @@ fn blocking_writer(
     path: &std::path::Path,
     bytes: usize,
 ) -> Result<impl FnMut(usize) -> io::Result<()>, Box<dyn std::error::Error>> {
-    let bell = Doorbell::new("bench")?;
-    let mut reactor = LogReactor::new(DiskBackend::Threads, DiskOptions::default(), &bell)?;
+    let doorbell = Doorbell::new("bench")?;
+    let mut reactor = LogReactor::new(DiskBackend::Threads, DiskOptions::default(), &doorbell)?;
     let (file, _) = reactor.disk().open(path, OpenMode::CreateNew)?;
     prepare(reactor.disk(), file)?;
     let mut options = std::fs::OpenOptions::new();

@@ -10,7 +10,7 @@ use ringd::net::{Call, ClientInfo, Connections, Handler, Net, Options};
 use ringd::reactor::Doorbell;
 use ringd::reactor::accept::{Acceptor, Placement, TargetCore};
 use ringd::reactor::roles::CpuSet;
-use ringd::reactor::serve::{BellWaiter, CoreOptions, ServeCore, run_blocking};
+use ringd::reactor::serve::{CoreOptions, DoorbellWaiter, ServeCore, run_blocking};
 use ringd::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
@@ -61,10 +61,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .map(|cpu| cpu.parse().map(|cpu| CpuSet::of(&[cpu])))
         .transpose()?;
     let listener = ListenSocket::bind(&ListenAddress::Tcp(address.parse()?), ListenOptions::default())?;
-    let (accept_bell, bell) = (Doorbell::new("accept")?, Doorbell::new("serve")?);
+    let (accept_doorbell, doorbell) = (Doorbell::new("accept")?, Doorbell::new("serve")?);
     let counters = Arc::new(Counters::default());
     let (pass, passed) = mpsc::channel();
-    let (core_counters, core_bell) = (counters.clone(), bell.clone());
+    let (core_counters, core_doorbell) = (counters.clone(), doorbell.clone());
     let options = Options {
         http: Arc::default(),
         grpc: Arc::new(Config {
@@ -87,13 +87,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let core = Connections::new(Echo(core_counters), options);
         let received = run_blocking(move || passed.recv()).await;
         if let Ok(accepted) = received {
-            let waiter = BellWaiter::new(&core_bell);
+            let waiter = DoorbellWaiter::new(&core_doorbell);
             core.accept_all(accepted, waiter).await;
         }
     })?;
-    let (target, receiver) = TargetCore::new(core.clock(), &bell, &accept_bell);
+    let (target, receiver) = TargetCore::new(core.clock(), &doorbell, &accept_doorbell);
     pass.send(receiver)?;
-    let _acceptor = Acceptor::start(vec![(listener, Placement::LeastLoaded)], vec![target], &accept_bell)?;
+    let _acceptor = Acceptor::start(vec![(listener, Placement::LeastLoaded)], vec![target], &accept_doorbell)?;
     let (mut requests, mut sends, mut cpu) = (0, 0, Duration::ZERO);
     loop {
         std::thread::sleep(Duration::from_secs(1));

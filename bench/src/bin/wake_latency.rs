@@ -8,7 +8,7 @@ use ringd::reactor::disk::DiskOptions;
 use ringd::reactor::log::{DiskBackend, LogReactor};
 use ringd::reactor::mailbox::mailbox;
 use ringd::reactor::roles::CpuSet;
-use ringd::reactor::serve::{BellWaiter, CoreOptions, ServeCore};
+use ringd::reactor::serve::{CoreOptions, DoorbellWaiter, ServeCore};
 use std::time::{Duration, Instant};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -17,12 +17,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let distance: usize = arguments.next().map_or(Ok(1), |text| text.parse())?;
     let cpus = CpuSet::of_this_thread()?.cpus();
     let log_cpu = CpuSet::of(&[cpus[distance % cpus.len()]]);
-    let (log_bell, serve_bell) = (Doorbell::new("log")?, Doorbell::new("serve")?);
-    let (mut requests, mut at_log) = mailbox::<u64, 2>([1024, 1024], &log_bell, &serve_bell);
-    let (mut replies, mut at_serve) = mailbox::<u64, 2>([1024, 1024], &serve_bell, &log_bell);
+    let (log_doorbell, serve_doorbell) = (Doorbell::new("log")?, Doorbell::new("serve")?);
+    let (mut requests, mut at_log) = mailbox::<u64, 2>([1024, 1024], &log_doorbell, &serve_doorbell);
+    let (mut replies, mut at_serve) = mailbox::<u64, 2>([1024, 1024], &serve_doorbell, &log_doorbell);
     let log = std::thread::spawn(move || {
         log_cpu.pin_this_thread();
-        let Ok(mut reactor) = LogReactor::new(DiskBackend::default(), DiskOptions::default(), &log_bell) else {
+        let Ok(mut reactor) = LogReactor::new(DiskBackend::default(), DiskOptions::default(), &log_doorbell) else {
             return;
         };
         while !at_log.is_closed() {
@@ -40,7 +40,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     let cpu = cpu_time();
     let core = ServeCore::start(options, move || async move {
-        let mut waiter = BellWaiter::new(&serve_bell);
+        let mut waiter = DoorbellWaiter::new(&serve_doorbell);
         let mut samples = Vec::with_capacity(rounds as usize);
         for number in 0..rounds {
             let began = Instant::now();

@@ -210,8 +210,8 @@ impl Template {
         Self::new(path, &request).accept(ResponseCheck::Bytes(least as u32))
     }
 
-    /// A watch on the call's key range from revision `number`, with an apiserver's options. It stays open once created,
-    /// and its events are ignored.
+    /// A template for watches with an apiserver's options; each request supplies the key range and start revision.
+    /// A watch stays open once created, and its events are ignored.
     pub fn watch() -> Self {
         let create = WatchCreateRequest {
             key: key_of(0).into(),

@@ -20,25 +20,25 @@ pub struct WatchResponseFields {
 #[derive(Debug, PartialEq, Eq)]
 pub struct MalformedResponse;
 
-enum Field<'a> {
+enum ProtobufField<'a> {
     Number(u64),
     Bytes(&'a [u8]),
 }
 
 /// Consumes the next field of a message.
 #[inline]
-fn next_field<'a>(rest: &mut &'a [u8]) -> Result<Option<(u64, Field<'a>)>, MalformedResponse> {
+fn next_field<'a>(rest: &mut &'a [u8]) -> Result<Option<(u64, ProtobufField<'a>)>, MalformedResponse> {
     if rest.is_empty() {
         return Ok(None);
     }
     let tag = varint(rest)?;
     let field = match tag & 7 {
-        0 => Field::Number(varint(rest)?),
+        0 => ProtobufField::Number(varint(rest)?),
         2 => {
             let length = varint(rest)? as usize;
             let (bytes, after) = rest.split_at_checked(length).ok_or(MalformedResponse)?;
             *rest = after;
-            Field::Bytes(bytes)
+            ProtobufField::Bytes(bytes)
         }
         _ => return Err(MalformedResponse),
     };
@@ -63,10 +63,10 @@ pub fn read(mut message: &[u8], mut event: impl FnMut(Event<'_>)) -> Result<Watc
     let mut head = WatchResponseFields::default();
     while let Some(field) = next_field(&mut message)? {
         match field {
-            (2, Field::Number(id)) => head.watch_id = id,
-            (3, Field::Number(created)) => head.created = created != 0,
-            (4, Field::Number(canceled)) => head.canceled = canceled != 0,
-            (11, Field::Bytes(bytes)) => event(read_event(bytes)?),
+            (2, ProtobufField::Number(id)) => head.watch_id = id,
+            (3, ProtobufField::Number(created)) => head.created = created != 0,
+            (4, ProtobufField::Number(canceled)) => head.canceled = canceled != 0,
+            (11, ProtobufField::Bytes(bytes)) => event(read_event(bytes)?),
             _ => {}
         }
     }
@@ -79,11 +79,13 @@ fn read_event(mut message: &[u8]) -> Result<Event<'_>, MalformedResponse> {
         value: &[],
     };
     while let Some(field) = next_field(&mut message)? {
-        let (2, Field::Bytes(mut kv)) = field else { continue };
+        let (2, ProtobufField::Bytes(mut kv)) = field else {
+            continue;
+        };
         while let Some(field) = next_field(&mut kv)? {
             match field {
-                (3, Field::Number(revision)) => event.mod_revision = revision,
-                (5, Field::Bytes(value)) => event.value = value,
+                (3, ProtobufField::Number(revision)) => event.mod_revision = revision,
+                (5, ProtobufField::Bytes(value)) => event.value = value,
                 _ => {}
             }
         }

@@ -11,7 +11,7 @@ use crate::api::method::Method;
 use crate::api::read::memory::MemoryGrant;
 use crate::api::read::output::PartWriter;
 use crate::api::read::records::Records;
-use crate::api::read::walk::{RowWalk, WalkSize, measure, row_size};
+use crate::api::read::walk::{RangeIterator, WalkSize, measure, row_size};
 use crate::grpc::Status;
 use crate::limits::API_SLICE_ROWS;
 use crate::mvcc::view::View;
@@ -86,13 +86,13 @@ pub(in crate::api) fn range_stream_now(
     Ok(())
 }
 
-async fn walk(cx: &Context, run: RangeRun, view: View) -> Result<RowWalk, TaskExit> {
+async fn walk(cx: &Context, run: RangeRun, view: View) -> Result<RangeIterator, TaskExit> {
     if run.is_in_key_order() {
-        return Ok(RowWalk::of_index(run));
+        return Ok(RangeIterator::of_index(run));
     }
     let mut memory = cx.grant();
     let found = find(cx, &view, run, &mut Records::resident(&view), &mut memory).await?;
-    Ok(RowWalk::of_rows(found, Some(memory)))
+    Ok(RangeIterator::of_rows(found, Some(memory)))
 }
 
 /// Finds all rows of a range, sorted and limited, and reserves their memory in `grant`.
@@ -128,7 +128,7 @@ pub(in crate::api) async fn find(
 }
 
 /// Sends a `RangeResponse`.
-async fn send_range(cx: &Context, header: &ResponseHeader, mut walk: RowWalk) -> Result<(), TaskExit> {
+async fn send_range(cx: &Context, header: &ResponseHeader, mut walk: RangeIterator) -> Result<(), TaskExit> {
     let WalkSize { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
     let (mut head, mut tail) = (Vec::new(), Vec::new());
     head.extend_from_slice(&HeaderField::new(header));
@@ -150,7 +150,7 @@ async fn send_range(cx: &Context, header: &ResponseHeader, mut walk: RowWalk) ->
 async fn send_stream(
     cx: &Context,
     header: &ResponseHeader,
-    mut walk: RowWalk,
+    mut walk: RangeIterator,
     at_main: i64,
     chunk_bytes: usize,
 ) -> Result<(), TaskExit> {

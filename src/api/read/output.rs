@@ -7,7 +7,7 @@ use crate::api::core::{Context, TaskExit};
 use crate::api::encode;
 use crate::api::error;
 use crate::api::read::memory::{GrowResult, MemoryGrant};
-use crate::api::read::walk::{RowWalk, fill, row_length, with_row};
+use crate::api::read::walk::{RangeIterator, fill, row_length, with_row};
 use crate::limits::API_PART_BYTES;
 use crate::net::Reservation;
 use crate::reactor::serve;
@@ -89,7 +89,7 @@ impl PartWriter<'_> {
     }
 
     /// Appends the next `rows` rows of `walk` to the response message.
-    pub async fn put_rows(&mut self, walk: &mut RowWalk, rows: usize) -> Result<(), TaskExit> {
+    pub async fn put_rows(&mut self, walk: &mut RangeIterator, rows: usize) -> Result<(), TaskExit> {
         let (cx, mut left) = (self.cx, rows);
         let (mut buffer, mut view) = (Vec::new(), None);
         while left > 0 {

@@ -15,7 +15,7 @@ use std::rc::Rc;
 
 /// An iterator over the rows of a range, in response order. A clone continues from the same position.
 #[derive(Clone)]
-pub(super) struct RowWalk {
+pub(super) struct RangeIterator {
     source: RowSource,
     pub projection: Projection,
     pub batch: RowBatch,
@@ -87,10 +87,10 @@ pub(super) struct WalkSize {
     pub end: Option<(bool, i64)>,
 }
 
-impl RowWalk {
+impl RangeIterator {
     /// Creates a walk over a range in key order, whose rows are read from the index.
-    pub fn of_index(run: RangeRun) -> RowWalk {
-        RowWalk {
+    pub fn of_index(run: RangeRun) -> RangeIterator {
+        RangeIterator {
             projection: run.projection(),
             source: RowSource::Index {
                 run: Box::new(run),
@@ -101,12 +101,12 @@ impl RowWalk {
     }
 
     /// Creates a walk over rows that are already sorted. `memory` shrinks to their remaining size.
-    pub fn of_rows(found: RangeRows, memory: Option<MemoryGrant>) -> RowWalk {
-        RowWalk::of_held(found.projection, encode::KVS, SortedRows::new(found, memory))
+    pub fn of_rows(found: RangeRows, memory: Option<MemoryGrant>) -> RangeIterator {
+        RangeIterator::of_held(found.projection, encode::KVS, SortedRows::new(found, memory))
     }
 
     /// Creates a walk over whole records, as elements of the response field with this tag.
-    pub fn of_records(revisions: Vec<Revision>, tag: u8) -> RowWalk {
+    pub fn of_records(revisions: Vec<Revision>, tag: u8) -> RangeIterator {
         let held = SortedRows {
             rows: Vec::new(),
             revisions,
@@ -114,12 +114,12 @@ impl RowWalk {
             count: 0,
             _memory: None,
         };
-        RowWalk::of_held(Projection::Record, tag, held)
+        RangeIterator::of_held(Projection::Record, tag, held)
     }
 
-    fn of_held(projection: Projection, tag: u8, held: SortedRows) -> RowWalk {
+    fn of_held(projection: Projection, tag: u8, held: SortedRows) -> RangeIterator {
         let held = Rc::new(held);
-        RowWalk {
+        RangeIterator {
             source: RowSource::SortedRows { held, next: 0 },
             projection,
             batch: RowBatch::new(tag),
@@ -139,7 +139,7 @@ impl RowWalk {
 }
 
 /// Refills the walk's row batch if it is empty, and yields. Returns false at the end of the walk.
-pub(super) async fn fill(cx: &Context, walk: &mut RowWalk) -> Result<bool, TaskExit> {
+pub(super) async fn fill(cx: &Context, walk: &mut RangeIterator) -> Result<bool, TaskExit> {
     while walk.batch.is_empty() {
         match &mut walk.source {
             RowSource::Index { done: true, .. } => return Ok(false),
@@ -197,7 +197,7 @@ pub(super) async fn row_length(
 
 /// Measures the encoded size of the rows to the end of the walk, or until a chunk has `chunk_bytes` and the minimum of
 /// rows and more rows follow.
-pub(super) async fn measure(cx: &Context, mut walk: RowWalk, chunk_bytes: usize) -> Result<WalkSize, TaskExit> {
+pub(super) async fn measure(cx: &Context, mut walk: RangeIterator, chunk_bytes: usize) -> Result<WalkSize, TaskExit> {
     let (mut rows, mut length) = (0, 0);
     let (mut view, mut buffer) = (None, Vec::new());
     loop {

@@ -10,7 +10,7 @@ use crate::api::error;
 use crate::api::read::memory::MemoryGrant;
 use crate::api::read::output::PartWriter;
 use crate::api::read::value_order;
-use crate::api::read::walk::{RowWalk, WalkSize, measure, row_size};
+use crate::api::read::walk::{RangeIterator, WalkSize, measure, row_size};
 use crate::limits::API_SLICE_ROWS;
 use crate::log_core::mailbox::messages::Request as LogRequest;
 use crate::mvcc::index::KeyReader;
@@ -53,7 +53,7 @@ enum ResponsePiece {
     Range(Box<RangeRun>),
     /// A `Records` or `Range` piece after its encoded length has been measured.
     Rows {
-        walk: Box<RowWalk>,
+        walk: Box<RangeIterator>,
         rows: usize,
         tail: Vec<u8>,
     },
@@ -180,7 +180,7 @@ impl WriteResponse {
                     // Apply has allocated these revisions already, so reserving their memory only makes other reads
                     // wait.
                     grant.grow(size_of_val(&revisions[..]));
-                    RowWalk::of_records(revisions, tag)
+                    RangeIterator::of_records(revisions, tag)
                 }
                 ResponsePiece::Range(run) => walk(cx, *run, grant).await?,
                 ResponsePiece::Open { tag, .. } => {
@@ -220,9 +220,9 @@ fn inner_header(revision: i64) -> ResponseHeader {
 }
 
 /// The rows of a range, which apply may have found already.
-async fn walk(cx: &Context, mut run: RangeRun, grant: &mut MemoryGrant) -> Result<RowWalk, TaskExit> {
+async fn walk(cx: &Context, mut run: RangeRun, grant: &mut MemoryGrant) -> Result<RangeIterator, TaskExit> {
     if run.is_in_key_order() && run.rows().is_empty() {
-        return Ok(RowWalk::of_index(run));
+        return Ok(RangeIterator::of_index(run));
     }
     grant.grow(run.rows().iter().map(row_size).sum());
     loop {
@@ -242,7 +242,7 @@ async fn walk(cx: &Context, mut run: RangeRun, grant: &mut MemoryGrant) -> Resul
         true => value_order::ranks(cx, run.rows()).await?,
         false => Vec::new(),
     };
-    Ok(RowWalk::of_rows(run.finish(|at| &ranks[at][..]), None))
+    Ok(RangeIterator::of_rows(run.finish(|at| &ranks[at][..]), None))
 }
 
 /// The failure to report for a write that has taken effect. Any other status could be mistaken for a rejection; after a

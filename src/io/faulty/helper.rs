@@ -16,7 +16,7 @@ pub struct HelperDisk<'a> {
 }
 
 impl FaultyDisk {
-    /// A helper handle on a machine that crashes at operation number `left`.
+    /// This disk as a background thread uses it. The simulated machine crashes after `left` more operations.
     pub fn helper(&mut self, left: u64) -> HelperDisk<'_> {
         HelperDisk {
             disk: self,

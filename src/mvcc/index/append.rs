@@ -18,7 +18,7 @@ use std::{
 };
 
 /// The readers' side of an append-only byte block.
-pub struct AppendBlock {
+pub struct AppendOnlyBlock {
     bytes: Box<[UnsafeCell<u8>]>,
     length: AtomicUsize,
 }
@@ -26,14 +26,14 @@ pub struct AppendBlock {
 // SAFETY: bytes at or above `length` are touched by the one `AppendWriter` alone (it can't be cloned); bytes below it
 // are only read. The release store of `length` orders the writer's copies before any reader's acquire load that sees
 // it.
-unsafe impl Sync for AppendBlock {}
+unsafe impl Sync for AppendOnlyBlock {}
 
 /// The writing side of a block. There is one per block.
 pub struct AppendWriter {
-    block: Arc<AppendBlock>,
+    block: Arc<AppendOnlyBlock>,
 }
 
-impl AppendBlock {
+impl AppendOnlyBlock {
     /// The bytes appended to the block so far.
     #[cfg(not(loom))]
     pub fn filled(&self) -> &[u8] {
@@ -62,7 +62,7 @@ impl AppendWriter {
     /// A new block of `capacity` bytes. Untouched memory of a large block is not resident.
     pub fn new(capacity: usize) -> AppendWriter {
         AppendWriter {
-            block: Arc::new(AppendBlock {
+            block: Arc::new(AppendOnlyBlock {
                 bytes: zeroed(capacity),
                 length: AtomicUsize::new(0),
             }),
@@ -71,7 +71,7 @@ impl AppendWriter {
 
     /// An empty block in the memory of `block`, if there is no other reference to it.
     #[cfg(not(loom))]
-    pub fn reuse(mut block: Arc<AppendBlock>) -> Result<AppendWriter, Arc<AppendBlock>> {
+    pub fn reuse(mut block: Arc<AppendOnlyBlock>) -> Result<AppendWriter, Arc<AppendOnlyBlock>> {
         match Arc::get_mut(&mut block) {
             Some(unique) => *unique.length.get_mut() = 0,
             None => return Err(block),
@@ -80,7 +80,7 @@ impl AppendWriter {
     }
 
     /// The readers' side of the block.
-    pub fn block(&self) -> &Arc<AppendBlock> {
+    pub fn block(&self) -> &Arc<AppendOnlyBlock> {
         &self.block
     }
 

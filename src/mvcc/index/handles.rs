@@ -114,8 +114,8 @@ impl<V> PinnedIndex<'_, V> {
     }
 
     /// Whether HashKV at `compact_main` keeps this revision of the key, as etcd's `keyIndex.keep` does: it is the key's
-    /// newest at or below `compact_main`, and not a tombstone. The kept revisions are thus those that [`PinnedIndex::range`]
-    /// visits at `compact_main`. If there are none, etcd hashes all revisions.
+    /// newest at or below `compact_main`, and not a tombstone. The kept revisions are thus those that
+    /// [`PinnedIndex::range`] visits at `compact_main`. If there are none, etcd hashes all revisions.
     pub fn is_kept(&self, key: &[u8], revision: Revision, compact_main: i64) -> bool {
         self.root().is_kept(key, revision, self.clamp_revision(compact_main))
     }

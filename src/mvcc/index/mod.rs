@@ -8,8 +8,9 @@
 //! into a cell as one immutable object (see `cell`). A reader pins it with [`Index::pin`], and ignores revisions in the
 //! lists that are newer than the root it holds. So a pinned state is exact and unchanging, prunings included.
 //!
-//! A [`PinnedIndex`] keeps the epoch from advancing, and so keeps memory from being freed: it must not live across a yield.
-//! A long read stops after a slice, keeps the key to resume from, and seeks again in a new pin at its own revision.
+//! A [`PinnedIndex`] keeps the epoch from advancing, and so keeps memory from being freed: it must not live across a
+//! yield. A long read stops after a slice, keeps the key to resume from, and seeks again in a new pin at its own
+//! revision.
 //!
 //! # Cost
 //!

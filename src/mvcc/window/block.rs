@@ -4,7 +4,7 @@
 //! read while its last records are being written.
 
 use super::RecordRef;
-use crate::mvcc::index::append::{AppendBlock, AppendWriter};
+use crate::mvcc::index::append::{AppendOnlyBlock, AppendWriter};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use bytes::Bytes;
@@ -86,8 +86,8 @@ fn widen(heads: &[u8], from: usize, count: usize, revision: Revision) -> (usize,
 pub struct Block {
     /// Revision of the first record.
     pub first: Revision,
-    heads: Arc<AppendBlock>,
-    bytes: Arc<AppendBlock>,
+    heads: Arc<AppendOnlyBlock>,
+    bytes: Arc<AppendOnlyBlock>,
 }
 
 impl Block {
@@ -165,7 +165,7 @@ impl Block {
     }
 
     /// The memory that holds the records' bytes.
-    pub fn memory(&self) -> &Arc<AppendBlock> {
+    pub fn memory(&self) -> &Arc<AppendOnlyBlock> {
         &self.bytes
     }
 
@@ -175,7 +175,7 @@ impl Block {
     }
 }
 
-struct FilledBlock(Arc<AppendBlock>);
+struct FilledBlock(Arc<AppendOnlyBlock>);
 
 impl AsRef<[u8]> for FilledBlock {
     fn as_ref(&self) -> &[u8] {

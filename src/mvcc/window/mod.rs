@@ -11,7 +11,7 @@
 
 mod block;
 
-use super::index::append::{AppendBlock, AppendWriter};
+use super::index::append::{AppendOnlyBlock, AppendWriter};
 use super::record::KeyValueView;
 use super::revision::Revision;
 use crate::limits::pages::INLINE_VALUE_MAX_BYTES;
@@ -257,7 +257,7 @@ pub struct WindowWriter {
     /// The part of `appended_bytes` from records whose value a checkpoint would compress.
     large_bytes: u64,
     /// Memory of dropped blocks, oldest first. Reusing it saves a page fault for every 4 KiB that is appended.
-    spare: VecDeque<Arc<AppendBlock>>,
+    spare: VecDeque<Arc<AppendOnlyBlock>>,
     /// Running average of record lengths, to size the next block's table of heads.
     average: usize,
 }

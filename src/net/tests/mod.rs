@@ -6,7 +6,7 @@ use crate::http;
 use crate::limits;
 use crate::reactor::Doorbell;
 use crate::reactor::accept::{AcceptedConnection, Acceptor, Placement, TargetCore};
-use crate::reactor::serve::{BellWaiter, CoreOptions, ServeCore, Stream, run_blocking, sleep, spawn};
+use crate::reactor::serve::{CoreOptions, DoorbellWaiter, ServeCore, Stream, run_blocking, sleep, spawn};
 use crate::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use bytes::{Bytes, BytesMut};
 use std::io::{Read, Write};
@@ -216,10 +216,10 @@ impl Server {
         let ListenAddress::Tcp(address) = listener.local_address() else {
             panic!()
         };
-        let (acceptor_bell, bell) = (Doorbell::new("accept").unwrap(), Doorbell::new("serve").unwrap());
+        let (acceptor_doorbell, doorbell) = (Doorbell::new("accept").unwrap(), Doorbell::new("serve").unwrap());
         let seen = Arc::new(Counters::default());
         let (pass, passed) = mpsc::channel();
-        let (core_bell, core_seen) = (bell.clone(), seen.clone());
+        let (core_doorbell, core_seen) = (doorbell.clone(), seen.clone());
         let core_options = CoreOptions {
             name: "net-test".to_string(),
             ..CoreOptions::default()
@@ -235,13 +235,18 @@ impl Server {
             let core = Connections::new(echo, options);
             core.with(|echo, _| echo.connections = Some(core.clone()));
             let accepted = run_blocking(move || passed.recv().unwrap()).await;
-            core.accept_all(accepted, BellWaiter::new(&core_bell)).await;
+            core.accept_all(accepted, DoorbellWaiter::new(&core_doorbell)).await;
             core.shutdown(Duration::from_secs(2)).await;
         })
         .unwrap();
-        let (target, receiver) = TargetCore::new(core.clock(), &bell, &acceptor_bell);
+        let (target, receiver) = TargetCore::new(core.clock(), &doorbell, &acceptor_doorbell);
         pass.send(receiver).unwrap();
-        let acceptor = Acceptor::start(vec![(listener, Placement::LeastLoaded)], vec![target], &acceptor_bell).unwrap();
+        let acceptor = Acceptor::start(
+            vec![(listener, Placement::LeastLoaded)],
+            vec![target],
+            &acceptor_doorbell,
+        )
+        .unwrap();
         Server {
             address,
             seen,

@@ -62,16 +62,16 @@ fn make_100_calls(address: std::net::SocketAddr) {
 /// Responses arrive from another thread through a mailbox, addressed by `Call`.
 #[test]
 fn responses_from_a_mailbox_reach_their_calls() {
-    let (other_bell, bell) = (Doorbell::new("other").unwrap(), Doorbell::new("serve").unwrap());
-    let (requests, mut taken) = mailbox::mailbox::<(Call, u8), 1>([256], &other_bell, &bell);
-    let (mut responses, mut arrived) = mailbox::mailbox::<(Call, u8), 1>([256], &bell, &other_bell);
+    let (other_doorbell, doorbell) = (Doorbell::new("other").unwrap(), Doorbell::new("serve").unwrap());
+    let (requests, mut taken) = mailbox::mailbox::<(Call, u8), 1>([256], &other_doorbell, &doorbell);
+    let (mut responses, mut arrived) = mailbox::mailbox::<(Call, u8), 1>([256], &doorbell, &other_doorbell);
     let other = std::thread::spawn(move || {
         while !taken.is_closed() || !taken.is_empty() {
             while let Some((call, byte)) = taken.pop() {
                 responses.push(0, (call, byte + 1)).unwrap();
             }
             responses.ring();
-            other_bell.sleep_unless(None, || taken.is_closed() || !taken.is_empty());
+            other_doorbell.sleep_unless(None, || taken.is_closed() || !taken.is_empty());
         }
     });
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -87,7 +87,7 @@ fn responses_from_a_mailbox_reach_their_calls() {
         let socket = run_blocking(move || listener.accept().unwrap().0).await;
         let socket = socket.into();
         core.accept(AcceptedConnection { socket, listener: 0 });
-        let mut waiter = BellWaiter::new(&bell);
+        let mut waiter = DoorbellWaiter::new(&doorbell);
         while count.get() < 100 {
             core.with(|relay, net| {
                 while let Some((call, byte)) = arrived.pop() {

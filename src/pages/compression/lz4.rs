@@ -177,7 +177,11 @@ mod tests {
             let prepared = PreparedDictionary::new(dictionary.clone().into());
             let (mut compressor, mut block) = (Compressor::new(), Vec::new());
             for (input, kind) in inputs {
-                let base = [ReferenceData::None, ReferenceData::Prepared(&prepared), ReferenceData::Content(&dictionary)][kind];
+                let base = match kind {
+                    0 => ReferenceData::None,
+                    1 => ReferenceData::Prepared(&prepared),
+                    _ => ReferenceData::Content(&dictionary),
+                };
                 prop_assert!(compressor.compress(&input, base, &mut block));
                 let dictionary = if kind > 0 { &dictionary[..] } else { &[] };
                 let mut output = vec![0; input.len() + 1];

@@ -260,7 +260,7 @@ impl PageStore {
 
     /// Whether a checkpoint is writing its meta page, which is the commit point.
     pub fn is_committing(&self) -> bool {
-        matches!(&self.activity, StoreActivity::Checkpoint(checkpoint) if matches!(checkpoint.phase, Phase::Meta { .. }))
+        matches!(&self.activity, StoreActivity::Checkpoint(active) if matches!(active.phase, Phase::Meta { .. }))
     }
 
     /// Begins a checkpoint. The store must be idle.

@@ -145,7 +145,7 @@ fn the_older_of_the_two_metas_stays_readable_until_it_is_replaced() {
             let batch = random_batch(&mut rng, &model, 30);
             drive(&mut disk, &mut store, &batch, |disk, committed| {
                 let mut cut = disk.after_power_cut(rng.random());
-                // Once the new meta is durable, the one that was the newest is the older.
+                // Of the two meta pages, the older is the previous commit's once the new one is durable.
                 if let Some(older) = tear_newer_meta(&mut cut).filter(|older| !committed && models.contains_key(older))
                 {
                     let mut store = open(&mut cut);

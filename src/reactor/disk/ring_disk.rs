@@ -36,13 +36,13 @@ pub enum WriteMethod {
 }
 
 /// `user_data` of the doorbell's poll. Other values are a key in `in_flight` times two, plus one for a sync.
-const BELL: u64 = u64::MAX;
+const DOORBELL: u64 = u64::MAX;
 
 /// The io_uring disk. Bound to the thread that created it.
 pub struct RingDisk {
     ring: IoUring,
-    bell: Doorbell,
-    bell_armed: bool,
+    doorbell: Doorbell,
+    doorbell_armed: bool,
     options: DiskOptions,
     method: WriteMethod,
     /// The kernel has cancelled an operation for lack of a worker thread. Such cancellations are slow, so from then on
@@ -92,19 +92,19 @@ enum TransferKind {
 }
 
 impl RingDisk {
-    /// Creates a disk whose waits also end when `bell`, the calling thread's doorbell, rings.
-    pub fn new(options: DiskOptions, method: WriteMethod, bell: &Doorbell) -> io::Result<RingDisk> {
+    /// Creates a disk whose waits also end when `doorbell`, the calling thread's doorbell, rings.
+    pub fn new(options: DiskOptions, method: WriteMethod, doorbell: &Doorbell) -> io::Result<RingDisk> {
         let ring = ring::build(LOG_RING_ENTRIES)?;
         ring::confine_kernel_workers(&ring);
         Ok(RingDisk {
             ring,
-            bell: bell.clone(),
-            bell_armed: false,
+            doorbell: doorbell.clone(),
+            doorbell_armed: false,
             options,
             method,
             lacks_workers: false,
             files: FileTable::default(),
-            workers: Workers::start(options, bell)?,
+            workers: Workers::start(options, doorbell)?,
             in_flight: Slab::new(),
             backlog: VecDeque::new(),
             ready: VecDeque::new(),
@@ -123,7 +123,7 @@ impl RingDisk {
         // Order matters: a completion may queue a continuation or end the doorbell's poll, and both must be submitted.
         self.reap();
         self.fill_submission_queue();
-        self.bell.about_to_sleep();
+        self.doorbell.about_to_sleep();
         self.collect_helpers();
         let sleeps = self.ready.is_empty() && !has_work();
         if sleeps {
@@ -131,7 +131,7 @@ impl RingDisk {
         } else if ring::needs_enter(&mut self.ring) {
             self.enter(None);
         }
-        self.bell.awake();
+        self.doorbell.awake();
         self.reap();
         self.collect_helpers();
     }
@@ -168,10 +168,10 @@ impl RingDisk {
 
     /// Moves queued operations into the submission queue until it is full.
     fn fill_submission_queue(&mut self) {
-        if !self.bell_armed {
-            let poll = opcode::PollAdd::new(types::Fd(self.bell.as_raw_fd()), libc::POLLIN as u32).multi(true);
-            // SAFETY: the entry holds no pointers, and the bell's descriptor lives as long as this disk.
-            self.bell_armed = unsafe { self.ring.submission().push(&poll.build().user_data(BELL)) }.is_ok();
+        if !self.doorbell_armed {
+            let poll = opcode::PollAdd::new(types::Fd(self.doorbell.as_raw_fd()), libc::POLLIN as u32).multi(true);
+            // SAFETY: the entry holds no pointers, and the doorbell's descriptor lives as long as this disk.
+            self.doorbell_armed = unsafe { self.ring.submission().push(&poll.build().user_data(DOORBELL)) }.is_ok();
         }
         while let Some(&key) = self.backlog.front() {
             let entries = self.entries_of(key);
@@ -230,8 +230,8 @@ impl RingDisk {
             let Some(entry) = self.ring.completion().next() else {
                 break;
             };
-            if entry.user_data() == BELL {
-                self.bell_armed &= cqueue::more(entry.flags());
+            if entry.user_data() == DOORBELL {
+                self.doorbell_armed &= cqueue::more(entry.flags());
                 continue;
             }
             let (key, is_sync) = ((entry.user_data() / 2) as usize, entry.user_data() % 2 == 1);

@@ -20,12 +20,15 @@ fn on_each_disk(check: impl Fn(&mut dyn Disk, &Path)) {
     for options in [DiskOptions::default(), buffered, unsynced] {
         for method in [WriteMethod::Dsync, WriteMethod::LinkedSync, WriteMethod::Thread] {
             let directory = tempfile::tempdir().unwrap();
-            let bell = Doorbell::new("test").unwrap();
-            check(&mut RingDisk::new(options, method, &bell).unwrap(), directory.path());
+            let doorbell = Doorbell::new("test").unwrap();
+            check(
+                &mut RingDisk::new(options, method, &doorbell).unwrap(),
+                directory.path(),
+            );
         }
         let directory = tempfile::tempdir().unwrap();
-        let bell = Doorbell::new("test").unwrap();
-        check(&mut ThreadDisk::new(options, &bell).unwrap(), directory.path());
+        let doorbell = Doorbell::new("test").unwrap();
+        check(&mut ThreadDisk::new(options, &doorbell).unwrap(), directory.path());
     }
 }
 
@@ -230,8 +233,8 @@ fn many_operations_in_flight() {
 fn dropping_a_ring_disk_waits_for_its_writes() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("dropped");
-    let bell = Doorbell::new("test").unwrap();
-    let mut disk = RingDisk::new(DiskOptions::default(), WriteMethod::Dsync, &bell).unwrap();
+    let doorbell = Doorbell::new("test").unwrap();
+    let mut disk = RingDisk::new(DiskOptions::default(), WriteMethod::Dsync, &doorbell).unwrap();
     let (file, _) = disk.open(&path, OpenMode::CreateNew).unwrap();
     for token in 0..300 {
         let (offset, buffer) = (token * ALIGNMENT as u64, filled(ALIGNMENT, 3));
@@ -252,13 +255,13 @@ fn dropping_a_ring_disk_waits_for_its_writes() {
 #[test]
 fn park_returns_on_doorbell_timeout_and_completion() {
     let directory = tempfile::tempdir().unwrap();
-    let bell = Doorbell::new("test").unwrap();
-    let mut disk = RingDisk::new(DiskOptions::default(), WriteMethod::Dsync, &bell).unwrap();
+    let doorbell = Doorbell::new("test").unwrap();
+    let mut disk = RingDisk::new(DiskOptions::default(), WriteMethod::Dsync, &doorbell).unwrap();
     let start = std::time::Instant::now();
     disk.park(Some(Duration::from_millis(20)), || false);
     assert!(start.elapsed() >= Duration::from_millis(20));
     disk.park(None, || true);
-    let ringer = bell.clone();
+    let ringer = doorbell.clone();
     let (parking, parks) = std::sync::mpsc::channel();
     let ringing = std::thread::spawn(move || {
         while parks.recv().is_ok() {

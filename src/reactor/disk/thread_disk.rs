@@ -23,19 +23,19 @@ pub struct ThreadDisk {
     in_flight: Slab<PendingOperation>,
     /// Completions collected from the threads but not yet returned to the caller.
     ready: VecDeque<Completion>,
-    bell: Doorbell,
+    doorbell: Doorbell,
 }
 
 impl ThreadDisk {
-    /// Creates a disk whose completions ring `bell`, the owning thread's doorbell.
-    pub fn new(options: DiskOptions, bell: &Doorbell) -> io::Result<ThreadDisk> {
+    /// Creates a disk whose completions ring `doorbell`, the owning thread's doorbell.
+    pub fn new(options: DiskOptions, doorbell: &Doorbell) -> io::Result<ThreadDisk> {
         Ok(ThreadDisk {
             files: FileTable::default(),
-            workers: Workers::start(options, bell)?,
-            readers: ReaderPool::new("disk", bell),
+            workers: Workers::start(options, doorbell)?,
+            readers: ReaderPool::new("disk", doorbell),
             in_flight: Slab::new(),
             ready: VecDeque::new(),
-            bell: bell.clone(),
+            doorbell: doorbell.clone(),
         })
     }
 
@@ -46,8 +46,8 @@ impl ThreadDisk {
         if !self.ready.is_empty() {
             return;
         }
-        let bell = self.bell.clone();
-        bell.sleep_unless(until, || {
+        let doorbell = self.doorbell.clone();
+        doorbell.sleep_unless(until, || {
             self.collect();
             !self.ready.is_empty() || has_work()
         });

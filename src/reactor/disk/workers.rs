@@ -41,14 +41,14 @@ pub(super) struct Workers {
 }
 
 impl Workers {
-    /// Starts the threads; `bell` is rung after every report.
-    pub(super) fn start(options: DiskOptions, bell: &Doorbell) -> io::Result<Workers> {
+    /// Starts the threads; `doorbell` is rung after every report.
+    pub(super) fn start(options: DiskOptions, doorbell: &Doorbell) -> io::Result<Workers> {
         let (report, reports) = mpsc::channel();
         let mut threads = Vec::with_capacity(LANES.len());
         let mut queues = [const { None }; LANES.len()];
         for lane in LANES {
             let (queue, jobs) = mpsc::channel::<(usize, Job)>();
-            let (report, bell) = (report.clone(), bell.clone());
+            let (report, doorbell) = (report.clone(), doorbell.clone());
             let name = format!("disk-{lane:?}").to_lowercase();
             threads.push(thread::Builder::new().name(name).spawn(move || {
                 for (key, job) in jobs {
@@ -56,7 +56,7 @@ impl Workers {
                     if report.send((key, result)).is_err() {
                         return;
                     }
-                    bell.ring();
+                    doorbell.ring();
                 }
             })?);
             queues[lane as usize] = Some(queue);

@@ -51,10 +51,10 @@ pub(super) fn try_with<R>(act: impl FnOnce(&Executor) -> R) -> Option<R> {
 impl Executor {
     /// An executor for the calling thread, called `name`.
     pub fn new(driver: start::Driver, name: &str) -> io::Result<Executor> {
-        let bell = Doorbell::new(name)?;
-        let operations = Operations::new(driver, name, &bell)?;
+        let doorbell = Doorbell::new(name)?;
+        let operations = Operations::new(driver, name, &doorbell)?;
         Ok(Executor {
-            tasks: Tasks::new(bell),
+            tasks: Tasks::new(doorbell),
             timers: Timers::default(),
             operations,
             pool: HelperPool::new(name),

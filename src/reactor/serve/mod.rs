@@ -5,9 +5,9 @@
 //! only on a thread started by [`ServeCore::start`], and must stay on it.
 
 mod background;
-mod bell;
 mod blocking;
 mod core;
+mod doorbell_waiter;
 mod driver;
 mod either;
 mod executor;
@@ -24,8 +24,8 @@ mod tasks;
 mod timers;
 mod waits;
 
-pub use self::bell::BellWaiter;
 pub use self::core::{CoreOptions, ServeCore};
+pub use self::doorbell_waiter::DoorbellWaiter;
 pub use self::either::{Either, either};
 pub use self::files::{PageFile, PageFileReader};
 pub use self::handshake::{accept_tls, connect_tls, watch_revocations};

@@ -26,19 +26,19 @@ struct InFlightOperation {
 }
 
 impl Operations {
-    /// Creates the driver for the calling thread, named `core`, which owns `bell`.
-    pub fn new(kind: start::Driver, core: &str, bell: &Doorbell) -> io::Result<Operations> {
-        let mut driver = Driver::new(kind, core, bell)?;
-        driver.listen(bell)?;
+    /// Creates the driver for the calling thread, named `core`, which owns `doorbell`.
+    pub fn new(kind: start::Driver, core: &str, doorbell: &Doorbell) -> io::Result<Operations> {
+        let mut driver = Driver::new(kind, core, doorbell)?;
+        driver.listen(doorbell)?;
         Ok(Operations {
             driver: RefCell::new(driver),
             in_flight: RefCell::default(),
         })
     }
 
-    /// Registers `bell` to wake the core, for the rest of the core's lifetime.
-    pub fn listen(&self, bell: &Doorbell) {
-        if let Err(error) = self.driver.borrow_mut().listen(bell) {
+    /// Registers `doorbell` to wake the core, for the rest of the core's lifetime.
+    pub fn listen(&self, doorbell: &Doorbell) {
+        if let Err(error) = self.driver.borrow_mut().listen(doorbell) {
             panic!("failed to register a doorbell: {error}");
         }
     }

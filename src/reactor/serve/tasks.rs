@@ -58,7 +58,7 @@ struct TaskFuture {
 /// The channel for wakeups from other threads.
 struct RemoteWakeups {
     woken: mpsc::Sender<usize>,
-    bell: Doorbell,
+    doorbell: Doorbell,
 }
 
 /// The state shared by a task's wakers. A finished task stays due forever, so that late wakeups do nothing.
@@ -84,14 +84,14 @@ impl Wake for WakeState {
         if is_local != Ok(true) {
             // The core may have exited.
             let _ = self.remote.woken.send(self.key);
-            self.remote.bell.ring();
+            self.remote.doorbell.ring();
         }
     }
 }
 
 impl Tasks {
-    /// Creates the calling core's empty task set. `bell` wakes the core.
-    pub fn new(bell: Doorbell) -> Rc<Tasks> {
+    /// Creates the calling core's empty task set. `doorbell` wakes the core.
+    pub fn new(doorbell: Doorbell) -> Rc<Tasks> {
         let (woken, woken_elsewhere) = mpsc::channel();
         let tasks = Rc::new(Tasks {
             all: RefCell::new(Slab::new()),
@@ -99,7 +99,7 @@ impl Tasks {
             background: RefCell::default(),
             current: Cell::new(RunQueue::Foreground),
             woken_elsewhere,
-            remote: Arc::new(RemoteWakeups { woken, bell }),
+            remote: Arc::new(RemoteWakeups { woken, doorbell }),
         });
         let is_first = LOCAL_TASKS.with(|local| local.set(tasks.clone()).is_ok());
         assert!(is_first, "a thread runs only one executor");

@@ -242,12 +242,12 @@ fn core_is_pinned_to_the_requested_cpus(driver: Driver) {
 /// A thread and a core hand a number back and forth, each sleeping in between; a lost wake-up would hang.
 fn mailboxes_wake_a_core_and_are_woken(driver: Driver) {
     const ROUNDS: u64 = 5_000;
-    let bells = [Doorbell::new("thread").unwrap(), Doorbell::new("core").unwrap()];
-    let (mut to_core, mut on_core) = mailbox::<u64, 1>([8], &bells[1], &bells[0]);
-    let (mut to_thread, mut on_thread) = mailbox::<u64, 1>([8], &bells[0], &bells[1]);
-    let bell = bells[1].clone();
+    let doorbells = [Doorbell::new("thread").unwrap(), Doorbell::new("core").unwrap()];
+    let (mut to_core, mut on_core) = mailbox::<u64, 1>([8], &doorbells[1], &doorbells[0]);
+    let (mut to_thread, mut on_thread) = mailbox::<u64, 1>([8], &doorbells[0], &doorbells[1]);
+    let doorbell = doorbells[1].clone();
     let core = ServeCore::start(options(driver, "pong"), move || async move {
-        let mut waiter = BellWaiter::new(&bell);
+        let mut waiter = DoorbellWaiter::new(&doorbell);
         let mut answered = 0;
         while answered < ROUNDS {
             match on_core.pop() {
@@ -265,7 +265,7 @@ fn mailboxes_wake_a_core_and_are_woken(driver: Driver) {
         let answer = loop {
             match on_thread.pop() {
                 Some(answer) => break answer,
-                None => bells[0].sleep_unless(Some(BOUND), || !on_thread.is_empty()),
+                None => doorbells[0].sleep_unless(Some(BOUND), || !on_thread.is_empty()),
             }
         };
         assert_eq!(answer, number + 1);
@@ -280,16 +280,16 @@ fn echo_cores(driver: Driver, count: usize) -> (Vec<ServeCore>, Acceptor, Socket
     let ListenAddress::Tcp(address) = listener.local_address() else {
         panic!()
     };
-    let acceptor_bell = Doorbell::new("accept").unwrap();
+    let acceptor_doorbell = Doorbell::new("accept").unwrap();
     let (mut cores, mut targets, mut counts) = (Vec::new(), Vec::new(), Vec::new());
     for number in 0..count {
-        let bell = Doorbell::new("serve").unwrap();
+        let doorbell = Doorbell::new("serve").unwrap();
         let (pass, passed) = mpsc::channel::<crate::reactor::accept::AcceptedReceiver>();
         let (count, counted) = mpsc::channel();
-        let core_bell = bell.clone();
+        let core_doorbell = doorbell.clone();
         let core = ServeCore::start(options(driver, &format!("echo-{number}")), move || async move {
             let mut accepted = run_blocking(move || passed.recv().unwrap()).await;
-            let mut waiter = BellWaiter::new(&core_bell);
+            let mut waiter = DoorbellWaiter::new(&core_doorbell);
             let mut connections = 0;
             loop {
                 match accepted.pop() {
@@ -308,13 +308,13 @@ fn echo_cores(driver: Driver, count: usize) -> (Vec<ServeCore>, Acceptor, Socket
             count.send(connections).unwrap();
         })
         .unwrap();
-        let (target, receiver) = TargetCore::new(core.clock(), &bell, &acceptor_bell);
+        let (target, receiver) = TargetCore::new(core.clock(), &doorbell, &acceptor_doorbell);
         pass.send(receiver).unwrap();
         targets.push(target);
         cores.push(core);
         counts.push(counted);
     }
-    let acceptor = Acceptor::start(vec![(listener, Placement::LeastLoaded)], targets, &acceptor_bell).unwrap();
+    let acceptor = Acceptor::start(vec![(listener, Placement::LeastLoaded)], targets, &acceptor_doorbell).unwrap();
     (cores, acceptor, address, counts)
 }
 

@@ -23,8 +23,8 @@ use crate::support::{
 
 /// Appends a committed entry to the WAL of a stopped ringd member.
 fn append(log: &Path, index: u64, term: u64, request: &pb::InternalRaftRequest) {
-    let bell = Doorbell::new("test").expect("a doorbell");
-    let mut disk = ThreadDisk::new(DiskOptions::default(), &bell).expect("a disk");
+    let doorbell = Doorbell::new("test").expect("a doorbell");
+    let mut disk = ThreadDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
     let options = wal::Options::new(1, 0..wal::TOKENS);
     let recovered = wal::recover(&mut disk, log, options, index - 1, 0).expect("a log");
     let (mut writer, state) = (recovered.writer, recovered.hard_state);

@@ -329,12 +329,12 @@ fn on_a_real_disk<D: Disk>(mut disk: impl FnMut() -> D) {
 
 #[test]
 fn wal_round_trips_on_the_thread_disk() {
-    let bell = Doorbell::new("test").unwrap();
-    on_a_real_disk(|| ThreadDisk::new(DiskOptions::default(), &bell).unwrap());
+    let doorbell = Doorbell::new("test").unwrap();
+    on_a_real_disk(|| ThreadDisk::new(DiskOptions::default(), &doorbell).unwrap());
 }
 
 #[test]
 fn wal_round_trips_on_io_uring() {
-    let bell = Doorbell::new("test").unwrap();
-    on_a_real_disk(|| RingDisk::new(DiskOptions::default(), WriteMethod::Dsync, &bell).unwrap());
+    let doorbell = Doorbell::new("test").unwrap();
+    on_a_real_disk(|| RingDisk::new(DiskOptions::default(), WriteMethod::Dsync, &doorbell).unwrap());
 }

@@ -55,8 +55,8 @@ async fn await_refusal(server: &Server) {
 
 /// The revision that the page file holds.
 fn stored_revision(server: &Server) -> i64 {
-    let bell = Doorbell::new("test").expect("a doorbell");
-    let mut disk = ThreadDisk::new(DiskOptions::default(), &bell).expect("a disk");
+    let doorbell = Doorbell::new("test").expect("a doorbell");
+    let mut disk = ThreadDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
     let path = server.data_directory().join("member/snap/db.ringd");
     let options = pages::Options::new(0..ringd::limits::pages::OPERATIONS as u64);
     let store = PageStore::open(&mut disk, &path, options).expect("a valid page file");

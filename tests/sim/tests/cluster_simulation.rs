@@ -16,7 +16,7 @@ const SUITE: Suite = Suite {
         seeds_min: 81,
         seeds_max: 300,
         // Rare cases: an aborted snapshot transfer, and a request rejected on a full disk.
-        first: &[91, 133],
+        first: &[137, 133],
     },
 };
 const SWARM: Suite = Suite {

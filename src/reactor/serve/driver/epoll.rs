@@ -13,7 +13,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
 /// The event data of doorbells. A socket's event data is its descriptor.
-const BELL: u64 = u64::MAX;
+const DOORBELL: u64 = u64::MAX;
 /// Events that complete every wait, whether requested or not.
 const BROKEN: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
 
@@ -25,7 +25,7 @@ pub(in crate::reactor::serve) struct Epoll {
     /// The waiters, indexed by descriptor.
     sockets: Vec<SocketWaits>,
     readers: ReaderPool,
-    bells: Vec<Doorbell>,
+    doorbells: Vec<Doorbell>,
     /// Waits that `epoll_ctl` rejected, with the errno.
     refused: Vec<(usize, i32)>,
 }
@@ -44,8 +44,8 @@ struct ReadinessWait {
 }
 
 impl Epoll {
-    /// Creates the driver for the calling thread, named `core`, which owns `bell`.
-    pub fn new(core: &str, bell: &Doorbell) -> io::Result<Epoll> {
+    /// Creates the driver for the calling thread, named `core`, which owns `doorbell`.
+    pub fn new(core: &str, doorbell: &Doorbell) -> io::Result<Epoll> {
         // SAFETY: no pointers are involved.
         let set = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };
         if set < 0 {
@@ -56,27 +56,27 @@ impl Epoll {
             set: unsafe { OwnedFd::from_raw_fd(set) },
             events: Vec::with_capacity(SERVE_EVENTS),
             sockets: Vec::new(),
-            readers: ReaderPool::new(core, bell),
-            bells: Vec::new(),
+            readers: ReaderPool::new(core, doorbell),
+            doorbells: Vec::new(),
             refused: Vec::new(),
         })
     }
 
     /// Registers a doorbell. Its eventfd is edge-triggered and never read.
-    pub fn listen(&mut self, bell: &Doorbell) -> io::Result<()> {
+    pub fn listen(&mut self, doorbell: &Doorbell) -> io::Result<()> {
         let events = (libc::EPOLLIN | libc::EPOLLET) as u32;
-        control(&self.set, libc::EPOLL_CTL_ADD, bell.as_raw_fd(), events, BELL)?;
-        self.bells.push(bell.clone());
+        control(&self.set, libc::EPOLL_CTL_ADD, doorbell.as_raw_fd(), events, DOORBELL)?;
+        self.doorbells.push(doorbell.clone());
         Ok(())
     }
 
     pub fn about_to_sleep(&self) -> bool {
-        self.bells.iter().for_each(Doorbell::about_to_sleep);
+        self.doorbells.iter().for_each(Doorbell::about_to_sleep);
         true
     }
 
     pub fn awake(&self) {
-        self.bells.iter().for_each(Doorbell::awake);
+        self.doorbells.iter().for_each(Doorbell::awake);
     }
 
     pub fn begin(&mut self, key: usize, work: &mut IoRequest) {
@@ -147,7 +147,7 @@ impl Epoll {
         self.poll_events(timeout);
         for index in 0..self.events.len() {
             let libc::epoll_event { events, u64: data } = self.events[index];
-            if data != BELL {
+            if data != DOORBELL {
                 self.complete_waits(data as RawFd, events, &mut done);
             }
         }

@@ -51,21 +51,21 @@ pub(super) enum Driver {
 
 impl Driver {
     /// Creates a driver for the calling thread, named `core`. Falls back to epoll if a ring cannot be created.
-    pub fn new(kind: start::Driver, core: &str, bell: &Doorbell) -> io::Result<Driver> {
+    pub fn new(kind: start::Driver, core: &str, doorbell: &Doorbell) -> io::Result<Driver> {
         if kind == start::Driver::IoUring {
             match Ring::new() {
                 Ok(ring) => return Ok(Driver::Ring(ring)),
                 Err(error) => start::log_fallback(core, SERVE_RING_ENTRIES, error),
             }
         }
-        Epoll::new(core, bell).map(Driver::Epoll)
+        Epoll::new(core, doorbell).map(Driver::Epoll)
     }
 
-    /// Registers `bell` to wake the core from now on.
-    pub fn listen(&mut self, bell: &Doorbell) -> io::Result<()> {
+    /// Registers `doorbell` to wake the core from now on.
+    pub fn listen(&mut self, doorbell: &Doorbell) -> io::Result<()> {
         match self {
-            Driver::Ring(ring) => ring.listen(bell),
-            Driver::Epoll(epoll) => epoll.listen(bell)?,
+            Driver::Ring(ring) => ring.listen(doorbell),
+            Driver::Epoll(epoll) => epoll.listen(doorbell)?,
         }
         Ok(())
     }

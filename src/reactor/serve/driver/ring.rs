@@ -12,19 +12,19 @@ use std::time::Duration;
 /// `user_data` of entries whose completion is ignored.
 const IGNORED: u64 = u64::MAX;
 /// Set in the `user_data` of a doorbell poll, together with the doorbell's index.
-const BELL: u64 = 1 << 62;
+const DOORBELL: u64 = 1 << 62;
 
 /// The io_uring ring of a serve core.
 pub(in crate::reactor::serve) struct Ring {
     ring: IoUring,
-    bells: Vec<PolledDoorbell>,
+    doorbells: Vec<PolledDoorbell>,
     /// A doorbell poll has completed since the doorbells were armed. Entering the kernel to drain a full submission
     /// queue can consume that completion, and nothing else would end the following sleep.
     was_rung: bool,
 }
 
 struct PolledDoorbell {
-    bell: Doorbell,
+    doorbell: Doorbell,
     is_polled: bool,
 }
 
@@ -35,24 +35,27 @@ impl Ring {
         ring::confine_kernel_workers(&ring);
         Ok(Ring {
             ring,
-            bells: Vec::new(),
+            doorbells: Vec::new(),
             was_rung: false,
         })
     }
 
-    pub fn listen(&mut self, bell: &Doorbell) {
-        let bell = bell.clone();
-        self.bells.push(PolledDoorbell { bell, is_polled: false });
+    pub fn listen(&mut self, doorbell: &Doorbell) {
+        let doorbell = doorbell.clone();
+        self.doorbells.push(PolledDoorbell {
+            doorbell,
+            is_polled: false,
+        });
     }
 
     pub fn about_to_sleep(&mut self) -> bool {
         self.was_rung = false;
-        for (number, PolledDoorbell { bell, is_polled }) in self.bells.iter_mut().enumerate() {
-            bell.about_to_sleep();
+        for (number, PolledDoorbell { doorbell, is_polled }) in self.doorbells.iter_mut().enumerate() {
+            doorbell.about_to_sleep();
             if !*is_polled {
-                let poll = opcode::PollAdd::new(types::Fd(bell.as_raw_fd()), libc::POLLIN as u32).multi(true);
-                let poll = poll.build().user_data(BELL | number as u64);
-                // SAFETY: the entry holds no pointers, and the bell's descriptor lives as long as the ring.
+                let poll = opcode::PollAdd::new(types::Fd(doorbell.as_raw_fd()), libc::POLLIN as u32).multi(true);
+                let poll = poll.build().user_data(DOORBELL | number as u64);
+                // SAFETY: the entry holds no pointers, and the doorbell's descriptor lives as long as the ring.
                 *is_polled = unsafe { push(&mut self.ring, &poll) };
                 if !*is_polled {
                     return false;
@@ -63,7 +66,7 @@ impl Ring {
     }
 
     pub fn awake(&self) {
-        self.bells.iter().for_each(|bell| bell.bell.awake());
+        self.doorbells.iter().for_each(|doorbell| doorbell.doorbell.awake());
     }
 
     /// # Safety
@@ -104,9 +107,9 @@ impl Ring {
             if data == IGNORED {
                 continue;
             }
-            if data & BELL != 0 {
+            if data & DOORBELL != 0 {
                 self.was_rung = true;
-                self.bells[(data & !BELL) as usize].is_polled &= cqueue::more(completion.flags());
+                self.doorbells[(data & !DOORBELL) as usize].is_polled &= cqueue::more(completion.flags());
                 continue;
             }
             done(IoCompletion {

@@ -151,8 +151,8 @@ fn page_file(server: &Server) -> PathBuf {
 fn exported_and_imported_stores_match_etcd() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let at = |name: &str| directory.path().join(name);
-    let bell = Doorbell::new("test").expect("a doorbell");
-    let mut disk = ThreadDisk::new(DiskOptions::default(), &bell).expect("a disk");
+    let doorbell = Doorbell::new("test").expect("a doorbell");
+    let mut disk = ThreadDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
     let (mut pair, revisions, expected) = block_on(async {
         let mut pair = ServerPair::start(Program::Ringd).await;
         expect_same(pair.run_random(11, 2_000).await);
@@ -295,8 +295,8 @@ fn kinds(contents: &DatabaseContents) -> Vec<String> {
 #[test]
 fn etcd_databases_decode_and_round_trip() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let bell = Doorbell::new("test").expect("a doorbell");
-    let mut disk = ThreadDisk::new(DiskOptions::default(), &bell).expect("a disk");
+    let doorbell = Doorbell::new("test").expect("a doorbell");
+    let mut disk = ThreadDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
     for program in [Program::Etcd351, Program::Reference] {
         let at = |name: &str| directory.path().join(format!("{program:?}.{name}"));
         let mut server = Server::start(program, &["--unsafe-no-fsync"]);

@@ -8,17 +8,17 @@ use std::rc::Rc;
 use std::task::Poll;
 
 /// Lets a task on a serve core wait for a doorbell. Use one per doorbell.
-pub struct BellWaiter {
-    bell: Doorbell,
+pub struct DoorbellWaiter {
+    doorbell: Doorbell,
     _on_one_core: PhantomData<Rc<()>>,
 }
 
-impl BellWaiter {
-    /// Registers `bell` with the calling core, which must own it.
-    pub fn new(bell: &Doorbell) -> BellWaiter {
-        executor::with(|core| core.operations.listen(bell));
-        BellWaiter {
-            bell: bell.clone(),
+impl DoorbellWaiter {
+    /// Registers `doorbell` with the calling core, which must own it.
+    pub fn new(doorbell: &Doorbell) -> DoorbellWaiter {
+        executor::with(|core| core.operations.listen(doorbell));
+        DoorbellWaiter {
+            doorbell: doorbell.clone(),
             _on_one_core: PhantomData,
         }
     }
@@ -26,7 +26,7 @@ impl BellWaiter {
     /// Waits until the doorbell was rung since the last wait, or `has_work` finds a message.
     pub async fn wait_unless(&mut self, mut has_work: impl FnMut() -> bool) {
         poll_fn(|context| {
-            if self.bell.was_rung() || has_work() {
+            if self.doorbell.was_rung() || has_work() {
                 return Poll::Ready(());
             }
             executor::with(|core| core.wake_next_poll(context.waker()));
