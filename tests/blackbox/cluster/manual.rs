@@ -120,7 +120,7 @@ fn backup_commands_succeed() {
     let page = "docs/operations.md";
     run_page(page, &["## Backups"], &[MEMBER, PUT], &[restored, KEPT], &["REVISION"]);
     let backup = "etcdctl snapshot save backup.db\nkill $member; wait $member\n";
-    let expected = &["revision 1000000002", "one/member/wal: valid", "put\tkept\there"];
+    let expected = &["revision 1000000002", "one/member/wal: sound", "put\tkept\there"];
     run_page("docs/ringctl.md", &[], &[MEMBER, PUT, backup], &[KEPT], expected);
 }
 
