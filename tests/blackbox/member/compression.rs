@@ -278,10 +278,13 @@ fn updates_watched_with_prev_kv_read_nothing_from_disk_if_the_store_fits_the_bud
     let update = |server: &Server, version| {
         block_on(async {
             let channel = connect(server).await;
-            let mut stream = watch(&channel, 0).await;
+            let start = checkpoint(&channel).await.header.expect("a header").revision + 1;
             let revision = write(&channel, 0..OBJECTS, version).await;
-            assert_updates(&events_until(&mut stream, revision).await, OBJECTS, version);
+            // The watch starts after the last checkpoint: a commit evicts the pages that it frees, and a watch that is
+            // still on the previous root would read them from disk.
             checkpoint(&channel).await;
+            let mut stream = watch(&channel, start).await;
+            assert_updates(&events_until(&mut stream, revision).await, OBJECTS, version);
         })
     };
     let before = misses(&server);
