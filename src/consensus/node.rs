@@ -398,7 +398,7 @@ impl Node {
     pub fn persisted(&mut self) {
         let mut batch = self.unpersisted.pop_front().expect("a batch was handed out");
         self.outgoing.append(&mut batch.messages);
-        // raft-rs panics when a removed leader is told that its own entries are persisted. They no longer count toward
+        // raft-rs panics when a removed leader is notified that its entries are persisted. They no longer count toward
         // a quorum; if the member becomes a follower again, the next batch covers them.
         if !self.is_leader() || self.is_member() {
             self.raw.on_persist_ready(batch.number);

@@ -262,7 +262,7 @@ fn check_fixture(fixture: &Path) -> u32 {
     tar(&["--no-same-owner", "-xzf", fixture.to_str().expect("a name")], &data);
     let format = compression::page_format(&server);
     assert_eq!(compression::has_dictionaries(&server), format > 1);
-    server.spawn().expect("a start");
+    server.spawn().expect("startup");
     wait_until_ready(&server);
     assert_recorded_responses(&server, fixture);
     if format == 1 {
@@ -270,7 +270,7 @@ fn check_fixture(fixture: &Path) -> u32 {
     }
     assert!(server.stop().success());
     assert_eq!(compression::page_format(&server), 2);
-    server.spawn().expect("a start");
+    server.spawn().expect("startup");
     wait_until_ready(&server);
     assert_recorded_responses(&server, fixture);
     assert_eq!(

@@ -21,7 +21,7 @@ fn end(cluster: &mut Cluster, id: u64, token: u64) -> (Option<Reply>, Duration) 
     cluster.settle();
     let reply = cluster.take_reply(token);
     let harness = cluster.up.get_mut(&id).unwrap();
-    // No more peer messages arrive, and the clock stands still.
+    // No more peer messages arrive, and the clock does not advance.
     for _ in 0..1000 {
         if harness.core.finish_shutdown() {
             return (reply, harness.now - began);
