@@ -26,8 +26,10 @@ pub const LOAD_ROWS_MAX: usize = 512;
 pub const LOAD_WATCHES_MAX: usize = 32;
 /// The length to which a user name is truncated in a load measurement or a slow-request log line.
 pub const USER_NAME_BYTES_MAX: usize = 128;
-/// After this many load samples of one RPC method within one timer tick, a core halves its sampling rate.
+/// After this many load samples of one RPC method within one sampling period, a core halves its sampling rate.
 pub const SAMPLES_PER_RATE: u32 = 128;
+/// A sampling period ends at the first timer tick after this time.
+pub const SAMPLING_PERIOD: Duration = Duration::from_millis(200);
 /// Load accounting counts every call of this size or latency. Such calls are rare, and sampling would miss them.
 pub const UNSAMPLED_BYTES: usize = 32 << 10;
 pub const UNSAMPLED_LATENCY: Duration = Duration::from_millis(100);

@@ -192,7 +192,7 @@ impl Handler for ApiCore {
         }
         self.metrics.count_received(method, message.len());
         self.calls.slow_log.record_request(tag as usize, method, &message);
-        if self.observers.is_active() {
+        if self.observers.inspects_requests(method) {
             self.observe_request(caller, method, &message);
         }
         if method.is_unary() {

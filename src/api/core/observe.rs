@@ -7,6 +7,7 @@ use super::calls::address_text;
 use super::observers::audit::{Auditor, is_audited};
 use super::observers::load::{LoadReport, MeasurementRequest};
 use crate::api::method::Method;
+use crate::grpc::Status;
 use crate::limits::diagnostics::{LOAD_WATCHES_MAX, PREFIX_BYTES_MAX, USER_NAME_BYTES_MAX};
 use crate::metrics::LocalPrefixMetrics;
 use crate::proto::keys::truncated;
@@ -47,7 +48,7 @@ impl ApiCore {
         if let Some(auditor) = &mut self.observers.auditor {
             auditor.expire(now.saturating_sub(2 * self.settings.request_timeout));
         }
-        self.observers.load.tick();
+        self.observers.load.tick(now);
         while let Some(request) = self.observers.load.next_request() {
             // Earlier watch traffic belongs only to the load measurements that are already running.
             self.record_watch_traffic();
@@ -63,8 +64,27 @@ impl ApiCore {
         }
     }
 
+    /// Passes a completed call to the observers. Inlined, so that a call that only load accounting could want, and that
+    /// its sampler skips, costs no function call.
+    #[inline]
+    pub(super) fn observe_completion(&mut self, caller: Caller, now: Duration, result: Result<usize, &Status>) {
+        if self.observers.sees_every_call() {
+            self.observers.completed(&self.calls, caller, now, result);
+        }
+        let Some(state) = self.calls.get(caller) else { return };
+        // The messages of a request stream were counted as they arrived.
+        if state.method.streams_requests() {
+            return self.record_closing_watch(caller);
+        }
+        let (sent, took) = (result.unwrap_or(0).max(state.response_length), state.times.took(now));
+        if let Some(weight) = (self.observers.load).sample(state.method, state.request_length + sent, took) {
+            (self.observers).record_sampled_call(&self.calls, caller, weight, now, result);
+        }
+    }
+
     /// Adds the bytes sent by a watch stream that is about to close to load accounting.
-    pub(super) fn record_closing_watch(&mut self, caller: Caller) {
+    #[cold]
+    fn record_closing_watch(&mut self, caller: Caller) {
         if let Some(state) = self.calls.get(caller).filter(|state| state.method == Method::Watch) {
             let bytes = self.watches.take_sent_bytes(caller.tag);
             self.observers.load.record_watch_bytes(state, bytes);

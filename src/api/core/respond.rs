@@ -67,8 +67,7 @@ impl ApiCore {
     /// Releases a call's state, and its watches if it is a watch stream.
     pub(super) fn complete(&mut self, net: &Net, caller: Caller, result: Result<usize, &Status>) {
         if self.observers.is_active() {
-            self.record_closing_watch(caller);
-            self.observers.completed(&self.calls, caller, net.now(), result);
+            self.observe_completion(caller, net.now(), result);
         }
         if self.calls.complete(caller, net.now(), result) == Some(Method::Watch) {
             self.watches.close(caller, &self.metrics);

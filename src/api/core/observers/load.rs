@@ -14,8 +14,7 @@ use crate::metrics::{HeavyHitters, LocalPrefixMetrics, PREFIX_METHODS, Weighted}
 use crate::proto::keys::{prefixes, truncated};
 use crate::proto::ringdpb::{LaggingWatch, LoadRow};
 use bytes::Bytes;
-use std::io::Write;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::mpsc::Receiver;
 use std::sync::{OnceLock, Weak};
 use std::time::Duration;
@@ -121,15 +120,11 @@ impl LoadTable {
         self.with_other(self.rows.iter().map(|(name, totals)| totals.row(name, b"", false)))
     }
 
-    /// The rows of a load table of clients. A client's name in the table is its address, a space and its user.
+    /// The rows of a load table of clients, whose names are from [`encode_client`].
     pub fn client_rows(&self) -> Vec<LoadRow> {
-        self.with_other(self.rows.iter().map(|(name, totals)| {
-            let mut parts = name.splitn(2, |byte| *byte == b' ');
-            totals.row(
-                parts.next().unwrap_or_default(),
-                parts.next().unwrap_or_default(),
-                false,
-            )
+        self.with_other(self.rows.iter().filter_map(|(name, totals)| {
+            let (address, user) = decode_client(name)?;
+            Some(totals.row(address.as_bytes(), user, false))
         }))
     }
 
@@ -137,6 +132,32 @@ impl LoadTable {
         let other = (self.other != LoadTotals::default()).then(|| self.other.row(b"", b"", true));
         rows.chain(other).collect()
     }
+}
+
+/// Writes a client's name in a load table: its IPv6 or IPv4-mapped address, its port and its user. The address is zero
+/// for a Unix socket, and the port is zero unless `by_port`. The name is binary, because formatting is slow.
+fn encode_client(name: &mut Vec<u8>, address: Option<SocketAddr>, by_port: bool, user: &[u8]) {
+    let ip = address.map_or(Ipv6Addr::UNSPECIFIED, |address| match address.ip() {
+        IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+        IpAddr::V6(ip) => ip,
+    });
+    let port = address.filter(|_| by_port).map_or(0, |address| address.port());
+    name.clear();
+    name.extend_from_slice(&ip.octets());
+    name.extend_from_slice(&port.to_be_bytes());
+    name.extend_from_slice(user);
+}
+
+/// The formatted address and the user of a name from [`encode_client`].
+fn decode_client(name: &[u8]) -> Option<(String, &[u8])> {
+    let (ip, rest) = name.split_first_chunk::<16>()?;
+    let (port, user) = rest.split_first_chunk()?;
+    let address = match (Ipv6Addr::from(*ip), u16::from_be_bytes(*port)) {
+        (Ipv6Addr::UNSPECIFIED, _) => address_text(None),
+        (ip, 0) => ip.to_canonical().to_string(),
+        (ip, port) => address_text(Some(SocketAddr::from((ip, port)))),
+    };
+    Some((address, user))
 }
 
 /// The result of a load measurement on one serve core.
@@ -189,9 +210,9 @@ impl LoadAccounting {
         !self.measurements.is_empty() || self.metrics.is_some()
     }
 
-    /// Starts a new sampling period, and drops the load measurements whose `Load` calls have ended.
-    pub fn tick(&mut self) {
-        self.sampler.reset();
+    /// Adapts the sampling rates, and drops the load measurements whose `Load` calls have ended.
+    pub fn tick(&mut self, now: Duration) {
+        self.sampler.tick(now);
         self.measurements
             .retain(|(request, _)| request.report.strong_count() > 0);
     }
@@ -222,7 +243,7 @@ impl LoadAccounting {
 
     /// The sampling weight of a call, i.e. how many calls it stands for; `None` if it is not to be recorded.
     #[inline]
-    pub(super) fn sample(&mut self, method: Method, bytes: usize, took: Duration) -> Option<u64> {
+    pub fn sample(&mut self, method: Method, bytes: usize, took: Duration) -> Option<u64> {
         if !self.is_active() {
             return None;
         }
@@ -258,14 +279,28 @@ impl LoadAccounting {
                 let prefix = prefixes(key, 0, b'/').take(request.depth).last();
                 load.prefixes.add(prefix.unwrap_or_default(), totals);
             }
-            self.client.clear();
-            // Writing to a `Vec` cannot fail.
-            let _ = match sample.address {
-                Some(address) if !request.by_port => write!(self.client, "{} ", address.ip().to_canonical()),
-                address => write!(self.client, "{} ", address_text(address)),
-            };
-            self.client.extend_from_slice(sample.user);
+            encode_client(&mut self.client, sample.address, request.by_port, sample.user);
             load.clients.add(&self.client, totals);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_names_are_decoded_for_every_kind_of_address() {
+        for (address, by_port, expected) in [
+            ("10.0.0.7:80", false, "10.0.0.7"),
+            ("[::ffff:10.0.0.7]:80", true, "10.0.0.7:80"),
+            ("[::1]:80", false, "::1"),
+            ("[::1]:80", true, "[::1]:80"),
+            ("", true, "unix"),
+        ] {
+            let mut name = Vec::new();
+            encode_client(&mut name, address.parse().ok(), by_port, b"a b");
+            assert_eq!(decode_client(&name), Some((expected.to_string(), &b"a b"[..])));
         }
     }
 }

@@ -40,7 +40,19 @@ impl CallObservers {
 
     #[inline]
     pub(super) fn is_active(&self) -> bool {
-        self.load.is_active() || self.auditor.is_some() || self.stats.is_some()
+        self.load.is_active() || self.sees_every_call()
+    }
+
+    /// Whether an observer that does not sample is active.
+    #[inline]
+    pub(super) fn sees_every_call(&self) -> bool {
+        self.auditor.is_some() || self.stats.is_some()
+    }
+
+    /// Whether [`Self::received`] needs to be called. Load accounting counts most calls only as they complete.
+    #[inline]
+    pub(super) fn inspects_requests(&self, method: Method) -> bool {
+        self.sees_every_call() || (method.streams_requests() && self.load.is_active())
     }
 
     /// Whether [`Self::response_encoded`] needs to be called.
@@ -84,43 +96,53 @@ impl CallObservers {
         }
     }
 
-    /// Records a call's completion; `result` is the response size in bytes, or the error. If the client has canceled
-    /// the call, this is called again when its handler has finished.
+    /// Passes a call's completion to the audit log and `request stats`; `result` is the response size in bytes, or the
+    /// error. If the client has canceled the call, this is called again when its handler has finished.
     pub(super) fn completed(&mut self, calls: &Calls, caller: Caller, now: Duration, result: Result<usize, &Status>) {
-        let state = calls.get(caller);
-        // The stored request prefix belongs to an earlier call until this call's request arrives.
-        let request = state
-            .filter(|state| state.request != RequestState::Awaiting && has_keys(state.method))
-            .and_then(|_| calls.slow_log.prefixes.get(caller.tag as usize));
+        let (state, request) = (calls.get(caller), keyed_request(calls, caller));
         if let Some(auditor) = &mut self.auditor {
             auditor.completed(caller.call, state, request.map(|(start, _)| start), result.err());
         }
-        let Some(state) = state else { return };
-        let (method, took) = (state.method, state.times.took(now));
-        let sent = result.unwrap_or(0).max(state.response_length);
-        if let Some(stats) = &mut self.stats {
-            stats.completed(state, request, took, result.map(|_| sent));
-        }
-        // The messages of a request stream were counted as they arrived.
-        if !method.streams_requests()
-            && let Some(weight) = self.load.sample(method, state.request_length + sent, took)
-        {
-            let has_failed = result.is_err_and(|status| *status != Status::OK);
-            let mut totals = LoadTotals {
-                calls: weight,
-                errors: weight * u64::from(has_failed),
-                received_bytes: weight * state.request_length as u64,
-                sent_bytes: weight * sent as u64,
-                ..LoadTotals::default()
-            };
-            if has_latency(method) {
-                totals.latency_max_us = took.as_micros() as u64;
-                (totals.timed_calls, totals.latency_sum_us) = (weight, weight * totals.latency_max_us);
-            }
-            let key = request.and_then(|(start, _)| first_key(method, start));
-            self.load.record(&CallSample::new(state, key, totals));
+        if let (Some(stats), Some(state)) = (&mut self.stats, state) {
+            let sent = result.map(|length| length.max(state.response_length));
+            stats.completed(state, request, state.times.took(now), sent);
         }
     }
+
+    /// Adds a completed call, which stands for `weight` calls, to load accounting.
+    #[cold]
+    pub(super) fn record_sampled_call(
+        &mut self,
+        calls: &Calls,
+        caller: Caller,
+        weight: u64,
+        now: Duration,
+        result: Result<usize, &Status>,
+    ) {
+        let Some(state) = calls.get(caller) else { return };
+        let has_failed = result.is_err_and(|status| *status != Status::OK);
+        let mut totals = LoadTotals {
+            calls: weight,
+            errors: weight * u64::from(has_failed),
+            received_bytes: weight * state.request_length as u64,
+            sent_bytes: weight * result.unwrap_or(0).max(state.response_length) as u64,
+            ..LoadTotals::default()
+        };
+        if has_latency(state.method) {
+            totals.latency_max_us = state.times.took(now).as_micros() as u64;
+            (totals.timed_calls, totals.latency_sum_us) = (weight, weight * totals.latency_max_us);
+        }
+        let key = keyed_request(calls, caller).and_then(|(start, _)| first_key(state.method, start));
+        self.load.record(&CallSample::new(state, key, totals));
+    }
+}
+
+/// The first bytes and the length of an open call's request, if it names keys.
+fn keyed_request(calls: &Calls, caller: Caller) -> Option<(&[u8], usize)> {
+    // The stored request prefix belongs to an earlier call until this call's request arrives.
+    let state = calls.get(caller);
+    state.filter(|state| state.request != RequestState::Awaiting && has_keys(state.method))?;
+    calls.slow_log.prefixes.get(caller.tag as usize)
 }
 
 /// Whether calls of this method reflect the member's latency. Calls of other methods block by design.
