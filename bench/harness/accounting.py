@@ -1,37 +1,62 @@
 """Measures what load accounting and the audit log add to the server's CPU time per call, and times a usage scan.
 
-Gets and durable puts of 256 bytes run at full speed, with the server on core 0 and the load on core 1. The variants
-alternate in short rounds, and each cost is the median of the rounds' ratios to the variant without accounting. "top"
-uses the same process as that variant; the others need flags, and so processes of their own. "control" is a second
-process without accounting: its cost is the noise of the method.
+A virtual machine's speed changes by several percent within seconds, so the variants are not run in turn. Each has a
+server on core 0 and a load generator on core 1, and all make the same number of 256-byte gets, then durable puts, at
+the same time. Every round starts new processes in a random order, because a process's memory layout also changes its
+speed. A cost is the geometric mean of the rounds' ratios to "off", with its 95 % confidence interval. "control" is a
+second server without accounting, so its interval should contain zero.
 
-Prints Markdown, and exits with 1 if "top" or "metrics" costs more than 3 %.
+Prints Markdown, and exits with 1 unless the intervals of "top" and "metrics" end at or below 3 %.
 """
 
 import argparse
 import contextlib
+import ctypes
+import dataclasses
 import json
+import math
 import pathlib
+import random
 import signal
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
+import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 from .machine import TARGET, Failure
 from .scenarios import DEEP
 from .server import Server, exit_code, settle
 
 BASELINE = "off"
-COST_MAX = 0.03
+VARIANTS = (BASELINE, "control", "top", "metrics", "audit")
 BOUNDED_VARIANTS = ("top", "metrics")
-WORKLOADS = ("get", "put")
+COST_MAX = 0.03
+# The calls per server and round. The puts stay below the size that triggers a checkpoint.
+CALLS = {"get": 100_000, "put": 40_000}
 KEYS = 10_000
+ROUNDS_MIN = 5
 # A serve core starts a requested measurement at its next timer tick.
-MEASUREMENT_START_SECONDS = 0.35
+MEASUREMENT_START_SECONDS = 0.3
 SETTLE_SECONDS = 5
+
+# The microseconds of CPU per call in one round, by workload and variant.
+RoundTimes = dict[str, dict[str, float]]
+
+
+@dataclasses.dataclass(frozen=True)
+class Cost:
+    """A relative cost and the ends of its 95 % confidence interval."""
+
+    mean: float
+    low: float
+    high: float
+
+    def __str__(self) -> str:
+        return f"{100 * self.mean:+.1f} % ({100 * self.low:+.1f} to {100 * self.high:+.1f})"
 
 
 def parse() -> argparse.Namespace:
@@ -39,20 +64,25 @@ def parse() -> argparse.Namespace:
         prog="scripts/accounting", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--binaries", type=pathlib.Path, default=TARGET / "release", help="ringd, ringctl, ringd-bench")
-    parser.add_argument("--rounds", type=int, default=9)
-    parser.add_argument("--seconds", type=float, default=1.0, help="the duration of one variant in one round")
+    parser.add_argument("--seconds", type=float, default=100, help="the duration of all rounds together")
+    parser.add_argument("--rounds", type=int, help=f"run this many rounds instead, at least {ROUNDS_MIN}")
     parser.add_argument("--usage-keys", type=int, default=1_000_000, help="the size of the store for the usage scan")
     return parser.parse_args()
 
 
+def cpu_seconds(server: Server) -> float:
+    """Reads the process's CPU clock. The times in /proc/PID/stat have steps of 10 ms, several percent of a round."""
+    clock = ctypes.c_int()
+    if ctypes.CDLL(None).clock_getcpuclockid(server.process.pid, ctypes.byref(clock)) != 0:
+        raise Failure(f"{server.name} has exited; its log ends with:\n{server.log_end()}")
+    return time.clock_gettime(clock.value)
+
+
 @contextlib.contextmanager
-def filled_server(
-    binaries: pathlib.Path, directory: pathlib.Path, name: str, keys: int, *flags: str
-) -> Iterator[Server]:
-    server = Server(name, (binaries / "ringd", *flags), directory, loader=binaries / "ringd-bench")
+def started_server(binaries: pathlib.Path, directory: pathlib.Path, name: str) -> Iterator[Server]:
+    flags = {"metrics": ["--metrics-prefixes=/bench/*/"], "audit": [f"--audit-log={directory / 'audit.json'}"]}
+    server = Server(name, (binaries / "ringd", *flags.get(name, [])), directory, loader=binaries / "ringd-bench")
     try:
-        server.await_ready()
-        server.load("fill", "--keys", keys, *DEEP)
         yield server
     finally:
         server.stop(signal.SIGKILL)
@@ -63,37 +93,67 @@ def running_top(binaries: pathlib.Path, server: Server) -> Iterator[None]:
     command = [str(binaries / "ringctl"), "top", "--once", "--interval=60s", f"--endpoints={server.address}"]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as top:
         try:
-            time.sleep(MEASUREMENT_START_SECONDS)
             yield
             if top.poll() is not None:
                 raise Failure(f"ringctl top exited with {top.returncode} during the load")
         finally:
             top.kill()
-    time.sleep(MEASUREMENT_START_SECONDS)
 
 
-def measure(arguments: argparse.Namespace, servers: dict[str, Server], workload: str) -> dict[str, list[float]]:
-    """Returns each variant's CPU time per call in each round, in microseconds."""
-    times: dict[str, list[float]] = {variant: [] for variant in servers}
-    for number in range(arguments.rounds):
-        # Reversing the order cancels out a drift of the machine's speed.
-        for variant in list(servers)[:: -1 if number % 2 else 1]:
-            server = servers[variant]
-            with running_top(arguments.binaries, server) if variant == "top" else contextlib.nullcontext():
-                result = server.load(workload, "--keys", KEYS, "--seconds", arguments.seconds, *DEEP)
-            times[variant].append(result["server_cpu_us"])
-            if workload == "put":
-                settle([server], SETTLE_SECONDS)
-    return times
+def load_all(servers: list[Server], workload: str, calls: int) -> dict[str, float]:
+    """Loads all servers at the same time, and returns their microseconds of CPU per call."""
+
+    def load(server: Server) -> float:
+        before = cpu_seconds(server)
+        server.load(workload, "--keys", KEYS, "--total", calls, *DEEP)
+        return (cpu_seconds(server) - before) * 1e6 / calls
+
+    with ThreadPoolExecutor(len(servers)) as pool:
+        return dict(zip((server.name for server in servers), pool.map(load, servers), strict=True))
 
 
-def cost(times: dict[str, list[float]], variant: str) -> float:
-    """The median of a variant's relative cost over the rounds."""
-    return statistics.median(own / base - 1 for own, base in zip(times[variant], times[BASELINE], strict=True))
+def check_prefix_metrics(server: Server) -> None:
+    with urllib.request.urlopen(f"http://{server.address}/metrics") as response:
+        if b'ringd_prefix_requests_total{method="Range",prefix="/bench/key/"}' not in response.read():
+            raise Failure("the load's prefix is not in the metrics")
 
 
-def time_usage(arguments: argparse.Namespace, directory: pathlib.Path) -> float:
-    with filled_server(arguments.binaries, directory, "usage", arguments.usage_keys) as server:
+def run_round(binaries: pathlib.Path) -> RoundTimes:
+    with contextlib.ExitStack() as stack:
+        directory = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(dir=TARGET)))
+        order = random.sample(VARIANTS, len(VARIANTS))
+        servers = [stack.enter_context(started_server(binaries, directory, name)) for name in order]
+        for server in servers:
+            server.await_ready()
+        stack.enter_context(running_top(binaries, servers[order.index("top")]))
+        top_start = time.monotonic() + MEASUREMENT_START_SECONDS
+        load_all(servers, "fill", KEYS)
+        time.sleep(max(0, top_start - time.monotonic()))
+        times = {workload: load_all(servers, workload, calls) for workload, calls in CALLS.items()}
+        check_prefix_metrics(servers[order.index("metrics")])
+        return times
+
+
+def estimate_cost(ratios: list[float]) -> Cost:
+    logarithms = [math.log(ratio) for ratio in ratios]
+    freedom = len(ratios) - 1
+    # The 97.5 % quantile of Student's t, within 0.01 from 4 degrees of freedom.
+    quantile = 1.96 + 2.37 / freedom + 3.6 / freedom**2
+    mean, margin = statistics.fmean(logarithms), quantile * statistics.stdev(logarithms) / math.sqrt(len(ratios))
+    return Cost(math.expm1(mean), math.expm1(mean - margin), math.expm1(mean + margin))
+
+
+def cost(rounds: list[RoundTimes], workload: str, variant: str) -> Cost:
+    return estimate_cost([times[workload][variant] / times[workload][BASELINE] for times in rounds])
+
+
+def time_usage(arguments: argparse.Namespace) -> float:
+    with (
+        tempfile.TemporaryDirectory(dir=TARGET) as work,
+        started_server(arguments.binaries, pathlib.Path(work), "usage") as server,
+    ):
+        server.await_ready()
+        server.load("fill", "--keys", arguments.usage_keys, *DEEP)
         settle([server], SETTLE_SECONDS)
         started = time.monotonic()
         command = [arguments.binaries / "ringctl", "usage", "-w", "json", f"--endpoints={server.address}"]
@@ -103,30 +163,26 @@ def time_usage(arguments: argparse.Namespace, directory: pathlib.Path) -> float:
         return time.monotonic() - started
 
 
-def run(arguments: argparse.Namespace) -> int:
-    with tempfile.TemporaryDirectory(dir=TARGET) as work:
-        directory = pathlib.Path(work)
-        flags = {
-            BASELINE: [],
-            "control": [],
-            "metrics": ["--metrics-prefixes=/bench/*/"],
-            "audit": [f"--audit-log={directory / 'audit.json'}"],
-        }
-        with contextlib.ExitStack() as stack:
-            servers = {
-                name: stack.enter_context(filled_server(arguments.binaries, directory, name, KEYS, *own))
-                for name, own in flags.items()
-            }
-            servers = {"top": servers[BASELINE], **servers}
-            results = [measure(arguments, servers, workload) for workload in WORKLOADS]
-        usage_seconds = time_usage(arguments, directory)
-    print("| variant | " + " | ".join(f"{workload}: µs of CPU | cost" for workload in WORKLOADS) + " |")
-    print("|---" * (1 + 2 * len(WORKLOADS)) + "|")
-    for variant in [*flags, "top"]:
-        cells = (f"{statistics.median(times[variant]):.2f} | {100 * cost(times, variant):+.1f} %" for times in results)
+def print_table(rounds: list[RoundTimes]) -> None:
+    print("| variant | " + " | ".join(f"{workload}: µs of CPU | cost (95 % interval)" for workload in CALLS) + " |")
+    print("|---" * (1 + 2 * len(CALLS)) + "|")
+    for variant in VARIANTS:
+        cells = []
+        for workload in CALLS:
+            microseconds = statistics.geometric_mean(times[workload][variant] for times in rounds)
+            cells += [f"{microseconds:.2f}", "" if variant == BASELINE else str(cost(rounds, workload, variant))]
         print(f"| {variant} | {' | '.join(cells)} |")
-    print(f"\n`ringctl usage` of {arguments.usage_keys} keys: {usage_seconds:.2f} s")
-    return int(any(cost(times, variant) > COST_MAX for times in results for variant in BOUNDED_VARIANTS))
+
+
+def run(arguments: argparse.Namespace) -> int:
+    rounds: list[RoundTimes] = []
+    deadline = time.monotonic() + (0 if arguments.rounds else arguments.seconds)
+    while len(rounds) < max(arguments.rounds or 0, ROUNDS_MIN) or time.monotonic() < deadline:
+        rounds.append(run_round(arguments.binaries))
+    print_table(rounds)
+    print(f"\n{len(rounds)} rounds. `ringctl usage` of {arguments.usage_keys} keys: {time_usage(arguments):.2f} s")
+    costs = [cost(rounds, workload, variant) for workload in CALLS for variant in BOUNDED_VARIANTS]
+    return int(any(each.high > COST_MAX for each in costs))
 
 
 if __name__ == "__main__":
