@@ -2,6 +2,7 @@
 //! `scripts/compare.sh` use it to compare servers.
 
 mod channel;
+mod control_plane;
 mod flags;
 mod load;
 mod noise;
@@ -24,12 +25,16 @@ fn main() -> ExitCode {
     if arguments.any(|argument| argument == "--help") {
         let usage = match name.starts_with("watch") {
             true => watch::USAGE,
+            false if name == control_plane::SCENARIO => control_plane::USAGE,
             false if is_objects => objects::USAGE,
             false => scenario::USAGE,
         };
         // The reader may have closed the pipe.
         let _ = writeln!(std::io::stdout(), "{usage}");
         return ExitCode::SUCCESS;
+    }
+    if name == control_plane::SCENARIO {
+        return control_plane::main(std::env::args().skip(2));
     }
     if is_objects {
         return objects::main(&name, std::env::args().skip(2));

@@ -36,6 +36,7 @@ scenarios (random keys and unary calls unless stated otherwise):
                    concurrently, in pages of 500 keys (--limit), then watches them; this counts as one call
   watch, watch-latency, watch-get   see ringd-bench watch --help
   objects, objects-load, objects-list, objects-get   Kubernetes-sized pods; see ringd-bench objects --help
+  control-plane    the apiservers of a Kubernetes cluster of --nodes nodes; see ringd-bench control-plane --help
 flags, with their defaults and (aliases, such as those of etcd's benchmark tool):
   --address 127.0.0.1:2379   the server (--endpoints)
   --process PID[,PID...]     the server processes whose CPU time and memory are reported

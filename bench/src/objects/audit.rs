@@ -148,6 +148,7 @@ mod tests {
             key_hash: 1,
             row: row(mod_revision),
             previous: row(1),
+            deleted: false,
         }
     }
 

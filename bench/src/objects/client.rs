@@ -7,7 +7,8 @@ use crate::load::ready::Poller;
 use crate::wire::{Http2Connection, INITIAL_WINDOW, PREFIX_LENGTH, TABLE_BYTES};
 use ringd::http::ErrorCode;
 use ringd::http::frame::{FrameHeader, flag, kind, setting};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
@@ -18,11 +19,35 @@ const INPUT_BYTES: usize = 256 << 10;
 /// The largest window that grpc-go's bandwidth estimation reaches.
 const STREAM_WINDOW: u32 = 16 << 20;
 const FRAME_BYTES: usize = 16_384;
-/// Socket reads on one connection before the others are served. Covers the events of all writes in flight, so that a
+/// The default of [`ConnectionPool::reads_per_turn`]. Covers the events of all writes in flight, so that a
 /// saturated load generator slows its writers and does not fall behind on its watches.
 const READS_PER_TURN: usize = 64;
 /// A server that sends nothing for so long while a response is due has failed.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A hash map for keys that are counters, such as stream IDs and revisions.
+pub type CounterMap<K, V> = HashMap<K, V, BuildHasherDefault<CounterHasher>>;
+
+#[derive(Default)]
+pub struct CounterHasher(u64);
+
+impl Hasher for CounterHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u32((*byte).into()));
+    }
+
+    fn write_u32(&mut self, number: u32) {
+        self.write_u64(number.into());
+    }
+
+    fn write_u64(&mut self, number: u64) {
+        self.0 = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
 
 struct Stream<T> {
     tag: T,
@@ -39,14 +64,20 @@ struct Stream<T> {
 pub struct Client<T> {
     wire: Http2Connection,
     fields: HeaderEncoder,
-    streams: BTreeMap<u32, Stream<T>>,
+    streams: CounterMap<u32, Stream<T>>,
+    /// The scanners of completed calls, so that a call allocates nothing.
+    spare_scanners: Vec<Scanner>,
+    /// Passes a failed call to the handler with [`Response::error`] set, instead of failing the poll.
+    pub reports_errors: bool,
+    /// Never replenishes a stream's window, like an application that stops receiving from a gRPC stream.
+    pub withholds_window: bool,
     next_stream: u32,
     send_window: i64,
     initial_stream_window: i64,
     /// The server's header table size, once its settings have arrived.
     table_bytes: Option<u32>,
-    /// Whether any stream may have request bytes that flow control holds back.
-    blocked: bool,
+    /// The streams with request bytes that flow control holds back, oldest first.
+    blocked: Vec<u32>,
     scratch: Vec<u8>,
 }
 
@@ -60,12 +91,15 @@ impl<T: Copy> Client<T> {
         let mut client = Client {
             wire: Http2Connection::connect(address, INPUT_BYTES, STREAM_WINDOW)?,
             fields: fields(0),
-            streams: BTreeMap::new(),
+            streams: CounterMap::default(),
+            spare_scanners: Vec::new(),
+            reports_errors: false,
+            withholds_window: false,
             next_stream: 1,
             send_window: INITIAL_WINDOW.into(),
             initial_stream_window: INITIAL_WINDOW.into(),
             table_bytes: None,
-            blocked: false,
+            blocked: Vec::new(),
             scratch: Vec::new(),
         };
         client.wire.socket().set_read_timeout(Some(TIMEOUT))?;
@@ -84,37 +118,56 @@ impl<T: Copy> Client<T> {
         self.streams.len()
     }
 
-    /// Starts a call whose request `encode` appends to a buffer.
-    pub fn call(&mut self, method: RpcMethod, tag: T, encode: impl FnOnce(&mut Vec<u8>)) {
+    /// Starts a call whose request `encode` appends to a buffer. Returns its stream ID.
+    pub fn call(&mut self, method: RpcMethod, tag: T, encode: impl FnOnce(&mut Vec<u8>)) -> u32 {
         let (id, mut bytes) = (self.next_stream, std::mem::take(&mut self.scratch));
         self.next_stream += 2;
         bytes.clear();
         self.fields.write(&mut bytes, method as usize, method.path());
         self.wire.frame(kind::HEADERS, flag::END_HEADERS, id, bytes.len());
         self.wire.output.extend_from_slice(&bytes);
-        bytes.clear();
-        bytes.resize(PREFIX_LENGTH, 0);
-        encode(&mut bytes);
-        let length = (bytes.len() - PREFIX_LENGTH) as u32;
-        bytes[1..PREFIX_LENGTH].copy_from_slice(&length.to_be_bytes());
+        encode_message(&mut bytes, encode);
+        let mut scanner = self.spare_scanners.pop().unwrap_or_else(|| Scanner::new(method));
+        scanner.reset(method);
         let mut stream = Stream {
             tag,
             method,
-            scanner: Scanner::new(method),
+            scanner,
             send_window: self.initial_stream_window,
             unsent: Vec::new(),
             received: 0,
         };
         let sent = stream.send(id, &bytes, &mut self.wire, &mut self.send_window);
         stream.unsent.extend_from_slice(&bytes[sent..]);
-        self.blocked |= sent < bytes.len();
+        if sent < bytes.len() {
+            self.blocked.push(id);
+        }
         self.streams.insert(id, stream);
         self.scratch = bytes;
+        id
     }
 
-    /// Resets all streams; frames that are still in transit for them are ignored.
+    /// Sends another request on a watch's stream.
+    pub fn send(&mut self, id: u32, encode: impl FnOnce(&mut Vec<u8>)) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            if stream.unsent.is_empty() {
+                self.blocked.push(id);
+            }
+            encode_message(&mut self.scratch, encode);
+            stream.unsent.extend_from_slice(&self.scratch);
+            self.resume();
+        }
+    }
+
     pub fn cancel_all(&mut self) {
-        for id in std::mem::take(&mut self.streams).into_keys() {
+        for id in Vec::from_iter(self.streams.keys().copied()) {
+            self.cancel(id);
+        }
+    }
+
+    /// Resets a stream; frames that are still in transit for it are ignored.
+    pub fn cancel(&mut self, id: u32) {
+        if self.streams.remove(&id).is_some() {
             self.wire.frame(kind::RST_STREAM, 0, id, 4);
             self.wire.output.extend_from_slice(&ErrorCode::CANCEL.0.to_be_bytes());
         }
@@ -122,16 +175,23 @@ impl<T: Copy> Client<T> {
 
     /// Sends the requests that flow control held back, oldest first, as far as the send windows allow.
     fn resume(&mut self) {
-        if !self.blocked || self.send_window <= 0 {
-            return;
-        }
-        self.blocked = false;
-        for (&id, stream) in self.streams.iter_mut().filter(|(_, stream)| !stream.unsent.is_empty()) {
+        self.blocked.retain(|&id| {
+            if self.send_window <= 0 {
+                return true;
+            }
+            let Some(stream) = self.streams.get_mut(&id) else {
+                return false;
+            };
             let mut bytes = std::mem::take(&mut stream.unsent);
             bytes.drain(..stream.send(id, &bytes, &mut self.wire, &mut self.send_window));
-            self.blocked |= !bytes.is_empty();
             stream.unsent = bytes;
-        }
+            !stream.unsent.is_empty()
+        });
+    }
+
+    /// Writes the queued requests without reading anything.
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.wire.flush()
     }
 
     /// Reads from the socket once; returns whether any bytes arrived.
@@ -163,7 +223,7 @@ impl<T: Copy> Client<T> {
                 };
                 stream.scanner.feed(body)?;
                 stream.received += body.len() as u32;
-                if stream.received >= STREAM_WINDOW / 4 {
+                if stream.received >= STREAM_WINDOW / 4 && !self.withholds_window {
                     self.wire.grant(head.stream, std::mem::take(&mut stream.received));
                 }
                 if stream.method == RpcMethod::Watch {
@@ -173,19 +233,20 @@ impl<T: Copy> Client<T> {
             kind::HEADERS if head.flags & !flag::END_STREAM == flag::END_HEADERS => {
                 self.wire.decode(body)?;
                 if head.has(flag::END_STREAM)
-                    && let Some(Stream {
-                        tag,
-                        method,
-                        mut scanner,
-                        ..
-                    }) = self.streams.remove(&head.stream)
+                    && let Some(mut stream) = self.streams.remove(&head.stream)
                 {
-                    let ok = self.wire.list.get("grpc-status") == Some(b"0") && scanner.response.messages == 1;
-                    scanner.response.refused = self.wire.list.get("grpc-message") == Some(TOO_MANY);
-                    if !(ok || scanner.response.refused) || method == RpcMethod::Watch {
-                        return Err(io::Error::other(format!("{method:?} failed:{}", self.wire.fields())));
+                    let (list, response) = (&self.wire.list, &mut stream.scanner.response);
+                    let ok = list.get("grpc-status") == Some(b"0") && response.messages == 1;
+                    response.refused = !ok && list.get("grpc-message") == Some(TOO_MANY);
+                    if !(ok || response.refused) || stream.method == RpcMethod::Watch {
+                        let field = |name| String::from_utf8_lossy(list.get(name).unwrap_or_default());
+                        response.error = Some(format!(
+                            "gRPC status {}: {}",
+                            field("grpc-status"),
+                            field("grpc-message")
+                        ));
                     }
-                    handler(tag, &mut scanner.response, now)?;
+                    self.complete(stream, now, handler)?;
                 }
             }
             kind::SETTINGS if !head.has(flag::ACK) => self.settings(body),
@@ -199,12 +260,41 @@ impl<T: Copy> Client<T> {
                 }
             }
             kind::SETTINGS | kind::PING => {}
-            kind::RST_STREAM if !self.streams.contains_key(&head.stream) => {}
+            kind::RST_STREAM if let Ok(code) = body.try_into() => {
+                if let Some(mut stream) = self.streams.remove(&head.stream) {
+                    let code = ErrorCode(u32::from_be_bytes(code));
+                    stream.scanner.response.error = Some(format!("stream reset with {code:?}"));
+                    self.complete(stream, now, handler)?;
+                }
+            }
+            kind::GOAWAY if let Some((&[.., a, b, c, d], reason)) = body.split_first_chunk::<8>() => {
+                let code = ErrorCode(u32::from_be_bytes([a, b, c, d]));
+                return Err(io::Error::other(format!(
+                    "GOAWAY with {code:?}: {}",
+                    reason.escape_ascii()
+                )));
+            }
             _ => {
                 let body = body[..body.len().min(64)].escape_ascii();
                 return Err(io::Error::other(format!("unexpected frame {head:?}: {body}")));
             }
         }
+        Ok(())
+    }
+
+    fn complete(
+        &mut self,
+        mut stream: Stream<T>,
+        now: Instant,
+        handler: &mut impl ResponseHandler<T>,
+    ) -> io::Result<()> {
+        if let Some(error) = &stream.scanner.response.error
+            && !self.reports_errors
+        {
+            return Err(io::Error::other(format!("{:?} failed: {error}", stream.method)));
+        }
+        handler(stream.tag, &mut stream.scanner.response, now)?;
+        self.spare_scanners.push(stream.scanner);
         Ok(())
     }
 
@@ -226,6 +316,15 @@ impl<T: Copy> Client<T> {
         }
         self.wire.acknowledge_settings();
     }
+}
+
+/// Replaces the contents of `bytes` by a gRPC message.
+fn encode_message(bytes: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
+    bytes.clear();
+    bytes.resize(PREFIX_LENGTH, 0);
+    encode(bytes);
+    let length = (bytes.len() - PREFIX_LENGTH) as u32;
+    bytes[1..PREFIX_LENGTH].copy_from_slice(&length.to_be_bytes());
 }
 
 impl<T> Stream<T> {
@@ -250,6 +349,8 @@ impl<T> Stream<T> {
 /// Connections that one thread polls.
 pub struct ConnectionPool<T> {
     pub clients: Vec<Client<T>>,
+    /// Socket reads on one connection before the others are served.
+    pub reads_per_turn: usize,
     ready: Poller,
     /// For each connection: whether epoll also waits for it to become writable.
     awaits_writable: Vec<bool>,
@@ -270,6 +371,7 @@ impl<T: Copy> ConnectionPool<T> {
         }
         Ok(ConnectionPool {
             clients,
+            reads_per_turn: READS_PER_TURN,
             ready,
             awaits_writable: vec![false; count],
             events: Vec::new(),
@@ -289,7 +391,7 @@ impl<T: Copy> ConnectionPool<T> {
         self.events.clear();
         self.ready.wait(timeout, &mut self.events)?;
         for &(index, _) in self.events.iter().filter(|(_, readable)| *readable) {
-            for _ in 0..READS_PER_TURN {
+            for _ in 0..self.reads_per_turn {
                 if !self.clients[index].read(handler)? {
                     break;
                 }

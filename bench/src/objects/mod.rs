@@ -1,15 +1,15 @@
 //! The `objects` scenarios: pods of Kubernetes' size, written, watched and read as kube-apiserver does.
 
 mod audit;
-mod client;
-mod encode;
-mod generator;
+pub mod client;
+pub mod encode;
+pub mod generator;
 mod options;
 mod reads;
-mod requests;
-mod scan;
+pub mod requests;
+pub mod scan;
 mod updates;
-mod usage;
+pub mod usage;
 
 use generator::Generator;
 use options::Options;

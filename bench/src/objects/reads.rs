@@ -21,7 +21,7 @@ pub fn list(options: &Options) -> io::Result<Value> {
     let (mut rows, mut bytes, mut refused) = (0, 0, 0);
     let (start, began) = (UsageSample::now(options)?, Instant::now());
     while more && began.elapsed().as_secs_f64() < options.seconds {
-        let request = |out: &mut Vec<u8>| requests::page(out, &key, options.limit, revision);
+        let request = |out: &mut Vec<u8>| requests::page(out, PODS_PREFIX, &key, options.limit, revision);
         pool.clients[0].call(RpcMethod::Range, Instant::now(), request);
         while pool.clients[0].in_flight() > 0 {
             pool.poll(POLL, &mut |sent: Instant, page: &mut Response, now: Instant| {

@@ -1,25 +1,81 @@
 //! Requests in the shapes that kube-apiserver sends.
 
 use super::encode::Encode;
-use super::generator::{PODS_END, PODS_PREFIX};
 
+const COMPARE_TARGET_VERSION: u64 = 0;
 const COMPARE_TARGET_MOD: u64 = 2;
 
-/// A Txn that puts the value if the key's `mod_revision` is as expected, and else gets the key.
-pub fn update(out: &mut Vec<u8>, key: &[u8], mod_revision: i64, value: &[u8]) {
+fn compare_mod_revision(out: &mut Vec<u8>, key: &[u8], mod_revision: i64) {
     out.message(1, |out| {
         out.number(2, COMPARE_TARGET_MOD);
         out.bytes(3, key);
         out.number(6, mod_revision as u64);
     });
+}
+
+fn then_put(out: &mut Vec<u8>, key: &[u8], value: &[u8], lease: i64) {
     let size = key.len() + value.len();
     out.large(2, size, |out| {
         out.large(2, size, |out| {
             out.bytes(1, key);
             out.bytes(2, value);
+            if lease != 0 {
+                out.number(3, lease as u64);
+            }
         });
     });
+}
+
+fn else_get(out: &mut Vec<u8>, key: &[u8]) {
     out.message(3, |out| out.message(1, |out| out.bytes(1, key)));
+}
+
+/// Appends the `range_end` that selects all keys with `prefix`, whose last byte must not be 0xff.
+fn prefix_end(out: &mut Vec<u8>, prefix: &[u8]) {
+    out.bytes(2, prefix);
+    if let Some(last) = out.last_mut() {
+        *last += 1;
+    }
+}
+
+/// A Txn that puts the value if the key's `mod_revision` is as expected, and else gets the key.
+pub fn update(out: &mut Vec<u8>, key: &[u8], mod_revision: i64, value: &[u8]) {
+    compare_mod_revision(out, key, mod_revision);
+    then_put(out, key, value, 0);
+    else_get(out, key);
+}
+
+/// A Txn that puts the value if the key does not exist. Lease 0 is none.
+pub fn create(out: &mut Vec<u8>, key: &[u8], value: &[u8], lease: i64) {
+    compare_mod_revision(out, key, 0);
+    then_put(out, key, value, lease);
+}
+
+/// A Txn that deletes the key if its `mod_revision` is as expected, and else gets it.
+pub fn delete(out: &mut Vec<u8>, key: &[u8], mod_revision: i64) {
+    compare_mod_revision(out, key, mod_revision);
+    out.message(2, |out| out.message(3, |out| out.bytes(1, key)));
+    else_get(out, key);
+}
+
+/// A Txn that puts the value if the key's `version` is as expected, and else gets the key.
+pub fn update_version(out: &mut Vec<u8>, key: &[u8], version: u64, value: &[u8]) {
+    out.message(1, |out| {
+        out.number(2, COMPARE_TARGET_VERSION);
+        out.bytes(3, key);
+        out.number(4, version);
+    });
+    then_put(out, key, value, 0);
+    else_get(out, key);
+}
+
+/// A Txn that puts the value without a compare.
+pub fn unconditional_put(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    then_put(out, key, value, 0);
+}
+
+pub fn grant(out: &mut Vec<u8>, ttl_seconds: u64) {
+    out.number(1, ttl_seconds);
 }
 
 pub fn get(out: &mut Vec<u8>, key: &[u8]) {
@@ -27,23 +83,33 @@ pub fn get(out: &mut Vec<u8>, key: &[u8]) {
     out.number(3, 1);
 }
 
-/// A page of pods from `key` on; revision 0 is the newest.
-pub fn page(out: &mut Vec<u8>, key: &[u8], limit: u64, revision: i64) {
+/// A page of the keys with `prefix`, from `key` on. Limit 0 is none, and revision 0 is the newest.
+pub fn page(out: &mut Vec<u8>, prefix: &[u8], key: &[u8], limit: u64, revision: i64) {
     out.bytes(1, key);
-    out.bytes(2, PODS_END);
+    prefix_end(out, prefix);
     out.number(3, limit);
     out.number(4, revision as u64);
 }
 
-/// A watch of all pods with `progress_notify` and `prev_kv`.
-pub fn watch(out: &mut Vec<u8>, start_revision: i64) {
+/// A page without values, at the newest revision.
+pub fn key_page(out: &mut Vec<u8>, prefix: &[u8], key: &[u8], limit: u64) {
+    page(out, prefix, key, limit, 0);
+    out.number(8, 1);
+}
+
+/// A watch of all keys with `prefix`, with `progress_notify` and `prev_kv`.
+pub fn watch(out: &mut Vec<u8>, prefix: &[u8], start_revision: i64) {
     out.message(1, |out| {
-        out.bytes(1, PODS_PREFIX);
-        out.bytes(2, PODS_END);
+        out.bytes(1, prefix);
+        prefix_end(out, prefix);
         out.number(3, start_revision as u64);
         out.number(4, 1);
         out.number(6, 1);
     });
+}
+
+pub fn progress(out: &mut Vec<u8>) {
+    out.bytes(3, []);
 }
 
 pub fn compact(out: &mut Vec<u8>, revision: i64) {
@@ -73,10 +139,11 @@ mod tests {
     #[test]
     fn watch_asks_for_previous_values() {
         let mut bytes = Vec::new();
-        watch(&mut bytes, 9);
+        watch(&mut bytes, b"/pods/", 9);
         let Some(RequestUnion::CreateRequest(create)) = WatchRequest::decode(&bytes[..]).unwrap().request_union else {
             panic!("not a create request");
         };
         assert!(create.prev_kv && create.progress_notify && create.start_revision == 9);
+        assert_eq!(create.range_end[..], *b"/pods0");
     }
 }

@@ -8,19 +8,23 @@ use std::io;
 pub enum RpcMethod {
     Txn,
     Range,
+    /// A Range whose rows are collected in [`Response::listed`].
+    ListKeys,
     Compact,
     Watch,
+    LeaseGrant,
 }
 
 impl RpcMethod {
-    pub const COUNT: usize = 4;
+    pub const COUNT: usize = 6;
 
     pub fn path(self) -> &'static str {
         match self {
             RpcMethod::Txn => "/etcdserverpb.KV/Txn",
-            RpcMethod::Range => "/etcdserverpb.KV/Range",
+            RpcMethod::Range | RpcMethod::ListKeys => "/etcdserverpb.KV/Range",
             RpcMethod::Compact => "/etcdserverpb.KV/Compact",
             RpcMethod::Watch => "/etcdserverpb.Watch/Watch",
+            RpcMethod::LeaseGrant => "/etcdserverpb.Lease/LeaseGrant",
         }
     }
 }
@@ -39,6 +43,16 @@ pub struct Event {
     pub row: KeyValueMetadata,
     /// The event's `prev_kv`; all zeros if it has none.
     pub previous: KeyValueMetadata,
+    pub deleted: bool,
+}
+
+/// A row of a [`RpcMethod::ListKeys`] call.
+#[derive(Clone, Copy, Debug)]
+pub struct ListedKey {
+    pub key_hash: u32,
+    /// The key's last bytes; zeros if it is shorter.
+    pub suffix: [u8; 8],
+    pub row: KeyValueMetadata,
 }
 
 /// The fields extracted so far from a stream's responses.
@@ -47,11 +61,18 @@ pub struct Response {
     pub messages: u64,
     /// The server answered "too many requests" and did nothing.
     pub refused: bool,
+    /// Why the call failed, on a client that reports errors.
+    pub error: Option<String>,
     pub revision: i64,
     pub succeeded: bool,
     pub more: bool,
     pub created: bool,
     pub cancelled: bool,
+    /// The revision of the last progress notification of a watch.
+    pub progress: i64,
+    pub lease: i64,
+    /// The keys in a range, whatever its limit.
+    pub count: u64,
     pub rows: u64,
     pub value_bytes: u64,
     /// The metadata of the last `KeyValue` read, and its key.
@@ -59,7 +80,11 @@ pub struct Response {
     pub key: Vec<u8>,
     /// Completely parsed watch events; the caller drains them.
     pub events: Vec<Event>,
+    pub listed: Vec<ListedKey>,
     previous: KeyValueMetadata,
+    deleted: bool,
+    /// Whether the current watch message has events, or reports a creation or cancellation.
+    has_content: bool,
 }
 
 /// The protobuf type of a length-delimited field.
@@ -116,6 +141,15 @@ impl Scanner {
             number: 0,
             shift: 0,
         }
+    }
+
+    /// Prepares the scanner for another call, keeping its buffers.
+    pub fn reset(&mut self, method: RpcMethod) {
+        let (mut key, mut open) = (std::mem::take(&mut self.response.key), std::mem::take(&mut self.open));
+        key.clear();
+        open.clear();
+        *self = Scanner::new(method);
+        (self.response.key, self.open) = (key, open);
     }
 
     /// Consumes the next bytes of the stream, which may be split anywhere.
@@ -184,7 +218,7 @@ impl Scanner {
             (MessageType::Root(_), 1) if self.open.len() == 1 => MessageType::Header,
             (MessageType::Root(RpcMethod::Txn), 3) => MessageType::ResponseOp,
             (MessageType::ResponseOp, 1) => MessageType::Root(RpcMethod::Range),
-            (MessageType::Root(RpcMethod::Range), 2) | (MessageType::Event, 2) => {
+            (MessageType::Root(RpcMethod::Range | RpcMethod::ListKeys), 2) | (MessageType::Event, 2) => {
                 response.row = KeyValueMetadata::default();
                 response.key.clear();
                 response.rows += 1;
@@ -223,14 +257,25 @@ impl Scanner {
                 return Err(malformed());
             }
             self.open.pop();
-            if kind == MessageType::Event {
-                let response = &mut self.response;
+            let response = &mut self.response;
+            if kind == MessageType::KeyValue && self.method == RpcMethod::ListKeys {
+                response.listed.push(ListedKey {
+                    key_hash: key_hash(&response.key),
+                    suffix: response.key.last_chunk().copied().unwrap_or_default(),
+                    row: response.row,
+                });
+            } else if kind == MessageType::Event {
+                response.has_content = true;
                 response.events.push(Event {
                     key_hash: key_hash(&response.key),
                     row: std::mem::take(&mut response.row),
                     previous: std::mem::take(&mut response.previous),
+                    deleted: std::mem::take(&mut response.deleted),
                 });
             }
+        }
+        if !std::mem::take(&mut self.response.has_content) {
+            self.response.progress = self.response.revision;
         }
         self.response.messages += 1;
         self.state = ProtobufScanState::Prefix { read: 0 };
@@ -243,9 +288,12 @@ impl Response {
         match (parent, field) {
             (MessageType::Header, 3) => self.revision = number as i64,
             (MessageType::Root(RpcMethod::Txn), 2) => self.succeeded = number != 0,
-            (MessageType::Root(RpcMethod::Range), 3) => self.more = number != 0,
-            (MessageType::Root(RpcMethod::Watch), 3) => self.created = number != 0,
-            (MessageType::Root(RpcMethod::Watch), 4) => self.cancelled = number != 0,
+            (MessageType::Root(RpcMethod::Range | RpcMethod::ListKeys), 3) => self.more = number != 0,
+            (MessageType::Root(RpcMethod::Range), 4) => self.count = number,
+            (MessageType::Root(RpcMethod::LeaseGrant), 2) => self.lease = number as i64,
+            (MessageType::Root(RpcMethod::Watch), 3) => (self.created, self.has_content) = (number != 0, true),
+            (MessageType::Root(RpcMethod::Watch), 4) => (self.cancelled, self.has_content) = (number != 0, true),
+            (MessageType::Event, 1) => self.deleted = number != 0,
             (MessageType::KeyValue, 3) => self.row.mod_revision = number as i64,
             (MessageType::KeyValue, 4) => self.row.version = number,
             (MessageType::PreviousKeyValue, 3) => self.previous.mod_revision = number as i64,
@@ -306,6 +354,7 @@ mod tests {
             key_hash: key_hash(b"a"),
             row,
             previous,
+            deleted: false,
         });
         for size in 1..=bytes.len() {
             let mut scanner = Scanner::new(RpcMethod::Watch);
@@ -313,6 +362,35 @@ mod tests {
             assert_eq!(scanner.response.events, expected, "in pieces of {size}");
             assert_eq!((scanner.response.messages, scanner.response.cancelled), (3, true));
         }
+    }
+
+    #[test]
+    fn only_empty_watch_messages_are_progress_notifications() {
+        let mut scanner = Scanner::new(RpcMethod::Watch);
+        let deletion = mvccpb::Event {
+            r#type: 1,
+            kv: Some(pair("a", 6, 0).0),
+            ..Default::default()
+        };
+        for (revision, created, events, progress) in [
+            (4, true, vec![], 0),
+            (5, false, vec![], 5),
+            (9, false, vec![deletion], 5),
+        ] {
+            let header = Some(ResponseHeader {
+                revision,
+                ..Default::default()
+            });
+            let message = WatchResponse {
+                header,
+                created,
+                events,
+                ..Default::default()
+            };
+            scanner.feed(&framed(&message)).unwrap();
+            assert_eq!(scanner.response.progress, progress);
+        }
+        assert!(scanner.response.events[0].deleted);
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use super::audit::{AcknowledgedWrite, EventAudit};
 use super::client::{Client, ConnectionPool, TIMEOUT};
-use super::generator::Generator;
+use super::generator::{Generator, PODS_PREFIX};
 use super::options::Options;
 use super::requests;
 use super::scan::{Event, KeyValueMetadata, Response, RpcMethod, key_hash};
@@ -139,6 +139,7 @@ impl ObjectWriter {
             key_hash: txn.key_hash,
             row,
             previous,
+            deleted: false,
         }
     }
 
@@ -352,7 +353,9 @@ impl<'a> UpdateRun<'a> {
                 progress.audit.check()?;
                 progress.audit.restart(watch, start);
                 client.cancel_all();
-                client.call(RpcMethod::Watch, Call::Watch(watch), |out| requests::watch(out, start));
+                client.call(RpcMethod::Watch, Call::Watch(watch), |out| {
+                    requests::watch(out, PODS_PREFIX, start)
+                });
             }
         }
         Ok(())

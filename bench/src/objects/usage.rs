@@ -89,7 +89,6 @@ pub fn percentiles(latency_ns: &Histogram<u64>) -> Value {
 
 /// Formats a report as text, one metric per line.
 pub fn summary(report: &Value) -> String {
-    const MIB: f64 = (1 << 20) as f64;
     let mut text = String::new();
     let latencies = [
         ("", "latency"),
@@ -103,6 +102,13 @@ pub fn summary(report: &Value) -> String {
             text += &format!("{name:34}p50 {p50:.1} ms, p99 {p99:.1} ms, max {max:.1} ms\n");
         }
     }
+    text + &counters_summary(report)
+}
+
+/// The part of [`summary`] without latencies.
+pub fn counters_summary(report: &Value) -> String {
+    const MIB: f64 = (1 << 20) as f64;
+    let mut text = String::new();
     let figures = [
         ("rate", "calls per second", 1.0),
         ("key_rate", "keys per second", 1.0),

@@ -3,7 +3,7 @@
 use crate::noise::SeededRng;
 use crate::objects::encode::Encode;
 
-const WORDS: [&str; 64] = [
+pub const WORDS: [&str; 64] = [
     "archive", "atlas", "audit", "badge", "ballot", "beacon", "booking", "broker", "budget", "bundle", "cargo",
     "census", "chart", "claim", "climate", "courier", "credit", "depot", "digest", "dispatch", "docket", "draft",
     "escrow", "fleet", "forecast", "freight", "gallery", "glossary", "harbor", "herald", "intake", "journal", "kiosk",
@@ -47,7 +47,14 @@ pub fn name_suffix<const N: usize>(mut number: u64) -> [u8; N] {
     })
 }
 
-fn text<const N: usize>(bytes: [u8; N]) -> String {
+/// The inverse of [`name_suffix`].
+pub fn suffix_number(suffix: &[u8]) -> Option<u64> {
+    suffix.iter().rev().try_fold(0, |number, letter| {
+        Some(number * 27 + NAME_ALPHABET.iter().position(|known| known == letter)? as u64)
+    })
+}
+
+pub fn text<const N: usize>(bytes: [u8; N]) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
@@ -108,6 +115,9 @@ impl Deployment {
             out.message(7, |out| out.bytes(1, json));
         });
         spec.encoded.extend(main.encoded.into_iter().chain(sidecar.encoded));
+        // A million pods have 33 000 Deployments, so spare capacity adds up.
+        metadata.encoded.shrink_to_fit();
+        spec.encoded.shrink_to_fit();
         Deployment {
             namespace,
             pod_prefix: format!("{app}-{hash}-"),

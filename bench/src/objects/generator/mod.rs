@@ -6,16 +6,27 @@
 //! those recorded from a Kubernetes 1.34 control plane.
 
 mod deployment;
+mod event;
+mod node;
 #[cfg(test)]
 mod tests;
 
 use super::encode::Encode;
 use crate::noise::SeededRng;
-use deployment::{Container, Deployment, managed, name_suffix};
+use deployment::{Container, Deployment, managed, name_suffix, suffix_number};
+use node::NodeTemplates;
+pub use node::node_number;
 use std::ops::RangeInclusive;
 
 pub const PODS_PREFIX: &[u8] = b"/registry/pods/";
-pub const PODS_END: &[u8] = b"/registry/pods0";
+pub const LEASES_PREFIX: &[u8] = b"/registry/leases/";
+pub const NODES_PREFIX: &[u8] = b"/registry/minions/";
+pub const EVENTS_PREFIX: &[u8] = b"/registry/events/";
+/// Pod names are distinct for this many pods: the number of name suffixes.
+pub const PODS_MAX: u64 = 27u64.pow(5);
+/// Maps a pod's number to its name suffix. It is coprime to 27, so it has an inverse modulo [`PODS_MAX`].
+const NAME_FACTOR: u64 = 8_868_113;
+const NAME_FACTOR_INVERSE: u64 = 7925777;
 /// The range of mean pod sizes that the generator supports.
 pub const MEAN_BYTES: RangeInclusive<usize> = 5000..=1_000_000;
 const REPLICAS: u64 = 30;
@@ -68,6 +79,7 @@ pub struct Generator {
     deployments: Vec<Deployment>,
     /// The managedFields JSON of a pod's status.
     kubelet_fields: String,
+    nodes: NodeTemplates,
 }
 
 /// One version of one pod.
@@ -98,6 +110,7 @@ impl Generator {
             incompressible,
             deployments: (0..count).map(deployment).collect(),
             kubelet_fields: format!(r#"{{"f:conditions":{{{}}},"f:status":{rest}}}"#, conditions.join(",")),
+            nodes: NodeTemplates::new(seed),
         }
     }
 
@@ -108,8 +121,7 @@ impl Generator {
         let step = version + SeededRng::of(&[self.seed, 2, object]).below(STAGES.len() as u64);
         Pod {
             deployment: &self.deployments[deployment as usize],
-            // The factor is coprime to 27, so names within a Deployment are distinct.
-            name_suffix: name_suffix(object * 8_868_113),
+            name_suffix: name_suffix(object * NAME_FACTOR),
             incarnation: SeededRng::of(&[self.seed, 3, object, step / STAGES.len() as u64]).next(),
             stage: STAGES[step as usize % STAGES.len()],
         }
@@ -136,43 +148,6 @@ impl Generator {
             out.large(3, 1000, |out| pod.status(out));
         });
         self.encrypt(&[4, object, version], &mut out[start..]);
-    }
-
-    /// Appends the key of a node's Lease object.
-    pub fn lease_key(&self, node: u64, out: &mut Vec<u8>) {
-        out.extend_from_slice(format!("/registry/leases/kube-node-lease/worker-{node:05}").as_bytes());
-    }
-
-    /// Appends a node's Lease object, in which only the renewal time changes.
-    pub fn lease_value(&self, node: u64, version: u64, out: &mut Vec<u8>) {
-        let (start, name) = (out.len(), format!("worker-{node:05}"));
-        let mut noise = SeededRng::of(&[self.seed, 5, node]);
-        let renewed = EPOCH_SECONDS + 10 * version;
-        out.extend_from_slice(b"k8s\0");
-        out.pair(1, "coordination.k8s.io/v1", "Lease");
-        out.message(2, |out| {
-            out.message(1, |out| {
-                out.bytes(1, &name);
-                out.bytes(3, "kube-node-lease");
-                out.bytes(5, noise.uuid());
-                out.pair(13, "Node", noise.uuid());
-                out.message(17, |out| {
-                    out.pair(1, "kubelet", "coordination.k8s.io/v1");
-                    out.message(4, |out| out.number(1, renewed));
-                    out.bytes(7, managed(&["ownerReferences", "uid", "name", "kind", "apiVersion"]));
-                    out.bytes(7, managed(&["holderIdentity", "leaseDurationSeconds", "renewTime"]));
-                });
-            });
-            out.message(2, |out| {
-                out.bytes(1, &name);
-                out.number(2, 40);
-                out.message(4, |out| {
-                    out.number(1, renewed);
-                    out.number(2, SeededRng::of(&[node, version]).below(1_000_000) * 1000);
-                });
-            });
-        });
-        self.encrypt(&[6, node, version], &mut out[start..]);
     }
 
     /// In incompressible mode, replaces a value by bytes that look like its ciphertext.
@@ -353,6 +328,11 @@ impl Pod<'_> {
         }
         out.extend_from_slice(&container.allocation);
     }
+}
+
+/// The number of the pod whose key ends with `suffix`.
+pub fn pod_number(suffix: &[u8; 8]) -> Option<u64> {
+    Some(suffix_number(&suffix[3..])? * NAME_FACTOR_INVERSE % PODS_MAX)
 }
 
 fn decimal(number: u64, out: &mut Vec<u8>) {

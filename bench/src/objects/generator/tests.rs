@@ -140,3 +140,45 @@ fn keys_are_distinct() {
     };
     assert_eq!((0..OBJECTS).map(key).collect::<HashSet<_>>().len() as u64, OBJECTS);
 }
+
+#[test]
+fn nodes_leases_and_events_resemble_recorded_ones() {
+    let generator = Generator::new(1, OBJECTS, RECORDED_MEAN_BYTES, false);
+    let mut figures = Vec::new();
+    type Encoder = fn(&Generator, u64, u64, &mut Vec<u8>);
+    let kinds: [(&str, Encoder, [f64; 3]); 3] = [
+        ("node", Generator::node_value, [10_088.0, 2.3, 1.7]),
+        ("lease", Generator::lease_value, [475.0, 1.3, 1.2]),
+        ("event", Generator::event_value, [652.0, 1.4, 1.3]),
+    ];
+    for (name, encode, [recorded_bytes, recorded_zstd, recorded_lz4]) in kinds {
+        let mut values = vec![(Vec::new(), Vec::new()); 100];
+        for (object, (value, _)) in sample().zip(&mut values) {
+            encode(&generator, object, object, value);
+        }
+        let bytes = values.iter().map(|(value, _)| value.len()).sum::<usize>() as f64 / values.len() as f64;
+        let [zstd, lz4] = ratios(&values);
+        figures.extend([
+            (name, bytes, recorded_bytes),
+            (name, zstd, recorded_zstd),
+            (name, lz4, recorded_lz4),
+        ]);
+    }
+    assert_close(&figures);
+}
+
+#[test]
+fn object_numbers_are_recovered_from_keys() {
+    let generator = Generator::new(1, OBJECTS, RECORDED_MEAN_BYTES, false);
+    let mut key = Vec::new();
+    for object in sample().chain([0]) {
+        generator.key(object, &mut key);
+        assert_eq!(pod_number(key.last_chunk().unwrap()), Some(object));
+    }
+    for node in [0, 9, 10, 99_999, 100_000, 2_999_999] {
+        generator.lease_key(node, &mut key);
+        assert!(key.ends_with(format!("/worker-{node:05}").as_bytes()));
+        assert_eq!(node_number(key.last_chunk().unwrap()), Some(node));
+    }
+    assert_eq!((pod_number(b"foreign!"), node_number(b"foreign!")), (None, None));
+}

@@ -1,0 +1,289 @@
+//! The event loop of a run: warm-up, measurement, and the wait for the remaining responses and events.
+
+use super::audit::WatchAudit;
+use super::compactor::Compactor;
+use super::faulty::FaultyClients;
+use super::metrics::{LatencyStats, Metrics};
+use super::options::Options;
+use super::resource::Resource;
+use super::store::{self, PreparedStore};
+use super::traffic::Traffic;
+use super::watch_cache::{CacheCounters, WatchCache};
+use super::{APISERVERS, Call, Nanos, SECOND};
+use crate::objects::client::ConnectionPool;
+use crate::objects::generator::Generator;
+use crate::objects::scan::Response;
+use serde_json::{Value, json};
+use std::io;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+const POD_BYTES: usize = 10_000;
+/// Due requests are sent at most this often, so that a system call carries several. The wait counts as latency.
+const TICK: Nanos = 1_000_000;
+const IDLE_POLL: Nanos = 20_000_000;
+/// Keeps a connection that receives a list from delaying the others by more than a millisecond.
+const READS_PER_TURN: usize = 4;
+/// How long the responses and events may take after the measurement.
+const DRAIN_TIMEOUT: Nanos = 300_000_000_000;
+/// The run is aborted when one apiserver's list has failed this often.
+const LIST_FAILURES_MAX: u64 = 3;
+
+fn nanos(seconds: f64) -> Nanos {
+    (seconds * SECOND) as Nanos
+}
+
+/// The restart of all apiservers.
+struct Relist {
+    /// Open-ended until all watches have caught up.
+    period: Range<Nanos>,
+    listed_at: Option<Nanos>,
+    heartbeats: LatencyStats,
+}
+
+/// Everything that responses update.
+struct ControlPlane<'a> {
+    options: &'a Options,
+    began: Instant,
+    traffic: Traffic<'a>,
+    /// Indexed like the connections.
+    caches: Vec<WatchCache>,
+    compactor: Compactor,
+    audit: WatchAudit,
+    metrics: Metrics,
+    relist: Option<Relist>,
+    aborted: Option<String>,
+}
+
+pub fn run(options: &Options) -> io::Result<Value> {
+    let pods = options.objects(Resource::Pods);
+    let generator = Generator::new(options.seed, pods, POD_BYTES, options.incompressible);
+    let mut store = store::prepare(options, &generator)?;
+    let load = store.report.take();
+    if options.seconds == 0.0 {
+        return Ok(json!({"load": load}));
+    }
+    // The last connection is the compactor's.
+    let mut pool = ConnectionPool::connect(&options.endpoints, options.resources().len() * APISERVERS + 1)?;
+    pool.reads_per_turn = READS_PER_TURN;
+    pool.clients.iter_mut().for_each(|client| client.reports_errors = true);
+    let mut plane = ControlPlane::new(options, &generator, store)?;
+    while plane.now() < plane.metrics.period.start && plane.aborted.is_none() {
+        plane.step(&mut pool)?;
+    }
+    let faulty = options.faulty.then(|| FaultyClients::start(options));
+    if options.relist && plane.aborted.is_none() {
+        plane.restart_apiservers()?;
+    }
+    while plane.now() < plane.metrics.period.end {
+        plane.step(&mut pool)?;
+    }
+    faulty.iter().for_each(FaultyClients::stop);
+    plane.drain(&mut pool)?;
+    drop(pool);
+    let mut report = plane.report()?;
+    report["load"] = load;
+    if let Some(faulty) = faulty {
+        report["faulty"] = faulty.join()?;
+    }
+    Ok(report)
+}
+
+impl<'a> ControlPlane<'a> {
+    fn new(options: &'a Options, generator: &'a Generator, store: PreparedStore) -> io::Result<Self> {
+        let (start, revision) = (nanos(options.warm_up), store.revision);
+        let caches = options.resources().iter().flat_map(|&resource| {
+            (0..APISERVERS).map(move |apiserver| WatchCache::new(resource, apiserver, options.limit, revision))
+        });
+        Ok(ControlPlane {
+            options,
+            traffic: Traffic::new(options, generator, store.objects, revision),
+            caches: caches.collect(),
+            compactor: Compactor::new(start, nanos(options.compact_interval)),
+            audit: WatchAudit::new(revision),
+            metrics: Metrics::new(start..start + nanos(options.seconds))?,
+            relist: None,
+            aborted: None,
+            began: Instant::now(),
+        })
+    }
+
+    fn now(&self) -> Nanos {
+        self.began.elapsed().as_nanos() as Nanos
+    }
+
+    /// Sends the requests that are due, then handles responses until the next tick.
+    fn step(&mut self, pool: &mut ConnectionPool<Call>) -> io::Result<()> {
+        let (now, clients) = (self.now(), &mut pool.clients);
+        self.check_lateness(self.traffic.next_due(), now);
+        self.follow_relist(now);
+        self.metrics.sample(self.options, now)?;
+        let is_running = self.aborted.is_none();
+        self.traffic.send(
+            clients,
+            if is_running {
+                now.min(self.metrics.period.end)
+            } else {
+                0
+            },
+        );
+        self.caches.iter_mut().for_each(|cache| cache.send(clients, now));
+        if self.options.write_rate(Resource::Events) > 0.0 {
+            for (apiserver, lease) in self.traffic.event_leases.iter_mut().enumerate() {
+                lease.send(&mut clients[Resource::Events.connection(apiserver)], apiserver, now);
+            }
+        }
+        if now < self.metrics.period.end {
+            self.compactor.send(&mut clients[self.caches.len()], now);
+            self.audit.compacted = self.compactor.revision;
+        }
+        let is_listing = self.caches.iter().any(WatchCache::is_listing);
+        let wake = self
+            .traffic
+            .next_due()
+            .clamp(now + TICK, now + if is_listing { TICK } else { IDLE_POLL });
+        loop {
+            let timeout = Duration::from_nanos(wake.saturating_sub(self.now()));
+            pool.poll(timeout, &mut |call, response: &mut Response, at| {
+                self.handle(call, response, at)
+            })?;
+            if self.now() >= wake {
+                return Ok(());
+            }
+        }
+    }
+
+    fn handle(&mut self, call: Call, response: &mut Response, at: Instant) -> io::Result<()> {
+        let now = (at - self.began).as_nanos() as Nanos;
+        let error = match call {
+            Call::Write(write) => {
+                if self.traffic.complete_write(write, response)? {
+                    self.audit.acknowledged(response.revision, write.change, write.due)?;
+                    self.metrics.record_write(write.change.resource, write.due, now);
+                    if let (Some(relist), Resource::Leases) = (&mut self.relist, write.change.resource) {
+                        relist.heartbeats.record(&relist.period, write.due, now);
+                    }
+                }
+                self.check_lateness(write.due, now);
+                self.audit.unknown_writes += usize::from(response.error.is_some());
+                response.error.take()
+            }
+            Call::Get(get) => {
+                if self.traffic.complete_get(get, response)? {
+                    self.metrics.record_get(get.due, now);
+                }
+                response.error.take()
+            }
+            Call::WatchCache(index) => {
+                self.caches[index].handle(response, &mut self.audit, now)?;
+                let has_failed = self.caches[index].counters.lists_failed >= LIST_FAILURES_MAX;
+                response.error.take().filter(|_| has_failed)
+            }
+            Call::Grant(apiserver) => {
+                self.traffic.event_leases[apiserver].complete(response, now);
+                response.error.take()
+            }
+            Call::Compactor => self.compactor.complete(response, now),
+        };
+        for delivery in self.audit.deliveries.drain(..) {
+            self.metrics
+                .record_event(delivery.resource, delivery.due, delivery.arrived);
+        }
+        if let Some(error) = error {
+            self.abort(format!("a request failed: {error}"), now);
+        }
+        Ok(())
+    }
+
+    fn check_lateness(&mut self, due: Nanos, now: Nanos) {
+        let limit = self.options.abort_after;
+        if now.saturating_sub(due) > nanos(limit) && self.aborted.is_none() && due < self.metrics.period.end {
+            self.abort(format!("a request was more than {limit} s late"), now);
+        }
+    }
+
+    /// Ends the measurement and sends no new requests.
+    fn abort(&mut self, reason: String, now: Nanos) {
+        self.aborted.get_or_insert(reason);
+        let period = &mut self.metrics.period;
+        *period = period.start.min(now)..period.end.min(now);
+    }
+
+    fn restart_apiservers(&mut self) -> io::Result<()> {
+        self.caches.iter_mut().for_each(WatchCache::restart);
+        self.metrics.period.end = Nanos::MAX;
+        self.relist = Some(Relist {
+            period: self.now()..Nanos::MAX,
+            listed_at: None,
+            heartbeats: LatencyStats::new()?,
+        });
+        Ok(())
+    }
+
+    /// Notes when the lists have ended and the watches have caught up, after which the measurement may end.
+    fn follow_relist(&mut self, now: Nanos) {
+        let is_running = |relist: &&mut Relist| relist.period.end == Nanos::MAX && self.aborted.is_none();
+        let Some(relist) = self.relist.as_mut().filter(is_running) else {
+            return;
+        };
+        if !self.caches.iter().any(WatchCache::is_listing) {
+            relist.listed_at.get_or_insert(now);
+        }
+        if self.caches.iter().all(|cache| cache.has_caught_up(&self.audit)) {
+            relist.period.end = now;
+            self.metrics.period.end = now.max(self.metrics.period.start + nanos(self.options.seconds));
+        }
+    }
+
+    fn drain(&mut self, pool: &mut ConnectionPool<Call>) -> io::Result<()> {
+        loop {
+            self.step(pool)?;
+            let has_backlog = self.aborted.is_none() && self.traffic.next_due() < self.metrics.period.end;
+            if !has_backlog && self.traffic.outstanding == 0 {
+                // An aborted run does not wait for lists, so it verifies only what the watches have delivered.
+                let is_abandoned = self.aborted.is_some() && self.caches.iter().any(WatchCache::is_listing);
+                if self.audit.is_complete()? || is_abandoned {
+                    return Ok(());
+                }
+            }
+            if self.now() > self.metrics.period.end + DRAIN_TIMEOUT {
+                let message = format!(
+                    "responses or events are still missing after {} s",
+                    DRAIN_TIMEOUT as f64 / SECOND
+                );
+                return Err(io::Error::new(io::ErrorKind::TimedOut, message));
+            }
+        }
+    }
+
+    fn report(&self) -> io::Result<Value> {
+        let total =
+            |field: fn(&CacheCounters) -> u64| self.caches.iter().map(|cache| field(&cache.counters)).sum::<u64>();
+        let mut report = self.metrics.report(self.options)?;
+        report["node_count"] = json!(self.options.nodes);
+        report["pod_count"] = json!(self.options.objects(Resource::Pods));
+        report["aborted"] = json!(self.aborted);
+        report["refused"] = json!(self.traffic.refused);
+        report["conflicts"] = json!(self.traffic.conflicts);
+        report["compactions"] = json!(self.compactor.compactions);
+        report["watches_cancelled"] = json!(total(|counters| counters.watches_cancelled));
+        report["expired_events"] = json!(total(|counters| counters.expired_events) / APISERVERS as u64);
+        if let Some(Relist {
+            period,
+            listed_at,
+            heartbeats,
+        }) = &self.relist
+        {
+            let since_start = |at: Nanos| at.saturating_sub(period.start).max(1) as f64 / SECOND;
+            report["relist"] = json!({
+                "seconds": (period.end != Nanos::MAX).then(|| since_start(period.end)),
+                "list_seconds": listed_at.map(since_start),
+                "keys": total(|counters| counters.listed_keys),
+                "bytes": total(|counters| counters.listed_bytes),
+                "lists_failed": total(|counters| counters.lists_failed),
+                "heartbeats": heartbeats.report(since_start(period.end.min(self.metrics.period.end))),
+            });
+        }
+        Ok(report)
+    }
+}

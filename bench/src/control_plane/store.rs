@@ -1,0 +1,138 @@
+//! Prepares the store: adopts the objects of earlier runs from a list of their keys, and creates the missing ones.
+
+use super::APISERVERS;
+use super::options::Options;
+use super::resource::{ObjectBuffer, Resource};
+use crate::objects::client::ConnectionPool;
+use crate::objects::generator::Generator;
+use crate::objects::requests;
+use crate::objects::scan::{Response, RpcMethod, key_hash};
+use serde_json::{Value, json};
+use std::io;
+use std::time::{Duration, Instant};
+
+const POLL: Duration = Duration::from_millis(20);
+const KEYS_PER_PAGE: u64 = 50_000;
+/// Creations in flight per connection.
+const SMALL_STREAMS: usize = 512;
+const LARGE_STREAMS: usize = 64;
+
+#[derive(Clone, Copy, Default)]
+pub struct ObjectState {
+    /// 0 while the object does not exist.
+    pub mod_revision: i64,
+    /// The version of the next value.
+    pub version: u32,
+    /// Whether a write is in flight, or the object is a deleted pod that awaits its replacement.
+    pub busy: bool,
+}
+
+pub struct PreparedStore {
+    /// Indexed by [`Resource`], then by the object's number.
+    pub objects: [Vec<ObjectState>; 4],
+    /// A revision at which the objects are as recorded.
+    pub revision: i64,
+    pub report: Value,
+}
+
+struct StoreLoader<'a> {
+    generator: &'a Generator,
+    /// A call's tag is the number of its object.
+    pool: ConnectionPool<usize>,
+    buffer: ObjectBuffer,
+    revision: i64,
+}
+
+pub fn prepare(options: &Options, generator: &Generator) -> io::Result<PreparedStore> {
+    let began = Instant::now();
+    let mut loader = StoreLoader {
+        generator,
+        pool: ConnectionPool::connect(&options.endpoints, APISERVERS)?,
+        buffer: ObjectBuffer::default(),
+        revision: 0,
+    };
+    let mut objects = Resource::ALL.map(|resource| vec![ObjectState::default(); options.objects(resource) as usize]);
+    let (mut adopted, mut created) = (0, 0);
+    for (resource, states) in Resource::ALL.into_iter().zip(&mut objects) {
+        if !states.is_empty() {
+            loader.adopt(resource, states)?;
+            let missing = states.iter().filter(|state| state.mod_revision == 0).count();
+            (adopted, created) = (adopted + states.len() - missing, created + missing);
+            loader.create(resource, states)?;
+        }
+    }
+    Ok(PreparedStore {
+        objects,
+        revision: loader.revision,
+        report: json!({"adopted": adopted, "created": created, "seconds": began.elapsed().as_secs_f64()}),
+    })
+}
+
+impl StoreLoader<'_> {
+    /// Records the objects that exist. Other keys, such as those of a larger cluster, are ignored.
+    fn adopt(&mut self, resource: Resource, states: &mut [ObjectState]) -> io::Result<()> {
+        let mut next_key = Some(resource.prefix().to_vec());
+        while let Some(key) = next_key.clone() {
+            let request = |out: &mut Vec<u8>| requests::key_page(out, resource.prefix(), &key, KEYS_PER_PAGE);
+            self.pool.clients[0].call(RpcMethod::ListKeys, 0, request);
+            while self.pool.clients[0].in_flight() > 0 {
+                self.pool.poll(POLL, &mut |_, page: &mut Response, _| {
+                    for listed in page.listed.drain(..) {
+                        if let Some(object) = resource.object_number(&listed.suffix)
+                            && let Some(state) = states.get_mut(object as usize)
+                        {
+                            self.buffer.set_key(self.generator, resource, object, 0);
+                            if key_hash(&self.buffer.key) == listed.key_hash {
+                                state.mod_revision = listed.row.mod_revision;
+                                state.version = listed.row.version as u32;
+                            }
+                        }
+                    }
+                    if !page.refused {
+                        next_key = page.more.then(|| [&page.key[..], b"\0"].concat());
+                        self.revision = self.revision.max(page.revision);
+                    }
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn create(&mut self, resource: Resource, states: &mut [ObjectState]) -> io::Result<()> {
+        let streams = if resource == Resource::Leases {
+            SMALL_STREAMS
+        } else {
+            LARGE_STREAMS
+        };
+        let (mut unsent, mut refused) = (0..states.len(), Vec::new());
+        loop {
+            for client in &mut self.pool.clients {
+                while client.in_flight() < streams
+                    && let Some(object) = refused
+                        .pop()
+                        .or_else(|| unsent.find(|next| states[*next].mod_revision == 0))
+                {
+                    self.buffer.set(self.generator, resource, object as u64, 0);
+                    let ObjectBuffer { key, value } = &self.buffer;
+                    client.call(RpcMethod::Txn, object, |out| requests::create(out, key, value, 0));
+                }
+            }
+            if self.pool.clients.iter().all(|client| client.in_flight() == 0) {
+                return Ok(());
+            }
+            self.pool.poll(POLL, &mut |object: usize, response: &mut Response, _| {
+                if response.refused {
+                    refused.push(object);
+                } else if response.succeeded {
+                    (states[object].mod_revision, states[object].version) = (response.revision, 1);
+                    self.revision = self.revision.max(response.revision);
+                } else {
+                    let message = format!("object {object} of {resource:?} exists: is another client creating them?");
+                    return Err(io::Error::other(message));
+                }
+                Ok(())
+            })?;
+        }
+    }
+}

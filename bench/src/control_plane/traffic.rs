@@ -1,0 +1,313 @@
+//! The writes and gets of the apiservers, in an open loop: each request has a time at which it is due, and its latency
+//! counts from then, however long it had to wait for a stream or for the object's previous write.
+
+use super::audit::Change;
+use super::event_leases::EventLease;
+use super::options::Options;
+use super::resource::{ObjectBuffer, Resource};
+use super::store::ObjectState;
+use super::{APISERVERS, Call, Nanos, SECOND};
+use crate::noise::SeededRng;
+use crate::objects::client::Client;
+use crate::objects::generator::Generator;
+use crate::objects::requests;
+use crate::objects::scan::{Response, RpcMethod, key_hash};
+use std::collections::VecDeque;
+use std::io;
+
+/// Calls in flight on one connection: 60 ms of a million nodes' heartbeats. Further requests wait in the generator.
+const STREAMS_MAX: usize = 2048;
+/// A prime above any number of nodes. Stepping by it visits every node once per period, in an order unlike the keys'.
+const NODE_STRIDE: u64 = 2_654_435_761;
+/// A recorded pod is written ten times in its life, and 1.4 % of the recorded compares failed.
+const WRITES_PER_DELETION: u64 = 10;
+const WRITES_PER_CONFLICT: u64 = 70;
+const LEASE_NOT_FOUND: &str = "requested lease not found";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WriteKind {
+    /// An update, or a creation if the object does not exist.
+    Put,
+    /// An update from a stale cache: the compare fails, and the write is repeated with the revision it returns.
+    Conflict,
+    Delete,
+}
+
+#[derive(Clone, Copy)]
+pub struct Write {
+    pub change: Change,
+    pub due: Nanos,
+    kind: WriteKind,
+    object: u32,
+    /// The write's position in its resource's schedule.
+    sequence: u64,
+}
+
+#[derive(Clone, Copy)]
+pub struct Get {
+    pub due: Nanos,
+    resource: Resource,
+    object: u32,
+    /// The object's last acknowledged revision when the get was sent.
+    known_revision: i64,
+}
+
+/// Evenly spaced due times.
+struct Schedule {
+    /// Infinite if nothing is ever due.
+    period: f64,
+    sent: u64,
+}
+
+impl Schedule {
+    fn new(rate: f64) -> Schedule {
+        Schedule {
+            period: SECOND / rate,
+            sent: 0,
+        }
+    }
+
+    fn due(&self) -> Nanos {
+        ((self.sent as f64 + 0.5) * self.period) as Nanos
+    }
+
+    fn apiserver(&self) -> usize {
+        self.sent as usize % APISERVERS
+    }
+}
+
+pub struct Traffic<'a> {
+    generator: &'a Generator,
+    /// The objects and the schedules are indexed by [`Resource`].
+    objects: [Vec<ObjectState>; 4],
+    writes: [Schedule; 4],
+    gets: [Schedule; 4],
+    pub event_leases: [EventLease; APISERVERS],
+    /// Makes the IDs of Events distinct from those of earlier runs.
+    first_event_id: u64,
+    /// Deleted pods, which the next pod writes create again.
+    deleted_pods: VecDeque<u32>,
+    /// Requests to send again, whose latency keeps counting.
+    retries: Vec<Call>,
+    /// Requests that were started and have not completed.
+    pub outstanding: usize,
+    pub refused: u64,
+    pub conflicts: u64,
+    noise: SeededRng,
+    buffer: ObjectBuffer,
+}
+
+impl<'a> Traffic<'a> {
+    pub fn new(options: &Options, generator: &'a Generator, objects: [Vec<ObjectState>; 4], revision: i64) -> Self {
+        Traffic {
+            generator,
+            objects,
+            writes: Resource::ALL.map(|resource| Schedule::new(options.write_rate(resource))),
+            gets: Resource::ALL.map(|resource| Schedule::new(options.get_rate(resource))),
+            event_leases: std::array::from_fn(|_| EventLease::new(options.event_ttl)),
+            first_event_id: (revision as u64) << 24,
+            deleted_pods: VecDeque::new(),
+            retries: Vec::new(),
+            outstanding: 0,
+            refused: 0,
+            conflicts: 0,
+            noise: SeededRng::of(&[options.seed, revision as u64]),
+            buffer: ObjectBuffer::default(),
+        }
+    }
+
+    /// When the oldest request that has not been started is due.
+    pub fn next_due(&self) -> Nanos {
+        self.writes
+            .iter()
+            .chain(&self.gets)
+            .map(Schedule::due)
+            .min()
+            .unwrap_or(Nanos::MAX)
+    }
+
+    /// Sends the retries, and the requests that were due before `until`.
+    pub fn send(&mut self, clients: &mut [Client<Call>], until: Nanos) {
+        while let Some(call) = self.retries.pop() {
+            match call {
+                Call::Write(write) => self.send_write(clients, write),
+                Call::Get(get) => self.send_get(clients, get),
+                _ => {}
+            }
+        }
+        for resource in Resource::ALL {
+            let is_ready = |schedule: &Schedule, clients: &[Client<Call>]| {
+                schedule.due() < until && clients[resource.connection(schedule.apiserver())].in_flight() < STREAMS_MAX
+            };
+            while is_ready(&self.writes[resource as usize], clients)
+                && let Some(write) = self.next_write(resource)
+            {
+                self.send_write(clients, write);
+                self.writes[resource as usize].sent += 1;
+                self.outstanding += 1;
+            }
+            while is_ready(&self.gets[resource as usize], clients) {
+                let states = &self.objects[resource as usize];
+                let object = self.noise.below(states.len() as u64) as usize;
+                let get = Get {
+                    due: self.gets[resource as usize].due(),
+                    resource,
+                    object: object as u32,
+                    known_revision: states[object].mod_revision,
+                };
+                self.send_get(clients, get);
+                self.gets[resource as usize].sent += 1;
+                self.outstanding += 1;
+            }
+        }
+    }
+
+    /// Chooses the object of a resource's next write; `None` if the write has to wait.
+    fn next_write(&mut self, resource: Resource) -> Option<Write> {
+        let (schedule, pods) = (
+            &self.writes[resource as usize],
+            self.objects[Resource::Pods as usize].len() as u64,
+        );
+        let (sequence, states) = (schedule.sent, &mut self.objects[resource as usize]);
+        let mut kind = WriteKind::Put;
+        let object = match resource {
+            Resource::Events if !self.event_leases[schedule.apiserver()].is_granted() => return None,
+            Resource::Events => self.noise.below(pods),
+            Resource::Pods if let Some(pod) = self.deleted_pods.pop_front() => pod.into(),
+            Resource::Pods => {
+                if sequence % WRITES_PER_DELETION == WRITES_PER_DELETION - 1 {
+                    kind = WriteKind::Delete;
+                } else if sequence % WRITES_PER_CONFLICT == WRITES_PER_DELETION / 2 {
+                    kind = WriteKind::Conflict;
+                }
+                Some(self.noise.below(pods)).filter(|pod| !states[*pod as usize].busy)?
+            }
+            Resource::Leases | Resource::Nodes => {
+                let nodes = states.len() as u64;
+                Some(sequence % nodes * NODE_STRIDE % nodes).filter(|node| !states[*node as usize].busy)?
+            }
+        };
+        let mut previous_revision = 0;
+        if let Some(state) = states.get_mut(object as usize) {
+            (state.busy, previous_revision) = (true, state.mod_revision);
+        }
+        Some(Write {
+            change: Change {
+                resource,
+                key_hash: 0,
+                value_bytes: 0,
+                previous_revision,
+            },
+            due: schedule.due(),
+            kind,
+            object: object as u32,
+            sequence,
+        })
+    }
+
+    fn send_write(&mut self, clients: &mut [Client<Call>], mut write: Write) {
+        let (resource, apiserver) = (write.change.resource, write.sequence as usize % APISERVERS);
+        let (version, lease) = match resource {
+            Resource::Events => (
+                self.first_event_id + write.sequence,
+                self.event_leases[apiserver].attach(),
+            ),
+            _ => (self.objects[resource as usize][write.object as usize].version.into(), 0),
+        };
+        self.buffer.set(self.generator, resource, write.object.into(), version);
+        let (ObjectBuffer { key, value }, revision) = (&self.buffer, write.change.previous_revision);
+        write.change.key_hash = key_hash(key);
+        write.change.value_bytes = if write.kind == WriteKind::Delete {
+            0
+        } else {
+            value.len() as u32
+        };
+        clients[resource.connection(apiserver)].call(RpcMethod::Txn, Call::Write(write), |out| match write.kind {
+            WriteKind::Put if revision == 0 => requests::create(out, key, value, lease),
+            WriteKind::Put => requests::update(out, key, revision, value),
+            WriteKind::Conflict => requests::update(out, key, revision - 1, value),
+            WriteKind::Delete => requests::delete(out, key, revision),
+        });
+    }
+
+    fn send_get(&mut self, clients: &mut [Client<Call>], get: Get) {
+        self.buffer.set_key(self.generator, get.resource, get.object.into(), 0);
+        let client = &mut clients[get.resource.connection(self.gets[get.resource as usize].apiserver())];
+        client.call(RpcMethod::Range, Call::Get(get), |out| {
+            requests::get(out, &self.buffer.key)
+        });
+    }
+
+    /// Handles the response to a write, and returns whether the write took effect. It leaves an error in the response.
+    pub fn complete_write(&mut self, mut write: Write, response: &mut Response) -> io::Result<bool> {
+        let Change {
+            resource,
+            previous_revision,
+            ..
+        } = write.change;
+        // An Event's lease can expire while a stalled server holds the write.
+        if response.refused
+            || response
+                .error
+                .take_if(|error| error.contains(LEASE_NOT_FOUND))
+                .is_some()
+        {
+            self.refused += 1;
+            self.retries.push(Call::Write(write));
+            return Ok(false);
+        }
+        if write.kind == WriteKind::Conflict && !response.succeeded && response.row.mod_revision == previous_revision {
+            self.conflicts += 1;
+            write.kind = WriteKind::Put;
+            self.retries.push(Call::Write(write));
+            return Ok(false);
+        }
+        self.outstanding -= 1;
+        if response.error.is_some() {
+            return Ok(false);
+        }
+        if !response.succeeded || write.kind == WriteKind::Conflict {
+            let (object, found) = (write.object, response.row.mod_revision);
+            return Err(io::Error::other(format!(
+                "object {object} of {resource:?} has revision {found} instead of {previous_revision}: is another \
+                 client writing these keys?"
+            )));
+        }
+        if let Some(state) = self.objects[resource as usize].get_mut(write.object as usize) {
+            if write.kind == WriteKind::Delete {
+                state.mod_revision = 0;
+                self.deleted_pods.push_back(write.object);
+            } else {
+                (state.mod_revision, state.version, state.busy) = (response.revision, state.version + 1, false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Handles the response to a get, and returns whether it has a result. Fails if the result is stale.
+    pub fn complete_get(&mut self, get: Get, response: &Response) -> io::Result<bool> {
+        if response.refused {
+            self.refused += 1;
+            self.retries.push(Call::Get(get));
+            return Ok(false);
+        }
+        self.outstanding -= 1;
+        let Get {
+            resource,
+            object,
+            known_revision,
+            ..
+        } = get;
+        let (state, found) = (
+            self.objects[resource as usize][object as usize],
+            response.row.mod_revision,
+        );
+        let may_be_deleted = resource == Resource::Pods && (state.busy || state.mod_revision != known_revision);
+        if response.error.is_none() && found < known_revision && !(found == 0 && may_be_deleted) {
+            return Err(io::Error::other(format!(
+                "stale read: object {object} of {resource:?} has revision {found} after {known_revision}"
+            )));
+        }
+        Ok(response.error.is_none())
+    }
+}

@@ -1,0 +1,174 @@
+//! One apiserver's watch cache of one resource: it watches, and after a restart or a cancellation lists by pages first.
+
+use super::audit::WatchAudit;
+use super::resource::Resource;
+use super::{Call, Nanos};
+use crate::objects::client::Client;
+use crate::objects::requests;
+use crate::objects::scan::{Response, RpcMethod};
+use std::io;
+
+const PROGRESS_INTERVAL: Nanos = 100_000_000;
+
+/// A list's position. Revision 0 means that no page has arrived.
+#[derive(Default)]
+struct ListCursor {
+    last_key: Vec<u8>,
+    revision: i64,
+    /// The keys that the following pages must have.
+    remaining: u64,
+}
+
+enum CacheState {
+    Listing(ListCursor),
+    /// Watches from the revision after `listed`. It has caught up once it has delivered `newest`.
+    Watching {
+        listed: i64,
+        newest: i64,
+    },
+}
+
+#[derive(Clone, Copy, Default)]
+pub struct CacheCounters {
+    pub listed_keys: u64,
+    pub listed_bytes: u64,
+    /// Lists that started over because a page failed, for example after a compaction of their revision.
+    pub lists_failed: u64,
+    pub watches_cancelled: u64,
+    pub expired_events: u64,
+}
+
+pub struct WatchCache {
+    resource: Resource,
+    apiserver: usize,
+    page_keys: u64,
+    state: CacheState,
+    /// The stream of the watch, or of the page in flight.
+    stream: Option<u32>,
+    /// A watch's stream that is still to be reset.
+    stale_stream: Option<u32>,
+    progress_due: Nanos,
+    pub counters: CacheCounters,
+}
+
+impl WatchCache {
+    /// Creates a cache that is current at `revision`.
+    pub fn new(resource: Resource, apiserver: usize, page_keys: u64, revision: i64) -> WatchCache {
+        WatchCache {
+            resource,
+            apiserver,
+            page_keys,
+            state: CacheState::Watching {
+                listed: revision,
+                newest: revision,
+            },
+            stream: None,
+            stale_stream: None,
+            progress_due: 0,
+            counters: CacheCounters::default(),
+        }
+    }
+
+    /// Drops the watch and starts a list.
+    pub fn restart(&mut self) {
+        if !self.is_listing() {
+            self.stale_stream = self.stream.take();
+            self.state = CacheState::Listing(ListCursor::default());
+        }
+    }
+
+    pub fn is_listing(&self) -> bool {
+        matches!(self.state, CacheState::Listing(_))
+    }
+
+    pub fn has_caught_up(&self, audit: &WatchAudit) -> bool {
+        let delivered = audit.delivered(self.resource, self.apiserver);
+        matches!(self.state, CacheState::Watching { newest, .. } if delivered >= newest)
+    }
+
+    /// Sends the request that is due: for a page, a watch, or a progress notification.
+    pub fn send(&mut self, clients: &mut [Client<Call>], now: Nanos) {
+        let (index, prefix) = (self.resource.connection(self.apiserver), self.resource.prefix());
+        let (client, tag) = (&mut clients[index], Call::WatchCache(index));
+        if let Some(stream) = self.stale_stream.take() {
+            client.cancel(stream);
+        }
+        match (&self.state, self.stream) {
+            (CacheState::Listing(cursor), None) => {
+                let key = if cursor.revision == 0 {
+                    prefix
+                } else {
+                    &[&cursor.last_key[..], b"\0"].concat()
+                };
+                let request = |out: &mut Vec<u8>| requests::page(out, prefix, key, self.page_keys, cursor.revision);
+                self.stream = Some(client.call(RpcMethod::Range, tag, request));
+            }
+            (CacheState::Watching { listed, .. }, None) => {
+                self.stream = Some(client.call(RpcMethod::Watch, tag, |out| requests::watch(out, prefix, listed + 1)));
+                self.progress_due = now + PROGRESS_INTERVAL;
+            }
+            (CacheState::Watching { .. }, Some(stream)) if now >= self.progress_due => {
+                client.send(stream, requests::progress);
+                self.progress_due = now + PROGRESS_INTERVAL;
+            }
+            _ => {}
+        }
+    }
+
+    pub fn handle(&mut self, response: &mut Response, audit: &mut WatchAudit, now: Nanos) -> io::Result<()> {
+        if self.stale_stream.is_some() {
+            return Ok(());
+        }
+        if self.is_listing() {
+            return self.handle_page(response, audit, now);
+        }
+        for event in response.events.drain(..) {
+            self.counters.expired_events += u64::from(event.deleted && self.resource == Resource::Events);
+            audit.received(self.resource, self.apiserver, &event, now)?;
+        }
+        audit.progressed(self.resource, self.apiserver, response.progress);
+        if response.cancelled || response.error.is_some() {
+            self.counters.watches_cancelled += 1;
+            self.restart();
+        }
+        Ok(())
+    }
+
+    fn handle_page(&mut self, page: &mut Response, audit: &mut WatchAudit, now: Nanos) -> io::Result<()> {
+        self.stream = None;
+        let CacheState::Listing(cursor) = &mut self.state else {
+            return Ok(());
+        };
+        if page.error.is_some() {
+            self.counters.lists_failed += 1;
+            *cursor = ListCursor::default();
+        }
+        if page.refused || page.error.is_some() {
+            return Ok(());
+        }
+        if cursor.revision == 0 {
+            (cursor.revision, cursor.remaining) = (page.revision, page.count);
+        }
+        let expected = (cursor.remaining.min(self.page_keys), cursor.remaining > self.page_keys);
+        if (page.rows, page.more) != expected || (page.rows > 0 && page.key <= cursor.last_key) {
+            let (resource, remaining, rows) = (self.resource, cursor.remaining, page.rows);
+            return Err(io::Error::other(format!(
+                "list verification failed: a page of {resource:?} has {rows} of the remaining {remaining} keys, and \
+                 ends with {}",
+                page.key.escape_ascii()
+            )));
+        }
+        cursor.remaining -= page.rows;
+        cursor.last_key.clone_from(&page.key);
+        self.counters.listed_keys += page.rows;
+        self.counters.listed_bytes += page.value_bytes;
+        if !page.more {
+            audit.relisted(self.resource, self.apiserver, cursor.revision, now);
+            self.state = CacheState::Watching {
+                listed: cursor.revision,
+                newest: page.revision,
+            };
+        }
+        Ok(())
+    }
+}
