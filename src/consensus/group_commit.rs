@@ -23,7 +23,7 @@ pub fn disk_times() -> Histogram {
 pub struct GroupCommits {
     /// The time from submitting a WAL batch to seeing it durable, in etcd's histogram buckets.
     pub syncs: Histogram,
-    /// The same latency as `syncs` in finer buckets, from 16 µs.
+    /// The time from submitting a WAL batch to seeing it durable, in finer buckets than `syncs`, from 16 µs.
     pub times: Histogram,
     /// Entries per WAL batch.
     pub entries: Histogram,

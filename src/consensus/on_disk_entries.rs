@@ -14,13 +14,13 @@ use std::collections::{BTreeSet, VecDeque};
 pub(super) struct OnDiskEntries {
     /// The position of the entry just before the range of WAL-only entries.
     after: Position,
-    /// The index of the last WAL-only entry; that of `after` if there is none.
+    /// The index of the last WAL-only entry; that of the preceding entry (`after`) if there is none.
     last: u64,
     /// The first entry of each term after `after`.
     terms: VecDeque<Position>,
     /// The first index of each pending request to read entries from the WAL.
     requested: RefCell<BTreeSet<u64>>,
-    /// The entries that were read from the WAL last.
+    /// The entries that the latest WAL read returned.
     read: Vec<Entry>,
 }
 
@@ -46,7 +46,7 @@ impl OnDiskEntries {
         self.last
     }
 
-    /// Adds the next entry, which has just left memory.
+    /// Extends the range of WAL-only entries by the next entry, which has just left memory.
     pub fn push(&mut self, position: Position) {
         assert_eq!(position.index, self.last + 1, "on-disk entries must be consecutive");
         self.last = position.index;
@@ -55,7 +55,7 @@ impl OnDiskEntries {
         }
     }
 
-    /// Drops the entries up to and including `index`.
+    /// Forgets the WAL-only entries up to and including `index`.
     pub fn release_to(&mut self, index: u64) {
         let index = index.min(self.last);
         let Some(term) = self.term(index).filter(|_| index > self.after.index) else {
@@ -84,7 +84,7 @@ impl OnDiskEntries {
         )
     }
 
-    /// The loaded entries from `low` on. If there are none, records a request for them.
+    /// The entries read back from the WAL, from index `low` on. If there are none, requests a WAL read for them.
     pub fn from(&self, low: u64) -> &[Entry] {
         let start = self.read.partition_point(|entry| entry.index < low);
         match self.read.get(start) {

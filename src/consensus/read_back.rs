@@ -9,11 +9,11 @@ use raft::eraftpb::Entry;
 /// Reads entries from the WAL for lagging followers, one index range at a time.
 pub(super) struct WalReader {
     token: u64,
-    reading: Option<PendingRead>,
+    reading: Option<PendingWalRead>,
     entries: u64,
 }
 
-struct PendingRead {
+struct PendingWalRead {
     /// The index of the first entry to read.
     low: u64,
     read_back: wal::ReadBack,
@@ -36,7 +36,7 @@ impl WalReader {
         token == self.token
     }
 
-    /// The total number of entries read.
+    /// The total number of entries read back from the WAL.
     pub fn entries(&self) -> u64 {
         self.entries
     }
@@ -48,7 +48,7 @@ impl WalReader {
         {
             match wal.read_back(low, high) {
                 Some(read_back) => {
-                    self.reading = Some(PendingRead {
+                    self.reading = Some(PendingWalRead {
                         low,
                         read_back,
                         is_submitted: false,

@@ -61,7 +61,7 @@ impl Replica {
         let recovery_bytes = recovered.as_ref().map_or(0, |recovered| recovered.peak_bytes);
         let (identity, wal, storage, repair) = match recovered {
             Some(mut recovered) => {
-                // As in etcd, the cluster flags apply only at bootstrap; afterwards the WAL's metadata counts.
+                // As in etcd, the `--initial-cluster*` flags apply only at bootstrap; later the IDs come from the WAL.
                 let wal::Metadata { node_id, cluster_id } = recovered.metadata;
                 let identity = Identity {
                     cluster_id,
@@ -405,7 +405,7 @@ mod tests {
         let capacity = disk.volume().allocated();
         disk.set_capacity(Some(capacity));
         let mut now = 2 * SECOND;
-        // Three times the capacity of the existing segments.
+        // Write three times as much as the existing WAL segments hold.
         for _ in 0..60 {
             replica.node().propose(vec![vec![b'v'; 100_000].into()]);
             settle_at(&mut replica, &mut disk, now);

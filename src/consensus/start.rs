@@ -92,7 +92,7 @@ pub enum ReplicaError {
         found.member_id, found.cluster_id, owner.member_id, owner.cluster_id
     )]
     MemberMismatch {
-        /// The WAL's owner.
+        /// The member and cluster that the WAL belongs to.
         found: Identity,
         /// The member and cluster that the page file belongs to.
         owner: Identity,

@@ -34,7 +34,7 @@ pub struct LogStorage {
 #[derive(Debug)]
 struct StoredEntry {
     entry: Entry,
-    /// The running total of payload bytes, including this entry.
+    /// The running total of the raft log's payload bytes, up to and including this entry.
     bytes: u64,
 }
 
@@ -185,7 +185,7 @@ impl LogStorage {
         self.stored(index).map_or(self.released_bytes, |stored| stored.bytes)
     }
 
-    /// Whether the entry has left memory.
+    /// Whether the raft entry at `index` is no longer held in memory.
     pub fn is_on_disk_only(&self, index: u64) -> bool {
         index <= self.on_disk.last()
     }

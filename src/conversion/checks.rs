@@ -120,7 +120,7 @@ pub fn check_stray_database(directories: &Directories) -> Result<(), ConversionE
     Err(invalid(&path, problem))
 }
 
-/// Refuses a symbolic link: a conversion would replace and save the link, not the file that it points to.
+/// Refuses a database that is a symbolic link: a conversion would replace and save the link, not its target.
 pub(super) fn check_not_linked(directories: &Directories) -> Result<(), ConversionError> {
     let path = directories.database();
     let problem = "it is a symbolic link, which cannot be converted; move the file here, or link member/snap instead";

@@ -20,13 +20,14 @@ pub(super) struct EtcdWal {
     applied: u64,
     identity: Option<Metadata>,
     pub hard_state: HardState,
-    /// The newest committed snapshot record at or below `applied`.
+    /// The newest committed snapshot record at or below the database's applied index.
     base: Option<Snapshot>,
-    /// The newest committed snapshot record above `applied`.
+    /// The newest committed snapshot record above the database's applied index.
     pub ahead: Option<Snapshot>,
-    /// Snapshot records above the commit index, each with whether the entry after it was written since.
+    /// Snapshot records above the commit index, each with whether the WAL has the entry at the next index after it.
     uncommitted: Vec<(Snapshot, bool)>,
-    /// Consecutive entries after `base`. Up to `applied`, only membership changes and v2 writes keep their data.
+    /// Consecutive entries after the snapshot record `base`. Up to the database's applied index, only membership
+    /// changes and v2 writes keep their data.
     pub entries: Vec<Entry>,
     pub segments: Vec<SegmentName>,
     pub end: SegmentEnd,

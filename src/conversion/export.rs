@@ -6,7 +6,7 @@ use super::error::{ConversionError, failed, invalid};
 use super::etcd_database::EtcdDatabase;
 use super::raft_log::RaftLog;
 use super::snapshot_file;
-use super::switch::{ConversionSummary, Direction, convert};
+use super::switch::{ConversionSummary, ConversionDirection, convert};
 use crate::consensus::replica::ReplicaError;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, Operation, Outcome};
@@ -65,7 +65,7 @@ pub fn export<D: Disk>(
         }
         log.write(&staging.wal, &segments, 0)
     };
-    let ((), saved) = convert(directories, Direction::Export, build, || Ok(()))?;
+    let ((), saved) = convert(directories, ConversionDirection::Export, build, || Ok(()))?;
     Ok(ConversionSummary {
         identity: log.identity,
         revision: store.root().fields().revision,
@@ -206,7 +206,7 @@ impl<D: Disk> Exporter<'_, D> {
             match self.export.step(&mut self.cache, EXPORT_STEP_RECORDS) {
                 Err(ExportError::Page(ReadFailure::Missing(needed))) => {
                     let mut addresses = self.export.read_ahead_pages(&mut self.cache, READ_AHEAD);
-                    // The needed page enters the cache last, so that the others cannot evict it.
+                    // The page that the export waits for is cached last, so that read-ahead pages cannot evict it.
                     addresses.retain(|address| *address != needed);
                     addresses.push(needed);
                     self.load(&addresses)?;

@@ -12,7 +12,7 @@ use super::etcd_wal::{EtcdWal, WalContinuation};
 use super::membership::Membership;
 use super::page_file::{self, PageFileSource};
 use super::raft_log::RaftLog;
-use super::switch::{ConversionSummary, Direction, convert};
+use super::switch::{ConversionSummary, ConversionDirection, convert};
 use super::{origin, snapshot_file};
 use crate::limits::conversion::LOCK_RETRY_INTERVAL;
 use crate::log_core::boot::directory::PAGE_FILE;
@@ -76,7 +76,7 @@ pub fn import(
         }
         member.convert(directories, options.compression, progress, verify)
     });
-    // Files that etcd changed while they were read look corrupt.
+    // Files that etcd changed during the import look corrupt, so report such a change instead of the read error.
     imported.map(ImportOutcome::Imported).map_err(|error| {
         let is_uncommitted = directories.belongs_to_etcd().unwrap_or(false);
         is_uncommitted.then(verify).and_then(Result::err).unwrap_or(error)
@@ -205,7 +205,7 @@ impl EtcdMember {
         progress: Progress<'_>,
         verify: impl FnOnce() -> Result<File, ConversionError>,
     ) -> Result<ConversionSummary, ConversionError> {
-        // Most of a database can be free pages, but measuring its contents takes time.
+        // Measuring the database's contents takes time, so do it only if an estimate from its length does not fit.
         let entry_bytes = self.log.entry_bytes();
         if directories
             .check_space(2 * self.database.length(), entry_bytes)
@@ -227,7 +227,7 @@ impl EtcdMember {
             let length = fs::metadata(&path).map_err(failed("stat", &path))?.len();
             Ok((imported, length))
         };
-        let ((imported, database_bytes), saved) = convert(directories, Direction::Import, build, verify)?;
+        let ((imported, database_bytes), saved) = convert(directories, ConversionDirection::Import, build, verify)?;
         if !imported.skipped.is_empty() {
             let skipped = imported.skipped.join(", ");
             self.warnings.push(format!("skipped unknown database rows: {skipped}"));

@@ -82,7 +82,7 @@ impl Membership {
             (kind::UPDATE, Some(member)) if !is_url_taken => member.peer_urls = context.member.peer_urls,
             (kind::ADD | kind::ADD_LEARNER, None) if !context.is_promote => {
                 let is_stored = database.members.contains_key(&id) || database.removed.contains(&id);
-                // etcd 3.5 can omit an accepted member from the database, so its validation is repeated.
+                // etcd 3.5 can omit an accepted member from the database, so repeat its checks for adding a member.
                 let is_valid_for_3_5 = !(is_url_taken || is_learner && has_learner);
                 if is_stored || database.storage_version.is_none() && is_valid_for_3_5 {
                     let member = Member {

@@ -11,7 +11,7 @@ pub const IMPORTED_FILE: &str = "imported.json";
 const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
-struct ImportRecord {
+struct EtcdImportMarker {
     format: u32,
     /// The cluster version at the import, as `major.minor`.
     etcd_version: String,
@@ -24,7 +24,7 @@ pub fn imported_from(data_directory: &Path) -> Result<Option<MinorVersion>, Conv
         Err(error) if is_absent(&error) => return Ok(None),
         read => read.map_err(failed("read", &path))?,
     };
-    let origin: ImportRecord = serde_json::from_slice(&text).map_err(|error| invalid(&path, error))?;
+    let origin: EtcdImportMarker = serde_json::from_slice(&text).map_err(|error| invalid(&path, error))?;
     if origin.format != FORMAT {
         let problem = format!("it has format {}, this program reads format {FORMAT}", origin.format);
         return Err(invalid(&path, problem));
@@ -36,7 +36,7 @@ pub fn imported_from(data_directory: &Path) -> Result<Option<MinorVersion>, Conv
 }
 
 pub(super) fn write(directory: &Path, version: MinorVersion) -> Result<(), ConversionError> {
-    let origin = ImportRecord {
+    let origin = EtcdImportMarker {
         format: FORMAT,
         etcd_version: version.short(),
     };

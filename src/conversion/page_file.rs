@@ -66,7 +66,7 @@ impl PageFileSource<'_> {
             let read = read.map(|decoder| drop(decoder_sender.send(decoder)));
             drop(decoder_sender);
             let written = writer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            // The reader and the writer each report `Interrupted` when the other has failed.
+            // The reading and the writing thread each report `Interrupted` when the other has failed.
             match read {
                 Ok(()) | Err(ConversionError::Interrupted) => written,
                 Err(error) => Err(error),
@@ -106,7 +106,8 @@ impl PageFileSource<'_> {
         Ok(decoder)
     }
 
-    /// `decoder` provides the reader's final state if it has read all records.
+    /// Writes the records that arrive on `chunks` to a new page file. `decoder` delivers the reading thread's record
+    /// decoder once that thread has read all records.
     fn write_records(
         &self,
         directory: &Path,
@@ -117,7 +118,7 @@ impl PageFileSource<'_> {
         let disk = &mut disk.map_err(failed("set up the disk for", directory))?;
         let options = Options {
             compression: self.compression,
-            // The server allocates the disk space reserve.
+            // The import reserves no disk space; the server allocates its reserve later.
             reserve_pages: 0,
             ..Options::new(0..OPERATIONS as u64)
         };

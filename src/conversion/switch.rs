@@ -34,7 +34,7 @@ const SAVED_PREFIX: &str = "saved-";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Direction {
+pub(super) enum ConversionDirection {
     Import,
     Export,
 }
@@ -43,8 +43,8 @@ pub(super) enum Direction {
 #[derive(Debug, Serialize, Deserialize)]
 struct FileSwitchPlan {
     format: u32,
-    direction: Direction,
-    /// The name of the subdirectories that receive the old files.
+    direction: ConversionDirection,
+    /// The name of the subdirectories to which the conversion moves the old files.
     saved: String,
     /// The WAL directory, for error messages only: the next process may see it under another path.
     wal_directory: String,
@@ -52,7 +52,7 @@ struct FileSwitchPlan {
     wal_files: Vec<String>,
 }
 
-/// The result of a conversion.
+/// The result of converting a data directory between etcd's format and ringd's.
 #[derive(Clone, Debug)]
 pub struct ConversionSummary {
     /// The member and cluster IDs.
@@ -64,20 +64,20 @@ pub struct ConversionSummary {
     pub entries: usize,
     /// The size of the new page file or database.
     pub database_bytes: u64,
-    /// The two directories that hold the old files.
+    /// The two directories that hold the files from before the conversion: snap files and WAL segments.
     pub saved: [PathBuf; 2],
     /// Findings that the operator should know of.
     pub warnings: Vec<String>,
 }
 
-/// The action that [`recover`] took.
+/// What [`recover`] did about an interrupted conversion of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoveryOutcome {
     /// No conversion was interrupted.
     Nothing,
     /// The temporary files of an uncommitted or completed conversion were removed.
     Discarded,
-    /// A committed conversion was completed.
+    /// A conversion that was interrupted after its commit point was completed.
     Completed,
 }
 
@@ -94,14 +94,14 @@ pub fn recover(directories: &Directories) -> Result<RecoveryOutcome, ConversionE
     let has_staged_database = exists(&staging.database())?;
     let is_committed = !belongs_to_etcd
         && match plan.direction {
-            Direction::Import => !has_staged_database,
-            Direction::Export => has_staged_database && !exists(&directories.snap.join(PAGE_FILE))?,
+            ConversionDirection::Import => !has_staged_database,
+            ConversionDirection::Export => has_staged_database && !exists(&directories.snap.join(PAGE_FILE))?,
         };
     if is_committed {
         return complete(directories, &plan).map(|()| RecoveryOutcome::Completed);
     }
     let saved = directories.below(&plan.saved);
-    if plan.direction == Direction::Import && belongs_to_etcd && has_staged_database {
+    if plan.direction == ConversionDirection::Import && belongs_to_etcd && has_staged_database {
         // Remove the extra hard link to the database, which etcd still uses.
         unless_absent(fs::remove_file(saved.database())).map_err(failed("remove", &saved.database()))?;
     }
@@ -117,7 +117,7 @@ pub fn recover(directories: &Directories) -> Result<RecoveryOutcome, ConversionE
 /// the directories of the old files.
 pub(super) fn convert<T, L>(
     directories: &Directories,
-    direction: Direction,
+    direction: ConversionDirection,
     build: impl FnOnce(&Directories) -> Result<T, ConversionError>,
     verify: impl FnOnce() -> Result<L, ConversionError>,
 ) -> Result<(T, [PathBuf; 2]), ConversionError> {
@@ -141,7 +141,7 @@ pub(super) fn convert<T, L>(
 }
 
 /// Gives the new files the owner and mode of the old database, makes them durable, and writes the conversion plan.
-fn prepare(directories: &Directories, direction: Direction) -> Result<FileSwitchPlan, ConversionError> {
+fn prepare(directories: &Directories, direction: ConversionDirection) -> Result<FileSwitchPlan, ConversionError> {
     let staging = directories.below(CONVERSION_DIRECTORY);
     let is_wal_file = |name: &String| [".wal", ".tmp", ".broken"].iter().any(|end| name.ends_with(end));
     let mut plan = FileSwitchPlan {
@@ -172,7 +172,7 @@ fn prepare(directories: &Directories, direction: Direction) -> Result<FileSwitch
 }
 
 /// The name of the `saved-N-*` directory for the old files, with N above that of every existing one.
-fn saved_name(directories: &Directories, direction: Direction) -> Result<String, ConversionError> {
+fn saved_name(directories: &Directories, direction: ConversionDirection) -> Result<String, ConversionError> {
     let number = |name: &String| name.strip_prefix(SAVED_PREFIX)?.split('-').next()?.parse::<u32>().ok();
     let mut highest = 0;
     for directory in directories.both() {
@@ -180,8 +180,8 @@ fn saved_name(directories: &Directories, direction: Direction) -> Result<String,
         highest = names.iter().filter_map(number).fold(highest, u32::max);
     }
     let server = match direction {
-        Direction::Import => "etcd",
-        Direction::Export => "ringd",
+        ConversionDirection::Import => "etcd",
+        ConversionDirection::Export => "ringd",
     };
     Ok(format!("{SAVED_PREFIX}{}-{server}", u64::from(highest) + 1))
 }
@@ -190,7 +190,7 @@ fn commit(directories: &Directories, plan: &FileSwitchPlan) -> Result<(), Conver
     let (staging, saved) = (directories.below(CONVERSION_DIRECTORY), directories.below(&plan.saved));
     create_subdirectories(directories, &saved)?;
     sync_all(&[directories])?;
-    if plan.direction == Direction::Export {
+    if plan.direction == ConversionDirection::Export {
         return rename(&directories.snap.join(PAGE_FILE), &saved.snap.join(PAGE_FILE));
     }
     // The database's path must always exist, or etcd would create an empty database.
@@ -229,7 +229,7 @@ fn complete(directories: &Directories, plan: &FileSwitchPlan) -> Result<(), Conv
     move_files(&staging.snap, &directories.snap, &new_files)?;
     move_files(&staging.wal, &directories.wal, &files_in(&staging.wal)?)?;
     sync_all(&all)?;
-    if plan.direction == Direction::Export {
+    if plan.direction == ConversionDirection::Export {
         rename(&staging.database(), &directories.database())?;
         sync_all(&all)?;
     }

@@ -15,7 +15,7 @@
 //!   [`FaultyDisk::violations`] lists writes and syncs of a file one of whose writes or syncs had failed before.
 
 use super::disk::{Completion, Disk, DiskError, FileId, Operation, Outcome};
-use super::medium::{Change, DurabilityModel, NameChange, Random};
+use super::medium::{Change, DurabilityModel, DirectoryChange, Random};
 use super::volume::{Contents, InodeId, Volume, errno};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -31,9 +31,9 @@ pub struct Fault {
     pub operation: &'static str,
     /// A substring of the path; empty matches any.
     pub path: String,
-    /// How many matching operations succeed before the first failure.
+    /// How many operations that match this fault rule succeed before the first failure.
     pub skip: u64,
-    /// How many matching operations fail after the skipped ones.
+    /// How many operations that match this fault rule fail after the skipped ones.
     pub times: u64,
     /// The injected errno, e.g. `libc::EIO`.
     pub errno: i32,
@@ -65,7 +65,7 @@ struct InFlight {
     due_us: u64,
     /// A random tie-breaker for the completion order of operations that are due at the same time.
     order: u64,
-    /// The durability model's change count at submission: a sync is guaranteed to cover these changes.
+    /// The number of disk changes made before this operation was submitted; a sync makes at least those durable.
     covered: u64,
 }
 
@@ -236,7 +236,7 @@ impl FaultyDisk {
                 _ => {}
             }
             if self.random.coin() {
-                // A failed operation changes nothing, and the process that would see the error is gone.
+                // Ignore errors: a failed operation changes nothing, and the simulated process is already dead.
                 let _ = self.perform(operation, 0);
             }
         }
@@ -330,7 +330,7 @@ impl FaultyDisk {
         Some(fault.errno)
     }
 
-    /// Applies the partial effects of a failing operation.
+    /// Applies the partial effects of a disk operation that fails by fault injection.
     fn perform_failing(&mut self, operation: Operation, covered: u64) {
         match operation {
             Operation::Write {
@@ -379,7 +379,7 @@ impl FaultyDisk {
                 let inode = self.volume.directory(parent).map(|entries| entries[&name]);
                 let inode = inode.unwrap_or_else(|error| panic!("{name} was created in no directory: {error}"));
                 self.medium.create(inode, directory);
-                self.medium.change_name(parent, NameChange::Insert { name, inode });
+                self.medium.change_name(parent, DirectoryChange::Insert { name, inode });
             }
             DurabilityEffect::Name { parent, change } => self.medium.change_name(parent, change),
             DurabilityEffect::Change { inode, change, durable } => {
@@ -398,7 +398,7 @@ impl FaultyDisk {
         Ok(outcome)
     }
 
-    /// The effect that an operation has on the durability model if it succeeds.
+    /// The change or sync that a successful disk operation records in the model of what survives a power cut.
     fn effect(&self, operation: &Operation) -> DurabilityEffect {
         let change = |file: FileId, change: Change, durable: bool| match self.volume.inode_of(file) {
             Some(inode) => DurabilityEffect::Change { inode, change, durable },
@@ -433,7 +433,7 @@ impl FaultyDisk {
             Operation::Remove { path } => match self.volume.parent(path) {
                 Ok((parent, name)) => DurabilityEffect::Name {
                     parent,
-                    change: NameChange::Remove { name },
+                    change: DirectoryChange::Remove { name },
                 },
                 Err(_) => DurabilityEffect::Nothing,
             },
@@ -460,7 +460,7 @@ impl FaultyDisk {
             self.volume.resolve(from),
         ) {
             (Ok((parent, from)), Ok((_, to)), Ok(inode)) => {
-                let change = NameChange::Rename { from, to, inode };
+                let change = DirectoryChange::Rename { from, to, inode };
                 DurabilityEffect::Name { parent, change }
             }
             _ => DurabilityEffect::Nothing,
@@ -478,7 +478,7 @@ enum DurabilityEffect {
     },
     Name {
         parent: InodeId,
-        change: NameChange,
+        change: DirectoryChange,
     },
     Change {
         inode: InodeId,

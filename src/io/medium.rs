@@ -11,10 +11,10 @@ use super::volume::{Contents, Inode, InodeId, ROOT};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The unit of atomic writes.
+/// The size of a disk sector, the unit of atomic writes, in bytes.
 pub const SECTOR: usize = 512;
 
-/// A small seeded generator (splitmix64): the same seed gives the same run on every machine and version.
+/// A small seeded random number generator (splitmix64) that gives the same sequence on every machine and version.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
@@ -110,7 +110,7 @@ impl Change {
 
 /// A change of a directory.
 #[derive(Clone, Debug)]
-pub enum NameChange {
+pub enum DirectoryChange {
     /// A file or directory created under `name`.
     Insert { name: String, inode: InodeId },
     /// The directory entry `name` was removed.
@@ -119,12 +119,12 @@ pub enum NameChange {
     Rename { from: String, to: String, inode: InodeId },
 }
 
-impl NameChange {
+impl DirectoryChange {
     fn apply(&self, entries: &mut BTreeMap<String, InodeId>) {
         match self {
-            NameChange::Insert { name, inode } => drop(entries.insert(name.clone(), *inode)),
-            NameChange::Remove { name } => drop(entries.remove(name)),
-            NameChange::Rename { from, to, inode } => {
+            DirectoryChange::Insert { name, inode } => drop(entries.insert(name.clone(), *inode)),
+            DirectoryChange::Remove { name } => drop(entries.remove(name)),
+            DirectoryChange::Rename { from, to, inode } => {
                 entries.remove(from);
                 entries.insert(to.clone(), *inode);
             }
@@ -133,30 +133,30 @@ impl NameChange {
 }
 
 #[derive(Clone, Debug)]
-struct PendingChange<C> {
+struct UnsyncedChange<C> {
     number: u64,
-    /// Whether the change is durable on its own. It must still be applied after the earlier pending changes.
+    /// Whether the change is durable without a sync. It must still be applied after the earlier unsynced changes.
     durable: bool,
     change: C,
 }
 
 #[derive(Clone, Debug, Default)]
-struct FileOnMedium {
+struct FileDurability {
     durable: Contents,
-    pending: Vec<PendingChange<Change>>,
+    pending: Vec<UnsyncedChange<Change>>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct DirectoryOnMedium {
+struct DirectoryDurability {
     durable: BTreeMap<String, InodeId>,
-    pending: Vec<PendingChange<NameChange>>,
+    pending: Vec<UnsyncedChange<DirectoryChange>>,
 }
 
 /// The durable state of a simulated disk, and the unsynced changes in its volatile cache.
 #[derive(Clone, Debug)]
 pub struct DurabilityModel {
-    files: BTreeMap<InodeId, FileOnMedium>,
-    directories: BTreeMap<InodeId, DirectoryOnMedium>,
+    files: BTreeMap<InodeId, FileDurability>,
+    directories: BTreeMap<InodeId, DirectoryDurability>,
     changes: u64,
 }
 
@@ -171,7 +171,7 @@ impl DurabilityModel {
     pub fn new() -> DurabilityModel {
         DurabilityModel {
             files: BTreeMap::new(),
-            directories: BTreeMap::from([(ROOT, DirectoryOnMedium::default())]),
+            directories: BTreeMap::from([(ROOT, DirectoryDurability::default())]),
             changes: 0,
         }
     }
@@ -185,7 +185,7 @@ impl DurabilityModel {
                     let durable = contents.clone();
                     medium.files.insert(
                         *inode,
-                        FileOnMedium {
+                        FileDurability {
                             durable,
                             pending: Vec::new(),
                         },
@@ -195,7 +195,7 @@ impl DurabilityModel {
                     let durable = entries.clone();
                     medium.directories.insert(
                         *inode,
-                        DirectoryOnMedium {
+                        DirectoryDurability {
                             durable,
                             pending: Vec::new(),
                         },
@@ -206,7 +206,7 @@ impl DurabilityModel {
         medium
     }
 
-    /// The number of changes so far, which a sync submitted now will cover.
+    /// The number of file and directory changes so far; a sync submitted now makes them durable.
     pub fn now(&self) -> u64 {
         self.changes
     }
@@ -214,9 +214,9 @@ impl DurabilityModel {
     /// Adds a new, empty file or directory to the model.
     pub fn create(&mut self, inode: InodeId, directory: bool) {
         if directory {
-            self.directories.insert(inode, DirectoryOnMedium::default());
+            self.directories.insert(inode, DirectoryDurability::default());
         } else {
-            self.files.insert(inode, FileOnMedium::default());
+            self.files.insert(inode, FileDurability::default());
         }
     }
 
@@ -225,7 +225,7 @@ impl DurabilityModel {
         self.changes += 1;
         let number = self.changes;
         let file = self.files.entry(inode).or_default();
-        file.pending.push(PendingChange {
+        file.pending.push(UnsyncedChange {
             number,
             durable,
             change,
@@ -234,9 +234,9 @@ impl DurabilityModel {
     }
 
     /// Records a directory change that has reached the volatile cache.
-    pub fn change_name(&mut self, directory: InodeId, change: NameChange) {
+    pub fn change_name(&mut self, directory: InodeId, change: DirectoryChange) {
         self.changes += 1;
-        let pending = PendingChange {
+        let pending = UnsyncedChange {
             number: self.changes,
             durable: false,
             change,
@@ -250,7 +250,8 @@ impl DurabilityModel {
         fold(&mut file.pending, covered, |change| change.apply(&mut file.durable));
     }
 
-    /// Models a failed sync: random sectors of the covered changes become durable, and no later sync writes the rest.
+    /// Models a failed fsync: of the changes up to number `covered`, random sectors become durable, and no later sync
+    /// writes the rest.
     pub fn sync_failed(&mut self, inode: InodeId, covered: u64, random: &mut Random) {
         let file = self.files.entry(inode).or_default();
         fold(&mut file.pending, covered, |change| {
@@ -272,8 +273,8 @@ impl DurabilityModel {
         for directory in self.directories.values() {
             named.extend(directory.durable.values().copied());
             named.extend(directory.pending.iter().filter_map(|pending| match &pending.change {
-                NameChange::Insert { inode, .. } | NameChange::Rename { inode, .. } => Some(*inode),
-                NameChange::Remove { .. } => None,
+                DirectoryChange::Insert { inode, .. } | DirectoryChange::Rename { inode, .. } => Some(*inode),
+                DirectoryChange::Remove { .. } => None,
             }));
         }
         self.files.retain(|inode, _| named.contains(inode) || in_use(*inode));
@@ -297,8 +298,8 @@ impl DurabilityModel {
     }
 }
 
-/// Applies and removes the leading changes that are durable or numbered at most `covered`.
-fn fold<C>(pending: &mut Vec<PendingChange<C>>, covered: u64, mut apply: impl FnMut(&C)) {
+/// Applies and removes the oldest pending disk changes, as long as they are durable or numbered at most `covered`.
+fn fold<C>(pending: &mut Vec<UnsyncedChange<C>>, covered: u64, mut apply: impl FnMut(&C)) {
     let settled = pending
         .iter()
         .take_while(|change| change.durable || change.number <= covered)
@@ -308,7 +309,7 @@ fn fold<C>(pending: &mut Vec<PendingChange<C>>, covered: u64, mut apply: impl Fn
     }
 }
 
-impl FileOnMedium {
+impl FileDurability {
     fn survivors(&self, random: &mut Random) -> Contents {
         let mut contents = self.durable.clone();
         let mode = random.below(5);
@@ -337,7 +338,7 @@ impl FileOnMedium {
     }
 }
 
-impl DirectoryOnMedium {
+impl DirectoryDurability {
     fn survivors(&self, random: &mut Random) -> BTreeMap<String, InodeId> {
         let mut entries = self.durable.clone();
         let mode = random.below(4);

@@ -13,7 +13,7 @@ static TTL_BOUNDS: [f64; 24] = exponential(1.0, 2.0);
 /// etcd's histogram buckets for compaction durations, in milliseconds.
 static COMPACTION_BOUNDS_MS: [f64; 14] = exponential(100.0, 2.0);
 
-/// Totals since the process started.
+/// The log core's metrics counters, as totals since the process started.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Counters {
     /// Leader changes seen.

@@ -60,8 +60,8 @@ pub enum LoadError {
     /// The index names a record that the page store does not have.
     #[error("record {0:?} is in the index but missing from the page file")]
     Missing(Revision),
-    /// The checkpoint root that the log core itself was reading was expired.
-    #[error("failed to read the page file: its newest checkpoint expired during the read")]
+    /// The checkpoint that the log core was reading was released for page reuse during the read.
+    #[error("failed to read the page file: its newest checkpoint was released for page reuse during the read")]
     Expired,
 }
 

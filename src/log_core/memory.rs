@@ -48,8 +48,8 @@ impl MemoryLimits {
         self.unstored_max as usize + self.catchup_max() + 2 * self.pending_max
     }
 
-    /// Pages reserved for the writes that may be waiting for a checkpoint when the disk fills up. Padding can make them
-    /// up to twice as large in the page file.
+    /// The number of pages reserved for writes that are not checkpointed yet when the disk fills up. Padding can make
+    /// those writes up to twice as large in the page file.
     pub fn reserve_pages(&self) -> u32 {
         let bytes = (2 * (self.unstored_max + self.pending_max as u64)).min(RESERVE_WRITES_BYTES_MAX);
         ((bytes / PAGE_BYTES as u64) as u32).max(RESERVE_PAGES)
@@ -95,13 +95,13 @@ impl Default for MemoryLimits {
 pub struct MemoryUse {
     /// The in-memory window of recent events, including the changes not yet checkpointed.
     pub window: usize,
-    /// Applied entries that no durable checkpoint contains.
+    /// Bytes of applied entries that no durable checkpoint contains.
     pub unstored: u64,
     /// Payloads of the raft log in memory: uncheckpointed and unapplied entries, and those kept for lagging followers.
     pub entries: usize,
-    /// Proposals that are not applied yet.
+    /// Bytes of proposals that are not applied yet.
     pub proposals: usize,
-    /// The key index and the leases.
+    /// Bytes of the key index and the leases.
     pub index: usize,
     /// The log core's two page caches: for the records that apply and compaction read, and for checkpoints.
     pub cache: CacheUsage,

@@ -64,20 +64,20 @@ impl MemoryBudget {
         let log_core = MemoryLimits {
             window: share(7).min(WINDOW_BYTES_MAX),
             checkpoint_at: (unstored / 3).min(CHECKPOINT_DIRTY_BYTES),
-            // Uncheckpointed changes are held twice, so this takes six parts of the budget.
+            // Uncheckpointed changes are held twice, as entries and as events, so they take six of the 32 parts.
             unstored_max: unstored,
             pending_max: share(1).max(message).min(PROPOSALS_PENDING_BYTES_MAX.max(message)),
-            // The log core has two page caches, so this takes one part of the budget.
+            // The log core has two page caches of this size, which together take 1/32 of the memory budget.
             cache: (share(1) / 2).min(LOG_CORE_CACHE_BYTES),
             index_max: share(INDEX_PARTS),
         };
         let watch_keys = share(1) / 2;
-        // Page caching gets two and a half parts of the budget, plus the unused rest of the thirteen for recent events
-        // and uncheckpointed changes. Each core has its own cache, so without the cap at the quota many cores would
-        // cache the store many times over.
+        // Of the budget's 32 parts, page caching gets 2.5, plus whatever recent events and uncheckpointed changes leave
+        // of their 13. Each core has its own cache, so without the cap at the backend quota many cores would cache the
+        // store many times over.
         let for_pages = share(16) - watch_keys - log_core.window - 2 * unstored as usize;
         let store = usize::try_from(quota.unwrap_or(0)).unwrap_or(usize::MAX);
-        // The shared page cache serves most reads. The cores' own caches matter once the store outgrows it.
+        // The shared page cache serves most reads. Per-core caches matter only once the store outgrows the shared one.
         let page_caches = (for_pages / 4).max((for_pages / 2).min(PAGE_CACHE_BYTES_MIN));
         let page_caches = page_caches.min(store.max(PAGE_CACHE_BYTES_MAX));
         MemoryBudget {

@@ -5,7 +5,7 @@ use super::ServerError;
 use super::ServerEvent;
 use super::audit_log::AuditLog;
 use super::budget::MemoryBudget;
-use super::log_thread::{LogCoreHandles, LogCorePorts, PeerPort, ServeCorePort};
+use super::log_thread::{LogCoreHandles, LogCoreMailboxes, PeerTransportMailboxes, ServeCoreMailboxes};
 use super::resources::listener_kinds;
 use super::security::TlsContexts;
 use super::spans::SpanExporter;
@@ -70,7 +70,7 @@ pub struct ServeCores {
     /// The acceptor's mailboxes to the cores.
     pub targets: Vec<TargetCore>,
     /// The log core's ends of the mailboxes.
-    pub ports: LogCorePorts,
+    pub ports: LogCoreMailboxes,
     /// One stop handle per core.
     pub stops: Vec<StopHandle>,
     /// The acceptor thread's doorbell.
@@ -117,10 +117,10 @@ fn new_doorbell(name: &str) -> Result<Doorbell, ServerError> {
 }
 
 /// Creates the mailboxes between the log core and the peer transport, which runs on the core that owns `doorbell`.
-fn peer_mailboxes(log_doorbell: &Doorbell, doorbell: &Doorbell) -> (PeerPort, PeerMailboxes) {
+fn peer_mailboxes(log_doorbell: &Doorbell, doorbell: &Doorbell) -> (PeerTransportMailboxes, PeerMailboxes) {
     let (event_sender, events) = mailbox([PEER_MAILBOX], log_doorbell, doorbell);
     let (command_sender, commands) = mailbox([PEER_MAILBOX], doorbell, log_doorbell);
-    let port = PeerPort {
+    let port = PeerTransportMailboxes {
         events,
         commands: command_sender,
         backlog: Vec::new(),
@@ -215,7 +215,7 @@ impl ServeCores {
             cores
                 .ports
                 .cores
-                .push(ServeCorePort::new(request_receiver, reply_sender));
+                .push(ServeCoreMailboxes::new(request_receiver, reply_sender));
             cores.stops.push(StopHandle { flag: stop, doorbell });
         }
         let stats = thread_stats::collect(&cores.serving, &member.activity, &cores.ports, &cores.targets);
@@ -244,11 +244,11 @@ impl ServeCores {
         Ok(receivers.into_iter().map(|queue| (queue, auditors.next())).collect())
     }
 
-    fn empty(peers: PeerPort, acceptor_doorbell: Doorbell, exporter: SpanExporter) -> ServeCores {
+    fn empty(peers: PeerTransportMailboxes, acceptor_doorbell: Doorbell, exporter: SpanExporter) -> ServeCores {
         ServeCores {
             serving: Vec::new(),
             targets: Vec::new(),
-            ports: LogCorePorts {
+            ports: LogCoreMailboxes {
                 cores: Vec::new(),
                 peers,
                 compression: None,

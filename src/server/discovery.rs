@@ -169,7 +169,7 @@ impl DiscoveryClient<'_> {
         unreachable!("retries until a request succeeds")
     }
 
-    /// Sends a request to one endpoint, logging in first if `--discovery-user` is set.
+    /// Sends a request to one discovery endpoint, logging in first if `--discovery-user` is set.
     fn request_at<R: prost::Message + Default>(
         &mut self,
         endpoint: &Url,

@@ -19,7 +19,7 @@ pub fn prepare(
     is_stopping: impl Fn() -> bool,
 ) -> Result<ControlFlow<()>, ServerError> {
     let directories = Directories::new(&config.data_directory, &config.wal_directory);
-    // The log core reports a directory that cannot be read.
+    // If the data directory cannot be read, skip the import; the log core's startup reports the error.
     if !directories.has_interrupted_conversion() && !directories.belongs_to_etcd().unwrap_or(false) {
         return Ok(ControlFlow::Continue(()));
     }

@@ -31,7 +31,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// The log core's ends of the mailboxes to one serve core.
-pub struct ServeCorePort {
+pub struct ServeCoreMailboxes {
     /// Requests from the serve core.
     pub requests: Receiver<Request, 1>,
     /// Replies, and notifications of new store views, to the serve core.
@@ -40,10 +40,10 @@ pub struct ServeCorePort {
     pub reservations: Vec<Reservation>,
 }
 
-impl ServeCorePort {
+impl ServeCoreMailboxes {
     /// Creates the log core's end of a serve core's mailboxes, with no pending requests.
-    pub fn new(requests: Receiver<Request, 1>, replies: Sender<Reply, 2>) -> ServeCorePort {
-        ServeCorePort {
+    pub fn new(requests: Receiver<Request, 1>, replies: Sender<Reply, 2>) -> ServeCoreMailboxes {
+        ServeCoreMailboxes {
             requests,
             replies,
             reservations: Vec::new(),
@@ -52,7 +52,7 @@ impl ServeCorePort {
 }
 
 /// The log core's ends of the mailboxes to the peer transport.
-pub struct PeerPort {
+pub struct PeerTransportMailboxes {
     /// Messages and events from the transport.
     pub events: Receiver<FromPeers, 1>,
     /// Messages and commands to the transport.
@@ -62,11 +62,11 @@ pub struct PeerPort {
 }
 
 /// All mailboxes of the log core.
-pub struct LogCorePorts {
+pub struct LogCoreMailboxes {
     /// The mailboxes to the serve cores, one port per core.
-    pub cores: Vec<ServeCorePort>,
+    pub cores: Vec<ServeCoreMailboxes>,
     /// The mailboxes to the peer transport.
-    pub peers: PeerPort,
+    pub peers: PeerTransportMailboxes,
     /// The compression thread; `None` while checkpoints compress their own values.
     pub compression: Option<CompressionThread>,
     /// The write throttle, shared with the serve cores.
@@ -151,7 +151,7 @@ impl LogThread {
     pub fn run(
         mut self,
         started: &mpsc::Sender<StartupResult>,
-        ports: &mpsc::Receiver<LogCorePorts>,
+        ports: &mpsc::Receiver<LogCoreMailboxes>,
     ) -> Result<(), ServerError> {
         let (began, activity) = (Instant::now(), ThreadActivity::of_this_thread());
         let (mut reactor, mut core, mut store) = match self.start(began) {
@@ -227,7 +227,7 @@ impl LogThread {
 fn serve(
     core: &mut LogCore,
     reactor: &mut LogReactor,
-    ports: &mut LogCorePorts,
+    ports: &mut LogCoreMailboxes,
     shutdown: &Shutdown,
     ready: &mut Option<mpsc::Sender<ServerEvent>>,
     began: Instant,
@@ -312,7 +312,7 @@ fn exchange_compression(core: &mut LogCore, thread: &mut Option<CompressionThrea
 }
 
 /// Handles a batch of events from the peer transport. Returns whether more are queued.
-fn handle_peer_events(core: &mut LogCore, port: &mut PeerPort, now: Duration) -> bool {
+fn handle_peer_events(core: &mut LogCore, port: &mut PeerTransportMailboxes, now: Duration) -> bool {
     for _ in 0..LOG_REQUESTS_PER_TURN {
         match port.events.pop() {
             Some(event) => core.handle_peer(event, now),
@@ -324,7 +324,7 @@ fn handle_peer_events(core: &mut LogCore, port: &mut PeerPort, now: Duration) ->
 
 /// Sends the log core's output to the transport. If the mailbox is full, raft messages are dropped, which raft
 /// tolerates. Other commands, such as membership updates, are retried.
-fn send_to_peers(core: &mut LogCore, port: &mut PeerPort) {
+fn send_to_peers(core: &mut LogCore, port: &mut PeerTransportMailboxes) {
     let mut dropped = Vec::new();
     let waiting = std::mem::take(&mut port.backlog);
     for command in waiting.into_iter().chain(core.take_to_peers()) {
@@ -341,7 +341,7 @@ fn send_to_peers(core: &mut LogCore, port: &mut PeerPort) {
 }
 
 /// Handles a batch of requests, reserving a reply slot for each (safety rule 18). Returns whether more may be queued.
-fn handle_requests(core: &mut LogCore, ports: &mut [ServeCorePort], now: Duration) -> bool {
+fn handle_requests(core: &mut LogCore, ports: &mut [ServeCoreMailboxes], now: Duration) -> bool {
     let mut has_more = false;
     for (number, port) in ports.iter_mut().enumerate() {
         for taken in 0.. {
@@ -367,7 +367,7 @@ fn handle_requests(core: &mut LogCore, ports: &mut [ServeCorePort], now: Duratio
     has_more
 }
 
-fn send_replies(core: &mut LogCore, ports: &mut [ServeCorePort]) {
+fn send_replies(core: &mut LogCore, ports: &mut [ServeCoreMailboxes]) {
     for (number, reply) in core.take_replies() {
         let port = &mut ports[number];
         if matches!(reply, Reply::Published) {

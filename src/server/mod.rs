@@ -67,7 +67,7 @@ pub enum ServerError {
     /// A listen URL does not resolve to a bindable address.
     #[error("--{flag}: {problem}")]
     Listen {
-        /// The name of the flag that holds the URL.
+        /// The name of the command-line flag that gave the listen URL.
         flag: &'static str,
         /// Why the URL can't be used.
         problem: String,
@@ -75,19 +75,19 @@ pub enum ServerError {
     /// A socket could not be bound.
     #[error("--{flag}: {source}")]
     Bind {
-        /// The name of the flag that holds the address.
+        /// The name of the command-line flag that gave the listen address.
         flag: &'static str,
-        /// The address and the reason.
+        /// The listen address, and why binding it failed.
         source: BindError,
     },
-    /// A directory is locked or unusable.
+    /// The data or WAL directory is locked or unusable.
     #[error("--{flag}: {path}: {problem}")]
     Directory {
-        /// The flag that names the directory.
+        /// The name of the command-line flag that gave the directory.
         flag: &'static str,
         /// The directory.
         path: PathBuf,
-        /// The reason and the remedy.
+        /// Why the directory can't be used, and how to fix that.
         problem: String,
     },
     /// The audit log could not be opened.
@@ -108,7 +108,7 @@ pub enum ServerError {
     AlreadyBootstrapped {
         /// This member's ID.
         id: u64,
-        /// The URL of the peer that reported the earlier run.
+        /// The URL of the peer that reported that this member has run before.
         url: String,
     },
     /// The flags are inconsistent once host names are resolved.
@@ -147,7 +147,7 @@ pub enum ServerError {
     /// A thread or a signal handler could not be set up.
     #[error("failed to {what}: {source}")]
     System {
-        /// The failed action.
+        /// The startup action that failed, worded to follow "failed to".
         what: &'static str,
         /// The OS error.
         source: std::io::Error,

@@ -113,7 +113,7 @@ pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, Placement)>, ServerE
     Ok(sockets)
 }
 
-/// The properties of a listener.
+/// A listener's services, protocols and use of TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListenerKind {
     /// The protocols that the listener serves.

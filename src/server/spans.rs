@@ -166,7 +166,7 @@ impl DroppedSpans {
         }
     }
 
-    /// Logs the number of newly dropped spans, subject to a rate limit.
+    /// Logs the number of newly dropped tracing spans, subject to a rate limit.
     fn log(&mut self, tracing: &DistributedTracing, error: Option<CallError>) {
         let lost = self.failed + self.gauges.iter().map(Gauge::refusals).sum::<u64>();
         let is_due = self.logged_at.is_none_or(|at| at.elapsed() >= SPANS_WARNING_INTERVAL);
@@ -206,7 +206,7 @@ fn request(tracing: &DistributedTracing, spans: Vec<otlp::Span>) -> otlp::Export
     }
 }
 
-/// Encodes a span with etcd's names and attributes.
+/// Converts a tracing span to OTLP, with etcd's span names and attributes.
 fn encoded(span: Span) -> otlp::Span {
     let (service, method) = span.method.path();
     let name = format!("{service}/{method}");

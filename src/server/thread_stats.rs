@@ -1,6 +1,6 @@
 //! Collects the handles through which metrics observe a member's threads and mailboxes.
 
-use super::log_thread::LogCorePorts;
+use super::log_thread::LogCoreMailboxes;
 use crate::reactor::accept::TargetCore;
 use crate::reactor::activity::{MailboxGauge, ThreadActivity, ThreadStats};
 use crate::reactor::serve::ServeCore;
@@ -9,7 +9,7 @@ use crate::reactor::serve::ServeCore;
 pub fn collect(
     serving: &[ServeCore],
     log: &ThreadActivity,
-    ports: &LogCorePorts,
+    ports: &LogCoreMailboxes,
     targets: &[TargetCore],
 ) -> ThreadStats {
     let serve: Vec<_> = serving.iter().map(ServeCore::activity).collect();

@@ -13,12 +13,12 @@ use crate::state::authz;
 use crate::state::compare::RangeCompares;
 use crate::state::error::StateError;
 use crate::state::outcome::{ApplyResponse, Outcome, RangeOutcome};
-use crate::state::placeholder::Placeholders;
-use crate::state::plan::{Planner, needed_by_put, needed_by_txn};
+use crate::state::placeholder::PlaceholderRecords;
+use crate::state::plan::{TxnPlanner, needed_by_put, needed_by_txn};
 use crate::state::quota;
 use crate::state::read::Records;
 use crate::state::run::txn::{CompareRecords, PendingTxn};
-use crate::state::run::{Deletion, PendingWork, RunningEntry, WriteContext};
+use crate::state::run::{Deletion, PendingApplyWork, RunningEntry, WriteContext};
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -51,12 +51,12 @@ pub enum Progress {
 }
 
 /// Looks up records in the in-memory event window first, then among those that the caller fetched.
-struct LayeredRecords<'a, R> {
+struct MemoryOrFetchedRecords<'a, R> {
     window: &'a WindowView,
     fetched: &'a R,
 }
 
-impl<R: Records> Records for LayeredRecords<'_, R> {
+impl<R: Records> Records for MemoryOrFetchedRecords<'_, R> {
     fn record(&self, revision: Revision) -> Option<&[u8]> {
         match self.window.get(revision) {
             Some(record) => Some(record.stored()),
@@ -87,8 +87,8 @@ impl State {
     }
 
     /// Small stand-ins for the required records whose values the request only compares, to save memory.
-    pub fn placeholders(&self, request: &InternalRaftRequest) -> Placeholders {
-        Placeholders::new(request, self.keys())
+    pub fn placeholders(&self, request: &InternalRaftRequest) -> PlaceholderRecords {
+        PlaceholderRecords::new(request, self.keys())
     }
 
     /// Applies an entry. `fetched` must hold the [`State::required_records`]. `budget` bounds the work of this call, in
@@ -229,7 +229,7 @@ impl State {
         wants_response: bool,
     ) -> Result<ApplyStart, StateError> {
         let window = self.window.view();
-        let records = LayeredRecords {
+        let records = MemoryOrFetchedRecords {
             window: &window,
             fetched,
         };
@@ -242,19 +242,19 @@ impl State {
     }
 
     fn begin_delete(&self, delete: &DeleteRangeRequest) -> ApplyStart {
-        ApplyStart::Work(PendingWork::Delete(Deletion::new(delete, self.revision)))
+        ApplyStart::Work(PendingApplyWork::Delete(Deletion::new(delete, self.revision)))
     }
 
     fn begin_txn(&self, txn: &TxnRequest, fetched: &impl Records) -> Result<ApplyStart, StateError> {
         let window = self.window.view();
-        let records = LayeredRecords {
+        let records = MemoryOrFetchedRecords {
             window: &window,
             fetched,
         };
         let comparing = RangeCompares::new(txn);
         if comparing.is_done() {
             let steps = self.planner(&records, &comparing, |planner| planner.plan(txn))?;
-            return Ok(ApplyStart::Work(PendingWork::Txn(PendingTxn::execute(steps))));
+            return Ok(ApplyStart::Work(PendingApplyWork::Txn(PendingTxn::execute(steps))));
         }
         let mut records = HashMap::new();
         for revision in needed_by_txn(txn, self.keys(), self.revision) {
@@ -269,7 +269,7 @@ impl State {
             window,
             fetched: records,
         };
-        Ok(ApplyStart::Work(PendingWork::Txn(PendingTxn::compare(
+        Ok(ApplyStart::Work(PendingApplyWork::Txn(PendingTxn::compare(
             txn.clone(),
             records,
         ))))
@@ -279,10 +279,10 @@ impl State {
         &self,
         records: &R,
         comparing: &RangeCompares,
-        decide: impl FnOnce(Planner<'_, Tree, R>) -> T,
+        decide: impl FnOnce(TxnPlanner<'_, Tree, R>) -> T,
     ) -> T {
         let lease_exists = |id| self.lessor.contains(id);
-        decide(Planner {
+        decide(TxnPlanner {
             keys: self.keys(),
             readable: self.readable(),
             lease_exists: &lease_exists,
@@ -304,7 +304,7 @@ impl State {
         }
         if let Some(revoke) = &request.lease_revoke {
             let keys = self.lessor.take_keys(revoke.id).ok_or(StateError::LeaseNotFound)?;
-            return Ok(ApplyStart::Work(PendingWork::Revoke {
+            return Ok(ApplyStart::Work(PendingApplyWork::Revoke {
                 id: revoke.id,
                 keys: Box::new(keys),
             }));
@@ -325,5 +325,5 @@ impl State {
 
 enum ApplyStart {
     Done(ApplyResponse),
-    Work(PendingWork),
+    Work(PendingApplyWork),
 }

@@ -52,7 +52,7 @@ pub struct Changes {
     /// Changes to the metadata trees (leases, members and so on) since the last [`State::take_changes`].
     pub updates: Vec<TreeUpdate>,
     /// Records that compaction removed since the last [`State::take_changes`], in order, each with its tombstone flag.
-    /// Some may exist only in the window; those must not be written at all.
+    /// Some may exist only in the in-memory event window; those must not be written at all.
     pub removed: Vec<(Revision, bool)>,
 }
 
@@ -141,7 +141,7 @@ pub enum RestoreError {
 pub struct StateRestorer {
     root: Root,
     keys: Tree,
-    /// Whether any record has a lease.
+    /// Whether any restored record is attached to a lease.
     has_leases: bool,
     lessor: Lessor,
     alarms: Alarms,
@@ -170,7 +170,7 @@ impl StateRestorer {
         }
     }
 
-    /// Restores one key-value pair of a tree.
+    /// Restores one key-value pair of a metadata tree, such as the leases or members.
     pub fn pair(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<(), RestoreError> {
         let result = match tree {
             TreeId::Leases => self.lease(key, value),
@@ -211,13 +211,13 @@ impl StateRestorer {
             AUTH_REVISION => self.accounts.restore_revision(value)?,
             SCHEDULED_COMPACTION => self.scheduled = revision()?,
             FINISHED_COMPACTION => self.finished = revision()?,
-            // Other keys of the tree are not part of the state machine.
+            // Other keys of the page store's `Meta` tree are not part of the state machine.
             _ => {}
         }
         Ok(())
     }
 
-    /// Restores the next sorted batch of records. All key-value pairs must have been restored first.
+    /// Restores the next sorted batch of records. The metadata trees must have been restored first.
     pub fn records(&mut self, batch: &RestoreBatch) -> Result<(), RestoreError> {
         if let Some((first, last)) = batch.span() {
             let possible = 1..=RESTORE_REVISION_MAX;

@@ -42,23 +42,23 @@ impl Checksum {
         Checksum { crc, bytes }
     }
 
-    /// The CRC-32C of the sequence.
+    /// The CRC-32C of the checksummed bytes.
     pub fn crc(self) -> u32 {
         self.crc
     }
 
-    /// The length of the sequence.
+    /// The number of checksummed bytes.
     pub fn bytes(self) -> u64 {
         self.bytes
     }
 
-    /// Extends the sequence by `bytes`.
+    /// Updates the checksum with `bytes`.
     pub fn push(&mut self, bytes: &[u8]) {
         self.crc = crc32c_append(self.crc, bytes);
         self.bytes += bytes.len() as u64;
     }
 
-    /// Extends the sequence by the one that `next` covers.
+    /// Combines two checksums, as if the bytes that `next` covers were appended.
     pub fn append(&mut self, next: Checksum) {
         let mut left = next.bytes;
         while left != 0 {

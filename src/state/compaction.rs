@@ -22,14 +22,14 @@ const FIRST_MAIN: i64 = 2;
 pub enum CompactionProgress {
     /// No compaction has records left to remove.
     Idle,
-    /// The step's budget is exhausted, and more records remain.
+    /// The compaction step has used up its work budget, and more records remain.
     More,
     /// The in-memory event window no longer has the next records. Read them from the page store and pass them to
     /// [`State::compact_records`], a bounded number at a time.
     NeedsRecords {
-        /// The first record needed.
+        /// The revision of the first record that the compaction needs.
         from: Revision,
-        /// The last main revision needed, inclusive.
+        /// The last main revision that the compaction needs, inclusive.
         through: i64,
     },
     /// Removal for this compact revision is complete, so a physical compaction can now respond.
@@ -40,9 +40,9 @@ pub enum CompactionProgress {
 #[derive(Debug)]
 pub(crate) struct Compaction {
     compact_revision: i64,
-    /// The last compaction whose removal is complete, or -1.
+    /// The revision of the last compaction that has finished removing its records, or -1.
     finished: i64,
-    /// Compactions whose removal is not complete, oldest first.
+    /// The revisions of compactions that still have records to remove, oldest first.
     pending: VecDeque<i64>,
     /// Compactions that [`State::take_compactions`] has not returned yet.
     unreported: Vec<Applied>,
@@ -54,7 +54,7 @@ pub(crate) struct Compaction {
 }
 
 impl Compaction {
-    /// Resumes from the scheduled and finished revisions of the last checkpoint (-1 if absent).
+    /// Restores the compaction state from the checkpointed scheduled and finished compact revisions (-1 if absent).
     pub fn restored(scheduled: i64, finished: i64, removed: Vec<(Revision, bool)>) -> Compaction {
         Compaction {
             compact_revision: scheduled.max(finished),

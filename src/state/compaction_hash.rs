@@ -26,17 +26,18 @@ pub struct StoredRecord<'a> {
     pub stored: StoredBytes<'a>,
 }
 
-/// A record's stored encoding, or enough of it to hash it.
+/// The input for hashing one record: its encoded `KeyValue`, or only the checksum of that.
 #[derive(Clone, Copy, Debug)]
 pub enum StoredBytes<'a> {
-    /// The encoding itself.
+    /// The record's encoded `KeyValue`.
     Bytes(&'a [u8]),
     /// The checksum of the encoding, for a record whose value was not read.
     Checksum(Checksum),
 }
 
 impl StoredBytes<'_> {
-    /// The checksum form of a stored put whose value has the CRC-32C `value_checksum`. `buffer` is scratch space.
+    /// Computes a stored put's checksum from its metadata (`head`) and the CRC-32C of its value, without reading the
+    /// value. `buffer` is scratch space.
     pub fn of_head(head: &RecordHead<'_>, value_checksum: u32, buffer: &mut Vec<u8>) -> StoredBytes<'static> {
         let (mut checksum, lease) = (Checksum::default(), head.lease);
         buffer.clear();
@@ -89,7 +90,7 @@ pub struct CompactionHasher {
 }
 
 impl CompactionHasher {
-    /// Starts after the compaction at `through` (-1 for none), which is not hashed.
+    /// Creates a hasher for the compactions after the one at revision `through` (-1 for none).
     pub fn new(through: i64) -> CompactionHasher {
         CompactionHasher::with_spans(through, COMPACTION_SPAN_BYTES)
     }
@@ -131,7 +132,7 @@ impl CompactionHasher {
         };
         added.read(store, new, is_kept).await?;
         let rest = self.refresh(store, revision).await?;
-        // If a compaction keeps no record, etcd hashes as if it removed none.
+        // If a compaction keeps no record, etcd computes its hash as if it had removed no record.
         let keeps_nothing = rest.bytes() == 0 && added.is_empty() && !keeps_deletion;
         let mut hash = Checksum::default();
         hash.push(KEY_BUCKET);
@@ -175,9 +176,9 @@ impl CompactionHasher {
 #[derive(Clone, Copy, Debug)]
 struct RevisionSpan {
     first: Revision,
-    /// Checksum of the records that are kept.
+    /// The checksum of the records in this revision range that compaction keeps.
     kept: Checksum,
-    /// Whether `kept` is outdated or was never computed.
+    /// Whether the cached checksum `kept` is outdated or was never computed.
     is_stale: bool,
 }
 
@@ -200,7 +201,7 @@ impl RevisionSpans {
         self.list.iter().all(|span| span.kept.bytes() == 0)
     }
 
-    /// Marks the span that contains `revision` as stale, because that record is no longer kept.
+    /// Marks the cached checksum that covers `revision` as stale, because compaction no longer keeps that record.
     fn invalidate(&mut self, revision: Revision) {
         let after = self.list.partition_point(|span| span.first <= revision);
         self.list[after - 1].is_stale = true;
@@ -225,7 +226,7 @@ impl RevisionSpans {
         }
     }
 
-    /// Reads the records at `revisions` and appends their checksums as spans. Calls `is_kept` once for each record.
+    /// Reads the records at `revisions` and appends one checksum per revision span. Calls `is_kept` for each record.
     async fn read<C: HashSource>(
         &mut self,
         store: &C,

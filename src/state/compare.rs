@@ -38,7 +38,7 @@ struct PendingCompare {
     address: usize,
     compare: Compare,
     next: Bytes,
-    /// Keys visited so far.
+    /// The number of keys compared so far.
     seen: usize,
 }
 
@@ -68,7 +68,7 @@ impl RangeCompares {
         }
     }
 
-    /// Whether all compares are evaluated.
+    /// Whether all range compares of the transaction are evaluated.
     pub fn is_done(&self) -> bool {
         self.pending.is_empty()
     }

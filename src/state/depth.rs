@@ -102,7 +102,7 @@ fn renumber(key: &mut [u8]) {
     key[last] &= 0x7f;
 }
 
-/// Overwrites a message's body with varints of the unknown field.
+/// Overwrites a protobuf message's body with varint fields numbered [`UNKNOWN_FIELD`], which decoding skips.
 fn blank(body: &mut [u8]) {
     const KEY: u8 = UNKNOWN_FIELD << 3 | VARINT;
     debug_assert!(body.len() != 1, "the scan rejects one-byte bodies");
@@ -122,7 +122,7 @@ struct ScanResult {
     txns: usize,
     /// The byte ranges of the protobuf tags of known fields that have the wrong wire type.
     mistyped: Vec<Range<usize>>,
-    /// The non-empty bodies of the transactions nested so deep (`unreached_level`) that validation never reads them.
+    /// The byte ranges of non-empty transactions nested so deep (`unreached_level`) that validation never reads them.
     unreached: Vec<Range<usize>>,
 }
 
@@ -138,7 +138,7 @@ struct NestingFrame {
 #[derive(Clone, Copy)]
 struct ProtobufGroup {
     field: u64,
-    /// Whether the field number is known, with another wire type.
+    /// Whether the group uses the number of a known field, which has another wire type.
     is_mistyped: bool,
 }
 
@@ -148,13 +148,13 @@ impl NestingFrame {
     }
 }
 
-/// The next item of a message.
+/// The next item found while scanning a protobuf message.
 enum WireItem {
     /// A protobuf field value that needs no further scanning and is skipped.
     Value,
     /// A value with the wrong wire type for its field, which is skipped.
     Mistyped,
-    /// A message or a group begins.
+    /// A nested protobuf message or group begins.
     Begin(NestingFrame),
     /// The protobuf group with this field number ends.
     GroupEnd(u64),

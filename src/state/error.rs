@@ -66,11 +66,11 @@ pub enum StateError {
     /// The message is nested deeper than can be decoded.
     #[error("message is nested more than {limit} levels deep; send a flatter one")]
     NestedTooDeep {
-        /// The maximum depth.
+        /// The maximum nesting depth.
         limit: usize,
     },
     /// The bytes are not a valid protobuf message.
-    #[error("malformed message at byte {offset}: {reason}")]
+    #[error("malformed protobuf message at byte {offset}: {reason}")]
     Malformed {
         /// Byte offset from the start of the message.
         offset: usize,

@@ -16,13 +16,13 @@ use std::ops::ControlFlow;
 /// The bucket that holds the history.
 pub(super) const KEY_BUCKET: &[u8] = b"key";
 
-/// A HashKV in progress. Each call takes a fresh pin of the index for the same store view.
+/// A HashKV computation in progress. The index need not stay pinned between calls, but they must use one store view.
 #[derive(Clone, Debug)]
 pub struct KvHasher {
     crc: u32,
     revision: i64,
     compact_revision: i64,
-    /// At or below the compact revision, only records that a compaction at this revision keeps are hashed.
+    /// The revision of a hypothetical compaction: at or below the compact revision, only records it keeps are hashed.
     keep_at: i64,
     probe: Option<ResumeKey>,
 }

@@ -52,7 +52,7 @@ impl<'a> WriteSet<'a> {
         Ok(level)
     }
 
-    /// Adds the writes of a nested transaction. Fails if it puts a key that this level already writes.
+    /// Adds the writes of a nested transaction. Fails if it puts a key that the enclosing transaction already writes.
     fn absorb(&mut self, nested: WriteSet<'a>) -> Result<(), StateError> {
         let (small, large) = by_size(&self.puts, &nested.puts);
         let twice = small.iter().any(|key| large.contains(key));

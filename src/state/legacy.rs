@@ -16,7 +16,7 @@ const VERSION: &str = "/0/version";
 
 /// The fields of a v2 API request that still occur in logs.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Request {
+struct V2Request {
     #[prost(uint64, tag = "1")]
     id: u64,
     #[prost(string, tag = "2")]
@@ -37,7 +37,7 @@ struct V2Attributes {
 
 /// Translates a v2 API entry. `None` if it is not one of the requests that etcd 3.5 writes.
 pub fn request(entry: &[u8]) -> Option<InternalRaftRequest> {
-    let request = Request::decode(entry).ok().filter(|request| request.method == "PUT")?;
+    let request = V2Request::decode(entry).ok().filter(|request| request.method == "PUT")?;
     let mut translated = InternalRaftRequest {
         header: Some(RequestHeader {
             id: request.id,
@@ -70,7 +70,7 @@ pub fn is_key_write(entry: &[u8]) -> bool {
     // A v2 request starts with its ID, a field that v3 requests leave out.
     let request = entry
         .starts_with(&[0x08])
-        .then(|| Request::decode(entry).ok())
+        .then(|| V2Request::decode(entry).ok())
         .flatten();
     request
         .is_some_and(|request| ["PUT", "POST", "DELETE"].contains(&&*request.method) && request.path.starts_with("/1"))
@@ -81,7 +81,7 @@ pub fn is_key_write(entry: &[u8]) -> bool {
 pub struct V2Store {
     pub members: BTreeMap<u64, Member>,
     pub removed: BTreeSet<u64>,
-    /// Whether clients have stored keys in it.
+    /// Whether clients have stored keys in the v2 store.
     pub has_keys: bool,
 }
 
@@ -118,11 +118,11 @@ impl V2Store {
 const NO_EXPIRY: &str = "0001-01-01T00:00:00Z";
 
 /// Builds v2 store nodes. Each leaf increments the store index.
-struct Store {
+struct V2NodeBuilder {
     index: u64,
 }
 
-impl Store {
+impl V2NodeBuilder {
     fn node(&self, path: &str, value: &str, children: Value) -> Value {
         object!({
             "Path": path, "CreatedIndex": self.index, "ModifiedIndex": self.index, "ExpireTime": NO_EXPIRY,
@@ -160,7 +160,7 @@ impl Store {
 /// Encodes the members, the removed members and the cluster version as a v2 store in JSON. The watch history and
 /// statistics are omitted; the receiver keeps its own.
 pub fn snapshot(members: &Members) -> Vec<u8> {
-    let mut store = Store { index: 0 };
+    let mut store = V2NodeBuilder { index: 0 };
     let mut cluster = Map::new();
     let present: Map<String, Value> = members
         .iter()
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     fn entry(path: &str, value: &str) -> Vec<u8> {
-        let request = Request {
+        let request = V2Request {
             id: 9,
             method: "PUT".into(),
             path: path.into(),

@@ -67,7 +67,7 @@ impl RangeOutcome {
     fn reads_at(&self) -> Option<i64> {
         match self {
             RangeOutcome::Deferred { at_main, .. } => Some(*at_main),
-            // Later writes of the transaction may have replaced the range's key-values.
+            // Read from one revision earlier: later writes of the transaction may have replaced the key-values.
             RangeOutcome::Evaluated(run) => Some(run.at_main() - 1),
             RangeOutcome::Skipped => None,
         }
@@ -149,15 +149,15 @@ pub enum OperationOutcome {
     Delete(DeleteOutcome),
     /// The result of a nested transaction.
     Txn(TxnOutcome),
-    /// An operation without a request.
+    /// A transaction operation that holds no request.
     Empty,
 }
 
 /// The result of a range that went through the log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RangeOutcome {
-    /// The caller runs the request at `at_main` on the view that accompanies the outcome (`RangeRun::resolved`), even
-    /// if that view reports the revision as compacted.
+    /// The range is not evaluated yet. The caller runs it at revision `at_main` on the store view that accompanies the
+    /// outcome (`RangeRun::resolved`), even if that view reports the revision as compacted.
     Deferred {
         /// The revision in the response header.
         revision: i64,
@@ -167,6 +167,6 @@ pub enum RangeOutcome {
     /// The range request lies between two writes of its transaction, so apply had to evaluate it. All key-values are
     /// collected; the caller sorts and limits them with `finish`.
     Evaluated(Box<RangeRun>),
-    /// No client of this member is waiting for the response.
+    /// The range was not evaluated, because no client of this member is waiting for the response.
     Skipped,
 }

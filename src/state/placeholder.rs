@@ -12,20 +12,20 @@ use crate::state::compare::{needs_values, wanted_value};
 use crate::state::plan::needed_by_put;
 use bytes::Bytes;
 
-/// Small stand-in records for one transaction, which compare with its values as the real records would.
+/// Small stand-ins for stored records, which give the same results in one transaction's value compares.
 #[derive(Debug, Default)]
-pub struct Placeholders {
-    /// The distinct compare values in ascending order, each with a record of that value and one of its immediate
-    /// successor.
+pub struct PlaceholderRecords {
+    /// The distinct values that the transaction compares with, in ascending order. Each has two placeholder records:
+    /// one with that value, and one with the smallest possible value above it.
     wanted: Vec<(Bytes, [Bytes; 2])>,
     below: Bytes,
     /// Records whose values a put with `ignore_value` keeps, in ascending order. They have no placeholder.
     inherited: Vec<Revision>,
 }
 
-impl Placeholders {
+impl PlaceholderRecords {
     /// Builds the placeholders for the request that is applied to `keys` next.
-    pub fn new(request: &InternalRaftRequest, keys: &impl KeyReader) -> Placeholders {
+    pub fn new(request: &InternalRaftRequest, keys: &impl KeyReader) -> PlaceholderRecords {
         let mut values = Vec::new();
         let mut inherited = Vec::new();
         inherited.extend(request.put.as_ref().and_then(|put| needed_by_put(put, keys)));
@@ -36,7 +36,7 @@ impl Placeholders {
         values.sort_unstable();
         values.dedup();
         let pair = |value: &[u8]| [record(value), record(&[value, b"\0"].concat())];
-        Placeholders {
+        PlaceholderRecords {
             wanted: values
                 .into_iter()
                 .map(|value| (Bytes::copy_from_slice(value), pair(value)))
@@ -121,7 +121,7 @@ mod tests {
                 txn: Some(txn(outer, vec![operation])),
                 ..Default::default()
             };
-            let placeholders = Placeholders::new(&request, &Tree::new());
+            let placeholders = PlaceholderRecords::new(&request, &Tree::new());
             for value in values {
                 let revision = Revision::new(2, 0);
                 let placeholder = placeholders.of(revision, value).expect("the value is only compared");

@@ -20,7 +20,7 @@ use std::ops::ControlFlow;
 
 /// One step of a transaction whose compares are decided and whose branches are chosen.
 pub(crate) enum TxnStep {
-    /// The operations of a (nested) transaction follow, up to the matching `Leave`.
+    /// Begins a (nested) transaction; its operations follow, up to the matching `Leave` step.
     Enter {
         succeeded: bool,
     },
@@ -32,22 +32,22 @@ pub(crate) enum TxnStep {
     },
     Put {
         request: PutRequest,
-        inherited: Option<InheritedFields>,
+        inherited: Option<InheritedPutFields>,
     },
     Delete(DeleteRangeRequest),
     Empty,
 }
 
 /// The parts of the previous record that a put with `ignore_value` or `ignore_lease` inherits.
-pub(crate) struct InheritedFields {
+pub(crate) struct InheritedPutFields {
     pub meta: KeyMeta,
-    /// Empty unless `ignore_value` is set. Shares the previous record's memory, since a transaction may inherit many
-    /// large values.
+    /// The key's previous value; empty unless `ignore_value` is set. Shares the previous record's memory, since a
+    /// transaction may inherit many large values.
     pub value: Bytes,
 }
 
 /// The store state against which a transaction's compares and checks are evaluated.
-pub(crate) struct Planner<'a, K, R> {
+pub(crate) struct TxnPlanner<'a, K, R> {
     pub keys: &'a K,
     pub readable: ReadableRevisions,
     pub lease_exists: &'a dyn Fn(i64) -> bool,
@@ -56,7 +56,7 @@ pub(crate) struct Planner<'a, K, R> {
     pub comparing: &'a RangeCompares,
 }
 
-impl<K: KeyReader, R: Records> Planner<'_, K, R> {
+impl<K: KeyReader, R: Records> TxnPlanner<'_, K, R> {
     /// Returns the steps of the transaction, or the error that rejects it.
     pub fn plan(&self, request: &TxnRequest) -> Result<Vec<TxnStep>, StateError> {
         let mut steps = Vec::with_capacity(2 + request.success.len().max(request.failure.len()));
@@ -128,7 +128,7 @@ impl<K: KeyReader, R: Records> Planner<'_, K, R> {
     }
 
     /// Checks a put and returns the fields that it inherits from the previous record.
-    pub fn check_put(&self, request: &PutRequest) -> Result<Option<InheritedFields>, StateError> {
+    pub fn check_put(&self, request: &PutRequest) -> Result<Option<InheritedPutFields>, StateError> {
         if request.lease != 0 && !(self.lease_exists)(request.lease) {
             return Err(StateError::LeaseNotFound);
         }
@@ -144,16 +144,16 @@ impl<K: KeyReader, R: Records> Planner<'_, K, R> {
         } else {
             Bytes::new()
         };
-        Ok(Some(InheritedFields { meta, value }))
+        Ok(Some(InheritedPutFields { meta, value }))
     }
 }
 
-/// The records whose values the transaction may need, without duplicates: a superset of those that [`Planner::plan`]
+/// The records whose values the transaction may need, without duplicates: a superset of those that [`TxnPlanner::plan`]
 /// reads. `at_main` is the newest revision.
 pub fn needed_by_txn(request: &TxnRequest, keys: &impl KeyReader, at_main: i64) -> Vec<Revision> {
-    let mut needed = NeededRecords::default();
+    let mut needed = RecordsNeededByTxn::default();
     collect_needed(request, keys, at_main, &mut needed);
-    let NeededRecords {
+    let RecordsNeededByTxn {
         mut revisions,
         intervals,
     } = needed;
@@ -170,7 +170,7 @@ pub fn needed_by_txn(request: &TxnRequest, keys: &impl KeyReader, at_main: i64) 
 
 /// The records that a transaction needs.
 #[derive(Default)]
-struct NeededRecords<'a> {
+struct RecordsNeededByTxn<'a> {
     revisions: Vec<Revision>,
     /// Key ranges whose newest records are all needed. They are merged first, because many compares may overlap.
     intervals: Vec<KeyInterval<'a>>,
@@ -192,7 +192,12 @@ fn union(mut intervals: Vec<KeyInterval<'_>>) -> Vec<KeyInterval<'_>> {
     disjoint
 }
 
-fn collect_needed<'a>(request: &'a TxnRequest, keys: &impl KeyReader, at_main: i64, needed: &mut NeededRecords<'a>) {
+fn collect_needed<'a>(
+    request: &'a TxnRequest,
+    keys: &impl KeyReader,
+    at_main: i64,
+    needed: &mut RecordsNeededByTxn<'a>,
+) {
     let (mut may_succeed, mut may_fail) = (true, false);
     for compare in &request.compare {
         if compare::needs_values(compare) {
@@ -243,7 +248,7 @@ pub struct ReadTxn {
     pub revision: i64,
     /// Whether the compares held, so that the success branch was taken.
     pub succeeded: bool,
-    /// The range request of each operation of the branch taken, ready to be evaluated.
+    /// The range requests in the transaction's chosen branch, ready to be evaluated.
     pub ranges: Vec<RangeRun>,
 }
 
@@ -269,7 +274,7 @@ pub fn decide_compared(
     readable: ReadableRevisions,
     records: &impl Records,
 ) -> Result<ReadTxn, StateError> {
-    let planner = Planner {
+    let planner = TxnPlanner {
         keys,
         readable,
         lease_exists: &|_| false,

@@ -49,16 +49,16 @@ pub struct Row {
     pub create_revision: i64,
     /// 1 for the first version since the key's creation.
     pub version: i64,
-    /// The key, if the response is built from the index alone.
+    /// The key; set only if the response is built from the index alone, without reading the record.
     pub key: Option<Box<[u8]>>,
 }
 
 /// Which fields of a record the response includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Projection {
-    /// All fields.
+    /// All fields of the key-value.
     Record,
-    /// All fields except the value.
+    /// All fields of the key-value except the value.
     WithoutValue,
     /// Key, create revision, mod revision and version. The [`Row`] has them all, so no record is read.
     FromIndex,
@@ -154,7 +154,7 @@ impl RangeRun {
         counted.min(run.stop_after as u64)
     }
 
-    /// A copy of this range, reset to its start, that does not keep the request's receive buffer alive.
+    /// A copy of this range evaluation, reset to its start, that does not keep the request's receive buffer alive.
     pub fn restarted(&self) -> RangeRun {
         let request = RangeRequest {
             key: Bytes::copy_from_slice(&self.request.key),

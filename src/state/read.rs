@@ -39,7 +39,7 @@ pub trait Records {
     /// The stored `mvccpb.KeyValue` of a revision.
     fn record(&self, revision: Revision) -> Option<&[u8]>;
 
-    /// Like `record`, but owned. Shares the memory where possible.
+    /// An owned copy of the encoded `KeyValue` at a revision. Shares the memory where possible.
     fn owned_record(&self, revision: Revision) -> Option<Bytes> {
         self.record(revision).map(Bytes::copy_from_slice)
     }

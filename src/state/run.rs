@@ -13,14 +13,14 @@ use crate::proto::interval::RangeEnd;
 use crate::state::State;
 use crate::state::error::StateError;
 use crate::state::outcome::{ApplyResponse, DeleteOutcome, PutOutcome};
-use crate::state::plan::InheritedFields;
+use crate::state::plan::InheritedPutFields;
 use crate::state::run::txn::PendingTxn;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
 /// A log entry that is partly applied and continues in the next call of `State::resume`.
 pub(crate) struct RunningEntry {
-    work: PendingWork,
+    work: PendingApplyWork,
     writing: WriteContext,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct WriteContext {
 }
 
 /// The work that remains to apply a log entry.
-pub(crate) enum PendingWork {
+pub(crate) enum PendingApplyWork {
     Delete(Deletion),
     Txn(PendingTxn),
     Revoke {
@@ -46,7 +46,7 @@ pub(crate) enum PendingWork {
 
 /// A delete range in progress.
 pub(crate) struct Deletion {
-    /// The next key to visit; `None` at the end.
+    /// The key at which the delete range resumes; `None` at the end of the range.
     next: Option<Bytes>,
     end: Bytes,
     /// The revision at which the keys to delete are listed.
@@ -70,7 +70,7 @@ impl Deletion {
 }
 
 impl RunningEntry {
-    pub fn new(work: PendingWork, writing: WriteContext) -> RunningEntry {
+    pub fn new(work: PendingApplyWork, writing: WriteContext) -> RunningEntry {
         RunningEntry { work, writing }
     }
 }
@@ -109,14 +109,14 @@ impl State {
     ) -> Result<Result<ApplyResponse, StateError>, Box<RunningEntry>> {
         let RunningEntry { work, writing } = &mut *running;
         let response = match work {
-            PendingWork::Delete(deletion) => self
+            PendingApplyWork::Delete(deletion) => self
                 .run_deletion(writing, deletion, &mut budget)
                 .map(ApplyResponse::Delete)
                 .map(Ok),
-            PendingWork::Txn(txn) => self
+            PendingApplyWork::Txn(txn) => self
                 .run_txn(writing, txn, &mut budget)
                 .map(|outcome| outcome.map(ApplyResponse::Txn)),
-            PendingWork::Revoke { id, keys } => self.run_revoke(writing, *id, keys, budget).map(Ok),
+            PendingApplyWork::Revoke { id, keys } => self.run_revoke(writing, *id, keys, budget).map(Ok),
         };
         if response.is_some() {
             self.revision = writing.revision();
@@ -128,7 +128,7 @@ impl State {
     pub(crate) fn run_one_put(
         &mut self,
         request: &PutRequest,
-        inherited: Option<&InheritedFields>,
+        inherited: Option<&InheritedPutFields>,
         wants_response: bool,
     ) -> ApplyResponse {
         let mut writing = WriteContext::new(self.revision, wants_response);
@@ -141,7 +141,7 @@ impl State {
         &mut self,
         writing: &mut WriteContext,
         request: &PutRequest,
-        inherited: Option<&InheritedFields>,
+        inherited: Option<&InheritedPutFields>,
     ) -> PutOutcome {
         let previous_lease = inherited.map_or(0, |inherited| inherited.meta.lease);
         let lease = if request.ignore_lease {

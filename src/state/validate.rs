@@ -49,9 +49,9 @@ pub fn check_delete(request: &DeleteRangeRequest) -> Result<(), StateError> {
     check_key(&request.key)
 }
 
-/// Checks a `Txn` whose widest level may have `max_txn_ops` compares or operations.
+/// Checks a `Txn`, which may have `max_txn_ops` compares or operations per branch, less those of enclosing levels.
 ///
-/// Recursion is bounded by the budget, of which every level consumes at least one, and by the request's depth, which
+/// Recursion is bounded by `max_txn_ops`, of which every level consumes at least one, and by the request's depth, which
 /// `depth::decode_txn` has limited.
 pub fn check_txn(request: &TxnRequest, max_txn_ops: usize) -> Result<(), StateError> {
     check_level(request, max_txn_ops)?;

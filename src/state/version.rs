@@ -67,7 +67,7 @@ impl fmt::Display for MinorVersion {
 pub struct VersionHold {
     /// The cluster version at the import.
     pub version: MinorVersion,
-    /// Whether the member has stopped reporting the imported version; stays set even after a downgrade.
+    /// Whether the member has stopped reporting the cluster version of its import; stays set even after a downgrade.
     is_ended: AtomicBool,
 }
 
@@ -78,7 +78,7 @@ impl VersionHold {
         (version < MinorVersion::ours()).then_some(VersionHold { version, is_ended })
     }
 
-    /// The imported version to report to peers, or `None` once the cluster version has risen above it.
+    /// The cluster version at the import, to report to peers as this member's; `None` once the cluster is above it.
     pub fn version_at(&self, cluster: Option<&str>) -> Option<MinorVersion> {
         if cluster.and_then(MinorVersion::parse) > Some(self.version) {
             self.is_ended.store(true, Ordering::Relaxed);

@@ -83,8 +83,8 @@ fn a_sole_voter_leads_and_commits_only_what_is_persisted() {
     assert_eq!(node.term_at(2), Some(node.term()));
 }
 
-/// Before any message is taken, the entries after the follower's last one are in flight, then an empty append announces
-/// a commit, and then the follower rejects because the entries were lost.
+/// The leader queues an empty append that announces a commit. Before it is sent, the follower rejects because earlier
+/// entries were lost, so the leader resends those entries.
 #[test]
 fn append_prev_index_matches_its_first_entry() {
     let mut node = node(&[7, 8]);

@@ -8,7 +8,7 @@ use super::{Completion, Disk, FaultyDisk, InFlight, Operation, errno, file_of};
 use crate::io::disk::DiskError;
 
 /// A helper thread's handle to the disk. Created for each use.
-pub struct HelperDisk<'a> {
+pub struct HelperThreadDisk<'a> {
     disk: &'a mut FaultyDisk,
     /// Disk operations left until the simulated machine crashes.
     left: u64,
@@ -17,8 +17,8 @@ pub struct HelperDisk<'a> {
 
 impl FaultyDisk {
     /// This disk as a background thread uses it. The simulated machine crashes after `left` more operations.
-    pub fn helper(&mut self, left: u64) -> HelperDisk<'_> {
-        HelperDisk {
+    pub fn helper(&mut self, left: u64) -> HelperThreadDisk<'_> {
+        HelperThreadDisk {
             disk: self,
             left,
             in_flight: Vec::new(),
@@ -37,14 +37,14 @@ impl FaultyDisk {
     }
 }
 
-impl HelperDisk<'_> {
+impl HelperThreadDisk<'_> {
     /// Whether the simulated machine has crashed.
     pub fn is_dead(&self) -> bool {
         self.left == 0
     }
 }
 
-impl Disk for HelperDisk<'_> {
+impl Disk for HelperThreadDisk<'_> {
     fn submit(&mut self, token: u64, operation: Operation) {
         let inode = file_of(&operation).and_then(|file| self.disk.volume.inode_of(file));
         if inode.is_some_and(|inode| self.disk.failed.contains(&inode)) {

@@ -51,7 +51,7 @@ pub struct Compactor {
 enum CompactorMode {
     Periodic {
         period: Duration,
-        /// Sampled revisions, oldest first; at most `samples_max`.
+        /// The store's revision, sampled at regular intervals, oldest first; at most `samples_max`.
         samples: VecDeque<i64>,
         samples_max: usize,
         /// The minimum time between the last successful compaction and the next one.
@@ -110,7 +110,7 @@ impl Compactor {
         if let Some(revision) = due {
             tracing::info!(revision, mode = self.mode.name(), "starting auto compaction");
             self.proposed = Some((revision, observation.now));
-            // The revision may be compacted already, for example by a client.
+            // The store may already be compacted to the proposed revision, for example by a client.
             self.check_success(observation);
         }
         self.sample(observation.revision);
@@ -233,7 +233,7 @@ mod tests {
                 found.push((minute, revision));
                 if self.proposals_succeed {
                     self.compact_revision = revision;
-                    // The entry is applied in the same loop iteration.
+                    // Simulate that the compaction is applied in the loop iteration that proposed it.
                     let applied = CompactorInput {
                         compact_revision: revision,
                         ..observation

@@ -21,7 +21,7 @@ use std::time::Duration;
 pub enum CompactionStep {
     /// No compaction work is due.
     Idle,
-    /// Some records were removed, and more may remain.
+    /// Some compacted records were removed, and more may remain.
     More,
     /// The compaction is done. The waiting requests get their replies after the next store view is published.
     Finished(CompactionSummary, Vec<(Waiter, Outcome)>),

@@ -21,9 +21,9 @@ use prost::Message;
 use raft::eraftpb::EntryType;
 use std::time::Duration;
 
-/// The progress of apply within the current entry.
+/// Applies one raft entry at a time, and holds its progress between loop iterations.
 #[derive(Default)]
-pub struct Applier {
+pub struct EntryApplier {
     /// The partly applied entry: it waits for stored records or has used up its work budget.
     current: Option<CurrentEntry>,
     /// The WAL ticket of the commit index that must be durable before the next entry, a membership change, is applied.
@@ -60,7 +60,7 @@ enum EntryStage {
     Begun,
 }
 
-impl Applier {
+impl EntryApplier {
     /// Whether no entry is partly applied.
     pub fn is_idle(&self) -> bool {
         self.current.is_none()

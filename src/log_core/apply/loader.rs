@@ -10,7 +10,7 @@ use crate::log_core::fatal::LoadError;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::{CacheUsage, PageAddress, PageCache, ReadFailure, RecordId, RecordScan, Root, ScanProgress};
-use crate::state::placeholder::Placeholders;
+use crate::state::placeholder::PlaceholderRecords;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
@@ -18,19 +18,19 @@ use std::ops::{ControlFlow, Range};
 /// Fetches records from the page store, from one checkpoint's root at a time.
 pub struct RecordLoader {
     file: FileId,
-    /// The disk tokens, one for each read that may be in flight.
+    /// The tokens that identify the loader's disk reads, one for each read that may be in flight.
     tokens: Range<u64>,
     cache: PageCache,
-    /// The most bytes in one batch of reads, so that the batch fits the cache.
+    /// The most bytes in one batch of page reads, so that the batch fits the page cache.
     read_batch_bytes: usize,
     root: Option<Root>,
     /// The revisions still to fetch, in ascending order; they are taken from the end.
     wanted: Vec<Revision>,
-    placeholders: Placeholders,
+    placeholders: PlaceholderRecords,
     found: HashMap<Revision, Bytes>,
     /// The pages being read, by disk token.
     in_flight: HashMap<u64, PageAddress>,
-    /// Whether a record was found since the last batch of reads.
+    /// Whether a wanted record was found since the last batch of page reads.
     made_progress: bool,
     /// The first read error, returned by the next `step` or `keys`.
     failed: Option<LoadError>,
@@ -43,7 +43,7 @@ pub enum RecordFetchProgress {
     Done,
     /// More records can be fetched without waiting for the disk.
     More,
-    /// Pages are being read.
+    /// The fetch waits for page reads that are in flight.
     Reading,
 }
 
@@ -58,7 +58,7 @@ impl RecordLoader {
             read_batch_bytes: cache_bytes / 2,
             root: None,
             wanted: Vec::new(),
-            placeholders: Placeholders::default(),
+            placeholders: PlaceholderRecords::default(),
             found: HashMap::new(),
             in_flight: HashMap::new(),
             made_progress: true,
@@ -68,7 +68,7 @@ impl RecordLoader {
 
     /// Starts fetching the `wanted` records from the checkpoint `root`. For a record that has a placeholder, only the
     /// placeholder is kept.
-    pub fn start(&mut self, root: Root, wanted: Vec<Revision>, placeholders: Placeholders) {
+    pub fn start(&mut self, root: Root, wanted: Vec<Revision>, placeholders: PlaceholderRecords) {
         assert!(!self.is_reading(), "one fetch at a time");
         debug_assert!(wanted.is_sorted());
         (self.root, self.wanted, self.placeholders) = (Some(root), wanted, placeholders);
@@ -101,7 +101,7 @@ impl RecordLoader {
         if self.is_reading() {
             return Ok(RecordFetchProgress::Reading);
         }
-        // If no record is wanted, any stored error belongs to a compaction.
+        // With no record to fetch, a pending read error is from a compaction's key scan, so leave it to that scan.
         if self.wanted.is_empty() {
             self.root = None;
             return Ok(RecordFetchProgress::Done);
@@ -153,7 +153,7 @@ impl RecordLoader {
                 if batch.len() == tokens || bytes >= self.read_batch_bytes {
                     break;
                 }
-                // Any other error is reported when the fetch reaches this record.
+                // Collect only uncached pages; other read errors are reported when the fetch reaches this record.
                 let Err(ReadFailure::Missing(address)) = root.record(&mut self.cache, id_of(*revision)) else {
                     continue;
                 };

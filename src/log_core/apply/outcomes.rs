@@ -13,11 +13,11 @@ use std::time::Duration;
 #[derive(Default)]
 pub struct PendingOutcomes {
     outcomes: Vec<(Waiter, Outcome)>,
-    /// Replies to membership changes.
+    /// Queued replies to membership change requests, each with its serve core.
     members: Vec<(usize, Reply)>,
     /// When the current apply batch started.
     busy_since: Option<Duration>,
-    /// Revisions that replies already sent still read from the index; compaction must keep them.
+    /// Revisions that the serve cores will still read to build range responses; compaction must keep them.
     holds: RevisionHolds,
 }
 
@@ -84,7 +84,7 @@ impl PendingOutcomes {
         }
     }
 
-    /// The lowest revision that serve cores may still read to complete replies that they have received.
+    /// The lowest revision that the serve cores may still read to build range responses for applied entries.
     pub fn lowest_hold(&mut self) -> i64 {
         self.holds.lowest()
     }

@@ -9,9 +9,9 @@ use std::time::Duration;
 /// Detects a stalled apply by sampling its progress on every raft tick.
 #[derive(Default)]
 pub struct StallDetector {
-    /// The applied index and the bytes of records written, which also grow within a large entry.
+    /// Apply's progress: the applied index, and the bytes of records written, which grow even within one large entry.
     progress: (u64, u64),
-    /// Since when writes have waited without `progress` changing.
+    /// Since when writes have waited without apply making progress.
     waiting_since: Option<Duration>,
     /// Why apply is stalled; `None` if it is not.
     cause: Option<String>,

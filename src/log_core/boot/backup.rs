@@ -21,7 +21,7 @@ use std::path::PathBuf;
 /// The parameters of a restore.
 #[derive(Clone, Debug)]
 pub struct Backup {
-    /// The backup: an etcd database file, or the file that the pairs given to [`BackupRestorer`] come from.
+    /// The backup: an etcd database file, or the source file of the key-value pairs given to [`BackupRestorer`].
     pub database: PathBuf,
     /// The future `member` directory of the data directory. Its parent must exist.
     pub directory: PathBuf,

@@ -30,10 +30,10 @@ This is not an etcd database. The data is in db.ringd beside this file and in th
 ringd: start ringd on this directory, not etcd. This file is here so that an etcd started by mistake ends with an error
 instead of beginning with an empty store. Do not remove it. `ringctl export` converts the directory for etcd.
 ";
-/// The guard's length: two bbolt pages, so that bbolt rejects the file for its contents and not for its size.
+/// The guard file's length: two bbolt pages, so that bbolt rejects the file for its contents and not for its size.
 const GUARD_BYTES: usize = 8192;
 
-/// Checks that the WAL reaches the last segment that the member wrote to. Changes nothing.
+/// Opens the record of the last WAL segment written, and checks that the WAL still reaches it. Changes nothing.
 pub fn open_tracker<D: Disk>(disk: &mut D, data: &Path, wal: &Path) -> Result<wal::Tracker, BootError> {
     let snap = data.join("member").join("snap");
     wal::Tracker::open(disk, &snap, wal).map_err(|error| match error {
@@ -91,7 +91,7 @@ pub(super) fn open_pages<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<Pa
 
 /// The files found in a data directory.
 struct DirectoryContents {
-    /// The guard file exists.
+    /// Whether ringd's guard file, which keeps etcd from starting in the directory, exists.
     guard: bool,
     /// A file has the guard file's name but other contents, so it is taken for etcd's database.
     etcd_data: bool,

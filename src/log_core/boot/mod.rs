@@ -48,7 +48,7 @@ pub struct BootOptions {
     pub pages: pages::Options,
     /// Threads that decode the page store's records at startup; with 0 the calling thread decodes between reads.
     pub decoders: usize,
-    /// Disk tokens for the log core's own page reads, one per read in flight.
+    /// The tokens that identify the log core's own page reads to the disk, one per read in flight.
     pub loader_tokens: Range<u64>,
     /// Options for the log core.
     pub options: Options,

@@ -1,8 +1,8 @@
 //! Rebuilds the state from the page store at startup.
 //!
-//! The small trees are read first, then the heads of all records. The calling thread reads pages and builds the index;
-//! scoped threads verify, decode and sort. The work in flight is bounded: one batch of leaves per thread, two queued
-//! and one being read. The disk sees the same operations whatever the number of threads.
+//! The metadata trees are read first, then all records without their values. The calling thread reads pages and builds
+//! the index; scoped threads verify, decode and sort. The work in flight is bounded: one batch of leaves per thread,
+//! two queued and one being read. The disk sees the same operations whatever the number of threads.
 
 use super::BootError;
 use crate::io::disk::Disk;
@@ -35,7 +35,7 @@ pub(super) fn restore<D: Disk>(
     }
     let migration = std::thread::scope(|scope| {
         let decoders = (0..decoders).map_while(|number| DecoderThread::start(scope, number));
-        let mut records = RecordPipeline {
+        let mut records = IndexRebuildPipeline {
             store,
             scan: BootScan::new(store, disk)?,
             restore: &mut restore,
@@ -92,7 +92,7 @@ fn restore_tree<D: Disk>(
 }
 
 /// Why a batch of leaf pages could not be decoded.
-enum DecodeError {
+enum LeafDecodeError {
     Page(Corrupt),
     Records(index::RestoreError),
     /// Some keys are stored outside their leaf pages, so decoding needs disk reads.
@@ -102,7 +102,7 @@ enum DecodeError {
 /// The channels to and from one decoding thread. Each batch of leaf pages travels with the buffer for its records.
 struct DecoderThread {
     work: Sender<(LeafBatch, RestoreBatch)>,
-    done: Receiver<(LeafBatch, RestoreBatch, Result<(), DecodeError>)>,
+    done: Receiver<(LeafBatch, RestoreBatch, Result<(), LeafDecodeError>)>,
 }
 
 impl DecoderThread {
@@ -129,7 +129,7 @@ impl DecoderThread {
     }
 }
 
-fn decode(leaves: &LeafBatch, records: &mut RestoreBatch) -> Result<(), DecodeError> {
+fn decode(leaves: &LeafBatch, records: &mut RestoreBatch) -> Result<(), LeafDecodeError> {
     records.clear();
     let mut pushed = Ok(());
     let decoded = leaves.heads(|head| {
@@ -137,9 +137,9 @@ fn decode(leaves: &LeafBatch, records: &mut RestoreBatch) -> Result<(), DecodeEr
             pushed = push(records, &head);
         }
     });
-    match decoded.map_err(DecodeError::Page)? {
-        DecodeOutcome::OverflowKeys => return Err(DecodeError::OverflowKeys),
-        DecodeOutcome::Complete => pushed.map_err(DecodeError::Records)?,
+    match decoded.map_err(LeafDecodeError::Page)? {
+        DecodeOutcome::OverflowKeys => return Err(LeafDecodeError::OverflowKeys),
+        DecodeOutcome::Complete => pushed.map_err(LeafDecodeError::Records)?,
     }
     records.sort();
     Ok(())
@@ -158,18 +158,18 @@ fn push(records: &mut RestoreBatch, head: &RecordHead<'_>) -> Result<(), index::
 }
 
 /// The pipeline that moves all records from the page file into the index.
-struct RecordPipeline<'a> {
+struct IndexRebuildPipeline<'a> {
     store: &'a PageStore,
     scan: BootScan,
     restore: &'a mut StateRestorer,
     decoders: Vec<DecoderThread>,
-    /// Batches are sent to the decoders round-robin and received in the same order.
+    /// The number of leaf page batches sent to the decoding threads, round-robin. Results are received in that order.
     sent: usize,
     received: usize,
     spare: Vec<RestoreBatch>,
 }
 
-impl RecordPipeline<'_> {
+impl IndexRebuildPipeline<'_> {
     fn run<D: Disk>(&mut self, disk: &mut D) -> Result<(), BootError> {
         while let Some(leaves) = self.scan.next(self.store, disk)? {
             let mut records = self.spare.pop().unwrap_or_default();
@@ -204,13 +204,13 @@ impl RecordPipeline<'_> {
         disk: &mut D,
         leaves: LeafBatch,
         mut records: RestoreBatch,
-        result: Result<(), DecodeError>,
+        result: Result<(), LeafDecodeError>,
     ) -> Result<(), BootError> {
         match result {
             Ok(()) => self.restore.records(&records)?,
-            Err(DecodeError::OverflowKeys) => self.add_batch_with_overflow_keys(disk, &leaves, &mut records)?,
-            Err(DecodeError::Records(error)) => return Err(RestoreError::from(error).into()),
-            Err(DecodeError::Page(source)) => {
+            Err(LeafDecodeError::OverflowKeys) => self.add_batch_with_overflow_keys(disk, &leaves, &mut records)?,
+            Err(LeafDecodeError::Records(error)) => return Err(RestoreError::from(error).into()),
+            Err(LeafDecodeError::Page(source)) => {
                 let path = self.store.path().to_path_buf();
                 return Err(StoreFailure::Corrupt { path, source }.into());
             }

@@ -130,8 +130,8 @@ impl LogCore {
         }
         let quota_bytes = quota::entry_bytes(&request);
         if quota_bytes > 0 && !self.replica.node().is_sole_voter() {
-            // The proposing member may have a larger quota. Every member applies the entry, and one that is over its
-            // own quota raises the alarm.
+            // The proposing member may have a larger backend quota. Every member applies the entry, and one that is
+            // over its own quota raises the NOSPACE alarm.
             self.has_space(quota_bytes, now);
         }
         if let Some(alarm) = &request.alarm {
@@ -208,8 +208,8 @@ impl LogCore {
         else {
             return false;
         };
-        // Read the revision holds of sent replies first: a serve core may register as a reader just before it releases
-        // its hold.
+        // Read the revisions held for replies before those of registered readers: a serve core may register as a reader
+        // just before it releases its hold.
         if self.outcomes.lowest_hold().min(self.views.lowest_reader()) < target {
             return false;
         }

@@ -16,7 +16,7 @@ mod shutdown;
 mod tests;
 
 use super::apply::compaction::Compaction;
-use super::apply::entry::Applier;
+use super::apply::entry::EntryApplier;
 use super::apply::loader::RecordLoader;
 use super::apply::outcomes::PendingOutcomes;
 use super::apply::stall::StallDetector;
@@ -67,12 +67,12 @@ pub struct LogCore {
     replica: Replica,
     state: State,
     loader: RecordLoader,
-    applier: Applier,
+    applier: EntryApplier,
     checkpoints: Checkpoints,
     compaction: Compaction,
     space: SpaceTracker,
     stall: StallDetector,
-    /// The peak of accounted memory during startup, in bytes.
+    /// The peak of the log core's tracked memory usage during startup, in bytes.
     startup_bytes: usize,
 
     // Output to the serve cores.
@@ -120,7 +120,7 @@ impl LogCore {
             replica,
             state,
             loader,
-            applier: Applier::default(),
+            applier: EntryApplier::default(),
             checkpoints: Checkpoints::new(store, &options),
             compaction: Compaction::new(&options),
             space: SpaceTracker::new(&options),

@@ -134,16 +134,16 @@ impl Request {
 /// The new store views that wake a serve core. Compactions, checkpoints and changes of permissions always do.
 #[derive(Debug)]
 pub enum Subscription {
-    /// Every new store view.
+    /// Wake the serve core for every new store view.
     EveryView,
-    /// The store views in which one of these keys changed.
+    /// Wake the serve core for the store views in which one of these keys changed.
     Keys(KeyFilter),
 }
 
 /// The database size, as etcd reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DbSize {
-    /// Bytes up to the last page in use.
+    /// The database size as the quota counts it, in bytes.
     pub size: u64,
     /// `size` without the free pages.
     pub size_in_use: u64,
@@ -230,7 +230,7 @@ pub enum Reply {
     /// The result of a leadership transfer.
     LeaderMoved {
         token: u64,
-        /// The error if the transfer failed.
+        /// The error if the leadership transfer failed.
         result: Result<(), MoveLeaderError>,
     },
     /// A new store view was published: watches may have events to send.
@@ -304,7 +304,7 @@ pub enum MemberError {
     TooManyLearners,
     /// The resulting cluster would have too few started members.
     NotEnoughStarted,
-    /// Too few members are connected.
+    /// Too few members are connected for the membership change to be safe.
     Unhealthy,
     /// The learner lags too far behind the leader, which logs the gap.
     LearnerNotReady,

@@ -60,7 +60,7 @@ pub enum MemberRole {
     Learner,
     /// A learner that replaces an unreachable voter.
     Standby,
-    /// A learner that serves reads.
+    /// A read-only replica: a learner that serves reads and is never promoted.
     ReadOnly,
 }
 

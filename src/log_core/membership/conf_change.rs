@@ -29,14 +29,14 @@ struct ConfChangeContext {
 /// The `ConfChange` context of a voter's removal in favor of a standby. A ringd extension: etcd never reads the context
 /// of a removal.
 #[derive(Debug, Serialize, Deserialize)]
-struct ReplacementContext {
+struct VoterReplacementContext {
     /// The ID of the standby that takes the removed voter's place.
     standby: u64,
 }
 
 /// Encodes the removal of `voter` in favor of `standby`.
 pub fn encode_replacement(voter: u64, standby: u64, id: u64) -> ConfChange {
-    let context = serde_json::to_vec(&ReplacementContext { standby }).expect("a number is JSON");
+    let context = serde_json::to_vec(&VoterReplacementContext { standby }).expect("a number is JSON");
     ConfChange {
         change_type: kind::REMOVE,
         node_id: voter,
@@ -213,7 +213,7 @@ fn apply_validated(
     match (context, change.change_type) {
         (None, _) => {
             members.remove(id);
-            if let Ok(ReplacementContext { standby }) = serde_json::from_slice(&change.context) {
+            if let Ok(VoterReplacementContext { standby }) = serde_json::from_slice(&change.context) {
                 members.record_vacancy(standby, id);
             }
         }

@@ -24,12 +24,12 @@ pub struct IncomingMessages {
 }
 
 /// The raft state that messages are validated against.
-struct RaftView<'a> {
+struct RaftValidationState<'a> {
     node: &'a Node,
     members: &'a Members,
 }
 
-impl RaftState for RaftView<'_> {
+impl RaftState for RaftValidationState<'_> {
     fn id(&self) -> u64 {
         self.node.id()
     }
@@ -69,7 +69,7 @@ impl RaftState for RaftView<'_> {
 
 /// Validates a message against the current raft state.
 pub fn admit(message: &Message, node: &Node, members: &Members) -> Result<(), InvalidMessage> {
-    validate::against_raft_state(message, &RaftView { node, members })
+    validate::against_raft_state(message, &RaftValidationState { node, members })
 }
 
 impl IncomingMessages {
@@ -85,10 +85,10 @@ impl IncomingMessages {
 
     /// Steps raft with the message if it is valid.
     pub fn step(&mut self, message: Message, node: &mut Node, members: &Members, now: Duration) {
-        // Uncommitted entries alone must not block: a new leader commits them only with a later entry of its own.
+        // Uncommitted entries alone must not block appends: a new leader commits them only with a later entry.
         let is_behind = node.unapplied_bytes() > self.unapplied_max && node.has_committed() && !node.is_leader();
         if is_behind && !message.entries.is_empty() {
-            // The leader gets no response and resends, as after a lost message.
+            // Drop the append. The leader gets no response and resends, as after a lost message.
             return;
         }
         let validation = admit(&message, node, members);

@@ -130,7 +130,7 @@ impl Leadership {
         })
     }
 
-    /// The likely cause, as etcd would report it, of a forwarded proposal that has just timed out.
+    /// The likely reason, as etcd would report it, why a forwarded proposal has just timed out.
     pub fn timeout_reason(&self, node: &Node, connected: &Connectivity, now: Duration) -> DropReason {
         let began = now.saturating_sub(self.timeout);
         let leader = node.leader();

@@ -99,8 +99,8 @@ impl LogLossDetector {
         let Err(InvalidMessage::BeyondLog { index, last }) = *validation else {
             return;
         };
-        // If this member knows the leader of the term, only that leader is believed. A member that has lost everything
-        // has no term yet, or has learned it from an election.
+        // If this member knows the leader of the term, only that leader's heartbeats count as evidence of log loss. A
+        // member that has lost all its data has no term yet, or has learned the term from an election.
         let (leader, known) = (message.from, node.leader());
         let may_lead = message.term > node.term() || known == 0 || known == leader;
         let is_evidence = may_lead && message.msg_type() == MessageType::MsgHeartbeat;

@@ -47,7 +47,7 @@ impl OutgoingCommands {
         for mut message in snapshots {
             let root = stored.clone();
             let fields = root.fields();
-            // The newest checkpoint may be newer than the one that raft knows of.
+            // Describe the checkpoint that is sent, which may be newer than the snapshot that raft knows of.
             let metadata = SnapshotMetadata {
                 conf_state: conf_state::decode(&fields.membership).ok(),
                 index: fields.applied_index,

@@ -1,7 +1,7 @@
 //! Tracks proposals until they are applied. They are batched into one raft message per loop iteration, held while there
 //! is no leader, and forwarded if another member is the leader.
 
-use super::waiters::Waiters;
+use super::waiters::ProposalWaiters;
 use crate::consensus::node::{Node, ProposeOutcome};
 use crate::consensus::position::Position;
 use crate::limits::{PROPOSALS_PENDING_MAX, RAFT_MESSAGE_BYTES_MAX};
@@ -35,7 +35,7 @@ pub struct Proposals {
     /// Scratch space for the waiters and lengths of the batch being appended; reused because it is large.
     appending: Vec<(Option<Waiter>, usize)>,
     /// Proposals submitted to raft and not yet applied.
-    in_flight: Waiters,
+    in_flight: ProposalWaiters,
     next_id: u64,
     /// The proposal timeout.
     timeout: Duration,
@@ -50,7 +50,7 @@ impl Proposals {
             queued: Vec::new(),
             queued_bytes: 0,
             appending: Vec::new(),
-            in_flight: Waiters::default(),
+            in_flight: ProposalWaiters::default(),
             next_id: options.first_id,
             timeout: options.proposal_timeout(),
             bytes_max: options.memory.pending_max,

@@ -25,7 +25,7 @@ use std::time::Duration;
 /// A request that waits for a ReadIndex round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadWaiter {
-    /// A serve core with linearizable reads.
+    /// A serve core that waits for the read index to serve linearizable reads.
     Reader(Waiter),
     /// A lease renewal on the leader, with the lease ID.
     Renewal(Waiter, i64),
@@ -76,7 +76,7 @@ pub struct ReadIndexRounds {
     round: Option<ReadIndexRound>,
     /// Confirmed ReadIndex rounds, each waiting for a store view that contains its read index.
     confirmed: VecDeque<(u64, Vec<TimedWaiter>)>,
-    /// This member was still the leader of `confirmed_term` at some point after this time.
+    /// When the last confirmed ReadIndex request was sent: this member still led `confirmed_term` after that time.
     confirmed_at: Duration,
     confirmed_term: u64,
     /// Whether a ReadIndex round is needed even though no request waits for one.

@@ -42,11 +42,11 @@ impl SnapshotInstall {
         self.staging = Some(staging);
     }
 
-    /// Fails if this log core must stop because the state was, or may have been, replaced.
+    /// Fails if this log core must stop because a snapshot has replaced, or may have replaced, its state.
     pub fn check(&self) -> Result<(), Fatal> {
         match &self.staging {
             Some(StagingResult::Staged) => Err(Fatal::Installed),
-            // The next startup could discard anything acknowledged from here on.
+            // Stop: the next startup may install the snapshot and discard anything acknowledged from now on.
             Some(StagingResult::Uncertain(reason)) => Err(Fatal::HalfInstalled(reason.clone())),
             Some(StagingResult::Failed(_)) | None => Ok(()),
         }

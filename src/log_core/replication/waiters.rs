@@ -31,13 +31,13 @@ struct ForwardedProposal {
 
 /// The waiters of in-flight proposals.
 #[derive(Debug, Default)]
-pub struct Waiters {
+pub struct ProposalWaiters {
     queue: VecDeque<AppendedProposal>,
     forwarded: HashMap<u64, ForwardedProposal>,
     bytes: usize,
 }
 
-impl Waiters {
+impl ProposalWaiters {
     /// Adds a proposal of `bytes` bytes appended at `position`. Waiters of an earlier term at or after that index go to
     /// `dropped`: another leader has overwritten their entries.
     pub fn appended(&mut self, position: Position, waiter: Option<Waiter>, bytes: usize, dropped: &mut Vec<Waiter>) {
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn each_waiter_is_returned_once() {
-        let mut waiters = Waiters::default();
+        let mut waiters = ProposalWaiters::default();
         let mut dropped = Vec::new();
         for index in 5..9 {
             waiters.appended(at(index, 2), Some(waiter(index)), 10, &mut dropped);
@@ -173,7 +173,7 @@ mod tests {
     /// The waiters of overwritten entries must be dropped even if nothing more is written.
     #[test]
     fn waiters_past_the_end_of_a_new_leaders_log_are_dropped() {
-        let mut waiters = Waiters::default();
+        let mut waiters = ProposalWaiters::default();
         let mut dropped = Vec::new();
         for index in 5..8 {
             waiters.appended(at(index, 2), Some(waiter(index)), 10, &mut dropped);
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn append_in_a_later_term_drops_overwritten_waiters() {
-        let mut waiters = Waiters::default();
+        let mut waiters = ProposalWaiters::default();
         let mut dropped = Vec::new();
         for index in 5..8 {
             waiters.appended(at(index, 2), Some(waiter(index)), 10, &mut dropped);
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn forwarded_proposal_is_found_by_id_or_expires() {
-        let mut waiters = Waiters::default();
+        let mut waiters = ProposalWaiters::default();
         let deadline = Duration::from_secs(5);
         for id in 1..4 {
             waiters.forwarded(id, id, Some(waiter(id)), 10, deadline * id as u32);

@@ -12,7 +12,7 @@
 
 use super::compression::CheckpointCompression;
 use super::conf_state;
-use super::cut::PendingDeletions;
+use super::cut::CompactedRecordDeletions;
 use super::retention::LogRetention;
 use super::views::ViewPublisher;
 use crate::consensus::node::Node;
@@ -35,14 +35,14 @@ use crate::wal::SyncTicket;
 use bytes::Bytes;
 use std::time::Duration;
 
-/// Which kind of space is running out.
+/// Which kind of space is running out, if any: the backend quota or the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpacePressure {
     /// There is enough space.
     None,
-    /// The backend quota. Checkpoints shrink the file as long as it holds garbage.
+    /// The backend quota is running out. Checkpoints shrink the page file as long as it has reclaimable space.
     Quota,
-    /// Disk space, or the page file's size limit. Checkpoints may use the disk space reserve.
+    /// Disk space is running out, or the page file is at its size limit. Checkpoints may use the disk space reserve.
     Disk,
 }
 
@@ -79,7 +79,7 @@ pub struct CommittedCheckpoint {
 struct PendingCheckpoint {
     changes: Changes,
     membership: Bytes,
-    /// The bytes that deleting all keys would add to the page file.
+    /// The bytes of tombstones that deleting all keys would add to the page file.
     tombstone_bytes: usize,
     /// The WAL sync ticket that completes once the checkpoint's commit index is durable.
     ticket: SyncTicket,
@@ -105,7 +105,7 @@ pub struct Checkpoints {
     shrink: bool,
     pending: Option<PendingCheckpoint>,
     running: Option<Position>,
-    deletions: PendingDeletions,
+    deletions: CompactedRecordDeletions,
     compression: CheckpointCompression,
     /// The changes of the running checkpoint. If it aborts, they are merged into the next checkpoint.
     uncommitted: Option<Changes>,
@@ -122,7 +122,8 @@ pub struct Checkpoints {
     may_overrun: bool,
     /// Whether startup is still replaying the WAL.
     pub is_replaying: bool,
-    /// File size, bytes in use and queued deletions, summed when the last checkpoint began.
+    /// The sum of page file size, bytes in use and queued deletions when the last checkpoint began; it falls if that
+    /// checkpoint freed space.
     extent: u64,
     /// Consecutive checkpoints that were made to free space and freed none.
     fruitless: u32,
@@ -146,7 +147,7 @@ impl Checkpoints {
             shrink: false,
             pending: None,
             running: None,
-            deletions: PendingDeletions::default(),
+            deletions: CompactedRecordDeletions::default(),
             compression: CheckpointCompression::default(),
             uncommitted: None,
             last_at: Duration::ZERO,
@@ -224,9 +225,10 @@ impl Checkpoints {
         self.last_failure.as_deref()
     }
 
-    /// Decides whether apply waits for a checkpoint that fails. On a full disk it doesn't, or it would never reach the
-    /// deletion and the compaction that free space; nor at startup, which would never finish. Admission bounds a
-    /// single voter's log. Any other member applies a bounded amount, since the rest of its cluster may keep writing.
+    /// Decides whether apply may pass the limit for uncheckpointed changes while checkpoints fail. On a full disk it
+    /// may, or it would never reach the deletion and the compaction that free space; also at startup, which would never
+    /// finish. A sole voter bounds its log by refusing proposals. Any other member applies a bounded amount, since the
+    /// rest of its cluster may keep writing.
     pub fn update_overrun(&mut self, node: &Node) {
         let is_bounded = || {
             let applied = node.entry_bytes() - node.unapplied_bytes();
@@ -370,7 +372,7 @@ impl Checkpoints {
         let membership = conf_state::encode(replica.node_ref().conf_state(), replica.identity());
         self.cut_bytes = std::mem::take(&mut self.dirty_bytes);
         let mut changes = state.take_changes();
-        // Keep only unstored events, so that older blocks of event memory can be reused during the checkpoint.
+        // Keep only uncheckpointed events, so that the memory of older events can be reused during the checkpoint.
         changes.window = changes.window.since(self.store.root().fields().revision + 1);
         if let Some(mut earlier) = self.uncommitted.take() {
             earlier.updates.append(&mut changes.updates);
@@ -485,8 +487,8 @@ impl Checkpoints {
         })
     }
 
-    /// After a checkpoint became durable: publishes its root, trims the in-memory event window and releases the WAL.
-    /// `views` is `None` while an entry is partly applied; that entry publishes the newest root when it completes.
+    /// Finishes a durable checkpoint: publishes it to readers, trims the in-memory event window and releases the WAL.
+    /// `views` is `None` while an entry is partly applied; that entry publishes the checkpoint when it completes.
     pub fn conclude(
         &mut self,
         committed: &CommittedCheckpoint,
@@ -557,7 +559,7 @@ impl Checkpoints {
         self.failures += 1;
         self.last_failure = Some(format!("page file {}: {reason}", self.store.path().display()));
         self.is_out_of_space = matches!(reason, AbortReason::DiskFull(_) | AbortReason::Limit { .. });
-        // The missing space may be held by pages that readers pin.
+        // The checkpoint may lack space because long reads keep old pages from being reused.
         self.expire_pins(now);
         match reason {
             AbortReason::DiskFull(_) => {

@@ -33,7 +33,7 @@ pub struct CheckpointCompression {
 }
 
 impl CheckpointCompression {
-    /// Makes the caller responsible for running the jobs that [`CheckpointCompression::take_job`] returns.
+    /// Makes the caller responsible for running the compression jobs that [`CheckpointCompression::take_job`] returns.
     pub fn offload(&mut self) {
         self.is_offloaded = true;
     }
@@ -104,9 +104,9 @@ impl CheckpointCompression {
         }
     }
 
-    /// Skips the current part of the format migration until the next startup, after a checkpoint met a corrupt or
-    /// unreadable page. The page may be one that only the migration reads, which must not keep later checkpoints from
-    /// committing.
+    /// Leaves the current batch of old uncompressed values as it is until the next startup, after a checkpoint met a
+    /// corrupt or unreadable page. That page may be read only to compress them, which must not keep later checkpoints
+    /// from committing.
     pub fn skip_migrating(&mut self) {
         self.migration.advance(&std::mem::take(&mut self.migrating));
     }

@@ -6,7 +6,7 @@ use raft::eraftpb::ConfState;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Membership {
+struct StoredMembership {
     voters: Vec<u64>,
     #[serde(default)]
     learners: Vec<u64>,
@@ -24,7 +24,7 @@ struct PageFileOwner {
 
 /// Decodes the `ConfState`; empty input gives an empty one.
 pub fn decode(bytes: &[u8]) -> Result<ConfState, serde_json::Error> {
-    let Membership { voters, learners, .. } = membership(bytes)?;
+    let StoredMembership { voters, learners, .. } = membership(bytes)?;
     Ok(ConfState::from((voters, learners)))
 }
 
@@ -37,16 +37,16 @@ pub fn owner(bytes: &[u8]) -> Result<Option<Identity>, serde_json::Error> {
     Ok(membership(bytes)?.owner.map(identity))
 }
 
-fn membership(bytes: &[u8]) -> Result<Membership, serde_json::Error> {
+fn membership(bytes: &[u8]) -> Result<StoredMembership, serde_json::Error> {
     match bytes.is_empty() {
-        true => Ok(Membership::default()),
+        true => Ok(StoredMembership::default()),
         false => serde_json::from_slice(bytes),
     }
 }
 
 /// Encodes `conf_state` with `identity` as the owner.
 pub fn encode(conf_state: &ConfState, identity: Identity) -> Bytes {
-    let membership = Membership {
+    let membership = StoredMembership {
         voters: conf_state.voters.clone(),
         learners: conf_state.learners.clone(),
         owner: Some(PageFileOwner {

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 /// Records that compactions removed and the page file still holds.
 #[derive(Default)]
-pub struct PendingDeletions {
+pub struct CompactedRecordDeletions {
     /// Records for the next checkpoint to delete.
     queued: Vec<RecordId>,
     /// Records that the running checkpoint deletes; queued again if it aborts.
@@ -22,21 +22,21 @@ pub struct PendingDeletions {
     tombstones: Vec<RecordId>,
 }
 
-impl PendingDeletions {
+impl CompactedRecordDeletions {
     /// How many record deletions wait for the next checkpoint.
     pub fn queued(&self) -> usize {
         self.queued.len()
     }
 
-    /// Whether the running checkpoint deletes records or leads to deletions.
+    /// Whether the running checkpoint deletes compacted records, or writes tombstones that the next one deletes.
     pub fn is_in_flight(&self) -> bool {
         !self.in_flight.is_empty() || !self.tombstones.is_empty()
     }
 
     /// Builds a checkpoint's input (its cut) from `changes`, for a store that holds main revisions up to `stored_main`.
     ///
-    /// With `omit_tombstones` it writes no removed tombstone and in return makes all deletions at once. That can fit on
-    /// a full disk where the tombstones of a mass deletion don't.
+    /// With `omit_tombstones` it skips the tombstones that compaction has removed, and in return deletes all compacted
+    /// records at once. That can fit on a full disk where the tombstones of a mass deletion don't.
     pub fn cut(
         &mut self,
         changes: &Changes,

@@ -233,8 +233,8 @@ pub fn index_bytes(state: &State) -> usize {
     state.keys().bytes() + state.lessor().len() * LEASE_BYTES
 }
 
-/// Whether this is a small put into a store that holds only the tombstones of its compact revision. They go with the
-/// next compaction, which needs a later revision, and with no key left to delete only a put can make one.
+/// Whether the request is a small put into a store that holds only the tombstones of its compact revision. Only a
+/// compaction at a later revision removes them, and with no key left to delete, only a put creates that revision.
 fn unblocks_compaction(quota_bytes: usize, state: &State) -> bool {
     let (readable, index) = (state.readable(), state.keys());
     (quota::LEASE_BYTES + 1..=UNBLOCKING_PUT_BYTES_MAX).contains(&quota_bytes)

@@ -10,13 +10,13 @@ use crate::mvcc::view::View;
 
 /// Which new store views wake each serve core, and which have been announced.
 pub struct Subscriptions {
-    cores: Vec<Subscriber>,
+    cores: Vec<SubscribedServeCore>,
     /// The revision of the last store view announced to the serve cores.
     revision: i64,
-    global: Option<WakeAllTriggers>,
+    global: Option<ChangesThatWakeAllCores>,
 }
 
-struct Subscriber {
+struct SubscribedServeCore {
     subscription: Subscription,
     /// The total bytes appended to the in-memory event window when the serve core was last woken.
     woken_at_bytes: u64,
@@ -25,7 +25,7 @@ struct Subscriber {
 /// The parts of a store view whose change concerns every serve core: reads get deadlines after a compaction, watches
 /// are authorized again after a change of permissions, and readers of an expired checkpoint retry with a new one.
 #[derive(PartialEq, Eq)]
-struct WakeAllTriggers {
+struct ChangesThatWakeAllCores {
     compact_revision: i64,
     auth_revision: Option<u64>,
     root_generation: u64,
@@ -34,7 +34,7 @@ struct WakeAllTriggers {
 impl Subscriptions {
     /// Subscribes `cores` serve cores to every new store view.
     pub fn new(cores: usize) -> Subscriptions {
-        let subscriber = |_| Subscriber {
+        let subscriber = |_| SubscribedServeCore {
             subscription: Subscription::EveryView,
             woken_at_bytes: 0,
         };
@@ -53,7 +53,7 @@ impl Subscriptions {
     /// Calls `wake` for each serve core that the new store view concerns. `appended_bytes` is the total appended to the
     /// in-memory event window.
     pub fn announce(&mut self, view: &View, appended_bytes: u64, mut wake: impl FnMut(usize)) {
-        let global = Some(WakeAllTriggers {
+        let global = Some(ChangesThatWakeAllCores {
             compact_revision: view.compact_revision,
             auth_revision: view.permissions.as_ref().map(|permissions| permissions.revision()),
             root_generation: view.pages.generation(),

@@ -31,8 +31,8 @@ pub enum ExportError {
     /// The data does not fit the bbolt format.
     #[error("cannot export the store as an etcd database: {0}")]
     Write(#[from] WriteError),
-    /// The raft membership in the page file's commit is invalid.
-    #[error("the page file's commit has {0}; {remedy}", remedy = REMEDY)]
+    /// The raft membership stored in the page file's last checkpoint is invalid.
+    #[error("the page file's last checkpoint has {0}; {remedy}", remedy = REMEDY)]
     Membership(&'static str),
     /// An earlier step of the export failed.
     #[error("the export already failed; start a new one")]
@@ -44,13 +44,13 @@ pub enum ExportError {
 pub enum ExportProgress {
     /// The first pass, which measures the file, is in progress.
     Measuring,
-    /// The first pass is complete. Holds the file's length in bytes.
+    /// The export's first pass is complete. Holds the database file's length in bytes.
     Measured(u64),
-    /// The next bytes of the file: at least [`EXPORT_CHUNK_BYTES`], except for the last chunk.
+    /// The next bytes of the exported file: at least [`EXPORT_CHUNK_BYTES`], except for the last chunk.
     Chunk(Vec<u8>),
-    /// The second pass is in progress and no chunk is full yet.
+    /// The export's second pass, which produces the file's bytes, is in progress, and no chunk is full yet.
     Writing,
-    /// All bytes of the file have been returned.
+    /// All bytes of the exported file have been returned.
     End,
 }
 
@@ -215,8 +215,8 @@ impl Export {
     }
 
     fn begin(&mut self, cache: &mut PageCache, name: &[u8]) -> Result<(), ExportError> {
-        // Reading the fixed bucket entries may fail on a missing page and be retried, so read them all before writing
-        // any.
+        // Reading a bucket's fixed keys (such as those of `meta`) may hit an uncached page and be retried, so read them
+        // all before writing any.
         let fixed = self.fixed_rows(cache, name)?;
         self.pass.bucket(name)?;
         for (key, value) in fixed {
@@ -251,7 +251,7 @@ impl Export {
             }
         }
         if name == names::AUTH && !rows.iter().any(|(key, _)| key == names::AUTH_REVISION) {
-            // etcd's value if auth was never enabled.
+            // etcd's auth revision is 1 if auth was never enabled.
             let (_, key, value) = Row::AuthRevision(1).encode();
             rows.push((key, value));
         }

@@ -7,8 +7,8 @@ use crate::io::memory::MemoryDisk;
 use crate::pages::{Options, PageStore};
 use std::path::Path;
 
-/// Decodes the bytes as a pair: the first byte selects the bucket, the second is the key length. A bucket entry that
-/// decodes must round-trip.
+/// Decodes the bytes as a key-value pair of etcd's database: the first byte selects the bucket, the second is the key
+/// length. A pair that decodes must round-trip.
 pub fn row(bytes: &[u8]) {
     let [bucket, key_length, rest @ ..] = bytes else {
         return;

@@ -91,7 +91,7 @@ pub struct ImportSummary {
     pub records: u64,
     /// The number of key-value pairs imported from buckets other than `key`.
     pub rows: u64,
-    /// Bucket and key of the first few unknown pairs, which were skipped.
+    /// The bucket and key of the first few unknown key-value pairs, which the import skipped.
     pub skipped: Vec<String>,
 }
 
@@ -106,13 +106,13 @@ pub struct Import {
     builder: StoreBuilder,
 }
 
-/// Builds a page file from etcd's pairs, wherever they are read from.
+/// Builds a page file from the key-value pairs of etcd's buckets, wherever they are read from.
 pub struct StoreBuilder {
-    /// The file that the pairs come from, for errors.
+    /// The name of the imported file, for error messages.
     name: String,
     store: PageStore,
-    metadata: Metadata,
-    batch: Batch,
+    metadata: StoreMetadata,
+    batch: ImportBatch,
 }
 
 /// Validates the pairs of the `key` bucket, in order.
@@ -124,7 +124,7 @@ pub struct RecordDecoder {
 
 /// Metadata collected from etcd's key-value pairs, and the import's options.
 #[derive(Debug, Default)]
-struct Metadata {
+struct StoreMetadata {
     decoder: RecordDecoder,
     index: u64,
     term: u64,
@@ -139,9 +139,9 @@ struct Metadata {
     bump: i64,
 }
 
-/// The imported data for the next checkpoint.
+/// The imported records and metadata that are buffered until the next checkpoint writes them.
 #[derive(Default)]
-struct Batch {
+struct ImportBatch {
     records: Vec<NewRecord>,
     trees: BTreeMap<TreeId, TreeUpdates>,
     bytes: usize,
@@ -233,7 +233,7 @@ impl Import {
         (&self.builder.name, self.builder.store.path())
     }
 
-    /// Imports the next pair. Returns false at the end of the file.
+    /// Imports the next key-value pair. Returns false at the end of the database file.
     fn read(&mut self, disk: &mut dyn Disk) -> Result<bool, ImportError> {
         loop {
             let Some((bucket, cursor)) = &mut self.current else {
@@ -259,19 +259,19 @@ impl Import {
 }
 
 impl StoreBuilder {
-    /// Creates an empty page file, replacing any existing one, for the pairs of the file `source`.
+    /// Creates an empty page file, replacing any existing one, into which the file `source` will be imported.
     pub fn new(disk: &mut dyn Disk, source: &Path, pages: &Path, options: Options) -> Result<Self, ImportError> {
         Ok(StoreBuilder {
             name: source.display().to_string(),
             store: PageStore::create(disk, pages, options)?,
-            metadata: Metadata::default(),
-            batch: Batch::default(),
+            metadata: StoreMetadata::default(),
+            batch: ImportBatch::default(),
         })
     }
 
-    /// Makes this the store of a new cluster, like `etcdutl snapshot restore`. Call it before the first pair. `members`
-    /// replace the old members, and their configuration changes are the first log entries. If `bump` is positive, the
-    /// revision is increased by it and everything before is marked compacted.
+    /// Makes this the store of a new cluster, like `etcdutl snapshot restore`. Call it before the first `put`.
+    /// `members` replace the old members, and their configuration changes are the first log entries. If `bump` is
+    /// positive, the revision is increased by it and everything before is marked compacted.
     pub fn bootstrap_cluster(&mut self, members: &[Member], bump: i64) -> Result<(), ImportError> {
         let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
         voters.sort_unstable();
@@ -288,8 +288,8 @@ impl StoreBuilder {
         Ok(())
     }
 
-    /// Replaces the source's member entries, applied index and term, and the commit's membership. Call it before the
-    /// first pair.
+    /// Overrides the imported database's members, applied index, term and raft membership. Call it before the first
+    /// `put`.
     pub fn set_membership(
         &mut self,
         rows: impl Iterator<Item = Row>,
@@ -323,7 +323,7 @@ impl StoreBuilder {
         ImportError::NewCluster { file, reason }
     }
 
-    /// Applies the revision bump, after all pairs have been read.
+    /// Applies `--bump-revision`, after all key-value pairs have been imported.
     fn bump_revision(&mut self) -> Result<(), ImportError> {
         if self.metadata.bump > 0 {
             let revision = self.fields().revision.checked_add(self.metadata.bump);
@@ -399,7 +399,7 @@ impl StoreBuilder {
     }
 
     fn commit(&mut self, disk: &mut dyn Disk, fields: StateFields) -> Result<(), ImportError> {
-        let Batch { records, trees, .. } = std::mem::take(&mut self.batch);
+        let ImportBatch { records, trees, .. } = std::mem::take(&mut self.batch);
         let mut cut = CheckpointInput::new(fields, 0);
         cut.records = Box::new(records.into_iter());
         cut.trees = trees;
@@ -416,15 +416,21 @@ impl StoreBuilder {
     }
 }
 
-impl Batch {
+impl ImportBatch {
     /// Adds a bucket entry that does not come from the source file.
     fn put(&mut self, tree: TreeId, row: &Row) {
         let (_, key, value) = row.encode();
         self.trees.entry(tree).or_default().insert(key, Some(value.into()));
     }
 
-    /// Validates and adds a pair of the source file.
-    fn take(&mut self, metadata: &mut Metadata, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), &'static str> {
+    /// Validates a key-value pair of the imported file and adds it to the batch.
+    fn take(
+        &mut self,
+        metadata: &mut StoreMetadata,
+        bucket: &[u8],
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), &'static str> {
         if bucket == names::KEY {
             if let Some(record) = metadata.decoder.decode(key, value)? {
                 self.bytes += record.key.len() + record.value.len() + size_of::<NewRecord>();
@@ -450,8 +456,9 @@ impl Batch {
     }
 }
 
-impl Metadata {
-    /// Collects the bucket entry's metadata. Returns the tree that stores the bucket entry, or `None` if no tree does.
+impl StoreMetadata {
+    /// Records any store metadata in an imported key-value pair. Returns the page store tree that stores the pair, or
+    /// `None` if no tree does.
     fn row(&mut self, row: Row) -> Result<Option<TreeId>, &'static str> {
         let describes_old_cluster = matches!(
             row,

@@ -33,15 +33,15 @@ pub enum Row {
     Lease(leasepb::Lease),
     /// An alarm.
     Alarm(AlarmMember),
-    /// A user.
+    /// An auth user.
     User(authpb::User),
-    /// A role.
+    /// An auth role.
     Role(authpb::Role),
     /// Whether authentication is on.
     AuthEnabled(bool),
     /// The auth revision, which counts changes to users and roles.
     AuthRevision(u64),
-    /// A member.
+    /// A cluster member.
     Member(Member),
     /// The id of a member that was removed.
     RemovedMember(u64),
@@ -57,14 +57,14 @@ pub enum Row {
     ConfState(ConfState),
     /// The revision of the last requested compaction.
     ScheduledCompaction(i64),
-    /// The revision of the last compaction whose removal is complete.
+    /// The revision of the last compaction that has finished removing its records.
     FinishedCompaction(i64),
     /// The etcd version whose storage format the file has; 3.5 if absent.
     StorageVersion(String),
 }
 
 impl Row {
-    /// Decodes a pair. `None` if the key is unknown.
+    /// Decodes a key-value pair of an etcd bucket. `None` if the key is unknown.
     pub fn decode(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<Option<Row>, &'static str> {
         Ok(Some(match (bucket, key) {
             (names::LEASE, _) => lease(key, value)?,
@@ -89,7 +89,7 @@ impl Row {
         }))
     }
 
-    /// Encodes the bucket entry as etcd's bucket, key and value.
+    /// Encodes this row as the bucket name, key and value that etcd stores.
     pub fn encode(&self) -> (&'static [u8], Vec<u8>, Vec<u8>) {
         let fixed = |bucket, key: &[u8], value| (bucket, key.to_vec(), value);
         let number = |number: u64| number.to_be_bytes().to_vec();

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 /// The keys attached to a lease, in order.
 #[derive(Debug)]
 pub enum AttachedKeys {
-    /// A sorted list, for a lease with few keys.
+    /// A sorted list of keys, for a lease that has few.
     Few(Vec<Box<[u8]>>),
     /// A tree, for a lease that had more than [`LEASE_KEYS_IN_LIST`] keys at some point.
     Many(BTreeSet<Box<[u8]>>),

@@ -32,7 +32,7 @@ impl Deadlines {
         self.heap.pop().map(|Reverse(entry)| entry)
     }
 
-    /// The earliest deadline in the heap, which may be stale.
+    /// The earliest lease deadline in the heap; its lease may have been revoked or renewed since.
     pub fn next(&self) -> Option<Duration> {
         self.heap.peek().map(|Reverse((at, _))| *at)
     }
@@ -42,7 +42,7 @@ impl Deadlines {
         self.stale = self.stale.saturating_sub(1);
     }
 
-    /// Records that an entry became stale. Once stale entries are the majority, drops all that fail `is_valid`.
+    /// Records that a lease deadline became stale. Once stale ones are the majority, drops all that fail `is_valid`.
     pub fn mark_stale(&mut self, is_valid: impl Fn(Duration, i64) -> bool) {
         self.stale += 1;
         if self.stale > LEASE_STALE_ENTRIES_MIN && self.stale > self.heap.len() / 2 {
@@ -56,7 +56,7 @@ impl Deadlines {
         *self = Deadlines::default();
     }
 
-    /// The number of entries, including stale ones.
+    /// The number of lease deadlines in the heap, including stale ones.
     #[cfg(test)]
     pub fn len(&self) -> usize {
         self.heap.len()

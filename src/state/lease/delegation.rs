@@ -19,7 +19,7 @@ struct SharedExpiry {
     ttl_s: i64,
 }
 
-/// The lessor's handle to the shared expiry of one lease. Reclaims it on drop.
+/// The lessor's handle to a lease expiry that the serve cores may renew. Dropping it stops their renewals.
 #[derive(Debug)]
 pub(super) struct RenewalDelegation(Arc<SharedExpiry>);
 

@@ -70,9 +70,9 @@ struct Lease {
     expiry: Option<Duration>,
     /// The expiry shared with the serve cores, created when they are first allowed to renew the lease.
     delegation: Option<RenewalDelegation>,
-    /// The time of the lease's valid entry in `Lessor::expiries`.
+    /// The time of this lease's current entry in the heap of expiry deadlines (`Lessor::expiries`).
     wake_at: Option<Duration>,
-    /// The time of the lease's valid entry in `Lessor::checkpoints`.
+    /// The time of this lease's current entry in the heap of lease checkpoint deadlines (`Lessor::checkpoints`).
     checkpoint_at: Option<Duration>,
     keys: AttachedKeys,
 }
@@ -365,7 +365,7 @@ impl Lessor {
         let Some(mut takeover) = self.takeover.take() else {
             return;
         };
-        // Revoking a lease moves the last one into its position, which may be in the unvisited part.
+        // Revocations shrink the lease map, and may move an already visited lease into the part not visited yet.
         takeover.left = takeover.left.min(self.leases.len());
         for _ in 0..LEASE_TIMER_BUDGET.min(takeover.left) {
             takeover.left -= 1;

@@ -14,9 +14,9 @@ pub(super) struct LeaseTakeover {
     pub began: Duration,
     /// The extra time that every lease gets after a leader change.
     extend: Duration,
-    /// The leases at positions below this have not been visited yet.
+    /// The leases at positions below this in the lessor's map still wait for the new leader to assign their expiry.
     pub left: usize,
-    seconds: Option<ExpiryBuckets>,
+    seconds: Option<ExpiriesPerSecond>,
 }
 
 impl LeaseTakeover {
@@ -27,11 +27,11 @@ impl LeaseTakeover {
             began,
             extend,
             left: leases,
-            seconds: spreads.then(ExpiryBuckets::default),
+            seconds: spreads.then(ExpiriesPerSecond::default),
         }
     }
 
-    /// The earliest expiry of a lease with this TTL.
+    /// The earliest expiry that a lease with this TTL gets after the leader change.
     pub fn expiry(&self, ttl: Duration) -> Duration {
         self.began.saturating_add(self.extend).saturating_add(ttl)
     }
@@ -46,20 +46,20 @@ impl LeaseTakeover {
 
 /// Counts lease expiries per second. Consecutive full seconds are skipped at once, so a lookup is amortized O(1).
 #[derive(Debug, Default)]
-struct ExpiryBuckets {
+struct ExpiriesPerSecond {
     expiries: HashMap<u64, usize>,
     /// Maps a second that has reached the limit of lease expiries to a later one that may be below it.
     next: HashMap<u64, u64>,
 }
 
-impl ExpiryBuckets {
+impl ExpiriesPerSecond {
     /// Counts a lease expiry in the first second from `wanted` on that is below the limit, and returns that second.
     fn take(&mut self, wanted: u64) -> u64 {
         let mut second = wanted;
         while let Some(next) = self.next.get(&second) {
             second = *next;
         }
-        // Path compression: the next lookup jumps straight there.
+        // Path compression: point each full second that was skipped straight at the first one below the limit.
         let mut passed = wanted;
         while passed != second {
             passed = self.next.insert(passed, second).unwrap_or(second);

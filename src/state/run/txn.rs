@@ -147,13 +147,13 @@ impl State {
                         .next()
                         .expect("a plan ends with the Leave of its outermost transaction");
                     match self.run_step(writing, step, &mut run.open, budget) {
-                        StepResult::Operation(outcome) => outcome,
-                        StepResult::Started(current) => {
+                        TxnStepResult::Operation(outcome) => outcome,
+                        TxnStepResult::Started(current) => {
                             run.current = Some(current);
                             continue;
                         }
-                        StepResult::Entered => continue,
-                        StepResult::Left(outcome) => return Some(outcome),
+                        TxnStepResult::Entered => continue,
+                        TxnStepResult::Left(outcome) => return Some(outcome),
                     }
                 }
             };
@@ -168,21 +168,21 @@ impl State {
         step: TxnStep,
         open: &mut Vec<TxnOutcome>,
         budget: &mut usize,
-    ) -> StepResult {
+    ) -> TxnStepResult {
         *budget -= 1;
-        StepResult::Operation(match step {
+        TxnStepResult::Operation(match step {
             TxnStep::Enter { succeeded } => {
                 open.push(TxnOutcome {
                     revision: 0,
                     succeeded,
                     operations: Vec::new(),
                 });
-                return StepResult::Entered;
+                return TxnStepResult::Entered;
             }
             TxnStep::Leave => {
                 let left = open.pop().expect("every Leave has a matching Enter");
                 if open.is_empty() {
-                    return StepResult::Left(TxnOutcome {
+                    return TxnStepResult::Left(TxnOutcome {
                         revision: writing.revision(),
                         ..left
                     });
@@ -190,11 +190,11 @@ impl State {
                 OperationOutcome::Txn(left)
             }
             TxnStep::Delete(request) => {
-                return StepResult::Started(RunningOperation::Deletion(Deletion::new(&request, writing.revision())));
+                return TxnStepResult::Started(RunningOperation::Deletion(Deletion::new(&request, writing.revision())));
             }
             TxnStep::Range { request, writes_follow } => match begin_range(writing, &request, writes_follow) {
                 Ok(outcome) => OperationOutcome::Range(outcome),
-                Err(run) => return StepResult::Started(RunningOperation::Range(run)),
+                Err(run) => return TxnStepResult::Started(RunningOperation::Range(run)),
             },
             TxnStep::Put { request, inherited } => {
                 let before = self.window.appended_bytes();
@@ -208,7 +208,7 @@ impl State {
     }
 }
 
-enum StepResult {
+enum TxnStepResult {
     Operation(OperationOutcome),
     Started(RunningOperation),
     Entered,

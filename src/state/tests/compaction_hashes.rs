@@ -20,7 +20,7 @@ use std::convert::Infallible;
 type History = BTreeMap<Revision, (bool, Bytes)>;
 
 /// A member's store, as the hasher reads it.
-struct CountingSource<'a> {
+struct ReadCountingHashSource<'a> {
     member: &'a Member,
     /// How many records were read.
     read: Cell<usize>,
@@ -30,7 +30,7 @@ fn key_of(stored: &Bytes) -> Bytes {
     KeyValue::decode(stored.clone()).expect("a record").key
 }
 
-/// Every second record with a value is hashed from its checksum, as large values in the page file are.
+/// Passes every second record with a value to the hasher as a checksum only, like large values in the page file.
 fn stored_bytes(stored: &[u8], revision: Revision) -> StoredBytes<'_> {
     let fields = KeyValueView::decode(stored).unwrap();
     if fields.value.is_empty() || revision.main % 2 == 0 {
@@ -50,7 +50,7 @@ fn stored_bytes(stored: &[u8], revision: Revision) -> StoredBytes<'_> {
     StoredBytes::of_head(&head, crc32c::crc32c(fields.value), &mut Vec::new())
 }
 
-impl HashSource for CountingSource<'_> {
+impl HashSource for ReadCountingHashSource<'_> {
     type Error = Infallible;
 
     async fn read(&self, from: Revision, visit: &mut dyn FnMut(&StoredRecord<'_>) -> bool) -> Result<(), Infallible> {
@@ -167,7 +167,7 @@ fn compaction_hashes_match_etcd() {
             let revision = random.random_range(previous + 1..=newest);
             compact(&mut member, revision);
             let read = Cell::new(0);
-            let store = CountingSource { member: &member, read };
+            let store = ReadCountingHashSource { member: &member, read };
             let hashed = futures::executor::block_on(hasher.hash(&store, revision));
             let Ok((next, hash)) = hashed;
             let (expected, keeps_nothing) = compact_as_etcd(&mut etcd, previous, revision);
@@ -207,7 +207,7 @@ fn small_compaction_of_large_store_reads_few_records() {
         let revision = member.view.revision;
         compact(&mut member, revision);
         let read = Cell::new(0);
-        let store = CountingSource { member: &member, read };
+        let store = ReadCountingHashSource { member: &member, read };
         let Ok((next, _)) = futures::executor::block_on(hasher.hash(&store, revision));
         hasher = next;
         reads.push(store.read.get());

@@ -59,7 +59,7 @@ impl Member {
         }
     }
 
-    /// Applies and publishes, fetching the required records.
+    /// Applies a request, fetching the records that it needs, and publishes the new store view.
     pub fn apply_raw(&mut self, request: &InternalRaftRequest) -> outcome::Outcome {
         self.index += 1;
         let needs = self.state.required_records(request);
@@ -72,7 +72,7 @@ impl Member {
             now: self.now,
         };
         if !needs.is_empty() {
-            // `needs` is a superset, so apply may succeed without the records. If not, it must request them all.
+            // `needs` may list more records than apply uses, so try without them; if apply asks, it must ask for all.
             match self.state.apply(&entry, &fetched, self.budget) {
                 Progress::NeedsRecords(missing) => {
                     self.count(1);

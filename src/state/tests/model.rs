@@ -78,7 +78,7 @@ impl Model {
         inside.filter_map(|key| self.get(key, at_main).cloned()).collect()
     }
 
-    /// The revision that a read sees at this point of the entry.
+    /// The revision that a read sees, given the writes that the current entry has made so far.
     fn current(&self) -> i64 {
         self.revision + i64::from(self.changes > 0)
     }
@@ -450,7 +450,7 @@ fn one_holds(compare: &Compare, kv: &KeyValue) -> bool {
     }
 }
 
-/// Ties stay in key order, in both directions.
+/// Sorts key-values as the request asks. Ties stay in key order, whether ascending or descending.
 fn sort(kvs: &mut [KeyValue], request: &RangeRequest) {
     let by = |kv: &KeyValue| match request.sort_target {
         1 => (kv.version, Bytes::new()),

@@ -383,7 +383,7 @@ fn random_requests_match_the_model() {
     );
 }
 
-/// Two members write the same bytes, although one uses the smallest budget and builds no responses.
+/// Two members store the same bytes, although one applies with the smallest work budget and builds no responses.
 #[test]
 fn same_entries_produce_the_same_state() {
     for seed in 100..120 {

@@ -94,7 +94,7 @@ fn compaction_survives_a_restart() {
     assert_eq!(left, [7, 8, 9]);
 }
 
-/// Nothing but tombstones before the compact revision: the revision must not fall back.
+/// The store's revision must not decrease when only tombstones precede the compact revision.
 #[test]
 fn the_revision_does_not_fall_when_everything_is_compacted() {
     let mut member = Member::new();

@@ -69,7 +69,7 @@ fn deletions_and_a_compaction_are_applied_while_checkpoints_lack_space() {
 #[test]
 fn tombstones_that_exceed_the_reserve_are_omitted_after_a_restart_and_a_compaction() {
     let mut harness = stored();
-    // Without the part of the disk space reserve that is for tombstones.
+    // Truncate the page file to remove the disk space that it reserves for tombstones.
     let in_use = harness.core.pages().size_in_use();
     let mut boot = tight();
     boot.pages.limit_bytes = in_use + (1 << 20);

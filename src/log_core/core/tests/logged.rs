@@ -13,7 +13,7 @@ fn fallback_from_a_torn_meta_page_is_logged() {
         logged(|| {
             let mut disk = harness.disk.after_power_cut(slot as u64);
             tear_meta(&mut disk, slot);
-            // One of the two slots holds the older meta page; tearing that one fails startup.
+            // Ignore the result: startup fails if the torn meta page is the older of the two.
             let _ = start(&mut disk, frugal(), || Duration::ZERO);
         })
     });

@@ -139,8 +139,8 @@ impl<D: Disk> Harness<D> {
         let mut completions = Vec::new();
         loop {
             let busy = self.core.turn(&mut self.disk, self.now).unwrap();
-            // An epoch guard held by another test's thread could keep the old root's pages for any length of this
-            // test's simulated time.
+            // Wait for epoch guards: one held by another test's thread could keep the previous checkpoint's pages from
+            // being reused for any length of this test's simulated time.
             let newest = self.core.pages().root().generation();
             if std::mem::replace(&mut generation, newest) != newest {
                 self.core.state().index().wait_for_guards();

@@ -66,7 +66,7 @@ fn rule_6_wal_reaches_back_to_the_older_meta_page() {
         harness.disk.volume().resolve(Path::new(FIRST_SEGMENT)).is_err(),
         "the first segment is purged"
     );
-    // A segment may end anywhere between two checkpoints.
+    // Try many log lengths, since a WAL segment may end anywhere between two checkpoints.
     for more in 1..30 {
         let puts = PUTS + 5 * more;
         put_all(&mut harness, puts - 5..puts);

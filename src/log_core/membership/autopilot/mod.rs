@@ -25,9 +25,9 @@ use crate::log_core::mailbox::profile::{AutopilotActionCounts, MemberProfile, Me
 use crate::log_core::options::Options;
 use crate::log_core::replication::read_index::ReadIndexRounds;
 use crate::state::members::Members;
-use notices::LoggedConditions;
+use notices::LoggedMembershipNotices;
 use observations::PeerObservations;
-use plan::Planner;
+use plan::AutopilotPlanner;
 use profiles::MemberProfiles;
 use raft::eraftpb::Message;
 use setbacks::LeadershipBackoff;
@@ -46,7 +46,7 @@ pub struct Autopilot {
     /// first planned.
     intent: Option<(AutopilotAction, Duration)>,
     setbacks: LeadershipBackoff,
-    notices: LoggedConditions,
+    notices: LoggedMembershipNotices,
     counts: AutopilotActionCounts,
     last_action: Option<AutopilotAction>,
     /// The safety rule to skip: an injected bug for canary tests.
@@ -64,7 +64,7 @@ impl Autopilot {
             observations: None,
             intent: None,
             setbacks: LeadershipBackoff::default(),
-            notices: LoggedConditions::default(),
+            notices: LoggedMembershipNotices::default(),
             counts: AutopilotActionCounts::default(),
             last_action: None,
             disabled: None,
@@ -133,7 +133,7 @@ impl Autopilot {
             self.notices.log_limitations(members, &self.profiles, None);
             return None;
         };
-        let planner = Planner {
+        let planner = AutopilotPlanner {
             config: &self.config,
             members,
             profiles: &self.profiles,

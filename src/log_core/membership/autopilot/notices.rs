@@ -1,21 +1,21 @@
 //! Logs the members' roles, and the conditions that limit automatic membership changes, each when it first occurs.
 
-use super::plan::Obstacle;
+use super::plan::AutopilotObstacle;
 use super::profiles::MemberProfiles;
 use crate::config::membership::LearnerRole;
 use crate::log_core::mailbox::profile::MemberRole;
 use crate::state::members::Members;
 use std::collections::BTreeMap;
 
-/// The member roles and the limitations of automatic membership changes that were logged and still hold.
+/// The member roles and the limitations of automatic membership changes already logged, so that each is logged once.
 #[derive(Default)]
-pub(super) struct LoggedConditions {
+pub(super) struct LoggedMembershipNotices {
     /// Each member's role and leader priority.
     roles: BTreeMap<u64, (MemberRole, u32)>,
     limitations: Vec<&'static str>,
 }
 
-impl LoggedConditions {
+impl LoggedMembershipNotices {
     pub fn log_roles(&mut self, members: &Members, profiles: &MemberProfiles) {
         self.roles.retain(|id, _| members.get(*id).is_some());
         for member in members.iter() {
@@ -37,7 +37,12 @@ impl LoggedConditions {
 
     /// Logs new limitations of automatic membership changes. `obstacle` is the one that blocks the leader's next
     /// change.
-    pub fn log_limitations(&mut self, members: &Members, profiles: &MemberProfiles, obstacle: Option<Obstacle>) {
+    pub fn log_limitations(
+        &mut self,
+        members: &Members,
+        profiles: &MemberProfiles,
+        obstacle: Option<AutopilotObstacle>,
+    ) {
         let current = || limitations(members, profiles).chain(obstacle);
         for (message, member) in current().filter(|(message, _)| !self.limitations.contains(message)) {
             tracing::warn!(member = format!("{member:x}"), "{message}");
@@ -49,7 +54,7 @@ impl LoggedConditions {
 
 /// The limitations of membership features that come from members running etcd or having mismatched flags, each with a
 /// member that causes it.
-fn limitations(members: &Members, profiles: &MemberProfiles) -> impl Iterator<Item = Obstacle> {
+fn limitations(members: &Members, profiles: &MemberProfiles) -> impl Iterator<Item = AutopilotObstacle> {
     let own = profiles.own;
     let etcd = profiles.etcd_voter(members);
     let has_role = |role| members.iter().any(|member| profiles.role(member) == role);

@@ -43,8 +43,8 @@ impl PeerObservations {
         }
     }
 
-    /// Whether the observed period of leadership continues. A pause of the leader ends it, because every peer would
-    /// seem to have been silent.
+    /// Whether the leader's observations of its peers are still valid. A new term invalidates them, and so does a pause
+    /// of the leader, because every peer would seem to have been silent.
     pub fn is_current(&self, node: &Node, now: Duration) -> bool {
         self.term == node.term() && now <= self.sampled_at + self.election_timeout
     }
@@ -114,7 +114,7 @@ impl PeerObservations {
         responsive.count() >= quorum(members.voters().count())
     }
 
-    /// Whether `subject` and all responsive voters have responded since `since`. This fails for a member that has just
+    /// Whether member `subject` and all responsive voters have responded since `since`. False if one of them has just
     /// died, until it no longer counts as responsive.
     pub fn have_responded(&self, members: &Members, subject: u64, since: Duration, now: Duration) -> bool {
         let voters = members.voters().map(|voter| voter.id);

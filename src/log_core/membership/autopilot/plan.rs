@@ -51,14 +51,14 @@ pub enum Safeguard {
     Role,
     /// A voter is replaced only after the standby's `--standby-delay`.
     Delay,
-    /// The unreachable voter is removed before its standby is promoted.
+    /// When a voter is replaced, it is removed before the standby learner is promoted.
     Order,
     /// A member must stay caught up for a minimum time before it is promoted or made the leader.
     Stability,
 }
 
 /// Why an automatic membership change that is due cannot be made: a log message, and the member that it is about.
-pub(super) type Obstacle = (&'static str, u64);
+pub(super) type AutopilotObstacle = (&'static str, u64);
 
 const VOTER_IS_DOWN: &str = "postponing promotion: it would raise the quorum while a voter is unreachable";
 const NO_STANDBY_IS_READY: &str = "postponing the replacement of an unreachable voter: no standby has caught up";
@@ -71,7 +71,7 @@ struct CaughtUpPeer<'a> {
 }
 
 /// The inputs from which the leader selects the next automatic membership change or leadership transfer.
-pub(super) struct Planner<'a> {
+pub(super) struct AutopilotPlanner<'a> {
     pub config: &'a MembershipConfig,
     pub members: &'a Members,
     pub profiles: &'a MemberProfiles,
@@ -81,12 +81,12 @@ pub(super) struct Planner<'a> {
     pub now: Duration,
 }
 
-impl Planner<'_> {
+impl AutopilotPlanner<'_> {
     /// The most urgent membership change or leadership transfer that is possible, and the obstacle to a more urgent
     /// one.
-    pub fn plan(&self) -> (Option<AutopilotAction>, Option<Obstacle>) {
+    pub fn plan(&self) -> (Option<AutopilotAction>, Option<AutopilotObstacle>) {
         let mut obstacle = None;
-        let mut possible = |result: Result<Option<AutopilotAction>, Obstacle>| {
+        let mut possible = |result: Result<Option<AutopilotAction>, AutopilotObstacle>| {
             result.unwrap_or_else(|found| {
                 obstacle.get_or_insert(found);
                 None
@@ -128,7 +128,7 @@ impl Planner<'_> {
     }
 
     /// The next step in replacing an unreachable voter by a standby.
-    fn replacement(&self) -> Result<Option<AutopilotAction>, Obstacle> {
+    fn replacement(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
         let standbys = || self.learners(Some(LearnerRole::Standby));
         if let Some(voter) = self.members.iter().find_map(|member| member.replaces) {
             // Any standby may fill the vacancy, since the chosen one may have failed. It need not be stable again for a
@@ -168,7 +168,7 @@ impl Planner<'_> {
         }
     }
 
-    fn promotion(&self) -> Result<Option<AutopilotAction>, Obstacle> {
+    fn promotion(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
         let ready = self.learners(None).find(|learner| self.is_stable(learner));
         match ready.filter(|_| self.config.promotes_learners) {
             Some(learner) => self.unless_quorum_suffers(AutopilotAction::PromoteLearner {
@@ -179,7 +179,7 @@ impl Planner<'_> {
     }
 
     /// Allows a promotion unless it raises the quorum while a voter is down.
-    fn unless_quorum_suffers(&self, promotion: AutopilotAction) -> Result<Option<AutopilotAction>, Obstacle> {
+    fn unless_quorum_suffers(&self, promotion: AutopilotAction) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
         let count = self.members.voters().count();
         let is_responsive = |voter: &Member| self.observations.is_responsive(voter.id, self.now);
         match quorum(count + 1) == quorum(count) || self.members.voters().all(is_responsive) {

@@ -12,7 +12,7 @@ fn key(main: i64, tombstone: bool) -> Vec<u8> {
     bytes[..length].to_vec()
 }
 
-/// Imports a database that holds only this pair.
+/// Imports a database that holds only this key-value pair.
 fn import_with(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(ImportSummary, StateFields), String> {
     let mut contents: Contents = names::BUCKETS.map(|name| (name.to_vec(), BTreeMap::new())).into();
     contents
@@ -42,7 +42,7 @@ fn import_error(bucket: &[u8], key: &[u8], value: &[u8]) -> String {
     import_with(bucket, key, value).unwrap_err()
 }
 
-/// Asserts that the pair is rejected for this reason.
+/// Asserts that importing the key-value pair fails for this reason.
 fn expect(bucket: &str, key: &[u8], value: &[u8], reason: &str) {
     let message = import_error(bucket.as_bytes(), key, value);
     let prefix = format!("/snapshot.db: bucket {bucket} has ");
@@ -238,7 +238,7 @@ proptest! {
         static VALID: std::sync::LazyLock<Vec<u8>> = std::sync::LazyLock::new(valid_database);
         let mut file = VALID.clone();
         for (at, byte) in changes {
-            // Element headers are at the front of a page, followed by the data.
+            // Often corrupt the front of a bbolt page, where its element headers are.
             let at = at.index(file.len());
             file[if in_front { at / 4096 * 4096 + at % 300 } else { at }] = byte;
         }

@@ -95,7 +95,7 @@ fn rows() -> Vec<(TreeId, Vec<u8>, Vec<u8>)> {
     ];
     let encode = |(tree, row): (TreeId, Row)| {
         let (_, key, value) = row.encode();
-        // The page store keeps removed members in the members tree.
+        // Ignore etcd's bucket name: the page store keeps removed members in the members tree.
         (tree, key, value)
     };
     rows.into_iter().chain(auth_rows()).map(encode).collect()
@@ -245,7 +245,7 @@ proptest! {
         again.check(&mut disk).unwrap();
         prop_assert_eq!(everything(&mut disk, &again), everything(&mut disk, &store));
         prop_assert_eq!(&imported.fields, again.root().fields());
-        // Both meta pages have the final commit, so falling back to the older one loses nothing.
+        // Both meta pages hold the import's final checkpoint, so falling back to the older one loses nothing.
         prop_assert_eq!(again.log_needed_after(), imported.fields.applied_index);
         // The same store exports to the same bytes.
         prop_assert!(exported(&mut disk, &again, budget).unwrap() == file);
@@ -276,7 +276,7 @@ fn a_large_file_is_imported_in_batches() {
             ImportProgress::Done(imported) => break imported,
         }
         steps += 1;
-        // Intermediate commits have no applied index.
+        // The checkpoints of an unfinished import have applied index 0.
         let unfinished = PageStore::open(&mut disk, Path::new(IMPORTED), options()).unwrap();
         assert_eq!(unfinished.root().fields().applied_index, 0);
     };

@@ -93,7 +93,7 @@ fn members_with_different_max_learners_agree() {
     cluster.change(3, add(4)).unwrap();
     assert_eq!(cluster.change(1, add(5)), Err(MemberError::TooManyLearners));
     cluster.change(3, add(5)).unwrap();
-    // Member 3 replays the change with a limit of one learner.
+    // Member 3 restarts with `--max-learners=1` and replays the membership change.
     cluster.stop(3);
     cluster.learners_max = 1;
     cluster.start(3);

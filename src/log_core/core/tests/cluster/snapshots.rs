@@ -182,7 +182,7 @@ fn install_snapshot(cluster: &mut Cluster, leader: u64) {
     let taken: Vec<_> = follower.core.take_to_peers().collect();
     let installs = |order: &ToPeers| matches!(order, ToPeers::SnapshotDecided(Ok(SnapshotDecision::Install)));
     assert!(taken.iter().any(installs), "{taken:?}");
-    // During the installation the old log core ignores all messages, even evidence of a lost log.
+    // While it installs a snapshot, the log core ignores all raft messages, even evidence of a lost log.
     let forged = log_loss::forged(cluster, leader);
     log_loss::deliver_streak(cluster, &forged).unwrap();
     let follower = cluster.up.get_mut(&3).unwrap();
@@ -234,7 +234,7 @@ fn pending_requests_complete_after_a_snapshot_is_installed() {
         };
         assert!(is_expected, "{reply:?}");
     }
-    // The page file that the checkpoint was requested for is gone.
+    // The snapshot replaced the page file, so the pending checkpoint request is dropped.
     let reply = cluster.take_reply(checkpoint);
     assert!(matches!(reply, Some(Reply::Dropped { .. })), "{reply:?}");
     cluster.tick();
