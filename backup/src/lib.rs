@@ -1,8 +1,8 @@
 //! Continuous backup and point-in-time restore, for `ringctl`. This library has no stable API.
 //!
 //! [`run`] follows a cluster as a client and writes immutable objects to a [`Target`]. [`catalog`] derives the
-//! restorable moments from the objects' names, [`restore`] replays the objects, and [`revert`] writes an earlier state
-//! of a prefix back to a cluster. `docs/backup-format.md` describes the stored format.
+//! restorable revisions and times from the objects' names, [`restore`] replays the objects, and [`revert`] writes an
+//! earlier state of a prefix back to a cluster. `docs/backup-format.md` describes the stored format.
 
 #![deny(unsafe_code, clippy::unwrap_used)]
 

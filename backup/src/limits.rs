@@ -21,7 +21,7 @@ pub const LEASE_LOOKUPS: usize = 16;
 /// The time limit for lease TTL lookups in each poll. The remaining lookups are left to the next poll.
 pub const LEASE_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A member that does not respond within this time is replaced by the next endpoint.
+/// If a member does not respond within this time, the backup switches to the next endpoint.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// A watch or snapshot stream is reopened if data is expected on it but none arrives for this long.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(120);

@@ -32,7 +32,7 @@ pub struct StoredValue {
 #[derive(Debug)]
 pub struct KeyChange {
     pub key: Bytes,
-    /// `None` deletes the key.
+    /// The value and lease to revert the key to; `None` deletes the key.
     pub wanted: Option<StoredValue>,
     /// The key's mod revision when the revert was planned; 0 if the key did not exist.
     pub mod_revision: i64,
@@ -49,7 +49,7 @@ pub struct RevertPlan {
     pub expired: Vec<Bytes>,
 }
 
-/// The progress of a revert, which stays valid if it fails.
+/// How many changes a revert has applied, and its conflicts. Both stay valid if the revert fails midway.
 #[derive(Debug, Default)]
 pub struct RevertOutcome {
     pub applied: usize,
@@ -58,7 +58,7 @@ pub struct RevertOutcome {
 }
 
 impl StoredValue {
-    /// Copies the value, because a `Bytes` slice would keep its whole response in memory.
+    /// Copies the pair's value, because a `Bytes` slice would keep the whole range response in memory.
     fn of(pair: &KeyValue) -> StoredValue {
         StoredValue {
             value: Bytes::copy_from_slice(&pair.value),
@@ -101,7 +101,8 @@ async fn scan(
 }
 
 impl RevertPlan {
-    /// Compares the prefix with `wanted`. With `detach`, a key whose lease has ended is restored without a lease.
+    /// Plans a revert by comparing the current keys under `prefix` with `wanted`. With `detach`, a key whose lease has
+    /// ended is restored without a lease.
     pub async fn new(client: &Client, prefix: &[u8], mut wanted: Listing, detach: bool) -> Result<RevertPlan> {
         let mut is_alive = HashMap::from([(0, true)]);
         for stored in wanted.values_mut() {
@@ -137,7 +138,7 @@ impl RevertPlan {
         Ok(plan)
     }
 
-    /// Applies the changes in batches, each of which is one revision.
+    /// Applies the revert's puts and deletes in batches, each one transaction and thus one revision.
     pub async fn apply(&self, client: &Client, outcome: &mut RevertOutcome) -> Result<()> {
         let (mut rest, mut keys_max) = (&self.changes[..], REVERT_BATCH_KEYS);
         let mut attempts = 1;
@@ -196,7 +197,7 @@ struct DeletionWatch<'a> {
 
 impl<'a> DeletionWatch<'a> {
     async fn open(client: &Client, plan: &'a RevertPlan) -> Result<DeletionWatch<'a>> {
-        // etcd reports no progress to a watch that starts after the current revision.
+        // Start at the revert's base revision, not the next: etcd reports no progress to a watch of a future revision.
         let request = WatchCreateRequest {
             start_revision: plan.revision,
             ..WatchCreateRequest::prefix(&plan.prefix).with_filter(FilterType::Noput)
@@ -208,7 +209,8 @@ impl<'a> DeletionWatch<'a> {
         })
     }
 
-    /// Reads the deletions up to the present, and keeps those that concern `changes`, which is not empty.
+    /// Reads the watch's delete events up to the current revision, and records those of keys in `changes`, which must
+    /// not be empty.
     async fn catch_up(&mut self, client: &Client, changes: &[KeyChange]) -> Result<()> {
         let present = client.get(RangeRequest::key(&changes[0].key)).await?.revision();
         let mut reached = self.plan.revision;
@@ -252,7 +254,8 @@ impl KeyChange {
         }
     }
 
-    /// Whether the change was applied, or the key already had the wanted state, as after an earlier attempt.
+    /// Whether the revert of this key was applied, or the key already had the wanted value, as after an earlier
+    /// attempt.
     fn is_in_effect(&self, response: &ResponseOp) -> bool {
         let Some(Response::ResponseTxn(response)) = &response.response else {
             return false;

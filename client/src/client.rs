@@ -149,7 +149,7 @@ impl Client {
     }
 
     pub(crate) fn spawn_endpoint_sync(&self, interval: Duration) {
-        // The weak reference lets the task end after the last clone is dropped. Every sync needs a timeout for that.
+        // A weak reference, and a timeout on each endpoint sync, let the task end once the last `Client` is dropped.
         let shared = Arc::downgrade(&self.shared);
         let timeout = self.timeout.unwrap_or(interval.max(Duration::from_secs(10)));
         tokio::spawn(async move {

@@ -86,7 +86,7 @@ impl Client {
     pub(crate) async fn start_renewals(&self, lease: i64) -> Result<(RenewalState, OwnedTask)> {
         let (mut sent, mut response) = self.first_renewal(lease).await?;
         let (sender, receiver) = watch::channel(Ok(response));
-        // The time to live is the only limit on a renewal.
+        // Renewals have no call timeout: each is bounded by the lease's remaining time to live.
         let client = self.with_timeout(None).with_require_leader(false);
         let task = OwnedTask::spawn(async move {
             loop {

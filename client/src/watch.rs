@@ -3,11 +3,11 @@
 //! Each watcher has a gRPC stream of its own and no background task. HTTP/2 flow control therefore bounds the memory
 //! of a slow reader without delaying other watchers, and dropping the watcher cancels exactly its stream.
 
-use crate::call::{CallPlan, is_transient};
+use crate::call::{CallOptions, is_transient};
 use crate::limits::RECONNECT_DELAYS;
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{Event, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, revision_of};
-use crate::transport::{Failure, Responses, Route, encode};
+use crate::transport::{Failure, PickedConnection, Responses, encode};
 use crate::{Client, Code, Error, Method, Reason, ResponseStream, Result, Status, backoff::Backoff};
 use bytes::Bytes;
 use futures_util::{Stream, stream::try_unfold};
@@ -82,9 +82,9 @@ impl Client {
         let request_union = Some(RequestUnion::CreateRequest(request.clone()));
         let frame = &encode(&WatchRequest { request_union }, self.shared.max_send_bytes)?;
         // With require-leader, a member that loses its quorum ends the stream, and the watch fails over.
-        let plan = CallPlan {
+        let plan = CallOptions {
             checks_leader: true,
-            ..CallPlan::stream(WATCH, deadline)
+            ..CallOptions::stream(WATCH, deadline)
         };
         let mut may_log_in = self.shared.authenticator.has_password();
         loop {
@@ -181,7 +181,7 @@ fn cancellation(response: &WatchResponse) -> Option<Error> {
 
 /// One gRPC stream of a watch.
 struct WatchStream {
-    route: Route,
+    route: PickedConnection,
     requests: mpsc::Sender<Bytes>,
     responses: Responses<WatchResponse>,
     /// The events of an incomplete fragmented response. They are dropped with the stream; the next stream repeats them.
@@ -209,7 +209,7 @@ impl WatchStream {
     fn request_progress(&self) {
         let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
         if let Ok(frame) = encode(&WatchRequest { request_union }, usize::MAX) {
-            // A full queue already holds a progress request, and the reader notices a closed stream.
+            // Safe to drop: a full queue already holds a progress request, and the receiver detects a closed stream.
             let _ = self.requests.try_send(frame);
         }
     }

@@ -24,8 +24,8 @@ pub fn is_offline(program: Program, arguments: &[OsString]) -> bool {
     }
 }
 
-/// Whether `arguments` name an offline command. Descends the merged, offline and online command trees while the command
-/// exists in both of the last two. Flags are looked up from `root`, which has the global ones.
+/// Whether `arguments` name an offline command. Recurses into subcommands that exist both offline and online. Flags are
+/// looked up from `root`, which has the global ones.
 fn names_offline_command(root: &Command, [all, offline, online]: [&Command; 3], mut arguments: Vec<OsString>) -> bool {
     let Some(position) = first_operand(root, &arguments).filter(|_| offline.has_subcommands()) else {
         return has_offline_flag(&arguments);
@@ -36,9 +36,9 @@ fn names_offline_command(root: &Command, [all, offline, online]: [&Command; 3], 
             names_offline_command(root, [all, offline, online], arguments)
         }
         (None, Some(_)) => false,
-        // The offline parser rejects an unknown word after `snapshot`, where etcdctl would exit with 0.
+        // Treat an unknown `snapshot` subcommand as offline, so that it is rejected; etcdctl would exit with 0.
         (None, None) => offline.get_name() == "snapshot",
-        // `v` is ambiguous among all commands, and `snapshot s` means `status` offline but `save` online.
+        // Resolve abbreviations per tree: `v` is ambiguous overall; `snapshot s` is `status` offline, `save` online.
         (Some(offline), Some(online)) => match online::find_subcommand(all, &word) {
             Some(all) => names_offline_command(root, [all, offline, online], arguments),
             None => true,

@@ -11,9 +11,9 @@ use std::path::Path;
 pub enum Program {
     /// Invoked as `ringctl`, which has the commands of both etcdctl and etcdutl.
     Ringctl,
-    /// Online commands only.
+    /// Invoked as `etcdctl`: only the online commands, for a running cluster.
     Etcdctl,
-    /// Offline commands only.
+    /// Invoked as `etcdutl`: only the offline commands, for backups and data directories.
     Etcdutl,
 }
 

@@ -107,7 +107,7 @@ fn handle_event(connection: &mut Connection, event: Event, choices: &mut FuzzCho
 fn act(connection: &mut Connection, stream: StreamKey, choices: &mut FuzzChoices<'_>) {
     let length = usize::from(choices.next()) * 97;
     let end = choices.next().is_multiple_of(3);
-    // Out-of-order sends fail, and are part of what is tested.
+    // Errors are ignored: the fuzzer deliberately sends response parts in invalid orders too.
     let _ = match choices.next() % 7 {
         0 | 1 => connection.respond(stream, 200, &[Field::repeated("a", b"b")], end),
         2 => connection.send_data(stream, Bytes::from(vec![0; length]), end),

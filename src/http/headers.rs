@@ -165,7 +165,8 @@ impl HeaderList {
         &mut self.bytes
     }
 
-    /// Commits the buffer's bytes from `start` on as a field, or drops them if the list is over its limit.
+    /// Adds the buffer's bytes from `start` on as a header field, or drops them if the header list exceeds its size
+    /// limit.
     pub(crate) fn admit_and_commit(&mut self, class: FieldClass, valid: bool, start: usize, name_length: usize) {
         if self.admit(name_length, self.bytes.len() - start - name_length) {
             self.commit(class, valid, start, name_length);

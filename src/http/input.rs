@@ -119,7 +119,7 @@ impl InputBuffer {
         Ok(Some((header, frame)))
     }
 
-    /// Moves bytes to `partial` until it holds `length`.
+    /// Moves received bytes to the partial frame's buffer until that holds `length` bytes, or the input runs out.
     fn fill(&mut self, length: usize) {
         let missing = length.saturating_sub(self.partial.len()).min(self.chunk.len());
         if missing > 0 {
@@ -130,7 +130,8 @@ impl InputBuffer {
         }
     }
 
-    /// Copies the unparsed input to its own buffer of capacity `whole`, which releases the shared receive buffer.
+    /// Copies the start of an incomplete frame of `whole` bytes to its own buffer, to release the shared receive
+    /// buffer.
     fn keep_rest(&mut self, whole: usize) {
         if !self.chunk.is_empty() {
             self.partial.reserve(whole);

@@ -12,7 +12,7 @@ const IDLE_PING_TIME: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// The keepalive state for the client's pings and the server's.
 #[derive(Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct KeepaliveState {
     /// When the client's last ping came.
     last_ping: Option<Duration>,
     strikes: u32,
@@ -32,7 +32,7 @@ pub(crate) enum KeepaliveAction {
     Close,
 }
 
-impl State {
+impl KeepaliveState {
     #[inline]
     pub fn on_read(&mut self, now: Duration) {
         self.last_read = now;
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn the_third_strike_is_one_too_many() {
-        let mut state = State::default();
+        let mut state = KeepaliveState::default();
         assert!(state.on_ping(at(0), true, &CONFIG), "the first is free");
         assert!(state.on_ping(at(1), true, &CONFIG));
         assert!(state.on_ping(at(2), true, &CONFIG));
@@ -118,14 +118,14 @@ mod tests {
 
     #[test]
     fn pings_at_the_minimum_time_and_pings_between_responses_are_fine() {
-        let mut state = State::default();
+        let mut state = KeepaliveState::default();
         assert!((0..100).all(|i| state.on_ping(at(5 * i), true, &CONFIG)));
-        let mut state = State::default();
+        let mut state = KeepaliveState::default();
         assert!((0..100).all(|i| {
             state.on_sent();
             state.on_ping(at(i), true, &CONFIG)
         }));
-        let mut state = State::default();
+        let mut state = KeepaliveState::default();
         assert!((0..2).all(|i| state.on_ping(at(i), true, &CONFIG)));
         state.on_sent();
         assert!(
@@ -137,20 +137,20 @@ mod tests {
 
     #[test]
     fn pings_without_streams_must_be_two_hours_apart() {
-        let mut state = State::default();
+        let mut state = KeepaliveState::default();
         assert!((0..3).all(|i| state.on_ping(at(60 * i), false, &CONFIG)));
         assert!(!state.on_ping(at(180), false, &CONFIG));
         let permit = Keepalive {
             permit_without_stream: true,
             ..CONFIG
         };
-        let mut state = State::default();
+        let mut state = KeepaliveState::default();
         assert!((0..10).all(|i| state.on_ping(at(60 * i), false, &permit)));
     }
 
     #[test]
     fn idle_client_is_pinged_then_closed() {
-        let mut state = State::default();
+        let mut state = KeepaliveState::default();
         state.on_read(at(10));
         assert_eq!(state.on_timer(at(7209), &CONFIG), KeepaliveAction::None);
         assert_eq!(state.on_timer(at(7210), &CONFIG), KeepaliveAction::Ping);

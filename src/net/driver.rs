@@ -93,7 +93,7 @@ impl<H: Handler> Driver<H> {
         let seen = Bytes::from(std::mem::take(seen));
         let http = http::Connection::new(self.net.options.http.clone(), connection.opened);
         let listener = self.net.options.listeners.get(connection.info.listener);
-        // As in etcd, whose HTTP server handles HTTP/2 only over TLS.
+        // As in etcd, HTTP/2 requests other than gRPC are served only over TLS.
         let plain_http =
             listener.is_some_and(|listener| listener.security.is_some() && listener.protocols == Protocols::Both);
         let config = match plain_http {

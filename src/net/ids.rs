@@ -12,7 +12,7 @@ pub struct ConnectionKey {
 }
 
 impl ConnectionKey {
-    /// A small number that no other open connection of the core has.
+    /// The connection's index in the core's connection table; no other open connection has the same.
     pub fn slot(self) -> usize {
         self.slot as usize
     }
@@ -32,12 +32,12 @@ pub(super) enum CallRoute {
     /// A call from a client.
     Stream(CallId),
     /// An in-process call, made by a task of this serve core.
-    Local(LocalId),
+    Local(LocalCallId),
 }
 
 /// Identifies an in-process gRPC call on a serve core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) struct LocalId {
+pub(super) struct LocalCallId {
     pub(super) slot: u32,
     pub(super) generation: u32,
 }

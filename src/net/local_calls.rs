@@ -1,7 +1,7 @@
 //! The [`Net`](super::Net)'s table of local calls. Responses are queued in memory until the calling task consumes them,
 //! with the same backpressure limit as the queue of an HTTP/2 stream.
 
-use super::ids::{Call, CallRoute, LocalId, ParentRequest};
+use super::ids::{Call, CallRoute, LocalCallId, ParentRequest};
 use super::memory::MemoryUsage;
 use crate::grpc::Status;
 use crate::http::SendError;
@@ -60,18 +60,23 @@ impl LocalCalls {
         self.calls.len()
     }
 
-    pub(super) fn get(&self, id: LocalId) -> Option<&LocalCallState> {
+    pub(super) fn get(&self, id: LocalCallId) -> Option<&LocalCallState> {
         let local = self.calls.get(id.slot as usize);
         local.filter(|local| local.generation == id.generation)
     }
 
-    pub(super) fn get_mut(&mut self, id: LocalId) -> Option<&mut LocalCallState> {
+    pub(super) fn get_mut(&mut self, id: LocalCallId) -> Option<&mut LocalCallState> {
         let local = self.calls.get_mut(id.slot as usize);
         local.filter(|local| local.generation == id.generation)
     }
 
     /// Registers a new call. `changed` wakes its task.
-    pub(super) fn insert(&mut self, parent: ParentRequest, deadline: Option<Duration>, changed: Rc<Notify>) -> LocalId {
+    pub(super) fn insert(
+        &mut self,
+        parent: ParentRequest,
+        deadline: Option<Duration>,
+        changed: Rc<Notify>,
+    ) -> LocalCallId {
         self.generation = self.generation.wrapping_add(1);
         let generation = self.generation;
         let slot = self.calls.insert(LocalCallState {
@@ -87,13 +92,13 @@ impl LocalCalls {
             wants_capacity: false,
             changed,
         });
-        LocalId {
+        LocalCallId {
             slot: slot as u32,
             generation,
         }
     }
 
-    pub(super) fn remove(&mut self, id: LocalId) -> Option<LocalCallState> {
+    pub(super) fn remove(&mut self, id: LocalCallId) -> Option<LocalCallState> {
         self.get(id)?;
         Some(self.calls.remove(id.slot as usize))
     }
@@ -102,7 +107,7 @@ impl LocalCalls {
     pub(super) fn open(&self) -> impl Iterator<Item = (Call, &LocalCallState)> {
         let open = self.calls.iter().filter(|(_, local)| local.is_open());
         open.map(|(slot, local)| {
-            let id = LocalId {
+            let id = LocalCallId {
                 slot: slot as u32,
                 generation: local.generation,
             };

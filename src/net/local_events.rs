@@ -24,7 +24,7 @@ pub(super) fn begin<H: Handler>(
     let Some(peer) = net.peer(parent.connection()) else {
         return Err(cancelled());
     };
-    // Check for a gone client now, not only at the next timer tick: it could acquire a lock it no longer waits for.
+    // Check now, not at the next timer tick, that the parent call is open: a cancelled one must not acquire a lock.
     if matches!(parent, ParentRequest::Call(call, _) if !net.is_open(call)) {
         return Err(cancelled());
     }
@@ -103,7 +103,7 @@ pub(super) fn expire<H: Handler>(driver: &mut Driver<H>) {
     let over = net.locals.open().filter_map(|(call, local)| {
         let is_late = local.deadline.is_some_and(|deadline| net.now() >= deadline);
         let status = is_late.then(Status::deadline_exceeded);
-        // A nested unary call is left to complete: its task needs the response in order to undo the call's write.
+        // Let a nested unary call finish even if its client is gone: its task needs the response to undo the write.
         let completes = local.is_unary && matches!(local.parent, ParentRequest::Call(..));
         let status = status.or_else(|| (!completes && !net.is_awaited(&local.parent)).then(cancelled));
         Some((call, local.tag, status?))

@@ -23,14 +23,14 @@ pub(super) struct Http1State {
     pub(super) incoming: Option<(http1::Request, Vec<u8>)>,
     /// The request for which the request handler takes ownership of the connection.
     pub(super) takeover: Option<http1::Request>,
-    /// Counts the requests dispatched to the handler.
+    /// The number of this connection's HTTP/1.1 requests that were dispatched to the request handler.
     pub(super) number: u32,
     pub(super) response: ResponseState,
     /// The peer has half-closed, so the current response is the last.
     pub(super) input_ended: bool,
     /// After a protocol upgrade, wakes the task that reads the new protocol.
     pub(super) upgrade_input: Option<Rc<Notify>>,
-    /// Bytes received after a protocol upgrade that the reading task buffers until more arrive.
+    /// The bytes of an incomplete message of the upgraded protocol that its reading task has buffered.
     pub(super) unfinished: usize,
 }
 

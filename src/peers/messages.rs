@@ -27,7 +27,7 @@ pub enum SnapshotDecision {
 /// The result of renaming a snapshot's page file to the name from which startup installs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StagingResult {
-    /// The rename of the snapshot's page file is durable.
+    /// The received snapshot's page file was durably renamed for installation.
     Staged,
     /// The snapshot's page file was not renamed, so the member keeps its state.
     Failed(String),

@@ -93,7 +93,7 @@ impl SnapshotReceiver {
             return Err(error.to_string());
         }
         let imported = import_database(disk, &self.directory, compression);
-        // If this fails, the next startup deletes the file.
+        // An error is ignored: the next startup deletes a leftover snapshot file.
         let _ = remove(disk, &self.directory, SNAPSHOT_FILE);
         let fields = imported?.fields;
         let position = Position {
@@ -129,7 +129,7 @@ impl SnapshotReceiver {
 
     /// Aborts receiving the snapshot and deletes the partial file.
     pub fn abandon<D: Disk>(self, disk: &mut D) {
-        // If this fails, the next startup deletes the file.
+        // Errors are ignored: the next startup deletes a leftover snapshot file.
         let _ = disk.call(Operation::Close { file: self.file });
         let _ = remove(disk, &self.directory, SNAPSHOT_FILE);
     }
@@ -177,7 +177,7 @@ pub fn stage<D: Disk>(disk: &mut D, directory: &Path) -> StagingResult {
 
 /// Deletes [`RECEIVED_FILE`].
 pub fn discard<D: Disk>(disk: &mut D, directory: &Path) {
-    // If this fails, the next startup deletes the file.
+    // An error is ignored: the next startup deletes a leftover page file of a received snapshot.
     let _ = remove(disk, directory, RECEIVED_FILE);
 }
 

@@ -1,9 +1,9 @@
 //! Sends and receives raft snapshots, on the serve core that runs the peer transport.
 //!
-//! The sender exports a pinned root in etcd's database format, rate-limited and in short steps so that the core keeps
-//! serving. The receiver accepts such a database from ringd or etcd. Blocking threads write it to a file, import it
-//! into a page file and sync that (`peers::snapshot_receiver`); only then is the log core notified (safety rule 9).
-//! Memory use is bounded on both sides, regardless of the snapshot's size.
+//! The sender exports a pinned version of the store in etcd's database format, rate-limited and in short steps so that
+//! the core keeps serving. The receiver accepts such a database from ringd or etcd. Blocking threads write it to a
+//! file, import it into a page file and sync that (`peers::snapshot_receiver`); only then is the log core notified
+//! (rule 9 in docs/safety.md). Memory use is bounded on both sides, regardless of the snapshot's size.
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::DiskError;
@@ -37,7 +37,8 @@ pub struct SnapshotSender {
 }
 
 impl SnapshotSender {
-    /// Streams the page tree at `root` from the page file `file`, at no more than `bytes_per_second`.
+    /// Streams the store's contents as of the B-tree root `root` from the page file `file`, at no more than
+    /// `bytes_per_second`.
     pub fn new(root: Root, file: PageFileReader, bytes_per_second: u64) -> SnapshotSender {
         SnapshotSender {
             export: Export::new(root),
@@ -77,7 +78,7 @@ impl SnapshotSender {
             self.insert(read_ahead.pages().await)?;
         }
         if !self.cache.contains(&missing) {
-            // The missing page is loaded last, so that read-ahead can't evict it.
+            // Insert the page that missed the cache last, so that the read-ahead pages can't evict it.
             let mut addresses = self.upcoming_pages();
             addresses.retain(|address| *address != missing);
             addresses.push(missing);

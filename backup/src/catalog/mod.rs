@@ -7,7 +7,7 @@
 mod tests;
 
 use crate::format::HeadObject;
-use crate::format::name::{self, FullName, SegmentName};
+use crate::format::name::{self, FullBackupName, SegmentName};
 use crate::format::object::ObjectReader;
 use crate::{Error, Result, Target, Timestamp};
 use std::collections::BTreeMap;
@@ -15,12 +15,12 @@ use std::fmt;
 
 /// A point in the cluster's history: a revision and a time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Moment {
+pub struct PointInTime {
     pub revision: i64,
     pub time: Timestamp,
 }
 
-impl fmt::Display for Moment {
+impl fmt::Display for PointInTime {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "revision {} at {}", self.revision, self.time)
     }
@@ -29,8 +29,8 @@ impl fmt::Display for Moment {
 /// A range of points in the cluster's history that can all be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestorableSpan {
-    pub first: Moment,
-    pub last: Moment,
+    pub first: PointInTime,
+    pub last: PointInTime,
     pub full_backups: usize,
     /// Describes the missing or damaged backup object that ends this restorable range early, if any.
     pub gap: Option<String>,
@@ -48,17 +48,17 @@ pub struct Timeline {
     pub id: String,
     pub(crate) head: Option<HeadObject>,
     /// The full backups, in name order.
-    pub(crate) fulls: Vec<ListedObject<FullName>>,
+    pub(crate) fulls: Vec<ListedObject<FullBackupName>>,
     /// The segments, in name order. Two can have the same sequence number, after another backup process took over.
     pub(crate) segments: Vec<ListedObject<SegmentName>>,
-    /// The problems of the objects that are known to be damaged, by path.
+    /// The description of the damage to each backup object known to be damaged, by path.
     pub(crate) damaged: BTreeMap<String, String>,
 }
 
 pub(crate) struct BackupChain {
-    pub full: ListedObject<FullName>,
+    pub full: ListedObject<FullBackupName>,
     pub segments: Vec<ListedObject<SegmentName>>,
-    pub last: Moment,
+    pub last: PointInTime,
     pub gap: Option<String>,
 }
 
@@ -91,7 +91,7 @@ impl Timeline {
             id,
             ..Default::default()
         };
-        // The head object is written after the objects it covers and read before they are listed, so none is missed.
+        // Read the object that records the backup's end before listing: all that it refers to was written earlier.
         match ObjectReader::read_mutable(target, &name::head(&timeline.id)).await {
             Ok(head) => timeline.head = head,
             Err(error) => timeline.mark_damaged(error)?,
@@ -99,7 +99,7 @@ impl Timeline {
         for (path, size) in target.list(&timeline.id).await? {
             if let Some(name) = SegmentName::parse(&timeline.id, &path) {
                 timeline.segments.push(ListedObject { name, size });
-            } else if let Some(name) = FullName::parse(&timeline.id, &path) {
+            } else if let Some(name) = FullBackupName::parse(&timeline.id, &path) {
                 timeline.fulls.push(ListedObject { name, size });
             }
         }
@@ -145,7 +145,7 @@ impl Timeline {
     }
 
     /// The last revision and time that were backed up, whether or not they can still be restored.
-    pub(crate) fn end(&self) -> Moment {
+    pub(crate) fn end(&self) -> PointInTime {
         let head = self
             .head
             .iter()
@@ -157,7 +157,7 @@ impl Timeline {
             .map(|segment| (segment.name.last, segment.name.synced));
         head.chain(fulls)
             .chain(segments)
-            .fold(Moment::default(), Moment::advanced)
+            .fold(PointInTime::default(), PointInTime::advanced)
     }
 
     /// The highest recorded compaction that leaves `revision` readable, or 0.
@@ -174,15 +174,15 @@ impl Timeline {
 
     /// Each full backup that is not known to be damaged, with the gapless segments after it, oldest first.
     pub(crate) fn chains(&self) -> impl DoubleEndedIterator<Item = BackupChain> {
-        let is_intact = |full: &&ListedObject<FullName>| !self.damaged.contains_key(&full.name.path(&self.id));
+        let is_intact = |full: &&ListedObject<FullBackupName>| !self.damaged.contains_key(&full.name.path(&self.id));
         self.fulls.iter().filter(is_intact).map(|full| self.chain(*full))
     }
 
-    fn chain(&self, full: ListedObject<FullName>) -> BackupChain {
+    fn chain(&self, full: ListedObject<FullBackupName>) -> BackupChain {
         let mut next = full.name.sequence;
-        let mut last = Moment::of_full(&full.name);
+        let mut last = PointInTime::of_full(&full.name);
         let mut segments = Vec::new();
-        // The sequence number and first revision of the backup object that follows a gap.
+        // Where the backup continues after a gap: the next segment's sequence number, and the revision it starts after.
         let mut resumed = self
             .head
             .as_ref()
@@ -241,7 +241,7 @@ impl Timeline {
     pub fn spans(&self) -> Vec<RestorableSpan> {
         let mut spans: Vec<RestorableSpan> = Vec::new();
         for chain in self.chains() {
-            let first = Moment::of_full(&chain.full.name);
+            let first = PointInTime::of_full(&chain.full.name);
             match spans.last_mut() {
                 Some(span) if span.gap.is_none() || first <= span.last => {
                     span.full_backups += 1;
@@ -283,16 +283,16 @@ impl Timeline {
     }
 }
 
-impl Moment {
-    pub(crate) fn of_full(name: &FullName) -> Moment {
-        Moment {
+impl PointInTime {
+    pub(crate) fn of_full(name: &FullBackupName) -> PointInTime {
+        PointInTime {
             revision: name.revision,
             time: name.time,
         }
     }
 
-    fn advanced(self, (revision, time): (i64, Timestamp)) -> Moment {
-        Moment {
+    fn advanced(self, (revision, time): (i64, Timestamp)) -> PointInTime {
+        PointInTime {
             revision: self.revision.max(revision),
             time: self.time.max(time),
         }

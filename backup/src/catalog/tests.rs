@@ -1,7 +1,7 @@
 //! Tests of restorable ranges and retention, on listings of backup objects without contents.
 
 use super::*;
-use crate::format::Position;
+use crate::format::BackupPosition;
 use crate::run::retention::base_of_retention;
 
 /// Segment `n` has the revisions above `10 * n`, up to `10 * n + 10`. Times equal revisions.
@@ -20,13 +20,13 @@ fn segment(sequence: u64) -> ListedObject<SegmentName> {
 
 /// A backup timeline with the segments 0 to 9 except `missing`, and full backups at the given revisions.
 fn timeline(fulls: &[i64], missing: &[u64]) -> Timeline {
-    let full = |revision: &i64| FullName {
+    let full = |revision: &i64| FullBackupName {
         sequence: *revision as u64 / 10,
         revision: *revision,
         compact_revision: 0,
         time: Timestamp(*revision),
     };
-    let position = Position {
+    let position = BackupPosition {
         revision: 100,
         synced: Timestamp(500),
         next_sequence: 10,

@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 
 /// The end of the backed-up history, with everything needed to continue the backup. It is the metadata of a segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Position {
+pub struct BackupPosition {
     pub cluster_id: u64,
     pub raft_term: u64,
     pub revision: i64,
-    /// A digest of the changes of `revision`, which detects a cluster whose history was replaced.
+    /// A digest of the puts and deletes of `revision`, used to detect that the cluster's history was replaced.
     pub witness: Option<String>,
     pub compact_revision: i64,
-    /// Every revision committed before this time is at most `revision`.
+    /// The time up to which the backup is complete: no revision above `revision` was committed before it.
     pub synced: Timestamp,
     pub next_sequence: u64,
     /// The fingerprint of the public keys that the backup is encrypted to, or `None` without encryption.
@@ -28,7 +28,7 @@ pub struct Position {
 /// timeline's end, and advances the time of an idle cluster's backup without new segments.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct HeadObject {
-    pub position: Position,
+    pub position: BackupPosition,
     /// The name of the newest full backup.
     pub full: Option<String>,
 }

@@ -24,7 +24,7 @@ pub fn timeline_number(id: &str) -> Option<u32> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
     pub sequence: u64,
-    /// The segment has the revisions above `after`, up to `last`; none if they are equal.
+    /// The backup segment holds the revisions above `after`, up to and including `last`; none if they are equal.
     pub after: i64,
     pub last: i64,
     pub compact_revision: i64,
@@ -35,8 +35,8 @@ pub struct SegmentName {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct FullName {
-    /// The sequence number of the first segment that a restore applies to this full backup.
+pub struct FullBackupName {
+    /// The sequence number of the first backup segment that a restore replays on top of this full backup.
     pub sequence: u64,
     pub revision: i64,
     pub compact_revision: i64,
@@ -65,7 +65,7 @@ impl SegmentName {
     }
 }
 
-impl FullName {
+impl FullBackupName {
     pub fn path(&self, timeline: &str) -> String {
         format!(
             "{timeline}/{:012}-{}-{}-{}.full",
@@ -73,9 +73,9 @@ impl FullName {
         )
     }
 
-    pub fn parse(timeline: &str, path: &str) -> Option<FullName> {
+    pub fn parse(timeline: &str, path: &str) -> Option<FullBackupName> {
         let [sequence, revision, compact_revision, time] = numbers(path, ".full")?;
-        let name = FullName {
+        let name = FullBackupName {
             sequence: sequence as u64,
             revision,
             compact_revision,

@@ -20,7 +20,7 @@ const SIGNATURE_BYTES: usize = 16;
 
 #[derive(Serialize, Deserialize)]
 struct Header<M> {
-    /// The object's own path, which detects a file that was copied over another.
+    /// The backup object's own path, stored to detect a file that was copied over another.
     path: String,
     encrypted: bool,
     metadata: M,

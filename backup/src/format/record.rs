@@ -69,7 +69,7 @@ pub struct LeaseChanges {
     pub granted: Vec<Lease>,
     #[prost(int64, repeated, tag = "3")]
     pub ended: Vec<i64>,
-    /// Whether every lease that is not in `alive` has ended.
+    /// Whether `alive` lists all live leases, so that every other lease has expired or was revoked.
     #[prost(bool, tag = "4")]
     pub is_complete: bool,
     #[prost(int64, repeated, tag = "5")]
@@ -87,7 +87,7 @@ pub struct Lease {
     pub remaining_ttl: i64,
 }
 
-/// The records of a block that is being filled.
+/// Collects backup records into the next block of a backup object.
 #[derive(Default)]
 pub struct BlockBuilder(Vec<u8>);
 
@@ -102,7 +102,7 @@ impl BlockBuilder {
         self.0.len()
     }
 
-    /// Returns the block's payload, and starts the next block.
+    /// Compresses and optionally encrypts the collected backup records as one block, and starts the next block.
     pub fn seal(&mut self, recipients: &Recipients) -> Vec<u8> {
         let compress = |records: &[u8]| {
             let mut compressor = zstd::bulk::Compressor::new(COMPRESSION_LEVEL)?;

@@ -1,4 +1,4 @@
-//! Writes etcd's database file for a restore plan, in the two passes that the bbolt writer needs.
+//! Writes the restored database file in etcd's format, in the two passes over the backup that the bbolt writer needs.
 //!
 //! Values are streamed, so memory grows with the number of keys but not with their values or history. The history is
 //! compacted as the cluster's was. That makes HashKV equal the cluster's, and keeps the file within its quota.
@@ -6,7 +6,7 @@
 use super::Source;
 use super::leases::LeaseTable;
 use super::plan::RestorePlan;
-use super::replay::{Item, KeyVersion, replay};
+use super::replay::{KeyVersion, ReplayedItem, replay};
 use crate::format::record::{Lease, Row};
 use crate::limits::UNKNOWN_LEASE_TTL;
 use crate::{Error, Result};
@@ -29,7 +29,7 @@ type Buckets = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 /// A key version that survives compaction: its revision, whether it is a tombstone, and its length.
 type KeptVersion = (Revision, bool, usize);
 
-/// Writes the restored database file atomically, and returns warnings.
+/// Atomically writes the restored database file. Returns warnings for the user.
 pub async fn write(
     source: &Source,
     plan: &RestorePlan,
@@ -45,14 +45,14 @@ pub async fn write(
     let mut file = NamedTempFile::with_prefix_in(".ringctl-restore-", directory).map_err(failed)?;
     let size = plan.size();
 
-    let mut survey = DatabaseSurvey::new(plan.summary.compact_revision);
-    let visit = |item: Item<'_>| survey.visit(item).map_err(|error| Error::file(output, error));
+    let mut survey = DatabaseSizingPass::new(plan.summary.compact_revision);
+    let visit = |item: ReplayedItem<'_>| survey.visit(item).map_err(|error| Error::file(output, error));
     replay(source, plan, &|bytes| progress(bytes, 2 * size), visit).await?;
     let contents = survey.finish().map_err(|error| Error::file(output, error))?;
 
     let mut writer = DatabaseWriter::new(&contents, file.as_file_mut()).map_err(failed)?;
-    let visit = |item: Item<'_>| match item {
-        Item::Version(version) => writer.version(&version).map_err(failed),
+    let visit = |item: ReplayedItem<'_>| match item {
+        ReplayedItem::Version(version) => writer.version(&version).map_err(failed),
         _ => Ok(()),
     };
     replay(source, plan, &|bytes| progress(size + bytes, 2 * size), visit).await?;
@@ -71,11 +71,12 @@ pub async fn write(
 }
 
 /// The first pass over the backup, which finds and measures the contents of the restored database file.
-struct DatabaseSurvey {
+struct DatabaseSizingPass {
     compact_revision: i64,
     buckets: Buckets,
     leases: LeaseTable,
-    /// The newest version of each key up to the compact revision, until a later revision is reached.
+    /// Each key's newest version at or below the compact revision. Moved to `kept` when the replay passes that
+    /// revision.
     newest: HashMap<Box<[u8]>, KeptVersion>,
     kept: Vec<KeptVersion>,
     pass: MeasuringPass,
@@ -91,9 +92,9 @@ struct DatabaseContents {
     unknown_leases: usize,
 }
 
-impl DatabaseSurvey {
-    fn new(compact_revision: i64) -> DatabaseSurvey {
-        DatabaseSurvey {
+impl DatabaseSizingPass {
+    fn new(compact_revision: i64) -> DatabaseSizingPass {
+        DatabaseSizingPass {
             compact_revision,
             buckets: names::BUCKETS.map(|name| (name.to_vec(), BTreeMap::new())).into(),
             leases: LeaseTable::default(),
@@ -104,19 +105,19 @@ impl DatabaseSurvey {
         }
     }
 
-    fn visit(&mut self, item: Item<'_>) -> Result<(), WriteError> {
+    fn visit(&mut self, item: ReplayedItem<'_>) -> Result<(), WriteError> {
         match item {
-            Item::Row(row) => self.row(row),
-            Item::Leases(changes) => self.leases.apply(changes),
-            Item::LaterLeases(changes) => self.leases.learn_ttls(changes),
-            Item::Version(version) => return self.version(&version),
+            ReplayedItem::Row(row) => self.row(row),
+            ReplayedItem::Leases(changes) => self.leases.apply(changes),
+            ReplayedItem::LaterLeases(changes) => self.leases.learn_ttls(changes),
+            ReplayedItem::Version(version) => return self.version(&version),
         }
         Ok(())
     }
 
     fn row(&mut self, row: &Row) {
         match &row.bucket[..] {
-            // Alarms describe the old members at the time of the full backup, and would block writes.
+            // Alarms are not restored: they concern the old cluster's members, and would block writes.
             names::ALARM => {}
             names::LEASE => Lease::decode(&row.value[..])
                 .into_iter()
@@ -148,7 +149,8 @@ impl DatabaseSurvey {
         Ok(())
     }
 
-    /// Measures the part of the database file that precedes the key versions after the compact revision.
+    /// Starts the bbolt size calculation, once: adds the buckets that sort before `key`, and the key versions up to the
+    /// compact revision.
     fn start_measuring(&mut self) -> Result<(), WriteError> {
         if std::mem::replace(&mut self.is_measuring, true) {
             return Ok(());

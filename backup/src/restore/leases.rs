@@ -1,7 +1,7 @@
 //! Derives the leases that existed at the restore point.
 //!
-//! Leases are polled, so their records can lag behind the revisions. The keys decide: a lease that a key has at the
-//! restored revision existed then, whatever the records say.
+//! The backup polls for leases, so its lease records can lag behind its revisions. A lease that is attached to a key at
+//! the restored revision existed then, whatever the lease records say.
 
 use super::replay::KeyVersion;
 use crate::format::record::{Lease, LeaseChanges};
@@ -10,7 +10,7 @@ use std::collections::{HashMap, HashSet};
 
 #[derive(Default)]
 pub struct LeaseTable {
-    /// Every lease that was seen, including those that have ended.
+    /// Every lease found in the backup so far, including expired and revoked ones.
     known: HashMap<i64, Lease>,
     alive: HashSet<i64>,
     /// The lease of each key that has one.

@@ -13,7 +13,7 @@ use crate::revert::{Listing, StoredValue};
 use crate::{Identities, Result, Target, Timestamp};
 use bytes::Bytes;
 use plan::RestorePlan;
-use replay::{Item, replay};
+use replay::{ReplayedItem, replay};
 use std::path::Path;
 
 /// The point in the cluster's history to restore.
@@ -55,8 +55,8 @@ impl Source {
     pub async fn restore_prefix(&self, goal: Goal, prefix: &[u8]) -> Result<(RestoreOutcome, Listing)> {
         let list = async |plan: &RestorePlan| {
             let mut listing = Listing::new();
-            let visit = |item: Item<'_>| {
-                if let Item::Version(version) = item
+            let visit = |item: ReplayedItem<'_>| {
+                if let ReplayedItem::Version(version) = item
                     && version.fields.key.starts_with(prefix)
                 {
                     // The value is copied, because a `Bytes` slice would keep its whole decoded block in memory.

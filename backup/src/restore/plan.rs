@@ -2,8 +2,8 @@
 
 use super::replay::read_segment;
 use super::{Goal, RestoreOutcome, Source};
-use crate::catalog::{BackupChain, ListedObject, Moment, Timeline};
-use crate::format::name::{FullName, SegmentName, timeline_number};
+use crate::catalog::{BackupChain, ListedObject, PointInTime, Timeline};
+use crate::format::name::{FullBackupName, SegmentName, timeline_number};
 use crate::format::record::Record;
 use crate::{Error, Result, Timestamp};
 use std::time::Duration;
@@ -13,16 +13,17 @@ const UNCERTAINTY_MAX: Duration = Duration::from_secs(5);
 
 pub struct RestorePlan {
     pub summary: RestoreOutcome,
-    pub full: ListedObject<FullName>,
-    /// The segments after the full backup. Those after the first `required` only add details of leases.
+    pub full: ListedObject<FullBackupName>,
+    /// The backup segments after the full backup. The first `required` reach the restore point; the rest are read only
+    /// for lease TTLs.
     pub segments: Vec<ListedObject<SegmentName>>,
     pub required: usize,
-    /// Changes of leases after this time are not applied.
+    /// The restore ignores lease grants and revocations recorded after this time.
     pub time: Timestamp,
 }
 
 impl Goal {
-    fn is_before(self, moment: Moment) -> bool {
+    fn is_before(self, moment: PointInTime) -> bool {
         match self {
             Goal::Latest => false,
             Goal::Revision(revision) => revision < moment.revision,
@@ -30,7 +31,7 @@ impl Goal {
         }
     }
 
-    fn is_after(self, moment: Moment) -> bool {
+    fn is_after(self, moment: PointInTime) -> bool {
         match self {
             Goal::Latest => false,
             Goal::Revision(revision) => revision > moment.revision,
@@ -61,9 +62,9 @@ pub fn select_timeline(mut timelines: Vec<Timeline>, wanted: Option<&str>, goal:
         let newest = timeline
             .head
             .as_ref()
-            .and_then(|head| FullName::parse(&timeline.id, head.full.as_ref()?));
+            .and_then(|head| FullBackupName::parse(&timeline.id, head.full.as_ref()?));
         let first = timeline.fulls.first().map(|full| full.name).or(newest);
-        first.is_some_and(|full| !goal.is_before(Moment::of_full(&full))) && !goal.is_after(timeline.end())
+        first.is_some_and(|full| !goal.is_before(PointInTime::of_full(&full))) && !goal.is_after(timeline.end())
     };
     let matching: Vec<usize> = (0..timelines.len()).filter(|n| has_goal(&timelines[*n])).collect();
     match (&matching[..], goal) {
@@ -105,7 +106,7 @@ impl RestorePlan {
     pub async fn new(source: &Source, timeline: &Timeline, goal: Goal) -> Result<RestorePlan> {
         let has_goal = |chain: &BackupChain| match goal {
             Goal::Latest => chain.gap.is_none(),
-            _ => !goal.is_before(Moment::of_full(&chain.full.name)) && !goal.is_after(chain.last),
+            _ => !goal.is_before(PointInTime::of_full(&chain.full.name)) && !goal.is_after(chain.last),
         };
         let chain = timeline.chains().rfind(has_goal);
         let chain = chain.ok_or_else(|| not_restorable(std::slice::from_ref(timeline), goal))?;

@@ -1,4 +1,5 @@
-//! Reads the backup objects of a restore plan in order, and reports their contents up to the restore point.
+//! Reads the backup objects selected for a restore in order, and passes their contents up to the restore point to a
+//! callback.
 
 use super::Source;
 use super::plan::RestorePlan;
@@ -14,7 +15,7 @@ use ringd::mvcc::revision::Revision;
 use ringd::state::backend::names;
 use serde::de::IgnoredAny;
 
-pub enum Item<'a> {
+pub enum ReplayedItem<'a> {
     /// A key-value pair of any bbolt bucket except `key`. These are replayed first.
     Row(&'a Row),
     /// A key-value pair of the `key` bucket. These are replayed in revision order.
@@ -32,9 +33,9 @@ pub struct KeyVersion<'a> {
 }
 
 impl<'a> KeyVersion<'a> {
-    fn item(object: &str, revision: Revision, is_tombstone: bool, stored: &'a [u8]) -> Result<Item<'a>> {
+    fn item(object: &str, revision: Revision, is_tombstone: bool, stored: &'a [u8]) -> Result<ReplayedItem<'a>> {
         let invalid = || Error::corrupt(object, format!("invalid key-value pair at revision {}", revision.main));
-        Ok(Item::Version(KeyVersion {
+        Ok(ReplayedItem::Version(KeyVersion {
             revision,
             is_tombstone,
             stored,
@@ -71,7 +72,7 @@ pub(super) async fn replay(
     source: &Source,
     plan: &RestorePlan,
     progress: &dyn Fn(u64),
-    mut visit: impl FnMut(Item<'_>) -> Result<()>,
+    mut visit: impl FnMut(ReplayedItem<'_>) -> Result<()>,
 ) -> Result<()> {
     replay_full(source, plan, &mut visit).await?;
     let timeline = &plan.summary.timeline;
@@ -92,16 +93,16 @@ pub(super) async fn replay(
         for record in &records {
             match record {
                 Record::Revision(record) if record.revision > plan.summary.revision => is_past = true,
-                // Lower revisions are in the full backup, or in an overlapping segment.
+                // Skip revisions already replayed from the full backup or from an overlapping backup segment.
                 Record::Revision(record) if record.revision > revision => {
                     revision = record.revision;
                     replay_revision(&path, record, &mut visit)?;
                 }
                 Record::Leases(changes) if is_past || changes.time > plan.time.0 => {
                     is_past = true;
-                    visit(Item::LaterLeases(changes))?;
+                    visit(ReplayedItem::LaterLeases(changes))?;
                 }
-                Record::Leases(changes) => visit(Item::Leases(changes))?,
+                Record::Leases(changes) => visit(ReplayedItem::Leases(changes))?,
                 Record::Revision(_) | Record::Row(_) => {}
             }
         }
@@ -116,7 +117,7 @@ pub(super) async fn replay(
 async fn replay_full(
     source: &Source,
     plan: &RestorePlan,
-    visit: &mut impl FnMut(Item<'_>) -> Result<()>,
+    visit: &mut impl FnMut(ReplayedItem<'_>) -> Result<()>,
 ) -> Result<()> {
     let path = plan.full.name.path(&plan.summary.timeline);
     let (mut reader, IgnoredAny) = ObjectReader::open(&source.target, &path, plan.full.size).await?;
@@ -133,7 +134,7 @@ async fn replay_full(
                     last = Some(revision);
                     visit(KeyVersion::item(&path, revision, is_tombstone, &row.value)?)?;
                 }
-                Record::Row(row) if last.is_none() => visit(Item::Row(row))?,
+                Record::Row(row) if last.is_none() => visit(ReplayedItem::Row(row))?,
                 _ => return Err(Error::corrupt(&path, "unexpected record")),
             }
         }
@@ -141,7 +142,11 @@ async fn replay_full(
     Ok(())
 }
 
-fn replay_revision(path: &str, record: &RevisionRecord, visit: &mut impl FnMut(Item<'_>) -> Result<()>) -> Result<()> {
+fn replay_revision(
+    path: &str,
+    record: &RevisionRecord,
+    visit: &mut impl FnMut(ReplayedItem<'_>) -> Result<()>,
+) -> Result<()> {
     for (sub, change) in (0..).zip(&record.changes) {
         let revision = Revision::new(record.revision, sub);
         visit(KeyVersion::item(path, revision, change.tombstone, &change.key_value)?)?;

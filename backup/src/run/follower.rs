@@ -1,6 +1,6 @@
 //! Streams changes from one member at a time: watches all keys, and polls for what a watch does not show.
 
-use super::journal::{Interruption, Journal};
+use super::journal::{SegmentJournal, WatchInterruption};
 use super::leases::LeasePoller;
 use super::probe::{ClusterProbe, RawWatch};
 use crate::format::AuthState;
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 /// Backs up the cluster's changes until its history no longer continues the backup, and returns the reason.
-pub async fn run(journal: &Journal<'_>) -> String {
+pub async fn run(journal: &SegmentJournal<'_>) -> String {
     let (session, context) = (journal.session, journal.session.context);
     let mut leases = LeasePoller::default();
     let mut is_failure_logged = false;
@@ -25,12 +25,12 @@ pub async fn run(journal: &Journal<'_>) -> String {
         journal.seal();
         is_failure_logged &= session.state().auth.take().is_none();
         match interruption {
-            Interruption::Diverged(reason) => return reason,
-            Interruption::QueueFull => {
+            WatchInterruption::Diverged(reason) => return reason,
+            WatchInterruption::QueueFull => {
                 warn!("the backup upload queue is full; closing the watch until the queue drains");
                 session.wait_until(|state| state.queue.is_empty()).await;
             }
-            Interruption::Failed(error) => {
+            WatchInterruption::Failed(error) => {
                 if !std::mem::replace(&mut is_failure_logged, true) {
                     warn!(%error, "failed to follow the cluster; trying the endpoints in turn");
                 }
@@ -43,7 +43,7 @@ pub async fn run(journal: &Journal<'_>) -> String {
     }
 }
 
-async fn follow(journal: &Journal<'_>, leases: &mut LeasePoller) -> Result<Infallible, Interruption> {
+async fn follow(journal: &SegmentJournal<'_>, leases: &mut LeasePoller) -> Result<Infallible, WatchInterruption> {
     let client = journal.session.context.connect()?.with_timeout(CALL_TIMEOUT);
     let start = journal.connect(probe(journal, &client).await?)?;
     let watch = RawWatch::open(&client, WatchCreateRequest::from_key([0]), start).await?;
@@ -53,7 +53,7 @@ async fn follow(journal: &Journal<'_>, leases: &mut LeasePoller) -> Result<Infal
     }
 }
 
-async fn probe(journal: &Journal<'_>, client: &Client) -> Result<ClusterProbe> {
+async fn probe(journal: &SegmentJournal<'_>, client: &Client) -> Result<ClusterProbe> {
     let probe = ClusterProbe::take(
         client,
         journal.session.context.now(),
@@ -65,7 +65,7 @@ async fn probe(journal: &Journal<'_>, client: &Client) -> Result<ClusterProbe> {
 
 /// Passes only whole revisions to the open backup segment. A revision can span the fragments of a watch response, but
 /// not two responses.
-async fn receive(journal: &Journal<'_>, mut watch: RawWatch) -> Result<Infallible, Interruption> {
+async fn receive(journal: &SegmentJournal<'_>, mut watch: RawWatch) -> Result<Infallible, WatchInterruption> {
     let (mut revision, mut changes) = (0, Vec::new());
     loop {
         let was_behind = journal.is_behind();
@@ -75,7 +75,7 @@ async fn receive(journal: &Journal<'_>, mut watch: RawWatch) -> Result<Infallibl
             Err(_) => continue,
         };
         if response.compact_revision > 0 {
-            // The next connection decides whether the backup timeline can continue.
+            // Reconnect; the check on reconnecting decides whether the compaction left a gap in the backup.
             let message = format!("the watch was compacted at revision {}", response.compact_revision);
             return Err(Error::Cluster(message).into());
         }
@@ -91,7 +91,7 @@ async fn receive(journal: &Journal<'_>, mut watch: RawWatch) -> Result<Infallibl
             journal.append(revision, std::mem::take(&mut changes))?;
         }
         if journal.session.state().is_queue_full() {
-            return Err(Interruption::QueueFull);
+            return Err(WatchInterruption::QueueFull);
         }
     }
 }
@@ -114,7 +114,11 @@ fn stored_change(event: Event) -> Result<(i64, Change)> {
     Ok((revision, Change { tombstone, key_value }))
 }
 
-async fn poll(journal: &Journal<'_>, client: &Client, leases: &mut LeasePoller) -> Result<Infallible, Interruption> {
+async fn poll(
+    journal: &SegmentJournal<'_>,
+    client: &Client,
+    leases: &mut LeasePoller,
+) -> Result<Infallible, WatchInterruption> {
     let (session, context) = (journal.session, journal.session.context);
     let interval = POLL_INTERVAL.min(context.options.flush_interval);
     let mut next_flush = Instant::now();
@@ -145,7 +149,7 @@ async fn poll(journal: &Journal<'_>, client: &Client, leases: &mut LeasePoller) 
             context.metrics.cluster_up.set(1);
         }
         if session.state().is_queue_full() {
-            return Err(Interruption::QueueFull);
+            return Err(WatchInterruption::QueueFull);
         }
         tokio::time::sleep_until(started + interval).await;
     }

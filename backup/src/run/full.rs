@@ -1,17 +1,18 @@
 //! Takes a full backup and adds it to the current backup timeline.
 
-use super::session::Session;
+use super::session::TimelineSession;
 use super::snapshot::Snapshot;
-use crate::format::name::FullName;
+use crate::format::name::FullBackupName;
 use crate::format::object::ObjectEncoder;
-use crate::format::{AuthState, Position};
+use crate::format::{AuthState, BackupPosition};
 use crate::limits::STALL_TIMEOUT;
 use crate::{Error, Result, blocking};
 use std::sync::Arc;
 use tracing::info;
 
-/// Takes a full backup. `sealed` and `auth` must have been read before the call, so that the snapshot includes them.
-pub async fn take(session: &Session<'_>, sealed: Position, auth: AuthState) -> Result<FullName> {
+/// Takes a full backup. Read the backup position `sealed` and the auth status `auth` before the call, so that the
+/// snapshot is at least as new as both.
+pub async fn take(session: &TimelineSession<'_>, sealed: BackupPosition, auth: AuthState) -> Result<FullBackupName> {
     let context = session.context;
     let client = context.connect()?.with_timeout(STALL_TIMEOUT);
     let snapshot = Snapshot::download(&client, &context.options.spool_directory, || context.now()).await?;
@@ -22,10 +23,10 @@ pub async fn take(session: &Session<'_>, sealed: Position, auth: AuthState) -> R
             "the snapshot has revision {found}, but {needed} is needed"
         )));
     }
-    // The cluster may have been replaced since the last check. The snapshot belongs to this backup timeline only if the
-    // backup's watch gets past the snapshot's revision.
+    // The cluster may have been replaced since the backup last checked it. Accept the snapshot only once the backup's
+    // watch has reached the snapshot's revision, which shows that both have the same history.
     let downloaded = context.now();
-    let is_past = |position: &Position| position.revision >= snapshot.revision && position.synced >= downloaded;
+    let is_past = |position: &BackupPosition| position.revision >= snapshot.revision && position.synced >= downloaded;
     session.state().wants_flush = true;
     session
         .wait_until(|state| state.sealed.as_ref().is_some_and(is_past))
@@ -35,7 +36,7 @@ pub async fn take(session: &Session<'_>, sealed: Position, auth: AuthState) -> R
         .wait_until(|state| state.stored.as_ref().is_some_and(is_past))
         .await;
 
-    let name = FullName {
+    let name = FullBackupName {
         sequence: sealed.next_sequence,
         revision: snapshot.revision,
         compact_revision: snapshot.compact_revision,
@@ -52,7 +53,7 @@ pub async fn take(session: &Session<'_>, sealed: Position, auth: AuthState) -> R
 }
 
 /// Uploads `snapshot` as a full backup, and returns the stored size in bytes.
-async fn upload(session: &Session<'_>, path: &str, snapshot: Arc<Snapshot>, auth: AuthState) -> Result<usize> {
+async fn upload(session: &TimelineSession<'_>, path: &str, snapshot: Arc<Snapshot>, auth: AuthState) -> Result<usize> {
     let context = session.context;
     let mut upload = context.target.upload(path).await?;
     let recipients = context.options.recipients.clone();

@@ -4,18 +4,18 @@
 //! after it, and that revision's changes must match their stored digest before anything else is accepted.
 
 use super::probe::ClusterProbe;
-use super::session::Session;
+use super::session::TimelineSession;
 use crate::format::name::SegmentName;
 use crate::format::object::ObjectEncoder;
 use crate::format::record::{BlockBuilder, Change, LeaseChanges, Record, RevisionRecord};
-use crate::format::{Position, hexadecimal};
+use crate::format::{BackupPosition, hexadecimal};
 use crate::limits::BLOCK_BYTES;
 use crate::{Error, Timestamp};
 use std::cell::RefCell;
 use tracing::info;
 
 /// Why the backup stopped watching a member.
-pub enum Interruption {
+pub enum WatchInterruption {
     /// A transient failure. The backup timeline continues on the next connection.
     Failed(Error),
     /// The upload queue is full. The backup timeline continues once the queue has drained.
@@ -24,23 +24,24 @@ pub enum Interruption {
     Diverged(String),
 }
 
-impl<E: Into<Error>> From<E> for Interruption {
-    fn from(error: E) -> Interruption {
-        Interruption::Failed(error.into())
+impl<E: Into<Error>> From<E> for WatchInterruption {
+    fn from(error: E) -> WatchInterruption {
+        WatchInterruption::Failed(error.into())
     }
 }
 
-pub struct Journal<'a> {
-    pub session: &'a Session<'a>,
-    state: RefCell<JournalState>,
+pub struct SegmentJournal<'a> {
+    pub session: &'a TimelineSession<'a>,
+    state: RefCell<SegmentJournalState>,
 }
 
 #[derive(Default)]
-struct JournalState {
-    /// The end of the open backup segment. Its revision is 0 until a new timeline first connects to the cluster.
-    position: Position,
+struct SegmentJournalState {
+    /// The backup position at the end of the segment being filled. Its revision is 0 until a new backup first connects
+    /// to the cluster.
+    position: BackupPosition,
     block: BlockBuilder,
-    /// The changes of the last revision, whose digest is not computed yet.
+    /// The puts and deletes of the last backed-up revision, kept until their digest is computed.
     last_changes: Option<Vec<Change>>,
     /// Whether the watch's first revision has matched the digest stored in the backup.
     is_verified: bool,
@@ -48,19 +49,19 @@ struct JournalState {
     pending: Option<ClusterProbe>,
 }
 
-impl<'a> Journal<'a> {
-    pub fn new(session: &'a Session<'a>) -> Journal<'a> {
-        let state = JournalState {
+impl<'a> SegmentJournal<'a> {
+    pub fn new(session: &'a TimelineSession<'a>) -> SegmentJournal<'a> {
+        let state = SegmentJournalState {
             position: session.state().sealed.clone().unwrap_or_default(),
             ..Default::default()
         };
-        Journal {
+        SegmentJournal {
             session,
             state: RefCell::new(state),
         }
     }
 
-    pub fn position(&self) -> Position {
+    pub fn position(&self) -> BackupPosition {
         self.state.borrow().position.clone()
     }
 
@@ -73,15 +74,16 @@ impl<'a> Journal<'a> {
         self.state.borrow().pending.is_some()
     }
 
-    /// Prepares for a new connection to a member; call `seal` first. Returns the revision at which to start the watch.
-    pub fn connect(&self, probe: ClusterProbe) -> Result<i64, Interruption> {
+    /// Prepares the backup for a new connection to a member; close the open segment with `seal` first. Returns the
+    /// revision at which to start the watch.
+    pub fn connect(&self, probe: ClusterProbe) -> Result<i64, WatchInterruption> {
         if self.position().revision == 0 {
             info!(
                 timeline = self.session.timeline,
                 revision = probe.revision,
                 "starting a timeline"
             );
-            let position = Position {
+            let position = BackupPosition {
                 cluster_id: probe.cluster_id,
                 revision: probe.revision.max(probe.compact_revision),
                 synced: probe.started,
@@ -92,7 +94,7 @@ impl<'a> Journal<'a> {
             self.session.update(|state| state.sealed = Some(position));
         }
         let revision = self.position().revision;
-        // Revision 1 has no changes, and those of the compact revision may be gone.
+        // The watch cannot repeat the last backed-up revision's events if it is revision 1, or may be compacted.
         let has_changes = revision > probe.compact_revision.max(1);
         self.state.borrow_mut().is_verified = !has_changes;
         self.state.borrow_mut().pending = None;
@@ -103,15 +105,15 @@ impl<'a> Journal<'a> {
         Ok(revision + i64::from(!has_changes))
     }
 
-    pub fn overtaken(&self, compact_revision: i64) -> Interruption {
+    pub fn overtaken(&self, compact_revision: i64) -> WatchInterruption {
         let last = self.position().revision;
-        Interruption::Diverged(format!(
+        WatchInterruption::Diverged(format!(
             "the cluster was compacted at revision {compact_revision}, after {last}"
         ))
     }
 
     /// Checks a poll of the cluster's state for signs of a restore. `received` is the last revision received before it.
-    pub fn observe(&self, probe: ClusterProbe, received: i64) -> Result<(), Interruption> {
+    pub fn observe(&self, probe: ClusterProbe, received: i64) -> Result<(), WatchInterruption> {
         let mut state = self.state.borrow_mut();
         let (cluster_id, term) = (state.position.cluster_id, state.position.raft_term);
         let change = if probe.cluster_id != cluster_id {
@@ -126,16 +128,16 @@ impl<'a> Journal<'a> {
             state.settle();
             return Ok(());
         };
-        Err(Interruption::Diverged(format!("{change}, as after a restore")))
+        Err(WatchInterruption::Diverged(format!("{change}, as after a restore")))
     }
 
     /// Appends all changes of the watch's next revision to the open backup segment.
-    pub fn append(&self, revision: i64, changes: Vec<Change>) -> Result<(), Interruption> {
+    pub fn append(&self, revision: i64, changes: Vec<Change>) -> Result<(), WatchInterruption> {
         let mut state = self.state.borrow_mut();
         let expected = state.position.revision + i64::from(state.is_verified);
         if revision != expected {
             let reason = format!("the watch returned revision {revision} instead of {expected}");
-            return Err(Interruption::Diverged(reason));
+            return Err(WatchInterruption::Diverged(reason));
         }
         if state.is_verified {
             let record = RevisionRecord {
@@ -150,7 +152,7 @@ impl<'a> Journal<'a> {
             let witness = self.witness(&changes);
             if *state.position.witness.get_or_insert(witness.clone()) != witness {
                 let reason = format!("revision {revision} differs from the stored one, as after a restore");
-                return Err(Interruption::Diverged(reason));
+                return Err(WatchInterruption::Diverged(reason));
             }
             state.is_verified = true;
         }
@@ -203,8 +205,9 @@ impl<'a> Journal<'a> {
     }
 }
 
-impl JournalState {
-    /// Adopts the pending poll of the cluster's state once the watch has delivered the polled revision.
+impl SegmentJournalState {
+    /// Advances the backup position's time, term and compact revision to those of the last cluster poll, once the watch
+    /// has delivered the polled revision.
     fn settle(&mut self) {
         let (position, is_verified) = (&mut self.position, self.is_verified);
         if let Some(probe) = self

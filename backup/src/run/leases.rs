@@ -1,6 +1,6 @@
 //! Polls the cluster's leases, because no watch reports grants and revocations.
 
-use super::journal::Journal;
+use super::journal::SegmentJournal;
 use crate::Result;
 use crate::format::record::{Lease, LeaseChanges};
 use crate::limits::{LEASE_LOOKUPS, LEASE_POLL_TIMEOUT};
@@ -14,14 +14,15 @@ use tracing::debug;
 pub struct LeasePoller {
     /// The leases whose creation this process has backed up, but not yet their expiry or revocation.
     recorded: HashSet<i64>,
-    /// Whether a complete lease list is backed up, which accounts for leases that ended before this process started.
+    /// Whether this process has backed up a complete list of live leases, from which a restore infers the leases that
+    /// ended before the process started.
     has_listed: bool,
 }
 
 impl LeasePoller {
     /// Records the lease changes since the last poll. A lookup that fails or takes too long is left to the next poll.
-    pub async fn poll(&mut self, journal: &Journal<'_>, client: &Client) {
-        // `self` changes only together with the journal, because this future can be dropped at any `await`.
+    pub async fn poll(&mut self, journal: &SegmentJournal<'_>, client: &Client) {
+        // Update `self` only when the lease changes are recorded, because this future can be dropped at any `await`.
         let mut changes = LeaseChanges::default();
         let result = tokio::time::timeout(LEASE_POLL_TIMEOUT, self.collect(client, &mut changes)).await;
         if let Ok(Err(error)) = result {

@@ -1,9 +1,10 @@
 //! `ringctl backup run`: follows a cluster and stores its history.
 //!
-//! Three tasks on one thread share a [`Session`], which is one timeline. The follower turns a watch into segments, the
-//! uploader stores them, and the scheduler takes full backups and applies retention. A full backup therefore never
-//! delays the segments, and a slow target never stalls a stream of the cluster. When the cluster's history no longer
-//! continues the timeline, the session ends and the next one starts a new timeline.
+//! Three tasks on one thread share a [`TimelineSession`], which backs up one timeline (an unbroken cluster history).
+//! The follower task turns watch events into backup segments, the uploader stores them, and the scheduler takes full
+//! backups and applies retention. A full backup therefore never delays the segments, and slow backup storage never
+//! stalls a gRPC stream from the cluster. When the cluster's history no longer continues the timeline, the session ends
+//! and the next one starts a new timeline.
 
 mod follower;
 mod full;
@@ -18,15 +19,15 @@ mod snapshot;
 mod uploader;
 
 use crate::catalog::{self, Timeline};
-use crate::format::Position;
+use crate::format::BackupPosition;
 use crate::format::name;
 use crate::format::object::ObjectReader;
 use crate::limits::SHUTDOWN_TIMEOUT;
 use crate::{Error, Recipients, Result, Target};
-use journal::Journal;
+use journal::SegmentJournal;
 use metrics::Metrics;
 use ringd_client::Client;
-use session::{Context, Session};
+use session::{BackupProcessState, TimelineSession};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
@@ -53,7 +54,7 @@ pub async fn run(client: Client, target: Target, options: Options, stop: impl Fu
     if let Some(address) = options.metrics_address {
         metrics::serve(address, metrics.clone()).await?;
     }
-    let context = Context::new(client, target, options, metrics);
+    let context = BackupProcessState::new(client, target, options, metrics);
     let mut stop = pin!(stop);
     let mut session = tokio::select! {
         session = context.retry(async || start(&context).await) => session?,
@@ -62,14 +63,17 @@ pub async fn run(client: Client, target: Target, options: Options, stop: impl Fu
     while let Some(reason) = run_session(&session, stop.as_mut()).await? {
         warn!(%reason, timeline = session.timeline, "cannot continue the timeline; starting a new one");
         context.metrics.timeline_breaks.add(1);
-        session = Session::new(&context, next_timeline(Some(&session.timeline)), None);
+        session = TimelineSession::new(&context, next_timeline(Some(&session.timeline)), None);
     }
     Ok(())
 }
 
 /// Backs up one timeline (an unbroken cluster history). Returns why it ended, or `None` after a stop signal.
-async fn run_session(session: &Session<'_>, mut stop: Pin<&mut impl Future<Output = ()>>) -> Result<Option<String>> {
-    let journal = Journal::new(session);
+async fn run_session(
+    session: &TimelineSession<'_>,
+    mut stop: Pin<&mut impl Future<Output = ()>>,
+) -> Result<Option<String>> {
+    let journal = SegmentJournal::new(session);
     // The uploader is not cancelled when the other tasks end, so that no upload is abandoned.
     let mut uploads = pin!(uploader::run(session));
     let mut reason = tokio::select! {
@@ -98,7 +102,7 @@ async fn run_session(session: &Session<'_>, mut stop: Pin<&mut impl Future<Outpu
 }
 
 /// Becomes the backup target's only writer, and resumes its newest timeline if possible.
-async fn start(context: &Context) -> Result<Session<'_>> {
+async fn start(context: &BackupProcessState) -> Result<TimelineSession<'_>> {
     context.claim_target().await?;
     let newest = catalog::load_any(&context.target).await?.pop();
     if let Some(timeline) = &newest {
@@ -110,7 +114,7 @@ async fn start(context: &Context) -> Result<Session<'_>> {
                     revision = position.revision,
                     "resuming the timeline"
                 );
-                let session = Session::new(context, timeline.id.clone(), Some(position));
+                let session = TimelineSession::new(context, timeline.id.clone(), Some(position));
                 session.state().newest_full = timeline.fulls.last().map(|full| full.name);
                 session.state().has_damaged_segment = is_damaged;
                 return Ok(session);
@@ -123,12 +127,12 @@ async fn start(context: &Context) -> Result<Session<'_>> {
         }
     }
     let id = next_timeline(newest.as_ref().map(|timeline| timeline.id.as_str()));
-    Ok(Session::new(context, id, None))
+    Ok(TimelineSession::new(context, id, None))
 }
 
 /// Where a backup timeline ends, and whether its last segment is damaged. After a crash, segments can be newer than the
 /// timeline's head object.
-async fn stored_position(target: &Target, timeline: &Timeline) -> Result<(Option<Position>, bool)> {
+async fn stored_position(target: &Target, timeline: &Timeline) -> Result<(Option<BackupPosition>, bool)> {
     let head = timeline.head.as_ref().map(|head| head.position.clone());
     let Some(segment) = timeline.segments.last() else {
         return Ok((head, false));
@@ -139,7 +143,7 @@ async fn stored_position(target: &Target, timeline: &Timeline) -> Result<(Option
     };
     match read.await {
         Ok(position) => {
-            let order = |position: &Position| (position.next_sequence, position.revision, position.synced);
+            let order = |position: &BackupPosition| (position.next_sequence, position.revision, position.synced);
             Ok((head.into_iter().chain([position]).max_by_key(order), false))
         }
         Err(error @ Error::Damaged { .. }) => {

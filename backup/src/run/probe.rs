@@ -7,7 +7,7 @@ use ringd_client::{Client, Method, Reason, RequestSender, ResponseStream};
 
 const WATCH: Method = Method::read("/etcdserverpb.Watch/Watch");
 
-/// The state of the cluster at some time after `started`.
+/// The cluster's ID, term and revisions, as read by a poll that began at `started`.
 #[derive(Clone, Copy)]
 pub struct ClusterProbe {
     pub started: Timestamp,
@@ -29,7 +29,7 @@ impl ClusterProbe {
             serializable: true,
             ..count_at(oldest)
         };
-        // No call returns the compact revision, except a watch that starts before it.
+        // No RPC returns the compact revision directly; only a watch that starts before it reports it.
         let compact_revision = match client.get(read_oldest).await {
             Err(error) if error.reason() == Some(Reason::Compacted) => compaction_after(client, oldest).await?,
             Err(error) if error.reason() != Some(Reason::FutureRevision) => return Err(error.into()),

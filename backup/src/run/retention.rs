@@ -1,8 +1,8 @@
 //! Removes the backup objects that are not needed to restore any time within the retention period.
 
-use super::session::Session;
+use super::session::TimelineSession;
 use crate::catalog::{ListedObject, Timeline};
-use crate::format::name::{self, FullName};
+use crate::format::name::{self, FullBackupName};
 use crate::format::object::ObjectReader;
 use crate::limits::PREFETCH_SEGMENTS;
 use crate::{Result, Target, Timestamp};
@@ -10,10 +10,10 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::de::IgnoredAny;
 use tracing::{info, warn};
 
-/// Removes expired backup objects. An older timeline is removed entirely only if the current one `is_restorable`, so
-/// that one backup always remains.
+/// Removes expired backup objects. The backup of an earlier cluster history (timeline) is removed entirely only if the
+/// current one `is_restorable`, so that one backup always remains.
 pub(super) async fn apply(
-    session: &Session<'_>,
+    session: &TimelineSession<'_>,
     timelines: Vec<Timeline>,
     horizon: Timestamp,
     is_restorable: bool,
@@ -30,7 +30,7 @@ pub(super) async fn apply(
         };
         session.context.check_claim().await?;
         let (fulls, segments) = objects_before(&timeline, base);
-        // With this order of deletions, an interruption leaves no full backup without its segments.
+        // Delete full backups first, so that an interruption leaves no full backup without its segments.
         let head = Vec::from_iter(is_expired.then(|| name::head(&timeline.id)));
         for paths in [&fulls, &segments, &head] {
             let deletions = stream::iter(paths).map(|path| target.delete(path));
@@ -45,9 +45,10 @@ pub(super) async fn apply(
     Ok(())
 }
 
-/// The full backup that restores `horizon`, the start of the retention period. Later times need nothing older.
-pub fn base_of_retention(timeline: &Timeline, horizon: Timestamp) -> Option<ListedObject<FullName>> {
-    let is_intact = |full: &ListedObject<FullName>| !timeline.damaged.contains_key(&full.name.path(&timeline.id));
+/// The newest intact full backup taken by `horizon`, the start of the retention period. No restore to a later time
+/// needs an older backup object.
+pub fn base_of_retention(timeline: &Timeline, horizon: Timestamp) -> Option<ListedObject<FullBackupName>> {
+    let is_intact = |full: &ListedObject<FullBackupName>| !timeline.damaged.contains_key(&full.name.path(&timeline.id));
     timeline
         .fulls
         .iter()
@@ -55,8 +56,9 @@ pub fn base_of_retention(timeline: &Timeline, horizon: Timestamp) -> Option<List
         .rfind(|full| full.name.time <= horizon && is_intact(full))
 }
 
-/// The oldest full backup to retain, if older objects exist. It is verified first, as they are its only substitute.
-async fn verified_base(target: &Target, timeline: &mut Timeline, horizon: Timestamp) -> Result<Option<FullName>> {
+/// The oldest full backup to retain, if older backup objects exist. Its checksums are verified first, because nothing
+/// can replace it once those are deleted.
+async fn verified_base(target: &Target, timeline: &mut Timeline, horizon: Timestamp) -> Result<Option<FullBackupName>> {
     while let Some(base) = base_of_retention(timeline, horizon) {
         if objects_before(timeline, Some(base.name)) == Default::default() {
             break;
@@ -76,8 +78,9 @@ async fn verified_base(target: &Target, timeline: &mut Timeline, horizon: Timest
     Ok(None)
 }
 
-/// The paths of the full backups and of the segments before `base`; of all of them if it is `None`.
-fn objects_before(timeline: &Timeline, base: Option<FullName>) -> (Vec<String>, Vec<String>) {
+/// The paths of the full backups and of the segments that are older than the full backup `base`, or all paths if `base`
+/// is `None`.
+fn objects_before(timeline: &Timeline, base: Option<FullBackupName>) -> (Vec<String>, Vec<String>) {
     let fulls = timeline.fulls.iter().map(|full| full.name);
     let fulls = fulls.filter(|name| base.is_none_or(|base| *name < base));
     let segments = timeline.segments.iter().map(|segment| segment.name);

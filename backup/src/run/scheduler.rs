@@ -1,10 +1,10 @@
 //! Decides when to take a full backup, and when to list the backup target and remove expired objects.
 
-use super::session::{Session, SessionState};
+use super::session::{SessionState, TimelineSession};
 use super::{full, retention};
 use crate::catalog::{self, Timeline};
 use crate::format::AuthState;
-use crate::format::name::FullName;
+use crate::format::name::FullBackupName;
 use crate::format::object::ObjectReader;
 use crate::limits::{FULL_RETRY_DELAY_MAX, INSPECTION_INTERVAL_MAX, POLL_INTERVAL, TARGET_RETRY_DELAY};
 use crate::{Error, Result};
@@ -14,18 +14,18 @@ use tracing::{info, warn};
 
 /// The newest full backup from which the latest backed-up revision can be restored.
 #[derive(Clone, Copy)]
-struct RestoreBase {
-    name: FullName,
+struct BaseFullBackup {
+    name: FullBackupName,
     auth: AuthState,
 }
 
 /// Schedules full backups and retention until an error occurs that cannot be retried.
-pub async fn run(session: &Session<'_>) -> Error {
+pub async fn run(session: &TimelineSession<'_>) -> Error {
     let Err(error) = schedule(session).await;
     error
 }
 
-async fn schedule(session: &Session<'_>) -> Result<Infallible> {
+async fn schedule(session: &TimelineSession<'_>) -> Result<Infallible> {
     let (context, options) = (session.context, &session.context.options);
     let inspection_interval = options
         .retention
@@ -47,7 +47,7 @@ async fn schedule(session: &Session<'_>) -> Result<Infallible> {
             info!(reason, "taking a full backup");
             match full::take(session, sealed, auth).await {
                 Ok(name) => {
-                    (base, retry_delay) = (Some(RestoreBase { name, auth }), TARGET_RETRY_DELAY);
+                    (base, retry_delay) = (Some(BaseFullBackup { name, auth }), TARGET_RETRY_DELAY);
                     session.state().has_damaged_segment = false;
                     session.update(|state| publish(state, base));
                 }
@@ -63,7 +63,11 @@ async fn schedule(session: &Session<'_>) -> Result<Infallible> {
     }
 }
 
-fn reason_for_full(session: &Session<'_>, base: Option<RestoreBase>, auth: AuthState) -> Option<&'static str> {
+fn reason_for_full(
+    session: &TimelineSession<'_>,
+    base: Option<BaseFullBackup>,
+    auth: AuthState,
+) -> Option<&'static str> {
     let context = session.context;
     match base {
         None => Some("no full backup leads to the end of the timeline"),
@@ -73,13 +77,13 @@ fn reason_for_full(session: &Session<'_>, base: Option<RestoreBase>, auth: AuthS
     }
 }
 
-fn publish(state: &mut SessionState, base: Option<RestoreBase>) {
+fn publish(state: &mut SessionState, base: Option<BaseFullBackup>) {
     state.is_restorable = base.is_some();
     state.newest_full = base.map(|base| base.name).or(state.newest_full);
 }
 
 /// Lists the backup target to find the newest usable full backup, and removes expired objects.
-async fn inspect(session: &Session<'_>, known: Option<RestoreBase>) -> Result<Option<RestoreBase>> {
+async fn inspect(session: &TimelineSession<'_>, known: Option<BaseFullBackup>) -> Result<Option<BaseFullBackup>> {
     let context = session.context;
     let read = async || {
         let timelines = catalog::load_any(&context.target).await?;
@@ -105,10 +109,10 @@ async fn inspect(session: &Session<'_>, known: Option<RestoreBase>) -> Result<Op
 }
 
 async fn find_base(
-    session: &Session<'_>,
+    session: &TimelineSession<'_>,
     timeline: &Timeline,
-    known: Option<RestoreBase>,
-) -> Result<Option<RestoreBase>> {
+    known: Option<BaseFullBackup>,
+) -> Result<Option<BaseFullBackup>> {
     let Some(chain) = timeline
         .chains()
         .next_back()
@@ -125,7 +129,7 @@ async fn find_base(
         return Ok(known);
     }
     match ObjectReader::open(&session.context.target, &name.path(&timeline.id), chain.full.size).await {
-        Ok((_, auth)) => Ok(Some(RestoreBase { name, auth })),
+        Ok((_, auth)) => Ok(Some(BaseFullBackup { name, auth })),
         Err(error @ Error::Damaged { .. }) => {
             warn!(%error, "the newest full backup is damaged");
             Ok(None)

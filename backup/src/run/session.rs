@@ -2,9 +2,9 @@
 
 use super::Options;
 use super::metrics::Metrics;
-use crate::format::name::{self, FullName};
+use crate::format::name::{self, FullBackupName};
 use crate::format::object::{ObjectEncoder, ObjectReader};
-use crate::format::{AuthState, Position};
+use crate::format::{AuthState, BackupPosition};
 use crate::limits::{QUEUE_BYTES, QUEUE_SEGMENTS, TARGET_RETRY_DELAY};
 use crate::{Error, Result, Target, Timestamp};
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tracing::{info, warn};
 
 /// The state of a backup process that is kept when it starts a new backup timeline.
-pub struct Context {
+pub struct BackupProcessState {
     pub client: Client,
     pub target: Target,
     pub options: Options,
@@ -28,8 +28,8 @@ pub struct Context {
     latest_time: Cell<Timestamp>,
 }
 
-pub struct Session<'a> {
-    pub context: &'a Context,
+pub struct TimelineSession<'a> {
+    pub context: &'a BackupProcessState,
     pub timeline: String,
     state: RefCell<SessionState>,
     changed: Notify,
@@ -41,25 +41,25 @@ pub struct SessionState {
     pub queue: VecDeque<(String, Bytes)>,
     pub queued_bytes: usize,
     /// Where the segments queued for upload end. `None` until a new backup timeline first connects to the cluster.
-    pub sealed: Option<Position>,
+    pub sealed: Option<BackupPosition>,
     /// The backup position last written to the timeline's head object.
-    pub stored: Option<Position>,
+    pub stored: Option<BackupPosition>,
     /// The cluster's auth status. `None` unless the backup is watching a member whose history continues the backup.
     pub auth: Option<AuthState>,
-    pub newest_full: Option<FullName>,
+    pub newest_full: Option<FullBackupName>,
     /// Whether a stored full backup and the segments after it reach the latest backed-up revision.
     pub is_restorable: bool,
     pub has_damaged_segment: bool,
     /// Whether the backup target has lost objects, so that it must be listed again.
     pub needs_inspection: bool,
-    /// Whether a full backup is waiting for the open segment to be flushed.
+    /// Whether a full backup is waiting for the backup segment being filled to be queued for upload.
     pub wants_flush: bool,
     pub is_closed: bool,
 }
 
-impl Context {
-    pub fn new(client: Client, target: Target, options: Options, metrics: Arc<Metrics>) -> Context {
-        Context {
+impl BackupProcessState {
+    pub fn new(client: Client, target: Target, options: Options, metrics: Arc<Metrics>) -> BackupProcessState {
+        BackupProcessState {
             client,
             target,
             options,
@@ -139,15 +139,19 @@ impl Context {
     }
 }
 
-impl<'a> Session<'a> {
-    pub fn new(context: &'a Context, timeline: String, position: Option<Position>) -> Session<'a> {
+impl<'a> TimelineSession<'a> {
+    pub fn new(
+        context: &'a BackupProcessState,
+        timeline: String,
+        position: Option<BackupPosition>,
+    ) -> TimelineSession<'a> {
         let synced = position.as_ref().map(|position| position.synced);
         context.latest_time.set(context.now().max(synced.unwrap_or_default()));
         let state = SessionState {
             sealed: position,
             ..Default::default()
         };
-        Session {
+        TimelineSession {
             context,
             timeline,
             state: RefCell::new(state),
@@ -155,7 +159,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Borrows the session state, for changes that need not wake any task.
+    /// Borrows the state that the backup's tasks share, for changes that need not wake any of them.
     pub fn state(&self) -> RefMut<'_, SessionState> {
         self.state.borrow_mut()
     }

@@ -20,7 +20,7 @@ pub struct Snapshot {
     file: File,
     pub revision: i64,
     pub compact_revision: i64,
-    /// When the first bytes arrived, which is after the snapshot was taken.
+    /// When the snapshot's first bytes arrived, which is after the member took the snapshot.
     pub time: Timestamp,
 }
 
@@ -54,7 +54,7 @@ impl Snapshot {
             }
             time.get_or_insert_with(&now);
             if is_complete || buffer.len() >= TRANSFER_BYTES {
-                // The stream ends with the hash of what precedes it, so the last bytes stay in the buffer.
+                // The snapshot stream ends with its SHA-256, so keep the last bytes buffered instead of hashing them.
                 let tail = buffer.split_off(buffer.len().saturating_sub(SHA256_OUTPUT_LEN));
                 let pages = std::mem::replace(&mut buffer, tail);
                 let written = blocking(move || {

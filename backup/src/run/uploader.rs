@@ -1,12 +1,12 @@
 //! Uploads the queued backup segments in order, and then the head object, which records where they end.
 
-use super::session::Session;
+use super::session::TimelineSession;
 use crate::Result;
 use crate::format::object::ObjectEncoder;
 use crate::format::{HeadObject, name};
 
-/// Uploads backup segments until the session is closed and its queue is empty.
-pub async fn run(session: &Session<'_>) -> Result<()> {
+/// Uploads backup segments until the upload queue is closed and empty.
+pub async fn run(session: &TimelineSession<'_>) -> Result<()> {
     loop {
         session
             .wait_until(|state| state.sealed != state.stored || state.is_closed)
@@ -22,7 +22,7 @@ pub async fn run(session: &Session<'_>) -> Result<()> {
     }
 }
 
-async fn store_queue(session: &Session<'_>) -> Result<()> {
+async fn store_queue(session: &TimelineSession<'_>) -> Result<()> {
     let context = session.context;
     let (count, position, full) = {
         let state = session.state();

@@ -34,8 +34,8 @@ impl Directory {
         blocking(move || operation(&directory)).await
     }
 
-    /// The only operation that creates the top directory. If that disappears later, as with an unmounted volume, writes
-    /// fail instead of filling another file system.
+    /// Creates the backup directory and removes leftover partial files. Nothing else creates the directory: if it
+    /// disappears later, as with an unmounted volume, writes fail instead of filling another file system.
     pub fn prepare(&self) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
         for entry in fs::read_dir(&self.0)? {
@@ -91,7 +91,7 @@ impl Directory {
     pub fn delete(&self, path: &str) -> io::Result<()> {
         fs::remove_file(self.0.join(path))?;
         if let Some((folder, _)) = path.split_once('/') {
-            // Fails as long as the folder has other files.
+            // Remove the folder if it is now empty; the error for a non-empty one is ignored.
             let _ = fs::remove_dir(self.0.join(folder));
         }
         Ok(())

@@ -16,10 +16,10 @@ use std::ops::Range;
 
 pub struct Target {
     url: String,
-    backend: Backend,
+    backend: Storage,
 }
 
-enum Backend {
+enum Storage {
     Directory(Directory),
     S3(Bucket),
 }
@@ -42,11 +42,11 @@ impl Target {
         let invalid =
             || format!("invalid backup URL {url:?}: expected a directory, file:///PATH or s3://BUCKET/PREFIX");
         let backend = match url.split_once("://") {
-            None if !url.is_empty() => Backend::Directory(Directory::new(url)),
+            None if !url.is_empty() => Storage::Directory(Directory::new(url)),
             Some((scheme, path)) if scheme.eq_ignore_ascii_case("file") && path.starts_with('/') => {
-                Backend::Directory(Directory::new(path))
+                Storage::Directory(Directory::new(path))
             }
-            Some((scheme, path)) if scheme.eq_ignore_ascii_case("s3") => Backend::S3(Bucket::open(path, options)?),
+            Some((scheme, path)) if scheme.eq_ignore_ascii_case("s3") => Storage::S3(Bucket::open(path, options)?),
             _ => return Err(Error::Config(invalid())),
         };
         let url = url.to_string();
@@ -60,16 +60,16 @@ impl Target {
     /// Creates the backup directory, if the target is one, and removes the partial files of a killed process from it.
     pub(crate) async fn prepare(&self) -> Result<()> {
         let result = match &self.backend {
-            Backend::Directory(directory) => directory.run(Directory::prepare).await,
-            Backend::S3(_) => Ok(()),
+            Storage::Directory(directory) => directory.run(Directory::prepare).await,
+            Storage::S3(_) => Ok(()),
         };
         result.map_err(self.failure("create", ""))
     }
 
     pub(crate) async fn folders(&self) -> Result<Vec<String>> {
         let result = match &self.backend {
-            Backend::Directory(directory) => directory.run(Directory::folders).await,
-            Backend::S3(bucket) => bucket.folders().await,
+            Storage::Directory(directory) => directory.run(Directory::folders).await,
+            Storage::S3(bucket) => bucket.folders().await,
         };
         result.map_err(self.failure("list", ""))
     }
@@ -78,8 +78,8 @@ impl Target {
     pub(crate) async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>> {
         let owned = folder.to_string();
         let result = match &self.backend {
-            Backend::Directory(directory) => directory.run(move |directory| directory.list(&owned)).await,
-            Backend::S3(bucket) => bucket.list(folder).await,
+            Storage::Directory(directory) => directory.run(move |directory| directory.list(&owned)).await,
+            Storage::S3(bucket) => bucket.list(folder).await,
         };
         result.map_err(self.failure("list", folder))
     }
@@ -88,8 +88,8 @@ impl Target {
     pub(crate) async fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
         let owned = path.to_string();
         let result = match &self.backend {
-            Backend::Directory(directory) => directory.run(move |directory| directory.read(&owned, range)).await,
-            Backend::S3(bucket) => bucket.read(path, range).await,
+            Storage::Directory(directory) => directory.run(move |directory| directory.read(&owned, range)).await,
+            Storage::S3(bucket) => bucket.read(path, range).await,
         };
         unless_missing(result).map_err(self.failure("read", path))
     }
@@ -97,11 +97,11 @@ impl Target {
     pub(crate) async fn write(&self, path: &str, bytes: Bytes) -> Result<()> {
         let owned = path.to_string();
         let result = match &self.backend {
-            Backend::Directory(directory) => {
+            Storage::Directory(directory) => {
                 let write = move |directory: &Directory| directory.create(&owned)?.append(&bytes)?.finish();
                 directory.run(write).await
             }
-            Backend::S3(bucket) => bucket.write(path, bytes).await,
+            Storage::S3(bucket) => bucket.write(path, bytes).await,
         };
         result.map_err(self.failure("write", path))
     }
@@ -109,11 +109,11 @@ impl Target {
     pub(crate) async fn upload(&self, path: &str) -> Result<Upload<'_>> {
         let owned = path.to_string();
         let writer = match &self.backend {
-            Backend::Directory(directory) => {
+            Storage::Directory(directory) => {
                 let created = directory.run(move |directory| directory.create(&owned)).await;
                 created.map(UploadWriter::File)
             }
-            Backend::S3(bucket) => bucket.upload(path).await.map(UploadWriter::S3),
+            Storage::S3(bucket) => bucket.upload(path).await.map(UploadWriter::S3),
         };
         Ok(Upload {
             target: self,
@@ -126,8 +126,8 @@ impl Target {
     pub(crate) async fn delete(&self, path: &str) -> Result<()> {
         let owned = path.to_string();
         let result = match &self.backend {
-            Backend::Directory(directory) => directory.run(move |directory| directory.delete(&owned)).await,
-            Backend::S3(bucket) => bucket.delete(path).await,
+            Storage::Directory(directory) => directory.run(move |directory| directory.delete(&owned)).await,
+            Storage::S3(bucket) => bucket.delete(path).await,
         };
         unless_missing(result).map(drop).map_err(self.failure("delete", path))
     }

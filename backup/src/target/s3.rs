@@ -52,7 +52,7 @@ impl Bucket {
             builder = builder.with_allow_http(is_http);
             builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
         }
-        // Few retries, so that a failure reaches the log and the metrics soon.
+        // Retry S3 requests only a few times, so that a failure shows up in the log and the metrics soon.
         let retry = RetryConfig {
             max_retries: 3,
             ..Default::default()
@@ -127,7 +127,7 @@ impl MultipartWriter {
 
     pub async fn append(mut self, bytes: &[u8]) -> io::Result<MultipartWriter> {
         self.buffer.extend_from_slice(bytes);
-        // Some servers require all parts but the last to have the same size.
+        // Some S3 servers require all parts of a multipart upload but the last to have the same size.
         while self.buffer.len() > TRANSFER_BYTES {
             let rest = self.buffer.split_off(TRANSFER_BYTES);
             let part = std::mem::replace(&mut self.buffer, rest);

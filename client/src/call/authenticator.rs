@@ -1,8 +1,8 @@
 //! Obtains the auth token that calls carry, and replaces it when the server rejects it.
 
-use super::{CallPlan, Request, retry::timed_out};
+use super::{CallOptions, Request, retry::timed_out};
 use crate::proto::{AuthenticateRequest, AuthenticateResponse};
-use crate::transport::{Exchange, Route, encode};
+use crate::transport::{Exchange, PickedConnection, encode};
 use crate::{Client, Error, Reason, Result, Status, task::until};
 use http::HeaderValue;
 use std::fmt;
@@ -34,7 +34,7 @@ pub(crate) struct Token {
 
 pub(crate) struct Authenticator {
     credentials: Credentials,
-    /// `None` when a login is needed.
+    /// The current auth token; `None` when a login is needed.
     current: Mutex<Option<Arc<Token>>>,
     /// Held during a login, which costs the server a bcrypt hash.
     login: tokio::sync::Mutex<()>,
@@ -71,9 +71,9 @@ impl Authenticator {
     pub fn can_recover(&self, error: &Error, token: &Token) -> bool {
         match error.reason() {
             Some(Reason::InvalidAuthToken) => self.has_password(),
-            // Authentication was enabled after the last login.
+            // The token is missing because authentication was enabled after the last login attempt.
             Some(Reason::UserEmpty) => self.has_password() && token.header.is_none(),
-            // With a client certificate, the server takes the current auth revision on each attempt.
+            // A retry gets a new auth revision from a login or the client certificate, but not from a fixed token.
             Some(Reason::AuthOldRevision) => !matches!(self.credentials, Credentials::Token(_)),
             _ => false,
         }
@@ -111,9 +111,9 @@ impl Client {
             password: password.clone(),
         };
         let frame = encode(&request, usize::MAX)?;
-        let attempt = |exchange: Exchange, _: &Route| exchange.unary::<AuthenticateResponse>(frame.clone());
+        let attempt = |exchange: Exchange, _: &PickedConnection| exchange.unary::<AuthenticateResponse>(frame.clone());
         let header = match self
-            .execute_with_token(CallPlan::unary(request.method(), deadline), None, &attempt)
+            .execute_with_token(CallOptions::unary(request.method(), deadline), None, &attempt)
             .await
         {
             Ok(response) => {

@@ -11,7 +11,7 @@ pub(crate) use authenticator::{Authenticator, Credentials};
 pub use method::Method;
 pub(crate) use outcome::is_transient;
 pub use request::Request;
-pub(crate) use retry::CallPlan;
+pub(crate) use retry::CallOptions;
 
 use crate::limits::QUEUED_REQUESTS;
 use crate::transport::{Responses, encode};
@@ -48,7 +48,7 @@ impl Client {
         A: Message + Default + 'static,
     {
         let frame = encode(request, self.shared.max_send_bytes)?;
-        let plan = CallPlan::unary(method, self.deadline());
+        let plan = CallOptions::unary(method, self.deadline());
         self.execute(plan, |exchange, _| exchange.unary(frame.clone())).await
     }
 
@@ -62,7 +62,7 @@ impl Client {
         A: Message + Default + 'static,
     {
         let frame = encode(request, self.shared.max_send_bytes)?;
-        let plan = CallPlan::stream(method, self.deadline());
+        let plan = CallOptions::stream(method, self.deadline());
         let responses = self
             .execute(plan, |exchange, _| exchange.open(frame.clone(), None))
             .await?;
@@ -77,7 +77,7 @@ impl Client {
         A: Message + Default + 'static,
     {
         let frame = &encode(first, self.shared.max_send_bytes)?;
-        let opening = self.execute(CallPlan::stream(method, self.deadline()), |exchange, _| async move {
+        let opening = self.execute(CallOptions::stream(method, self.deadline()), |exchange, _| async move {
             let (sender, rest) = mpsc::channel(QUEUED_REQUESTS);
             Ok((sender, exchange.open(frame.clone(), Some(rest)).await?))
         });

@@ -1,26 +1,26 @@
 //! Decides what a failed attempt means. This is where the at-most-once guarantee for writes is kept: a write is retried
 //! or reported as not applied only for the failures that are listed here, and any other failure has an unknown outcome.
 
-use super::{CallPlan, Method};
+use super::{CallOptions, Method};
 use crate::transport::Failure;
 use crate::{Code, Error, Reason, Status};
 
 #[derive(Debug)]
-pub(super) enum Decision {
+pub(super) enum RetryDecision {
     Retry(Status),
     Fail(Error),
 }
 
-pub(super) fn decide(failure: Failure, plan: CallPlan) -> Decision {
+pub(super) fn decide(failure: Failure, plan: CallOptions) -> RetryDecision {
     let is_read = plan.method.is_repeatable;
     match failure {
-        Failure::Unsent(status) => Decision::Retry(status),
-        Failure::Interrupted(status) if is_read => Decision::Retry(status),
-        Failure::Oversized(status) if is_read => Decision::Fail(Error::Rejected(status)),
-        Failure::Interrupted(status) | Failure::Oversized(status) => Decision::Fail(Error::OutcomeUnknown(status)),
+        Failure::Unsent(status) => RetryDecision::Retry(status),
+        Failure::Interrupted(status) if is_read => RetryDecision::Retry(status),
+        Failure::Oversized(status) if is_read => RetryDecision::Fail(Error::Rejected(status)),
+        Failure::Interrupted(status) | Failure::Oversized(status) => RetryDecision::Fail(Error::OutcomeUnknown(status)),
         Failure::Status(status) => match Reason::from_message(status.message()) {
-            // A server also ends a stream that has already started with `NoLeader`.
-            Some(Reason::NoLeader) if plan.is_stream && !is_read => Decision::Fail(Error::OutcomeUnknown(status)),
+            // `NoLeader` can also end a stream that was already running, so the outcome of its writes is unknown.
+            Some(Reason::NoLeader) if plan.is_stream && !is_read => RetryDecision::Fail(Error::OutcomeUnknown(status)),
             // Members return these errors before they propose the request to Raft.
             Some(
                 Reason::NoLeader
@@ -28,10 +28,10 @@ pub(super) fn decide(failure: Failure, plan: CallPlan) -> Decision {
                 | Reason::NotSupportedForLearner
                 | Reason::ProposalDropped
                 | Reason::TooManyRequests,
-            ) => Decision::Retry(status),
-            _ if is_read && is_transient(&status) => Decision::Retry(status),
-            _ if is_read || is_refusal(&status) => Decision::Fail(Error::Rejected(status)),
-            _ => Decision::Fail(Error::OutcomeUnknown(status)),
+            ) => RetryDecision::Retry(status),
+            _ if is_read && is_transient(&status) => RetryDecision::Retry(status),
+            _ if is_read || is_refusal(&status) => RetryDecision::Fail(Error::Rejected(status)),
+            _ => RetryDecision::Fail(Error::OutcomeUnknown(status)),
         },
     }
 }
@@ -88,10 +88,10 @@ mod tests {
     use super::*;
 
     fn summary(failure: Failure, method: Method) -> &'static str {
-        match decide(failure, CallPlan::unary(method, None)) {
-            Decision::Retry(_) => "retry",
-            Decision::Fail(Error::OutcomeUnknown(_)) => "unknown",
-            Decision::Fail(_) => "rejected",
+        match decide(failure, CallOptions::unary(method, None)) {
+            RetryDecision::Retry(_) => "retry",
+            RetryDecision::Fail(Error::OutcomeUnknown(_)) => "unknown",
+            RetryDecision::Fail(_) => "rejected",
         }
     }
 

@@ -37,7 +37,7 @@ requests! {
     "etcdserverpb.Lease" {
         "LeaseGrant": LeaseGrantRequest => LeaseGrantResponse, write;
         "LeaseRevoke": LeaseRevokeRequest => LeaseRevokeResponse, write;
-        // A stream with one request is a unary call on the wire, and renewing twice is harmless.
+        // Keep-alive is sent as a unary call (a stream of one request), and retried like a read: that is harmless.
         "LeaseKeepAlive": LeaseKeepAliveRequest => LeaseKeepAliveResponse, read;
         "LeaseTimeToLive": LeaseTimeToLiveRequest => LeaseTimeToLiveResponse, read;
         "LeaseLeases": LeaseLeasesRequest => LeaseLeasesResponse, local_read;

@@ -1,9 +1,9 @@
 //! Runs the attempts of a call: picks an endpoint, watches for stalls, and retries until the deadline.
 
 use super::Method;
-use super::outcome::{Decision, decide};
+use super::outcome::{RetryDecision, decide};
 use crate::limits::{LOGINS_PER_CALL, RETRY_DELAYS, STALL_DELAY, STALL_DELAY_MAX};
-use crate::transport::{Exchange, Failure, Route};
+use crate::transport::{Exchange, Failure, PickedConnection};
 use crate::{Client, Error, Reason, Result, Status, backoff::Backoff, task::until};
 use http::HeaderValue;
 use std::{convert::Infallible, pin::pin};
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// The parameters that all attempts of a call share.
 #[derive(Clone, Copy)]
-pub(crate) struct CallPlan {
+pub(crate) struct CallOptions {
     pub method: Method,
     pub deadline: Option<Instant>,
     pub is_stream: bool,
@@ -19,7 +19,7 @@ pub(crate) struct CallPlan {
     pub checks_leader: bool,
 }
 
-impl CallPlan {
+impl CallOptions {
     pub fn unary(method: Method, deadline: Option<Instant>) -> Self {
         Self {
             method,
@@ -29,7 +29,7 @@ impl CallPlan {
         }
     }
 
-    /// The parameters of a streaming call. It does not require a leader, as that would end it during a long election.
+    /// The parameters of a streaming call. It omits require-leader, which would end the stream during a long election.
     pub fn stream(method: Method, deadline: Option<Instant>) -> Self {
         Self {
             method,
@@ -41,7 +41,7 @@ impl CallPlan {
 }
 
 /// Requests a health check if an attempt is dropped, so callers with short timeouts also reveal a stalled endpoint.
-struct ProbeOnDrop<'a>(Option<&'a Route>);
+struct ProbeOnDrop<'a>(Option<&'a PickedConnection>);
 
 impl Drop for ProbeOnDrop<'_> {
     fn drop(&mut self) {
@@ -51,7 +51,11 @@ impl Drop for ProbeOnDrop<'_> {
 
 impl Client {
     /// Runs a call with a valid auth token. `attempt` sends it on the connection that the balancer chose.
-    pub(crate) async fn execute<T, F>(&self, plan: CallPlan, attempt: impl Fn(Exchange, &Route) -> F) -> Result<T>
+    pub(crate) async fn execute<T, F>(
+        &self,
+        plan: CallOptions,
+        attempt: impl Fn(Exchange, &PickedConnection) -> F,
+    ) -> Result<T>
     where
         F: Future<Output = Result<T, Failure>>,
     {
@@ -72,9 +76,9 @@ impl Client {
 
     pub(super) async fn execute_with_token<T, F>(
         &self,
-        plan: CallPlan,
+        plan: CallOptions,
         token: Option<&HeaderValue>,
-        attempt: &impl Fn(Exchange, &Route) -> F,
+        attempt: &impl Fn(Exchange, &PickedConnection) -> F,
     ) -> Result<T>
     where
         F: Future<Output = Result<T, Failure>>,
@@ -117,12 +121,12 @@ impl Client {
     /// Waits for one attempt of a call. The outer error is the call's timeout.
     async fn supervise<T>(
         &self,
-        plan: CallPlan,
-        route: &Route,
+        plan: CallOptions,
+        route: &PickedConnection,
         attempt: impl Future<Output = Result<T, Failure>>,
     ) -> Result<Result<T, Failure>> {
         let (mut attempt, mut guard) = (pin!(attempt), ProbeOnDrop(Some(route)));
-        // A call that completes in time needs only this one timer.
+        // Fast path: a call that completes within `STALL_DELAY` needs one timer and no health checks.
         let stall = Instant::now() + STALL_DELAY;
         if let Ok(result) = timeout_at(plan.deadline.map_or(stall, |end| end.min(stall)), &mut attempt).await {
             guard.0 = None;
@@ -132,7 +136,7 @@ impl Client {
             tokio::select! {
                 biased;
                 result = attempt => result,
-                // A write never fails over, because its response is the only way to learn its outcome.
+                // Only repeatable calls fail over: a write must await its response, which alone tells its outcome.
                 () = self.balancer().superseded(route), if plan.method.is_repeatable => {
                     Err(Failure::Interrupted(Status::unavailable("the endpoint became unhealthy")))
                 }
@@ -150,26 +154,26 @@ impl Client {
     }
 
     /// Records a failure with the balancer. Returns its status if the call should be retried, or else the call's error.
-    fn check_retry(&self, plan: CallPlan, route: &Route, failure: Failure) -> Result<Status> {
+    fn check_retry(&self, plan: CallOptions, route: &PickedConnection, failure: Failure) -> Result<Status> {
         let reason = self.report_failure(route, &failure);
         match (decide(failure, plan), reason) {
-            (Decision::Fail(error), _) => Err(error),
-            (Decision::Retry(status), Some(Reason::NotSupportedForLearner))
+            (RetryDecision::Fail(error), _) => Err(error),
+            (RetryDecision::Retry(status), Some(Reason::NotSupportedForLearner))
                 if self.balancer().endpoint_count() == 1 =>
             {
                 Err(Error::Rejected(status))
             }
-            (Decision::Retry(status), Some(Reason::NoLeader))
+            (RetryDecision::Retry(status), Some(Reason::NoLeader))
                 if self.require_leader && !self.balancer().has_healthy_endpoint() =>
             {
                 Err(Error::Unavailable(status))
             }
-            (Decision::Retry(status), _) => Ok(status),
+            (RetryDecision::Retry(status), _) => Ok(status),
         }
     }
 
     /// Updates the endpoint's health after a failure, and returns the server's reason for it.
-    pub(crate) fn report_failure(&self, route: &Route, failure: &Failure) -> Option<Reason> {
+    pub(crate) fn report_failure(&self, route: &PickedConnection, failure: &Failure) -> Option<Reason> {
         let reason = match failure {
             Failure::Status(status) => Reason::from_message(status.message()),
             Failure::Oversized(_) => None,
@@ -188,7 +192,7 @@ impl Client {
     }
 }
 
-async fn keep_probing(route: &Route) -> Infallible {
+async fn keep_probing(route: &PickedConnection) -> Infallible {
     let mut interval = STALL_DELAY;
     loop {
         route.request_probe();

@@ -114,7 +114,7 @@ struct ElectionObserver {
     /// Watches the leader's key, or the whole prefix if there is no leader. `None` when the leader has to be read.
     watcher: Option<Watcher>,
     has_leader: bool,
-    /// The values of one response that have not been yielded yet.
+    /// The election leader's values from the last watch response that have not been returned to the caller yet.
     pending: VecDeque<LeaderResponse>,
     /// The last yielded version of the leader's key, which a read after a compaction can return again.
     last_seen: Option<KeyValue>,

@@ -36,7 +36,8 @@ pub(super) struct QueueEntry {
     pub revision: i64,
     /// The header of the response that showed this key to hold the lock or leadership.
     pub header: ResponseHeader,
-    /// Keeps the session's other tasks off this key until it is deleted. `None` once the deletion has started.
+    /// The in-process mutex that keeps the session's other tasks from using this lock or election key until it is
+    /// deleted. `None` once the deletion has started.
     turn: Option<OwnedMutexGuard<()>>,
 }
 

@@ -61,7 +61,7 @@ impl Session {
     /// Completes when the session has ended: it was closed, or its lease was revoked or could not be renewed in time.
     /// Cancel safe.
     pub async fn expired(&self) {
-        // An error means that the renewals were stopped.
+        // The wait also ends, with an error, if the lease renewal task was stopped.
         let _ = self.0.renewals.clone().wait_for(Result::is_err).await;
     }
 
@@ -125,7 +125,7 @@ impl Drop for SessionState {
         if *self.is_ended.get_mut() {
             return;
         }
-        // After its time to live the lease is gone anyway.
+        // Limit the revocation to the lease's time to live, after which the lease has expired anyway.
         let ttl = self
             .renewals
             .borrow()

@@ -51,7 +51,7 @@ struct RangeCursor {
     /// The part of the range that is still unread, with the remaining limit.
     rest: RangeRequest,
     page_size: i64,
-    /// The header and the count of the first page.
+    /// The response header and total key count from the range's first page.
     summary: Option<(ResponseHeader, i64)>,
     may_stream: bool,
     stream: Option<ResponseStream<RangeStreamResponse>>,
@@ -118,7 +118,7 @@ impl RangeCursor {
             .inspect_err(|error| self.note_stream_error(error))
             .ok()?
             .range_response?;
-        // Only the last message has a header and a meaningful `more`.
+        // Only the last `RangeStream` message has a header and a valid `more` flag; after any other, more keys follow.
         part.more |= part.header.is_none();
         self.client.apply_namespace(&mut part);
         self.stream = Some(stream);

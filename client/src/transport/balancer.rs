@@ -1,7 +1,7 @@
 //! Chooses an endpoint for each attempt: round-robin among those with the best health.
 
 use super::dialer::{Connection, DialTarget, Dialer};
-use super::{Exchange, monitor::Monitor};
+use super::{Exchange, monitor::HealthMonitor};
 use crate::{Error, Result, task::OwnedTask};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -33,7 +33,7 @@ pub(super) struct EndpointSlot {
 }
 
 impl EndpointSlot {
-    /// The health, if the endpoint can take a call.
+    /// The endpoint's health, or `None` if it has no open connection.
     fn usable_health(&self) -> Option<Health> {
         let is_open = self
             .connection
@@ -42,7 +42,7 @@ impl EndpointSlot {
         is_open.then_some(self.health)
     }
 
-    fn carries(&self, route: &Route) -> bool {
+    fn carries(&self, route: &PickedConnection) -> bool {
         self.connection
             .as_ref()
             .is_ok_and(|connection| Arc::ptr_eq(connection, &route.connection))
@@ -55,12 +55,12 @@ impl EndpointSlot {
 
 /// The connection that the balancer chose for one attempt of a call.
 #[derive(Clone)]
-pub(crate) struct Route {
+pub(crate) struct PickedConnection {
     handle: Arc<EndpointHandle>,
     connection: Arc<Connection>,
 }
 
-impl Route {
+impl PickedConnection {
     pub fn endpoint(&self) -> &str {
         &self.handle.target.endpoint.text
     }
@@ -83,7 +83,7 @@ pub(crate) struct Balancer {
 
 impl Balancer {
     pub fn new(dialer: Arc<Dialer>, endpoints: Vec<String>) -> Result<Self> {
-        // A random first endpoint spreads the first calls of many clients, which are often their watches.
+        // Start the round-robin at a random endpoint, to spread many clients' first calls, which are often watches.
         let turn = AtomicUsize::new(rand::random::<u16>().into());
         let balancer = Self {
             dialer,
@@ -138,7 +138,7 @@ impl Balancer {
             target,
             probe_requested: Notify::new(),
         });
-        let monitor = Monitor {
+        let monitor = HealthMonitor {
             dialer: self.dialer(),
             handle: handle.clone(),
             slots: self.slots.clone(),
@@ -152,7 +152,7 @@ impl Balancer {
     }
 
     /// The next of the healthiest connections, if any endpoint is connected.
-    pub fn pick(&self) -> Option<Route> {
+    pub fn pick(&self) -> Option<PickedConnection> {
         let slots = self.slots.borrow();
         let best = slots.iter().filter_map(EndpointSlot::usable_health).min()?;
         let mut candidates = slots.iter().filter(|slot| slot.usable_health() == Some(best));
@@ -161,14 +161,14 @@ impl Balancer {
             .fetch_add(1, Ordering::Relaxed)
             .checked_rem(candidates.clone().count())?;
         let slot = candidates.nth(turn)?;
-        Some(Route {
+        Some(PickedConnection {
             handle: slot.handle.clone(),
             connection: slot.connection.as_ref().ok()?.clone(),
         })
     }
 
     /// Like [`Self::pick`], but waits for a connection.
-    pub async fn ready(&self) -> Route {
+    pub async fn ready(&self) -> PickedConnection {
         let mut changes = self.slots.subscribe();
         loop {
             if let Some(route) = self.pick() {
@@ -183,8 +183,8 @@ impl Balancer {
         self.slots.borrow().iter().any(EndpointSlot::is_healthy)
     }
 
-    /// Avoids the route's endpoint until a probe finds it healthy.
-    pub fn mark_degraded(&self, route: &Route) {
+    /// Makes the balancer avoid the endpoint that `route` connects to, until a health check finds it healthy.
+    pub fn mark_degraded(&self, route: &PickedConnection) {
         self.slots.send_if_modified(|slots| {
             let slot = slots
                 .iter_mut()
@@ -195,7 +195,7 @@ impl Balancer {
     }
 
     /// Completes when the route's endpoint is unhealthy or removed, and a healthy connection could take over its call.
-    pub async fn superseded(&self, route: &Route) {
+    pub async fn superseded(&self, route: &PickedConnection) {
         let mut changes = self.slots.subscribe();
         let is_superseded = |slots: &Vec<EndpointSlot>| {
             let mut healthy = slots.iter().filter(|slot| slot.is_healthy()).peekable();
@@ -216,7 +216,7 @@ impl Balancer {
 
 impl Drop for Balancer {
     fn drop(&mut self) {
-        // The monitor tasks hold channel senders too, so the endpoint slots that own them must be dropped explicitly.
+        // Stop the health monitor tasks by dropping the endpoints that own them: they keep the channel alive.
         drop(self.slots.send_replace(Vec::new()));
     }
 }

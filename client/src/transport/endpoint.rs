@@ -91,7 +91,7 @@ mod tests {
             port,
         };
         let unix = |path: &str| Address::Unix(path.into());
-        // The TLS mode without and with TLS options.
+        // The last column says whether the endpoint uses TLS: first without TLS options, then with them.
         for (text, address, name, tls) in [
             ("a:1", tcp("a", 1), "a", [false, true]),
             (" a\r\n", tcp("a", 2379), "a", [false, true]),

@@ -8,7 +8,7 @@ mod monitor;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 mod tls;
 
-pub(crate) use balancer::{Balancer, Route};
+pub(crate) use balancer::{Balancer, PickedConnection};
 pub(crate) use dialer::{DialOptions, Dialer};
 pub(crate) use exchange::{Exchange, Failure, Responses, encode};
 #[cfg(feature = "tls")]

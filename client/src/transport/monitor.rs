@@ -23,13 +23,13 @@ struct HealthCheckResponse {
     status: i32,
 }
 
-pub(super) struct Monitor {
+pub(super) struct HealthMonitor {
     pub dialer: Arc<Dialer>,
     pub handle: Arc<EndpointHandle>,
     pub slots: watch::Sender<Vec<EndpointSlot>>,
 }
 
-impl Monitor {
+impl HealthMonitor {
     pub async fn run(self) {
         let mut backoff = Backoff::new(RECONNECT_DELAYS);
         loop {

@@ -177,7 +177,7 @@ struct TrustedRoots {
 
 #[derive(Debug)]
 struct Verifier {
-    /// `None` accepts every certificate.
+    /// The CAs to verify the server's certificate against; `None` accepts every certificate.
     trust: Option<TrustedRoots>,
     provider: Arc<CryptoProvider>,
 }

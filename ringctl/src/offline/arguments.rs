@@ -88,8 +88,8 @@ pub fn first_operand(command: &Command, arguments: &[OsString]) -> Option<usize>
         if !is_flag(argument) {
             return Some(position);
         }
-        // cobra assumes that every flag of a subcommand takes a value. Recognizing the boolean ones only makes more
-        // command lines valid.
+        // etcdutl's parser (cobra) assumes that every flag of a subcommand takes a value. This one knows the boolean
+        // flags, which only makes more command lines valid.
         let has_value_next = match find_flag_recursively(command, argument) {
             Some((flag, inline)) => inline.is_none() && needs_value(flag),
             None => false,

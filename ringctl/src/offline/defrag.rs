@@ -39,7 +39,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
         progress.set_position(before - size);
     }
     drop(progress);
-    // The store preallocates space after the last used page. The next startup allocates it again.
+    // Truncate the space preallocated after the last used page; the next startup allocates it again.
     let (file, length) = (store.file(), store.size());
     for operation in [Operation::Truncate { file, length }, Operation::Sync { file }] {
         disk.call(operation)?;

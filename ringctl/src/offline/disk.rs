@@ -52,8 +52,8 @@ impl Disk for ProgressDisk {
     }
 }
 
-/// A disk that never modifies files. When the library opens a file it only rewrites bytes that it has read there, or
-/// makes a repair that the next startup also makes. Such writes are reported as successful and discarded.
+/// A disk that never modifies files. Opening a WAL or page file only rewrites bytes just read from it, or makes a
+/// repair that the next startup also makes. Such writes are reported as successful and discarded.
 pub struct ReadOnlyDisk {
     disk: ProgressDisk,
     completed: Vec<Completion>,

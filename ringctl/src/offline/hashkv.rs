@@ -52,7 +52,7 @@ pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(
     output::row(format, &fields(&hash), &hash)
 }
 
-/// Builds the key index, which determines the records below the compact revision that are hashed.
+/// Builds the key index, which is needed to decide which key versions below the compact revision the hash includes.
 fn index(database: &mut Database) -> Result<(Tree, ReadableRevisions), Box<dyn Error>> {
     let mut compacted = -1;
     database.for_each(names::META, &mut |key, value| {
@@ -68,7 +68,7 @@ fn index(database: &mut Database) -> Result<(Tree, ReadableRevisions), Box<dyn E
     database.for_each(names::KEY, &mut |key, value| {
         let (revision, tombstone, record) = record(key, value)?;
         last = revision.main;
-        // `etcdutl snapshot restore --bump-revision` leaves a marker record without a key.
+        // Skip the empty marker record that `etcdutl snapshot restore --bump-revision` leaves.
         if !value.is_empty() {
             batch.push(revision, &record, tombstone)?;
             count += 1;

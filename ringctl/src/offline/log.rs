@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// Reads and validates the whole WAL.
 pub fn read(directory: &Path) -> Result<RecoveredWal, Box<dyn Error>> {
-    // Nothing is written, so the WAL's key for new writes does not matter.
+    // The WAL is only read, so the random key that marks newly written batches can be 0.
     let options = Options::new(0, 0..TOKENS);
     let mut disk = ReadOnlyDisk::open()?;
     disk.set_progress(Progress::reading("reading the WAL", directory));

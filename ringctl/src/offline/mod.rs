@@ -124,7 +124,7 @@ pub fn main(program: Program, arguments: Vec<OsString>) -> ExitCode {
 
 /// etcdutl's exit code for a command line that fails to parse.
 fn exit_code(error: &clap::Error, command: Option<&OsString>) -> u8 {
-    // cobra checks the arguments of these commands itself, and exits with 1.
+    // For these etcdutl commands, its CLI library (cobra) checks the arguments and exits with 1.
     let by_cobra = command.is_some_and(|name| ["hashkv", "defrag", "completion"].iter().any(|other| name == other));
     let names = |predicate: fn(&str) -> bool| {
         let name = error.get(ContextKind::InvalidArg);

@@ -21,13 +21,13 @@ pub enum Format {
 
 /// A value and its name in each output format.
 pub struct Field {
-    /// The name in the `table` format.
+    /// The value's column heading in the `table` output format.
     pub heading: &'static str,
-    /// The name in the `fields` format.
+    /// The value's label in the `fields` output format.
     pub field: &'static str,
     /// The human-readable value.
     pub display: String,
-    /// The raw value.
+    /// The unformatted value, for the `fields` output format.
     pub value: String,
 }
 

@@ -24,7 +24,7 @@ pub fn open(path: &Path, timeout: Duration) -> Result<Option<Database>, Box<dyn 
     if is_page_file(&start) {
         return Ok(Some(Database::open(path, timeout)?));
     }
-    // etcd's manual says to restore member/snap/db, which for ringd is only a guard that stops etcd from starting.
+    // etcd's manual says to restore member/snap/db, but ringd's is only a placeholder that stops etcd from starting.
     let pages = path.with_file_name(PAGE_FILE);
     if pages.exists() && is_guard(&mut ReadOnlyDisk::open()?, path)? {
         let (path, pages) = (path.display(), pages.display());
@@ -44,7 +44,7 @@ pub fn restore(mut source: Database, backup: &Backup) -> Result<ImportSummary, B
             failure = restore.put(&bucket, key, value).err();
             failure.as_ref().map_or(Ok(()), |error| Err(error.to_string().into()))
         });
-        // Report a failed write here; `for_each` would blame it on a key-value pair of the source file.
+        // Report a write error separately; the iteration's own error would blame a key-value pair of the source file.
         if let Some(failure) = failure {
             return Err(failure.into());
         }

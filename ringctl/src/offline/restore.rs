@@ -2,7 +2,7 @@
 
 use super::arguments::unsigned;
 use super::disk::ProgressDisk;
-use super::staging::{StagingDirectory, StagingError, TargetState, make_directory, target_state};
+use super::staging::{StagingDirectory, StagingError, TargetPathState, make_directory, target_state};
 use super::{BadFlags, backup, page_file};
 use crate::progress::Progress;
 use clap::ArgAction;
@@ -169,9 +169,9 @@ impl RestoreTarget {
         let default = || PathBuf::from(format!("{}.etcd", arguments.name));
         let data = normalize(non_empty(&arguments.data_dir).unwrap_or_else(default))?;
         let place = match target_state(&data)? {
-            TargetState::Missing => data.clone(),
-            TargetState::Empty => data.join("member"),
-            TargetState::Occupied => {
+            TargetPathState::Missing => data.clone(),
+            TargetPathState::Empty => data.join("member"),
+            TargetPathState::Occupied => {
                 let problem = "data-dir not empty; choose another with --data-dir, or move its contents away";
                 return Err(StagingError::new(&data, problem).into());
             }
@@ -188,7 +188,7 @@ impl RestoreTarget {
                 make_directory(wal.parent().unwrap_or(staging.path()))?;
                 (None, wal)
             }
-            Err(_) if target_state(&wal)? == TargetState::Missing => {
+            Err(_) if target_state(&wal)? == TargetPathState::Missing => {
                 let staging = StagingDirectory::begin(&wal)?;
                 let made = staging.path().to_path_buf();
                 (Some(staging), made)

@@ -104,7 +104,7 @@ pub fn make_directory(path: &Path) -> Result<(), StagingError> {
 
 /// The current content of the path that a restore is to create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TargetState {
+pub enum TargetPathState {
     Missing,
     /// A directory that contains nothing but the temporary directories of restores.
     Empty,
@@ -112,17 +112,17 @@ pub enum TargetState {
 }
 
 /// Determines what exists at the path that a restore is to create.
-pub fn target_state(target: &Path) -> Result<TargetState, StagingError> {
+pub fn target_state(target: &Path) -> Result<TargetPathState, StagingError> {
     let failed = |error: io::Error| StagingError::new(target, error);
     let entries = match fs::read_dir(target) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(TargetState::Missing),
-        Err(error) if error.kind() == ErrorKind::NotADirectory => return Ok(TargetState::Occupied),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(TargetPathState::Missing),
+        Err(error) if error.kind() == ErrorKind::NotADirectory => return Ok(TargetPathState::Occupied),
         entries => entries.map_err(failed)?,
     };
     for entry in entries {
         if !entry.map_err(failed)?.file_name().to_string_lossy().ends_with(SUFFIX) {
-            return Ok(TargetState::Occupied);
+            return Ok(TargetPathState::Occupied);
         }
     }
-    Ok(TargetState::Empty)
+    Ok(TargetPathState::Empty)
 }

@@ -27,7 +27,7 @@ pub const COMPACTED: &str = "etcdserver: mvcc: required revision has been compac
 #[derive(Debug)]
 pub struct Failure {
     pub code: u8,
-    /// Empty if the cause has already been printed.
+    /// The error text to print; empty if the cause has already been printed.
     pub message: String,
 }
 

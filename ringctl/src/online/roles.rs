@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Roles(pub MemberRolesResponse);
 
 impl Roles {
-    /// Requests the roles; `None` if the endpoint runs etcd or does not respond.
+    /// Requests the members' roles; `None` if the endpoint runs etcd or does not respond.
     pub async fn fetch(client: &Client) -> Option<Roles> {
         let response = client
             .with_timeout(TIMEOUT)
@@ -25,7 +25,8 @@ impl Roles {
         self.0.members.iter().find(|member| member.id == id)
     }
 
-    /// The name of a member's role. A learner's is unknown until it has reported its automatic-membership flags.
+    /// The name of a member's role. For a learner it is "unknown" until the learner has reported whether it is a
+    /// standby or a read-only replica.
     pub fn name(&self, id: u64) -> &'static str {
         match self.get(id).map(|member| (member.role(), member.reported)) {
             Some((Role::Voter, _)) => "voter",

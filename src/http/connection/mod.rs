@@ -151,7 +151,7 @@ pub struct Connection {
     block_max: usize,
     receive: ReceiveWindow,
     rate_limits: RateLimits,
-    keepalive: keepalive::State,
+    keepalive: keepalive::KeepaliveState,
 
     streams: Streams,
     /// The highest stream ID that the peer opened.
@@ -210,7 +210,7 @@ impl Connection {
             block_max: HTTP_HEADER_BLOCK_BYTES,
             receive: ReceiveWindow::new(connection_window),
             rate_limits: RateLimits::default(),
-            keepalive: keepalive::State::default(),
+            keepalive: keepalive::KeepaliveState::default(),
             streams: Streams::default(),
             last_stream: 0,
             announced_last_stream: u32::MAX,

@@ -520,7 +520,7 @@ impl Connection {
     fn complete(&mut self, key: StreamKey) {
         let Some(stream) = self.streams.get(key) else { return };
         let remote_open = stream.remote_open;
-        // Each served request adds tokens to the peer's rate limits for resets and late frames.
+        // Each served request raises the peer's allowance of resets, frames on closed streams and window updates.
         self.rate_limits.resets.credit(1);
         self.rate_limits.idle_frames.credit(2);
         self.rate_limits.window_updates.credit(HTTP_WINDOW_UPDATES_PER_STREAM);

@@ -28,7 +28,8 @@ pub struct Decoder {
     table: Table,
     /// The table size that our SETTINGS_HEADER_TABLE_SIZE allows.
     allowed: usize,
-    /// The last header block, if it did not modify the dynamic table, and the table's generation at that time.
+    /// The cached last header block, if it did not modify the HPACK dynamic table. It is valid while the table's
+    /// generation is `repeat_generation`.
     repeat: Vec<u8>,
     repeat_generation: u32,
 }

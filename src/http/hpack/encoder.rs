@@ -26,7 +26,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// A field that is sent repeatedly.
+    /// A header field that is sent in many responses, and so should enter the HPACK dynamic table.
     pub const fn repeated(name: &'a str, value: &'a [u8]) -> Self {
         Self {
             name,

@@ -26,7 +26,7 @@ pub(super) struct Entry {
 pub(super) struct Table {
     entries: VecDeque<Entry>,
     bytes: Vec<u8>,
-    /// The offset of the oldest entry in `bytes`.
+    /// The offset in `bytes` of the HPACK dynamic table's oldest entry.
     front: usize,
     /// The dynamic table's size, counted as in RFC 7541 §4.1.
     size: usize,

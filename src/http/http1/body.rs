@@ -63,7 +63,7 @@ impl Body {
         self.state == BodyState::Sized(0)
     }
 
-    /// The remaining length by Content-Length; 0 for a chunked body.
+    /// The body bytes still to come according to Content-Length; 0 for a chunked body.
     pub fn announced(&self) -> u64 {
         if let BodyState::Sized(length) = self.state {
             length

@@ -1,4 +1,4 @@
-//! Flow control and the scheduler.
+//! Tests of HTTP/2 flow control and of the round-robin scheduling of streams.
 
 use std::time::Duration;
 

@@ -218,7 +218,7 @@ fn frames_for_closed_streams_are_limited() {
     });
     let mut client = Client::new();
     for id in 0..20_000 {
-        // A response before the end of the request makes its last frame late, which is not the client's fault.
+        // The server responds early, so the request's last frame arrives on a closed stream; that is not abuse.
         let stream = client.open(2 * id + 1, false);
         client.server.respond(stream, 200, &[], true).unwrap();
         client.read();
@@ -268,7 +268,8 @@ fn header_blocks_in_too_many_frames_or_too_long() {
     client.assert_goaway(CALM);
 }
 
-/// With a 200 KB token, for example, only that call fails, and later calls may refer to its HPACK table entries.
+/// An oversized header list, such as one with a 200 KB token, fails only its own call. Later calls may still refer to
+/// the HPACK table entries that it added.
 #[test]
 fn oversized_multi_frame_header_list_fails_only_its_call() {
     let mut client = Client::new();
@@ -315,7 +316,7 @@ fn oversized_header_list_gets_431_and_hpack_table_stays_in_sync() {
     let frames = client.read();
     assert_eq!(frames[0].payload[..5], [8, 3, b'4', b'3', b'1']);
     assert_eq!((frames[1].kind, frames[1].stream), (kind::RST_STREAM, 1));
-    // The truncated field is still in the HPACK table.
+    // The header field that was dropped from the oversized header list is still in the HPACK table.
     client.frame(
         kind::HEADERS,
         flag::END_HEADERS | flag::END_STREAM,

@@ -190,7 +190,7 @@ fn converse(exchanges: &[Exchange], wire: &[u8], cuts: &[usize], step: u32) -> (
         if back.is_empty() && wire.is_empty() && !connection.has_output() {
             break;
         }
-        // The client's reply is appended to the bytes in flight, so frames stay intact however the input is split.
+        // Append the client's frames after the undelivered bytes, so that they never land in the middle of a frame.
         wire = Bytes::from([&wire[..], &back].concat());
     }
     assert_eq!(connection.stream_count(), 0);

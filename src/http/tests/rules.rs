@@ -266,7 +266,7 @@ fn a_request_may_end_with_trailers() {
         .frame(kind::HEADERS, WHOLE, 1, &[0, 1, b'a', 1, b'b']);
     let events = client.events();
     assert_eq!(events[1], Event::Trailers { stream });
-    // Trailers that repeat a request's block must not corrupt the cached header list.
+    // Trailers with the same bytes as a request's header block must not corrupt the cached header list.
     client
         .frame(kind::HEADERS, END_HEADERS, 3, &POST)
         .frame(kind::HEADERS, WHOLE, 3, &POST)

@@ -17,7 +17,7 @@ pub struct EnvironmentReport {
     unrecognized: Vec<String>,
     /// Variables with an invalid value, and the parse errors.
     invalid: Vec<(String, String)>,
-    /// A variable whose flag is on the command line too.
+    /// An environment variable that conflicts with the same flag on the command line.
     shadowed: Option<String>,
     /// The effective settings, for `--debug`.
     settings: Vec<String>,

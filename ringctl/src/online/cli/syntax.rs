@@ -213,7 +213,7 @@ impl<'a> CommandPath<'a> {
         Ok(())
     }
 
-    /// Has clap convert the flags, from which the caller extracts the typed command.
+    /// Passes the scanned flags to clap, and returns its matches, from which the caller builds the typed command.
     pub fn matches(&self, scanned: &ScannedArgs) -> Result<ArgMatches, clap::Error> {
         let mut line: Vec<OsString> = self.names().into_iter().map(OsString::from).collect();
         for (flag, value) in &scanned.flags {

@@ -34,7 +34,7 @@ pub struct Elect {
 }
 
 /// A running `lock` or `elect`.
-struct Participant {
+struct LockOrElectSession {
     client: Client,
     printer: Printer,
     session: Session,
@@ -51,7 +51,7 @@ impl Lock {
             ..=0 => DEFAULT_TTL,
             seconds => Duration::from_secs(seconds.unsigned_abs()),
         };
-        let mut participant = Participant::start(invocation, ttl).await?;
+        let mut participant = LockOrElectSession::start(invocation, ttl).await?;
         let result = participant.hold_lock(name, command).await;
         participant.leave().await;
         result
@@ -63,7 +63,7 @@ impl Elect {
         let problem = match (&invocation.operands.values[..], self.listen) {
             ([name], true) => return observe(invocation, name).await,
             ([name, proposal], false) => {
-                let mut participant = Participant::start(invocation, DEFAULT_TTL).await?;
+                let mut participant = LockOrElectSession::start(invocation, DEFAULT_TTL).await?;
                 let result = participant.lead(name, proposal).await;
                 participant.leave().await;
                 return result;
@@ -76,10 +76,10 @@ impl Elect {
     }
 }
 
-impl Participant {
-    async fn start(invocation: &Invocation, ttl: Duration) -> Result<Participant> {
+impl LockOrElectSession {
+    async fn start(invocation: &Invocation, ttl: Duration) -> Result<LockOrElectSession> {
         let (client, printer) = invocation.connect_without_timeout().await?;
-        Ok(Participant {
+        Ok(LockOrElectSession {
             session: client.session(ttl).await?,
             signals: StopSignals::install()?,
             client,
@@ -96,7 +96,7 @@ impl Participant {
         let guard = unless_stopped(&mut self.signals, self.session.lock(name.clone())).await?;
         if let Some((program, arguments)) = command.split_first() {
             let result = run_locked(&guard, program, arguments).await;
-            // Keep the child's exit code if unlocking fails, or a caller that retries on failure would run it twice.
+            // If unlocking fails, still return the command's exit code, or a script that retries would run it twice.
             if unless_stopped(&mut StopSignals::install()?, guard.unlock())
                 .await
                 .is_err()
@@ -148,7 +148,7 @@ async fn run_locked(guard: &LockGuard, program: &[u8], arguments: &[Bytes]) -> R
         ("ETCD_LOCK_KEY", OsStr::from_bytes(guard.key()).into()),
         ("ETCD_LOCK_REV", guard.header().revision.to_string().into()),
     ];
-    // As with etcdctl, a command under nested locks sees the outermost one.
+    // As with etcdctl, keep inherited `ETCD_LOCK_*` variables: under nested locks, the command sees the outermost.
     environment.retain(|(name, _)| std::env::var_os(name).is_none());
     exec::run(program, arguments, environment).await
 }

@@ -123,7 +123,7 @@ async fn check_health(connector: Connector, endpoint: String) -> EndpointHealth 
             let read = client.call(RangeRequest::key("health")).await;
             let took = go::format_duration(started.elapsed());
             match read {
-                // A member checks permissions after it has confirmed the read with a quorum.
+                // Permission denied counts as healthy: a member checks permissions only after ReadIndex succeeds.
                 Err(error) if error.reason() != Some(Reason::PermissionDenied) => (took, describe(error)),
                 _ => (took, describe_alarms(&client).await),
             }

@@ -14,9 +14,9 @@ pub enum Extension {
     /// Reads a running member, or with --data-dir or --file a stopped member or a backup.
     #[command(override_usage = "[prefix]")]
     Usage(usage::Usage),
-    /// Shows who loads the members, by key prefix, method and client
+    /// Shows the request load on the members, by key prefix, method and client
     Top(top::Top),
-    /// Keeps a continuous backup, and restores any moment of it
+    /// Keeps a continuous backup, and restores from it to any point in time
     #[command(subcommand)]
     Backup(backup::Backup),
     /// Puts a prefix back to an earlier revision or time

@@ -75,10 +75,10 @@ pub struct Put {
     /// Print the previous key and value
     #[arg(long)]
     prev_kv: bool,
-    /// Keep the current value
+    /// Keep the key's current value
     #[arg(long)]
     ignore_value: bool,
-    /// Keep the current lease
+    /// Keep the key's current lease
     #[arg(long)]
     ignore_lease: bool,
 }
@@ -278,7 +278,7 @@ impl Compaction {
         let revision = match given {
             Some(revision) => revision,
             None => {
-                // A linearizable read, because the status of a follower may be behind.
+                // Get the current revision with a linearizable read, because a follower's status may be stale.
                 let mut read = RangeRequest::key("\0");
                 read.count_only = true;
                 client.call(read).await?.revision()

@@ -33,28 +33,28 @@ pub struct MakeMirror {
     /// Maximum operations per transaction at the destination
     #[arg(long, default_value = "128")]
     max_txn_ops: u64,
-    /// Replace the prefix by this one at the destination
+    /// Replace --prefix by this prefix in the destination cluster's keys
     #[arg(long, default_value = "")]
     dest_prefix: OsString,
-    /// Remove the prefix at the destination
+    /// Remove --prefix from the destination cluster's keys
     #[arg(long)]
     no_dest_prefix: bool,
-    /// Like --cert, for the destination
+    /// Like --cert, for the destination cluster
     #[arg(long, default_value = "")]
     dest_cert: String,
-    /// Like --key, for the destination
+    /// Like --key, for the destination cluster
     #[arg(long, default_value = "")]
     dest_key: String,
-    /// Like --cacert, for the destination
+    /// Like --cacert, for the destination cluster
     #[arg(long, default_value = "")]
     dest_cacert: String,
-    /// Like --insecure-transport, for the destination
+    /// Like --insecure-transport, for the destination cluster
     #[arg(long, default_value = "true", action = ArgAction::Set)]
     dest_insecure_transport: bool,
-    /// Like --user, for the destination
+    /// Like --user, for the destination cluster
     #[arg(long, default_value = "")]
     dest_user: String,
-    /// Like --password, for the destination
+    /// Like --password, for the destination cluster
     #[arg(long, default_value = "")]
     dest_password: String,
 }

@@ -22,7 +22,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a step of `member replace` did not complete.
 enum StepError {
-    /// A call failed, perhaps only for the moment.
+    /// A gRPC call to the cluster failed; the failure may be transient.
     Call(Error),
     Fatal(Failure),
 }
@@ -139,7 +139,7 @@ impl MemberReplacement {
             self.report(format!("Removed member {old_id:x}"))?;
             return Ok(false);
         }
-        // A member that lags may not have applied the removal yet. etcd does not report removed members.
+        // A lagging member still lists the old ID instead of reporting it removed. etcd reports no removed members.
         let is_unknown = |Roles(roles): &Roles| {
             !roles.removed.contains(&old_id) && roles.members.iter().all(|member| member.id != old_id)
         };

@@ -1,6 +1,6 @@
 //! `revert`: puts a prefix back to an earlier state, after showing the changes.
 
-use super::backup::{MomentFlags, print_warnings};
+use super::backup::{RestorePointFlags, print_warnings};
 use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::{go, terminal};
@@ -22,7 +22,7 @@ pub struct Revert {
     #[arg(long)]
     from: Option<String>,
     #[command(flatten)]
-    moment: MomentFlags,
+    moment: RestorePointFlags,
     /// Restore keys whose lease has ended, without a lease
     #[arg(long)]
     detach_expired: bool,

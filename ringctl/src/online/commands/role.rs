@@ -34,10 +34,10 @@ pub enum Role {
 
 #[derive(clap::Args)]
 pub struct RangeFlags {
-    /// Cover all keys that start with the key
+    /// Apply to all keys that start with the key
     #[arg(long)]
     prefix: bool,
-    /// Cover the key and all greater keys
+    /// Apply to the key and all greater keys
     #[arg(long)]
     from_key: bool,
 }

@@ -34,7 +34,7 @@ struct PartialBackup {
     file: File,
     path: PathBuf,
     length: u64,
-    /// The hash of everything before `tail`.
+    /// The running SHA-256 of the downloaded bytes, except the last ones, which are in `tail`.
     hash: Context,
     /// The last bytes written, which are the expected hash once the download is complete.
     tail: Vec<u8>,
@@ -163,7 +163,7 @@ impl PartialBackup {
             let (from, to, cause) = (self.path.display(), target.display(), go::os_error(&error));
             Failure::error(format!("could not rename {from} to {to} (rename {from} {to}: {cause})"))
         })?;
-        // The backup is complete. Some directories cannot be synced: write-only ones, and those of some file systems.
+        // A failed directory sync only warns: write-only directories and some file systems do not support it.
         let directory = target.parent().filter(|parent| !parent.as_os_str().is_empty());
         if let Err(error) = File::open(directory.unwrap_or(Path::new("."))).and_then(|directory| directory.sync_all()) {
             log::warn(
@@ -177,7 +177,7 @@ impl PartialBackup {
 
 impl Drop for PartialBackup {
     fn drop(&mut self) {
-        // After the rename there is nothing to remove.
+        // After a successful download the temporary file has been renamed, so a failed removal is expected.
         let _ = fs::remove_file(&self.path);
     }
 }

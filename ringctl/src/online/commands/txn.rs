@@ -10,12 +10,12 @@ use ringd_client::proto::{Compare, RequestOp, TxnRequest};
 
 #[derive(clap::Args)]
 pub struct Txn {
-    /// Prompt for each section
+    /// Prompt for the comparisons, the success requests and the failure requests
     #[arg(short, long)]
     interactive: bool,
 }
 
-/// A line of the second or third section.
+/// A request in the success or failure section of `txn`'s input.
 #[derive(clap::Parser)]
 enum Operation {
     Get(kv::Get),
@@ -126,7 +126,7 @@ struct ComparisonParts {
 }
 
 impl ComparisonParts {
-    /// Scans the text after the opening parenthesis.
+    /// Parses the rest of a `txn` comparison after its opening parenthesis: `"KEY") OPERATOR "VALUE"`.
     fn scan(&mut self, text: &[u8]) -> Option<()> {
         let (key, rest) = scan_string(text)?;
         self.key = key;

@@ -25,7 +25,7 @@ pub struct Usage {
     /// Levels of the tree below the prefix
     #[arg(long, default_value = "2")]
     depth: u64,
-    /// Prefixes shown below each prefix, and keys in each list
+    /// Maximum sub-prefixes shown per prefix, and maximum keys per key list
     #[arg(long, default_value = "10")]
     limit: u64,
     /// The character that ends a level of a key
@@ -37,7 +37,7 @@ pub struct Usage {
     /// Read a backup or a database file
     #[arg(long)]
     file: Option<PathBuf>,
-    /// The quota to compare with when reading a directory or a file
+    /// Backend quota in bytes to compare the usage with, for --data-dir or --file
     #[arg(long, default_value = "2147483648")]
     quota_backend_bytes: i64,
 }
@@ -79,7 +79,7 @@ impl Usage {
             false => Ok(path.to_path_buf()),
         };
         let scanned = file.and_then(|file| files::scan(&file, tally, invocation.globals.command_timeout));
-        // Offline errors suggest `--timeout` for the file lock, which is not this command's flag.
+        // File lock errors suggest the offline flag `--timeout`; this command's equivalent is `--command-timeout`.
         let failure = |error: String| Failure::error(error.replace("with --timeout", "with --command-timeout"));
         Ok(UsageResponse {
             db_size_quota: self.quota_backend_bytes,
@@ -92,7 +92,7 @@ async fn query(invocation: &Invocation, request: &UsageRequest) -> Result<UsageR
     let (client, _) = invocation.connect().await?;
     let method = || Method::read("/ringdpb.Diagnostics/Usage").local();
     let failure = |error| call_failure(error, "save a backup with `snapshot save` and read it with --file");
-    // A quick call first, so that an unreachable member fails within the usual timeout.
+    // Call `Status` before the slow usage scan, so that an unreachable member fails within the usual timeout.
     let status = ringd_client::proto::StatusRequest {};
     client.call(status).await?;
     let client = client.with_timeout(invocation.explicit_timeout.unwrap_or(SCAN_TIMEOUT));

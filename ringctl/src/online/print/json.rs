@@ -26,7 +26,7 @@ impl Object {
         Object::new().optional("header", header)
     }
 
-    /// An object that starts with the fields of the header.
+    /// A JSON object whose first fields are those of the response header.
     pub fn extending(header: &ResponseHeader) -> Object {
         (Object::new().optional("cluster_id", &header.cluster_id))
             .optional("member_id", &header.member_id)

@@ -250,7 +250,7 @@ impl Json for AlarmMember {
 impl Output for AlarmResponse {
     fn simple(&self, text: &mut Text) {
         for alarm in &self.alarms {
-            // The protobuf text format, which omits zero values.
+            // Print each alarm in the protobuf text format, which omits zero values.
             let member = (alarm.member_id != 0).then(|| format!("memberID:{}", alarm.member_id));
             let kind = (alarm.alarm != 0).then(|| format!("alarm:{}", alarm.alarm().as_str_name()));
             text.line(member.into_iter().chain(kind).collect::<Vec<_>>().join(" "));

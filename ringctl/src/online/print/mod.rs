@@ -134,7 +134,7 @@ impl Output for HeaderOnlyOutput {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        // All header-only responses have this encoding.
+        // Every response with only a header has the same protobuf encoding, so any such type will do.
         Some(LeaseRevokeResponse { header: self.header }.encode_to_vec())
     }
 }

@@ -50,7 +50,7 @@ impl Text {
         self.field(name, go::quote(value));
     }
 
-    /// A member or cluster ID.
+    /// Prints a member or cluster ID as a line of the `fields` format, in hexadecimal with `--hex`.
     pub fn id_field(&mut self, name: &str, id: u64) {
         match self.is_hex {
             true => self.field(name, format_args!("{id:x}")),

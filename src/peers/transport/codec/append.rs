@@ -23,15 +23,15 @@ const APPEND: u8 = 2;
 
 /// The log position at which the last `MsgApp` on the stream ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct AppendEnd {
+struct LastAppendPosition {
     term: u64,
     index: u64,
 }
 
-impl AppendEnd {
-    fn of(message: &Message) -> AppendEnd {
+impl LastAppendPosition {
+    fn of(message: &Message) -> LastAppendPosition {
         let last = message.entries.last();
-        AppendEnd {
+        LastAppendPosition {
             term: message.term,
             index: last.map_or(message.index, |entry| entry.index),
         }
@@ -41,7 +41,7 @@ impl AppendEnd {
 /// Encodes one msgapp stream. It is stateful, so each stream needs a new encoder.
 #[derive(Debug, Default)]
 pub struct AppendEncoder {
-    end: AppendEnd,
+    end: LastAppendPosition,
 }
 
 impl AppendEncoder {
@@ -52,7 +52,7 @@ impl AppendEncoder {
             MessageType::MsgAppend,
             "only MsgApp may be sent on a msgapp stream"
         );
-        let begins = AppendEnd {
+        let begins = LastAppendPosition {
             term: message.log_term,
             index: message.index,
         };
@@ -62,7 +62,7 @@ impl AppendEncoder {
                 out.pop();
                 return Err(error);
             }
-            self.end = AppendEnd::of(message);
+            self.end = LastAppendPosition::of(message);
             return Ok(());
         }
         out.push(ENTRIES);
@@ -87,19 +87,19 @@ impl AppendEncoder {
 pub struct AppendDecoder {
     input: InputBuffer,
     state: DecoderState,
-    end: AppendEnd,
+    end: LastAppendPosition,
     local: u64,
     remote: u64,
 }
 
-/// The field that the decoder expects next.
+/// The part of a msgapp stream that the decoder expects next.
 #[derive(Debug)]
 enum DecoderState {
     /// An item's type byte.
     Type,
     /// The number of entries in a `MsgApp`.
     Count,
-    /// The length of the next of `left` entries or, if `left` is 0, the commit index.
+    /// The length prefix of the next raft entry, with `left` entries to go; if `left` is 0, the commit index instead.
     Length { left: usize, append: Box<PartialAppend> },
     /// The bytes of a raft entry.
     Entry {
@@ -107,7 +107,7 @@ enum DecoderState {
         length: usize,
         append: Box<PartialAppend>,
     },
-    /// The length of a whole message.
+    /// The length prefix of a fully encoded raft message.
     MessageLength,
     /// The bytes of a whole message.
     Message(usize),
@@ -127,7 +127,7 @@ impl AppendDecoder {
         AppendDecoder {
             input: InputBuffer::default(),
             state: DecoderState::Type,
-            end: AppendEnd::default(),
+            end: LastAppendPosition::default(),
             local,
             remote,
         }
@@ -228,7 +228,7 @@ impl AppendDecoder {
         if message.msg_type() != MessageType::MsgAppend {
             return Err(CodecError::NotAppend(wire::name(message.msg_type())));
         }
-        self.end = AppendEnd::of(&message);
+        self.end = LastAppendPosition::of(&message);
         Ok(StreamItem::Message(Box::new(message)))
     }
 }

@@ -62,7 +62,7 @@ struct Permit<'a>(&'a PeerClientState);
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
         while let Some(next) = self.0.waiting.borrow_mut().pop_front() {
-            // If the queue holds the only reference, the waiter was cancelled.
+            // Hand the permit to the next waiter, unless it was cancelled: then the queue holds its only reference.
             if Rc::strong_count(&next) > 1 {
                 next.granted.set(true);
                 return next.wake.notify();

@@ -132,7 +132,7 @@ impl Peer {
 
     /// Records that a request to the peer failed or was rejected.
     pub fn dial_failed(&self, source: &str, action: &str, error: &DialError) {
-        // A joining member accepts messages, starting with a snapshot, before it knows whose streams to accept.
+        // Expected while the peer is joining: it accepts messages before it knows this member and accepts its streams.
         if matches!(error, DialError::Unknown) && self.active_since().is_some() {
             return;
         }

@@ -24,8 +24,8 @@ pub(super) fn is_raft_path(path: &str) -> bool {
 
 /// Serves a connection, starting with `request` if its head has already been read.
 pub(super) async fn run(inner: Rc<TransportState>, stream: Stream, connection: Connection, request: Option<Request>) {
-    // Members need few connections, and their streams move to another registry, so the oldest connection here most
-    // likely does not belong to a member.
+    // At the limit, close the oldest incoming connection. It is unlikely to be a member's: members need few
+    // connections, and their raft streams are tracked per peer instead.
     if inner.served.evict_oldest(limits::SERVED_CONNECTIONS_MAX) {
         inner.warn(
             "all peers",
@@ -137,7 +137,7 @@ struct BodyReservation<'a> {
 }
 
 impl BodyReservation<'_> {
-    /// Adds `bytes`, and returns whether the total of all bodies is still within the limit.
+    /// Reserves `bytes` more, and returns whether all peer request bodies together are still within their memory limit.
     fn reserve(&mut self, bytes: usize) -> bool {
         self.own += bytes;
         self.all.set(self.all.get() + bytes);
@@ -236,7 +236,7 @@ fn validate_message(inner: &TransportState, request: &Request, message: &Message
     let Err(refusal) = checked else { return Ok(()) };
     inner.counters.of(message.from).received_failures.add(1);
     inner.warn(&sender(request), "failed to process Raft message", &refusal);
-    // etcd intends to return 403 for some of these, but returns 500 for all.
+    // Like etcd, return 500 for every rejected raft message, although etcd's code intends 403 for some.
     Err(Response::error(500, "error processing raft message"))
 }
 
@@ -260,7 +260,7 @@ async fn stream(
     // Requests for a raft stream have no request body; any further input is treated as the end of the stream.
     let fields = [(field::VERSION, version), (field::CLUSTER_ID, cluster.as_str())];
     served.begin(&fields).await.ok()?;
-    // The peer's own connection registry tracks the connection from here on.
+    // The connection moves from the registry of incoming connections to that of its peer.
     registration.unregister();
     write::run(peer, channel, served).await;
     None

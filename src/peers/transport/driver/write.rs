@@ -48,7 +48,7 @@ pub(super) async fn run(peer: Rc<Peer>, channel: Channel, mut served: IncomingCo
     peer.outbox.borrow_mut().open(channel);
     let wake = peer.take_wake(channel);
     peer.activate();
-    // The peer decides how often a stream is replaced, so only the first log line is exempt from the rate limit.
+    // A peer can reconnect at any rate, so only its first stream is logged without the log rate limit.
     if number == 1 || peer.inner.may_warn() {
         tracing::info!(
             "stream-writer-type" = channel.name(),

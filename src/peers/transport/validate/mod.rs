@@ -277,7 +277,7 @@ pub fn against_raft_state(message: &Message, state: &impl RaftState) -> Result<(
             may_lead(!counts || message.reject, state)
         }
         MessageType::MsgTimeoutNow => may_lead(state.role() != StateRole::Follower && !is_newer(message, state), state),
-        // The message has a term, so a follower would panic when forwarding it.
+        // A follower would forward `MsgTransferLeader`, and raft panics on forwarding a message that has a term.
         MessageType::MsgTransferLeader if state.role() != StateRole::Leader => Err(InvalidMessage::NotLeading),
         _ => Ok(()),
     }
@@ -291,7 +291,7 @@ fn is_current_leader(message: &Message, state: &impl RaftState) -> bool {
     state.role() == StateRole::Leader && !is_newer(message, state)
 }
 
-/// raft panics if it starts or wins an election with unpersisted state.
+/// Rejects a message that would start or win an election while raft has unpersisted state, because raft would panic.
 fn may_lead(changes_nothing: bool, state: &impl RaftState) -> Result<(), InvalidMessage> {
     if changes_nothing || state.may_campaign() {
         Ok(())

@@ -1,4 +1,5 @@
-//! For each rule, validation rejects the message, and raft panics without the rule. Also, random runs never panic.
+//! Tests that validation rejects each kind of message that makes raft panic, and that random validated messages never
+//! do.
 
 use super::*;
 use crate::peers::transport::fuzz;

@@ -8,7 +8,7 @@ use crate::online::terminal;
 use crate::progress::Progress;
 use crate::table::{self, Table};
 use ringd_backup::Identities;
-use ringd_backup::catalog::{self, Moment, Timeline};
+use ringd_backup::catalog::{self, PointInTime, Timeline};
 use serde_json::json;
 
 #[derive(clap::Args)]
@@ -93,7 +93,7 @@ fn to_table(timelines: &[Timeline]) -> String {
 }
 
 fn to_json(timelines: &[Timeline]) -> String {
-    let moment = |moment: Moment| json!({"revision": moment.revision, "time": moment.time.to_string()});
+    let moment = |moment: PointInTime| json!({"revision": moment.revision, "time": moment.time.to_string()});
     let timeline = |timeline: &Timeline| {
         let ranges = timeline.spans().into_iter().map(
             |span| json!({"first": moment(span.first), "last": moment(span.last), "full_backups": span.full_backups}),

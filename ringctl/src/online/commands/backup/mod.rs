@@ -18,15 +18,15 @@ pub enum Backup {
     /// or the target fails.
     #[command(override_usage = "<URL>")]
     Run(run::Run),
-    /// Lists the moments that can be restored
+    /// Lists the revisions and times that can be restored
     #[command(override_usage = "<URL>")]
     List(list::List),
-    /// Reads the whole backup, and lists the moments that can be restored
+    /// Reads the whole backup, and lists the revisions and times that can be restored
     #[command(override_usage = "<URL>")]
     Verify(list::Verify),
-    /// Writes a moment of the backup as a file for `snapshot restore`
+    /// Writes the state at a backed-up revision or time as a file for `snapshot restore`
     ///
-    /// Without --to-revision or --to-time, writes the last moment. The cluster is not contacted.
+    /// Without --to-revision or --to-time, writes the latest state. The cluster is not contacted.
     #[command(override_usage = "<URL> --output <file>")]
     Restore(restore::Restore),
 }
@@ -60,16 +60,16 @@ struct IdentityFlags {
     identity: Vec<PathBuf>,
 }
 
-/// The flags that select a moment of a backup.
+/// The flags that select the revision or time to restore from a backup.
 #[derive(clap::Args)]
-pub struct MomentFlags {
+pub struct RestorePointFlags {
     /// The revision to go back to
     #[arg(long)]
     to_revision: Option<i64>,
     /// The time to go back to: RFC 3339, or relative, such as "10m ago"
     #[arg(long)]
     to_time: Option<String>,
-    /// Number or ID of the backup's timeline, if several have that moment
+    /// Number or ID of the backup timeline, if several contain that revision or time
     #[arg(long)]
     timeline: Option<String>,
     #[command(flatten)]
@@ -88,7 +88,7 @@ impl TargetFlags {
     }
 }
 
-impl MomentFlags {
+impl RestorePointFlags {
     pub fn goal(&self) -> Result<Goal> {
         match (self.to_revision, &self.to_time) {
             (None, None) => Ok(Goal::Latest),

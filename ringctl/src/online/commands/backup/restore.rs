@@ -1,6 +1,6 @@
 //! `backup restore`.
 
-use super::{MomentFlags, print_warnings};
+use super::{RestorePointFlags, print_warnings};
 use crate::online::cli::Invocation;
 use crate::online::commands::extension;
 use crate::online::failure::{Failure, Result, exit};
@@ -19,7 +19,7 @@ pub struct Restore {
     #[arg(long)]
     output: Option<PathBuf>,
     #[command(flatten)]
-    moment: MomentFlags,
+    moment: RestorePointFlags,
 }
 
 impl Restore {

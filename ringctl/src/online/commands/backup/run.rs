@@ -13,7 +13,7 @@ use tracing_subscriber::filter::LevelFilter;
 
 #[derive(clap::Args)]
 pub struct Run {
-    /// How long every moment stays restorable; 0 keeps everything
+    /// How long each point in time stays restorable; 0 keeps everything
     #[arg(long, default_value = "7d")]
     retention: String,
     /// Time between full backups
@@ -40,7 +40,7 @@ pub struct Run {
 
 impl Run {
     pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
-        // Not /tmp, which is often in memory.
+        // The database copy defaults to /var/tmp rather than /tmp, which is often in memory.
         let temporary = || std::env::var_os("TMPDIR").map_or("/var/tmp".into(), PathBuf::from);
         let options = Options {
             flush_interval: interval("flush-interval", &self.flush_interval)?,
@@ -53,7 +53,7 @@ impl Run {
         let target = self.target.open(url)?;
         let (connector, _) = invocation.connector()?;
         let client = connector.connect_lazily()?;
-        // Fails only if --debug has already enabled logging.
+        // Installing the logger fails only if --debug has already installed one.
         let log = tracing_subscriber::fmt().with_max_level(LevelFilter::INFO);
         let _ = log.with_target(false).with_writer(std::io::stderr).try_init();
         let mut signals = StopSignals::install()?;

@@ -24,7 +24,7 @@ pub enum LoadLimit {
     Counted(u64),
 }
 
-pub struct Load<'a> {
+pub struct WriteLoad<'a> {
     prefix: &'a str,
     key_bytes: usize,
     value: Bytes,
@@ -65,13 +65,13 @@ impl Statistics {
     }
 }
 
-impl<'a> Load<'a> {
-    pub fn new(prefix: &'a str, (key_bytes, value_bytes): (usize, usize), extent: LoadLimit) -> Load<'a> {
+impl<'a> WriteLoad<'a> {
+    pub fn new(prefix: &'a str, (key_bytes, value_bytes): (usize, usize), extent: LoadLimit) -> WriteLoad<'a> {
         let total = match extent {
             LoadLimit::Timed { duration, .. } => duration.as_secs(),
             LoadLimit::Counted(writes) => writes,
         };
-        Load {
+        WriteLoad {
             prefix,
             key_bytes,
             value: vec![0; value_bytes].into(),

@@ -9,20 +9,21 @@ use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::go;
 use crate::online::terminal::{StopSignals, write_line};
-use load::{Load, LoadLimit, Statistics};
+use load::{LoadLimit, Statistics, WriteLoad};
 use ringd_client::Client;
 use ringd_client::proto::{CompactionRequest, DefragmentRequest, DeleteRangeRequest, RangeRequest};
 use std::time::Duration;
 
 const PERF_DURATION: Duration = Duration::from_secs(60);
-/// `check perf` passes with more than this fraction of the offered rate, and latencies up to the next values (seconds).
+/// `check perf` passes with more than this fraction of the offered write rate, if the slowest latency and the standard
+/// deviation are within `SLOWEST_MAX` and `DEVIATION_MAX` (seconds).
 const THROUGHPUT_SHARE_MIN: f64 = 0.9;
 const SLOWEST_MAX: f64 = 0.5;
 const DEVIATION_MAX: f64 = 0.1;
 /// The timeout of each cleanup step after the write load.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A value of `--load`.
+/// A workload size that `check perf` and `check datascale` accept as `--load`.
 struct Workload {
     names: [&'static str; 2],
     clients: usize,
@@ -64,10 +65,10 @@ pub struct CheckFlags {
     /// The workload: s (small), m (medium), l (large) or xl (xLarge)
     #[arg(long, default_value = "s")]
     load: String,
-    /// Compact the history afterwards
+    /// Compact the key history after the check
     #[arg(long)]
     auto_compact: bool,
-    /// Defragment the endpoints afterwards
+    /// Defragment the endpoints after the check
     #[arg(long)]
     auto_defrag: bool,
 }
@@ -102,7 +103,7 @@ impl Check {
         for _ in 0..workload.clients {
             clients.push(connector.connect().await?.with_timeout(PERF_DURATION));
         }
-        // The cleanup deletes the prefix, so it must not hold anyone else's keys.
+        // The check deletes all keys under its prefix at the end, so refuse a prefix that already has keys.
         let (key, range_end) = prefix_range(&prefix.clone().into());
         let first = RangeRequest {
             limit: 1,
@@ -133,7 +134,7 @@ impl Check {
 impl ConnectedCheck<'_> {
     async fn perf(&self) -> Result {
         let (rate, duration) = (self.workload.rate, PERF_DURATION);
-        let load = Load::new(self.prefix, (256, 1024), LoadLimit::Timed { rate, duration });
+        let load = WriteLoad::new(self.prefix, (256, 1024), LoadLimit::Timed { rate, duration });
         let statistics = load.run(&self.clients, &mut StopSignals::install()?).await;
         let deleted = self.delete_keys().await.map_err(describe);
         if let Err(error) = &deleted {
@@ -173,7 +174,7 @@ impl ConnectedCheck<'_> {
             "Start data scale check for work load [{keys} key-value pairs, 1024 bytes per key-value, {clients} \
              concurrent clients]."
         ))?;
-        let load = Load::new(self.prefix, (512, 512), LoadLimit::Counted(keys));
+        let load = WriteLoad::new(self.prefix, (512, 512), LoadLimit::Counted(keys));
         let statistics = load.run(&self.clients, &mut StopSignals::install()?).await;
         let after = self.resident_bytes("after").await;
         self.reclaim_space(Some(self.delete_keys().await?)).await?;

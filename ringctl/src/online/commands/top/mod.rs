@@ -30,7 +30,7 @@ pub struct Top {
     /// Duration of a measurement
     #[arg(long, default_value = "2s", value_parser = go::parse_duration)]
     interval: Duration,
-    /// Levels of a key prefix
+    /// Number of key path levels by which requests are grouped
     #[arg(long, default_value = "2")]
     depth: u64,
     /// Show each connection as a client, instead of each host
@@ -39,7 +39,7 @@ pub struct Top {
     /// Order of the rows: calls, bytes or latency
     #[arg(long, default_value = "calls")]
     sort: String,
-    /// Rows of each table that --once prints as text
+    /// Maximum rows per table in the text output of --once
     #[arg(long, default_value = "10")]
     limit: u64,
 }
@@ -52,7 +52,7 @@ impl Top {
         let order = order.ok_or_else(|| Failure::bad_arguments("--sort must be calls, bytes or latency"))?;
         let (connector, _) = invocation.connector()?;
         let endpoints = select_endpoints(&connector, self.cluster).await?;
-        let members = Members(
+        let members = MeasuredMembers(
             endpoints
                 .iter()
                 .map(|endpoint| Member::new(&connector, endpoint))
@@ -112,7 +112,7 @@ impl Member {
             client.with_timeout(timeout),
             Method::read("/ringdpb.Diagnostics/Load").local(),
         );
-        // A log line would garble the screen, so a timeout is not logged as in other commands.
+        // Unlike in other commands, a timeout is not logged, because a log line would garble `top`'s screen.
         client
             .unary(method, &request)
             .await
@@ -123,9 +123,9 @@ impl Member {
     }
 }
 
-struct Members(Vec<Arc<Member>>);
+struct MeasuredMembers(Vec<Arc<Member>>);
 
-impl Members {
+impl MeasuredMembers {
     /// Measures the request load of all members concurrently.
     async fn measure(&self, request: LoadRequest) -> LoadReport {
         let spawn = |member: &Arc<Member>| tokio::spawn(member.clone().measure(request));

@@ -107,7 +107,7 @@ impl LoadReport {
         watches
     }
 
-    /// The members with their roles, as the leader reports them if it was measured.
+    /// The members with their roles, taken from the leader's response if there is one, otherwise from another member's.
     fn members(&self) -> Vec<(&MemberProgress, &'static str)> {
         let source = self
             .responses
@@ -188,7 +188,7 @@ impl LoadReport {
                 latency(mean),
                 latency(mean.map(|_| row.latency_max_us)),
             ];
-            // Fixed widths keep the columns still, and aligned across the tables.
+            // Fixed column widths keep the layout stable between refreshes, and aligned across the tables.
             let cells = cells
                 .iter()
                 .zip([7, 5, 6, 6, 6, 6])

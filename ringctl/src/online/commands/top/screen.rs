@@ -1,6 +1,6 @@
 //! The full-screen, continuously updated display of `top`.
 
-use super::Members;
+use super::MeasuredMembers;
 use super::report::{LoadReport, SortOrder, TextTable};
 use crate::columns::align;
 use crate::online::failure::{Failure, Result, exit};
@@ -31,7 +31,7 @@ struct Screen {
 }
 
 /// Shows measurements until the user quits. Fails if no member responds to the first one.
-pub async fn run(members: &Members, request: LoadRequest, order: SortOrder) -> Result {
+pub async fn run(members: &MeasuredMembers, request: LoadRequest, order: SortOrder) -> Result {
     let mut screen = Screen {
         report: None,
         request,
@@ -63,7 +63,12 @@ fn terminal_events() -> mpsc::Receiver<Event> {
 }
 
 impl Screen {
-    async fn show(&mut self, terminal: &mut DefaultTerminal, members: &Members, mut signals: StopSignals) -> Result {
+    async fn show(
+        &mut self,
+        terminal: &mut DefaultTerminal,
+        members: &MeasuredMembers,
+        mut signals: StopSignals,
+    ) -> Result {
         let mut events = terminal_events();
         let measure =
             |request| async move { tokio::join!(members.measure(request), tokio::time::sleep(RETRY_INTERVAL)).0 };
