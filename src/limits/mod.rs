@@ -158,7 +158,7 @@ pub const MAX_TXN_LEVELS: usize = 256;
 pub const INDEX_SLICE_ENTRIES: usize = 4096;
 /// Unused key index allocations freed per published read view (about 50 µs), unless the applied batch retired more.
 pub const INDEX_FREE_PIECES: usize = 1024;
-// http: per-connection limits.
+// Limits of each HTTP connection (`http`).
 
 /// Largest frame payload the server accepts (SETTINGS_MAX_FRAME_SIZE), in bytes.
 pub const HTTP_FRAME_BYTES: usize = 16_384;

@@ -20,9 +20,9 @@ pub const WRITES_PER_CORE_MIN: usize = 1024;
 pub const WRITES_PER_CONNECTION_MIN: u32 = 8;
 /// Writes expected from a connection when reading from it resumes after backpressure.
 pub const WRITES_PER_TURN: usize = 64;
-/// The log counts as slow when no write in an interval completed within the target. In-flight writes are then limited
-/// to what it can complete within the target, but at least `WRITES_IN_FLIGHT_MIN`, and the rest are rejected. Clients
-/// typically time out after five seconds.
+/// The raft log counts as slow when no write in a [`WRITE_LATENCY_INTERVAL`] completed within this time. In-flight
+/// writes are then limited to what it can complete in this time, but at least `WRITES_IN_FLIGHT_MIN`, and the rest are
+/// rejected. Clients typically time out after five seconds.
 pub const WRITE_LATENCY_TARGET: Duration = Duration::from_secs(1);
 pub const WRITE_LATENCY_INTERVAL: Duration = Duration::from_secs(2);
 pub const WRITES_IN_FLIGHT_MIN: usize = 64;

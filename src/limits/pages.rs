@@ -100,8 +100,8 @@ pub const WRITER_CACHE_BYTES: usize = 8 << 20;
 pub const WRITER_CACHE_BYTES_MIN: usize = 4 * READ_AHEAD * PAGE_BYTES;
 /// Entries a page cache keeps even above its capacity, so that a read can finish: a root-to-leaf path and two values.
 pub const CACHE_MIN_ENTRIES: usize = HEIGHT_MAX as usize + 4;
-/// The part of [`CACHE_MIN_ENTRIES`] that may be extents larger than [`EXTENT_PACK_BYTES`]: a record and its previous
-/// version.
+/// How many of a page cache's [`CACHE_MIN_ENTRIES`] may be values larger than [`EXTENT_PACK_BYTES`]: those of a record
+/// and of its previous version.
 pub const CACHE_MIN_LARGE_EXTENTS: usize = 2;
 /// A page cache is shrunk once it exceeds the store's used size by a quarter plus this many bytes.
 pub const CACHE_EXCESS_BYTES: usize = 16 << 20;

@@ -18,6 +18,6 @@ pub const SPANS_REQUEST_BYTES: usize = 48 << 10;
 pub const SPAN_STATE_BYTES_MAX: usize = 512;
 pub const SPAN_MESSAGE_BYTES_MAX: usize = 1024;
 
-// A full request must still fit one span of maximum size and the service names.
+// An export request that counts as full must still fit one span of maximum size and the service names.
 const _: () =
     assert!(SPANS_REQUEST_BYTES + SPAN_STATE_BYTES_MAX + SPAN_MESSAGE_BYTES_MAX + 1024 < UNARY_REQUEST_BYTES_MAX);

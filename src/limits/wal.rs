@@ -19,7 +19,7 @@ pub const WAL_ZERO_BYTES_PER_SECOND: u64 = 16 << 20;
 pub const WAL_ZERO_BYTES_PER_BYTE: u64 = 4;
 /// For batches of this size or more, zeroing the segment in advance costs more disk time than it saves.
 pub const WAL_LARGE_BATCH_BYTES: u64 = 192 << 10;
-/// Zeroing in advance also does not pay for a batch whose entries average this size: it would double the bytes written.
+/// A batch whose entries average this size also counts as large: zeroing in advance would double the bytes written.
 pub const WAL_LARGE_ENTRY_BYTES: u64 = 2 << 10;
 /// A segment is not zeroed at all if large batches filled half of the previous one within this time. A slower WAL
 /// leaves the disk idle, and keeps the lower sync latency of zeroed blocks.

@@ -75,7 +75,7 @@ impl CompactionHistory {
     }
 }
 
-/// The ring has twice as many slots as are read, so that a reader can finish while the writer continues.
+/// The ring buffer has twice as many slots as are read, so that a reader can finish while the writer continues.
 const SLOTS: usize = 2 * COMPACTION_HASHES_KEPT;
 
 /// A lock-free ring of the last [`COMPACTION_HASHES_KEPT`] entries, with one writer and any number of readers.
@@ -110,7 +110,7 @@ impl<const WORDS: usize> SingleWriterRing<WORDS> {
         (oldest..written).rev().map_while(|nth| self.read(nth))
     }
 
-    /// Reads entry number `nth`. `None` if the writer may have started to reuse its slot.
+    /// Reads the ring buffer's entry number `nth`. `None` if the writer may have started to reuse its slot.
     fn read(&self, nth: u64) -> Option<[i64; WORDS]> {
         let slot = &self.slots[nth as usize % SLOTS];
         let entry = std::array::from_fn(|at| slot[at].load(Ordering::SeqCst));

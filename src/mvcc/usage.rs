@@ -24,13 +24,13 @@ pub struct RecordUsage {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UsageRequestError {
     /// The requested key prefix depth exceeds the limit.
-    #[error("the depth is {0}, but must be at most {PREFIX_DEPTH_MAX}")]
+    #[error("the key prefix depth is {0}, but must be at most {PREFIX_DEPTH_MAX}")]
     Depth(u32),
     /// The requested number of top keys exceeds the limit.
-    #[error("{0} keys were requested, but at most {USAGE_KEYS_MAX} can be listed")]
+    #[error("{0} top keys were requested, but a usage report lists at most {USAGE_KEYS_MAX}")]
     KeyLimit(u32),
-    /// The separator has several bytes.
-    #[error("the separator has {0} bytes, but must be a single byte")]
+    /// The key prefix separator has several bytes.
+    #[error("the key prefix separator has {0} bytes, but must be a single byte")]
     Separator(usize),
 }
 
@@ -45,7 +45,7 @@ pub struct UsageTally {
     depth: usize,
     separator: u8,
     root: PrefixUsage,
-    /// Usage by key prefix. A prefix never outweighs its parent, so an eviction leaves no prefix without its parent.
+    /// Usage by key prefix. A prefix never outweighs its parent, so evicting the smallest leaves no orphan prefix.
     below_root: HeavyHitters<PrefixUsage>,
     has_evicted: bool,
     largest: TopKeys,

@@ -1,4 +1,4 @@
-//! The view: a consistent snapshot of the store, published after every batch of entries.
+//! The store view: a consistent snapshot of the store, published after every batch of applied raft entries.
 
 use super::window::WindowView;
 use crate::auth::Permissions;

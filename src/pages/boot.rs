@@ -24,9 +24,9 @@ const RECORDS: u8 = TreeId::Records as u8;
 /// The startup scan over the leaves of the records tree, in one commit of the page file.
 pub struct BootScan {
     root: Root,
-    /// The path to the next leaf, above the leaves' parents: level, node, next child.
+    /// The B+tree path to the next leaf, without the leaf's parent: (level, node, index of the next child).
     path: Vec<(u8, Block, usize)>,
-    /// Parents of leaves, which are read together. `next_child` indexes the first one.
+    /// Parent nodes of leaves, read from disk together. `next_child` is a child index in the first of them.
     parents: VecDeque<Block>,
     next_child: usize,
     /// The root of a single-leaf tree, until it is read.
@@ -40,7 +40,7 @@ pub struct BootScan {
 pub struct LeafBatch {
     addresses: Vec<PageAddress>,
     pages: ReadPages,
-    /// The large values still in file format 1 that the last visit of this batch's records found.
+    /// The ranges of this batch's records whose large values are still uncompressed (file format 1).
     migration: Cell<Migration>,
 }
 
@@ -134,7 +134,7 @@ impl BootScan {
         }))
     }
 
-    /// Ends the scan, at any point. Returns the ranges of records in recycled batches that are still in file format 1.
+    /// Ends the startup scan. Returns the ranges of records in recycled batches that are still uncompressed (format 1).
     pub fn stop(mut self, store: &PageStore, disk: &mut dyn Disk) -> Migration {
         self.await_reads(store, disk);
         self.migration
@@ -205,7 +205,7 @@ impl BootScan {
         }
     }
 
-    /// The addresses of the next leaves.
+    /// The page addresses of the next batch of leaves that the startup scan reads.
     fn collect(&mut self, store: &PageStore, disk: &mut dyn Disk) -> Result<Vec<PageAddress>, StoreFailure> {
         let mut addresses: Vec<PageAddress> = self.single.take().into_iter().collect();
         while addresses.len() < store.options.boot_leaves && self.has_parent(store, disk)? {
@@ -407,7 +407,7 @@ fn runs(addresses: &[PageAddress]) -> (Vec<PageRun>, Vec<(u32, u32)>) {
                 if page <= run.first.saturating_add(run.pages + BOOT_GAP_PAGES)
                     && ((page - run.first + 1) as usize) * PAGE_BYTES <= BOOT_READ_BYTES =>
             {
-                // A corrupt parent may reference a page twice.
+                // A corrupt parent node may reference a page twice, so `page` may be in this read already.
                 run.pages = run.pages.max(page - run.first + 1);
             }
             _ => runs.push(PageRun { first: page, pages: 1 }),

@@ -25,7 +25,7 @@ impl BufferedEntry {
     }
 }
 
-/// Buffered entries that are not yet in a node.
+/// Buffered B+tree entries that are not yet written to a node.
 #[derive(Default)]
 struct EntryBuffer {
     items: Vec<BufferedEntry>,

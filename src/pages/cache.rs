@@ -44,7 +44,7 @@ impl Block {
         Ok(Block(bytes.into()))
     }
 
-    /// Copies bytes that are being written, and pads them with zeros to `length`.
+    /// Copies the bytes of pages that a checkpoint is writing, and pads them with zeros to `length`.
     pub fn padded(bytes: &[u8], length: usize) -> Block {
         if bytes.len() == length {
             return Block(bytes.into());
@@ -72,15 +72,15 @@ impl Block {
 
 type Key = (u32, u64, Kind, u32);
 
-/// A cached page in the lookup map. It has all that a reader needs, so a hit only writes to `entries` and never waits
-/// to read it.
-struct Slot {
+/// A cached page in the lookup map. A cache hit reads only this; it writes to the CLOCK state in `entries` but never
+/// waits for a CPU cache miss there.
+struct CachedPage {
     block: Block,
-    /// Index into `entries`.
+    /// The index of this page's CLOCK state in `entries`.
     index: usize,
 }
 
-struct Entry {
+struct ClockEntry {
     key: Key,
     length: usize,
     /// The cache's `uses` counter when this page was last used.
@@ -91,7 +91,7 @@ struct Entry {
     grace_until: u32,
 }
 
-impl Entry {
+impl ClockEntry {
     fn mark_used(&mut self, uses: &mut u64) {
         *uses += 1;
         self.used_at = *uses;
@@ -135,8 +135,8 @@ pub struct PageCache {
     misses: u64,
     resident_hits: u64,
     hand: usize,
-    map: FxHashMap<Key, Slot>,
-    entries: Vec<Entry>,
+    map: FxHashMap<Key, CachedPage>,
+    entries: Vec<ClockEntry>,
     is_shedding: bool,
     period: u32,
 }
@@ -264,8 +264,8 @@ impl PageCache {
         self.uses += 1;
         self.inserted += 1;
         let index = self.entries.len();
-        self.map.insert(key, Slot { block, index });
-        self.entries.push(Entry {
+        self.map.insert(key, CachedPage { block, index });
+        self.entries.push(ClockEntry {
             key,
             length,
             used_at: self.uses,
@@ -284,7 +284,7 @@ impl PageCache {
         Ok(())
     }
 
-    /// The least recently used large value, if more are cached than a read needs. Only called with few entries.
+    /// The least recently used large value, if more are cached than a read needs. Only called with few cached pages.
     fn surplus_large_extent(&self) -> Option<usize> {
         let entries = self.entries.iter().enumerate();
         let large = entries.filter(|(_, entry)| entry.length > EXTENT_PACK_BYTES);
@@ -304,7 +304,7 @@ impl PageCache {
 
     /// Evicts one unreferenced entry. Requires at least `CACHE_MIN_ENTRIES` entries.
     fn evict(&mut self) {
-        // With so few entries all are referenced, and CLOCK could evict a page that a blocked reader has just used.
+        // In so small a cache all reference bits are set, and CLOCK could evict a page that a waiting read just used.
         if self.entries.len() <= 2 * CACHE_MIN_ENTRIES
             && let Some(oldest) = (0..self.entries.len()).min_by_key(|index| self.entries[*index].used_at)
         {
@@ -361,7 +361,7 @@ impl PageCache {
         let length = entry.length.min(block.0.len() + PARTIAL_LEAF_OVERHEAD_BYTES);
         self.bytes -= entry.length - length;
         entry.length = length;
-        self.map.insert(entry.key, Slot { block, index: position });
+        self.map.insert(entry.key, CachedPage { block, index: position });
     }
 
     /// Drops a page from the cache.

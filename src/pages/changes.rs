@@ -14,18 +14,18 @@ pub type TreeUpdates = BTreeMap<Vec<u8>, Option<Bytes>>;
 pub type Records = Box<dyn Iterator<Item = NewRecord> + Send>;
 
 /// A key in the records tree or in a metadata tree.
-pub(super) enum Key {
+pub(super) enum TreeKey {
     Record([u8; ID_BYTES]),
     Bytes(Vec<u8>),
 }
 
-impl std::ops::Deref for Key {
+impl std::ops::Deref for TreeKey {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
         match self {
-            Key::Record(bytes) => bytes,
-            Key::Bytes(bytes) => bytes,
+            TreeKey::Record(bytes) => bytes,
+            TreeKey::Bytes(bytes) => bytes,
         }
     }
 }
@@ -46,7 +46,7 @@ pub(super) enum Change {
 pub(super) enum Changes {
     Records {
         deletes: Vec<RecordId>,
-        /// Index of the first delete not yet applied.
+        /// The index in `deletes` of the first record deletion not yet applied.
         at: usize,
         records: Peekable<Records>,
         last: Option<RecordId>,
@@ -123,7 +123,7 @@ impl Changes {
     }
 
     /// Takes the first change at or before `key`.
-    pub fn next_to(&mut self, key: &[u8]) -> Option<(Key, Change)> {
+    pub fn next_to(&mut self, key: &[u8]) -> Option<(TreeKey, Change)> {
         match self {
             Changes::Records { deletes, at, .. } => {
                 let id = deletes.get(*at)?.encode();
@@ -131,7 +131,7 @@ impl Changes {
                     return None;
                 }
                 *at += 1;
-                Some((Key::Record(id), Change::Delete))
+                Some((TreeKey::Record(id), Change::Delete))
             }
             Changes::Tree { updates, .. } => {
                 let first = updates.first_entry()?;
@@ -144,7 +144,7 @@ impl Changes {
     }
 
     /// Takes the first change below `upper`; `None` is unbounded.
-    pub fn next_before(&mut self, upper: Option<&[u8]>) -> Option<(Key, Change)> {
+    pub fn next_before(&mut self, upper: Option<&[u8]>) -> Option<(TreeKey, Change)> {
         if !self.any_below(upper) {
             return None;
         }
@@ -158,7 +158,7 @@ impl Changes {
                 if *at < deletes.len() {
                     let id = deletes[*at].encode();
                     *at += 1;
-                    return Some((Key::Record(id), Change::Delete));
+                    return Some((TreeKey::Record(id), Change::Delete));
                 }
                 let record = records.next()?;
                 assert!(
@@ -168,7 +168,7 @@ impl Changes {
                 );
                 assert!(record.id.main >= 0, "a revision is not negative: {:?}", record.id);
                 *last = Some(record.id);
-                Some((Key::Record(record.id.encode()), Change::Append(record)))
+                Some((TreeKey::Record(record.id.encode()), Change::Append(record)))
             }
             Changes::Tree { updates, .. } => updates.pop_first().map(put_or_delete),
         }
@@ -194,7 +194,7 @@ impl Changes {
     }
 }
 
-fn put_or_delete((key, value): (Vec<u8>, Option<Bytes>)) -> (Key, Change) {
+fn put_or_delete((key, value): (Vec<u8>, Option<Bytes>)) -> (TreeKey, Change) {
     let change = match value {
         None => Change::Delete,
         Some(value) if value.len() > crate::limits::pages::INLINE_VALUE_MAX_BYTES => Change::Put {
@@ -206,5 +206,5 @@ fn put_or_delete((key, value): (Vec<u8>, Option<Bytes>)) -> (Key, Change) {
             payload: None,
         },
     };
-    (Key::Bytes(key), change)
+    (TreeKey::Bytes(key), change)
 }

@@ -96,6 +96,6 @@ pub enum CheckpointInputError {
         length: usize,
     },
     /// The records to delete are not in ascending order.
-    #[error("the deletes are not in ascending order")]
+    #[error("a checkpoint's record deletions are not in ascending revision order")]
     Order,
 }

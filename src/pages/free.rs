@@ -163,7 +163,7 @@ impl FreeSpace {
     }
 
     fn take_at(&mut self, journal: &mut AllocationJournal, start: u32, length: u32) {
-        // After a restart any free page may lack disk blocks, but holes were only punched in long free ranges.
+        // After a restart any free page may lack disk blocks, but only long ranges were punched: trust short ones.
         let unknown = if length >= CHUNK_PAGES {
             &self.unbacked
         } else {

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 struct RecordRange {
     first: RecordId,
     last: RecordId,
-    /// Approximate bytes read to rewrite the range.
+    /// Approximate bytes that must be read to rewrite this range of records in the compressed format.
     bytes: usize,
 }
 
@@ -48,7 +48,7 @@ impl Migration {
         }
     }
 
-    /// Appends the ranges of `later`, which follow this migration's ranges.
+    /// Appends the record ranges of `later`, which must all have higher revisions than those in `self`.
     pub(super) fn append(&mut self, mut later: Migration) {
         self.ranges.append(&mut later.ranges);
     }
@@ -74,7 +74,7 @@ impl Migration {
         Migration { ranges, gap: 0 }
     }
 
-    /// Drops the part that [`Migration::head`] returned, once a checkpoint has committed it.
+    /// Drops the record ranges that [`Migration::head`] returned, once a checkpoint has rewritten them compressed.
     pub fn advance(&mut self, head: &Migration) {
         self.ranges.drain(..head.ranges.len());
     }

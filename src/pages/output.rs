@@ -90,7 +90,7 @@ impl CheckpointOutput {
         }
     }
 
-    /// Lets `fill` write one page into a zeroed buffer, given its number; returns the number and what `fill` returned.
+    /// Allocates a node's page for `fill`, which gets its number and a zeroed buffer and returns its checksum.
     pub fn node(&mut self, kind: Kind, fill: impl FnOnce(u32, &mut [u8]) -> u32) -> Result<(u32, u32), LimitReached> {
         if self.nodes.as_ref().is_none_or(|chunk| chunk.used == chunk.length) {
             let full = self.nodes.take();
@@ -163,7 +163,7 @@ impl CheckpointOutput {
         if let Some(old) = old {
             self.free(old.page, old.pages, old.generation);
         }
-        // Allocating the list's own pages changes one of its gaps, hence the slack.
+        // Allocating the free list's own pages changes its encoded length, hence the extra bytes.
         let pages = pages_for(self.space.encode(&self.freed).len() + 64);
         let page = self.space.take(&mut self.journal, pages)?;
         let list = self.space.encode(&self.freed);
@@ -217,7 +217,7 @@ impl CheckpointOutput {
             return;
         }
         let bytes = used as usize * PAGE_BYTES;
-        // The write queue counts buffers by length, not capacity, so a mostly empty one is copied to a smaller one.
+        // The write queue's limit counts buffer length, not capacity, so shrink a mostly empty buffer by copying.
         let buffer = if 2 * used >= length {
             buffer.with_length(bytes)
         } else {

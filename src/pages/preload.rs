@@ -1,6 +1,6 @@
-//! Fills the resident set from the file after startup, with long reads in the background.
+//! Loads the page file into the shared in-memory pages (the resident set) after startup, with long background reads.
 //!
-//! The position is a record id, so every step may use the newest root and no old root stays pinned.
+//! The preload position is a record id, so every step may read the newest commit and no old commit stays pinned.
 
 use super::cache::Block;
 use super::node::Node;
@@ -12,7 +12,7 @@ use crossbeam_epoch::{self as epoch, Guard};
 
 const RECORDS: u8 = TreeId::Records as u8;
 
-/// Pages that one read of the file covers.
+/// Pages to preload into memory with one read of the page file.
 pub struct PreloadRead {
     pages: Vec<PageAddress>,
     end: u64,
@@ -33,7 +33,7 @@ impl PreloadRead {
 /// The progress of loading the page file into memory in the background after startup.
 #[derive(Default)]
 pub struct Preload {
-    /// The first key of the next leaf; `None` until the start is chosen.
+    /// The first key of the next leaf to preload; `None` until the start is chosen.
     next: Option<Vec<u8>>,
     /// The first page that the previous step loaded. If it is missing again it did not fit in memory: preloading ends.
     last_needed: Option<PageAddress>,
@@ -41,7 +41,7 @@ pub struct Preload {
 }
 
 impl Preload {
-    /// The disk reads of the next step, possibly none. `None` once all pages are loaded or their memory is full.
+    /// The disk reads of the next preload step, possibly none. `None` once all pages are loaded or no more fit.
     pub fn step(&mut self, root: &Root) -> Option<Vec<PreloadRead>> {
         if self.is_done || !root.inner.resident.admits(PAGE_BYTES) {
             return None;
@@ -80,8 +80,8 @@ impl Preload {
         }
     }
 
-    /// The pages to preload next: a missing inner node on the path to the position, or else leaves and extents from the
-    /// position on under the same parent.
+    /// The pages to preload next: an inner node that is missing on the path to the next leaf, or else that leaf, its
+    /// later siblings and their overflow pages.
     fn missing_pages(&mut self, root: &Root, guard: &Guard) -> Option<Vec<PageAddress>> {
         let tree = root.inner.trees[TreeId::Records as usize];
         let (mut child, mut upper) = (tree.root?, None);
@@ -105,8 +105,8 @@ impl Preload {
         Some(self.missing_leaves(root, [(&[][..], child.address(RECORDS, 0))].into_iter(), None, guard))
     }
 
-    /// The overflow pages not yet in memory of the leading resident leaves, which the preload position then skips; or
-    /// else the leaves not yet in memory.
+    /// The pages to preload for `leaves`. If the first leaves are in memory, returns their missing overflow pages and
+    /// advances past those leaves. Otherwise returns the missing leaves.
     fn missing_leaves<'a>(
         &mut self,
         root: &Root,

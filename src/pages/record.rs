@@ -340,7 +340,7 @@ impl<'a> ParsedRecord<'a> {
         })
     }
 
-    /// The record without its value, given its overflow bytes.
+    /// The record's key and metadata, for a key that is stored at the start of the `overflow` bytes.
     pub fn head_with(&self, overflow: &'a [u8]) -> RecordHead<'a> {
         RecordHead {
             key: &overflow[..self.key_overflow],

@@ -13,14 +13,14 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-struct Entry {
+struct ResidentPage {
     address: PageAddress,
     block: Block,
     /// Whether the page was read since the CLOCK sweep last passed it.
     referenced: AtomicBool,
 }
 
-type Slot = Atomic<Entry>;
+type Slot = Atomic<ResidentPage>;
 
 /// A lock-free table of pages, shared by all threads.
 pub(super) struct ResidentSet {
@@ -34,7 +34,7 @@ pub(super) struct ResidentSet {
     retired_bytes: AtomicUsize,
 }
 
-fn entry<'g>(slot: &Slot, guard: &'g Guard) -> Option<&'g Entry> {
+fn entry<'g>(slot: &Slot, guard: &'g Guard) -> Option<&'g ResidentPage> {
     // SAFETY: an entry is destroyed only after it left its slot and all guards from before that are gone.
     unsafe { slot.load(Acquire, guard).as_ref() }
 }
@@ -111,7 +111,7 @@ impl ResidentSet {
         let guard = &epoch::pin();
         self.evict_until(self.capacity - address.length(), guard);
         self.bytes.fetch_add(address.length(), Relaxed);
-        let entry = Owned::new(Entry {
+        let entry = Owned::new(ResidentPage {
             address,
             block: Block::padded(bytes, address.length()),
             referenced: AtomicBool::new(false),
@@ -125,7 +125,7 @@ impl ResidentSet {
         if self.bytes.fetch_update(Relaxed, Relaxed, grow).is_err() {
             return false;
         }
-        let entry = Owned::new(Entry {
+        let entry = Owned::new(ResidentPage {
             address,
             block,
             referenced: AtomicBool::new(false),
@@ -170,14 +170,14 @@ impl ResidentSet {
         }
     }
 
-    fn remove_if(&self, slot: &Slot, guard: &Guard, condition: impl FnOnce(&Entry) -> bool) {
+    fn remove_if(&self, slot: &Slot, guard: &Guard, condition: impl FnOnce(&ResidentPage) -> bool) {
         if entry(slot, guard).is_some_and(condition) {
             self.retire(slot.swap(Shared::null(), AcqRel, guard), guard);
         }
     }
 
     /// Frees an entry that was just swapped out of its slot, once no reader can hold it.
-    fn retire(&self, removed: Shared<'_, Entry>, guard: &Guard) {
+    fn retire(&self, removed: Shared<'_, ResidentPage>, guard: &Guard) {
         // SAFETY: the guard was pinned before the swap, so the entry is still alive.
         let Some(entry) = (unsafe { removed.as_ref() }) else {
             return;
@@ -197,7 +197,7 @@ impl ResidentSet {
 impl Drop for ResidentSet {
     fn drop(&mut self) {
         for slot in self.segments.iter_mut().filter_map(OnceLock::take).flatten() {
-            // SAFETY: readers borrow the set through its root, so none is left.
+            // SAFETY: readers borrow the resident set through a `Root`, so no reader is left when it is dropped.
             drop(unsafe { slot.try_into_owned() });
         }
     }

@@ -79,7 +79,7 @@ struct LeafMerge {
     plans: Vec<ExtentPlan>,
     /// The index of the leaf's next entry to merge.
     next: usize,
-    /// The index of the `ExtentPlan` for the most recent entry that has overflow pages.
+    /// The index in `plans` of the overflow pages that the merge reached last.
     plan: usize,
 }
 
@@ -185,7 +185,7 @@ impl Rewriter {
         Ok(None)
     }
 
-    /// Reuses the next child unchanged, or descends into it.
+    /// Reuses the current inner node's next child unchanged, or descends into it to rewrite it.
     fn walk(&mut self, cache: &mut PageCache, out: &mut CheckpointOutput) -> Result<(), RewriteInterruption> {
         let Some(frame) = self.frames.last_mut() else {
             self.state = RewriteState::Finish;
@@ -254,7 +254,7 @@ impl Rewriter {
         Ok(())
     }
 
-    /// The page needed now, followed by the siblings to read ahead.
+    /// The page that the tree rewrite needs now, followed by its siblings to read ahead.
     fn ahead(&mut self, needed: PageAddress, cache: &PageCache, out: &CheckpointOutput) -> Vec<PageAddress> {
         let mut missing = vec![needed];
         let Some(frame) = self.frames.last() else {
@@ -333,7 +333,7 @@ impl Rewriter {
                 return Ok(());
             }
             let entry = node.leaf_entry(leaf.next);
-            // Load the overflow pages first, because consuming the entry's changes cannot be repeated.
+            // Load the overflow pages first: once the entry's changes are consumed, this step cannot be retried.
             let mut values = None;
             if let Some(overflow) = entry.overflow {
                 while leaf.plans[leaf.plan].extent != overflow.extent {

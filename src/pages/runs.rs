@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Runs of contiguous pages examined when only runs of about the requested length are left, which may be too short.
+/// Candidates tried in a search for contiguous pages, among runs of about the requested length that may be too short.
 const FIT_TRIES: usize = 64;
 
 /// A set of page numbers, stored as maximal runs of contiguous pages.

@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 /// The outcome of a successful scan step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanProgress {
-    /// There are no entries at or after the position.
+    /// The scan is complete: the tree has no more entries.
     End,
     /// The scan can continue: the step reached its entry limit, or the visitor stopped it.
     More,
@@ -32,7 +32,7 @@ impl RecordScan {
         RecordScan { next: from }
     }
 
-    /// The id at which the next step resumes.
+    /// The record id at which the scan resumes.
     pub fn position(&self) -> RecordId {
         self.next
     }

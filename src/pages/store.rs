@@ -71,7 +71,7 @@ impl Options {
 /// An older commit that a reader still holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pin {
-    /// The generation of the pinned commit.
+    /// The commit number (generation) of the pinned commit.
     pub generation: u64,
     /// Milliseconds since the commit was superseded, based on [`CheckpointInput::now_ms`].
     pub age_ms: u64,
@@ -95,7 +95,7 @@ pub(super) enum StoreActivity {
 
 /// A disk operation in flight.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum InFlight {
+pub(super) enum InFlightIo {
     Write { page: u32, bytes: usize },
     Read { address: PageAddress },
     Sync,
@@ -108,7 +108,7 @@ pub struct PageStore {
     pub(super) file: FileId,
     path: PathBuf,
     pub(super) options: Options,
-    pub(super) slots: Vec<Option<InFlight>>,
+    pub(super) slots: Vec<Option<InFlightIo>>,
     pub(super) in_flight: usize,
     pub(super) in_flight_bytes: usize,
     /// The cache of the pages that checkpoints read.
@@ -265,7 +265,7 @@ impl PageStore {
         store
     }
 
-    /// The newest durable commit.
+    /// The root of the newest durable commit, through which it is read.
     pub fn root(&self) -> &Root {
         &self.root
     }

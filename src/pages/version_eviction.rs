@@ -17,7 +17,7 @@ impl<F: FnMut(&[RecordHead<'_>]) -> [bool; PREFETCH_BATCH]> RecordFilter for F {
 #[derive(Default)]
 pub struct VersionEvictor {
     hand: usize,
-    /// The position to which the sweep last jumped, as a fraction of the cache.
+    /// The position to which the version eviction sweep last jumped, as a fraction of the cached pages.
     jump: f64,
 }
 
@@ -29,7 +29,7 @@ impl VersionEvictor {
             if examined >= EVICTION_STEP_RECORDS || cache.page_count() == 0 {
                 break;
             }
-            // Move downwards, because removing a page moves the last one into its position.
+            // Sweep downwards, because removing a cached page moves the last page into its position.
             self.hand = self.hand.wrapping_sub(1).min(cache.page_count() - 1);
             if let Some(leaf) = cache.eviction_candidate(self.hand) {
                 examined += Node::new(leaf.bytes()).count();
@@ -38,7 +38,7 @@ impl VersionEvictor {
         }
         let is_productive = dropped > 0 && dropped * EVICTION_STEP_DIVISOR >= examined;
         if !is_productive {
-            // Golden-ratio jumps spread evenly, so a long sequence of pages with live records cannot hide the others.
+            // Jump by the golden ratio, so that many pages with nothing to evict cannot stall the sweep.
             self.jump = (self.jump + 0.618_034).fract();
             self.hand = (self.jump * cache.page_count() as f64) as usize;
         }
@@ -47,7 +47,7 @@ impl VersionEvictor {
 }
 
 /// Evicts stale records from the leaf at `position`, and overflow pages that it no longer references. Returns the
-/// record count.
+/// number of records evicted.
 fn evict_versions(cache: &mut PageCache, position: usize, leaf: &Block, filter: &mut impl RecordFilter) -> usize {
     prefetch_bytes(leaf.bytes(), PAGE_BYTES / LINE_BYTES);
     let node = Node::new(leaf.bytes());
@@ -75,7 +75,7 @@ fn bytes(entries: &[LeafEntry<'_>]) -> usize {
     entries.iter().map(|entry| entry.bytes.len() + overflow(entry)).sum()
 }
 
-/// The entries to keep. `None` if one is not a valid record, which its reader will report.
+/// The leaf entries that version eviction keeps. `None` if one is not a valid record, which its reader will report.
 fn kept<'a>(entries: &[LeafEntry<'a>], filter: &mut impl RecordFilter) -> Option<Vec<LeafEntry<'a>>> {
     let (mut kept, mut heads) = (Vec::with_capacity(entries.len()), Vec::with_capacity(PREFETCH_BATCH));
     for entries in entries.chunks(PREFETCH_BATCH) {

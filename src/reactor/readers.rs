@@ -40,7 +40,7 @@ pub(super) struct CompletedRead {
 pub(super) struct ReaderPool {
     owner: String,
     doorbell: Doorbell,
-    threads: Vec<Reader>,
+    threads: Vec<ReaderThread>,
     waiting: VecDeque<(usize, FileRead)>,
     report: mpsc::Sender<(usize, CompletedRead)>,
     reports: mpsc::Receiver<(usize, CompletedRead)>,
@@ -48,7 +48,7 @@ pub(super) struct ReaderPool {
     inline: VecDeque<CompletedRead>,
 }
 
-struct Reader {
+struct ReaderThread {
     reads: mpsc::Sender<(usize, FileRead)>,
     /// The number of reads dispatched to this thread whose results were not collected yet.
     queued: usize,
@@ -149,7 +149,7 @@ impl ReaderPool {
                 doorbell.ring();
             }
         })?;
-        self.threads.push(Reader { reads, queued: 0 });
+        self.threads.push(ReaderThread { reads, queued: 0 });
         Ok(())
     }
 }

@@ -92,7 +92,7 @@ impl<T: Send + 'static> Producer<T> {
 }
 
 impl<T> Producer<T> {
-    /// A lower bound on the number of free slots. Reloads `head` only if fewer than `wanted` are known to be free.
+    /// A lower bound on the number of free slots. Reloads the consumer's position only if the bound is below `wanted`.
     pub(super) fn free(&mut self, wanted: usize) -> usize {
         let capacity = self.shared.slots.len();
         let free = capacity - self.tail.wrapping_sub(self.head_seen);

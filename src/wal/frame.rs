@@ -153,7 +153,7 @@ impl<'a> FrameWriter<'a> {
         if gap < bare {
             gap += block;
         }
-        // The filler follows a one-byte field tag and its length. The frame's own padding covers a remainder.
+        // The padding bytes follow a one-byte field tag and their length. Frame alignment covers any remainder.
         let filler = gap - bare;
         let data_length = match filler {
             0..3 => 0,
@@ -185,7 +185,7 @@ impl<'a> FrameWriter<'a> {
 /// The result of reading a frame.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
-    /// Zeros or the end of the file.
+    /// There are no more frames: zeros follow, or the file ends.
     End,
     /// A record, and where the next frame begins. Its checksum is not verified.
     Record { record: RawRecord<'a>, next: usize },

@@ -15,7 +15,7 @@ use std::io::{self, Read, Write};
 pub enum SegmentError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("corrupt at offset {offset}: {reason}")]
+    #[error("the WAL segment is corrupt at offset {offset}: {reason}")]
     Corrupt { offset: u64, reason: String },
 }
 
@@ -25,7 +25,7 @@ pub struct SegmentEnd {
     pub offset: u64,
     /// The running checksum at `offset`.
     pub crc: u32,
-    /// The length of the torn write that follows, or 0.
+    /// The length of the torn write after the valid records, or 0.
     pub torn_bytes: u64,
 }
 
@@ -101,7 +101,7 @@ impl<R: Read> SegmentReader<R> {
         }
     }
 
-    /// Drops the blocks before `keep_from` and reads the next piece.
+    /// Drops the buffered blocks before offset `keep_from` and reads the next part of the segment.
     fn slide(&mut self, keep_from: u64) -> io::Result<()> {
         let base = keep_from - keep_from % ALIGNMENT as u64;
         self.bytes.drain(..(base - self.base) as usize);
@@ -201,7 +201,7 @@ impl<W: Write> SegmentWriter<W> {
         })
     }
 
-    /// Writes the frames that `put` encodes at position `start` of a buffer.
+    /// Lets `put` encode WAL frames into a scratch buffer from position `start` on, and appends them to the segment.
     fn frames(&mut self, start: usize, bytes_max: usize, put: impl FnOnce(&mut FrameWriter<'_>)) -> io::Result<()> {
         self.frame.resize(self.frame.len().max(start + bytes_max), 0);
         let mut frames = FrameWriter::new(&mut self.frame, start, self.crc);

@@ -56,7 +56,7 @@ pub struct Preallocator {
     /// Bytes that the WAL has written since zeroing began, in small batches and in large ones.
     small_bytes: u64,
     large_bytes: u64,
-    /// Whether large batches filled the previous segment quickly.
+    /// Whether to skip zeroing the next segment, because large batches filled the previous one quickly.
     skips_zeroing: bool,
     no_space: bool,
     urgent: bool,
@@ -144,7 +144,7 @@ impl Preallocator {
         }
     }
 
-    /// How many bytes of the next segment the rate limit allows to be zeroed by now, plus one chunk not counted here.
+    /// How many bytes of the next segment the rate limit allows to be zeroed by now. The caller may add one chunk.
     fn allowance(&self) -> u64 {
         if self.urgent || self.no_space || self.ends_early() {
             return u64::MAX;
@@ -193,7 +193,8 @@ impl Preallocator {
         disk.submit(self.token, operation);
     }
 
-    /// Whether to stop zeroing after the next chunk. Never after a full disk: only writes prove that space is back.
+    /// Whether to stop zeroing the segment after the next chunk. Never after a full disk: only writes prove that space
+    /// is back.
     fn ends_early(&self) -> bool {
         (self.skips_zeroing || self.large_bytes >= self.segment_bytes / 4) && !self.no_space
     }

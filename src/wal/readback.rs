@@ -27,7 +27,7 @@ struct EntryPosition {
 pub struct OffsetIndex(VecDeque<EntryPosition>);
 
 impl OffsetIndex {
-    /// Records that entry `index` is written at `place`, or in the batch that begins there.
+    /// Records that raft entry `index` is written at the WAL position `place`, or in the batch that begins there.
     pub fn note(&mut self, index: u64, segment: SegmentName, place: FramePosition) {
         while self.0.back().is_some_and(|last| last.index >= index) {
             self.0.pop_back();
@@ -105,7 +105,7 @@ enum ReadBackStep {
 pub struct ReadBack {
     path: PathBuf,
     start: FramePosition,
-    /// The end offset of the range; `None` for the end of the segment.
+    /// The segment offset at which the read ends; `None` for the end of the segment.
     end: Option<u64>,
     low: u64,
     high: u64,

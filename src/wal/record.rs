@@ -79,7 +79,7 @@ pub struct ConfState {
     pub learners: Vec<u64>,
     /// Voters of the outgoing configuration while it is joint.
     pub voters_outgoing: Vec<u64>,
-    /// Learners once the outgoing configuration is left.
+    /// Members that become learners once the joint configuration is left.
     pub learners_next: Vec<u64>,
     /// Whether raft leaves the joint configuration by itself.
     pub auto_leave: bool,
@@ -118,10 +118,10 @@ impl Metadata {
     /// Decodes the metadata from protobuf.
     pub fn decode(bytes: &[u8]) -> Result<Metadata, ProtobufError> {
         let mut metadata = Metadata::default();
-        for field in Fields(bytes) {
+        for field in ProtobufFields(bytes) {
             match field? {
-                (1, Value::Number(number)) => metadata.node_id = number,
-                (2, Value::Number(number)) => metadata.cluster_id = number,
+                (1, ProtobufValue::Number(number)) => metadata.node_id = number,
+                (2, ProtobufValue::Number(number)) => metadata.cluster_id = number,
                 _ => {}
             }
         }
@@ -144,12 +144,12 @@ impl Entry {
     /// Decodes an entry from protobuf, copying its payload.
     pub fn decode(bytes: &[u8]) -> Result<Entry, ProtobufError> {
         let mut entry = Entry::default();
-        for field in Fields(bytes) {
+        for field in ProtobufFields(bytes) {
             match field? {
-                (1, Value::Number(number)) => entry.kind = number,
-                (2, Value::Number(number)) => entry.term = number,
-                (3, Value::Number(number)) => entry.index = number,
-                (4, Value::Bytes(data)) => entry.data = Bytes::copy_from_slice(data),
+                (1, ProtobufValue::Number(number)) => entry.kind = number,
+                (2, ProtobufValue::Number(number)) => entry.term = number,
+                (3, ProtobufValue::Number(number)) => entry.index = number,
+                (4, ProtobufValue::Bytes(data)) => entry.data = Bytes::copy_from_slice(data),
                 _ => {}
             }
         }
@@ -173,11 +173,11 @@ impl HardState {
     /// Decodes a hard state from protobuf.
     pub fn decode(bytes: &[u8]) -> Result<HardState, ProtobufError> {
         let mut state = HardState::default();
-        for field in Fields(bytes) {
+        for field in ProtobufFields(bytes) {
             match field? {
-                (1, Value::Number(number)) => state.term = number,
-                (2, Value::Number(number)) => state.vote = number,
-                (3, Value::Number(number)) => state.commit = number,
+                (1, ProtobufValue::Number(number)) => state.term = number,
+                (2, ProtobufValue::Number(number)) => state.vote = number,
+                (3, ProtobufValue::Number(number)) => state.commit = number,
                 _ => {}
             }
         }
@@ -200,7 +200,7 @@ impl ConfState {
     /// Decodes a conf state from protobuf.
     pub fn decode(bytes: &[u8]) -> Result<ConfState, ProtobufError> {
         let mut state = ConfState::default();
-        for field in Fields(bytes) {
+        for field in ProtobufFields(bytes) {
             let (number, value) = field?;
             let list = match number {
                 1 => &mut state.voters,
@@ -208,19 +208,19 @@ impl ConfState {
                 3 => &mut state.voters_outgoing,
                 4 => &mut state.learners_next,
                 5 => {
-                    state.auto_leave = matches!(value, Value::Number(1..));
+                    state.auto_leave = matches!(value, ProtobufValue::Number(1..));
                     continue;
                 }
                 _ => continue,
             };
             match value {
-                Value::Number(id) => list.push(id),
-                Value::Bytes(mut packed) => {
+                ProtobufValue::Number(id) => list.push(id),
+                ProtobufValue::Bytes(mut packed) => {
                     while !packed.is_empty() {
                         list.push(take_varint(&mut packed)?);
                     }
                 }
-                Value::Fixed => return Err(ProtobufError("a member's id is not a varint")),
+                ProtobufValue::Fixed => return Err(ProtobufError("a member's id is not a varint")),
             }
         }
         Ok(state)
@@ -244,11 +244,11 @@ impl Snapshot {
     /// Decodes a snapshot record from protobuf.
     pub fn decode(bytes: &[u8]) -> Result<Snapshot, ProtobufError> {
         let mut snapshot = Snapshot::default();
-        for field in Fields(bytes) {
+        for field in ProtobufFields(bytes) {
             match field? {
-                (1, Value::Number(number)) => snapshot.index = number,
-                (2, Value::Number(number)) => snapshot.term = number,
-                (3, Value::Bytes(bytes)) => snapshot.conf_state = Some(ConfState::decode(bytes)?),
+                (1, ProtobufValue::Number(number)) => snapshot.index = number,
+                (2, ProtobufValue::Number(number)) => snapshot.term = number,
+                (3, ProtobufValue::Bytes(bytes)) => snapshot.conf_state = Some(ConfState::decode(bytes)?),
                 _ => {}
             }
         }
@@ -271,11 +271,11 @@ impl<'a> RawRecord<'a> {
     /// Decodes a `walpb.Record` without copying its data.
     pub fn decode(bytes: &'a [u8]) -> Result<RawRecord<'a>, ProtobufError> {
         let mut record = RawRecord::default();
-        for field in Fields(bytes) {
+        for field in ProtobufFields(bytes) {
             match field? {
-                (1, Value::Number(number)) => record.kind = number,
-                (2, Value::Number(number)) => record.crc = number as u32,
-                (3, Value::Bytes(data)) => record.data = data,
+                (1, ProtobufValue::Number(number)) => record.kind = number,
+                (2, ProtobufValue::Number(number)) => record.crc = number as u32,
+                (3, ProtobufValue::Bytes(data)) => record.data = data,
                 _ => {}
             }
         }
@@ -320,27 +320,27 @@ fn take_varint(bytes: &mut &[u8]) -> Result<u64, ProtobufError> {
 }
 
 /// The value of a protobuf field.
-enum Value<'a> {
+enum ProtobufValue<'a> {
     Number(u64),
     Bytes(&'a [u8]),
-    /// A fixed 32-bit or 64-bit value, which none of these messages uses.
+    /// A fixed 32-bit or 64-bit protobuf value, which no WAL record uses.
     Fixed,
 }
 
-/// The fields of a message, ending after the first that is malformed.
-struct Fields<'a>(&'a [u8]);
+/// The fields of a protobuf message, ending after the first that is malformed.
+struct ProtobufFields<'a>(&'a [u8]);
 
-impl<'a> Fields<'a> {
-    fn take(&mut self) -> Result<(u64, Value<'a>), ProtobufError> {
+impl<'a> ProtobufFields<'a> {
+    fn take(&mut self) -> Result<(u64, ProtobufValue<'a>), ProtobufError> {
         let key = take_varint(&mut self.0)?;
         let value = match key & 7 {
-            0 => Value::Number(take_varint(&mut self.0)?),
+            0 => ProtobufValue::Number(take_varint(&mut self.0)?),
             LENGTH_DELIMITED => {
                 let length = take_varint(&mut self.0)?;
-                Value::Bytes(self.skip(length)?)
+                ProtobufValue::Bytes(self.skip(length)?)
             }
-            1 => self.skip(8).map(|_| Value::Fixed)?,
-            5 => self.skip(4).map(|_| Value::Fixed)?,
+            1 => self.skip(8).map(|_| ProtobufValue::Fixed)?,
+            5 => self.skip(4).map(|_| ProtobufValue::Fixed)?,
             _ => return Err(ProtobufError("invalid wire type")),
         };
         match key >> 3 {
@@ -359,8 +359,8 @@ impl<'a> Fields<'a> {
     }
 }
 
-impl<'a> Iterator for Fields<'a> {
-    type Item = Result<(u64, Value<'a>), ProtobufError>;
+impl<'a> Iterator for ProtobufFields<'a> {
+    type Item = Result<(u64, ProtobufValue<'a>), ProtobufError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.0.is_empty() {

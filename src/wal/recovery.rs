@@ -427,13 +427,13 @@ struct ReplayState {
     after: u64,
     term_after: Option<u64>,
     entries: Vec<Entry>,
-    /// Entries up to this index are kept without their data.
+    /// Raft entries up to this index are already applied, so recovery keeps them without their data.
     applied: u64,
     peak_bytes: usize,
     last_index: u64,
     positions: OffsetIndex,
-    /// A snapshot record beyond the commit index, whose own commit index has not been read yet. It supersedes all
-    /// earlier entries, however many there are.
+    /// A snapshot record above the commit index read so far. Once committed, it supersedes all earlier raft entries,
+    /// however many there are.
     installed: Option<Snapshot>,
 }
 
@@ -490,7 +490,7 @@ impl ReplayState {
                 Ok(())
             }
             Payload::Snapshot(snapshot) => {
-                // A checkpoint never exceeds the commit index, so this is a snapshot from another member.
+                // A local checkpoint never exceeds the commit index, so a snapshot above it came from another member.
                 if snapshot.index > self.hard_state.commit {
                     self.installed = Some(snapshot.clone());
                 }

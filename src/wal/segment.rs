@@ -80,11 +80,11 @@ pub struct Corruption {
     pub offset: u64,
     /// The reason why the record is invalid.
     pub reason: String,
-    /// Whether a write interrupted by power loss would explain it.
+    /// Whether a write interrupted by power loss would explain the invalid record.
     pub torn: bool,
     /// The offset of a valid batch marker after the corruption, which proves that the corrupt bytes were acknowledged.
     pub later_mark: Option<u64>,
-    /// Bytes from `offset` through the last one that is not zero.
+    /// The length of the corrupt data, from `offset` through the segment's last non-zero byte.
     pub bytes: u64,
 }
 
@@ -299,7 +299,7 @@ pub struct ActiveSegment {
     pub(super) name: SegmentName,
     /// The offset of the next batch.
     pub(super) offset: u64,
-    /// The bytes before `offset` in its block.
+    /// The contents of the segment's last, partly filled block, up to `offset`.
     pub(super) tail: Vec<u8>,
     /// The running checksum at `offset`.
     pub(super) crc: u32,

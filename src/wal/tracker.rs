@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 const PREFIX: &str = "last-wal-";
 
-/// Why the WAL is not the one that the member last wrote to.
+/// Why the WAL found at startup is not the complete WAL that the member last wrote to.
 #[derive(Debug, thiserror::Error)]
 pub enum TrackerError {
     /// A directory or segment can't be read.
@@ -161,7 +161,7 @@ impl Tracker {
     /// nothing; the caller syncs `directory` before the writer continues.
     pub fn open<D: Disk + ?Sized>(disk: &mut D, directory: &Path, wal: &Path) -> Result<Tracker, TrackerError> {
         let names = list(disk, directory)?;
-        // A copy of a running member may have caught two names.
+        // A directory copied from a running member may have both the old and the new tracker file. Use the newer.
         let current = names.iter().filter_map(|name| TrackerName::parse(name)).max();
         if let Some(tracked) = current {
             tracked.verify(disk, wal)?;

@@ -51,8 +51,8 @@ struct QueuedRecord {
     ticket: Option<SyncTicket>,
 }
 
-/// The writer's in-flight operation, apart from preallocation and housekeeping.
-enum InFlight {
+/// The WAL writer's in-flight operation, apart from preallocating, closing and removing segments.
+enum WriterState {
     Idle,
     Batch {
         /// The active segment's state once the batch is durable: end offset, bytes of its last block, running checksum.
@@ -86,7 +86,7 @@ pub struct Writer {
     /// All segments, oldest first; the last is the active one.
     segments: VecDeque<SegmentName>,
     active: ActiveSegment,
-    current: InFlight,
+    current: WriterState,
     queue: VecDeque<QueuedRecord>,
     queued_bytes: usize,
     /// The ticket of the newest append, and that of the newest durable append.
@@ -98,7 +98,7 @@ pub struct Writer {
     written_index: u64,
     written_state: HardState,
     written_bytes: u64,
-    /// Entries below `released` are not needed for recovery, and those below `wanted` not by followers either.
+    /// Entries below index `released` are not needed for recovery; followers do not need those below `wanted` either.
     released: u64,
     wanted: u64,
     positions: OffsetIndex,
@@ -132,7 +132,7 @@ impl Writer {
             metadata,
             segments: segments.into(),
             active,
-            current: InFlight::Idle,
+            current: WriterState::Idle,
             queue: VecDeque::new(),
             queued_bytes: 0,
             last_ticket: SyncTicket(0),
@@ -150,7 +150,7 @@ impl Writer {
         }
     }
 
-    /// From now on no batch is written to a segment before `tracker` has recorded that segment.
+    /// Sets the tracker of the newest WAL segment. No batch is written to a segment before the tracker has recorded it.
     pub fn track(&mut self, tracker: Tracker) {
         self.tracker = Some(tracker);
     }
@@ -231,7 +231,7 @@ impl Writer {
         };
         match &outcome {
             Ok(_) => self.trim(),
-            Err(_) => self.current = InFlight::Failed,
+            Err(_) => self.current = WriterState::Failed,
         }
         outcome
     }
@@ -250,17 +250,17 @@ impl Writer {
 
     /// Whether an operation has failed fatally.
     pub fn has_failed(&self) -> bool {
-        matches!(self.current, InFlight::Failed)
+        matches!(self.current, WriterState::Failed)
     }
 
     /// Whether all appended records are durable.
     pub fn is_idle(&self) -> bool {
-        self.queue.is_empty() && matches!(self.current, InFlight::Idle | InFlight::Failed)
+        self.queue.is_empty() && matches!(self.current, WriterState::Idle | WriterState::Failed)
     }
 
     /// The number of operations in flight.
     pub fn in_flight(&self) -> usize {
-        let log = !matches!(self.current, InFlight::Idle | InFlight::Failed);
+        let log = !matches!(self.current, WriterState::Idle | WriterState::Failed);
         usize::from(log) + usize::from(self.preallocator.in_flight()) + usize::from(self.housekeeping.in_flight())
     }
 
@@ -271,7 +271,7 @@ impl Writer {
 
     /// Whether a batch is in flight.
     pub fn is_writing(&self) -> bool {
-        matches!(self.current, InFlight::Batch { .. })
+        matches!(self.current, WriterState::Batch { .. })
     }
 
     /// Bytes written in batches since the WAL was opened.
@@ -320,7 +320,7 @@ impl Writer {
         self.positions = positions;
     }
 
-    /// The raft index before the newest segments that fit in `bytes` together; the last index if not even one fits.
+    /// The raft index just before the newest segments that total at most `bytes`; the last index if none fits.
     pub fn last_before(&self, bytes: u64) -> u64 {
         let newest = usize::try_from(bytes / self.options.segment_bytes).unwrap_or(usize::MAX);
         let first = self.segments.len().saturating_sub(newest);
@@ -338,7 +338,7 @@ impl Writer {
 
     /// Purges all released segments immediately, because the disk is full.
     pub fn free_space(&mut self) {
-        // Purge even if the next segment starts at the first needed entry: while writes are refused, none may follow.
+        // Purge a segment even if the next starts at the first needed entry: on a full disk, no later entry may come.
         self.trim_to(1, self.released.saturating_add(1));
         self.housekeeping.skip_pauses();
     }
@@ -362,25 +362,25 @@ impl Writer {
     }
 
     fn pump_log<D: Disk + ?Sized>(&mut self, disk: &mut D) {
-        if let (InFlight::Idle, Some(tracker)) = (&self.current, &mut self.tracker)
+        if let (WriterState::Idle, Some(tracker)) = (&self.current, &mut self.tracker)
             && let Some(operation) = tracker.next_operation(&self.active)
         {
-            self.current = InFlight::Tracking;
+            self.current = WriterState::Tracking;
             return disk.submit(self.options.tokens.start, operation);
         }
         match &self.current {
-            InFlight::Idle if self.queue.is_empty() => {}
-            InFlight::Idle => {
+            WriterState::Idle if self.queue.is_empty() => {}
+            WriterState::Idle => {
                 let (count, bytes) = self.next_batch();
                 match self.active.key {
                     Some(key) if self.fits(bytes) => self.submit_batch(disk, key, count, bytes),
                     _ => self.rotate(disk),
                 }
             }
-            InFlight::Rotation {
+            WriterState::Rotation {
                 step, submitted: false, ..
             } => self.submit_rotation_step(disk, *step),
-            InFlight::Rotation { .. } | InFlight::Batch { .. } | InFlight::Tracking | InFlight::Failed => {}
+            WriterState::Rotation { .. } | WriterState::Batch { .. } | WriterState::Tracking | WriterState::Failed => {}
         }
     }
 
@@ -448,7 +448,7 @@ impl Writer {
         let written = position - start;
         self.written_bytes += written as u64;
         self.preallocator.count_batch(written as u64, entries as u64);
-        self.current = InFlight::Batch {
+        self.current = WriterState::Batch {
             end: (active.offset + written as u64, tail, crc),
             persisted: PersistedBatch {
                 through,
@@ -486,7 +486,7 @@ impl Writer {
             key,
         );
         let next = ActiveSegment::new(file, name, length as u64, head[..length].to_vec(), crc, Some(key)).unused();
-        self.current = InFlight::Rotation {
+        self.current = WriterState::Rotation {
             step: RotationStep::Head,
             submitted: false,
             temporary,
@@ -496,7 +496,7 @@ impl Writer {
     }
 
     fn submit_rotation_step<D: Disk + ?Sized>(&mut self, disk: &mut D, step: RotationStep) {
-        let InFlight::Rotation {
+        let WriterState::Rotation {
             submitted,
             temporary,
             next,
@@ -530,8 +530,8 @@ impl Writer {
     }
 
     fn log_completed(&mut self, result: Result<Outcome, DiskError>) -> Result<Option<PersistedBatch>, Error> {
-        match std::mem::replace(&mut self.current, InFlight::Failed) {
-            InFlight::Batch { end, persisted } => {
+        match std::mem::replace(&mut self.current, WriterState::Failed) {
+            WriterState::Batch { end, persisted } => {
                 if let Outcome::Written { buffer } = result? {
                     self.spare = Some(buffer).filter(|buffer| buffer.capacity() <= WAL_SPARE_BUFFER_BYTES_MAX);
                 }
@@ -540,10 +540,10 @@ impl Writer {
                 (self.active.offset, self.active.tail, self.active.crc) = end;
                 self.active.used = true;
                 self.durable = persisted.through;
-                self.current = InFlight::Idle;
+                self.current = WriterState::Idle;
                 Ok(Some(persisted))
             }
-            InFlight::Rotation {
+            WriterState::Rotation {
                 step,
                 submitted,
                 temporary,
@@ -554,19 +554,19 @@ impl Writer {
                 self.current = self.after_rotation_step(step, temporary, next);
                 Ok(None)
             }
-            InFlight::Tracking => {
+            WriterState::Tracking => {
                 if let Some(tracker) = &mut self.tracker {
                     tracker.completed(result)?;
                 }
-                self.current = InFlight::Idle;
+                self.current = WriterState::Idle;
                 Ok(None)
             }
-            InFlight::Failed => Ok(None),
-            InFlight::Idle => unreachable!("a completion although nothing was in flight"),
+            WriterState::Failed => Ok(None),
+            WriterState::Idle => unreachable!("a completion although nothing was in flight"),
         }
     }
 
-    fn after_rotation_step(&mut self, step: RotationStep, temporary: PathBuf, next: Box<ActiveSegment>) -> InFlight {
+    fn after_rotation_step(&mut self, step: RotationStep, temporary: PathBuf, next: Box<ActiveSegment>) -> WriterState {
         let step = match step {
             RotationStep::Head => RotationStep::Rename,
             RotationStep::Rename if !self.options.unsafe_no_fsync => RotationStep::SyncDirectory,
@@ -575,10 +575,10 @@ impl Writer {
                 self.segments.push_back(next.name);
                 self.housekeeping.close(self.active.file);
                 self.active = *next;
-                return InFlight::Idle;
+                return WriterState::Idle;
             }
         };
-        InFlight::Rotation {
+        WriterState::Rotation {
             step,
             submitted: false,
             temporary,

@@ -112,7 +112,7 @@ impl<T, G> Drop for ReleaseList<T, G> {
     }
 }
 
-/// Values that no reader can hold any more, each with its garbage.
+/// Replaced values that no reader can hold any more, each with the memory that only it referenced.
 pub struct ReleasedValues<T, G>(*mut RetiredValue<T, G>);
 
 impl<T, G> Iterator for ReleasedValues<T, G> {

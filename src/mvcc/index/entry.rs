@@ -3,7 +3,7 @@
 //! A key keeps its entry until it is pruned, even when it moves between leaves. The separators of inner nodes are
 //! entries too, without a list. An entry costs 12 bytes plus the key.
 
-use super::list::{Header, List, Revisions};
+use super::list::{KeyRevisions, List, ListHeader};
 use super::sync::{AtomicPtr, Ordering};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::mem::offset_of;
@@ -12,7 +12,7 @@ use std::ptr::null_mut;
 #[repr(C)]
 struct EntryHead {
     /// The key's revision list; null in a separator.
-    list: AtomicPtr<Header>,
+    list: AtomicPtr<ListHeader>,
     key_length: u32,
 }
 
@@ -37,7 +37,7 @@ impl Entry {
         Entry::allocate(key, null_mut())
     }
 
-    fn allocate(key: &[u8], list: *mut Header) -> Entry {
+    fn allocate(key: &[u8], list: *mut ListHeader) -> Entry {
         let key_length = u32::try_from(key.len()).expect("a key is far shorter than 4 GiB: requests are bounded");
         let layout = layout(key.len());
         // SAFETY: the layout is never of size zero.
@@ -88,7 +88,7 @@ impl Entry {
     ///
     /// # Safety
     /// As [`Entry::list`], during `'a`.
-    pub unsafe fn revisions<'a>(self) -> Revisions<'a> {
+    pub unsafe fn revisions<'a>(self) -> KeyRevisions<'a> {
         // SAFETY: the caller guarantees that the entry is alive and not a separator.
         unsafe { self.list().revisions() }
     }
@@ -120,7 +120,7 @@ impl Entry {
         unsafe { dealloc(self.0.cast(), layout(self.key().len())) };
     }
 
-    unsafe fn list_field<'a>(self) -> &'a AtomicPtr<Header> {
+    unsafe fn list_field<'a>(self) -> &'a AtomicPtr<ListHeader> {
         // SAFETY: the caller guarantees that the entry is alive; the reference covers this field alone.
         unsafe { &(*self.0).list }
     }

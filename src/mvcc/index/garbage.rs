@@ -1,10 +1,10 @@
-//! Memory that is unreachable from the tree and waits to be freed.
+//! Memory that is unreachable from the key index's tree and waits to be freed.
 
 use super::entry::Entry;
 use super::list::List;
 use super::node::{Node, NodeKind};
 
-/// Memory that is no longer reachable from the tree.
+/// An allocation that is no longer reachable from the key index's tree.
 pub enum RetiredAllocation {
     Node(*mut Node),
     /// An index entry: a separator key of an inner node, or a user key whose revision list is retired separately.

@@ -31,7 +31,7 @@ unsafe impl<V: Sync> Sync for PublishedIndex<V> {}
 /// The readers' handle to an index, shared by all threads.
 pub struct Index<V> {
     current: PublishCell<PublishedIndex<V>, Vec<RetiredAllocation>>,
-    /// Owns the tree after the writer is dropped, until the last reader is gone.
+    /// Owns the index tree after the index writer is dropped, until the last reader is gone.
     abandoned: OnceLock<Tree>,
 }
 
@@ -142,7 +142,7 @@ impl<V> PinnedIndex<'_, V> {
 pub struct IndexWriter<V: Send + Sync + 'static> {
     tree: Tree,
     index: Arc<Index<V>>,
-    /// Garbage that no reader can reach, freed incrementally.
+    /// Index allocations that no reader can reach any more, freed incrementally.
     released: Vec<RetiredAllocation>,
 }
 
@@ -185,9 +185,9 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         self.free(INDEX_FREE_PIECES.max(2 * retired));
     }
 
-    /// Drops the views and frees some of the memory that readers have released; [`IndexWriter::publish`] does this too.
-    /// Call it periodically while nothing is published, since old views pin more than memory. Returns whether more is
-    /// ready to be freed, not counting what readers still hold.
+    /// Drops the store views that readers have released and frees some of their index memory, as
+    /// [`IndexWriter::publish`] does. Call it periodically while nothing is published, since old views also pin disk
+    /// pages. Returns whether more is ready to be freed, not counting what readers still hold.
     pub fn collect(&mut self) -> bool {
         let guard = pin();
         guard.flush();
@@ -203,7 +203,7 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         }
         for freed in 0..pieces {
             if freed % PREFETCH_BATCH == 0 {
-                // The allocator reads its metadata around the freed block, which is no longer in the CPU cache.
+                // Prefetch the malloc metadata around each block: freeing reads it, and it has left the CPU cache.
                 let next = self.released.iter().rev();
                 prefetch_all(next.map(|piece| piece.address().wrapping_sub(size_of::<usize>())), 2);
             }

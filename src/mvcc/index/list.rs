@@ -23,7 +23,7 @@ const CAPACITY_SHIFT: u32 = 2;
 const MAX_CAPACITY: usize = (u32::MAX >> CAPACITY_SHIFT) as usize;
 
 const ALIGN: usize = align_of::<Slot<RevisionElement>>();
-const ELEMENTS: usize = size_of::<Header>().next_multiple_of(ALIGN);
+const ELEMENTS: usize = size_of::<ListHeader>().next_multiple_of(ALIGN);
 
 /// One revision of a key.
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,14 +45,14 @@ impl RevisionElement {
     }
 }
 
-/// The create revision and version of a list's first element, if the start of its generation was compacted.
+/// The create revision and version of a key's oldest retained revision, if compaction removed the key's creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GenerationOrigin {
     pub create_revision: i64,
     pub version: i64,
 }
 
-pub struct Header {
+pub struct ListHeader {
     length: AtomicU32,
     /// The list's capacity, and flags for whether it stores leases and a `GenerationOrigin`.
     shape: u32,
@@ -60,7 +60,7 @@ pub struct Header {
 
 /// A pointer to a key's revision list. Copying it copies the pointer; freeing is explicit.
 #[derive(Clone, Copy)]
-pub struct List(NonNull<Header>);
+pub struct List(NonNull<ListHeader>);
 
 impl List {
     /// An empty list with the given capacity.
@@ -74,12 +74,12 @@ impl List {
         let layout = layout(shape);
         // SAFETY: the layout is never of size zero.
         let memory = unsafe { alloc(layout) };
-        let Some(header) = NonNull::new(memory.cast::<Header>()) else {
+        let Some(header) = NonNull::new(memory.cast::<ListHeader>()) else {
             handle_alloc_error(layout)
         };
         // SAFETY: the allocation is new, aligned for the header, and the offsets stay within `layout`.
         unsafe {
-            header.write(Header {
+            header.write(ListHeader {
                 length: AtomicU32::new(0),
                 shape,
             });
@@ -113,13 +113,13 @@ impl List {
     ///
     /// # Safety
     /// The address must be of a list that is not freed.
-    pub unsafe fn from_address(address: *mut Header) -> List {
+    pub unsafe fn from_address(address: *mut ListHeader) -> List {
         debug_assert!(!address.is_null());
         // SAFETY: a list's address is never null.
         List(unsafe { NonNull::new_unchecked(address) })
     }
 
-    pub fn address(self) -> *mut Header {
+    pub fn address(self) -> *mut ListHeader {
         self.0.as_ptr()
     }
 
@@ -149,10 +149,10 @@ impl List {
     ///
     /// # Safety
     /// The list must not be freed during `'a`.
-    pub unsafe fn revisions<'a>(self) -> Revisions<'a> {
+    pub unsafe fn revisions<'a>(self) -> KeyRevisions<'a> {
         // SAFETY: the caller guarantees that the list is alive. Acquire makes the elements below the length visible.
         let length = unsafe { (*self.0.as_ptr()).length.load(Ordering::Acquire) } as usize;
-        Revisions {
+        KeyRevisions {
             list: self,
             length,
             borrowed: PhantomData,
@@ -317,15 +317,15 @@ fn layout(shape: u32) -> Layout {
     Layout::from_size_align(origin_offset(shape) + origin, ALIGN).expect("a list's size fits an allocation")
 }
 
-/// The elements of a list that were visible when its length was loaded.
+/// The revisions of one key that were visible when the length of its revision list was loaded.
 #[derive(Clone, Copy)]
-pub struct Revisions<'a> {
+pub struct KeyRevisions<'a> {
     list: List,
     length: usize,
-    borrowed: PhantomData<&'a Header>,
+    borrowed: PhantomData<&'a ListHeader>,
 }
 
-impl Revisions<'_> {
+impl KeyRevisions<'_> {
     pub fn len(&self) -> usize {
         self.length
     }

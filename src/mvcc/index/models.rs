@@ -13,11 +13,11 @@ use super::sync::{Slot, pin};
 use crate::mvcc::revision::Revision;
 use loom::sync::Arc;
 
-/// The published state: an entry, and the newest main revision that a reader may read.
+/// The published state of the modelled index: one key's entry, and the newest main revision that a reader may read.
 struct State {
     entry: Entry,
     last_main: i64,
-    /// Overwritten when the state is dropped.
+    /// Stands in for the store view. Overwritten on drop, so that loom detects a later read.
     view: Slot<i64>,
 }
 
@@ -68,7 +68,7 @@ fn entry(main: i64, capacity: usize) -> Entry {
 
 /// Mirrors the tree's put of a live key: appends to the list, or replaces it with a larger one.
 fn append(entry: Entry, main: i64, lease: i64) -> Vec<RetiredList> {
-    // SAFETY: only the writer calls this, and frees nothing but by publishing.
+    // SAFETY: only the writer calls this, and it frees memory only when it publishes.
     unsafe {
         let list = entry.list();
         if list.push(Revision::new(main, 0), false, lease) {
@@ -81,7 +81,7 @@ fn append(entry: Entry, main: i64, lease: i64) -> Vec<RetiredList> {
     }
 }
 
-/// Pins once, checks that the state is consistent, and returns its revision.
+/// Pins the published index state once, checks that it is consistent, and returns its revision.
 fn read(cell: &Cell) -> i64 {
     let guard = pin();
     let state = cell.load(&guard);

@@ -50,7 +50,7 @@ pub struct Leaf {
     pub keys: NodeKeys<LEAF_KEYS>,
     /// Bit `i` is set if key `i` is live (not deleted) at revision `changed` and ever since.
     pub live: u64,
-    /// Main revision of the newest creation or deletion among the keys.
+    /// Main revision of the newest creation or deletion of a key in this leaf.
     pub changed: i64,
 }
 
@@ -102,7 +102,7 @@ impl Node {
         }
     }
 
-    /// Main revision of the newest creation or deletion below this node; 0 when there is none.
+    /// Main revision of the newest creation or deletion of a key in this subtree; 0 when there is none.
     pub fn changed(&self) -> i64 {
         match &self.kind {
             NodeKind::Leaf(leaf) => leaf.changed,
@@ -408,12 +408,12 @@ impl<const N: usize> NodeKeys<N> {
     }
 }
 
-/// The eight bytes after `prefix` as a big-endian integer, which preserves their order. Padded with zeroes.
+/// The key's eight bytes after `prefix`, padded with zeroes, as a big-endian integer that preserves key order.
 fn fragment(key: &[u8], prefix: usize) -> u64 {
     let rest = key.get(prefix..).unwrap_or_default();
     match (rest.first_chunk(), key.last_chunk()) {
         (Some(bytes), _) => u64::from_be_bytes(*bytes),
-        // One load, whereas copying a few bytes would call `memcpy`.
+        // Load the key's last eight bytes at once: copying fewer would call `memcpy`.
         (None, Some(last)) => u64::from_be_bytes(*last).unbounded_shl(8 * (8 - rest.len() as u32)),
         (None, None) => {
             let mut bytes = [0; 8];

@@ -8,11 +8,11 @@ use super::node::common_prefix;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 
-/// Consecutive records of the store, without their values.
+/// Consecutive records of the store, without their values, from which the key index is rebuilt.
 #[derive(Debug, Default)]
 pub struct RestoreBatch {
     keys: Vec<u8>,
-    rows: Vec<Row>,
+    rows: Vec<RestoredRecord>,
     /// The length of the common prefix of all keys.
     prefix: usize,
     /// The records ordered by key and then revision, as (eight bytes after the prefix, record index). Empty until
@@ -21,7 +21,7 @@ pub struct RestoreBatch {
 }
 
 #[derive(Debug)]
-struct Row {
+struct RestoredRecord {
     key_start: usize,
     key_length: u32,
     tombstone: bool,
@@ -32,7 +32,7 @@ struct Row {
 }
 
 impl RestoreBatch {
-    /// Adds the next record.
+    /// Adds a record to the batch. Its revision must be higher than those added before.
     pub fn push(&mut self, revision: Revision, record: &KeyValueView<'_>, tombstone: bool) -> Result<(), RestoreError> {
         assert!(self.order.is_empty(), "cannot push to a sorted batch");
         match self.rows.last() {
@@ -43,7 +43,7 @@ impl RestoreBatch {
             Some(_) => self.prefix = common_prefix(&self.keys[..self.prefix], record.key),
             None => self.prefix = record.key.len(),
         }
-        self.rows.push(Row {
+        self.rows.push(RestoredRecord {
             key_start: self.keys.len(),
             key_length: u32::try_from(record.key.len()).expect("a key is far shorter than 4 GiB: requests are bounded"),
             tombstone,

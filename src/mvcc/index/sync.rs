@@ -89,7 +89,7 @@ mod modelled {
         }
     }
 
-    /// A deferred release, and the guards that were alive when it was deferred.
+    /// A deferred free of memory, and the epoch guards that were alive when it was deferred.
     struct DeferredRelease {
         guards: Vec<u64>,
         release: Box<dyn FnOnce()>,

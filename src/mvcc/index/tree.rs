@@ -303,8 +303,8 @@ impl Tree {
         leaf.changed = leaf.changed.max(main);
     }
 
-    /// Makes the path to an existing key writable and returns its leaf and position. `created` is (created or deleted,
-    /// main revision), and updates the counts along the path.
+    /// Makes the path to an existing key writable and returns its leaf and position. For a creation or deletion,
+    /// `created` is (whether the key is now live, main revision), and the live-key counts on the path are updated.
     fn writable_leaf(&mut self, key: &[u8], created: Option<(bool, i64)>) -> (&mut Leaf, usize) {
         self.root = self.make_writable(self.root);
         let mut node = self.root;
@@ -561,7 +561,7 @@ fn left_share(total: usize, capacity: usize) -> usize {
 
 impl Drop for Tree {
     fn drop(&mut self) {
-        // `replace` moved the root into the garbage.
+        // The root is null if `Tree::replace` has retired it.
         if !self.root.is_null() {
             // SAFETY: a shared tree is dropped only when it has no readers. Each allocation is in the tree once, and
             // none is both in the tree and in the garbage.

@@ -15,7 +15,7 @@
 mod previous;
 
 use super::History;
-use super::change::{Change, EventBody, PreviousLocation};
+use super::change::{Change, EventBody, PrevKvLocation};
 use super::message::put_event_head;
 use super::retries::RetryCounter;
 use super::set::WatchSet;
@@ -123,8 +123,8 @@ pub(super) enum BatchProgress {
     Blocked,
 }
 
-/// A record that matches at least one watch.
-struct Event {
+/// A record in a batch of watch events, which matches at least one watch.
+struct BatchedEvent {
     main: i64,
     sub: u32,
     tombstone: bool,
@@ -135,7 +135,7 @@ struct Event {
     with_previous: Range<usize>,
 }
 
-impl Event {
+impl BatchedEvent {
     /// The byte range of the encoded event to send to the matched watch: with or without `prev_kv`.
     fn part(&self, found: &EventMatch) -> Range<usize> {
         if found.with_previous && !self.with_previous.is_empty() {
@@ -178,17 +178,17 @@ pub(super) struct Batch {
     until: i64,
     /// The next record to scan.
     next: Revision,
-    /// Excludes watches created later, even if they reuse the slab index of an earlier one.
+    /// The batch excludes watches with this creation number or higher, even if they reuse an earlier one's slab index.
     serial_limit: u64,
     records: usize,
     revisions: usize,
-    events: Vec<Event>,
+    events: Vec<BatchedEvent>,
     matches: Vec<EventMatch>,
-    pending: Vec<(u32, PreviousLocation)>,
+    pending: Vec<(u32, PrevKvLocation)>,
     bytes: BytesMut,
-    /// Estimate of what the previous records will add to `bytes`.
+    /// Estimate of the bytes that the `prev_kv`s still to be fetched will add to the encoded events.
     expected_bytes: usize,
-    /// Bytes in `bytes` of events that `cut` dropped.
+    /// The size of the events that were dropped from the batch but are still in the `bytes` buffer.
     dead_bytes: usize,
     /// If revision `until` is too large to buffer: the range of its sub revisions that each watch needs.
     oversized: Option<BTreeMap<u32, Range<u32>>>,
@@ -197,7 +197,7 @@ pub(super) struct Batch {
     sent: usize,
     /// The encoded events (`bytes`), frozen so that messages can share them while they are sent.
     shared: Bytes,
-    /// Detects page cache thrashing: counts page store reads at the same `next` and number of pending `prev_kv`s.
+    /// Detects page cache thrashing: counts page store reads without progress in scanning or in fetching `prev_kv`s.
     retries: RetryCounter<(Revision, usize)>,
     /// Fault injection: drops the event with this number.
     #[cfg(test)]
@@ -282,7 +282,7 @@ impl Batch {
     pub fn capacity(&self) -> usize {
         self.bytes.capacity()
             + self.shared.len()
-            + self.events.capacity() * size_of::<Event>()
+            + self.events.capacity() * size_of::<BatchedEvent>()
             + self.matches.capacity() * size_of::<EventMatch>()
             + self.sends.capacity() * size_of::<PlannedResponse>()
             + self.parts.capacity() * size_of::<Range<usize>>()
@@ -389,7 +389,8 @@ impl Batch {
         Ok(None)
     }
 
-    /// Processes the record at `next`. Breaks if the batch was closed before it, or the work budget is spent.
+    /// Adds the next scanned record to the batch if it is watched. Breaks if the batch ends or the work budget is
+    /// spent.
     fn scan_record(
         &mut self,
         change: &Change<'_>,
@@ -476,7 +477,7 @@ impl Batch {
         clear(&mut self.pending);
     }
 
-    /// Ends gathering before main revision `next`.
+    /// Stops adding events to the batch; it ends before main revision `next`.
     fn close(&mut self, next: i64) {
         self.next = Revision::new(next, 0);
         self.stage = BatchStage::Completing;
@@ -525,7 +526,7 @@ impl Batch {
             self.pending.push((self.events.len() as u32, change.previous));
             self.expected_bytes += 2 * kv.len();
         }
-        self.events.push(Event {
+        self.events.push(BatchedEvent {
             main: change.revision.main,
             sub: change.revision.sub,
             tombstone: change.tombstone,

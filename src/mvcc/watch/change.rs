@@ -5,11 +5,11 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::window::RecordRef;
 use crate::pages::RecordView;
 
-/// The location of an event's previous record.
+/// Where to find the key's previous record, which is an event's `prev_kv`.
 #[derive(Clone, Copy)]
-pub(super) enum PreviousLocation {
+pub(super) enum PrevKvLocation {
     At(Revision),
-    /// The previous record must be looked up in the index.
+    /// The revision of the key's previous record must be looked up in the key index.
     InIndex,
 }
 
@@ -18,12 +18,12 @@ pub(super) struct Change<'a> {
     pub revision: Revision,
     pub tombstone: bool,
     pub key: &'a [u8],
-    pub previous: PreviousLocation,
+    pub previous: PrevKvLocation,
     pub body: EventBody<'a>,
 }
 
 pub(super) enum EventBody<'a> {
-    /// The event's KeyValue.
+    /// The event's `KeyValue`, already encoded as protobuf.
     Encoded(&'a [u8]),
     Fields(KeyValueView<'a>),
 }
@@ -37,8 +37,8 @@ impl<'a> Change<'a> {
             key: record.key(),
             // Ignore earlier writes of the same transaction: etcd reads `prev_kv` at the preceding revision.
             previous: match record.previous {
-                Some(previous) if previous.main < record.revision.main => PreviousLocation::At(previous),
-                _ => PreviousLocation::InIndex,
+                Some(previous) if previous.main < record.revision.main => PrevKvLocation::At(previous),
+                _ => PrevKvLocation::InIndex,
             },
             body: EventBody::Encoded(record.event()),
         }
@@ -50,7 +50,7 @@ impl<'a> Change<'a> {
             revision: Revision::new(record.id.main, record.id.sub),
             tombstone: record.tombstone,
             key: record.key,
-            previous: PreviousLocation::InIndex,
+            previous: PrevKvLocation::InIndex,
             body: EventBody::Fields(KeyValueView::of_event(record)),
         }
     }

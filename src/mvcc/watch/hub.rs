@@ -9,7 +9,7 @@ mod progress;
 
 use super::WatchSink;
 use super::batch::{Batch, BatchLimits};
-use super::key_filter::{FilterTracker, KeyFilter};
+use super::key_filter::{KeyFilter, KeyFilterTracker};
 use super::message::{Message, ResponseHead};
 use super::set::{KeySpan, WatchSet};
 use super::slice_budget::CatchUpBudget;
@@ -117,7 +117,7 @@ pub struct Hub {
     transferred: BTreeSet<(i64, StreamId)>,
     /// Sum of `KeySpan::charged_bytes` of all watches.
     key_bytes: usize,
-    key_filter: FilterTracker,
+    key_filter: KeyFilterTracker,
     pub(super) counters: Counters,
     /// The number of watches that are not canceled.
     active: usize,
@@ -160,7 +160,7 @@ impl Hub {
             runnable: VecDeque::new(),
             transferred: BTreeSet::new(),
             key_bytes: 0,
-            key_filter: FilterTracker::default(),
+            key_filter: KeyFilterTracker::default(),
             counters: Counters::default(),
             active: 0,
             unsynced: 0,

@@ -69,14 +69,14 @@ impl KeyFilter {
 
 /// Keeps a [`KeyFilter`] up to date as watches are added and removed.
 #[derive(Default)]
-pub(super) struct FilterTracker {
+pub(super) struct KeyFilterTracker {
     filter: KeyFilter,
-    /// Watches removed since the filter was rebuilt.
+    /// The number of watches removed since the key filter was last rebuilt.
     removed: usize,
     has_changed: bool,
 }
 
-impl FilterTracker {
+impl KeyFilterTracker {
     pub fn filter(&self) -> &KeyFilter {
         &self.filter
     }
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn the_filter_shrinks_when_watches_are_removed() {
         let (kept, removed) = (prefix("a", "b"), prefix("x", "y"));
-        let mut tracker = FilterTracker::default();
+        let mut tracker = KeyFilterTracker::default();
         [&kept, &removed].into_iter().for_each(|span| tracker.watch_added(span));
         assert!(tracker.refresh([&kept, &removed].into_iter()));
         assert!(!tracker.refresh([&kept, &removed].into_iter()));

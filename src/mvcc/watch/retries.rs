@@ -1,4 +1,4 @@
-//! Detects page cache thrashing in a batch or transfer.
+//! Detects page cache thrashing while watch events are read from the page store.
 //!
 //! Read-ahead, and reading several records per step, can evict the pages that lead to the needed record from a small
 //! cache. The same loads would then repeat forever. A reader that stays blocked at one position therefore falls back to

@@ -5,7 +5,7 @@
 //! is pinned between two steps, so each step checks that no compaction has removed what it read.
 
 use super::batch::BatchLimits;
-use super::change::{Change, EventBody, PreviousLocation};
+use super::change::{Change, EventBody, PrevKvLocation};
 use super::message::{ResponseHead, event_length, put_event};
 use super::retries::RetryCounter;
 use super::set::KeySpan;
@@ -27,10 +27,10 @@ pub(super) struct RevisionStreamer {
     /// Length from which a message is fragmented.
     fragment_bytes: usize,
     main: i64,
-    /// The sub revisions that are not sent yet. The last one is an event of the watch.
+    /// The sub revisions that are not sent yet. The last of them is known to match the watch.
     rest: Range<u32>,
     with_previous: bool,
-    /// Whether the client has been sent any of the revision.
+    /// Whether the client has been sent any part of the revision that is being streamed.
     has_begun: bool,
     phase: StreamingPhase,
     /// Detects page cache thrashing: counts steps at the same first unsent and first unmeasured sub revision.
@@ -39,7 +39,7 @@ pub(super) struct RevisionStreamer {
 
 enum StreamingPhase {
     Measuring(MeasuredEvents),
-    /// Sends the events before sub revision `end`, of which `unsent` bytes are left.
+    /// Sends the watch events before sub revision `end`; `unsent` bytes of their message are left.
     Sending {
         end: u32,
         unsent: usize,
@@ -84,19 +84,19 @@ pub(super) struct StreamingContext<'a, H> {
 
 /// The watch's events among a few consecutive records.
 struct StreamedEvents {
-    events: Vec<Event>,
+    events: Vec<WatchEvent>,
     /// The events' encoded `KeyValue`s.
     bytes: Vec<u8>,
     /// The first sub revision that was not read.
     end: u32,
 }
 
-struct Event {
+struct WatchEvent {
     sub: u32,
     tombstone: bool,
     kv: Range<usize>,
     /// The location of the previous record; `None` if the event is sent without `prev_kv`.
-    previous: Option<PreviousLocation>,
+    previous: Option<PrevKvLocation>,
 }
 
 impl RevisionStreamer {
@@ -248,7 +248,7 @@ impl RevisionStreamer {
             put_event(&mut part, event.tombstone, kv, previous.as_deref());
         }
         source.spend(part.len() / WATCH_TRANSFER_BYTES_PER_WORK);
-        // Anything but the measured length would break the framing of the stream.
+        // Sending more or fewer bytes than the announced message length would break gRPC framing.
         let unsent = unsent.checked_sub(part.len()).filter(|left| *left == 0 || next < end);
         let unsent = unsent.ok_or(HistoryFailure::MissingRecord(Revision::new(self.main, self.rest.start)))?;
         (self.rest.start, self.phase) = match unsent {
@@ -258,7 +258,7 @@ impl RevisionStreamer {
         Ok(StreamingProgress::Part(part.freeze()))
     }
 
-    /// Reads the first few records of `subs`. `None` if pages have to be loaded first.
+    /// Reads the watch's events among the first few sub revisions of `subs`. `None` if pages must be loaded first.
     fn read<H: History>(
         &self,
         subs: Range<u32>,
@@ -315,7 +315,7 @@ impl RevisionStreamer {
             EventBody::Encoded(bytes) => slice.bytes.extend_from_slice(bytes),
             EventBody::Fields(fields) => fields.encode(&mut slice.bytes),
         }
-        slice.events.push(Event {
+        slice.events.push(WatchEvent {
             sub: change.revision.sub,
             tombstone: change.tombstone,
             kv: start..slice.bytes.len(),
@@ -324,10 +324,10 @@ impl RevisionStreamer {
     }
 
     /// The revision of an event's `prev_kv`.
-    fn locate(&self, event: &Event, slice: &StreamedEvents, history: &impl History) -> Option<Revision> {
+    fn locate(&self, event: &WatchEvent, slice: &StreamedEvents, history: &impl History) -> Option<Revision> {
         match event.previous? {
-            PreviousLocation::At(revision) => Some(revision),
-            PreviousLocation::InIndex => {
+            PrevKvLocation::At(revision) => Some(revision),
+            PrevKvLocation::InIndex => {
                 let key = KeyValueView::decode(&slice.bytes[event.kv.clone()])?.key;
                 history.revision_at(key, self.main - 1)
             }
@@ -337,7 +337,7 @@ impl RevisionStreamer {
     /// The encoded length of an event's `prev_kv`, without reading its value.
     fn previous_length<H: History>(
         &self,
-        event: &Event,
+        event: &WatchEvent,
         slice: &StreamedEvents,
         source: &mut StreamingContext<'_, H>,
     ) -> Result<Option<usize>, HistoryFailure> {
@@ -357,7 +357,7 @@ impl RevisionStreamer {
     /// An event's `prev_kv`, encoded.
     fn previous<H: History>(
         &self,
-        event: &Event,
+        event: &WatchEvent,
         slice: &StreamedEvents,
         source: &mut StreamingContext<'_, H>,
     ) -> Result<Option<Vec<u8>>, HistoryFailure> {
@@ -377,14 +377,14 @@ impl RevisionStreamer {
         Ok(Some(bytes))
     }
 
-    /// Requests the page that event `at` needs, and reads ahead those that `read` lacks for the following events.
+    /// Requests the page that event `at` needs, and reads ahead the uncached pages of the following events.
     fn prefetch<H: History, T>(
         &self,
         slice: &StreamedEvents,
         at: usize,
         needed: PageAddress,
         source: &mut StreamingContext<'_, H>,
-        read: impl Fn(&Self, &Event, &StreamedEvents, &mut StreamingContext<'_, H>) -> Result<T, HistoryFailure>,
+        read: impl Fn(&Self, &WatchEvent, &StreamedEvents, &mut StreamingContext<'_, H>) -> Result<T, HistoryFailure>,
     ) {
         for event in slice.events[at + 1..].iter().take(source.bounds.missing_pages) {
             if let Err(HistoryFailure::Read(ReadFailure::Missing(ahead))) = read(self, event, slice, source)

@@ -125,7 +125,7 @@ impl Stream {
         self.next_id - 1
     }
 
-    /// Forgets the future start revisions up to `sent`, which the synced watches reached. Returns whether none is left.
+    /// Marks watches whose start revision is at most `sent` as started. Returns whether no future watch is left.
     pub fn begin(&mut self, sent: i64) -> bool {
         while let Some((start, number)) = self.future.first().copied().filter(|(start, _)| *start <= sent) {
             self.future.remove(&(start, number));

@@ -20,13 +20,13 @@ const TOMBSTONE: u8 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct EventHead {
     revision: Revision,
-    /// The record this one replaced; `ZERO` for none.
+    /// The revision of the key's previous record; `ZERO` for none.
     previous: Revision,
     tombstone: bool,
     /// The offset of the event's encoded `KeyValue` in the block's bytes, and its length.
     start: u32,
     length: u32,
-    /// Length of the prefix that is the stored form: the whole event, or only the key field of a tombstone.
+    /// Length of the `KeyValue` prefix that etcd's database stores: all of it, or only the key field of a tombstone.
     stored_length: u32,
     /// Length of the key.
     key_length: u32,

@@ -56,7 +56,7 @@ impl<'a> RecordRef<'a> {
 
     /// The record's key.
     pub fn key(&self) -> &'a [u8] {
-        // Field 1 comes first: a tag of one byte, the length, the key.
+        // The key is the `KeyValue`'s first protobuf field: a one-byte tag, the length, then the key.
         let start = if self.key_length == 0 {
             0
         } else {
@@ -316,7 +316,7 @@ impl WindowWriter {
         self.newest = Some(writer);
     }
 
-    /// The oldest spare block, if a record of `length` bytes fits and no reader holds the block any more.
+    /// Reuses the oldest dropped block's memory, if a record of `length` bytes fits and no reader still holds it.
     fn take_spare(&mut self, length: usize) -> Option<AppendWriter> {
         let spare = self.spare.pop_front_if(|spare| length <= spare.capacity())?;
         AppendWriter::reuse(spare)

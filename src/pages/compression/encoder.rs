@@ -35,7 +35,7 @@ struct DictionaryRegistry {
     current: HashMap<Arc<[u8]>, CurrentDictionary>,
     /// The dictionaries adopted since the last commit.
     new: NewDictionaries,
-    /// Memory of the stored and the new dictionaries.
+    /// The memory that the stored and the new dictionaries use, in bytes.
     bytes: usize,
     bytes_max: usize,
     /// The id of the next dictionary; `None` once the ids are used up.
@@ -47,7 +47,7 @@ impl DictionaryRegistry {
         (self.current).insert(dictionary.name.clone(), CurrentDictionary { dictionary, poor: 0 });
     }
 
-    /// Makes `content` the dictionary of `name`, if there is memory for it.
+    /// Makes `content` the compression dictionary of the key prefix `name`, if there is memory for it.
     fn adopt(&mut self, name: &[u8], content: Arc<[u8]>, compressor: &mut Compressor) -> Option<Dictionary> {
         let id = self.next_id?;
         // The last eighth of the memory limit is kept for key classes (resource types) that have no dictionary yet.
@@ -115,7 +115,7 @@ impl Encoder {
     }
 
     /// Updates the encoder after a commit. Dictionaries that the commit deleted or did not need are never used again,
-    /// and neither are the candidates: they may hold deleted data.
+    /// and neither are candidate dictionaries: they may hold deleted data.
     pub fn committed(&mut self, stored: &Dictionaries, deleted: Vec<Dictionary>) {
         let new = std::mem::take(&mut self.registry.new).into_values();
         let unused = (new.map(|(dictionary, _)| dictionary)).filter(|new| stored.content(new.id).is_none());
@@ -204,7 +204,7 @@ impl Encoder {
         Some(adopted.id)
     }
 
-    /// Adopts a dictionary and recompresses `value` with it into `block`, so that a record uses it from the start.
+    /// Adopts a new dictionary and recompresses `value` with it into `self.block`, so that a record uses it at once.
     fn adopt(&mut self, name: &[u8], content: Arc<[u8]>, value: &[u8]) -> Option<Dictionary> {
         let mut block = Vec::new();
         (self

@@ -1,7 +1,7 @@
 //! Key families, such as the pods of one ReplicaSet: their values are nearly equal, so one of them is the dictionary.
 //!
-//! A family's dictionary costs memory, so it has to earn it: a recent value is kept as a candidate, and is adopted once
-//! it would have saved about its own stored size over the class's dictionary.
+//! A family's compression dictionary costs memory. So a recent value is kept as a candidate, and is adopted once it
+//! would have saved about its own stored size, compared with the dictionary of its key class (resource type).
 
 use super::class::class_of;
 use super::lz4::{Compressor, ReferenceData};

@@ -37,19 +37,19 @@ unsafe extern "C" {
 }
 
 /// An owned `LZ4_stream_t`.
-struct Stream(NonNull<LZ4StreamEncode>);
+struct Lz4Stream(NonNull<LZ4StreamEncode>);
 
 // SAFETY: a stream is plain heap memory without thread affinity.
-unsafe impl Send for Stream {}
+unsafe impl Send for Lz4Stream {}
 
-impl Stream {
-    fn new() -> Stream {
+impl Lz4Stream {
+    fn new() -> Lz4Stream {
         // SAFETY: the function has no preconditions.
-        Stream(NonNull::new(unsafe { LZ4_createStream() }).expect("out of memory for an LZ4 stream"))
+        Lz4Stream(NonNull::new(unsafe { LZ4_createStream() }).expect("out of memory for an LZ4 stream"))
     }
 }
 
-impl Drop for Stream {
+impl Drop for Lz4Stream {
     fn drop(&mut self) {
         // SAFETY: the pointer came from `LZ4_createStream` and is freed once.
         unsafe { LZ4_freeStream(self.0.as_ptr()) };
@@ -58,14 +58,14 @@ impl Drop for Stream {
 
 /// A dictionary with its hash table, ready to compress against.
 pub struct PreparedDictionary {
-    table: Stream,
+    table: Lz4Stream,
     /// The dictionary's bytes, which the hash table points into.
     content: Arc<[u8]>,
 }
 
 impl PreparedDictionary {
     pub fn new(content: Arc<[u8]>) -> PreparedDictionary {
-        let table = Stream::new();
+        let table = Lz4Stream::new();
         let length = c_int::try_from(content.len()).expect("a dictionary is at most 64 KiB");
         // SAFETY: the stream is valid, and `content` is immutable and lives as long as the stream.
         unsafe { LZ4_loadDictSlow(table.0.as_ptr(), content.as_ptr().cast(), length) };
@@ -88,13 +88,13 @@ pub enum ReferenceData<'a> {
 
 /// Compresses values into independent LZ4 blocks.
 pub struct Compressor {
-    stream: Stream,
+    stream: Lz4Stream,
     scratch: Vec<u8>,
 }
 
 impl Compressor {
     pub fn new() -> Compressor {
-        let (stream, scratch) = (Stream::new(), Vec::new());
+        let (stream, scratch) = (Lz4Stream::new(), Vec::new());
         Compressor { stream, scratch }
     }
 

@@ -22,7 +22,7 @@ use crate::pages::page::{ExtentRef, PageAddress, TREE_COUNT, TreeId};
 use crate::pages::record::RecordId;
 use crate::pages::rewrite::{RewriteInterruption, Rewriter};
 use crate::pages::root::{Root, StateFields, TreeRef};
-use crate::pages::store::{InFlight, PageStore, StoreActivity, read_outcome};
+use crate::pages::store::{InFlightIo, PageStore, StoreActivity, read_outcome};
 use std::collections::BTreeMap;
 
 /// The changes that a checkpoint stores, up to one raft index.
@@ -121,14 +121,14 @@ pub enum Progress {
 
 /// The phases of a checkpoint, in order.
 enum Phase {
-    /// Freed pages that are no longer referenced become available.
+    /// The first checkpoint phase: freed pages that no commit references any more become reusable.
     Reclaim {
         live: Vec<u64>,
         cursor: ReclaimCursor,
     },
     Trees,
     FreeList,
-    /// All data pages are queued for writing.
+    /// The phase in which all data pages of the checkpoint are queued for writing.
     Data {
         free_list: (ExtentRef, u32),
     },
@@ -234,7 +234,7 @@ impl Checkpoint {
     }
 }
 
-/// The rewriter for the tree after `done`.
+/// The rewriter for the B+tree that a checkpoint writes after the one that `done` has finished.
 fn next_tree(
     done: &Rewriter,
     updates: &mut BTreeMap<TreeId, TreeUpdates>,
@@ -328,7 +328,7 @@ impl PageStore {
         // Relocated pages need space beyond the disk space reserve until their old pages are free.
         let spare = self.space.usable_pages().saturating_sub(self.space.reserve);
         let (lowest_hole, _) = self.space.available.iter().next()?;
-        // In a short file, relocation then covers every page after the lowest free one.
+        // In a short file, the range to relocate covers every page after the lowest free one.
         let start = (highest + 1)
             .saturating_sub(RELOCATE_PAGES.min(spare / 2))
             .max(lowest_hole + 1);
@@ -375,13 +375,13 @@ impl PageStore {
             Phase::Trees | Phase::FreeList => Progress::Busy,
             Phase::Data { free_list } if idle && checkpoint.out.queued_bytes() == 0 => {
                 checkpoint.phase = Phase::Sync { free_list };
-                self.submit(disk, InFlight::Sync, Operation::Sync { file: self.file });
+                self.submit(disk, InFlightIo::Sync, Operation::Sync { file: self.file });
                 Progress::Waiting
             }
             Phase::Sync { free_list } if idle => {
                 checkpoint.phase = Phase::Meta { free_list };
                 let operation = self.meta_write(free_list);
-                self.submit(disk, InFlight::Meta, operation);
+                self.submit(disk, InFlightIo::Meta, operation);
                 Progress::Waiting
             }
             Phase::Durable { free_list } => self.commit(free_list),
@@ -389,7 +389,7 @@ impl PageStore {
         }
     }
 
-    /// Rewrites trees until the step's budget is spent, a page is missing or enough writes are outstanding.
+    /// Rewrites B+trees until the checkpoint step's work budget is spent, a page is missing or too much I/O is pending.
     fn work(&mut self) {
         let StoreActivity::Checkpoint(checkpoint) = &mut self.activity else {
             unreachable!("a checkpoint must be running");
@@ -438,7 +438,7 @@ impl PageStore {
                     offset: address.offset(),
                     buffer,
                 };
-                self.submit(disk, InFlight::Read { address }, operation);
+                self.submit(disk, InFlightIo::Read { address }, operation);
             } else if let Some(write) = checkpoint.next_write(self.in_flight_bytes) {
                 let bytes = write.buffer.len();
                 self.in_flight_bytes += bytes;
@@ -450,7 +450,7 @@ impl PageStore {
                     durable: false,
                 };
                 let page = (offset / PAGE_BYTES as u64) as u32;
-                self.submit(disk, InFlight::Write { page, bytes }, operation);
+                self.submit(disk, InFlightIo::Write { page, bytes }, operation);
             } else {
                 return;
             }
@@ -489,7 +489,7 @@ impl PageStore {
         }
     }
 
-    pub(in crate::pages) fn submit(&mut self, disk: &mut dyn Disk, what: InFlight, operation: Operation) {
+    pub(in crate::pages) fn submit(&mut self, disk: &mut dyn Disk, what: InFlightIo, operation: Operation) {
         let slot = self
             .slots
             .iter()
@@ -506,19 +506,19 @@ impl PageStore {
         let slot = (completion.token - self.options.tokens.start) as usize;
         let what = self.slots[slot].take().expect("the operation was in flight");
         self.in_flight -= 1;
-        if let InFlight::Write { bytes, .. } = what {
+        if let InFlightIo::Write { bytes, .. } = what {
             self.in_flight_bytes -= bytes;
         }
         let doing = match (what, &mut self.activity) {
-            (InFlight::Space, _) => {
+            (InFlightIo::Space, _) => {
                 self.space_returned(completion.result);
                 return Ok(());
             }
-            (InFlight::Read { address }, StoreActivity::Checkpoint(checkpoint)) => {
+            (InFlightIo::Read { address }, StoreActivity::Checkpoint(checkpoint)) => {
                 checkpoint.read_completed(address, completion.result, &mut self.cache);
                 return Ok(());
             }
-            (InFlight::Write { page, bytes }, StoreActivity::Checkpoint(checkpoint)) => match completion.result {
+            (InFlightIo::Write { page, bytes }, StoreActivity::Checkpoint(checkpoint)) => match completion.result {
                 Ok(_) => return Ok(()),
                 Err(error) if error.is_no_space() => {
                     checkpoint.out.space.full = true;
@@ -528,11 +528,11 @@ impl PageStore {
                 }
                 Err(error) => ("writing pages", error),
             },
-            (InFlight::Sync, StoreActivity::Checkpoint(_)) => match completion.result {
+            (InFlightIo::Sync, StoreActivity::Checkpoint(_)) => match completion.result {
                 Ok(_) => return Ok(()),
                 Err(error) => ("syncing pages", error),
             },
-            (InFlight::Meta, StoreActivity::Checkpoint(checkpoint)) => match completion.result {
+            (InFlightIo::Meta, StoreActivity::Checkpoint(checkpoint)) => match completion.result {
                 Ok(Outcome::Written { .. }) => {
                     if let Phase::Meta { free_list } = checkpoint.phase {
                         checkpoint.phase = Phase::Durable { free_list };

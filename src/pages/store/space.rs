@@ -10,10 +10,10 @@ use crate::limits::pages::{
 };
 use crate::pages::free::ReclaimCursor;
 use crate::pages::store::checkpoint::Progress;
-use crate::pages::store::{InFlight, PageStore, StoreActivity};
+use crate::pages::store::{InFlightIo, PageStore, StoreActivity};
 use std::collections::VecDeque;
 
-/// One operation that releases or preallocates space.
+/// One operation that releases or preallocates disk space of the page file.
 #[derive(Clone, Copy, Debug)]
 enum SpaceOperation {
     /// Truncates the file to this many pages.
@@ -43,7 +43,7 @@ enum SpaceOperation {
 
 /// The operations that release or preallocate disk space after a checkpoint.
 pub(in crate::pages) struct SpaceManagement {
-    /// The commits that readers hold, and the position of the pass that reclaims freed pages before all other steps.
+    /// The commits that readers hold, and the progress of making freed pages reusable, which precedes all `steps`.
     reclaim: Option<(Vec<u64>, ReclaimCursor)>,
     steps: VecDeque<SpaceOperation>,
     running: Option<SpaceOperation>,
@@ -90,8 +90,8 @@ impl PageStore {
         }
     }
 
-    /// Probes the free pages below `end`, a piece at a time, until the disk space reserve is complete. Then surplus
-    /// space is released, since the WAL may need it.
+    /// Tests which free pages below `end` have disk blocks, one range at a time, until enough are found for the disk
+    /// space reserve. Then surplus space is released, since the WAL may need it.
     fn plan_on_full_disk(&mut self, end: u32, steps: &mut VecDeque<SpaceOperation>) {
         if self.missing_pages() > 0
             && let Some(pages) = self.space.unbacked.last_without(&self.space.punched, end)
@@ -120,7 +120,7 @@ impl PageStore {
         if pages > 0 {
             steps.push_back(SpaceOperation::Allocate { pages });
         }
-        // A file at its size limit whose pages all have disk blocks does not depend on free disk space.
+        // Clear the disk-full flag if nothing is left to allocate: the file is at its limit and all pages have blocks.
         space.full &= steps.len() > before;
     }
 
@@ -132,7 +132,7 @@ impl PageStore {
             && start + length == space.file_pages
             && length.min(spare) >= HEADROOM_PAGES / 2
         {
-            // Remove the pages now, so that nothing is allocated there during the truncation.
+            // Remove the pages from the free space now, so that none is allocated while the file is truncated.
             space.shorten(length.min(spare));
             steps.push_back(SpaceOperation::Truncate {
                 pages: space.file_pages,
@@ -216,7 +216,7 @@ impl PageStore {
                 length: bytes(pages),
             },
         };
-        self.submit(disk, InFlight::Space, operation);
+        self.submit(disk, InFlightIo::Space, operation);
         Progress::Waiting
     }
 

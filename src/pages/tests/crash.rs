@@ -145,7 +145,7 @@ fn the_older_of_the_two_metas_stays_readable_until_it_is_replaced() {
             let batch = random_batch(&mut rng, &model, 30);
             drive(&mut disk, &mut store, &batch, |disk, committed| {
                 let mut cut = disk.after_power_cut(rng.random());
-                // Of the two meta pages, the older is the previous commit's once the new one is durable.
+                // If the newer meta page is torn, the store must fall back to the commit of the older one.
                 if let Some(older) = tear_newer_meta(&mut cut).filter(|older| !committed && models.contains_key(older))
                 {
                     let mut store = open(&mut cut);
@@ -208,7 +208,7 @@ fn open_rewrites_a_meta_page_dropped_by_a_failed_sync() {
             let mut next = model.clone();
             next.apply(&batch);
             drive(&mut disk, &mut store, &batch, |disk, committed| {
-                // The most interesting point is after the sync, during the meta write.
+                // Mostly kill the process after the data sync, while the meta page is being written.
                 let synced = disk.events().back().is_some_and(|event| event.operation == "sync");
                 if !synced && rng.random_bool(0.9) {
                     return;

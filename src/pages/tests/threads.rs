@@ -1,4 +1,4 @@
-//! Readers on other threads while checkpoints reuse pages: a held root never changes.
+//! Readers on other threads while checkpoints reuse pages: the commit that a reader holds never changes.
 
 use super::*;
 use crate::io::disk::{Completion, Operation};
@@ -26,7 +26,8 @@ impl Disk for SharedDisk {
     }
 }
 
-/// Every record of a round has the round in its value, and each round replaces all records of the one before.
+/// Reads a commit and returns the test round that wrote it. Each round replaces all records and puts its number in
+/// them.
 fn read_round(disk: &mut SharedDisk, store_file: crate::io::disk::FileId, root: &Root, cache: &mut PageCache) -> u64 {
     let mut scan = RecordScan::new(RecordId::ZERO);
     let mut rounds = std::collections::BTreeSet::new();

@@ -20,7 +20,7 @@ pub(super) use files::{OpenFile, open};
 pub use ring_disk::{RingDisk, WriteMethod};
 pub use thread_disk::ThreadDisk;
 
-/// Options common to both disks.
+/// Options common to the io_uring disk and the thread-based disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskOptions {
     /// `--unsafe-no-fsync`: nothing is synced and durable writes are plain ones. For tests only.

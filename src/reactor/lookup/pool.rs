@@ -25,7 +25,7 @@ pub(super) struct LookupPool<K, V> {
 /// The in-flight lookups of one name or address, and their waiters.
 struct InFlightLookups<V> {
     threads: usize,
-    /// The start time of the newest lookup, while it runs.
+    /// The start time of the newest DNS lookup, while it runs.
     newest: Option<Instant>,
     waiters: Vec<Weak<Mutex<ResultSlot<V>>>>,
 }

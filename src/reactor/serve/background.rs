@@ -38,7 +38,7 @@ impl BackgroundQueue {
 
     /// Removes and returns the task that runs next.
     pub fn pop(&mut self, now: Instant) -> Option<usize> {
-        // Long tasks must not keep new ones from starting indefinitely.
+        // Long background tasks must not delay the start of new ones indefinitely.
         let is_start_overdue = || {
             self.last_start
                 .is_none_or(|last_start| now >= last_start + BACKGROUND_START_INTERVAL)

@@ -12,17 +12,17 @@ type Call = Box<dyn FnOnce() + Send>;
 /// A serve core's four helper threads, each spawned on first use. They exit with the core, after their queued calls.
 pub(super) struct HelperPool {
     /// The helper thread for short blocking calls.
-    pub short: Worker,
+    pub short: HelperThread,
     /// The helper thread for blocking calls that may take minutes.
-    pub long: Worker,
+    pub long: HelperThread,
     /// The helper thread for TLS handshakes, each of which costs as much CPU as many requests.
-    pub handshakes: Worker,
+    pub handshakes: HelperThread,
     /// The helper thread for password hashing, which takes about 100 ms of CPU.
-    pub heavy: Worker,
+    pub heavy: HelperThread,
 }
 
 /// One helper thread and its queue.
-pub(super) struct Worker {
+pub(super) struct HelperThread {
     name: String,
     calls: OnceCell<mpsc::Sender<Call>>,
     has_warned: Cell<bool>,
@@ -32,17 +32,17 @@ impl HelperPool {
     /// Creates the pool for the core named `core`.
     pub fn new(core: &str) -> HelperPool {
         HelperPool {
-            short: Worker::new(format!("{core}-blocking")),
-            long: Worker::new(format!("{core}-long")),
-            handshakes: Worker::new(format!("{core}-tls")),
-            heavy: Worker::new(format!("{core}-heavy")),
+            short: HelperThread::new(format!("{core}-blocking")),
+            long: HelperThread::new(format!("{core}-long")),
+            handshakes: HelperThread::new(format!("{core}-tls")),
+            heavy: HelperThread::new(format!("{core}-heavy")),
         }
     }
 }
 
-impl Worker {
-    fn new(name: String) -> Worker {
-        Worker {
+impl HelperThread {
+    fn new(name: String) -> HelperThread {
+        HelperThread {
             name,
             calls: OnceCell::new(),
             has_warned: Cell::new(false),

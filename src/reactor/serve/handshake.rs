@@ -34,7 +34,7 @@ pub async fn accept_tls(stream: Stream, acceptor: &Arc<Acceptor>) -> io::Result<
     {
         peer_address::verify(&presented, address.ip()).await?;
     }
-    // The handshake may have used an older CRL, and the check of open connections against the new one may be over.
+    // Recheck revocation: the CRL may have been reloaded mid-handshake, and a reload checks only open connections.
     if acceptor.security.can_revoke() {
         let (security, chain) = (acceptor.security.clone(), stream.certificates());
         if run_handshake(move || security.revocations().contains_any(&chain)).await {

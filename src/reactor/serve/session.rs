@@ -27,9 +27,9 @@ pub(super) struct Session {
 }
 
 /// A non-blocking writer for a socket.
-struct Socket<'a>(&'a OwnedFd);
+struct SocketWriter<'a>(&'a OwnedFd);
 
-impl Write for Socket<'_> {
+impl Write for SocketWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.write_vectored(&[IoSlice::new(bytes)])
     }
@@ -136,7 +136,7 @@ impl Session {
 
     fn flush(&mut self, socket: &OwnedFd) -> io::Result<()> {
         while self.connection.wants_write() {
-            self.connection.write_tls(&mut Socket(socket))?;
+            self.connection.write_tls(&mut SocketWriter(socket))?;
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The futures that serve core tasks wait on: timers, socket readiness, file reads and blocking calls.
 
-use super::blocking::{HelperPool, Worker};
+use super::blocking::{HelperPool, HelperThread};
 use super::driver::IoRequest;
 use super::executor;
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
@@ -148,7 +148,7 @@ pub(super) async fn run_handshake<T: Send + 'static>(function: impl FnOnce() -> 
 
 async fn run<T: Send + 'static>(
     function: impl FnOnce() -> T + Send + 'static,
-    choose: fn(&HelperPool) -> &Worker,
+    choose: fn(&HelperPool) -> &HelperThread,
 ) -> T {
     let (sender, outcome) = mpsc::channel();
     let mut call = Some((function, sender));

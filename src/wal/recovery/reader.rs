@@ -122,7 +122,7 @@ impl Segment {
         Ok(scanner.finish())
     }
 
-    /// Drops the blocks before `keep_from` and reads the next piece.
+    /// Drops the buffered blocks before offset `keep_from` and reads the next part of the segment.
     fn slide<D: Disk + ?Sized>(&mut self, disk: &mut D, keep_from: u64) -> Result<(), Error> {
         let base = keep_from / ALIGNMENT as u64 * ALIGNMENT as u64;
         self.bytes.drain(..(base - self.base) as usize);
@@ -143,7 +143,7 @@ impl Segment {
         length: usize,
         end: u64,
     ) -> Result<AlignedBuffer, Error> {
-        // Batches before the buffered part were durable before the next one was written, so rereading them is safe.
+        // Rereading from disk is safe for WAL batches before the buffered part: each was durable before the next began.
         let mut buffer = AlignedBuffer::zeroed(length);
         let (mut at, stop) = (offset, end.min(offset + length as u64));
         while at < stop.min(self.base) {

@@ -28,9 +28,9 @@ pub struct TailRepair {
     pub path: PathBuf,
     /// The offset of the torn tail; the file is zeroed from here on.
     pub offset: u64,
-    /// The tail's length, through its last non-zero byte.
+    /// The torn tail's length, through its last non-zero byte.
     pub bytes: u64,
-    /// The reason why the tail was invalid.
+    /// The reason why the torn tail was invalid.
     pub reason: String,
 }
 

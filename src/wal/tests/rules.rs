@@ -201,7 +201,7 @@ fn rule_2_torn_tail_is_zeroed_and_synced_before_the_first_append() {
 #[test]
 fn rule_2_client_data_never_looks_like_a_mark() {
     let (mut harness, starts) = three_batches(100);
-    // A client stores a copy of the WAL itself, at every alignment.
+    // A client writes a value that contains a copy of the WAL, with its batch markers, at every alignment.
     let log = contents(&harness.disk, &last_path(&harness)).to_vec();
     let mut data = Vec::new();
     for shift in 0..8 {

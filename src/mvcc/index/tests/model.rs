@@ -111,7 +111,7 @@ impl Model {
         removed
     }
 
-    /// Whether etcd's `keep` includes a revision.
+    /// Whether etcd's `keyIndex.keep` retains this revision of the key in a compaction at `main`.
     pub fn is_kept(&self, key: &[u8], revision: Revision, main: i64) -> bool {
         let generations = self.generations(key);
         let (generation, newest) = self.compaction(key, main);

@@ -129,8 +129,8 @@ impl IndexAndModel {
     }
 }
 
-/// A key deleted and written again under one main revision: no transaction of etcd's does it, and the model's rule,
-/// which is etcd's, then keeps the tombstone and loses the newer record.
+/// Whether the key was deleted and written again in one main revision. No etcd transaction does that, and etcd's
+/// compaction rule, which the model follows, would keep the tombstone and lose the newer record.
 fn rewritten_in_one_main(model: &Model, key: &[u8], main: i64) -> bool {
     let deleted = model
         .of_key(key)

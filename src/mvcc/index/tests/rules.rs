@@ -290,7 +290,7 @@ fn restore_skips_compacted_records_that_are_still_stored() {
         ..Default::default()
     };
     let mut batch = RestoreBatch::default();
-    // Version 3 of `a` was removed, version 2 was not; `gone` has lost its beginning.
+    // Compaction removed version 3 of key `a` but not version 2, and the first versions of key `gone`.
     batch.push(at(3, 0), &record(b"a", 2, 2), false).unwrap();
     batch.push(at(5, 0), &record(b"a", 2, 4), false).unwrap();
     batch.push(at(6, 0), &record(b"gone", 1, 7), false).unwrap();

@@ -62,7 +62,7 @@ struct BatchLoader<'t> {
     cursor: Option<LeafCursor>,
 }
 
-/// The leaf that currently receives records.
+/// The index leaf into which restored records are currently inserted.
 #[derive(Clone, Copy)]
 struct LeafCursor {
     leaf: *mut Leaf,
@@ -100,7 +100,7 @@ impl BatchLoader<'_> {
         leaf
     }
 
-    /// Clears the cursor and updates the counts of the leaf's ancestors.
+    /// Leaves the current index leaf and updates the live-key counts of its ancestors.
     fn leave_leaf(&mut self) {
         if let Some(cursor) = self.cursor.take()
             && !cursor.counted
@@ -111,7 +111,7 @@ impl BatchLoader<'_> {
         }
     }
 
-    /// Removes a key whose records so far were all removed by a compaction.
+    /// Removes a key from the index being restored, because a compaction had removed all of its records so far.
     fn discard_key(&mut self, key: &[u8], removed: &mut Vec<(Revision, bool)>) {
         let keys = &self.leaf(key).keys;
         let Ok(at) = keys.search(key) else {

@@ -3,7 +3,7 @@
 use super::{Batch, BatchProgress};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::view::View;
-use crate::mvcc::watch::change::PreviousLocation;
+use crate::mvcc::watch::change::PrevKvLocation;
 use crate::mvcc::watch::message::{put_event_head, put_previous_head};
 use crate::mvcc::watch::{History, HistoryFailure, with_corruption};
 use crate::pages::{PageAddress, ReadFailure, RecordId};
@@ -54,7 +54,7 @@ impl Batch {
         if self.bytes.len() - self.dead_bytes <= self.bounds.oversized_bytes {
             return BatchProgress::Blocked;
         }
-        // Keep only the revisions whose `prev_kv`s are all fetched, or the first revision if there are none.
+        // Keep only the revisions whose `prev_kv`s are all fetched, but at least the batch's first revision.
         let next = self.events[*event as usize].main.max(self.events[0].main + 1);
         if self.events.last().is_some_and(|last| last.main >= next) {
             self.cut(next);
@@ -69,7 +69,7 @@ impl Batch {
     fn fetch_previous<H: History>(
         &mut self,
         event: usize,
-        previous: PreviousLocation,
+        previous: PrevKvLocation,
         view: &View,
         history: &mut H,
     ) -> Result<(), HistoryFailure> {
@@ -80,8 +80,8 @@ impl Batch {
             return Ok(());
         }
         let revision = match previous {
-            PreviousLocation::At(revision) => revision,
-            PreviousLocation::InIndex => {
+            PrevKvLocation::At(revision) => revision,
+            PrevKvLocation::InIndex => {
                 let key = KeyValueView::decode(&self.bytes[self.events[event].kv.clone()])
                     .map_or(&b""[..], |fields| fields.key);
                 match history.revision_at(key, before) {
@@ -101,7 +101,7 @@ impl Batch {
         let id = RecordId::new(revision.main, revision.sub);
         let record = view.pages.record(history.cache(), id);
         let record = record.map_err(|failure| with_corruption(history, failure))?;
-        // Discard the result if a compaction passed this revision during the read.
+        // Discard the previous record if a compaction passed its revision during the read.
         if before < history.compact_revision() {
             return Ok(());
         }

@@ -377,7 +377,7 @@ impl Hub {
         watch.is_some_and(|watch| watch.state == WatchState::Group(group) && batch.includes(watch.serial))
     }
 
-    /// Cancels watches whose history cannot be read. An expired page store root is no failure: a newer one follows.
+    /// Cancels watches whose history cannot be read, unless a retry will work: a page is uncached or the view expired.
     fn fail<H: History, S: WatchSink>(
         &mut self,
         failure: HistoryFailure,

@@ -1,8 +1,8 @@
-//! The queue of a stream that is being sent an oversized revision.
+//! The output queue (outbox) of a watch stream that is being sent a revision too large to buffer.
 //!
 //! Messages cannot interleave, so such a stream counts as not writable until its outbox is empty. Only two things queue
-//! after the transfer: the same revision for the stream's other watches, and responses that must be sent regardless of
-//! backpressure. An entry is a cursor or a short response, never events.
+//! behind that revision: the same revision for the stream's other watches, and responses that must be sent regardless
+//! of backpressure. An entry is a position in the history or a short response, never events.
 
 use super::Hub;
 use super::advance::AdvanceContext;
@@ -19,14 +19,14 @@ use std::ops::Range;
 pub(in crate::mvcc::watch) struct Outbox {
     /// The main revision that is too large to buffer and is being streamed.
     main: i64,
-    queue: VecDeque<Entry>,
+    queue: VecDeque<OutboxEntry>,
     /// The progress of streaming the events of the first queue entry.
     transfer: Option<RevisionStreamer>,
-    state: State,
+    state: OutboxState,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum OutboxState {
     /// The outbox is in the watch hub's round-robin queue.
     Runnable,
     /// The stream is full; the outbox waits for [`Hub::writable`].
@@ -35,7 +35,7 @@ enum State {
     Aborted,
 }
 
-enum Entry {
+enum OutboxEntry {
     /// An encoded response without events.
     Response(Box<[u8]>),
     Events(DeferredEvents),
@@ -85,7 +85,7 @@ impl Hub {
         }
     }
 
-    /// Queues a watch's events among the sub revisions `subs` of `main`. From here on they count as sent.
+    /// Queues a watch's events among the sub revisions `subs` of `main` for streaming. They count as sent from now on.
     pub(super) fn defer(&mut self, number: u32, main: i64, subs: Range<u32>, revision: i64) {
         let watch = &self.watches[number as usize];
         let outbox = self.outboxes.entry(watch.stream).or_insert_with(|| {
@@ -95,10 +95,10 @@ impl Hub {
                 main,
                 queue: VecDeque::new(),
                 transfer: None,
-                state: State::Runnable,
+                state: OutboxState::Runnable,
             }
         });
-        outbox.queue.push_back(Entry::Events(DeferredEvents {
+        outbox.queue.push_back(OutboxEntry::Events(DeferredEvents {
             watch: number,
             serial: watch.serial,
             revision,
@@ -111,15 +111,15 @@ impl Hub {
         let Some(outbox) = self.outboxes.get_mut(&id) else {
             return false;
         };
-        outbox.queue.push_back(Entry::Response(self.head[..].into()));
+        outbox.queue.push_back(OutboxEntry::Response(self.head[..].into()));
         true
     }
 
     pub(super) fn wake_outbox(&mut self, id: StreamId) {
         if let Some(outbox) = self.outboxes.get_mut(&id)
-            && outbox.state == State::Blocked
+            && outbox.state == OutboxState::Blocked
         {
-            outbox.state = State::Runnable;
+            outbox.state = OutboxState::Runnable;
             self.runnable.push_back(id);
         }
     }
@@ -127,7 +127,7 @@ impl Hub {
     pub(super) fn remove_outbox(&mut self, id: StreamId) {
         if let Some(outbox) = self.outboxes.remove(&id) {
             self.transferred.remove(&(outbox.main, id));
-            if outbox.state == State::Runnable {
+            if outbox.state == OutboxState::Runnable {
                 self.runnable.retain(|other| *other != id);
             }
         }
@@ -149,7 +149,7 @@ impl Hub {
                     context.outcome.more = true;
                     continue;
                 }
-                DrainResult::StreamFull => outbox.state = State::Blocked,
+                DrainResult::StreamFull => outbox.state = OutboxState::Blocked,
                 DrainResult::BudgetSpent => {
                     self.runnable.push_back(id);
                     context.outcome.more = true;
@@ -157,7 +157,7 @@ impl Hub {
                 DrainResult::NeedsPages => self.runnable.push_front(id),
                 DrainResult::Aborted => {
                     self.transferred.remove(&(outbox.main, id));
-                    (outbox.state, outbox.transfer) = (State::Aborted, None);
+                    (outbox.state, outbox.transfer) = (OutboxState::Aborted, None);
                     context.outcome.aborted.push(id);
                 }
             }
@@ -181,7 +181,7 @@ impl Hub {
             }
             *work -= 1;
             match entry {
-                Entry::Response(head) => {
+                OutboxEntry::Response(head) => {
                     let message = Message {
                         head,
                         batch: &Bytes::new(),
@@ -189,7 +189,7 @@ impl Hub {
                     };
                     context.sink.send(id, message);
                 }
-                Entry::Events(deferred) => {
+                OutboxEntry::Events(deferred) => {
                     let deferred = deferred.clone();
                     if let Some(result) = self.transfer(id, outbox, &deferred, work, context) {
                         return result;

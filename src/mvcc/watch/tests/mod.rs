@@ -264,7 +264,7 @@ fn fields(record: &NewRecord) -> KeyValueView<'_> {
     }
 }
 
-/// Streams that each buffer a limited number of messages.
+/// Mock watch streams that each buffer a limited number of messages.
 #[derive(Default)]
 struct Sink {
     capacity: BTreeMap<StreamId, usize>,

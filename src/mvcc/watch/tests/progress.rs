@@ -128,7 +128,7 @@ fn a_new_watch_in_the_past_holds_progress_back() {
     );
 }
 
-/// A response below an event of another watch of the stream would move kube-apiserver's cache backwards.
+/// A progress response below an event already sent on the stream would move kube-apiserver's cache backwards.
 #[test]
 fn manual_progress_does_not_go_behind_an_event() {
     let mut setup = HubFixture::new();
@@ -178,7 +178,8 @@ fn check_responses(sent: &[WatchResponse]) {
     }
 }
 
-/// The future watch starts at revision 4, which the unsynced watch is sent before the synced ones are.
+/// A progress response must not be below revision 4, the start of a future watch, once an unsynced watch has reached
+/// it.
 #[test]
 fn manual_progress_is_not_ahead_of_a_watch_that_begins() {
     let mut setup = HubFixture::new();
@@ -206,7 +207,7 @@ fn manual_progress_is_not_ahead_of_a_watch_that_begins() {
     assert_eq!(sent.last().map(|one| (one.watch_id, header(one))), Some((-1, 4)));
 }
 
-/// The synced watch was notified, and the stream-wide response reaches it too.
+/// A progress response must not be below a progress notification that a watch of the stream has already received.
 #[test]
 fn manual_progress_does_not_go_behind_a_notification() {
     let mut setup = HubFixture::new();

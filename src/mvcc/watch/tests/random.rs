@@ -15,7 +15,7 @@ const FAST: StreamId = 0;
 #[derive(Clone, Debug)]
 enum Step {
     Write(Vec<Operation>),
-    /// Many keys in one transaction.
+    /// Writes many keys in one transaction.
     WriteMany(usize),
     Create {
         stream: StreamId,
@@ -32,7 +32,7 @@ enum Step {
     Read(StreamId, usize),
     /// Sets how many messages a stream buffers.
     SetCapacity(StreamId, usize),
-    /// Whether a stream stalls in the middle of a message from now on.
+    /// Sets whether a stream stalls in the middle of a message.
     Stall(StreamId, bool),
     Compact(i64),
     Checkpoint(i64),
@@ -347,7 +347,7 @@ impl RandomWatchTest {
         for step in steps {
             self.perform(step)?;
             self.reopen_aborted()?;
-            // A client that always reads is never canceled by a compaction, unless the window was reset.
+            // Compaction never cancels the watch of a client that always reads, unless in-memory events were reset.
             self.read(FAST, usize::MAX)?;
             let is_late = |watch: &super::checker::ClientWatch| watch.is_canceled && watch.spec.start == 0;
             let mut fast = self.checker.watches.range((FAST, i64::MIN)..=(FAST, i64::MAX));

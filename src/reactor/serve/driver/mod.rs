@@ -37,7 +37,7 @@ pub(super) struct IoCompletion {
 pub(super) enum Cancellation {
     /// The operation is cancelled, and no completion follows.
     Done,
-    /// A completion follows soon.
+    /// The cancellation is in progress, and the operation's completion follows soon.
     Pending,
     /// The submission queue is full. Call `enter` and retry.
     QueueFull,
