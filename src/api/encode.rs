@@ -166,7 +166,7 @@ pub fn range_response(header: &ResponseHeader, rows: &RangeRows, records: &Recor
     Some(out)
 }
 
-/// The revisions of the records that the key-values return; none if the key-values come from the index alone.
+/// The revisions of the stored records that a range's response needs; none if the key index alone has all its fields.
 pub fn returned_revisions(rows: &RangeRows) -> impl Iterator<Item = Revision> {
     let resolved = if rows.projection == Projection::FromIndex {
         0
@@ -183,13 +183,13 @@ pub fn rows_length(rows: &RangeRows, records: &Records<'_>) -> usize {
 }
 
 /// Estimates the encoded size of a transaction's key-values and records, counting only records already in memory.
-pub fn txn_length(resolved: &ResolvedTxn, records: &Records<'_>) -> usize {
+pub fn txn_length(resolved: &TxnWithKeyValues, records: &Records<'_>) -> usize {
     let operations = resolved.operations.iter().map(|operation| match operation {
-        ResolvedOp::Range(rows) => rows_length(rows, records),
-        ResolvedOp::Put(outcome) => records.length(outcome.previous),
-        ResolvedOp::Delete(outcome) => records.length(outcome.previous.iter().copied()),
-        ResolvedOp::Txn(nested) => txn_length(nested, records),
-        ResolvedOp::Empty => 0,
+        TxnOpWithKeyValues::Range(rows) => rows_length(rows, records),
+        TxnOpWithKeyValues::Put(outcome) => records.length(outcome.previous),
+        TxnOpWithKeyValues::Delete(outcome) => records.length(outcome.previous.iter().copied()),
+        TxnOpWithKeyValues::Txn(nested) => txn_length(nested, records),
+        TxnOpWithKeyValues::Empty => 0,
     });
     operations.sum()
 }
@@ -246,7 +246,7 @@ pub fn range_message(header: Option<ResponseHeader>, rows: &RangeRows, records: 
 
 /// The outcome of an operation in a transaction, with the key-values of its ranges looked up. Only records remain to be
 /// read.
-pub enum ResolvedOp {
+pub enum TxnOpWithKeyValues {
     /// The key-values of a range.
     Range(RangeRows),
     /// The outcome of a put.
@@ -254,21 +254,21 @@ pub enum ResolvedOp {
     /// The outcome of a deletion.
     Delete(DeleteOutcome),
     /// A nested transaction.
-    Txn(ResolvedTxn),
-    /// An empty operation.
+    Txn(TxnWithKeyValues),
+    /// A transaction operation that contains no request.
     Empty,
 }
 
 /// The outcome of a transaction, with the key-values of all its ranges looked up.
-pub struct ResolvedTxn {
+pub struct TxnWithKeyValues {
     revision: i64,
     succeeded: bool,
-    operations: Vec<ResolvedOp>,
+    operations: Vec<TxnOpWithKeyValues>,
 }
 
 /// Looks up the key-values of the ranges in a transaction's outcome, and collects the records that are not in memory.
 pub struct RangeResolver<'a, K> {
-    /// The key index to run ranges on.
+    /// The key index in which the ranges are looked up.
     pub keys: &'a K,
     /// The records that provide the values for ranges sorted by value.
     pub records: &'a Records<'a>,
@@ -277,9 +277,9 @@ pub struct RangeResolver<'a, K> {
 }
 
 impl<K: KeyReader> RangeResolver<'_, K> {
-    /// Looks up the key-values of a transaction's ranges. The result is incomplete if `missing` is not empty
-    /// afterwards.
-    pub fn txn(&mut self, request: &TxnRequest, outcome: TxnOutcome) -> ResolvedTxn {
+    /// Looks up the key-values of a transaction's ranges. The result is incomplete if this adds any records to
+    /// `self.missing`.
+    pub fn txn(&mut self, request: &TxnRequest, outcome: TxnOutcome) -> TxnWithKeyValues {
         let branch = if outcome.succeeded {
             &request.success
         } else {
@@ -289,30 +289,30 @@ impl<K: KeyReader> RangeResolver<'_, K> {
             .iter()
             .zip(outcome.operations)
             .map(|(operation, outcome)| self.operation(operation, outcome));
-        ResolvedTxn {
+        TxnWithKeyValues {
             revision: outcome.revision,
             succeeded: outcome.succeeded,
             operations: operations.collect(),
         }
     }
 
-    fn operation(&mut self, request: &RequestOp, outcome: OperationOutcome) -> ResolvedOp {
+    fn operation(&mut self, request: &RequestOp, outcome: OperationOutcome) -> TxnOpWithKeyValues {
         match (outcome, &request.request) {
             (OperationOutcome::Range(outcome), Some(Request::RequestRange(request))) => {
-                ResolvedOp::Range(self.range(request, outcome))
+                TxnOpWithKeyValues::Range(self.range(request, outcome))
             }
             (OperationOutcome::Txn(outcome), Some(Request::RequestTxn(request))) => {
-                ResolvedOp::Txn(self.txn(request, outcome))
+                TxnOpWithKeyValues::Txn(self.txn(request, outcome))
             }
             (OperationOutcome::Put(outcome), _) => {
                 self.require(outcome.previous);
-                ResolvedOp::Put(outcome)
+                TxnOpWithKeyValues::Put(outcome)
             }
             (OperationOutcome::Delete(outcome), _) => {
                 self.require(outcome.previous.iter().copied());
-                ResolvedOp::Delete(outcome)
+                TxnOpWithKeyValues::Delete(outcome)
             }
-            _ => ResolvedOp::Empty,
+            _ => TxnOpWithKeyValues::Empty,
         }
     }
 
@@ -359,25 +359,25 @@ fn value_of<'r>(records: &'r Records<'_>, revision: Revision) -> &'r [u8] {
 
 /// The response to a transaction, with `header` at its top level; `None` if a record is missing.
 pub fn txn_response(
-    resolved: &ResolvedTxn,
+    resolved: &TxnWithKeyValues,
     header: Option<ResponseHeader>,
     records: &Records<'_>,
 ) -> Option<TxnResponse> {
     let operations = resolved.operations.iter().map(|operation| {
         let response = match operation {
-            ResolvedOp::Range(rows) => {
+            TxnOpWithKeyValues::Range(rows) => {
                 Response::ResponseRange(range_message(inner_header(rows.revision), rows, records)?)
             }
-            ResolvedOp::Put(outcome) => {
+            TxnOpWithKeyValues::Put(outcome) => {
                 Response::ResponsePut(put_response(outcome, inner_header(outcome.revision), records)?)
             }
-            ResolvedOp::Delete(outcome) => {
+            TxnOpWithKeyValues::Delete(outcome) => {
                 Response::ResponseDeleteRange(delete_response(outcome, inner_header(outcome.revision), records)?)
             }
-            ResolvedOp::Txn(nested) => {
+            TxnOpWithKeyValues::Txn(nested) => {
                 Response::ResponseTxn(txn_response(nested, inner_header(nested.revision), records)?)
             }
-            ResolvedOp::Empty => return Some(ResponseOp { response: None }),
+            TxnOpWithKeyValues::Empty => return Some(ResponseOp { response: None }),
         };
         Some(ResponseOp {
             response: Some(response),
@@ -392,15 +392,15 @@ pub fn txn_response(
 }
 
 /// Fast path for a transaction whose branch is a single put without `prev_kv`, which is how Kubernetes writes.
-pub struct OnePutResponse {
+pub struct SinglePutTxnResponse {
     header: HeaderField,
     succeeded: &'static [u8],
     put: HeaderField,
 }
 
-impl OnePutResponse {
+impl SinglePutTxnResponse {
     /// Builds the response if the transaction's branch is a single put without `prev_kv`; otherwise `None`.
-    pub fn of(outcome: &TxnOutcome, identity: Identity, raft_term: u64) -> Option<OnePutResponse> {
+    pub fn of(outcome: &TxnOutcome, identity: Identity, raft_term: u64) -> Option<SinglePutTxnResponse> {
         let [
             OperationOutcome::Put(PutOutcome {
                 revision,
@@ -410,7 +410,7 @@ impl OnePutResponse {
         else {
             return None;
         };
-        Some(OnePutResponse {
+        Some(SinglePutTxnResponse {
             header: HeaderField::new(&identity.header(outcome.revision, raft_term)),
             succeeded: if outcome.succeeded { &[SUCCEEDED, 1] } else { &[] },
             put: HeaderField::new(&inner_header(revision)?),
@@ -470,7 +470,7 @@ mod tests {
         for (succeeded, revision) in [(true, 2), (false, 128), (true, i64::MAX)] {
             let put = |previous| OperationOutcome::Put(PutOutcome { revision, previous });
             let of = |operations| {
-                OnePutResponse::of(
+                SinglePutTxnResponse::of(
                     &TxnOutcome {
                         revision,
                         succeeded,

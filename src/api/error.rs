@@ -123,7 +123,7 @@ pub fn too_large() -> Status {
     Status::new(Code::InvalidArgument, "etcdserver: request is too large")
 }
 
-/// `client-api-version` is not valid UTF-8.
+/// The status for a call whose `client-api-version` metadata is not valid UTF-8.
 pub fn unknown_version() -> Status {
     Status::new(Code::InvalidArgument, "etcdserver: invalid client api version")
 }
@@ -152,7 +152,7 @@ pub fn corrupt() -> Status {
     status(&StateError::Corrupt)
 }
 
-/// The store, view or revision that a read started on is no longer available.
+/// The status for a read whose snapshot of the store, or whose revision, is no longer available.
 pub fn expired() -> Status {
     Status::new(Code::Unavailable, "etcdserver: request timed out")
 }

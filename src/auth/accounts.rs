@@ -421,7 +421,7 @@ impl Accounts {
         }
         let role = self.roles.get_mut(&request.name).ok_or(AuthError::RoleNotFound)?;
         let permissions = &mut role.key_permission;
-        // Among permissions with the same start key, etcd compares only the first.
+        // etcd looks for a duplicate only in the first of the role's permissions with this start key.
         let first = permissions.partition_point(|permission| permission.key < granted.key);
         match permissions.get_mut(first) {
             Some(same) if (&same.key, &same.range_end) == (&granted.key, &granted.range_end) => {

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-/// Why a file cannot be read. Every variant names the file; corruption also has the page and offset.
+/// Why a bbolt file cannot be read. Every variant names the file; corruption also has the page and offset.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// Reading the bbolt file's bytes failed with an I/O error.

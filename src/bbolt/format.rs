@@ -22,7 +22,7 @@ pub(super) const META_PAGES: u64 = 2;
 pub(super) const FREE_LIST_PAGE: u64 = 2;
 pub(super) const FIRST_DATA_PAGE: u64 = 3;
 
-/// The reason for a page without bbolt's magic number.
+/// The error text for a meta page without bbolt's magic number.
 pub(super) const NOT_A_META: &str = "not a bbolt meta page";
 
 const MAGIC: u32 = 0xED0C_DAED;

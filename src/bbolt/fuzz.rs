@@ -1,9 +1,9 @@
-//! Entry point for fuzzers: arbitrary bytes as a file.
+//! Entry point for fuzzers: reads arbitrary bytes as a bbolt file.
 
 use super::format::{META, Meta, PAGE_HEADER};
 use super::{Bucket, Content, File, ReadError};
 
-/// Bounds the traversal, because nested buckets can multiply the number of elements.
+/// The most keys that the fuzzer visits in a file, because nested buckets can multiply their number.
 const ELEMENTS_MAX: usize = 100_000;
 
 /// Opens the bytes as a file, traverses it and returns whether it is valid. Panics if keys are out of order or a value

@@ -12,23 +12,23 @@ use super::source::Source;
 use cursor::Cursor;
 use std::sync::Arc;
 
-/// An open file, as described by its newest meta page.
+/// An open bbolt file, as described by its newest meta page.
 #[derive(Clone, Debug)]
 pub struct File {
-    pub(super) layout: Arc<Layout>,
+    pub(super) layout: Arc<FileGeometry>,
     meta: Meta,
 }
 
 /// The file's name and geometry, which every page read needs.
 #[derive(Debug)]
-pub(super) struct Layout {
+pub(super) struct FileGeometry {
     pub name: Arc<str>,
     pub page_bytes: usize,
     /// The high-water mark: all page IDs are below it.
     pub pages: u64,
 }
 
-impl Layout {
+impl FileGeometry {
     pub fn offset(&self, page: u64) -> u64 {
         page.saturating_mul(self.page_bytes as u64)
     }
@@ -75,11 +75,11 @@ pub(super) enum BucketRoot {
 }
 
 impl File {
-    /// Opens a file. `name` is used in errors.
+    /// Opens a bbolt file. `name` is used in errors.
     pub fn open(source: &mut dyn Source, name: &str) -> Result<File, ReadError> {
         let name: Arc<str> = name.into();
         let meta = newest_meta(source, &name)?;
-        let layout = Layout {
+        let layout = FileGeometry {
             name,
             page_bytes: meta.page_bytes as usize,
             pages: meta.pages,
@@ -163,7 +163,7 @@ fn read_meta(source: &mut dyn Source, name: &Arc<str>, offset: u64) -> Result<Re
     if source.length() < offset + page.len() as u64 {
         return Ok(Err(ABSENT));
     }
-    let layout = Layout {
+    let layout = FileGeometry {
         name: name.clone(),
         page_bytes: 0,
         pages: 0,

@@ -1,4 +1,4 @@
-//! Byte sources for the reader.
+//! The sources from which the bbolt reader gets a file's bytes.
 
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::io::disk::{Disk, FileId, Operation, Outcome};

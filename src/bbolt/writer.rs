@@ -14,7 +14,7 @@ use crate::limits::bbolt::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 /// The transaction ID of meta page 0. Meta page 1 has the previous one.
 const TRANSACTION: u64 = 2;
 
-/// Why a file can't be written.
+/// Why a bbolt file cannot be written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
     /// A key that is empty or too long.
@@ -36,17 +36,17 @@ pub enum WriteError {
         /// The out-of-order key; empty if the bucket itself is out of order.
         key: Vec<u8>,
     },
-    /// The data given to the writing pass differs from the data of the measuring pass.
-    #[error("the data changed between passes: {written} pages were written, but {measured} were measured")]
+    /// The keys or value lengths given to the writer differ from those from which the file's length was computed.
+    #[error("the data changed while the bbolt file was written: {written} pages written, {measured} expected")]
     Changed {
-        /// The number of pages that the measuring pass computed.
+        /// The number of pages that the first pass over the data computed for the bbolt file.
         measured: u64,
         /// Pages written when the mismatch was detected.
         written: u64,
     },
 }
 
-/// The layout of a file, computed by the first pass.
+/// The layout of a bbolt file, computed by a first pass over its contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileLayout {
     root: u64,
@@ -200,7 +200,7 @@ fn check_key(bucket: &[u8], key: &[u8]) -> Result<(), WriteError> {
     })
 }
 
-/// The first pass, which computes the file's length.
+/// The first of two passes over a bbolt file's contents. It computes the file's length.
 #[derive(Debug)]
 pub struct MeasuringPass {
     builder: FileBuilder,
@@ -238,7 +238,8 @@ impl MeasuringPass {
     }
 }
 
-/// The second pass, which produces the bytes. It must get the same buckets and keys, and values of the same lengths.
+/// The second of two passes over a bbolt file's contents, which produces the bytes. It must get the same buckets and
+/// keys as the first, and values of the same lengths.
 #[derive(Debug)]
 pub struct Writer {
     plan: FileLayout,
@@ -246,7 +247,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Starts writing the file that the first pass measured.
+    /// Starts writing a bbolt file with the layout that [`MeasuringPass`] computed.
     pub fn new(plan: FileLayout) -> Writer {
         let mut bytes = Vec::with_capacity(FIRST_DATA_PAGE as usize * PAGE_BYTES);
         for id in 0..FIRST_DATA_PAGE {
@@ -310,7 +311,7 @@ impl Writer {
         Ok(pages.bytes.unwrap_or_default())
     }
 
-    /// A receiver must never get more bytes than the announced length.
+    /// Fails if the file outgrows its measured length: a receiver must never get more bytes than were announced.
     fn check(&self) -> Result<(), WriteError> {
         if self.builder.pages.next < self.plan.pages {
             return Ok(());

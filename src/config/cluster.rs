@@ -133,8 +133,8 @@ fn user(user: &str, password: &str) -> Option<(String, String)> {
     (!name.is_empty()).then(|| (name.to_string(), password.to_string()))
 }
 
-/// Reads an endpoint as etcd's client does: it may lack a scheme, and a path is ignored. `is_plain` decides about
-/// TLS where the scheme does not.
+/// Reads a discovery endpoint as etcd's client does: it may lack a scheme, and a path is ignored. Where the scheme
+/// leaves it open, the endpoint uses TLS unless `is_plain`.
 fn url(endpoint: &str, is_plain: bool) -> Result<Url, ConfigError> {
     let (text, address) = match endpoint.split_once("://") {
         _ if urls::has_unix_scheme(endpoint) => {

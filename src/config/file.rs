@@ -75,7 +75,8 @@ impl ConfigFileReader {
         }
     }
 
-    /// Warns about a top-level key that etcd ignores. ringd applies it: ignoring it could turn off protection.
+    /// Warns about a config file key that etcd ignores at the top level. ringd applies the key, because ignoring it
+    /// could turn off a security setting.
     fn warn_if_top_level(&mut self, path: &str, location: &str, setting: FlagOrFeatureGate) {
         let FlagOrFeatureGate::Flag(flag) = setting else { return };
         let advice = match names::nested_key(flag.name) {

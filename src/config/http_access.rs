@@ -44,7 +44,7 @@ impl HttpAccess {
     }
 }
 
-/// A CORS origin as configured, and as browsers send it: without the scheme's default port.
+/// Both spellings of a CORS origin: as configured, and without the scheme's default port, as browsers send it.
 fn spellings(origin: &str) -> Vec<Arc<str>> {
     let without_port = match origin.split_once("://") {
         Some(("https", _)) => origin.strip_suffix(":443"),

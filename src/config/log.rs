@@ -28,7 +28,7 @@ pub enum LogLevel {
     Info,
     /// Warnings and errors.
     Warn,
-    /// Errors. etcd's higher levels map to this one.
+    /// Errors only. etcd's log levels above `error` map to this one.
     Error,
 }
 

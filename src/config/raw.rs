@@ -169,12 +169,12 @@ fn normalize(flag: &Flag, value: OsString) -> Result<OsString, String> {
 
 /// Parses a flag's integer value, mapping the spellings of "no limit" to a finite number.
 fn integer(flag: &Flag, text: &str) -> Result<i64, String> {
-    // Go's unsigned flags go beyond `i64`.
+    // etcd's unsigned flags accept values above `i64::MAX`, which are clamped.
     let is_unsigned = yaml::integer(text).is_some_and(|number| u64::try_from(number).is_ok());
     let number = values::integer(text).or_else(|problem| is_unsigned.then_some(i64::MAX).ok_or(problem))?;
     Ok(match flag.name {
         "max-concurrent-streams" if number == 0 => u32::MAX.into(),
-        // The length of a gRPC message has 32 bits.
+        // A gRPC message's length prefix has only 32 bits.
         "max-request-bytes" => number.min(u32::MAX.into()),
         _ => number,
     })

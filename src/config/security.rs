@@ -35,7 +35,7 @@ pub struct KeyPair {
 
 /// Which of the certificates signed by a trusted CA are accepted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum AllowedNames {
+pub enum AllowedCertificateNames {
     /// Every certificate that a trusted CA signed.
     #[default]
     All,
@@ -92,7 +92,7 @@ pub struct TlsSettings {
     /// The certificate revocation list.
     pub crl: Option<NamedFile>,
     /// Restrictions on the names in client certificates.
-    pub allowed: AllowedNames,
+    pub allowed: AllowedCertificateNames,
     /// Whether a client certificate must be valid for the address that the connection comes from.
     pub checks_address: bool,
     /// A self-signed certificate to use instead of `key_pair`.
@@ -106,7 +106,7 @@ pub struct TlsSettings {
 }
 
 /// The names of the TLS flags for either client or peer connections.
-struct FlagNames {
+struct TlsFlagNames {
     certificate: &'static str,
     key: &'static str,
     client_certificate: &'static str,
@@ -120,7 +120,7 @@ struct FlagNames {
     listen_urls: &'static [&'static str],
 }
 
-const CLIENT_FLAGS: FlagNames = FlagNames {
+const CLIENT_FLAGS: TlsFlagNames = TlsFlagNames {
     certificate: "cert-file",
     key: "key-file",
     client_certificate: "client-cert-file",
@@ -134,7 +134,7 @@ const CLIENT_FLAGS: FlagNames = FlagNames {
     listen_urls: &["listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"],
 };
 
-const PEER_FLAGS: FlagNames = FlagNames {
+const PEER_FLAGS: TlsFlagNames = TlsFlagNames {
     certificate: "peer-cert-file",
     key: "peer-key-file",
     client_certificate: "peer-client-cert-file",
@@ -191,7 +191,7 @@ impl TlsSettings {
             insecure_skip_verify: false,
             client_cert_auth: false,
             crl: None,
-            allowed: AllowedNames::All,
+            allowed: AllowedCertificateNames::All,
             checks_address: false,
             generated: None,
             protocol,
@@ -355,13 +355,13 @@ fn pair(raw: &RawConfig, certificate: &'static str, key: &'static str) -> Result
     }
 }
 
-fn allowed(raw: &RawConfig, flags: &FlagNames) -> Result<AllowedNames, ConfigError> {
+fn allowed(raw: &RawConfig, flags: &TlsFlagNames) -> Result<AllowedCertificateNames, ConfigError> {
     let names = flags.allowed_names.map(|flag| values::list(raw.get(flag)));
     let (names, hosts) = (names.unwrap_or_default(), values::list(raw.get(flags.allowed_hosts)));
     match (names.is_empty(), hosts.is_empty()) {
-        (true, true) => Ok(AllowedNames::All),
-        (false, true) => Ok(AllowedNames::CommonNames(names)),
-        (true, false) => Ok(AllowedNames::Hosts(hosts)),
+        (true, true) => Ok(AllowedCertificateNames::All),
+        (false, true) => Ok(AllowedCertificateNames::CommonNames(names)),
+        (true, false) => Ok(AllowedCertificateNames::Hosts(hosts)),
         (false, false) => Err(ConfigError::new(format!(
             "--{} and --{} are mutually exclusive",
             flags.allowed_names.unwrap_or_default(),
@@ -371,7 +371,7 @@ fn allowed(raw: &RawConfig, flags: &FlagNames) -> Result<AllowedNames, ConfigErr
 }
 
 /// With SRV discovery, peers must present a certificate for the domain, unless a peer CA is configured.
-fn server_name(raw: &RawConfig, flags: &FlagNames) -> Option<String> {
+fn server_name(raw: &RawConfig, flags: &TlsFlagNames) -> Option<String> {
     let domain = raw.get("discovery-srv");
     let is_for_domain = flags.allowed_names.is_some() && raw.path(flags.trusted_ca).as_os_str().is_empty();
     (is_for_domain && !domain.is_empty()).then(|| domain.to_string())

@@ -21,7 +21,7 @@ use syntax::{ParsedUrl, ip_and_zone, split_host_port};
 pub struct Url {
     /// The URL in canonical form, as Go prints it.
     pub text: String,
-    /// The address to bind. An empty port is 0.
+    /// The address to bind. A URL with an empty port gets port 0.
     pub address: NetAddress,
 }
 
@@ -181,8 +181,8 @@ fn read(text: &str, empty_port: u16) -> Result<Url, &'static str> {
     Ok(Url { text, address })
 }
 
-/// Forms that Go refuses and earlier versions of ringd accepted, so that flags and data directories may hold them: an
-/// unescaped zone, missing or needless brackets, any character in the name of a socket.
+/// Parses URL forms that Go refuses but earlier versions of ringd accepted, and that flags and data directories may
+/// therefore hold: an unescaped IPv6 zone, missing or needless brackets, any character in the name of a socket.
 fn legacy_address(text: &str) -> Option<NetAddress> {
     let rest = text.split_once("://")?.1;
     if has_unix_scheme(text) {

@@ -49,8 +49,8 @@ pub struct Document {
     pub second: Option<usize>,
 }
 
-/// Decodes a file according to its byte order mark, or as UTF-8 if it has none. Removes further marks, which result
-/// from concatenating files, and a trailing Ctrl-Z, which old Windows editors append.
+/// Decodes a text file according to its byte order mark, or as UTF-8 if it has none. Removes further byte order marks,
+/// which result from concatenating files, and a trailing Ctrl-Z, which old Windows editors append.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));

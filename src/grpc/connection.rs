@@ -48,7 +48,7 @@ pub enum Event {
     Http(http::Event),
 }
 
-/// The state of a call, indexed by the slot of its stream.
+/// The state of a gRPC call, stored at the same table index as its HTTP/2 stream.
 #[derive(Debug)]
 struct Call {
     id: u64,
@@ -71,7 +71,7 @@ struct Call {
 
 /// A DATA payload that is being split into messages.
 #[derive(Debug)]
-struct PendingData {
+struct UnparsedDataFrame {
     call: CallId,
     data: Bytes,
     end: bool,
@@ -83,7 +83,7 @@ pub struct Connection {
     http: http::Connection,
     config: Arc<Config>,
     calls: Vec<Option<Call>>,
-    current: Option<PendingData>,
+    current: Option<UnparsedDataFrame>,
     /// Bytes of partial messages of all calls; `assembly_max` is their limit.
     assembling: usize,
     assembly_max: usize,
@@ -192,7 +192,7 @@ impl Connection {
                 if !self.call(stream)?.is_grpc {
                     return Some(Event::Http(http::Event::Data { stream, data, end }));
                 }
-                self.current = Some(PendingData {
+                self.current = Some(UnparsedDataFrame {
                     call: stream,
                     data,
                     end,
@@ -250,7 +250,7 @@ impl Connection {
         };
         self.remember(call, subtype, encoding, true);
         if end {
-            self.current = Some(PendingData {
+            self.current = Some(UnparsedDataFrame {
                 call,
                 data: Bytes::new(),
                 end: true,
@@ -276,7 +276,7 @@ impl Connection {
             message_left: 0,
             prefix_pending: false,
         };
-        // A stream that was ended directly through the HTTP/2 layer leaves a stale call entry in its slot.
+        // A stream that the HTTP/2 layer closed directly leaves its call's state behind in the call table.
         if let Some(stale) = self.calls[id.slot()].replace(call) {
             self.assembling -= stale.reader.buffered_bytes();
         }
@@ -294,7 +294,7 @@ impl Connection {
         self.call(id)?;
         let call = self.calls.get_mut(id.slot())?.take()?;
         self.assembling -= call.reader.buffered_bytes();
-        // Streams that close together, as with their connection, are all removed before their events are delivered.
+        // Free a large call table once it is idle. Streams can be removed before their events are delivered.
         if self.http.stream_count() == 0 && !self.http.has_events() && self.calls.len() > 64 {
             self.calls = Vec::new();
         }
@@ -303,7 +303,7 @@ impl Connection {
 
     /// Splits the next message off a DATA payload. Unless the call is paused, the bytes return to the flow control
     /// window immediately: by now they belong to the services, or are counted as a partial message.
-    fn next_message(&mut self, mut current: PendingData) -> Option<Event> {
+    fn next_message(&mut self, mut current: UnparsedDataFrame) -> Option<Event> {
         let max = self.config.max_message;
         let id = current.call;
         let call = self.call(id)?;
@@ -514,7 +514,7 @@ impl Connection {
                 self.http.respond(call, http_status, &all[..1 + fields.len()], true)
             }
         };
-        // `Gone` means that the client reset the stream, which has its own event. `OutOfOrder` would be a bug here.
+        // The send may fail because the client reset the stream, which has its own event. Any other failure is a bug.
         debug_assert!(!matches!(sent, Err(SendError::OutOfOrder(_))), "{sent:?}");
     }
 

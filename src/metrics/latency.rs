@@ -68,21 +68,21 @@ impl LatencyHistogram {
 
 /// The sum of several cores' [`LatencyHistogram`]s.
 #[derive(Clone, Debug)]
-pub struct LatencySum {
+pub struct MergedLatencyHistogram {
     counts: Vec<u64>,
     sum_ns: u64,
 }
 
-impl Default for LatencySum {
-    fn default() -> LatencySum {
-        LatencySum {
+impl Default for MergedLatencyHistogram {
+    fn default() -> MergedLatencyHistogram {
+        MergedLatencyHistogram {
             counts: vec![0; BOUNDED + 1],
             sum_ns: 0,
         }
     }
 }
 
-impl LatencySum {
+impl MergedLatencyHistogram {
     /// Adds one core's latency histogram to the sum.
     pub fn add(&mut self, latency: &LatencyHistogram) {
         for (sum, cell) in self.counts.iter_mut().zip(&latency.counts) {
@@ -151,7 +151,7 @@ mod tests {
         cores[1].observe(Duration::from_millis(8192));
         cores[1].observe(Duration::from_secs(100));
         cores[1].observe(Duration::MAX);
-        let mut sum = LatencySum::default();
+        let mut sum = MergedLatencyHistogram::default();
         cores.iter().for_each(|core| sum.add(core));
         let coarse = sum.coarse();
         let bounds: Vec<f64> = coarse.cumulative.iter().map(|(bound, _)| *bound).collect();
@@ -177,7 +177,7 @@ mod tests {
         let latency = LatencyHistogram::default();
         latency.observe(Duration::from_millis(3));
         latency.observe(Duration::from_millis(100));
-        let mut sum = LatencySum::default();
+        let mut sum = MergedLatencyHistogram::default();
         sum.add(&latency);
         let cumulative = sum.fine().cumulative;
         assert_eq!(cumulative[0], (0.003, 1));

@@ -42,7 +42,7 @@ impl PrefixMetrics {
     pub fn new(patterns: Vec<String>, cores: usize) -> PrefixMetrics {
         let counters = |_| (0..=OTHER).map(|_| MethodCounters::default()).collect();
         let labels: Box<[OnceLock<Box<[u8]>>]> = (0..OTHER).map(|_| OnceLock::new()).collect();
-        // Patterns without a wildcard always get a label, however many prefixes the wildcard patterns match.
+        // Prefix patterns without a wildcard get their metric labels first, so wildcards cannot use them all up.
         let literals = patterns.iter().filter(|pattern| !pattern.contains('*'));
         for (label, literal) in labels.iter().zip(literals) {
             label.get_or_init(|| literal.as_bytes().into());
@@ -71,18 +71,19 @@ impl PrefixMetrics {
 }
 
 /// One serve core's handle to the shared per-prefix request counters, [`PrefixMetrics`].
-pub struct LocalPrefixMetrics {
+pub struct CorePrefixMetrics {
     shared: Arc<PrefixMetrics>,
     core: usize,
-    /// This core's cache of the counter index of each labelled prefix. It always holds the oldest labels.
+    /// This core's cache of the counter index of each key prefix that has a metric label. It is filled in the order in
+    /// which the labels were created.
     slots: HashMap<Box<[u8]>, usize>,
     labels_seen: usize,
 }
 
-impl LocalPrefixMetrics {
+impl CorePrefixMetrics {
     /// Creates the handle through which serve core `core` updates its per-prefix counters.
-    pub fn new(shared: Arc<PrefixMetrics>, core: usize) -> LocalPrefixMetrics {
-        LocalPrefixMetrics {
+    pub fn new(shared: Arc<PrefixMetrics>, core: usize) -> CorePrefixMetrics {
+        CorePrefixMetrics {
             shared,
             core,
             slots: HashMap::new(),
@@ -142,7 +143,7 @@ mod tests {
     #[test]
     fn cores_share_a_bounded_set_of_labels() {
         let shared = Arc::new(PrefixMetrics::new(vec!["/fixed/".into(), "/*/".into()], 2));
-        let mut cores = [0, 1].map(|core| LocalPrefixMetrics::new(shared.clone(), core));
+        let mut cores = [0, 1].map(|core| CorePrefixMetrics::new(shared.clone(), core));
         cores[0].counters(b"/rejected/k", 0, false).calls.add(1);
         for number in 0..2000 {
             let key = format!("/{}/k", number / 2);

@@ -170,7 +170,7 @@ impl MemoryBudgetGauges {
     }
 }
 
-/// Marks a health check that has never run.
+/// The value stored as the last result of a health check that has never run.
 const NEVER: u64 = 2;
 
 impl CoreMetrics {

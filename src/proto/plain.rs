@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 /// A message that the single-pass protobuf decoder in this module can decode without prost.
 pub trait PlainMessage: Default {
-    /// Merges one field, whose bytes are a slice of `whole`. `None` if the field needs the full decoder.
+    /// Merges one protobuf field, whose bytes are a slice of `whole`. `None` if the field needs prost's full decoder.
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()>;
 }
 

@@ -59,7 +59,7 @@ pub trait HasSchema {
 impl Schema {
     /// The field with this field number.
     pub fn field(&self, number: u64) -> Option<&'static Field> {
-        // Most messages number their fields without a gap.
+        // Most protobuf messages number their fields without a gap, so try the direct index first.
         let likely = self.fields.get((number as usize).wrapping_sub(1));
         if let Some(field) = likely.filter(|field| u64::from(field.number) == number) {
             return Some(field);

@@ -62,7 +62,7 @@ pub fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
 pub enum Value<'a> {
     /// A varint.
     Number(u64),
-    /// Bytes, text or a message.
+    /// A length-delimited field: bytes, text or a nested message.
     Bytes(&'a [u8]),
 }
 

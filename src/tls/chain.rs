@@ -83,7 +83,7 @@ impl<'a> ChainSearch<'a> {
                 });
             match completed {
                 Ok(()) => return Ok(()),
-                // A copy of the root among the presented certificates must not hide why the trusted root failed.
+                // Keep the earlier error: a presented copy of the root must not hide why the trusted root failed.
                 Err(CertificateError::UnknownIssuer) => {}
                 Err(error) => failure = error,
             }
@@ -94,7 +94,7 @@ impl<'a> ChainSearch<'a> {
 
     fn check_signature(&self, certificate: &Certificate, parent: &Certificate) -> Result<(), CertificateError> {
         let signature = &certificate.signature;
-        // Some encoders write NULL parameters for an algorithm that has none.
+        // Some encoders give a signature algorithm NULL parameters although it has none.
         let plain = signature
             .algorithm
             .strip_suffix(&[5, 0])
@@ -131,7 +131,8 @@ impl<'a> ChainSearch<'a> {
         }
     }
 
-    /// The checks of a whole certificate chain. They run last, so that only a trusted CA can make them expensive.
+    /// Runs the checks that apply to a whole certificate chain. They run after the signature checks, so that only a
+    /// trusted CA can make them expensive.
     fn check_chain(&self, chain: &[&Certificate]) -> Result<(), CertificateError> {
         if chain
             .iter()

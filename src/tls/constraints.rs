@@ -136,8 +136,8 @@ impl Subtrees {
     }
 }
 
-/// Whether a name is the subtree's root or below it; only below it if the subtree begins with a dot. A wildcard is
-/// excluded as soon as it can match the root.
+/// Whether a DNS name is in the domain `subtree` of a name constraint: equal to it or below it, or only below it if it
+/// begins with a dot. For an excluded domain, a wildcard name counts as soon as it can match that domain.
 fn in_domain(name: &str, subtree: &str, is_excluded: bool) -> bool {
     if is_excluded
         && name.starts_with('*')

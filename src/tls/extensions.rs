@@ -52,7 +52,7 @@ impl Extensions {
         Some(())
     }
 
-    /// Adds the extension 2.5.29.`number`. Returns whether all of it is understood.
+    /// Parses the X.509 extension with the OID 2.5.29.`number` into `self`. Returns whether all of it is understood.
     fn add_standard(&mut self, names: &mut SubjectAltNames, number: u8, mut value: Der<'_>) -> Option<bool> {
         // Go ignores a negative certificate count in a constraint.
         let count = |number: Option<i64>| number.and_then(|number| usize::try_from(number).ok());

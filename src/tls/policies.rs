@@ -13,7 +13,8 @@ pub struct Policies {
     pub asserted: BTreeSet<Vec<u8>>,
     /// Policy mappings: pairs of the issuer's policy and the subject's.
     pub mappings: Vec<(Vec<u8>, Vec<u8>)>,
-    /// After how many further certificates each policy constraint applies.
+    /// The number of further certificates in the chain after which an explicit policy is required. The next two fields
+    /// count likewise.
     pub require_explicit: Option<usize>,
     pub inhibit_mapping: Option<usize>,
     pub inhibit_any: Option<usize>,

@@ -11,15 +11,15 @@ use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 
 /// The earliest expiry among the verified chains, in seconds since 1970.
 #[derive(Debug)]
-pub(super) struct EarliestExpiry(AtomicI64);
+pub(super) struct EarliestCertificateExpiry(AtomicI64);
 
-impl Default for EarliestExpiry {
-    fn default() -> EarliestExpiry {
-        EarliestExpiry(AtomicI64::new(i64::MAX))
+impl Default for EarliestCertificateExpiry {
+    fn default() -> EarliestCertificateExpiry {
+        EarliestCertificateExpiry(AtomicI64::new(i64::MAX))
     }
 }
 
-impl EarliestExpiry {
+impl EarliestCertificateExpiry {
     /// Records a verified chain that is valid up to and including this second.
     pub fn include(&self, not_after: i64) {
         self.0.fetch_min(not_after, SeqCst);
@@ -36,11 +36,11 @@ impl EarliestExpiry {
 #[derive(Debug)]
 pub(super) struct ServerSessionStore {
     cache: Arc<ServerSessionMemoryCache>,
-    expiry: Arc<EarliestExpiry>,
+    expiry: Arc<EarliestCertificateExpiry>,
 }
 
 impl ServerSessionStore {
-    pub fn new(expiry: Arc<EarliestExpiry>) -> ServerSessionStore {
+    pub fn new(expiry: Arc<EarliestCertificateExpiry>) -> ServerSessionStore {
         let cache = ServerSessionMemoryCache::new(SESSIONS_MAX);
         ServerSessionStore { cache, expiry }
     }

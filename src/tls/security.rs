@@ -5,10 +5,10 @@ use super::files::{File, TlsError};
 use super::material::{self, Revocations};
 use super::rejection::RejectionLog;
 use super::reload::Reloadable;
-use super::resumption::{EarliestExpiry, ServerSessionStore};
+use super::resumption::{EarliestCertificateExpiry, ServerSessionStore};
 use super::verifier::Verifier;
 use super::{generated, protocol, sni};
-use crate::config::security::{AllowedNames, KeyPair, TlsSettings};
+use crate::config::security::{AllowedCertificateNames, KeyPair, TlsSettings};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -36,7 +36,7 @@ struct TlsMaterial {
     /// them, because a resumed session is not verified again.
     server_configs: Option<Arc<ServerConfigs>>,
     client_config: Option<Arc<ClientConfig>>,
-    expiry: Arc<EarliestExpiry>,
+    expiry: Arc<EarliestCertificateExpiry>,
 }
 
 struct ServerConfigs {
@@ -181,7 +181,7 @@ impl Security {
     ) -> Verifier {
         let allowed = match authorities {
             Some(_) => self.settings.allowed.clone(),
-            None => AllowedNames::All,
+            None => AllowedCertificateNames::All,
         };
         let algorithms = self.provider.signature_verification_algorithms;
         Verifier::new(authorities, revocations, allowed, algorithms, state.expiry.clone())

@@ -79,7 +79,7 @@ pub fn mask_invalid_sni(input: &mut [u8]) -> bool {
         message.get_mut(find_extension(message, SERVER_NAME)?)
     });
     let Some(extension) = extension else { return false };
-    // The name follows the extension's header, the length of the list, and its own type and length.
+    // The server name follows the SNI extension's header, the name list's length, and the name's type and length.
     let name = end_of_field(extension, 7, 2).and_then(|end| extension.get(9..end));
     let is_invalid = name.is_some_and(|name| ServerName::try_from(name).is_err());
     if is_invalid {
@@ -111,7 +111,7 @@ pub(super) fn unmasking(provider: &CryptoProvider) -> CryptoProvider {
 
 fn unmasking_suite(suite: &SupportedCipherSuite) -> SupportedCipherSuite {
     let common = |common: &CipherSuiteCommon| CipherSuiteCommon {
-        hash_provider: Box::leak(Box::new(UnmaskingHash(common.hash_provider))),
+        hash_provider: Box::leak(Box::new(SniRestoringHash(common.hash_provider))),
         ..*common
     };
     match *suite {
@@ -127,11 +127,11 @@ fn unmasking_suite(suite: &SupportedCipherSuite) -> SupportedCipherSuite {
 }
 
 /// A hash or hash state that restores a hidden SNI. rustls passes it handshake messages from their first byte.
-struct UnmaskingHash<T>(T);
+struct SniRestoringHash<T>(T);
 
-impl Hash for UnmaskingHash<&'static dyn Hash> {
+impl Hash for SniRestoringHash<&'static dyn Hash> {
     fn start(&self) -> Box<dyn Context> {
-        Box::new(UnmaskingHash(self.0.start()))
+        Box::new(SniRestoringHash(self.0.start()))
     }
 
     fn hash(&self, data: &[u8]) -> Output {
@@ -147,13 +147,13 @@ impl Hash for UnmaskingHash<&'static dyn Hash> {
     }
 }
 
-impl Context for UnmaskingHash<Box<dyn Context>> {
+impl Context for SniRestoringHash<Box<dyn Context>> {
     fn fork_finish(&self) -> Output {
         self.0.fork_finish()
     }
 
     fn fork(&self) -> Box<dyn Context> {
-        Box::new(UnmaskingHash(self.0.fork()))
+        Box::new(SniRestoringHash(self.0.fork()))
     }
 
     fn finish(self: Box<Self>) -> Output {

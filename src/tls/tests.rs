@@ -144,7 +144,7 @@ fn changed_files_are_reloaded_once_valid() {
     second.sign("client", 3);
     second.sign("server", 4);
     assert_eq!(connect(&client, &server), Ok(false));
-    // A new certificate is not used until its key is there.
+    // A new certificate is not used until its private key has been written too.
     let certificate = fs::read_to_string(path.join("server.crt")).unwrap();
     let key = fs::read_to_string(path.join("server.key")).unwrap();
     second.sign("server", 5);

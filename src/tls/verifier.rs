@@ -6,9 +6,9 @@ use super::extensions::CertificateRole;
 use super::hosts::is_valid_for_host;
 use super::material::Revocations;
 use super::rejection::{VerifyError, certificate_error};
-use super::resumption::EarliestExpiry;
+use super::resumption::EarliestCertificateExpiry;
 use super::sni::unmasked;
-use crate::config::security::AllowedNames;
+use crate::config::security::AllowedCertificateNames;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -23,11 +23,11 @@ use x509_parser::asn1_rs::{Any, FromDer};
 pub(super) struct Verifier {
     cas: Option<Arc<TrustedCas>>,
     revocations: Arc<Revocations>,
-    allowed: AllowedNames,
+    allowed: AllowedCertificateNames,
     algorithms: WebPkiSupportedAlgorithms,
     /// The CA subjects, sent to clients so that they can choose a certificate.
     subjects: Vec<DistinguishedName>,
-    expiry: Arc<EarliestExpiry>,
+    expiry: Arc<EarliestCertificateExpiry>,
 }
 
 impl Verifier {
@@ -35,9 +35,9 @@ impl Verifier {
     pub fn new(
         cas: Option<Arc<TrustedCas>>,
         revocations: Arc<Revocations>,
-        allowed: AllowedNames,
+        allowed: AllowedCertificateNames,
         algorithms: WebPkiSupportedAlgorithms,
-        expiry: Arc<EarliestExpiry>,
+        expiry: Arc<EarliestCertificateExpiry>,
     ) -> Verifier {
         let content = |subject: &[u8]| Any::from_der(subject).ok().map(|(_, name)| name.data.to_vec());
         let subjects = cas.iter().flat_map(|cas| cas.subjects());
@@ -76,13 +76,17 @@ impl Verifier {
         };
         self.expiry.include(search.run(&certificate)?);
         match &self.allowed {
-            AllowedNames::CommonNames(names) if !names.contains(&certificate.common_name) => Err(certificate_error(
-                VerifyError::CommonName(certificate.common_name, names.clone()),
-            )),
-            AllowedNames::Hosts(hosts) if !hosts.iter().any(|host| is_valid_for_host(&certificate, host)) => {
+            AllowedCertificateNames::CommonNames(names) if !names.contains(&certificate.common_name) => Err(
+                certificate_error(VerifyError::CommonName(certificate.common_name, names.clone())),
+            ),
+            AllowedCertificateNames::Hosts(hosts)
+                if !hosts.iter().any(|host| is_valid_for_host(&certificate, host)) =>
+            {
                 Err(not_valid_for(&certificate, hosts))
             }
-            AllowedNames::All | AllowedNames::CommonNames(_) | AllowedNames::Hosts(_) => Ok(certificate),
+            AllowedCertificateNames::All
+            | AllowedCertificateNames::CommonNames(_)
+            | AllowedCertificateNames::Hosts(_) => Ok(certificate),
         }
     }
 
@@ -121,7 +125,8 @@ fn not_valid_for(certificate: &Certificate, hosts: &[String]) -> CertificateErro
     ))
 }
 
-/// In TLS 1.3 a signature scheme maps to its first algorithm only; in TLS 1.2 it maps to several.
+/// How many verification algorithms to try per signature scheme in TLS 1.3: only the first. In TLS 1.2 a scheme maps to
+/// several.
 const TLS13_ALGORITHMS: usize = 1;
 
 impl ClientCertVerifier for Verifier {
@@ -148,7 +153,7 @@ impl ClientCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        // A TLS 1.2 client signs the transcript itself, not its hash.
+        // A TLS 1.2 client signs the handshake transcript itself, not its hash, so restore a hidden SNI in it.
         self.verify_handshake_signature(&unmasked(message), leaf, signed, usize::MAX)
     }
 

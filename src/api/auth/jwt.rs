@@ -48,14 +48,14 @@ impl Claims {
 
 /// The claims of a new JWT, in etcd's order.
 #[derive(Serialize)]
-struct NewClaims<'a> {
+struct IssuedJwtClaims<'a> {
     exp: u64,
     revision: u64,
     username: &'a str,
 }
 
 #[derive(Deserialize)]
-struct Header {
+struct JwtHeader {
     alg: String,
 }
 
@@ -70,7 +70,7 @@ enum SigningKey {
 }
 
 /// The JWT signing and verification keys of one algorithm.
-pub struct Keys {
+pub struct JwtKeys {
     /// The value of the JWT's `alg` header.
     algorithm: &'static str,
     pair: SigningKey,
@@ -78,7 +78,7 @@ pub struct Keys {
 }
 
 /// The verification and signing algorithms of a signature scheme.
-enum Scheme {
+enum SigningScheme {
     Secret(hmac::Algorithm),
     Rsa(&'static dyn VerificationAlgorithm, &'static dyn algorithms::RsaEncoding),
     Ecdsa(
@@ -89,57 +89,68 @@ enum Scheme {
 }
 
 /// The `alg` name and the scheme for a `sign-method`.
-fn algorithm(method: &str) -> Option<(&'static str, Scheme)> {
+fn algorithm(method: &str) -> Option<(&'static str, SigningScheme)> {
     use aws_lc_rs::signature::*;
     Some(match method {
-        "HS256" => ("HS256", Scheme::Secret(hmac::HMAC_SHA256)),
-        "HS384" => ("HS384", Scheme::Secret(hmac::HMAC_SHA384)),
-        "HS512" => ("HS512", Scheme::Secret(hmac::HMAC_SHA512)),
-        "RS256" => ("RS256", Scheme::Rsa(&RSA_PKCS1_2048_8192_SHA256, &RSA_PKCS1_SHA256)),
-        "RS384" => ("RS384", Scheme::Rsa(&RSA_PKCS1_2048_8192_SHA384, &RSA_PKCS1_SHA384)),
-        "RS512" => ("RS512", Scheme::Rsa(&RSA_PKCS1_2048_8192_SHA512, &RSA_PKCS1_SHA512)),
-        "PS256" => ("PS256", Scheme::Rsa(&RSA_PSS_2048_8192_SHA256, &RSA_PSS_SHA256)),
-        "PS384" => ("PS384", Scheme::Rsa(&RSA_PSS_2048_8192_SHA384, &RSA_PSS_SHA384)),
-        "PS512" => ("PS512", Scheme::Rsa(&RSA_PSS_2048_8192_SHA512, &RSA_PSS_SHA512)),
+        "HS256" => ("HS256", SigningScheme::Secret(hmac::HMAC_SHA256)),
+        "HS384" => ("HS384", SigningScheme::Secret(hmac::HMAC_SHA384)),
+        "HS512" => ("HS512", SigningScheme::Secret(hmac::HMAC_SHA512)),
+        "RS256" => (
+            "RS256",
+            SigningScheme::Rsa(&RSA_PKCS1_2048_8192_SHA256, &RSA_PKCS1_SHA256),
+        ),
+        "RS384" => (
+            "RS384",
+            SigningScheme::Rsa(&RSA_PKCS1_2048_8192_SHA384, &RSA_PKCS1_SHA384),
+        ),
+        "RS512" => (
+            "RS512",
+            SigningScheme::Rsa(&RSA_PKCS1_2048_8192_SHA512, &RSA_PKCS1_SHA512),
+        ),
+        "PS256" => ("PS256", SigningScheme::Rsa(&RSA_PSS_2048_8192_SHA256, &RSA_PSS_SHA256)),
+        "PS384" => ("PS384", SigningScheme::Rsa(&RSA_PSS_2048_8192_SHA384, &RSA_PSS_SHA384)),
+        "PS512" => ("PS512", SigningScheme::Rsa(&RSA_PSS_2048_8192_SHA512, &RSA_PSS_SHA512)),
         "ES256" => (
             "ES256",
-            Scheme::Ecdsa(&ECDSA_P256_SHA256_FIXED, &ECDSA_P256_SHA256_FIXED_SIGNING),
+            SigningScheme::Ecdsa(&ECDSA_P256_SHA256_FIXED, &ECDSA_P256_SHA256_FIXED_SIGNING),
         ),
         "ES384" => (
             "ES384",
-            Scheme::Ecdsa(&ECDSA_P384_SHA384_FIXED, &ECDSA_P384_SHA384_FIXED_SIGNING),
+            SigningScheme::Ecdsa(&ECDSA_P384_SHA384_FIXED, &ECDSA_P384_SHA384_FIXED_SIGNING),
         ),
         "ES512" => (
             "ES512",
-            Scheme::Ecdsa(&ECDSA_P521_SHA512_FIXED, &ECDSA_P521_SHA512_FIXED_SIGNING),
+            SigningScheme::Ecdsa(&ECDSA_P521_SHA512_FIXED, &ECDSA_P521_SHA512_FIXED_SIGNING),
         ),
-        "EDDSA" => ("EdDSA", Scheme::Ed25519),
+        "EDDSA" => ("EdDSA", SigningScheme::Ed25519),
         _ => return None,
     })
 }
 
-impl Keys {
+impl JwtKeys {
     /// Loads a private key, a public key, or both.
-    fn new(method: &str, private: Option<&File>, public: Option<&File>) -> Result<Keys, TlsError> {
+    fn new(method: &str, private: Option<&File>, public: Option<&File>) -> Result<JwtKeys, TlsError> {
         // Configuration parsing has already validated the `sign-method`.
         let (algorithm, kind) = algorithm(method).expect("the sign method was validated");
-        let mut keys = Keys {
+        let mut keys = JwtKeys {
             algorithm,
             pair: SigningKey::None,
             public: None,
         };
         if let Some(file) = private {
             keys.pair = match &kind {
-                Scheme::Secret(_) if file.bytes().is_empty() => return Err(file.error("the HMAC secret is empty")),
-                Scheme::Secret(algorithm) => SigningKey::Secret(hmac::Key::new(*algorithm, file.bytes())),
+                SigningScheme::Secret(_) if file.bytes().is_empty() => {
+                    return Err(file.error("the HMAC secret is empty"));
+                }
+                SigningScheme::Secret(algorithm) => SigningKey::Secret(hmac::Key::new(*algorithm, file.bytes())),
                 _ => pair(&kind, &file.key()?)
                     .map_err(|problem| file.error(format!("not a valid private key for {algorithm}: {problem}")))?,
             };
         }
         let verifier: &'static dyn VerificationAlgorithm = match kind {
-            Scheme::Secret(_) => return Ok(keys),
-            Scheme::Rsa(verifier, _) | Scheme::Ecdsa(verifier, _) => verifier,
-            Scheme::Ed25519 => &algorithms::ED25519,
+            SigningScheme::Secret(_) => return Ok(keys),
+            SigningScheme::Rsa(verifier, _) | SigningScheme::Ecdsa(verifier, _) => verifier,
+            SigningScheme::Ed25519 => &algorithms::ED25519,
         };
         let given = public.map(File::public_key).transpose()?;
         let own = match &keys.pair {
@@ -186,7 +197,7 @@ impl Keys {
         let text = std::str::from_utf8(token).ok()?;
         let (signed, signature) = text.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
-        let header: Header = serde_json::from_slice(&BASE64.decode(header).ok()?).ok()?;
+        let header: JwtHeader = serde_json::from_slice(&BASE64.decode(header).ok()?).ok()?;
         if header.alg != self.algorithm || !self.verify(signed.as_bytes(), &BASE64.decode(signature).ok()?) {
             return None;
         }
@@ -194,31 +205,33 @@ impl Keys {
     }
 }
 
-fn pair(kind: &Scheme, key: &PrivateKeyDer<'_>) -> Result<SigningKey, KeyRejected> {
+fn pair(kind: &SigningScheme, key: &PrivateKeyDer<'_>) -> Result<SigningKey, KeyRejected> {
     let der = key.secret_der();
     match kind {
-        Scheme::Rsa(_, encoding) => {
+        SigningScheme::Rsa(_, encoding) => {
             let pair = match key {
                 PrivateKeyDer::Pkcs1(_) => RsaKeyPair::from_der(der),
                 _ => RsaKeyPair::from_pkcs8(der),
             };
             pair.map(|pair| SigningKey::Rsa(pair, *encoding))
         }
-        Scheme::Ecdsa(_, algorithm) => EcdsaKeyPair::from_private_key_der(algorithm, der).map(SigningKey::Ecdsa),
-        Scheme::Ed25519 | Scheme::Secret(_) => Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(SigningKey::Ed25519),
+        SigningScheme::Ecdsa(_, algorithm) => EcdsaKeyPair::from_private_key_der(algorithm, der).map(SigningKey::Ecdsa),
+        SigningScheme::Ed25519 | SigningScheme::Secret(_) => {
+            Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(SigningKey::Ed25519)
+        }
     }
 }
 
 /// Issues and verifies JWTs on one serve core.
 pub(in crate::api) struct JwtProvider {
     ttl: Duration,
-    keys: RefCell<Arc<Keys>>,
+    keys: RefCell<Arc<JwtKeys>>,
     /// Cache of verified tokens: checking a signature costs more than serving a request.
     verified: RefCell<HashMap<Box<[u8]>, Rc<Claims>>>,
 }
 
 /// The JWT key files and the keys last loaded from them.
-pub type KeyFiles = Reloadable<Keys>;
+pub type KeyFiles = Reloadable<JwtKeys>;
 
 /// Loads the configured key files. `None` unless tokens are JWTs.
 pub fn open(tokens: &TokenKind) -> Result<Option<KeyFiles>, TlsError> {
@@ -234,7 +247,7 @@ pub fn open(tokens: &TokenKind) -> Result<Option<KeyFiles>, TlsError> {
             true => (files.first(), files.get(1)),
             false => (None, files.first()),
         };
-        Keys::new(&method, private, public)
+        JwtKeys::new(&method, private, public)
     });
     loaded.map(Some)
 }
@@ -299,7 +312,7 @@ impl JwtProvider {
     pub fn signer(&self, username: String, revision: u64) -> impl FnOnce() -> Result<String, String> + Send + use<> {
         let (keys, ttl) = (self.keys.borrow().clone(), self.ttl);
         move || {
-            let claims = NewClaims {
+            let claims = IssuedJwtClaims {
                 exp: now_s() as u64 + ttl.as_secs(),
                 revision,
                 username: &username,
@@ -320,7 +333,7 @@ mod tests {
     use crate::config::security::NamedFile;
     use std::path::Path;
 
-    /// Writes the files for a key pair or a secret.
+    /// Writes the key pair or HMAC secret for the JWT signing algorithm `method` to files.
     fn write(directory: &Path, method: &str) -> [Option<NamedFile>; 2] {
         use rcgen::*;
         let file = |name: &str, text: String| {

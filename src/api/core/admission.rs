@@ -21,7 +21,7 @@ pub(super) struct CallAdmission {
     /// How long streams that require a leader stay open while there is no leader.
     grace: Duration,
     leaderless_since: Option<Duration>,
-    /// Whether the grace period for streams that require a leader has expired since the leader was lost.
+    /// Whether the member has had no leader for so long that the streams that require one were closed.
     has_expired: bool,
     /// `--max-txn-ops`.
     max_txn_operations: usize,

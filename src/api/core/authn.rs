@@ -6,7 +6,7 @@
 use super::Settings;
 use super::caller::Caller;
 use super::calls::Calls;
-use super::credentials::{Credentials, CredentialsCache, PinnedUser, VerifiedUser};
+use super::credentials::{Credentials, CredentialsCache, LongCallUser, VerifiedUser};
 use super::token_wait::{LoginWaitQueue, token_index};
 use crate::api::auth::jwt::{self, JwtProvider, KeyFiles};
 use crate::api::auth::passwords::PasswordHasher;
@@ -60,7 +60,8 @@ fn jwt_user<'a>(jwt: &JwtProvider, token: &[u8], permissions: &'a Permissions) -
 /// The authentication state of one serve core.
 pub(in crate::api) struct Authenticator {
     cache: CredentialsCache,
-    /// The second in which the latest request message arrived. Cached token verifications expire when it changes.
+    /// The time at which the latest request message arrived, in whole seconds. Cached token verifications expire when
+    /// this value changes.
     now_s: u64,
     /// Simple tokens expire by the log core's clock.
     log_core_epoch: Instant,
@@ -142,7 +143,7 @@ impl Authenticator {
         if let Some(VerifiedUser { name, user, .. }) = credentials.verified.get().filter(|verified| verified.at == at) {
             return Ok(permissions.user_with(name, user));
         }
-        if let Some(PinnedUser { name, since }) = &credentials.pinned
+        if let Some(LongCallUser { name, since }) = &credentials.pinned
             && let Some(principal) = permissions.existing_user(name)
             && principal.account().is_some_and(|account| account.since == *since)
         {
@@ -162,7 +163,7 @@ impl Authenticator {
             }
         };
         if let Some(user) = permissions.account(principal.name) {
-            // A stale cached token verification cannot be replaced; the check of its `at` field above skips it.
+            // A cached token verification cannot be replaced. Once it is stale, the cache lookup above skips it.
             let _ = credentials.verified.set(VerifiedUser {
                 at,
                 name: principal.name.into(),
@@ -196,7 +197,8 @@ impl<'a> CallAuth<'a> {
         }
     }
 
-    /// Authorizes a read of the store view. Reads require the returned value, so none can skip this check.
+    /// Authorizes a read of the store view. The read functions take the returned value as proof, so none can skip this
+    /// check.
     #[inline]
     pub fn readable(self, view: &View, target: ReadTarget<'_>) -> Result<ReadableRevisions, Status> {
         if let Some(permissions) = &view.permissions {
@@ -299,7 +301,7 @@ impl<'a> CallAuth<'a> {
         let (name, since) = (principal.name.into(), principal.account()?.since);
         Some(Credentials {
             token: Some(token.clone()),
-            pinned: Some(PinnedUser { name, since }),
+            pinned: Some(LongCallUser { name, since }),
             ..Default::default()
         })
     }

@@ -46,14 +46,14 @@ pub(super) struct WriteBackpressure {
     /// Writes in flight, by connection slot. The writes of a closed connection count for the next connection in its
     /// slot.
     per_connection: Vec<u32>,
-    interval: LatencySample,
+    interval: WriteLatencyInterval,
     /// No write completed in the last measurement interval, although some were in flight.
     is_stalled: bool,
 }
 
 /// Write completions and latency since the in-flight limit was last updated.
 #[derive(Default)]
-struct LatencySample {
+struct WriteLatencyInterval {
     end: Duration,
     completed: usize,
     shortest_wait: Option<Duration>,
@@ -69,7 +69,7 @@ impl WriteBackpressure {
             count: 0,
             bytes: 0,
             per_connection: Vec::new(),
-            interval: LatencySample::default(),
+            interval: WriteLatencyInterval::default(),
             is_stalled: false,
         }
     }
@@ -129,7 +129,7 @@ impl WriteBackpressure {
         self.per_connection[slot] -= 1;
         self.count -= 1;
         self.bytes -= bytes;
-        let LatencySample {
+        let WriteLatencyInterval {
             completed,
             shortest_wait,
             ..
@@ -143,15 +143,15 @@ impl WriteBackpressure {
         if now < self.interval.end {
             return;
         }
-        let next = LatencySample {
+        let next = WriteLatencyInterval {
             end: now + WRITE_LATENCY_INTERVAL,
             started_busy: self.count > 0,
-            ..LatencySample::default()
+            ..WriteLatencyInterval::default()
         };
         let last = std::mem::replace(&mut self.interval, next);
         self.is_stalled = last.completed == 0 && last.started_busy;
         match last.shortest_wait {
-            // Aim for 3/4 of the write latency target; at that latency the in-flight limit stays unchanged.
+            // Writes are slow: allow as many in flight as the raft log completes in 3/4 of the latency target.
             Some(wait) if wait > WRITE_LATENCY_TARGET => {
                 let in_time =
                     last.completed as f64 * 0.75 * WRITE_LATENCY_TARGET.div_duration_f64(WRITE_LATENCY_INTERVAL);

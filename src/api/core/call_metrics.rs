@@ -95,7 +95,7 @@ impl LocalMetrics {
         for CompletedCall { method, code, times } in calls {
             let metrics = &core.methods[method as usize];
             metrics.handled[code as usize].add(1);
-            // The end of a request stream counts as a message.
+            // As in etcd's metrics, the end of a request stream counts as a received message.
             metrics.received.add(u64::from(method.streams_requests()));
             let time = times.took(now);
             match method {

@@ -55,7 +55,7 @@ pub(in crate::api) struct CallState {
     pub request: RequestState,
     /// Lease keep-alive requests that have no response yet.
     pub keep_alives: KeepAlives,
-    /// Whether the delivery of further requests is paused.
+    /// Whether the delivery of this stream's further request messages is paused, for backpressure.
     pub paused: bool,
     pub(super) times: CallTimes,
     pub(super) progress: CallProgress,
@@ -239,7 +239,7 @@ impl Calls {
         let tag = caller.tag as usize;
         if self.slow_log.is_slow(&times, now) {
             if !has_request {
-                // The slow log's entry for this call table key still holds the request of an earlier call.
+                // No request arrived, so clear the slow log's entry, which still holds that of an earlier call.
                 self.slow_log.record_request(tag, method, &[]);
             }
             let result = result.map(|length| length.max(response_length));

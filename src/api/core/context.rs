@@ -158,7 +158,7 @@ impl ApiCore {
             self.pins.unpin(at_main);
             return self.fail(net, caller, &error::status(&StateError::Compacted));
         }
-        // HashKV reads once from the compact revision, which is no reason to keep the whole history cached.
+        // Keep an old revision cached for further reads, except the compact revision, which HashKV reads only once.
         if view.compact_revision.max(0) < at_main && at_main < view.revision {
             self.reads.horizon.note_read(at_main);
         }
@@ -256,7 +256,8 @@ where
 }
 
 impl Context {
-    /// A client for in-process calls on the caller's behalf. They stay authorized after the caller's token expires.
+    /// A client for in-process calls on the caller's behalf. These calls stay authorized after the caller's token
+    /// expires.
     pub(in crate::api) fn client(&self) -> LocalClient<ApiCore> {
         self.connections.with(|core, _| {
             let pinned = core.auth(self.caller).pinned_credentials();
@@ -287,7 +288,7 @@ impl Context {
         let header = self.connections.with(|core, _| {
             let id = core.log.next_request_id();
             match &request.authenticate {
-                // A login is anonymous, whatever credentials it carries.
+                // A login request is proposed without a user, whatever credentials it carries.
                 Some(_) => Ok(RequestHeader {
                     id,
                     ..Default::default()
@@ -453,8 +454,8 @@ impl Context {
         }
     }
 
-    /// Waits for send capacity and for `bytes` of response memory, and reserves them. The holder must not wait for any
-    /// other memory. `None` once the read has delayed a compaction for too long.
+    /// Waits for send capacity and for `bytes` of response memory, and reserves them. While it holds the reservation,
+    /// the task must not wait for any other memory. `None` once the read has delayed a compaction for too long.
     pub(in crate::api) async fn reserve(&self, bytes: usize) -> Result<Option<Reservation>, TaskExit> {
         loop {
             self.check_open()?;

@@ -15,7 +15,7 @@ pub(super) struct Credentials {
     pub common_name: Option<Rc<str>>,
     /// The result of the token's first successful verification.
     pub verified: OnceCell<VerifiedUser>,
-    pub pinned: Option<PinnedUser>,
+    pub pinned: Option<LongCallUser>,
 }
 
 impl Credentials {
@@ -31,7 +31,7 @@ impl Credentials {
 /// The user of a token that was valid when a long call began. Expiry of the token does not affect it; deleting the user
 /// or changing the password does.
 #[derive(Debug)]
-pub(super) struct PinnedUser {
+pub(super) struct LongCallUser {
     pub name: Box<str>,
     /// The user's [`User::since`] when the call began.
     pub since: u64,
@@ -40,7 +40,7 @@ pub(super) struct PinnedUser {
 /// The user that a token belongs to.
 #[derive(Debug)]
 pub(super) struct VerifiedUser {
-    /// The auth revision and the second in which this token verification is valid.
+    /// This token verification is valid only at this auth revision and during this second.
     pub at: (u64, u64),
     pub name: Box<str>,
     pub user: Arc<User>,

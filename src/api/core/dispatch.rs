@@ -27,13 +27,13 @@ use std::time::Duration;
 /// The parsed request headers of a call.
 pub enum ParsedHeaders {
     /// A call of a known method that has passed the checks on its headers.
-    Known(AdmittedHeaders),
+    Known(AcceptedCallHeaders),
     /// A call that is rejected with this status.
     Refused(Status),
 }
 
 /// The fields of a [`CallState`] that come from the request headers.
-pub struct AdmittedHeaders {
+pub struct AcceptedCallHeaders {
     method: Method,
     /// Whether the `client-api-version` metadata is absent or valid UTF-8. If not, a unary call is rejected when its
     /// message arrives.
@@ -117,7 +117,7 @@ impl Handler for ApiCore {
         let common_name = peer.common_name.as_ref().filter(|_| by_certificate);
         let credentials = self.authenticator.credentials(token, common_name);
         let tracer = self.calls.tracer.as_ref();
-        ParsedHeaders::Known(AdmittedHeaders {
+        ParsedHeaders::Known(AcceptedCallHeaders {
             method,
             has_version,
             wants_leader,
@@ -128,7 +128,7 @@ impl Handler for ApiCore {
     }
 
     fn inherit(&self, head: &mut ParsedHeaders, call: Call, tag: u64) {
-        if let (ParsedHeaders::Known(AdmittedHeaders { credentials, .. }), Some(parent)) =
+        if let (ParsedHeaders::Known(AcceptedCallHeaders { credentials, .. }), Some(parent)) =
             (head, self.calls.get(Caller { call, tag }))
         {
             *credentials = parent.credentials.clone();
@@ -137,7 +137,7 @@ impl Handler for ApiCore {
 
     fn started(&mut self, net: &mut Net, call: Call, head: ParsedHeaders, timeout: Option<Duration>) -> u64 {
         let status = match head {
-            ParsedHeaders::Known(AdmittedHeaders {
+            ParsedHeaders::Known(AcceptedCallHeaders {
                 method,
                 has_version,
                 wants_leader,
@@ -163,7 +163,7 @@ impl Handler for ApiCore {
                 }
                 return caller.tag;
             }
-            ParsedHeaders::Known(AdmittedHeaders { method, address, .. }) => {
+            ParsedHeaders::Known(AcceptedCallHeaders { method, address, .. }) => {
                 self.refuse(method, address, error::stopped());
                 error::stopped()
             }
@@ -371,7 +371,7 @@ impl ApiCore {
             let Some(connections) = self.connections() else {
                 continue;
             };
-            // Wake reads on the replaced store that wait for their clients, so that they notice its expiry.
+            // Once reads of the replaced store have to stop, wake those that are waiting for their clients.
             serve::spawn(async move {
                 serve::sleep(REPLACED_STORE_GRACE).await;
                 connections.with(|core, _| core.calls.wake_tasks());

@@ -2,21 +2,21 @@
 
 use crate::limits::pages::EVICTION_OLD_READ_PERIODS;
 
-/// The oldest revision that the page cache keeps. It trails the store's revision by one or two eviction periods,
-/// because watches read the values that were just replaced, and further while clients read old revisions, as a
-/// paginated list does.
+/// The oldest revision whose records the page cache keeps. It trails the store's revision by one or two cache eviction
+/// periods, because watches read the values that were just replaced. It trails further while clients read old
+/// revisions, as a paginated list does.
 #[derive(Default)]
-pub struct CacheHorizon {
+pub struct OldestCachedRevision {
     /// The store's revision at the start of the previous and of the current cache eviction period.
     revisions: [i64; 2],
-    /// The oldest revision that clients read in the previous and in the current span (a fixed number of eviction
-    /// periods).
+    /// The oldest revision that clients read in the previous and in the current time span. A span is a fixed number of
+    /// cache eviction periods.
     old_reads: [Option<i64>; 2],
-    /// Cache eviction periods elapsed since `old_reads` was last rotated.
+    /// Cache eviction periods elapsed since the record of reads at old revisions (`old_reads`) last began a new span.
     periods: u32,
 }
 
-impl CacheHorizon {
+impl OldestCachedRevision {
     /// The oldest revision to keep cached.
     pub fn revision(&self) -> i64 {
         self.old_reads.into_iter().flatten().fold(self.revisions[0], i64::min)
@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn follows_the_store_and_waits_for_a_paginated_list() {
-        let mut horizon = CacheHorizon::default();
+        let mut horizon = OldestCachedRevision::default();
         horizon.next_period(100);
         horizon.next_period(200);
         assert_eq!(horizon.revision(), 100);
@@ -54,7 +54,7 @@ mod tests {
             (0..EVICTION_OLD_READ_PERIODS).for_each(|_| horizon.next_period(300));
             assert_eq!(horizon.revision(), 150);
         }
-        // A newer paginated list keeps its revision cached after the older list's read has aged out.
+        // One paginated list has ended. The revision that a newer list still reads must stay in the page cache.
         horizon.note_read(190);
         for expected in [190, 300] {
             (0..EVICTION_OLD_READ_PERIODS).for_each(|_| horizon.next_period(300));

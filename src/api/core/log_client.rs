@@ -48,7 +48,8 @@ struct InFlightRequest {
 /// The requests from one serve core to the log core.
 pub(in crate::api) struct LogClient {
     to_log_core: Sender<Request, 1>,
-    /// Requests that did not fit into the log core's mailbox. Bounded by `in_flight`, plus a few that expect no reply.
+    /// Requests that did not fit into the log core's mailbox. There are at most as many as are in flight, plus a few
+    /// that expect no reply.
     backlog: VecDeque<Request>,
     in_flight: Slab<InFlightRequest>,
     generation: u32,

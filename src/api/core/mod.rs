@@ -114,7 +114,7 @@ pub struct Settings {
     pub gates: FeatureGates,
     /// The etcd version that this member reports.
     pub version: &'static str,
-    /// The hold on the cluster version; set if the member was imported from an older etcd.
+    /// Keeps the cluster version from rising; set if the member's data was imported from an older etcd.
     pub version_hold: Option<Arc<VersionHold>>,
     /// Time after which a pending request fails.
     pub request_timeout: Duration,

@@ -9,7 +9,7 @@ use super::observers::load::{LoadReport, MeasurementRequest};
 use crate::api::method::Method;
 use crate::grpc::Status;
 use crate::limits::diagnostics::{LOAD_WATCHES_MAX, PREFIX_BYTES_MAX, USER_NAME_BYTES_MAX};
-use crate::metrics::LocalPrefixMetrics;
+use crate::metrics::CorePrefixMetrics;
 use crate::proto::keys::truncated;
 use crate::proto::ringdpb::LaggingWatch;
 use crate::reactor::serve;
@@ -22,7 +22,7 @@ impl ApiCore {
     /// Connects this core to the load measurement requests from all cores, and to the audit log if there is one.
     pub fn connect_observers(&mut self, measurements: Receiver<MeasurementRequest>, auditor: Option<Auditor>) {
         let metrics = self.settings.prefix_metrics.clone();
-        let metrics = metrics.map(|metrics| LocalPrefixMetrics::new(metrics, self.number));
+        let metrics = metrics.map(|metrics| CorePrefixMetrics::new(metrics, self.number));
         self.observers.load.connect(measurements, metrics);
         self.observers.auditor = auditor;
     }
@@ -50,7 +50,7 @@ impl ApiCore {
         }
         self.observers.load.tick(now);
         while let Some(request) = self.observers.load.next_request() {
-            // Earlier watch traffic belongs only to the load measurements that are already running.
+            // Count the watch bytes sent so far now, so that they do not go into the new load measurement.
             self.record_watch_traffic();
             let (duration, report) = (request.duration, request.report.clone());
             if let Some(connections) = self.connections()

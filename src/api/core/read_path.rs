@@ -1,7 +1,7 @@
 //! A serve core's read state: the current store, with this core's page cache for it.
 
 use super::caller::Caller;
-use super::horizon::CacheHorizon;
+use super::horizon::OldestCachedRevision;
 use super::store::Store;
 use crate::api::read::records::PageReader;
 use crate::mvcc::index::Index;
@@ -16,7 +16,7 @@ pub(in crate::api) struct ReadPath {
     pub index: Arc<Index<View>>,
     /// Reads the page file of `store`.
     pub pages: PageReader,
-    pub horizon: CacheHorizon,
+    pub horizon: OldestCachedRevision,
     /// Gets that arrived in this loop iteration, to be served as a batch.
     pub gets: Vec<(Caller, RangeRequest)>,
 }
@@ -27,7 +27,7 @@ impl ReadPath {
             index: store.index().clone(),
             store,
             pages,
-            horizon: CacheHorizon::default(),
+            horizon: OldestCachedRevision::default(),
             gets: Vec::new(),
         }
     }

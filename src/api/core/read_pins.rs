@@ -21,7 +21,7 @@ pub(in crate::api) struct ReadPins {
     counts: BTreeMap<i64, usize>,
     /// The revision of the last compaction that needs no more hashing, if this core hashes compactions.
     hashed_through: Option<i64>,
-    /// The revision of the newest compaction for which the deadline of the reads that delay it was started.
+    /// The revision of the newest compaction that this core's reads have delayed, and so started their time limit.
     awaited: i64,
     /// Reads below this main revision have delayed a compaction past their deadline.
     overdue: Rc<Cell<i64>>,
@@ -76,7 +76,8 @@ impl ReadPins {
             .set(self.core, lowest.min(self.hashed_through.unwrap_or(i64::MAX)));
     }
 
-    /// Returns true once per compaction that waits for reads of this core: their deadline starts then.
+    /// Returns true, once per compaction, if reads on this core delay that compaction. The time limit for those reads
+    /// starts then.
     pub(super) fn start_deadline(&mut self, compact_revision: i64) -> bool {
         let is_blocked = self
             .counts
@@ -90,7 +91,8 @@ impl ReadPins {
         is_new
     }
 
-    /// The revision below which reads must stop waiting for their clients. The cell is updated as deadlines pass.
+    /// Reads below this revision have delayed a compaction for too long, and must stop waiting for their clients. The
+    /// cell is updated as deadlines pass.
     pub(super) fn overdue(&self) -> &Rc<Cell<i64>> {
         &self.overdue
     }

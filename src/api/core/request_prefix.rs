@@ -12,7 +12,7 @@ use std::fmt::Write;
 /// The first bytes of an encoded request.
 #[derive(Clone, Copy)]
 struct RequestPrefix {
-    /// Length of the whole request.
+    /// The length of the whole request, of which only the first bytes are stored.
     length: usize,
     bytes: [u8; API_REQUEST_PREFIX_BYTES],
 }

@@ -23,7 +23,7 @@ pub enum CallProgress {
     Readable(Duration),
     /// A write was applied.
     Applied {
-        /// When the serve core received the result.
+        /// When the serve core received the result of the write.
         at: Duration,
         /// Time spent applying the write.
         apply_time: Duration,

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use std::time::Duration;
 
 /// A request message that waits for a login to be applied.
-pub(super) struct DelayedMessage {
+pub(super) struct RequestAwaitingLogin {
     /// The raft log index in the call's token.
     index: u64,
     since: Duration,
@@ -19,7 +19,7 @@ pub(super) struct DelayedMessage {
     pub message: Bytes,
 }
 
-impl DelayedMessage {
+impl RequestAwaitingLogin {
     /// Whether the login has been applied.
     pub fn is_ready(&self, applied_index: u64) -> bool {
         self.index < applied_index
@@ -28,7 +28,7 @@ impl DelayedMessage {
 
 /// The request messages of one serve core that wait for a login to be applied.
 #[derive(Default)]
-pub(super) struct LoginWaitQueue(Vec<DelayedMessage>);
+pub(super) struct LoginWaitQueue(Vec<RequestAwaitingLogin>);
 
 impl LoginWaitQueue {
     pub fn is_empty(&self) -> bool {
@@ -42,7 +42,7 @@ impl LoginWaitQueue {
         }
         // Copied, because the message may be a slice of a much larger buffer.
         let message = Bytes::copy_from_slice(message);
-        self.0.push(DelayedMessage {
+        self.0.push(RequestAwaitingLogin {
             index,
             since: now,
             caller,
@@ -52,9 +52,9 @@ impl LoginWaitQueue {
         true
     }
 
-    /// Removes the messages whose login has been applied, and those that arrived before `cutoff`.
-    pub fn take_due(&mut self, applied_index: u64, cutoff: Duration) -> Vec<DelayedMessage> {
-        let is_due = |delayed: &mut DelayedMessage| delayed.is_ready(applied_index) || delayed.since < cutoff;
+    /// Removes the delayed requests whose token's login has been applied, and those that arrived before `cutoff`.
+    pub fn take_due(&mut self, applied_index: u64, cutoff: Duration) -> Vec<RequestAwaitingLogin> {
+        let is_due = |delayed: &mut RequestAwaitingLogin| delayed.is_ready(applied_index) || delayed.since < cutoff;
         self.0.extract_if(.., is_due).collect()
     }
 }

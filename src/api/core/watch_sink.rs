@@ -9,7 +9,7 @@ use crate::net::Net;
 use bytes::Bytes;
 use std::cell::RefCell;
 
-/// Sends the watch hub's messages on their gRPC streams.
+/// Sends watch responses on their gRPC streams.
 pub(super) struct GrpcWatchSink<'a> {
     net: &'a mut Net,
     callers: &'a [Option<Caller>],
@@ -85,7 +85,7 @@ impl WatchSink for GrpcWatchSink<'_> {
     }
 
     fn can_send_progress(&self, stream: StreamId) -> bool {
-        // Limit by the stream's own send queue, so that long responses on the same connection cannot starve it.
+        // Check the stream's own send queue, so that other calls' long responses cannot block progress notifications.
         let is_short = |caller: Caller| self.net.queued(caller.call) < API_DIRECT_BYTES;
         self.caller(stream).is_some_and(is_short) || self.can_send(stream)
     }

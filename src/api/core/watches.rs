@@ -36,14 +36,15 @@ pub(in crate::api) struct Watches {
     pub(in crate::api) has_task: bool,
     /// The auth revision at which the watches were last authorized; `None` while authentication is disabled.
     permitted_at: Option<u64>,
-    /// The main revision that is pinned against compaction while watches stream oversized revisions.
+    /// The main revision that is pinned against compaction while watches send very large revisions in parts.
     reads_at: Option<i64>,
-    /// Because of the pin in `reads_at`, compaction keeps all records that are visible from this main revision on.
+    /// Compaction keeps all records that are visible from this main revision on, because the watches have pinned a
+    /// revision (`reads_at`).
     protected_from: i64,
     backpressure: WriteThrottle,
     /// Whether this core has reported its watches as overloaded, which delays writes.
     is_overloaded: bool,
-    /// Whether this core last subscribed to every published store view; `None` if it has sent the log core no
+    /// Whether this core has asked the log core to notify it of every new store view; `None` if it has sent no such
     /// subscription yet.
     is_subscribed_to_all: Option<bool>,
     /// Whether the log core has yet to respond with `Published` to a subscription to new store views. No other
@@ -61,7 +62,7 @@ pub enum Request<'a> {
     Progress,
 }
 
-/// The watch hub's access to the page cache and the index.
+/// Gives unsynced watches access to the page cache and the key index, for reading past events.
 struct WatchHistoryReader<'a> {
     cache: RefMut<'a, PageCache>,
     index: &'a Index<View>,
@@ -145,7 +146,7 @@ impl Watches {
         self.hub.close(caller.tag);
         self.streams -= 1;
         self.count(metrics);
-        // Without streams, event delivery never runs to clear this flag; with streams, its next run sets it again.
+        // Clear the overload flag, or it would stay set once no stream is left. Event delivery sets it again if needed.
         self.set_overloaded(false);
     }
 
@@ -177,8 +178,8 @@ impl Watches {
         self.is_due = true;
     }
 
-    /// Whether the watch stream is being sent an oversized revision, behind which responses to its requests would
-    /// queue.
+    /// Whether the watch stream is in the middle of sending one very large revision. Responses to its create or cancel
+    /// requests would queue behind that.
     pub fn is_busy(&self, caller: Caller) -> bool {
         self.hub.is_busy(caller.tag)
     }
@@ -224,7 +225,7 @@ impl Watches {
         self.is_subscribing = false;
     }
 
-    /// When the watch hub's next timer is due.
+    /// When the next timer of this core's watches is due.
     pub fn next_tick(&self) -> Option<Duration> {
         self.hub.next_tick()
     }

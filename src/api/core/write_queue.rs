@@ -63,7 +63,7 @@ struct QueuedWrite<T> {
 pub(super) struct WriteQueue<T> {
     small: VecDeque<QueuedWrite<T>>,
     large: VecDeque<QueuedWrite<T>>,
-    /// Bytes of the large writes that have not completed, and of the large writes that are still queued.
+    /// Bytes of the large writes that have not completed. `large_queued_bytes` is the part that is still queued.
     large_bytes: usize,
     large_queued_bytes: usize,
     throttle: WriteThrottle,
@@ -122,7 +122,7 @@ impl<T> WriteQueue<T> {
         let (small_delay, large_delay) = match self.throttled_since {
             None if self.throttle.is_checkpoint_lagging() => (Duration::ZERO, THROTTLE_DELAY_MAX),
             None => (Duration::ZERO, Duration::ZERO),
-            // The longer watches stay overloaded, the longer small writes wait: they are then the likely cause.
+            // The longer watches stay overloaded, the more likely small writes cause it, so the longer those wait.
             Some(since) => (
                 (now.saturating_sub(since) / 4).clamp(THROTTLE_DELAY_SMALL, THROTTLE_DELAY_MAX),
                 THROTTLE_DELAY_MAX,
@@ -144,7 +144,7 @@ impl<T> WriteQueue<T> {
     }
 
     fn has_capacity(&self) -> bool {
-        // A write can time out while it is queued.
+        // The subtraction saturates, because a write that times out while queued leaves `large_bytes` first.
         self.large_bytes.saturating_sub(self.large_queued_bytes) < LARGE_WRITES_IN_FLIGHT_BYTES
     }
 }

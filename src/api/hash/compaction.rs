@@ -4,7 +4,7 @@
 //! next one removes nothing until its hash is done or has failed. Later compactions queue up. As in etcd, there is no
 //! hash for a compaction that was in progress at startup or when a snapshot was installed.
 
-use super::{History, ValueReadMode, report_corruption};
+use super::{KvHistoryReader, ValueReadMode, report_corruption};
 use crate::api::core::store::Store;
 use crate::api::core::{ApiCore, TaskExit};
 use crate::api::error;
@@ -19,13 +19,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// The records that survive compactions, read through a serve core.
-struct SurvivingRecords<'a>(History<'a>);
+struct RecordsKeptByCompaction<'a>(KvHistoryReader<'a>);
 
-impl HashSource for SurvivingRecords<'_> {
+impl HashSource for RecordsKeptByCompaction<'_> {
     type Error = TaskExit;
 
     async fn read(&self, from: Revision, visit: &mut dyn FnMut(&StoredRecord<'_>) -> bool) -> Result<(), TaskExit> {
-        // The pinned revision keeps the needed records in every store view, so there is no need to hold one view.
+        // The revision is pinned against compaction, so each batch can read from the newest store view.
         let view = self.0.index.pin().view().clone();
         let Revision { main, sub } = from;
         self.0
@@ -57,7 +57,7 @@ impl HashSource for SurvivingRecords<'_> {
 /// Hashes the compaction `next`. If earlier compactions were skipped, the hasher first catches up with them.
 async fn hash(
     mut hasher: CompactionHasher,
-    survivors: &SurvivingRecords<'_>,
+    survivors: &RecordsKeptByCompaction<'_>,
     next: Compaction,
 ) -> Result<(CompactionHasher, KvHash), TaskExit> {
     if hasher.through() < next.previous {
@@ -106,7 +106,7 @@ pub(in crate::api) fn poll(core: &mut ApiCore) {
             }
             Ok(())
         };
-        let survivors = SurvivingRecords(History::new(&pages, store.index(), &check_open));
+        let survivors = RecordsKeptByCompaction(KvHistoryReader::new(&pages, store.index(), &check_open));
         let hashed = hash(hasher, &survivors, next).await;
         report_corruption(&connections, &hashed);
         connections.with(|core, _| compaction_hashed(core, &store, next.revision, hashed));

@@ -71,7 +71,7 @@ fn hash_history(
     let view = core.reads.index.clone().pin().view().clone();
     let header = Some(core.settings.identity.header_of(&view));
     let hasher = KvHasher::new(revision, all_readable(&view)).map_err(|error| error::status(&error))?;
-    // Records at the compact revision are hashed according to the key index at that revision, so pin that revision.
+    // Pin the compact revision: the hash needs the key index to tell which records the last compaction kept.
     let at_main = view.compact_revision.max(0);
     core.spawn_read(
         net,
@@ -81,7 +81,7 @@ fn hash_history(
         Priority::Background,
         move |cx, view| async move {
             let check_open = || cx.check_open();
-            let history = History::new(&cx.pages, &cx.index, &check_open);
+            let history = KvHistoryReader::new(&cx.pages, &cx.index, &check_open);
             let hash = history.hash_kv(&view, hasher).await?;
             cx.send_whole(encode_response(header, hash)).await
         },
@@ -120,20 +120,20 @@ fn stored_bytes<'b>(head: &RecordHead<'_>, value: Option<&[u8]>, buffer: &'b mut
 }
 
 /// The whole key-value history of one store view, read incrementally.
-pub(super) struct History<'a> {
+pub(super) struct KvHistoryReader<'a> {
     pages: &'a PageReader,
     pub index: &'a Arc<Index<View>>,
     /// Fails once the read is canceled or has run too long.
     check_open: &'a dyn Fn() -> Result<(), TaskExit>,
 }
 
-impl<'a> History<'a> {
+impl<'a> KvHistoryReader<'a> {
     pub fn new(
         pages: &'a PageReader,
         index: &'a Arc<Index<View>>,
         check_open: &'a dyn Fn() -> Result<(), TaskExit>,
-    ) -> History<'a> {
-        History {
+    ) -> KvHistoryReader<'a> {
+        KvHistoryReader {
             pages,
             index,
             check_open,

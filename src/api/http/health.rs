@@ -5,7 +5,7 @@ use crate::log_core::mailbox::messages::Status;
 use crate::log_core::mailbox::profile::MemberRole;
 use crate::proto::etcdserverpb::AlarmType;
 
-/// Why a check failed or could not run.
+/// Why a health check failed or could not run.
 pub(super) type Failure<'a> = &'a str;
 
 /// etcd does not serve clients until it has published its attributes; ringd does, and reports this health failure.

@@ -73,7 +73,7 @@ impl Endpoint {
 /// The content type of Prometheus' text format, with etcd's parameters.
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
-/// etcd's health checks run a range request, so each check here counts as one in the metrics.
+/// The number of ranges that a health check adds to the range metric, because etcd's checks run a range request.
 const HEALTH_RANGES: u64 = 1;
 
 /// The result of routing a request.

@@ -223,7 +223,7 @@ async fn compare_compactions(cx: &PeerTaskContext, checked: &mut i64) {
 enum HashComparison {
     /// All members have the same hash.
     Equal,
-    /// The comparable hashes agree, but some members did not respond or hashed a different range.
+    /// The hashes that could be compared agree, but some members did not respond or hashed other revisions.
     Skipped,
     /// These members' hashes differ from the quorum's. Member id 0 means that no quorum agrees on a hash.
     Differs(Vec<u64>),

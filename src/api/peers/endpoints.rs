@@ -9,7 +9,7 @@ use crate::state::members::Member;
 pub(in crate::api) fn members(cluster_id: u64, members: &[Member]) -> Response {
     // Serializing strings and numbers cannot fail.
     let list = serde_json::to_string(members).unwrap_or_default();
-    // Go's encoder escapes these three characters, which can only occur inside strings.
+    // Go's JSON encoder escapes `&`, `<` and `>`, which can only occur inside strings.
     let list = list
         .replace('&', "\\u0026")
         .replace('<', "\\u003c")

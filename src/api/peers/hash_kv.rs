@@ -2,7 +2,7 @@
 
 use crate::api::core::{ApiCore, TaskExit, all_readable};
 use crate::api::error;
-use crate::api::hash::{History, StoreReader, report_corruption, source};
+use crate::api::hash::{KvHistoryReader, StoreReader, report_corruption, source};
 use crate::api::http::response::{Response, respond};
 use crate::http::http1;
 use crate::limits::PIN_AGE_MAX;
@@ -76,7 +76,7 @@ async fn read(
         }
         Ok(())
     };
-    let history = History::new(pages, store.index(), &check_open);
+    let history = KvHistoryReader::new(pages, store.index(), &check_open);
     let hashed = history.hash_kv(view, hasher).await;
     report_corruption(connections, &hashed);
     hashed

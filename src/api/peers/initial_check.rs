@@ -17,7 +17,7 @@ use std::time::Instant;
 
 /// The result of comparing hashes with one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum PeerComparison {
+enum PeerHashComparison {
     Equal,
     Different,
     /// The peer responded, but the two members have no range of revisions in common.
@@ -27,10 +27,10 @@ enum PeerComparison {
 }
 
 /// The results of the hash comparisons with all peers.
-struct PeerComparisons<'a>(&'a [PeerComparison]);
+struct PeerHashComparisons<'a>(&'a [PeerHashComparison]);
 
-impl PeerComparisons<'_> {
-    fn count(&self, outcome: &PeerComparison) -> usize {
+impl PeerHashComparisons<'_> {
+    fn count(&self, outcome: &PeerHashComparison) -> usize {
         self.0.iter().filter(|found| *found == outcome).count()
     }
 
@@ -39,7 +39,7 @@ impl PeerComparisons<'_> {
     }
 
     fn has_failed(&self) -> bool {
-        self.count(&PeerComparison::Different) > 0 && !self.is_quorum(self.count(&PeerComparison::Equal))
+        self.count(&PeerHashComparison::Different) > 0 && !self.is_quorum(self.count(&PeerHashComparison::Equal))
     }
 
     /// Whether to wait for unreachable peers: their hashes could still form a matching quorum after a mismatch, or too
@@ -48,7 +48,7 @@ impl PeerComparisons<'_> {
         let reached = self
             .0
             .iter()
-            .filter(|found| !matches!(found, PeerComparison::Unreachable(_)));
+            .filter(|found| !matches!(found, PeerHashComparison::Unreachable(_)));
         let reached = reached.count();
         reached < self.0.len() && (self.has_failed() || !self.is_quorum(reached))
     }
@@ -63,32 +63,32 @@ pub async fn run(connections: &Connections<ApiCore>, members: &[Member]) -> Resu
         return Err(format!("{id} failed to fetch hash"));
     };
     let peers: Vec<&Member> = members.iter().filter(|member| member.id != cx.member_id).collect();
-    let mut outcomes = vec![PeerComparison::Unreachable(String::new()); peers.len()];
+    let mut outcomes = vec![PeerHashComparison::Unreachable(String::new()); peers.len()];
     let deadline = Instant::now() + cx.timeout;
     loop {
         let round = peers.iter().zip(outcomes).map(async |(peer, before)| match before {
-            PeerComparison::Unreachable(_) => compare(&cx, &own, peer).await,
+            PeerHashComparison::Unreachable(_) => compare(&cx, &own, peer).await,
             known => known,
         });
         outcomes = serve::join(round).await;
-        if !PeerComparisons(&outcomes).needs_more() || Instant::now() >= deadline || cx.is_stopping() {
+        if !PeerHashComparisons(&outcomes).needs_more() || Instant::now() >= deadline || cx.is_stopping() {
             break;
         }
         serve::sleep(INITIAL_CHECK_PAUSE).await;
     }
     for (peer, outcome) in peers.iter().zip(&outcomes) {
-        if let PeerComparison::Unreachable(error) = outcome {
+        if let PeerHashComparison::Unreachable(error) = outcome {
             let peer = format!("{:x}", peer.id);
             tracing::warn!("remote-peer-id" = peer, error, "failed hash kv request");
         }
     }
-    conclude(&id, &PeerComparisons(&outcomes))
+    conclude(&id, &PeerHashComparisons(&outcomes))
 }
 
-fn conclude(id: &str, tally: &PeerComparisons<'_>) -> Result<(), String> {
+fn conclude(id: &str, tally: &PeerHashComparisons<'_>) -> Result<(), String> {
     let (equal, different) = (
-        tally.count(&PeerComparison::Equal),
-        tally.count(&PeerComparison::Different),
+        tally.count(&PeerHashComparison::Equal),
+        tally.count(&PeerHashComparison::Different),
     );
     if tally.has_failed() {
         return Err(format!("{id} found data inconsistency with peers"));
@@ -105,7 +105,7 @@ fn conclude(id: &str, tally: &PeerComparisons<'_>) -> Result<(), String> {
     Ok(())
 }
 
-async fn compare(cx: &PeerTaskContext, own: &KvHash, peer: &Member) -> PeerComparison {
+async fn compare(cx: &PeerTaskContext, own: &KvHash, peer: &Member) -> PeerHashComparison {
     let mut own = *own;
     let mut theirs = request_hash(cx, peer, own.revision).await;
     if theirs.as_ref().is_err_and(|error| error == FUTURE) {
@@ -123,25 +123,25 @@ async fn compare(cx: &PeerTaskContext, own: &KvHash, peer: &Member) -> PeerCompa
         Ok(peer_hash) => return compare_hashes(&own, &peer, &peer_hash),
         Err(error) if error == FUTURE => "cannot fetch hash from slow remote peer",
         Err(error) if error == COMPACTED => "cannot fetch hash from remote peer; local member is behind",
-        Err(error) => return PeerComparison::Unreachable(error),
+        Err(error) => return PeerHashComparison::Unreachable(error),
     };
     tracing::warn!("remote-peer-id" = peer, "{reason}");
-    PeerComparison::Incomparable
+    PeerHashComparison::Incomparable
 }
 
-/// Compares this member's hash with a peer's. Hashes up to the same revision are comparable if they have the same
-/// compact revision.
-fn compare_hashes(own: &KvHash, peer: &str, peer_hash: &PeerHash) -> PeerComparison {
+/// Compares this member's key-value hash with a peer's. Hashes up to the same revision are comparable if they have the
+/// same compact revision.
+fn compare_hashes(own: &KvHash, peer: &str, peer_hash: &PeerHash) -> PeerHashComparison {
     if peer_hash.hash == own.hash {
-        return PeerComparison::Equal;
+        return PeerHashComparison::Equal;
     }
     let (outcome, what) = match peer_hash.compact_revision == own.compact_revision {
         true => (
-            PeerComparison::Different,
+            PeerHashComparison::Different,
             "found different hash values from remote peer",
         ),
         false => (
-            PeerComparison::Incomparable,
+            PeerHashComparison::Incomparable,
             "found different compact revision values from remote peer",
         ),
     };
@@ -160,7 +160,7 @@ fn compare_hashes(own: &KvHash, peer: &str, peer_hash: &PeerHash) -> PeerCompari
 
 #[cfg(test)]
 mod tests {
-    use super::PeerComparison::{Different, Equal, Incomparable};
+    use super::PeerHashComparison::{Different, Equal, Incomparable};
     use super::*;
 
     #[test]
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn mismatch_fails_the_check_unless_a_quorum_agrees() {
-        let down = || PeerComparison::Unreachable(String::new());
+        let down = || PeerHashComparison::Unreachable(String::new());
         for (outcomes, has_failed, needs_more) in [
             (vec![], false, false),
             (vec![Different], true, false),
@@ -193,7 +193,7 @@ mod tests {
             (vec![down(), down()], false, true),
             (vec![Equal, Different, Different, Different], true, false),
         ] {
-            let tally = PeerComparisons(&outcomes);
+            let tally = PeerHashComparisons(&outcomes);
             let found = (tally.has_failed(), tally.needs_more());
             assert_eq!(found, (has_failed, needs_more), "{outcomes:?}");
         }

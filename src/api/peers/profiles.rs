@@ -26,8 +26,7 @@ const HEADER: &str = "x-ringd-profile";
 /// The variants of a peer's request for `/version`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::api) enum VersionQuery {
-    /// etcd's plain `/version` request. The response has the member's profile only if it sets automatic-membership
-    /// flags.
+    /// etcd's plain `/version` request. The response has the member's automatic-membership flags only if it sets any.
     Plain,
     /// A request for the member's profile (its automatic-membership flags), which the response always includes.
     Profile,

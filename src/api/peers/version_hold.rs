@@ -46,7 +46,7 @@ pub async fn run(connections: Connections<ApiCore>, hold: Arc<VersionHold>, mark
         Err(error) => tracing::warn!(
             path = %marker.display(),
             %error,
-            "failed to remove the record of the import; retrying at the next startup"
+            "failed to remove the marker file of the etcd data import; retrying at the next startup"
         ),
     }
 }

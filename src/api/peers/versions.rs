@@ -18,7 +18,8 @@ use std::time::Instant;
 #[derive(Deserialize)]
 struct VersionResponse {
     etcdserver: String,
-    /// The member's real version, if it was imported and reports an older one in `etcdserver` (see `version_hold`).
+    /// The member's real version, if its data was imported from an older etcd and it reports that etcd's version in
+    /// `etcdserver` (see `version_hold`).
     supported: Option<String>,
 }
 

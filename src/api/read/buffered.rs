@@ -135,8 +135,8 @@ fn after_load(
     });
 }
 
-/// Whether a response that needed the disk should move to the background path, which waits for memory instead of
-/// failing.
+/// Whether a response that needed disk reads, and has no memory to be buffered in, should move to a background task.
+/// That task waits for memory instead of failing.
 fn waits_for_memory(net: &Net, caller: Caller, answer: &[u8], loads: usize) -> bool {
     loads < API_SMALL_LOADS && !caller.has_memory(net, answer.len())
 }
@@ -181,7 +181,7 @@ fn respond_to_write_within(
         return core.reply(net, caller, bytes.len(), |out| out.extend_from_slice(bytes));
     }
     if core.connections().is_none() {
-        // No task starts during shutdown.
+        // The response needs an async task, and none starts during shutdown.
         return core.fail(net, caller, &error::timed_out());
     }
     if let Err(CacheLookup::Miss(address, id)) = encoded
@@ -193,11 +193,11 @@ fn respond_to_write_within(
         };
         return after_load(core, caller, view, (address, id), failure_after_apply, retry);
     }
-    // Until now `hold` protected the response's records from compaction (safety rule 13); a revision pin takes over.
+    // Pin the revision before dropping `hold`, which kept compaction off the response's records (safety rule 13).
     let reads_at = write.answer.reads_at();
     reads_at.into_iter().for_each(|at_main| core.pins.pin(at_main));
     drop(hold);
-    // An earlier compaction may already be waiting for the revision that was just pinned.
+    // Start the time limit for reads, because an earlier compaction may already be waiting for this pinned revision.
     core.start_read_deadline();
     let response = WriteResponse::new(&write.payload, write.answer, core.settings.identity, view.term);
     core.spawn_task(caller, Priority::Background, reads_at, move |cx| async move {
@@ -304,7 +304,7 @@ fn read_small_txn(
     let mut records = Records::resident(view);
     let needed = plan::needed_by_txn(request, keys, view.revision);
     let values = needed.len();
-    // Every retry after a page load looks up all key-values again, which is too expensive for many key-values.
+    // Retry after a page load only if there are few key-values, because each retry looks all of them up again.
     let if_few = |lookup, rows: usize| {
         if values + rows <= API_DIRECT_ROWS {
             lookup

@@ -9,7 +9,7 @@ use crate::api::encode::{self, RangeResolver};
 use crate::api::error;
 use crate::api::method::Method;
 use crate::api::read::memory::MemoryGrant;
-use crate::api::read::output::PartWriter;
+use crate::api::read::output::ResponsePartWriter;
 use crate::api::read::records::Records;
 use crate::api::read::walk::{EncodedRangeSize, RangeIterator, measure, row_size};
 use crate::grpc::Status;
@@ -136,7 +136,7 @@ async fn send_range(cx: &Context, header: &ResponseHeader, mut walk: RangeIterat
         encode::put_range_end(&mut tail, more, count);
     }
     let length = head.len() + length + tail.len();
-    let mut output = PartWriter::begin(cx, length)?;
+    let mut output = ResponsePartWriter::begin(cx, length)?;
     cx.connections.with(|core, net| {
         core.observers.response_encoded(cx.caller, &tail);
         core.calls.response_started(cx.caller, net.now(), length);
@@ -166,13 +166,13 @@ async fn send_stream(
             first.extend_from_slice(&HeaderField::new(header));
             encode::put_range_end(&mut tail, more, count);
         }
-        // `RangeStreamResponse` has the response as its field 1.
+        // Field 1 of a `RangeStreamResponse` is the `RangeResponse`.
         let response = first.len() + length + tail.len();
         let mut head = vec![0x0a];
         put_varint(&mut head, response as u64);
         head.extend_from_slice(&first);
         let length = 1 + varint_length(response as u64) + response;
-        let mut output = PartWriter::begin(cx, length)?;
+        let mut output = ResponsePartWriter::begin(cx, length)?;
         cx.connections
             .with(|core, _| core.calls.count_streamed(cx.caller, Method::RangeStream, length));
         output.put(&head).await?;

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 /// The memory budget of long reads. Clones share it.
 #[derive(Clone, Debug)]
 pub struct ReadMemory {
-    shared: Arc<BudgetState>,
+    shared: Arc<ReadBudgetState>,
 }
 
 #[derive(Debug)]
-struct BudgetState {
+struct ReadBudgetState {
     max: usize,
     used: AtomicUsize,
     /// Whether a read is currently overdrawing the budget.
@@ -27,7 +27,7 @@ struct BudgetState {
 pub enum ReserveResult {
     /// The bytes are reserved.
     Granted,
-    /// Other reads must release memory first.
+    /// Other reads must release memory before this reservation can grow.
     Busy,
     /// The read would exceed the whole read memory budget by itself.
     TooLarge,
@@ -36,7 +36,7 @@ pub enum ReserveResult {
 /// One read's memory reservation, released on drop.
 #[derive(Debug)]
 pub struct MemoryGrant {
-    shared: Arc<BudgetState>,
+    shared: Arc<ReadBudgetState>,
     bytes: usize,
     exceeds: bool,
 }
@@ -45,7 +45,7 @@ impl ReadMemory {
     /// Creates a read memory budget of `max` bytes.
     pub fn new(max: usize) -> ReadMemory {
         ReadMemory {
-            shared: Arc::new(BudgetState {
+            shared: Arc::new(ReadBudgetState {
                 max,
                 used: AtomicUsize::new(0),
                 exceeded: AtomicBool::new(false),
@@ -76,7 +76,7 @@ impl ReadMemory {
 impl MemoryGrant {
     /// Tries to reserve `bytes` more, without waiting.
     pub fn grow(&mut self, bytes: usize) -> ReserveResult {
-        let BudgetState { max, used, exceeded } = &*self.shared;
+        let ReadBudgetState { max, used, exceeded } = &*self.shared;
         if self.bytes.saturating_add(bytes) > *max {
             return ReserveResult::TooLarge;
         }

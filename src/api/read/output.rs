@@ -14,16 +14,16 @@ use crate::reactor::serve;
 use crate::state::StateError;
 
 /// A gRPC response message that is being sent in parts.
-pub(super) struct PartWriter<'a> {
+pub(super) struct ResponsePartWriter<'a> {
     cx: &'a Context,
     part: Vec<u8>,
-    /// Bytes of the message that have not been sent, `part` included.
+    /// Bytes of the response message that have not been sent, including those buffered in `part`.
     unsent: usize,
-    memory: PartReservation,
+    memory: ResponsePartMemory,
 }
 
-/// The memory reservation that covers `PartWriter::part`.
-enum PartReservation {
+/// The memory reservation that covers `ResponsePartWriter::part`.
+enum ResponsePartMemory {
     None,
     Part(Reservation),
     /// A memory reservation for all unsent bytes of the response.
@@ -32,33 +32,33 @@ enum PartReservation {
     },
 }
 
-impl PartWriter<'_> {
+impl ResponsePartWriter<'_> {
     /// Begins a message of `length` bytes.
-    pub fn begin(cx: &Context, length: usize) -> Result<PartWriter<'_>, TaskExit> {
+    pub fn begin(cx: &Context, length: usize) -> Result<ResponsePartWriter<'_>, TaskExit> {
         cx.send(|net, caller| caller.begin_message(net, length))?;
-        Ok(PartWriter {
+        Ok(ResponsePartWriter {
             cx,
             part: Vec::new(),
             unsent: length,
-            memory: PartReservation::None,
+            memory: ResponsePartMemory::None,
         })
     }
 
     /// Bytes that may be appended to the response without waiting for capacity or memory.
     fn available(&self) -> usize {
         match &self.memory {
-            PartReservation::None => 0,
-            PartReservation::Part(reserved) => reserved.bytes().saturating_sub(self.part.len()),
-            PartReservation::Rest { .. } => API_PART_BYTES,
+            ResponsePartMemory::None => 0,
+            ResponsePartMemory::Part(reserved) => reserved.bytes().saturating_sub(self.part.len()),
+            ResponsePartMemory::Rest { .. } => API_PART_BYTES,
         }
     }
 
     /// Sends the current part of the response, and waits for capacity and memory for a next part of at least `bytes`.
     async fn next_part(&mut self, bytes: usize) -> Result<(), TaskExit> {
-        if matches!(self.memory, PartReservation::Rest { .. }) {
+        if matches!(self.memory, ResponsePartMemory::Rest { .. }) {
             return Ok(());
         }
-        self.memory = PartReservation::None;
+        self.memory = ResponsePartMemory::None;
         if !self.part.is_empty() {
             let full = std::mem::take(&mut self.part);
             self.unsent -= full.len();
@@ -67,7 +67,7 @@ impl PartWriter<'_> {
         }
         if let Some(reserved) = self.cx.reserve(bytes.max(API_PART_BYTES).min(self.unsent)).await? {
             self.part.reserve(reserved.bytes());
-            self.memory = PartReservation::Part(reserved);
+            self.memory = ResponsePartMemory::Part(reserved);
             return Ok(());
         }
         let mut grant = self.cx.grant();
@@ -75,7 +75,7 @@ impl PartWriter<'_> {
             return Err(error::status(&StateError::Compacted).into());
         }
         self.part.reserve_exact(self.unsent);
-        self.memory = PartReservation::Rest { _grant: grant };
+        self.memory = ResponsePartMemory::Rest { _grant: grant };
         Ok(())
     }
 
@@ -139,7 +139,7 @@ impl PartWriter<'_> {
     pub async fn end(mut self, tail: &[u8]) -> Result<(), TaskExit> {
         self.part.extend_from_slice(tail);
         match self.memory {
-            PartReservation::Rest { .. } => self.cx.send_parts(&self.part).await,
+            ResponsePartMemory::Rest { .. } => self.cx.send_parts(&self.part).await,
             _ => self.cx.send(|net, caller| caller.send_part(net, self.part.into())),
         }
     }

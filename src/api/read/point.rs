@@ -178,7 +178,7 @@ fn look_up(
 
 /// Whether the request returns the unfiltered, complete record of a single key.
 fn returns_whole_record(request: &RangeRequest) -> bool {
-    // A batch from a ReadIndex round contains longer ranges as well as gets.
+    // Linearizable reads are served in batches, which contain ranges of several keys as well as single-key gets.
     let is_get = request.range_end.is_empty();
     is_get && !request.keys_only && !request.count_only && !has_revision_filter(request)
 }

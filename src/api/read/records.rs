@@ -24,7 +24,7 @@ pub enum RecordError {
     Corrupt(String),
     /// An I/O error, with its location. It does not imply that the stored data is bad.
     Disk(String),
-    /// The read held its store view for too long.
+    /// The read kept its snapshot of the store for too long, so that snapshot's pages can no longer be read.
     Expired,
 }
 
@@ -114,7 +114,7 @@ impl PageReader {
             rest = after;
             match self.keep(view, page, bytes)? {
                 Err(corrupt) if page == address => return Err(self.corrupt(&corrupt)),
-                // Corruption of an adjacent page is reported by the read that needs it.
+                // Ignore corruption of a page that was only read ahead: a read that needs that page will report it.
                 Err(_) | Ok(()) => {}
             }
         }
@@ -177,7 +177,8 @@ impl PageReader {
         RecordError::Corrupt(format!("page file {}: {corrupt}", self.file.path().display()))
     }
 
-    /// Evicts a batch of pages after the store has shrunk, and returns the memory to the OS after the last batch.
+    /// Evicts a batch of pages from the page cache after the store has shrunk, and returns the memory to the OS after
+    /// the last batch.
     pub fn shed(&self, view: &View) {
         let in_use = usize::try_from(view.pages.bytes_in_use()).unwrap_or(usize::MAX);
         if self.cache.borrow_mut().shed(in_use) {
@@ -441,7 +442,7 @@ mod tests {
         let without = receiver.recv_timeout(BOUND).unwrap();
         assert!(core.join(BOUND));
         assert!(without > 1, "one leaf holds several records");
-        // The last leaf read may hold fewer records.
+        // The last leaf page that was read ahead may hold fewer records than the others.
         assert!(
             with_capacity > (API_READ_AHEAD_PAGES - 1) * without,
             "{with_capacity}, {without}"

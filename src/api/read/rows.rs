@@ -15,7 +15,7 @@ const ROW_LINES: usize = 6;
 
 /// Key-values that have been found but not yet encoded.
 #[derive(Clone)]
-pub struct RowBatch {
+pub struct KeyValueBatch {
     /// Protobuf tag of the repeated response field that holds the key-values.
     tag: u8,
     rows: VecDeque<Row>,
@@ -58,10 +58,10 @@ impl ResidentRecord<'_> {
     }
 }
 
-impl RowBatch {
+impl KeyValueBatch {
     /// An empty batch of key-values for the response field with this protobuf tag.
-    pub fn new(tag: u8) -> RowBatch {
-        RowBatch {
+    pub fn new(tag: u8) -> KeyValueBatch {
+        KeyValueBatch {
             tag,
             rows: VecDeque::new(),
             near: LeafCursor::default(),
@@ -109,8 +109,8 @@ impl RowBatch {
         self.near.head(&view.pages, cache, id, length).ok().flatten()
     }
 
-    /// Appends up to `rows_max` key-values to `part`, while they are in memory and fit into `left` bytes. Returns their
-    /// number.
+    /// Appends up to `rows_max` key-values to the response buffer `part`, while they are in memory and fit into `left`
+    /// bytes. Returns their number.
     pub fn put(
         &mut self,
         view: &View,

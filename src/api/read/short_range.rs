@@ -44,7 +44,7 @@ pub(in crate::api) fn encode_short_range(
     }
 }
 
-/// Runs `finish`, fetching the records that it misses from the page cache and retrying. Fails if that is not possible.
+/// Runs `finish`. If it lacks records, takes them from the page cache and retries. Fails if they are not cached.
 pub(in crate::api) fn finish_cached<T>(
     keys: &PinnedIndex<'_, View>,
     records: &mut Records<'_>,
@@ -82,7 +82,7 @@ pub(in crate::api) fn serve_range(
     let view = pinned.view();
     let readable = core.auth(caller).readable(view, ReadTarget::Range(request))?;
     let mut run = RangeRun::new(request, readable).map_err(|error| error::status(&error))?;
-    // Scanning one key-value past the short range limit shows whether the range is long.
+    // Scan one key-value more than a short range may have, to find out whether this range is longer.
     let found = run.step_within(pinned, API_DIRECT_ROWS + 1);
     net.charge_keys(run.counted());
     let short = match found && run.rows().len() <= API_DIRECT_ROWS {

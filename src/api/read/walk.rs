@@ -4,7 +4,7 @@ use crate::api::core::{Context, TaskExit};
 use crate::api::encode::{self, row_bytes};
 use crate::api::read::memory::MemoryGrant;
 use crate::api::read::records::Records;
-use crate::api::read::rows::RowBatch;
+use crate::api::read::rows::KeyValueBatch;
 use crate::limits::{API_STREAM_ROWS_MIN, API_WALK_ROWS};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
@@ -16,13 +16,13 @@ use std::rc::Rc;
 /// An iterator over the key-values of a range, in response order. A clone continues from the same position.
 #[derive(Clone)]
 pub(super) struct RangeIterator {
-    source: RowSource,
+    source: KeyValueSource,
     pub projection: Projection,
-    pub batch: RowBatch,
+    pub batch: KeyValueBatch,
 }
 
 #[derive(Clone)]
-enum RowSource {
+enum KeyValueSource {
     /// Key-values are read from the key index on each pass over the range.
     Index { run: Box<RangeRun>, done: bool },
     /// All key-values are in memory.
@@ -92,11 +92,11 @@ impl RangeIterator {
     pub fn of_index(run: RangeRun) -> RangeIterator {
         RangeIterator {
             projection: run.projection(),
-            source: RowSource::Index {
+            source: KeyValueSource::Index {
                 run: Box::new(run),
                 done: false,
             },
-            batch: RowBatch::new(encode::KVS),
+            batch: KeyValueBatch::new(encode::KVS),
         }
     }
 
@@ -121,20 +121,20 @@ impl RangeIterator {
     fn of_held(projection: Projection, tag: u8, held: SortedRows) -> RangeIterator {
         let held = Rc::new(held);
         RangeIterator {
-            source: RowSource::SortedRows { held, next: 0 },
+            source: KeyValueSource::SortedRows { held, next: 0 },
             projection,
-            batch: RowBatch::new(tag),
+            batch: KeyValueBatch::new(tag),
         }
     }
 
     /// The range's `more` and `count`, once the iterator has reached its end.
     fn summary(self) -> (bool, i64) {
         match self.source {
-            RowSource::Index { run, .. } => {
+            KeyValueSource::Index { run, .. } => {
                 let found = run.finish(|_| &[]);
                 (found.more, found.count)
             }
-            RowSource::SortedRows { held, .. } => (held.more, held.count),
+            KeyValueSource::SortedRows { held, .. } => (held.more, held.count),
         }
     }
 }
@@ -144,12 +144,12 @@ impl RangeIterator {
 pub(super) async fn fill(cx: &Context, walk: &mut RangeIterator) -> Result<bool, TaskExit> {
     while walk.batch.is_empty() {
         match &mut walk.source {
-            RowSource::Index { done: true, .. } => return Ok(false),
-            RowSource::Index { run, done } => {
+            KeyValueSource::Index { done: true, .. } => return Ok(false),
+            KeyValueSource::Index { run, done } => {
                 *done = run.step_within(&cx.index.pin(), API_WALK_ROWS);
                 walk.batch.refill(run.take_rows().into());
             }
-            RowSource::SortedRows { held, next } => {
+            KeyValueSource::SortedRows { held, next } => {
                 walk.batch.refill(held.batch(*next));
                 if walk.batch.is_empty() {
                     return Ok(false);

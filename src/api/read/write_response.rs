@@ -8,7 +8,7 @@ use crate::api::core::{Context, TaskExit, WriteRequest};
 use crate::api::encode::{self, Identity, KVS, RESPONSE_PUT, RESPONSES, SUCCEEDED};
 use crate::api::error;
 use crate::api::read::memory::MemoryGrant;
-use crate::api::read::output::PartWriter;
+use crate::api::read::output::ResponsePartWriter;
 use crate::api::read::value_order;
 use crate::api::read::walk::{EncodedRangeSize, RangeIterator, measure, row_size};
 use crate::limits::API_SLICE_ROWS;
@@ -31,7 +31,7 @@ const RESPONSE_RANGE: u8 = 0x0a;
 const RESPONSE_DELETE: u8 = 0x1a;
 const RESPONSE_TXN: u8 = 0x22;
 
-/// The response to a write, flattened into pieces in the order of its encoding.
+/// The response to a write, as a flat list of encoded bytes and of key-values still to be read, in wire order.
 pub(super) struct WriteResponse {
     pieces: Vec<ResponsePiece>,
 }
@@ -51,7 +51,7 @@ enum ResponsePiece {
     },
     /// The key-values, `more` and `count` of a `RangeResponse`.
     Range(Box<RangeRun>),
-    /// A `Records` or `Range` piece after its encoded length has been measured.
+    /// The key-values of a range, or previous key-values, after their encoded length has been measured.
     Rows {
         walk: Box<RangeIterator>,
         rows: usize,
@@ -60,7 +60,7 @@ enum ResponsePiece {
 }
 
 impl WriteResponse {
-    /// The response to a put, a deletion or a transaction. It keeps nothing of the request's values.
+    /// The response to a put, a deletion or a transaction. It keeps no reference to the values in the request.
     pub fn new(request: &WriteRequest, answer: ApplyResponse, identity: Identity, term: u64) -> WriteResponse {
         let mut response = WriteResponse { pieces: Vec::new() };
         let header = |revision| identity.header(revision, term);
@@ -148,7 +148,7 @@ impl WriteResponse {
     pub async fn send(mut self, cx: &Context) -> Result<(), TaskExit> {
         let mut grant = cx.grant();
         let length = self.measure(cx, &mut grant).await?;
-        let mut output = PartWriter::begin(cx, length)?;
+        let mut output = ResponsePartWriter::begin(cx, length)?;
         cx.connections
             .with(|core, net| core.calls.response_started(cx.caller, net.now(), length));
         for piece in self.pieces {
@@ -173,13 +173,13 @@ impl WriteResponse {
     /// Finds the response's key-values and the lengths of its nested messages. Returns the length of the whole
     /// response.
     async fn measure(&mut self, cx: &Context, grant: &mut MemoryGrant) -> Result<usize, TaskExit> {
-        // For each open nested message: the index of its piece, and the response length before its content.
+        // `open` has each unfinished nested message: its index in `pieces`, its tag, the response length before it.
         let (mut total, mut open) = (0, Vec::new());
         for at in 0..self.pieces.len() {
             let walk = match std::mem::replace(&mut self.pieces[at], ResponsePiece::Close) {
                 ResponsePiece::Records { tag, revisions } => {
-                    // Apply has allocated these revisions already, so reserving their memory only makes other reads
-                    // wait.
+                    // The list of revisions is already allocated, so do not wait for memory. Reserving it only delays
+                    // other reads.
                     grant.grow(size_of_val(&revisions[..]));
                     RangeIterator::of_records(revisions, tag)
                 }
@@ -269,7 +269,7 @@ pub(super) fn failure_after_apply(cx: &Context, ended: TaskExit) -> TaskExit {
 /// Estimates the memory for the key-values that a transaction's response has to hold, were it applied at `revision`.
 /// Both branches count, as if one followed the other. Counting may stop above `limit`.
 pub(in crate::api) fn held_bytes(request: &TxnRequest, keys: &impl KeyReader, revision: i64, limit: usize) -> usize {
-    let mut ranges = HeldRangeFinder::default();
+    let mut ranges = BufferedTxnRangeFinder::default();
     ranges.visit(request);
     let mut bytes = 0usize;
     for range in ranges.held {
@@ -284,7 +284,7 @@ pub(in crate::api) fn held_bytes(request: &TxnRequest, keys: &impl KeyReader, re
             bytes = bytes.saturating_add(rows.saturating_mul(size_of::<Row>()));
             continue;
         }
-        // These key-values hold their keys in memory, so the key lengths count too.
+        // Key-values built from the key index alone hold their keys in memory, so the key lengths count too.
         let mut done = false;
         while !done && bytes <= limit {
             let before = run.rows().len();
@@ -297,14 +297,14 @@ pub(in crate::api) fn held_bytes(request: &TxnRequest, keys: &impl KeyReader, re
 
 /// Finds the ranges of a transaction whose key-values have to be held in memory.
 #[derive(Default)]
-struct HeldRangeFinder<'a> {
+struct BufferedTxnRangeFinder<'a> {
     held: Vec<&'a RangeRequest>,
     has_written: bool,
     /// Ranges since the transaction's last write. Their key-values must be held in memory if another write follows.
     after_write: Vec<&'a RangeRequest>,
 }
 
-impl<'a> HeldRangeFinder<'a> {
+impl<'a> BufferedTxnRangeFinder<'a> {
     /// Recursion is as deep as the request, which decoding has bounded.
     fn visit(&mut self, request: &'a TxnRequest) {
         for operation in request.success.iter().chain(&request.failure) {

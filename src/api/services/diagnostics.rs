@@ -34,7 +34,7 @@ pub(super) fn usage(core: &mut ApiCore, net: &mut Net, caller: Caller, message: 
     let view = core.reads.index.pin().view().clone();
     let header = Some(core.settings.identity.header_of(&view));
     let db_size_quota = core.settings.quota_reported;
-    // Pin the compact revision: the key index must still know which records the last compaction kept.
+    // Pin the compact revision: the scan needs the key index to tell which records the last compaction kept.
     let at_main = view.compact_revision.max(0);
     let respond = move |cx: Context, view: View| async move {
         let mut grant = cx.grant();
@@ -80,7 +80,7 @@ async fn scan_pages(cx: &Context, view: &View, tally: &mut UsageTally) -> Result
     }
 }
 
-/// Counts the records since the last checkpoint, which are not compressed yet.
+/// Adds the records written since the last checkpoint to the usage report. They are not compressed yet.
 async fn scan_window(cx: &Context, view: &View, tally: &mut UsageTally) -> Result<(), TaskExit> {
     let mut next = Revision::new(view.pages.fields().revision + 1, 0);
     loop {

@@ -73,7 +73,7 @@ pub(super) fn observe(core: &mut ApiCore, _: &mut Net, caller: Caller, message: 
     core.spawn_task(caller, Priority::Foreground, None, |cx| async move {
         let Err(ended) = stream_leaders(&cx, &WaitQueue::new(&cx, request.name)).await;
         match ended {
-            // etcd closes the stream without an error.
+            // etcd ends a failed `Observe` stream with OK, without reporting the error.
             TaskExit::Failed(_) => cx.finish(),
             ended => Err(ended),
         }

@@ -1,7 +1,7 @@
 //! The KV service: validates requests, passes reads to `read`, proposes writes and responds with their results.
 
 use crate::api::core::{ApiCore, Caller, Context, PendingRead, Proposal, WriteRequest};
-use crate::api::encode::OnePutResponse;
+use crate::api::encode::SinglePutTxnResponse;
 use crate::api::error;
 use crate::api::read::buffered::{self, AppliedWrite};
 use crate::api::read::short_range::serve_range;
@@ -78,7 +78,7 @@ pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
         return Err(error::exceeds_read_memory(most));
     }
     drop(pinned);
-    // The backend quota does not apply to a transaction without puts. Any other has a quota cost above 0.
+    // The backend quota does not apply to a transaction without puts: only that kind has a quota cost of 0.
     let proposal = Proposal {
         field: TXN,
         message: &message,
@@ -122,7 +122,7 @@ pub(super) fn applied(
         return core.reply(net, caller, response.len(), |out| out.extend_from_slice(&response));
     }
     if let ApplyResponse::Txn(txn) = &answer
-        && let Some(response) = OnePutResponse::of(txn, identity, view.term)
+        && let Some(response) = SinglePutTxnResponse::of(txn, identity, view.term)
     {
         return core.reply(net, caller, response.length(), |out| response.encode(out));
     }

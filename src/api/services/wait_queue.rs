@@ -71,11 +71,12 @@ impl<'a> WaitQueue<'a> {
         Ok(granted.id)
     }
 
-    /// Joins the queue, or finds the entry that the lease already has. The first response of the returned transaction
-    /// has the existing key, if any; the second has the first key of the queue.
+    /// Joins the wait queue, or finds the entry that the lease already has. The first response of the returned
+    /// transaction has the existing key, if any; the second has the first key of the queue.
     ///
-    /// A call that is canceled during the write deletes the key it created. A retry with the same lease may have found
-    /// that key meanwhile, so it writes the key once more, and the deletion applies to the first version only.
+    /// A call that is canceled while its key is being written deletes that key. A retry with the same lease may have
+    /// found the key meanwhile, so the retry writes it once more, and the canceled call deletes only the key's first
+    /// version.
     pub async fn join(&self, lease: i64, value: Bytes) -> Result<(QueueEntry, TxnResponse), Status> {
         let lease = self.lease(lease).await?;
         loop {
@@ -159,7 +160,7 @@ impl<'a> WaitQueue<'a> {
             let before: RangeResponse = self.call(Method::Range, &before).await?;
             let Some(last) = before.kvs.first() else { return Ok(()) };
             match self.wait_for_deletion(&last.key, revision(&before.header)).await {
-                // The start revision was compacted before the watch began; check again.
+                // The watch's start revision was compacted before the watch began; read the wait queue again.
                 Err(status) if status == compacted() => {}
                 waited => waited?,
             }
@@ -229,7 +230,7 @@ impl<'a> WaitQueue<'a> {
 }
 
 impl QueueEntry {
-    /// A transaction that sets the value if the key still exists with its create revision.
+    /// A transaction that sets the value of the waiter's key, if that key still exists with the same create revision.
     pub fn put(&self, value: Bytes) -> TxnRequest {
         let put = PutRequest {
             key: self.key.clone(),
@@ -240,7 +241,7 @@ impl QueueEntry {
         self.if_still_owned(Request::RequestPut(put))
     }
 
-    /// A transaction that deletes the key if it still exists with its create revision.
+    /// A transaction that deletes the waiter's key, if that key still exists with the same create revision.
     pub fn end(&self) -> TxnRequest {
         let delete = DeleteRangeRequest {
             key: self.key.clone(),

@@ -123,7 +123,7 @@ fn schedule_advance(core: &mut ApiCore, view: View, missing: Vec<PageAddress>) {
 fn authorize_create(core: &mut ApiCore, caller: Caller, key: &[u8], range_end: &[u8]) -> Option<String> {
     let pinned = core.reads.index.pin();
     let permissions = pinned.view().permissions.as_ref()?;
-    // An empty key means the smallest key.
+    // As the start of a watch, an empty key stands for the smallest key, `\0`.
     let key = if key.is_empty() { b"\0" } else { key };
     let (watcher, permitted) = match core.auth(caller).principal(permissions) {
         Ok(principal) => (

@@ -5,7 +5,7 @@ use crate::bbolt::format::{
     BUCKET_FLAG, BUCKET_HEADER, BranchElement, ELEMENT, LeafElement, META_PAGES, PAGE_HEADER, PageHeader, PageKind,
     u64_at,
 };
-use crate::bbolt::reader::{Bucket, BucketRoot, Layout};
+use crate::bbolt::reader::{Bucket, BucketRoot, FileGeometry};
 use crate::bbolt::source::Source;
 use crate::limits::bbolt::{DEPTH_MAX, KEY_BYTES_MAX, NESTING_MAX, PAGE_READ_BYTES_MAX, VALUE_BYTES_MAX};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub enum Content<'a> {
 /// A position in a bucket. Buffers part of each page on the path from the root, and one value.
 #[derive(Debug)]
 pub struct Cursor {
-    layout: Arc<Layout>,
+    layout: Arc<FileGeometry>,
     levels: Vec<PathLevel>,
     /// The bucket's root, until the first call of `next`.
     start: Option<BucketRoot>,
@@ -39,7 +39,7 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    pub(in crate::bbolt) fn new(layout: Arc<Layout>, bucket: &Bucket) -> Cursor {
+    pub(in crate::bbolt) fn new(layout: Arc<FileGeometry>, bucket: &Bucket) -> Cursor {
         Cursor {
             layout,
             levels: Vec::new(),
@@ -133,11 +133,11 @@ impl PathLevel {
     #[allow(clippy::type_complexity)]
     fn child(
         &mut self,
-        layout: &Layout,
+        layout: &FileGeometry,
         source: &mut dyn Source,
     ) -> Result<(u64, Vec<u8>, Option<Vec<u8>>), ReadError> {
         let (element, key) = self.branch_element(layout, source, self.next)?;
-        // Every key but the first was checked against its neighbours when it was read ahead.
+        // Every key but the page's first was already checked for order, as the upper bound of the previous child.
         let is_valid = match self.next {
             0 => self.is_inside(&key),
             _ => key == self.next_key,
@@ -160,14 +160,14 @@ impl PathLevel {
         Ok((element.page, key, upper))
     }
 
-    fn out_of_order(&self, layout: &Layout, index: u16) -> ReadError {
+    fn out_of_order(&self, layout: &FileGeometry, index: u16) -> ReadError {
         let at = element_position(index);
         self.page.corrupt(layout, at, "a key is out of order")
     }
 
     fn branch_element(
         &mut self,
-        layout: &Layout,
+        layout: &FileGeometry,
         source: &mut dyn Source,
         index: u16,
     ) -> Result<(BranchElement, Vec<u8>), ReadError> {
@@ -185,7 +185,7 @@ impl PathLevel {
     /// The next element of a leaf. `last` holds the previous key and is updated.
     fn element(
         &mut self,
-        layout: &Layout,
+        layout: &FileGeometry,
         source: &mut dyn Source,
         nesting: usize,
         last: &mut Vec<u8>,
@@ -226,7 +226,7 @@ impl PathLevel {
 }
 
 /// Decodes the value of a bucket element.
-fn bucket(layout: &Layout, page: &Page, at: u64, value: &[u8], nesting: usize) -> Result<Bucket, &'static str> {
+fn bucket(layout: &FileGeometry, page: &Page, at: u64, value: &[u8], nesting: usize) -> Result<Bucket, &'static str> {
     if nesting > NESTING_MAX {
         return Err("buckets are nested too deeply");
     }
@@ -278,7 +278,7 @@ struct Page {
 }
 
 impl Page {
-    fn open(layout: &Layout, source: &mut dyn Source, id: u64) -> Result<Page, ReadError> {
+    fn open(layout: &FileGeometry, source: &mut dyn Source, id: u64) -> Result<Page, ReadError> {
         let start = layout.offset(id);
         let corrupt = |reason| Err(layout.corrupt(id, start, reason));
         if !(META_PAGES..layout.pages).contains(&id) {
@@ -320,7 +320,7 @@ impl Page {
     }
 
     /// The inline page in a bucket's value.
-    fn inline(layout: &Layout, bytes: Vec<u8>, start: u64, id: u64) -> Result<Page, ReadError> {
+    fn inline(layout: &FileGeometry, bytes: Vec<u8>, start: u64, id: u64) -> Result<Page, ReadError> {
         let header = bytes.first_chunk().and_then(PageHeader::decode);
         let Some(header) = header.filter(|header| header.kind == PageKind::Leaf) else {
             return Err(layout.corrupt(id, start, "a bucket's inline page is not a leaf"));
@@ -337,7 +337,7 @@ impl Page {
         page.checked(layout)
     }
 
-    fn checked(self, layout: &Layout) -> Result<Page, ReadError> {
+    fn checked(self, layout: &FileGeometry) -> Result<Page, ReadError> {
         if self.kind == PageKind::Branch && self.count == 0 {
             return Err(self.corrupt(layout, 0, "a branch has no children"));
         }
@@ -348,16 +348,22 @@ impl Page {
     }
 
     /// A corruption error at offset `at` of this page.
-    fn corrupt(&self, layout: &Layout, at: u64, reason: &'static str) -> ReadError {
+    fn corrupt(&self, layout: &FileGeometry, at: u64, reason: &'static str) -> ReadError {
         layout.corrupt(self.id, self.start + at, reason)
     }
 
-    fn element(&mut self, layout: &Layout, source: &mut dyn Source, at: u64) -> Result<[u8; ELEMENT], ReadError> {
+    fn element(&mut self, layout: &FileGeometry, source: &mut dyn Source, at: u64) -> Result<[u8; ELEMENT], ReadError> {
         let bytes = self.bytes(layout, source, at, ELEMENT)?;
         Ok(*bytes.first_chunk().expect("`bytes` returns the requested length"))
     }
 
-    fn bytes(&mut self, layout: &Layout, source: &mut dyn Source, at: u64, length: usize) -> Result<&[u8], ReadError> {
+    fn bytes(
+        &mut self,
+        layout: &FileGeometry,
+        source: &mut dyn Source,
+        at: u64,
+        length: usize,
+    ) -> Result<&[u8], ReadError> {
         let span = self.range(layout, source, at, length)?;
         Ok(&self.buffer[span])
     }
@@ -365,7 +371,7 @@ impl Page {
     /// The range of the buffer that holds these bytes of the page. Refills the buffer if needed.
     fn range(
         &mut self,
-        layout: &Layout,
+        layout: &FileGeometry,
         source: &mut dyn Source,
         at: u64,
         length: usize,

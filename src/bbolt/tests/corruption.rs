@@ -29,7 +29,7 @@ fn branches(file: &[u8]) -> Vec<usize> {
         let page = &file[page * PAGE..];
         page[8] == 1 && page[9] == 0 && u32::from_le_bytes(page[12..16].try_into().unwrap()) == 0
     });
-    // The page ID check excludes overflow pages of large values.
+    // Check the page ID in the header, so that overflow pages of large values are not mistaken for branch pages.
     pages
         .filter(|page| file[page * PAGE..][..8] == (*page as u64).to_le_bytes())
         .collect()

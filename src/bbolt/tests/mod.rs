@@ -1,4 +1,4 @@
-//! Tests: written files read back correctly, and no input makes the reader panic.
+//! Tests: written bbolt files read back correctly, and no input makes the reader panic.
 
 mod corruption;
 mod model;

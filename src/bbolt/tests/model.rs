@@ -1,4 +1,4 @@
-//! Round trips through a file, compared with in-memory maps.
+//! Writes bbolt files, reads them back, and compares the contents with in-memory maps.
 
 use super::*;
 use crate::io::buffer::AlignedBuffer;
@@ -51,7 +51,7 @@ fn trees_of_all_heights_are_read() {
     assert!(contents(&mut &written(&wanted).unwrap()[..]).unwrap() == wanted);
 }
 
-/// Memory use does not grow with the amount written.
+/// The bbolt writer's memory use does not grow with the amount written.
 #[test]
 fn memory_is_bounded_by_a_few_pages() {
     let mut measure = MeasuringPass::new();
@@ -64,7 +64,7 @@ fn memory_is_bounded_by_a_few_pages() {
     let mut length = 0;
     for at in 0..200_000u64 {
         writer.put(&at.to_be_bytes(), &[3; 100]).unwrap();
-        // At most a leaf and one branch per level are flushed at once, plus the first three pages.
+        // The buffer holds at most a leaf, one branch page per tree level, and the file's first three pages.
         assert!(writer.ready() <= 16 * 4096, "{} bytes are ready", writer.ready());
         length += writer.take().len();
     }
@@ -109,7 +109,7 @@ fn second_pass_mismatch_is_detected() {
         measure.put(&at.to_be_bytes(), 1_000).unwrap();
     }
     let plan = measure.finish();
-    // The second pass writes less than the first one measured.
+    // The writing pass gets less data than the measuring pass did.
     let mut writer = Writer::new(plan.clone());
     writer.bucket(b"b").unwrap();
     let changed = |written| WriteError::Changed {
@@ -117,7 +117,7 @@ fn second_pass_mismatch_is_detected() {
         written,
     };
     assert_eq!(writer.finish().unwrap_err(), changed(4));
-    // The second pass writes more than was measured: detected before the writer returns more bytes than planned.
+    // The writing pass gets more data than was measured. It must fail before it exceeds the measured file length.
     let mut writer = Writer::new(plan.clone());
     writer.bucket(b"b").unwrap();
     let mut given = writer.take().len() as u64;

@@ -25,7 +25,7 @@ pub(super) struct ParsedUrl {
     pub host: Vec<u8>,
     /// The URL's path, unescaped.
     pub path: Vec<u8>,
-    /// The rest of a URL that has no slash after its scheme.
+    /// The text after the scheme, if it does not begin with a slash, as in `unix:name` (Go's `URL.Opaque`).
     opaque: String,
 }
 

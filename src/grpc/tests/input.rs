@@ -1,4 +1,4 @@
-//! Message encodings, discarded input and connection loss.
+//! Tests of gRPC message compression, of request data that is discarded, and of connection loss.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use super::calls::{CALL, caller, with};
 use crate::grpc::message::{MessageReader, compressed_prefix};
 use crate::grpc::{Code, Event, Status, gzip};
 
-/// grpc-go checks the encoding only after it has resolved the method.
+/// grpc-go checks `grpc-encoding` only after it has resolved the method.
 #[test]
 fn unsupported_encoding_is_reported_after_the_call_starts() {
     for (encoding, error) in [

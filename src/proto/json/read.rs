@@ -47,7 +47,8 @@ fn message(schema: &'static Schema, text: &[u8]) -> Result<Vec<u8>, ParseError> 
 struct Reader<'a> {
     text: &'a [u8],
     at: usize,
-    /// The output without the length prefixes of nested messages, which are only known at their end.
+    /// The protobuf output, without the length prefixes of nested messages: a length is only known at the message's
+    /// end.
     out: Vec<u8>,
     /// The position in `out` and the value of each length prefix.
     lengths: Vec<(usize, usize)>,

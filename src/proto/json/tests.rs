@@ -198,7 +198,7 @@ fn depth_has_a_bound() {
     assert_eq!(error.to_string(), "exceeded max depth");
 }
 
-/// Corrupt input that still parses must round-trip.
+/// Corrupted JSON that still parses must survive a round trip through protobuf.
 #[test]
 fn corrupt_input_is_rejected_or_round_trips() {
     let text = r#"{"compare":[{"key":"Zm9v","version":"0"}],

@@ -54,7 +54,7 @@ pub(in crate::api::core) fn is_audited(method: Method) -> bool {
 struct PrefixFilter(Vec<String>);
 
 impl PrefixFilter {
-    /// Whether the range contains any key with one of the prefixes.
+    /// Whether the key range contains any key with one of the audited prefixes.
     fn passes(&self, key: &[u8], range_end: &[u8]) -> bool {
         let overlaps = |prefix: &[u8]| match RangeEnd::from_request(range_end) {
             RangeEnd::Single => key.starts_with(prefix),
@@ -66,7 +66,7 @@ impl PrefixFilter {
 }
 
 /// An audited call without a result yet.
-struct PendingRecord {
+struct PendingAuditRecord {
     record: AuditRecord,
     /// The request of a transaction. Its writes are added to the audit record once the executed branch is known.
     txn: Option<Box<TxnRequest>>,
@@ -79,7 +79,7 @@ pub struct Auditor {
     records: Sender<Box<AuditRecord>, 1>,
     counters: Arc<AuditCounters>,
     filter: PrefixFilter,
-    pending: HashMap<Call, PendingRecord>,
+    pending: HashMap<Call, PendingAuditRecord>,
 }
 
 impl Auditor {
@@ -110,7 +110,7 @@ impl Auditor {
         } else {
             fields = administrative_fields(state.method, message).unwrap_or_default();
         }
-        let pending = PendingRecord {
+        let pending = PendingAuditRecord {
             record: new_record(state.method, state.address, user, fields),
             txn,
             canceled_at: None,
@@ -175,7 +175,7 @@ impl Auditor {
         error: Option<&Status>,
     ) {
         if let Some(pending) = self.pending.get_mut(&call) {
-            // The user was unknown when the request arrived if this member had not applied the login yet.
+            // Fill in the user name, which is missing if the request arrived before this member applied the login.
             if let (Some(state), AuditValue::Text(_, 0)) = (state, &pending.record.user) {
                 pending.record.user = text(state.known_user());
             }
@@ -188,7 +188,7 @@ impl Auditor {
         let (Some(state), Some(status)) = (state, error) else {
             return;
         };
-        // Calls without a pending audit record: writes whose requests never arrived whole, and reads.
+        // The call has no pending audit record: it is a read, or a write whose request never arrived whole.
         let is_logged = match is_audited(state.method) {
             true if state.request == RequestState::Awaiting => true,
             true => state.method == Method::Txn && is_access_denied(status),
@@ -206,7 +206,7 @@ impl Auditor {
 
     /// Logs the calls that were canceled before `cutoff`, and whose handlers have ended without a result.
     pub(in crate::api::core) fn expire(&mut self, cutoff: Duration) {
-        let is_expired = |pending: &PendingRecord| pending.canceled_at.is_some_and(|at| at < cutoff);
+        let is_expired = |pending: &PendingAuditRecord| pending.canceled_at.is_some_and(|at| at < cutoff);
         let expired: Vec<_> = self.pending.extract_if(|_, pending| is_expired(pending)).collect();
         for (_, pending) in expired {
             self.finish(pending, Some(&Status::new(Code::Canceled, "context canceled")));
@@ -214,7 +214,7 @@ impl Auditor {
     }
 
     /// Writes a call's audit record, unless the call only lists alarms or writes no key that passes the prefix filter.
-    fn finish(&mut self, PendingRecord { mut record, txn, .. }: PendingRecord, error: Option<&Status>) {
+    fn finish(&mut self, PendingAuditRecord { mut record, txn, .. }: PendingAuditRecord, error: Option<&Status>) {
         let mut is_omitted = matches!(record.fields.first(), Some(("action", AuditValue::Word("GET"))));
         if let Some(txn) = txn {
             let writes = TxnWrites::of(&txn, None, &|key, end| self.filter.passes(key, end));

@@ -136,7 +136,7 @@ fn decoded<M: Message + Default + HasSchema>(message: &Bytes) -> Option<M> {
 /// The key, range end and lease of a request that names one key or range; `None` if it does not, or is malformed.
 pub(super) fn keyed_request(method: Method, message: &Bytes) -> Option<(Bytes, Bytes, i64)> {
     let none = Bytes::new();
-    // A lock or election covers the keys that have its name as their prefix.
+    // A lock or election is audited as the key range with the prefix `name/`.
     let queue = |name: Bytes, lease| {
         (
             [&name, &b"/"[..]].concat().into(),

@@ -10,7 +10,7 @@ use crate::api::method::Method;
 use crate::limits::diagnostics::{
     LOAD_MEASUREMENTS_MAX, LOAD_ROWS_MAX, UNSAMPLED_BYTES, UNSAMPLED_LATENCY, USER_NAME_BYTES_MAX,
 };
-use crate::metrics::{HeavyHitters, LocalPrefixMetrics, PREFIX_METHODS, Weighted};
+use crate::metrics::{CorePrefixMetrics, HeavyHitters, PREFIX_METHODS, Weighted};
 use crate::proto::keys::{prefixes, truncated};
 use crate::proto::ringdpb::{LaggingWatch, LoadRow};
 use bytes::Bytes;
@@ -194,14 +194,14 @@ pub struct MeasurementRequest {
 pub(in crate::api::core) struct LoadAccounting {
     requests: Option<Receiver<MeasurementRequest>>,
     measurements: Vec<(MeasurementRequest, CoreLoad)>,
-    metrics: Option<LocalPrefixMetrics>,
+    metrics: Option<CorePrefixMetrics>,
     sampler: CallSampler,
     /// A reused buffer for the client name of each sampled call.
     client: Vec<u8>,
 }
 
 impl LoadAccounting {
-    pub fn connect(&mut self, requests: Receiver<MeasurementRequest>, metrics: Option<LocalPrefixMetrics>) {
+    pub fn connect(&mut self, requests: Receiver<MeasurementRequest>, metrics: Option<CorePrefixMetrics>) {
         (self.requests, self.metrics) = (Some(requests), metrics);
     }
 

@@ -55,7 +55,7 @@ impl CallObservers {
         self.sees_every_call() || (method.streams_requests() && self.load.is_active())
     }
 
-    /// Whether [`Self::response_encoded`] needs to be called.
+    /// Whether any observer needs to see encoded responses, through [`Self::response_encoded`].
     #[inline]
     pub(super) fn inspects_responses(&self) -> bool {
         self.stats.is_some()

@@ -53,7 +53,7 @@ pub(super) trait JsonSink {
     /// Sends the buffered JSON text, and waits until the client has read enough of it.
     async fn send_part(&mut self) -> Result<(), StreamError>;
 
-    /// Converts and writes the next message of `call`, which is `left` bytes long.
+    /// Converts the next response message of `call` to JSON and writes it. The message is `left` bytes long.
     async fn write(
         &mut self,
         call: &mut LocalCall<ApiCore>,
@@ -131,7 +131,7 @@ impl Responder {
         let mut messages = messages.into_iter().map(Bytes::from).peekable();
         let mut is_sending = self.is_stream;
         loop {
-            // A call accepts no more requests while its responses pile up, so both directions have to make progress.
+            // Alternate sending and receiving: a call accepts no more requests while its responses are unread.
             while messages
                 .next_if(|message| call.try_send(message, !self.is_stream))
                 .is_some()

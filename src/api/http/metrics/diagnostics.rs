@@ -6,7 +6,7 @@ use crate::metrics::{Cell, MetricsText, PrefixCounters, PrefixMetrics};
 use crate::proto::keys::printable;
 use std::sync::atomic::Ordering;
 
-/// The `prefix` label of the keys that have no label of their own.
+/// The value of the metric label `prefix` for all keys whose prefix has no series of its own.
 const OTHER: &str = "(other)";
 
 pub(super) fn put(text: &mut MetricsText, settings: &Settings) {

@@ -355,8 +355,8 @@ fn put_disk(text: &mut MetricsText, status: &Status) {
     );
 }
 
-/// Writes the alarm metrics. As in etcd, the family is absent before the first alarm. etcd's value is the number of
-/// activations since startup.
+/// Writes the alarm metrics. As in etcd, the family is absent before the first alarm. In etcd, the metric's value is
+/// the number of activations since startup.
 fn put_alarms(text: &mut MetricsText, status: &Status) {
     if status.alarms.is_empty() {
         return;

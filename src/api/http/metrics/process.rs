@@ -28,7 +28,7 @@ pub(super) fn put(text: &mut MetricsText, registry: &Registry) {
                 limit,
             ),
             (
-                // Both directions count all IP traffic of the network namespace.
+                // This metric and the one for sent bytes count all IP traffic of the network namespace.
                 "process_network_receive_bytes_total",
                 Counter,
                 "Number of bytes received by the process over the network.",

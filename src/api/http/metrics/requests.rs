@@ -2,7 +2,7 @@
 
 use crate::api::method::Method;
 use crate::metrics::Kind::{Counter, Histogram};
-use crate::metrics::{self, CODES, LatencySum, MethodMetrics, MetricsText, Registry, SharedHistogram};
+use crate::metrics::{self, CODES, MergedLatencyHistogram, MethodMetrics, MetricsText, Registry, SharedHistogram};
 use std::collections::BTreeMap;
 
 /// The type of a method as `grpc_prometheus` names it.
@@ -25,7 +25,7 @@ pub(super) fn request_type(method: Method) -> &'static str {
 /// Latencies of the unary methods that have been called: with etcd's buckets, then with finer ones.
 pub(super) fn put_requests(text: &mut MetricsText, registry: &Registry) {
     let summed = |method: Method, of: fn(&MethodMetrics) -> &metrics::LatencyHistogram| {
-        let mut sum = LatencySum::default();
+        let mut sum = MergedLatencyHistogram::default();
         let cores = registry.cores();
         cores.for_each(|core| sum.add(of(&core.methods[method as usize])));
         sum
@@ -82,8 +82,8 @@ fn grpc_labels(method: Method) -> [(&'static str, &'static str); 3] {
     ]
 }
 
-/// The methods to export. As in etcd, most have series from startup. Lock, Election, reflection and ringd's own methods
-/// get theirs with the first call.
+/// The gRPC methods that have metrics. As in etcd, most have series from startup. Lock, Election, reflection and
+/// ringd's own methods get their series with their first call.
 fn exported_methods(registry: &Registry) -> impl Iterator<Item = Method> {
     Method::ALL.iter().copied().filter(|method| {
         let service = method.path().0;

@@ -35,7 +35,7 @@ pub(super) fn put(text: &mut MetricsText, core: &ApiCore, status: Option<&Status
     let memory = status.map(|status| &status.memory);
     put_page_caches(text, &cores, memory);
     let reads = &settings.read_memory;
-    // Reads may temporarily hold twice their budget.
+    // Long reads may temporarily hold twice their memory budget, so that is the limit to report.
     let reads = (ALL_SERVE, "reads", reads.used() as u64, 2 * reads.max() as u64);
     let of_cores = cores.iter().flat_map(|(name, core)| of_serve_core(name, core));
     let of_log = memory.into_iter().flat_map(|memory| of_log_core(LOG, memory));
@@ -138,8 +138,8 @@ fn of_serve_core<'a>(name: &'a str, core: &CoreMetrics) -> [MemoryShareRow<'a>; 
     shares.map(|(share, bytes)| (name, share, bytes.used.get(), bytes.limit.get()))
 }
 
-/// The use and limit of each part of the memory budget that belongs to the log core. The limit of the in-memory event
-/// window includes the records that are not checkpointed yet.
+/// The use and limit of each part of the memory budget that belongs to the log core. The limit for recent events in
+/// memory includes the limit for records that are not checkpointed yet.
 fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [MemoryShareRow<'a>; 7] {
     let (limits, CacheUsage { bytes, capacity, .. }) = (&memory.limits, memory.cache);
     let window = limits.window as u64 + limits.unstored_max;
