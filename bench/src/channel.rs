@@ -17,7 +17,8 @@ pub struct Channel {
 struct TlsSession {
     connection: ClientConnection,
     received: Vec<u8>,
-    /// Bytes at the start of the caller's next write that are already encrypted.
+    /// The number of plaintext bytes that TLS has already encrypted, and that the caller will pass again at the start
+    /// of its next write.
     sealed: usize,
 }
 

@@ -203,7 +203,7 @@ fn publish(
                 IoSlice::advance_slices(&mut slices, written);
             }
         }
-        // The channel's receiver is gone only at the end of the run.
+        // Sending fails only at the end of the benchmark, when the channel's receiver is gone.
         let _ = free.send(batch);
     }
     Ok(())

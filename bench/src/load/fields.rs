@@ -75,7 +75,7 @@ impl HeaderEncoder {
         }
         self.entries[which] = Some(if first { FIRST_PATH } else { self.inserted });
         self.inserted += if first { self.shared.len() + 2 } else { 1 };
-        // The table entries shared by all methods: :authority, then those after the first :path.
+        // The HPACK dynamic table entries that all methods share: :authority, then those after the first :path.
         let shared = [0]
             .into_iter()
             .chain(FIRST_PATH + 1..FIRST_PATH + 1 + self.shared.len());

@@ -104,7 +104,7 @@ struct CallSchedule {
     due: Instant,
     /// No calls are due after this time.
     end: Option<Instant>,
-    /// The connection to try first for the next call.
+    /// The connection to try first for the next call, in round-robin order.
     turn: usize,
     /// The call timeout. `awaited` has the started calls in order: expiry, connection, slot and stream.
     deadline: Option<Duration>,
@@ -273,8 +273,8 @@ impl ConnectionGroup {
         Ok(())
     }
 
-    /// Starts all calls that can start now. `began` is whether preparation is complete; `newest` is the latest
-    /// revision.
+    /// Starts all calls that can start now. `began` is whether the workload's setup is complete; `newest` is the
+    /// store's latest revision.
     pub fn start_calls(&mut self, began: bool, newest: i64, now: Instant) {
         let is_over = self.schedule.end.is_some() && !self.is_open_loop();
         if is_over || !began && self.state.workload.is_prepared() {
@@ -355,7 +355,7 @@ impl ConnectionGroup {
         true
     }
 
-    /// Starts the follow-up calls whose streams can send now.
+    /// Starts the calls that continue a multi-call operation, if their streams can send now.
     fn start_pending(&mut self, now: Instant) {
         for _ in 0..self.state.pending.len() {
             let Some((slot, call)) = self.state.pending.pop_front() else {

@@ -21,7 +21,7 @@ pub const KEY_DIGITS: usize = 9;
 pub const KEYS_MAX: u64 = 1_000_000_000;
 /// The range end that covers all benchmark keys.
 pub const KEYS_END: &[u8] = b"/bench/key0";
-/// The placeholder key for a range end.
+/// The key number that marks the range end in a pre-encoded request, to be overwritten for each call.
 const END_MARK: u64 = KEYS_MAX - 1;
 /// The maximum number of consecutive keys in one call; `NUMBERS_PER_CALL` is the maximum number of integer fields.
 pub const KEYS_PER_CALL: usize = 128;
@@ -44,7 +44,7 @@ enum PatchedField {
     End,
     /// A value of this many bytes: an 8-byte stamp that makes values differ, then random text.
     Value(usize),
-    /// The call's integer parameter (a revision or lease ID) with this index.
+    /// A placeholder for a revision or lease ID, by its index among the call's integer parameters.
     Number(usize),
 }
 

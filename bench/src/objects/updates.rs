@@ -51,7 +51,7 @@ struct ObjectWriter {
     clients: Range<usize>,
     rate: Option<f64>,
     rows: Vec<KeyValueMetadata>,
-    /// Objects without a request in flight.
+    /// The pods that have no update in flight.
     idle: Vec<usize>,
     sent: u64,
     completed: u64,
@@ -123,7 +123,8 @@ impl ObjectWriter {
         }
     }
 
-    /// Records a response and returns the write's event. After a failed compare, records the server's version.
+    /// Records the response to a pod update, and returns the write's event. After a failed compare, records the pod's
+    /// current version on the server.
     fn complete(&mut self, txn: &Txn, response: &Response) -> Event {
         let previous = self.rows[txn.object];
         let written = KeyValueMetadata {

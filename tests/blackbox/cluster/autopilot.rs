@@ -58,7 +58,7 @@ pub fn add_member(cluster: &mut Cluster, name: &str, flags: &[&str], is_learner:
     });
     let added = added.member.expect("the new member");
     assert!(added.is_learner);
-    // The new member compares its flags with the member list of whichever peer responds.
+    // Wait, because the new member checks `--initial-cluster` against the member list of whichever peer responds.
     eventually("all members know the new one", || {
         let knows = |member: &Server| {
             let list = http::request(&member.peer_address(), "GET", "/members").body;
@@ -115,7 +115,7 @@ fn added_member_is_a_learner_until_it_has_caught_up_and_other_roles_stay() {
     let plain = add_member(&mut cluster, "plain", &[], false);
     let leader = &cluster.members[0];
     await_role(leader, plain, Role::Voter);
-    // The replica and the standby have been caught up for longer than the promoted learner.
+    // The read-only replica and the standby stay learners, although they caught up before the promoted one.
     let listed = block_on(roles(leader));
     assert_eq!((listed[&replica], listed[&standby]), (Role::ReadOnly, Role::Standby));
     assert!(leader.log().contains("promoting learner automatically"));

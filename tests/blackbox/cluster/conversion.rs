@@ -148,7 +148,7 @@ fn check_member_converts_both_ways(program: Program) {
     let index = index.and_then(|line| line.split('\t').next()).expect("an index");
     assert!(!log.output.contains(&format!("committed up to {index}\n")));
     member.set_program(Program::Ringd);
-    // The quorum now needs the imported member.
+    // With another member killed, the quorum needs the member whose etcd data ringd has imported.
     let (running, stopped) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.members[stopped].kill();
     cluster.members[running].signal("CONT");

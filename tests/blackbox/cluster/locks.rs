@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 const LEASE: i64 = 7;
 
-/// Starts a call, and waits until the member has `pending` proposals pending. `CampaignRequest` has the same fields.
+/// Starts a Lock or Campaign call, and waits until the member has `pending` proposals pending. Both get a
+/// `LockRequest`, whose fields `CampaignRequest` shares.
 async fn begin(server: &Server, channel: &Channel, (method, name): (&str, &str), pending: usize) -> Stream {
     let mut call = channel.stream(method, &[]).await.expect("a call");
     let request = LockRequest {

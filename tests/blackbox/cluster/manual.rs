@@ -55,7 +55,7 @@ fn run(script: &str, expected: &[&str]) {
     run_script(Program::Reference, RINGCTL.into(), script, expected);
 }
 
-/// As `run`, with this program as `etcd`, and with etcd's own etcdctl.
+/// Runs a shell script like `run`, but with the given program as the `etcd` command, and with etcd's own etcdctl.
 pub(super) fn run_with(etcd: Program, script: &str, expected: &[&str]) {
     run_script(etcd, tool("reference/etcdctl"), script, expected);
 }
@@ -178,7 +178,7 @@ ringctl() { command ringctl \"$@\" <<<y; }
 
 #[test]
 fn migration_commands_succeed() {
-    // `cluster_faults::migration` runs the page's other sections.
+    // The test `cluster_faults::migration` runs the other sections of `docs/migration.md`.
     let parts = &["## From a backup"];
     run_page("docs/migration.md", parts, &[ETCD, PUT], &[KEPT], &["restored etcd.db"]);
 }

@@ -90,7 +90,7 @@ fn peer_port_promotes_only_with_a_root_token() {
     };
     let headers = ["", "nonsense.1", &ann].map(|token| format!("Authorization: {token}\r\n"));
     for header in headers.iter().chain([&String::new(), &format!("Token: {root}\r\n")]) {
-        // The response does not reveal whether the member ID exists either.
+        // Without a valid root token, the response must not even reveal whether the member ID exists.
         for (member, id) in [(0, id), (1, id), (0, 12)] {
             let answer = post(member, id, header);
             let expected = (500, r#"{"message":"Internal Server Error"}"#);

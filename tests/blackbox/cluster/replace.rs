@@ -37,7 +37,7 @@ fn replacement_survives_interruptions(program: Program) {
     let replace = ["member", "replace", &old, "new", &urls];
     interrupt_after(ringctl(&cluster, &replace), "Removed member");
     interrupt_after(ringctl(&cluster, &replace), "ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
-    // The new member compares its flags with the member list of whichever peer responds.
+    // Member 1 must know the new member, which checks `--initial-cluster` against any peer's member list.
     assert!(cluster.etcdctl(&[1], &["member", "list"]).out.contains("unstarted"));
     cluster.members[new].spawn().expect("it starts");
     let done = format!("has replaced {old}");

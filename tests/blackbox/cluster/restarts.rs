@@ -97,7 +97,8 @@ fn loses_its_directory(programs: [Program; 2]) -> Cluster {
     cluster
 }
 
-/// The member has lost its votes, so it may only rejoin as a new member, even after a leader change.
+/// A member without its data directory has forgotten how it voted, so it may only rejoin as a new member, even after a
+/// leader change.
 #[test]
 fn a_member_that_lost_its_directory_is_refused() {
     let mut cluster = loses_its_directory([Program::Ringd; 2]);

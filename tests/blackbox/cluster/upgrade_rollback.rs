@@ -19,7 +19,7 @@ fn fail_upgrade(cluster: &mut Cluster) {
         tempfile::tempdir().expect("a directory"),
         cluster.members[0].data_directory(),
     );
-    // A torn copy is the subject of the test `live_copy`.
+    // Pause the member so that the copy is consistent. The test `live_copy` covers torn copies.
     cluster.members[0].signal("STOP");
     copy_over(&data, copy.path());
     cluster.members[0].signal("CONT");
@@ -46,7 +46,7 @@ fn cluster_member_catches_up_under_a_new_leader() {
     for program in [Program::Reference, Program::Ringd] {
         let mut cluster = Cluster::of_three(program);
         fail_upgrade(&mut cluster);
-        // Only the leader that received the member's acknowledgements can tell that it has lost them.
+        // Change the leader: only the one that saw the member acknowledge entries can tell that it has lost them.
         let leader = block_on(cluster.leader());
         block_on(cluster.transfer_leadership(3 - leader));
         cluster.members[0].restart();

@@ -41,7 +41,7 @@ async fn stored(channel: &Channel, url: &str) -> Result<[Vec<String>; 2], Status
     };
     let added: pb::MemberAddResponse = loop {
         match channel.call(MEMBER_ADD, &add).await {
-            // Within one second the same URL gets the ID of the member that was just removed.
+            // Retry: within the same second, this URL would get the ID of the member that was just removed.
             Err(status) if status.code == NOT_FOUND => tokio::time::sleep(Duration::from_millis(100)).await,
             added => break added?,
         }
@@ -76,8 +76,8 @@ fn member_url_validation_and_normalization_match_etcd() {
     });
 }
 
-/// Both members of a cluster use the same form of URL, because a single reachable member would carry the traffic of
-/// both.
+/// Both members of each cluster use the form of URL under test. If only one did, the other would still be reachable,
+/// and connections to it would carry the traffic of both.
 #[test]
 fn members_are_reached_by_every_form_of_url() {
     with_resolver(|_| {

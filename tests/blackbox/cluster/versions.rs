@@ -111,7 +111,7 @@ fn etcd_3_6_and_ringd_members_replace_each_other() {
     ];
     for (step, (old, program, name, version)) in steps.into_iter().enumerate() {
         if program == Program::Etcd36 {
-            // Force a snapshot from ringd: a restart discards the log before the last checkpoint.
+            // Make ringd send a snapshot: a restart discards its raft log before the last checkpoint.
             for member in 1..3 {
                 cluster.members[member].stop();
                 cluster.members[member].restart();

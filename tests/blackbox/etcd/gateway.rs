@@ -402,7 +402,7 @@ fn streaming_responses_match_etcd() {
     };
     let events = both("watch", r#"{"create_request":{"key":"YQ==","start_revision":"2"}}"#, 2);
     assert!(events[1].contains(r#""value":"Mg==""#), "{events:?}");
-    // Several requests in one body.
+    // Several watch requests in one HTTP body.
     let requests = r#"{"createRequest":{"key":"Yg==","startRevision":1,"prev_kv":true}}
         {"create_request":{"key":"Yg==","watch_id":"7","start_revision":100}}{"cancel_request":{"watch_id":7}}"#;
     both("watch", requests, 4);

@@ -30,7 +30,8 @@ const MISSING: &str = r#"{"name":"x","user":"x","role":"x","password":"x"}"#;
 /// The URL of the only member, so that no request adds another.
 const MEMBER: &str = r#"{"ID":1,"peerURLs":["http://127.0.0.1:2380"]}"#;
 
-/// Every method with its JSON path and a request that can be repeated. `ann` may use none of the keys.
+/// Every gRPC method with its JSON gateway path and a request that can be repeated. The test user `ann` has no
+/// permission for the keys in these requests.
 const CALLS: &[(Method, &str, &str)] = &[
     (Method::Range, "kv/range", KEY),
     (Method::RangeStream, "", KEY),
@@ -305,9 +306,9 @@ fn every_method_on_every_protocol_identifies_callers_as_etcd_does() {
                 if path.is_empty() {
                     continue;
                 }
-                // etcd refuses all JSON from a certificate with a name. ringd ignores the name, and so has to answer as
-                // etcd does without a certificate. That is the reference for websockets too, on which etcd has no
-                // unary calls.
+                // etcd refuses JSON requests whose client certificate has a common name. ringd ignores the name, so it
+                // must respond as etcd does without a certificate. The same holds for WebSockets, over which etcd has
+                // no unary calls.
                 if name.is_some_and(|name| !name.is_empty()) && user.is_none() {
                     assert_eq!(etcd.json(tls, user, path, request), "CommonName of client");
                 }

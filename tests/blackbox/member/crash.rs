@@ -51,7 +51,7 @@ struct ExpectedKey {
 #[derive(Debug, Default)]
 struct ExpectedState {
     keys: BTreeMap<String, ExpectedKey>,
-    /// Leases by id: whether the grant was acknowledged and a revoke was not sent.
+    /// For each lease id, whether the lease must exist: its grant was acknowledged and no revoke was sent.
     leases: BTreeMap<i64, bool>,
     /// The highest revision in any response.
     revision: i64,
@@ -323,7 +323,7 @@ async fn check_leases(channel: &Channel, ledger: &mut ExpectedState) {
     ledger.leases = stored.into_iter().map(|id| (id, true)).collect();
 }
 
-/// The hash to compare after the next crash. It is taken at the current revision, which no compaction can remove.
+/// The HashKV to compare after the next crash. It is taken at the current revision, which no compaction can remove.
 async fn hash_at(channel: &Channel, revision: i64) -> Result<u32, Status> {
     etcd::hash_at(channel, revision).await.map(|response| response.hash)
 }

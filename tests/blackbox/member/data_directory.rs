@@ -149,7 +149,7 @@ fn wal_truncated_before_its_first_entry_is_refused() {
     );
 }
 
-/// Every remaining record is valid, but later ones were acknowledged.
+/// After the truncation every remaining WAL record is valid, but acknowledged records are missing.
 #[test]
 fn wal_truncated_at_a_record_boundary_is_refused() {
     let mut server = Server::start(Program::Ringd, &[]);

@@ -195,7 +195,7 @@ fn compaction_resets_a_watcher_stalled_inside_a_revision_after_a_grace_period() 
     });
 }
 
-/// A dropped notification would arrive only with the next tick, and have a later revision.
+/// A dropped progress notification would be replaced by the next periodic one, which has a later revision.
 #[test]
 fn progress_notification_is_not_dropped_while_the_connection_is_full() {
     const INTERVAL: Duration = Duration::from_secs(2);

@@ -43,7 +43,7 @@ const SLACK_MIB: u64 = 64;
 const VALUE_LENGTH: usize = 1024;
 /// Keys written by one txn while filling.
 const KEYS_PER_TXN: usize = 100;
-/// The stream's flow-control window: a client can receive this much ahead of its rate.
+/// The stream's flow-control window: the bytes that the server can send beyond what a rate-limited client has read.
 const STREAM_WINDOW: u32 = 1 << 20;
 /// The error of a call that waited 30 seconds for memory, and how long such a call is retried.
 const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
@@ -243,7 +243,7 @@ fn unread_lists_stay_within_a_small_budget() {
     const IDLE: usize = 40;
     let server = match Program::subject() {
         Program::Ringd => Server::subject_of_fixed_size("64MiB", &["--unsafe-no-fsync"]),
-        // etcd has no memory budget.
+        // Skip the test for etcd, which has no memory budget.
         _ => return,
     };
     let address = server.address();

@@ -51,7 +51,7 @@ fn copy(from: &Path, to: &Path, pause: Duration) {
             copy(&path, &target, pause);
             continue;
         }
-        // A preallocated segment may have been renamed meanwhile.
+        // A preallocated WAL segment may have been renamed since the directory was listed.
         let Ok(mut source) = fs::File::open(&path) else {
             continue;
         };

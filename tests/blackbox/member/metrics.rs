@@ -175,9 +175,9 @@ const COUNTED: &[(&str, f64)] = &[
     ("etcd_mvcc_put_total", 7.0),
     // One delete by a request, one by a transaction, two by revoking the lease.
     ("etcd_mvcc_delete_total", 4.0),
-    // Two transactions, and the revocation that deleted two keys.
+    // Counts two transactions, and the lease revocation that deleted two keys.
     ("etcd_mvcc_txn_total", 3.0),
-    // A range, the transaction's range and compare, and one by /health.
+    // Counts one range request, a transaction's range and its compare, and the range that /health runs.
     ("etcd_mvcc_range_total", 4.0),
     ("etcd_mvcc_hash_rev_duration_seconds_count", 1.0),
     ("etcd_mvcc_hash_duration_seconds_count", 0.0),

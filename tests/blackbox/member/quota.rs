@@ -67,7 +67,8 @@ fn writes_resume_without_a_disarm_after_each_full_quota() {
     });
 }
 
-/// The health request follows the refusal on a connection that is open already, to overtake the alarm's WAL write.
+/// `/health` is requested right after the refused put, on a connection that is already open, so that it arrives before
+/// the NOSPACE alarm has been written to the WAL.
 #[test]
 fn health_fails_as_soon_as_a_put_is_refused_for_space() {
     use std::io::{Read, Write};

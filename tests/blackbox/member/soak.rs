@@ -56,7 +56,7 @@ const WARM_UP_PART: usize = 2;
 const MEMORY_STEP: f64 = 4e6;
 /// The store size varies by more than a quarter between two compactions.
 const STORE_STEP: f64 = 16e6;
-/// One WAL segment.
+/// The growth of the WAL directory that is always allowed, in bytes: one segment.
 const WAL_STEP: f64 = 64e6;
 const DESCRIPTORS_STEP: f64 = 4.0;
 

@@ -303,7 +303,7 @@ fn directories_of_earlier_versions_open_and_migrate_without_loss() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
     let entries = fs::read_dir(&directory).expect("the fixtures");
     let mut fixtures: Vec<PathBuf> = entries.map(|entry| entry.expect("a file").path()).collect();
-    // The subdirectory is the sample of a continuous backup.
+    // Skip the subdirectory, which is a sample of a continuous backup and not a data directory.
     fixtures.retain(|path| path.is_file());
     fixtures.sort();
     let formats: Vec<u32> = fixtures.iter().map(|fixture| check_fixture(fixture)).collect();

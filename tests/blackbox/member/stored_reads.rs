@@ -33,7 +33,7 @@ fn value(number: usize) -> Vec<u8> {
         6..16 => 2_000,
         _ => 100,
     };
-    // Every size occurs compressed and uncompressed. The uncompressed values alone exceed the memory for pages.
+    // Every value size occurs compressible and incompressible. The latter alone exceed the memory for pages.
     match number / 40 % 4 {
         0 => format!("{number:05}").repeat(length / 5).into_bytes(),
         _ => incompressible(number, length),

@@ -104,7 +104,7 @@ impl WatchStream {
             let request = pb::WatchCreateRequest {
                 key: key(*number).into(),
                 prev_kv: true,
-                // Id 0 would let the server choose.
+                // With watch ID 0, the server would choose the ID.
                 watch_id: id as i64 + 1,
                 ..Default::default()
             };

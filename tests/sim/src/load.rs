@@ -46,7 +46,7 @@ pub struct LargeRequestMix {
     pub sweeps: u64,
     /// The percentage of requests that delete a large part of the key space.
     pub mass_deletions: u64,
-    /// Once the history has this many bytes, requests are small.
+    /// Once the key-value history has this many bytes, only small requests are generated.
     pub bytes_max: u64,
 }
 
@@ -105,7 +105,8 @@ impl WorkloadProfile {
         }
     }
 
-    /// Puts consecutive keys, or every second one, which leaves the pages that their values share half used.
+    /// A transaction that puts consecutive keys, or every second key. The latter leaves pages that hold several values
+    /// half used.
     fn sweep(&self, random: &mut Random, bulk: LargeRequestMix) -> Op {
         let first = random.below(self.keys.min(4 * TXN_OPERATIONS_MAX)) / TXN_OPERATIONS_MAX * TXN_OPERATIONS_MAX;
         let keys = (first..self.keys).step_by(1 + random.below(2) as usize);

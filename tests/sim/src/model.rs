@@ -145,7 +145,7 @@ pub struct Response {
 #[derive(Clone, Debug)]
 pub struct Model {
     history: Vec<Arc<Record>>,
-    /// The history by key.
+    /// All versions of each key.
     versions: BTreeMap<String, Vec<Arc<Record>>>,
     live: BTreeMap<String, Arc<Record>>,
     leases: BTreeMap<i64, BTreeSet<String>>,

@@ -33,7 +33,7 @@ pub enum Canary {
     StaleRead,
     /// The page store never receives its I/O completions.
     CheckpointHangs,
-    /// The member has the largest memory budget instead of the selected one.
+    /// The member uses the largest memory budget instead of the one that the seed selected.
     BudgetIgnored,
 }
 
@@ -71,7 +71,7 @@ pub struct Report {
     /// Requests rejected for lack of space.
     pub refused: u64,
     pub acknowledged: u64,
-    /// The sum of the checkpoint generations at each crash or exit of the member.
+    /// Checkpoints written: the sum of the member's checkpoint counter at each of its crashes and exits.
     pub checkpoints: u64,
     /// Disks that filled up and stayed full.
     pub full_disks: u64,

@@ -312,7 +312,7 @@ impl Run {
         check_view(core, &view, &self.disk, &self.model, &mut self.random)
     }
 
-    /// Runs one lifetime, from after startup to the crash or shutdown.
+    /// Runs one lifetime of the member's process, from after startup to its crash or shutdown.
     fn run_lifetime(&mut self, mut core: LogCore) -> Result<(), String> {
         self.disk.set_capacity(self.disk_bytes());
         let steps = 20 + self.random.below(400);

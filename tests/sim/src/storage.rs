@@ -1,7 +1,8 @@
-//! Varies the page store's configuration between a member's lifetimes, and stands in for the compression thread.
+//! Varies the page store's configuration between restarts of a member, and stands in for the compression thread.
 //!
-//! Turning compression on after it was off starts a migration, which the run's crashes then interrupt. Odd seeds keep
-//! format 1 and no resident set, so that every read goes to the disk and every value takes its full size.
+//! Turning compression on after it was off starts a migration of the page file, which the simulated crashes then
+//! interrupt. Odd seeds keep page format 1 and keep no pages resident in memory, so that every read goes to the disk
+//! and every value takes its full size.
 
 use ringd::io::medium::Random;
 use ringd::log_core::boot::BootOptions;

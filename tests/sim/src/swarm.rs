@@ -58,7 +58,7 @@ impl SwarmConfig {
         let request_bytes = if total < min { 256 * KIB } else { REQUEST_BYTES };
         let class = random.below(VALUE_CLASSES.len() as u64 - 1) as usize;
         let value_bytes_max = VALUE_CLASSES[class + 1].min(request_bytes - 4 * KIB);
-        // Values of one size fill the page file in patterns that mixed sizes don't.
+        // Values of similar size fill the page file differently from values of mixed sizes, so test both.
         let value_bytes_min = match random.below(3) {
             0 => 0,
             1 => VALUE_CLASSES[class].min(value_bytes_max - 1),
@@ -116,7 +116,7 @@ impl SwarmConfig {
         boot.pages.resident_bytes = self.budget.resident_pages;
         boot.pages.cache_bytes = memory.cache;
         boot.pages.boot_leaves = memory.boot_leaves(boot.decoders);
-        // The page reserve is scaled like the memory budget.
+        // Scale down the page file's reserve of free pages along with the simulation's small memory budget.
         boot.pages.reserve_pages = memory.reserve_pages() / (MEMORY_BUDGET_MIN / self.budget.total).clamp(1, 4) as u32;
     }
 }

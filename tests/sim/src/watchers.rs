@@ -257,7 +257,7 @@ impl Watchers {
         self.hub.cancel(stream, id, view, &mut sink);
     }
 
-    /// A loop iteration of the serve core and of the clients.
+    /// Simulates one loop iteration of the serve core's watches, and of the clients that read them.
     pub fn turn(&mut self, core: &LogCore, disk: &FaultyDisk, model: &Model, now: Duration) -> Result<(), String> {
         let view = published(core);
         if self.random.below(6) == 0 {

@@ -119,7 +119,7 @@ pub struct LeaseFlood {
     templates: [Template; 2],
     leases: u64,
     granted: u64,
-    /// Per concurrent caller, when its lease grant was due.
+    /// For each concurrent caller, the time at which its current lease grant was scheduled to be sent.
     began: Vec<Instant>,
     queue: VecDeque<(usize, Call)>,
 }

@@ -91,7 +91,7 @@ impl Deployment {
         let mut containers = vec![container(noise, &app, &repository, &tag)];
         let mut sidecar = DescribedMessage::default();
         if bytes >= SIDECAR_FROM_BYTES {
-            // The same image in every Deployment, as a service mesh injects it.
+            // The sidecar has the same image in every Deployment, as when a service mesh injects it.
             let mesh = container(
                 &mut SeededRng::of(&[0]),
                 "mesh",

@@ -107,7 +107,7 @@ fn compression_ratios_match_the_recorded_pods() {
             ("median patch", patches[patches.len() / 2] as f64, 130.0),
             ("batches of a rollout, zstd", rollout[0], 30.8),
             ("batches of a rollout, lz4", rollout[1], 10.1),
-            // This reference compression ratio was recorded over all resource types.
+            // The expected compression ratio was measured over all Kubernetes resource types.
             ("dictionary, zstd", ratios(&trained)[0], 6.0),
         ]);
     }

@@ -16,7 +16,7 @@ fn unavailable_target_is_retried_with_a_bounded_queue() {
     while !backup.log().contains("closing the watch") {
         assert!(revision < 150, "the queue has no bound");
         revision = put(&server, "large", incompressible(revision, 1 << 20));
-        // The backup receives one revision at a time, so the queue's size is predictable.
+        // Wait until the backup has queued each revision, so that the size of its queue is predictable.
         backup.wait_for_metric("queued_bytes", ((revision - 2).min(60) << 20) as f64);
     }
     let queued = backup.metric("queued_bytes");

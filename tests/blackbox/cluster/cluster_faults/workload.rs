@@ -71,7 +71,7 @@ impl Workload {
     pub async fn wait_for_write(&self, members: &[usize]) {
         let mut probes = JoinSet::new();
         for number in 0.. {
-            // Count probes rather than time, which also passes while the whole test is suspended.
+            // Limit the number of probe writes, not the time, which also passes while the whole test is suspended.
             assert!(number * PROBE_INTERVAL < CLUSTER_TIMEOUT, "no writes by {members:?}");
             for member in members {
                 let (load, address) = (self.load.clone(), self.cluster.members[*member].address());

@@ -40,7 +40,8 @@ pub struct Resolver {
     is_stopped: AtomicBool,
 }
 
-/// Runs `test` where every process that it starts resolves names by the mock alone.
+/// Runs `test` in a network namespace where every process resolves names only through the mock name server and hosts
+/// file.
 pub fn with_resolver(test: impl FnOnce(&Resolver) + Send + 'static) {
     in_network_namespace(move || {
         let resolver = Arc::new(Resolver {
@@ -75,7 +76,7 @@ impl Resolver {
         if unsafe { libc::unshare(libc::CLONE_NEWNS) } != 0 {
             return Err(io::Error::last_os_error());
         }
-        // Otherwise the mounts below would propagate to the machine.
+        // Make all mounts private, so that the bind mounts below do not propagate to the host.
         mount(c"none", c"/", libc::MS_REC | libc::MS_PRIVATE)?;
         for (name, text) in FILES {
             let path = self.etc.path().join(name);

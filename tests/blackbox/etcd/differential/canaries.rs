@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::pair::{ServerPair, TamperFn};
 use crate::support::{block_on, etcd, grpc::Reply, server::Program};
 
-/// Number of requests in a self-test of the comparison; the response to one of them is altered.
+/// Number of requests in a self-test of the differential comparison; the response to one of them is altered.
 const COUNT: u64 = 400;
 const SEED: u64 = 5;
 

@@ -249,7 +249,7 @@ fn oversized_requests() {
         ] {
             expect_same(pair.check(etcd::PUT, &etcd::put("large", vec![7; size])).await);
         }
-        // The key, the tags and the lengths add eleven bytes to the value.
+        // The encoded put is eleven bytes longer than its value: the key, the protobuf tags and the lengths.
         for size in [
             FRAME_LIMIT - 12,
             FRAME_LIMIT - 11,

@@ -29,7 +29,8 @@ use crate::support::{
 const SENTINEL: &str = "sentinel";
 /// The id of the watch on the `SENTINEL` key.
 const SENTINEL_ID: i64 = 1_000_000;
-/// Number of puts of the `SENTINEL` key needed to reach the start revision of every watch from the near future.
+/// The number of puts of the `SENTINEL` key that advance the store to the start revision of every watch that starts a
+/// few revisions in the future.
 const SENTINEL_PUTS: usize = 6;
 /// Maximum number of polls for a background compaction, and their interval.
 const COMPACTION_POLLS: u32 = 12_000;

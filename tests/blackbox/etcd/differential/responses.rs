@@ -93,7 +93,7 @@ fn compare_auth(method: &str, subject: &Reply, reference: &Reply) -> Result<(), 
         etcd::AUTH_ENABLE => same::<pb::AuthEnableResponse>(subject, reference, |_| ()),
         etcd::AUTH_DISABLE => same::<pb::AuthDisableResponse>(subject, reference, |_| ()),
         etcd::AUTH_STATUS => same::<pb::AuthStatusResponse>(subject, reference, |_| ()),
-        // The first half of a token is random.
+        // The part of an auth token before the dot is random, so only the rest is compared.
         etcd::AUTHENTICATE => same::<pb::AuthenticateResponse>(subject, reference, |response| {
             response.token = response.token.split('.').next_back().unwrap_or_default().to_string();
         }),

@@ -83,7 +83,7 @@ fn links_select_the_program() {
     assert!(stdout(Command::new(RINGCTL).arg("version")).starts_with("ringctl version: "));
     let script = stdout(Command::new(RINGCTL).args(["completion", "bash"]));
     assert!(script.contains("--dest-prefix") && script.contains("--bump-revision"));
-    // etcdutl has no online `defrag`.
+    // etcdutl's `defrag` cannot work on a running member, so it demands `--data-dir`.
     let refused = link("etcdutl").arg("defrag").output().expect("the program starts");
     assert!(refused.status.code() == Some(1) && String::from_utf8_lossy(&refused.stderr).contains("--data-dir"));
 }

@@ -59,7 +59,7 @@ fn key_value_commands_match_in_every_format() {
             format == "-w table"
         );
         comparison.with_input(&format!("{format} txn"), "mod(\"a\") = \"0\"\n\n\n\n");
-        // `false` ends the watch after its first response.
+        // The watch runs the command `false` for each event, and so exits after its first response.
         compare_in(
             &mut comparison,
             format,

@@ -1,5 +1,5 @@
-//! Conversions that are killed. `RINGD_CONVERSION_KILLS` sets the number of kills, and `RINGD_CONVERSION_SEED` repeats
-//! a run.
+//! Imports and exports of etcd data directories that are killed midway. `RINGD_CONVERSION_KILLS` sets the number of
+//! kills, and `RINGD_CONVERSION_SEED` repeats a run.
 //!
 //! Most steps take microseconds, so a timer would rarely hit them. Instead the process is traced, and killed at the
 //! system call after which the names in the directory have changed a random number of times.

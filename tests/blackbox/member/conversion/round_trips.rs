@@ -92,7 +92,7 @@ fn etcd_3_7_killed_under_load_converts_both_ways() {
     check_round_trip(Program::Reference);
 }
 
-/// The restored database still has the old cluster's `confState`.
+/// A database restored by etcdutl still has the old cluster's raft `confState`.
 #[test]
 fn directory_restored_by_etcdutl_starts_as_the_new_cluster() {
     for (program, etcdutl) in [

@@ -203,7 +203,7 @@ fn live_view_draws_and_restores_the_terminal_and_metrics_name_no_prefix() {
         .expect("script starts");
     let shown = || String::from_utf8_lossy(&std::fs::read(screen.path()).expect("the screen")).into_owned();
     let mut keys = script.stdin.take().expect("a pipe");
-    // Only changed cells are redrawn, and "calls" ends like "bytes".
+    // Wait for "byte", not "bytes": only changed cells are redrawn, and the "s" remains from "calls".
     for (text, key) in [("UNAPPLIED", "s"), ("byte", "q")] {
         eventually(text, || shown().contains(text).then_some(()));
         keys.write_all(key.as_bytes()).expect("a key press");

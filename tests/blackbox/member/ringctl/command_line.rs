@@ -6,8 +6,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// Runs a line in a new directory that holds the backup as `F` and as `-F`. Returns the exit code, the output, and the
-/// names in that directory.
+/// Runs a command line in a new directory that holds two copies of the backup, named `F` and `-F`. Returns the exit
+/// code, the output, and the file names in that directory.
 fn run(mut command: Command, line: &str, backup: &Path) -> (Option<i32>, String, Vec<String>) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     for name in ["F", "-F"] {

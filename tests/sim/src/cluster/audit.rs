@@ -26,7 +26,7 @@ pub struct ActingLeader<'a> {
 pub struct AutopilotAudit {
     /// The true time of the last response, by (sender, receiver).
     sent_us: BTreeMap<(u64, u64), u64>,
-    /// The receiver's clock reading at the last response that arrived, by (sender, receiver, term).
+    /// By (sender, receiver, term), the receiver's clock reading when the last raft response arrived.
     received_us: BTreeMap<(u64, u64, u64), u64>,
     /// The highest index that each member has acknowledged.
     acknowledged: BTreeMap<u64, u64>,

@@ -19,7 +19,7 @@ fn passed(since: &Clocks, until: &Clocks, ttl_s: i64) -> bool {
 #[derive(Debug)]
 struct Lease {
     ttl_s: i64,
-    /// The members' clock readings when the lease was last requested to be granted or renewed.
+    /// The members' clock readings when the lease's grant or last renewal was requested.
     since: Clocks,
     /// The lease grant's sequence number, which distinguishes leases that reuse an ID.
     grant: u64,

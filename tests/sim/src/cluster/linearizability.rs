@@ -241,7 +241,8 @@ impl<'a> LinearizationSearch<'a> {
         found.into_iter().map(|revision| revision.main).collect()
     }
 
-    /// A request's effects in the current state, and the `detail` of its response.
+    /// A request's writes in the current state, and its result: the number of deleted keys, or 1 for a transaction
+    /// whose condition holds.
     fn effect<'o>(&self, op: &'o Op) -> (Vec<WriteEffect<'o>>, i64) {
         match op {
             Op::Put(put) => (vec![WriteEffect::Put(put)], 0),

@@ -316,7 +316,7 @@ impl Member {
             }
         }
         if end.is_some() {
-            // Discard the last loop iteration's output, except for replies if the member continues with a snapshot.
+            // The log core has stopped: drop its last output, but keep the replies if it stopped to install a snapshot.
             (messages, snapshots) = Default::default();
             replies.retain(|_| matches!(end, Some(Fatal::Installed)));
         }

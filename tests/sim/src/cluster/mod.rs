@@ -47,7 +47,7 @@ pub enum Canary {
     UnconfirmedExpiry,
     /// One byte of a value is flipped in each part of a snapshot in transit.
     AlteredSnapshot,
-    /// The autopilot skips one of its rules.
+    /// Automatic membership changes skip one of their safety rules.
     Without(Safeguard),
     /// Linearizable reads skip ReadIndex on read-only replicas.
     StaleReplicaRead,

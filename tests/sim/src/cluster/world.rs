@@ -242,7 +242,7 @@ impl SimulatedCluster {
             core.autopilot().disable_safeguard(safeguard);
         }
         if early && id > 1 {
-            // A slow disk widens the window between sending and persisting.
+            // A slow disk lengthens the time between sending a raft message and persisting its state.
             member.disk.set_delay_us(100_000..600_000);
         }
         self.check_startup(id)
@@ -371,7 +371,7 @@ impl SimulatedCluster {
                 if self.canary == Canary::None && self.one_in(2) {
                     return self.resume_after_install(id);
                 }
-                // The process exits before it switches to the snapshot.
+                // Simulate a process that exits before it switches to the installed snapshot.
                 let member = self.members.get_mut(&id).expect("the member exists");
                 member.exit_cleanly();
                 self.start(id)

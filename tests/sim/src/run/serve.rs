@@ -95,7 +95,8 @@ impl Run {
         });
     }
 
-    /// The member disarms its own alarm once there is space. That entry follows all requests in flight.
+    /// Records the entries with which the member disarms its own NOSPACE alarm once there is space. Such an entry
+    /// follows all requests in flight.
     fn note_own_disarm(&mut self, core: &mut LogCore, last_index: u64) {
         for index in last_index + 1..=core.last_index() {
             let entry = core.node().entry(index).filter(|entry| entry.data.len() < 64);
@@ -210,7 +211,7 @@ impl Run {
         Ok(MemberStatus::Running)
     }
 
-    /// The serve core's other work: watches and reads.
+    /// Simulates the serve core's watches and range reads.
     fn serve(&mut self, core: &LogCore) -> Result<(), String> {
         if self.canary == Canary::AnswerBeforePersist {
             // With the injected bug `AnswerBeforePersist` the model is ahead of the visible state.

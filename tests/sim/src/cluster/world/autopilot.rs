@@ -72,7 +72,7 @@ impl SimulatedCluster {
         true
     }
 
-    /// Sometimes injects a fault that is aimed at the autopilot. Returns whether it did.
+    /// Sometimes injects a fault that is aimed at automatic membership changes. Returns whether it did.
     pub(in crate::cluster) fn disturb_autopilot(&mut self) -> bool {
         if self.plan.roles.is_none() || self.random.coin() {
             return false;

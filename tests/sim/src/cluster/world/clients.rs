@@ -108,7 +108,7 @@ impl SimulatedCluster {
                 if self.now_us < waiting.since_us + REQUEST_TIMEOUT_US {
                     continue;
                 }
-                // The request may have taken effect, or may still do so.
+                // Give up on the request. It may have taken effect, or may still do so.
                 client.waiting = None;
                 self.report.unknown += 1;
             }
@@ -289,7 +289,7 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    /// Performs a linearizable read's range and records the result.
+    /// Reads the key range of a linearizable read from `member`, and records the result in the history.
     fn read_for(&mut self, number: usize, member: u64) {
         let OperationInput::Read { key, end } = self.history[number].input.clone() else {
             unreachable!("operation {number} is not a read");

@@ -48,14 +48,14 @@ pub struct Nemesis {
     pub doomed: Option<u64>,
     /// Whether clocks drift and jump.
     clocks: bool,
-    /// Whether the membership changes.
+    /// Whether members are added and removed during the simulation.
     pub membership: bool,
     /// The last reported connectivity of each pair of members.
     connected: BTreeMap<(u64, u64), bool>,
 }
 
 impl Nemesis {
-    /// A random schedule. A single-node cluster always gets membership changes, so that others join.
+    /// A random schedule of faults. A single-node cluster always gets membership changes, so that others join.
     pub fn draw(random: &mut Random, canary: Canary, is_alone: bool) -> Nemesis {
         let intervals_us = [400_000, 1_500_000, 4_000_000];
         Nemesis {
@@ -74,7 +74,8 @@ impl Nemesis {
         }
     }
 
-    /// Lets learners join before the first fault, and lets members become stable between some of the faults.
+    /// Delays and spreads out the faults, so that learners can join before the first one, and members can stay caught
+    /// up long enough for automatic membership changes.
     pub fn make_time_for_the_autopilot(&mut self) {
         self.next_us += 7_000_000;
         self.ends_us += 15_000_000;

@@ -383,7 +383,7 @@ impl SimulatedCluster {
 
     fn stage_snapshot(&mut self, transfer: &SnapshotTransfer) -> SnapshotStepResult {
         let (to, left) = (transfer.message.to, self.operations_until_crash());
-        // Staging the snapshot takes two disk operations, and the crash may fall between them.
+        // Moving the received snapshot into place takes two disk operations; let a crash fall between them too.
         let left = if left == u64::MAX { left } else { 1 + left % 3 };
         let receiver = self.members.get_mut(&to).expect("the member is up");
         let mut helper_disk = receiver.disk.helper(left);
