@@ -35,7 +35,7 @@ pub struct KeyPair {
 
 /// Which of the certificates signed by a trusted CA are accepted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum AllowedCertificateNames {
+pub enum AllowedNames {
     /// Every certificate that a trusted CA signed.
     #[default]
     All,
@@ -92,7 +92,7 @@ pub struct TlsSettings {
     /// The certificate revocation list.
     pub crl: Option<NamedFile>,
     /// Restrictions on the names in client certificates.
-    pub allowed: AllowedCertificateNames,
+    pub allowed: AllowedNames,
     /// Whether a client certificate must be valid for the address that the connection comes from.
     pub checks_address: bool,
     /// A self-signed certificate to use instead of `key_pair`.
@@ -191,7 +191,7 @@ impl TlsSettings {
             insecure_skip_verify: false,
             client_cert_auth: false,
             crl: None,
-            allowed: AllowedCertificateNames::All,
+            allowed: AllowedNames::All,
             checks_address: false,
             generated: None,
             protocol,
@@ -355,13 +355,13 @@ fn pair(raw: &RawConfig, certificate: &'static str, key: &'static str) -> Result
     }
 }
 
-fn allowed(raw: &RawConfig, flags: &TlsFlagNames) -> Result<AllowedCertificateNames, ConfigError> {
+fn allowed(raw: &RawConfig, flags: &TlsFlagNames) -> Result<AllowedNames, ConfigError> {
     let names = flags.allowed_names.map(|flag| values::list(raw.get(flag)));
     let (names, hosts) = (names.unwrap_or_default(), values::list(raw.get(flags.allowed_hosts)));
     match (names.is_empty(), hosts.is_empty()) {
-        (true, true) => Ok(AllowedCertificateNames::All),
-        (false, true) => Ok(AllowedCertificateNames::CommonNames(names)),
-        (true, false) => Ok(AllowedCertificateNames::Hosts(hosts)),
+        (true, true) => Ok(AllowedNames::All),
+        (false, true) => Ok(AllowedNames::CommonNames(names)),
+        (true, false) => Ok(AllowedNames::Hosts(hosts)),
         (false, false) => Err(ConfigError::new(format!(
             "--{} and --{} are mutually exclusive",
             flags.allowed_names.unwrap_or_default(),

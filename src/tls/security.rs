@@ -8,7 +8,7 @@ use super::reload::Reloadable;
 use super::resumption::{EarliestCertificateExpiry, ServerSessionStore};
 use super::verifier::Verifier;
 use super::{generated, protocol, sni};
-use crate::config::security::{AllowedCertificateNames, KeyPair, TlsSettings};
+use crate::config::security::{AllowedNames, KeyPair, TlsSettings};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -181,7 +181,7 @@ impl Security {
     ) -> Verifier {
         let allowed = match authorities {
             Some(_) => self.settings.allowed.clone(),
-            None => AllowedCertificateNames::All,
+            None => AllowedNames::All,
         };
         let algorithms = self.provider.signature_verification_algorithms;
         Verifier::new(authorities, revocations, allowed, algorithms, state.expiry.clone())

@@ -8,7 +8,7 @@ use super::material::Revocations;
 use super::rejection::{VerifyError, certificate_error};
 use super::resumption::EarliestCertificateExpiry;
 use super::sni::unmasked;
-use crate::config::security::AllowedCertificateNames;
+use crate::config::security::AllowedNames;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -23,7 +23,7 @@ use x509_parser::asn1_rs::{Any, FromDer};
 pub(super) struct Verifier {
     cas: Option<Arc<TrustedCas>>,
     revocations: Arc<Revocations>,
-    allowed: AllowedCertificateNames,
+    allowed: AllowedNames,
     algorithms: WebPkiSupportedAlgorithms,
     /// The CA subjects, sent to clients so that they can choose a certificate.
     subjects: Vec<DistinguishedName>,
@@ -35,7 +35,7 @@ impl Verifier {
     pub fn new(
         cas: Option<Arc<TrustedCas>>,
         revocations: Arc<Revocations>,
-        allowed: AllowedCertificateNames,
+        allowed: AllowedNames,
         algorithms: WebPkiSupportedAlgorithms,
         expiry: Arc<EarliestCertificateExpiry>,
     ) -> Verifier {
@@ -76,17 +76,13 @@ impl Verifier {
         };
         self.expiry.include(search.run(&certificate)?);
         match &self.allowed {
-            AllowedCertificateNames::CommonNames(names) if !names.contains(&certificate.common_name) => Err(
-                certificate_error(VerifyError::CommonName(certificate.common_name, names.clone())),
-            ),
-            AllowedCertificateNames::Hosts(hosts)
-                if !hosts.iter().any(|host| is_valid_for_host(&certificate, host)) =>
-            {
+            AllowedNames::CommonNames(names) if !names.contains(&certificate.common_name) => Err(certificate_error(
+                VerifyError::CommonName(certificate.common_name, names.clone()),
+            )),
+            AllowedNames::Hosts(hosts) if !hosts.iter().any(|host| is_valid_for_host(&certificate, host)) => {
                 Err(not_valid_for(&certificate, hosts))
             }
-            AllowedCertificateNames::All
-            | AllowedCertificateNames::CommonNames(_)
-            | AllowedCertificateNames::Hosts(_) => Ok(certificate),
+            AllowedNames::All | AllowedNames::CommonNames(_) | AllowedNames::Hosts(_) => Ok(certificate),
         }
     }
 

@@ -78,7 +78,7 @@ pub struct JwtKeys {
 }
 
 /// The verification and signing algorithms of a signature scheme.
-enum SigningScheme {
+enum Scheme {
     Secret(hmac::Algorithm),
     Rsa(&'static dyn VerificationAlgorithm, &'static dyn algorithms::RsaEncoding),
     Ecdsa(
@@ -89,40 +89,31 @@ enum SigningScheme {
 }
 
 /// The `alg` name and the scheme for a `sign-method`.
-fn algorithm(method: &str) -> Option<(&'static str, SigningScheme)> {
+fn algorithm(method: &str) -> Option<(&'static str, Scheme)> {
     use aws_lc_rs::signature::*;
     Some(match method {
-        "HS256" => ("HS256", SigningScheme::Secret(hmac::HMAC_SHA256)),
-        "HS384" => ("HS384", SigningScheme::Secret(hmac::HMAC_SHA384)),
-        "HS512" => ("HS512", SigningScheme::Secret(hmac::HMAC_SHA512)),
-        "RS256" => (
-            "RS256",
-            SigningScheme::Rsa(&RSA_PKCS1_2048_8192_SHA256, &RSA_PKCS1_SHA256),
-        ),
-        "RS384" => (
-            "RS384",
-            SigningScheme::Rsa(&RSA_PKCS1_2048_8192_SHA384, &RSA_PKCS1_SHA384),
-        ),
-        "RS512" => (
-            "RS512",
-            SigningScheme::Rsa(&RSA_PKCS1_2048_8192_SHA512, &RSA_PKCS1_SHA512),
-        ),
-        "PS256" => ("PS256", SigningScheme::Rsa(&RSA_PSS_2048_8192_SHA256, &RSA_PSS_SHA256)),
-        "PS384" => ("PS384", SigningScheme::Rsa(&RSA_PSS_2048_8192_SHA384, &RSA_PSS_SHA384)),
-        "PS512" => ("PS512", SigningScheme::Rsa(&RSA_PSS_2048_8192_SHA512, &RSA_PSS_SHA512)),
+        "HS256" => ("HS256", Scheme::Secret(hmac::HMAC_SHA256)),
+        "HS384" => ("HS384", Scheme::Secret(hmac::HMAC_SHA384)),
+        "HS512" => ("HS512", Scheme::Secret(hmac::HMAC_SHA512)),
+        "RS256" => ("RS256", Scheme::Rsa(&RSA_PKCS1_2048_8192_SHA256, &RSA_PKCS1_SHA256)),
+        "RS384" => ("RS384", Scheme::Rsa(&RSA_PKCS1_2048_8192_SHA384, &RSA_PKCS1_SHA384)),
+        "RS512" => ("RS512", Scheme::Rsa(&RSA_PKCS1_2048_8192_SHA512, &RSA_PKCS1_SHA512)),
+        "PS256" => ("PS256", Scheme::Rsa(&RSA_PSS_2048_8192_SHA256, &RSA_PSS_SHA256)),
+        "PS384" => ("PS384", Scheme::Rsa(&RSA_PSS_2048_8192_SHA384, &RSA_PSS_SHA384)),
+        "PS512" => ("PS512", Scheme::Rsa(&RSA_PSS_2048_8192_SHA512, &RSA_PSS_SHA512)),
         "ES256" => (
             "ES256",
-            SigningScheme::Ecdsa(&ECDSA_P256_SHA256_FIXED, &ECDSA_P256_SHA256_FIXED_SIGNING),
+            Scheme::Ecdsa(&ECDSA_P256_SHA256_FIXED, &ECDSA_P256_SHA256_FIXED_SIGNING),
         ),
         "ES384" => (
             "ES384",
-            SigningScheme::Ecdsa(&ECDSA_P384_SHA384_FIXED, &ECDSA_P384_SHA384_FIXED_SIGNING),
+            Scheme::Ecdsa(&ECDSA_P384_SHA384_FIXED, &ECDSA_P384_SHA384_FIXED_SIGNING),
         ),
         "ES512" => (
             "ES512",
-            SigningScheme::Ecdsa(&ECDSA_P521_SHA512_FIXED, &ECDSA_P521_SHA512_FIXED_SIGNING),
+            Scheme::Ecdsa(&ECDSA_P521_SHA512_FIXED, &ECDSA_P521_SHA512_FIXED_SIGNING),
         ),
-        "EDDSA" => ("EdDSA", SigningScheme::Ed25519),
+        "EDDSA" => ("EdDSA", Scheme::Ed25519),
         _ => return None,
     })
 }
@@ -139,18 +130,16 @@ impl JwtKeys {
         };
         if let Some(file) = private {
             keys.pair = match &kind {
-                SigningScheme::Secret(_) if file.bytes().is_empty() => {
-                    return Err(file.error("the HMAC secret is empty"));
-                }
-                SigningScheme::Secret(algorithm) => SigningKey::Secret(hmac::Key::new(*algorithm, file.bytes())),
+                Scheme::Secret(_) if file.bytes().is_empty() => return Err(file.error("the HMAC secret is empty")),
+                Scheme::Secret(algorithm) => SigningKey::Secret(hmac::Key::new(*algorithm, file.bytes())),
                 _ => pair(&kind, &file.key()?)
                     .map_err(|problem| file.error(format!("not a valid private key for {algorithm}: {problem}")))?,
             };
         }
         let verifier: &'static dyn VerificationAlgorithm = match kind {
-            SigningScheme::Secret(_) => return Ok(keys),
-            SigningScheme::Rsa(verifier, _) | SigningScheme::Ecdsa(verifier, _) => verifier,
-            SigningScheme::Ed25519 => &algorithms::ED25519,
+            Scheme::Secret(_) => return Ok(keys),
+            Scheme::Rsa(verifier, _) | Scheme::Ecdsa(verifier, _) => verifier,
+            Scheme::Ed25519 => &algorithms::ED25519,
         };
         let given = public.map(File::public_key).transpose()?;
         let own = match &keys.pair {
@@ -205,20 +194,18 @@ impl JwtKeys {
     }
 }
 
-fn pair(kind: &SigningScheme, key: &PrivateKeyDer<'_>) -> Result<SigningKey, KeyRejected> {
+fn pair(kind: &Scheme, key: &PrivateKeyDer<'_>) -> Result<SigningKey, KeyRejected> {
     let der = key.secret_der();
     match kind {
-        SigningScheme::Rsa(_, encoding) => {
+        Scheme::Rsa(_, encoding) => {
             let pair = match key {
                 PrivateKeyDer::Pkcs1(_) => RsaKeyPair::from_der(der),
                 _ => RsaKeyPair::from_pkcs8(der),
             };
             pair.map(|pair| SigningKey::Rsa(pair, *encoding))
         }
-        SigningScheme::Ecdsa(_, algorithm) => EcdsaKeyPair::from_private_key_der(algorithm, der).map(SigningKey::Ecdsa),
-        SigningScheme::Ed25519 | SigningScheme::Secret(_) => {
-            Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(SigningKey::Ed25519)
-        }
+        Scheme::Ecdsa(_, algorithm) => EcdsaKeyPair::from_private_key_der(algorithm, der).map(SigningKey::Ecdsa),
+        Scheme::Ed25519 | Scheme::Secret(_) => Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(SigningKey::Ed25519),
     }
 }
 

@@ -93,11 +93,7 @@ async fn end_hold(cx: &Context, status: &MemberStatus) -> Result<(), Status> {
         return Ok(());
     };
     let (from, ver) = (status.cluster_version.as_deref(), version.to_string());
-    tracing::info!(
-        from,
-        to = ver,
-        "raising the cluster version above the imported etcd's, on request"
-    );
+    tracing::info!(from, to = ver, "raising the cluster version after an etcd import");
     let request = InternalRaftRequest {
         cluster_version_set: Some(ClusterVersionSetRequest { ver }),
         ..Default::default()
