@@ -44,14 +44,14 @@ pub fn has_log(wal_directory: &Path) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Discovery {
     /// DNS SRV records.
-    Srv(ServiceRecords),
+    Srv(SrvDiscovery),
     /// etcd's v3 discovery service.
     DiscoveryService(Box<DiscoveryService>),
 }
 
 /// `--discovery-srv` and `--discovery-srv-name`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServiceRecords {
+pub struct SrvDiscovery {
     /// The domain that has the DNS SRV records.
     pub domain: String,
     /// The suffix of the SRV service name. May be empty.
@@ -96,7 +96,7 @@ impl Discovery {
             return invalid("both --discovery-token and --discovery-endpoints must be set");
         }
         if !domain.is_empty() {
-            return Ok(Some(Discovery::Srv(ServiceRecords {
+            return Ok(Some(Discovery::Srv(SrvDiscovery {
                 domain: domain.to_string(),
                 name: raw.get("discovery-srv-name").to_string(),
             })));

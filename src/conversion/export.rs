@@ -6,7 +6,7 @@ use super::error::{ConversionError, failed, invalid};
 use super::etcd_database::EtcdDatabase;
 use super::raft_log::RaftLog;
 use super::snapshot_file;
-use super::switch::{ConversionSummary, ConversionDirection, convert};
+use super::switch::{ConversionDirection, ConversionSummary, convert};
 use crate::consensus::replica::ReplicaError;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, Operation, Outcome};

@@ -12,7 +12,7 @@ use super::etcd_wal::{EtcdWal, WalContinuation};
 use super::membership::Membership;
 use super::page_file::{self, PageFileSource};
 use super::raft_log::RaftLog;
-use super::switch::{ConversionSummary, ConversionDirection, convert};
+use super::switch::{ConversionDirection, ConversionSummary, convert};
 use super::{origin, snapshot_file};
 use crate::limits::conversion::LOCK_RETRY_INTERVAL;
 use crate::log_core::boot::directory::PAGE_FILE;

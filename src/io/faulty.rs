@@ -15,7 +15,7 @@
 //!   [`FaultyDisk::violations`] lists writes and syncs of a file one of whose writes or syncs had failed before.
 
 use super::disk::{Completion, Disk, DiskError, FileId, Operation, Outcome};
-use super::medium::{Change, DurabilityModel, DirectoryChange, Random};
+use super::medium::{Change, DirectoryChange, DurabilityModel, Random};
 use super::volume::{Contents, InodeId, Volume, errno};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;

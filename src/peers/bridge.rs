@@ -44,13 +44,13 @@ struct LogCoreLink {
     compression: CompressionOptions,
     /// Whether a snapshot is being received. Only one is accepted at a time.
     receiving: Cell<bool>,
-    decision_state: Cell<DecisionState>,
+    decision_state: Cell<SnapshotDecisionState>,
     decision: RefCell<Option<Result<SnapshotDecision, String>>>,
 }
 
 /// The state of the request for the log core's decision on whether to install a received snapshot.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum DecisionState {
+enum SnapshotDecisionState {
     /// No received snapshot is waiting for the log core's decision.
     #[default]
     Idle,
@@ -92,7 +92,7 @@ impl LogCoreLink {
         let index = message.get_snapshot().get_metadata().index;
         tracing::info!("remote-peer-id" = from, index, "writing incoming snapshot to disk");
         let (received, bytes) = snapshots::receive(self.directory.clone(), self.compression, message, body).await?;
-        self.decision_state.set(DecisionState::Pending);
+        self.decision_state.set(SnapshotDecisionState::Pending);
         self.send(FromPeers::Snapshot(received));
         let started = Instant::now();
         while started.elapsed() < SNAPSHOT_ACCEPT_TIMEOUT {
@@ -121,14 +121,14 @@ impl LogCoreLink {
         snapshots::discard(self.directory.clone()).await;
         match self.decision.take() {
             Some(decision) => self.reject_late_decision(&decision),
-            None => self.decision_state.set(DecisionState::TimedOut),
+            None => self.decision_state.set(SnapshotDecisionState::TimedOut),
         }
         Err("timed out waiting for the log core to accept the snapshot".to_string())
     }
 
     /// Handles the log core's decision on whether to install a received snapshot.
     fn decided(&self, decision: Result<SnapshotDecision, String>) {
-        if self.decision_state.replace(DecisionState::Idle) == DecisionState::Pending {
+        if self.decision_state.replace(SnapshotDecisionState::Idle) == SnapshotDecisionState::Pending {
             *self.decision.borrow_mut() = Some(decision);
             return;
         }
@@ -178,7 +178,8 @@ impl Sink for LogCoreSink {
             }
             link.send(FromPeers::SnapshotStarted);
             let result = link.receive(message, body).await;
-            link.receiving.set(link.decision_state.get() == DecisionState::TimedOut);
+            link.receiving
+                .set(link.decision_state.get() == SnapshotDecisionState::TimedOut);
             result
         })
     }

@@ -3,7 +3,7 @@
 
 use crate::client::unary::{CallError, Timeouts, call};
 use crate::config::Config;
-use crate::config::cluster::{DiscoveryService, InitialCluster, ServiceRecords};
+use crate::config::cluster::{DiscoveryService, InitialCluster, SrvDiscovery};
 use crate::config::urls::{self, Url};
 use crate::limits::client::{DISCOVERY_BACKOFF_DOUBLINGS, DISCOVERY_POLL_INTERVAL, RESOLVE_TIMEOUT};
 use crate::proto::etcdserverpb::{
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 /// Builds the initial cluster from DNS SRV records.
 ///
 /// The target that resolves to one of the advertised peer URLs is this member. The others are named by number.
-pub fn from_srv(config: &Config, records: &ServiceRecords, resolver: &Resolver) -> Result<InitialCluster, String> {
+pub fn from_srv(config: &Config, records: &SrvDiscovery, resolver: &Resolver) -> Result<InitialCluster, String> {
     let suffix = match records.name.as_str() {
         "" => String::new(),
         name => format!("-{name}"),
@@ -269,7 +269,7 @@ mod tests {
         let with = |name, url: &str| {
             let url = format!("--initial-advertise-peer-urls={url}");
             let config = config(&["--name=one", "--discovery-srv=example", &url]);
-            let records = ServiceRecords {
+            let records = SrvDiscovery {
                 domain: "example".into(),
                 name,
             };

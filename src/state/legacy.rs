@@ -37,7 +37,9 @@ struct V2Attributes {
 
 /// Translates a v2 API entry. `None` if it is not one of the requests that etcd 3.5 writes.
 pub fn request(entry: &[u8]) -> Option<InternalRaftRequest> {
-    let request = V2Request::decode(entry).ok().filter(|request| request.method == "PUT")?;
+    let request = V2Request::decode(entry)
+        .ok()
+        .filter(|request| request.method == "PUT")?;
     let mut translated = InternalRaftRequest {
         header: Some(RequestHeader {
             id: request.id,

@@ -45,21 +45,21 @@ fn is_name(text: &str) -> bool {
 
 /// The names of a client certificate that does not list the address it comes from. As in etcd, the certificate is
 /// accepted only if a lookup ties one of them to that address.
-pub struct UnverifiedHosts {
+pub struct CertificateHostsToResolve {
     hosts: Vec<String>,
     addresses: Vec<IpAddr>,
 }
 
-impl UnverifiedHosts {
+impl CertificateHostsToResolve {
     /// Collects the certificate's names to look up. Returns `None` if the certificate lists `address`, or neither hosts
     /// nor addresses. Fails if no lookup can help.
-    pub fn of(leaf: &CertificateDer<'_>, address: IpAddr) -> Result<Option<UnverifiedHosts>, String> {
+    pub fn of(leaf: &CertificateDer<'_>, address: IpAddr) -> Result<Option<CertificateHostsToResolve>, String> {
         let certificate = Certificate::parse(leaf).map_err(|error| error.to_string())?;
         let (hosts, addresses) = (certificate.names.hosts.clone(), certificate.names.addresses.clone());
         if hosts.is_empty() && addresses.is_empty() || addresses.iter().any(|named| named.to_canonical() == address) {
             return Ok(None);
         }
-        let unverified = UnverifiedHosts { hosts, addresses };
+        let unverified = CertificateHostsToResolve { hosts, addresses };
         match unverified.hosts.is_empty() {
             true => Err(unverified.mismatch(address)),
             false => Ok(Some(unverified)),
@@ -85,7 +85,7 @@ impl UnverifiedHosts {
 
     /// The error text for a client at `address`.
     pub fn mismatch(&self, address: IpAddr) -> String {
-        let UnverifiedHosts { hosts, addresses } = self;
+        let CertificateHostsToResolve { hosts, addresses } = self;
         format!("client certificate is valid for DNS names {hosts:?} and IP addresses {addresses:?}, not for {address}")
     }
 }

@@ -25,7 +25,7 @@ mod verifier;
 
 pub use certificate::common_name;
 pub use files::{File, TlsError};
-pub use hosts::UnverifiedHosts;
+pub use hosts::CertificateHostsToResolve;
 pub use material::Revocations;
 pub use rejection::handshake_error;
 pub use reload::Reloadable;

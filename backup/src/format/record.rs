@@ -21,7 +21,7 @@ pub enum Record {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Envelope {
+struct RecordEnvelope {
     #[prost(oneof = "Record", tags = "1, 2, 3")]
     record: Option<Record>,
 }
@@ -93,7 +93,7 @@ pub struct BlockBuilder(Vec<u8>);
 
 impl BlockBuilder {
     pub fn push(&mut self, record: Record) {
-        let envelope = Envelope { record: Some(record) };
+        let envelope = RecordEnvelope { record: Some(record) };
         envelope.encode_length_delimited(&mut self.0).expect("a Vec grows");
     }
 
@@ -132,7 +132,8 @@ pub fn decode_block(object: &str, payload: Bytes, identities: Option<&Identities
     let mut rest = Bytes::from(plain);
     let mut records = Vec::new();
     while !rest.is_empty() {
-        let envelope = Envelope::decode_length_delimited(&mut rest).map_err(|error| Error::corrupt(object, error))?;
+        let envelope =
+            RecordEnvelope::decode_length_delimited(&mut rest).map_err(|error| Error::corrupt(object, error))?;
         records.push(
             envelope
                 .record

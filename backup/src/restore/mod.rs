@@ -18,7 +18,7 @@ use std::path::Path;
 
 /// The point in the cluster's history to restore.
 #[derive(Clone, Copy, Debug)]
-pub enum Goal {
+pub enum RestorePoint {
     /// The end of the newest backup timeline that has a full backup.
     Latest,
     Revision(i64),
@@ -44,7 +44,12 @@ pub struct RestoreOutcome {
 
 impl Source {
     /// Writes a file like that of `etcdctl snapshot save`. `progress` gets the bytes read so far and in total.
-    pub async fn restore_file(&self, goal: Goal, output: &Path, progress: &dyn Fn(u64, u64)) -> Result<RestoreOutcome> {
+    pub async fn restore_file(
+        &self,
+        goal: RestorePoint,
+        output: &Path,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<RestoreOutcome> {
         let write = async |plan: &RestorePlan| database::write(self, plan, output, progress).await;
         let (mut restored, warnings) = self.with_plan(goal, write).await?;
         restored.warnings.extend(warnings);
@@ -52,7 +57,7 @@ impl Source {
     }
 
     /// Returns the keys and values under `prefix` as they were at the requested revision or time.
-    pub async fn restore_prefix(&self, goal: Goal, prefix: &[u8]) -> Result<(RestoreOutcome, Listing)> {
+    pub async fn restore_prefix(&self, goal: RestorePoint, prefix: &[u8]) -> Result<(RestoreOutcome, Listing)> {
         let list = async |plan: &RestorePlan| {
             let mut listing = Listing::new();
             let visit = |item: ReplayedItem<'_>| {
@@ -77,13 +82,14 @@ impl Source {
 
     async fn with_plan<T>(
         &self,
-        goal: Goal,
+        goal: RestorePoint,
         restore: impl AsyncFn(&RestorePlan) -> Result<T>,
     ) -> Result<(RestoreOutcome, T)> {
         let timelines = catalog::load(&self.target).await?;
         let newest = timelines.last().map(|timeline| timeline.id.clone());
         let mut timeline: Timeline = plan::select_timeline(timelines, self.timeline.as_deref(), goal)?;
-        let skipped = newest.filter(|id| matches!(goal, Goal::Latest) && self.timeline.is_none() && *id != timeline.id);
+        let skipped =
+            newest.filter(|id| matches!(goal, RestorePoint::Latest) && self.timeline.is_none() && *id != timeline.id);
         let warning = skipped.map(|id| format!("the newer timeline {id} has no full backup yet"));
         loop {
             let attempt = async {

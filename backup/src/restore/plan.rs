@@ -1,7 +1,7 @@
 //! Chooses the backup timeline, the revision and the backup objects that a restore uses.
 
 use super::replay::read_segment;
-use super::{Goal, RestoreOutcome, Source};
+use super::{RestoreOutcome, RestorePoint, Source};
 use crate::catalog::{BackupChain, ListedObject, PointInTime, Timeline};
 use crate::format::name::{FullBackupName, SegmentName, timeline_number};
 use crate::format::record::Record;
@@ -22,34 +22,34 @@ pub struct RestorePlan {
     pub time: Timestamp,
 }
 
-impl Goal {
+impl RestorePoint {
     fn is_before(self, moment: PointInTime) -> bool {
         match self {
-            Goal::Latest => false,
-            Goal::Revision(revision) => revision < moment.revision,
-            Goal::Time(time) => time < moment.time,
+            RestorePoint::Latest => false,
+            RestorePoint::Revision(revision) => revision < moment.revision,
+            RestorePoint::Time(time) => time < moment.time,
         }
     }
 
     fn is_after(self, moment: PointInTime) -> bool {
         match self {
-            Goal::Latest => false,
-            Goal::Revision(revision) => revision > moment.revision,
-            Goal::Time(time) => time > moment.time,
+            RestorePoint::Latest => false,
+            RestorePoint::Revision(revision) => revision > moment.revision,
+            RestorePoint::Time(time) => time > moment.time,
         }
     }
 
     fn describe(self) -> String {
         match self {
-            Goal::Latest => "the end of the backup".to_string(),
-            Goal::Revision(revision) => format!("revision {revision}"),
-            Goal::Time(time) => time.to_string(),
+            RestorePoint::Latest => "the end of the backup".to_string(),
+            RestorePoint::Revision(revision) => format!("revision {revision}"),
+            RestorePoint::Time(time) => time.to_string(),
         }
     }
 }
 
 /// Selects the backup timeline to restore from. Gaps are ignored, so that damage never selects another history.
-pub fn select_timeline(mut timelines: Vec<Timeline>, wanted: Option<&str>, goal: Goal) -> Result<Timeline> {
+pub fn select_timeline(mut timelines: Vec<Timeline>, wanted: Option<&str>, goal: RestorePoint) -> Result<Timeline> {
     if let Some(wanted) = wanted {
         let number = wanted.parse().ok();
         timelines.retain(|timeline| timeline.id == wanted || timeline_number(&timeline.id) == number);
@@ -69,7 +69,7 @@ pub fn select_timeline(mut timelines: Vec<Timeline>, wanted: Option<&str>, goal:
     let matching: Vec<usize> = (0..timelines.len()).filter(|n| has_goal(&timelines[*n])).collect();
     match (&matching[..], goal) {
         ([], _) => Err(not_restorable(&timelines, goal)),
-        ([index], _) | ([.., index], Goal::Latest) => Ok(timelines.swap_remove(*index)),
+        ([index], _) | ([.., index], RestorePoint::Latest) => Ok(timelines.swap_remove(*index)),
         _ => {
             let ids: Vec<&str> = matching.iter().map(|index| timelines[*index].id.as_str()).collect();
             Err(Error::NotRestorable(format!(
@@ -82,7 +82,7 @@ pub fn select_timeline(mut timelines: Vec<Timeline>, wanted: Option<&str>, goal:
 }
 
 /// Explains why the requested revision or time cannot be restored, and names the nearest one that can.
-fn not_restorable(timelines: &[Timeline], goal: Goal) -> Error {
+fn not_restorable(timelines: &[Timeline], goal: RestorePoint) -> Error {
     let spans: Vec<_> = timelines.iter().flat_map(Timeline::spans).collect();
     let earlier = spans.iter().rfind(|span| !goal.is_before(span.last));
     let mut reasons = Vec::new();
@@ -103,9 +103,9 @@ fn not_restorable(timelines: &[Timeline], goal: Goal) -> Error {
 }
 
 impl RestorePlan {
-    pub async fn new(source: &Source, timeline: &Timeline, goal: Goal) -> Result<RestorePlan> {
+    pub async fn new(source: &Source, timeline: &Timeline, goal: RestorePoint) -> Result<RestorePlan> {
         let has_goal = |chain: &BackupChain| match goal {
-            Goal::Latest => chain.gap.is_none(),
+            RestorePoint::Latest => chain.gap.is_none(),
             _ => !goal.is_before(PointInTime::of_full(&chain.full.name)) && !goal.is_after(chain.last),
         };
         let chain = timeline.chains().rfind(has_goal);
@@ -115,17 +115,17 @@ impl RestorePlan {
             .map(|problem| format!("{problem}; restored without it"))
             .collect();
         let (revision, time) = match goal {
-            Goal::Latest => (chain.last.revision, Timestamp(i64::MAX)),
-            Goal::Revision(revision) => (revision, Timestamp(i64::MAX)),
-            Goal::Time(time) => (revision_at(source, timeline, &chain, time, &mut warnings).await?, time),
+            RestorePoint::Latest => (chain.last.revision, Timestamp(i64::MAX)),
+            RestorePoint::Revision(revision) => (revision, Timestamp(i64::MAX)),
+            RestorePoint::Time(time) => (revision_at(source, timeline, &chain, time, &mut warnings).await?, time),
         };
         let covers = |segment: &ListedObject<SegmentName>| match goal {
-            Goal::Latest => false,
-            Goal::Revision(_) => segment.name.last >= revision,
-            Goal::Time(_) => segment.name.last >= revision && segment.name.synced >= time,
+            RestorePoint::Latest => false,
+            RestorePoint::Revision(_) => segment.name.last >= revision,
+            RestorePoint::Time(_) => segment.name.last >= revision && segment.name.synced >= time,
         };
         let required = match goal {
-            Goal::Revision(_) if revision == chain.full.name.revision => 0,
+            RestorePoint::Revision(_) if revision == chain.full.name.revision => 0,
             _ => (chain.segments.iter().position(covers)).map_or(chain.segments.len(), |index| index + 1),
         };
         let summary = RestoreOutcome {

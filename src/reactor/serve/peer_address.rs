@@ -4,7 +4,7 @@ use super::race::first_ok;
 use super::timeout;
 use crate::limits::client::{CERTIFICATE_LOOKUPS_MAX, LOOKUP_TIMEOUT};
 use crate::reactor::lookup;
-use crate::tls::UnverifiedHosts;
+use crate::tls::CertificateHostsToResolve;
 use rustls::pki_types::CertificateDer;
 use std::io;
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use std::time::Duration;
 /// it. The lookups run concurrently: a certificate that all members share also names members that are down.
 pub(super) async fn verify(certificate: &CertificateDer<'_>, address: IpAddr) -> io::Result<()> {
     let address = address.to_canonical();
-    let Some(hosts) = UnverifiedHosts::of(certificate, address).map_err(io::Error::other)? else {
+    let Some(hosts) = CertificateHostsToResolve::of(certificate, address).map_err(io::Error::other)? else {
         return Ok(());
     };
     let names = [None].into_iter().chain(hosts.exact_names().map(Some));
@@ -31,7 +31,11 @@ pub(super) async fn verify(certificate: &CertificateDer<'_>, address: IpAddr) ->
 
 /// Resolves one certificate name, or reverse-resolves the client's address if `name` is `None`. A mismatch without a
 /// DNS failure carries no error.
-async fn confirm(hosts: &UnverifiedHosts, name: Option<&str>, address: IpAddr) -> Result<(), Option<io::Error>> {
+async fn confirm(
+    hosts: &CertificateHostsToResolve,
+    name: Option<&str>,
+    address: IpAddr,
+) -> Result<(), Option<io::Error>> {
     let is_confirmed = match name {
         Some(name) => lookup::resolves_to(name, address).await?,
         None => lookup::names(address).await?.iter().any(|name| hosts.cover(name)),

@@ -4,7 +4,7 @@ use super::backup::{RestorePointFlags, print_warnings};
 use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::{go, terminal};
-use ringd_backup::restore::Goal;
+use ringd_backup::restore::RestorePoint;
 use ringd_backup::revert::{self, KeyChange, Listing, RevertOutcome, RevertPlan};
 use ringd_client::Client;
 use std::ffi::OsString;
@@ -69,13 +69,15 @@ impl Revert {
         apply(&client, &plan).await
     }
 
-    async fn read_wanted(&self, client: &Client, prefix: &[u8], goal: Goal) -> Result<(i64, Listing)> {
+    async fn read_wanted(&self, client: &Client, prefix: &[u8], goal: RestorePoint) -> Result<(i64, Listing)> {
         match (goal, &self.from) {
-            (Goal::Latest, _) => Err(Failure::bad_arguments("--to-revision or --to-time is required")),
-            (Goal::Time(_), None) => Err(Failure::bad_arguments(
+            (RestorePoint::Latest, _) => Err(Failure::bad_arguments("--to-revision or --to-time is required")),
+            (RestorePoint::Time(_), None) => Err(Failure::bad_arguments(
                 "--to-time needs --from URL, because only a backup records the times of revisions",
             )),
-            (Goal::Revision(revision), None) => Ok((revision, revert::read_history(client, prefix, revision).await?)),
+            (RestorePoint::Revision(revision), None) => {
+                Ok((revision, revert::read_history(client, prefix, revision).await?))
+            }
             (_, Some(url)) => {
                 let (restored, listing) = self.moment.source(url)?.restore_prefix(goal, prefix).await?;
                 print_warnings(&restored);

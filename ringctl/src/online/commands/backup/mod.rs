@@ -6,7 +6,7 @@ mod run;
 
 use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
-use ringd_backup::restore::{Goal, RestoreOutcome, Source};
+use ringd_backup::restore::{RestoreOutcome, RestorePoint, Source};
 use ringd_backup::{Identities, S3Options, Target, Timestamp};
 use std::path::PathBuf;
 
@@ -89,13 +89,13 @@ impl TargetFlags {
 }
 
 impl RestorePointFlags {
-    pub fn goal(&self) -> Result<Goal> {
+    pub fn goal(&self) -> Result<RestorePoint> {
         match (self.to_revision, &self.to_time) {
-            (None, None) => Ok(Goal::Latest),
-            (Some(revision @ 1..), None) => Ok(Goal::Revision(revision)),
+            (None, None) => Ok(RestorePoint::Latest),
+            (Some(revision @ 1..), None) => Ok(RestorePoint::Revision(revision)),
             (Some(revision), None) => Err(format!("invalid --to-revision {revision}: revisions start at 1")),
             (None, Some(text)) => Timestamp::parse(text, Timestamp::now())
-                .map(Goal::Time)
+                .map(RestorePoint::Time)
                 .map_err(|cause| format!("invalid --to-time {text:?}: {cause}")),
             (Some(_), Some(_)) => Err("--to-revision and --to-time cannot be combined".to_string()),
         }
