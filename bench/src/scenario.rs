@@ -75,7 +75,8 @@ const APISERVER_PAGE: u64 = 500;
 
 pub struct Scenario {
     pub options: Options,
-    /// Each thread's connection groups. Its first is measured; the first thread's others are background load.
+    /// The connection groups of each load thread. A thread's first group is measured; the first thread's further groups
+    /// are background load.
     pub threads: Vec<Vec<GroupSpec>>,
     pub histogram: Option<PathBuf>,
 }

@@ -203,7 +203,8 @@ pub fn repeated(number: u32) -> Vec<u8> {
     block
 }
 
-/// The HPACK table holds six fixed headers plus one `grpc-timeout` per call; the six are reinserted periodically.
+/// A request header block with a timeout. The HPACK table holds six fixed headers plus one `grpc-timeout` per call; the
+/// six are reinserted periodically.
 pub fn with_timeout(number: u32) -> Vec<u8> {
     const PERIOD: u32 = 40;
     let mut block = vec![0x83, 0x86];

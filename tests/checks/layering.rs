@@ -123,7 +123,7 @@ fn every_top_level_module_is_a_layer() {
     assert_eq!(declared, LAYERS.iter().copied().collect());
 }
 
-/// A rule that still has a module's old name would silently stop applying.
+/// A layering rule that names a module that was since renamed would silently stop applying.
 #[test]
 fn rules_name_existing_layers_and_files() {
     let layers = FORBIDDEN.iter().flat_map(|(from, to)| to.iter().chain([from]));

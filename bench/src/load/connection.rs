@@ -42,7 +42,7 @@ struct CallSlot {
     reply: Reply,
     /// The start of a response, buffered until there is enough of it to parse.
     head: Vec<u8>,
-    /// The length of the response, including its prefix.
+    /// The length of the response, including the five-byte gRPC message prefix.
     length: u64,
     /// The stream's send window.
     window: i64,

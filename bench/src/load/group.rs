@@ -46,7 +46,7 @@ pub struct Counters {
     /// Completed operations; one operation may consist of several calls.
     pub measured: u64,
     pub bytes: u64,
-    /// The expected increase of the store's revision, and the number of key changes.
+    /// The expected increase of the store's revision; `changes` is the number of key changes.
     pub expected: u64,
     pub changes: u64,
 }

@@ -39,7 +39,7 @@ pub const LEASE_TTL: i64 = 36_000;
 /// A field of a pre-encoded request that is overwritten for each call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PatchedField {
-    /// The key whose number is the call's key number plus this offset.
+    /// A key field of the request template. It is set to the call's key number plus this offset.
     Key(u64),
     End,
     /// A value of this many bytes: an 8-byte stamp that makes values differ, then random text.
@@ -53,11 +53,11 @@ enum PatchedField {
 pub enum ResponseCheck {
     /// The response has at least this many bytes.
     Bytes(u32),
-    /// A Txn that succeeded.
+    /// The response is that of a Txn whose compares succeeded.
     Succeeded,
-    /// A Txn with either outcome; its failure branch writes nothing.
+    /// The response is that of a Txn whose compares may succeed or fail. Its failure branch writes nothing.
     Decided,
-    /// A lease with a positive TTL, or a created watch.
+    /// The response reports a lease with a positive TTL, or a created watch.
     Alive,
 }
 

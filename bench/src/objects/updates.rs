@@ -255,7 +255,7 @@ struct UpdateRun<'a> {
     progress: PodUpdateLoad,
     noise: SeededRng,
     began: Instant,
-    /// The time of the last compaction tick, and the newest revision then.
+    /// When a periodic compaction was last due, and the store's newest revision at that time.
     compaction_tick: (Instant, i64),
     compacted: i64,
 }

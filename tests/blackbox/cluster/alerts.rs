@@ -262,7 +262,7 @@ fn fragmented_database_fires_alert() {
         let before = Scrape::all(&members);
         assert_eq!(firing_except_slow_requests(&before, &members), [""; 0]);
         delete_all(&channel, "gone/").await;
-        // The next checkpoint determines the free space; later ones reclaim it.
+        // The next checkpoint counts the deleted data as free space in the page file; later checkpoints reclaim it.
         force_checkpoint(&members[0]).await;
         let expected = ["etcdDatabaseHighFragmentationRatio"];
         assert_eq!(firing_except_slow_requests(&before, &members), expected);

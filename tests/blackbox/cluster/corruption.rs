@@ -318,7 +318,7 @@ fn peer_hashkv_endpoint_matches_etcd() {
             let physical = true;
             let request = pb::CompactionRequest { revision, physical };
             let _: pb::CompactionResponse = channel.call(COMPACT, &request).await.expect("a compaction");
-            // The other members compact on their own.
+            // The other members compact asynchronously, so poll until they have.
             let deadline = Instant::now() + CLUSTER_TIMEOUT;
             while hash_compacted(&cluster, revision).await.is_none() {
                 assert!(

@@ -45,7 +45,7 @@ fn five_members_tolerate_two_failures_but_not_three() {
         cluster.members[(leader + 1) % 5].kill();
         write(&cluster, "three").await;
 
-        // Kill a follower third, so that the leader has to detect the loss of quorum itself.
+        // The third member killed is a follower, so that the leader has to detect the loss of quorum itself.
         let leader = cluster.leader().await;
         let running: Vec<usize> = (0..5).filter(|member| cluster.members[*member].is_started()).collect();
         let follower = running.iter().find(|member| **member != leader);

@@ -67,7 +67,7 @@ fn last_member_forms_a_new_cluster_that_others_can_join() {
             .await
             .expect("a connection");
         let found: pb::RangeResponse = channel.call(RANGE, &get("lost")).await.expect("a read");
-        // etcd drops the unacknowledged entry, and likewise writes that were acknowledged just before a crash.
+        // With `--force-new-cluster` etcd drops uncommitted entries, and even writes acknowledged just before a crash.
         let kept = program == Program::Ringd;
         assert_eq!(found.count, i64::from(kept), "only ringd applies uncommitted entries");
         write(&cluster, 0, "kept/50").await.expect("a write");

@@ -63,7 +63,7 @@ fn call_canceled_during_its_write_leaves_no_key_unless_another_call_owns_it() {
             begin(server, &channel, call, before + 1).await.cancel();
         }
         let mut retry = begin(server, &channel, (etcd::LOCK, "job-retried"), canceled.len() + 1).await;
-        // Longer than the server takes to cancel nested calls.
+        // Wait longer than the server takes to cancel the internal requests of the canceled lock and campaign calls.
         tokio::time::sleep(Duration::from_millis(300)).await;
         follower.signal("CONT");
 

@@ -116,7 +116,7 @@ fn tutorial_commands_succeed() {
 
 #[test]
 fn cluster_commands_succeed() {
-    // The key is put as soon as the cluster is up. The page ends with a single member.
+    // Put the key as soon as the cluster is up. The manual page's commands leave a single member at the end.
     let put = "(until ETCDCTL_ENDPOINTS=http://127.0.1.1:2379 etcdctl put kept here; do sleep 1; done) &\n";
     let alone = "export ETCDCTL_ENDPOINTS=http://127.0.1.1:2379\n";
     let counted = "test \"$(etcdctl member list | wc -l)\" = 1\n";

@@ -193,7 +193,7 @@ fn a_mixed_cluster_replicates_both_ways() {
     });
 }
 
-/// etcd's promotion entry carries less than ringd's: it has no URLs.
+/// The raft entry with which etcd promotes a learner lacks the member's URLs, unlike ringd's.
 #[test]
 fn etcd_leader_promotes_a_ringd_learner() {
     let loose = ["--strict-reconfig-check=false"];

@@ -68,7 +68,8 @@ fn black_hole(address: &str) -> (TcpListener, TcpStream) {
     )
 }
 
-/// Both members of a cluster use the same name, because a single reachable member would carry the traffic of both.
+/// Both members of a cluster use the same host name: if one had a reachable address of its own, connections to it would
+/// carry the traffic in both directions.
 #[test]
 fn every_address_of_a_name_is_dialled() {
     with_resolver(|resolver| {
@@ -76,7 +77,7 @@ fn every_address_of_a_name_is_dialled() {
         resolver.set("dual.test", DnsAnswer::Addresses(&["::1", "127.0.0.2", "127.0.0.1"]));
         let mut holes = Vec::new();
         let mut clusters = ["localhost", "dual.test", "hole.test", "DOT.test."].map(|host| {
-            // etcd spends its whole dial timeout on a silent first address.
+            // `hole.test` uses ringd only: etcd spends its whole dial timeout on a first address that never responds.
             let program = if host == "hole.test" {
                 Program::Ringd
             } else {

@@ -161,7 +161,7 @@ fn snapshots_arrive_intact() {
     );
     // The snapshot did not delay heartbeats.
     assert!(other.state().leader == lead.setup.id && other.state().term == lead.state().term);
-    // Sending to an unknown member fails.
+    // Sending a snapshot to an unknown member fails.
     lead.send(Command::Snapshot { to: 0x77, bytes });
     let sent = lead.wait("for the other result", |state| state.snapshots_sent.len() == 2);
     assert_eq!(sent.snapshots_sent[1], (0x77, false));

@@ -85,7 +85,7 @@ fn loses_its_directory(programs: [Program; 2]) -> Cluster {
     cluster.members[2].kill();
     std::fs::remove_dir_all(cluster.members[2].data_directory()).expect("a directory");
     assert_join_refused(&mut cluster);
-    // A later `member update` does not change the refusal to join.
+    // A member that lost its data is still refused after a `member update`.
     let id = format!("{id:x}");
     let elsewhere = "--peer-urls=http://127.0.0.1:9";
     change_membership(&cluster, &["member", "update", &id, elsewhere]);

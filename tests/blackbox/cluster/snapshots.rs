@@ -203,7 +203,7 @@ async fn check_monotonic_reads(channels: [Channel; 2]) {
     }
 }
 
-/// Writes the watched keys of a round with these numbers. Returns the revision of the last.
+/// Writes the keys `watched/{round}/{number}` for these numbers. Returns the revision of the last write.
 async fn write_watched(
     client: &mut FailoverClient,
     round: usize,
@@ -295,7 +295,7 @@ fn watches_continue_across_a_snapshot() {
     });
 }
 
-/// With concurrent snapshots, the result of one could be mistaken for that of another.
+/// If a member received two snapshots at once, it could mistake the outcome of one for that of the other.
 #[test]
 fn snapshots_are_received_one_at_a_time() {
     let cluster = Cluster::start(&[Program::Ringd]);

@@ -76,7 +76,7 @@ fn one_imported_member_holds_the_version_under_an_etcd_leader() {
     expect(&cluster, "3.7.0");
     wait_for_lines(&cluster.members[0], STOPPED_HOLDING, 1);
 
-    // A downgrade does not bring back the hold on the cluster version, even after a restart.
+    // Once released, the cluster version is not held at 3.6 again by a downgrade, even after a restart.
     succeed(&cluster, &["downgrade", "enable", "3.6"]);
     expect(&cluster, "3.6.0");
     switch(&mut cluster, 0, Program::Ringd);
@@ -100,7 +100,7 @@ fn hold_survives_a_restart_and_a_canceled_downgrade() {
     succeed(&cluster, &CANCEL);
     expect(&cluster, "3.7.0");
 
-    // Once the cluster version is no longer held, going back to 3.6 requires a downgrade.
+    // Once the cluster version has been allowed to rise to 3.7, going back to 3.6 requires a downgrade.
     write(&cluster, 0, "key/1");
     succeed(&cluster, &["downgrade", "enable", "3.6"]);
     expect(&cluster, "3.6.0");

@@ -127,7 +127,7 @@ fn invalid_sni_host_name_is_accepted_as_in_etcd() {
         "{etcd:?}"
     );
     compare(&etcd, &ringd);
-    // Only these TLS handshakes hash more than one whole ClientHello.
+    // Resumed and retried TLS handshakes are the only ones that hash more than one whole ClientHello.
     assert_eq!(ringd["localhost:2379 with TLS 1.3"].1, "resumed true, retried false");
     assert_eq!(
         ringd["localhost:2379 with HelloRetryRequest"].1,

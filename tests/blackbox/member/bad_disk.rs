@@ -155,7 +155,7 @@ fn full_disk_rejects_writes_until_space_is_freed() {
     });
 }
 
-/// Recovery works as in etcd, except that no defragmentation is needed.
+/// Recovery from a full quota works as in etcd, except that no defragmentation is needed.
 #[test]
 fn compaction_and_one_disarm_recover_from_a_full_quota() {
     block_on(async {

@@ -141,7 +141,7 @@ async fn compact(channel: &Channel, revision: i64) -> (u32, i64) {
     let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &request).await.expect("a compaction");
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        // The stored hash reports the previous compaction's revision.
+        // Wait for the compaction's stored hash, which is recognizable by reporting the previous compact revision.
         match etcd::hash_at(channel, revision).await {
             Ok(hash) if hash.compact_revision < revision => return (hash.hash, hash.compact_revision),
             other => assert!(Instant::now() < deadline, "the compaction has no hash: {other:?}"),
@@ -297,7 +297,7 @@ fn updates_watched_with_prev_kv_read_nothing_from_disk_if_the_store_fits_the_bud
     let offset = server.log().len();
     server.restart();
     wait_for_log(&server, offset, "preloaded the page file");
-    // Startup preloads only the tree of records. The first checkpoint reads the small trees that it changes.
+    // Startup preloads only the B-tree of key-value records. The first checkpoint reads the small B-trees it changes.
     block_on(async {
         let channel = connect(&server).await;
         write(&channel, OBJECTS..OBJECTS + 1, 0).await;

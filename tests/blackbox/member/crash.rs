@@ -30,7 +30,7 @@ const WRITERS: usize = 6;
 const KEYS: usize = 8;
 /// How long the server runs before it is killed, in milliseconds.
 const UPTIME_MS: std::ops::Range<u64> = 50..600;
-/// A kill also waits for this many acknowledged requests, for up to a minute.
+/// The server is not killed until it has acknowledged this many requests, or a minute has passed.
 const ACKNOWLEDGED_MIN: u64 = 10;
 const UPTIME_MAX: Duration = Duration::from_secs(60);
 /// A lease TTL that outlasts the test.
@@ -55,7 +55,7 @@ struct ExpectedState {
     leases: BTreeMap<i64, bool>,
     /// The highest revision in any response.
     revision: i64,
-    /// The highest compaction that may have happened, and the highest that did.
+    /// The highest revision for which a compaction was sent; `compacted` is the highest known to have taken effect.
     compaction_sent: i64,
     compacted: i64,
     acknowledged: u64,
@@ -258,7 +258,8 @@ async fn check(channel: &Channel, ledger: &mut ExpectedState) {
     check_leases(channel, ledger).await;
 }
 
-/// Checks that each writer's `twin` key has the other key that the same txn wrote, unless that was overwritten.
+/// Checks that txns are atomic: for each writer's `twin` key, the other key that the same txn wrote exists too, unless
+/// it was overwritten.
 fn check_twins(ledger: &ExpectedState) {
     for (key, twin) in ledger.keys.iter().filter(|(key, _)| key.ends_with("/twin")) {
         let Some(value) = &twin.acknowledged else { continue };

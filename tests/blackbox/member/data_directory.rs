@@ -117,7 +117,7 @@ fn check_etcd_directory_is_refused(program: Program) {
     // The exit status after a signal differs between etcd versions.
     server.stop();
     ringd_refuses(&server, &[named, "etcd's own data"]);
-    // Only the WAL is left, with and without the database's directory.
+    // Startup must also fail if only the WAL is left, whether or not the database's directory exists.
     let log = ["member/wal", "db.ringd is missing", "choose another --data-dir"];
     fs::remove_file(&database).expect("the database is removed");
     ringd_refuses(&server, &log);
@@ -166,7 +166,7 @@ fn wal_truncated_at_a_record_boundary_is_refused() {
     let exited = ProcessOutput::of(server.command(Program::Ringd));
     let offset = format!("is corrupt at offset {end}: the file is truncated; expected 64000000 bytes");
     exited.expect(1, &[&offset, "start it with an empty directory"]);
-    // Restoring the length restores the file, because the rest was zeros.
+    // Extending the truncated WAL segment to its old length repairs it, because only zeros were cut off.
     log.set_len(bytes.len() as u64).expect("the length is restored");
     server.restart();
     assert_eq!(count(&server), KEYS);

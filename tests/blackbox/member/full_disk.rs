@@ -39,7 +39,7 @@ fn full_disk_is_logged_once_and_shown_in_readyz_and_metrics() {
     let Some(mount) = Mount::tmpfs(DISK_BYTES) else { return };
     // Only the WAL is on this disk, so that the server can still write its log.
     let wal = mount.path().join("wal");
-    // Space for one segment only: of several, the member would remove the oldest and resume by itself.
+    // Leave space for one WAL segment only: with several, the member would remove the oldest and resume by itself.
     let ballast = File::create(mount.path().join("ballast")).expect("a file");
     ballast.write_all_at(&vec![1; 128 << 20], 0).expect("ballast");
     let mut server = Server::start(Program::Ringd, &[&format!("--wal-dir={}", wal.display())]);

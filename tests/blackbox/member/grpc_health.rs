@@ -57,7 +57,7 @@ async fn check_and_watch(server: &Server) -> Vec<Stream> {
 }
 
 fn check(program: Program) {
-    // etcd waits minutes for clients to end such calls, so its shutdown is not tested.
+    // etcd's shutdown waits minutes for clients to end their health watches, so only ringd's is tested.
     if program != Program::Ringd {
         let server = Server::start(program, &[]);
         support::block_on(async { drop(check_and_watch(&server).await) });

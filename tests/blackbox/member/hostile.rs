@@ -207,7 +207,7 @@ fn slow_and_half_open_connections() {
         }
         for round in 0..20 {
             for (number, socket) in sockets.iter_mut().enumerate() {
-                // Half of the sockets are closed by now.
+                // Ignore write errors: half of the sockets are closed by now.
                 let _ = socket.write_all(if number % 6 == 1 { b"a" } else { b"" });
             }
             thread::sleep(Duration::from_millis(if round == 0 { 1000 } else { 50 }));
@@ -312,13 +312,13 @@ fn oversized_header_lists() {
             for _ in 0..50 {
                 let mut raw = connect(server);
                 match kind {
-                    // One header list in one block, far too large.
+                    // An HTTP/2 header list that is far too large, in a single header block.
                     0 => {
                         let mut fields = call(etcd::RANGE);
                         fields.extend((0..500).map(|_| (&b"x-large"[..], &value[..])));
                         push(&mut raw, &frames::header_frames(1, &fields, true));
                     }
-                    // Empty CONTINUATION frames.
+                    // A flood of empty CONTINUATION frames.
                     1 => {
                         push(&mut raw, &frames::frame(frames::HEADERS, 0, 1, b""));
                         for _ in 0..10_000 {

@@ -182,7 +182,7 @@ fn compaction_resets_a_watcher_stalled_inside_a_revision_after_a_grace_period() 
             began.elapsed() >= ringd::limits::COMPACTION_READER_GRACE,
             "no time to finish the message"
         );
-        // The message cannot be finished, and must not look finished.
+        // The partly sent watch response cannot be completed, so the stream must end with an error.
         let end = async {
             loop {
                 match stream.next_piece().await {

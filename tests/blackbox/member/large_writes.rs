@@ -80,7 +80,8 @@ fn deletion_with_prev_kv_larger_than_the_budget_is_answered() {
     assert_within_budget(&server);
 }
 
-/// The first response fits in the memory for reads and is finished from there. The second one cannot be.
+/// A delete's response is still being sent when its revision is compacted. A small response fits in the memory budgeted
+/// for reads and completes; a large one ends with a transport error.
 #[test]
 fn compaction_during_a_response_never_makes_the_write_look_refused() {
     let server = Server::start(Program::Ringd, &["--memory-budget=64MiB", "--unsafe-no-fsync"]);

@@ -68,7 +68,7 @@ fn copy(from: &Path, to: &Path, pause: Duration) {
     }
 }
 
-/// Starts a member on the copy. Returns whether it opened.
+/// Starts a member on a copied data directory. Returns whether it started successfully.
 fn opens(copy: &mut Server, before: &[u64]) -> bool {
     copy.spawn().expect("it is started");
     if copy.wait_until_healthy().is_err() {

@@ -392,7 +392,7 @@ fn etcd_counts_the_same() {
     let server = Server::start(Program::Reference, &[]);
     assert_eq!(counted(&server), COUNTED);
     let page = page(&server);
-    // The proxy is part of etcd's binary, but not of the embedded server that the reference runs.
+    // Skip the gRPC proxy's metrics: the reference etcd is an embedded server, which lacks the proxy.
     let here = FAMILIES.iter().filter(|(name, _)| !name.starts_with("etcd_grpc_proxy"));
     for family in here {
         assert!(families(&page).contains(family), "etcd has no {family:?}");

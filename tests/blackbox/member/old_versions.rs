@@ -28,7 +28,7 @@ async fn fill(channel: &Channel) {
         };
         let _: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("a txn");
     }
-    // At startup these newer records fill the pages kept in memory, so the keys above are read into the page cache.
+    // Padding: at startup it fills the preloaded pages, so the older keys must be read into the page cache.
     for number in 0..KEYS {
         let put = etcd::put(format!("padding/{number}"), incompressible(number, 24_000));
         let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");

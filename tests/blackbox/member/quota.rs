@@ -77,7 +77,7 @@ fn health_fails_as_soon_as_a_put_is_refused_for_space() {
         let mut health = std::net::TcpStream::connect(server.address()).expect("a connection");
         block_on(async {
             let channel = Channel::connect(&server.address()).await.expect("a connection");
-            // With less stored, the member would disarm the alarm again at once.
+            // Fill most of the quota: with less stored, the member would disarm the NOSPACE alarm again at once.
             let _: pb::PutResponse = channel
                 .call(PUT, &put("key", incompressible(0, 900_000)))
                 .await

@@ -28,12 +28,13 @@ const COMPACTIONS_MIN: u32 = 4;
 /// Samples between two compactions. Only the lowest counts: the store grows by what was written since the last
 /// compaction, which varies on a loaded machine.
 const SAMPLES_PER_COMPACTION: u32 = 20;
-/// A run continues until it has this many revisions per planned second, because usage levels off with the amount
-/// written, not with time. A slow machine may stretch the run by up to this factor.
+/// The soak test continues until it has this many revisions per planned second, because resource usage levels off with
+/// the amount written, not with time. A slow machine may stretch the test by up to a factor of `STRETCH_MAX`.
 const REVISIONS_PER_SECOND_MIN: i64 = 300;
 const STRETCH_MAX: u32 = 10;
-/// A line through six minima that scatter by 5 MB, as memory does on a loaded machine, can rise by chance. So a run
-/// that seems to grow is extended, up to this many times its length: noise evens out, and a leak keeps rising.
+/// A soak test whose resource usage seems to grow is extended, up to this many times its length: noise evens out, and a
+/// leak keeps rising. A line fitted to six memory minima that scatter by 5 MB, as on a loaded machine, can rise by
+/// chance.
 const LENGTHS_MAX: u32 = 3;
 const WRITERS: u64 = 16;
 const KEYS: u64 = 2000;
@@ -50,8 +51,8 @@ const BUDGET: &str = "64MiB";
 /// A resource has leveled off if a line fitted to its minima after the warm-up rises by at most this fraction of the
 /// mean, or by the resource's step if that is more: files grow in steps.
 const GROWTH_ALLOWED: f64 = 0.05;
-/// The first 1/n of the usage minima are ignored as warm-up, in which caches fill: half of a short test on a loaded
-/// machine.
+/// The first 1/n of the resource usage measurements are ignored as warm-up, in which caches fill: half of a short test
+/// on a loaded machine.
 const WARM_UP_PART: usize = 2;
 const MEMORY_STEP: f64 = 4e6;
 /// The store size varies by more than a quarter between two compactions.
@@ -235,7 +236,7 @@ fn growing(samples: &[ResourceUsage]) -> Vec<&'static str> {
     let mut grown = Vec::new();
     for (name, resource, step) in RESOURCES {
         let minima = minima(samples, resource);
-        // The usage minima after the warm-up are enough to separate a trend from the store's fluctuation.
+        // Fit the trend to the resource's lowest usage between compactions, ignoring the warm-up.
         let values: Vec<f64> = minima[minima.len() / WARM_UP_PART..]
             .iter()
             .map(|low| *low as f64)
@@ -261,7 +262,7 @@ fn trend_detection_finds_growth_and_ignores_noise() {
     assert!(!grows(&leaking(0.0), MEMORY_STEP));
     assert!(!grows(&leaking(0.05e6), MEMORY_STEP));
     assert!(grows(&leaking(0.12e6), MEMORY_STEP));
-    // A sawtooth has no trend, unless it is on a slope.
+    // Memory usage that follows a sawtooth counts as growing only if the sawtooth itself rises.
     let saw = |slope: f64| (0..60).map(move |at| 100e6 + 2e6 * f64::from(at % 10) + slope * f64::from(at));
     assert!(!grows(&saw(0.0).collect::<Vec<_>>(), MEMORY_STEP));
     assert!(grows(&saw(0.3e6).collect::<Vec<_>>(), MEMORY_STEP));

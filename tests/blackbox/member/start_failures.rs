@@ -88,7 +88,7 @@ fn io_uring_setup_errors_name_their_cause() {
         (libc::EPERM, "docs/seccomp-ringd.json"),
     ] {
         let disabled = std::fs::read_to_string("/proc/sys/kernel/io_uring_disabled").unwrap_or_default();
-        // If the sysctl also disables io_uring, that is reported instead. The mapping has a unit test in the reactor.
+        // If the sysctl also disables io_uring, the error names it instead. The reactor unit-tests this choice.
         let expected = match (errno, disabled.trim()) {
             (libc::EPERM, "1" | "2") => "sysctl kernel.io_uring_disabled=0",
             _ => expected,
@@ -119,7 +119,7 @@ fn port_in_use_is_detected_despite_so_reuseport() {
         let exited = refused(&[&format!("--{flag}=http://{taken}")]);
         exited.expect(1, &[&format!("--{flag}: {taken}: address already in use"), "ss -ltnp"]);
     }
-    // With this flag the port is shared, and startup proceeds to the next error.
+    // With `--socket-reuse-port` the occupied port can be shared, so startup proceeds to the next error.
     let shared = format!("--listen-client-urls=http://{taken}");
     let exited = refused(&["--socket-reuse-port", &shared, "--listen-peer-urls=http://192.0.2.1:1"]);
     exited.expect(

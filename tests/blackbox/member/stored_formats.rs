@@ -116,7 +116,7 @@ fn value(key: usize, round: usize) -> Vec<u8> {
     vec![b'a' + ((key + round) % 26) as u8; length]
 }
 
-/// Puts every key again, some more in a transaction, and deletes a few.
+/// Writes one round of test data: overwrites every key, puts more keys in a transaction, and deletes a few.
 async fn write(channel: &Channel, round: usize) -> i64 {
     for key in 0..KEYS {
         let put = pb::PutRequest {
@@ -125,7 +125,7 @@ async fn write(channel: &Channel, round: usize) -> i64 {
         };
         let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
     }
-    // Values for the family and the class compression dictionaries, some never sampled, and an incompressible one.
+    // Values for the per-family and per-class compression dictionaries, some never sampled, and an incompressible one.
     for (prefix, count, length) in [
         ("pods/a/web-", 40, 3000),
         ("minions/", 30, 1000),

@@ -16,7 +16,7 @@ const BUDGET: &str = "64MiB";
 const KEYS: usize = 1500;
 const READERS: usize = 40;
 const READS: usize = 80;
-/// Key-values of a short range.
+/// The number of key-values that a short range read returns.
 const ROWS: usize = 12;
 
 fn key(number: usize) -> String {

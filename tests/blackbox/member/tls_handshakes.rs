@@ -245,7 +245,7 @@ fn one_port_serves_http_and_https() {
     });
     let request = b"GET /version HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     assert_eq!(http::send_raw(&address, "GET", request).status, 200);
-    // Each connection keeps the rules of its scheme: the whitelist without TLS, client certificates with it.
+    // On one port, plaintext connections are subject to the host whitelist, and TLS ones need a client certificate.
     assert_eq!(http::request(&address, "GET", "/version").status, 421);
     assert_eq!(
         http::status_with_tls(&address, &client, "/version").expect("a response"),

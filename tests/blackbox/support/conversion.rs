@@ -241,7 +241,7 @@ pub async fn kill_under_load(
     acknowledged.lock().expect("not poisoned").clone()
 }
 
-/// Asserts that a description has these keys, and not the denied one.
+/// Asserts that the description of a member's state lists these keys, and not `/denied`, whose write was refused.
 pub fn expect_keys(description: &[String], keys: &[String]) {
     let has = |key: &str| description.iter().any(|line| line.contains(&format!("key: b{key:?}")));
     for key in keys {

@@ -144,7 +144,7 @@ impl FuseHandler {
         Ok(())
     }
 
-    /// A removed file has nothing to lose.
+    /// Removes a file, and stops tracking its unsynced writes.
     fn remove(&self, path: &Path) -> io::Result<()> {
         let inode = INodeNo(fs::symlink_metadata(path)?.ino());
         fs::remove_file(path)?;

@@ -18,7 +18,7 @@ use std::{
 const CANDIDATES: RangeInclusive<u16> = 10_000..=65_000;
 /// Linux's default ephemeral range, used if the actual one cannot be read.
 const DEFAULT_EPHEMERAL: RangeInclusive<u16> = 32_768..=60_999;
-/// Processes begin their search this far apart, so that they rarely collide.
+/// Test processes begin their search for a free port this many ports apart, so that they rarely collide.
 const STRIDE: u32 = 64;
 
 /// A port that stays reserved until it is dropped.

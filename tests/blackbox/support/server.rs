@@ -128,7 +128,7 @@ pub struct InitialCluster {
     pub name: String,
     /// `--initial-cluster`; empty if discovery provides it.
     pub members: String,
-    /// Whether the cluster exists already.
+    /// Whether the server joins an existing cluster instead of bootstrapping a new one.
     pub joins: bool,
 }
 

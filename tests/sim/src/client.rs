@@ -185,7 +185,7 @@ fn key_value(record: &Record) -> KeyValue {
 #[derive(Debug)]
 pub enum WatchClientAction {
     Nothing,
-    /// A progress request was answered.
+    /// The response answered a watch progress request; the client has nothing to do.
     Progress,
     /// A compaction canceled this watch: cancel its ID and create it again.
     Recreate(i64, ClientWatch),

@@ -37,7 +37,7 @@ impl MemoryChecker {
         self.serving_peak = self.serving_peak.max(used.total());
         self.index_peak = self.index_peak.max(used.index);
         let pending = voters * (shares.pending_max + request);
-        // A deletion's tombstones are as large as its keys.
+        // The limit on uncheckpointed changes. One delete may add tombstones as large as all keys in the index.
         let unstored = shares.unstored_max as usize + request + self.index_peak;
         let pinned = CACHE_MIN_LARGE_EXTENTS * (request + EXTENT_PACK_BYTES) + CACHE_MIN_ENTRIES * EXTENT_PACK_BYTES;
         let followers = if voters > 1 { shares.unapplied_max() } else { 0 };

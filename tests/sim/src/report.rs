@@ -3,37 +3,37 @@
 /// A deliberately injected bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Canary {
-    /// No bug: the run must succeed.
+    /// No bug is injected: the simulation must succeed.
     None,
-    /// The disk acknowledges syncs without performing them.
+    /// Injected bug: the disk acknowledges syncs without performing them.
     SyncsLie,
-    /// Requests are acknowledged when they are proposed.
+    /// Injected bug: requests are acknowledged when they are proposed, before they are persisted.
     AnswerBeforePersist,
-    /// The barrier between a checkpoint's data pages and its meta page has no effect.
+    /// Injected bug: the write barrier between a checkpoint's data pages and its meta page has no effect.
     MetaBeforeData,
-    /// A watch misses an event.
+    /// Injected bug: a watch misses an event.
     DroppedEvent,
-    /// A watch gets an event twice.
+    /// Injected bug: a watch gets an event twice.
     RepeatedEvent,
-    /// A progress notification overtakes events.
+    /// Injected bug: a progress notification overtakes events.
     EarlyProgress,
-    /// A lease is revoked before its TTL has passed.
+    /// Injected bug: a lease is revoked before its TTL has passed.
     EarlyExpiry,
-    /// An expired lease is never revoked.
+    /// Injected bug: an expired lease is never revoked.
     LateExpiry,
-    /// The quota is not enforced.
+    /// Injected bug: the backend quota is not enforced.
     QuotaIgnored,
-    /// A pending response does not protect the revisions that it will read from compaction.
+    /// Injected bug: a pending response does not protect the revisions that it will read from compaction.
     DroppedHold,
-    /// A range read that spans several loop iterations does not protect its revision from compaction.
+    /// Injected bug: a range read that spans several loop iterations does not protect its revision from compaction.
     UnregisteredRead,
-    /// Recovery loses a record.
+    /// Injected bug: crash recovery loses a key-value record.
     DroppedRecord,
-    /// A read sees the state before the last write.
+    /// Injected bug: a read sees the state before the last write.
     StaleRead,
-    /// The page store never receives its I/O completions.
+    /// Injected bug: the page store never receives its I/O completions.
     CheckpointHangs,
-    /// The member uses the largest memory budget instead of the one that the seed selected.
+    /// Injected bug: the member uses the largest memory budget instead of the one that the seed selected.
     BudgetIgnored,
 }
 
@@ -77,7 +77,7 @@ pub struct Report {
     pub full_disks: u64,
     /// Full disks on which writes resumed after a deletion and a compaction.
     pub full_disk_recoveries: u64,
-    /// Loop iterations in which apply waited for a checkpoint or overran its limit.
+    /// Loop iterations after which the uncheckpointed changes exceeded their memory limit.
     pub saturated_turns: u64,
     /// A checksum of all observations; identical runs have the same digest.
     pub digest: u32,

@@ -39,7 +39,7 @@ const CHECKED_BYTES: u64 = 512 << 10;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum MemberStatus {
     Running,
-    /// An injected I/O error was fatal.
+    /// The member exited because of an injected I/O error.
     Failed,
 }
 

@@ -32,7 +32,7 @@ const VALUE_CLASSES: [u64; 9] = [
 /// The member configuration and workload that one seed selects.
 #[derive(Clone, Copy, Debug)]
 pub struct SwarmConfig {
-    /// The memory budget. The smallest is below the allowed minimum: its parts fill after a few MB.
+    /// The memory budget. The smallest one simulated is below the server's minimum, so a few MB reach its limits.
     pub budget: MemoryBudget,
     pub profile: WorkloadProfile,
     /// `--quota-backend-bytes`.

@@ -48,7 +48,7 @@ impl History for WatchHistoryReader<'_> {
     }
 
     fn corruption(&self, _address: &PageAddress) -> Option<Corrupt> {
-        // A corrupt page fails the run when it is loaded.
+        // No corruption is ever recorded: loading a corrupt page fails the simulation at once.
         None
     }
 

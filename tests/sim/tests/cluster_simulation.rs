@@ -122,8 +122,8 @@ fn cluster_invariants_hold_with_the_autopilot() {
         ]);
 }
 
-/// Requests that a deposed leader had appended beyond the end of its successor's log stayed pending until the next
-/// write.
+/// Guards against a past bug: requests that a deposed leader had appended beyond the end of its successor's log stayed
+/// pending until the next write.
 #[test]
 fn regression_seeds_pass() {
     for seed in [12472] {

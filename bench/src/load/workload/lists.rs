@@ -30,9 +30,9 @@ impl Workload for ListWorkload {
     }
 }
 
-/// Groups of slots that repeatedly list all keys. Each slot pages through its partition at the revision of its first
-/// page and, if `watch` is set, then watches from the next revision. A group counts as one operation, which completes
-/// when all of its slots have. A watch stays open until its slot starts again.
+/// Groups of concurrent callers that repeatedly list all keys. Each caller pages through its partition at the revision
+/// of its first page and, if `watch` is set, then watches from the next revision. A group's list counts as one
+/// operation, which completes when all of its callers have. A watch stays open until its caller starts again.
 pub struct RelistWorkload {
     templates: Vec<Template>,
     /// Concurrent callers that share one list of all keys; `part` is the number of keys per caller.

@@ -34,11 +34,11 @@ pub struct FreeSlot {
 /// How a successful call counts in the results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallAccounting {
-    /// The call counts as one operation.
+    /// The gRPC call counts as one operation in the benchmark's results.
     Call,
     /// The call is an intermediate step of an operation, and is not counted.
     Step,
-    /// The call is the last step of an operation that began at this time.
+    /// The gRPC call completes a multi-call benchmark operation that began at this time.
     Since(Instant),
 }
 

@@ -55,7 +55,7 @@ impl Workload for FillWorkload {
 pub struct Compactions {
     templates: [Template; 2],
     retained: i64,
-    /// The revision compacted last.
+    /// The revision of the most recent compaction.
     last: i64,
 }
 

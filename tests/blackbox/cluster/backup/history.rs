@@ -27,7 +27,7 @@ fn backups_of_ringd_and_each_etcd_restore_compactions_and_hashes() {
         call(&server, DeleteRangeRequest::key("b"));
         let tombstones = call(&server, DeleteRangeRequest::prefix("gone/")).revision();
         backup.wait_for_revision(tombstones);
-        // The compact revision has only tombstones, which the hash treats specially.
+        // Compact at a revision that has only tombstones, which HashKV treats specially.
         compact(&server, tombstones);
         let hash_at_compaction = call(&server, HashKvRequest { revision: 0 }).hash;
         let request = TxnRequest::new()

@@ -52,7 +52,7 @@ async fn cancellation(client: &Client) {
     let guard = holder.lock("cancel").await.unwrap();
     assert!(holder.try_lock("cancel").await.unwrap().is_none());
     assert!(waiter.try_lock("cancel").await.unwrap().is_none());
-    // The future is dropped before its put is sent: the put is still applied, and then undone.
+    // Drop a lock future before its put is sent: the lock's key is still written, and then deleted.
     let mut changes = client.watch(format!("cancel/{:x}", waiter.lease())).await.unwrap();
     assert!(waiter.lock("cancel").now_or_never().is_none());
     while next_events(&mut changes)

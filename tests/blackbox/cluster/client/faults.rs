@@ -202,7 +202,7 @@ async fn inject(cluster: &mut Cluster, proxies: &Proxies, workload: &Workload, f
     }
     let revision = workload.advance().await;
     join_all(observers.iter_mut().map(|observer| observer.follow_to(revision))).await;
-    // After the first renewal, which preceded the fault, round-robin reaches every member within three.
+    // Renewals go round-robin, so three more after the first (sent before the fault) reach every member.
     for _ in 0..if fault == Fault::Partition { 4 } else { 1 } {
         let renewal = in_time("a renewal", renewals.next()).await.unwrap();
         renewal.unwrap_or_else(|error| panic!("after {:?}: {error}", kept_since.elapsed()));

@@ -65,7 +65,7 @@ pub struct Lease {
     /// When the last successful renewal, or else the grant, was sent.
     pub since: Instant,
     pub renewals: u64,
-    /// When a keep-alive reported that the lease does not exist.
+    /// The time at which a keep-alive reported that the lease does not exist.
     pub lost: Option<Instant>,
 }
 

@@ -285,7 +285,7 @@ mod tests {
         refused(&stale, &["x", "y"], "which was known before");
         let wrong = [&both[..], &[(read(), Some((3, found(2))))]].concat();
         refused(&wrong, &["x", "y"], "there was");
-        // The write was sent after a response that already contained it.
+        // An invalid history: a read returned the value before its write was sent.
         let early = [(read(), Some((2, found(2)))), (x.clone(), None)];
         refused(&early, &["x"], "which was known before");
         let swapped = [(x.clone(), written(2)), (write("y", Some(7)), written(3))];

@@ -64,7 +64,7 @@ async fn drive_clients(signals: &Path, version: &str, has_script_ended: impl Fn(
     let all = ADDRESSES.map(String::from).to_vec();
     let (mut clients, mut watchers) = (Vec::new(), Vec::new());
     for (number, (heading, runs_ringd)) in SECTIONS.into_iter().enumerate() {
-        // The script has its own timeout.
+        // This wait needs no deadline: the migration script has its own timeout.
         while !signals.join(format!("done-{number}")).exists() {
             assert!(!has_script_ended(), "the script ended in {heading:?}");
             sleep(Duration::from_millis(50)).await;

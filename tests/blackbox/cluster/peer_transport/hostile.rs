@@ -306,7 +306,8 @@ fn new_stream_replaces_the_previous_one() {
     member.wait("for all connections to close", |state| state.served == 0);
 }
 
-/// Unfinished requests beyond the connection limit lock no member out: the oldest are closed, and streams never are.
+/// Unfinished peer requests beyond the connection limit lock no member out: the oldest are closed, and raft message
+/// streams never are.
 #[test]
 fn unfinished_requests_do_not_lock_members_out() {
     let (member, address) = member(nowhere());

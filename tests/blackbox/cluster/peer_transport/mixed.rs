@@ -109,7 +109,7 @@ impl MixedCluster {
         }
     }
 
-    /// Writes and reads through etcd, and waits until our member has applied the write.
+    /// Writes and reads through etcd, and waits until the raft-rs node has applied the write.
     fn replicates(&self, key: &str) {
         self.call::<pb::PutResponse>(support::etcd::PUT, &put(key, "value"));
         let read: pb::RangeResponse = self.call(support::etcd::RANGE, &get(key));
@@ -204,7 +204,7 @@ fn transport_interoperates_with_etcd_3_5_1() {
 /// A request line, headers and a body.
 type RawRequest<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a [u8]);
 
-/// Rejected requests, and those that need no other member, get the same responses as from etcd.
+/// On the raft HTTP endpoints, invalid requests and those that involve no other member get etcd's responses.
 #[test]
 fn raft_endpoints_match_etcd() {
     let etcd = Server::start(Program::Reference, &[]);

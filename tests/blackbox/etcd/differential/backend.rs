@@ -200,7 +200,7 @@ fn exported_and_imported_stores_match_etcd() {
     export(&mut disk, &page_file(ours), &at("later.db"));
     let mut both = [contents(&at("later.db")), contents(&database(theirs))];
     for contents in &mut both {
-        // The extra restart added an entry and a term.
+        // Ignore the consistent index and the term: the extra restart of the server under test raised both.
         let meta = contents.get_mut("meta").expect("a bucket");
         meta.retain(|key, _| key != names::CONSISTENT_INDEX && key != names::TERM);
     }

@@ -14,7 +14,7 @@ use crate::support::{etcd, grpc::Reply, server::Program};
 
 /// One known difference from etcd 3.7.4.
 struct Exception {
-    /// The change in behaviour that explains the difference.
+    /// A description of the change in etcd's or ringd's behaviour that causes this difference from etcd 3.7.4.
     change: &'static str,
     /// Takes the method, the request and both replies, and rewrites the tested server's reply to what 3.7.4 would
     /// return.
@@ -211,8 +211,8 @@ fn hash_revision(method: &str, _request: &[u8], subject: &mut Reply, reference: 
     }
 }
 
-/// Applies when the requested revision is compacted on the server under test, while etcd 3.7.4 returned a retained
-/// compaction hash, recognizable by a compact revision below the requested one.
+/// A known HashKV difference: the requested revision is compacted on the server under test, while etcd 3.7.4 returned a
+/// retained compaction hash, recognizable by a compact revision below the requested one.
 fn compaction_hash(method: &str, request: &[u8], subject: &mut Reply, reference: &Reply) {
     let (Ok(theirs), Ok(request)) = (
         reference.message::<pb::HashKvResponse>(),

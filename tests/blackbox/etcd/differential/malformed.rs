@@ -39,7 +39,7 @@ impl Generator {
         }
     }
 
-    /// An intact request to corrupt.
+    /// A valid request, which the caller then corrupts.
     fn valid_request(&mut self) -> (&'static str, Vec<u8>) {
         match self.below(16) {
             0..3 => (etcd::PUT, self.put().encode_to_vec()),

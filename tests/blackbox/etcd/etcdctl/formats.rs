@@ -167,7 +167,7 @@ fn learner(server: &Server) -> u64 {
 /// Adds a learner on both servers. Its ID depends on the current second, so this repeats until the IDs are equal.
 fn add_learner(comparison: &mut CliComparison, format: &str, port: u16) -> u64 {
     for attempt in 1..=100 {
-        // The ID also depends on the URLs, and that of a removed member cannot be used again.
+        // Vary the peer URLs: the member ID depends on them too, and a removed member's ID cannot be reused.
         let urls = format!("http://127.0.1.{attempt}:{port},http://127.0.0.1:1");
         let line = format!("{format} member add new --learner --peer-urls {urls}");
         let outputs = comparison.outputs(&line, "");

@@ -33,7 +33,7 @@ const MALFORMED: [(&str, &[u8]); 11] = [
     ("an invalid wire type", &[0, 0, 0, 0, 1, 0x0f]),
 ];
 
-/// Data that follows a valid message.
+/// Named byte sequences that are sent after a valid gRPC message in a request body.
 const TRAILING: [(&str, &[u8]); 6] = [
     ("an undecodable message", &UNDECODABLE),
     ("an unknown flag", &[3, 0, 0, 0, 1, 0x0a]),

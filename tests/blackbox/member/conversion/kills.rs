@@ -82,7 +82,7 @@ fn kill_conversion(
         let mut now = BTreeSet::new();
         names(&server.data_directory(), &mut now);
         seen += usize::from(now != std::mem::replace(&mut last, now.clone()));
-        // The server does not exit after the import.
+        // Unlike ringctl, the server keeps running after its import, so detect the import's end from the files.
         let is_imported =
             || !directories.belongs_to_etcd().expect("a file") && !directories.has_interrupted_conversion();
         is_too_late = is_server && is_imported();

@@ -234,7 +234,7 @@ fn wal_of_another_member_is_refused() {
     ProcessOutput::of(own.command(Program::Ringd)).expect(1, &["it is the WAL of member", "--wal-dir"]);
     assert_eq!(both(), before);
 
-    // A member name that differs from the stored one is no reason to refuse the directory.
+    // The import must accept a data directory whose stored member name differs from the configured one.
     let peer_urls = [own.peer_url()];
     let options = ImportOptions {
         compression: CompressionOptions::enabled(true),

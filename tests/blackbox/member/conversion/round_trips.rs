@@ -67,7 +67,7 @@ fn check_round_trip(program: Program) {
     expect_same(&found, &wanted);
     expect_keys(&found, &keys);
 
-    // The second import takes etcd's new writes, not the files of the first.
+    // A second import must include etcd's new writes, and not reuse the files of the first import.
     keys.extend(block_on(kill_under_load(&mut server, "/again", async |_| {})));
     ProcessOutput::of(ringctl(&server, &["import"])).expect(0, &["imported", "saved-3-etcd"]);
     ProcessOutput::of(ringctl(&server, &["import"])).expect(0, &["nothing to import"]);
@@ -204,7 +204,8 @@ fn separate_wal_directory_and_linked_snap_directory_keep_owner_and_mode() {
     assert_eq!(count_keys(&server), 30);
 }
 
-/// kubeadm restores its copy before it restores the old manifest, so ringd may still be running and writing.
+/// In a rollback, kubeadm restores its copy of the data directory before it restores the old pod manifest, so ringd may
+/// still be running and writing.
 #[test]
 fn older_copy_written_over_the_directory_starts_with_either_server() {
     for is_ringd_running in [false, true] {
@@ -232,7 +233,8 @@ fn older_copy_written_over_the_directory_starts_with_either_server() {
     }
 }
 
-/// A copy of a running member can hold files of different ages. A follower's crash can also leave the database ahead.
+/// A copy of a running member's directory can hold files of different ages. A follower's crash can also leave the
+/// database newer than the WAL.
 #[test]
 fn database_older_than_the_last_snapshot_or_newer_than_the_wal_loses_nothing() {
     for (older, warning) in [("snap/db", ""), ("wal", "had not yet written to its WAL")] {

@@ -201,7 +201,7 @@ fn backups_preserve_a_store_across_every_version() {
     for program in CHAIN {
         match program {
             Program::Etcd36 => block_on(downgrade(&server, true)),
-            // A backup includes the downgrade, and etcd 3.5 refuses to start with it.
+            // A backup records an enabled downgrade, and etcd 3.5 refuses to start from such a backup.
             Program::Reference => block_on(downgrade(&server, false)),
             Program::Ringd | Program::Etcd351 => {}
         }

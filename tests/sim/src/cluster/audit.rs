@@ -24,7 +24,7 @@ pub struct ActingLeader<'a> {
 /// The message history that automatic membership changes and leadership transfers are checked against.
 #[derive(Default)]
 pub struct AutopilotAudit {
-    /// The true time of the last response, by (sender, receiver).
+    /// The simulation's true (drift-free) time at which the last raft response was sent, by (sender, receiver).
     sent_us: BTreeMap<(u64, u64), u64>,
     /// By (sender, receiver, term), the receiver's clock reading when the last raft response arrived.
     received_us: BTreeMap<(u64, u64, u64), u64>,
@@ -110,7 +110,7 @@ impl AutopilotAudit {
             action,
             AutopilotAction::PromoteLearner { .. } | AutopilotAction::PromoteStandby { .. }
         ) {
-            // A response may wait in the inbox of a paused leader.
+            // Allow two election timeouts of silence: a voter's response may wait in the inbox of a paused leader.
             let is_up = |id: &u64| *id == leader.id || silent_us(*id) <= 2 * ELECTION_US;
             let is_safe = quorum(voters.len() + 1) == quorum(voters.len()) || voters.iter().all(is_up);
             ensure(is_safe, "it lowers the fault tolerance")?;

@@ -31,13 +31,13 @@ pub enum OperationOutput {
         /// Keys deleted, or 1 for a transaction whose condition held.
         detail: i64,
     },
-    /// An acknowledgement without details.
+    /// A success response that carries no data.
     Done,
     /// The response to a read.
     Found {
         /// The store's revision.
         revision: i64,
-        /// The main revisions of the records, in key order.
+        /// The mod revisions of the keys that the read returned, in key order.
         rows: Vec<i64>,
     },
 }

@@ -65,7 +65,7 @@ pub struct Member {
     pub is_receiving: bool,
     /// The log core's decision on whether to install the received snapshot.
     pub decision: Option<Result<SnapshotDecision, String>>,
-    /// Whether a disk fault was injected.
+    /// Whether a fault was injected into this member's disk.
     pub is_disk_failing: bool,
     /// The memory checker, present only if the seed also selects the configuration (a swarm run).
     pub memory: Option<MemoryChecker>,
@@ -111,7 +111,8 @@ pub struct ClusterConfig {
     pub catchup_entries: u64,
     /// The entry bytes after which a checkpoint is due.
     pub checkpoint_at: u64,
-    /// Whether WAL segments are so small that some are retained for lagging members, being smaller than a snapshot.
+    /// Whether WAL segments are so small that the member retains some for lagging members, because replaying them takes
+    /// fewer bytes than a snapshot.
     pub has_small_segments: bool,
     /// `--strict-reconfig-check`.
     pub strict_reconfiguration: bool,
@@ -233,7 +234,7 @@ impl Member {
         assert!(self.core.is_none() && !self.is_gone);
         self.lifetimes += 1;
         self.disk.set_now(true_us);
-        // Startup waits for the disk at every step, so on a slow disk it would outlast the run.
+        // Make the disk fast: startup waits for it at every step, and could otherwise outlast the simulation.
         self.disk.set_delay_us(10..200);
         self.boot.options.first_id = (self.id << 48) + (self.lifetimes << 32);
         start(&mut self.disk, self.boot.clone(), SimulatedClock::at(Duration::ZERO))

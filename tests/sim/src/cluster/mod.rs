@@ -31,27 +31,27 @@ pub use world::{run, run_swarm, run_with_autopilot};
 /// A deliberately injected bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Canary {
-    /// No bug: the run must succeed.
+    /// No bug is injected: the simulation must succeed.
     None,
-    /// Raft messages are sent before the state that they depend on is persisted.
+    /// Injected bug: raft messages are sent before the state that they depend on is persisted.
     SendBeforePersist,
-    /// Disks acknowledge syncs without performing them.
+    /// Injected bug: disks acknowledge syncs without performing them.
     SyncsLie,
-    /// Linearizable reads skip ReadIndex.
+    /// Injected bug: linearizable reads skip ReadIndex.
     StaleRead,
-    /// A watch misses an event.
+    /// Injected bug: a watch misses an event.
     DroppedEvent,
-    /// Writes are acknowledged before they are committed.
+    /// Injected bug: writes are acknowledged before they are committed.
     AnswerBeforeCommit,
-    /// A former leader revokes leases without confirming that it is still the leader.
+    /// Injected bug: a former leader revokes leases without confirming that it is still the leader.
     UnconfirmedExpiry,
-    /// One byte of a value is flipped in each part of a snapshot in transit.
+    /// Injected bug: one byte of a value is flipped in each part of a snapshot in transit.
     AlteredSnapshot,
-    /// Automatic membership changes skip one of their safety rules.
+    /// Injected bug: automatic membership changes skip one of their safety rules.
     Without(Safeguard),
-    /// Linearizable reads skip ReadIndex on read-only replicas.
+    /// Injected bug: linearizable reads skip ReadIndex on read-only replicas.
     StaleReplicaRead,
-    /// `--add-members-as-learners` has no effect.
+    /// Injected bug: `--add-members-as-learners` has no effect.
     VoterFirst,
 }
 

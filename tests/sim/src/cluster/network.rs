@@ -17,7 +17,7 @@ pub struct NetworkConditions {
     pub lost: u64,
     /// Messages duplicated, per thousand.
     pub repeated: u64,
-    /// Messages delayed up to a hundredfold, per thousand.
+    /// How many of a thousand messages take up to a hundred times the usual latency.
     pub late: u64,
 }
 
@@ -50,9 +50,9 @@ pub struct Network {
     /// Messages in flight, keyed by arrival time and a random tiebreaker.
     in_flight: BTreeMap<(u64, u64), Message>,
     random: Random,
-    /// Messages lost.
+    /// The number of raft messages that the simulated network lost.
     pub lost: u64,
-    /// Messages that arrived.
+    /// The number of raft messages that the simulated network delivered.
     pub arrived: u64,
 }
 

@@ -402,7 +402,7 @@ impl SimulatedCluster {
         self.check_startup(id)
     }
 
-    /// The serve core's other work: watches and reads.
+    /// Runs the watches and reads of a member's simulated serve core.
     fn serve(&mut self, id: u64) -> Result<(), String> {
         if !self.one_in(TURNS_PER_WATCH_TURN) {
             return Ok(());

@@ -15,7 +15,7 @@ const JOB_TURNS: u32 = 20_000;
 /// The value size of the puts that fill a disk.
 const FILL_BYTES: usize = 100 << 10;
 const FILL_PUTS_MAX: u64 = 100;
-/// Enough keys to fill a leaf.
+/// Enough keys to fill a leaf page of the B-tree.
 const FRAGMENTED_KEYS: usize = 256;
 
 impl Run {
@@ -31,8 +31,8 @@ impl Run {
         self.await_checkpoints(core)
     }
 
-    /// Stores consecutive values that share pages and replaces every second one, so that a compaction leaves whole
-    /// leaves to repack. Random requests rarely line up like that.
+    /// Stores consecutive values that share pages and overwrites every second one, so that a compaction must repack the
+    /// values of whole B-tree leaves. Random requests rarely produce that pattern.
     fn fragment_extents(&mut self, core: &mut LogCore) -> Result<(), String> {
         let length = EXTENT_TARGET_BYTES - self.random.below(PAGE_BYTES as u64) as usize;
         let numbers: Vec<usize> = (0..FRAGMENTED_KEYS).chain((0..FRAGMENTED_KEYS).step_by(2)).collect();

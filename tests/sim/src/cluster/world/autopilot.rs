@@ -88,7 +88,7 @@ impl SimulatedCluster {
         };
         match fault {
             0 => {
-                // The leader keeps its learners and loses its quorum.
+                // Partition the leader and its learners from the other voters, so that it loses its quorum.
                 let side = learners.iter().map(|learner| learner.id).chain([leader]);
                 for own in side {
                     for voter in voters.iter().filter(|voter| voter.id != leader) {

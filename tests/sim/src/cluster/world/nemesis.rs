@@ -106,7 +106,7 @@ impl SimulatedCluster {
         }
         match self.random.below(23) {
             20 if self.nemesis.bad_disks => self.break_a_disk(),
-            // A write batch larger than a small WAL segment would need space beyond the preallocation.
+            // Skip this fault with small WAL segments: a batch larger than one needs space beyond the preallocation.
             21 if self.nemesis.bad_disks && !self.plan.has_small_segments => self.fill_a_disk(),
             0..4 => self.crash_members(),
             4..6 => self.pause_member(),
