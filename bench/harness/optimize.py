@@ -19,7 +19,7 @@ from .machine import ROOT, TARGET, Failure
 from .server import Server, exit_code
 
 OPTIMIZED = TARGET / "optimized"
-KEYS_MAX, SECONDS = 300_000, 1
+KEYS_MAX, OBJECT_KEYS, SECONDS = 300_000, 10_000, 1
 # Values that share pages, and that have pages of their own; the stages' own lie in leaves.
 LONG_VALUES = (4096, 65_536)
 
@@ -79,6 +79,16 @@ def maintain(server):
     server.restart()
 
 
+def load_objects(server):
+    """Kubernetes-sized objects with watches and compactions, then reads of them from the page file."""
+    keys = ("--keys", OBJECT_KEYS)
+    for flags in ((), ("--rate", 1000)):
+        server.load("objects", *keys, "--warm-up", 0, "--seconds", 3 * SECONDS, "--compact-interval", SECONDS, *flags)
+    server.restart()
+    for command in ("objects-get", "objects-list"):
+        server.load(command, *keys, "--seconds", SECONDS)
+
+
 def train(program):
     for stage in scenarios.STAGES:
         say(f"counting: {stage.title}")
@@ -92,6 +102,14 @@ def train(program):
             finally:
                 # The counts are written when it ends.
                 server.stop()
+    say("counting: Kubernetes-sized objects")
+    with tempfile.TemporaryDirectory(prefix="data-", dir=OPTIMIZED) as path:
+        server = Server("ringd", program, pathlib.Path(path))
+        try:
+            server.await_ready()
+            load_objects(server)
+        finally:
+            server.stop()
 
 
 def run(arguments):
