@@ -446,6 +446,15 @@ impl Connection {
         })
     }
 
+    /// Sends the message `head` + `body` without copying `body`, if it can be sent immediately and uncompressed.
+    /// Returns whether it was sent.
+    pub fn try_send_shared(&mut self, call: CallId, head: &[u8], body: Bytes) -> bool {
+        let length = head.len() + body.len();
+        self.send_header(call).is_ok()
+            && !self.compresses(call, length)
+            && self.http.try_send_shared(call, &message_prefix(length), head, body)
+    }
+
     /// Begins a message of `length` bytes that is sent in parts, as capacity becomes available. Its prefix is sent with
     /// the first part.
     pub fn begin_message(&mut self, call: CallId, length: usize) -> Result<(), SendError> {

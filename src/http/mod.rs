@@ -18,6 +18,7 @@ pub mod hpack;
 pub mod http1;
 mod input;
 mod keepalive;
+mod output;
 mod rate_limits;
 mod stream;
 
@@ -29,6 +30,7 @@ pub use connection::{CloseReason, Connection, Event, SendError};
 pub use frame::ErrorCode;
 pub use headers::HeaderList;
 pub use hpack::Field;
+pub use output::SharedPayloads;
 pub use stream::StreamKey;
 
 /// The protocol detected from the first bytes of a connection.

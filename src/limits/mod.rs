@@ -118,7 +118,7 @@ pub const RECEIVE_BYTES: usize = 64 * 1024;
 /// The receive buffer is replaced when less than this remains.
 pub const RECEIVE_BYTES_MIN: usize = 16 * 1024;
 /// Maximum buffers in one vectored send.
-pub const WRITE_PARTS: usize = 64;
+pub const WRITE_PARTS: usize = 512;
 /// Reads of page files in flight on one serve core.
 pub const PAGE_READS_IN_FLIGHT: usize = 64;
 /// Length of the kernel's queue of connections not yet accepted.

@@ -78,6 +78,8 @@ pub const WATCH_COPIED_BYTES_MAX: usize = super::HTTP_DIRECT_FRAMES_BYTES - 64;
 pub const WATCH_SHARED_BYTES_MIN: usize = 4096;
 /// A watch response that references a shared event buffer keeps at most this many times its own length alive.
 pub const WATCH_SHARED_FACTOR: usize = 8;
+/// Event buffers that the connections' output may keep alive from one round of event delivery until the next flush.
+pub const WATCH_PINNED_BUFFERS: usize = 2;
 
 /// Delay before watches retry a failed page read.
 pub const WATCH_READ_RETRY: std::time::Duration = std::time::Duration::from_secs(1);

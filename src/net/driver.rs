@@ -238,7 +238,7 @@ impl<H: Handler> Driver<H> {
                 return FlushOutcome::Done;
             }
             let spare = std::mem::take(&mut connection.spare);
-            let output = connection.protocol.take_output(spare, now);
+            let (output, shared) = connection.protocol.take_output(spare, now);
             if output.is_empty() {
                 connection.spare = shrunk(output);
                 connection.drained.drain(..).for_each(|drained| drained.notify());
@@ -248,7 +248,12 @@ impl<H: Handler> Driver<H> {
                 return self.after_flush(slot);
             }
             self.net.statistics.sends += 1;
-            let written = match self.net.connections[slot].stream.try_write(&output) {
+            let (stream, length) = (&self.net.connections[slot].stream, output.len() + shared.length());
+            let result = match shared.length() {
+                0 => stream.try_write(&output),
+                _ => stream.try_write_vectored(&mut shared.slices(&output)),
+            };
+            let written = match result {
                 Ok(written) => written,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                 Err(_) => {
@@ -258,14 +263,13 @@ impl<H: Handler> Driver<H> {
             };
             self.net.statistics.sent_bytes += written as u64;
             let connection = &mut self.net.connections[slot];
-            if written < output.len() {
-                let length = output.len();
+            if written < length {
                 connection.writing = Some(PendingWrite {
                     left: length - written,
                     length,
                     progressed: now,
                 });
-                return FlushOutcome::Blocked(output, written);
+                return FlushOutcome::Blocked(shared.flatten(output), written);
             }
             connection.spare = output;
             connection.spare.clear();

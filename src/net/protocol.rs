@@ -1,7 +1,7 @@
 //! A common interface over a connection's protocol state machines, for the driver.
 
 use crate::grpc;
-use crate::http::http1;
+use crate::http::{SharedPayloads, http1};
 use crate::reactor::serve::Notify;
 use std::rc::Rc;
 use std::time::Duration;
@@ -73,11 +73,11 @@ impl Http1State {
 
 impl Protocol {
     /// Takes all pending output, and replaces it with the empty buffer `spare`.
-    pub(super) fn take_output(&mut self, spare: Vec<u8>, now: Duration) -> Vec<u8> {
+    pub(super) fn take_output(&mut self, spare: Vec<u8>, now: Duration) -> (Vec<u8>, SharedPayloads) {
         match self {
-            Protocol::Unknown(_) => spare,
-            Protocol::Grpc(grpc) => grpc.take_output(spare, now),
-            Protocol::Http1(http1) => http1.connection.take_output(spare, now),
+            Protocol::Unknown(_) => (spare, SharedPayloads::default()),
+            Protocol::Grpc(grpc) => grpc.http().take_vectored_output(spare, now),
+            Protocol::Http1(http1) => (http1.connection.take_output(spare, now), SharedPayloads::default()),
         }
     }
 

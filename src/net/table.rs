@@ -154,6 +154,22 @@ impl Net {
         self.sending(call, |to| to.send_message_with(length, write))
     }
 
+    /// Sends the message `head` + `body` without copying `body`, if this loop iteration's flush can write it. So a slow
+    /// client never keeps the buffer of `body` alive. Returns whether the message was sent.
+    pub fn try_send_shared(&mut self, call: Call, head: &[u8], body: Bytes) -> bool {
+        let (CallRoute::Stream(id), Some(slot)) = (call.id, self.find(call.connection)) else {
+            return false;
+        };
+        let connection = &mut self.connections[slot];
+        let is_sent = match &mut connection.protocol {
+            Protocol::Grpc(grpc) if connection.writing.is_none() => grpc.try_send_shared(id, head, body),
+            _ => false,
+        };
+        self.mark(slot);
+        self.recount(slot);
+        is_sent
+    }
+
     /// Begins a message of `length` bytes that is sent in parts, as capacity becomes available.
     pub fn begin_message(&mut self, call: Call, length: usize) -> Result<(), SendError> {
         self.sending(call, |to| to.begin_message(length))

@@ -2,7 +2,7 @@
 
 use super::caller::Caller;
 use crate::api::method::Method;
-use crate::limits::{API_DIRECT_BYTES, WATCH_COPIED_BYTES_MAX};
+use crate::limits::{API_DIRECT_BYTES, WATCH_COPIED_BYTES_MAX, WATCH_PINNED_BUFFERS};
 use crate::metrics::CoreMetrics;
 use crate::mvcc::watch::{Message, StreamId, WatchSink};
 use crate::net::Net;
@@ -17,6 +17,8 @@ pub(super) struct GrpcWatchSink<'a> {
     sent_bytes: &'a mut [u64],
     /// Watch streams that had no send capacity.
     blocked: RefCell<Vec<Caller>>,
+    /// The addresses of the event buffers that the connections' output refers to.
+    pinned: [Option<*const u8>; WATCH_PINNED_BUFFERS],
     metrics: &'a CoreMetrics,
 }
 
@@ -33,6 +35,7 @@ impl<'a> GrpcWatchSink<'a> {
             callers,
             sent_bytes,
             blocked: RefCell::default(),
+            pinned: [None; WATCH_PINNED_BUFFERS],
             metrics,
         }
     }
@@ -48,6 +51,16 @@ impl<'a> GrpcWatchSink<'a> {
         self.sent_bytes[stream as usize] += length as u64;
         self.metrics.methods[Method::Watch as usize].sent.add(1);
         self.metrics.sent_bytes.add(length as u64);
+    }
+
+    /// Sends a message with large events without copying them, if possible. Returns whether it was sent.
+    fn try_send_shared(&mut self, caller: Caller, message: &Message<'_>) -> bool {
+        let Some((head, buffer, events)) = message.shared_events() else {
+            return false;
+        };
+        let address = buffer.as_ptr();
+        let is_pinned = (self.pinned.iter_mut()).any(|pinned| *pinned.get_or_insert(address) == address);
+        is_pinned && self.net.try_send_shared(caller.call, head, buffer.slice(events))
     }
 
     fn caller(&self, stream: StreamId) -> Option<Caller> {
@@ -74,6 +87,9 @@ impl WatchSink for GrpcWatchSink<'_> {
         let Some(caller) = self.caller(stream) else { return };
         let length = message.length();
         self.count(stream, length);
+        if self.try_send_shared(caller, &message) {
+            return;
+        }
         // Send errors are ignored: the `cancelled` event reports a stream that has closed.
         if length <= WATCH_COPIED_BYTES_MAX {
             let _ = caller.send_message(self.net, length, |out| message.copy_to(out));

@@ -29,6 +29,7 @@ use super::headers::HeaderList;
 use super::hpack::{Decoder, Encoder};
 use super::input::InputBuffer;
 use super::keepalive;
+use super::output::SharedPayloads;
 use super::rate_limits::RateLimits;
 use super::stream::{StreamKey, Streams};
 use crate::limits::{
@@ -165,6 +166,8 @@ pub struct Connection {
 
     encoder: Encoder,
     output: Vec<u8>,
+    /// Parts of the output that are not copied into `output`.
+    shared: SharedPayloads,
     last_data: Option<send::LastDataFrame>,
     /// When `output` last became non-empty.
     output_since: Duration,
@@ -218,6 +221,7 @@ impl Connection {
             pending: VecDeque::new(),
             encoder: Encoder::default(),
             output: Vec::new(),
+            shared: SharedPayloads::default(),
             last_data: None,
             output_since: now,
             control_bytes: 0,
@@ -296,7 +300,7 @@ impl Connection {
     /// Whether the driver should read from the socket: not while the output buffer is full (backpressure), and not once
     /// closed.
     pub fn wants_read(&self) -> bool {
-        self.closed.is_none() && self.output.len() < HTTP_OUTPUT_BYTES
+        self.closed.is_none() && self.output_length() < HTTP_OUTPUT_BYTES
     }
 
     /// The reason why the connection closed, if it has. The driver sends the remaining output and closes the socket.
@@ -332,18 +336,18 @@ impl Connection {
     /// Bytes buffered for the peer: received but not parsed, queued, or waiting to be sent.
     pub fn buffered_bytes(&self) -> usize {
         let block = self.block.as_ref().map_or(0, |block| block.bytes.len());
-        self.input.len() + block + self.queued + self.output.len()
+        self.input.len() + block + self.queued + self.output_length()
     }
 
     /// Output bytes that wait for a flow control window, or for the connection driver to write them.
     pub fn unsent_bytes(&self) -> usize {
-        self.queued + self.output.len()
+        self.queued + self.output_length()
     }
 
     /// Handles a lost socket: drops the output, and queues an [`Event::Reset`] for each open stream.
     pub fn disconnect(&mut self) {
         self.end(CloseReason::Disconnected);
-        self.output = Vec::new();
+        (self.output, self.shared) = Default::default();
         self.last_data = None;
     }
 
@@ -414,6 +418,11 @@ impl Connection {
         if self.control_bytes > HTTP_CONTROL_BYTES {
             self.fail(Fault::calm("too many unread control frames"));
         }
+    }
+
+    /// The bytes that the next flush will send, apart from queued data.
+    fn output_length(&self) -> usize {
+        self.output.len() + self.shared.length()
     }
 
     /// Returns the output buffer for writing, and records when it becomes non-empty.

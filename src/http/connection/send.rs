@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::{Connection, Event};
 use crate::http::frame::{self, ErrorCode, FrameHeader, HEADER_LENGTH, flag, kind};
 use crate::http::hpack::Field;
+use crate::http::output::SharedPayloads;
 use crate::http::stream::{OwnedField, OwnedFields, ResponseEnd, SendState, Stream, StreamKey};
 use crate::limits::{
     HTTP_CONNECTION_QUEUE_BYTES, HTTP_DIRECT_BYTES, HTTP_DIRECT_FRAMES_BYTES, HTTP_FRAME_BYTES, HTTP_OUTPUT_BYTES,
@@ -134,6 +135,34 @@ impl Connection {
         Ok(())
     }
 
+    /// Sends `prefix`, `head` and then `body`, which is not copied, if all of it can be sent immediately. Returns false
+    /// otherwise. `prefix` and `head` must fit in one frame.
+    pub fn try_send_shared(&mut self, stream: StreamKey, prefix: &[u8], head: &[u8], mut body: Bytes) -> bool {
+        let mut framing = prefix.len() + head.len();
+        let can_send = self.check_open(stream).is_ok() && self.is_direct_in_frames(stream, framing + body.len());
+        if !can_send || framing >= HTTP_FRAME_BYTES || body.is_empty() {
+            return false;
+        }
+        while !body.is_empty() {
+            let payload = body.split_to(body.len().min(HTTP_FRAME_BYTES - framing));
+            let header = FrameHeader {
+                length: framing + payload.len(),
+                kind: kind::DATA,
+                flags: 0,
+                stream: stream.id(),
+            };
+            header.write(self.output());
+            if std::mem::take(&mut framing) > 0 {
+                self.output.extend_from_slice(prefix);
+                self.output.extend_from_slice(head);
+            }
+            self.shared.insert(self.output.len(), payload);
+            self.count_data(stream, header.length);
+        }
+        self.last_data = None;
+        true
+    }
+
     /// Ends the response with trailers, after the data already queued.
     pub fn send_trailers(&mut self, stream: StreamKey, fields: &[Field<'_>]) -> Result<(), SendError> {
         self.check_open(stream)?;
@@ -186,7 +215,7 @@ impl Connection {
             return false;
         };
         let window = found.send.available().min(self.send.available());
-        found.queued == 0 && window >= MIN_WAKE_BYTES && self.output.len() < HTTP_OUTPUT_BYTES
+        found.queued == 0 && window >= MIN_WAKE_BYTES && self.output_length() < HTTP_OUTPUT_BYTES
     }
 
     /// Whether both flow control windows cover the stream's queued data, and that data or the output buffer is large
@@ -194,7 +223,7 @@ impl Connection {
     pub fn is_flushing(&self, stream: StreamKey) -> bool {
         self.streams.get(stream).is_some_and(|found| {
             let is_covered = found.queued <= found.send.available().min(self.send.available());
-            is_covered && (found.queued >= HTTP_STREAM_QUEUE_BYTES / 2 || self.output.len() >= HTTP_OUTPUT_BYTES)
+            is_covered && (found.queued >= HTTP_STREAM_QUEUE_BYTES / 2 || self.output_length() >= HTTP_OUTPUT_BYTES)
         })
     }
 
@@ -244,18 +273,27 @@ impl Connection {
     /// the output limit. This may wake waiting producers and resume parsing, so call [`next_event`](Self::next_event)
     /// again afterwards.
     pub fn take_output(&mut self, spare: Vec<u8>, now: Duration) -> Vec<u8> {
+        let (buffer, shared) = self.take_vectored_output(spare, now);
+        shared.flatten(buffer)
+    }
+
+    /// Like [`take_output`](Self::take_output), without copying the shared payloads into the buffer.
+    pub fn take_vectored_output(&mut self, spare: Vec<u8>, now: Duration) -> (Vec<u8>, SharedPayloads) {
         debug_assert!(spare.is_empty());
         self.now = now;
         self.schedule();
         self.control_bytes = 0;
         self.last_data = None;
         self.recheck_waiting |= !self.waiting.is_empty();
-        std::mem::replace(&mut self.output, spare)
+        (
+            std::mem::replace(&mut self.output, spare),
+            std::mem::take(&mut self.shared),
+        )
     }
 
     /// Serves the ready streams round-robin, one frame at a time.
     fn schedule(&mut self) {
-        while self.output.len() < HTTP_OUTPUT_BYTES {
+        while self.output_length() < HTTP_OUTPUT_BYTES {
             let Some(key) = self.ready.pop_front() else { return };
             let Some(stream) = self.streams.get_mut(key) else {
                 continue;
@@ -342,13 +380,13 @@ impl Connection {
                 } else {
                     HTTP_DIRECT_BYTES
                 }
-            && self.output.len() < HTTP_OUTPUT_BYTES
+            && self.output_length() < HTTP_OUTPUT_BYTES
     }
 
     /// Whether a body of a few frames can go straight to the output buffer. Only while no other stream is waiting.
     fn is_direct_in_frames(&self, stream: StreamKey, length: usize) -> bool {
         let fits = |found: &Stream| !found.has_pending() && length <= found.send.available().min(self.send.available());
-        let is_free = self.ready.is_empty() && self.output.len() < HTTP_OUTPUT_BYTES;
+        let is_free = self.ready.is_empty() && self.output_length() < HTTP_OUTPUT_BYTES;
         is_free && length <= HTTP_DIRECT_FRAMES_BYTES && self.streams.get(stream).is_some_and(fits)
     }
 

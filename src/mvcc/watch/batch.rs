@@ -312,11 +312,16 @@ impl Batch {
         clear(&mut self.sends);
         clear(&mut self.parts);
         // Reuse the buffer, unless a message shares it or a huge revision inflated it.
-        if let Ok(bytes) = std::mem::take(&mut self.shared).try_into_mut()
-            && bytes.capacity() > self.bytes.capacity()
-            && bytes.capacity() <= 2 * self.bounds.bytes
-        {
-            self.bytes = bytes;
+        match std::mem::take(&mut self.shared).try_into_mut() {
+            Ok(bytes) if bytes.capacity() > self.bytes.capacity() && bytes.capacity() <= 2 * self.bounds.bytes => {
+                self.bytes = bytes;
+            }
+            Ok(_) => {}
+            // Start with the last length, so that the new buffer is not copied while it grows.
+            Err(shared) if !shared.is_empty() => {
+                self.bytes = BytesMut::with_capacity((shared.len() + shared.len() / 4).min(self.bounds.bytes));
+            }
+            Err(_) => {}
         }
         self.bytes.clear();
     }

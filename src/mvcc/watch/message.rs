@@ -132,6 +132,13 @@ impl Message<'_> {
         }
     }
 
+    /// The message's head, and the buffer and range of its events, if they are contiguous and worth sharing.
+    pub fn shared_events(&self) -> Option<(&[u8], &Bytes, Range<usize>)> {
+        let events = self.events.first()?.start..self.events.last()?.end;
+        let is_contiguous = || self.events.windows(2).all(|pair| pair[0].end == pair[1].start);
+        (events.len() >= WATCH_SHARED_BYTES_MIN && is_contiguous()).then_some((self.head, self.batch, events))
+    }
+
     /// The encoding as consecutive parts. Large events are shared instead of copied, unless that would keep far more
     /// memory alive than is sent.
     pub fn to_parts(&self) -> Vec<Bytes> {

@@ -117,20 +117,22 @@ impl Session {
         }
     }
 
-    /// Encrypts and sends as much of `bytes` as the socket accepts. The caller must pass the remainder to the next
+    /// Encrypts and sends as much of `parts` as the socket accepts. The caller must pass the remainder to the next
     /// call, because part of it may already be encrypted.
-    pub fn write(&mut self, socket: &OwnedFd, bytes: &[u8]) -> io::Result<usize> {
-        let mut written = 0;
+    pub fn write(&mut self, socket: &OwnedFd, mut parts: &mut [IoSlice<'_>]) -> io::Result<usize> {
+        let (mut written, length) = (0, parts.iter().map(|part| part.len()).sum::<usize>());
         loop {
             match self.flush(socket) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock && written > 0 => return Ok(written),
                 flushed => flushed?,
             }
-            written += std::mem::take(&mut self.encrypted);
-            if written >= bytes.len() {
+            let sent = std::mem::take(&mut self.encrypted);
+            written += sent;
+            if written >= length {
                 return Ok(written);
             }
-            self.encrypted = self.connection.writer().write(&bytes[written..])?;
+            IoSlice::advance_slices(&mut parts, sent);
+            self.encrypted = self.connection.writer().write_vectored(parts)?;
         }
     }
 

@@ -135,9 +135,14 @@ impl Stream {
     /// Sends as much of `bytes` as the socket accepts now, or fails with `WouldBlock`. The next write must start with
     /// the unsent remainder.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.try_write_vectored(&mut [IoSlice::new(bytes)])
+    }
+
+    /// Like [`Stream::try_write`], for the concatenation of `parts`, which it may modify.
+    pub fn try_write_vectored(&self, parts: &mut [IoSlice<'_>]) -> io::Result<usize> {
         match &self.session {
-            None => send_to(&self.socket, &[IoSlice::new(bytes)]),
-            Some(session) => session.borrow_mut().write(&self.socket, bytes),
+            None => send_to(&self.socket, parts),
+            Some(session) => session.borrow_mut().write(&self.socket, parts),
         }
     }
 

@@ -6,8 +6,25 @@ use crate::mvcc::view::View;
 use crate::mvcc::watch::change::PrevKvLocation;
 use crate::mvcc::watch::message::{put_event_head, put_previous_head};
 use crate::mvcc::watch::{History, HistoryFailure, with_corruption};
+use crate::pages::prefetch::PREFETCH_BATCH;
 use crate::pages::{PageAddress, ReadFailure, RecordId};
 use bytes::BytesMut;
+
+/// Prefetches the page store leaves of the first pending previous records, so that their CPU cache misses overlap.
+fn prefetch(pending: &[(u32, PrevKvLocation)], view: &View, history: &mut impl History) {
+    let (mut ids, mut count) = ([RecordId::ZERO; PREFETCH_BATCH], 0);
+    for (_, location) in pending.iter().take(PREFETCH_BATCH) {
+        if let PrevKvLocation::At(revision) = location
+            && revision.main < view.window.first_main()
+        {
+            ids[count] = RecordId::new(revision.main, revision.sub);
+            count += 1;
+        }
+    }
+    if count > 1 {
+        view.pages.prefetch(history.cache(), &ids[..count]);
+    }
+}
 
 impl Batch {
     /// Fetches the pending previous records. Each failure lists the watches that cannot be served.
@@ -20,6 +37,7 @@ impl Batch {
     ) -> BatchProgress {
         let is_thrashing = self.retries.attempt((self.next, self.pending.len()));
         let bounds = self.bounds.reduced_if(is_thrashing);
+        prefetch(&self.pending, view, history);
         let mut pending = std::mem::take(&mut self.pending).into_iter();
         while self.bytes.len() - self.dead_bytes <= self.bounds.oversized_bytes
             && let Some((event, previous)) = pending.next()

@@ -1,0 +1,49 @@
+//! A connection's outgoing bytes, some of which are references to buffers that other connections also send.
+//!
+//! A large watch event is the same for every watcher, so the kernel or the TLS layer reads it from one buffer.
+
+use bytes::Bytes;
+use std::io::IoSlice;
+
+/// Payloads to insert into a connection's output buffer when it is sent.
+#[derive(Debug, Default)]
+pub struct SharedPayloads {
+    /// Each payload with its offset in the output buffer, in ascending order.
+    parts: Vec<(usize, Bytes)>,
+    length: usize,
+}
+
+impl SharedPayloads {
+    /// The total length of the payloads.
+    pub fn length(&self) -> usize {
+        self.length
+    }
+
+    pub(super) fn insert(&mut self, offset: usize, payload: Bytes) {
+        self.length += payload.len();
+        self.parts.push((offset, payload));
+    }
+
+    /// The output in wire order: `buffer` with the payloads inserted.
+    pub fn slices<'a>(&'a self, buffer: &'a [u8]) -> Vec<IoSlice<'a>> {
+        let (mut slices, mut from) = (Vec::with_capacity(2 * self.parts.len() + 1), 0);
+        for (offset, payload) in &self.parts {
+            slices.extend([IoSlice::new(&buffer[from..*offset]), IoSlice::new(payload)]);
+            from = *offset;
+        }
+        slices.push(IoSlice::new(&buffer[from..]));
+        slices
+    }
+
+    /// `buffer` with the payloads copied into it.
+    pub fn flatten(self, buffer: Vec<u8>) -> Vec<u8> {
+        if self.parts.is_empty() {
+            return buffer;
+        }
+        let mut whole = Vec::with_capacity(buffer.len() + self.length);
+        for slice in self.slices(&buffer) {
+            whole.extend_from_slice(&slice);
+        }
+        whole
+    }
+}
