@@ -20,10 +20,9 @@ const SHIFT_FACTORS: [u32; 64] = {
 const fn product(left: u32, mut right: u32) -> u32 {
     let (mut product, mut bit) = (0, 1 << 31);
     while bit != 0 {
-        if left & bit != 0 {
-            product ^= right;
-        }
-        right = (right >> 1) ^ if right & 1 == 1 { POLYNOMIAL } else { 0 };
+        // Masks instead of branches, which would be mispredicted half of the time.
+        product ^= right & ((left & bit != 0) as u32).wrapping_neg();
+        right = (right >> 1) ^ (POLYNOMIAL & (right & 1).wrapping_neg());
         bit >>= 1;
     }
     product

@@ -74,8 +74,8 @@ pub trait HashSource {
         visit: &mut dyn FnMut(&StoredRecord<'_>) -> bool,
     ) -> impl Future<Output = Result<(), Self::Error>>;
 
-    /// The revision of the record that a read of `key` at `at_main` returns.
-    fn find(&self, key: &[u8], at_main: i64) -> Option<Revision>;
+    /// The revision of the record that a read of `key` returns at each of these main revisions.
+    fn find<const N: usize>(&self, key: &[u8], at_mains: [i64; N]) -> [Option<Revision>; N];
 
     /// Yields to other tasks.
     fn pause(&self) -> impl Future<Output = ()>;
@@ -124,11 +124,12 @@ impl CompactionHasher {
         let new = first_of(previous + 1)..first_of(revision + 1);
         let is_kept = |record: &StoredRecord<'_>| {
             add(&mut since, record);
-            if let Some(replaced) = store.find(record.key, previous) {
+            let [replaced, kept] = store.find(record.key, [previous, revision]);
+            if let Some(replaced) = replaced {
                 self.spans.invalidate(replaced);
             }
             keeps_deletion |= record.tombstone && record.revision.main == revision;
-            store.find(record.key, revision) == Some(record.revision)
+            kept == Some(record.revision)
         };
         added.read(store, new, is_kept).await?;
         let rest = self.refresh(store, revision).await?;
@@ -156,7 +157,7 @@ impl CompactionHasher {
         for (nth, span) in self.spans.list.iter().enumerate() {
             if span.is_stale {
                 let until = self.spans.list.get(nth + 1).map_or(end, |next| next.first);
-                let is_kept = |record: &StoredRecord<'_>| store.find(record.key, at_main) == Some(record.revision);
+                let is_kept = |record: &StoredRecord<'_>| store.find(record.key, [at_main]) == [Some(record.revision)];
                 spans.read(store, span.first..until, is_kept).await?;
             } else {
                 spans.push(*span);

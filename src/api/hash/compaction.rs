@@ -45,8 +45,9 @@ impl HashSource for RecordsKeptByCompaction<'_> {
             .await
     }
 
-    fn find(&self, key: &[u8], at_main: i64) -> Option<Revision> {
-        Some(self.0.index.pin().get(key, at_main)?.revision)
+    fn find<const N: usize>(&self, key: &[u8], at_mains: [i64; N]) -> [Option<Revision>; N] {
+        let found = self.0.index.pin().get_at_each(key, at_mains);
+        found.map(|meta| Some(meta?.revision))
     }
 
     async fn pause(&self) {

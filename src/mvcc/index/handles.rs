@@ -80,6 +80,12 @@ impl<V> PinnedIndex<'_, V> {
         self.root().get(key, self.clamp_revision(at_main))
     }
 
+    /// [`PinnedIndex::get`] at several revisions, with one lookup of the key.
+    pub fn get_at_each<const N: usize>(&self, key: &[u8], at_mains: [i64; N]) -> [Option<KeyMeta>; N] {
+        let at_mains = at_mains.map(|at_main| self.clamp_revision(at_main));
+        self.root().get_at_each(key, at_mains)
+    }
+
     /// The version of a key that the change at `revision` replaced or deleted; `None` when the key did not exist
     /// before.
     pub fn get_before(&self, key: &[u8], revision: Revision) -> Option<KeyMeta> {

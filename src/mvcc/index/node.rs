@@ -10,12 +10,14 @@
 //! relies on this and on nothing else.
 //!
 //! A search compares data stored in the node itself: the common prefix of its keys and, for each key, a fragment of the
-//! next eight bytes. Only keys with equal fragments are dereferenced. A descent therefore stalls on memory, which is
-//! most of its cost, once per node instead of once per comparison.
+//! next eight bytes. A descent therefore stalls on memory, which is most of its cost, once per node instead of once per
+//! comparison. Sibling keys, such as the pods of a ReplicaSet, have equal fragments and differ at the end. So each key
+//! also has a tag, a one-byte hash of its last bytes, which usually picks the right one without dereferencing another.
 
 use super::entry::Entry;
 use std::cmp::Ordering;
 use std::mem::offset_of;
+use std::ops::Range;
 
 /// Keys in a leaf: one for each bit of `Leaf::live`.
 pub const LEAF_KEYS: usize = 64;
@@ -76,6 +78,7 @@ pub struct NodeKeys<const N: usize> {
     /// The first bytes of the keys' common prefix.
     prefix_bytes: [u8; PREFIX_BYTES],
     fragments: [u64; N],
+    tags: [u8; N],
     entries: [Entry; N],
 }
 
@@ -277,6 +280,7 @@ impl<const N: usize> NodeKeys<N> {
             prefix: 0,
             prefix_bytes: [0; PREFIX_BYTES],
             fragments: [0; N],
+            tags: [0; N],
             entries: [Entry::NONE; N],
         };
         keys.entries[..entries.len()].copy_from_slice(entries);
@@ -310,16 +314,15 @@ impl<const N: usize> NodeKeys<N> {
             Ordering::Equal => {}
         }
         let prefix = self.prefix as usize;
-        let fragments = &self.fragments[..self.len()];
-        let wanted = fragment(key, prefix);
-        let low = rank(fragments, wanted);
-        // Keys with equal eight-byte fragments are rare, and are ordered by comparing their remaining bytes.
-        let equal = fragments[low..]
-            .iter()
-            .take_while(|fragment| **fragment == wanted)
-            .count();
-        let rest = &key[prefix..];
-        let run = &self.entries[low..low + equal];
+        let (equal, rest) = (self.equal_fragments(key), &key[prefix..]);
+        if let Some(at) = self
+            .tagged(equal.clone(), key)
+            .filter(|at| &self.key(*at)[prefix..] == rest)
+        {
+            return Ok(at);
+        }
+        let low = equal.start;
+        let run = &self.entries[equal];
         // SAFETY: entries of a reachable node are valid (see the module documentation).
         let found = run.binary_search_by(|entry| unsafe { entry.key() }[prefix..].cmp(rest));
         found.map(|at| low + at).map_err(|at| low + at)
@@ -327,9 +330,24 @@ impl<const N: usize> NodeKeys<N> {
 
     /// The most likely entry for `key`, found from the node's inline key fragments without dereferencing any key.
     pub fn near(&self, key: &[u8]) -> Option<&Entry> {
-        let fragments = &self.fragments[..self.len()];
-        let position = rank(fragments, fragment(key, self.prefix as usize));
+        let equal = self.equal_fragments(key);
+        let position = self.tagged(equal.clone(), key).unwrap_or(equal.start);
         self.entries().get(position).or(self.entries().last())
+    }
+
+    /// The positions of the keys whose eight bytes after the common prefix equal those of `key`.
+    fn equal_fragments(&self, key: &[u8]) -> Range<usize> {
+        let fragments = &self.fragments[..self.len()];
+        let wanted = fragment(key, self.prefix as usize);
+        let low = rank(fragments, wanted);
+        let equal = fragments[low..].iter().take_while(|fragment| **fragment == wanted);
+        low..low + equal.count()
+    }
+
+    /// The first of several positions whose key has the same one-byte hash (tag) as `key`.
+    fn tagged(&self, mut positions: Range<usize>, key: &[u8]) -> Option<usize> {
+        let wanted = (positions.len() > 1).then(|| tag(key))?;
+        positions.find(|at| self.tags[*at] == wanted)
     }
 
     /// Compares `key` with the common prefix. `Equal` if it starts with that prefix.
@@ -356,8 +374,10 @@ impl<const N: usize> NodeKeys<N> {
         let fits = length > 0 && self.compare_prefix(key).is_eq();
         self.entries.copy_within(at..length, at + 1);
         self.fragments.copy_within(at..length, at + 1);
+        self.tags.copy_within(at..length, at + 1);
         self.entries[at] = entry;
         self.fragments[at] = fragment(key, prefix);
+        self.tags[at] = tag(key);
         self.length += 1;
         if !fits {
             self.refresh();
@@ -369,6 +389,7 @@ impl<const N: usize> NodeKeys<N> {
         let entry = self.entries()[at];
         self.entries.copy_within(at + 1..length, at);
         self.fragments.copy_within(at + 1..length, at);
+        self.tags.copy_within(at + 1..length, at);
         self.length -= 1;
         self.entries[length - 1] = Entry::NONE;
         if length == 1 {
@@ -404,6 +425,7 @@ impl<const N: usize> NodeKeys<N> {
         self.prefix_bytes[..kept].copy_from_slice(&first[..kept]);
         for at in 0..self.len() {
             self.fragments[at] = fragment(self.key(at), prefix);
+            self.tags[at] = tag(self.key(at));
         }
     }
 }
@@ -421,6 +443,12 @@ fn fragment(key: &[u8], prefix: usize) -> u64 {
             u64::from_be_bytes(bytes)
         }
     }
+}
+
+/// A one-byte hash of a key's last eight bytes.
+fn tag(key: &[u8]) -> u8 {
+    let last = fragment(key, key.len().saturating_sub(8));
+    ((last ^ last >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8
 }
 
 /// The number of sorted fragments below `wanted`. Probes each cache line once, with independent loads that can overlap,

@@ -57,6 +57,12 @@ impl<'t> Root<'t> {
         unsafe { self.entry(key)?.revisions() }.meta_at(at_main)
     }
 
+    pub fn get_at_each<const N: usize>(self, key: &[u8], at_mains: [i64; N]) -> [Option<KeyMeta>; N] {
+        let entry = self.entry(key);
+        // SAFETY: an entry of a pinned root is valid while the root is.
+        at_mains.map(|at_main| unsafe { entry?.revisions() }.meta_at(at_main))
+    }
+
     pub fn get_before(self, key: &[u8], revision: Revision) -> Option<KeyMeta> {
         // SAFETY: an entry of a pinned root is valid while the root is.
         let revisions = unsafe { self.entry(key)?.revisions() };
