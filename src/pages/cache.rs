@@ -244,11 +244,16 @@ impl PageCache {
 
     /// Verifies and caches the bytes read from `address`.
     pub(super) fn insert(&mut self, address: &PageAddress, bytes: &[u8]) -> Result<(), Corrupt> {
-        let block = Block::verified(address, bytes)?;
+        self.insert_block(address, Block::verified(address, bytes)?);
+        Ok(())
+    }
+
+    /// Caches a verified page.
+    pub(super) fn insert_block(&mut self, address: &PageAddress, block: Block) {
         let key = Self::key(address);
         let grace = match self.map.get(&key) {
             None => EVICTION_GRACE_PERIODS,
-            Some(slot) if slot.block.is_complete() => return Ok(()),
+            Some(slot) if slot.block.is_complete() => return,
             Some(partial) => {
                 self.remove(partial.index);
                 EVICTION_RELOAD_GRACE_PERIODS
@@ -281,7 +286,6 @@ impl PageCache {
         {
             self.remove(index);
         }
-        Ok(())
     }
 
     /// The least recently used large value, if more are cached than a read needs. Only called with few cached pages.

@@ -6,9 +6,11 @@ use super::cache::Block;
 use super::node::Node;
 use super::page::{PageAddress, TreeId};
 use super::record::RecordId;
+use super::resident::ResidentSet;
 use super::root::Root;
 use crate::limits::pages::{BOOT_GAP_PAGES, PAGE_BYTES, PRELOAD_READ_BYTES, PRELOAD_STEP_BYTES};
 use crossbeam_epoch::{self as epoch, Guard};
+use std::sync::Arc;
 
 const RECORDS: u8 = TreeId::Records as u8;
 
@@ -38,6 +40,16 @@ pub struct Preload {
     /// The first page that the previous step loaded. If it is missing again it did not fit in memory: preloading ends.
     last_needed: Option<PageAddress>,
     is_done: bool,
+    /// The in-memory page set that this preload fills.
+    resident: Option<Arc<ResidentSet>>,
+}
+
+impl Drop for Preload {
+    fn drop(&mut self) {
+        if let Some(resident) = &self.resident {
+            resident.set_preloading(false);
+        }
+    }
 }
 
 impl Preload {
@@ -46,6 +58,7 @@ impl Preload {
         if self.is_done || !root.inner.resident.admits(PAGE_BYTES) {
             return None;
         }
+        self.resident.insert(root.inner.resident.clone()).set_preloading(true);
         let mut pages = self.missing_pages(root, &epoch::pin())?;
         let needed = pages.first().copied();
         if needed.is_some() && std::mem::replace(&mut self.last_needed, needed) == needed {
@@ -72,7 +85,7 @@ impl Preload {
 
     /// Makes the pages of a completed read resident. A corrupt page is skipped: the request that needs it reports it.
     pub fn insert(&mut self, root: &Root, read: &PreloadRead, bytes: &[u8]) {
-        for page in &read.pages {
+        for page in read.pages.iter().filter(|page| !root.inner.resident.contains(page)) {
             let bytes = bytes.get((page.offset() - read.offset()) as usize..).unwrap_or(&[]);
             if let Ok(block) = Block::verified(page, bytes) {
                 self.is_done |= !root.inner.resident.insert_if_free(*page, block);

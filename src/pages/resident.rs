@@ -32,6 +32,8 @@ pub(super) struct ResidentSet {
     hand: AtomicUsize,
     /// Bytes of pages removed since epoch-based memory reclamation was last run.
     retired_bytes: AtomicUsize,
+    /// Whether the page file is being loaded into memory after startup.
+    is_preloading: AtomicBool,
 }
 
 fn entry<'g>(slot: &Slot, guard: &'g Guard) -> Option<&'g ResidentPage> {
@@ -51,6 +53,7 @@ impl ResidentSet {
             segments: (0..segments).map(|_| OnceLock::new()).collect(),
             hand: AtomicUsize::new(0),
             retired_bytes: AtomicUsize::new(0),
+            is_preloading: AtomicBool::new(false),
         }
     }
 
@@ -117,6 +120,18 @@ impl ResidentSet {
             referenced: AtomicBool::new(false),
         });
         self.retire(self.new_slot(address.number as usize).swap(entry, AcqRel, guard), guard);
+    }
+
+    pub fn set_preloading(&self, is_preloading: bool) {
+        self.is_preloading.store(is_preloading, Relaxed);
+    }
+
+    /// Adds a page that a request read during the preload, which then need not read it again. Later pages are not
+    /// added: a long read of an old commit would fill the set with pages that are already freed.
+    pub fn offer(&self, address: &PageAddress, block: &Block) {
+        if self.is_preloading.load(Relaxed) && self.admits(address.length()) {
+            self.insert_if_free(*address, block.clone());
+        }
     }
 
     /// Adds a page that was read from the file, unless its slot is taken. Returns false if the set is full.

@@ -143,8 +143,12 @@ impl Root {
 
     /// Verifies and caches the bytes of a page that a read reported as missing.
     pub fn insert(&self, cache: &mut PageCache, address: &PageAddress, bytes: &[u8]) -> Result<(), ReadFailure> {
-        match cache.insert(address, bytes) {
-            Ok(()) => Ok(()),
+        match Block::verified(address, bytes) {
+            Ok(block) => {
+                self.inner.resident.offer(address, &block);
+                cache.insert_block(address, block);
+                Ok(())
+            }
             // Pages of an expired commit may have been overwritten, so report expiry rather than corruption.
             Err(_) if self.is_expired() => Err(self.expired()),
             Err(corrupt) => Err(corrupt.into()),
