@@ -8,22 +8,27 @@ use std::time::Duration;
 /// The price is about 16 MiB of resident fragmentation with a million keys.
 #[cfg(target_env = "gnu")]
 const MMAP_THRESHOLD: libc::c_int = 1 << 20;
-/// Free memory at the top of a heap above which it is returned to the OS. After a burst, [`trim`] returns all of it.
+/// Free memory at the top of a heap above which it is returned to the OS: this fraction of the memory budget, within
+/// these bounds. A checkpoint frees tens of megabytes that the next one would fault in again. After a burst, [`trim`]
+/// returns all of it.
 #[cfg(target_env = "gnu")]
-const TRIM_THRESHOLD: libc::c_int = 4 << 20;
+const TRIM_THRESHOLD: (u64, u64, u64) = (256, 4 << 20, 64 << 20);
 
 /// Fixes malloc's mmap and trim thresholds. Call once, before other threads start.
 ///
 /// By default glibc raises the mmap threshold when a mapped allocation is freed. The blocks that hold recent watch
 /// events, the largest allocations, would then come from the heap, where small long-lived allocations keep their memory
 /// from being returned.
-pub fn set_malloc_thresholds() {
+#[cfg_attr(not(target_env = "gnu"), allow(unused_variables))]
+pub fn set_malloc_thresholds(memory_budget: u64) {
     #[cfg(target_env = "gnu")]
     {
+        let (divisor, min, max) = TRIM_THRESHOLD;
+        let trim_threshold = (memory_budget / divisor).clamp(min, max) as libc::c_int;
         // SAFETY: mallopt touches the allocator's own settings only, and no other thread runs yet.
         let done = unsafe {
             libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD) == 1
-                && libc::mallopt(libc::M_TRIM_THRESHOLD, TRIM_THRESHOLD) == 1
+                && libc::mallopt(libc::M_TRIM_THRESHOLD, trim_threshold) == 1
         };
         if !done {
             tracing::warn!("failed to set malloc thresholds; using glibc's defaults");
@@ -107,7 +112,7 @@ mod tests {
     /// Freed blocks are returned to the OS even though small allocations made between them stay live.
     #[test]
     fn stress_freed_blocks_are_returned_to_the_os() {
-        super::set_malloc_thresholds();
+        super::set_malloc_thresholds(0);
         let mut small = Vec::new();
         let mut block = || {
             small.push(vec![1u8; 100]);

@@ -177,7 +177,8 @@ enum ServerEvent {
 
 /// Runs a member until it receives a termination signal or fails.
 pub fn run(config: &Config) -> Result<(), ServerError> {
-    crate::reactor::allocator::set_malloc_thresholds();
+    let budget = MemoryBudget::of(config);
+    crate::reactor::allocator::set_malloc_thresholds(budget.total);
     logging::log_configuration(config);
     let termination = block_signals()?;
     let mut available = AvailableCpus::of_this_process().map_err(system("read the CPU affinity mask"))?;
@@ -188,7 +189,6 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     }
     let roles = assign((config.cores > 0).then_some(config.cores), &available)?;
     let driver = choose(requested_driver(config.io_driver), roles.serve.len())?;
-    let budget = MemoryBudget::of(config);
     if let Some(warning) = MemoryBudget::warning(config) {
         tracing::warn!("{warning}");
     }
