@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 #[path = "../noise.rs"]
 mod noise;
 
-const USAGE: &str = "usage: floor DIRECTORY [--seconds 5] [--value-bytes 10000] [--batch 64] [--server-cpu 0] \
-    [--load-cpu 1]";
+const USAGE: &str = "usage: floor DIRECTORY [--seconds 5] [--value-bytes 10000] [--batch 64] [--rate R] \
+    [--server-cpu 0] [--load-cpu 1]";
 const WRITERS: usize = 3;
 const IN_FLIGHT: usize = 64;
 const WATCHERS: usize = 3;
@@ -39,6 +39,8 @@ struct Options {
     value_bytes: usize,
     /// The maximum number of requests in one disk write.
     batch: usize,
+    /// Updates per second; `None` for full load.
+    rate: Option<usize>,
     server_cpu: usize,
     load_cpu: usize,
 }
@@ -49,6 +51,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
         seconds: 5.0,
         value_bytes: 10_000,
         batch: 64,
+        rate: None,
         server_cpu: 0,
         load_cpu: 1,
     };
@@ -59,6 +62,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
             "--seconds" => options.seconds = value.parse().ok().filter(|seconds| (0.1..1e5).contains(seconds))?,
             "--value-bytes" => options.value_bytes = within(1..FILE_BYTES / (WRITERS * IN_FLIGHT))?,
             "--batch" => options.batch = within(1..WRITERS * IN_FLIGHT + 1)?,
+            "--rate" => options.rate = Some(within(1..1_000_000)?),
             "--server-cpu" => options.server_cpu = within(0..libc::CPU_SETSIZE as usize)?,
             "--load-cpu" => options.load_cpu = within(0..libc::CPU_SETSIZE as usize)?,
             _ => return None,
@@ -129,11 +133,17 @@ fn interest(socket: &TcpStream) -> libc::pollfd {
     }
 }
 
-fn poll(sockets: &mut [libc::pollfd]) -> io::Result<()> {
-    // SAFETY: the pointer and the length are those of one slice.
-    match unsafe { libc::poll(sockets.as_mut_ptr(), sockets.len() as libc::nfds_t, 60_000) } {
-        0 => Err(ErrorKind::TimedOut.into()),
-        1.. => Ok(()),
+/// Waits until a socket is ready or `timeout` has passed. Without a timeout, a silent minute is an error.
+fn poll(sockets: &mut [libc::pollfd], timeout: Option<Duration>) -> io::Result<()> {
+    let wait = timeout.unwrap_or(Duration::from_secs(60));
+    let wait = libc::timespec {
+        tv_sec: wait.as_secs() as _,
+        tv_nsec: wait.subsec_nanos().into(),
+    };
+    // SAFETY: the pointer and the length are those of one slice, and `wait` outlives the call.
+    match unsafe { libc::ppoll(sockets.as_mut_ptr(), sockets.len() as _, &wait, std::ptr::null()) } {
+        0 if timeout.is_none() => Err(ErrorKind::TimedOut.into()),
+        0.. => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
 }
@@ -150,7 +160,7 @@ fn commit(
     let mut interests: Vec<_> = writers.iter().map(interest).collect();
     let mut offset = 0;
     for (turn, mut batch) in free.into_iter().enumerate() {
-        poll(&mut interests)?;
+        poll(&mut interests, None)?;
         let mut length = 0;
         batch.requests = [0; WRITERS];
         for index in (0..WRITERS).map(|step| (turn + step) % WRITERS) {
@@ -213,6 +223,8 @@ struct LoadGenerator {
     /// The writers' sockets, followed by the watchers'.
     sockets: Vec<TcpStream>,
     value_bytes: usize,
+    /// With a fixed rate: the interval between two updates, and when the first was due.
+    pace: Option<(Duration, Instant)>,
     values: Vec<u8>,
     input: Vec<u8>,
     /// Bytes sent on each writer socket.
@@ -229,19 +241,31 @@ fn nonblocking(result: io::Result<usize>) -> io::Result<usize> {
 }
 
 impl LoadGenerator {
+    /// The number of updates that are due so far, and the time until the next one.
+    fn due(&self) -> (usize, Option<Duration>) {
+        let Some((interval, began)) = self.pace else {
+            return (usize::MAX, None);
+        };
+        let elapsed = began.elapsed();
+        let due = (elapsed.as_nanos() / interval.as_nanos()) as u32;
+        (due as usize, Some((interval * (due + 1)).saturating_sub(elapsed)))
+    }
+
     /// Runs for `seconds`; returns the number of updates that have reached every watcher so far.
     fn run(&mut self, seconds: f64) -> io::Result<usize> {
         let deadline = Instant::now() + Duration::from_secs_f64(seconds);
         let mut interests: Vec<_> = self.sockets.iter().map(interest).collect();
         while Instant::now() < deadline {
+            let (due, until_next) = self.due();
             for (index, sent) in self.sent.iter_mut().enumerate() {
-                let allowed = (self.received[index] / ACK_BYTES + IN_FLIGHT) * self.value_bytes;
+                let requests = (self.received[index] / ACK_BYTES + IN_FLIGHT).min(due.saturating_add(index) / WRITERS);
+                let allowed = requests * self.value_bytes;
                 if *sent < allowed {
                     *sent += nonblocking(self.sockets[index].write(&self.values[..allowed - *sent]))?;
                 }
                 interests[index].events = libc::POLLIN | if *sent < allowed { libc::POLLOUT } else { 0 };
             }
-            poll(&mut interests)?;
+            poll(&mut interests, until_next)?;
             for (index, _) in interests.iter().enumerate().filter(|(_, socket)| socket.revents != 0) {
                 loop {
                     let read = nonblocking(self.sockets[index].read(&mut self.input))?;
@@ -262,6 +286,7 @@ fn measure(options: &Options, sockets: Vec<TcpStream>) -> io::Result<serde_json:
     let mut load = LoadGenerator {
         sockets,
         value_bytes: options.value_bytes,
+        pace: (options.rate).map(|rate| (Duration::from_secs(1) / rate as u32, Instant::now())),
         values: vec![0; IN_FLIGHT * options.value_bytes],
         input: vec![0; READ_BYTES],
         sent: [0; WRITERS],
