@@ -22,7 +22,7 @@ struct PendingWalRead {
 }
 
 impl WalReader {
-    /// Creates a reader that uses the disk token `token`.
+    /// Creates a reader that uses the I/O request ID `token`.
     pub fn new(token: u64) -> WalReader {
         WalReader {
             token,

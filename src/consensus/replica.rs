@@ -266,7 +266,7 @@ impl Replica {
         })
     }
 
-    /// Whether the disk token belongs to the WAL writer or reader.
+    /// Whether the I/O request ID `token` belongs to the WAL writer or reader.
     pub fn owns(&self, token: u64) -> bool {
         self.wal.owns(token) || self.reader.owns(token)
     }

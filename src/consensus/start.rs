@@ -142,7 +142,7 @@ pub struct ReplicaOptions {
     pub force_new_cluster: bool,
     /// Options for the WAL writer.
     pub wal: wal::Options,
-    /// The disk token for reading the WAL for lagging followers.
+    /// The I/O request ID for reading the WAL for lagging followers.
     pub read_token: u64,
 }
 

@@ -27,4 +27,4 @@ pub use error::ConversionError;
 pub use export::{check_exported, export};
 pub use import::{ImportOptions, ImportOutcome, import};
 pub use origin::{IMPORTED_FILE, imported_from};
-pub use switch::{ConversionSummary, RecoveryOutcome, recover};
+pub use switch::{ConversionSummary, ImportExportRecovery, recover};

@@ -72,7 +72,7 @@ pub struct ConversionSummary {
 
 /// What [`recover`] did about an interrupted conversion of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecoveryOutcome {
+pub enum ImportExportRecovery {
     /// No conversion was interrupted.
     Nothing,
     /// The temporary files of an uncommitted or completed conversion were removed.
@@ -82,13 +82,13 @@ pub enum RecoveryOutcome {
 }
 
 /// Completes or undoes an interrupted conversion.
-pub fn recover(directories: &Directories) -> Result<RecoveryOutcome, ConversionError> {
+pub fn recover(directories: &Directories) -> Result<ImportExportRecovery, ConversionError> {
     if !directories.has_interrupted_conversion() {
-        return Ok(RecoveryOutcome::Nothing);
+        return Ok(ImportExportRecovery::Nothing);
     }
     let staging = directories.below(CONVERSION_DIRECTORY);
     let Some(plan) = read_plan(&staging)? else {
-        return remove_staging(&staging).map(|()| RecoveryOutcome::Discarded);
+        return remove_staging(&staging).map(|()| ImportExportRecovery::Discarded);
     };
     let belongs_to_etcd = directories.belongs_to_etcd()?;
     let has_staged_database = exists(&staging.database())?;
@@ -98,7 +98,7 @@ pub fn recover(directories: &Directories) -> Result<RecoveryOutcome, ConversionE
             ConversionDirection::Export => has_staged_database && !exists(&directories.snap.join(PAGE_FILE))?,
         };
     if is_committed {
-        return complete(directories, &plan).map(|()| RecoveryOutcome::Completed);
+        return complete(directories, &plan).map(|()| ImportExportRecovery::Completed);
     }
     let saved = directories.below(&plan.saved);
     if plan.direction == ConversionDirection::Import && belongs_to_etcd && has_staged_database {
@@ -109,7 +109,7 @@ pub fn recover(directories: &Directories) -> Result<RecoveryOutcome, ConversionE
         // Removal fails, as it should, if old files were saved in the directory.
         let _ = fs::remove_dir(directory);
     }
-    remove_staging(&staging).map(|()| RecoveryOutcome::Discarded)
+    remove_staging(&staging).map(|()| ImportExportRecovery::Discarded)
 }
 
 /// Runs `build`, which writes the new files into the directories that it is given, and exchanges them for the old

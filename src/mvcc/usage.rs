@@ -24,7 +24,7 @@ pub struct RecordUsage {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UsageRequestError {
     /// The requested key prefix depth exceeds the limit.
-    #[error("the key prefix depth is {0}, but must be at most {PREFIX_DEPTH_MAX}")]
+    #[error("cannot group keys by {0} path segments: the depth must be at most {PREFIX_DEPTH_MAX}")]
     Depth(u32),
     /// The requested number of top keys exceeds the limit.
     #[error("{0} top keys were requested, but a usage report lists at most {USAGE_KEYS_MAX}")]

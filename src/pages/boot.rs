@@ -306,7 +306,7 @@ struct PageBatchRead {
     buffers: Vec<Option<(AlignedBuffer, usize)>>,
     submitted: usize,
     completed: usize,
-    /// For each disk token, the run of contiguous pages that it is reading.
+    /// For each I/O request ID, the run of contiguous pages that it is reading.
     tokens: Vec<usize>,
     free_tokens: Vec<usize>,
     failure: Option<DiskError>,

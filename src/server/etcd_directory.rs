@@ -5,7 +5,7 @@ use super::budget::MemoryBudget;
 use super::resources::lock;
 use crate::config::Config;
 use crate::conversion::{
-    self, ConfiguredMember, ConversionError, Directories, ImportOptions, ImportOutcome, RecoveryOutcome,
+    self, ConfiguredMember, ConversionError, Directories, ImportExportRecovery, ImportOptions, ImportOutcome,
 };
 use crate::limits::conversion::PROGRESS_INTERVAL;
 use std::ops::ControlFlow;
@@ -25,9 +25,9 @@ pub fn prepare(
     }
     let _locks = lock(config)?;
     match conversion::recover(&directories)? {
-        RecoveryOutcome::Nothing => {}
-        RecoveryOutcome::Discarded => tracing::info!("removed the temporary files of an interrupted conversion"),
-        RecoveryOutcome::Completed => tracing::info!("completed an interrupted conversion of the data directory"),
+        ImportExportRecovery::Nothing => {}
+        ImportExportRecovery::Discarded => tracing::info!("removed the temporary files of an interrupted conversion"),
+        ImportExportRecovery::Completed => tracing::info!("completed an interrupted conversion of the data directory"),
     }
     if !directories.belongs_to_etcd()? {
         return Ok(ControlFlow::Continue(()));

@@ -59,7 +59,7 @@ pub struct Options {
 pub const TOKENS: u64 = 3;
 
 impl Options {
-    /// The default options, given a random `mark_key` and the writer's disk tokens.
+    /// The default options, given a random `mark_key` and the writer's I/O request IDs.
     pub fn new(mark_key: u64, tokens: Range<u64>) -> Options {
         Options {
             segment_bytes: limits::WAL_SEGMENT_BYTES,

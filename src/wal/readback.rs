@@ -100,7 +100,7 @@ enum ReadBackStep {
     Done,
 }
 
-/// An asynchronous read of raft entries from the WAL. Submit each [`ReadBack::operation`] with your own disk token and
+/// An asynchronous read of raft entries from the WAL. Submit each [`ReadBack::operation`] with your own I/O request ID and
 /// pass the result to [`ReadBack::completed`], until that returns the entries.
 pub struct ReadBack {
     path: PathBuf,

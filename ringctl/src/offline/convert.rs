@@ -5,7 +5,7 @@ use super::disk::ReadOnlyDisk;
 use crate::progress::Progress;
 use clap::ArgAction;
 use ringd::config::values;
-use ringd::conversion::{self, ConversionSummary, Directories, ImportOptions, ImportOutcome, RecoveryOutcome};
+use ringd::conversion::{self, ConversionSummary, Directories, ImportExportRecovery, ImportOptions, ImportOutcome};
 use ringd::pages::CompressionOptions;
 use ringd::state::version::{MIN_STORAGE_VERSION, MinorVersion};
 use std::error::Error;
@@ -93,9 +93,9 @@ fn open(flags: &directory::Flags, timeout: Duration) -> Result<(Directory, Direc
     let directory = Directory::lock(flags, LockMode::Exclusive, timeout)?;
     let directories = Directories::new(&directory.data, &directory.wal);
     match conversion::recover(&directories)? {
-        RecoveryOutcome::Nothing => {}
-        RecoveryOutcome::Discarded => stderr_line!("removed the temporary files of an interrupted conversion"),
-        RecoveryOutcome::Completed => stderr_line!("completed an interrupted conversion"),
+        ImportExportRecovery::Nothing => {}
+        ImportExportRecovery::Discarded => stderr_line!("removed the temporary files of an interrupted conversion"),
+        ImportExportRecovery::Completed => stderr_line!("completed an interrupted conversion"),
     }
     Ok((directory, directories))
 }

@@ -170,7 +170,7 @@ async fn measure(cx: &Context, request: &LoadRequest) -> Result<Vec<Arc<LoadRepo
     }
     if depth > PREFIX_DEPTH_MAX {
         return Err(invalid(&format!(
-            "the key prefix depth is {depth}, but must be at most {PREFIX_DEPTH_MAX}"
+            "cannot group keys by {depth} path segments: the depth must be at most {PREFIX_DEPTH_MAX}"
         )));
     }
     let mut reports = Vec::new();

@@ -2,7 +2,7 @@
 //! compactions when the removal is done.
 
 use super::auto_compaction::{Compactor, CompactorInput};
-use super::loader::RecordLoader;
+use super::loader::ApplyPageLoader;
 use crate::config::values::CompactionPace;
 use crate::io::disk::Disk;
 use crate::limits::{COMPACTION_RETRY, COMPACTION_SLICE_RECORDS};
@@ -168,7 +168,7 @@ impl Compaction {
         disk: &mut D,
         state: &mut State,
         store: &PageStore,
-        loader: &mut RecordLoader,
+        loader: &mut ApplyPageLoader,
         counters: &mut Counters,
         now: Duration,
     ) -> CompactionStep {

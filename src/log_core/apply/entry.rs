@@ -3,7 +3,7 @@
 //! Apply never blocks the log core (safety rule 18). An entry that uses up its work budget resumes in the next loop
 //! iteration, and one whose records are not in memory waits while everything else continues.
 
-use super::loader::{RecordFetchProgress, RecordLoader};
+use super::loader::{ApplyPageLoader, RecordFetchProgress};
 use crate::consensus::position::Position;
 use crate::consensus::replica::Replica;
 use crate::io::disk::Disk;
@@ -102,7 +102,13 @@ impl EntryApplier {
     }
 
     /// Starts applying an entry.
-    pub fn begin(&mut self, entry: DecodedEntry, state: &State, checkpoints: &Checkpoints, loader: &mut RecordLoader) {
+    pub fn begin(
+        &mut self,
+        entry: DecodedEntry,
+        state: &State,
+        checkpoints: &Checkpoints,
+        loader: &mut ApplyPageLoader,
+    ) {
         let needed = state.required_records(&entry.request);
         if !needed.is_empty() {
             let root = checkpoints.store().root().clone();
@@ -123,7 +129,7 @@ impl EntryApplier {
         disk: &mut D,
         state: &mut State,
         checkpoints: &mut Checkpoints,
-        loader: &mut RecordLoader,
+        loader: &mut ApplyPageLoader,
         now: Duration,
     ) -> Result<Option<(DecodedEntry, Outcome)>, Fatal> {
         let current = self.current.as_mut().expect("an entry is being applied");
@@ -167,7 +173,7 @@ impl EntryApplier {
     }
 
     /// Whether more entries can be applied without waiting.
-    pub fn has_more(&mut self, replica: &mut Replica, checkpoints: &Checkpoints, loader: &RecordLoader) -> bool {
+    pub fn has_more(&mut self, replica: &mut Replica, checkpoints: &Checkpoints, loader: &ApplyPageLoader) -> bool {
         match &self.current {
             Some(current) => matches!(current.stage, EntryStage::Begun) || !loader.is_reading(),
             None => {

@@ -16,7 +16,7 @@ use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
 
 /// Fetches records from the page store, from one checkpoint's root at a time.
-pub struct RecordLoader {
+pub struct ApplyPageLoader {
     file: FileId,
     /// The tokens that identify the loader's disk reads, one for each read that may be in flight.
     tokens: Range<u64>,
@@ -28,7 +28,7 @@ pub struct RecordLoader {
     wanted: Vec<Revision>,
     placeholders: PlaceholderRecords,
     found: HashMap<Revision, Bytes>,
-    /// The pages being read, by disk token.
+    /// The pages being read, by I/O request ID.
     in_flight: HashMap<u64, PageAddress>,
     /// Whether a wanted record was found since the last batch of page reads.
     made_progress: bool,
@@ -47,11 +47,11 @@ pub enum RecordFetchProgress {
     Reading,
 }
 
-impl RecordLoader {
+impl ApplyPageLoader {
     /// Creates a loader that reads `file` through a cache of `cache_bytes`, with at most one read in flight per token.
-    pub fn new(file: FileId, tokens: Range<u64>, cache_bytes: usize) -> RecordLoader {
+    pub fn new(file: FileId, tokens: Range<u64>, cache_bytes: usize) -> ApplyPageLoader {
         assert!(!tokens.is_empty(), "a read needs a token");
-        RecordLoader {
+        ApplyPageLoader {
             file,
             tokens,
             cache: PageCache::new(cache_bytes),
@@ -81,7 +81,7 @@ impl RecordLoader {
         self.cache.usage()
     }
 
-    /// Whether the disk token belongs to the loader.
+    /// Whether the I/O request ID `token` belongs to the loader.
     pub fn owns(&self, token: u64) -> bool {
         self.tokens.contains(&token)
     }
@@ -209,7 +209,7 @@ pub fn stored_bytes(record: &crate::pages::RecordView<'_>) -> Bytes {
     bytes.into()
 }
 
-impl RecordLoader {
+impl ApplyPageLoader {
     /// Returns the keys of up to `budget` records of `root`, from `from` through main revision `through`, and the first
     /// revision not scanned. `None` while a page is being read: call again with the same arguments.
     pub fn keys<D: Disk + ?Sized>(

@@ -8,7 +8,7 @@ pub mod directory;
 pub(super) mod install;
 mod restore;
 
-use super::apply::loader::RecordLoader;
+use super::apply::loader::ApplyPageLoader;
 use super::core::LogCore;
 use super::fatal::Fatal;
 use super::membership::attributes::MemberAttributes;
@@ -195,7 +195,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
     }
     // On a full disk the WAL makes space for its next segment by removing those it no longer needs.
     replica.wal().release_to(store.log_needed_after(), 0);
-    let loader = RecordLoader::new(store.file(), boot.loader_tokens.clone(), boot.options.memory.cache);
+    let loader = ApplyPageLoader::new(store.file(), boot.loader_tokens.clone(), boot.options.memory.cache);
     let readers = boot.readers.clone();
     let mut core = LogCore::new(boot.options, replica, state, store, loader, readers);
     core.begin_migration(migration);

@@ -17,7 +17,7 @@ mod tests;
 
 use super::apply::compaction::Compaction;
 use super::apply::entry::EntryApplier;
-use super::apply::loader::RecordLoader;
+use super::apply::loader::ApplyPageLoader;
 use super::apply::outcomes::PendingOutcomes;
 use super::apply::stall::StallDetector;
 use super::counters::Counters;
@@ -66,7 +66,7 @@ pub struct LogCore {
     // The raft log and the state built from it.
     replica: Replica,
     state: State,
-    loader: RecordLoader,
+    loader: ApplyPageLoader,
     applier: EntryApplier,
     checkpoints: Checkpoints,
     compaction: Compaction,
@@ -106,7 +106,7 @@ impl LogCore {
         replica: Replica,
         mut state: State,
         store: PageStore,
-        loader: RecordLoader,
+        loader: ApplyPageLoader,
         readers: Readers,
     ) -> LogCore {
         let member_id = replica.identity().member_id;
@@ -340,7 +340,7 @@ impl LogCore {
         } else if self.loader.owns(token) {
             self.loader.completed(completion);
         } else {
-            unreachable!("completion for unknown disk token {token}");
+            unreachable!("completion for unknown I/O request {token}");
         }
         Ok(())
     }

@@ -391,7 +391,7 @@ impl Checkpoints {
         });
     }
 
-    /// Whether the disk token belongs to the page store.
+    /// Whether the I/O request ID `token` belongs to the page store.
     pub fn owns(&self, token: u64) -> bool {
         self.store.owns(token)
     }

@@ -10,7 +10,7 @@ use crate::support::exited::ProcessOutput;
 use crate::support::server::{Program, Server};
 use crate::support::{number_from_environment, skipped};
 use rand::{Rng, SeedableRng};
-use ringd::conversion::{Directories, RecoveryOutcome, imported_from, recover};
+use ringd::conversion::{Directories, ImportExportRecovery, imported_from, recover};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
@@ -168,7 +168,7 @@ fn stored_plan_and_import_record_are_read() {
     fs::write(wal.join("converting").join(FIRST_SEGMENT), "new").expect("a segment");
     assert_eq!(
         recover(&Directories::new(data.path(), &wal)).ok(),
-        Some(RecoveryOutcome::Completed)
+        Some(ImportExportRecovery::Completed)
     );
     let read = |directory: &Path| fs::read_to_string(directory.join(FIRST_SEGMENT)).expect("a segment");
     assert_eq!([read(&wal), read(&wal.join("saved-1-etcd"))], ["new", "old"]);
