@@ -1,0 +1,12 @@
+"""`scripts/large-cluster`: the control plane of a large Kubernetes cluster, run with `ringd-bench control-plane`.
+
+Each module uses only those before it:
+
+  search    the largest cluster that a server sustains
+  store     a server with a store that grows from run to run
+  scaling   restart, backup, catch-up and compaction at one size
+  parts     the order of the measurements, and the stores that they share
+  report    Markdown tables
+  plot      SVG
+  __main__  the command line
+"""
