@@ -114,6 +114,8 @@ impl AuditWriter {
         if batch.is_empty() {
             return false;
         }
+        // If the path cannot be opened, the lines go to the file that is still open.
+        let _ = self.file.follow_path();
         self.error = self.file.write(batch.as_bytes()).err();
         if self.error.is_none() {
             self.dropped_in_file = dropped;

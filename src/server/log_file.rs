@@ -47,6 +47,17 @@ impl LogFile {
         })
     }
 
+    /// Opens the path again if the file was moved or deleted, and notices if it was truncated, as logrotate does.
+    pub fn follow_path(&mut self) -> io::Result<()> {
+        let open = self.file.metadata()?;
+        self.length = open.len();
+        let is_same = |found: fs::Metadata| (found.dev(), found.ino()) == (open.dev(), open.ino());
+        if open.is_file() && !fs::metadata(&self.path).is_ok_and(is_same) {
+            *self = LogFile::open_with_mode(&self.path, self.rotation, self.mode)?;
+        }
+        Ok(())
+    }
+
     /// Appends a line, rotating first if it would exceed the size limit.
     pub fn write(&mut self, line: &[u8]) -> io::Result<()> {
         let length = self.length + line.len() as u64;

@@ -239,6 +239,22 @@ fn full_file_is_rotated_without_losing_a_line() {
 }
 
 #[test]
+fn moved_or_deleted_file_is_created_again() {
+    let files = tempfile::tempdir().expect("a directory");
+    let (path, moved) = (files.path().join("audit.log"), files.path().join("moved"));
+    for is_deleted in [false, true] {
+        let server = start(&path, &[]);
+        match is_deleted {
+            true => fs::remove_file(&path).expect("the file is deleted"),
+            false => fs::rename(&path, &moved).expect("the file is moved"),
+        }
+        write_long_lines(&server, 1);
+        assert_eq!(final_lines(server, &path).len(), 1);
+    }
+    assert_eq!(fs::read_to_string(moved).expect("the moved file"), "");
+}
+
+#[test]
 fn blocked_file_never_blocks_calls_and_dropped_lines_are_counted() {
     let files = tempfile::tempdir().expect("a directory");
     let path = files.path().join("pipe");
