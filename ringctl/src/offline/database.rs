@@ -16,7 +16,7 @@ use ringd::pages::{
     Options, PageCache, PageStore, ReadFailure, RecordId, RecordScan, Root, ScanProgress, StoreFailure, TreeId,
     TreeScan, is_page_file,
 };
-use ringd::state::backend::names;
+use ringd::state::backend::{Row, names};
 use std::error::Error;
 use std::io;
 use std::ops::ControlFlow;
@@ -178,6 +178,20 @@ impl Database {
             }
             DatabaseFile::Ringd(_) => Ok(names::BUCKETS.map(<[u8]>::to_vec).to_vec()),
         }
+    }
+
+    /// The revision of the last compaction, finished or not; -1 if there was none.
+    pub fn compact_revision(&mut self) -> Result<i64, DatabaseError> {
+        let mut compacted = -1;
+        self.for_each(names::META, &mut |key, value| {
+            if let Some(Row::ScheduledCompaction(main) | Row::FinishedCompaction(main)) =
+                Row::decode(names::META, key, value)?
+            {
+                compacted = compacted.max(main);
+            }
+            Ok(())
+        })?;
+        Ok(compacted)
     }
 
     /// Visits a bucket's pairs in key order. A missing bucket is treated as empty.

@@ -5,7 +5,7 @@ use super::output::{self, Field, Format};
 use ringd::mvcc::index::{RestoreBatch, Tree};
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
-use ringd::state::backend::{Row, names};
+use ringd::state::backend::names;
 use ringd::state::hash::KvHasher;
 use ringd::state::range::ReadableRevisions;
 use std::error::Error;
@@ -54,15 +54,7 @@ pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(
 
 /// Builds the key index, which is needed to decide which key versions below the compact revision the hash includes.
 fn index(database: &mut Database) -> Result<(Tree, ReadableRevisions), Box<dyn Error>> {
-    let mut compacted = -1;
-    database.for_each(names::META, &mut |key, value| {
-        if let Some(Row::ScheduledCompaction(main) | Row::FinishedCompaction(main)) =
-            Row::decode(names::META, key, value)?
-        {
-            compacted = compacted.max(main);
-        }
-        Ok(())
-    })?;
+    let compacted = database.compact_revision()?;
     let (mut keys, mut batch, mut removed) = (Tree::new(), RestoreBatch::default(), Vec::new());
     let (mut count, mut last) = (0, 0);
     database.for_each(names::KEY, &mut |key, value| {

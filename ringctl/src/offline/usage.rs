@@ -51,7 +51,8 @@ pub fn scan(path: &Path, mut tally: UsageTally, timeout: Duration) -> Result<Usa
     let size = database.length();
     Ok(UsageResponse {
         header: Some(ResponseHeader {
-            revision,
+            // A compaction can remove the last record, and `--bump-revision` stores none.
+            revision: revision.max(database.compact_revision()?),
             ..ResponseHeader::default()
         }),
         db_size: size as i64,

@@ -90,6 +90,16 @@ fn member_directory_and_backup_report_the_same_exact_figures() {
             assert_eq!(offline[field], online[field], "{source}");
         }
     }
+    let bumped = files.path().join("bumped").display().to_string();
+    let flags = format!("--data-dir={bumped} --bump-revision=1000 --mark-compacted");
+    let mut restore = std::process::Command::new(env!("CARGO_BIN_EXE_ringctl-under-test"));
+    restore
+        .args(["snapshot", "restore"])
+        .arg(&backup)
+        .args(flags.split(' '));
+    assert!(restore.output().expect("ringctl starts").status.success());
+    let revision = json(&server, &format!("usage --data-dir={bumped}"))["revision"].as_i64();
+    assert_eq!(revision, online["revision"].as_i64().map(|revision| revision + 1000));
     let elsewhere = format!("usage --data-dir={}", files.path().display());
     run(&server, &elsewhere).expect(1, &["not a data directory"]);
 }
