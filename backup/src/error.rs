@@ -17,7 +17,7 @@ pub enum Error {
         location: String,
         cause: String,
     },
-    /// A backup object is missing, truncated or corrupt.
+    /// A backup object is missing, truncated, corrupt or unreadable.
     #[error("{object} is {problem}")]
     Damaged { object: String, problem: String },
     #[error("{object} has format version {version}, which this ringctl cannot read; use a newer ringctl")]

@@ -20,7 +20,7 @@ pub mod verify;
 pub use error::{Error, Result};
 pub use format::encryption::{Identities, Recipients};
 pub use target::{S3Options, Target};
-pub use time::Timestamp;
+pub use time::{Timestamp, parse_duration};
 
 /// Runs work that blocks or computes for long on a thread of its own.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

@@ -26,6 +26,8 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// A watch or snapshot stream is reopened if data is expected on it but none arrives for this long.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 pub const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+/// A failure that persists is logged again at this interval, because its cause may have changed.
+pub const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub const TARGET_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The delay after a failed full backup doubles up to this, because each attempt loads a member.
 pub const FULL_RETRY_DELAY_MAX: Duration = Duration::from_secs(300);

@@ -55,6 +55,8 @@ pub struct RevertOutcome {
     pub applied: usize,
     /// The keys that are left as they are, because they were written after the revert was planned.
     pub conflicts: Vec<Bytes>,
+    /// The keys that the cluster rejected, each with the cause: its value is too large, or its lease has just ended.
+    pub rejected: Vec<(Bytes, String)>,
 }
 
 impl StoredValue {
@@ -141,7 +143,7 @@ impl RevertPlan {
     /// Applies the revert's puts and deletes in batches, each one transaction and thus one revision.
     pub async fn apply(&self, client: &Client, outcome: &mut RevertOutcome) -> Result<()> {
         let (mut rest, mut keys_max) = (&self.changes[..], REVERT_BATCH_KEYS);
-        let mut attempts = 1;
+        let (mut attempts, mut operations_max) = (1, REVERT_BATCH_KEYS);
         let mut deletions = DeletionWatch::open(client, self).await?;
         while !rest.is_empty() {
             let stalled = |_| Error::Cluster("timed out checking for keys deleted since the plan".to_string());
@@ -161,12 +163,6 @@ impl RevertPlan {
                 break;
             };
             let request = (batch.iter()).fold(TxnRequest::new(), |request, change| request.then(change.request()));
-            let is_too_large = |error: &ClientError| {
-                matches!(
-                    error.reason(),
-                    Some(Reason::TooManyOperations | Reason::RequestTooLarge)
-                )
-            };
             match client.txn(request).await {
                 Ok(response) if response.responses.len() == batch.len() => {
                     for (change, response) in batch.iter().zip(&response.responses) {
@@ -176,9 +172,21 @@ impl RevertPlan {
                         }
                     }
                     (rest, attempts) = (&rest[batch.len()..], 1);
+                    keys_max = operations_max.min(2 * keys_max);
                 }
                 Ok(_) => return Err(Error::Cluster("a transaction's response is incomplete".to_string())),
-                Err(error) if is_too_large(&error) && batch.len() > 1 => keys_max = batch.len() / 2,
+                Err(error) if error.reason() == Some(Reason::TooManyOperations) && batch.len() > 1 => {
+                    operations_max = batch.len() / 2;
+                    keys_max = operations_max;
+                }
+                Err(error) if is_caused_by_a_key(&error) && batch.len() > 1 => keys_max = batch.len() / 2,
+                Err(error) if is_caused_by_a_key(&error) => {
+                    let cause = error
+                        .status()
+                        .map_or(error.to_string(), |status| status.message().to_string());
+                    outcome.rejected.push((batch[0].key.clone(), cause));
+                    rest = &rest[1..];
+                }
                 // The mod revision compares make a second attempt of the transaction harmless.
                 Err(ClientError::OutcomeUnknown(_)) if attempts < REVERT_ATTEMPTS => attempts += 1,
                 Err(error) => return Err(error.into()),
@@ -186,6 +194,15 @@ impl RevertPlan {
         }
         Ok(())
     }
+}
+
+/// Whether a transaction may succeed without some of its keys.
+fn is_caused_by_a_key(error: &ClientError) -> bool {
+    // gRPC's own size limits have no error code of their own.
+    let exceeds_grpc_limit = error
+        .status()
+        .is_some_and(|status| status.message().contains("larger than max"));
+    exceeds_grpc_limit || matches!(error.reason(), Some(Reason::RequestTooLarge | Reason::LeaseNotFound))
 }
 
 /// Finds the keys to revert that were deleted after the revert was planned.

@@ -1,6 +1,6 @@
 //! Wall-clock times.
 
-use chrono::{DateTime, SecondsFormat};
+use chrono::{DateTime, FixedOffset, SecondsFormat};
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
@@ -17,11 +17,9 @@ impl Timestamp {
     pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp, String> {
         let text = text.trim();
         let parsed = match text.to_ascii_lowercase().strip_suffix("ago") {
-            // Parses the text in its original letter case, which matters for units.
-            Some(duration) => humantime::parse_duration(text[..duration.len()].trim())
-                .map(|duration| now.minus(duration))
-                .map_err(|error| error.to_string()),
-            None => DateTime::parse_from_rfc3339(text)
+            Some(duration) => parse_duration(&text[..duration.len()]).map(|duration| now.minus(duration)),
+            // Unlike strict RFC 3339, this also accepts the zones `+0100` and `UTC`. ISO 8601 allows a decimal comma.
+            None => (text.replace(',', ".").parse::<DateTime<FixedOffset>>())
                 .map(|time| Timestamp(time.timestamp_micros()))
                 .map_err(|error| error.to_string()),
         };
@@ -39,6 +37,15 @@ impl Timestamp {
     pub fn since(self, earlier: Timestamp) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0).max(0) as u64)
     }
+}
+
+/// Parses a duration such as `1h30m` or `7 Days`, in any letter case. `M` is refused, because a backup's retention must
+/// not be minutes where months were meant.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("the unit M is ambiguous; write m for minutes, or months".to_string());
+    }
+    humantime::parse_duration(&text.trim().to_ascii_lowercase()).map_err(|error| error.to_string())
 }
 
 impl fmt::Display for Timestamp {
@@ -60,11 +67,14 @@ mod tests {
         let parse = |text| Timestamp::parse(text, now).map(|time| time.0 / 1_000_000);
         assert_eq!(parse("10m ago"), Ok(6600));
         assert_eq!(parse(" 1h30m AGO\r\n"), Ok(1800));
-        assert_eq!(parse("10 minutes ago"), Ok(6600));
+        assert_eq!(parse("10 Minutes ago"), Ok(6600));
+        assert_eq!(parse("1970-01-01 01:00:05 +0100"), Ok(5));
+        assert_eq!(parse("1970-01-01 00:00:05 UTC"), Ok(5));
+        assert_eq!(parse("1970-01-01T00:00:05,000000000+00:00"), Ok(5));
         assert_eq!(parse("1970-01-01T02:00:05+01:00"), Ok(3605));
         assert_eq!(parse("1970-01-01 00:00:05z"), Ok(5));
         assert_eq!(Timestamp::parse(&Timestamp(17).to_string(), now), Ok(Timestamp(17)));
-        for invalid in ["", "ago", "10m", "10 ago", "1970-01-01T00:00:05", "é ago"] {
+        for invalid in ["", "ago", "10m", "10 ago", "1H30M ago", "1970-01-01T00:00:05", "é ago"] {
             assert!(parse(invalid).unwrap_err().contains("10m ago"), "{invalid}");
         }
     }

@@ -37,6 +37,8 @@ pub struct Source {
 #[derive(Debug)]
 pub struct RestoreOutcome {
     pub timeline: String,
+    /// The cluster that was backed up; `None` if the timeline's head object is lost.
+    pub cluster_id: Option<u64>,
     pub revision: i64,
     pub compact_revision: i64,
     pub warnings: Vec<String>,

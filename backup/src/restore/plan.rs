@@ -114,6 +114,12 @@ impl RestorePlan {
         let mut warnings: Vec<String> = damaged
             .map(|problem| format!("{problem}; restored without it"))
             .collect();
+        if matches!(goal, RestorePoint::Latest) && timeline.head.is_none() {
+            warnings.push(format!(
+                "the timeline has no readable head, so revisions later than {} may be missing from it",
+                chain.last.revision
+            ));
+        }
         let (revision, time) = match goal {
             RestorePoint::Latest => (chain.last.revision, Timestamp(i64::MAX)),
             RestorePoint::Revision(revision) => (revision, Timestamp(i64::MAX)),
@@ -130,6 +136,7 @@ impl RestorePlan {
         };
         let summary = RestoreOutcome {
             timeline: timeline.id.clone(),
+            cluster_id: timeline.cluster_id(),
             revision,
             compact_revision: timeline.compact_revision_for(revision),
             warnings,

@@ -3,6 +3,7 @@
 use super::journal::{SegmentJournal, WatchInterruption};
 use super::leases::LeasePoller;
 use super::probe::{ClusterProbe, RawWatch};
+use super::session::FailureLog;
 use crate::format::AuthState;
 use crate::format::record::Change;
 use crate::limits::{CALL_TIMEOUT, POLL_INTERVAL, RECONNECT_DELAY, STALL_TIMEOUT};
@@ -19,11 +20,14 @@ use tracing::{info, warn};
 pub async fn run(journal: &SegmentJournal<'_>) -> String {
     let (session, context) = (journal.session, journal.session.context);
     let mut leases = LeasePoller::default();
-    let mut is_failure_logged = false;
+    // A rejection, such as that of a wrong password, needs the operator, so a connection error must not hide it.
+    let (mut rejections, mut failures) = (FailureLog::default(), FailureLog::default());
     loop {
         let Err(interruption) = follow(journal, &mut leases).await;
         journal.seal();
-        is_failure_logged &= session.state().auth.take().is_none();
+        if session.state().auth.take().is_some() {
+            (rejections, failures) = Default::default();
+        }
         match interruption {
             WatchInterruption::Diverged(reason) => return reason,
             WatchInterruption::QueueFull => {
@@ -31,7 +35,11 @@ pub async fn run(journal: &SegmentJournal<'_>) -> String {
                 session.wait_until(|state| state.queue.is_empty()).await;
             }
             WatchInterruption::Failed(error) => {
-                if !std::mem::replace(&mut is_failure_logged, true) {
+                let log = match error {
+                    Error::Client(ringd_client::Error::Rejected(_)) => &mut rejections,
+                    _ => &mut failures,
+                };
+                if log.is_due() {
                     warn!(%error, "failed to follow the cluster; trying the endpoints in turn");
                 }
                 context.metrics.cluster_up.set(0);

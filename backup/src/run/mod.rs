@@ -28,11 +28,12 @@ use journal::SegmentJournal;
 use metrics::Metrics;
 use ringd_client::Client;
 use session::{BackupProcessState, TimelineSession};
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tracing::{info, warn};
 
 pub struct Options {
@@ -56,8 +57,9 @@ pub async fn run(client: Client, target: Target, options: Options, stop: impl Fu
     }
     let context = BackupProcessState::new(client, target, options, metrics);
     let mut stop = pin!(stop);
+    let next_cleanup = Cell::new(Instant::now());
     let mut session = tokio::select! {
-        session = context.retry(async || start(&context).await) => session?,
+        session = context.retry(async || start(&context, &next_cleanup).await) => session?,
         () = &mut stop => return Ok(()),
     };
     while let Some(reason) = run_session(&session, stop.as_mut()).await? {
@@ -102,8 +104,16 @@ async fn run_session(
 }
 
 /// Becomes the backup target's only writer, and resumes its newest timeline if possible.
-async fn start(context: &BackupProcessState) -> Result<TimelineSession<'_>> {
-    context.claim_target().await?;
+async fn start<'a>(context: &'a BackupProcessState, next_cleanup: &Cell<Instant>) -> Result<TimelineSession<'a>> {
+    let claimed = context.claim_target().await;
+    // The claim is a write, so a full target accepts it only after its expired objects are gone.
+    if matches!(claimed, Err(Error::Target { operation: "write", .. })) && Instant::now() >= next_cleanup.get() {
+        next_cleanup.set(Instant::now() + context.inspection_interval());
+        if let Err(error) = scheduler::free_space(context).await {
+            warn!(%error, "failed to remove expired objects; retrying later");
+        }
+    }
+    claimed?;
     let newest = catalog::load_any(&context.target).await?.pop();
     if let Some(timeline) = &newest {
         let (position, is_damaged) = stored_position(&context.target, timeline).await?;

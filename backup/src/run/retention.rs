@@ -1,6 +1,6 @@
 //! Removes the backup objects that are not needed to restore any time within the retention period.
 
-use super::session::TimelineSession;
+use super::session::BackupProcessState;
 use crate::catalog::{ListedObject, Timeline};
 use crate::format::name::{self, FullBackupName};
 use crate::format::object::ObjectReader;
@@ -10,17 +10,19 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::de::IgnoredAny;
 use tracing::{info, warn};
 
-/// Removes expired backup objects. The backup of an earlier cluster history (timeline) is removed entirely only if the
-/// current one `is_restorable`, so that one backup always remains.
+/// Removes expired backup objects. The backup of an earlier cluster history (timeline) is removed entirely only if
+/// there is a `restorable` current one, so that one backup always remains.
 pub(super) async fn apply(
-    session: &TimelineSession<'_>,
+    context: &BackupProcessState,
     timelines: Vec<Timeline>,
-    horizon: Timestamp,
-    is_restorable: bool,
+    restorable: Option<&str>,
 ) -> Result<()> {
-    let target = &session.context.target;
+    let Some(retention) = context.options.retention else {
+        return Ok(());
+    };
+    let (target, horizon) = (&context.target, context.now().minus(retention));
     for mut timeline in timelines {
-        let is_expired = is_restorable && timeline.id != session.timeline && timeline.end().time < horizon;
+        let is_expired = restorable.is_some_and(|id| id != timeline.id) && timeline.end().time < horizon;
         let base = match is_expired {
             true => None,
             false => match verified_base(target, &mut timeline, horizon).await? {
@@ -28,7 +30,9 @@ pub(super) async fn apply(
                 None => continue,
             },
         };
-        session.context.check_claim().await?;
+        if context.has_claimed.get() {
+            context.check_claim().await?;
+        }
         let (fulls, segments) = objects_before(&timeline, base);
         // Delete full backups first, so that an interruption leaves no full backup without its segments.
         let head = Vec::from_iter(is_expired.then(|| name::head(&timeline.id)));

@@ -1,12 +1,12 @@
 //! Decides when to take a full backup, and when to list the backup target and remove expired objects.
 
-use super::session::{SessionState, TimelineSession};
+use super::session::{BackupProcessState, SessionState, TimelineSession};
 use super::{full, retention};
 use crate::catalog::{self, Timeline};
 use crate::format::AuthState;
 use crate::format::name::FullBackupName;
 use crate::format::object::ObjectReader;
-use crate::limits::{FULL_RETRY_DELAY_MAX, INSPECTION_INTERVAL_MAX, POLL_INTERVAL, TARGET_RETRY_DELAY};
+use crate::limits::{FULL_RETRY_DELAY_MAX, POLL_INTERVAL, TARGET_RETRY_DELAY};
 use crate::{Error, Result};
 use std::convert::Infallible;
 use tokio::time::{Instant, sleep};
@@ -27,15 +27,11 @@ pub async fn run(session: &TimelineSession<'_>) -> Error {
 
 async fn schedule(session: &TimelineSession<'_>) -> Result<Infallible> {
     let (context, options) = (session.context, &session.context.options);
-    let inspection_interval = options
-        .retention
-        .map_or(INSPECTION_INTERVAL_MAX, |retention| retention / 10);
-    let inspection_interval = inspection_interval.min(INSPECTION_INTERVAL_MAX);
     let (mut base, mut next_inspection, mut retry_delay) = (None, Instant::now(), TARGET_RETRY_DELAY);
     loop {
         if std::mem::take(&mut session.state().needs_inspection) || Instant::now() >= next_inspection {
             base = inspect(session, base).await?;
-            next_inspection = Instant::now() + inspection_interval;
+            next_inspection = Instant::now() + context.inspection_interval();
         }
         let (sealed, auth) = {
             let state = session.state();
@@ -45,7 +41,11 @@ async fn schedule(session: &TimelineSession<'_>) -> Result<Infallible> {
             && let Some(reason) = reason_for_full(session, base, auth)
         {
             info!(reason, "taking a full backup");
-            match full::take(session, sealed, auth).await {
+            let taken = tokio::select! {
+                taken = full::take(session, sealed, auth) => taken,
+                result = keep_inspecting(session, base) => return result,
+            };
+            match taken {
                 Ok(name) => {
                     (base, retry_delay) = (Some(BaseFullBackup { name, auth }), TARGET_RETRY_DELAY);
                     session.state().has_damaged_segment = false;
@@ -87,37 +87,47 @@ async fn inspect(session: &TimelineSession<'_>, known: Option<BaseFullBackup>) -
     let context = session.context;
     let read = async || {
         let timelines = catalog::load_any(&context.target).await?;
-        let base = match timelines.iter().find(|timeline| timeline.id == session.timeline) {
-            Some(timeline) => find_base(session, timeline, known).await?,
+        let current = timelines.iter().find(|timeline| timeline.id == session.timeline);
+        let base = match current.filter(|_| !session.state().has_damaged_segment) {
+            Some(timeline) => find_base(context, timeline, known).await?,
             None => None,
         };
         Ok((timelines, base))
     };
     let (timelines, base) = context.retry(read).await?;
     session.update(|state| publish(state, base));
-    if let Some(retention) = context.options.retention {
-        let horizon = context.now().minus(retention);
-        match retention::apply(session, timelines, horizon, base.is_some()).await {
-            Err(error @ Error::Target { .. }) => {
-                warn!(%error, "failed to remove expired objects; retrying later");
-                context.metrics.target_errors.add(1);
-            }
-            result => result?,
+    match retention::apply(context, timelines, base.map(|_| session.timeline.as_str())).await {
+        Err(error @ Error::Target { .. }) => {
+            warn!(%error, "failed to remove expired objects; retrying later");
+            context.metrics.target_errors.add(1);
         }
+        result => result?,
     }
     Ok(base)
 }
 
+/// Keeps removing expired objects during a full backup, which may be waiting for their space.
+async fn keep_inspecting(session: &TimelineSession<'_>, known: Option<BaseFullBackup>) -> Result<Infallible> {
+    loop {
+        sleep(session.context.inspection_interval().max(TARGET_RETRY_DELAY)).await;
+        inspect(session, known).await?;
+    }
+}
+
+/// Removes expired objects without a session, for a target that is too full to be claimed.
+pub async fn free_space(context: &BackupProcessState) -> Result<()> {
+    let timelines = catalog::load_any(&context.target).await?;
+    let Some(newest) = timelines.last() else { return Ok(()) };
+    let restorable = find_base(context, newest, None).await?.map(|_| newest.id.clone());
+    retention::apply(context, timelines, restorable.as_deref()).await
+}
+
 async fn find_base(
-    session: &TimelineSession<'_>,
+    context: &BackupProcessState,
     timeline: &Timeline,
     known: Option<BaseFullBackup>,
 ) -> Result<Option<BaseFullBackup>> {
-    let Some(chain) = timeline
-        .chains()
-        .next_back()
-        .filter(|_| !session.state().has_damaged_segment)
-    else {
+    let Some(chain) = timeline.chains().next_back() else {
         return Ok(None);
     };
     if let Some(gap) = chain.gap {
@@ -128,7 +138,7 @@ async fn find_base(
     if known.is_some_and(|base| base.name == name) {
         return Ok(known);
     }
-    match ObjectReader::open(&session.context.target, &name.path(&timeline.id), chain.full.size).await {
+    match ObjectReader::open(&context.target, &name.path(&timeline.id), chain.full.size).await {
         Ok((_, auth)) => Ok(Some(BaseFullBackup { name, auth })),
         Err(error @ Error::Damaged { .. }) => {
             warn!(%error, "the newest full backup is damaged");

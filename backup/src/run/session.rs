@@ -5,13 +5,14 @@ use super::metrics::Metrics;
 use crate::format::name::{self, FullBackupName};
 use crate::format::object::{ObjectEncoder, ObjectReader};
 use crate::format::{AuthState, BackupPosition};
-use crate::limits::{QUEUE_BYTES, QUEUE_SEGMENTS, TARGET_RETRY_DELAY};
+use crate::limits::{FAILURE_LOG_INTERVAL, INSPECTION_INTERVAL_MAX, QUEUE_BYTES, QUEUE_SEGMENTS, TARGET_RETRY_DELAY};
 use crate::{Error, Result, Target, Timestamp};
 use bytes::Bytes;
 use ringd_client::Client;
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tracing::{info, warn};
 
@@ -23,6 +24,8 @@ pub struct BackupProcessState {
     pub metrics: Arc<Metrics>,
     /// Identifies this process in the backup target's `writer` object.
     writer_id: String,
+    /// Whether this process has written the `writer` object.
+    pub has_claimed: Cell<bool>,
     /// The index of the endpoint that the backup is watching.
     pub endpoint: Cell<usize>,
     latest_time: Cell<Timestamp>,
@@ -57,6 +60,23 @@ pub struct SessionState {
     pub is_closed: bool,
 }
 
+/// Limits how often a failure that is retried is logged.
+#[derive(Default)]
+pub struct FailureLog {
+    logged_at: Option<Instant>,
+}
+
+impl FailureLog {
+    /// Whether to log a failure now.
+    pub fn is_due(&mut self) -> bool {
+        let is_due = self.logged_at.is_none_or(|time| time.elapsed() >= FAILURE_LOG_INTERVAL);
+        if is_due {
+            self.logged_at = Some(Instant::now());
+        }
+        is_due
+    }
+}
+
 impl BackupProcessState {
     pub fn new(client: Client, target: Target, options: Options, metrics: Arc<Metrics>) -> BackupProcessState {
         BackupProcessState {
@@ -65,6 +85,7 @@ impl BackupProcessState {
             options,
             metrics,
             writer_id: format!("{:032x}", rand::random::<u128>()),
+            has_claimed: Cell::new(false),
             endpoint: Cell::new(0),
             latest_time: Cell::default(),
         }
@@ -74,6 +95,12 @@ impl BackupProcessState {
     pub fn now(&self) -> Timestamp {
         self.latest_time.set(self.latest_time.get().max(Timestamp::now()));
         self.latest_time.get()
+    }
+
+    /// The time between two listings of the backup target.
+    pub fn inspection_interval(&self) -> Duration {
+        let interval = self.options.retention.map(|retention| retention / 10);
+        interval.unwrap_or(Duration::MAX).min(INSPECTION_INTERVAL_MAX)
     }
 
     /// Opens a separate connection to the member that the backup is watching.
@@ -88,7 +115,7 @@ impl BackupProcessState {
         // Fails if the backup target uses a newer format version.
         self.read_writer().await?;
         self.target.prepare().await?;
-        self.write_writer().await
+        self.write_writer().await.map(|()| self.has_claimed.set(true))
     }
 
     /// Fails if another backup process has taken over. Returns false if the `writer` object was lost and rewritten.
@@ -116,11 +143,11 @@ impl BackupProcessState {
 
     /// Retries `operation` for as long as the backup target fails.
     pub async fn retry<T>(&self, operation: impl AsyncFn() -> Result<T>) -> Result<T> {
-        let mut has_failed = false;
+        let mut failures = FailureLog::default();
         loop {
             match operation().await {
                 Err(error @ Error::Target { .. }) => {
-                    if !std::mem::replace(&mut has_failed, true) {
+                    if failures.is_due() {
                         warn!(%error, "the backup target failed; retrying until it works");
                     }
                     self.metrics.target_up.set(0);
@@ -128,7 +155,7 @@ impl BackupProcessState {
                     tokio::time::sleep(TARGET_RETRY_DELAY).await;
                 }
                 result => {
-                    if has_failed && result.is_ok() {
+                    if failures.logged_at.is_some() && result.is_ok() {
                         info!("the backup target works again");
                     }
                     self.metrics.target_up.set(result.is_ok().into());

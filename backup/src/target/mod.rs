@@ -39,10 +39,12 @@ enum UploadWriter {
 impl Target {
     /// Parses a path, `file:///PATH` or `s3://BUCKET/PREFIX`. Nothing is accessed yet.
     pub fn open(url: &str, options: &S3Options) -> Result<Target> {
+        let url = url.trim_end_matches(['\r', '\n']);
         let invalid =
             || format!("invalid backup URL {url:?}: expected a directory, file:///PATH or s3://BUCKET/PREFIX");
         let backend = match url.split_once("://") {
-            None if !url.is_empty() => Storage::Directory(Directory::new(url)),
+            _ if url.contains(char::is_control) => return Err(Error::Config(invalid())),
+            None if !is_mistyped(url) => Storage::Directory(Directory::new(url)),
             Some((scheme, path)) if scheme.eq_ignore_ascii_case("file") && path.starts_with('/') => {
                 Storage::Directory(Directory::new(path))
             }
@@ -91,7 +93,10 @@ impl Target {
             Storage::Directory(directory) => directory.run(move |directory| directory.read(&owned, range)).await,
             Storage::S3(bucket) => bucket.read(path, range).await,
         };
-        unless_missing(result).map_err(self.failure("read", path))
+        match unless_missing(result) {
+            Err(error) if is_unreadable(&error) => Err(Error::damaged(path, format!("unreadable ({error})"))),
+            result => result.map_err(self.failure("read", path)),
+        }
     }
 
     pub(crate) async fn write(&self, path: &str, bytes: Bytes) -> Result<()> {
@@ -158,6 +163,21 @@ impl Upload<'_> {
         };
         result.map_err(self.target.failure("write", &self.path))
     }
+}
+
+/// Whether a text without `://` was not meant as a relative path. A backup must not go to a local directory such as
+/// `s3:` or `~` unnoticed.
+fn is_mistyped(path: &str) -> bool {
+    let path = path.trim().to_ascii_lowercase();
+    path.is_empty() || ["s3:", "file:", "~"].iter().any(|start| path.starts_with(start))
+}
+
+/// Whether a read failed because of the file itself, as with a bad sector, so that other objects may still be readable.
+fn is_unreadable(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN | libc::EISDIR)
+    )
 }
 
 fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {

@@ -34,10 +34,18 @@ impl Bucket {
     pub fn open(location: &str, options: &S3Options) -> Result<Bucket> {
         let invalid = |cause: String| Error::Config(format!("cannot use s3://{location}: {cause}"));
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
-        if bucket.is_empty() {
-            return Err(invalid("the bucket name is empty".to_string()));
+        if bucket.contains([':', '@']) {
+            // The URL is not repeated, because it may contain a secret.
+            let message = "an s3:// URL takes no credentials or port; set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and \
+                           AWS_ENDPOINT_URL instead";
+            return Err(Error::Config(message.to_string()));
         }
-        let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+        if !is_plain_name(bucket) {
+            return Err(invalid(
+                "a bucket name consists of letters, digits, '.', '-' and '_'".to_string(),
+            ));
+        }
+        let mut builder = builder_from_environment()?.with_bucket_name(bucket);
         check_credentials(&builder, options)?;
         let configured = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
         let configured = configured.iter().find_map(|key| builder.get_config_value(key));
@@ -104,6 +112,41 @@ impl Bucket {
     pub async fn delete(&self, path: &str) -> io::Result<()> {
         Ok(self.store.delete(&self.path(path)).await?)
     }
+}
+
+fn is_plain_name(name: &str) -> bool {
+    !name.is_empty()
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+}
+
+/// Like `AmazonS3Builder::from_env`, but trims the values, ignores empty ones, and checks the rest: the S3 client
+/// panics on a value that does not fit into a header or a URL.
+fn builder_from_environment() -> Result<AmazonS3Builder> {
+    let mut builder = AmazonS3Builder::new();
+    for (name, value) in std::env::vars_os() {
+        let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+        let value = value.trim_start_matches('\u{feff}').trim();
+        let key = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>().ok();
+        let Some(key) = key.filter(|_| name.starts_with("AWS_") && !value.is_empty()) else {
+            continue;
+        };
+        let is_valid = match key {
+            AmazonS3ConfigKey::Region | AmazonS3ConfigKey::DefaultRegion => is_plain_name(value),
+            AmazonS3ConfigKey::AccessKeyId | AmazonS3ConfigKey::Token => {
+                value.bytes().all(|byte| byte.is_ascii_graphic())
+            }
+            _ => true,
+        };
+        if !is_valid {
+            return Err(Error::Config(format!(
+                "{name} contains a space, a line break or another invalid character"
+            )));
+        }
+        builder = builder.with_config(key, value);
+    }
+    Ok(builder)
 }
 
 /// Without static keys the S3 client would contact a metadata service, which the operator must request explicitly.

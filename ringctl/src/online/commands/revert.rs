@@ -4,9 +4,10 @@ use super::backup::{RestorePointFlags, print_warnings};
 use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::{go, terminal};
-use ringd_backup::restore::RestorePoint;
+use ringd_backup::restore::{RestoreOutcome, RestorePoint};
 use ringd_backup::revert::{self, KeyChange, Listing, RevertOutcome, RevertPlan};
 use ringd_client::Client;
+use ringd_client::proto::StatusRequest;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -66,7 +67,7 @@ impl Revert {
         if !self.yes {
             confirm().await?;
         }
-        apply(&client, &plan).await
+        apply(&client, &plan, revision).await
     }
 
     async fn read_wanted(&self, client: &Client, prefix: &[u8], goal: RestorePoint) -> Result<(i64, Listing)> {
@@ -81,6 +82,7 @@ impl Revert {
             (_, Some(url)) => {
                 let (restored, listing) = self.moment.source(url)?.restore_prefix(goal, prefix).await?;
                 print_warnings(&restored);
+                check_cluster(client, &restored).await?;
                 Ok((restored.revision, listing))
             }
         }
@@ -124,22 +126,49 @@ async fn confirm() -> Result {
     }
 }
 
-async fn apply(client: &Client, plan: &RevertPlan) -> Result {
+/// Warns if the backup is of another cluster. That is intended after a restore, and otherwise a wrong URL or endpoint.
+async fn check_cluster(client: &Client, restored: &RestoreOutcome) -> Result {
+    let header = client.call(StatusRequest {}).await?.header;
+    if let Some((stored, header)) = restored.cluster_id.zip(header)
+        && stored != header.cluster_id
+    {
+        stderr_line!(
+            "Warning: the backup is of cluster {stored:x}, but the endpoints belong to cluster {:x}",
+            header.cluster_id
+        );
+    }
+    Ok(())
+}
+
+async fn apply(client: &Client, plan: &RevertPlan, revision: i64) -> Result {
     let mut outcome = RevertOutcome::default();
     let result = plan.apply(client, &mut outcome).await;
     for key in &outcome.conflicts {
         terminal::write_line(format!("kept   {}", go::quote(key)))?;
     }
+    for (key, cause) in &outcome.rejected {
+        terminal::write_line(format!("failed {}: {cause}", go::quote(key)))?;
+    }
     terminal::write_line(format!("Reverted {} of {} keys", outcome.applied, plan.changes.len()))?;
-    match (result.map_err(Failure::from), outcome.conflicts.len()) {
-        (Err(failure), _) => Err(Failure::error(format!(
-            "{}; run the command again for the rest",
-            failure.message
-        ))),
-        (Ok(()), 0) => Ok(()),
-        (Ok(()), kept) => Err(Failure::error(format!(
+    let mut problems = Vec::new();
+    if let kept @ 1.. = outcome.conflicts.len() {
+        problems.push(format!(
             "keys kept because they were written after revision {}: {kept}",
             plan.revision
-        ))),
+        ));
+    }
+    if let rejected @ 1.. = outcome.rejected.len() {
+        problems.push(format!("keys that the cluster rejected: {rejected}"));
+    }
+    if let Err(failure) = result.map_err(Failure::from) {
+        // A relative --to-time would mean another moment by then.
+        problems.push(format!(
+            "{}; for the rest, run the command again with --to-revision {revision}",
+            failure.message
+        ));
+    }
+    match problems.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::error(problems.join("; "))),
     }
 }

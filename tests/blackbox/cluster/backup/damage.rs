@@ -49,9 +49,21 @@ fn damaged_segment_is_named_with_the_last_restorable_moment() {
         fs::remove_file(segment).unwrap();
         assert_named([&name(segment)[..13], "is missing"]);
         assert_fails(backup.run("list", &[]), &["is missing"]);
+        // Reading a directory fails, as reading a bad sector does.
+        fs::create_dir_all(segment.join("not empty")).unwrap();
+        assert_named([name(segment), "is unreadable"]);
+        fs::remove_dir_all(segment).unwrap();
         fs::write(segment, bytes).unwrap();
     }
     assert_succeeds(backup.run("verify", &[]));
+
+    // Without the head, nothing shows that the last segment is missing.
+    let head = last.with_file_name("head");
+    let moves = [(&head, backup.path("head")), (last, backup.path("last"))];
+    moves.iter().for_each(|(path, away)| fs::rename(path, away).unwrap());
+    let warning = assert_succeeds(backup.restore(&[])).error;
+    assert!(warning.contains("later than 3"), "{warning}");
+    moves.iter().for_each(|(path, away)| fs::rename(away, path).unwrap());
 
     // The next backup process takes a full backup after the gap in the history.
     fs::remove_file(middle).unwrap();

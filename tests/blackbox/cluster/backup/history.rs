@@ -117,7 +117,7 @@ fn leases_are_restored_as_they_were_at_the_moment() {
 
 #[test]
 fn change_of_users_causes_a_full_backup() {
-    let server = Server::subject(&["--bcrypt-cost=4"]);
+    let mut server = Server::subject(&["--bcrypt-cost=4"]);
     let control = |server: &Server, line: &str| {
         let words: Vec<&str> = line.split(' ').collect();
         assert_succeeds(output(ringctl(&words).args([
@@ -131,7 +131,11 @@ fn change_of_users_causes_a_full_backup() {
         control(&server, line);
     }
     let mut backup = Backup::new();
+    server.stop();
     backup.start(&server.address(), &["--user=root:wrong"]);
+    // The first failure must not hide a later one that needs the operator.
+    backup.wait_for_log("failed to follow");
+    server.restart();
     backup.wait_for_log("authentication failed");
     backup.stop();
     backup.start(&server.address(), &["--user=root:secret"]);

@@ -77,18 +77,14 @@ fn write_during_the_confirmation(server: Server) {
     call(&server, DeleteRangeRequest::range("/app/a", "/app/c"));
     put(&server, "/app/c", "bad");
     put(&server, "/app/d", "bad");
-    let mut command = command(&server, &["--to-revision", &goal.to_string()]);
-    let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let mut shown = BufReader::new(process.stdout.take().unwrap());
-    shown.read_until(b'?', &mut Vec::new()).unwrap();
-    for key in ["/app/a2", "/app/b", "/app/c", "/app/d"] {
-        put(&server, key, "newer");
-    }
-    call(&server, DeleteRangeRequest::key("/app/a2"));
-    process.stdin.take().unwrap().write_all(b"Y\r\n").unwrap();
-    let mut report = String::new();
-    shown.read_to_string(&mut report).unwrap();
-    assert_eq!(process.wait().unwrap().code(), Some(1));
+    let result = revert_with_pause(&server, goal, || {
+        for key in ["/app/a2", "/app/b", "/app/c", "/app/d"] {
+            put(&server, key, "newer");
+        }
+        call(&server, DeleteRangeRequest::key("/app/a2"));
+    });
+    assert_eq!(result.code, Some(1));
+    let report = result.out;
     assert!(
         report.contains("kept   \"/app/b\"") && report.contains("Reverted 1 of 5 keys"),
         "{report}"
@@ -97,6 +93,77 @@ fn write_during_the_confirmation(server: Server) {
         contents(&server),
         ["/app/a=old", "/app/b=newer", "/app/c=newer", "/app/d=newer"]
     );
+}
+
+/// Runs a revert, and calls `meanwhile` while it waits for the confirmation.
+fn revert_with_pause(server: &Server, goal: i64, meanwhile: impl FnOnce()) -> CommandOutput {
+    let mut command = command(server, &["--to-revision", &goal.to_string()]);
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut process = command.spawn().unwrap();
+    let mut shown = BufReader::new(process.stdout.take().unwrap());
+    shown.read_until(b'?', &mut Vec::new()).unwrap();
+    meanwhile();
+    process.stdin.take().unwrap().write_all(b"Y\r\n").unwrap();
+    let mut out = String::new();
+    shown.read_to_string(&mut out).unwrap();
+    let output = process.wait_with_output().unwrap();
+    let (error, code) = (String::from_utf8_lossy(&output.stderr).into(), output.status.code());
+    CommandOutput { out, error, code }
+}
+
+#[test]
+fn key_that_the_cluster_rejects_is_named_and_the_others_are_reverted() {
+    for program in [Program::Ringd, Program::Reference] {
+        let server = Server::start(program, &["--max-request-bytes=10000"]);
+        grant(&server, 1, 1000);
+        put(&server, "/app/a", "1");
+        // Fits into a put, but not into a transaction.
+        put(&server, "/app/large", [b'x'; 9960]);
+        put_leased(&server, "/app/leased", "1", 1);
+        put_leased(&server, "/app/leased too", "1", 1);
+        let goal = put(&server, "/app/z", "1");
+        call(&server, DeleteRangeRequest::prefix("/app/"));
+        let result = revert_with_pause(&server, goal, || {
+            call(&server, LeaseRevokeRequest { id: 1 });
+        });
+        for line in [
+            "failed \"/app/large\": etcdserver: request is too large",
+            "failed \"/app/leased too\": etcdserver: requested lease not found",
+            "Reverted 2 of 5 keys",
+        ] {
+            assert!(result.out.contains(line), "{result:?}");
+        }
+        assert_fails(result, &["rejected: 3"]);
+        assert_eq!(contents(&server), ["/app/a=1", "/app/z=1"]);
+    }
+}
+
+#[test]
+fn revert_that_a_compaction_interrupts_names_the_revision_for_the_next_attempt() {
+    let server = Server::subject(&[]);
+    let goal = put(&server, "/app/a", "1");
+    call(&server, DeleteRangeRequest::prefix("/app/"));
+    let result = revert_with_pause(&server, goal, || {
+        let (revision, physical) = (put(&server, "/other", "1"), true);
+        call(&server, CompactionRequest { revision, physical });
+    });
+    assert_fails(result, &["compacted", "again with --to-revision 2"]);
+}
+
+#[test]
+fn revert_from_the_backup_of_another_cluster_warns() {
+    let (server, other) = (
+        Server::subject(&[]),
+        Server::subject(&["--initial-cluster-token=other"]),
+    );
+    let backup = Backup::of(&server, &[]);
+    let flags = ["--from", &backup.url, "--to-revision=1"];
+    assert_eq!(assert_succeeds(revert(&server, &flags)).error, "");
+    let warning = assert_succeeds(revert(&other, &flags)).error;
+    assert!(warning.contains("the backup is of cluster"), "{warning}");
 }
 
 #[test]

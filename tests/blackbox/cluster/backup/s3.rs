@@ -11,7 +11,8 @@ const ENDPOINT: &str = "http://127.0.0.1:8333";
 const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin", "Read", "List", "Write"],
     "credentials": [{"accessKey": "test-key", "secretKey": "test-secret"}]}]}"#;
 
-struct S3Server(Child);
+/// The process, and the path of its log.
+struct S3Server(Child, PathBuf);
 
 impl S3Server {
     fn start(program: PathBuf, directory: &Path) -> S3Server {
@@ -46,6 +47,7 @@ impl S3Server {
                 .args(["-volume.max=32", "-volume.minFreeSpace=0"])
                 .spawn()
                 .unwrap(),
+            directory.join("s3.log"),
         );
         wait_for("the bucket", || {
             let mut create = Command::new("curl");
@@ -64,6 +66,10 @@ impl Drop for S3Server {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
+        if std::thread::panicking() {
+            let log = fs::read_to_string(&self.1).unwrap_or_default();
+            eprintln!("the log of the S3 server:\n{log}");
+        }
     }
 }
 
@@ -99,6 +105,28 @@ fn back_up_and_restore(program: PathBuf) {
     backup.start(&server.address(), &["--retention=1s", "--full-interval=1s"]);
     wait_for("the removal", || (backup.ranges() == [(last, last)]).then_some(()));
     backup.kill();
+
+    // A line ending comes from a CRLF file, or from a Kubernetes secret that `echo` wrote.
+    backup.environment.push(("AWS_REGION", "us-east-1".to_string()));
+    backup.environment.push(("AWS_SESSION_TOKEN", String::new()));
+    backup.environment.iter_mut().for_each(|(_, value)| *value += "\r\n");
+    backup.url += "\r";
+    assert_succeeds(backup.run("list", &[]));
+    for index in [0, 3, 4] {
+        let valid = std::mem::replace(&mut backup.environment[index].1, "two\nlines".to_string());
+        assert_fails(backup.run("list", &[]), &[backup.environment[index].0]);
+        backup.environment[index].1 = valid;
+    }
+    for (url, text) in [
+        ("s3://my bucket/x", "bucket name"),
+        ("s3://id:pass/word@backups", "AWS_ACCESS_KEY_ID"),
+    ] {
+        let valid = std::mem::replace(&mut backup.url, url.to_string());
+        let refusal = backup.run("list", &[]);
+        assert!(!refusal.error.contains("pass"), "{refusal:?}");
+        assert_fails(refusal, &[text]);
+        backup.url = valid;
+    }
     backup.environment[1].1 = "wrong".to_string();
     assert_fails(
         backup.run("list", &[]),

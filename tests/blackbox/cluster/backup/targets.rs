@@ -2,8 +2,10 @@
 
 use super::harness::*;
 use crate::support::incompressible;
+use crate::support::mount::Mount;
 use crate::support::server::{Program, Server};
 use std::fs;
+use std::path::Path;
 
 #[test]
 fn unavailable_target_is_retried_with_a_bounded_queue() {
@@ -57,7 +59,7 @@ fn retention_removes_old_objects_and_keeps_every_moment_within_it() {
     let server = Server::subject(&[]);
     let mut backup = Backup::of(&server, &["--recipient", super::encryption::RECIPIENT]);
     backup.stop();
-    let foreign = std::path::Path::new(&backup.url).join("notes.txt");
+    let foreign = Path::new(&backup.url).join("notes.txt");
     fs::write(&foreign, "not an object").unwrap();
     backup.start(&server.address(), &["--retention=3s", "--full-interval=1s"]);
     backup.wait_for_revision(1);
@@ -81,6 +83,55 @@ fn retention_removes_old_objects_and_keeps_every_moment_within_it() {
     assert_succeeds(backup.restore(&["--to-revision", &(oldest + 1).to_string()]));
 }
 
+/// Takes all free space of a file system, with a file in `directory`.
+fn fill(directory: &Path) {
+    let open = fs::File::options()
+        .create(true)
+        .append(true)
+        .open(directory.join("filler"));
+    let error = std::io::copy(&mut std::io::repeat(1), &mut open.unwrap()).unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
+}
+
+/// A backup with two full backups of 1 MB on `mount`. Its process is stopped.
+fn backup_with_two_fulls(server: &Server, mount: &Mount) -> Backup {
+    put(server, "large", incompressible(1, 1 << 20));
+    let mut backup = Backup::new();
+    backup.url = mount.path().display().to_string();
+    backup.start(&server.address(), &["--full-interval=1s"]);
+    backup.wait_for_metric("full_backups_total", 2.0);
+    backup.stop();
+    backup
+}
+
+#[test]
+fn restart_with_a_shorter_retention_frees_a_full_target() {
+    let Some(mount) = Mount::tmpfs(32 << 20) else { return };
+    let server = Server::subject(&[]);
+    let mut backup = backup_with_two_fulls(&server, &mount);
+    fill(&mount.path());
+    backup.start(&server.address(), &["--retention=1ms"]);
+    backup.wait_for_revision(put(&server, "key", "value"));
+    backup.stop();
+    assert_eq!(backup.objects("full").len(), 1);
+    assert_succeeds(backup.run("verify", &[]));
+}
+
+#[test]
+fn retention_continues_while_a_full_backup_waits_for_space() {
+    let Some(mount) = Mount::tmpfs(32 << 20) else { return };
+    let server = Server::subject(&[]);
+    let mut backup = backup_with_two_fulls(&server, &mount);
+    let first = backup.objects("full").remove(0);
+    // Leave space for segments, but not for another full backup.
+    fs::write(mount.path().join("reserve"), vec![1; 256 << 10]).unwrap();
+    fill(&mount.path());
+    fs::remove_file(mount.path().join("reserve")).unwrap();
+    backup.start(&server.address(), &["--retention=6s", "--full-interval=10ms"]);
+    backup.wait_for_metric("full_backups_total", 1.0);
+    assert!(!first.exists());
+}
+
 #[test]
 fn invalid_settings_are_named() {
     let backup = Backup::new();
@@ -95,8 +146,13 @@ fn invalid_settings_are_named() {
         backup.restore(&["--to-revision=1", "--to-time=1m ago"]),
         &["cannot be combined"],
     );
+    assert_fails(run(&["--retention=1M"]), &["invalid --retention", "ambiguous"]);
+    let in_scratch = |words: &[&str]| output(ringctl(words).current_dir(backup.scratch.path()));
     assert_fails(
-        output(&mut ringctl(&["backup", "list", "other://x"])),
-        &["invalid backup URL"],
+        in_scratch(&["backup", "restore", "x", "--output=-"]),
+        &["standard output"],
     );
+    for url in ["other://x", "s3:/bucket/x", "S3:bucket", "file:/x", "~/x", "a\nb", " "] {
+        assert_fails(in_scratch(&["backup", "list", url]), &["invalid backup URL"]);
+    }
 }

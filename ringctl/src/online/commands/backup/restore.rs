@@ -28,6 +28,9 @@ impl Restore {
             .output
             .as_ref()
             .ok_or_else(|| Failure::bad_arguments("--output is required"))?;
+        if output.as_os_str() == "-" {
+            return Err(Failure::bad_arguments("--output must be a file, not standard output"));
+        }
         let (is_json, goal, source) = (
             extension::is_json(invocation)?,
             self.moment.goal()?,

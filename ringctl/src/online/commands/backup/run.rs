@@ -64,7 +64,7 @@ impl Run {
 /// Parses a duration. Unlike etcdctl's syntax, this one has days.
 fn duration(flag: &str, text: &str) -> Result<Duration> {
     let invalid = |cause| format!("invalid --{flag} {text:?}: {cause}; expected a duration such as 30s, 12h or 7d");
-    humantime::parse_duration(text).map_err(|cause| Failure::bad_arguments(invalid(cause)))
+    ringd_backup::parse_duration(text).map_err(|cause| Failure::bad_arguments(invalid(cause)))
 }
 
 fn interval(flag: &str, text: &str) -> Result<Duration> {
