@@ -135,7 +135,8 @@ impl LogCore {
             self.has_space(quota_bytes, now);
         }
         if let Some(alarm) = &request.alarm {
-            self.space.alarm_applied(alarm);
+            let (is_own, member_id) = (self.proposals.is_internal_id(id), self.member_id());
+            self.space.alarm_applied(alarm, is_own, member_id, &self.state);
         }
         let entry = DecodedEntry {
             position,

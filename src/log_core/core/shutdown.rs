@@ -19,6 +19,7 @@ use crate::log_core::replication::connectivity::Connectivity;
 use crate::log_core::replication::leadership::Leadership;
 use crate::log_core::replication::proposals::Proposals;
 use crate::log_core::replication::read_index::ReadIndexRounds;
+use crate::log_core::storage::space::SpaceTracker;
 use std::time::Duration;
 
 /// The progress of a graceful shutdown.
@@ -55,6 +56,7 @@ pub struct Handoff {
     leases: Leases,
     replies: Replies,
     compaction: Compaction,
+    space: SpaceTracker,
     leadership: Leadership,
     autopilot: Autopilot,
     connected: Connectivity,
@@ -137,6 +139,7 @@ impl LogCore {
             leases: self.leases,
             replies: self.replies,
             compaction: self.compaction,
+            space: self.space,
             leadership: self.leadership,
             autopilot: self.autopilot,
             connected: self.connected,
@@ -160,6 +163,7 @@ impl LogCore {
         self.leases = handoff.leases;
         self.replies.inherit(handoff.replies);
         self.compaction.inherit(handoff.compaction);
+        self.space.inherit(&handoff.space);
         self.connected = handoff.connected;
         self.removal = handoff.removal;
         self.counters = handoff.counters;

@@ -36,6 +36,8 @@ pub struct Proposals {
     appending: Vec<(Option<Waiter>, usize)>,
     /// Proposals submitted to raft and not yet applied.
     in_flight: ProposalWaiters,
+    /// Internal proposals have the IDs after `first_id`, up to and including `next_id`.
+    first_id: u64,
     next_id: u64,
     /// The proposal timeout.
     timeout: Duration,
@@ -51,6 +53,7 @@ impl Proposals {
             queued_bytes: 0,
             appending: Vec::new(),
             in_flight: ProposalWaiters::default(),
+            first_id: options.first_id,
             next_id: options.first_id,
             timeout: options.proposal_timeout(),
             bytes_max: options.memory.pending_max,
@@ -98,6 +101,11 @@ impl Proposals {
     pub fn next_internal_id(&mut self) -> u64 {
         self.next_id = self.next_id.wrapping_add(1);
         self.next_id
+    }
+
+    /// Whether `next_internal_id` has returned this ID.
+    pub fn is_internal_id(&self, id: u64) -> bool {
+        (1..=self.next_id.wrapping_sub(self.first_id)).contains(&id.wrapping_sub(self.first_id))
     }
 
     fn push_internal(&mut self, mut request: InternalRaftRequest, now: Duration, leader_only: bool) {

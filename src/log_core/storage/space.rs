@@ -34,7 +34,7 @@ pub struct SpaceTracker {
     alarm_timeout: Duration,
     /// The deadline of this member's pending NOSPACE proposal.
     alarm_proposed: Option<Duration>,
-    /// Whether this member has run out of space since the NOSPACE alarm was last disarmed.
+    /// Whether this member has run out of space since its NOSPACE alarm was last disarmed.
     was_exhausted: bool,
     /// Whether NOSPACE was disarmed and checkpoints have been reclaiming quota space ever since.
     disarmed: bool,
@@ -146,14 +146,28 @@ impl SpaceTracker {
         Some(alarm_request(AlarmAction::Deactivate, AlarmType::Nospace, member_id))
     }
 
-    /// Updates the NOSPACE state; call it before any alarm request is applied.
-    pub fn alarm_applied(&mut self, request: &AlarmRequest) {
+    /// Updates the NOSPACE state; call it before any alarm request is applied. `is_own` is whether this member proposed
+    /// the request by itself.
+    pub fn alarm_applied(&mut self, request: &AlarmRequest, is_own: bool, member_id: u64, state: &State) {
         self.alarm_proposed = None;
-        if request.alarm == AlarmType::Nospace as i32 {
-            self.disarmed = request.action == AlarmAction::Deactivate as i32;
-            self.was_exhausted &= !self.disarmed;
-            self.has_refused = false;
+        if request.alarm != AlarmType::Nospace as i32 {
+            return;
         }
+        self.disarmed = request.action == AlarmAction::Deactivate as i32;
+        self.has_refused = false;
+        if self.disarmed {
+            // Each member has its own alarm, which it must still disarm after a faster member has disarmed another.
+            let is_raised = state.alarms().is_raised_for(AlarmType::Nospace, member_id);
+            self.was_exhausted &= is_raised && request.member_id != member_id;
+        } else {
+            // A request to disarm may have been applied while this one was in flight.
+            self.was_exhausted |= is_own;
+        }
+    }
+
+    /// Takes over the duty to disarm NOSPACE from the log core that a snapshot installation has replaced.
+    pub fn inherit(&mut self, previous: &SpaceTracker) {
+        self.was_exhausted |= previous.was_exhausted;
     }
 
     /// Records that a checkpoint ran out of space.

@@ -29,6 +29,7 @@ mod names;
 mod peer_transport;
 mod peers;
 mod promotion;
+mod quota;
 mod read_only;
 mod replace;
 mod restarts;
