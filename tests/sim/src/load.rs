@@ -1,6 +1,5 @@
 //! The workload: random requests and their encoding as log entries.
 
-use super::member::MEMBER_ID;
 use super::model::{Condition, Model, Op, Put};
 use prost::Message;
 use ringd::io::medium::Random;
@@ -167,7 +166,9 @@ impl WorkloadProfile {
                 revision: model.revision(),
                 physical: random.coin(),
             },
-            _ => Op::Disarm,
+            _ => Op::Disarm {
+                member: *model.alarms().first().expect("an alarm is raised"),
+            },
         }
     }
 
@@ -310,17 +311,17 @@ pub fn request(op: &Op) -> InternalRaftRequest {
                 physical: *physical,
             });
         }
-        Op::Alarm => request.alarm = Some(alarm_request(AlarmAction::Activate)),
-        Op::Disarm => request.alarm = Some(alarm_request(AlarmAction::Deactivate)),
+        Op::Alarm { member } => request.alarm = Some(alarm_request(AlarmAction::Activate, *member)),
+        Op::Disarm { member } => request.alarm = Some(alarm_request(AlarmAction::Deactivate, *member)),
         Op::Get { .. } => unreachable!("{op:?} outside of a transaction"),
     }
     request
 }
 
-fn alarm_request(action: AlarmAction) -> AlarmRequest {
+fn alarm_request(action: AlarmAction, member_id: u64) -> AlarmRequest {
     AlarmRequest {
         action: action as i32,
-        member_id: MEMBER_ID,
+        member_id,
         alarm: AlarmType::Nospace as i32,
     }
 }

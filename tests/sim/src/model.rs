@@ -36,10 +36,10 @@ pub enum Op {
     Revoke { id: i64 },
     /// Compacts the history.
     Compact { revision: i64, physical: bool },
-    /// Raises the NOSPACE alarm. Proposed by the member itself.
-    Alarm,
-    /// Disarms the NOSPACE alarm.
-    Disarm,
+    /// Raises a member's NOSPACE alarm. Proposed by the member itself.
+    Alarm { member: u64 },
+    /// Disarms a member's NOSPACE alarm.
+    Disarm { member: u64 },
 }
 
 impl Op {
@@ -151,7 +151,8 @@ pub struct Model {
     leases: BTreeMap<i64, BTreeSet<String>>,
     revision: i64,
     compact_revision: i64,
-    is_full: bool,
+    /// The members whose NOSPACE alarm is raised.
+    alarms: BTreeSet<u64>,
     bytes: u64,
 }
 
@@ -164,7 +165,7 @@ impl Default for Model {
             leases: BTreeMap::new(),
             revision: 1,
             compact_revision: -1,
-            is_full: false,
+            alarms: BTreeSet::new(),
             bytes: 0,
         }
     }
@@ -181,9 +182,19 @@ impl Model {
         self.compact_revision
     }
 
-    /// Whether the NOSPACE alarm is raised.
+    /// Whether any member's NOSPACE alarm is raised.
     pub fn is_full(&self) -> bool {
-        self.is_full
+        !self.alarms.is_empty()
+    }
+
+    /// The members whose NOSPACE alarm is raised.
+    pub fn alarms(&self) -> &BTreeSet<u64> {
+        &self.alarms
+    }
+
+    /// All keys ever written.
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        self.versions.keys().map(String::as_str)
     }
 
     /// Bytes of all keys and values in the history.
@@ -268,7 +279,7 @@ impl Model {
         let main = self.revision + 1;
         let (mut sub, mut found) = (0, Vec::new());
         let (is_ok, detail, previous) = match op {
-            _ if self.is_full && op.uses_quota() => (false, 0, None),
+            _ if self.is_full() && op.uses_quota() => (false, 0, None),
             Op::Put(put) if put.lease != 0 && !self.leases.contains_key(&put.lease) => (false, 0, None),
             Op::Put(put) => {
                 let previous = self.live.get(&put.key).map(|record| record.revision);
@@ -291,12 +302,12 @@ impl Model {
                 (is_readable, i64::from(is_readable && holds), None)
             }
             Op::Get { .. } => unreachable!("{op:?} outside of a transaction"),
-            Op::Alarm => {
-                self.is_full = true;
+            Op::Alarm { member } => {
+                self.alarms.insert(*member);
                 (true, 0, None)
             }
-            Op::Disarm => {
-                self.is_full = false;
+            Op::Disarm { member } => {
+                self.alarms.remove(member);
                 (true, 0, None)
             }
             Op::Grant { id, .. } => (self.grant(*id), 0, None),

@@ -17,7 +17,7 @@ use ringd::proto::etcdserverpb::AlarmType;
 use ringd::state::hash::KvHasher;
 use ringd::state::range::ReadableRevisions;
 use ringd::state::read::for_each;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 /// A record as it was read: revision, whether it is a tombstone, and the stored bytes.
@@ -119,7 +119,8 @@ pub struct ObservedState {
     readable: ReadableRevisions,
     records: Vec<StoredRecord>,
     leases: BTreeMap<i64, Vec<String>>,
-    is_full: bool,
+    /// The members whose NOSPACE alarm is raised.
+    alarms: BTreeSet<u64>,
 }
 
 impl ObservedState {
@@ -139,11 +140,12 @@ impl ObservedState {
             revision: view.revision,
             compact_revision: view.compact_revision,
         };
+        let alarms = core.state().alarms().list(AlarmType::Nospace as i32);
         Ok(ObservedState {
             readable,
             records,
             leases,
-            is_full: core.state().alarms().is_raised(AlarmType::Nospace),
+            alarms: alarms.iter().map(|alarm| alarm.member_id).collect(),
         })
     }
 
@@ -169,8 +171,11 @@ impl ObservedState {
         if self.leases != leases {
             return Some(format!("found leases {:?}, expected {leases:?}", self.leases));
         }
-        if self.is_full != model.is_full() {
-            return Some(format!("the NOSPACE alarm is unexpectedly {}", self.is_full));
+        if self.alarms != *model.alarms() {
+            let (found, expected) = (&self.alarms, model.alarms());
+            return Some(format!(
+                "found NOSPACE alarms of members {found:?}, expected {expected:?}"
+            ));
         }
         differing_record(&self.records, model)
     }

@@ -98,6 +98,19 @@ impl SwarmConfig {
         }
     }
 
+    /// A seed's configuration, changed so that a few dozen keys fill the index's share of the memory budget.
+    pub fn with_small_index(seed: u64) -> SwarmConfig {
+        let mut config = SwarmConfig::draw(seed, MIB);
+        config.budget.log_core.index_max = 64 * KIB as usize;
+        config.profile.keys = 300;
+        config.profile.value_bytes_max = 64;
+        if let Some(bulk) = &mut config.profile.bulk {
+            (bulk.key_bytes, bulk.long_key_stride) = (2 * KIB, 1);
+            (bulk.value_bytes_min, bulk.sweeps) = (0, 0);
+        }
+        config
+    }
+
     pub(super) fn memory_checker(&self) -> MemoryChecker {
         let request_bytes = self.profile.bulk.map_or(REQUEST_BYTES, |bulk| bulk.request_bytes);
         MemoryChecker::new(self.budget, request_bytes as usize)

@@ -5,7 +5,7 @@
 //! range `from..to`, `RINGD_CLUSTER_SEED` selects one, and `RINGD_CLUSTER_ALL` continues after a failure.
 
 use ringd::log_core::Safeguard;
-use ringd_sim::cluster::{Canary, Failure, Report, run, run_swarm, run_with_autopilot};
+use ringd_sim::cluster::{Canary, Failure, Report, run, run_swarm, run_with_autopilot, run_with_small_index};
 use ringd_sim::driver::{self, DefaultSeeds, Suite};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const SUITE: Suite = Suite {
         seeds_min: 81,
         seeds_max: 300,
         // These seeds cover rare cases: an aborted snapshot transfer, and a request rejected on a full disk.
-        first: &[137, 133],
+        first: &[137, 53],
     },
 };
 const SWARM: Suite = Suite {
@@ -28,6 +28,17 @@ const SWARM: Suite = Suite {
         seeds_min: 12,
         seeds_max: 100,
         first: &[],
+    },
+};
+const SMALL_INDEX: Suite = Suite {
+    env_prefix: "RINGD_CLUSTER",
+    test: "--test cluster_simulation hold_with_a_full_index",
+    default_seeds: DefaultSeeds {
+        time: Duration::from_secs(5),
+        seeds_min: 3,
+        seeds_max: 100,
+        // With these seeds, a member kept its alarm after another member had disarmed its own.
+        first: &[4, 8, 12],
     },
 };
 const AUTOPILOT: Suite = Suite {
@@ -100,6 +111,18 @@ fn cluster_invariants_hold_in_any_configuration() {
 }
 
 #[test]
+fn cluster_invariants_hold_with_a_full_index() {
+    SMALL_INDEX
+        .run(|seed| run_with_small_index(seed, Canary::None))
+        .summarize(&[
+            ("writes acknowledged", |report| report.acknowledged),
+            ("requests rejected for lack of space", |report| report.refused),
+            ("alarms raised", |report| report.alarms_raised),
+            ("alarms disarmed by their member", |report| report.alarms_disarmed),
+        ]);
+}
+
+#[test]
 fn cluster_invariants_hold_with_the_autopilot() {
     AUTOPILOT
         .run(|seed| run_with_autopilot(seed, Canary::None))
@@ -131,6 +154,18 @@ fn regression_seeds_pass() {
             panic!("seed {seed} failed: {}", failure.reason);
         }
     }
+}
+
+/// Long keys fill the index's share of the memory budget, and members raise NOSPACE.
+#[test]
+fn swarm_seeds_with_long_keys_raise_nospace_and_pass() {
+    let mut alarms = 0;
+    for seed in [880016, 880026, 880029, 880033] {
+        let report = driver::run_caught(seed, run_swarm);
+        let report = report.unwrap_or_else(|failure| panic!("seed {seed}: {}", failure.reason));
+        alarms += report.alarms_raised;
+    }
+    assert!(alarms > 0, "these seeds no longer raise NOSPACE");
 }
 
 #[test]
@@ -190,6 +225,18 @@ fn expiry_without_confirmed_leadership_is_detected() {
 #[test]
 fn corrupted_snapshot_value_is_detected() {
     assert_detected_as(Canary::AlteredSnapshot, 4, &["HashKV", "not linearizable"]);
+}
+
+#[test]
+fn alarm_before_the_index_is_full_is_detected() {
+    let run = |seed| run_with_small_index(seed, Canary::EarlyAlarm);
+    driver::assert_detected("EarlyAlarm", 1..1 + CANARY_SEEDS, &["raised NOSPACE although"], run);
+}
+
+#[test]
+fn disarming_with_a_full_index_is_detected() {
+    let run = |seed| run_with_small_index(seed, Canary::EarlyDisarm);
+    driver::assert_detected("EarlyDisarm", 1..1 + CANARY_SEEDS, &["disarmed NOSPACE although"], run);
 }
 
 /// As `assert_detected_as`, in simulations with automatic membership changes.

@@ -3,12 +3,14 @@
 //! The first member to apply an entry records it. Every other member, and every later lifetime, must apply the same
 //! entry at that index. The recorded requests run through the model, which yields their expected responses.
 
+use super::alarms::index_growth_max;
 use crate::model::{Model, Op, Response};
 use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::Entry;
-use ringd::proto::etcdserverpb::InternalRaftRequest;
-use std::collections::BTreeMap;
+use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
+use ringd::proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// An applied entry.
 #[derive(Debug)]
@@ -16,6 +18,8 @@ struct AppliedEntry {
     term: u64,
     kind: i32,
     data: Bytes,
+    /// The most that the entry adds to the key index, in bytes.
+    index_growth_max: usize,
 }
 
 /// An entry's effect on a lease.
@@ -39,6 +43,10 @@ pub struct AppliedLog {
     /// Client requests by ID.
     requests: BTreeMap<u64, Op>,
     answers: BTreeMap<u64, Response>,
+    /// The IDs of the requests that a NOSPACE alarm rejects.
+    over_quota: BTreeSet<u64>,
+    /// Newly applied alarm requests, with their IDs.
+    alarm_requests: Vec<(u64, AlarmRequest)>,
     model: Model,
 }
 
@@ -73,6 +81,28 @@ impl AppliedLog {
         self.requests.get(&id)
     }
 
+    /// Whether an applied request must fail because a NOSPACE alarm was raised.
+    pub fn is_over_quota(&self, id: u64) -> bool {
+        self.over_quota.contains(&id)
+    }
+
+    /// The most that an applied entry adds to the key index; 0 if it needs no space.
+    pub fn index_growth_max(&self, index: u64) -> usize {
+        self.entries[index as usize - 1].index_growth_max
+    }
+
+    /// Whether an entry, applied or not, is a client's write that needs space.
+    pub fn uses_quota(&self, entry: &Entry) -> bool {
+        let request = (entry.entry_type == 0).then(|| InternalRaftRequest::decode(entry.data.clone()).ok());
+        let op = request.flatten().and_then(|request| self.op(request_id(&request)));
+        op.is_some_and(Op::uses_quota)
+    }
+
+    /// The alarm requests applied since the last call, with their IDs.
+    pub fn take_alarm_requests(&mut self) -> Vec<(u64, AlarmRequest)> {
+        std::mem::take(&mut self.alarm_requests)
+    }
+
     /// Checks and records an entry that a member has applied.
     pub fn record_applied(&mut self, entry: &Entry) -> Result<Option<LeaseEvent>, String> {
         let index = entry.index;
@@ -103,19 +133,29 @@ impl AppliedLog {
             term: entry.term,
             kind: entry.entry_type,
             data: entry.data.clone(),
+            index_growth_max: 0,
         });
         if entry.entry_type != 0 || entry.data.is_empty() {
             return Ok(None);
         }
         let request = InternalRaftRequest::decode(entry.data.clone())
             .map_err(|error| format!("entry {index} cannot be decoded: {error}"))?;
+        self.entries[index as usize - 1].index_growth_max = self.op(request_id(&request)).map_or(0, index_growth_max);
         self.apply_to_model(&request)
     }
 
     fn apply_to_model(&mut self, request: &InternalRaftRequest) -> Result<Option<LeaseEvent>, String> {
         let id = request_id(request);
+        self.alarm_requests.extend(request.alarm.map(|alarm| (id, alarm)));
         let Some(op) = self.requests.get(&id) else {
             // The request was proposed by a member, not a client.
+            if let Some(alarm) = &request.alarm {
+                let member = alarm.member_id;
+                self.model.apply(&match alarm.action == AlarmAction::Activate as i32 {
+                    true => Op::Alarm { member },
+                    false => Op::Disarm { member },
+                });
+            }
             let Some(revoke) = &request.lease_revoke else {
                 return Ok(None);
             };
@@ -127,6 +167,9 @@ impl AppliedLog {
             let answer = self.model.apply(&Op::Revoke { id: revoke.id });
             return Ok(answer.is_ok.then_some(event));
         };
+        if self.model.is_full() && op.uses_quota() {
+            self.over_quota.insert(id);
+        }
         let answer = self.model.apply(op);
         let event = match op {
             Op::Grant { id: lease, .. } if answer.is_ok => Some(LeaseEvent::Granted {

@@ -7,12 +7,13 @@
 //!
 //! The checks are: all members apply the same entry at each index (`ledger`), every response matches the model, the
 //! client history is linearizable (`linearizability`), watches are correct on every member, leases do not expire early
-//! (`leases`), each term has at most one leader, and all members end with the same state. A [`Canary`] injects a
-//! deliberate bug to show that the checks detect it.
+//! (`leases`), members raise and disarm NOSPACE at the right index sizes (`alarms`), each term has at most one leader,
+//! and all members end with the same state. A [`Canary`] injects a deliberate bug to show that the checks detect it.
 //!
 //! Runs with the autopilot also give the members automatic-membership flags (`roles`), and check each of its actions
 //! (`audit`).
 
+mod alarms;
 mod audit;
 mod clock;
 mod leases;
@@ -26,7 +27,7 @@ mod world;
 pub use super::report::Failure;
 use ringd::log_core::Safeguard;
 use world::SimulatedCluster;
-pub use world::{run, run_swarm, run_with_autopilot};
+pub use world::{run, run_swarm, run_with_autopilot, run_with_small_index};
 
 /// A deliberately injected bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +54,10 @@ pub enum Canary {
     StaleReplicaRead,
     /// Injected bug: `--add-members-as-learners` has no effect.
     VoterFirst,
+    /// A member raises NOSPACE shortly before its index is full.
+    EarlyAlarm,
+    /// A member disarms NOSPACE while its index is still full.
+    EarlyDisarm,
 }
 
 /// Statistics of a successful cluster simulation run.
@@ -139,6 +144,10 @@ pub struct Report {
     pub full_disks: u64,
     /// Requests rejected for lack of space.
     pub refused: u64,
+    /// NOSPACE alarms that members raised.
+    pub alarms_raised: u64,
+    /// NOSPACE alarms that members disarmed by themselves.
+    pub alarms_disarmed: u64,
     /// A checksum of all observations; identical runs have the same digest.
     pub digest: u32,
 }

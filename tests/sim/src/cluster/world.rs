@@ -6,7 +6,9 @@ pub(super) mod clients;
 pub(super) mod finish;
 pub(super) mod nemesis;
 pub(super) mod snapshots;
+mod space;
 
+use super::alarms::{AlarmAudit, alarm_request};
 use super::audit::AutopilotAudit;
 use super::leases::{Clocks, LeaseTimes};
 use super::ledger::{AppliedLog, LeaseEvent, request_id};
@@ -28,8 +30,9 @@ use ringd::io::medium::Random;
 use ringd::log_core::core::Fatal;
 use ringd::log_core::mailbox::messages::MemberChange;
 use ringd::peers::messages::FromPeers;
-use ringd::proto::etcdserverpb::InternalRaftRequest;
+use ringd::proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use snapshots::SnapshotTransfer;
+use space::SpaceSample;
 use std::collections::BTreeMap;
 
 const CLIENTS: u64 = 5;
@@ -68,6 +71,11 @@ pub struct SimulatedCluster {
     pub(super) audit: AutopilotAudit,
     /// The term of the last automatic removal of each voter.
     pub(super) removal_terms: BTreeMap<u64, u64>,
+    alarms: AlarmAudit,
+    /// Alarm requests, with their IDs, that have appeared in a message or a leader's log and are not checked yet.
+    alarm_proposals: Vec<(u64, AlarmRequest)>,
+    /// Whether clients also disarm the alarms that members must disarm by themselves.
+    disarms_all_alarms: bool,
     pub(super) report: Report,
 }
 
@@ -80,6 +88,12 @@ pub fn run(seed: u64, canary: Canary) -> Result<Report, Failure> {
 pub fn run_swarm(seed: u64) -> Result<Report, Failure> {
     let swarm = SwarmConfig::draw(seed, SWARM_BYTES_MAX);
     run_world(seed, SimulatedCluster::new(seed, Canary::None, Some(swarm), false))
+}
+
+/// Runs a seed in which the key index keeps filling its share of the memory budget.
+pub fn run_with_small_index(seed: u64, canary: Canary) -> Result<Report, Failure> {
+    let swarm = SwarmConfig::with_small_index(seed);
+    run_world(seed, SimulatedCluster::new(seed, canary, Some(swarm), false))
 }
 
 /// Runs a seed in which members have the flags for automatic membership changes.
@@ -165,6 +179,9 @@ impl SimulatedCluster {
             pending_changes: BTreeMap::new(),
             audit: AutopilotAudit::default(),
             removal_terms: BTreeMap::new(),
+            alarms: AlarmAudit::new(swarm.map_or(usize::MAX, |swarm| swarm.budget.log_core.index_max)),
+            alarm_proposals: Vec::new(),
+            disarms_all_alarms: seed % 4 == 3,
             report: Report {
                 initial_members: count,
                 ..Report::default()
@@ -224,6 +241,7 @@ impl SimulatedCluster {
         }
         let timeouts = self.random.bits();
         self.report.starts += 1;
+        self.alarms.on_process_start(id);
         let member = self.members.get_mut(&id).expect("the member exists");
         match member.start(self.now_us, timeouts) {
             Ok(()) => {}
@@ -251,6 +269,7 @@ impl SimulatedCluster {
     /// Checks a member's state after startup.
     fn check_startup(&mut self, id: u64) -> Result<(), String> {
         self.observe(id)?;
+        self.check_alarms_at_startup(id)?;
         let member = &self.members[&id];
         let core = member.core.as_ref().expect("the member is up");
         let memory = member.memory.map_or(Ok(()), |memory| memory.check_startup(core));
@@ -325,6 +344,8 @@ impl SimulatedCluster {
     /// Runs one loop iteration of a member and checks the result.
     fn turn(&mut self, id: u64) -> Result<(), String> {
         let voters = self.members.len();
+        let before = SpaceSample::of(&self.members[&id]);
+        self.misjudge_space(id, &before);
         let member = self.members.get_mut(&id).expect("the member exists");
         let turn = member.turn(self.now_us);
         if let (Some(memory), Some(core)) = (&mut member.memory, &member.core) {
@@ -332,6 +353,7 @@ impl SimulatedCluster {
             checked.map_err(|reason| format!("member {id}: {reason}"))?;
         }
         self.observe(id)?;
+        self.check_alarms(id, &before, &turn)?;
         self.check_autopilot(id)?;
         for reply in turn.replies {
             self.on_reply(id, reply)?;
@@ -454,11 +476,12 @@ impl SimulatedCluster {
             if leader != id {
                 return Err(format!("members {leader} and {id} both lead in term {term}"));
             }
-            // Record when the leader's lease revocations enter the log.
+            // Record when lease revocations and alarm requests enter the leader's log.
             for index in member.scanned.max(member.applied) + 1..=last {
                 let Some(entry) = core.node().entry(index) else {
                     continue;
                 };
+                self.alarm_proposals.extend(alarm_request(entry));
                 if let Some(request) = own_revocation(entry) {
                     self.leases.proposed(request, clocks.clone());
                 }

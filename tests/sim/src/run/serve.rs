@@ -1,6 +1,7 @@
 //! The simulated serve core: sends requests, and checks the responses against the model.
 
 use crate::load::{SHORT_LEASES, SHORT_TTL_S, range_request, request};
+use crate::member::MEMBER_ID;
 use crate::model::{Op, Response};
 use crate::observe::{RecordReader, check_view, published};
 use crate::report::Canary;
@@ -106,7 +107,7 @@ impl Run {
             if alarm.is_some_and(|alarm| alarm.action == AlarmAction::Deactivate as i32) {
                 self.in_flight.push_back(InFlightRequest {
                     token: NO_WAITER,
-                    op: Op::Disarm,
+                    op: Op::Disarm { member: MEMBER_ID },
                     answer: None,
                     sent_at: self.now(),
                     is_above_quota: false,
@@ -268,7 +269,7 @@ impl Run {
         };
         let flight = &mut self.in_flight[at];
         if reason == DropReason::NoSpace && flight.raises_alarm {
-            flight.op = Op::Alarm;
+            flight.op = Op::Alarm { member: MEMBER_ID };
             flight.token = NO_WAITER;
             self.report.alarms += 1;
         } else {
@@ -365,8 +366,9 @@ impl Run {
 
     /// Applies the entries that the member proposed itself to the model: alarms and lease expiries.
     fn apply_own_entries(&mut self, core: &LogCore) -> Result<(), String> {
-        let is_applied =
-            |flight: &mut InFlightRequest| flight.token == NO_WAITER && (flight.op == Op::Alarm) == is_full(core);
+        let is_applied = |flight: &mut InFlightRequest| {
+            flight.token == NO_WAITER && matches!(flight.op, Op::Alarm { .. }) == is_full(core)
+        };
         while let Some(flight) = self.in_flight.pop_front_if(is_applied) {
             self.model.apply(&flight.op);
         }

@@ -2,6 +2,7 @@
 //! resume, and watches catch up.
 
 use crate::load::LONG_TTL_S;
+use crate::member::MEMBER_ID;
 use crate::model::Op;
 use crate::report::Canary;
 use crate::run::serve::is_full;
@@ -127,7 +128,7 @@ impl Run {
                 }
             }
             self.run_until_idle(core)?;
-            self.execute(core, Op::Disarm)?;
+            self.execute(core, Op::Disarm { member: MEMBER_ID })?;
         }
         Err(format!(
             "with everything deleted and compacted, {} bytes are used, and the quota is full",

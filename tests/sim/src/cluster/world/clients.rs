@@ -15,6 +15,7 @@ use ringd::mvcc::revision::Revision;
 use ringd::proto::etcdserverpb::RequestHeader;
 use ringd::state::outcome::Outcome;
 use ringd::state::read::for_each;
+use ringd::state::{StateError, quota};
 use std::ops::ControlFlow;
 
 /// The request timeout, in microseconds.
@@ -161,11 +162,25 @@ impl SimulatedCluster {
                 LONG_TTL_S
             };
         }
+        if matches!(op, Op::Disarm { .. }) && !self.disarms_all_alarms {
+            // A client that disarms every alarm would hide a member that fails to disarm its own.
+            let mut alarms = self.ledger.model().alarms().iter().copied();
+            let is_left = |id: &u64| !self.alarms.owns_alarm(*id) || self.members[id].is_gone;
+            op = match alarms.find(is_left) {
+                Some(member) => Op::Disarm { member },
+                None => Op::Revoke { id: 1 },
+            };
+        }
         op
     }
 
     fn send_write(&mut self, at: usize, member: u64) {
         let op = self.draw_op();
+        self.send_op(at, member, op);
+    }
+
+    /// Lets client `at` send a write to a member.
+    pub(super) fn send_op(&mut self, at: usize, member: u64, op: Op) {
         let (token, called, clocks) = (self.next_token(), self.moment(), self.clocks());
         let mut request = request(&op);
         request.header = Some(RequestHeader {
@@ -176,7 +191,7 @@ impl SimulatedCluster {
             token,
             id: token,
             payload: request.encode_to_vec().into(),
-            quota_bytes: 1,
+            quota_bytes: quota::entry_bytes(&request),
         };
         self.history.push(Operation {
             input: OperationInput::Write(op.clone()),
@@ -387,8 +402,9 @@ impl SimulatedCluster {
             return Err(format!("{op:?} was acknowledged, but no member applied it"));
         };
         let actual = response_of(outcome, expected);
-        if actual != *expected {
-            return Err(format!("{op:?} returned {actual:?}, expected {expected:?}"));
+        let error = outcome.result.as_ref().err();
+        if actual != *expected || (error == Some(&StateError::NoSpace)) != self.ledger.is_over_quota(token) {
+            return Err(format!("{op:?} returned {actual:?} ({error:?}), expected {expected:?}"));
         }
         Ok(OperationOutput::Written {
             revision: actual.revision,

@@ -24,10 +24,19 @@ impl SimulatedCluster {
         self.await_lease_expiry()?;
         self.wait("all members have applied everything", SimulatedCluster::is_quiescent)?;
         self.check_members()?;
+        if self.ledger.model().is_full() {
+            self.recover_from_nospace()?;
+            self.check_members()?;
+        }
+        self.count_checkpoints();
         linearizability::check(&self.history, self.ledger.model())
     }
 
-    fn wait(&mut self, what: &str, mut done: impl FnMut(&mut SimulatedCluster) -> bool) -> Result<(), String> {
+    pub(super) fn wait(
+        &mut self,
+        what: &str,
+        mut done: impl FnMut(&mut SimulatedCluster) -> bool,
+    ) -> Result<(), String> {
         let until = self.now_us + RECOVERY_TIMEOUT_US;
         let acknowledged = self.report.acknowledged;
         while !done(self) {
@@ -64,6 +73,7 @@ impl SimulatedCluster {
         }
         let transfers = self.transfers.iter().map(|transfer| transfer.describe());
         lines.extend(transfers);
+        lines.push(format!("NOSPACE alarms: {:?}", self.ledger.model().alarms()));
         lines.join("; ")
     }
 
@@ -74,7 +84,7 @@ impl SimulatedCluster {
     }
 
     /// Whether nothing is in flight and every current member has applied the whole log.
-    fn is_quiescent(&mut self) -> bool {
+    pub(super) fn is_quiescent(&mut self) -> bool {
         let applied = self.ledger.applied();
         self.clients.iter().all(|client| client.is_idle())
             && self.transfers.is_empty()
@@ -87,7 +97,7 @@ impl SimulatedCluster {
     }
 
     /// The current members, according to the member with the highest applied index.
-    fn current(&self) -> Vec<u64> {
+    pub(super) fn current(&self) -> Vec<u64> {
         let up = self.members.values().filter_map(|member| member.core.as_ref());
         let newest = up.max_by_key(|core| core.state().applied_index());
         newest.map_or(Vec::new(), |core| {
@@ -113,6 +123,14 @@ impl SimulatedCluster {
         Ok(())
     }
 
+    fn count_checkpoints(&mut self) {
+        for id in self.current() {
+            let core = self.members[&id].core.as_ref().expect("the member is up");
+            self.report.checkpoints += core.pages().root().generation();
+            self.report.read_back += core.entries_read_back();
+        }
+    }
+
     /// Compares every member's entire state with the model.
     fn check_members(&mut self) -> Result<(), String> {
         for id in self.current() {
@@ -128,8 +146,6 @@ impl SimulatedCluster {
             let now = std::time::Duration::from_micros(now);
             let checked = checked.and_then(|()| member.watchers.drain(core, &member.disk, model, now));
             checked.map_err(|reason| format!("member {id} at the end of the run: {reason}"))?;
-            self.report.checkpoints += core.pages().root().generation();
-            self.report.read_back += core.entries_read_back();
             if let Some(violation) = member.disk.violations().first() {
                 return Err(format!("member {id} wrote to a file after an I/O error: {violation:?}"));
             }

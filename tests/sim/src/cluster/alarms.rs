@@ -1,0 +1,148 @@
+//! Checks the NOSPACE alarms that members raise and disarm by themselves.
+//!
+//! Simulated clusters have no quota, so the only cause of an alarm is a key index that fills its share of the memory
+//! budget. Index sizes differ between members, because each removes compacted keys at its own pace. The model therefore
+//! takes alarms from the log, and this checker validates each one against the member that proposed it:
+//!
+//! * A member may raise its alarm only if its index was full when it admitted or applied a write that needs space.
+//! * It may disarm its alarm only if an eighth of the share was free while the alarm was raised.
+//! * It must disarm it then, unless its process has restarted since it raised the alarm.
+
+use super::ledger::request_id;
+use crate::model::{Model, Op};
+use prost::Message as _;
+use raft::eraftpb::Entry;
+use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
+use ringd::proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The most that one put adds to the index apart from its key: split nodes, and a longer list of revisions.
+const PUT_OVERHEAD_BYTES_MAX: usize = 4 << 10;
+/// Upper bounds for the index's average cost of a key apart from its length, and of a revision.
+const KEY_OVERHEAD_BYTES_MAX: usize = 256;
+const REVISION_BYTES_MAX: usize = 64;
+/// Larger log entries are not alarm requests.
+const ALARM_ENTRY_BYTES_MAX: usize = 64;
+
+/// The most that a request adds to the index; 0 if it needs no space.
+pub fn index_growth_max(op: &Op) -> usize {
+    match op {
+        Op::Put(put) => put.key.len() + PUT_OVERHEAD_BYTES_MAX,
+        Op::Grant { .. } => PUT_OVERHEAD_BYTES_MAX,
+        Op::Txn { then, otherwise, .. } => {
+            let branch = |ops: &[Op]| ops.iter().map(index_growth_max).sum::<usize>();
+            branch(then).max(branch(otherwise))
+        }
+        _ => 0,
+    }
+}
+
+/// The largest index that the model's history can explain: that of a member which has removed nothing.
+pub fn index_bytes_max(model: &Model) -> usize {
+    let keys: usize = model.keys().map(|key| key.len() + KEY_OVERHEAD_BYTES_MAX).sum();
+    keys + model.history().len() * REVISION_BYTES_MAX + 2 * PUT_OVERHEAD_BYTES_MAX
+}
+
+/// The request ID and the request, if the entry is an alarm request.
+pub fn alarm_request(entry: &Entry) -> Option<(u64, AlarmRequest)> {
+    if entry.entry_type != 0 || entry.data.len() > ALARM_ENTRY_BYTES_MAX {
+        return None;
+    }
+    let request = InternalRaftRequest::decode(entry.data.clone()).ok()?;
+    Some((request_id(&request), request.alarm?))
+}
+
+/// The alarm state of one member's process.
+#[derive(Default)]
+struct ProcessAlarms {
+    /// Whether a proposal to raise the alarm would be legitimate.
+    may_raise: bool,
+    /// Whether a proposal to disarm the alarm would be legitimate.
+    may_disarm: bool,
+    /// The IDs of the process's proposals to raise the alarm.
+    raises: BTreeSet<u64>,
+    /// Whether the process raised its member's current alarm.
+    owns_alarm: bool,
+}
+
+/// The checker for all members of a cluster.
+pub struct AlarmAudit {
+    /// The index's share of the memory budget, in bytes.
+    index_max: usize,
+    processes: BTreeMap<u64, ProcessAlarms>,
+    /// The IDs of the proposals that were validated.
+    validated: BTreeSet<u64>,
+}
+
+impl AlarmAudit {
+    pub fn new(index_max: usize) -> AlarmAudit {
+        AlarmAudit {
+            index_max,
+            processes: BTreeMap::new(),
+            validated: BTreeSet::new(),
+        }
+    }
+
+    pub fn is_full(&self, index_bytes: usize) -> bool {
+        index_bytes >= self.index_max
+    }
+
+    /// Whether an index is small enough for its member to disarm the alarm.
+    pub fn has_margin(&self, index_bytes: usize) -> bool {
+        index_bytes < self.index_max - self.index_max / 8
+    }
+
+    /// Whether a member must disarm its alarm by itself once it has space.
+    pub fn owns_alarm(&self, member: u64) -> bool {
+        self.processes.get(&member).is_some_and(|process| process.owns_alarm)
+    }
+
+    pub fn on_process_start(&mut self, member: u64) {
+        self.processes.remove(&member);
+    }
+
+    /// Records that a member admitted or applied a write that needs space, with an index of at most `index_bytes`.
+    pub fn on_write(&mut self, member: u64, index_bytes: usize) {
+        self.processes.entry(member).or_default().may_raise |= index_bytes >= self.index_max;
+    }
+
+    /// Records the index size of a member whose own alarm is raised.
+    pub fn on_alarm_active(&mut self, member: u64, index_bytes: usize) {
+        let has_margin = self.has_margin(index_bytes);
+        self.processes.entry(member).or_default().may_disarm |= has_margin;
+    }
+
+    /// Records that a member has no pending proposals, so that earlier index sizes can't justify a later one.
+    pub fn on_idle(&mut self, member: u64) {
+        let process = self.processes.entry(member).or_default();
+        (process.may_raise, process.may_disarm) = (false, false);
+    }
+
+    /// Validates a member's own alarm request the first time that it appears in a message or a log.
+    pub fn check_proposal(&mut self, id: u64, request: &AlarmRequest) -> Result<(), String> {
+        if !self.validated.insert(id) {
+            return Ok(());
+        }
+        let (member, index_max) = (request.member_id, self.index_max);
+        if request.alarm != AlarmType::Nospace as i32 {
+            return Err(format!("a member proposed the unexpected {request:?}"));
+        }
+        let process = self.processes.entry(member).or_default();
+        let violation = if request.action == AlarmAction::Activate as i32 {
+            process.raises.insert(id);
+            (!process.may_raise).then_some("raised NOSPACE although its index did not fill")
+        } else {
+            (!process.may_disarm).then_some("disarmed NOSPACE although its index did not free an eighth of")
+        };
+        violation.map_or(Ok(()), |violation| {
+            Err(format!("member {member} {violation} its share of {index_max} bytes"))
+        })
+    }
+
+    /// Records that an alarm request, a member's or a client's, was applied for the first time.
+    pub fn on_applied(&mut self, id: u64, request: &AlarmRequest) {
+        let process = self.processes.entry(request.member_id).or_default();
+        let is_raise = request.action == AlarmAction::Activate as i32;
+        process.owns_alarm = is_raise && (process.owns_alarm || process.raises.contains(&id));
+    }
+}

@@ -1,0 +1,182 @@
+//! NOSPACE in a cluster: feeds the alarm checker, and recovers from a full index as an operator would.
+
+use crate::cluster::alarms::{alarm_request, index_bytes_max};
+use crate::cluster::member::{Member, TurnOutput};
+use crate::cluster::{Canary, SimulatedCluster};
+use crate::load::{LONG_TTL_S, request};
+use crate::model::{Op, Put};
+use raft::eraftpb::{Entry, MessageType};
+use ringd::log_core::mailbox::messages::Request;
+use ringd::proto::etcdserverpb::AlarmType;
+use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
+
+/// Recovery needs three rounds. The others allow for requests that are lost to a disk fault that fires late.
+const RECOVERY_ROUNDS: u32 = 6;
+
+/// A member's state before a loop iteration.
+pub(super) struct SpaceSample {
+    index_bytes: usize,
+    applied: u64,
+    /// Whether a client's write that needs space is about to be admitted or refused.
+    has_write: bool,
+    /// Whether the member's own alarm is raised.
+    has_alarm: bool,
+}
+
+impl SpaceSample {
+    pub(super) fn of(member: &Member) -> SpaceSample {
+        let core = member.core.as_ref().expect("the member is up");
+        let needs_space = |request: &Request| matches!(request, Request::Propose { quota_bytes: 1.., .. });
+        SpaceSample {
+            index_bytes: core.memory().index,
+            applied: core.state().applied_index(),
+            has_write: member.requests.iter().any(needs_space),
+            has_alarm: core.state().alarms().is_raised_for(AlarmType::Nospace, member.id),
+        }
+    }
+}
+
+impl SimulatedCluster {
+    /// Checks the alarm requests that a member proposed in a loop iteration. The ledger must have its applied entries.
+    pub(super) fn check_alarms(&mut self, id: u64, before: &SpaceSample, turn: &TurnOutput) -> Result<(), String> {
+        let index_bytes = before.index_bytes;
+        if self.alarms.is_full(index_bytes) && index_bytes > index_bytes_max(self.ledger.model()) {
+            return Err(format!(
+                "the index of member {id} takes {index_bytes} bytes, more than all keys ever written"
+            ));
+        }
+        if before.has_write {
+            self.alarms.on_write(id, index_bytes);
+        }
+        if before.has_alarm {
+            self.alarms.on_alarm_active(id, index_bytes);
+        }
+        let member = self.members.get_mut(&id).expect("the member exists");
+        let core = member.core.as_mut().expect("the member is up");
+        let (applied, is_idle) = (core.state().applied_index(), core.pending() == 0);
+        // A member checks its space before each entry, and compaction may shrink the index before the iteration ends.
+        let mut index_bytes_max = index_bytes;
+        for index in before.applied + 1..=applied {
+            let growth = self.ledger.index_growth_max(index);
+            if growth > 0 {
+                self.alarms.on_write(id, index_bytes_max);
+            }
+            index_bytes_max += growth;
+        }
+        // The next entry may have begun, and wait for the disk.
+        let is_next_committed = core.node().commit_index() > applied;
+        if is_next_committed
+            && core
+                .node()
+                .entry(applied + 1)
+                .is_none_or(|next| self.ledger.uses_quota(next))
+        {
+            self.alarms.on_write(id, index_bytes_max);
+        }
+        let is_proposal = |kind| kind == MessageType::MsgPropose;
+        let forwarded = turn.messages.iter().filter(|sent| is_proposal(sent.get_msg_type()));
+        for entry in forwarded.flat_map(|message| message.entries.iter()) {
+            self.note_alarm_proposal(entry);
+        }
+        self.check_alarm_proposals()?;
+        if is_idle {
+            self.alarms.on_idle(id);
+        }
+        Ok(())
+    }
+
+    /// Checks the alarm requests of a startup. The index sizes during WAL replay are only known to the model's bound.
+    pub(super) fn check_alarms_at_startup(&mut self, id: u64) -> Result<(), String> {
+        self.alarms.on_write(id, index_bytes_max(self.ledger.model()));
+        self.check_alarm_proposals()
+    }
+
+    /// Queues an entry for the alarm checker if it is a member's own alarm request.
+    fn note_alarm_proposal(&mut self, entry: &Entry) {
+        self.alarm_proposals.extend(alarm_request(entry));
+    }
+
+    fn check_alarm_proposals(&mut self) -> Result<(), String> {
+        for (id, request) in std::mem::take(&mut self.alarm_proposals) {
+            if self.ledger.op(id).is_none() {
+                self.alarms.check_proposal(id, &request)?;
+            }
+        }
+        for (id, request) in self.ledger.take_alarm_requests() {
+            if self.ledger.op(id).is_none() {
+                self.alarms.check_proposal(id, &request)?;
+                let is_raise = request.action == AlarmAction::Activate as i32;
+                self.report.alarms_raised += u64::from(is_raise);
+                self.report.alarms_disarmed += u64::from(!is_raise);
+            }
+            self.alarms.on_applied(id, &request);
+        }
+        Ok(())
+    }
+
+    /// The canaries `EarlyAlarm` and `EarlyDisarm`: a member proposes its alarm request at the wrong index size.
+    pub(super) fn misjudge_space(&mut self, id: u64, before: &SpaceSample) {
+        let is_nearly_full = !self.alarms.has_margin(before.index_bytes) && !self.alarms.is_full(before.index_bytes);
+        let op = match self.canary {
+            Canary::EarlyAlarm if is_nearly_full && before.has_write => Op::Alarm { member: id },
+            Canary::EarlyDisarm if self.alarms.is_full(before.index_bytes) && before.has_alarm => {
+                Op::Disarm { member: id }
+            }
+            _ => return,
+        };
+        let member = self.members.get_mut(&id).expect("the member exists");
+        let now = member.now(self.now_us);
+        let core = member.core.as_mut().expect("the member is up");
+        core.propose_internal(request(&op), now);
+    }
+
+    /// Whether every member has removed its compacted keys, and has disarmed its alarm if it must.
+    fn has_reclaimed_space(&mut self) -> bool {
+        let is_settled = |id: &u64| {
+            self.members[id].core.as_ref().is_some_and(|core| {
+                let must_disarm = self.alarms.owns_alarm(*id) && self.alarms.has_margin(core.memory().index);
+                core.state().compaction_target().is_none() && !must_disarm
+            })
+        };
+        self.current().iter().all(is_settled) && self.is_quiescent()
+    }
+
+    /// If NOSPACE is raised, follows the manual until writes succeed: delete, compact, and disarm the remaining alarms.
+    pub(super) fn recover_from_nospace(&mut self) -> Result<(), String> {
+        for _ in 0..RECOVERY_ROUNDS {
+            let (key, end) = ("key".to_string(), Some("key9".to_string()));
+            self.execute(Op::Delete { key, end })?;
+            let (revision, physical) = (self.ledger.model().revision(), true);
+            self.execute(Op::Compact { revision, physical })?;
+            self.wait(
+                "members with space have disarmed their NOSPACE alarms",
+                SimulatedCluster::has_reclaimed_space,
+            )?;
+            for member in self.ledger.model().alarms().clone() {
+                self.execute(Op::Disarm { member })?;
+            }
+            // This put creates the revision at which the next compaction removes the last tombstones.
+            let (key, value, lease) = ("key".to_string(), Vec::new(), 0);
+            self.execute(Op::Put(Put { key, value, lease }))?;
+            self.execute(Op::Revoke { id: 1 })?;
+            let (id, ttl_s) = (1, LONG_TTL_S);
+            self.execute(Op::Grant { id, ttl_s })?;
+            let model = self.ledger.model();
+            if model.leases().contains_key(&id) && !model.is_full() {
+                return Ok(());
+            }
+        }
+        let alarms = self.ledger.model().alarms();
+        Err(format!(
+            "with everything deleted and compacted, writes still fail; members {alarms:?} have NOSPACE raised"
+        ))
+    }
+
+    /// Sends a request to the leader, and waits until all members have applied everything.
+    fn execute(&mut self, op: Op) -> Result<(), String> {
+        self.wait("there is one leader", |world| world.leading().len() == 1)?;
+        let leader = self.leading()[0];
+        self.send_op(0, leader, op);
+        self.wait("all members have applied everything", SimulatedCluster::is_quiescent)
+    }
+}
