@@ -168,6 +168,14 @@ fn swarm_seeds_with_long_keys_raise_nospace_and_pass() {
     assert!(alarms > 0, "these seeds no longer raise NOSPACE");
 }
 
+/// A sole voter's startup applies an entry that no member had applied, and keeps it only in the WAL.
+#[test]
+fn entry_that_startup_releases_from_memory_is_checked() {
+    if let Err(failure) = driver::run_caught(910373, run_swarm) {
+        panic!("seed {} failed: {}", failure.seed, failure.reason);
+    }
+}
+
 #[test]
 fn seed_is_deterministic() {
     for seed in [3, 8] {

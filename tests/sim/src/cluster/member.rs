@@ -10,7 +10,7 @@ use crate::report;
 use crate::startup::SimulatedClock;
 use crate::swarm::SwarmConfig;
 use crate::watchers::Watchers;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Entry, Message};
 use ringd::consensus::replica::Identity;
 use ringd::io::disk::Disk;
 use ringd::io::faulty::{Fault, FaultyDisk};
@@ -23,6 +23,8 @@ use ringd::pages::Root;
 use ringd::peers::messages::{FromPeers, SnapshotDecision, ToPeers};
 use ringd::state::lease::Renewer;
 use ringd::state::members::Member as MemberRecord;
+use ringd::wal::offline::SegmentReader;
+use ringd::wal::{Payload, SegmentName};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -277,6 +279,34 @@ impl Member {
         self.renewers.clear();
         self.is_receiving = false;
         self.decision = None;
+    }
+
+    /// Reads a log entry from the WAL's files, bypassing the disk's queue of operations.
+    pub fn entry_in_wal(&self, index: u64) -> Option<Entry> {
+        let volume = self.disk.volume();
+        let files = volume.directory(volume.resolve(&self.boot.wal_directory).ok()?).ok()?;
+        let mut found = None;
+        // Names sort by sequence number, and a later record replaces an earlier one with the same index.
+        for (name, inode) in files {
+            let Some(name) = SegmentName::parse(name) else { continue };
+            let bytes = volume.contents(*inode).ok()?.to_vec();
+            let scanned = SegmentReader::new(&bytes[..], bytes.len() as u64).read(name, None, true, |payload| {
+                if let Payload::Entry(entry) = payload
+                    && entry.index == index
+                {
+                    found = Some(entry);
+                }
+                Ok(())
+            });
+            scanned.ok()?;
+        }
+        found.map(|entry| Entry {
+            index,
+            term: entry.term,
+            entry_type: entry.kind as i32,
+            data: entry.data,
+            ..Default::default()
+        })
     }
 
     /// Schedules a loop iteration to handle a message or request.

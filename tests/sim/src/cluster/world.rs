@@ -459,7 +459,8 @@ impl SimulatedCluster {
             let is_committed = core.node().commit_index() >= index;
             core.node().entry(index).filter(|_| is_committed).cloned()
         });
-        match holders.next() {
+        // Startup can apply an entry for the first time, checkpoint it and release it from memory before it returns.
+        match holders.next().or_else(|| self.members[&id].entry_in_wal(index)) {
             Some(entry) => Ok(Some(Some(entry))),
             None => Err(format!("member {id} has applied entry {index}, which no member has")),
         }
