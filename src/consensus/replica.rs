@@ -292,7 +292,8 @@ fn recover<D: Disk>(
     if !wal::exists(disk, directory)? {
         return Ok(None);
     }
-    let (wal, kept) = (options.wal.clone(), options.catchup_entries);
+    let (mut wal, kept) = (options.wal.clone(), options.catchup_entries);
+    wal.reuses_preallocated = true;
     let recovered = wal::recover(disk, directory, wal, applied.position.index, kept)?;
     applied.check_wal(&recovered)?;
     Ok(Some(match options.force_new_cluster {

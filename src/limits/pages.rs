@@ -142,8 +142,8 @@ pub const RESERVE_PAGES: u32 = 2048;
 pub const RESERVE_WRITES_BYTES_MAX: u64 = 80 << 20;
 /// Maximum extra reserve for the tombstones of live keys, since deletions are accepted on a full disk.
 pub const RESERVE_TOMBSTONES_BYTES_MAX: usize = 128 << 20;
-/// A key takes at least this many more bytes in the in-memory index than its tombstone does in a leaf page.
-pub const INDEX_OVER_TOMBSTONE_BYTES: usize = 48;
+/// The bytes reserved for a tombstone in a leaf page, in addition to its key.
+pub const TOMBSTONE_OVERHEAD_BYTES: usize = 48;
 /// Free pages preallocated beyond the disk space reserve, so that a small checkpoint does not grow the file.
 pub const HEADROOM_PAGES: u32 = 256;
 /// Pages relocated towards the start of the file by one checkpoint.
@@ -158,6 +158,11 @@ pub const PUNCH_SKIP_BYTES: usize = 16 << 20;
 pub const PUNCH_PAGES: u32 = 8192;
 /// Maximum hole punches after one checkpoint.
 pub const PUNCH_OPERATIONS: usize = 16;
+/// Maximum hole punches after one checkpoint on a full disk, where even single free pages are returned.
+pub const PUNCH_OPERATIONS_URGENT: usize = 4096;
+/// When a value finds no consecutive free pages on a full disk, free runs of less than this many times its length are
+/// exchanged for one long run. Values of that length waste at most a fifth of a longer run.
+pub const SCATTERED_RUN_FACTOR: u32 = 4;
 
 /// Leaves per batch when the index is rebuilt at startup: the default, and the minimum for a small memory budget.
 pub const BOOT_LEAVES: usize = 1024;

@@ -67,6 +67,12 @@ pub(super) struct AllocationJournal {
     file_pages: u32,
     /// Pages that the checkpoint allocated and that probably have no disk blocks.
     holes: PageRunSet,
+    /// Pages that the checkpoint allocated and that were in `FreeSpace::unbacked`. They go back there unless written.
+    unbacked: PageRunSet,
+    /// The free pages that have disk blocks. Only tracked while disk space is short, from the first allocation on.
+    backed: Option<PageRunSet>,
+    /// The longest allocation for which enough free pages had disk blocks, but not consecutive ones.
+    pub unplaced_pages: u32,
     urgent: bool,
     /// While pages are moved to shrink the file, allocations prefer page numbers below this one.
     pub below: Option<u32>,
@@ -86,6 +92,9 @@ impl FreeSpace {
             taken: Vec::new(),
             file_pages: self.file_pages,
             holes: PageRunSet::default(),
+            unbacked: PageRunSet::default(),
+            backed: None,
+            unplaced_pages: 0,
             urgent,
             below,
         }
@@ -94,6 +103,15 @@ impl FreeSpace {
     /// Free pages that are known to have disk blocks.
     pub fn backed_pages(&self) -> u32 {
         self.available.pages() - self.unbacked.pages()
+    }
+
+    /// The set of the pages that [`FreeSpace::backed_pages`] counts.
+    pub fn backed(&self) -> PageRunSet {
+        let mut backed = self.available.clone();
+        for (start, length) in self.unbacked.iter() {
+            backed.subtract(start..start + length);
+        }
+        backed
     }
 
     /// Free pages that a checkpoint can count on without growing the file.
@@ -139,7 +157,15 @@ impl FreeSpace {
 
     /// Allocates exactly `pages` consecutive pages.
     pub fn take(&mut self, journal: &mut AllocationJournal, pages: u32) -> Result<u32, LimitReached> {
-        match self.fit(journal, pages) {
+        self.track_backed(journal);
+        if let Some(backed) = &journal.backed
+            && backed.pages() >= pages
+            && backed.fit(pages).is_none()
+        {
+            journal.unplaced_pages = journal.unplaced_pages.max(pages);
+        }
+        let found = self.candidates(journal).find_map(|set| self.fit(set, journal, pages));
+        match found {
             Some(start) => {
                 self.take_at(journal, start, pages);
                 Ok(start)
@@ -150,10 +176,17 @@ impl FreeSpace {
 
     /// Allocates up to `pages` consecutive pages, preferring fewer contiguous free pages to growing the file.
     pub fn take_some(&mut self, journal: &mut AllocationJournal, pages: u32) -> Result<(u32, u32), LimitReached> {
+        self.track_backed(journal);
         let halves = || std::iter::successors(Some(pages), |length| Some(length / 2)).take_while(|&length| length > 0);
         let below = journal.below.unwrap_or(0);
-        let low = halves().find_map(|length| Some((self.fit(journal, length).filter(|&start| start < below)?, length)));
-        let found = low.or_else(|| halves().find_map(|length| Some((self.fit(journal, length)?, length))));
+        let found = self.candidates(journal).find_map(|set| {
+            let mut fits = halves().filter_map(|length| Some((self.fit(set, journal, length)?, length)));
+            let longest = fits.next()?;
+            if longest.0 < below || below == 0 {
+                return Some(longest);
+            }
+            fits.find(|&(start, _)| start < below).or(Some(longest))
+        });
         if let Some((start, length)) = found {
             self.take_at(journal, start, length);
             return Ok((start, length));
@@ -173,23 +206,35 @@ impl FreeSpace {
             journal.holes.unite(start..start + length);
         }
         self.available.remove(start, length);
+        for pages in self.unbacked.within(start..start + length) {
+            journal.unbacked.unite(pages);
+        }
+        if let Some(backed) = &mut journal.backed {
+            backed.subtract(start..start + length);
+        }
         self.unbacked.subtract(start..start + length);
         self.punched.subtract(start..start + length);
         journal.taken.push((start, length));
     }
 
-    fn fit(&self, journal: &AllocationJournal, pages: u32) -> Option<u32> {
-        if !journal.urgent && self.available.pages() < self.reserve.saturating_add(pages) {
+    fn track_backed(&self, journal: &mut AllocationJournal) {
+        if journal.backed.is_none() && (journal.urgent || self.full) {
+            journal.backed = Some(self.backed());
+        }
+    }
+
+    /// The sets of free pages to allocate from, in order of preference. While disk space is short, pages with disk
+    /// blocks come first: a single write to a hole can abort a checkpoint for which the reserve had space.
+    fn candidates<'a>(&'a self, journal: &'a AllocationJournal) -> impl Iterator<Item = &'a PageRunSet> {
+        journal.backed.iter().chain((!self.full).then_some(&self.available))
+    }
+
+    /// Finds `pages` consecutive pages in `set`, unless that would take from the reserve and is not urgent.
+    fn fit(&self, set: &PageRunSet, journal: &AllocationJournal, pages: u32) -> Option<u32> {
+        if !journal.urgent && self.usable_pages() < self.reserve.saturating_add(pages) {
             return None;
         }
-        if !self.full {
-            return self.available.fit(pages);
-        }
-        // On a full disk, writing pages that have no disk blocks may fail.
-        self.available.at_least(pages).find_map(|(start, length)| {
-            let places = (start..=start + length - pages).step_by(pages as usize);
-            places.into_iter().find(|&place| self.unbacked.disjoint(place, pages))
-        })
+        set.fit(pages)
     }
 
     /// Pages by which the file may still grow.
@@ -203,6 +248,7 @@ impl FreeSpace {
         }
         let start = self.file_pages;
         self.file_pages += pages;
+        journal.unbacked.insert(start, pages);
         journal.taken.push((start, pages));
         Ok(start)
     }
@@ -219,8 +265,14 @@ impl FreeSpace {
             journal.taken.swap_remove(index);
         }
         self.available.insert(start, length);
-        if start >= journal.file_pages {
-            self.unbacked.insert(start, length);
+        if let Some(backed) = &mut journal.backed {
+            backed.insert(start, length);
+        }
+        for pages in journal.unbacked.within(start..start + length) {
+            if let Some(backed) = &mut journal.backed {
+                backed.subtract(pages.clone());
+            }
+            self.unbacked.unite(pages);
         }
     }
 
@@ -228,6 +280,9 @@ impl FreeSpace {
     pub fn undo(&mut self, journal: AllocationJournal) -> bool {
         for (start, length) in journal.taken {
             self.available.insert(start, length);
+        }
+        for (start, length) in journal.unbacked.iter() {
+            self.unbacked.unite(start..start + length);
         }
         let grown = self.file_pages > journal.file_pages;
         if grown {

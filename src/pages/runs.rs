@@ -53,10 +53,15 @@ impl PageRunSet {
 
     /// How many of these pages are in the set.
     pub fn count_in(&self, pages: Range<u32>) -> u32 {
+        self.within(pages).map(|overlap| overlap.end - overlap.start).sum()
+    }
+
+    /// The parts of this range that are in the set, ascending.
+    pub fn within(&self, pages: Range<u32>) -> impl Iterator<Item = Range<u32>> + '_ {
         let from = self.run_before(pages.start).map_or(pages.start, |(start, _)| start);
-        let overlap =
-            |(&start, &length): (&u32, &u32)| (start + length).min(pages.end).saturating_sub(start.max(pages.start));
-        self.runs.range(from..pages.end).map(overlap).sum()
+        let runs = self.runs.range(from..pages.end);
+        runs.map(move |(&start, &length)| start.max(pages.start)..(start + length).min(pages.end))
+            .filter(|overlap| !overlap.is_empty())
     }
 
     /// The last run of contiguous pages that starts at or before page `start`.

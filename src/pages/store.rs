@@ -132,8 +132,12 @@ pub struct PageStore {
     pub(super) dead: bool,
     pub(super) sizes: (u64, u64),
     pub(super) space_return_off: bool,
-    /// Whether the last checkpoint aborted.
+    /// Whether the changes of an aborted checkpoint are still not stored.
     pub(super) has_aborted: bool,
+    /// Whether the last checkpoint was urgent.
+    pub(super) was_urgent: bool,
+    /// The longest run of pages that the last checkpoint found only in pieces, if it aborted on a full disk.
+    pub(super) unplaced_pages: u32,
     /// Whether the last commit added so much that free pages will soon be written again.
     pub(super) is_write_heavy: bool,
     pub(super) warnings: Vec<String>,
@@ -257,6 +261,8 @@ impl PageStore {
             sizes: (0, 0),
             space_return_off: false,
             has_aborted: false,
+            was_urgent: false,
+            unplaced_pages: 0,
             is_write_heavy: false,
             warnings: Vec::from_iter(note.map(|note| format!("page file {}: {note}", path.display()))),
         };
@@ -341,6 +347,21 @@ impl PageStore {
             false => space.available.pages().saturating_add(space.growth_left()),
         };
         usable > space.reserve.saturating_add(CHUNK_PAGES)
+    }
+
+    /// Whether the disk was full when the store last needed space from it.
+    pub fn is_disk_full(&self) -> bool {
+        self.space().full
+    }
+
+    /// Whether one more commit, even without changes, frees space: pages or WAL entries that only the older meta page
+    /// needs. The previous free list does not count, since every commit frees one.
+    pub fn is_older_commit_holding_space(&self) -> bool {
+        let batches = self.space().pending.iter();
+        let held = batches.filter(|batch| batch.generation > self.older_generation);
+        let pages: u32 = held.flat_map(|batch| &batch.runs).map(|freed| freed.length).sum();
+        pages > 2 * self.free_list.map_or(0, |(extent, _)| extent.pages)
+            || self.older_applied_index < self.root.fields().applied_index
     }
 
     /// Adds `bytes` to the disk space reserved for a full disk, from the next checkpoint on. The store must be idle.

@@ -48,6 +48,9 @@ pub struct Options {
     /// Pads every batch to a block boundary, so that no block with acknowledged bytes is rewritten. For devices on
     /// which power loss can corrupt the whole block being written.
     pub pad_batches: bool,
+    /// Whether recovery keeps the segment that was being preallocated, so that a restart does not give up its disk
+    /// space. For a member that goes on writing the WAL.
+    pub reuses_preallocated: bool,
     /// Bytes of the largest entry. Recovery zeroes this many bytes after the end of the WAL, and at least 4 MiB, to
     /// erase the remains of a torn batch.
     pub entry_bytes_max: usize,
@@ -67,6 +70,7 @@ impl Options {
             max_wals: 5,
             unsafe_no_fsync: false,
             pad_batches: false,
+            reuses_preallocated: false,
             entry_bytes_max: limits::WAL_BATCH_BYTES_MAX,
             tokens,
         }

@@ -6,11 +6,13 @@
 //! WAL's progress; it runs at full speed only when the WAL waits for the segment or space had run out. On a full disk
 //! the file is removed, the shortage is reported, and preallocation is retried shortly after.
 //!
+//! A restart keeps the temporary file and zeroes it again. On a full disk, its space might not come back.
+//!
 //! Large batches are bound by the device's bandwidth, of which zeroing would take as much again. While they fill the
 //! WAL, the rest of the segment is only allocated, which also reads as zeros.
 
 use super::{Error, Options};
-use crate::io::buffer::AlignedBuffer;
+use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::io::disk::{Disk, DiskError, FileId, OpenMode, Operation, Outcome};
 use crate::limits::{
     WAL_FAST_SEGMENT_TIME, WAL_LARGE_BATCH_BYTES, WAL_LARGE_ENTRY_BYTES, WAL_PIECE_BYTES, WAL_SPACE_RETRY,
@@ -58,6 +60,8 @@ pub struct Preallocator {
     large_bytes: u64,
     /// Whether to skip zeroing the next segment, because large batches filled the previous one quickly.
     skips_zeroing: bool,
+    /// Whether the temporary file is from an earlier process, so that its contents are unknown.
+    is_reused: bool,
     no_space: bool,
     urgent: bool,
     chunk: Option<AlignedBuffer>,
@@ -69,6 +73,26 @@ pub fn tolerate_unsupported(result: Result<(), DiskError>) -> Result<(), DiskErr
         Err(error) if error.source.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(()),
         other => other,
     }
+}
+
+/// The name of a temporary file that can become the next segment: one that is not too long and has no header.
+pub fn find_reusable<D: Disk + ?Sized>(
+    disk: &mut D,
+    directory: &Path,
+    options: &Options,
+) -> Result<Option<&'static str>, Error> {
+    for name in TEMPORARY {
+        let Ok((file, length)) = disk.open(&directory.join(name), OpenMode::Existing) else {
+            continue;
+        };
+        let head = disk.read(file, 0, ALIGNMENT);
+        disk.call(Operation::Close { file })?;
+        let is_blank = head.is_ok_and(|(block, read)| block[..read].iter().all(|&byte| byte == 0));
+        if is_blank && length <= options.segment_bytes {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
 }
 
 impl Preallocator {
@@ -89,9 +113,17 @@ impl Preallocator {
             small_bytes: 0,
             large_bytes: 0,
             skips_zeroing: false,
+            is_reused: false,
             no_space: false,
             urgent: false,
             chunk: None,
+        }
+    }
+
+    /// Starts with the file that [`find_reusable`] returned, if any. Call it before the first `pump`.
+    pub fn reuse(&mut self, name: Option<&str>) {
+        if let Some(index) = TEMPORARY.iter().position(|&temporary| Some(temporary) == name) {
+            (self.name_index, self.is_reused) = (index, true);
         }
     }
 
@@ -177,7 +209,11 @@ impl Preallocator {
             PreallocationStep::Zero(_) if self.zeroed > self.allowance() => return,
             PreallocationStep::Open => Operation::Open {
                 path: self.path(),
-                mode: OpenMode::CreateNew,
+                mode: if self.is_reused {
+                    OpenMode::Existing
+                } else {
+                    OpenMode::CreateNew
+                },
             },
             PreallocationStep::Allocate(file) => Operation::Allocate {
                 file,
@@ -196,7 +232,7 @@ impl Preallocator {
     /// Whether to stop zeroing the segment after the next chunk. Never after a full disk: only writes prove that space
     /// is back.
     fn ends_early(&self) -> bool {
-        (self.skips_zeroing || self.large_bytes >= self.segment_bytes / 4) && !self.no_space
+        (self.skips_zeroing || self.large_bytes >= self.segment_bytes / 4) && !self.no_space && !self.is_reused
     }
 
     fn next_chunk(&mut self, file: FileId) -> Operation {
@@ -257,6 +293,7 @@ impl Preallocator {
             (PreallocationStep::Remove, _) => PreallocationStep::Wait(self.now + WAL_SPACE_RETRY),
             (step, outcome) => unreachable!("segment preallocation: {step:?} completed with {outcome:?}"),
         };
+        self.is_reused &= !matches!(self.step, PreallocationStep::Ready(_) | PreallocationStep::Wait(_));
         if matches!(self.step, PreallocationStep::Ready(_)) {
             assert!(self.is_reserved || self.zeroed == self.segment_bytes);
             self.no_space = false;

@@ -9,6 +9,7 @@ mod reader;
 pub(super) mod repair;
 
 use super::frame::MarkKey;
+use super::preallocate;
 use super::readback::OffsetIndex;
 use super::record::{Entry, HardState, Metadata, ProtobufError, RecordKind, Snapshot};
 use super::segment::{ActiveSegment, Corruption, FramePosition, HEAD_MAX, ScanResult, SegmentName, write_head};
@@ -90,7 +91,7 @@ pub fn create<D: Disk + ?Sized>(
         PathBuf::from(temporary)
     };
     disk.call(Operation::CreateDirectory { path: staging.clone() })?;
-    remove_leftovers(disk, &staging, !in_place)?;
+    remove_leftovers(disk, &staging, |name| !in_place || name.ends_with(".tmp"))?;
 
     let temporary = staging.join("0.tmp");
     let (file, _) = disk.open(&temporary, OpenMode::CreateNew)?;
@@ -112,10 +113,14 @@ pub fn create<D: Disk + ?Sized>(
     ))
 }
 
-/// Removes temporary segments left by an earlier attempt, or every file if `all` is set.
-fn remove_leftovers<D: Disk + ?Sized>(disk: &mut D, directory: &Path, all: bool) -> Result<(), Error> {
+/// Removes the files that an earlier process left, selected by name.
+fn remove_leftovers<D: Disk + ?Sized>(
+    disk: &mut D,
+    directory: &Path,
+    is_leftover: impl Fn(&str) -> bool,
+) -> Result<(), Error> {
     for name in disk.list(directory)? {
-        if all || name.ends_with(".tmp") {
+        if is_leftover(&name) {
             let path = directory.join(name);
             disk.call(Operation::Remove { path })?;
         }
@@ -209,7 +214,12 @@ pub fn recover<D: Disk + ?Sized>(
             directory: directory.to_path_buf(),
         });
     }
-    remove_leftovers(disk, directory, false)?;
+    // With `pad_batches`, the copy of the last segment needs the temporary file's name and space.
+    let reused = match options.reuses_preallocated && !options.pad_batches {
+        true => preallocate::find_reusable(disk, directory, &options)?,
+        false => None,
+    };
+    remove_leftovers(disk, directory, |name| name.ends_with(".tmp") && Some(name) != reused)?;
     let mut names = synced_names(disk, directory, &options)?;
     let mut last = open_last(disk, directory, &mut names, &options)?;
     let (start, first) = choose_start(directory, &names, after, margin)?;
@@ -247,6 +257,7 @@ pub fn recover<D: Disk + ?Sized>(
     let last_index = log.last_index;
     let mut writer = Writer::new(options, directory, metadata, log.hard_state, names, active, last_index);
     writer.set_positions(log.positions);
+    writer.reuse_preallocated(reused);
     Ok(RecoveredWal {
         metadata,
         hard_state: log.hard_state,

@@ -316,6 +316,10 @@ impl Writer {
             .read_back(&self.directory, low, high, self.active.name, self.active.offset)
     }
 
+    pub(super) fn reuse_preallocated(&mut self, name: Option<&str>) {
+        self.preallocator.reuse(name);
+    }
+
     pub(super) fn set_positions(&mut self, positions: OffsetIndex) {
         self.positions = positions;
     }

@@ -13,6 +13,7 @@ use super::core::LogCore;
 use super::fatal::Fatal;
 use super::membership::attributes::MemberAttributes;
 use super::options::Options;
+use super::storage::checkpoint::tombstone_bytes;
 use super::storage::conf_state;
 use super::storage::space;
 use crate::consensus::position::Position;
@@ -164,7 +165,7 @@ pub enum BootError {
 pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock) -> Result<LogCore, BootError> {
     let tracker = open_tracker(disk, &boot.data_directory, &boot.wal_directory)?;
     install::finish(disk, &boot)?;
-    let store = open_pages(disk, &boot)?;
+    let mut store = open_pages(disk, &boot)?;
     let began = Instant::now();
     let (state, migration) = restore(disk, &store, boot.lessor, boot.decoders)?;
     tracing::info!(
@@ -192,6 +193,10 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
             file = %repair.path.display(), offset = repair.offset, bytes = repair.bytes, reason = repair.reason,
             "repaired the WAL: truncated a torn write that was never acknowledged"
         );
+    }
+    if applied.position.index > 0 {
+        store.set_extra_reserve(tombstone_bytes(&state));
+        store.verify_reserve(disk)?;
     }
     // On a full disk the WAL makes space for its next segment by removing those it no longer needs.
     replica.wal().release_to(store.log_needed_after(), 0);

@@ -115,6 +115,8 @@ impl LogCore {
         if let Some(revision) = state.compaction_target() {
             tracing::info!("scheduled-compact-revision" = revision, "resume scheduled compaction");
         }
+        let mut space = SpaceTracker::new(&options);
+        space.on_startup(&store);
         LogCore {
             ticker: Ticker::new(options.tick),
             replica,
@@ -123,7 +125,7 @@ impl LogCore {
             applier: EntryApplier::default(),
             checkpoints: Checkpoints::new(store, &options),
             compaction: Compaction::new(&options),
-            space: SpaceTracker::new(&options),
+            space,
             stall: StallDetector::default(),
             startup_bytes,
             views: ViewPublisher::new(readers),

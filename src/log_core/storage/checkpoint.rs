@@ -8,7 +8,8 @@
 //! 3. The new root is published.
 //! 4. The in-memory event window is trimmed, a snapshot record is written and the WAL is released.
 //!
-//! A checkpoint that runs out of space is aborted and retried; no data is lost.
+//! A checkpoint that runs out of space is aborted and retried; no data is lost. In between, a reclaiming
+//! checkpoint repeats the stored state and frees what it can, so that freeing space never depends on storing more.
 
 use super::compression::CheckpointCompression;
 use super::conf_state;
@@ -19,7 +20,7 @@ use crate::consensus::node::Node;
 use crate::consensus::position::Position;
 use crate::consensus::replica::Replica;
 use crate::io::disk::{Completion, Disk};
-use crate::limits::pages::{INDEX_OVER_TOMBSTONE_BYTES, MIGRATION_PAUSE, RESERVE_TOMBSTONES_BYTES_MAX};
+use crate::limits::pages::{MIGRATION_PAUSE, RESERVE_TOMBSTONES_BYTES_MAX, TOMBSTONE_OVERHEAD_BYTES};
 use crate::limits::{
     CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL, CHECKPOINT_LAG_FACTOR, CHECKPOINT_NO_PROGRESS_MAX,
     CHECKPOINT_QUOTA_PAUSE, CHECKPOINT_REMOVED_MAX, CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS,
@@ -29,7 +30,9 @@ use crate::log_core::fatal::Fatal;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::memory::MemoryLimits;
 use crate::log_core::options::Options;
-use crate::pages::{AbortReason, Commit, Migration, PageStore, Progress, Root, StoreFailure};
+use crate::mvcc::index::NEWEST;
+use crate::pages::{AbortReason, CheckpointInput, Commit, Migration, PageStore, Progress, Root, StoreFailure};
+use crate::proto::interval::RangeEnd;
 use crate::state::{Changes, State};
 use crate::wal::SyncTicket;
 use bytes::Bytes;
@@ -105,6 +108,9 @@ pub struct Checkpoints {
     shrink: bool,
     pending: Option<PendingCheckpoint>,
     running: Option<Position>,
+    /// Whether a reclaiming checkpoint is due, and whether the running checkpoint is one.
+    is_reclaim_due: bool,
+    is_reclaim_running: bool,
     deletions: CompactedRecordDeletions,
     compression: CheckpointCompression,
     /// The changes of the running checkpoint. If it aborts, they are merged into the next checkpoint.
@@ -147,6 +153,8 @@ impl Checkpoints {
             shrink: false,
             pending: None,
             running: None,
+            is_reclaim_due: false,
+            is_reclaim_running: false,
             deletions: CompactedRecordDeletions::default(),
             compression: CheckpointCompression::default(),
             uncommitted: None,
@@ -293,7 +301,7 @@ impl Checkpoints {
     /// On a full disk a checkpoint is attempted periodically, even an empty one: it makes pages freed by earlier ones
     /// reusable, and detects that space is back. Under quota pressure checkpoints repeat as long as they reclaim space.
     fn is_due(&self, now: Duration, state: &State, pressure: SpacePressure) -> bool {
-        if self.is_active() || !self.store.is_idle() || now < self.retry_at {
+        if self.is_active() || !self.store.is_idle() || self.is_reclaim_due || now < self.retry_at {
             return false;
         }
         match pressure {
@@ -382,11 +390,10 @@ impl Checkpoints {
             changes.removed.sort_unstable();
         }
         (self.compression).cut(&changes, state.window().large_bytes(), &mut self.store);
-        let index = state.keys();
         self.pending = Some(PendingCheckpoint {
             changes,
             membership,
-            tombstone_bytes: index.bytes().saturating_sub(index.keys() * INDEX_OVER_TOMBSTONE_BYTES),
+            tombstone_bytes: tombstone_bytes(state),
             ticket,
         });
     }
@@ -416,6 +423,7 @@ impl Checkpoints {
                 .take_if(|pending| pending.ticket <= durable && self.compression.is_ready())
             {
                 Some(pending) => self.begin(pending, now, pressure),
+                None if self.is_reclaim_due && self.pending.is_none() => self.begin_reclaim(now),
                 None => return Ok(CheckpointEvent::None),
             }
         }
@@ -426,6 +434,12 @@ impl Checkpoints {
         Ok(match progress {
             Progress::Idle | Progress::Waiting => CheckpointEvent::None,
             Progress::Busy => CheckpointEvent::Busy,
+            Progress::Committed(commit) if self.is_reclaim_running => self.reclaimed(commit, now),
+            Progress::Aborted(_) if self.is_reclaim_running => {
+                // The retry that follows meets the same cause, and reports it.
+                (self.running, self.is_reclaim_running) = (None, false);
+                CheckpointEvent::Busy
+            }
             Progress::Committed(commit) => self.committed(commit, now),
             Progress::Aborted(reason) => self.aborted(reason, now),
         })
@@ -433,13 +447,14 @@ impl Checkpoints {
 
     fn begin(&mut self, pending: PendingCheckpoint, now: Duration, pressure: SpacePressure) {
         self.track_reclaimed_space(pressure);
-        let (changes, stored_main) = (pending.changes, self.store.root().fields().revision);
+        self.is_reclaim_due = false;
+        let (changes, stored) = (pending.changes, self.store.root().fields());
         // A checkpoint may fit only with, or only without, the compacted tombstones, so retries alternate between the
         // two.
         let omit_tombstones = self.is_out_of_space && self.failures.is_multiple_of(2);
         let mut cut = self
             .deletions
-            .cut(&changes, pending.membership, stored_main, omit_tombstones);
+            .cut(&changes, pending.membership, stored, omit_tombstones);
         cut.urgent = pressure == SpacePressure::Disk;
         let migrates = self.migrates(pressure);
         self.compression.begin(&mut cut, migrates);
@@ -450,11 +465,43 @@ impl Checkpoints {
             term: changes.applied_term,
         });
         self.uncommitted = Some(changes);
-        self.store
-            .set_extra_reserve(pending.tombstone_bytes.min(RESERVE_TOMBSTONES_BYTES_MAX));
+        self.store.set_extra_reserve(pending.tombstone_bytes);
         if let Err(error) = self.store.begin(cut) {
             unreachable!("the page store rejected the changes for a checkpoint: {error}");
         }
+    }
+
+    /// Begins a checkpoint that repeats the stored state. It deletes compacted records, and replaces the older meta
+    /// page, which makes the pages freed by the last checkpoint reusable and releases the WAL.
+    fn begin_reclaim(&mut self, now: Duration) {
+        (self.is_reclaim_due, self.is_reclaim_running) = (false, true);
+        let fields = self.store.root().fields().clone();
+        self.running = Some(Position {
+            index: fields.applied_index,
+            term: fields.term,
+        });
+        let cut = CheckpointInput {
+            deletes: self.deletions.reclaimable().to_vec(),
+            urgent: true,
+            reclaims_only: true,
+            ..CheckpointInput::new(fields, now.as_millis() as u64)
+        };
+        if let Err(error) = self.store.begin(cut) {
+            unreachable!("the page store rejected the state that it holds: {error}");
+        }
+    }
+
+    /// Ends a reclaiming checkpoint. It has freed space, so the aborted one is retried without backoff.
+    fn reclaimed(&mut self, commit: Commit, now: Duration) -> CheckpointEvent {
+        self.is_reclaim_running = false;
+        self.deletions.reclaimed(commit.remaining_deletes);
+        self.retry_at = self.retry_at.min(now + CHECKPOINT_RETRY);
+        CheckpointEvent::Committed(CommittedCheckpoint {
+            root: commit.root,
+            position: self.running.take().expect("a checkpoint was running"),
+            waiters: Vec::new(),
+            took: now.saturating_sub(self.committing_since.take().unwrap_or(now)),
+        })
     }
 
     /// Records whether the previous checkpoint freed space: whether the page file, its used part or the queued
@@ -552,6 +599,11 @@ impl Checkpoints {
         self.running = None;
         self.next_waiters.append(&mut self.running_waiters);
         self.deletions.aborted();
+        // The deletions of stored records are queued now, and a reclaiming checkpoint may make them.
+        let stored_main = self.store.root().fields().revision;
+        if let Some(changes) = &mut self.uncommitted {
+            changes.removed.retain(|(revision, _)| revision.main > stored_main);
+        }
         if matches!(reason, AbortReason::Corrupt(_) | AbortReason::Read(_)) {
             self.compression.skip_migrating();
         }
@@ -559,6 +611,8 @@ impl Checkpoints {
         self.failures += 1;
         self.last_failure = Some(format!("page file {}: {reason}", self.store.path().display()));
         self.is_out_of_space = matches!(reason, AbortReason::DiskFull(_) | AbortReason::Limit { .. });
+        self.is_reclaim_due = self.is_out_of_space
+            && (!self.deletions.reclaimable().is_empty() || self.store.is_older_commit_holding_space());
         // The checkpoint may lack space because long reads keep old pages from being reused.
         self.expire_pins(now);
         match reason {
@@ -574,6 +628,14 @@ impl Checkpoints {
             AbortReason::Read(_) => CheckpointEvent::Unreadable(reason.to_string()),
         }
     }
+}
+
+/// The disk space to reserve so that all keys can be deleted. Keys that are deleted already need none, or a mass
+/// deletion would have to free the space for its tombstones twice.
+pub fn tombstone_bytes(state: &State) -> usize {
+    let index = state.keys();
+    let (live_keys, _) = index.count(b"", RangeEnd::from_request(b"\0"), NEWEST);
+    (index.live_key_bytes() + live_keys as usize * TOMBSTONE_OVERHEAD_BYTES).min(RESERVE_TOMBSTONES_BYTES_MAX)
 }
 
 /// Logs the non-fatal problems that the page store has collected.

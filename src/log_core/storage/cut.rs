@@ -20,6 +20,9 @@ pub struct CompactedRecordDeletions {
     in_flight: Vec<RecordId>,
     /// Removed tombstones that the running checkpoint writes; queued when it commits.
     tombstones: Vec<RecordId>,
+    /// The queued or in-flight records, ascending, that a compaction in the last durable checkpoint removed. Only these
+    /// can be deleted without storing newer changes: replaying the WAL may need the others.
+    reclaimable: Vec<RecordId>,
 }
 
 impl CompactedRecordDeletions {
@@ -33,7 +36,7 @@ impl CompactedRecordDeletions {
         !self.in_flight.is_empty() || !self.tombstones.is_empty()
     }
 
-    /// Builds a checkpoint's input (its cut) from `changes`, for a store that holds main revisions up to `stored_main`.
+    /// Builds a checkpoint's input (its cut) from `changes`, for a store whose last checkpoint has `stored`.
     ///
     /// With `omit_tombstones` it skips the tombstones that compaction has removed, and in return deletes all compacted
     /// records at once. That can fit on a full disk where the tombstones of a mass deletion don't.
@@ -41,9 +44,10 @@ impl CompactedRecordDeletions {
         &mut self,
         changes: &Changes,
         membership: Bytes,
-        stored_main: i64,
+        stored: &StateFields,
         omit_tombstones: bool,
     ) -> CheckpointInput {
+        let stored_main = stored.revision;
         let (mut deletes, mut omitted) = (std::mem::take(&mut self.queued), Vec::new());
         let mut deletes_all = false;
         for &(revision, is_tombstone) in &changes.removed {
@@ -60,6 +64,9 @@ impl CompactedRecordDeletions {
         deletes.sort_unstable();
         deletes.dedup();
         self.in_flight.clone_from(&deletes);
+        if changes.compact_revision == stored.compact_revision {
+            self.reclaimable.clone_from(&deletes);
+        }
         let mut trees: BTreeMap<pages::TreeId, pages::TreeUpdates> = BTreeMap::new();
         for update in &changes.updates {
             let value = update.value.clone().map(Bytes::from);
@@ -86,7 +93,23 @@ impl CompactedRecordDeletions {
     pub fn committed(&mut self, remaining: Vec<RecordId>) {
         self.queued = remaining;
         self.queued.append(&mut self.tombstones);
+        self.queued.sort_unstable();
+        self.reclaimable.clone_from(&self.queued);
         self.in_flight = Vec::new();
+    }
+
+    /// The records that can be deleted without storing newer changes, ascending.
+    pub fn reclaimable(&self) -> &[RecordId] {
+        &self.reclaimable
+    }
+
+    /// Records that all of [`Self::reclaimable`] except `remaining` were deleted.
+    pub fn reclaimed(&mut self, mut remaining: Vec<RecordId>) {
+        remaining.sort_unstable();
+        let is_deleted =
+            |id: &RecordId| self.reclaimable.binary_search(id).is_ok() && remaining.binary_search(id).is_err();
+        self.queued.retain(|id| !is_deleted(id));
+        self.reclaimable = remaining;
     }
 
     /// Queues the running checkpoint's deletions again, after it aborted.

@@ -7,6 +7,7 @@ use crate::limits::{CHECKPOINT_QUOTA_MARGIN, LEASE_BYTES};
 use crate::log_core::memory::MemoryLimits;
 use crate::log_core::options::Options;
 use crate::mvcc::index::NEWEST;
+use crate::pages::PageStore;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
 use crate::proto::interval::RangeEnd;
@@ -174,6 +175,18 @@ impl SpaceTracker {
     pub fn on_checkpoint_no_space(&mut self, reason: String) {
         self.pages_are_full = true;
         self.set_shortage(reason);
+    }
+
+    /// Refuses writes from startup on if the page file had run out of space before.
+    pub fn on_startup(&mut self, store: &PageStore) {
+        if store.root().fields().applied_index == 0 || store.has_space() {
+            return;
+        }
+        let path = store.path().display();
+        self.on_checkpoint_no_space(match store.is_disk_full() {
+            true => format!("the file system of {path} is full: failed to preallocate the reserve for checkpoints"),
+            false => format!("the page file has reached its limit: {path} has no free pages beyond its reserve"),
+        });
     }
 
     /// Whether the last checkpoint ran out of space.

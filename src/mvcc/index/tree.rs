@@ -33,6 +33,7 @@ pub struct Tree {
     entry_cache: EntryCache,
     bytes: usize,
     keys: usize,
+    live_key_bytes: usize,
     revisions: usize,
     last: Revision,
 }
@@ -72,6 +73,7 @@ impl Tree {
             entry_cache: EntryCache::new(),
             bytes: NODE_COST,
             keys: 0,
+            live_key_bytes: 0,
             revisions: 0,
             last: Revision::ZERO,
         }
@@ -85,6 +87,11 @@ impl Tree {
     /// Keys in the tree, deleted ones that a compaction has not removed yet included.
     pub fn keys(&self) -> usize {
         self.keys
+    }
+
+    /// The total length of the keys that are not deleted.
+    pub fn live_key_bytes(&self) -> usize {
+        self.live_key_bytes
     }
 
     /// Revisions in the tree, tombstones included.
@@ -169,6 +176,9 @@ impl Tree {
                 }
             }
         }
+        if previous.is_none() {
+            self.live_key_bytes += key.len();
+        }
         let (create_revision, version) = match previous {
             Some(meta) => (meta.create_revision, meta.version + 1),
             None => (revision.main, 1),
@@ -194,6 +204,7 @@ impl Tree {
         self.advance(revision);
         self.append(entry, revision, true, 0);
         self.set_live(key, false, revision.main);
+        self.live_key_bytes -= key.len();
         Some(previous)
     }
 

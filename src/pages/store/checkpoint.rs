@@ -46,6 +46,9 @@ pub struct CheckpointInput {
     /// so after a compaction on a full disk it takes one or two urgent checkpoints, even empty ones, before normal ones
     /// succeed again.
     pub urgent: bool,
+    /// Whether the checkpoint only frees space for an aborted one, whose changes it leaves out. The space then stays in
+    /// the file for the retry.
+    pub reclaims_only: bool,
     /// Whether to relocate pages towards the start of the file even if little is free there.
     pub shrink: bool,
     /// The current time in milliseconds of any monotonic clock, used to tell how long readers hold old commits.
@@ -64,6 +67,7 @@ impl CheckpointInput {
             trees: BTreeMap::new(),
             fields,
             urgent: false,
+            reclaims_only: false,
             shrink: false,
             now_ms,
         }
@@ -152,6 +156,7 @@ pub(in crate::pages) struct Checkpoint {
     updates: BTreeMap<TreeId, TreeUpdates>,
     fields: StateFields,
     now_ms: u64,
+    reclaims_only: bool,
     /// Pages that the checkpoint needs, whose reads are not yet submitted.
     wanted: Vec<PageAddress>,
     reads: usize,
@@ -282,6 +287,7 @@ impl PageStore {
                 .clamp(8, DELETE_PAGES),
             (false, false) => DELETE_PAGES,
         };
+        (self.was_urgent, self.unplaced_pages) = (cut.urgent, 0);
         let journal = self.space.journal(cut.urgent, below);
         let values = ValueWriter::new(self.encoder.take(), cut.compressed);
         let (space, resident) = (std::mem::take(&mut self.space), self.root.inner.resident.clone());
@@ -300,6 +306,7 @@ impl PageStore {
             updates: cut.trees,
             fields: cut.fields,
             now_ms: cut.now_ms,
+            reclaims_only: cut.reclaims_only,
             wanted: Vec::new(),
             reads: 0,
             needed: None,
@@ -569,6 +576,7 @@ impl PageStore {
         } = checkpoint.out;
         self.encoder = values.encoder;
         resident.remove_generation(generation);
+        self.unplaced_pages = if space.full { journal.unplaced_pages } else { 0 };
         let grown = space.undo(journal);
         for (start, length) in checkpoint.unbacked {
             space.mark_unbacked(start, length);
@@ -590,6 +598,7 @@ impl PageStore {
             trees,
             fields,
             now_ms,
+            reclaims_only,
             remaining_deletes,
             ..
         } = *checkpoint;
@@ -603,7 +612,7 @@ impl PageStore {
             .iter()
             .for_each(|freed| out.resident.remove(freed.start, freed.length));
         self.space = out.space;
-        self.has_aborted = false;
+        self.has_aborted = reclaims_only;
         self.space.pending.push(FreedByCommit {
             generation: out.generation,
             runs: out.freed,

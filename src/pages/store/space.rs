@@ -3,11 +3,20 @@
 //!
 //! Runs after a commit, a few operations at a time, on pages that no meta page or reader references. A failure is only
 //! a warning, because correctness does not depend on it.
+//!
+//! While disk space is short, progress does depend on it:
+//!
+//! * After an abort, all free pages that have disk blocks are found and kept for the retry. If the checkpoint failed
+//!   because they are scattered, their blocks are moved to the end of the file.
+//! * After a commit, everything beyond the reserve goes back to the file system, however scattered, since the WAL needs
+//!   space for its next segment.
 
 use crate::io::disk::{Disk, DiskError, Operation, Outcome};
 use crate::limits::pages::{
-    HEADROOM_PAGES, PAGE_BYTES, PUNCH_MIN_PAGES, PUNCH_OPERATIONS, PUNCH_PAGES, RECLAIM_UNIT_RUNS, STEP_UNITS,
+    HEADROOM_PAGES, PAGE_BYTES, PUNCH_MIN_PAGES, PUNCH_OPERATIONS, PUNCH_OPERATIONS_URGENT, PUNCH_PAGES,
+    RECLAIM_UNIT_RUNS, SCATTERED_RUN_FACTOR, STEP_UNITS,
 };
+use crate::pages::failure::StoreFailure;
 use crate::pages::free::ReclaimCursor;
 use crate::pages::store::checkpoint::Progress;
 use crate::pages::store::{InFlightIo, PageStore, StoreActivity};
@@ -66,6 +75,34 @@ impl PageStore {
         });
     }
 
+    /// Finds out after a restart whether the disk is nearly full, and if so, how much of the reserve is left. Otherwise
+    /// [`PageStore::has_space`] would be true after every restart, and each would let more writes into the reserve.
+    /// Blocks; nothing else may be in flight on the disk.
+    pub fn verify_reserve(&mut self, disk: &mut dyn Disk) -> Result<(), StoreFailure> {
+        assert!(self.is_idle(), "a running checkpoint owns the free space");
+        let (file, end) = (self.file, u64::from(self.space.file_pages) * PAGE_BYTES as u64);
+        // Half of the reserve for writes is what can be admitted before a checkpoint has to succeed.
+        let length = u64::from((self.options.reserve_pages / 2).min(self.space.growth_left())) * PAGE_BYTES as u64;
+        if length == 0 {
+            return Ok(());
+        }
+        let allocated = disk.call(Operation::Allocate {
+            file,
+            offset: end,
+            length,
+        });
+        // If this fails, the file has a longer free tail, which is valid.
+        let _ = disk.call(Operation::Truncate { file, length: end });
+        if allocated.is_err_and(|error| error.is_no_space()) {
+            self.space.full = true;
+            // The WAL may hold more changes than the reserve covers, so keep all space as for an aborted checkpoint.
+            self.has_aborted = true;
+            self.begin_space_return(false);
+            self.settle(disk)?;
+        }
+        Ok(())
+    }
+
     fn continue_space_return(&mut self, steps: VecDeque<SpaceOperation>) {
         self.activity = StoreActivity::SpaceManagement(SpaceManagement {
             reclaim: None,
@@ -80,7 +117,7 @@ impl PageStore {
     }
 
     fn plan(&mut self, steps: &mut VecDeque<SpaceOperation>) {
-        if self.space.full {
+        if self.space.full || self.was_urgent {
             return self.plan_on_full_disk(self.space.file_pages, steps);
         }
         if self.missing_pages() > HEADROOM_PAGES / 2 {
@@ -90,18 +127,83 @@ impl PageStore {
         }
     }
 
-    /// Tests which free pages below `end` have disk blocks, one range at a time, until enough are found for the disk
-    /// space reserve. Then surplus space is released, since the WAL may need it.
+    /// Tests which free pages below `end` have disk blocks, one range at a time: all of them for the retry of an
+    /// aborted checkpoint, or else until the disk space reserve is complete. Then plans the remaining steps.
     fn plan_on_full_disk(&mut self, end: u32, steps: &mut VecDeque<SpaceOperation>) {
-        if self.missing_pages() > 0
+        if (self.has_aborted || self.missing_pages() > 0)
             && let Some(pages) = self.space.unbacked.last_without(&self.space.punched, end)
         {
             let length = (pages.end - pages.start).min(PUNCH_MIN_PAGES);
             let start = pages.end - length;
             return steps.push_back(SpaceOperation::Probe { start, length });
         }
-        self.plan_release(steps);
-        self.plan_allocation(steps);
+        let before = steps.len();
+        self.plan_consolidation(steps);
+        if steps.len() > before {
+            return;
+        }
+        if !self.has_aborted && self.missing_pages() == 0 {
+            self.plan_surplus_release(steps);
+        }
+        if self.space.full || self.missing_pages() > 0 {
+            self.plan_allocation(steps);
+        }
+    }
+
+    /// The free runs that have disk blocks as (length, first page), shortest first.
+    fn backed_runs(&self) -> Vec<(u32, u32)> {
+        let backed = self.space.backed();
+        let mut runs: Vec<(u32, u32)> = backed.iter().map(|(start, length)| (length, start)).collect();
+        runs.sort_unstable();
+        runs
+    }
+
+    /// Exchanges the disk blocks of short free runs for one long run at the end of the file, because a large value
+    /// needs consecutive pages. Goes a piece at a time, so that another process can take at most one piece.
+    fn plan_consolidation(&self, steps: &mut VecDeque<SpaceOperation>) {
+        if self.unplaced_pages == 0 {
+            return;
+        }
+        let short = self.unplaced_pages.saturating_mul(SCATTERED_RUN_FACTOR);
+        let wanted = (self.space.reserve + HEADROOM_PAGES).max(short);
+        let (mut budget, mut pages) = (wanted.min(self.space.growth_left()), 0);
+        for (run, mut start) in self.backed_runs() {
+            let end = start + run;
+            while run < short && end != self.space.file_pages && start < end && budget > 0 {
+                let length = (end - start).min(PUNCH_MIN_PAGES - pages).min(budget);
+                steps.push_back(SpaceOperation::Punch { start, length });
+                (start, pages, budget) = (start + length, pages + length, budget - length);
+                if pages == PUNCH_MIN_PAGES {
+                    steps.push_back(SpaceOperation::Allocate { pages });
+                    pages = 0;
+                }
+            }
+        }
+        if pages > 0 {
+            steps.push_back(SpaceOperation::Allocate { pages });
+        }
+    }
+
+    /// Returns all disk blocks beyond the complete reserve to the file system. The longest runs stay as the reserve.
+    fn plan_surplus_release(&self, steps: &mut VecDeque<SpaceOperation>) {
+        let space = &self.space;
+        // A failed allocation may have left blocks after the last page.
+        steps.push_back(SpaceOperation::Truncate {
+            pages: space.file_pages,
+        });
+        let unprobed = |end| space.unbacked.last_without(&space.punched, end);
+        let unprobed = std::iter::successors(unprobed(space.file_pages), |pages| unprobed(pages.start));
+        let mut surplus = space.backed_pages() - space.reserve - HEADROOM_PAGES;
+        let shortest = self.backed_runs().into_iter().map_while(|(run, start)| {
+            let length = run.min(surplus);
+            surplus -= length;
+            (length > 0).then_some(start + run - length..start + run)
+        });
+        let punches = unprobed.chain(shortest).map(|pages| SpaceOperation::Punch {
+            start: pages.start,
+            length: pages.end - pages.start,
+        });
+        steps.extend(punches.take(PUNCH_OPERATIONS_URGENT));
     }
 
     fn plan_allocation(&mut self, steps: &mut VecDeque<SpaceOperation>) {
@@ -182,6 +284,8 @@ impl PageStore {
                 if !self.space_return_off {
                     self.plan(&mut steps);
                 }
+                // Without preallocation, only another checkpoint can show whether the disk is still full.
+                self.space.full &= !self.space_return_off;
                 self.continue_space_return(steps);
             }
             return Progress::Busy;
@@ -241,7 +345,11 @@ impl PageStore {
             {
                 match result {
                     Ok(_) => self.space.unbacked.subtract(start..start + length),
-                    Err(_) => self.space.punched.unite(start..start + length),
+                    Err(_) => {
+                        // Some of the pages may have blocks, which would otherwise be of no use to anyone.
+                        self.space.punched.unite(start..start + length);
+                        work.steps.push_back(SpaceOperation::Punch { start, length });
+                    }
                 }
                 let mut steps = std::mem::take(&mut work.steps);
                 self.plan_on_full_disk(start, &mut steps);
@@ -253,15 +361,18 @@ impl PageStore {
                 self.space.file_pages += pages;
                 self.space.full = false;
             }
-            (SpaceOperation::Allocate { .. } | SpaceOperation::Preallocate { .. }, Err(error))
-                if error.is_no_space() =>
-            {
+            (_, Err(error)) if error.is_no_space() => {
+                // The operation may have taken partial effect. Punching a hole can need space too, for metadata.
+                if let SpaceOperation::Preallocate { start, length } | SpaceOperation::Punch { start, length } = step {
+                    self.space.unbacked.unite(start..start + length);
+                    self.space.punched.subtract(start..start + length);
+                }
                 work.steps.clear();
                 self.space.full = true;
             }
             (_, Err(error)) => {
                 work.steps.clear();
-                self.space_return_off = true;
+                (self.space_return_off, self.space.full) = (true, false);
                 self.warnings.push(format!(
                     "failed to resize or punch the page file; disabling space release and preallocation: {error}"
                 ));

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod full_disk;
+mod full_disk_recovery;
 mod leases;
 mod logged;
 mod memory;

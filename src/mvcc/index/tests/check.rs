@@ -78,6 +78,7 @@ pub fn check_invariants(tree: &Tree) {
         &mut totals,
     );
     assert_eq!(totals.keys, tree.keys());
+    assert_eq!(totals.live_key_bytes, tree.live_key_bytes());
     assert_eq!(totals.revisions, tree.revisions());
     assert_eq!(totals.bytes, tree.bytes(), "byte accounting");
 }
@@ -85,6 +86,7 @@ pub fn check_invariants(tree: &Tree) {
 #[derive(Default)]
 struct TreeTotals {
     keys: usize,
+    live_key_bytes: usize,
     revisions: usize,
     bytes: usize,
 }
@@ -105,6 +107,7 @@ fn node(node_: &Node, low: Option<&[u8]>, high: Option<&[u8]>, last_main: i64, t
                 // SAFETY: the tree is borrowed.
                 let (list, revisions) = unsafe { (entry.list(), entry.revisions()) };
                 assert_eq!(leaf.keys.search(keys[at]), Ok(at));
+                totals.live_key_bytes += usize::from(leaf.is_live(at)) * keys[at].len();
                 assert_eq!(
                     leaf.is_live(at),
                     revisions.newest().is_some(),

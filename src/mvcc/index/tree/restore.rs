@@ -123,6 +123,9 @@ impl BatchLoader<'_> {
         let (list, revisions) = unsafe { (entry.list(), entry.revisions()) };
         removed.extend((0..revisions.len()).map(|index| revisions.revision(index)));
         self.tree.revisions -= revisions.len();
+        if revisions.newest().is_some() {
+            self.tree.live_key_bytes -= key.len();
+        }
         self.tree.remove(key);
         self.tree.retire_entry(entry);
         self.tree.retire_list(list);
@@ -142,6 +145,11 @@ impl BatchLoader<'_> {
         let previous = found.ok().and_then(|entry| unsafe { entry.revisions() }.newest());
         if !tombstone {
             check_record(revision, record, found.is_ok(), previous)?;
+        }
+        match (previous.is_some(), tombstone) {
+            (false, false) => self.tree.live_key_bytes += record.key.len(),
+            (true, true) => self.tree.live_key_bytes -= record.key.len(),
+            _ => {}
         }
         let lease = if tombstone { 0 } else { record.lease };
         match (position, found) {
