@@ -446,3 +446,33 @@ fn full_output_buffer_pauses_reading() {
     assert!(client.server.wants_read());
     assert_eq!(client.events().len(), 1, "parsed once the output has drained");
 }
+
+#[test]
+fn shared_payload_is_framed_in_order_without_a_copy() {
+    let mut client = Client::new();
+    let stream = respond(&mut client, 1);
+    let body: Bytes = (0..40_000u32).map(|at| (at % 251) as u8).collect();
+    client.server.send_data(stream, bulk(3), false).unwrap();
+    assert!(client.server.try_send_shared(stream, b"pre", b"head", body.clone()));
+    client.server.send_data(stream, bulk(2), false).unwrap();
+    assert!(!body.is_unique());
+    assert!(client.server.unsent_bytes() > body.len());
+    // Less than the payload is left of the initial flow control window.
+    assert!(!client.server.try_send_shared(stream, b"", b"", body.clone()));
+
+    let data = client.read().into_iter().filter(|frame| frame.kind == kind::DATA);
+    let payloads: Vec<_> = data.map(|frame| frame.payload).collect();
+    assert!(payloads.iter().all(|payload| payload.len() <= 16_384));
+    assert_eq!(payloads.concat(), [&bulk(3)[..], b"prehead", &body, &bulk(2)].concat());
+    assert!(body.is_unique());
+}
+
+#[test]
+fn shared_payload_does_not_overtake_queued_data() {
+    let mut client = Client::new();
+    let stream = respond(&mut client, 1);
+    client.server.send_data(stream, bulk(20_000), false).unwrap();
+    assert!(!client.server.try_send_shared(stream, b"", b"", bulk(5000)));
+    client.read();
+    assert!(client.server.try_send_shared(stream, b"", b"", bulk(5000)));
+}

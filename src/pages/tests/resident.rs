@@ -115,3 +115,22 @@ fn readers_see_whole_records_while_pages_are_evicted() {
     });
     assert!(store.resident_usage().bytes <= 16 << 20);
 }
+
+#[test]
+fn pages_that_requests_read_become_resident_only_during_the_preload() {
+    let (mut disk, _) = filled(0);
+    let store = PageStore::open(&mut disk, Path::new(PATH), with_capacity(64 << 20)).unwrap();
+    let mut read = |main| {
+        let (root, mut cache) = (store.root(), PageCache::new(1 << 20));
+        load(&mut disk, &store, root, &mut cache, |cache| {
+            root.record(cache, RecordId::new(main, 0))
+        })
+        .unwrap();
+    };
+    let mut preload = Preload::default();
+    preload.step(store.root()).unwrap();
+    read(100);
+    drop(preload);
+    read(900);
+    assert_eq!(in_memory(store.root(), [100, 900].into_iter()), [100]);
+}
