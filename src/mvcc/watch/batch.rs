@@ -23,7 +23,7 @@ use super::watch::Watch;
 use crate::limits;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::pages::{PageAddress, ReadFailure, RecordId, RecordScan, ScanProgress};
+use crate::pages::{PageAddress, ReadFailure, RecordHead, RecordId, RecordScan, ScanProgress};
 use bytes::{Bytes, BytesMut};
 use slab::Slab;
 use std::collections::BTreeMap;
@@ -366,7 +366,13 @@ impl Batch {
         let mut scan = RecordScan::new(RecordId::new(self.next.main, self.next.sub));
         let mut reached_window = false;
         let budget = *search.work;
-        let result = scan.step(root, search.history.cache(), budget, |record| {
+        // Most values belong to other resources than the watched ones, and need not be read or decompressed. A key that
+        // is too long for the leaf is empty here.
+        let needs_value = |head: &RecordHead<'_>| {
+            head.value_length <= limits::pages::INLINE_VALUE_MAX_BYTES || head.key.is_empty() || search.set.covers(head.key)
+        };
+        let result = scan.step_with(root, search.history.cache(), budget, needs_value, |head, value| {
+            let record = head.with_value(value.unwrap_or_default());
             if record.id.main >= window {
                 reached_window = true;
                 return ControlFlow::Break(());

@@ -82,6 +82,15 @@ impl WatchSet {
         assert!(removed, "watch {watch} is not indexed under its span");
     }
 
+    /// Whether any watch covers `key`.
+    pub fn covers(&self, key: &[u8]) -> bool {
+        let mut is_covered = self.keys.contains_key(key);
+        if !is_covered {
+            self.ranges.stab(key, &mut |_| is_covered = true);
+        }
+        is_covered
+    }
+
     /// Calls `found` with every watch that covers `key`. Returns the number of search steps, as a measure of cost.
     pub fn find(&self, key: &[u8], mut found: impl FnMut(u32)) -> usize {
         if let Some(watches) = self.keys.get(key) {
