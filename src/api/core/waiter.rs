@@ -5,6 +5,7 @@ use crate::grpc::Status;
 use crate::log_core::mailbox::messages::Reply;
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
 use crate::reactor::serve::Notify;
+use bytes::Bytes;
 use prost::Message;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -64,6 +65,9 @@ impl PendingRead {
 pub(in crate::api) enum WriteRequest {
     Put,
     Delete,
+    /// A transaction in flight. Most responses do not need the request, so its decoded form is freed at once, while
+    /// that memory is still in the CPU cache.
+    EncodedTxn(Bytes),
     Txn(Box<TxnRequest>),
 }
 

@@ -84,7 +84,7 @@ pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
         message: &message,
         quota_bytes: quota::txn_bytes(&request),
     };
-    core.propose(net, caller, &proposal, WriteRequest::Txn(Box::new(request)))
+    core.propose(net, caller, &proposal, WriteRequest::EncodedTxn(message.clone()))
 }
 
 pub(super) async fn compact(cx: &Context, request: CompactionRequest) -> Result<CompactionResponse, Status> {
@@ -126,5 +126,12 @@ pub(super) fn applied(
     {
         return core.reply(net, caller, response.length(), |out| response.encode(out));
     }
+    let payload = match payload {
+        WriteRequest::EncodedTxn(message) => {
+            let request = decode_txn(message, core.settings.max_txn_operations);
+            WriteRequest::Txn(Box::new(request.expect("it was decoded before it was proposed")))
+        }
+        payload => payload,
+    };
     buffered::respond_to_write(core, net, caller, AppliedWrite { payload, answer }, &view, hold);
 }
