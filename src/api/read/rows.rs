@@ -6,12 +6,16 @@ use crate::api::read::records::{Records, encoded_length, record_id};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::view::View;
 use crate::pages::prefetch::prefetch_bytes;
-use crate::pages::{LeafCursor, PageCache, Record, RecordHead};
+use crate::pages::{LeafCursor, PageCache, Record, RecordHead, RecordId};
 use crate::state::range::{Projection, Row};
 use std::collections::VecDeque;
 
 /// Cache lines to prefetch per record. The hardware prefetcher continues from there.
 const ROW_LINES: usize = 6;
+/// Key-values whose leaf pages are prefetched together.
+const PREFETCH_ROWS: usize = 16;
+/// Records whose revisions are this close are probably in the same leaf page.
+const ADJACENT_REVISIONS: u64 = 16;
 
 /// Key-values that have been found but not yet encoded.
 #[derive(Clone)]
@@ -101,6 +105,7 @@ impl KeyValueBatch {
     /// The encoded length of the next key-value, if it is a whole record that is in memory. Does not read the value.
     pub fn next_length(&mut self, view: &View, cache: &mut PageCache, projection: Projection) -> Option<usize> {
         let row = self.rows.front().filter(|_| projection == Projection::Record)?;
+        prefetch_leaves(&self.rows, 0, view, cache);
         if let Some(event) = view.window.event(row.revision) {
             return Some(event.len());
         }
@@ -127,7 +132,10 @@ impl KeyValueBatch {
         };
         let (rows, near, tag) = (self.rows.iter().take(rows_max), &mut self.near, self.tag);
         let put = if projection == Projection::Record {
-            let found = rows.map_while(|row| find(view, cache, near, row).filter(|found| fits(found.length())));
+            let found = rows.enumerate().map_while(|(index, row)| {
+                prefetch_leaves(&self.rows, index, view, cache);
+                find(view, cache, near, row).filter(|found| fits(found.length()))
+            });
             // Find all key-values before copying the first, so that their prefetches overlap.
             let found: Vec<ResidentRecord<'_>> = found.inspect(ResidentRecord::prefetch).collect();
             found.iter().for_each(|found| found.put(tag, part));
@@ -143,6 +151,25 @@ impl KeyValueBatch {
         };
         self.rows.drain(..put);
         put
+    }
+}
+
+/// At the first row of each group, prefetches the group's leaf pages. Keys that are updated at different times have
+/// their records in different leaves, and each lookup would wait for its own CPU cache misses.
+fn prefetch_leaves(rows: &VecDeque<Row>, index: usize, view: &View, cache: &mut PageCache) {
+    if !(rows.len() - index).is_multiple_of(PREFETCH_ROWS) {
+        return;
+    }
+    let (mut ids, mut count, mut previous) = ([RecordId::ZERO; PREFETCH_ROWS], 0, 0);
+    for Row { revision, .. } in rows.range(index..index + PREFETCH_ROWS) {
+        let is_adjacent = revision.main.abs_diff(std::mem::replace(&mut previous, revision.main)) <= ADJACENT_REVISIONS;
+        if !is_adjacent && revision.main < view.window.first_main() {
+            ids[count] = record_id(*revision);
+            count += 1;
+        }
+    }
+    if count > 2 {
+        view.pages.prefetch(cache, &ids[..count]);
     }
 }
 
