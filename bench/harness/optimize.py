@@ -20,6 +20,7 @@ from .server import Server, exit_code
 
 OPTIMIZED = TARGET / "optimized"
 KEYS_MAX, OBJECT_KEYS, SECONDS = 300_000, 10_000, 1
+CONTROL_PLANE_NODES = 30_000
 # Values that share pages, and that have pages of their own; the stages' own lie in leaves.
 LONG_VALUES = (4096, 65_536)
 
@@ -89,6 +90,12 @@ def load_objects(server):
         server.load(command, *keys, "--seconds", SECONDS)
 
 
+def load_control_plane(server):
+    """The mix of a large cluster, with apiservers that list everything again."""
+    flags = ("--warm-up", 2 * SECONDS, "--seconds", 4 * SECONDS, "--compact-interval", 2 * SECONDS)
+    server.load("control-plane", "--nodes", CONTROL_PLANE_NODES, *flags, "--relist")
+
+
 def train(program):
     for stage in scenarios.STAGES:
         say(f"counting: {stage.title}")
@@ -102,14 +109,15 @@ def train(program):
             finally:
                 # The counts are written when it ends.
                 server.stop()
-    say("counting: Kubernetes-sized objects")
-    with tempfile.TemporaryDirectory(prefix="data-", dir=OPTIMIZED) as path:
-        server = Server("ringd", program, pathlib.Path(path))
-        try:
-            server.await_ready()
-            load_objects(server)
-        finally:
-            server.stop()
+    for title, work in (("Kubernetes-sized objects", load_objects), ("a control plane", load_control_plane)):
+        say(f"counting: {title}")
+        with tempfile.TemporaryDirectory(prefix="data-", dir=OPTIMIZED) as path:
+            server = Server("ringd", program, pathlib.Path(path))
+            try:
+                server.await_ready()
+                work(server)
+            finally:
+                server.stop()
 
 
 def run(arguments):

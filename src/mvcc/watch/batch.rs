@@ -369,7 +369,9 @@ impl Batch {
         // Most values belong to other resources than the watched ones, and need not be read or decompressed. A key that
         // is too long for the leaf is empty here.
         let needs_value = |head: &RecordHead<'_>| {
-            head.value_length <= limits::pages::INLINE_VALUE_MAX_BYTES || head.key.is_empty() || search.set.covers(head.key)
+            head.value_length <= limits::pages::INLINE_VALUE_MAX_BYTES
+                || head.key.is_empty()
+                || search.set.covers(head.key)
         };
         let result = scan.step_with(root, search.history.cache(), budget, needs_value, |head, value| {
             let record = head.with_value(value.unwrap_or_default());
