@@ -27,7 +27,7 @@ pub enum Error {
     /// The requested revision or time is not in the backup.
     #[error("{0}")]
     NotRestorable(String),
-    #[error("another `ringctl backup run` took over {0}; run only one for each URL")]
+    #[error("another `ringctl backup run` took over the backup at {0}; run only one for each backup URL")]
     Superseded(String),
     /// An operation on a local file failed.
     #[error("{path}: {cause}")]

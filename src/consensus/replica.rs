@@ -474,7 +474,7 @@ mod tests {
         };
         for (index, term) in [(1, term + 1), (3, term + 1), (3, term - 1)] {
             let error = refused(index, term, IDENTITY);
-            assert!(error.contains("does not match the page file"), "{error}");
+            assert!(error.contains("does not match the database file"), "{error}");
         }
         let other = Identity {
             member_id: 0x8,
@@ -482,8 +482,8 @@ mod tests {
         };
         assert_eq!(
             refused(3, term, other),
-            "the WAL belongs to member 7 of cluster c, but the page file to member 8 of cluster c; set --wal-dir to \
-             this page file's WAL"
+            "the WAL belongs to member 7 of cluster c, but the database file to member 8 of cluster c; set --wal-dir \
+             to this database's WAL"
         );
     }
 

@@ -87,8 +87,8 @@ pub enum ReplicaError {
     },
     /// The WAL belongs to another member.
     #[error(
-        "the WAL belongs to member {:x} of cluster {:x}, but the page file to member {:x} of cluster {:x}; set \
-         --wal-dir to this page file's WAL",
+        "the WAL belongs to member {:x} of cluster {:x}, but the database file to member {:x} of cluster {:x}; set \
+         --wal-dir to this database's WAL",
         found.member_id, found.cluster_id, owner.member_id, owner.cluster_id
     )]
     MemberMismatch {
@@ -99,8 +99,8 @@ pub enum ReplicaError {
     },
     /// The WAL's entries contradict the page store's applied index and term.
     #[error(
-        "the WAL does not match the page file: it has entry {found} of term {found_term}, but the page file holds \
-         entry {applied} of term {applied_term}; check that --wal-dir is this member's"
+        "the WAL does not match the database file: it has entry {found} of term {found_term}, but the database \
+         file holds entry {applied} of term {applied_term}; check that --wal-dir is this member's"
     )]
     WalMismatch {
         /// The index of the contradicting WAL entry.
@@ -114,7 +114,7 @@ pub enum ReplicaError {
     },
     /// The WAL ends before the page store's applied index.
     #[error(
-        "the end of the WAL is missing: it ends at entry {last}, but the page file holds entry {applied}; {}",
+        "the end of the WAL is missing: it ends at entry {last}, but the database file holds entry {applied}; {}",
         WAL_REMEDY
     )]
     WalTooShort {

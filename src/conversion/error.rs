@@ -33,7 +33,7 @@ pub enum ConversionError {
     #[error("the files in {} changed during the import, which was abandoned; stop etcd first", directory.display())]
     Changed { directory: PathBuf },
     #[error(
-        "not enough disk space in {}: the conversion needs {} MiB, and {} MiB are available; free some space or \
+        "not enough disk space in {}: the import or export needs {} MiB, and {} MiB are available; free some space or \
          enlarge the volume",
         directory.display(), needed.div_ceil(1 << 20), available >> 20
     )]
@@ -53,7 +53,7 @@ pub enum ConversionError {
         target: MinorVersion,
     },
     /// The progress callback stopped the conversion.
-    #[error("the conversion was interrupted; the directory is unchanged")]
+    #[error("the etcd data import or export was interrupted; the directory is unchanged")]
     Interrupted,
 }
 

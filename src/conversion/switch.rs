@@ -208,7 +208,7 @@ fn complete(directories: &Directories, plan: &FileSwitchPlan) -> Result<(), Conv
     let (staging, saved) = (directories.below(CONVERSION_DIRECTORY), directories.below(&plan.saved));
     if !exists(&staging.wal)? {
         let problem = format!(
-            "the files of an interrupted conversion are missing; set --wal-dir to the directory that it used, {}",
+            "the files of an interrupted import or export are missing; set --wal-dir to the directory that it used, {}",
             plan.wal_directory
         );
         return Err(invalid(&staging.wal, problem));

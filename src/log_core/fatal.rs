@@ -18,7 +18,7 @@ pub enum Fatal {
     Load(#[from] LoadError),
     /// A snapshot has replaced this member's state. The caller must start a new log core and pass it this one's
     /// [`Handoff`](super::core::Handoff).
-    #[error("installed a snapshot; restarting the log core on it")]
+    #[error("installed a raft snapshot; reloading the raft state and the store from it")]
     Installed,
     /// A snapshot installation failed midway: it is unknown whether the old or the new state is on disk, so neither can
     /// be used.
@@ -47,10 +47,10 @@ pub enum Fatal {
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// A page is corrupt.
-    #[error("failed to load a record from the page file: {0}")]
+    #[error("failed to load a key-value from the database file: {0}")]
     Corrupt(crate::pages::Corrupt),
     /// A page can't be read.
-    #[error("failed to read the page file at byte offset {offset}: {source}")]
+    #[error("failed to read the database file at byte offset {offset}: {source}")]
     Disk {
         /// The page's byte offset.
         offset: u64,
@@ -58,10 +58,10 @@ pub enum LoadError {
         source: crate::io::disk::DiskError,
     },
     /// The index names a record that the page store does not have.
-    #[error("record {0:?} is in the index but missing from the page file")]
+    #[error("the key-value at {0:?} is in the key index but missing from the database file")]
     Missing(Revision),
     /// The checkpoint that the log core was reading was released for page reuse during the read.
-    #[error("failed to read the page file: its newest checkpoint was released for page reuse during the read")]
+    #[error("failed to read the database file: the pages of its newest commit were released for reuse during the read")]
     Expired,
 }
 

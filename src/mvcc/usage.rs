@@ -27,10 +27,10 @@ pub enum UsageRequestError {
     #[error("cannot group keys by {0} path segments: the depth must be at most {PREFIX_DEPTH_MAX}")]
     Depth(u32),
     /// The requested number of top keys exceeds the limit.
-    #[error("{0} top keys were requested, but a usage report lists at most {USAGE_KEYS_MAX}")]
+    #[error("a ranking of {0} keys was requested, but a storage usage report lists at most {USAGE_KEYS_MAX}")]
     KeyLimit(u32),
     /// The key prefix separator has several bytes.
-    #[error("the key prefix separator has {0} bytes, but must be a single byte")]
+    #[error("the separator of key path segments has {0} bytes, but must be a single byte")]
     Separator(usize),
 }
 

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum StoreFailure {
     /// A disk operation failed during startup, or its failure leaves the state of the file unknown.
-    #[error("page file: disk error while {doing}: {source}")]
+    #[error("database file: disk error while {doing}: {source}")]
     Disk {
         /// The operation that failed.
         doing: &'static str,
@@ -18,7 +18,10 @@ pub enum StoreFailure {
         source: DiskError,
     },
     /// Neither meta page can be trusted.
-    #[error("page file {path}: meta page {page} at byte offset {offset}: {reason}; {}", REMEDY)]
+    #[error(
+        "database file {path}: meta page {page} at byte offset {offset}: {reason}; {}",
+        REMEDY
+    )]
     Meta {
         /// The path of the page file.
         path: PathBuf,
@@ -30,7 +33,7 @@ pub enum StoreFailure {
         reason: String,
     },
     /// A page needed at startup is corrupt.
-    #[error("page file {path}: {source}; {}", REMEDY)]
+    #[error("database file {path}: {source}; {}", REMEDY)]
     Corrupt {
         /// The path of the page file.
         path: PathBuf,
@@ -39,7 +42,7 @@ pub enum StoreFailure {
     },
     /// The file ends before its last used page.
     #[error(
-        "page file {path} is truncated: it has {length} bytes, but its newest commit needs at least {needed}; {}",
+        "database file {path} is truncated: it has {length} bytes, but its newest commit needs at least {needed}; {}",
         REMEDY
     )]
     Truncated {
@@ -51,7 +54,7 @@ pub enum StoreFailure {
         needed: u64,
     },
     /// The store was used after a failure.
-    #[error("page file: the store is unusable after an earlier fatal error")]
+    #[error("the database file is unusable after an earlier fatal error")]
     Dead,
 }
 
@@ -59,19 +62,21 @@ pub enum StoreFailure {
 #[derive(Debug, thiserror::Error)]
 pub enum AbortReason {
     /// The disk is full.
-    #[error("not enough space for a checkpoint: {0}")]
+    #[error("not enough space for a database checkpoint: {0}")]
     DiskFull(DiskError),
     /// The file would grow beyond its limit, or would use the disk space that is reserved for urgent checkpoints.
-    #[error("not enough space for a checkpoint: the page file has reached its limit of {limit_bytes} bytes")]
+    #[error(
+        "not enough space for a database checkpoint: the database file has reached its limit of {limit_bytes} bytes"
+    )]
     Limit {
         /// The file size limit in bytes.
         limit_bytes: u64,
     },
     /// A page that the checkpoint needs is corrupt.
-    #[error("checkpoint found a corrupt page: {0}")]
+    #[error("database checkpoint found a corrupt page: {0}")]
     Corrupt(Corrupt),
     /// Reading a page that the checkpoint needs failed.
-    #[error("checkpoint failed to read a page: {0}")]
+    #[error("database checkpoint failed to read a page: {0}")]
     Read(DiskError),
 }
 
@@ -79,7 +84,7 @@ pub enum AbortReason {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointInputError {
     /// A key of a metadata tree (leases, users, ...) is too long.
-    #[error("key of {length} bytes in the {tree:?} tree exceeds the limit of {KEY_MAX_BYTES}")]
+    #[error("key of {length} bytes in the database's {tree:?} B+tree exceeds the limit of {KEY_MAX_BYTES}")]
     Key {
         /// The tree that the key belongs to.
         tree: TreeId,
@@ -87,15 +92,15 @@ pub enum CheckpointInputError {
         length: usize,
     },
     /// The input has direct updates for the records tree or the dictionary tree, which only the store may change.
-    #[error("a checkpoint tried to write directly to the B+tree of MVCC records or of compression dictionaries")]
+    #[error("a database checkpoint tried to write directly to the B+tree of key-values or of compression dictionaries")]
     Records,
     /// The encoded cluster membership is too long for the meta page.
-    #[error("membership of {length} bytes exceeds the limit of {MEMBERSHIP_MAX_BYTES}")]
+    #[error("encoded cluster membership of {length} bytes exceeds the limit of {MEMBERSHIP_MAX_BYTES}")]
     Membership {
         /// The length of the membership bytes.
         length: usize,
     },
     /// The records to delete are not in ascending order.
-    #[error("a checkpoint's record deletions are not in ascending revision order")]
+    #[error("a database checkpoint's key-value deletions are not in ascending revision order")]
     Order,
 }

@@ -216,13 +216,13 @@ impl std::error::Error for Corrupt {}
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadFailure {
     /// The page is not cached: read it, pass the bytes to `Root::insert`, and retry.
-    #[error("page {} is not in the cache", .0.number)]
+    #[error("database page {} is not in the cache", .0.number)]
     Missing(PageAddress),
     /// The page on disk is corrupt.
     #[error(transparent)]
     Corrupt(#[from] Corrupt),
     /// The reader held its commit for too long, so that commit's pages may be reused (`PageStore::expire`).
-    #[error("the read took too long: its view of revision {revision} has expired")]
+    #[error("the read took too long: the database pages of revision {revision} were released for reuse")]
     Expired {
         /// The store revision of the expired commit.
         revision: i64,

@@ -264,7 +264,7 @@ impl PageStore {
             was_urgent: false,
             unplaced_pages: 0,
             is_write_heavy: false,
-            warnings: Vec::from_iter(note.map(|note| format!("page file {}: {note}", path.display()))),
+            warnings: Vec::from_iter(note.map(|note| format!("database file {}: {note}", path.display()))),
         };
         store.publish(0);
         store.update_sizes();

@@ -123,7 +123,7 @@ impl LogCoreLink {
             Some(decision) => self.reject_late_decision(&decision),
             None => self.decision_state.set(SnapshotDecisionState::TimedOut),
         }
-        Err("timed out waiting for the log core to accept the snapshot".to_string())
+        Err("timed out waiting for the raft thread to accept the snapshot".to_string())
     }
 
     /// Handles the log core's decision on whether to install a received snapshot.
@@ -249,7 +249,7 @@ impl PeerBridge {
                     Box::new(SnapshotSender::new(root, file, SNAPSHOT_BYTES_PER_SECOND)),
                 ),
                 Err(error) => {
-                    tracing::warn!("failed to open the page file to send a snapshot: {error}");
+                    tracing::warn!("failed to open the database file to send a snapshot: {error}");
                     link.send(FromPeers::SnapshotSent {
                         id: message.to,
                         received: false,

@@ -213,7 +213,7 @@ pub async fn receive(
     });
     let (received, bytes) = finished.await?;
     let index = received.position.index;
-    tracing::info!(index, bytes, took = ?started.elapsed(), "imported received snapshot into a page file");
+    tracing::info!(index, bytes, took = ?started.elapsed(), "imported received snapshot into a database file");
     Ok((received, bytes))
 }
 

@@ -141,7 +141,7 @@ impl Acceptor {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the acceptor thread panicked");
+            tracing::error!("the thread that accepts connections panicked");
         }
     }
 }
@@ -248,7 +248,7 @@ fn accept_from(
                     listener: index,
                 };
                 if !hand_over(accepted, targets) && warnings.is_due(Instant::now()) {
-                    tracing::warn!("rejected a connection: the queues of all serve cores are full");
+                    tracing::warn!("rejected a connection: the queues of all request-serving threads are full");
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,

@@ -132,7 +132,7 @@ impl LogReactor {
     /// Ends a loop iteration and returns its duration. Logs a stall if it took too long.
     pub fn end_turn(&mut self) -> Duration {
         let took = self.turn_began.elapsed();
-        stall::report(took, &"an event loop iteration of the log core");
+        stall::report(took, &"an event loop iteration of the raft thread");
         took
     }
 

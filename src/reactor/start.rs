@@ -55,10 +55,10 @@ pub enum StartError {
     #[error("failed to set up io_uring: {0}")]
     Setup(io::Error),
     /// The executor of a serve core could not be created.
-    #[error("failed to start a serve core: {0}")]
+    #[error("failed to start a request-serving thread: {0}")]
     Executor(String),
     /// Another system error, such as a lack of threads, descriptors or memory.
-    #[error("failed to start the reactor: {0}")]
+    #[error("failed to start the I/O event loop: {0}")]
     System(#[from] io::Error),
 }
 
@@ -95,7 +95,7 @@ fn try_rings(serve_cores: usize) -> Result<(), StartError> {
 /// Logs that `core` falls back to epoll because its io_uring with `entries` entries could not be created.
 pub(super) fn log_fallback(core: &str, entries: u32, error: io::Error) {
     let reason = explain(error, ring::bytes(entries));
-    tracing::warn!("the {core} core uses epoll and threads instead of io_uring, at lower performance: {reason}");
+    tracing::warn!("the {core} event loop uses epoll and threads instead of io_uring, at lower performance: {reason}");
 }
 
 /// The cause of a failed io_uring_setup for rings that take `needed` bytes.

@@ -26,8 +26,10 @@ pub fn prepare(
     let _locks = lock(config)?;
     match conversion::recover(&directories)? {
         ImportExportRecovery::Nothing => {}
-        ImportExportRecovery::Discarded => tracing::info!("removed the temporary files of an interrupted conversion"),
-        ImportExportRecovery::Completed => tracing::info!("completed an interrupted conversion of the data directory"),
+        ImportExportRecovery::Discarded => {
+            tracing::info!("removed the temporary files of an interrupted etcd data import or export")
+        }
+        ImportExportRecovery::Completed => tracing::info!("completed an interrupted etcd data import or export"),
     }
     if !directories.belongs_to_etcd()? {
         return Ok(ControlFlow::Continue(()));
@@ -79,7 +81,7 @@ fn log_outcome(outcome: &ImportOutcome, quota_bytes: Option<u64>, took: Duration
         tracing::warn!(
             page_file_bytes = summary.database_bytes,
             quota_bytes,
-            "the imported page file is near or above the quota; raise --quota-backend-bytes to avoid NOSPACE"
+            "the imported database is near or above the quota; raise --quota-backend-bytes to avoid NOSPACE"
         );
     }
     tracing::info!(

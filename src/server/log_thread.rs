@@ -203,8 +203,7 @@ impl LogThread {
             return None;
         }
         let thread = CompressionThread::start(self.boot_cpus.clone(), self.doorbell.clone());
-        let warn =
-            |error: &_| tracing::warn!("failed to spawn the compression thread; compressing on the log core: {error}");
+        let warn = |error: &_| tracing::warn!("failed to spawn the compression thread; using the raft thread: {error}");
         thread.inspect(|_| core.compression().offload()).inspect_err(warn).ok()
     }
 

@@ -305,7 +305,7 @@ impl Server<'_> {
                 drop(started_sender);
                 let _ = events.send(ServerEvent::Log(result));
             })
-            .map_err(system("start the log core's thread"))?;
+            .map_err(system("start the raft thread"))?;
         let member = match started.recv() {
             Ok(member) => member?,
             Err(_) => return exit_result(self.event_receiver.recv()),

@@ -125,14 +125,14 @@ pub enum RestoreError {
     #[error(transparent)]
     Record(#[from] index::RestoreError),
     /// An invalid key-value pair.
-    #[error("tree {tree:?} of the page store has {reason} under key {}; {}", key.escape_ascii(), REMEDY)]
+    #[error("B+tree {tree:?} of the database file has {reason} under key {}; {}", key.escape_ascii(), REMEDY)]
     Pair {
         tree: TreeId,
         key: Vec<u8>,
         reason: &'static str,
     },
     /// A revision outside the valid range.
-    #[error("record {0:?} of the page store has an out-of-range revision; {remedy}", remedy = REMEDY)]
+    #[error("the key-value at {0:?} in the database file has an out-of-range revision; {remedy}", remedy = REMEDY)]
     Revision(Revision),
 }
 

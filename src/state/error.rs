@@ -77,7 +77,7 @@ pub enum StateError {
         reason: &'static str,
     },
     /// A log entry with no request in it.
-    #[error("log entry {index} holds no request")]
+    #[error("raft log entry {index} holds no request")]
     EmptyRequest {
         /// The entry's raft index.
         index: u64,

@@ -22,7 +22,7 @@ pub(super) enum VerifyError {
     PathLength(String),
     #[error("the name constraints of CA {0:?} do not allow {1:?}")]
     NameConstraint(String, String),
-    #[error("the certificate chain has no valid policy")]
+    #[error("the certificate chain has no valid X.509 certificate policy")]
     Policies,
     #[error("too many candidate issuers in the certificate chain")]
     TooManyCandidates,

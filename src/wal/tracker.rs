@@ -214,7 +214,7 @@ impl Tracker {
             (Some(TrackerStep::Create | TrackerStep::Rename(_)), Err(error)) if error.is_no_space() => {
                 tracing::warn!(
                     %error,
-                    "failed to record the newest WAL segment on disk; startup would not detect its loss"
+                    "failed to save which WAL segment is the newest; startup would not detect the loss of that segment"
                 );
                 None
             }

@@ -94,8 +94,10 @@ fn open(flags: &directory::Flags, timeout: Duration) -> Result<(Directory, Direc
     let directories = Directories::new(&directory.data, &directory.wal);
     match conversion::recover(&directories)? {
         ImportExportRecovery::Nothing => {}
-        ImportExportRecovery::Discarded => stderr_line!("removed the temporary files of an interrupted conversion"),
-        ImportExportRecovery::Completed => stderr_line!("completed an interrupted conversion"),
+        ImportExportRecovery::Discarded => {
+            stderr_line!("removed the temporary files of an interrupted etcd data import or export")
+        }
+        ImportExportRecovery::Completed => stderr_line!("completed an interrupted etcd data import or export"),
     }
     Ok((directory, directories))
 }

@@ -28,7 +28,7 @@ pub enum DirectoryError {
         source: std::io::Error,
     },
     /// An import or export was interrupted.
-    #[error("{}: a conversion was interrupted; repeat `ringctl import` or `ringctl export`", path.display())]
+    #[error("{}: an import or export was interrupted; repeat `ringctl import` or `ringctl export`", path.display())]
     Converting {
         /// The path of the data directory.
         path: PathBuf,

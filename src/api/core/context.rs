@@ -91,7 +91,7 @@ impl From<RecordError> for TaskExit {
         match failure {
             RecordError::Corrupt(description) => TaskExit::Corrupt(description),
             RecordError::Disk(description) => {
-                tracing::error!("failed to read a page: {description}");
+                tracing::error!("failed to read a database page: {description}");
                 TaskExit::Failed(error::page_read_failed(&description))
             }
             RecordError::Expired => TaskExit::Failed(error::expired()),

@@ -45,7 +45,9 @@ impl Store {
             }
         };
         if let Err(error) = std::thread::Builder::new().name("free".to_string()).spawn(free) {
-            tracing::warn!("failed to spawn the cleanup thread; freeing the old store on a serve core: {error}");
+            tracing::warn!(
+                "failed to spawn the cleanup thread; a request-serving thread frees the replaced store: {error}"
+            );
         }
     }
 

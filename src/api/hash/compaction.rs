@@ -135,7 +135,10 @@ fn compaction_hashed(
                 hasher
             }
             Err(_) => {
-                tracing::warn!(revision, "failed to hash a compaction; corruption checks will skip it");
+                tracing::warn!(
+                    revision,
+                    "failed to compute the KV hash of a compaction; corruption checks will skip this revision"
+                );
                 CompactionHasher::new(revision)
             }
         };

@@ -33,7 +33,7 @@ pub async fn run(connections: Connections<ApiCore>, hold: Arc<VersionHold>, mark
             if !std::mem::replace(&mut is_logged, true) {
                 tracing::info!(
                     "held-version" = version,
-                    "holding the cluster version so that etcd can replace this member; \
+                    "keeping the cluster version at {version} so that etcd can replace this member; \
                      run `etcdctl downgrade cancel` to raise it"
                 );
             }
@@ -42,7 +42,10 @@ pub async fn run(connections: Connections<ApiCore>, hold: Arc<VersionHold>, mark
     }
     let file = marker.clone();
     match serve::run_blocking(move || remove_durably(&file)).await {
-        Ok(()) => tracing::info!("held-version" = version, "stopped holding the cluster version"),
+        Ok(()) => tracing::info!(
+            "held-version" = version,
+            "no longer keeping the cluster version at {version} for a rollback to etcd"
+        ),
         Err(error) => tracing::warn!(
             path = %marker.display(),
             %error,

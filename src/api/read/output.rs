@@ -99,7 +99,7 @@ impl ResponsePartWriter<'_> {
             if !fill(cx, walk).await? {
                 tracing::error!(
                     rows,
-                    "range returned fewer rows on its second pass at the same revision; failing the request"
+                    "range found fewer keys while sending than it had counted at the same revision; failing the request"
                 );
                 return Err(error::expired().into());
             }

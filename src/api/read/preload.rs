@@ -27,7 +27,7 @@ async fn run(store: Arc<Store>) {
             for (read, result) in reads.iter().zip(results) {
                 let (buffer, length) = match result {
                     Ok(result) => result,
-                    Err(error) => return tracing::warn!("stopped preloading the page file: {error}"),
+                    Err(error) => return tracing::warn!("stopped preloading database pages into memory: {error}"),
                 };
                 preload.insert(&root, read, &buffer[..length]);
                 bytes += length;
@@ -36,6 +36,6 @@ async fn run(store: Arc<Store>) {
         serve::next_turn().await;
     }
     if bytes > 0 {
-        tracing::info!(bytes, took = ?started_at.elapsed(), "preloaded the page file");
+        tracing::info!(bytes, took = ?started_at.elapsed(), "preloaded database pages into memory");
     }
 }

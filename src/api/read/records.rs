@@ -174,7 +174,7 @@ impl PageReader {
 
     /// A corruption error that includes the file's path.
     pub fn corrupt(&self, corrupt: &Corrupt) -> RecordError {
-        RecordError::Corrupt(format!("page file {}: {corrupt}", self.file.path().display()))
+        RecordError::Corrupt(format!("database file {}: {corrupt}", self.file.path().display()))
     }
 
     /// Evicts a batch of pages from the page cache after the store has shrunk, and returns the memory to the OS after
@@ -218,7 +218,7 @@ pub(super) fn record_id(revision: Revision) -> RecordId {
 }
 
 fn missing(revision: Revision) -> String {
-    format!("record {revision:?} is in the index but missing from the page store")
+    format!("the key-value at {revision:?} is in the key index but missing from the database file")
 }
 
 /// The encoded length of a record if its value had this length.
@@ -463,7 +463,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(1 << 20).unwrap();
         let (description, code) = read_from(file.path().into());
-        let begin = format!("corrupt: page file {}: page ", file.path().display());
+        let begin = format!("corrupt: database file {}: page ", file.path().display());
         assert!(
             description.starts_with(&begin) && description.contains(" at byte offset "),
             "{description}"

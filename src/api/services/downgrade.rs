@@ -93,7 +93,11 @@ async fn end_hold(cx: &Context, status: &MemberStatus) -> Result<(), Status> {
         return Ok(());
     };
     let (from, ver) = (status.cluster_version.as_deref(), version.to_string());
-    tracing::info!(from, to = ver, "raising the cluster version after an etcd import");
+    tracing::info!(
+        from,
+        to = ver,
+        "raising the cluster version, which was kept at that of the imported etcd data"
+    );
     let request = InternalRaftRequest {
         cluster_version_set: Some(ClusterVersionSetRequest { ver }),
         ..Default::default()

@@ -81,7 +81,9 @@ fn advance_hub(core: &mut ApiCore, net: &mut Net) {
         let Some(caller) = core.watches.caller(*stream) else {
             continue;
         };
-        tracing::warn!("reset a watch stream: a large revision was compacted or became unreadable while it was sent");
+        tracing::warn!(
+            "reset a watch stream: a large revision was compacted or became unreadable while its events were sent"
+        );
         // Clients reconnect after this status, and resume after the last revision that they received.
         core.fail(net, caller, &error::expired());
     }
@@ -104,7 +106,7 @@ fn schedule_advance(core: &mut ApiCore, view: View, missing: Vec<PageAddress>) {
             Ok(corrupt_pages) => corrupt_pages,
             Err(failure) => {
                 if let RecordError::Disk(description) = failure {
-                    tracing::error!("failed to read a page for unsynced watchers; retrying: {description}");
+                    tracing::error!("failed to read a database page for unsynced watchers; retrying: {description}");
                     serve::sleep(WATCH_READ_RETRY).await;
                 }
                 Vec::new()

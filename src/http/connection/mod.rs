@@ -72,7 +72,7 @@ pub enum CloseReason {
     #[error("keepalive ping timed out")]
     KeepaliveTimeout,
     /// The peer did not read the output within the stall timeout.
-    #[error("peer is not reading")]
+    #[error("timed out sending: the other end of the connection is not reading")]
     Stalled,
     /// The peer never finished the preface.
     #[error("timed out waiting for the HTTP/2 preface")]

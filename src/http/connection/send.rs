@@ -25,7 +25,7 @@ pub enum SendError {
     #[error("stream is closed")]
     Gone,
     /// A second response header, data before the header, or any send after the end of the response.
-    #[error("response out of order: {0}")]
+    #[error("HTTP/2 response parts were sent out of order: {0}")]
     OutOfOrder(&'static str),
 }
 

@@ -7,15 +7,15 @@ use crate::http::headers::{FieldClass, HeaderList, is_valid_field};
 /// An HPACK decoding error. It invalidates the dynamic table, so the connection must close (COMPRESSION_ERROR).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HpackError {
-    #[error("header block ends inside a field")]
+    #[error("HTTP/2 header block ends inside a field")]
     Truncated,
-    #[error("header block refers to table entry {0}, which does not exist")]
+    #[error("HTTP/2 header block refers to table entry {0}, which does not exist")]
     NoSuchEntry(usize),
-    #[error("header block has an invalid Huffman string")]
+    #[error("HTTP/2 header block has an invalid Huffman string")]
     Huffman,
-    #[error("header table size update to {0}, above the size announced in SETTINGS")]
+    #[error("HTTP/2 header table size update to {0}, above the size announced in SETTINGS")]
     SizeAboveSetting(usize),
-    #[error("header table size update after a field")]
+    #[error("HTTP/2 header table size update after a field")]
     LateSizeUpdate,
 }
 

@@ -33,11 +33,11 @@ pub enum Event {
 /// The reason why a response cannot be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResponseError {
-    #[error("no request is waiting for a response")]
+    #[error("no HTTP/1.1 request is waiting for a response")]
     NoRequest,
-    #[error("response has already started")]
+    #[error("the HTTP/1.1 response has already started")]
     Begun,
-    #[error("response has not started or is complete")]
+    #[error("the HTTP/1.1 response has not started or is complete")]
     NotStreaming,
 }
 

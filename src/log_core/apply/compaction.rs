@@ -222,10 +222,10 @@ impl Compaction {
                 self.resume_at = Some(now + COMPACTION_RETRY);
                 match error {
                     LoadError::Disk { .. } => {
-                        tracing::error!(%error, "failed to read records for compaction; retrying later");
+                        tracing::error!(%error, "failed to read key-values for compaction; retrying later");
                         CompactionStep::Idle
                     }
-                    corrupt => CompactionStep::Corrupt(format!("page file {}: {corrupt}", store.path().display())),
+                    corrupt => CompactionStep::Corrupt(format!("database file {}: {corrupt}", store.path().display())),
                 }
             }
         }

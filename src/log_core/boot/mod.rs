@@ -114,9 +114,9 @@ pub enum BootError {
     },
     /// There is a WAL but no page file.
     #[error(
-        "{wal} holds a WAL but {pages} is missing: it is etcd's directory, or the page file was lost; \
+        "{wal} holds a WAL but {pages} is missing: it is etcd's directory, or ringd's database was lost; \
          ringd leaves it untouched: choose another --data-dir; if only etcd's database is missing and its WAL is \
-         complete, start etcd once; if the page file was lost, {}",
+         complete, start etcd once; if ringd's database was lost, {}",
         REMEDY
     )]
     LogWithoutPages {
@@ -173,7 +173,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
         revisions = state.keys().revisions(),
         revision = state.readable().revision,
         took = ?began.elapsed(),
-        "restored the index from the page file"
+        "restored the key index from the database file"
     );
     if let Some(problem) = state.members().version().and_then(version::invalid_downgrade_error) {
         return Err(Fatal::TooOld(problem).into());

@@ -122,7 +122,7 @@ impl DecoderThread {
         match thread.spawn_scoped(scope, decode_all) {
             Ok(_) => Some(DecoderThread { work, done }),
             Err(error) => {
-                tracing::warn!(%error, threads = number, "failed to spawn a decoding thread; using fewer threads");
+                tracing::warn!(%error, threads = number, "failed to spawn a key index restore thread; using fewer");
                 None
             }
         }

@@ -325,7 +325,10 @@ impl LogCore {
                 self.checkpoints.release_spare_wal(replica);
             }
             CheckpointEvent::Unreadable(reason) => {
-                tracing::warn!(error = reason, "failed to read a page for a checkpoint; retrying")
+                tracing::warn!(
+                    error = reason,
+                    "failed to read a page for a database checkpoint; retrying"
+                )
             }
             CheckpointEvent::Corrupt(description) => self.raise_corrupt(&description, now),
         }

@@ -587,7 +587,7 @@ impl Checkpoints {
                 tracing::warn!(
                     age_ms = pin.age_ms,
                     held_bytes = pin.held_bytes,
-                    "aborting slow reads that keep page file space from being reused"
+                    "aborting slow reads that keep space in the database file from being reused"
                 );
                 self.store.expire(pin.generation);
             }
@@ -609,7 +609,7 @@ impl Checkpoints {
         }
         self.retry_at = now + (CHECKPOINT_RETRY * (1 << self.failures.min(CHECKPOINT_RETRY_DOUBLINGS)));
         self.failures += 1;
-        self.last_failure = Some(format!("page file {}: {reason}", self.store.path().display()));
+        self.last_failure = Some(format!("database file {}: {reason}", self.store.path().display()));
         self.is_out_of_space = matches!(reason, AbortReason::DiskFull(_) | AbortReason::Limit { .. });
         self.is_reclaim_due = self.is_out_of_space
             && (!self.deletions.reclaimable().is_empty() || self.store.is_older_commit_holding_space());
@@ -622,7 +622,7 @@ impl Checkpoints {
             }
             AbortReason::Limit { .. } => CheckpointEvent::NoSpace(reason.to_string()),
             AbortReason::Corrupt(_) => {
-                CheckpointEvent::Corrupt(format!("page file {}: {reason}", self.store.path().display()))
+                CheckpointEvent::Corrupt(format!("database file {}: {reason}", self.store.path().display()))
             }
             // A failed read does not mean that the stored data is corrupt, so the checkpoint is retried.
             AbortReason::Read(_) => CheckpointEvent::Unreadable(reason.to_string()),

@@ -61,20 +61,20 @@ pub type ResumeKey = Vec<u8>;
 pub enum RestoreError {
     /// The records are not in revision order.
     #[error(
-        "store is corrupt: record {revision:?} is out of order after record {last:?}; {}",
+        "store is corrupt: the key-value at {revision:?} is out of order after the one at {last:?}; {}",
         REMEDY
     )]
     OutOfOrder { revision: Revision, last: Revision },
     /// No valid history produces this create revision and version.
     #[error(
-        "store is corrupt: record {revision:?} has an invalid (create revision, version) of {found:?}; {}",
+        "store is corrupt: the key-value at {revision:?} has an invalid (create revision, version) of {found:?}; {}",
         REMEDY
     )]
     InvalidVersion { revision: Revision, found: (i64, i64) },
     /// The record does not follow from the key's previous record.
     #[error(
-        "store is corrupt: record {revision:?} has (create revision, version) {found:?}, but the key's earlier \
-        records require {expected:?}, so a record is missing or corrupt; {}",
+        "store is corrupt: the key-value at {revision:?} has (create revision, version) {found:?}, but the key's \
+        earlier revisions require {expected:?}, so a revision is missing or corrupt; {}",
         REMEDY
     )]
     VersionMismatch {

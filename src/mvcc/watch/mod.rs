@@ -139,6 +139,6 @@ pub enum HistoryFailure {
     #[error(transparent)]
     Read(#[from] ReadFailure),
     /// Neither the in-memory event window nor the page store has a record that must exist.
-    #[error("the record of revision {}.{} is missing although it was not compacted", .0.main, .0.sub)]
+    #[error("the key-value of revision {}.{} is missing although it was not compacted", .0.main, .0.sub)]
     MissingRecord(Revision),
 }

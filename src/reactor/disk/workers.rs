@@ -84,7 +84,7 @@ impl Drop for Workers {
         self.queues = [const { None }; LANES.len()];
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
-                tracing::error!("a disk thread panicked");
+                tracing::error!("a disk I/O helper thread panicked");
             }
         }
     }

@@ -56,7 +56,7 @@ impl HelperThread {
             Ok(calls) => assert!(calls.send(call).is_ok(), "{} has exited: a call panicked", self.name),
             Err(error) => {
                 if !self.has_warned.replace(true) {
-                    tracing::warn!(thread = self.name, %error, "failed to spawn a thread; blocking the serve core");
+                    tracing::warn!(thread = self.name, %error, "failed to spawn a thread; its work delays requests");
                 }
                 call();
             }

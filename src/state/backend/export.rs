@@ -32,10 +32,10 @@ pub enum ExportError {
     #[error("cannot export the store as an etcd database: {0}")]
     Write(#[from] WriteError),
     /// The raft membership stored in the page file's last checkpoint is invalid.
-    #[error("the page file's last checkpoint has {0}; {remedy}", remedy = REMEDY)]
+    #[error("the database file's last commit has {0}; {remedy}", remedy = REMEDY)]
     Membership(&'static str),
     /// An earlier step of the export failed.
-    #[error("the export already failed; start a new one")]
+    #[error("the export to an etcd database already failed; start a new one")]
     Failed,
 }
 

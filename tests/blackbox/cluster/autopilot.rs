@@ -151,7 +151,11 @@ fn leadership_follows_the_highest_priority_that_is_up() {
     // A leader without the automatic-membership flags also transfers leadership to the preferred member.
     block_on(cluster.transfer_leadership(0));
     await_leader(&cluster, 2);
-    assert!(cluster.members[0].log().contains("a voter with a higher priority"));
+    assert!(
+        cluster.members[0]
+            .log()
+            .contains("a voter with a higher --leader-priority")
+    );
     assert!(metrics(&cluster.members[2]).contains("ringd_leader_priority 2\n"));
 }
 
@@ -190,7 +194,7 @@ fn etcd_voter_turns_off_replacement_and_preference_only() {
     for notice in notices {
         assert_eq!(cluster.members[0].log().matches(notice).count(), 1, "{notice}");
     }
-    assert!(!all_logs(&cluster).contains("a voter with a higher priority"));
+    assert!(!all_logs(&cluster).contains("a voter with a higher --leader-priority"));
     // A standby member does not serve hash requests.
     cluster.members[3].kill();
     block_on(cluster.settle());

@@ -13,9 +13,9 @@ use crate::support::{
 };
 use crate::versions::{expect, expect_keys, write};
 
-const HOLDING: &str = "holding the cluster version so that etcd can replace this member; \
+const HOLDING: &str = "keeping the cluster version at 3.6 so that etcd can replace this member; \
     run `etcdctl downgrade cancel` to raise it";
-const STOPPED_HOLDING: &str = "stopped holding the cluster version";
+const STOPPED_HOLDING: &str = "no longer keeping the cluster version at 3.6 for a rollback to etcd";
 const CANCEL: [&str; 2] = ["downgrade", "cancel"];
 
 /// Restarts a member on its directory with another program.

@@ -223,7 +223,7 @@ fn unreadable_page_fails_only_its_request() {
             assert!(names.iter().all(|part| status.message.contains(part)), "{status:?}");
         }
         let began = Instant::now();
-        while !server.log().contains("failed to read a page: read ") {
+        while !server.log().contains("failed to read a database page: read ") {
             assert!(began.elapsed() < TIMEOUT, "it is not logged: {}", server.log());
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

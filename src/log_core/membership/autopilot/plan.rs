@@ -238,13 +238,14 @@ impl AutopilotPlanner<'_> {
                 name = self.members.get(voter).map_or("", |voter| &voter.name),
                 "unreachable-for" = format!("{:.1?}", self.silent_for(voter)),
                 standby = member,
-                "removing voter automatically: it is unreachable and a standby has caught up"
+                "removing voter automatically: it is unreachable, and a standby learner (--learner-role=standby) \
+                 has caught up to replace it"
             ),
             AutopilotAction::PromoteStandby { voter, .. } => tracing::warn!(
                 member,
                 name,
                 replaces = format!("{voter:x}"),
-                "promoting standby automatically: it replaces a removed voter"
+                "promoting standby learner (--learner-role=standby) automatically: it replaces a removed voter"
             ),
             AutopilotAction::TransferLeadership { to } => tracing::info!(
                 to = member,
@@ -252,7 +253,7 @@ impl AutopilotPlanner<'_> {
                 priority = self.profiles.get(to).map_or(0, |profile| profile.leader_priority),
                 "local-priority" = self.config.leader_priority,
                 "caught-up-for" = caught_up_for,
-                "transferring leadership: a voter with a higher priority has stayed caught up"
+                "transferring leadership: a voter with a higher --leader-priority has stayed caught up"
             ),
         }
     }

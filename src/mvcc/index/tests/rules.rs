@@ -173,7 +173,7 @@ fn restore_rejects_corrupt_records() {
     let result = restore(&mut tree, at(5, 0), &record(3, 3), false);
     assert_eq!(
         result.unwrap_err().to_string().split(" {").next(),
-        Some("store is corrupt: record Revision")
+        Some("store is corrupt: the key-value at Revision")
     );
     let result = restore(&mut tree, at(6, 0), &record(3, 4), false);
     let (found, expected) = ((3, 4), (3, 3));

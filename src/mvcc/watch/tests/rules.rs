@@ -356,7 +356,7 @@ fn missing_record_cancels_the_watches_that_need_it() {
         setup.world.load(&outcome.missing);
     }
     let sent = setup.sink.take(1);
-    let reason = "the record of revision 2.7 is missing although it was not compacted";
+    let reason = "the key-value of revision 2.7 is missing although it was not compacted";
     assert_eq!(
         failures.iter().map(|failure| failure.to_string()).collect::<Vec<_>>(),
         [reason, reason]

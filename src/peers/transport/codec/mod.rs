@@ -41,7 +41,7 @@ pub enum CodecError {
         length: u64,
         max: usize,
     },
-    #[error("append of {count} entries exceeds the limit of {max}")]
+    #[error("raft append message of {count} entries exceeds the limit of {max}")]
     TooMany { count: u64, max: usize },
     #[error(transparent)]
     Wire(#[from] WireError),

@@ -44,14 +44,14 @@ pub enum InvalidMessage {
     #[error("message has invalid entries: {0}")]
     Entries(String),
     /// The message's `context` field is missing or too long.
-    #[error("message has invalid context length {0}")]
+    #[error("raft message has a context field of invalid length {0}")]
     Context(usize),
     /// Snapshot metadata that raft cannot restore.
     #[error("message has invalid snapshot metadata: {0}")]
     Snapshot(&'static str),
     /// The message acknowledges or commits entries that the local log lacks. In a heartbeat this can mean that the
     /// local log was lost: see `log_core::replication::log_loss`.
-    #[error("message refers to index {index}, but the last log index is {last}")]
+    #[error("raft message refers to index {index}, but this member's last log index is {last}")]
     BeyondLog { index: u64, last: u64 },
     /// The message contradicts a committed entry, so one of the two members has lost or altered its log.
     #[error("entry {index} has term {theirs} on the peer, but is committed locally with term {ours}")]

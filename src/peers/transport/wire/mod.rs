@@ -51,6 +51,6 @@ pub enum WireError {
 pub enum EncodeError {
     #[error("message type {0} is local and cannot be sent to a peer")]
     Local(i32),
-    #[error("raft-rs snapshot requests have no equivalent in raftpb")]
+    #[error("cannot send a follower's request for a snapshot: etcd's raft protocol has no such message")]
     RequestSnapshot,
 }

@@ -60,7 +60,7 @@ pub fn run() {
         workload.cluster.members[second].kill();
         workload.wait_for_write(&[STANDBY]).await;
         let logs: String = workload.cluster.members.iter().map(|member| member.log()).collect();
-        for reason in ["removing voter automatically", "promoting standby automatically"] {
+        for reason in ["removing voter automatically", "promoting standby learner"] {
             assert!(logs.contains(reason), "{reason:?} is not logged");
         }
         workload.finish().await;

@@ -320,7 +320,7 @@ fn both_conversions_warn_of_the_quota() {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !server
         .log()
-        .contains("the imported page file is near or above the quota")
+        .contains("the imported database is near or above the quota")
     {
         assert!(Instant::now() < deadline, "{}", server.log());
         std::thread::sleep(Duration::from_millis(20));
