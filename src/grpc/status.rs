@@ -52,6 +52,16 @@ impl fmt::Display for Status {
 impl std::error::Error for Status {}
 
 impl Status {
+    /// Rejects a response that is too long for the 32-bit length of a gRPC message, with etcd's limit and error.
+    pub fn check_send_length(length: usize) -> Result<(), Status> {
+        let max = crate::limits::GRPC_SEND_BYTES_MAX;
+        if length <= max {
+            return Ok(());
+        }
+        let text = format!("trying to send message larger than max ({length} vs. {max})");
+        Err(Status::new(Code::ResourceExhausted, text))
+    }
+
     pub const OK: Self = Self {
         code: Code::Ok,
         message: Cow::Borrowed(""),
@@ -203,6 +213,14 @@ pub fn quote(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_response_of_2_gib_is_rejected() {
+        assert!(Status::check_send_length((1 << 31) - 1).is_ok());
+        let status = Status::check_send_length(1 << 31).unwrap_err();
+        assert_eq!(status.code, Code::ResourceExhausted);
+        assert_eq!(status.message, "trying to send message larger than max (2147483648 vs. 2147483647)");
+    }
     use proptest::prelude::*;
 
     #[test]

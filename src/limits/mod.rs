@@ -117,6 +117,8 @@ pub const SERVE_HEARTBEAT: std::time::Duration = std::time::Duration::from_milli
 pub const RECEIVE_BYTES: usize = 64 * 1024;
 /// The receive buffer is replaced when less than this remains.
 pub const RECEIVE_BYTES_MIN: usize = 16 * 1024;
+/// The longest response message, as in etcd.
+pub const GRPC_SEND_BYTES_MAX: usize = i32::MAX as usize;
 /// Maximum buffers in one vectored send.
 pub const WRITE_PARTS: usize = 512;
 /// Reads of page files in flight on one serve core.

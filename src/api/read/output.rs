@@ -8,6 +8,7 @@ use crate::api::encode;
 use crate::api::error;
 use crate::api::read::memory::{MemoryGrant, ReserveResult};
 use crate::api::read::walk::{RangeIterator, fill, row_length, with_row};
+use crate::grpc::Status;
 use crate::limits::API_PART_BYTES;
 use crate::net::Reservation;
 use crate::reactor::serve;
@@ -35,6 +36,7 @@ enum ResponsePartMemory {
 impl ResponsePartWriter<'_> {
     /// Begins a message of `length` bytes.
     pub fn begin(cx: &Context, length: usize) -> Result<ResponsePartWriter<'_>, TaskExit> {
+        Status::check_send_length(length).map_err(TaskExit::Failed)?;
         cx.send(|net, caller| caller.begin_message(net, length))?;
         Ok(ResponsePartWriter {
             cx,
