@@ -10,9 +10,9 @@ use tracing_subscriber::fmt::format::{DefaultFields, format};
 const NOT_POISONED: &str = "the lock is not poisoned";
 
 #[derive(Clone, Default)]
-struct Sink(Arc<Mutex<Vec<u8>>>);
+struct CapturedLogSink(Arc<Mutex<Vec<u8>>>);
 
-impl Write for Sink {
+impl Write for CapturedLogSink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().expect(NOT_POISONED).extend_from_slice(bytes);
         Ok(bytes.len())
@@ -33,7 +33,7 @@ pub fn logged_as(
     form: impl FormatEvent<Registry, DefaultFields> + Send + Sync + 'static,
     act: impl FnOnce(),
 ) -> String {
-    let sink = Sink::default();
+    let sink = CapturedLogSink::default();
     let writer = sink.clone();
     let subscriber = tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)

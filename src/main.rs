@@ -3,7 +3,7 @@
 #![deny(unsafe_code, clippy::unwrap_used)]
 
 use ringd::config::{self, Config, ConfigError, parse};
-use ringd::log_core::core::Fatal;
+use ringd::log_core::core::FatalError;
 use ringd::server::{ServerError, logging};
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
             }
             match error {
                 // As in etcd, removal is a clean exit, so that a supervisor does not restart the member.
-                ServerError::Fatal(Fatal::Removed) => ExitCode::SUCCESS,
+                ServerError::Fatal(FatalError::Removed) => ExitCode::SUCCESS,
                 _ if error.is_usage_error() => ExitCode::from(USAGE),
                 _ => ExitCode::FAILURE,
             }
@@ -66,9 +66,9 @@ fn abort_on_panic() {
 /// Reads the configuration. Returns `None` after printing the help or the version.
 fn configure() -> Result<Option<Config>, ConfigError> {
     match parse::read(std::env::args_os().skip(1), std::env::vars_os())? {
-        parse::Request::Help => print!("{}", config::help()),
-        parse::Request::Version => print!("{}", config::version()),
-        parse::Request::Start(raw) => return Config::from_raw(raw).map(Some),
+        parse::CommandLineAction::Help => print!("{}", config::help()),
+        parse::CommandLineAction::Version => print!("{}", config::version()),
+        parse::CommandLineAction::Start(raw) => return Config::from_raw(raw).map(Some),
     }
     Ok(None)
 }

@@ -1,6 +1,6 @@
 //! Continuous backup and point-in-time restore, for `ringctl`. This library has no stable API.
 //!
-//! [`run`] follows a cluster as a client and writes immutable objects to a [`Target`]. [`catalog`] derives the
+//! [`run`] follows a cluster as a client and writes immutable objects to a [`BackupLocation`]. [`catalog`] derives the
 //! restorable revisions and times from the objects' names, [`restore`] replays the objects, and [`revert`] writes an
 //! earlier state of a prefix back to a cluster. `docs/backup-format.md` describes the stored format.
 
@@ -18,8 +18,8 @@ mod time;
 pub mod verify;
 
 pub use error::{Error, Result};
-pub use format::encryption::{Identities, Recipients};
-pub use target::{S3Options, Target};
+pub use format::encryption::{DecryptionKeys, EncryptionPublicKeys};
+pub use target::{BackupLocation, S3Options};
 pub use time::{Timestamp, parse_duration};
 
 /// Runs work that blocks or computes for long on a thread of its own.

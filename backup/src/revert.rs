@@ -21,10 +21,10 @@ use std::collections::{BTreeMap, HashMap, HashSet, hash_map};
 use tokio::time::timeout;
 
 /// The keys of a prefix at one revision.
-pub type Listing = BTreeMap<Bytes, StoredValue>;
+pub type Listing = BTreeMap<Bytes, ValueWithLease>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredValue {
+pub struct ValueWithLease {
     pub value: Bytes,
     pub lease: i64,
 }
@@ -33,7 +33,7 @@ pub struct StoredValue {
 pub struct KeyChange {
     pub key: Bytes,
     /// The value and lease to revert the key to; `None` deletes the key.
-    pub wanted: Option<StoredValue>,
+    pub wanted: Option<ValueWithLease>,
     /// The key's mod revision when the revert was planned; 0 if the key did not exist.
     pub mod_revision: i64,
 }
@@ -59,10 +59,10 @@ pub struct RevertOutcome {
     pub rejected: Vec<(Bytes, String)>,
 }
 
-impl StoredValue {
+impl ValueWithLease {
     /// Copies the pair's value, because a `Bytes` slice would keep the whole range response in memory.
-    fn of(pair: &KeyValue) -> StoredValue {
-        StoredValue {
+    fn of(pair: &KeyValue) -> ValueWithLease {
+        ValueWithLease {
             value: Bytes::copy_from_slice(&pair.value),
             lease: pair.lease,
         }
@@ -72,7 +72,7 @@ impl StoredValue {
 /// Reads a prefix from the cluster's history.
 pub async fn read_history(client: &Client, prefix: &[u8], revision: i64) -> Result<Listing> {
     let mut listing = Listing::new();
-    let insert = |pair: &KeyValue| drop(listing.insert(Bytes::copy_from_slice(&pair.key), StoredValue::of(pair)));
+    let insert = |pair: &KeyValue| drop(listing.insert(Bytes::copy_from_slice(&pair.key), ValueWithLease::of(pair)));
     match scan(client, prefix, revision, insert).await {
         Ok(_) => Ok(listing),
         Err(error) if error.reason() == Some(Reason::Compacted) => Err(Error::NotRestorable(format!(
@@ -120,7 +120,7 @@ impl RevertPlan {
             }
         }
         let mut plan = RevertPlan::default();
-        let mut add = |key: Bytes, wanted: Option<StoredValue>, mod_revision| match wanted {
+        let mut add = |key: Bytes, wanted: Option<ValueWithLease>, mod_revision| match wanted {
             Some(stored) if !is_alive[&stored.lease] => plan.expired.push(key),
             _ => plan.changes.push(KeyChange {
                 key,
@@ -278,7 +278,7 @@ impl KeyChange {
             return false;
         };
         match response.responses.first().and_then(|first| first.response.as_ref()) {
-            Some(Response::ResponseRange(current)) => current.kvs.first().map(StoredValue::of) == self.wanted,
+            Some(Response::ResponseRange(current)) => current.kvs.first().map(ValueWithLease::of) == self.wanted,
             _ => response.succeeded,
         }
     }

@@ -1,19 +1,19 @@
 //! Reads every object of a backup timeline, so that its restorable ranges reflect contents as well as object names.
 
-use crate::catalog::Timeline;
-use crate::format::object::ObjectReader;
+use crate::catalog::BackupTimeline;
+use crate::format::object::BackupFileReader;
 use crate::limits::PREFETCH_SEGMENTS;
 use crate::restore::replay::read_segment;
-use crate::{Error, Identities, Result, Target, catalog};
+use crate::{BackupLocation, DecryptionKeys, Error, Result, catalog};
 use futures_util::{StreamExt, stream};
 use serde::de::IgnoredAny;
 
 /// Marks the damaged objects of `timeline`. Without identities, only the checksums of encrypted objects are verified.
 /// `progress` gets the size of each object that was read.
 pub async fn verify(
-    target: &Target,
-    timeline: &mut Timeline,
-    identities: &Identities,
+    target: &BackupLocation,
+    timeline: &mut BackupTimeline,
+    identities: &DecryptionKeys,
     mut progress: impl FnMut(u64),
 ) -> Result<()> {
     let id = &timeline.id.clone();
@@ -47,8 +47,8 @@ pub async fn verify(
     Ok(())
 }
 
-async fn verify_object(target: &Target, path: &str, size: u64, identities: &Identities) -> Result<()> {
-    let (mut reader, IgnoredAny) = ObjectReader::open(target, path, size).await?;
+async fn verify_object(target: &BackupLocation, path: &str, size: u64, identities: &DecryptionKeys) -> Result<()> {
+    let (mut reader, IgnoredAny) = BackupFileReader::open(target, path, size).await?;
     if reader.is_encrypted && identities.is_empty() {
         return reader.verify_checksums().await;
     }
@@ -65,7 +65,7 @@ fn damage(result: Result<()>) -> Result<Option<Error>> {
 }
 
 /// Forgets the backup objects that retention has removed since they were listed; they do not count as damage.
-async fn forget_expired(target: &Target, timeline: &mut Timeline) -> Result<()> {
+async fn forget_expired(target: &BackupLocation, timeline: &mut BackupTimeline) -> Result<()> {
     let current = catalog::load_any(target).await?;
     let current = current.iter().find(|other| other.id == timeline.id);
     if let Some(oldest) = current.and_then(|current| current.fulls.first()).map(|full| full.name)
@@ -79,7 +79,7 @@ async fn forget_expired(target: &Target, timeline: &mut Timeline) -> Result<()> 
     Ok(())
 }
 
-fn is_listed(timeline: &Timeline, path: &str) -> bool {
+fn is_listed(timeline: &BackupTimeline, path: &str) -> bool {
     let fulls = timeline.fulls.iter().map(|full| full.name.path(&timeline.id));
     let segments = timeline.segments.iter().map(|segment| segment.name.path(&timeline.id));
     fulls.chain(segments).any(|listed| listed == path)

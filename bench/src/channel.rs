@@ -1,9 +1,9 @@
 //! A TCP connection, with TLS if `RINGD_BENCH_TLS` is set. The server's certificate is not verified.
 //! `RINGD_BENCH_CERT` and `RINGD_BENCH_KEY` name the PEM files of a client certificate, for mutual TLS.
 
-use ringd::config::security::{KeyPair, NamedFile, TlsProtocolSettings, TlsSettings, TlsVersion};
+use ringd::config::security::{FilePathWithFlag, KeyPair, TlsProtocolSettings, TlsSettings, TlsVersion};
 use ringd::limits::tls::RECORD_BYTES_MAX;
-use ringd::tls::Security;
+use ringd::tls::TlsContext;
 use rustls::ClientConnection;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -24,7 +24,7 @@ struct TlsSession {
 
 fn client_certificate() -> Option<KeyPair> {
     let file = |variable| {
-        Some(NamedFile {
+        Some(FilePathWithFlag {
             flag: variable,
             path: std::env::var_os(variable)?.into(),
         })
@@ -35,8 +35,8 @@ fn client_certificate() -> Option<KeyPair> {
     })
 }
 
-fn security() -> io::Result<&'static Arc<Security>> {
-    static SECURITY: OnceLock<Result<Arc<Security>, String>> = OnceLock::new();
+fn security() -> io::Result<&'static Arc<TlsContext>> {
+    static SECURITY: OnceLock<Result<Arc<TlsContext>, String>> = OnceLock::new();
     let open = || {
         let settings = TlsSettings {
             insecure_skip_verify: true,
@@ -47,7 +47,7 @@ fn security() -> io::Result<&'static Arc<Security>> {
                 ciphers: Vec::new(),
             })
         };
-        Security::open(&settings).map_err(|error| error.to_string())
+        TlsContext::open(&settings).map_err(|error| error.to_string())
     };
     SECURITY
         .get_or_init(open)

@@ -1,8 +1,8 @@
 //! The load generator's flags, including the aliases used by etcd's `benchmark` tool.
 
 use crate::load::connection;
-use crate::load::process::Processes;
-use crate::load::template::{KEYS_MAX, KEYS_PER_CALL, ListOptions, NUMBERS_PER_CALL, Projection};
+use crate::load::process::ServerProcessIds;
+use crate::load::template::{KEYS_MAX, KEYS_PER_CALL, ListOptions, ListedFields, NUMBERS_PER_CALL};
 use ringd::config::values::duration;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ const STM_VALUE_BYTES_MAX: usize = 8192;
 #[derive(Clone, Debug)]
 pub struct Flags {
     pub address: SocketAddr,
-    pub process: Option<Processes>,
+    pub process: Option<ServerProcessIds>,
     pub connections: usize,
     pub streams: usize,
     /// Load generator threads; the connections are divided evenly among them.
@@ -146,8 +146,8 @@ impl Flags {
             "--stream" => self.list.stream = switch(flag, value)?,
             "--paginate" => self.paginate = switch(flag, value)?,
             "--prefix-digits" => self.prefix_digits = number(flag, value)?,
-            "--keys-only" if switch(flag, value)? => self.list.projection = Projection::Keys,
-            "--count-only" if switch(flag, value)? => self.list.projection = Projection::Count,
+            "--keys-only" if switch(flag, value)? => self.list.projection = ListedFields::Keys,
+            "--count-only" if switch(flag, value)? => self.list.projection = ListedFields::Count,
             "--keys-only" | "--count-only" => {}
             "--read-share" => self.read_share = number(flag, value)?,
             "--rw-ratio" => {
@@ -222,9 +222,9 @@ impl Flags {
             return Err("--prefix-digits must be 0 to 6, --total at least 1, and --every 0 to 1000000 seconds".into());
         }
         self.list.row_bytes = match self.list.projection {
-            Projection::All => KEY_BYTES + self.value_bytes as u64,
-            Projection::Keys => KEY_BYTES,
-            Projection::Count => 0,
+            ListedFields::All => KEY_BYTES + self.value_bytes as u64,
+            ListedFields::Keys => KEY_BYTES,
+            ListedFields::Count => 0,
         };
         if self.paginate && self.list.limit == 0 {
             self.list.limit = PAGE_KEYS;
@@ -280,7 +280,7 @@ mod tests {
         assert_eq!((flags.keys, flags.read_share, flags.total), (5, 75, Some(7)));
         let flags = read("--compact-interval 5m --compact-index-delta 10 --paginate true --count-only 1").unwrap();
         assert_eq!((flags.compact_interval, flags.compact_index_delta), (Some(300.0), 10));
-        assert_eq!((flags.list.limit, flags.list.projection), (10_000, Projection::Count));
+        assert_eq!((flags.list.limit, flags.list.projection), (10_000, ListedFields::Count));
         let rows = |text| read(text).unwrap().list.row_bytes;
         assert_eq!((rows("--val-size 100"), rows("--keys-only 1")), (124, 24));
     }

@@ -11,7 +11,7 @@ mod scenario;
 mod watch;
 mod wire;
 
-use load::{BackgroundReport, Report, process, series};
+use load::{BackgroundLoadReport, Report, process, series};
 use scenario::{Scenario, parse};
 use serde_json::json;
 use std::io::Write;
@@ -71,7 +71,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn describe(process: Option<process::Processes>, report: &Report) -> std::io::Result<serde_json::Value> {
+fn describe(process: Option<process::ServerProcessIds>, report: &Report) -> std::io::Result<serde_json::Value> {
     let at = |share: f64| report.latency_ns.value_at_quantile(share) as f64 / 1e3;
     let per_call = |cpu: Duration| cpu.as_secs_f64() * 1e6 / report.measured.max(1) as f64;
     let resident = process.map(process::resident_bytes).transpose()?;
@@ -113,7 +113,7 @@ fn describe(process: Option<process::Processes>, report: &Report) -> std::io::Re
     Ok(described)
 }
 
-fn describe_background(part: &BackgroundReport, seconds: f64) -> serde_json::Value {
+fn describe_background(part: &BackgroundLoadReport, seconds: f64) -> serde_json::Value {
     let at = |share: f64| part.latency_ns.value_at_quantile(share) as f64 / 1e3;
     json!({
         "calls": part.measured,

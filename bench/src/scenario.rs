@@ -1,11 +1,11 @@
 //! Parses the command line into a scenario.
 
 use crate::flags::Flags;
-use crate::load::group::GroupSpec;
-use crate::load::template::{ListOptions, Template};
+use crate::load::group::ConnectionGroupConfig;
+use crate::load::template::{ListOptions, RequestTemplate};
 use crate::load::workload::{
-    Compactions, FillWorkload, Heartbeats, LeaseCycles, LeaseFlood, LeaseWorkload, ListWorkload, MixedWorkload,
-    PodChurn, RelistWorkload, Stm, Workload,
+    CompactionWorkload, FillWorkload, GrantRevokeWorkload, LeaseFlood, LeaseWorkload, ListWorkload,
+    NodeHeartbeatWorkload, PodChurn, RelistWorkload, SingleKeyWorkload, StmWorkload, Workload,
 };
 use crate::load::{Options, StopCondition};
 use std::path::PathBuf;
@@ -77,7 +77,7 @@ pub struct Scenario {
     pub options: Options,
     /// The connection groups of each load thread. A thread's first group is measured; the first thread's further groups
     /// are background load.
-    pub threads: Vec<Vec<GroupSpec>>,
+    pub threads: Vec<Vec<ConnectionGroupConfig>>,
     pub histogram: Option<PathBuf>,
 }
 
@@ -119,7 +119,7 @@ pub fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Scenario, St
         flags.rate = Some(flags.keys as f64 / flags.every);
     }
     let part = |_| {
-        Ok(vec![GroupSpec {
+        Ok(vec![ConnectionGroupConfig {
             name: "",
             workload: workload(&name, &flags)?,
             connections: flags.connections / flags.threads,
@@ -163,39 +163,42 @@ fn defaults(name: &str) -> Flags {
 fn workload(name: &str, flags: &Flags) -> Result<Box<dyn Workload>, String> {
     let (keys, value_bytes) = (flags.keys, flags.value_bytes);
     let slots = flags.connections * flags.streams;
-    let mix = |templates: Vec<Template>, operations: usize| -> Box<dyn Workload> {
-        Box::new(MixedWorkload {
+    let mix = |templates: Vec<RequestTemplate>, operations: usize| -> Box<dyn Workload> {
+        Box::new(SingleKeyWorkload {
             second_share: if templates.len() > 1 { flags.read_share } else { 0 },
             templates,
             keys: keys - (operations as u64 - 1),
             next: flags.sequential.then_some(0),
         })
     };
-    let get = || Template::get(flags.list.serializable, value_bytes);
-    let txn_put = || Template::txn_put(flags.txn_ops, value_bytes);
+    let get = || RequestTemplate::get(flags.list.serializable, value_bytes);
+    let txn_put = || RequestTemplate::txn_put(flags.txn_ops, value_bytes);
     Ok(match name {
         "fill" => Box::new(FillWorkload {
-            templates: vec![Template::put(value_bytes)],
+            templates: vec![RequestTemplate::put(value_bytes)],
             keys,
             next: 0,
         }),
-        "put" => mix(vec![Template::put(value_bytes)], 1),
+        "put" => mix(vec![RequestTemplate::put(value_bytes)], 1),
         "get" => mix(vec![get()], 1),
-        "mixed" => mix(vec![Template::put(value_bytes), get()], 1),
+        "mixed" => mix(vec![RequestTemplate::put(value_bytes), get()], 1),
         "txn-put" => mix(vec![txn_put()], flags.txn_ops),
-        "txn-mixed" => mix(vec![txn_put(), Template::txn_get(flags.list.limit)], flags.txn_ops),
+        "txn-mixed" => mix(
+            vec![txn_put(), RequestTemplate::txn_get(flags.list.limit)],
+            flags.txn_ops,
+        ),
         "stm" => {
             flags.check_stm()?;
             let (per_txn, write_percent) = (flags.keys_per_txn, flags.write_percent);
-            Box::new(Stm::new(slots, keys, per_txn, write_percent, value_bytes))
+            Box::new(StmWorkload::new(slots, keys, per_txn, write_percent, value_bytes))
         }
         "range" if flags.paginate => Box::new(RelistWorkload::new(slots, 1, keys, flags.list, false)),
         "range" => Box::new(lists(flags)?),
         "lease-grant" => Box::new(LeaseWorkload::granted()),
         "lease-keepalive" => Box::new(LeaseWorkload::renewed(keys)),
-        "lease-churn" => Box::new(LeaseCycles::new(slots, value_bytes)),
+        "lease-churn" => Box::new(GrantRevokeWorkload::new(slots, value_bytes)),
         "lease-flood" => Box::new(LeaseFlood::new(slots, keys, value_bytes)),
-        "heartbeats" => Box::new(Heartbeats::new(keys, value_bytes)),
+        "heartbeats" => Box::new(NodeHeartbeatWorkload::new(keys, value_bytes)),
         "churn" | "list-storm" => Box::new(PodChurn::new(slots, value_bytes)),
         "apiserver-restart" => {
             let resources = flags.streams as u64;
@@ -231,17 +234,17 @@ fn lists(flags: &Flags) -> Result<ListWorkload, String> {
         ..flags.list
     };
     Ok(ListWorkload {
-        templates: vec![Template::list(list, rows)],
+        templates: vec![RequestTemplate::list(list, rows)],
         keys: flags.keys,
         part,
     })
 }
 
 /// The connection groups that generate background load.
-fn background(flags: &Flags) -> Vec<GroupSpec> {
+fn background(flags: &Flags) -> Vec<ConnectionGroupConfig> {
     let mut parts = Vec::new();
     let mut add = |name, workload: Box<dyn Workload>, connections, streams, rate| {
-        parts.push(GroupSpec {
+        parts.push(ConnectionGroupConfig {
             name,
             workload,
             connections,
@@ -257,8 +260,8 @@ fn background(flags: &Flags) -> Vec<GroupSpec> {
         add("lists", Box::new(lists), flags.lists, 1, None);
     }
     if flags.put_rate > 0.0 {
-        let puts = MixedWorkload {
-            templates: vec![Template::put(flags.value_bytes)],
+        let puts = SingleKeyWorkload {
+            templates: vec![RequestTemplate::put(flags.value_bytes)],
             keys: flags.keys,
             second_share: 0,
             next: None,
@@ -270,7 +273,7 @@ fn background(flags: &Flags) -> Vec<GroupSpec> {
         add("renewals", Box::new(renewals), 1, 64, Some(flags.renewal_rate));
     }
     if let Some(seconds) = flags.compact_interval {
-        let compactions = Compactions::new(flags.compact_index_delta);
+        let compactions = CompactionWorkload::new(flags.compact_index_delta);
         add("compactions", Box::new(compactions), 1, 1, Some(1.0 / seconds));
     }
     parts

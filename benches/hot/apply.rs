@@ -12,7 +12,7 @@ use ringd::proto::etcdserverpb::compare::TargetUnion;
 use ringd::proto::etcdserverpb::request_op::Request;
 use ringd::proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use ringd::state::lease::LessorConfig;
-use ringd::state::{Entry, Progress, State};
+use ringd::state::{ApplyProgress, CommittedEntry, State};
 use std::collections::HashMap;
 use std::hint::black_box;
 use std::time::Duration;
@@ -48,14 +48,14 @@ impl Member {
     /// Applies `request` as one raft entry, and returns the store revision after it.
     fn apply(&mut self, request: &InternalRaftRequest) -> i64 {
         self.index += 1;
-        let entry = Entry {
+        let entry = CommittedEntry {
             index: self.index,
             term: 1,
             request,
             wants_response: true,
             now: Duration::ZERO,
         };
-        let Progress::Done(outcome) = self.state.apply(&entry, &self.fetched, BUDGET) else {
+        let ApplyProgress::Done(outcome) = self.state.apply(&entry, &self.fetched, BUDGET) else {
             panic!("entry {} is not done in one call", self.index);
         };
         assert!(black_box(&outcome).result.is_ok());

@@ -5,7 +5,7 @@ use super::calls::{literal, repeated, with_timeout};
 use super::clock::ThreadTime;
 use criterion::{Criterion, Throughput};
 use ringd::http::HeaderList;
-use ringd::http::hpack::{Decoder, Encoder, Field};
+use ringd::http::hpack::{Decoder, Encoder, HeaderField};
 use std::hint::black_box;
 
 const BLOCKS: u32 = 32;
@@ -34,10 +34,10 @@ pub fn bench(criterion: &mut Criterion<ThreadTime>) {
         });
     }
     group.throughput(Throughput::Elements(1));
-    let headers = [Field::repeated("content-type", b"application/grpc")];
+    let headers = [HeaderField::repeated("content-type", b"application/grpc")];
     let trailers = [
-        Field::repeated("grpc-status", b"0"),
-        Field::repeated("grpc-message", b""),
+        HeaderField::repeated("grpc-status", b"0"),
+        HeaderField::repeated("grpc-message", b""),
     ];
     let (mut encoder, mut out) = (Encoder::default(), Vec::with_capacity(256));
     group.bench_function("encode-answer", |bencher| {

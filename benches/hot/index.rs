@@ -7,7 +7,7 @@
 use super::clock::ThreadTime;
 use super::{Random, key};
 use criterion::{Criterion, Throughput};
-use ringd::mvcc::index::{IndexWriter, NEWEST, Tree};
+use ringd::mvcc::index::{IndexWriter, KeyIndexTree, NEWEST};
 use ringd::mvcc::revision::Revision;
 use ringd::proto::interval::RangeEnd;
 use std::hint::black_box;
@@ -19,15 +19,15 @@ const BATCH: i64 = 64;
 const ROWS: u64 = 100;
 
 /// An index writer in which every key has been put once.
-struct FilledIndex {
+struct PrefilledKeyIndex {
     writer: IndexWriter<()>,
     main: i64,
 }
 
-impl FilledIndex {
-    fn new() -> FilledIndex {
-        let mut filled = FilledIndex {
-            writer: IndexWriter::new(Tree::new(), ()),
+impl PrefilledKeyIndex {
+    fn new() -> PrefilledKeyIndex {
+        let mut filled = PrefilledKeyIndex {
+            writer: IndexWriter::new(KeyIndexTree::new(), ()),
             main: 1,
         };
         (0..KEYS).for_each(|number| {
@@ -58,7 +58,7 @@ impl FilledIndex {
 
 pub fn bench(criterion: &mut Criterion<ThreadTime>) {
     let mut group = criterion.benchmark_group("index");
-    let mut filled = FilledIndex::new();
+    let mut filled = PrefilledKeyIndex::new();
     let keys: Vec<String> = (0..KEYS).map(key).collect();
     let mut random = Random(1);
     let index = filled.writer.index().clone();

@@ -9,7 +9,8 @@ use criterion::{Criterion, Throughput};
 use ringd::io::disk::Disk;
 use ringd::io::memory::MemoryDisk;
 use ringd::pages::{
-    CheckpointInput, NewRecord, Options, PageCache, PageStore, ReadFailure, RecordId, RecordScan, Root, StateFields,
+    CheckpointInput, KeyVersionScan, KeyVersionToStore, Options, PageCache, PageStore, ReadFailure, RecordId, Root,
+    StateMachineMetadata,
 };
 use std::hint::black_box;
 use std::ops::ControlFlow;
@@ -20,22 +21,22 @@ const PART: i64 = 1000;
 const ROWS: usize = 500;
 const CACHE_BYTES: usize = 64 << 20;
 
-struct Store {
+struct PageStoreFixture {
     disk: MemoryDisk,
     pages: PageStore,
     first: i64,
     next: i64,
 }
 
-impl Store {
-    fn new() -> Store {
+impl PageStoreFixture {
+    fn new() -> PageStoreFixture {
         let mut disk = MemoryDisk::new();
         let options = Options {
             reserve_pages: 0,
             ..Options::new(0..32)
         };
         let pages = PageStore::create(&mut disk, Path::new("/db"), options).expect("a new store");
-        let mut store = Store {
+        let mut store = PageStoreFixture {
             disk,
             pages,
             first: 2,
@@ -46,9 +47,9 @@ impl Store {
     }
 
     fn checkpoint(&mut self, new: i64, deleted: i64) {
-        let fields = StateFields {
+        let fields = StateMachineMetadata {
             revision: self.next + new - 1,
-            ..StateFields::default()
+            ..StateMachineMetadata::default()
         };
         let mut cut = CheckpointInput::new(fields, 0);
         cut.records = Box::new((self.next..self.next + new).map(record));
@@ -82,20 +83,20 @@ impl Store {
     }
 }
 
-fn record(main: i64) -> NewRecord {
-    NewRecord {
+fn record(main: i64) -> KeyVersionToStore {
+    KeyVersionToStore {
         id: RecordId::new(main, 0),
         key: key(main as u64 * 7919 % 100_000).into(),
         create_revision: main,
         version: 1,
         value: vec![b'v'; 256].into(),
-        ..NewRecord::default()
+        ..KeyVersionToStore::default()
     }
 }
 
 pub fn bench(criterion: &mut Criterion<ThreadTime>) {
     let mut group = criterion.benchmark_group("pages");
-    let mut store = Store::new();
+    let mut store = PageStoreFixture::new();
     let mut random = Random(3);
     let root = store.pages.root().clone();
     let mut cache = PageCache::new(CACHE_BYTES);
@@ -113,7 +114,7 @@ pub fn bench(criterion: &mut Criterion<ThreadTime>) {
     group.bench_function("scan-500", |bencher| {
         bencher.iter(|| {
             let from = 2 + random.below((RECORDS - ROWS as i64) as u64) as i64;
-            let mut scan = RecordScan::new(RecordId::new(from, 0));
+            let mut scan = KeyVersionScan::new(RecordId::new(from, 0));
             scan.step_heads(&root, &mut cache, ROWS, |head| {
                 black_box(head);
                 ControlFlow::Continue(())

@@ -4,7 +4,7 @@
 use super::clock::ThreadTime;
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput};
-use ringd::io::disk::{Completion, Disk, Operation, Outcome};
+use ringd::io::disk::{Disk, DiskCompletion, DiskOpOutcome, Operation};
 use ringd::io::memory::MemoryDisk;
 use ringd::wal::{Entry, HardState, Metadata, Options, Writer, create};
 use std::path::Path;
@@ -15,45 +15,45 @@ const ENTRY_BYTES: usize = 300;
 /// Discards writes, and passes all other operations to an in-memory disk.
 struct DiscardingDisk {
     rest: MemoryDisk,
-    written: Vec<Completion>,
+    written: Vec<DiskCompletion>,
 }
 
 impl Disk for DiscardingDisk {
     fn submit(&mut self, token: u64, operation: Operation) {
         match operation {
-            Operation::Write { buffer, .. } => self.written.push(Completion {
+            Operation::Write { buffer, .. } => self.written.push(DiskCompletion {
                 token,
-                result: Ok(Outcome::Written { buffer }),
+                result: Ok(DiskOpOutcome::Written { buffer }),
             }),
             other => self.rest.submit(token, other),
         }
     }
 
-    fn poll(&mut self, completions: &mut Vec<Completion>) {
+    fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
         completions.append(&mut self.written);
         self.rest.poll(completions);
     }
 
-    fn wait(&mut self, completions: &mut Vec<Completion>) {
+    fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         self.poll(completions);
     }
 }
 
-struct Log {
+struct WalFixture {
     disk: DiscardingDisk,
     writer: Writer,
-    completions: Vec<Completion>,
+    completions: Vec<DiskCompletion>,
 }
 
-impl Log {
-    fn new() -> Log {
+impl WalFixture {
+    fn new() -> WalFixture {
         let mut disk = DiscardingDisk {
             rest: MemoryDisk::new(),
             written: Vec::new(),
         };
         let options = Options::new(0x5eed, 0..3);
         let writer = create(&mut disk, Path::new("/wal"), Metadata::default(), options).expect("a new log");
-        Log {
+        WalFixture {
             disk,
             writer,
             completions: Vec::new(),
@@ -73,7 +73,7 @@ impl Log {
         while self.writer.durable() < ticket {
             self.writer.submit(&mut self.disk, Duration::from_secs(1));
             self.disk.poll(&mut self.completions);
-            for Completion { token, result } in self.completions.drain(..) {
+            for DiskCompletion { token, result } in self.completions.drain(..) {
                 self.writer.completed(token, result).expect("a disk without faults");
             }
         }
@@ -84,7 +84,7 @@ pub fn bench(criterion: &mut Criterion<ThreadTime>) {
     let mut group = criterion.benchmark_group("wal");
     let data = Bytes::from(vec![b'v'; ENTRY_BYTES]);
     for length in [1, 64] {
-        let mut log = Log::new();
+        let mut log = WalFixture::new();
         group.throughput(Throughput::Elements(length));
         group.bench_function(BenchmarkId::from_parameter(format!("batch-{length}")), |bencher| {
             bencher.iter(|| {

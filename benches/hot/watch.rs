@@ -11,8 +11,10 @@ use criterion::{Criterion, Throughput};
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
 use ringd::mvcc::view::View;
-use ringd::mvcc::watch::{CreateRequest, History, Hub, HubConfig, Message, StreamId, WatchSink};
-use ringd::mvcc::window::WindowWriter;
+use ringd::mvcc::watch::{
+    CreateRequest, EventHistorySources, Message, StreamId, WatchDispatcher, WatchDispatcherConfig, WatchResponseSink,
+};
+use ringd::mvcc::window::RecentEventsWriter;
 use ringd::pages::{Corrupt, PageAddress, PageCache, Root};
 use std::hint::black_box;
 use std::time::Duration;
@@ -25,10 +27,10 @@ const BEHIND: i64 = 1000;
 
 /// Watches on a store whose events are all in the in-memory event window, with none on disk.
 struct WatchFixture {
-    window: WindowWriter,
+    window: RecentEventsWriter,
     revision: i64,
     cache: PageCache,
-    hub: Hub,
+    hub: WatchDispatcher,
     sink: CountingWatchSink,
 }
 
@@ -39,7 +41,7 @@ struct CountingWatchSink {
     messages: u64,
 }
 
-impl WatchSink for CountingWatchSink {
+impl WatchResponseSink for CountingWatchSink {
     fn can_send(&self, _stream: StreamId) -> bool {
         true
     }
@@ -60,9 +62,9 @@ impl WatchSink for CountingWatchSink {
     }
 }
 
-struct Reader<'a>(&'a mut PageCache);
+struct PageCacheHistory<'a>(&'a mut PageCache);
 
-impl History for Reader<'_> {
+impl EventHistorySources for PageCacheHistory<'_> {
     fn cache(&mut self) -> &mut PageCache {
         self.0
     }
@@ -82,7 +84,7 @@ impl History for Reader<'_> {
 
 impl WatchFixture {
     fn new() -> WatchFixture {
-        let config = HubConfig {
+        let config = WatchDispatcherConfig {
             cluster_id: 1,
             member_id: 2,
             fragment_bytes: 2 << 20,
@@ -91,10 +93,10 @@ impl WatchFixture {
             key_bytes_max: usize::MAX,
         };
         WatchFixture {
-            window: WindowWriter::new(1),
+            window: RecentEventsWriter::new(1),
             revision: 1,
             cache: PageCache::new(0),
-            hub: Hub::new(config, 1),
+            hub: WatchDispatcher::new(config, 1),
             sink: CountingWatchSink::default(),
         }
     }
@@ -142,7 +144,7 @@ impl WatchFixture {
     /// Delivers all pending events. Returns the number of messages.
     fn settle(&mut self) -> u64 {
         let (view, before) = (self.view(), self.sink.messages);
-        let mut reader = Reader(&mut self.cache);
+        let mut reader = PageCacheHistory(&mut self.cache);
         while self.hub.advance(&view, &mut reader, &mut self.sink, NOW).more {}
         self.sink.messages - before
     }

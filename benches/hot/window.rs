@@ -6,22 +6,22 @@ use super::{Random, key};
 use criterion::Criterion;
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
-use ringd::mvcc::window::WindowWriter;
+use ringd::mvcc::window::RecentEventsWriter;
 use std::hint::black_box;
 
 const RECORDS: i64 = 100_000;
 const BATCH: i64 = 64;
 
-struct Window {
-    writer: WindowWriter,
+struct RecentWritesBench {
+    writer: RecentEventsWriter,
     main: i64,
     bytes_max: usize,
 }
 
-impl Window {
-    fn new() -> Window {
-        let mut window = Window {
-            writer: WindowWriter::new(1),
+impl RecentWritesBench {
+    fn new() -> RecentWritesBench {
+        let mut window = RecentWritesBench {
+            writer: RecentEventsWriter::new(1),
             main: 1,
             bytes_max: usize::MAX,
         };
@@ -51,7 +51,7 @@ impl Window {
 
 pub fn bench(criterion: &mut Criterion<ThreadTime>) {
     let mut group = criterion.benchmark_group("window");
-    let mut window = Window::new();
+    let mut window = RecentWritesBench::new();
     let view = window.writer.view();
     let (mut random, mut out) = (Random(4), Vec::with_capacity(1024));
     group.bench_function("get", |bencher| {

@@ -13,13 +13,13 @@ use tokio::time::Instant;
 /// the calls on them have finished.
 #[derive(Clone)]
 pub struct Client {
-    pub(crate) shared: Arc<SharedState>,
+    pub(crate) shared: Arc<SharedClientState>,
     pub(crate) namespace: Bytes,
     pub(crate) timeout: Option<Duration>,
     pub(crate) require_leader: bool,
 }
 
-pub(crate) struct SharedState {
+pub(crate) struct SharedClientState {
     balancer: Balancer,
     pub authenticator: Arc<Authenticator>,
     pub max_send_bytes: usize,
@@ -49,7 +49,7 @@ impl Client {
         (max_send_bytes, max_receive_bytes): (usize, usize),
         timeout: Option<Duration>,
     ) -> Self {
-        let shared = SharedState {
+        let shared = SharedClientState {
             balancer,
             authenticator,
             max_send_bytes,
@@ -58,7 +58,7 @@ impl Client {
         Self::with_defaults(Arc::new(shared), timeout)
     }
 
-    fn with_defaults(shared: Arc<SharedState>, timeout: Option<Duration>) -> Self {
+    fn with_defaults(shared: Arc<SharedClientState>, timeout: Option<Duration>) -> Self {
         Self {
             shared,
             namespace: Bytes::new(),
@@ -114,7 +114,7 @@ impl Client {
     ///
     /// Outside a tokio runtime.
     pub fn with_endpoint(&self, endpoint: &str) -> Result<Self> {
-        let shared = SharedState {
+        let shared = SharedClientState {
             balancer: Balancer::new(self.balancer().dialer(), vec![endpoint.to_string()])?,
             authenticator: self.shared.authenticator.clone(),
             ..*self.shared

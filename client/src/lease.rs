@@ -6,7 +6,7 @@
 use crate::backoff::Backoff;
 use crate::limits::{FIRST_RENEWAL_ATTEMPTS, RECONNECT_DELAYS};
 use crate::proto::*;
-use crate::task::{OwnedTask, deadline_after, until};
+use crate::task::{AbortOnDropTask, deadline_after, until};
 use crate::{Client, Error, ResponseStream, Result};
 use futures_util::{StreamExt, stream};
 use std::time::Duration;
@@ -83,12 +83,12 @@ impl Client {
         )))
     }
 
-    pub(crate) async fn start_renewals(&self, lease: i64) -> Result<(RenewalState, OwnedTask)> {
+    pub(crate) async fn start_renewals(&self, lease: i64) -> Result<(RenewalState, AbortOnDropTask)> {
         let (mut sent, mut response) = self.first_renewal(lease).await?;
         let (sender, receiver) = watch::channel(Ok(response));
         // Renewals have no call timeout: each is bounded by the lease's remaining time to live.
         let client = self.with_timeout(None).with_require_leader(false);
-        let task = OwnedTask::spawn(async move {
+        let task = AbortOnDropTask::spawn(async move {
             loop {
                 let ttl = time_to_live(&response);
                 let remaining = ttl.saturating_sub(sent.elapsed());

@@ -4,9 +4,9 @@ use std::time::Duration;
 use tokio::{task::AbortHandle, time::Instant};
 
 /// A background task that is aborted when its owner is dropped.
-pub(crate) struct OwnedTask(AbortHandle);
+pub(crate) struct AbortOnDropTask(AbortHandle);
 
-impl OwnedTask {
+impl AbortOnDropTask {
     pub fn spawn(future: impl Future<Output = ()> + Send + 'static) -> Self {
         Self(tokio::spawn(future).abort_handle())
     }
@@ -16,7 +16,7 @@ impl OwnedTask {
     }
 }
 
-impl Drop for OwnedTask {
+impl Drop for AbortOnDropTask {
     fn drop(&mut self) {
         self.abort();
     }

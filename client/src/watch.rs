@@ -7,7 +7,7 @@ use crate::call::{CallOptions, is_transient};
 use crate::limits::RECONNECT_DELAYS;
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{Event, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, revision_of};
-use crate::transport::{Failure, PickedConnection, Responses, encode};
+use crate::transport::{AttemptFailure, PickedConnection, ResponseMessages, encode};
 use crate::{Client, Code, Error, Method, Reason, ResponseStream, Result, Status, backoff::Backoff};
 use bytes::Bytes;
 use futures_util::{Stream, stream::try_unfold};
@@ -183,16 +183,16 @@ fn cancellation(response: &WatchResponse) -> Option<Error> {
 struct WatchStream {
     route: PickedConnection,
     requests: mpsc::Sender<Bytes>,
-    responses: Responses<WatchResponse>,
+    responses: ResponseMessages<WatchResponse>,
     /// The events of an incomplete fragmented response. They are dropped with the stream; the next stream repeats them.
     fragments: Vec<Event>,
 }
 
 impl WatchStream {
     /// The next complete response. Cancel safe.
-    async fn next(&mut self) -> Result<WatchResponse, Failure> {
+    async fn next(&mut self) -> Result<WatchResponse, AttemptFailure> {
         loop {
-            let ended = || Failure::Interrupted(Status::unavailable("the server ended the watch stream"));
+            let ended = || AttemptFailure::Interrupted(Status::unavailable("the server ended the watch stream"));
             let mut response = self.responses.next().await?.ok_or_else(ended)?;
             if response.fragment {
                 self.fragments.append(&mut response.events);
@@ -307,7 +307,7 @@ impl WatchDriver {
                 Err(failure) => failure,
             },
             () = self.client.balancer().superseded(&route) => {
-                Failure::Interrupted(Status::unavailable("the endpoint became unhealthy or was removed"))
+                AttemptFailure::Interrupted(Status::unavailable("the endpoint became unhealthy or was removed"))
             }
         };
         self.stream = None;
@@ -316,9 +316,9 @@ impl WatchDriver {
         let is_resumable =
             |status: &Status| is_transient(status) || matches!(status.code(), Code::Internal | Code::Unknown);
         match failure {
-            Failure::Oversized(status) => Err(Error::Rejected(status)),
-            Failure::Status(status) if !is_resumable(&status) => Err(Error::Rejected(status)),
-            Failure::Status(status) | Failure::Unsent(status) | Failure::Interrupted(status) => {
+            AttemptFailure::Oversized(status) => Err(Error::Rejected(status)),
+            AttemptFailure::Status(status) if !is_resumable(&status) => Err(Error::Rejected(status)),
+            AttemptFailure::Status(status) | AttemptFailure::Unsent(status) | AttemptFailure::Interrupted(status) => {
                 let (endpoint, revision) = (route.endpoint(), self.position.next);
                 tracing::debug!(
                     endpoint,

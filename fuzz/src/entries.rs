@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 use ringd::peers::transport;
 use ringd::proto::json;
-use ringd::proto::plain::{self, PlainMessage};
+use ringd::proto::plain::{self, FastDecodableMessage};
 use ringd::proto::schema::HasSchema;
 use ringd::proto::{etcdserverpb as pb, health};
 use ringd::state::backend;
@@ -83,7 +83,7 @@ fn requests_in_json(input: &[u8]) {
             continue;
         };
         let mut text = String::new();
-        let mut writer = json::Writer::new(schema, &mut text);
+        let mut writer = json::ProtoToJsonWriter::new(schema, &mut text);
         writer.feed(&message, &mut text);
         assert!(writer.end(&mut text));
         assert_eq!(json::to_protobuf(schema, text.as_bytes()), Ok(message));
@@ -145,7 +145,7 @@ fn again<M: HasSchema + Message + Default + PartialEq + Debug>(bytes: Bytes) {
     }
 }
 
-fn checked<M: HasSchema + Message + PlainMessage + PartialEq + Debug>(
+fn checked<M: HasSchema + Message + FastDecodableMessage + PartialEq + Debug>(
     bytes: Bytes,
     check: fn(&M) -> Result<(), StateError>,
 ) {
@@ -157,7 +157,7 @@ fn checked<M: HasSchema + Message + PlainMessage + PartialEq + Debug>(
 }
 
 /// If the single-pass decoder accepts the input, it must agree with prost's decoder.
-fn plain_is_prosts<M: HasSchema + Message + PlainMessage + PartialEq + Debug>(bytes: &Bytes) {
+fn plain_is_prosts<M: HasSchema + Message + FastDecodableMessage + PartialEq + Debug>(bytes: &Bytes) {
     if let Some(request) = plain::decode::<M>(bytes) {
         assert_eq!(depth::decode(bytes.clone()), Ok(request));
     }

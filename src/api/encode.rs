@@ -1,7 +1,7 @@
 //! Encodes responses. Apply reports its results as revisions, which are replaced by their records here.
 
 use super::read::records::Records;
-use crate::mvcc::index::KeyReader;
+use crate::mvcc::index::KeyIndexReader;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
@@ -10,9 +10,9 @@ use crate::proto::etcdserverpb::{
     TxnResponse, request_op::Request, response_op::Response,
 };
 use crate::proto::mvccpb::KeyValue;
-use crate::proto::wire::{HeaderField, put_varint, varint_length};
-use crate::state::outcome::{DeleteOutcome, OperationOutcome, PutOutcome, RangeOutcome, TxnOutcome};
-use crate::state::range::{Projection, RangeRows, RangeRun, Row};
+use crate::proto::wire::{EncodedResponseHeader, put_varint, varint_length};
+use crate::state::outcome::{DeleteOutcome, PutOutcome, RangeOutcome, TxnOperationOutcome, TxnOutcome};
+use crate::state::range::{RangeEvaluator, RangeQueryResult, RangeResultKey, ResponseFieldSelection};
 use bytes::Bytes;
 use prost::Message;
 
@@ -52,20 +52,20 @@ fn inner_header(revision: i64) -> Option<ResponseHeader> {
 
 /// The encoded `KeyValue` for a key-value of a range; `None` if its record has to be fetched first.
 pub fn row_bytes<'r>(
-    row: &Row,
-    projection: Projection,
+    row: &RangeResultKey,
+    projection: ResponseFieldSelection,
     records: &'r Records<'_>,
     buffer: &'r mut Vec<u8>,
 ) -> Option<&'r [u8]> {
     match projection {
-        Projection::Record => records.bytes(row.revision),
-        Projection::WithoutValue => {
+        ResponseFieldSelection::Record => records.bytes(row.revision),
+        ResponseFieldSelection::WithoutValue => {
             let fields = KeyValueView::decode(records.bytes(row.revision)?)?;
             buffer.clear();
             KeyValueView { value: &[], ..fields }.encode(buffer);
             Some(buffer)
         }
-        Projection::FromIndex => {
+        ResponseFieldSelection::FromIndex => {
             buffer.clear();
             index_row(row).encode(buffer);
             Some(buffer)
@@ -74,7 +74,7 @@ pub fn row_bytes<'r>(
 }
 
 /// A key-value built from the key index alone, without its record. Like etcd 3.7, it omits the lease.
-pub fn index_row(row: &Row) -> KeyValueView<'_> {
+pub fn index_row(row: &RangeResultKey) -> KeyValueView<'_> {
     KeyValueView {
         key: row.key.as_deref().unwrap_or_default(),
         create_revision: row.create_revision,
@@ -155,10 +155,10 @@ pub fn put_range_end(out: &mut Vec<u8>, more: bool, count: i64) {
 }
 
 /// A whole `RangeResponse`; `None` when a record has to be fetched.
-pub fn range_response(header: &ResponseHeader, rows: &RangeRows, records: &Records<'_>) -> Option<Vec<u8>> {
+pub fn range_response(header: &ResponseHeader, rows: &RangeQueryResult, records: &Records<'_>) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(64);
     let mut buffer = Vec::new();
-    out.extend_from_slice(&HeaderField::new(header));
+    out.extend_from_slice(&EncodedResponseHeader::new(header));
     for row in &rows.rows {
         put_kv(&mut out, row_bytes(row, rows.projection, records, &mut buffer)?);
     }
@@ -167,8 +167,8 @@ pub fn range_response(header: &ResponseHeader, rows: &RangeRows, records: &Recor
 }
 
 /// The revisions of the stored records that a range's response needs; none if the key index alone has all its fields.
-pub fn returned_revisions(rows: &RangeRows) -> impl Iterator<Item = Revision> {
-    let resolved = if rows.projection == Projection::FromIndex {
+pub fn returned_revisions(rows: &RangeQueryResult) -> impl Iterator<Item = Revision> {
+    let resolved = if rows.projection == ResponseFieldSelection::FromIndex {
         0
     } else {
         rows.rows.len()
@@ -177,7 +177,7 @@ pub fn returned_revisions(rows: &RangeRows) -> impl Iterator<Item = Revision> {
 }
 
 /// Upper bound on the encoded size of the key-values, counting only records that are already in memory.
-pub fn rows_length(rows: &RangeRows, records: &Records<'_>) -> usize {
+pub fn rows_length(rows: &RangeQueryResult, records: &Records<'_>) -> usize {
     let keys = rows.rows.iter().map(|row| row.key.as_ref().map_or(0, |key| key.len()));
     rows.rows.len() * ROW_OVERHEAD_BYTES + keys.sum::<usize>() + records.length(returned_revisions(rows))
 }
@@ -230,7 +230,11 @@ pub fn delete_response(
 }
 
 /// The key-values of a range as a `RangeResponse`.
-pub fn range_message(header: Option<ResponseHeader>, rows: &RangeRows, records: &Records<'_>) -> Option<RangeResponse> {
+pub fn range_message(
+    header: Option<ResponseHeader>,
+    rows: &RangeQueryResult,
+    records: &Records<'_>,
+) -> Option<RangeResponse> {
     let mut buffer = Vec::new();
     let mut kvs = Vec::with_capacity(rows.rows.len());
     for row in &rows.rows {
@@ -248,7 +252,7 @@ pub fn range_message(header: Option<ResponseHeader>, rows: &RangeRows, records: 
 /// read.
 pub enum TxnOpWithKeyValues {
     /// The key-values of a range.
-    Range(RangeRows),
+    Range(RangeQueryResult),
     /// The outcome of a put.
     Put(PutOutcome),
     /// The outcome of a deletion.
@@ -267,7 +271,7 @@ pub struct TxnWithKeyValues {
 }
 
 /// Looks up the key-values of the ranges in a transaction's outcome, and collects the records that are not in memory.
-pub struct RangeResolver<'a, K> {
+pub struct TxnRangeResolver<'a, K> {
     /// The key index in which the ranges are looked up.
     pub keys: &'a K,
     /// The records that provide the values for ranges sorted by value.
@@ -276,7 +280,7 @@ pub struct RangeResolver<'a, K> {
     pub missing: Vec<Revision>,
 }
 
-impl<K: KeyReader> RangeResolver<'_, K> {
+impl<K: KeyIndexReader> TxnRangeResolver<'_, K> {
     /// Looks up the key-values of a transaction's ranges. The result is incomplete if this adds any records to
     /// `self.missing`.
     pub fn txn(&mut self, request: &TxnRequest, outcome: TxnOutcome) -> TxnWithKeyValues {
@@ -296,19 +300,19 @@ impl<K: KeyReader> RangeResolver<'_, K> {
         }
     }
 
-    fn operation(&mut self, request: &RequestOp, outcome: OperationOutcome) -> TxnOpWithKeyValues {
+    fn operation(&mut self, request: &RequestOp, outcome: TxnOperationOutcome) -> TxnOpWithKeyValues {
         match (outcome, &request.request) {
-            (OperationOutcome::Range(outcome), Some(Request::RequestRange(request))) => {
+            (TxnOperationOutcome::Range(outcome), Some(Request::RequestRange(request))) => {
                 TxnOpWithKeyValues::Range(self.range(request, outcome))
             }
-            (OperationOutcome::Txn(outcome), Some(Request::RequestTxn(request))) => {
+            (TxnOperationOutcome::Txn(outcome), Some(Request::RequestTxn(request))) => {
                 TxnOpWithKeyValues::Txn(self.txn(request, outcome))
             }
-            (OperationOutcome::Put(outcome), _) => {
+            (TxnOperationOutcome::Put(outcome), _) => {
                 self.require(outcome.previous);
                 TxnOpWithKeyValues::Put(outcome)
             }
-            (OperationOutcome::Delete(outcome), _) => {
+            (TxnOperationOutcome::Delete(outcome), _) => {
                 self.require(outcome.previous.iter().copied());
                 TxnOpWithKeyValues::Delete(outcome)
             }
@@ -316,21 +320,21 @@ impl<K: KeyReader> RangeResolver<'_, K> {
         }
     }
 
-    fn range(&mut self, request: &RangeRequest, outcome: RangeOutcome) -> RangeRows {
+    fn range(&mut self, request: &RangeRequest, outcome: RangeOutcome) -> RangeQueryResult {
         let run = match outcome {
             RangeOutcome::Evaluated(run) => *run,
             RangeOutcome::Deferred { revision, at_main } => {
-                let mut run = RangeRun::resolved(request, revision, at_main);
+                let mut run = RangeEvaluator::resolved(request, revision, at_main);
                 while !run.step(self.keys) {}
                 run
             }
-            RangeOutcome::Skipped => RangeRun::resolved(request, 0, 0),
+            RangeOutcome::Skipped => RangeEvaluator::resolved(request, 0, 0),
         };
         self.finish(run)
     }
 
     /// Sorts the key-values that a range scan has found and applies its limit.
-    pub fn finish(&mut self, run: RangeRun) -> RangeRows {
+    pub fn finish(&mut self, run: RangeEvaluator) -> RangeQueryResult {
         if run.needs_values() {
             self.require(run.rows().iter().map(|row| row.revision));
         }
@@ -341,7 +345,7 @@ impl<K: KeyReader> RangeResolver<'_, K> {
             Vec::new()
         };
         let rows = run.finish(|at| values[at]);
-        if rows.projection != Projection::FromIndex {
+        if rows.projection != ResponseFieldSelection::FromIndex {
             self.require(rows.rows.iter().map(|row| row.revision));
         }
         rows
@@ -393,16 +397,16 @@ pub fn txn_response(
 
 /// Fast path for a transaction whose branch is a single put without `prev_kv`, which is how Kubernetes writes.
 pub struct SinglePutTxnResponse {
-    header: HeaderField,
+    header: EncodedResponseHeader,
     succeeded: &'static [u8],
-    put: HeaderField,
+    put: EncodedResponseHeader,
 }
 
 impl SinglePutTxnResponse {
     /// Builds the response if the transaction's branch is a single put without `prev_kv`; otherwise `None`.
     pub fn of(outcome: &TxnOutcome, identity: Identity, raft_term: u64) -> Option<SinglePutTxnResponse> {
         let [
-            OperationOutcome::Put(PutOutcome {
+            TxnOperationOutcome::Put(PutOutcome {
                 revision,
                 previous: None,
             }),
@@ -411,9 +415,9 @@ impl SinglePutTxnResponse {
             return None;
         };
         Some(SinglePutTxnResponse {
-            header: HeaderField::new(&identity.header(outcome.revision, raft_term)),
+            header: EncodedResponseHeader::new(&identity.header(outcome.revision, raft_term)),
             succeeded: if outcome.succeeded { &[SUCCEEDED, 1] } else { &[] },
-            put: HeaderField::new(&inner_header(revision)?),
+            put: EncodedResponseHeader::new(&inner_header(revision)?),
         })
     }
 
@@ -436,7 +440,7 @@ impl SinglePutTxnResponse {
 pub fn read_txn_response(
     header: ResponseHeader,
     succeeded: bool,
-    ranges: &[RangeRows],
+    ranges: &[RangeQueryResult],
     records: &Records<'_>,
 ) -> Option<TxnResponse> {
     let responses = ranges.iter().map(|rows| {
@@ -468,7 +472,7 @@ mod tests {
             member_id: 300,
         };
         for (succeeded, revision) in [(true, 2), (false, 128), (true, i64::MAX)] {
-            let put = |previous| OperationOutcome::Put(PutOutcome { revision, previous });
+            let put = |previous| TxnOperationOutcome::Put(PutOutcome { revision, previous });
             let of = |operations| {
                 SinglePutTxnResponse::of(
                     &TxnOutcome {

@@ -4,7 +4,7 @@
 
 use crate::auth::AuthError;
 use crate::grpc::{Code, Status};
-use crate::log_core::mailbox::messages::DropReason;
+use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::state::StateError;
 
 /// The status for an error of the state machine.
@@ -79,22 +79,22 @@ fn decode_error_text(error: &StateError) -> Option<&'static str> {
 }
 
 /// The status for a request that the log core dropped.
-pub fn dropped(reason: DropReason) -> Status {
+pub fn dropped(reason: RequestDropReason) -> Status {
     match reason {
-        DropReason::NoLeader => Status::new(Code::Unavailable, "etcdserver: leader changed"),
-        DropReason::Deadline => Status::new(Code::DeadlineExceeded, "context deadline exceeded"),
-        DropReason::TimedOut => timed_out(),
-        DropReason::ConnectionLost => Status::new(
+        RequestDropReason::NoLeader => Status::new(Code::Unavailable, "etcdserver: leader changed"),
+        RequestDropReason::Deadline => Status::new(Code::DeadlineExceeded, "context deadline exceeded"),
+        RequestDropReason::TimedOut => timed_out(),
+        RequestDropReason::ConnectionLost => Status::new(
             Code::Unavailable,
             "etcdserver: request timed out, possibly due to connection lost",
         ),
-        DropReason::LeaderFailed => Status::new(
+        RequestDropReason::LeaderFailed => Status::new(
             Code::Unavailable,
             "etcdserver: request timed out, possibly due to previous leader failure",
         ),
-        DropReason::TooManyRequests => Status::new(Code::ResourceExhausted, "etcdserver: too many requests"),
-        DropReason::NoSpace => status(&StateError::NoSpace),
-        DropReason::Stopping => stopped(),
+        RequestDropReason::TooManyRequests => Status::new(Code::ResourceExhausted, "etcdserver: too many requests"),
+        RequestDropReason::NoSpace => status(&StateError::NoSpace),
+        RequestDropReason::Stopping => stopped(),
     }
 }
 
@@ -165,20 +165,24 @@ mod tests {
     fn dropped_proposal_statuses_match_etcd() {
         let timed_out = "etcdserver: request timed out";
         for (reason, code, text) in [
-            (DropReason::NoLeader, 14, "etcdserver: leader changed".to_string()),
-            (DropReason::TimedOut, 14, timed_out.to_string()),
             (
-                DropReason::ConnectionLost,
+                RequestDropReason::NoLeader,
+                14,
+                "etcdserver: leader changed".to_string(),
+            ),
+            (RequestDropReason::TimedOut, 14, timed_out.to_string()),
+            (
+                RequestDropReason::ConnectionLost,
                 14,
                 format!("{timed_out}, possibly due to connection lost"),
             ),
             (
-                DropReason::LeaderFailed,
+                RequestDropReason::LeaderFailed,
                 14,
                 format!("{timed_out}, possibly due to previous leader failure"),
             ),
             (
-                DropReason::TooManyRequests,
+                RequestDropReason::TooManyRequests,
                 8,
                 "etcdserver: too many requests".to_string(),
             ),

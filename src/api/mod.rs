@@ -21,8 +21,8 @@ pub mod peers;
 pub mod read;
 mod services;
 
-pub use core::{ApiCore, Settings, WriteLimits};
+pub use core::{ApiCore, ApiServerSettings, WriteLimits};
 pub use encode::Identity;
 pub use http::metrics::registry;
 pub use read::records::PageReader;
-pub use services::{Api, reply};
+pub use services::{ApiRouter, reply};

@@ -1,6 +1,6 @@
 //! A set of key ranges, such as those that a user may read.
 
-use super::search_tree::SearchTree;
+use super::search_tree::KeyIntervalTree;
 use crate::proto::interval::RangeEnd;
 
 /// A set of keys: the union of some key intervals.
@@ -8,7 +8,7 @@ use crate::proto::interval::RangeEnd;
 pub(super) struct KeySet {
     /// The merged key intervals: sorted, disjoint and not adjacent.
     union: Vec<KeyInterval>,
-    /// The key intervals before merging, in their original order, for building a [`SearchTree`].
+    /// The key intervals before merging, in their original order, for building a [`KeyIntervalTree`].
     original: Vec<RawInterval>,
 }
 
@@ -68,7 +68,7 @@ impl KeySet {
     pub fn contains(&self, start: &[u8], range_end: &[u8]) -> bool {
         if RangeEnd::from_request(range_end).is_empty(start) {
             let original = self.original.iter().map(|(start, end)| (&start[..], &end[..]));
-            return SearchTree::new(original).intersects((start, range_end));
+            return KeyIntervalTree::new(original).intersects((start, range_end));
         }
         let next = self.union.partition_point(|interval| &interval.start[..] <= start);
         let Some(interval) = next.checked_sub(1).map(|at| &self.union[at]) else {

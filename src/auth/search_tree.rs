@@ -13,7 +13,7 @@ const NIL: usize = usize::MAX;
 /// A start key and an end key. An empty key sorts after all others.
 type KeyBounds<'a> = (&'a [u8], &'a [u8]);
 
-struct Node<'a> {
+struct IntervalTreeNode<'a> {
     interval: KeyBounds<'a>,
     parent: usize,
     /// The indexes of the left and right child nodes.
@@ -22,8 +22,8 @@ struct Node<'a> {
 }
 
 /// A red-black tree of intervals, with the same shape as etcd's.
-pub(super) struct SearchTree<'a> {
-    nodes: Vec<Node<'a>>,
+pub(super) struct KeyIntervalTree<'a> {
+    nodes: Vec<IntervalTreeNode<'a>>,
     root: usize,
 }
 
@@ -43,10 +43,10 @@ fn compare_intervals(one: KeyBounds<'_>, other: KeyBounds<'_>) -> Ordering {
     }
 }
 
-impl<'a> SearchTree<'a> {
+impl<'a> KeyIntervalTree<'a> {
     /// Builds the tree by inserting the intervals in order.
-    pub fn new(intervals: impl Iterator<Item = KeyBounds<'a>>) -> SearchTree<'a> {
-        let mut tree = SearchTree {
+    pub fn new(intervals: impl Iterator<Item = KeyBounds<'a>>) -> KeyIntervalTree<'a> {
+        let mut tree = KeyIntervalTree {
             nodes: Vec::new(),
             root: NIL,
         };
@@ -63,7 +63,7 @@ impl<'a> SearchTree<'a> {
             side = usize::from(order.is_ge());
             (parent, at) = (at, self.nodes[at].children[side]);
         }
-        self.nodes.push(Node {
+        self.nodes.push(IntervalTreeNode {
             interval,
             parent,
             children: [NIL; 2],
@@ -127,7 +127,7 @@ impl<'a> SearchTree<'a> {
 
     /// The greatest end key of the intervals in the subtree of `node`.
     fn max_end(&self, node: usize) -> &'a [u8] {
-        let Node { interval, children, .. } = &self.nodes[node];
+        let IntervalTreeNode { interval, children, .. } = &self.nodes[node];
         let below = children.iter().filter(|child| **child != NIL);
         let ends = below.map(|child| self.max_end(*child));
         ends.fold(
@@ -145,7 +145,7 @@ impl<'a> SearchTree<'a> {
         if node == NIL {
             return false;
         }
-        let Node { interval, children, .. } = &self.nodes[node];
+        let IntervalTreeNode { interval, children, .. } = &self.nodes[node];
         match compare_intervals(wanted, *interval) {
             Ordering::Equal => true,
             Ordering::Less => self.subtree_intersects(children[0], wanted),

@@ -1,7 +1,7 @@
 //! Entry point for fuzzers: reads arbitrary bytes as a bbolt file.
 
 use super::format::{META, Meta, PAGE_HEADER};
-use super::{Bucket, Content, File, ReadError};
+use super::{Bucket, File, ReadError, ValueOrBucket};
 
 /// The most keys that the fuzzer visits in a file, because nested buckets can multiply their number.
 const ELEMENTS_MAX: usize = 100_000;
@@ -36,8 +36,8 @@ fn walk(file: &File, bucket: &Bucket, mut bytes: &[u8], left: &mut usize) -> Res
                 assert!(last.as_slice() < element.key, "keys ascend");
                 last = element.key.to_vec();
                 match element.content {
-                    Content::Bucket(bucket) => Some(bucket),
-                    Content::Value(value) => {
+                    ValueOrBucket::Bucket(bucket) => Some(bucket),
+                    ValueOrBucket::Value(value) => {
                         assert!(value.len() <= bytes.len(), "a value lies in the file");
                         None
                     }

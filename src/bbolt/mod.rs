@@ -1,6 +1,6 @@
 //! The bbolt file format, which etcd uses for its database, and so for backups and raft snapshots.
 //!
-//! A file is written sequentially, in two passes and with only a few pages in memory ([`MeasuringPass`], [`Writer`]).
+//! A file is written sequentially, in two passes and with only a few pages in memory ([`FileSizingPass`], [`Writer`]).
 //! It is read in key order and treated as untrusted input. This module does not interpret the buckets. `docs/bbolt.md`
 //! describes the format and the subset that is written.
 
@@ -15,7 +15,7 @@ mod tree;
 mod writer;
 
 pub use error::ReadError;
-pub use reader::cursor::{Content, Cursor, Element};
+pub use reader::cursor::{BucketElement, Cursor, ValueOrBucket};
 pub use reader::{Bucket, File};
-pub use source::{DiskFile, DiskFileSource, Source};
-pub use writer::{FileLayout, MeasuringPass, WriteError, Writer};
+pub use source::{DiskFile, DiskFileSource, FileByteSource};
+pub use writer::{FileLayout, FileSizingPass, WriteError, Writer};

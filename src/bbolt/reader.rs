@@ -8,32 +8,32 @@ pub(super) mod cursor;
 
 use super::error::ReadError;
 use super::format::{META, META_PAGES, Meta, NOT_A_META, PAGE_BYTES_RANGE, PAGE_HEADER};
-use super::source::Source;
+use super::source::FileByteSource;
 use cursor::Cursor;
 use std::sync::Arc;
 
 /// An open bbolt file, as described by its newest meta page.
 #[derive(Clone, Debug)]
 pub struct File {
-    pub(super) layout: Arc<FileGeometry>,
+    pub(super) layout: Arc<FilePageLayout>,
     meta: Meta,
 }
 
 /// The file's name and geometry, which every page read needs.
 #[derive(Debug)]
-pub(super) struct FileGeometry {
+pub(super) struct FilePageLayout {
     pub name: Arc<str>,
     pub page_bytes: usize,
     /// The high-water mark: all page IDs are below it.
     pub pages: u64,
 }
 
-impl FileGeometry {
+impl FilePageLayout {
     pub fn offset(&self, page: u64) -> u64 {
         page.saturating_mul(self.page_bytes as u64)
     }
 
-    pub fn read(&self, source: &mut dyn Source, offset: u64, buffer: &mut [u8]) -> Result<(), ReadError> {
+    pub fn read(&self, source: &mut dyn FileByteSource, offset: u64, buffer: &mut [u8]) -> Result<(), ReadError> {
         let length = buffer.len();
         source.read_at(offset, buffer).map_err(|source| ReadError::Source {
             file: self.name.clone(),
@@ -76,10 +76,10 @@ pub(super) enum BucketRoot {
 
 impl File {
     /// Opens a bbolt file. `name` is used in errors.
-    pub fn open(source: &mut dyn Source, name: &str) -> Result<File, ReadError> {
+    pub fn open(source: &mut dyn FileByteSource, name: &str) -> Result<File, ReadError> {
         let name: Arc<str> = name.into();
         let meta = newest_meta(source, &name)?;
-        let layout = FileGeometry {
+        let layout = FilePageLayout {
             name,
             page_bytes: meta.page_bytes as usize,
             pages: meta.pages,
@@ -126,7 +126,7 @@ impl File {
 const ABSENT: &str = "past the end of the file";
 
 /// The valid meta page with the newest transaction.
-fn newest_meta(source: &mut dyn Source, name: &Arc<str>) -> Result<Meta, ReadError> {
+fn newest_meta(source: &mut dyn FileByteSource, name: &Arc<str>) -> Result<Meta, ReadError> {
     let first = read_meta(source, name, 0)?;
     // The first meta page has the page size, which locates the second. If it is invalid, try every page size.
     let page_sizes = match &first {
@@ -158,12 +158,16 @@ fn newest_meta(source: &mut dyn Source, name: &Arc<str>) -> Result<Meta, ReadErr
 }
 
 /// Reads the meta page at `offset`. The inner error is the reason why it is invalid.
-fn read_meta(source: &mut dyn Source, name: &Arc<str>, offset: u64) -> Result<Result<Meta, &'static str>, ReadError> {
+fn read_meta(
+    source: &mut dyn FileByteSource,
+    name: &Arc<str>,
+    offset: u64,
+) -> Result<Result<Meta, &'static str>, ReadError> {
     let mut page = [0; PAGE_HEADER + META];
     if source.length() < offset + page.len() as u64 {
         return Ok(Err(ABSENT));
     }
-    let layout = FileGeometry {
+    let layout = FilePageLayout {
         name: name.clone(),
         page_bytes: 0,
         pages: 0,

@@ -1,12 +1,12 @@
 //! The sources from which the bbolt reader gets a file's bytes.
 
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
-use crate::io::disk::{Disk, FileId, Operation, Outcome};
+use crate::io::disk::{Disk, DiskOpOutcome, FileId, Operation};
 use crate::limits::bbolt::READ_AHEAD_BYTES_MAX;
 use std::io;
 
 /// The bytes of a bbolt file, readable at any offset.
-pub trait Source {
+pub trait FileByteSource {
     /// The source's length in bytes.
     fn length(&self) -> u64;
 
@@ -14,7 +14,7 @@ pub trait Source {
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 }
 
-impl Source for &[u8] {
+impl FileByteSource for &[u8] {
     fn length(&self) -> u64 {
         self.len() as u64
     }
@@ -28,7 +28,7 @@ impl Source for &[u8] {
 }
 
 /// A file of the operating system; not for threads that must not block.
-impl Source for std::fs::File {
+impl FileByteSource for std::fs::File {
     fn length(&self) -> u64 {
         self.metadata().map_or(0, |metadata| metadata.len())
     }
@@ -98,7 +98,7 @@ impl DiskFile {
             buffer,
         };
         match disk.call(read).map_err(io::Error::other)? {
-            Outcome::Read { buffer, length } => {
+            DiskOpOutcome::Read { buffer, length } => {
                 (self.chunk, self.start, self.filled) = (buffer, start, length);
                 Ok(())
             }
@@ -113,7 +113,7 @@ pub struct DiskFileSource<'a> {
     disk: &'a mut dyn Disk,
 }
 
-impl Source for DiskFileSource<'_> {
+impl FileByteSource for DiskFileSource<'_> {
     fn length(&self) -> u64 {
         self.file.length
     }

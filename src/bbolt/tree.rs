@@ -86,10 +86,10 @@ impl PageSink {
         })
     }
 
-    fn add_branch(&mut self, children: &[ChildRef], length: usize) -> u64 {
+    fn add_branch(&mut self, children: &[ChildPageRef], length: usize) -> u64 {
         self.add(PageKind::Branch, children.len(), length, |bytes| {
             let mut position = children.len() * ELEMENT;
-            for ChildRef { key, page } in children {
+            for ChildPageRef { key, page } in children {
                 let element = BranchElement {
                     position: position as u32,
                     key_length: key.len() as u32,
@@ -105,7 +105,7 @@ impl PageSink {
 
 /// A parent's reference to a flushed page.
 #[derive(Debug)]
-struct ChildRef {
+struct ChildPageRef {
     /// The first key of the child page.
     key: Vec<u8>,
     page: u64,
@@ -123,7 +123,7 @@ struct Leaf {
 
 #[derive(Debug)]
 struct Branch {
-    children: Vec<ChildRef>,
+    children: Vec<ChildPageRef>,
     length: usize,
 }
 
@@ -135,17 +135,17 @@ impl Branch {
         }
     }
 
-    fn push(&mut self, child: ChildRef) {
+    fn push(&mut self, child: ChildPageRef) {
         self.length += ELEMENT + child.key.len();
         self.children.push(child);
     }
 
     /// Writes the branch and resets it to empty.
-    fn flush(&mut self, pages: &mut PageSink) -> ChildRef {
+    fn flush(&mut self, pages: &mut PageSink) -> ChildPageRef {
         let page = pages.add_branch(&self.children, self.length);
         let full = std::mem::replace(self, Branch::new());
         let key = full.children.into_iter().next().expect("a branch has children").key;
-        ChildRef { key, page }
+        ChildPageRef { key, page }
     }
 }
 
@@ -187,7 +187,7 @@ impl Tree {
             let page = pages.add_leaf(&[element], PAGE_HEADER + length, [key, value.bytes()]);
             self.add_child(
                 0,
-                ChildRef {
+                ChildPageRef {
                     key: key.to_vec(),
                     page,
                 },
@@ -234,12 +234,12 @@ impl Tree {
         leaf.elements.clear();
         leaf.data.clear();
         leaf.length = PAGE_HEADER;
-        self.add_child(0, ChildRef { key, page }, pages);
+        self.add_child(0, ChildPageRef { key, page }, pages);
     }
 
     /// Adds a child to the branch at `level`. A full branch is flushed without its last child, so that the next branch
     /// starts with two children.
-    fn add_child(&mut self, level: usize, child: ChildRef, pages: &mut PageSink) {
+    fn add_child(&mut self, level: usize, child: ChildPageRef, pages: &mut PageSink) {
         if level == self.branches.len() {
             self.branches.push(Branch::new());
         }

@@ -1,7 +1,7 @@
 //! Writes a file sequentially, without seeking.
 //!
 //! The meta pages come first and refer to the last page, and a receiver needs the length before the first byte. So the
-//! contents are processed twice: [`MeasuringPass`] takes keys and value lengths and produces a [`FileLayout`];
+//! contents are processed twice: [`FileSizingPass`] takes keys and value lengths and produces a [`FileLayout`];
 //! [`Writer`] takes keys and values and produces the bytes. Both buffer only a few pages, however large the file is.
 
 use super::format::{
@@ -84,7 +84,7 @@ impl FileLayout {
 
 /// The bucket that is being filled.
 #[derive(Debug)]
-struct OpenBucket {
+struct UnfinishedBucket {
     name: Vec<u8>,
     tree: Tree,
     last_key: Vec<u8>,
@@ -92,16 +92,16 @@ struct OpenBucket {
 
 /// The state common to the measuring and writing passes: the finished buckets and the one that is being filled.
 #[derive(Debug)]
-struct FileBuilder {
+struct BucketTreeBuilder {
     pages: PageSink,
     buckets: Tree,
-    open: Option<OpenBucket>,
+    open: Option<UnfinishedBucket>,
     elements: u64,
 }
 
-impl FileBuilder {
-    fn new(bytes: Option<Vec<u8>>) -> FileBuilder {
-        FileBuilder {
+impl BucketTreeBuilder {
+    fn new(bytes: Option<Vec<u8>>) -> BucketTreeBuilder {
+        BucketTreeBuilder {
             pages: PageSink {
                 next: FIRST_DATA_PAGE,
                 bytes,
@@ -121,7 +121,7 @@ impl FileBuilder {
             });
         }
         self.close();
-        self.open = Some(OpenBucket {
+        self.open = Some(UnfinishedBucket {
             name: name.to_vec(),
             tree: Tree::new(),
             last_key: Vec::new(),
@@ -202,20 +202,20 @@ fn check_key(bucket: &[u8], key: &[u8]) -> Result<(), WriteError> {
 
 /// The first of two passes over a bbolt file's contents. It computes the file's length.
 #[derive(Debug)]
-pub struct MeasuringPass {
-    builder: FileBuilder,
+pub struct FileSizingPass {
+    builder: BucketTreeBuilder,
 }
 
-impl Default for MeasuringPass {
-    fn default() -> MeasuringPass {
-        MeasuringPass::new()
+impl Default for FileSizingPass {
+    fn default() -> FileSizingPass {
+        FileSizingPass::new()
     }
 }
 
-impl MeasuringPass {
-    pub fn new() -> MeasuringPass {
-        MeasuringPass {
-            builder: FileBuilder::new(None),
+impl FileSizingPass {
+    pub fn new() -> FileSizingPass {
+        FileSizingPass {
+            builder: BucketTreeBuilder::new(None),
         }
     }
 
@@ -243,11 +243,11 @@ impl MeasuringPass {
 #[derive(Debug)]
 pub struct Writer {
     plan: FileLayout,
-    builder: FileBuilder,
+    builder: BucketTreeBuilder,
 }
 
 impl Writer {
-    /// Starts writing a bbolt file with the layout that [`MeasuringPass`] computed.
+    /// Starts writing a bbolt file with the layout that [`FileSizingPass`] computed.
     pub fn new(plan: FileLayout) -> Writer {
         let mut bytes = Vec::with_capacity(FIRST_DATA_PAGE as usize * PAGE_BYTES);
         for id in 0..FIRST_DATA_PAGE {
@@ -269,7 +269,7 @@ impl Writer {
         }
         Writer {
             plan,
-            builder: FileBuilder::new(Some(bytes)),
+            builder: BucketTreeBuilder::new(Some(bytes)),
         }
     }
 

@@ -3,7 +3,7 @@
 use crate::config::values::NetAddress;
 use crate::reactor::lookup;
 use crate::reactor::socket::connect_any;
-use crate::tls::Security;
+use crate::tls::TlsContext;
 use rustls::{ClientConnection, StreamOwned};
 use socket2::{SockAddr, Socket};
 use std::io::{self, Read, Write};
@@ -28,7 +28,7 @@ impl Connection {
     /// name lookup and to all later I/O. With `security` the connection uses TLS, and offers `protocols` through ALPN.
     pub fn dial(
         address: &NetAddress,
-        (security, protocols): (Option<&Security>, &[&str]),
+        (security, protocols): (Option<&TlsContext>, &[&str]),
         dial_timeout: Duration,
         deadline: Instant,
     ) -> io::Result<Connection> {

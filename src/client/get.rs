@@ -3,7 +3,7 @@
 use super::connection::Connection;
 use crate::config::values::NetAddress;
 use crate::http::http1::client::{ResponseEvent, ResponseHead, ResponseParser};
-use crate::tls::Security;
+use crate::tls::TlsContext;
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// most `body_max` bytes. Uses no proxy and follows no redirect. With `security` the connection uses TLS.
 pub fn get(
     address: &NetAddress,
-    security: Option<&Security>,
+    security: Option<&TlsContext>,
     path: &str,
     timeout: Duration,
     body_max: u64,

@@ -9,7 +9,7 @@ use crate::http::HeaderList;
 use crate::http::frame::{FrameHeader, HEADER_LENGTH, PREFACE, flag, kind, setting};
 use crate::http::hpack::Decoder;
 use crate::limits::client::{UNARY_HEADER_BYTES_MAX, UNARY_REQUEST_BYTES_MAX, UNARY_RESPONSE_BYTES_MAX};
-use crate::tls::Security;
+use crate::tls::TlsContext;
 use prost::Message;
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
@@ -58,7 +58,7 @@ pub enum CallError {
 
 /// The timeouts of a call.
 #[derive(Clone, Copy, Debug)]
-pub struct Timeouts {
+pub struct CallTimeouts {
     /// The timeout for connecting to one of the server's addresses.
     pub dial: Duration,
     /// The timeout for the gRPC request, counted from when the connection is established.
@@ -69,11 +69,11 @@ pub struct Timeouts {
 /// token.
 pub fn call<R: Message + Default>(
     target: &NetAddress,
-    security: Option<&Security>,
+    security: Option<&TlsContext>,
     token: Option<&str>,
     path: &str,
     request: &impl Message,
-    timeouts: Timeouts,
+    timeouts: CallTimeouts,
 ) -> Result<R, CallError> {
     let address = &target.to_string();
     let failed = |source| CallError::Connection {
@@ -84,7 +84,7 @@ pub fn call<R: Message + Default>(
     let mut connection =
         Connection::dial(target, (security, &["h2"]), timeouts.dial, Instant::now() + total).map_err(failed)?;
     connection.set_deadline(Instant::now() + timeouts.request);
-    let mut call = Call {
+    let mut call = UnaryCall {
         connection,
         headers: HeaderList::new(UNARY_HEADER_BYTES_MAX),
         decoder: Decoder::new(0),
@@ -130,7 +130,7 @@ pub fn call<R: Message + Default>(
 }
 
 /// A unary gRPC call in flight.
-struct Call {
+struct UnaryCall {
     connection: Connection,
     /// The most recently received response headers or trailers.
     headers: HeaderList,
@@ -138,7 +138,7 @@ struct Call {
     body: Vec<u8>,
 }
 
-impl Call {
+impl UnaryCall {
     fn send<'f>(&mut self, fields: impl Iterator<Item = (&'f str, &'f str)>, message: &[u8]) -> io::Result<()> {
         let mut out = PREFACE.to_vec();
         let settings = [
@@ -288,7 +288,7 @@ mod tests {
     use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
     use std::net::TcpListener;
 
-    const TIMEOUTS: Timeouts = Timeouts {
+    const TIMEOUTS: CallTimeouts = CallTimeouts {
         dial: Duration::from_secs(5),
         request: Duration::from_millis(500),
     };

@@ -1,7 +1,7 @@
 //! Authentication settings: `--auth-token` and related flags.
 
 use super::raw::RawConfig;
-use super::security::NamedFile;
+use super::security::FilePathWithFlag;
 use super::{ConfigError, unsigned, values};
 use crate::limits::auth::{JWT_TTL, SIMPLE_TOKEN_TTL};
 use std::path::PathBuf;
@@ -39,9 +39,9 @@ pub struct JwtConfig {
     /// The JWT option `sign-method`, in upper case.
     pub method: String,
     /// The JWT option `priv-key`. Without it, tokens can be verified but not issued.
-    pub private_key: Option<NamedFile>,
+    pub private_key: Option<FilePathWithFlag>,
     /// The JWT option `pub-key`: the key that verifies tokens.
-    pub public_key: Option<NamedFile>,
+    pub public_key: Option<FilePathWithFlag>,
     /// The JWT option `ttl`: how long a token is valid.
     pub ttl: Duration,
 }
@@ -103,7 +103,7 @@ impl TokenKind {
             seen.push(name);
             let file = || {
                 let path = PathBuf::from(value);
-                (!value.is_empty()).then_some(NamedFile {
+                (!value.is_empty()).then_some(FilePathWithFlag {
                     flag: "auth-token",
                     path,
                 })
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(kind("Simple"), Ok(TokenKind::Simple));
         let file = |path: &str| {
             let path = path.into();
-            Some(NamedFile {
+            Some(FilePathWithFlag {
                 flag: "auth-token",
                 path,
             })

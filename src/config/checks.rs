@@ -3,14 +3,14 @@
 use super::cluster;
 use super::diagnostics::DiagnosticsConfig;
 use super::distributed_tracing::DistributedTracing;
-use super::http_access::HttpAccess;
+use super::http_access::BrowserAccessPolicy;
 use super::io_driver::IoDriver;
 use super::log::LogConfig;
 use super::membership::MembershipConfig;
 use super::raw::RawConfig;
-use super::security::{TlsScope, TlsSettings};
+use super::security::{TlsConnectionKind, TlsSettings};
 use super::{
-    ConfigError, WalWriter, auto_compaction, listen_urls, memory_budget, progress_interval, unsigned, urls, values,
+    ConfigError, WalWriteMode, auto_compaction, listen_urls, memory_budget, progress_interval, unsigned, urls, values,
 };
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub fn problems(raw: &RawConfig) -> Vec<String> {
         |raw| progress_interval(raw).map(drop),
         |raw| memory_budget(raw.get("memory-budget")).map(drop),
         |raw| IoDriver::from_text(raw.get("io-driver")).map(drop),
-        |raw| WalWriter::from_text(raw.get("wal-writer")).map(drop),
+        |raw| WalWriteMode::from_text(raw.get("wal-writer")).map(drop),
         |raw| DistributedTracing::from_raw(raw).map(drop),
         |raw| cluster::exists(raw).map(drop),
         |raw| MembershipConfig::from_raw(raw).map(drop),
@@ -50,9 +50,9 @@ pub fn problems(raw: &RawConfig) -> Vec<String> {
         |raw| listen_urls(raw, "listen-metrics-urls").map(drop),
         |raw| listen_urls(raw, "listen-peer-urls").map(drop),
         |raw| urls(raw, "advertise-client-urls").map(drop),
-        |raw| HttpAccess::from_raw(raw).map(drop),
-        |raw| TlsSettings::from_raw(raw, TlsScope::Clients).map(drop),
-        |raw| TlsSettings::from_raw(raw, TlsScope::Peers).map(drop),
+        |raw| BrowserAccessPolicy::from_raw(raw).map(drop),
+        |raw| TlsSettings::from_raw(raw, TlsConnectionKind::Clients).map(drop),
+        |raw| TlsSettings::from_raw(raw, TlsConnectionKind::Peers).map(drop),
     ];
     let found = checks.iter().filter_map(|check| check(raw).err());
     problems.extend(found.map(|problem| problem.to_string()));

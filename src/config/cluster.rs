@@ -284,7 +284,7 @@ pub(super) fn exists(raw: &RawConfig) -> Result<bool, ConfigError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::parse::{Request, read};
+    use crate::config::parse::{CommandLineAction, read};
 
     #[test]
     fn discovery_endpoints_parse_like_the_etcd_client() {
@@ -308,7 +308,7 @@ mod tests {
             ),
         ] {
             let endpoints = format!("--discovery-endpoints={endpoint}");
-            let Ok(Request::Start(raw)) = read([&*endpoints, "--discovery-token=t", flag], []) else {
+            let Ok(CommandLineAction::Start(raw)) = read([&*endpoints, "--discovery-token=t", flag], []) else {
                 panic!("{endpoint} {flag}");
             };
             let Ok(Some(Discovery::DiscoveryService(registry))) = Discovery::from_raw(&raw, false) else {

@@ -48,11 +48,11 @@ impl DistributedTracing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::parse::{Request, read};
+    use crate::config::parse::{CommandLineAction, read};
 
     fn tracing(flags: &[&str]) -> Result<Option<DistributedTracing>, String> {
         match read(flags, []) {
-            Ok(Request::Start(raw)) => DistributedTracing::from_raw(&raw).map_err(|error| error.to_string()),
+            Ok(CommandLineAction::Start(raw)) => DistributedTracing::from_raw(&raw).map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }

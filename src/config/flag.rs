@@ -23,7 +23,7 @@ pub enum FlagType {
 
 /// How ringd handles a flag that is set to a non-default value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FlagHandling {
+pub enum FlagSupportLevel {
     /// The flag takes effect.
     Used,
     /// The flag tunes a part of etcd that ringd does not have or does not tune yet: ignored, with a warning.
@@ -42,5 +42,5 @@ pub struct Flag {
     /// The type of the flag's value.
     pub kind: FlagType,
     /// Whether ringd uses or ignores the flag.
-    pub handling: FlagHandling,
+    pub handling: FlagSupportLevel,
 }

@@ -3,9 +3,9 @@
 //! One row drives the command line, the `ETCD_*` environment, the config file and the help text. Names and defaults are
 //! those of etcd 3.7.
 
-pub use super::flag::{Flag, FlagHandling, FlagType};
+pub use super::flag::{Flag, FlagSupportLevel, FlagType};
 
-const fn flag(name: &'static str, default: &'static str, kind: FlagType, handling: FlagHandling) -> Flag {
+const fn flag(name: &'static str, default: &'static str, kind: FlagType, handling: FlagSupportLevel) -> Flag {
     Flag {
         name,
         default,
@@ -20,7 +20,7 @@ const fn tls_flag(name: &'static str, kind: FlagType) -> Flag {
     flag(name, default, kind, TlsOnly)
 }
 
-use FlagHandling::{Ignored, TlsOnly, Used};
+use FlagSupportLevel::{Ignored, TlsOnly, Used};
 use FlagType::{Boolean, Duration, Integer, List, Path, Text, Urls, Word};
 
 /// All flags. `help.txt` describes them.

@@ -29,8 +29,8 @@ fn variable(flag: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::flags::{FLAGS, FlagHandling};
-    use crate::config::parse::{Request, read};
+    use crate::config::flags::{FLAGS, FlagSupportLevel};
+    use crate::config::parse::{CommandLineAction, read};
 
     #[test]
     fn every_flag_is_listed_in_the_right_section() {
@@ -46,8 +46,8 @@ mod tests {
             assert!(line.ends_with(&format!(" {}", variable(flag.name))), "{line}");
             let sections = (tls.contains(line), ignored.contains(line));
             let expected = (
-                flag.handling == FlagHandling::TlsOnly,
-                flag.handling == FlagHandling::Ignored,
+                flag.handling == FlagSupportLevel::TlsOnly,
+                flag.handling == FlagSupportLevel::Ignored,
             );
             assert_eq!(sections, expected, "{line}");
         }
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn a_variable_sets_its_flag() {
-        let Ok(Request::Start(raw)) = read([""; 0], [(variable("max-txn-ops").into(), "7".into())]) else {
+        let Ok(CommandLineAction::Start(raw)) = read([""; 0], [(variable("max-txn-ops").into(), "7".into())]) else {
             panic!("refused");
         };
         assert_eq!(raw.get("max-txn-ops"), "7");

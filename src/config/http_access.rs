@@ -9,15 +9,15 @@ const ALL: &str = "*";
 
 /// Access control for HTTP requests from browsers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HttpAccess {
+pub struct BrowserAccessPolicy {
     /// `--cors`: the origins that may read responses.
     origins: Vec<Arc<str>>,
     /// `--host-whitelist`: the hosts allowed in requests without TLS.
     hosts: Vec<String>,
 }
 
-impl HttpAccess {
-    pub(super) fn from_raw(raw: &RawConfig) -> Result<HttpAccess, ConfigError> {
+impl BrowserAccessPolicy {
+    pub(super) fn from_raw(raw: &RawConfig) -> Result<BrowserAccessPolicy, ConfigError> {
         let origins = match raw.get("cors") {
             "" | ALL => vec![ALL.into()],
             _ => {
@@ -29,7 +29,7 @@ impl HttpAccess {
         if hosts.is_empty() {
             hosts.push(ALL.to_string());
         }
-        Ok(HttpAccess { origins, hosts })
+        Ok(BrowserAccessPolicy { origins, hosts })
     }
 
     /// The `Access-Control-Allow-Origin` value for a request from `origin`, if it is allowed.
@@ -61,11 +61,11 @@ fn spellings(origin: &str) -> Vec<Arc<str>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::parse::{Request, read};
+    use crate::config::parse::{CommandLineAction, read};
 
-    fn access(flags: &[&str]) -> Result<HttpAccess, String> {
+    fn access(flags: &[&str]) -> Result<BrowserAccessPolicy, String> {
         match read(flags, []) {
-            Ok(Request::Start(raw)) => HttpAccess::from_raw(&raw).map_err(|error| error.to_string()),
+            Ok(CommandLineAction::Start(raw)) => BrowserAccessPolicy::from_raw(&raw).map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }

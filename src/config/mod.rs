@@ -29,7 +29,7 @@ mod yaml;
 
 pub use help::help;
 pub use io_driver::IoDriver;
-pub use wal_writer::WalWriter;
+pub use wal_writer::WalWriteMode;
 pub use yaml::decode as decode_text;
 
 use crate::limits::MEMORY_BUDGET_MIN;
@@ -38,11 +38,11 @@ use cluster::{Discovery, InitialCluster, LocalMember};
 use diagnostics::DiagnosticsConfig;
 use distributed_tracing::DistributedTracing;
 use feature_gates::FeatureGates;
-use http_access::HttpAccess;
+use http_access::BrowserAccessPolicy;
 use log::LogConfig;
 use membership::MembershipConfig;
 use raw::RawConfig;
-use security::{TlsScope, TlsSettings};
+use security::{TlsConnectionKind, TlsSettings};
 use std::collections::HashSet;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -149,7 +149,7 @@ pub struct Config {
     /// `--enable-grpc-gateway`.
     pub has_gateway: bool,
     /// `--cors` and `--host-whitelist`.
-    pub http_access: HttpAccess,
+    pub http_access: BrowserAccessPolicy,
     /// `--socket-reuse-port`.
     pub reuse_port: bool,
     /// `--socket-reuse-address`.
@@ -193,7 +193,7 @@ pub struct Config {
     /// `--io-driver`.
     pub io_driver: IoDriver,
     /// `--wal-writer`.
-    pub wal_writer: WalWriter,
+    pub wal_writer: WalWriteMode,
     /// `--wal-pad-batches`.
     pub wal_pad_batches: bool,
     /// `--import-etcd-data`.
@@ -258,7 +258,7 @@ impl Config {
             keepalive_interval: duration(&raw, "grpc-keepalive-interval")?,
             keepalive_timeout: duration(&raw, "grpc-keepalive-timeout")?,
             has_gateway: boolean(&raw, "enable-grpc-gateway")?,
-            http_access: HttpAccess::from_raw(&raw)?,
+            http_access: BrowserAccessPolicy::from_raw(&raw)?,
             reuse_port: boolean(&raw, "socket-reuse-port")?,
             reuse_address: boolean(&raw, "socket-reuse-address")?,
             pre_vote: boolean(&raw, "pre-vote")?,
@@ -276,15 +276,15 @@ impl Config {
             cpus: cpu_list::parse(raw.get("cpus"))?,
             memory_budget: memory_budget(raw.get("memory-budget"))?,
             io_driver: IoDriver::from_text(raw.get("io-driver"))?,
-            wal_writer: WalWriter::from_text(raw.get("wal-writer"))?,
+            wal_writer: WalWriteMode::from_text(raw.get("wal-writer"))?,
             value_compression: boolean(&raw, "value-compression")?,
             import_etcd_data: boolean(&raw, "import-etcd-data")?,
             wal_pad_batches: boolean(&raw, "wal-pad-batches")?,
             force_new_cluster: boolean(&raw, "force-new-cluster")?,
             corrupt_check_time: duration(&raw, "corrupt-check-time")?,
             compact_hash_check_time: duration(&raw, "compact-hash-check-time")?,
-            client_tls: TlsSettings::from_raw(&raw, TlsScope::Clients)?,
-            peer_tls: TlsSettings::from_raw(&raw, TlsScope::Peers)?,
+            client_tls: TlsSettings::from_raw(&raw, TlsConnectionKind::Clients)?,
+            peer_tls: TlsSettings::from_raw(&raw, TlsConnectionKind::Peers)?,
             gates: raw.gates,
             warnings: raw.warnings,
         })
@@ -440,7 +440,7 @@ mod tests {
 
     fn config(arguments: &[&str]) -> Result<Config, String> {
         match parse::read(arguments, []) {
-            Ok(parse::Request::Start(raw)) => Config::from_raw(raw).map_err(|error| error.to_string()),
+            Ok(parse::CommandLineAction::Start(raw)) => Config::from_raw(raw).map_err(|error| error.to_string()),
             Ok(other) => panic!("{other:?}"),
             Err(error) => Err(error.to_string()),
         }

@@ -14,7 +14,7 @@ use std::path::Path;
 
 /// The action that the command line requests.
 #[derive(Debug)]
-pub enum Request {
+pub enum CommandLineAction {
     /// Start a member with this configuration.
     Start(RawConfig),
     /// Print the help and exit.
@@ -35,7 +35,7 @@ struct EnvironmentVariable {
 pub fn read(
     arguments: impl IntoIterator<Item = impl Into<OsString>>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
-) -> Result<Request, ConfigError> {
+) -> Result<CommandLineAction, ConfigError> {
     let mut raw = RawConfig::default();
     let mut arguments = arguments.into_iter().map(Into::into);
     while let Some(argument) = arguments.next() {
@@ -47,11 +47,11 @@ pub fn read(
         }
         let (name, inline) = split(&argument).ok_or_else(|| stray(&argument))?;
         match name.as_str() {
-            "h" | "help" => return Ok(Request::Help),
+            "h" | "help" => return Ok(CommandLineAction::Help),
             "version" => {
                 let value = inline.map_or(Ok(true), |value| values::boolean(&value.to_string_lossy()));
                 if value.map_err(|problem| ConfigError::new(format!("--version: {problem}")))? {
-                    return Ok(Request::Version);
+                    return Ok(CommandLineAction::Version);
                 }
             }
             _ => apply_flag(&mut raw, &name, inline, || arguments.next())?,
@@ -68,11 +68,11 @@ pub fn read(
         checks::finish(&mut raw)?;
         let mut from_file = super::file::read(Path::new(&file))?;
         from_file.warnings.extend(overridden(&raw, &environment, &from_file));
-        return Ok(Request::Start(from_file));
+        return Ok(CommandLineAction::Start(from_file));
     }
     variables(&mut raw, environment);
     checks::finish(&mut raw)?;
-    Ok(Request::Start(raw))
+    Ok(CommandLineAction::Start(raw))
 }
 
 /// Splits an argument into the flag name and the value after `=`, if any.
@@ -199,7 +199,7 @@ mod tests {
     fn start(arguments: &[&str], environment: &[(&str, &str)]) -> Result<RawConfig, String> {
         let environment = environment.iter().map(|(name, value)| (name.into(), value.into()));
         match read(arguments, environment) {
-            Ok(Request::Start(raw)) => Ok(raw),
+            Ok(CommandLineAction::Start(raw)) => Ok(raw),
             Ok(other) => panic!("{other:?}"),
             Err(error) => Err(error.to_string()),
         }
@@ -246,7 +246,7 @@ mod tests {
         ] {
             assert!(start(&[invalid], &[]).is_err(), "{invalid}");
         }
-        assert!(matches!(read(["-version=1"], []), Ok(Request::Version)));
+        assert!(matches!(read(["-version=1"], []), Ok(CommandLineAction::Version)));
     }
 
     #[test]
@@ -314,7 +314,7 @@ mod tests {
         let bytes = |bytes: &[u8]| OsString::from_vec(bytes.to_vec());
         let start = |arguments: Vec<OsString>, name: &[u8]| match read(arguments, [(bytes(name), bytes(b"M\xfcller"))])
         {
-            Ok(Request::Start(raw)) => Ok(raw),
+            Ok(CommandLineAction::Start(raw)) => Ok(raw),
             Ok(other) => panic!("{other:?}"),
             Err(error) => Err(error.to_string()),
         };

@@ -3,7 +3,7 @@
 //! Problems are collected so that they can be reported together.
 
 use super::feature_gates::FeatureGates;
-use super::flags::{self, FLAGS, Flag, FlagHandling, FlagType};
+use super::flags::{self, FLAGS, Flag, FlagSupportLevel, FlagType};
 use super::names::{FlagOrFeatureGate, is_deprecated};
 use super::{values, yaml};
 use std::collections::BTreeMap;
@@ -118,8 +118,8 @@ impl RawConfig {
         for flag in set {
             match flag.handling {
                 // Whether TLS flags have an effect depends on whether any URL uses https (see `security::warnings`).
-                FlagHandling::Used | FlagHandling::TlsOnly => {}
-                FlagHandling::Ignored => ignored.push(format!("--{}", flag.name)),
+                FlagSupportLevel::Used | FlagSupportLevel::TlsOnly => {}
+                FlagSupportLevel::Ignored => ignored.push(format!("--{}", flag.name)),
             }
         }
         if !ignored.is_empty() {

@@ -1,6 +1,6 @@
 //! TLS settings, separately for client and peer connections.
 
-use super::flags::FlagHandling;
+use super::flags::FlagSupportLevel;
 use super::raw::RawConfig;
 use super::values::{self, Url};
 use super::{ConfigError, boolean, directories, unsigned};
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 /// Which connections a set of TLS settings applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TlsScope {
+pub enum TlsConnectionKind {
     /// Client and metrics connections.
     Clients,
     /// Connections between members.
@@ -17,7 +17,7 @@ pub enum TlsScope {
 
 /// A file and the flag that names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NamedFile {
+pub struct FilePathWithFlag {
     /// The flag name, without dashes.
     pub flag: &'static str,
     /// The file's path.
@@ -28,9 +28,9 @@ pub struct NamedFile {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPair {
     /// The certificate file.
-    pub certificate: NamedFile,
+    pub certificate: FilePathWithFlag,
     /// The private key file.
-    pub key: NamedFile,
+    pub key: FilePathWithFlag,
 }
 
 /// Which of the certificates signed by a trusted CA are accepted.
@@ -84,13 +84,13 @@ pub struct TlsSettings {
     /// The client certificate for outgoing connections.
     pub client_key_pair: Option<KeyPair>,
     /// The trusted CAs. `None` means the system's root certificates.
-    pub trusted_ca: Option<NamedFile>,
+    pub trusted_ca: Option<FilePathWithFlag>,
     /// Whether server certificates are accepted without verification.
     pub insecure_skip_verify: bool,
     /// Whether incoming connections must present a certificate (mTLS).
     pub client_cert_auth: bool,
     /// The certificate revocation list.
-    pub crl: Option<NamedFile>,
+    pub crl: Option<FilePathWithFlag>,
     /// Restrictions on the names in client certificates.
     pub allowed: AllowedNames,
     /// Whether a client certificate must be valid for the address that the connection comes from.
@@ -202,11 +202,11 @@ impl TlsSettings {
 
     /// The settings for clients or peers. Client settings apply only if a URL uses TLS. Peer ones always do, because
     /// another member may switch to https at any time.
-    pub(super) fn from_raw(raw: &RawConfig, side: TlsScope) -> Result<TlsSettings, ConfigError> {
+    pub(super) fn from_raw(raw: &RawConfig, side: TlsConnectionKind) -> Result<TlsSettings, ConfigError> {
         let plain = TlsSettings::plain(TlsProtocolSettings::from_raw(raw)?);
         match side {
-            TlsScope::Clients if !applies(raw, CLIENT_FLAGS.certificate) => Ok(plain),
-            TlsScope::Peers if !applies(raw, PEER_FLAGS.certificate) => Ok(TlsSettings {
+            TlsConnectionKind::Clients if !applies(raw, CLIENT_FLAGS.certificate) => Ok(plain),
+            TlsConnectionKind::Peers if !applies(raw, PEER_FLAGS.certificate) => Ok(TlsSettings {
                 is_optional: true,
                 ..TlsSettings::from_flags(raw, side, plain.clone()).unwrap_or(plain)
             }),
@@ -214,15 +214,15 @@ impl TlsSettings {
         }
     }
 
-    fn from_flags(raw: &RawConfig, side: TlsScope, settings: TlsSettings) -> Result<TlsSettings, ConfigError> {
+    fn from_flags(raw: &RawConfig, side: TlsConnectionKind, settings: TlsSettings) -> Result<TlsSettings, ConfigError> {
         let flags = match side {
-            TlsScope::Clients => CLIENT_FLAGS,
-            TlsScope::Peers => PEER_FLAGS,
+            TlsConnectionKind::Clients => CLIENT_FLAGS,
+            TlsConnectionKind::Peers => PEER_FLAGS,
         };
         let listen_urls: Vec<Url> = flags.listen_urls.iter().flat_map(|name| urls(raw, name)).collect();
         let key_pair = pair(raw, flags.certificate, flags.key)?;
         let settings = TlsSettings {
-            checks_address: side == TlsScope::Peers && !boolean(raw, "peer-skip-client-san-verification")?,
+            checks_address: side == TlsConnectionKind::Peers && !boolean(raw, "peer-skip-client-san-verification")?,
             server_name: server_name(raw, &flags),
             ..settings
         };
@@ -265,14 +265,14 @@ impl TlsSettings {
 /// Warnings about TLS flags that have no effect, alone or in combination.
 pub(super) fn warnings(raw: &RawConfig) -> Vec<String> {
     let mut warnings = Vec::new();
-    let tls_only = raw.changed().filter(|flag| flag.handling == FlagHandling::TlsOnly);
+    let tls_only = raw.changed().filter(|flag| flag.handling == FlagSupportLevel::TlsOnly);
     let unused = tls_only.filter(|flag| !applies(raw, flag.name));
     let unused: Vec<String> = unused.map(|flag| format!("--{}", flag.name)).collect();
     let (of_peers, unused): (Vec<String>, Vec<String>) =
         unused.into_iter().partition(|flag| flag.starts_with("--peer-"));
     if !of_peers.is_empty() {
         let plain = TlsProtocolSettings::from_raw(raw).map(TlsSettings::plain);
-        let settings = plain.and_then(|plain| TlsSettings::from_flags(raw, TlsScope::Peers, plain));
+        let settings = plain.and_then(|plain| TlsSettings::from_flags(raw, TlsConnectionKind::Peers, plain));
         let effect = match settings {
             Ok(_) => "used only to dial members with https URLs".to_string(),
             Err(problem) => format!("ignored ({problem})"),
@@ -341,9 +341,9 @@ fn urls(raw: &RawConfig, name: &str) -> Vec<Url> {
     listed.iter().filter_map(|text| values::url(text).ok()).collect()
 }
 
-fn named(raw: &RawConfig, flag: &'static str) -> Option<NamedFile> {
+fn named(raw: &RawConfig, flag: &'static str) -> Option<FilePathWithFlag> {
     let path = raw.path(flag).to_path_buf();
-    (!path.as_os_str().is_empty()).then_some(NamedFile { flag, path })
+    (!path.as_os_str().is_empty()).then_some(FilePathWithFlag { flag, path })
 }
 
 fn pair(raw: &RawConfig, certificate: &'static str, key: &'static str) -> Result<Option<KeyPair>, ConfigError> {
@@ -377,11 +377,15 @@ fn server_name(raw: &RawConfig, flags: &TlsFlagNames) -> Option<String> {
     (is_for_domain && !domain.is_empty()).then(|| domain.to_string())
 }
 
-fn generated(raw: &RawConfig, side: TlsScope, listen_urls: &[Url]) -> Result<SelfSignedCertificate, ConfigError> {
+fn generated(
+    raw: &RawConfig,
+    side: TlsConnectionKind,
+    listen_urls: &[Url],
+) -> Result<SelfSignedCertificate, ConfigError> {
     let (data_directory, _) = directories(raw, raw.get("name"));
     let kind = match side {
-        TlsScope::Clients => "client",
-        TlsScope::Peers => "peer",
+        TlsConnectionKind::Clients => "client",
+        TlsConnectionKind::Peers => "peer",
     };
     let hosts = listen_urls.iter().filter_map(|url| match &url.address {
         values::NetAddress::Tcp { host, .. } => Some(host.clone()),
@@ -469,7 +473,7 @@ mod tests {
 
     fn config(arguments: &[&str]) -> Result<Config, String> {
         match parse::read(arguments, []) {
-            Ok(parse::Request::Start(raw)) => Config::from_raw(raw).map_err(|error| error.to_string()),
+            Ok(parse::CommandLineAction::Start(raw)) => Config::from_raw(raw).map_err(|error| error.to_string()),
             Ok(other) => panic!("{other:?}"),
             Err(error) => Err(error.to_string()),
         }

@@ -4,7 +4,7 @@ use super::ConfigError;
 
 /// How the log core's writes reach the disk (`--wal-writer`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WalWriter {
+pub enum WalWriteMode {
     /// `ring`: one write with RWF_DSYNC on the log core's io_uring.
     Ring,
     /// `ring-linked`: a write and an fdatasync, linked, on the log core's io_uring.
@@ -15,13 +15,13 @@ pub enum WalWriter {
     Threads,
 }
 
-impl WalWriter {
-    pub(super) fn from_text(text: &str) -> Result<WalWriter, ConfigError> {
+impl WalWriteMode {
+    pub(super) fn from_text(text: &str) -> Result<WalWriteMode, ConfigError> {
         match text {
-            "ring" => Ok(WalWriter::Ring),
-            "ring-linked" => Ok(WalWriter::RingLinked),
-            "ring-helper" => Ok(WalWriter::RingHelper),
-            "threads" => Ok(WalWriter::Threads),
+            "ring" => Ok(WalWriteMode::Ring),
+            "ring-linked" => Ok(WalWriteMode::RingLinked),
+            "ring-helper" => Ok(WalWriteMode::RingHelper),
+            "threads" => Ok(WalWriteMode::Threads),
             _ => Err(ConfigError::new(format!(
                 "--wal-writer: {text:?} is not one of ring, ring-linked, ring-helper, threads"
             ))),

@@ -2,7 +2,7 @@
 //! the WAL from a backup or a snapshot.
 
 use super::convert::{from_wal, to_wal, wal_state};
-use super::position::Position;
+use super::position::EntryIndexAndTerm;
 use super::start::{AppliedState, Identity, InitialMember, ReplicaError, ReplicaOptions, make_durable};
 use super::storage::LogStorage;
 use crate::io::disk::Disk;
@@ -39,7 +39,12 @@ pub(super) fn bootstrap<D: Disk>(
 ) -> Result<LogStorage, ReplicaError> {
     if initial_members.is_empty() {
         let (hard_state, conf_state) = Default::default();
-        return Ok(LogStorage::new(Position::default(), [], hard_state, conf_state));
+        return Ok(LogStorage::new(
+            EntryIndexAndTerm::default(),
+            [],
+            hard_state,
+            conf_state,
+        ));
     }
     let mut initial_members = initial_members.to_vec();
     initial_members.sort_by_key(|member| member.id);
@@ -56,7 +61,12 @@ pub(super) fn bootstrap<D: Disk>(
         voters: initial_members.iter().map(|member| member.id).collect(),
         ..Default::default()
     };
-    Ok(LogStorage::new(Position::default(), entries, state, conf_state))
+    Ok(LogStorage::new(
+        EntryIndexAndTerm::default(),
+        entries,
+        state,
+        conf_state,
+    ))
 }
 
 fn bootstrap_entry((member, index): (&InitialMember, u64)) -> Entry {
@@ -87,7 +97,7 @@ pub(super) fn from_recovered(
         None if recovered.entries_after == applied.position.index => applied.position.term,
         None => 0,
     };
-    let released = Position {
+    let released = EntryIndexAndTerm {
         index: recovered.entries_after,
         term: released_term,
     };
@@ -115,7 +125,7 @@ pub(super) fn from_recovered(
     let (on_disk, unapplied) = recovered.entries.split_at(applied_count);
     let mut storage = LogStorage::new(released, [], hard_state, conf_state);
     for &wal::Entry { index, term, .. } in on_disk {
-        storage.on_disk().push(Position { index, term });
+        storage.on_disk().push(EntryIndexAndTerm { index, term });
     }
     storage.append(unapplied.iter().map(from_wal));
     if applied.position.index > 0 {
@@ -155,7 +165,7 @@ pub fn restart_from_snapshot<D: Disk>(
     options: &ReplicaOptions,
     applied: &AppliedState,
 ) -> Result<(), ReplicaError> {
-    let Position { index, term } = applied.position;
+    let EntryIndexAndTerm { index, term } = applied.position;
     let recovered = wal::recover(disk, directory, options.wal.clone(), index, 0)?;
     let before = &recovered.hard_state;
     let hard_state = HardState {

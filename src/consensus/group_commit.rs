@@ -20,7 +20,7 @@ pub fn disk_times() -> Histogram {
 
 /// Statistics of all WAL batches since the process started.
 #[derive(Clone, Debug, PartialEq)]
-pub struct GroupCommits {
+pub struct WalGroupCommitStats {
     /// The time from submitting a WAL batch to seeing it durable, in etcd's histogram buckets.
     pub syncs: Histogram,
     /// The time from submitting a WAL batch to seeing it durable, in finer buckets than `syncs`, from 16 µs.
@@ -31,9 +31,9 @@ pub struct GroupCommits {
     pub bytes: Histogram,
 }
 
-impl Default for GroupCommits {
-    fn default() -> GroupCommits {
-        GroupCommits {
+impl Default for WalGroupCommitStats {
+    fn default() -> WalGroupCommitStats {
+        WalGroupCommitStats {
             syncs: disk_times(),
             times: Histogram::new(&TIME_BOUNDS),
             entries: Histogram::new(&ENTRIES_BOUNDS),
@@ -42,7 +42,7 @@ impl Default for GroupCommits {
     }
 }
 
-impl GroupCommits {
+impl WalGroupCommitStats {
     /// Records the write latency of a WAL batch.
     pub fn took(&mut self, time: Duration) {
         self.syncs.observe_time(time);

@@ -15,7 +15,7 @@ pub mod status;
 #[cfg(test)]
 mod tests;
 
-use super::position::Position;
+use super::position::EntryIndexAndTerm;
 use super::storage::{LogStorage, RetainedEntries};
 use crate::limits::{RAFT_INFLIGHT_BYTES_MAX, RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX};
 use bytes::Bytes;
@@ -58,7 +58,7 @@ pub struct Options {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposeOutcome {
     /// Appended to this leader's log; holds the position of the first of the consecutive entries.
-    Appended(Position),
+    Appended(EntryIndexAndTerm),
     /// Forwarded to the leader in a message that may be lost.
     Forwarded,
     /// Dropped, because there is no leader or a leadership transfer is in progress.
@@ -75,7 +75,7 @@ pub struct ReadIndex {
 }
 
 /// A batch that was returned by `next_batch` and is not persisted yet.
-struct UnpersistedBatch {
+struct UnpersistedReady {
     /// The number of the batch's raft-rs `Ready`.
     number: u64,
     /// Whether the batch has entries; the member must not campaign until they are persisted (safety rule 17).
@@ -90,7 +90,7 @@ struct UnpersistedBatch {
 pub struct Node {
     raw: RawNode<LogStorage>,
     /// The `Ready` batches that are not persisted yet, oldest first.
-    unpersisted: VecDeque<UnpersistedBatch>,
+    unpersisted: VecDeque<UnpersistedReady>,
     /// Committed entries that `next_committed` has not returned yet.
     committed: VecDeque<Entry>,
     /// Messages that are ready to send.
@@ -272,7 +272,7 @@ impl Node {
         if !self.is_leader() {
             return ProposeOutcome::Forwarded;
         }
-        ProposeOutcome::Appended(Position {
+        ProposeOutcome::Appended(EntryIndexAndTerm {
             index: first,
             term: self.term(),
         })
@@ -363,7 +363,7 @@ impl Node {
             .into_iter()
             .partition(|message| self.sends_early || may_send_before_persist(message, term_is_persisted, is_leader));
         self.outgoing.append(&mut immediate);
-        self.unpersisted.push_back(UnpersistedBatch {
+        self.unpersisted.push_back(UnpersistedReady {
             number: ready.number(),
             has_entries: !entries.is_empty(),
             changes_term,
@@ -434,7 +434,7 @@ impl Node {
 
     /// Reports that a durable checkpoint holds everything up to `position`, with this membership. `retained` says which
     /// of its entries stay available to lagging followers.
-    pub fn checkpointed(&mut self, position: Position, conf_state: ConfState, retained: RetainedEntries) {
+    pub fn checkpointed(&mut self, position: EntryIndexAndTerm, conf_state: ConfState, retained: RetainedEntries) {
         let storage = self.raw.mut_store();
         storage.set_snapshot(position, conf_state);
         storage.release_to(position.index, retained);

@@ -4,7 +4,7 @@
 //! reads a range from the WAL, and raft-rs retries. Only the terms, which rarely change, and the range read last are
 //! kept in memory. A lookup costs O(log t) for t terms. Owned by the log core.
 
-use super::position::Position;
+use super::position::EntryIndexAndTerm;
 use raft::eraftpb::Entry;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -13,11 +13,11 @@ use std::collections::{BTreeSet, VecDeque};
 #[derive(Debug)]
 pub(super) struct OnDiskEntries {
     /// The position of the entry just before the range of WAL-only entries.
-    after: Position,
+    after: EntryIndexAndTerm,
     /// The index of the last WAL-only entry; that of the preceding entry (`after`) if there is none.
     last: u64,
     /// The first entry of each term after `after`.
-    terms: VecDeque<Position>,
+    terms: VecDeque<EntryIndexAndTerm>,
     /// The first index of each pending request to read entries from the WAL.
     requested: RefCell<BTreeSet<u64>>,
     /// The entries that the latest WAL read returned.
@@ -26,7 +26,7 @@ pub(super) struct OnDiskEntries {
 
 impl OnDiskEntries {
     /// An empty range of WAL-only entries that starts after `after`.
-    pub fn new(after: Position) -> OnDiskEntries {
+    pub fn new(after: EntryIndexAndTerm) -> OnDiskEntries {
         OnDiskEntries {
             after,
             last: after.index,
@@ -37,7 +37,7 @@ impl OnDiskEntries {
     }
 
     /// The position of the entry just before the range of WAL-only entries.
-    pub fn after(&self) -> Position {
+    pub fn after(&self) -> EntryIndexAndTerm {
         self.after
     }
 
@@ -47,7 +47,7 @@ impl OnDiskEntries {
     }
 
     /// Extends the range of WAL-only entries by the next entry, which has just left memory.
-    pub fn push(&mut self, position: Position) {
+    pub fn push(&mut self, position: EntryIndexAndTerm) {
         assert_eq!(position.index, self.last + 1, "on-disk entries must be consecutive");
         self.last = position.index;
         if self.terms.back().map_or(self.after.term, |last| last.term) != position.term {
@@ -61,7 +61,7 @@ impl OnDiskEntries {
         let Some(term) = self.term(index).filter(|_| index > self.after.index) else {
             return;
         };
-        self.after = Position { index, term };
+        self.after = EntryIndexAndTerm { index, term };
         while self.terms.front().is_some_and(|first| first.index <= index) {
             self.terms.pop_front();
         }

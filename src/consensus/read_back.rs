@@ -2,7 +2,7 @@
 
 use super::convert::from_wal;
 use super::node::Node;
-use crate::io::disk::{Disk, DiskError, Outcome};
+use crate::io::disk::{Disk, DiskError, DiskOpOutcome};
 use crate::wal;
 use raft::eraftpb::Entry;
 
@@ -16,7 +16,7 @@ pub(super) struct WalReader {
 struct PendingWalRead {
     /// The index of the first entry to read.
     low: u64,
-    read_back: wal::ReadBack,
+    read_back: wal::AsyncWalEntryReader,
     /// Whether a disk operation is in flight.
     is_submitted: bool,
 }
@@ -66,7 +66,7 @@ impl WalReader {
     }
 
     /// Handles a disk completion. A failed read is not fatal: the follower gets a snapshot instead.
-    pub fn completed(&mut self, node: &mut Node, result: Result<Outcome, DiskError>) {
+    pub fn completed(&mut self, node: &mut Node, result: Result<DiskOpOutcome, DiskError>) {
         let Some(mut reading) = self.reading.take() else {
             return;
         };

@@ -11,12 +11,12 @@
 use super::bootstrap::{bootstrap, from_recovered};
 use super::convert::{to_wal, wal_state};
 use super::force_new_cluster;
-use super::group_commit::GroupCommits;
+use super::group_commit::WalGroupCommitStats;
 use super::node::{Node, Options};
-use super::position::Position;
+use super::position::EntryIndexAndTerm;
 use super::read_back::WalReader;
 use super::storage::RetainedEntries;
-use crate::io::disk::{Disk, DiskError, Outcome};
+use crate::io::disk::{Disk, DiskError, DiskOpOutcome};
 use crate::limits::LOG_WRITE_SLOW;
 use crate::wal;
 use raft::eraftpb::{ConfState, HardState};
@@ -27,12 +27,12 @@ use std::time::Duration;
 pub use super::start::{AppliedState, Identity, InitialMember, ReplicaError, ReplicaOptions};
 
 /// A raft node and its WAL.
-pub struct Replica {
+pub struct RaftNodeWithWal {
     identity: Identity,
     node: Node,
     wal: wal::Writer,
     /// The WAL ticket of each batch that is not yet reported to raft as persisted.
-    waiting: VecDeque<wal::SyncTicket>,
+    waiting: VecDeque<wal::AppendDurabilityTicket>,
     /// A hard state that need not be durable yet and is written with the next WAL batch.
     lazy_state: Option<HardState>,
     /// When the in-flight WAL write was submitted.
@@ -41,12 +41,12 @@ pub struct Replica {
     is_slow: bool,
     /// When a WAL batch last became durable, or none was waiting.
     progressed_at: Duration,
-    group_commits: GroupCommits,
+    group_commits: WalGroupCommitStats,
     reader: WalReader,
     recovery_bytes: usize,
 }
 
-impl Replica {
+impl RaftNodeWithWal {
     /// Recovers the WAL in `directory`, or creates it with `initial_members` as the voters of a new cluster (empty when
     /// joining one). Everything recovered is synced again before this returns.
     pub fn start<D: Disk>(
@@ -55,7 +55,7 @@ impl Replica {
         options: ReplicaOptions,
         applied: &AppliedState,
         initial_members: &[InitialMember],
-    ) -> Result<(Replica, Option<wal::TailRepair>), ReplicaError> {
+    ) -> Result<(RaftNodeWithWal, Option<wal::TailRepair>), ReplicaError> {
         let after = applied.position.index;
         let recovered = recover(disk, directory, &options, applied)?;
         let recovery_bytes = recovered.as_ref().map_or(0, |recovered| recovered.peak_bytes);
@@ -98,7 +98,7 @@ impl Replica {
         };
         let node = Node::new(node_options, storage)?;
         Ok((
-            Replica {
+            RaftNodeWithWal {
                 identity,
                 node,
                 wal,
@@ -107,7 +107,7 @@ impl Replica {
                 writing_since: None,
                 is_slow: false,
                 progressed_at: Duration::ZERO,
-                group_commits: GroupCommits::default(),
+                group_commits: WalGroupCommitStats::default(),
                 reader: WalReader::new(options.read_token),
                 recovery_bytes,
             },
@@ -217,7 +217,7 @@ impl Replica {
     }
 
     /// The statistics of WAL batches.
-    pub fn group_commits(&mut self) -> &mut GroupCommits {
+    pub fn group_commits(&mut self) -> &mut WalGroupCommitStats {
         &mut self.group_commits
     }
 
@@ -238,7 +238,7 @@ impl Replica {
 
     /// Appends the deferred commit index, if any, to the WAL. Returns the sync ticket that completes once it is
     /// durable.
-    pub fn save_commit(&mut self) -> wal::SyncTicket {
+    pub fn save_commit(&mut self) -> wal::AppendDurabilityTicket {
         match self.lazy_state.take() {
             Some(state) => self.wal.append([], Some(&wal_state(&state))),
             None => self.wal.append([], None),
@@ -249,10 +249,10 @@ impl Replica {
     /// of its entries stay available to lagging followers.
     pub fn checkpointed(
         &mut self,
-        position: Position,
+        position: EntryIndexAndTerm,
         conf_state: ConfState,
         retained: RetainedEntries,
-    ) -> wal::SyncTicket {
+    ) -> wal::AppendDurabilityTicket {
         let recorded = wal::ConfState {
             voters: conf_state.voters.clone(),
             learners: conf_state.learners.clone(),
@@ -272,7 +272,7 @@ impl Replica {
     }
 
     /// Handles the completion of a WAL operation. An error is fatal.
-    pub fn completed(&mut self, token: u64, result: Result<Outcome, DiskError>) -> Result<(), ReplicaError> {
+    pub fn completed(&mut self, token: u64, result: Result<DiskOpOutcome, DiskError>) -> Result<(), ReplicaError> {
         if self.reader.owns(token) {
             self.reader.completed(&mut self.node, result);
         } else if let Some(batch) = self.wal.completed(token, result)? {
@@ -341,10 +341,10 @@ mod tests {
     }
 
     /// Starts a replica and makes it leader. Also returns the entries committed on the way.
-    fn start(disk: &mut impl Disk, applied: &AppliedState) -> (Replica, Vec<(u64, Bytes)>) {
+    fn start(disk: &mut impl Disk, applied: &AppliedState) -> (RaftNodeWithWal, Vec<(u64, Bytes)>) {
         let directory = Path::new("/data/member/wal");
         let (mut replica, _) =
-            Replica::start(disk, directory, options(Some(IDENTITY)), applied, &initial_members()).unwrap();
+            RaftNodeWithWal::start(disk, directory, options(Some(IDENTITY)), applied, &initial_members()).unwrap();
         settle(&mut replica, disk);
         // raft-rs does not campaign while a committed membership change is unapplied.
         let mut found = committed(&mut replica);
@@ -354,11 +354,11 @@ mod tests {
         (replica, found)
     }
 
-    fn settle(replica: &mut Replica, disk: &mut impl Disk) {
+    fn settle(replica: &mut RaftNodeWithWal, disk: &mut impl Disk) {
         settle_at(replica, disk, Duration::ZERO);
     }
 
-    fn settle_at(replica: &mut Replica, disk: &mut impl Disk, now: Duration) {
+    fn settle_at(replica: &mut RaftNodeWithWal, disk: &mut impl Disk, now: Duration) {
         let mut completions = Vec::new();
         replica.pump(disk, now);
         while replica.wal().in_flight() > 0 {
@@ -370,7 +370,7 @@ mod tests {
         }
     }
 
-    fn committed(replica: &mut Replica) -> Vec<(u64, Bytes)> {
+    fn committed(replica: &mut RaftNodeWithWal) -> Vec<(u64, Bytes)> {
         let entries: Vec<_> = std::iter::from_fn(|| replica.node().next_committed()).collect();
         if let Some(last) = entries.last() {
             replica.node().applied(last.index);
@@ -442,7 +442,7 @@ mod tests {
         assert_eq!(found, expected);
         drop(replica);
         let applied = AppliedState {
-            position: Position {
+            position: EntryIndexAndTerm {
                 index: first.index,
                 term: first.term,
             },
@@ -464,12 +464,12 @@ mod tests {
         drop(replica);
         let mut refused = |index, term, owner| {
             let applied = AppliedState {
-                position: Position { index, term },
+                position: EntryIndexAndTerm { index, term },
                 conf_state: ConfState::from((vec![0x7], vec![])),
                 owner: Some(owner),
             };
             let directory = Path::new("/data/member/wal");
-            let started = Replica::start(&mut disk, directory, options(None), &applied, &[]);
+            let started = RaftNodeWithWal::start(&mut disk, directory, options(None), &applied, &[]);
             started.err().expect("another log").to_string()
         };
         for (index, term) in [(1, term + 1), (3, term + 1), (3, term - 1)] {
@@ -509,7 +509,7 @@ mod tests {
         let mut disk = disk();
         let directory = Path::new("/data/member/wal");
         let begin = |disk: &mut MemoryDisk, identity| {
-            Replica::start(
+            RaftNodeWithWal::start(
                 disk,
                 directory,
                 options(identity),

@@ -1,6 +1,6 @@
 //! A replica's startup inputs, options and errors.
 
-use super::position::Position;
+use super::position::EntryIndexAndTerm;
 use crate::io::corruption::WAL_REMEDY;
 use crate::io::disk::Disk;
 use crate::wal;
@@ -30,7 +30,7 @@ pub struct InitialMember {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AppliedState {
     /// The last entry that the state machine has applied.
-    pub position: Position,
+    pub position: EntryIndexAndTerm,
     /// The membership as of `position`; empty if nothing was applied yet.
     pub conf_state: ConfState,
     /// The member that the state belongs to, if recorded.
@@ -48,7 +48,7 @@ impl AppliedState {
         if let Some(owner) = self.owner.filter(|owner| *owner != found) {
             return Err(ReplicaError::MemberMismatch { found, owner });
         }
-        let Position { index, term } = self.position;
+        let EntryIndexAndTerm { index, term } = self.position;
         match log.contradiction(index, term) {
             Some((found, found_term)) => Err(ReplicaError::WalMismatch {
                 found,
@@ -150,7 +150,7 @@ pub struct ReplicaOptions {
 pub(super) fn make_durable<D: Disk>(
     disk: &mut D,
     wal: &mut wal::Writer,
-    ticket: wal::SyncTicket,
+    ticket: wal::AppendDurabilityTicket,
 ) -> Result<(), ReplicaError> {
     let mut completions = Vec::new();
     while wal.durable() < ticket {

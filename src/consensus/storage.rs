@@ -6,7 +6,7 @@
 //! entry. Owned by the log core.
 
 use super::on_disk_entries::OnDiskEntries;
-use super::position::Position;
+use super::position::EntryIndexAndTerm;
 use crate::limits::LOG_ENTRIES_CAPACITY;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
@@ -61,7 +61,7 @@ impl RetainedEntries {
 impl LogStorage {
     /// Creates a raft log whose `entries` follow the last released entry, `released`, without a gap.
     pub fn new(
-        released: Position,
+        released: EntryIndexAndTerm,
         entries: impl IntoIterator<Item = Entry>,
         hard_state: HardState,
         conf_state: ConfState,
@@ -119,7 +119,7 @@ impl LogStorage {
     }
 
     /// Records that a durable checkpoint holds everything up to `position`, with this membership.
-    pub fn set_snapshot(&mut self, position: Position, conf_state: ConfState) {
+    pub fn set_snapshot(&mut self, position: EntryIndexAndTerm, conf_state: ConfState) {
         self.snapshot = Some(SnapshotMetadata {
             conf_state: Some(conf_state),
             index: position.index,
@@ -148,7 +148,7 @@ impl LogStorage {
         {
             let StoredEntry { entry, bytes } = self.entries.pop_front().expect("not empty");
             self.released_bytes = bytes;
-            self.on_disk.push(Position {
+            self.on_disk.push(EntryIndexAndTerm {
                 index: entry.index,
                 term: entry.term,
             });
@@ -312,7 +312,7 @@ mod tests {
     }
 
     fn storage() -> LogStorage {
-        let released = Position { index: 4, term: 1 };
+        let released = EntryIndexAndTerm { index: 4, term: 1 };
         LogStorage::new(
             released,
             [entry(5, 1), entry(6, 2), entry(7, 2)],
@@ -444,12 +444,17 @@ mod tests {
     /// term.
     #[test]
     fn entry_of_unknown_term_counts_as_compacted() {
-        let released = Position { index: 4, term: 0 };
+        let released = EntryIndexAndTerm { index: 4, term: 0 };
         let unknown = LogStorage::new(released, [entry(5, 1)], HardState::default(), ConfState::default());
         let compacted = raft::Error::Store(StorageError::Compacted);
         assert_eq!(unknown.term(4).unwrap_err(), compacted);
         assert_eq!(unknown.term(5).unwrap(), 1);
-        let empty = LogStorage::new(Position::default(), [], HardState::default(), ConfState::default());
+        let empty = LogStorage::new(
+            EntryIndexAndTerm::default(),
+            [],
+            HardState::default(),
+            ConfState::default(),
+        );
         assert_eq!(empty.term(0).unwrap(), 0);
     }
 
@@ -473,7 +478,10 @@ mod tests {
         let mut storage = storage();
         assert!(storage.snapshot(0, 1).is_err());
         assert!(storage.take_snapshot_wanted());
-        storage.set_snapshot(Position { index: 6, term: 2 }, ConfState::from((vec![1, 2], vec![3])));
+        storage.set_snapshot(
+            EntryIndexAndTerm { index: 6, term: 2 },
+            ConfState::from((vec![1, 2], vec![3])),
+        );
         let metadata = storage.snapshot(0, 1).unwrap().metadata.unwrap();
         assert_eq!((metadata.index, metadata.term), (6, 2));
         assert_eq!(metadata.conf_state.unwrap().learners, [3]);

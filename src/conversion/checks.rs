@@ -1,6 +1,6 @@
 //! Refuses data directories whose conversion would succeed, but yield the wrong member or one that cannot start.
 
-use super::directories::{Directories, exists, is_absent};
+use super::directories::{SnapAndWalDirs, exists, is_absent};
 use super::error::{ConversionError, failed, invalid};
 use super::etcd_database::EtcdDatabase;
 use super::membership::Membership;
@@ -22,7 +22,7 @@ pub struct ConfiguredMember<'a> {
 }
 
 /// Waits until no etcd uses the WAL. The database's lock does not show that if `--wal-dir` is another member's.
-pub(super) fn wait_for_unlocked_wal(directories: &Directories, timeout: Duration) -> Result<(), ConversionError> {
+pub(super) fn wait_for_unlocked_wal(directories: &SnapAndWalDirs, timeout: Duration) -> Result<(), ConversionError> {
     let began = Instant::now();
     while let Some(path) = locked_segment(directories)? {
         if began.elapsed() >= timeout {
@@ -33,7 +33,7 @@ pub(super) fn wait_for_unlocked_wal(directories: &Directories, timeout: Duration
     Ok(())
 }
 
-fn locked_segment(directories: &Directories) -> Result<Option<PathBuf>, ConversionError> {
+fn locked_segment(directories: &SnapAndWalDirs) -> Result<Option<PathBuf>, ConversionError> {
     for name in directories.segments()? {
         let path = directories.wal.join(name.file_name());
         let file = match File::open(&path) {
@@ -52,7 +52,7 @@ fn locked_segment(directories: &Directories) -> Result<Option<PathBuf>, Conversi
 /// Refuses a WAL whose owner the flags do not describe at all, while they do describe another member. etcd ignores
 /// these flags at a restart, so any weaker mismatch is accepted.
 pub(super) fn check_wal_owner(
-    directories: &Directories,
+    directories: &SnapAndWalDirs,
     membership: &Membership,
     owner_id: u64,
     configured: ConfiguredMember<'_>,
@@ -102,7 +102,7 @@ pub(super) fn check_accounts(database: &EtcdDatabase) -> Result<(), ConversionEr
 }
 
 /// Refuses the empty database that etcd creates in ringd's directory if the guard file was deleted.
-pub fn check_stray_database(directories: &Directories) -> Result<(), ConversionError> {
+pub fn check_stray_database(directories: &SnapAndWalDirs) -> Result<(), ConversionError> {
     let path = directories.database();
     // A database that cannot be read is reported by the caller's next step.
     let is_empty = || {
@@ -121,7 +121,7 @@ pub fn check_stray_database(directories: &Directories) -> Result<(), ConversionE
 }
 
 /// Refuses a database that is a symbolic link: a conversion would replace and save the link, not its target.
-pub(super) fn check_not_linked(directories: &Directories) -> Result<(), ConversionError> {
+pub(super) fn check_not_linked(directories: &SnapAndWalDirs) -> Result<(), ConversionError> {
     let path = directories.database();
     let problem = "it is a symbolic link, which cannot be converted; move the file here, or link member/snap instead";
     match path.is_symlink() {

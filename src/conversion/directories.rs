@@ -18,15 +18,15 @@ pub type Progress<'a> = &'a mut dyn FnMut(u64, u64) -> ControlFlow<()>;
 
 /// A member's `member/snap` and WAL directories. They may be on different file systems.
 #[derive(Clone, Debug)]
-pub struct Directories {
+pub struct SnapAndWalDirs {
     pub(super) data: PathBuf,
     pub(super) snap: PathBuf,
     pub(super) wal: PathBuf,
 }
 
-impl Directories {
-    pub fn new(data_directory: &Path, wal_directory: &Path) -> Directories {
-        Directories {
+impl SnapAndWalDirs {
+    pub fn new(data_directory: &Path, wal_directory: &Path) -> SnapAndWalDirs {
+        SnapAndWalDirs {
             data: data_directory.to_path_buf(),
             snap: data_directory.join("member").join("snap"),
             wal: wal_directory.to_path_buf(),
@@ -55,8 +55,8 @@ impl Directories {
     }
 
     /// The subdirectory `name` of both the snap and the WAL directory.
-    pub(super) fn below(&self, name: &str) -> Directories {
-        Directories {
+    pub(super) fn below(&self, name: &str) -> SnapAndWalDirs {
+        SnapAndWalDirs {
             data: self.data.clone(),
             snap: self.snap.join(name),
             wal: self.wal.join(name),

@@ -3,7 +3,7 @@
 use crate::bbolt::ReadError;
 use crate::io::disk::DiskError;
 use crate::log_core::boot::BootError;
-use crate::state::backend::ImportError;
+use crate::state::backend::EtcdDbImportError;
 use crate::state::version::MinorVersion;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ pub enum ConversionError {
     Database(#[from] ReadError),
     /// etcd's database has invalid contents, or the page file could not be written.
     #[error(transparent)]
-    Import(#[from] ImportError),
+    Import(#[from] EtcdDbImportError),
     /// ringd's files are corrupt or do not belong together.
     #[error(transparent)]
     Boot(#[from] BootError),

@@ -1,8 +1,8 @@
 //! Read-only access to etcd's database file.
 
 use super::error::{ConversionError, failed, invalid};
-use crate::bbolt::{self, Bucket, Content};
-use crate::state::backend::{ImportError, Row, names};
+use crate::bbolt::{self, Bucket, ValueOrBucket};
+use crate::state::backend::{EtcdDbImportError, Row, names};
 use crate::state::members::Member;
 use crate::state::version::MinorVersion;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,12 +15,12 @@ pub(super) struct EtcdDatabase {
     pub file: File,
     layout: bbolt::File,
     buckets: BTreeMap<&'static [u8], Bucket>,
-    pub state: DatabaseState,
+    pub state: EtcdDatabaseMetadata,
 }
 
 /// The raft position, the membership and the versions that a database records.
 #[derive(Debug, Default)]
-pub(super) struct DatabaseState {
+pub(super) struct EtcdDatabaseMetadata {
     pub index: u64,
     /// The term of the entry at `index`; 0 if it is not recorded.
     pub term: u64,
@@ -42,21 +42,21 @@ impl EtcdDatabase {
                 names::BUCKETS.into_iter().find(|name| *name == element.key),
                 element.content,
             ) {
-                (Some(name), Content::Bucket(bucket)) => drop(buckets.insert(name, bucket)),
+                (Some(name), ValueOrBucket::Bucket(bucket)) => drop(buckets.insert(name, bucket)),
                 _ => has_other_buckets = true,
             }
         }
         // etcd creates its buckets one by one, so an early crash leaves some of them out.
         if has_other_buckets && !buckets.contains_key(names::META) {
             let (file, bucket) = (path.display().to_string(), names::META);
-            return Err(ImportError::NotEtcd { file, bucket }.into());
+            return Err(EtcdDbImportError::NotEtcd { file, bucket }.into());
         }
         let mut database = EtcdDatabase {
             path: path.to_path_buf(),
             file,
             layout,
             buckets,
-            state: DatabaseState::default(),
+            state: EtcdDatabaseMetadata::default(),
         };
         database.state = database.read_state()?;
         Ok(database)
@@ -80,8 +80,8 @@ impl EtcdDatabase {
         let mut cursor = self.layout.cursor(found);
         while let Some(element) = cursor.next(&mut source)? {
             match element.content {
-                Content::Value(value) => visit(element.key, value)?,
-                Content::Bucket(_) => return Err(self.bad_pair(bucket, element.key, "a nested bucket")),
+                ValueOrBucket::Value(value) => visit(element.key, value)?,
+                ValueOrBucket::Bucket(_) => return Err(self.bad_pair(bucket, element.key, "a nested bucket")),
             }
         }
         Ok(())
@@ -96,7 +96,7 @@ impl EtcdDatabase {
     }
 
     pub fn bad_pair(&self, bucket: &[u8], key: &[u8], reason: &'static str) -> ConversionError {
-        ConversionError::Import(ImportError::Row {
+        ConversionError::Import(EtcdDbImportError::Row {
             file: self.path.display().to_string(),
             bucket: bucket.to_vec(),
             key: key.to_vec(),
@@ -104,8 +104,8 @@ impl EtcdDatabase {
         })
     }
 
-    fn read_state(&self) -> Result<DatabaseState, ConversionError> {
-        let mut state = DatabaseState::default();
+    fn read_state(&self) -> Result<EtcdDatabaseMetadata, ConversionError> {
+        let mut state = EtcdDatabaseMetadata::default();
         for bucket in [names::META, names::CLUSTER, names::MEMBERS, names::MEMBERS_REMOVED] {
             self.for_each(bucket, |key, value| {
                 match Row::decode(bucket, key, value).map_err(|reason| self.bad_pair(bucket, key, reason))? {

@@ -1,13 +1,13 @@
 //! Reads etcd's WAL without changing it, and finds how it continues etcd's database.
 
-use super::directories::Directories;
+use super::directories::SnapAndWalDirs;
 use super::error::{ConversionError, failed, invalid};
 use super::etcd_database::EtcdDatabase;
 use crate::auth;
 use crate::proto::etcdserverpb::InternalRaftRequest;
 use crate::state::{depth, legacy};
 use crate::wal::offline::{SegmentEnd, SegmentReader};
-use crate::wal::{Entry, HardState, Metadata, Payload, SegmentName, Snapshot};
+use crate::wal::{Entry, HardState, Metadata, SegmentName, Snapshot, WalRecordPayload};
 use bytes::Bytes;
 use raft::eraftpb::EntryType;
 use std::fs::File;
@@ -37,7 +37,7 @@ pub(super) struct EtcdWal {
 }
 
 /// How etcd's WAL continues from the applied index of etcd's database.
-pub(super) struct WalContinuation {
+pub(super) struct WalAfterAppliedIndex {
     pub identity: Metadata,
     /// The snapshot record from which the membership is derived.
     pub base: Snapshot,
@@ -50,7 +50,11 @@ pub(super) struct WalContinuation {
 
 impl EtcdWal {
     /// Reads all segments, as etcd does.
-    pub fn read(directories: &Directories, segments: &[SegmentName], applied: u64) -> Result<EtcdWal, ConversionError> {
+    pub fn read(
+        directories: &SnapAndWalDirs,
+        segments: &[SegmentName],
+        applied: u64,
+    ) -> Result<EtcdWal, ConversionError> {
         let mut wal = EtcdWal {
             applied,
             segments: segments.to_vec(),
@@ -78,9 +82,9 @@ impl EtcdWal {
         Ok(wal)
     }
 
-    fn add(&mut self, record: Payload) -> Result<(), String> {
+    fn add(&mut self, record: WalRecordPayload) -> Result<(), String> {
         match record {
-            Payload::Metadata(identity) => {
+            WalRecordPayload::Metadata(identity) => {
                 if self
                     .identity
                     .replace(identity)
@@ -89,19 +93,19 @@ impl EtcdWal {
                     return Err("the segment belongs to another member than the one before it".to_string());
                 }
             }
-            Payload::Entry(entry) if !(1..=i64::MAX as u64).contains(&entry.index) => {
+            WalRecordPayload::Entry(entry) if !(1..=i64::MAX as u64).contains(&entry.index) => {
                 return Err(format!("a WAL entry has the invalid index {}", entry.index));
             }
-            Payload::Entry(entry) => self.add_entry(entry),
-            Payload::State(state) => {
+            WalRecordPayload::Entry(entry) => self.add_entry(entry),
+            WalRecordPayload::State(state) => {
                 self.hard_state = state;
                 self.commit_snapshots();
             }
-            Payload::Snapshot(snapshot) => {
+            WalRecordPayload::Snapshot(snapshot) => {
                 self.uncommitted.push((snapshot, false));
                 self.commit_snapshots();
             }
-            Payload::Checksum => {}
+            WalRecordPayload::Checksum => {}
         }
         Ok(())
     }
@@ -159,7 +163,7 @@ impl EtcdWal {
     }
 
     /// Checks that the WAL continues the database, and that ringd can apply its entries.
-    pub fn continuation(&self, wal: &Path, database: &EtcdDatabase) -> Result<WalContinuation, ConversionError> {
+    pub fn continuation(&self, wal: &Path, database: &EtcdDatabase) -> Result<WalAfterAppliedIndex, ConversionError> {
         let (applied, commit, name) = (self.applied, self.hard_state.commit, database.path.display());
         let identity = (self.identity).ok_or_else(|| invalid(&self.last_path, "the metadata record is missing"))?;
         let starts_at = |base: &&Snapshot| self.entries.first().is_none_or(|first| first.index == base.index + 1);
@@ -210,7 +214,7 @@ impl EtcdWal {
         for entry in &self.entries {
             check_entry(entry).map_err(|problem| invalid(wal, format!("entry {} {problem}", entry.index)))?;
         }
-        Ok(WalContinuation {
+        Ok(WalAfterAppliedIndex {
             identity,
             base: base.clone(),
             term,

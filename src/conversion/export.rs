@@ -1,22 +1,22 @@
 //! Converts ringd's data directory into etcd's.
 
 use super::checks::{check_not_linked, check_stray_database};
-use super::directories::{Directories, Progress, create_file, exists};
+use super::directories::{Progress, SnapAndWalDirs, create_file, exists};
 use super::error::{ConversionError, failed, invalid};
 use super::etcd_database::EtcdDatabase;
 use super::raft_log::RaftLog;
 use super::snapshot_file;
-use super::switch::{ConversionDirection, ConversionSummary, convert};
+use super::switch::{ImportExportSummary, ImportOrExport, convert};
 use crate::consensus::replica::ReplicaError;
 use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Disk, Operation, Outcome};
+use crate::io::disk::{Disk, DiskOpOutcome, Operation};
 use crate::limits::conversion::{EXPORT_CACHE_BYTES, EXPORT_STEP_RECORDS};
 use crate::limits::pages::{OPERATIONS, READ_AHEAD};
 use crate::log_core::boot::directory::{PAGE_FILE, open_tracker};
 use crate::log_core::boot::{BootError, applied};
 use crate::pages::{Options, PageAddress, PageCache, PageStore, ReadFailure, TreeId};
 use crate::peers::snapshot_receiver::INSTALLING_FILE;
-use crate::state::backend::{Export, ExportError, ExportProgress, names};
+use crate::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter, names};
 use crate::state::members::Members;
 use crate::state::version::MinorVersion;
 use crate::wal;
@@ -28,10 +28,10 @@ use std::path::Path;
 /// directory is either unchanged, or the next [`super::recover`] completes the export.
 pub fn export<D: Disk>(
     disk: &mut D,
-    directories: &Directories,
+    directories: &SnapAndWalDirs,
     target: MinorVersion,
     progress: Progress<'_>,
-) -> Result<ConversionSummary, ConversionError> {
+) -> Result<ImportExportSummary, ConversionError> {
     check_not_linked(directories)?;
     open_tracker(disk, &directories.data, &directories.wal)?;
     // The WAL may already continue a snapshot from the leader whose installation was interrupted.
@@ -46,8 +46,8 @@ pub fn export<D: Disk>(
         ),
         false => ConversionError::from(error),
     })?;
-    let mut exporter = Exporter {
-        export: Export::new(store.root().clone()),
+    let mut exporter = EtcdDatabaseExporter {
+        export: EtcdDbExporter::new(store.root().clone()),
         cache: PageCache::new(EXPORT_CACHE_BYTES),
         store: &store,
         disk,
@@ -58,15 +58,15 @@ pub fn export<D: Disk>(
     }
     let length = exporter.measure()?;
     directories.check_space(length, log.entry_bytes())?;
-    let build = |staging: &Directories| {
+    let build = |staging: &SnapAndWalDirs| {
         exporter.write(&staging.database(), length, progress)?;
         if log.start.index > 0 {
             snapshot_file::write(&staging.snap, &log.start, &members(&staging.database())?)?;
         }
         log.write(&staging.wal, &segments, 0)
     };
-    let ((), saved) = convert(directories, ConversionDirection::Export, build, || Ok(()))?;
-    Ok(ConversionSummary {
+    let ((), saved) = convert(directories, ImportOrExport::Export, build, || Ok(()))?;
+    Ok(ImportExportSummary {
         identity: log.identity,
         revision: store.root().fields().revision,
         applied_index: log.start.index,
@@ -88,7 +88,7 @@ fn quota_warning(database_bytes: u64, page_file_bytes: u64) -> Option<String> {
 }
 
 /// Checks that a directory that already belongs to etcd has a database that etcd `target` accepts.
-pub fn check_exported(directories: &Directories, target: MinorVersion) -> Result<(), ConversionError> {
+pub fn check_exported(directories: &SnapAndWalDirs, target: MinorVersion) -> Result<(), ConversionError> {
     check_stray_database(directories)?;
     let EtcdDatabase { path, state, .. } = EtcdDatabase::open(&directories.database())?;
     match state.cluster_version.filter(|cluster| *cluster > target) {
@@ -151,15 +151,15 @@ fn members(database: &Path) -> Result<Members, ConversionError> {
     Ok(members)
 }
 
-/// Drives an [`Export`] on a blocking disk.
-struct Exporter<'a, D> {
-    export: Export,
+/// Drives an [`EtcdDbExporter`] on a blocking disk.
+struct EtcdDatabaseExporter<'a, D> {
+    export: EtcdDbExporter,
     cache: PageCache,
     store: &'a PageStore,
     disk: &'a mut D,
 }
 
-impl<D: Disk> Exporter<'_, D> {
+impl<D: Disk> EtcdDatabaseExporter<'_, D> {
     fn cluster_version(&mut self) -> Result<Option<MinorVersion>, ConversionError> {
         loop {
             match self
@@ -177,7 +177,7 @@ impl<D: Disk> Exporter<'_, D> {
     /// Computes the length of the exported database, in bytes.
     fn measure(&mut self) -> Result<u64, ConversionError> {
         loop {
-            if let ExportProgress::Measured(length) = self.step()? {
+            if let EtcdDbExportProgress::Measured(length) = self.step()? {
                 return Ok(length);
             }
         }
@@ -188,8 +188,8 @@ impl<D: Disk> Exporter<'_, D> {
         let (mut file, mut written) = (create_file(path)?, 0);
         loop {
             match self.step()? {
-                ExportProgress::End => return Ok(()),
-                ExportProgress::Chunk(chunk) => {
+                EtcdDbExportProgress::End => return Ok(()),
+                EtcdDbExportProgress::Chunk(chunk) => {
                     file.write_all(&chunk).map_err(failed("write", path))?;
                     written += chunk.len() as u64;
                     if progress(written, length).is_break() {
@@ -201,10 +201,10 @@ impl<D: Disk> Exporter<'_, D> {
         }
     }
 
-    fn step(&mut self) -> Result<ExportProgress, ConversionError> {
+    fn step(&mut self) -> Result<EtcdDbExportProgress, ConversionError> {
         loop {
             match self.export.step(&mut self.cache, EXPORT_STEP_RECORDS) {
-                Err(ExportError::Page(ReadFailure::Missing(needed))) => {
+                Err(EtcdDbExportError::Page(ReadFailure::Missing(needed))) => {
                     let mut addresses = self.export.read_ahead_pages(&mut self.cache, READ_AHEAD);
                     // The page that the export waits for is cached last, so that read-ahead pages cannot evict it.
                     addresses.retain(|address| *address != needed);
@@ -234,7 +234,7 @@ impl<D: Disk> Exporter<'_, D> {
         }
         completions.sort_by_key(|completion| completion.token);
         for (completion, address) in completions.into_iter().zip(addresses) {
-            if let Outcome::Read { buffer, length } = completion.result? {
+            if let DiskOpOutcome::Read { buffer, length } = completion.result? {
                 let inserted = self.store.root().insert(&mut self.cache, address, &buffer[..length]);
                 inserted.map_err(|failure| invalid(self.store.path(), failure))?;
             }

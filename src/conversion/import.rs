@@ -5,14 +5,14 @@
 //! wins, and the import notices the changed files and gives way.
 
 use super::checks::{self, ConfiguredMember};
-use super::directories::{Directories, Progress, exists, files_in, sync};
+use super::directories::{Progress, SnapAndWalDirs, exists, files_in, sync};
 use super::error::{ConversionError, failed, invalid};
 use super::etcd_database::EtcdDatabase;
-use super::etcd_wal::{EtcdWal, WalContinuation};
+use super::etcd_wal::{EtcdWal, WalAfterAppliedIndex};
 use super::membership::Membership;
-use super::page_file::{self, PageFileSource};
+use super::page_file::{self, EtcdImportInputs};
 use super::raft_log::RaftLog;
-use super::switch::{ConversionDirection, ConversionSummary, convert};
+use super::switch::{ImportExportSummary, ImportOrExport, convert};
 use super::{origin, snapshot_file};
 use crate::limits::conversion::LOCK_RETRY_INTERVAL;
 use crate::log_core::boot::directory::PAGE_FILE;
@@ -27,7 +27,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// The parameters of an import.
 #[derive(Clone, Copy, Debug)]
-pub struct ImportOptions<'a> {
+pub struct EtcdImportOptions<'a> {
     pub compression: CompressionOptions,
     /// How long to wait for a running etcd to exit.
     pub lock_timeout: Duration,
@@ -37,8 +37,8 @@ pub struct ImportOptions<'a> {
 
 /// The result of an import.
 #[derive(Clone, Debug)]
-pub enum ImportOutcome {
-    Imported(ConversionSummary),
+pub enum EtcdImportOutcome {
+    Imported(ImportExportSummary),
     /// etcd never became a member: it left an empty database and no WAL. The database was removed.
     Empty,
 }
@@ -46,17 +46,17 @@ pub enum ImportOutcome {
 /// Imports a directory that belongs to etcd and has no interrupted conversion. After an error it is either unchanged,
 /// or the next [`super::recover`] completes the import.
 pub fn import(
-    directories: &Directories,
-    options: ImportOptions<'_>,
+    directories: &SnapAndWalDirs,
+    options: EtcdImportOptions<'_>,
     progress: Progress<'_>,
-) -> Result<ImportOutcome, ConversionError> {
+) -> Result<EtcdImportOutcome, ConversionError> {
     checks::check_not_linked(directories)?;
     let locked = lock(&directories.database(), options.lock_timeout)?;
     checks::check_stray_database(directories)?;
     checks::wait_for_unlocked_wal(directories, options.lock_timeout)?;
     let segments = directories.segments()?;
     if segments.is_empty() {
-        return remove_empty_database(directories).map(|()| ImportOutcome::Empty);
+        return remove_empty_database(directories).map(|()| EtcdImportOutcome::Empty);
     }
     let before = file_versions(directories)?;
     drop(locked);
@@ -77,7 +77,7 @@ pub fn import(
         member.convert(directories, options.compression, progress, verify)
     });
     // Files that etcd changed during the import look corrupt, so report such a change instead of the read error.
-    imported.map(ImportOutcome::Imported).map_err(|error| {
+    imported.map(EtcdImportOutcome::Imported).map_err(|error| {
         let is_uncommitted = directories.belongs_to_etcd().unwrap_or(false);
         is_uncommitted.then(verify).and_then(Result::err).unwrap_or(error)
     })
@@ -101,7 +101,7 @@ fn lock(path: &Path, timeout: Duration) -> Result<File, ConversionError> {
 /// A file's path, inode, length and modification time.
 type FileVersion = (PathBuf, u64, u64, Option<SystemTime>);
 
-fn file_versions(directories: &Directories) -> Result<Vec<FileVersion>, ConversionError> {
+fn file_versions(directories: &SnapAndWalDirs) -> Result<Vec<FileVersion>, ConversionError> {
     let segments = directories.segments()?.into_iter();
     let segments = segments.map(|name| directories.wal.join(name.file_name()));
     let others = files_in(&directories.snap)?.into_iter();
@@ -114,7 +114,7 @@ fn file_versions(directories: &Directories) -> Result<Vec<FileVersion>, Conversi
 }
 
 /// etcd creates its database before it contacts its peers, so a failed bootstrap leaves an empty one.
-fn remove_empty_database(directories: &Directories) -> Result<(), ConversionError> {
+fn remove_empty_database(directories: &SnapAndWalDirs) -> Result<(), ConversionError> {
     let path = directories.database();
     if fs::metadata(&path).map_err(failed("stat", &path))?.len() > 0 {
         let database = EtcdDatabase::open(&path)?;
@@ -145,7 +145,7 @@ struct EtcdMember {
 
 impl EtcdMember {
     /// Reads the etcd member's state except for its keys, without changing any file.
-    fn read(directories: &Directories, segments: &[SegmentName]) -> Result<EtcdMember, ConversionError> {
+    fn read(directories: &SnapAndWalDirs, segments: &[SegmentName]) -> Result<EtcdMember, ConversionError> {
         let (database, mut wal) = open(directories, segments)?;
         checks::check_accounts(&database)?;
         let state = &database.state;
@@ -200,11 +200,11 @@ impl EtcdMember {
 
     fn convert(
         mut self,
-        directories: &Directories,
+        directories: &SnapAndWalDirs,
         compression: CompressionOptions,
         progress: Progress<'_>,
         verify: impl FnOnce() -> Result<File, ConversionError>,
-    ) -> Result<ConversionSummary, ConversionError> {
+    ) -> Result<ImportExportSummary, ConversionError> {
         // Measuring the database's contents takes time, so do it only if an estimate from its length does not fit.
         let entry_bytes = self.log.entry_bytes();
         if directories
@@ -213,13 +213,13 @@ impl EtcdMember {
         {
             directories.check_space(page_file::measure(&self.database)?, entry_bytes)?;
         }
-        let source = PageFileSource {
+        let source = EtcdImportInputs {
             database: &self.database,
             membership: &self.membership,
             log: &self.log,
             compression,
         };
-        let build = |staging: &Directories| {
+        let build = |staging: &SnapAndWalDirs| {
             self.log.write(&staging.wal, &self.segments, self.wal_end)?;
             origin::write(&staging.snap, self.version)?;
             let imported = source.write(&staging.snap, progress)?;
@@ -227,12 +227,12 @@ impl EtcdMember {
             let length = fs::metadata(&path).map_err(failed("stat", &path))?.len();
             Ok((imported, length))
         };
-        let ((imported, database_bytes), saved) = convert(directories, ConversionDirection::Import, build, verify)?;
+        let ((imported, database_bytes), saved) = convert(directories, ImportOrExport::Import, build, verify)?;
         if !imported.skipped.is_empty() {
             let skipped = imported.skipped.join(", ");
             self.warnings.push(format!("skipped unknown database rows: {skipped}"));
         }
-        Ok(ConversionSummary {
+        Ok(ImportExportSummary {
             identity: self.log.identity,
             revision: imported.fields.revision,
             applied_index: self.log.start.index,
@@ -246,7 +246,7 @@ impl EtcdMember {
 
 /// Opens the database and reads the WAL. If etcd stopped while it installed a snapshot from the leader, the WAL already
 /// continues that snapshot's database, which is then the one to import.
-fn open(directories: &Directories, segments: &[SegmentName]) -> Result<(EtcdDatabase, EtcdWal), ConversionError> {
+fn open(directories: &SnapAndWalDirs, segments: &[SegmentName]) -> Result<(EtcdDatabase, EtcdWal), ConversionError> {
     let path = directories.database();
     if fs::metadata(&path).is_ok_and(|found| found.len() == 0) {
         let problem = "it is empty; if the WAL is complete, start etcd once, which rebuilds the database from it";
@@ -268,10 +268,10 @@ fn open(directories: &Directories, segments: &[SegmentName]) -> Result<(EtcdData
 
 /// The membership at the database's applied index.
 fn membership(
-    directories: &Directories,
+    directories: &SnapAndWalDirs,
     database: &EtcdDatabase,
     wal: &EtcdWal,
-    continuation: &WalContinuation,
+    continuation: &WalAfterAppliedIndex,
 ) -> Result<Membership, ConversionError> {
     let (state, base) = (&database.state, &continuation.base);
     // From 3.6 on etcd refuses v2 keys, and reads nothing from the v2 store.

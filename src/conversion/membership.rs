@@ -5,7 +5,7 @@
 //! its members from the v2 store, has left promotions and removals out of the `members` bucket. The log in turn holds
 //! changes that every member rejected, which the database identifies. Names and URLs come from the database.
 
-use super::etcd_database::DatabaseState;
+use super::etcd_database::EtcdDatabaseMetadata;
 use crate::consensus::convert::kind;
 use crate::state::legacy::V2Store;
 use crate::state::members::Member;
@@ -32,7 +32,11 @@ struct ConfChangeContext {
 
 impl Membership {
     /// The membership of a snapshot. `store` is its v2 store, which is empty unless etcd 3.5 relies on it.
-    pub fn of_snapshot(conf_state: &ConfState, store: V2Store, database: &DatabaseState) -> Result<Membership, String> {
+    pub fn of_snapshot(
+        conf_state: &ConfState,
+        store: V2Store,
+        database: &EtcdDatabaseMetadata,
+    ) -> Result<Membership, String> {
         if !conf_state.voters_outgoing.is_empty() || !conf_state.learners_next.is_empty() {
             return Err("its last snapshot has a joint consensus configuration, which is not supported".to_string());
         }
@@ -56,7 +60,7 @@ impl Membership {
     }
 
     /// Updates the membership with a log entry that etcd's database has already applied.
-    pub fn apply(&mut self, entry: &Entry, database: &DatabaseState) -> Result<(), String> {
+    pub fn apply(&mut self, entry: &Entry, database: &EtcdDatabaseMetadata) -> Result<(), String> {
         if entry.kind != EntryType::EntryConfChange as u64 {
             return Ok(());
         }
@@ -101,7 +105,7 @@ impl Membership {
 
     /// Completes the members from the database's bucket entries. If the database is ahead of the WAL, it also provides
     /// the changes that the WAL lacks.
-    pub fn merge(&mut self, database: &DatabaseState, is_database_ahead: bool) -> Result<(), String> {
+    pub fn merge(&mut self, database: &EtcdDatabaseMetadata, is_database_ahead: bool) -> Result<(), String> {
         let is_stored = |id| database.members.contains_key(id) || database.removed.contains(id);
         if !database.members.is_empty() && !self.members.keys().any(is_stored) {
             return Err("it shares no member with the database, so it belongs to another cluster".to_string());

@@ -22,9 +22,9 @@ mod snapshot_file;
 mod switch;
 
 pub use checks::{ConfiguredMember, check_stray_database};
-pub use directories::{Directories, Progress};
+pub use directories::{Progress, SnapAndWalDirs};
 pub use error::ConversionError;
 pub use export::{check_exported, export};
-pub use import::{ImportOptions, ImportOutcome, import};
+pub use import::{EtcdImportOptions, EtcdImportOutcome, import};
 pub use origin::{IMPORTED_FILE, imported_from};
-pub use switch::{ConversionSummary, ImportExportRecovery, recover};
+pub use switch::{ImportExportRecovery, ImportExportSummary, recover};

@@ -14,11 +14,11 @@ use crate::limits::conversion::{CHUNK_BYTES, CHUNKS_QUEUED, PREFETCH_BYTES};
 use crate::limits::pages::{EXTENT_PACK_BYTES, OPERATIONS, PAGE_BYTES};
 use crate::log_core::boot::directory::{PAGE_FILE, make_guard};
 use crate::log_core::boot::encode_membership;
-use crate::pages::{CompressionOptions, NewRecord, Options};
+use crate::pages::{CompressionOptions, KeyVersionToStore, Options};
 use crate::reactor::Doorbell;
 use crate::reactor::disk::file_system::prefetch;
-use crate::reactor::disk::{DiskOptions, ThreadDisk};
-use crate::state::backend::{ImportSummary, RecordDecoder, Row, StoreBuilder, names};
+use crate::reactor::disk::{DiskOptions, ThreadPoolDisk};
+use crate::state::backend::{EtcdDbImportSummary, KeyBucketDecoder, PageFileBuilder, Row, names};
 use raft::eraftpb::ConfState;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
 /// The inputs from which an import builds the page file.
-pub(super) struct PageFileSource<'a> {
+pub(super) struct EtcdImportInputs<'a> {
     pub database: &'a EtcdDatabase,
     pub membership: &'a Membership,
     pub log: &'a RaftLog,
@@ -48,9 +48,9 @@ pub(super) fn measure(database: &EtcdDatabase) -> Result<u64, ConversionError> {
     Ok(bytes)
 }
 
-impl PageFileSource<'_> {
+impl EtcdImportInputs<'_> {
     /// Writes the page file and the guard file into `directory`.
-    pub fn write(&self, directory: &Path, progress: Progress<'_>) -> Result<ImportSummary, ConversionError> {
+    pub fn write(&self, directory: &Path, progress: Progress<'_>) -> Result<EtcdDbImportSummary, ConversionError> {
         let (chunk_sender, chunks) = sync_channel(CHUNKS_QUEUED);
         let (decoder_sender, decoder) = sync_channel(1);
         let is_read = AtomicBool::new(false);
@@ -83,10 +83,10 @@ impl PageFileSource<'_> {
 
     fn read_records(
         &self,
-        chunks: SyncSender<Vec<NewRecord>>,
+        chunks: SyncSender<Vec<KeyVersionToStore>>,
         progress: Progress<'_>,
-    ) -> Result<RecordDecoder, ConversionError> {
-        let (database, mut decoder) = (self.database, RecordDecoder::default());
+    ) -> Result<KeyBucketDecoder, ConversionError> {
+        let (database, mut decoder) = (self.database, KeyBucketDecoder::default());
         let (mut chunk, mut bytes, mut sent_bytes) = (Vec::new(), 0, 0);
         let send = |chunk| chunks.send(chunk).map_err(|_| ConversionError::Interrupted);
         database.for_each(names::KEY, |key, value| {
@@ -111,10 +111,10 @@ impl PageFileSource<'_> {
     fn write_records(
         &self,
         directory: &Path,
-        chunks: Receiver<Vec<NewRecord>>,
-        decoder: &Receiver<RecordDecoder>,
-    ) -> Result<ImportSummary, ConversionError> {
-        let disk = Doorbell::new("import").and_then(|doorbell| ThreadDisk::new(DiskOptions::default(), &doorbell));
+        chunks: Receiver<Vec<KeyVersionToStore>>,
+        decoder: &Receiver<KeyBucketDecoder>,
+    ) -> Result<EtcdDbImportSummary, ConversionError> {
+        let disk = Doorbell::new("import").and_then(|doorbell| ThreadPoolDisk::new(DiskOptions::default(), &doorbell));
         let disk = &mut disk.map_err(failed("set up the disk for", directory))?;
         let options = Options {
             compression: self.compression,
@@ -122,7 +122,7 @@ impl PageFileSource<'_> {
             reserve_pages: 0,
             ..Options::new(0..OPERATIONS as u64)
         };
-        let mut builder = StoreBuilder::new(disk, &self.database.path, &directory.join(PAGE_FILE), options)?;
+        let mut builder = PageFileBuilder::new(disk, &self.database.path, &directory.join(PAGE_FILE), options)?;
         let members = self.membership.members.values().cloned().map(Row::Member);
         let removed = self.membership.removed.iter().copied().map(Row::RemovedMember);
         let start = &self.log.start;

@@ -14,7 +14,7 @@
 //! Between steps 2 and 4 the guard stops etcd, and [`recover`] resumes. Before and after, `converting/` holds nothing
 //! of value and is discarded. That matters because etcd may have run in the meantime: a plan is never trusted alone.
 
-use super::directories::{Directories, exists, files_in, is_absent, names_in, sync, write_file};
+use super::directories::{SnapAndWalDirs, exists, files_in, is_absent, names_in, sync, write_file};
 use super::error::{ConversionError, failed, invalid};
 use crate::config::cluster::CONVERSION_DIRECTORY;
 use crate::log_core::boot::directory::{GUARD_FILE, PAGE_FILE};
@@ -34,16 +34,16 @@ const SAVED_PREFIX: &str = "saved-";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum ConversionDirection {
+pub(super) enum ImportOrExport {
     Import,
     Export,
 }
 
 /// The on-disk plan from which an interrupted exchange of old and converted files is resumed.
 #[derive(Debug, Serialize, Deserialize)]
-struct FileSwitchPlan {
+struct DataFileSwapPlan {
     format: u32,
-    direction: ConversionDirection,
+    direction: ImportOrExport,
     /// The name of the subdirectories to which the conversion moves the old files.
     saved: String,
     /// The WAL directory, for error messages only: the next process may see it under another path.
@@ -54,7 +54,7 @@ struct FileSwitchPlan {
 
 /// The result of converting a data directory between etcd's format and ringd's.
 #[derive(Clone, Debug)]
-pub struct ConversionSummary {
+pub struct ImportExportSummary {
     /// The member and cluster IDs.
     pub identity: Metadata,
     /// The revision and raft index of the database, before the WAL is replayed.
@@ -82,7 +82,7 @@ pub enum ImportExportRecovery {
 }
 
 /// Completes or undoes an interrupted conversion.
-pub fn recover(directories: &Directories) -> Result<ImportExportRecovery, ConversionError> {
+pub fn recover(directories: &SnapAndWalDirs) -> Result<ImportExportRecovery, ConversionError> {
     if !directories.has_interrupted_conversion() {
         return Ok(ImportExportRecovery::Nothing);
     }
@@ -94,14 +94,14 @@ pub fn recover(directories: &Directories) -> Result<ImportExportRecovery, Conver
     let has_staged_database = exists(&staging.database())?;
     let is_committed = !belongs_to_etcd
         && match plan.direction {
-            ConversionDirection::Import => !has_staged_database,
-            ConversionDirection::Export => has_staged_database && !exists(&directories.snap.join(PAGE_FILE))?,
+            ImportOrExport::Import => !has_staged_database,
+            ImportOrExport::Export => has_staged_database && !exists(&directories.snap.join(PAGE_FILE))?,
         };
     if is_committed {
         return complete(directories, &plan).map(|()| ImportExportRecovery::Completed);
     }
     let saved = directories.below(&plan.saved);
-    if plan.direction == ConversionDirection::Import && belongs_to_etcd && has_staged_database {
+    if plan.direction == ImportOrExport::Import && belongs_to_etcd && has_staged_database {
         // Remove the extra hard link to the database, which etcd still uses.
         unless_absent(fs::remove_file(saved.database())).map_err(failed("remove", &saved.database()))?;
     }
@@ -116,9 +116,9 @@ pub fn recover(directories: &Directories) -> Result<ImportExportRecovery, Conver
 /// files. The value that `verify` returns, such as a lock, is held across the commit. Returns the result of `build` and
 /// the directories of the old files.
 pub(super) fn convert<T, L>(
-    directories: &Directories,
-    direction: ConversionDirection,
-    build: impl FnOnce(&Directories) -> Result<T, ConversionError>,
+    directories: &SnapAndWalDirs,
+    direction: ImportOrExport,
+    build: impl FnOnce(&SnapAndWalDirs) -> Result<T, ConversionError>,
     verify: impl FnOnce() -> Result<L, ConversionError>,
 ) -> Result<(T, [PathBuf; 2]), ConversionError> {
     let staging = directories.below(CONVERSION_DIRECTORY);
@@ -141,10 +141,10 @@ pub(super) fn convert<T, L>(
 }
 
 /// Gives the new files the owner and mode of the old database, makes them durable, and writes the conversion plan.
-fn prepare(directories: &Directories, direction: ConversionDirection) -> Result<FileSwitchPlan, ConversionError> {
+fn prepare(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result<DataFileSwapPlan, ConversionError> {
     let staging = directories.below(CONVERSION_DIRECTORY);
     let is_wal_file = |name: &String| [".wal", ".tmp", ".broken"].iter().any(|end| name.ends_with(end));
-    let mut plan = FileSwitchPlan {
+    let mut plan = DataFileSwapPlan {
         format: PLAN_FORMAT,
         direction,
         saved: saved_name(directories, direction)?,
@@ -172,7 +172,7 @@ fn prepare(directories: &Directories, direction: ConversionDirection) -> Result<
 }
 
 /// The name of the `saved-N-*` directory for the old files, with N above that of every existing one.
-fn saved_name(directories: &Directories, direction: ConversionDirection) -> Result<String, ConversionError> {
+fn saved_name(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result<String, ConversionError> {
     let number = |name: &String| name.strip_prefix(SAVED_PREFIX)?.split('-').next()?.parse::<u32>().ok();
     let mut highest = 0;
     for directory in directories.both() {
@@ -180,17 +180,17 @@ fn saved_name(directories: &Directories, direction: ConversionDirection) -> Resu
         highest = names.iter().filter_map(number).fold(highest, u32::max);
     }
     let server = match direction {
-        ConversionDirection::Import => "etcd",
-        ConversionDirection::Export => "ringd",
+        ImportOrExport::Import => "etcd",
+        ImportOrExport::Export => "ringd",
     };
     Ok(format!("{SAVED_PREFIX}{}-{server}", u64::from(highest) + 1))
 }
 
-fn commit(directories: &Directories, plan: &FileSwitchPlan) -> Result<(), ConversionError> {
+fn commit(directories: &SnapAndWalDirs, plan: &DataFileSwapPlan) -> Result<(), ConversionError> {
     let (staging, saved) = (directories.below(CONVERSION_DIRECTORY), directories.below(&plan.saved));
     create_subdirectories(directories, &saved)?;
     sync_all(&[directories])?;
-    if plan.direction == ConversionDirection::Export {
+    if plan.direction == ImportOrExport::Export {
         return rename(&directories.snap.join(PAGE_FILE), &saved.snap.join(PAGE_FILE));
     }
     // The database's path must always exist, or etcd would create an empty database.
@@ -204,7 +204,7 @@ fn commit(directories: &Directories, plan: &FileSwitchPlan) -> Result<(), Conver
 }
 
 /// Saves the old files, moves the converted ones into place and removes the staging directory. Each step is idempotent.
-fn complete(directories: &Directories, plan: &FileSwitchPlan) -> Result<(), ConversionError> {
+fn complete(directories: &SnapAndWalDirs, plan: &DataFileSwapPlan) -> Result<(), ConversionError> {
     let (staging, saved) = (directories.below(CONVERSION_DIRECTORY), directories.below(&plan.saved));
     if !exists(&staging.wal)? {
         let problem = format!(
@@ -229,21 +229,21 @@ fn complete(directories: &Directories, plan: &FileSwitchPlan) -> Result<(), Conv
     move_files(&staging.snap, &directories.snap, &new_files)?;
     move_files(&staging.wal, &directories.wal, &files_in(&staging.wal)?)?;
     sync_all(&all)?;
-    if plan.direction == ConversionDirection::Export {
+    if plan.direction == ImportOrExport::Export {
         rename(&staging.database(), &directories.database())?;
         sync_all(&all)?;
     }
     remove_staging(&staging)
 }
 
-fn read_plan(staging: &Directories) -> Result<Option<FileSwitchPlan>, ConversionError> {
+fn read_plan(staging: &SnapAndWalDirs) -> Result<Option<DataFileSwapPlan>, ConversionError> {
     for name in [PLAN_INSTALLING, PLAN_SAVING] {
         let path = staging.snap.join(name);
         let text = match fs::read(&path) {
             Err(error) if is_absent(&error) => continue,
             read => read.map_err(failed("read", &path))?,
         };
-        let plan: FileSwitchPlan = serde_json::from_slice(&text).map_err(|error| invalid(&path, error))?;
+        let plan: DataFileSwapPlan = serde_json::from_slice(&text).map_err(|error| invalid(&path, error))?;
         if plan.format != PLAN_FORMAT {
             let problem = format!("it has format {}, this program reads format {PLAN_FORMAT}", plan.format);
             return Err(invalid(&path, problem));
@@ -259,7 +259,7 @@ fn read_plan(staging: &Directories) -> Result<Option<FileSwitchPlan>, Conversion
 
 /// Removes the staging directory, starting with the conversion plan: without the staged files, that plan would describe
 /// a committed import.
-fn remove_staging(staging: &Directories) -> Result<(), ConversionError> {
+fn remove_staging(staging: &SnapAndWalDirs) -> Result<(), ConversionError> {
     if exists(&staging.snap)? {
         for path in [PLAN_SAVING, PLAN_INSTALLING].map(|name| staging.snap.join(name)) {
             unless_absent(fs::remove_file(&path)).map_err(failed("remove", &path))?;
@@ -272,7 +272,7 @@ fn remove_staging(staging: &Directories) -> Result<(), ConversionError> {
     Ok(())
 }
 
-fn create_subdirectories(parents: &Directories, children: &Directories) -> Result<(), ConversionError> {
+fn create_subdirectories(parents: &SnapAndWalDirs, children: &SnapAndWalDirs) -> Result<(), ConversionError> {
     for (parent, child) in parents.both().into_iter().zip(children.both()) {
         match DirBuilder::new().mode(0o700).create(child) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
@@ -317,7 +317,7 @@ fn rename(from: &Path, to: &Path) -> Result<(), ConversionError> {
     fs::rename(from, to).map_err(failed("rename", from))
 }
 
-fn sync_all(pairs: &[&Directories]) -> Result<(), ConversionError> {
+fn sync_all(pairs: &[&SnapAndWalDirs]) -> Result<(), ConversionError> {
     pairs.iter().flat_map(|pair| pair.both()).try_for_each(sync)
 }
 

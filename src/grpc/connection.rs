@@ -13,7 +13,7 @@ use super::gzip;
 use super::message::{MessageReader, PREFIX_LENGTH, ReceivedMessage, compressed_prefix, message_prefix};
 use super::request::{ContentSubtype, HeaderValidation, Request, not_grpc, validate};
 use super::status::{Code, Status, encode_message};
-use crate::http::{self, CloseReason, ErrorCode, Field, SendError};
+use crate::http::{self, CloseReason, ErrorCode, HeaderField, SendError};
 use crate::limits::{GRPC_ASSEMBLY_BYTES, GRPC_COMPRESSED_BYTES};
 
 /// Settings of a server's gRPC connections.
@@ -378,8 +378,8 @@ impl Connection {
         found.header_sent = true;
         let content_type = found.subtype.content_type();
         let fields = [
-            Field::repeated("content-type", &content_type),
-            Field::repeated("grpc-encoding", gzip::NAME),
+            HeaderField::repeated("content-type", &content_type),
+            HeaderField::repeated("grpc-encoding", gzip::NAME),
         ];
         let count = if found.encoding == gzip::NAME { 2 } else { 1 };
         self.http.respond(call, 200, &fields[..count], false)
@@ -503,12 +503,12 @@ impl Connection {
     fn send_status(&mut self, call: CallId, header: Option<(u16, &ContentSubtype)>, status: &Status) {
         let message = encode_message(&status.message);
         let fields = [
-            Field {
+            HeaderField {
                 name: "grpc-status",
                 value: status.code.digits().as_bytes(),
                 repeated: status.code == Code::Ok,
             },
-            Field::new("grpc-message", message.as_bytes()),
+            HeaderField::new("grpc-message", message.as_bytes()),
         ];
         let fields = &fields[..if message.is_empty() { 1 } else { 2 }];
         let sent = match header {
@@ -516,7 +516,7 @@ impl Connection {
             Some((http_status, subtype)) => {
                 let content_type = subtype.content_type();
                 let all = [
-                    Field::repeated("content-type", &content_type),
+                    HeaderField::repeated("content-type", &content_type),
                     fields[0],
                     fields[fields.len() - 1],
                 ];

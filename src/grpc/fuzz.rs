@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::message::MessageReader;
 use super::{Code, Config, Connection, Event, Status, decode_binary, decode_message, parse_timeout, quote};
 use crate::http::frame::{self, kind};
-use crate::http::{self, Field};
+use crate::http::{self, HeaderField};
 use crate::limits::GRPC_ASSEMBLY_BYTES;
 
 /// Fuzzes the small parsers: timeouts, metadata, status messages, quoting.
@@ -70,16 +70,20 @@ pub fn connection(input: &[u8]) {
 }
 
 fn write_call(out: &mut Vec<u8>, stream: u32, name: &str, value: &[u8]) {
-    let path = Field::new(":path", b"/a.B/C");
+    let path = HeaderField::new(":path", b"/a.B/C");
     let fields = [
-        Field::new(":method", b"POST"),
-        Field::new(":scheme", b"http"),
-        if name == ":path" { Field::new(name, value) } else { path },
-        Field::new("content-type", b"application/grpc"),
+        HeaderField::new(":method", b"POST"),
+        HeaderField::new(":scheme", b"http"),
         if name == ":path" {
-            Field::new("x", b"y")
+            HeaderField::new(name, value)
         } else {
-            Field::new(name, value)
+            path
+        },
+        HeaderField::new("content-type", b"application/grpc"),
+        if name == ":path" {
+            HeaderField::new("x", b"y")
+        } else {
+            HeaderField::new(name, value)
         },
     ];
     let mut block = Vec::new();

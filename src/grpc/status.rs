@@ -219,7 +219,10 @@ mod tests {
         assert!(Status::check_send_length((1 << 31) - 1).is_ok());
         let status = Status::check_send_length(1 << 31).unwrap_err();
         assert_eq!(status.code, Code::ResourceExhausted);
-        assert_eq!(status.message, "trying to send message larger than max (2147483648 vs. 2147483647)");
+        assert_eq!(
+            status.message,
+            "trying to send message larger than max (2147483648 vs. 2147483647)"
+        );
     }
     use proptest::prelude::*;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::frame::{self, ErrorCode};
-use super::hpack::{Decoder, Field, huffman};
+use super::hpack::{Decoder, HeaderField, huffman};
 use super::{Config, Connection, Event, HeaderList, StreamKey, http1};
 use crate::limits::{HTTP_CONNECTION_QUEUE_BYTES, HTTP_HEADER_LIST_BYTES, HTTP_OUTPUT_BYTES};
 
@@ -109,10 +109,10 @@ fn act(connection: &mut Connection, stream: StreamKey, choices: &mut FuzzChoices
     let end = choices.next().is_multiple_of(3);
     // Errors are ignored: the fuzzer deliberately sends response parts in invalid orders too.
     let _ = match choices.next() % 7 {
-        0 | 1 => connection.respond(stream, 200, &[Field::repeated("a", b"b")], end),
+        0 | 1 => connection.respond(stream, 200, &[HeaderField::repeated("a", b"b")], end),
         2 => connection.send_data(stream, Bytes::from(vec![0; length]), end),
         3 => connection.send_data_with(stream, length, end, |out| out.resize(out.len() + length, 1)),
-        4 => connection.send_trailers(stream, &[Field::new("c", b"d")]),
+        4 => connection.send_trailers(stream, &[HeaderField::new("c", b"d")]),
         5 => {
             connection.notify_writable(stream);
             Ok(())

@@ -1,6 +1,6 @@
 //! The decoded header list of one request, and its validation by RFC 9113 §8.
 //!
-//! Each connection reuses one list for all blocks. A name is classified once, when it is decoded (`FieldClass`).
+//! Each connection reuses one list for all blocks. A name is classified once, when it is decoded (`HeaderNameClass`).
 //! Pseudo-header fields are stored apart from the regular fields.
 
 use super::hpack::ENTRY_OVERHEAD;
@@ -9,7 +9,7 @@ use crate::limits::HTTP_HEADER_LIST_BYTES;
 /// The role of a field name in HTTP/2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum FieldClass {
+pub enum HeaderNameClass {
     /// A regular header field that needs no special handling.
     Other,
     Method,
@@ -24,7 +24,7 @@ pub enum FieldClass {
     ContentLength,
 }
 
-impl FieldClass {
+impl HeaderNameClass {
     pub(crate) const fn of(name: &[u8]) -> Self {
         match name {
             b":method" => Self::Method,
@@ -66,7 +66,7 @@ struct ByteSpan {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct FieldSpan {
+struct HeaderFieldOffsets {
     start: u32,
     name_length: u32,
     value_length: u32,
@@ -76,7 +76,7 @@ struct FieldSpan {
 #[derive(Debug)]
 pub struct HeaderList {
     bytes: Vec<u8>,
-    fields: Vec<FieldSpan>,
+    fields: Vec<HeaderFieldOffsets>,
     method: Option<ByteSpan>,
     scheme: Option<ByteSpan>,
     path: Option<ByteSpan>,
@@ -115,7 +115,7 @@ impl HeaderList {
         for (name, value) in fields {
             let name = name.as_bytes();
             if list.admit(name.len(), value.len()) {
-                list.push(FieldClass::of(name), is_valid_field(name, value), name, value);
+                list.push(HeaderNameClass::of(name), is_valid_field(name, value), name, value);
             }
         }
         list
@@ -153,7 +153,7 @@ impl HeaderList {
 
     /// Appends a header field that is already counted within the list's size limit.
     #[inline]
-    pub(crate) fn push(&mut self, class: FieldClass, valid: bool, name: &[u8], value: &[u8]) {
+    pub(crate) fn push(&mut self, class: HeaderNameClass, valid: bool, name: &[u8], value: &[u8]) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(name);
         self.bytes.extend_from_slice(value);
@@ -167,7 +167,7 @@ impl HeaderList {
 
     /// Adds the buffer's bytes from `start` on as a header field, or drops them if the header list exceeds its size
     /// limit.
-    pub(crate) fn admit_and_commit(&mut self, class: FieldClass, valid: bool, start: usize, name_length: usize) {
+    pub(crate) fn admit_and_commit(&mut self, class: HeaderNameClass, valid: bool, start: usize, name_length: usize) {
         if self.admit(name_length, self.bytes.len() - start - name_length) {
             self.commit(class, valid, start, name_length);
         } else {
@@ -176,7 +176,7 @@ impl HeaderList {
     }
 
     #[inline]
-    fn commit(&mut self, class: FieldClass, valid: bool, start: usize, name_length: usize) {
+    fn commit(&mut self, class: HeaderNameClass, valid: bool, start: usize, name_length: usize) {
         let value_start = start + name_length;
         let value = ByteSpan {
             start: value_start as u32,
@@ -186,26 +186,28 @@ impl HeaderList {
             self.mark_malformed("field name or value with a forbidden character");
         }
         let slot = match class {
-            FieldClass::Other => {
-                return self.fields.push(FieldSpan {
+            HeaderNameClass::Other => {
+                return self.fields.push(HeaderFieldOffsets {
                     start: start as u32,
                     name_length: name_length as u32,
                     value_length: value.length,
                 });
             }
-            FieldClass::Method => &mut self.method,
-            FieldClass::Scheme => &mut self.scheme,
-            FieldClass::Path => &mut self.path,
-            FieldClass::Authority => &mut self.authority,
-            FieldClass::UnknownPseudo => return self.mark_malformed("pseudo-header field that requests do not have"),
-            FieldClass::ConnectionSpecific => return self.mark_malformed("connection-specific field"),
-            FieldClass::Te => {
+            HeaderNameClass::Method => &mut self.method,
+            HeaderNameClass::Scheme => &mut self.scheme,
+            HeaderNameClass::Path => &mut self.path,
+            HeaderNameClass::Authority => &mut self.authority,
+            HeaderNameClass::UnknownPseudo => {
+                return self.mark_malformed("pseudo-header field that requests do not have");
+            }
+            HeaderNameClass::ConnectionSpecific => return self.mark_malformed("connection-specific field"),
+            HeaderNameClass::Te => {
                 if self.get_span(value) != b"trailers" {
                     self.mark_malformed("te other than trailers");
                 }
                 return self.keep(start, name_length, value);
             }
-            FieldClass::ContentLength => {
+            HeaderNameClass::ContentLength => {
                 self.commit_content_length(value);
                 return self.keep(start, name_length, value);
             }
@@ -219,7 +221,7 @@ impl HeaderList {
     }
 
     fn keep(&mut self, start: usize, name_length: usize, value: ByteSpan) {
-        self.fields.push(FieldSpan {
+        self.fields.push(HeaderFieldOffsets {
             start: start as u32,
             name_length: name_length as u32,
             value_length: value.length,
@@ -330,7 +332,7 @@ mod tests {
             let valid = is_valid_field(name.as_bytes(), value.as_bytes());
             if list.admit(name.len(), value.len()) {
                 list.push(
-                    FieldClass::of(name.as_bytes()),
+                    HeaderNameClass::of(name.as_bytes()),
                     valid,
                     name.as_bytes(),
                     value.as_bytes(),

@@ -29,8 +29,8 @@ pub use config::{Config, Keepalive};
 pub use connection::{CloseReason, Connection, Event, SendError};
 pub use frame::ErrorCode;
 pub use headers::HeaderList;
-pub use hpack::Field;
-pub use output::SharedPayloads;
+pub use hpack::HeaderField;
+pub use output::ZeroCopyPayloads;
 pub use stream::StreamKey;
 
 /// The protocol detected from the first bytes of a connection.

@@ -7,13 +7,13 @@ use std::io::IoSlice;
 
 /// Payloads to insert into a connection's output buffer when it is sent.
 #[derive(Debug, Default)]
-pub struct SharedPayloads {
+pub struct ZeroCopyPayloads {
     /// Each payload with its offset in the output buffer, in ascending order.
     parts: Vec<(usize, Bytes)>,
     length: usize,
 }
 
-impl SharedPayloads {
+impl ZeroCopyPayloads {
     /// The total length of the payloads.
     pub fn length(&self) -> usize {
         self.length

@@ -60,15 +60,15 @@ pub(crate) enum ResponseEnd {
     /// END_STREAM on the last DATA frame.
     EndStream,
     /// A HEADERS frame with these trailers.
-    Trailers(OwnedFields),
+    Trailers(QueuedTrailers),
 }
 
 /// Trailers queued after data. They are encoded only when sent, because HPACK blocks must be sent in encoding order.
 #[derive(Debug)]
-pub(crate) struct OwnedFields(pub Vec<OwnedField>);
+pub(crate) struct QueuedTrailers(pub Vec<OwnedHeaderField>);
 
 #[derive(Debug)]
-pub(crate) struct OwnedField {
+pub(crate) struct OwnedHeaderField {
     pub name: Box<str>,
     pub value: Box<[u8]>,
     pub repeated: bool,
@@ -159,12 +159,12 @@ impl Stream {
 
 /// All open streams.
 #[derive(Debug, Default)]
-pub(crate) struct Streams {
+pub(crate) struct OpenStreamTable {
     slots: Slab<Stream>,
     by_id: HashMap<u32, u32, FxBuildHasher>,
 }
 
-impl Streams {
+impl OpenStreamTable {
     pub fn len(&self) -> usize {
         self.slots.len()
     }
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn a_key_does_not_find_the_next_stream_in_its_slot() {
-        let mut streams = Streams::default();
+        let mut streams = OpenStreamTable::default();
         let first = streams.insert(stream(1));
         assert_eq!(StreamKey::from_u64(first.to_u64()), first);
         assert!(streams.remove(first).is_some());

@@ -28,18 +28,18 @@ pub enum OpenMode {
 /// One request to the disk. Offsets and lengths of `Read` and `Write` are multiples of 4096 (`buffer::ALIGNMENT`).
 #[derive(Clone, Debug)]
 pub enum Operation {
-    /// Opens a file; completes with `Outcome::Opened`.
+    /// Opens a file; completes with `DiskOpOutcome::Opened`.
     Open { path: PathBuf, mode: OpenMode },
     /// Closes the file.
     Close { file: FileId },
-    /// Reads into `buffer` from `offset`; completes with `Outcome::Read`, short at the end of the file.
+    /// Reads into `buffer` from `offset`; completes with `DiskOpOutcome::Read`, short at the end of the file.
     Read {
         file: FileId,
         offset: u64,
         buffer: AlignedBuffer,
     },
     /// Writes the whole of `buffer` at `offset` (short writes are continued by the implementation); completes with
-    /// `Outcome::Written`. With `durable`, the data and the metadata needed to read it back are synced first.
+    /// `DiskOpOutcome::Written`. With `durable`, the data and the metadata needed to read it back are synced first.
     Write {
         file: FileId,
         offset: u64,
@@ -62,7 +62,7 @@ pub enum Operation {
     CreateDirectory { path: PathBuf },
     /// fsync of a directory.
     SyncDirectory { path: PathBuf },
-    /// Names of the entries of a directory, sorted; completes with `Outcome::Listed`.
+    /// Names of the entries of a directory, sorted; completes with `DiskOpOutcome::Listed`.
     List { path: PathBuf },
 }
 
@@ -116,7 +116,7 @@ impl Operation {
 
 /// The result of a successful operation.
 #[derive(Debug)]
-pub enum Outcome {
+pub enum DiskOpOutcome {
     /// Success, without data.
     Done,
     /// The file and its length in bytes.
@@ -166,11 +166,11 @@ impl std::error::Error for DiskError {
 
 /// A completed operation.
 #[derive(Debug)]
-pub struct Completion {
+pub struct DiskCompletion {
     /// The token the operation was submitted with.
     pub token: u64,
     /// The operation's result.
-    pub result: Result<Outcome, DiskError>,
+    pub result: Result<DiskOpOutcome, DiskError>,
 }
 
 /// A disk. Not shared between threads; each thread that needs one has its own.
@@ -179,13 +179,13 @@ pub trait Disk {
     fn submit(&mut self, token: u64, operation: Operation);
 
     /// Appends the completed operations to `completions`. Never blocks.
-    fn poll(&mut self, completions: &mut Vec<Completion>);
+    fn poll(&mut self, completions: &mut Vec<DiskCompletion>);
 
     /// Like `poll`, but blocks until at least one operation completes, if any is in flight.
-    fn wait(&mut self, completions: &mut Vec<Completion>);
+    fn wait(&mut self, completions: &mut Vec<DiskCompletion>);
 
     /// Runs one operation synchronously, for startup and recovery. No other operation may be in flight.
-    fn call(&mut self, operation: Operation) -> Result<Outcome, DiskError> {
+    fn call(&mut self, operation: Operation) -> Result<DiskOpOutcome, DiskError> {
         let mut completions = Vec::with_capacity(1);
         self.submit(u64::MAX, operation);
         while completions.is_empty() {
@@ -203,7 +203,7 @@ pub trait Disk {
             path: path.to_path_buf(),
             mode,
         })? {
-            Outcome::Opened { file, length } => Ok((file, length)),
+            DiskOpOutcome::Opened { file, length } => Ok((file, length)),
             other => unreachable!("open returned {other:?}"),
         }
     }
@@ -221,7 +221,7 @@ pub trait Disk {
         buffer: AlignedBuffer,
     ) -> Result<(AlignedBuffer, usize), DiskError> {
         match self.call(Operation::Read { file, offset, buffer })? {
-            Outcome::Read { buffer, length } => Ok((buffer, length)),
+            DiskOpOutcome::Read { buffer, length } => Ok((buffer, length)),
             other => unreachable!("read returned {other:?}"),
         }
     }
@@ -259,7 +259,7 @@ pub trait Disk {
         match self.call(Operation::List {
             path: path.to_path_buf(),
         })? {
-            Outcome::Listed { names } => Ok(names),
+            DiskOpOutcome::Listed { names } => Ok(names),
             other => unreachable!("list returned {other:?}"),
         }
     }

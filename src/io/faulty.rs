@@ -8,15 +8,15 @@
 //!   the process: written data remains, but unsynced data can still be lost by a later power cut. In-flight operations
 //!   take effect fully, partly or not at all, and never complete. [`FaultyDisk::after_power_cut`] works on a clone, to
 //!   explore many outcomes of one crash point.
-//! * **Faults** are rules ([`Fault`]) and a capacity ([`FaultyDisk::set_capacity`]). A write that fails may have
+//! * **Faults** are rules ([`DiskFaultRule`]) and a capacity ([`FaultyDisk::set_capacity`]). A write that fails may have
 //!   written part of its bytes. After a failed sync the bytes it covered are gone for good, although reads still show
 //!   them and the next sync succeeds, as on Linux.
 //! * **Records.** Completed operations are recorded ([`FaultyDisk::events`], the newest `EVENTS_MAX`);
 //!   [`FaultyDisk::violations`] lists writes and syncs of a file one of whose writes or syncs had failed before.
 
-use super::disk::{Completion, Disk, DiskError, FileId, Operation, Outcome};
-use super::medium::{Change, DirectoryChange, DurabilityModel, Random};
-use super::volume::{Contents, InodeId, Volume, errno};
+use super::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, FileId, Operation};
+use super::medium::{DirectoryChange, DurabilityModel, FileContentChange, SeededRng};
+use super::volume::{InMemoryFileSystem, InodeId, SparseFileContents, errno};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ pub const EVENTS_MAX: usize = 1 << 16;
 
 /// A rule that makes operations fail.
 #[derive(Clone, Debug)]
-pub struct Fault {
+pub struct DiskFaultRule {
     /// The operation's name as in `DiskError::operation`; empty for any.
     pub operation: &'static str,
     /// A substring of the path; empty matches any.
@@ -41,7 +41,7 @@ pub struct Fault {
 
 /// One completed operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
+pub struct CompletedDiskOp {
     /// The token that the operation was submitted with.
     pub token: u64,
     /// The operation's name, as in `DiskError::operation`.
@@ -59,7 +59,7 @@ pub struct Event {
 }
 
 #[derive(Clone)]
-struct InFlight {
+struct InFlightDiskOp {
     token: u64,
     operation: Operation,
     due_us: u64,
@@ -72,27 +72,27 @@ struct InFlight {
 /// The simulated disk. Clone it to take a snapshot.
 #[derive(Clone)]
 pub struct FaultyDisk {
-    volume: Volume,
+    volume: InMemoryFileSystem,
     medium: DurabilityModel,
-    random: Random,
-    in_flight: Vec<InFlight>,
+    random: SeededRng,
+    in_flight: Vec<InFlightDiskOp>,
     now_us: u64,
     delay_us: Range<u64>,
-    faults: Vec<Fault>,
+    faults: Vec<DiskFaultRule>,
     syncs_lie: bool,
     barriers_lie: bool,
     failed: BTreeSet<InodeId>,
-    events: VecDeque<Event>,
-    violations: Vec<Event>,
+    events: VecDeque<CompletedDiskOp>,
+    violations: Vec<CompletedDiskOp>,
 }
 
 impl FaultyDisk {
     /// An empty disk with a root directory, and no faults, delays or capacity limit.
     pub fn new(seed: u64) -> FaultyDisk {
         FaultyDisk {
-            volume: Volume::new(),
+            volume: InMemoryFileSystem::new(),
             medium: DurabilityModel::new(),
-            random: Random::new(seed),
+            random: SeededRng::new(seed),
             in_flight: Vec::new(),
             now_us: 0,
             delay_us: 0..1,
@@ -132,7 +132,7 @@ impl FaultyDisk {
     }
 
     /// Adds a fault rule. The first matching rule applies.
-    pub fn add_fault(&mut self, fault: Fault) {
+    pub fn add_fault(&mut self, fault: DiskFaultRule) {
         self.faults.push(fault);
     }
 
@@ -158,18 +158,18 @@ impl FaultyDisk {
     }
 
     /// The simulated files as a reader sees them now, including unsynced writes.
-    pub fn volume(&self) -> &Volume {
+    pub fn volume(&self) -> &InMemoryFileSystem {
         &self.volume
     }
 
     /// The contents of the file now at `path` that would survive the worst-case power cut.
-    pub fn durable_contents(&self, path: &Path) -> Option<&Contents> {
+    pub fn durable_contents(&self, path: &Path) -> Option<&SparseFileContents> {
         self.medium.durable(self.volume.resolve(path).ok()?)
     }
 
     /// Modifies a file directly, in the cache and on the medium, for example to simulate bit rot. All unsynced data
     /// becomes durable.
-    pub fn tamper(&mut self, path: &Path, change: impl FnOnce(&mut Contents)) {
+    pub fn tamper(&mut self, path: &Path, change: impl FnOnce(&mut SparseFileContents)) {
         let Ok(contents) = self
             .volume
             .resolve(path)
@@ -182,7 +182,7 @@ impl FaultyDisk {
     }
 
     /// Completed operations, oldest first, at most the newest `EVENTS_MAX`.
-    pub fn events(&self) -> &VecDeque<Event> {
+    pub fn events(&self) -> &VecDeque<CompletedDiskOp> {
         &self.events
     }
 
@@ -192,7 +192,7 @@ impl FaultyDisk {
     }
 
     /// Writes and syncs submitted to a file after one of its writes or syncs had failed with anything but ENOSPC.
-    pub fn violations(&self) -> &[Event] {
+    pub fn violations(&self) -> &[CompletedDiskOp] {
         &self.violations
     }
 
@@ -206,17 +206,17 @@ impl FaultyDisk {
     /// Simulates a power cut: the seed decides which unsynced sectors and directory entries survive. All files are
     /// closed and nothing is in flight. Faults, capacity, delays and recorded events are kept.
     pub fn power_cut(&mut self, seed: u64) {
-        self.random = Random::new(seed);
+        self.random = SeededRng::new(seed);
         self.abandon_in_flight();
         let inodes = self.medium.power_cut(&mut self.random);
-        self.volume = Volume::from_inodes(inodes, self.volume.capacity);
+        self.volume = InMemoryFileSystem::from_inodes(inodes, self.volume.capacity);
         self.medium = DurabilityModel::holding(self.volume.inodes());
         self.failed.clear();
     }
 
     /// Simulates killing the process: written data stays in the cache, and all files are closed.
     pub fn kill(&mut self, seed: u64) {
-        self.random = Random::new(seed);
+        self.random = SeededRng::new(seed);
         self.abandon_in_flight();
         self.volume.close_all();
         self.failed.clear();
@@ -229,7 +229,7 @@ impl FaultyDisk {
             operation.order = self.random.bits();
         }
         in_flight.sort_by_key(|operation| operation.order);
-        for InFlight { mut operation, .. } in in_flight {
+        for InFlightDiskOp { mut operation, .. } in in_flight {
             match &mut operation {
                 Operation::Write { durable, .. } => *durable = false,
                 Operation::Sync { .. } | Operation::SyncDirectory { .. } => continue,
@@ -243,7 +243,7 @@ impl FaultyDisk {
     }
 
     /// Removes the in-flight operations whose simulated latency has elapsed, and returns them in completion order.
-    fn take_due(&mut self) -> Vec<InFlight> {
+    fn take_due(&mut self) -> Vec<InFlightDiskOp> {
         let now = self.now_us;
         let (mut due, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.in_flight)
             .into_iter()
@@ -253,8 +253,8 @@ impl FaultyDisk {
         due
     }
 
-    fn complete(&mut self, in_flight: InFlight) -> Completion {
-        let InFlight {
+    fn complete(&mut self, in_flight: InFlightDiskOp) -> DiskCompletion {
+        let InFlightDiskOp {
             token,
             operation,
             covered,
@@ -284,10 +284,10 @@ impl FaultyDisk {
             self.events.pop_front();
         }
         self.events.push_back(event);
-        Completion { token, result }
+        DiskCompletion { token, result }
     }
 
-    fn event(&self, token: u64, operation: &Operation) -> Event {
+    fn event(&self, token: u64, operation: &Operation) -> CompletedDiskOp {
         let (offset, length, durable) = match operation {
             Operation::Read { offset, buffer, .. } => (*offset, buffer.len() as u64, false),
             Operation::Write {
@@ -302,7 +302,7 @@ impl FaultyDisk {
             Operation::Truncate { length, .. } => (0, *length, false),
             _ => (0, 0, false),
         };
-        Event {
+        CompletedDiskOp {
             token,
             operation: operation.name(),
             path: self.volume.path_of(operation),
@@ -314,9 +314,9 @@ impl FaultyDisk {
     }
 
     /// The errno that a fault rule injects for an operation, if any.
-    fn injected(&mut self, event: &Event) -> Option<i32> {
+    fn injected(&mut self, event: &CompletedDiskOp) -> Option<i32> {
         let path = event.path.to_string_lossy();
-        let matches = |fault: &&mut Fault| {
+        let matches = |fault: &&mut DiskFaultRule| {
             fault.times > 0
                 && (fault.operation.is_empty() || fault.operation == event.operation)
                 && path.contains(&fault.path)
@@ -366,7 +366,7 @@ impl FaultyDisk {
     }
 
     /// Applies an operation to the simulated page cache and records its effect in the durability model.
-    fn perform(&mut self, operation: Operation, covered: u64) -> Result<Outcome, DiskError> {
+    fn perform(&mut self, operation: Operation, covered: u64) -> Result<DiskOpOutcome, DiskError> {
         let effect = self.effect(&operation);
         let outcome = self.volume.run(operation)?;
         match effect {
@@ -400,7 +400,7 @@ impl FaultyDisk {
 
     /// The change or sync that a successful disk operation records in the model of what survives a power cut.
     fn effect(&self, operation: &Operation) -> DurabilityEffect {
-        let change = |file: FileId, change: Change, durable: bool| match self.volume.inode_of(file) {
+        let change = |file: FileId, change: FileContentChange, durable: bool| match self.volume.inode_of(file) {
             Some(inode) => DurabilityEffect::Change { inode, change, durable },
             None => DurabilityEffect::Nothing,
         };
@@ -410,16 +410,18 @@ impl FaultyDisk {
                 offset,
                 buffer,
                 durable,
-            } => change(*file, Change::write(*offset, buffer), *durable),
+            } => change(*file, FileContentChange::write(*offset, buffer), *durable),
             Operation::Allocate { file, offset, length } => {
                 let (offset, length) = (*offset, *length);
-                change(*file, Change::Allocate { offset, length }, false)
+                change(*file, FileContentChange::Allocate { offset, length }, false)
             }
             Operation::PunchHole { file, offset, length } => {
                 let (offset, length) = (*offset, *length);
-                change(*file, Change::Punch { offset, length }, false)
+                change(*file, FileContentChange::Punch { offset, length }, false)
             }
-            Operation::Truncate { file, length } => change(*file, Change::Truncate { length: *length }, false),
+            Operation::Truncate { file, length } => {
+                change(*file, FileContentChange::Truncate { length: *length }, false)
+            }
             Operation::Sync { file } => match self.volume.inode_of(*file) {
                 Some(inode) => DurabilityEffect::Sync { inode },
                 None => DurabilityEffect::Nothing,
@@ -482,7 +484,7 @@ enum DurabilityEffect {
     },
     Change {
         inode: InodeId,
-        change: Change,
+        change: FileContentChange,
         durable: bool,
     },
     Sync {
@@ -512,7 +514,7 @@ impl Disk for FaultyDisk {
             self.violations.push(self.event(token, &operation));
         }
         let span = self.delay_us.end - self.delay_us.start;
-        self.in_flight.push(InFlight {
+        self.in_flight.push(InFlightDiskOp {
             token,
             operation,
             due_us: self.now_us + self.delay_us.start + self.random.below(span),
@@ -521,13 +523,13 @@ impl Disk for FaultyDisk {
         });
     }
 
-    fn poll(&mut self, completions: &mut Vec<Completion>) {
+    fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
         for operation in self.take_due() {
             completions.push(self.complete(operation));
         }
     }
 
-    fn wait(&mut self, completions: &mut Vec<Completion>) {
+    fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         if let Some(due_us) = self.next_due() {
             self.set_now(due_us);
         }

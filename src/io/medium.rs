@@ -7,7 +7,7 @@
 //! entries created, renamed or removed since the last directory sync are kept or lost likewise. A rename is atomic.
 
 use super::buffer::is_zero;
-use super::volume::{Contents, Inode, InodeId, ROOT};
+use super::volume::{Inode, InodeId, ROOT, SparseFileContents};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -16,12 +16,12 @@ pub const SECTOR: usize = 512;
 
 /// A small seeded random number generator (splitmix64) that gives the same sequence on every machine and version.
 #[derive(Clone, Debug)]
-pub struct Random(u64);
+pub struct SeededRng(u64);
 
-impl Random {
+impl SeededRng {
     /// A generator that is determined by its seed.
-    pub fn new(seed: u64) -> Random {
-        Random(seed)
+    pub fn new(seed: u64) -> SeededRng {
+        SeededRng(seed)
     }
 
     /// Returns the next 64 random bits.
@@ -47,7 +47,7 @@ impl Random {
 
 /// A change of a file's contents.
 #[derive(Clone, Debug)]
-pub enum Change {
+pub enum FileContentChange {
     /// A write of `bytes` at `offset`.
     Write { offset: u64, bytes: Arc<[u8]> },
     /// A write of zeros, stored without its bytes.
@@ -60,37 +60,37 @@ pub enum Change {
     Truncate { length: u64 },
 }
 
-impl Change {
+impl FileContentChange {
     /// A write of `bytes`.
-    pub fn write(offset: u64, bytes: &[u8]) -> Change {
+    pub fn write(offset: u64, bytes: &[u8]) -> FileContentChange {
         if is_zero(bytes) {
             let length = bytes.len() as u64;
-            Change::Zeros { offset, length }
+            FileContentChange::Zeros { offset, length }
         } else {
             let bytes = Arc::from(bytes);
-            Change::Write { offset, bytes }
+            FileContentChange::Write { offset, bytes }
         }
     }
 
-    fn apply(&self, contents: &mut Contents) {
+    fn apply(&self, contents: &mut SparseFileContents) {
         match self {
-            Change::Write { offset, bytes } => contents.write(*offset, bytes),
-            Change::Zeros { offset, length } => contents.write_zeros(*offset, *length),
+            FileContentChange::Write { offset, bytes } => contents.write(*offset, bytes),
+            FileContentChange::Zeros { offset, length } => contents.write_zeros(*offset, *length),
             _ => self.apply_kept(contents, &mut |_| true),
         }
     }
 
     /// Applies the sectors of a write for which `keep` returns true. Other changes are applied whole or not at all.
-    fn apply_kept(&self, contents: &mut Contents, keep: &mut dyn FnMut(u64) -> bool) {
+    fn apply_kept(&self, contents: &mut SparseFileContents, keep: &mut dyn FnMut(u64) -> bool) {
         match self {
-            Change::Write { offset, bytes } => {
+            FileContentChange::Write { offset, bytes } => {
                 for (number, sector) in bytes.chunks(SECTOR).enumerate() {
                     if keep(number as u64) {
                         contents.write(offset + (number * SECTOR) as u64, sector);
                     }
                 }
             }
-            Change::Zeros { offset, length } => {
+            FileContentChange::Zeros { offset, length } => {
                 let zeros = [0; SECTOR];
                 for number in 0..length.div_ceil(SECTOR as u64) {
                     let start = number * SECTOR as u64;
@@ -100,10 +100,12 @@ impl Change {
                     }
                 }
             }
-            Change::Allocate { offset, length } if keep(0) => contents.allocate(*offset, *length),
-            Change::Punch { offset, length } if keep(0) => contents.punch(*offset, *length),
-            Change::Truncate { length } if keep(0) => contents.truncate(*length),
-            Change::Allocate { .. } | Change::Punch { .. } | Change::Truncate { .. } => {}
+            FileContentChange::Allocate { offset, length } if keep(0) => contents.allocate(*offset, *length),
+            FileContentChange::Punch { offset, length } if keep(0) => contents.punch(*offset, *length),
+            FileContentChange::Truncate { length } if keep(0) => contents.truncate(*length),
+            FileContentChange::Allocate { .. }
+            | FileContentChange::Punch { .. }
+            | FileContentChange::Truncate { .. } => {}
         }
     }
 }
@@ -142,8 +144,8 @@ struct UnsyncedChange<C> {
 
 #[derive(Clone, Debug, Default)]
 struct FileDurability {
-    durable: Contents,
-    pending: Vec<UnsyncedChange<Change>>,
+    durable: SparseFileContents,
+    pending: Vec<UnsyncedChange<FileContentChange>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -221,7 +223,7 @@ impl DurabilityModel {
     }
 
     /// Records a file change that has reached the volatile cache or, if `durable`, stable storage.
-    pub fn change(&mut self, inode: InodeId, change: Change, durable: bool) {
+    pub fn change(&mut self, inode: InodeId, change: FileContentChange, durable: bool) {
         self.changes += 1;
         let number = self.changes;
         let file = self.files.entry(inode).or_default();
@@ -252,7 +254,7 @@ impl DurabilityModel {
 
     /// Models a failed fsync: of the changes up to number `covered`, random sectors become durable, and no later sync
     /// writes the rest.
-    pub fn sync_failed(&mut self, inode: InodeId, covered: u64, random: &mut Random) {
+    pub fn sync_failed(&mut self, inode: InodeId, covered: u64, random: &mut SeededRng) {
         let file = self.files.entry(inode).or_default();
         fold(&mut file.pending, covered, |change| {
             change.apply_kept(&mut file.durable, &mut |_| random.coin());
@@ -281,12 +283,12 @@ impl DurabilityModel {
     }
 
     /// The durable contents of a file, for assertions.
-    pub fn durable(&self, inode: InodeId) -> Option<&Contents> {
+    pub fn durable(&self, inode: InodeId) -> Option<&SparseFileContents> {
         self.files.get(&inode).map(|file| &file.durable)
     }
 
     /// The files and directories that survive a power cut at this moment, as decided by `random`.
-    pub fn power_cut(&self, random: &mut Random) -> BTreeMap<InodeId, Inode> {
+    pub fn power_cut(&self, random: &mut SeededRng) -> BTreeMap<InodeId, Inode> {
         let mut inodes = BTreeMap::new();
         for (inode, file) in &self.files {
             inodes.insert(*inode, Inode::File(file.survivors(random)));
@@ -310,7 +312,7 @@ fn fold<C>(pending: &mut Vec<UnsyncedChange<C>>, covered: u64, mut apply: impl F
 }
 
 impl FileDurability {
-    fn survivors(&self, random: &mut Random) -> Contents {
+    fn survivors(&self, random: &mut SeededRng) -> SparseFileContents {
         let mut contents = self.durable.clone();
         let mode = random.below(5);
         let torn = random.below(self.pending.len() as u64 + 1);
@@ -339,7 +341,7 @@ impl FileDurability {
 }
 
 impl DirectoryDurability {
-    fn survivors(&self, random: &mut Random) -> BTreeMap<String, InodeId> {
+    fn survivors(&self, random: &mut SeededRng) -> BTreeMap<String, InodeId> {
         let mut entries = self.durable.clone();
         let mode = random.below(4);
         let prefix = random.below(self.pending.len() as u64 + 1);

@@ -1,12 +1,12 @@
 //! An in-memory disk that never fails or loses data, and completes operations in submission order.
 
-use super::disk::{Completion, Disk, Operation};
-use super::volume::Volume;
+use super::disk::{Disk, DiskCompletion, Operation};
+use super::volume::InMemoryFileSystem;
 
 /// The in-memory disk. Clone it to take a snapshot.
 #[derive(Clone, Default)]
 pub struct MemoryDisk {
-    volume: Volume,
+    volume: InMemoryFileSystem,
     completed: Vec<(u64, Operation)>,
 }
 
@@ -17,12 +17,12 @@ impl MemoryDisk {
     }
 
     /// The current files.
-    pub fn volume(&self) -> &Volume {
+    pub fn volume(&self) -> &InMemoryFileSystem {
         &self.volume
     }
 
     /// The files, for direct modification.
-    pub fn volume_mut(&mut self) -> &mut Volume {
+    pub fn volume_mut(&mut self) -> &mut InMemoryFileSystem {
         &mut self.volume
     }
 }
@@ -32,14 +32,14 @@ impl Disk for MemoryDisk {
         self.completed.push((token, operation));
     }
 
-    fn poll(&mut self, completions: &mut Vec<Completion>) {
+    fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
         for (token, operation) in self.completed.drain(..) {
             let result = self.volume.run(operation);
-            completions.push(Completion { token, result });
+            completions.push(DiskCompletion { token, result });
         }
     }
 
-    fn wait(&mut self, completions: &mut Vec<Completion>) {
+    fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         self.poll(completions);
     }
 }
@@ -48,7 +48,7 @@ impl Disk for MemoryDisk {
 mod tests {
     use super::*;
     use crate::io::buffer::AlignedBuffer;
-    use crate::io::disk::{OpenMode, Outcome};
+    use crate::io::disk::{DiskOpOutcome, OpenMode};
     use std::path::Path;
 
     #[test]
@@ -73,7 +73,7 @@ mod tests {
             buffer,
             durable: true,
         };
-        assert!(matches!(disk.call(write), Ok(Outcome::Written { .. })));
+        assert!(matches!(disk.call(write), Ok(DiskOpOutcome::Written { .. })));
         let (bytes, length) = disk.read(file, 4096, 8192).unwrap();
         assert_eq!((bytes[7], length), (7, 4096));
 

@@ -5,7 +5,7 @@
 //! per crash point is cheap.
 
 use super::buffer::{ALIGNMENT, AlignedBuffer, is_zero};
-use super::disk::{DiskError, FileId, OpenMode, Operation, Outcome};
+use super::disk::{DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -22,19 +22,19 @@ pub const ROOT: InodeId = 0;
 
 /// One allocated 4096-byte block of an in-memory file.
 #[derive(Clone, Debug)]
-enum Block {
+enum FileBlock {
     Zeros,
     Bytes(Arc<[u8; ALIGNMENT]>),
 }
 
 /// A file's length and allocated blocks. Holes read as zeros.
 #[derive(Clone, Debug, Default)]
-pub struct Contents {
+pub struct SparseFileContents {
     length: u64,
-    blocks: BTreeMap<u64, Block>,
+    blocks: BTreeMap<u64, FileBlock>,
 }
 
-impl Contents {
+impl SparseFileContents {
     /// The file's length in bytes.
     pub fn length(&self) -> u64 {
         self.length
@@ -50,7 +50,7 @@ impl Contents {
         into.fill(0);
         let length = (self.length.saturating_sub(offset)).min(into.len() as u64) as usize;
         for_each_piece(offset, length, |block, within, piece| {
-            if let Some(Block::Bytes(bytes)) = self.blocks.get(&block) {
+            if let Some(FileBlock::Bytes(bytes)) = self.blocks.get(&block) {
                 into[piece.clone()].copy_from_slice(&bytes[within..within + piece.len()]);
             }
         });
@@ -61,18 +61,18 @@ impl Contents {
     pub fn write(&mut self, offset: u64, bytes: &[u8]) {
         for_each_piece(offset, bytes.len(), |block, within, piece| {
             let piece = &bytes[piece];
-            let slot = self.blocks.entry(block).or_insert(Block::Zeros);
+            let slot = self.blocks.entry(block).or_insert(FileBlock::Zeros);
             if is_zero(piece) {
                 match slot {
-                    Block::Zeros => return,
-                    Block::Bytes(_) if piece.len() == ALIGNMENT => return *slot = Block::Zeros,
-                    Block::Bytes(_) => {}
+                    FileBlock::Zeros => return,
+                    FileBlock::Bytes(_) if piece.len() == ALIGNMENT => return *slot = FileBlock::Zeros,
+                    FileBlock::Bytes(_) => {}
                 }
             }
-            if matches!(slot, Block::Zeros) {
-                *slot = Block::Bytes(Arc::new([0; ALIGNMENT]));
+            if matches!(slot, FileBlock::Zeros) {
+                *slot = FileBlock::Bytes(Arc::new([0; ALIGNMENT]));
             }
-            if let Block::Bytes(shared) = slot {
+            if let FileBlock::Bytes(shared) = slot {
                 Arc::make_mut(shared)[within..within + piece.len()].copy_from_slice(piece);
             }
         });
@@ -90,7 +90,7 @@ impl Contents {
     /// Allocates the missing blocks of a range and grows the file to its end.
     pub fn allocate(&mut self, offset: u64, length: u64) {
         for block in offset / BLOCK..(offset + length).div_ceil(BLOCK) {
-            self.blocks.entry(block).or_insert(Block::Zeros);
+            self.blocks.entry(block).or_insert(FileBlock::Zeros);
         }
         self.length = self.length.max(offset + length);
     }
@@ -154,7 +154,7 @@ fn for_each_piece(offset: u64, length: usize, mut visit: impl FnMut(u64, usize, 
 #[derive(Clone, Debug)]
 pub enum Inode {
     /// A file's contents.
-    File(Contents),
+    File(SparseFileContents),
     /// A directory's entries.
     Directory(BTreeMap<String, InodeId>),
 }
@@ -169,7 +169,7 @@ struct OpenFile {
 
 /// An in-memory file system. Used space counts the blocks of files that have a name or are open.
 #[derive(Clone, Debug)]
-pub struct Volume {
+pub struct InMemoryFileSystem {
     inodes: BTreeMap<InodeId, Inode>,
     handles: BTreeMap<FileId, OpenFile>,
     next_inode: InodeId,
@@ -178,16 +178,16 @@ pub struct Volume {
     pub capacity: Option<u64>,
 }
 
-impl Default for Volume {
-    fn default() -> Volume {
-        Volume::new()
+impl Default for InMemoryFileSystem {
+    fn default() -> InMemoryFileSystem {
+        InMemoryFileSystem::new()
     }
 }
 
-impl Volume {
+impl InMemoryFileSystem {
     /// An empty volume with a root directory and no limit.
-    pub fn new() -> Volume {
-        Volume {
+    pub fn new() -> InMemoryFileSystem {
+        InMemoryFileSystem {
             inodes: BTreeMap::from([(ROOT, Inode::Directory(BTreeMap::new()))]),
             handles: BTreeMap::new(),
             next_inode: ROOT + 1,
@@ -198,14 +198,14 @@ impl Volume {
 
     /// Rebuilds a volume from inodes, such as those that survived a power cut. No file is open, and inode numbers are
     /// kept.
-    pub fn from_inodes(inodes: BTreeMap<InodeId, Inode>, capacity: Option<u64>) -> Volume {
+    pub fn from_inodes(inodes: BTreeMap<InodeId, Inode>, capacity: Option<u64>) -> InMemoryFileSystem {
         assert!(matches!(inodes.get(&ROOT), Some(Inode::Directory(_))));
         let next_inode = inodes.keys().next_back().map_or(ROOT, |last| *last) + 1;
-        let mut volume = Volume {
+        let mut volume = InMemoryFileSystem {
             inodes,
             next_inode,
             capacity,
-            ..Volume::new()
+            ..InMemoryFileSystem::new()
         };
         volume.drop_unreachable();
         volume
@@ -265,7 +265,7 @@ impl Volume {
     }
 
     /// A file's contents.
-    pub fn contents(&self, inode: InodeId) -> io::Result<&Contents> {
+    pub fn contents(&self, inode: InodeId) -> io::Result<&SparseFileContents> {
         match self.inodes.get(&inode) {
             Some(Inode::File(contents)) => Ok(contents),
             Some(Inode::Directory(_)) => Err(errno(libc::EISDIR)),
@@ -274,7 +274,7 @@ impl Volume {
     }
 
     /// A file's contents, for direct modification.
-    pub fn contents_mut(&mut self, inode: InodeId) -> io::Result<&mut Contents> {
+    pub fn contents_mut(&mut self, inode: InodeId) -> io::Result<&mut SparseFileContents> {
         match self.inodes.get_mut(&inode) {
             Some(Inode::File(contents)) => Ok(contents),
             Some(Inode::Directory(_)) => Err(errno(libc::EISDIR)),
@@ -300,7 +300,7 @@ impl Volume {
     }
 
     /// Runs one operation. Syncs succeed and do nothing.
-    pub fn run(&mut self, operation: Operation) -> Result<Outcome, DiskError> {
+    pub fn run(&mut self, operation: Operation) -> Result<DiskOpOutcome, DiskError> {
         let name = operation.name();
         let path = self.path_of(&operation);
         self.try_run(operation).map_err(|source| DiskError {
@@ -310,7 +310,7 @@ impl Volume {
         })
     }
 
-    fn try_run(&mut self, operation: Operation) -> io::Result<Outcome> {
+    fn try_run(&mut self, operation: Operation) -> io::Result<DiskOpOutcome> {
         match operation {
             Operation::Open { path, mode } => return self.open(path, mode),
             Operation::Close { file } => {
@@ -325,14 +325,14 @@ impl Volume {
                 assert_aligned(offset, &buffer);
                 let inode = self.handle(file)?.inode;
                 let length = self.contents(inode)?.read(offset, &mut buffer);
-                return Ok(Outcome::Read { buffer, length });
+                return Ok(DiskOpOutcome::Read { buffer, length });
             }
             Operation::Write {
                 file, offset, buffer, ..
             } => {
                 assert_aligned(offset, &buffer);
                 self.reserve(file, offset, buffer.len() as u64)?.write(offset, &buffer);
-                return Ok(Outcome::Written { buffer });
+                return Ok(DiskOpOutcome::Written { buffer });
             }
             Operation::Sync { file } => drop(self.handle(file)?),
             Operation::Allocate { file, offset, length } => {
@@ -346,19 +346,19 @@ impl Volume {
             Operation::SyncDirectory { path } => drop(self.directory(self.resolve(&path)?)?),
             Operation::List { path } => {
                 let names = self.directory(self.resolve(&path)?)?.keys().cloned().collect();
-                return Ok(Outcome::Listed { names });
+                return Ok(DiskOpOutcome::Listed { names });
             }
         }
-        Ok(Outcome::Done)
+        Ok(DiskOpOutcome::Done)
     }
 
-    fn open(&mut self, path: PathBuf, mode: OpenMode) -> io::Result<Outcome> {
+    fn open(&mut self, path: PathBuf, mode: OpenMode) -> io::Result<DiskOpOutcome> {
         let inode = if mode == OpenMode::CreateNew {
             let (parent, name) = self.parent(&path)?;
             if self.directory(parent)?.contains_key(&name) {
                 return Err(errno(libc::EEXIST));
             }
-            let inode = self.new_inode(Inode::File(Contents::default()));
+            let inode = self.new_inode(Inode::File(SparseFileContents::default()));
             self.directory_mut(parent)?.insert(name, inode);
             inode
         } else {
@@ -369,7 +369,7 @@ impl Volume {
         self.next_file += 1;
         let writable = mode != OpenMode::ReadOnly;
         self.handles.insert(file, OpenFile { inode, path, writable });
-        Ok(Outcome::Opened { file, length })
+        Ok(DiskOpOutcome::Opened { file, length })
     }
 
     fn new_inode(&mut self, inode: Inode) -> InodeId {
@@ -383,7 +383,7 @@ impl Volume {
         self.handles.get(&file).ok_or_else(|| errno(libc::EBADF))
     }
 
-    fn writable(&mut self, file: FileId) -> io::Result<&mut Contents> {
+    fn writable(&mut self, file: FileId) -> io::Result<&mut SparseFileContents> {
         let handle = self.handle(file)?;
         if !handle.writable {
             return Err(errno(libc::EBADF));
@@ -393,7 +393,7 @@ impl Volume {
     }
 
     /// The file's contents for writing. Fails with ENOSPC if the range's missing blocks do not fit.
-    fn reserve(&mut self, file: FileId, offset: u64, length: u64) -> io::Result<&mut Contents> {
+    fn reserve(&mut self, file: FileId, offset: u64, length: u64) -> io::Result<&mut SparseFileContents> {
         let needed = self.writable(file)?.missing(offset, length);
         if needed > 0
             && self

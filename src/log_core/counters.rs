@@ -1,9 +1,9 @@
 //! The log core's counters for the metrics. They reach the serve cores in `Status`.
 
-use crate::consensus::group_commit::{GroupCommits, disk_times};
+use crate::consensus::group_commit::{WalGroupCommitStats, disk_times};
 use crate::metrics::{Histogram, exponential};
 use crate::proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op};
-use crate::state::outcome::{ApplyResponse, OperationOutcome, Outcome, TxnOutcome};
+use crate::state::outcome::{ApplyResponse, Outcome, TxnOperationOutcome, TxnOutcome};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ static COMPACTION_BOUNDS_MS: [f64; 14] = exponential(100.0, 2.0);
 
 /// The log core's metrics counters, as totals since the process started.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Counters {
+pub struct RaftLoopCounters {
     /// Leader changes seen.
     pub leader_changes: u64,
     /// ReadIndex rounds in which a waiter timed out.
@@ -58,16 +58,16 @@ pub struct Counters {
     /// Bytes written to the WAL.
     pub log_bytes: u64,
     /// Batches written to the WAL.
-    pub group_commits: GroupCommits,
+    pub group_commits: WalGroupCommitStats,
     /// Per checkpoint, the duration of its final write plus the time that writes were blocked by it.
     pub commits: Histogram,
     /// TTLs of granted leases, in seconds.
     pub lease_ttls: Histogram,
 }
 
-impl Default for Counters {
-    fn default() -> Counters {
-        Counters {
+impl Default for RaftLoopCounters {
+    fn default() -> RaftLoopCounters {
+        RaftLoopCounters {
             leader_changes: 0,
             reads_timed_out: 0,
             reads_failed: 0,
@@ -88,7 +88,7 @@ impl Default for Counters {
             compacted_at: None,
             compactions_ms: Histogram::new(&COMPACTION_BOUNDS_MS),
             log_bytes: 0,
-            group_commits: GroupCommits::default(),
+            group_commits: WalGroupCommitStats::default(),
             commits: disk_times(),
             lease_ttls: Histogram::new(&TTL_BOUNDS),
         }
@@ -97,7 +97,7 @@ impl Default for Counters {
 
 /// The operation counts of one log entry.
 #[derive(Default)]
-struct EntryCounts {
+struct EntryOperationCounts {
     puts: u64,
     put_bytes: u64,
     deletes: u64,
@@ -105,7 +105,7 @@ struct EntryCounts {
     compares: u64,
 }
 
-impl EntryCounts {
+impl EntryOperationCounts {
     fn put(&mut self, put: &PutRequest) {
         self.puts += 1;
         self.put_bytes += (put.key.len() + put.value.len()) as u64;
@@ -123,7 +123,7 @@ impl EntryCounts {
         }
     }
 
-    fn operation(&mut self, operation: &RequestOp, outcome: &OperationOutcome) {
+    fn operation(&mut self, operation: &RequestOp, outcome: &TxnOperationOutcome) {
         match (&operation.request, outcome) {
             (Some(request_op::Request::RequestRange(_)), _) => self.ranges += 1,
             (Some(request_op::Request::RequestPut(put)), _) => self.put(put),
@@ -131,7 +131,7 @@ impl EntryCounts {
                 self.deletes += 1;
                 self.ranges += u64::from(delete.prev_kv);
             }
-            (Some(request_op::Request::RequestTxn(request)), OperationOutcome::Txn(outcome)) => {
+            (Some(request_op::Request::RequestTxn(request)), TxnOperationOutcome::Txn(outcome)) => {
                 self.txn(request, outcome);
             }
             _ => {}
@@ -139,7 +139,7 @@ impl EntryCounts {
     }
 }
 
-impl Counters {
+impl RaftLoopCounters {
     /// Records that a step of compaction is running.
     pub fn compacting(&mut self, now: Duration) {
         self.compaction_began.get_or_insert(now);
@@ -156,7 +156,7 @@ impl Counters {
     /// Counts an entry that was applied.
     pub fn applied(&mut self, request: &InternalRaftRequest, outcome: &Outcome) {
         let Ok(answer) = &outcome.result else { return };
-        let mut counts = EntryCounts::default();
+        let mut counts = EntryOperationCounts::default();
         match answer {
             ApplyResponse::Put(_) => request.put.iter().for_each(|put| counts.put(put)),
             ApplyResponse::Delete(_) => {
@@ -220,7 +220,7 @@ mod tests {
         }
     }
 
-    fn numbers(counters: &Counters) -> [u64; 5] {
+    fn numbers(counters: &RaftLoopCounters) -> [u64; 5] {
         [
             counters.puts,
             counters.put_bytes,
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn only_successful_operations_are_counted() {
-        let mut counters = Counters::default();
+        let mut counters = RaftLoopCounters::default();
         let entry = InternalRaftRequest {
             put: Some(put(false)),
             ..Default::default()
@@ -275,15 +275,15 @@ mod tests {
             revision: 2,
             succeeded: false,
             operations: vec![
-                OperationOutcome::Delete(DeleteOutcome {
+                TxnOperationOutcome::Delete(DeleteOutcome {
                     revision: 2,
                     deleted: 7,
                     previous: Vec::new(),
                 }),
-                OperationOutcome::Txn(TxnOutcome {
+                TxnOperationOutcome::Txn(TxnOutcome {
                     revision: 0,
                     succeeded: true,
-                    operations: vec![OperationOutcome::Put(PUT)],
+                    operations: vec![TxnOperationOutcome::Put(PUT)],
                 }),
             ],
         };
@@ -292,10 +292,10 @@ mod tests {
             txn: Some(request),
             ..Default::default()
         };
-        let mut counters = Counters::default();
+        let mut counters = RaftLoopCounters::default();
         counters.applied(&entry, &outcome(ApplyResponse::Txn(taken)));
         assert_eq!(numbers(&counters), [1, 8, 1, 3, 2]);
-        let mut revoked = Counters::default();
+        let mut revoked = RaftLoopCounters::default();
         revoked.applied(&entry, &outcome(ApplyResponse::LeaseGrant { id: 1, ttl_s: 60 }));
         revoked.applied(&entry, &outcome(ApplyResponse::LeaseRevoke { id: 1, deleted: 2 }));
         assert_eq!((revoked.leases_granted, revoked.leases_revoked), (1, 1));

@@ -2,22 +2,22 @@
 
 use crate::consensus::start::ReplicaError;
 use crate::mvcc::revision::Revision;
-use crate::pages::{ReadFailure, StoreFailure};
+use crate::pages::{FatalStoreError, ReadFailure};
 
 /// Why the log core can't continue. Except for `Installed`, the process exits. No acknowledged write is lost.
 #[derive(Debug, thiserror::Error)]
-pub enum Fatal {
+pub enum FatalError {
     /// The WAL or raft failed.
     #[error(transparent)]
     Replica(#[from] ReplicaError),
     /// The page store failed.
     #[error(transparent)]
-    Pages(#[from] StoreFailure),
+    Pages(#[from] FatalStoreError),
     /// A record that an entry depends on can't be loaded.
     #[error(transparent)]
-    Load(#[from] LoadError),
+    Load(#[from] PageFileLoadError),
     /// A snapshot has replaced this member's state. The caller must start a new log core and pass it this one's
-    /// [`Handoff`](super::core::Handoff).
+    /// [`PostSnapshotState`](super::core::Handoff).
     #[error("installed a raft snapshot; reloading the raft state and the store from it")]
     Installed,
     /// A snapshot installation failed midway: it is unknown whether the old or the new state is on disk, so neither can
@@ -26,7 +26,7 @@ pub enum Fatal {
     HalfInstalled(String),
     /// The WAL has lost acknowledged entries.
     #[error(transparent)]
-    LogLost(#[from] LogLost),
+    LogLost(#[from] RaftLogLossError),
     /// The member was removed from its cluster.
     #[error("this member was removed from the cluster; its data directory can be deleted")]
     Removed,
@@ -45,7 +45,7 @@ pub enum Fatal {
 
 /// Why records can't be loaded from the page file.
 #[derive(Debug, thiserror::Error)]
-pub enum LoadError {
+pub enum PageFileLoadError {
     /// A page is corrupt.
     #[error("failed to load a key-value from the database file: {0}")]
     Corrupt(crate::pages::Corrupt),
@@ -65,11 +65,11 @@ pub enum LoadError {
     Expired,
 }
 
-impl From<ReadFailure> for LoadError {
-    fn from(failure: ReadFailure) -> LoadError {
+impl From<ReadFailure> for PageFileLoadError {
+    fn from(failure: ReadFailure) -> PageFileLoadError {
         match failure {
-            ReadFailure::Corrupt(corrupt) => LoadError::Corrupt(corrupt),
-            ReadFailure::Expired { .. } => LoadError::Expired,
+            ReadFailure::Corrupt(corrupt) => PageFileLoadError::Corrupt(corrupt),
+            ReadFailure::Expired { .. } => PageFileLoadError::Expired,
             ReadFailure::Missing(address) => unreachable!("page {address:?} is loaded by the caller"),
         }
     }
@@ -82,7 +82,7 @@ impl From<ReadFailure> for LoadError {
      {leader:x} reports entry {index} as acknowledged; remove the member (`etcdctl member remove`), add it again \
      (`etcdctl member add`) and start it with an empty directory"
 )]
-pub struct LogLost {
+pub struct RaftLogLossError {
     pub(super) leader: u64,
     pub(super) index: u64,
     pub(super) last: u64,

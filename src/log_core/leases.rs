@@ -1,7 +1,7 @@
 //! The leader's lease work: renewals, revoking expired leases, and lease checkpoints, which persist the remaining TTL
 //! of long leases.
 
-use super::counters::Counters;
+use super::counters::RaftLoopCounters;
 use super::mailbox::messages::Reply;
 use super::mailbox::replies::{Replies, Waiter};
 use super::replication::proposals::Proposals;
@@ -11,7 +11,7 @@ use crate::limits::{LEASE_CHECKPOINTS_PER_TURN, LEASE_REVOKES_PER_TURN};
 use crate::proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest, RequestHeader,
 };
-use crate::state::lease::{Lessor, Renewal};
+use crate::state::lease::{LeaseRenewalResult, Lessor};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,21 +32,21 @@ impl Leases {
         waiter: Waiter,
         lessor: &mut Lessor,
         replies: &mut Replies,
-        counters: &mut Counters,
+        counters: &mut RaftLoopCounters,
         now: Duration,
     ) -> Option<InternalRaftRequest> {
         let (ttl_s, renewer) = match lessor.renew(id, now) {
-            Renewal::Renewed { ttl_s } => {
+            LeaseRenewalResult::Renewed { ttl_s } => {
                 counters.leases_renewed += 1;
                 (Some(ttl_s), lessor.delegate(id))
             }
-            Renewal::NotFound => (Some(0), None),
-            Renewal::NotPrimary => (None, None),
-            Renewal::AwaitRevoke => {
+            LeaseRenewalResult::NotFound => (Some(0), None),
+            LeaseRenewalResult::NotPrimary => (None, None),
+            LeaseRenewalResult::AwaitRevoke => {
                 self.renewals.push((id, waiter));
                 return None;
             }
-            Renewal::ClearCheckpoint => {
+            LeaseRenewalResult::ClearCheckpoint => {
                 // The checkpointed TTL must not outlive the renewal. The renewal is retried once this lease checkpoint
                 // is applied.
                 self.renewals.push((id, waiter));
@@ -66,7 +66,7 @@ impl Leases {
         reads: &mut ReadIndexRounds,
         node: &Node,
         proposals: &mut Proposals,
-        counters: &mut Counters,
+        counters: &mut RaftLoopCounters,
         now: Duration,
     ) {
         // No other leader can have renewed a lease if this member was still the leader after it expired (safety rule

@@ -19,4 +19,4 @@ mod replication;
 mod storage;
 
 pub use apply::loader::stored_bytes;
-pub use membership::autopilot::{AutopilotAction, Safeguard};
+pub use membership::autopilot::{AutoMembershipAction, MembershipSafetyRule};

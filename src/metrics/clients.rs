@@ -14,11 +14,11 @@ const VERSION_BYTES: usize = 32;
 #[derive(Debug, Default)]
 pub struct ClientVersions {
     unknown: [Cell; 2],
-    known: [OnceLock<VersionCounts>; METRICS_CLIENT_VERSIONS],
+    known: [OnceLock<RequestsByClientVersion>; METRICS_CLIENT_VERSIONS],
 }
 
 #[derive(Debug)]
-struct VersionCounts {
+struct RequestsByClientVersion {
     name: Box<str>,
     requests: [Cell; 2],
 }
@@ -44,7 +44,7 @@ impl ClientVersions {
                     }
                     let name = name.into();
                     let requests = Default::default();
-                    slot.get_or_init(|| VersionCounts { name, requests })
+                    slot.get_or_init(|| RequestsByClientVersion { name, requests })
                 }
             };
             if known.name.as_bytes() == version {

@@ -7,7 +7,7 @@
 use hashbrown::HashMap;
 
 /// A row of a [`HeavyHitters`] table, with a weight that ranks it for eviction.
-pub trait Weighted: Default {
+pub trait WeightedTableRow: Default {
     /// The row's weight. Rows with lower weights are evicted first.
     fn weight(&self) -> u64;
 }
@@ -19,7 +19,7 @@ pub struct HeavyHitters<V> {
     capacity: usize,
 }
 
-impl<V: Weighted> HeavyHitters<V> {
+impl<V: WeightedTableRow> HeavyHitters<V> {
     /// Creates an empty table of `capacity` rows, at least one.
     pub fn new(capacity: usize) -> HeavyHitters<V> {
         HeavyHitters {
@@ -56,7 +56,7 @@ impl<V: Weighted> HeavyHitters<V> {
 mod tests {
     use super::*;
 
-    impl Weighted for u64 {
+    impl WeightedTableRow for u64 {
         fn weight(&self) -> u64 {
             *self
         }

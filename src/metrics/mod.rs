@@ -16,10 +16,10 @@ mod registry;
 mod text;
 
 pub use cell::Cell;
-pub use heavy_hitters::{HeavyHitters, Weighted};
+pub use heavy_hitters::{HeavyHitters, WeightedTableRow};
 pub use histogram::{Buckets, Histogram, SharedHistogram, exponential};
 pub use latency::{LatencyHistogram, MergedLatencyHistogram};
-pub use prefixes::{CorePrefixMetrics, PREFIX_METHODS, PrefixCounters, PrefixMetrics};
+pub use prefixes::{KeyPrefixCounters, KeyPrefixMetrics, PREFIX_METHODS, PerCoreKeyPrefixMetrics};
 pub use process::ProcessStats;
 pub use registry::{CODES, CoreMetrics, MethodMetrics, Registry};
-pub use text::{Kind, MetricsText};
+pub use text::{MetricType, MetricsText};

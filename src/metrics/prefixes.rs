@@ -15,7 +15,7 @@ const OTHER: usize = METRICS_PREFIXES_MAX;
 
 /// The counters of one prefix and method on one core.
 #[derive(Debug, Default)]
-pub struct PrefixCounters {
+pub struct KeyPrefixCounters {
     /// Completed calls.
     pub calls: Cell,
     /// Request bytes of the calls for this key prefix.
@@ -26,20 +26,20 @@ pub struct PrefixCounters {
     pub latency_us: Cell,
 }
 
-type MethodCounters = [PrefixCounters; PREFIX_METHODS.len()];
+type MethodCounters = [KeyPrefixCounters; PREFIX_METHODS.len()];
 
 /// The key prefixes that have a metric label, and every core's request counters for them.
 #[derive(Debug)]
-pub struct PrefixMetrics {
+pub struct KeyPrefixMetrics {
     patterns: Vec<String>,
     labels: Box<[OnceLock<Box<[u8]>>]>,
     /// The request counters, indexed by core and then by key prefix.
     cores: Box<[Box<[MethodCounters]>]>,
 }
 
-impl PrefixMetrics {
+impl KeyPrefixMetrics {
     /// Creates counters for the key prefixes that match `patterns`, in which `*` matches up to the next `/`.
-    pub fn new(patterns: Vec<String>, cores: usize) -> PrefixMetrics {
+    pub fn new(patterns: Vec<String>, cores: usize) -> KeyPrefixMetrics {
         let counters = |_| (0..=OTHER).map(|_| MethodCounters::default()).collect();
         let labels: Box<[OnceLock<Box<[u8]>>]> = (0..OTHER).map(|_| OnceLock::new()).collect();
         // Prefix patterns without a wildcard get their metric labels first, so wildcards cannot use them all up.
@@ -47,7 +47,7 @@ impl PrefixMetrics {
         for (label, literal) in labels.iter().zip(literals) {
             label.get_or_init(|| literal.as_bytes().into());
         }
-        PrefixMetrics {
+        KeyPrefixMetrics {
             patterns,
             labels,
             cores: (0..cores).map(counters).collect(),
@@ -55,7 +55,7 @@ impl PrefixMetrics {
     }
 
     /// Each prefix (`None` for all other keys) and method that has had calls, with `counter` summed over the cores.
-    pub fn sums(&self, counter: fn(&PrefixCounters) -> &Cell) -> Vec<(Option<&[u8]>, &'static str, u64)> {
+    pub fn sums(&self, counter: fn(&KeyPrefixCounters) -> &Cell) -> Vec<(Option<&[u8]>, &'static str, u64)> {
         let labels = self.labels.iter().map_while(OnceLock::get).map(|label| Some(&**label));
         let mut sums = Vec::new();
         for (slot, prefix) in labels.enumerate().chain([(OTHER, None)]) {
@@ -70,9 +70,9 @@ impl PrefixMetrics {
     }
 }
 
-/// One serve core's handle to the shared per-prefix request counters, [`PrefixMetrics`].
-pub struct CorePrefixMetrics {
-    shared: Arc<PrefixMetrics>,
+/// One serve core's handle to the shared per-prefix request counters, [`KeyPrefixMetrics`].
+pub struct PerCoreKeyPrefixMetrics {
+    shared: Arc<KeyPrefixMetrics>,
     core: usize,
     /// This core's cache of the counter index of each key prefix that has a metric label. It is filled in the order in
     /// which the labels were created.
@@ -80,10 +80,10 @@ pub struct CorePrefixMetrics {
     labels_seen: usize,
 }
 
-impl CorePrefixMetrics {
+impl PerCoreKeyPrefixMetrics {
     /// Creates the handle through which serve core `core` updates its per-prefix counters.
-    pub fn new(shared: Arc<PrefixMetrics>, core: usize) -> CorePrefixMetrics {
-        CorePrefixMetrics {
+    pub fn new(shared: Arc<KeyPrefixMetrics>, core: usize) -> PerCoreKeyPrefixMetrics {
+        PerCoreKeyPrefixMetrics {
             shared,
             core,
             slots: HashMap::new(),
@@ -93,7 +93,7 @@ impl CorePrefixMetrics {
 
     /// The counters for `key` and the method at this position in [`PREFIX_METHODS`]. A new label is created only if
     /// `may_add_label`, so that rejected calls cannot use up the labels.
-    pub fn counters(&mut self, key: &[u8], method: usize, may_add_label: bool) -> &PrefixCounters {
+    pub fn counters(&mut self, key: &[u8], method: usize, may_add_label: bool) -> &KeyPrefixCounters {
         let mut patterns = self.shared.patterns.iter();
         let prefix = patterns.find_map(|pattern| matched_prefix(pattern.as_bytes(), key));
         let slot = prefix.and_then(|prefix| self.slot(prefix, may_add_label));
@@ -142,8 +142,8 @@ mod tests {
 
     #[test]
     fn cores_share_a_bounded_set_of_labels() {
-        let shared = Arc::new(PrefixMetrics::new(vec!["/fixed/".into(), "/*/".into()], 2));
-        let mut cores = [0, 1].map(|core| CorePrefixMetrics::new(shared.clone(), core));
+        let shared = Arc::new(KeyPrefixMetrics::new(vec!["/fixed/".into(), "/*/".into()], 2));
+        let mut cores = [0, 1].map(|core| PerCoreKeyPrefixMetrics::new(shared.clone(), core));
         cores[0].counters(b"/rejected/k", 0, false).calls.add(1);
         for number in 0..2000 {
             let key = format!("/{}/k", number / 2);

@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 /// The type of a metric family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum MetricType {
     /// A metric that only increases.
     Counter,
     /// A metric that can go up and down.
@@ -25,11 +25,11 @@ pub struct MetricsText {
 
 impl MetricsText {
     /// Starts a metric family, to which the following series belong. A family without series is omitted.
-    pub fn family(&mut self, name: &'static str, kind: Kind, help: &str) {
+    pub fn family(&mut self, name: &'static str, kind: MetricType, help: &str) {
         let kind = match kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram => "histogram",
+            MetricType::Counter => "counter",
+            MetricType::Gauge => "gauge",
+            MetricType::Histogram => "histogram",
         };
         self.head = format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
         self.name = name;
@@ -42,7 +42,7 @@ impl MetricsText {
     }
 
     /// Writes a metric family of one series without labels.
-    pub fn single(&mut self, name: &'static str, kind: Kind, help: &str, value: f64) {
+    pub fn single(&mut self, name: &'static str, kind: MetricType, help: &str, value: f64) {
         self.family(name, kind, help);
         self.series(&[], value);
     }
@@ -148,11 +148,11 @@ mod tests {
     #[test]
     fn a_page_has_families_series_and_histograms() {
         let mut text = MetricsText::default();
-        text.single("a_total", Kind::Counter, "As.", 3.0);
-        text.family("empty", Kind::Gauge, "None.");
-        text.family("b", Kind::Gauge, "Bs.");
+        text.single("a_total", MetricType::Counter, "As.", 3.0);
+        text.family("empty", MetricType::Gauge, "None.");
+        text.family("b", MetricType::Gauge, "Bs.");
         text.series(&[("x", "1"), ("y", "q\"\\\n\r\x1bé")], 0.5);
-        text.family("c", Kind::Histogram, "Cs.");
+        text.family("c", MetricType::Histogram, "Cs.");
         let buckets = Buckets {
             cumulative: vec![(0.5, 1), (1.0, 2)],
             count: 3,

@@ -5,7 +5,7 @@
 //! high enough (safety rule 10). There is one word per core, written by that core and read by the log core.
 //!
 //! The response to a write is built from the index after apply, later and on another core. That core cannot register
-//! the read before the outcome arrives, so the log core attaches a [`RevisionHold`], which protects the revision until
+//! the read before the outcome arrives, so the log core attaches a [`CompactionGuard`], which protects the revision until
 //! it is dropped (safety rule 13).
 
 use super::compactions::CompactionHistory;
@@ -14,15 +14,15 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 /// The lowest revision that in-flight reads need, for each core.
 #[derive(Clone, Debug)]
-pub struct Readers {
+pub struct ActiveReadRevisions {
     lowest: Arc<[AtomicI64]>,
     compactions: Arc<CompactionHistory>,
 }
 
-impl Readers {
+impl ActiveReadRevisions {
     /// Starts with no read on any of the `cores` cores.
-    pub fn new(cores: usize) -> Readers {
-        Readers {
+    pub fn new(cores: usize) -> ActiveReadRevisions {
+        ActiveReadRevisions {
             lowest: (0..cores).map(|_| AtomicI64::new(i64::MAX)).collect(),
             compactions: Arc::default(),
         }
@@ -56,14 +56,14 @@ impl Readers {
 
 /// Prevents compaction from removing the records that a response will read, until it and all its clones are dropped.
 #[derive(Clone, Debug)]
-pub struct RevisionHold {
+pub struct CompactionGuard {
     at_main: i64,
-    /// The reference count tells [`RevisionHolds`] whether a response still needs this revision.
+    /// The reference count tells [`CompactionGuards`] whether a response still needs this revision.
     _count: Arc<()>,
 }
 
-impl RevisionHold {
-    /// The revision protected from compaction. A long read registers it in [`Readers`] and then drops `self`.
+impl CompactionGuard {
+    /// The revision protected from compaction. A long read registers it in [`ActiveReadRevisions`] and then drops `self`.
     pub fn at_main(&self) -> i64 {
         self.at_main
     }
@@ -71,17 +71,17 @@ impl RevisionHold {
 
 /// The log core's list of the revisions that pending responses protect from compaction.
 #[derive(Debug, Default)]
-pub struct RevisionHolds {
+pub struct CompactionGuards {
     outstanding: Vec<(i64, Arc<()>)>,
 }
 
-impl RevisionHolds {
+impl CompactionGuards {
     /// Keeps compaction from removing the records that a read at `at_main` sees, until the result is dropped.
-    pub fn acquire(&mut self, at_main: i64) -> RevisionHold {
+    pub fn acquire(&mut self, at_main: i64) -> CompactionGuard {
         self.forget_dropped();
         let count = Arc::new(());
         self.outstanding.push((at_main, count.clone()));
-        RevisionHold { at_main, _count: count }
+        CompactionGuard { at_main, _count: count }
     }
 
     /// The lowest revision that a pending response protects from compaction; `i64::MAX` for none.
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_hold_lasts_until_its_last_clone() {
-        let mut holds = RevisionHolds::default();
+        let mut holds = CompactionGuards::default();
         let (low, high) = (holds.acquire(5), holds.acquire(9));
         let clone = low.clone();
         assert_eq!(holds.lowest(), 5);
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn lowest_is_the_minimum_over_all_cores() {
-        let readers = Readers::new(2);
+        let readers = ActiveReadRevisions::new(2);
         assert_eq!(readers.lowest(), i64::MAX);
         readers.set(0, 9);
         readers.set(1, 7);

@@ -4,7 +4,7 @@
 //! (fields in number order, zero values left out), so that HashKV equals etcd's for equal history. A tombstone's
 //! stored value holds the key alone.
 
-use crate::pages::{RecordHead, RecordView};
+use crate::pages::{BorrowedKeyVersion, KeyVersionHeader};
 use crate::proto::wire::{put_varint, take_bytes, take_varint, varint_length};
 use bytes::BufMut;
 
@@ -27,7 +27,7 @@ pub struct KeyValueView<'a> {
 
 impl<'a> KeyValueView<'a> {
     /// A page store record as it appears in a watch event or `prev_kv`. A deletion has its key and mod revision.
-    pub fn of_event(record: &RecordView<'a>) -> KeyValueView<'a> {
+    pub fn of_event(record: &BorrowedKeyVersion<'a>) -> KeyValueView<'a> {
         KeyValueView {
             key: record.key,
             create_revision: record.create_revision,
@@ -39,7 +39,7 @@ impl<'a> KeyValueView<'a> {
     }
 
     /// Like [`Self::of_event`], but without the value; see [`Self::encoded_length_with`].
-    pub fn of_head(head: &RecordHead<'a>) -> KeyValueView<'a> {
+    pub fn of_head(head: &KeyVersionHeader<'a>) -> KeyValueView<'a> {
         KeyValueView {
             key: head.key,
             create_revision: head.create_revision,
@@ -51,7 +51,7 @@ impl<'a> KeyValueView<'a> {
     }
 
     /// A page store record as the in-memory event window and etcd's database store it. A tombstone has only its key.
-    pub fn of_stored(record: &RecordView<'a>) -> KeyValueView<'a> {
+    pub fn of_stored(record: &BorrowedKeyVersion<'a>) -> KeyValueView<'a> {
         match record.tombstone {
             true => KeyValueView {
                 key: record.key,

@@ -1,7 +1,7 @@
 //! Sums records by key prefix, in bounded memory. Serves the `Usage` call and `ringctl usage` on files.
 
 use crate::limits::diagnostics::{PREFIX_DEPTH_MAX, USAGE_KEY_BYTES_MAX, USAGE_KEYS_MAX, USAGE_PREFIXES_MAX};
-use crate::metrics::{HeavyHitters, Weighted};
+use crate::metrics::{HeavyHitters, WeightedTableRow};
 use crate::proto::keys::{prefixes, truncated};
 use crate::proto::ringdpb::{KeyUsage, PrefixUsage, UsageRequest, UsageResponse};
 use bytes::Bytes;
@@ -11,7 +11,7 @@ const RECORD_OVERHEAD_BYTES: u64 = 32;
 
 /// The sizes of one version or deletion of a key.
 #[derive(Clone, Copy, Debug)]
-pub struct RecordUsage {
+pub struct KeyVersionSizes {
     /// The length of the value.
     pub value_bytes: usize,
     /// The length of the value after compression.
@@ -22,7 +22,7 @@ pub struct RecordUsage {
 
 /// A [`UsageRequest`] that is out of range.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum UsageRequestError {
+pub enum InvalidKeyUsageRequest {
     /// The requested key prefix depth exceeds the limit.
     #[error("cannot group keys by {0} path segments: the depth must be at most {PREFIX_DEPTH_MAX}")]
     Depth(u32),
@@ -34,40 +34,40 @@ pub enum UsageRequestError {
     Separator(usize),
 }
 
-impl Weighted for PrefixUsage {
+impl WeightedTableRow for PrefixUsage {
     fn weight(&self) -> u64 {
         self.stored_bytes
     }
 }
 
 /// The running totals of a usage scan.
-pub struct UsageTally {
+pub struct KeyspaceUsageTotals {
     depth: usize,
     separator: u8,
     root: PrefixUsage,
     /// Usage by key prefix. A prefix never outweighs its parent, so evicting the smallest leaves no orphan prefix.
     below_root: HeavyHitters<PrefixUsage>,
     has_evicted: bool,
-    largest: TopKeys,
-    most_rewritten: TopKeys,
+    largest: TopKeysByUsage,
+    most_rewritten: TopKeysByUsage,
     stored_bytes: u64,
 }
 
-impl UsageTally {
+impl KeyspaceUsageTotals {
     /// Creates empty usage totals for `request`; fails if a parameter is out of range.
-    pub fn new(request: &UsageRequest) -> Result<UsageTally, UsageRequestError> {
+    pub fn new(request: &UsageRequest) -> Result<KeyspaceUsageTotals, InvalidKeyUsageRequest> {
         if request.depth as usize > PREFIX_DEPTH_MAX {
-            return Err(UsageRequestError::Depth(request.depth));
+            return Err(InvalidKeyUsageRequest::Depth(request.depth));
         }
         if request.key_limit as usize > USAGE_KEYS_MAX {
-            return Err(UsageRequestError::KeyLimit(request.key_limit));
+            return Err(InvalidKeyUsageRequest::KeyLimit(request.key_limit));
         }
         let separator = match request.separator[..] {
             [] => b'/',
             [separator] => separator,
-            _ => return Err(UsageRequestError::Separator(request.separator.len())),
+            _ => return Err(InvalidKeyUsageRequest::Separator(request.separator.len())),
         };
-        Ok(UsageTally {
+        Ok(KeyspaceUsageTotals {
             depth: request.depth as usize,
             separator,
             root: PrefixUsage {
@@ -76,14 +76,14 @@ impl UsageTally {
             },
             below_root: HeavyHitters::new(USAGE_PREFIXES_MAX),
             has_evicted: false,
-            largest: TopKeys::new(request.key_limit),
-            most_rewritten: TopKeys::new(request.key_limit),
+            largest: TopKeysByUsage::new(request.key_limit),
+            most_rewritten: TopKeysByUsage::new(request.key_limit),
             stored_bytes: 0,
         })
     }
 
     /// Counts a record. The order of the records does not matter.
-    pub fn add(&mut self, key: &[u8], record: RecordUsage) {
+    pub fn add(&mut self, key: &[u8], record: KeyVersionSizes) {
         let size = (key.len() + record.value_bytes) as u64;
         let stored_bytes = (key.len() + record.stored_value_bytes) as u64 + RECORD_OVERHEAD_BYTES;
         self.stored_bytes += stored_bytes;
@@ -133,14 +133,14 @@ impl UsageTally {
 }
 
 /// The keys with the highest rank, in descending order; equal ranks are in key order.
-struct TopKeys {
+struct TopKeysByUsage {
     keys: Vec<(u64, KeyUsage)>,
     limit: usize,
 }
 
-impl TopKeys {
-    fn new(limit: u32) -> TopKeys {
-        TopKeys {
+impl TopKeysByUsage {
+    fn new(limit: u32) -> TopKeysByUsage {
+        TopKeysByUsage {
             keys: Vec::new(),
             limit: limit as usize,
         }
@@ -177,8 +177,8 @@ mod tests {
             depth: 2,
             ..UsageRequest::default()
         };
-        let mut tally = UsageTally::new(&request).unwrap();
-        let record = |value_bytes| RecordUsage {
+        let mut tally = KeyspaceUsageTotals::new(&request).unwrap();
+        let record = |value_bytes| KeyVersionSizes {
             value_bytes,
             stored_value_bytes: value_bytes,
             live_version: Some(1),

@@ -1,6 +1,6 @@
 //! The store view: a consistent snapshot of the store, published after every batch of applied raft entries.
 
-use super::window::WindowView;
+use super::window::RecentEventsSnapshot;
 use crate::auth::Permissions;
 use crate::pages::Root;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub struct View {
     /// Whether this member is the only voter, in which case a linearizable read needs no ReadIndex.
     pub sole_voter: bool,
     /// The event window, which holds the newest part of the history.
-    pub window: WindowView,
+    pub window: RecentEventsSnapshot,
     /// The page store root, which holds the history up to the last checkpoint. Overlaps the in-memory event window.
     pub pages: Root,
     /// The users' permissions; `None` while authentication is disabled.

@@ -1,10 +1,10 @@
 //! A typed gRPC client for calls that a task makes to the handler of its own core.
 
 use super::connections::Connections;
-use super::handler::Handler;
-use super::ids::ParentRequest;
-use super::local::LocalCall;
-use super::local_calls::LocalEvent;
+use super::handler::RequestHandler;
+use super::ids::OriginatingClientRequest;
+use super::local::InProcessGrpcCall;
+use super::local_calls::InProcessResponsePart;
 use crate::grpc::Status;
 use crate::http::HeaderList;
 use bytes::Bytes;
@@ -13,16 +13,20 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 /// Makes [in-process gRPC calls](super::local) on behalf of a client request, with metadata that identifies the user.
-pub struct LocalClient<H: Handler> {
+pub struct InProcessGrpcClient<H: RequestHandler> {
     connections: Connections<H>,
-    parent: ParentRequest,
+    parent: OriginatingClientRequest,
     metadata: Vec<(String, Vec<u8>)>,
 }
 
-impl<H: Handler> LocalClient<H> {
+impl<H: RequestHandler> InProcessGrpcClient<H> {
     /// Creates a client that sends `metadata` with each call. Field names must be in lower case.
-    pub fn new(connections: Connections<H>, parent: ParentRequest, metadata: Vec<(String, Vec<u8>)>) -> LocalClient<H> {
-        LocalClient {
+    pub fn new(
+        connections: Connections<H>,
+        parent: OriginatingClientRequest,
+        metadata: Vec<(String, Vec<u8>)>,
+    ) -> InProcessGrpcClient<H> {
+        InProcessGrpcClient {
             connections,
             parent,
             metadata,
@@ -30,12 +34,12 @@ impl<H: Handler> LocalClient<H> {
     }
 
     /// Starts a call of `(service, method)` and leaves its responses undecoded.
-    pub fn begin(&self, method: (&str, &str), timeout: Option<Duration>) -> Result<LocalCall<H>, Status> {
+    pub fn begin(&self, method: (&str, &str), timeout: Option<Duration>) -> Result<InProcessGrpcCall<H>, Status> {
         let path = format!("/{}/{}", method.0, method.1);
         let fields = self.metadata.iter();
         let fields = fields.map(|(name, value)| (name.as_str(), value.as_slice()));
         let headers = HeaderList::of([(":path", path.as_bytes())].into_iter().chain(fields));
-        LocalCall::begin(&self.connections, self.parent, &headers, timeout)
+        InProcessGrpcCall::begin(&self.connections, self.parent, &headers, timeout)
     }
 
     /// Makes a unary call.
@@ -49,8 +53,8 @@ impl<H: Handler> LocalClient<H> {
     }
 
     /// Starts a streaming call.
-    pub fn stream<A: Message + Default>(&self, method: (&str, &str)) -> Result<LocalStream<H, A>, Status> {
-        Ok(LocalStream {
+    pub fn stream<A: Message + Default>(&self, method: (&str, &str)) -> Result<InProcessGrpcStream<H, A>, Status> {
+        Ok(InProcessGrpcStream {
             call: self.begin(method, None)?,
             is_finished: false,
             responses: PhantomData,
@@ -59,13 +63,13 @@ impl<H: Handler> LocalClient<H> {
 }
 
 /// A streaming in-process gRPC call. Dropping it cancels the call.
-pub struct LocalStream<H: Handler, A> {
-    call: LocalCall<H>,
+pub struct InProcessGrpcStream<H: RequestHandler, A> {
+    call: InProcessGrpcCall<H>,
     is_finished: bool,
     responses: PhantomData<A>,
 }
 
-impl<H: Handler, A: Message + Default> LocalStream<H, A> {
+impl<H: RequestHandler, A: Message + Default> InProcessGrpcStream<H, A> {
     /// Sends a request, waiting while the handler has paused the call.
     pub async fn send(&mut self, request: &impl Message) {
         self.call.send(request.encode_to_vec().into(), false).await;
@@ -80,12 +84,12 @@ impl<H: Handler, A: Message + Default> LocalStream<H, A> {
         let mut left = None;
         while left != Some(0) {
             match self.call.next().await {
-                LocalEvent::Message(length) => left = Some(length),
-                LocalEvent::Part(part) => {
+                InProcessResponsePart::Message(length) => left = Some(length),
+                InProcessResponsePart::Part(part) => {
                     left = left.map(|left: usize| left.saturating_sub(part.len()));
                     parts.push(part);
                 }
-                LocalEvent::End(status) => {
+                InProcessResponsePart::End(status) => {
                     self.is_finished = true;
                     return if status == Status::OK { Ok(None) } else { Err(status) };
                 }

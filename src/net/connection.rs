@@ -1,17 +1,17 @@
 //! The driver's state for one connection: its protocol, its calls and its buffered bytes.
 
 use super::ids::ClientInfo;
-use super::memory::MemoryUsage;
-use super::plain::PlainRequests;
-use super::protocol::Protocol;
+use super::memory::ClientBufferUsage;
+use super::plain::NonGrpcHttp2Requests;
+use super::protocol::ConnectionProtocol;
 use crate::grpc::CallId;
-use crate::reactor::serve::{Notify, Stream};
+use crate::reactor::serve::{Notify, SocketStream};
 use std::rc::Rc;
 use std::time::Duration;
 
 /// The connection driver's record of a gRPC call, indexed by the slot of its HTTP/2 stream.
 #[derive(Clone, Copy)]
-pub(super) struct CallEntry {
+pub(super) struct GrpcCallState {
     pub(super) id: CallId,
     pub(super) tag: u64,
     pub(super) deadline: Option<Duration>,
@@ -19,7 +19,7 @@ pub(super) struct CallEntry {
 
 /// A buffer that the socket accepted only in part. A separate task writes the rest.
 #[derive(Clone, Copy)]
-pub(super) struct PendingWrite {
+pub(super) struct PartialSocketWrite {
     pub(super) left: usize,
     /// The length of the whole buffer, which stays allocated until all of it is written.
     pub(super) length: usize,
@@ -31,17 +31,17 @@ pub(super) struct PendingWrite {
 pub(super) struct Connection {
     pub(super) generation: u32,
     pub(super) info: ClientInfo,
-    pub(super) stream: Stream,
-    pub(super) protocol: Protocol,
+    pub(super) stream: SocketStream,
+    pub(super) protocol: ConnectionProtocol,
     pub(super) opened: Duration,
     /// When bytes were last received.
     pub(super) received: Duration,
-    pub(super) calls: Vec<Option<CallEntry>>,
+    pub(super) calls: Vec<Option<GrpcCallState>>,
     /// HTTP/2 requests that are not gRPC calls.
-    pub(super) plain: PlainRequests,
-    pub(super) writing: Option<PendingWrite>,
+    pub(super) plain: NonGrpcHttp2Requests,
+    pub(super) writing: Option<PartialSocketWrite>,
     /// The connection's memory usage as last added to the core's totals by `Net::recount`.
-    pub(super) counted: MemoryUsage,
+    pub(super) counted: ClientBufferUsage,
     /// An empty buffer for the next output.
     pub(super) spare: Vec<u8>,
     /// Wakes the producers of streamed HTTP responses when the output has drained.
@@ -62,12 +62,12 @@ impl Connection {
     }
 
     /// Returns the record of a call.
-    pub(super) fn slot(&self, id: CallId) -> Option<&CallEntry> {
+    pub(super) fn slot(&self, id: CallId) -> Option<&GrpcCallState> {
         self.calls.get(id.slot())?.as_ref().filter(|slot| slot.id == id)
     }
 
     /// Records a call that has started.
-    pub(super) fn remember(&mut self, slot: CallEntry) {
+    pub(super) fn remember(&mut self, slot: GrpcCallState) {
         let index = slot.id.slot();
         if self.calls.len() <= index {
             self.calls.resize(index + 1, None);
@@ -76,16 +76,16 @@ impl Connection {
     }
 
     /// The bytes that the connection currently buffers.
-    pub(super) fn memory_usage(&self) -> MemoryUsage {
+    pub(super) fn memory_usage(&self) -> ClientBufferUsage {
         let (responses, requests) = match &self.protocol {
-            Protocol::Unknown(bytes) => (0, bytes.len()),
-            Protocol::Grpc(grpc) => {
+            ConnectionProtocol::Unknown(bytes) => (0, bytes.len()),
+            ConnectionProtocol::Grpc(grpc) => {
                 let unfinished = grpc.unfinished_bytes() + self.plain.unfinished_bytes();
                 (grpc.unsent_bytes(), unfinished)
             }
-            Protocol::Http1(http1) => http1.held_bytes(),
+            ConnectionProtocol::Http1(http1) => http1.held_bytes(),
         };
-        MemoryUsage {
+        ClientBufferUsage {
             responses: responses + self.writing.map_or(0, |writing| writing.length),
             requests,
         }

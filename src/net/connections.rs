@@ -1,15 +1,15 @@
 //! The tasks behind a serve core's connections: accept, read, write, end-of-iteration flush, timer and shutdown.
 
-use super::driver::{Driver, FlushOutcome};
-use super::handler::Handler;
+use super::driver::{ConnectionDriver, SocketFlushOutcome};
+use super::handler::RequestHandler;
 use super::ids::{ClientInfo, ConnectionKey};
 use super::local_events;
-use super::options::Options;
+use super::options::ConnectionOptions;
 use super::table::Net;
 use crate::limits::{self, tls::HANDSHAKE_TIMEOUT};
 use crate::reactor::accept::{AcceptedConnection, AcceptedReceiver};
-use crate::reactor::serve::{self, DoorbellWaiter, Notify, Stream};
-use crate::tls::{Acceptor, HANDSHAKE_RECORD, Security, common_name};
+use crate::reactor::serve::{self, DoorbellWaiter, Notify, SocketStream};
+use crate::tls::{Acceptor, HANDSHAKE_RECORD, TlsContext, common_name};
 use std::cell::RefCell;
 use std::io;
 use std::net::Shutdown;
@@ -18,29 +18,29 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The connections and the handler of the current serve core. Clones share the same state.
-pub struct Connections<H: Handler> {
-    shared: Rc<SharedState<H>>,
+pub struct Connections<H: RequestHandler> {
+    shared: Rc<SharedConnectionState<H>>,
 }
 
-struct SharedState<H> {
-    driver: RefCell<Driver<H>>,
+struct SharedConnectionState<H> {
+    driver: RefCell<ConnectionDriver<H>>,
     turn: Notify,
 }
 
-impl<H: Handler> Clone for Connections<H> {
+impl<H: RequestHandler> Clone for Connections<H> {
     fn clone(&self) -> Connections<H> {
         let shared = self.shared.clone();
         Connections { shared }
     }
 }
 
-impl<H: Handler> Connections<H> {
+impl<H: RequestHandler> Connections<H> {
     /// Creates an empty set of connections, and spawns its flush, timer and revocation tasks on the current core.
-    pub fn new(handler: H, options: Options) -> Connections<H> {
+    pub fn new(handler: H, options: ConnectionOptions) -> Connections<H> {
         let net = Net::new(options);
         let core = Connections {
-            shared: Rc::new(SharedState {
-                driver: RefCell::new(Driver { handler, net }),
+            shared: Rc::new(SharedConnectionState {
+                driver: RefCell::new(ConnectionDriver { handler, net }),
                 turn: Notify::new(),
             }),
         };
@@ -57,12 +57,12 @@ impl<H: Handler> Connections<H> {
     }
 
     /// Runs `act` on the request handler outside of a connection event, for example on mailbox messages. At the end of
-    /// the loop iteration, `Handler::turn_end` is called and the output is flushed.
+    /// the loop iteration, `RequestHandler::turn_end` is called and the output is flushed.
     pub fn with<R>(&self, act: impl FnOnce(&mut H, &mut Net) -> R) -> R {
         self.drive(|driver| act(&mut driver.handler, &mut driver.net))
     }
 
-    pub(super) fn drive<R>(&self, act: impl FnOnce(&mut Driver<H>) -> R) -> R {
+    pub(super) fn drive<R>(&self, act: impl FnOnce(&mut ConnectionDriver<H>) -> R) -> R {
         let mut driver = self.shared.driver.borrow_mut();
         driver.net.tick();
         let result = act(&mut driver);
@@ -102,7 +102,7 @@ impl<H: Handler> Connections<H> {
             );
             return;
         }
-        let stream = Stream::from_socket(connection.socket);
+        let stream = SocketStream::from_socket(connection.socket);
         let listener = net.options.listeners.get(connection.listener);
         let plaintext = listener.and_then(|listener| listener.plaintext);
         match listener.and_then(|listener| listener.security.clone()) {
@@ -121,7 +121,7 @@ impl<H: Handler> Connections<H> {
     }
 
     /// Registers a connection that is ready for HTTP, and spawns its read task.
-    fn begin(&self, net: &mut Net, stream: Stream, listener: usize) {
+    fn begin(&self, net: &mut Net, stream: SocketStream, listener: usize) {
         let address = stream.peer_address();
         let chain = stream.certificates();
         let info = ClientInfo {
@@ -134,10 +134,10 @@ impl<H: Handler> Connections<H> {
     }
 
     /// The distinct TLS configurations of the listeners that have a certificate revocation list (CRL).
-    fn configs_with_crl(&self) -> Vec<Arc<Security>> {
+    fn configs_with_crl(&self) -> Vec<Arc<TlsContext>> {
         let listeners = self.shared.driver.borrow().net.options.listeners.clone();
         let acceptors = listeners.iter().filter_map(|listener| listener.security.as_ref());
-        let mut found: Vec<Arc<Security>> = Vec::new();
+        let mut found: Vec<Arc<TlsContext>> = Vec::new();
         for acceptor in acceptors.filter(|acceptor| acceptor.security.can_revoke()) {
             if !found.iter().any(|known| Arc::ptr_eq(known, &acceptor.security)) {
                 found.push(acceptor.security.clone());
@@ -180,7 +180,7 @@ impl<H: Handler> Connections<H> {
     }
 
     /// The read task of a connection.
-    async fn read(self, key: ConnectionKey, stream: Stream, resume: Rc<Notify>) {
+    async fn read(self, key: ConnectionKey, stream: SocketStream, resume: Rc<Notify>) {
         loop {
             let wants_read = {
                 let driver = &mut *self.shared.driver.borrow_mut();
@@ -208,15 +208,15 @@ impl<H: Handler> Connections<H> {
     }
 
     /// Discards input on a closed connection, until the peer closes its side or the timer closes the socket.
-    async fn drain(&self, stream: &Stream) {
+    async fn drain(&self, stream: &SocketStream) {
         while stream.receive().await.is_ok_and(|bytes| !bytes.is_empty()) {}
-        let closed = |other: &Stream| other.is_same(stream);
+        let closed = |other: &SocketStream| other.is_same(stream);
         let lingering = &mut self.shared.driver.borrow_mut().net.lingering;
         lingering.retain(|(_, other)| !closed(other));
     }
 
     /// Writes the rest of a buffer that the socket did not accept at once.
-    async fn write(self, key: ConnectionKey, stream: Stream, buffer: Vec<u8>, mut sent: usize) {
+    async fn write(self, key: ConnectionKey, stream: SocketStream, buffer: Vec<u8>, mut sent: usize) {
         let mut failed = false;
         while sent < buffer.len() && !failed {
             match stream.write(&buffer[sent..]).await {
@@ -267,7 +267,7 @@ impl<H: Handler> Connections<H> {
                 }
                 let flushed = driver.flush(slot, &mut any_events);
                 driver.net.recount(slot);
-                if let FlushOutcome::Blocked(buffer, sent) = flushed {
+                if let SocketFlushOutcome::Blocked(buffer, sent) = flushed {
                     let (key, stream) = (driver.net.key_of(slot), driver.net.connections[slot].stream.clone());
                     serve::spawn(self.clone().write(key, stream, buffer, sent));
                 }
@@ -282,9 +282,9 @@ impl<H: Handler> Connections<H> {
 }
 
 /// Performs the TLS handshake, and registers the connection if it succeeds.
-async fn tls_handshake<H: Handler>(
-    shared: Weak<SharedState<H>>,
-    stream: Stream,
+async fn tls_handshake<H: RequestHandler>(
+    shared: Weak<SharedConnectionState<H>>,
+    stream: SocketStream,
     listener: usize,
     plaintext: Option<usize>,
     acceptor: Arc<Acceptor>,
@@ -311,7 +311,7 @@ async fn tls_handshake<H: Handler>(
 }
 
 /// Checks timeouts every `NET_TICK`, until the connections are dropped.
-async fn run_timer<H: Handler>(shared: Weak<SharedState<H>>) {
+async fn run_timer<H: RequestHandler>(shared: Weak<SharedConnectionState<H>>) {
     loop {
         serve::sleep(limits::NET_TICK).await;
         let Some(shared) = shared.upgrade() else { return };

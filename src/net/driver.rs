@@ -1,17 +1,17 @@
 //! Drives one connection through a loop iteration: parses input, dispatches events to the handler and flushes output.
 
-use super::connection::{CallEntry, Connection, PendingWrite};
-use super::handler::Handler;
-use super::ids::{Call, CallRoute, ConnectionKey, Exchange, RequestId};
-use super::memory::MemoryUsage;
-use super::options::Protocols;
-use super::plain::PlainEvent;
-use super::protocol::{Http1State, Protocol, ResponseState};
+use super::connection::{Connection, GrpcCallState, PartialSocketWrite};
+use super::handler::RequestHandler;
+use super::ids::{Call, ConnectionKey, GrpcCallLocator, HttpExchangeId, RequestId};
+use super::memory::ClientBufferUsage;
+use super::options::AcceptedProtocols;
+use super::plain::NonGrpcRequestEvent;
+use super::protocol::{ConnectionProtocol, Http1ResponseState, Http1State};
 use super::table::Net;
 use crate::grpc::{self, Code, Event, Status};
 use crate::http::{self, SniffedProtocol, http1};
 use crate::limits;
-use crate::tls::{Revocations, Security};
+use crate::tls::{RevokedSerialNumbers, TlsContext};
 use bytes::Bytes;
 use std::io;
 use std::net::Shutdown;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The state of a connection after a flush.
-pub(super) enum FlushOutcome {
+pub(super) enum SocketFlushOutcome {
     /// All output was written.
     Done,
     /// The connection has used up its work budget for this loop iteration; its remaining output follows in the next.
@@ -31,21 +31,21 @@ pub(super) enum FlushOutcome {
 }
 
 /// A serve core's connections and their request handler.
-pub(super) struct Driver<H> {
+pub(super) struct ConnectionDriver<H> {
     pub(super) handler: H,
     pub(super) net: Net,
 }
 
-impl<H: Handler> Driver<H> {
+impl<H: RequestHandler> ConnectionDriver<H> {
     /// Processes bytes read from the socket.
     pub(super) fn receive(&mut self, slot: usize, bytes: Bytes) {
         let now = self.net.tick();
         self.net.statistics.received_bytes += bytes.len() as u64;
         self.net.connections[slot].received = now;
         match &mut self.net.connections[slot].protocol {
-            Protocol::Grpc(grpc) => grpc.receive(bytes, now),
-            Protocol::Http1(http1) => http1.connection.receive(&bytes, now),
-            Protocol::Unknown(seen) => {
+            ConnectionProtocol::Grpc(grpc) => grpc.receive(bytes, now),
+            ConnectionProtocol::Http1(http1) => http1.connection.receive(&bytes, now),
+            ConnectionProtocol::Unknown(seen) => {
                 seen.extend_from_slice(&bytes);
                 let sniffed = http::sniff(seen);
                 let listener = self.net.connections[slot].info.listener;
@@ -57,9 +57,13 @@ impl<H: Handler> Driver<H> {
                     .map(|listener| listener.protocols);
                 match (protocols.unwrap_or_default(), sniffed) {
                     (_, SniffedProtocol::More) => return,
-                    (Protocols::Grpc, SniffedProtocol::Http1) => return self.disconnect(slot),
-                    (Protocols::Http1, _) | (Protocols::Both, SniffedProtocol::Http1) => self.begin_http1(slot, now),
-                    (Protocols::Grpc | Protocols::Both, SniffedProtocol::Http2) => self.begin_http2(slot, now),
+                    (AcceptedProtocols::Grpc, SniffedProtocol::Http1) => return self.disconnect(slot),
+                    (AcceptedProtocols::Http1, _) | (AcceptedProtocols::Both, SniffedProtocol::Http1) => {
+                        self.begin_http1(slot, now)
+                    }
+                    (AcceptedProtocols::Grpc | AcceptedProtocols::Both, SniffedProtocol::Http2) => {
+                        self.begin_http2(slot, now)
+                    }
                 }
             }
         }
@@ -67,7 +71,7 @@ impl<H: Handler> Driver<H> {
         self.net.mark(slot);
         self.net.recount(slot);
         let connection = &self.net.connections[slot];
-        let has_body = matches!(connection.protocol, Protocol::Http1(_)) && connection.counted.requests > 0;
+        let has_body = matches!(connection.protocol, ConnectionProtocol::Http1(_)) && connection.counted.requests > 0;
         if has_body && self.net.memory.requests_over_limit() {
             tracing::warn!("closed HTTP/1.1 connection: request bodies exceed their share of --memory-budget");
             return self.disconnect(slot);
@@ -77,25 +81,25 @@ impl<H: Handler> Driver<H> {
 
     fn begin_http1(&mut self, slot: usize, now: Duration) {
         let connection = &mut self.net.connections[slot];
-        let Protocol::Unknown(seen) = &mut connection.protocol else {
+        let ConnectionProtocol::Unknown(seen) = &mut connection.protocol else {
             return;
         };
         let mut http1 = Http1State::new(self.net.options.max_body, connection.opened);
         http1.connection.receive(seen, now);
-        connection.protocol = Protocol::Http1(Box::new(http1));
+        connection.protocol = ConnectionProtocol::Http1(Box::new(http1));
     }
 
     fn begin_http2(&mut self, slot: usize, now: Duration) {
         let connection = &mut self.net.connections[slot];
-        let Protocol::Unknown(seen) = &mut connection.protocol else {
+        let ConnectionProtocol::Unknown(seen) = &mut connection.protocol else {
             return;
         };
         let seen = Bytes::from(std::mem::take(seen));
         let http = http::Connection::new(self.net.options.http.clone(), connection.opened);
         let listener = self.net.options.listeners.get(connection.info.listener);
         // As in etcd, HTTP/2 requests other than gRPC are served only over TLS.
-        let plain_http =
-            listener.is_some_and(|listener| listener.security.is_some() && listener.protocols == Protocols::Both);
+        let plain_http = listener
+            .is_some_and(|listener| listener.security.is_some() && listener.protocols == AcceptedProtocols::Both);
         let config = match plain_http {
             false => self.net.options.grpc.clone(),
             true => Arc::new(grpc::Config {
@@ -105,7 +109,7 @@ impl<H: Handler> Driver<H> {
         };
         let mut grpc = grpc::Connection::new(http, config);
         grpc.receive(seen, now);
-        connection.protocol = Protocol::Grpc(Box::new(grpc));
+        connection.protocol = ConnectionProtocol::Grpc(Box::new(grpc));
     }
 
     /// Dispatches at most `NET_EVENTS_PER_TURN` events of a connection to the handler, so that other connections are
@@ -113,7 +117,7 @@ impl<H: Handler> Driver<H> {
     fn pump(&mut self, slot: usize) -> bool {
         let usage = self.net.connections[slot].counted;
         let (assembly_max, queue_max) = (self.net.memory.assembly_max(usage), self.net.memory.queue_max(usage));
-        if let Protocol::Grpc(grpc) = &mut self.net.connections[slot].protocol {
+        if let ConnectionProtocol::Grpc(grpc) = &mut self.net.connections[slot].protocol {
             grpc.set_assembly_max(assembly_max);
             grpc.http().set_queue_max(queue_max);
         }
@@ -144,7 +148,7 @@ impl<H: Handler> Driver<H> {
 
     /// Dispatches a connection's next event to the request handler. Returns whether there was an event.
     fn next_event(&mut self, slot: usize) -> bool {
-        let Protocol::Grpc(grpc) = &mut self.net.connections[slot].protocol else {
+        let ConnectionProtocol::Grpc(grpc) = &mut self.net.connections[slot].protocol else {
             return self.next_http1(slot);
         };
         let Some(event) = grpc.next_event() else {
@@ -159,16 +163,18 @@ impl<H: Handler> Driver<H> {
         let connection = self.net.key_of(slot);
         let named = |id| Call {
             connection,
-            id: CallRoute::Stream(id),
+            id: GrpcCallLocator::Stream(id),
         };
         match event {
             Event::Started { call: id, timeout } => {
                 let Connection { protocol, info, .. } = &self.net.connections[slot];
-                let Protocol::Grpc(grpc) = protocol else { return };
+                let ConnectionProtocol::Grpc(grpc) = protocol else {
+                    return;
+                };
                 let head = self.handler.head(&grpc.request(), info);
                 let tag = self.handler.started(&mut self.net, named(id), head, timeout);
                 let deadline = timeout.map(|timeout| self.net.now().saturating_add(timeout));
-                self.net.connections[slot].remember(CallEntry { id, tag, deadline });
+                self.net.connections[slot].remember(GrpcCallState { id, tag, deadline });
             }
             Event::Message {
                 call: id,
@@ -208,26 +214,26 @@ impl<H: Handler> Driver<H> {
         let key = self.net.key_of(slot);
         let max_body = self.net.options.max_body;
         let connection = &mut self.net.connections[slot];
-        let Protocol::Grpc(grpc) = &mut connection.protocol else {
+        let ConnectionProtocol::Grpc(grpc) = &mut connection.protocol else {
             return;
         };
-        let named = |stream| Exchange {
+        let named = |stream| HttpExchangeId {
             connection: key,
             request: RequestId::Stream(stream),
         };
         match connection.plain.on_event(event, grpc.http(), max_body) {
             None => {}
-            Some(PlainEvent::Request(id, request, body)) => {
+            Some(NonGrpcRequestEvent::Request(id, request, body)) => {
                 self.handler.http_request(&mut self.net, named(id), request, body);
             }
-            Some(PlainEvent::Gone(id)) => self.handler.http_gone(&mut self.net, named(id)),
+            Some(NonGrpcRequestEvent::Gone(id)) => self.handler.http_gone(&mut self.net, named(id)),
         }
         self.net.mark(slot);
     }
 
     /// Writes the output of a dirty connection, as far as the socket accepts it. Sets `any_events` if the handler
     /// received events meanwhile, as it does when send capacity frees up.
-    pub(super) fn flush(&mut self, slot: usize, any_events: &mut bool) -> FlushOutcome {
+    pub(super) fn flush(&mut self, slot: usize, any_events: &mut bool) -> SocketFlushOutcome {
         let mut sent = 0;
         loop {
             *any_events |= self.pump(slot);
@@ -235,7 +241,7 @@ impl<H: Handler> Driver<H> {
             let now = self.net.now();
             let connection = &mut self.net.connections[slot];
             if connection.writing.is_some() {
-                return FlushOutcome::Done;
+                return SocketFlushOutcome::Done;
             }
             let spare = std::mem::take(&mut connection.spare);
             let (output, shared) = connection.protocol.take_output(spare, now);
@@ -243,7 +249,7 @@ impl<H: Handler> Driver<H> {
                 connection.spare = shrunk(output);
                 connection.drained.drain(..).for_each(|drained| drained.notify());
                 if has_backlog {
-                    return FlushOutcome::Again;
+                    return SocketFlushOutcome::Again;
                 }
                 return self.after_flush(slot);
             }
@@ -258,18 +264,18 @@ impl<H: Handler> Driver<H> {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                 Err(_) => {
                     self.disconnect(slot);
-                    return FlushOutcome::Closed;
+                    return SocketFlushOutcome::Closed;
                 }
             };
             self.net.statistics.sent_bytes += written as u64;
             let connection = &mut self.net.connections[slot];
             if written < length {
-                connection.writing = Some(PendingWrite {
+                connection.writing = Some(PartialSocketWrite {
                     left: length - written,
                     length,
                     progressed: now,
                 });
-                return FlushOutcome::Blocked(shared.flatten(output), written);
+                return SocketFlushOutcome::Blocked(shared.flatten(output), written);
             }
             connection.spare = output;
             connection.spare.clear();
@@ -277,22 +283,22 @@ impl<H: Handler> Driver<H> {
             let has_more_events = has_backlog && !self.net.connections[slot].paused;
             if sent >= limits::NET_FLUSH_BYTES || has_more_events {
                 self.net.mark(slot);
-                return FlushOutcome::Again;
+                return SocketFlushOutcome::Again;
             }
         }
     }
 
     /// Once all output is written, removes the connection if it is closed, or else resumes reading.
-    fn after_flush(&mut self, slot: usize) -> FlushOutcome {
+    fn after_flush(&mut self, slot: usize) -> SocketFlushOutcome {
         let connection = &mut self.net.connections[slot];
         if let Some(reason) = connection.protocol.closed() {
             tracing::debug!(peer = ?connection.info.address, "connection closed: {reason}");
             self.forget_exchange(slot);
             self.remove(slot, Shutdown::Write);
-            return FlushOutcome::Closed;
+            return SocketFlushOutcome::Closed;
         }
         connection.resume.notify();
-        FlushOutcome::Done
+        SocketFlushOutcome::Done
     }
 
     /// Whether the read task should read. Not reading propagates backpressure to the peer through TCP.
@@ -304,7 +310,7 @@ impl<H: Handler> Driver<H> {
 
     /// Handles a lost socket: cancels every call and removes the connection.
     pub(super) fn disconnect(&mut self, slot: usize) {
-        if let Protocol::Grpc(grpc) = &mut self.net.connections[slot].protocol {
+        if let ConnectionProtocol::Grpc(grpc) = &mut self.net.connections[slot].protocol {
             grpc.http().disconnect();
         }
         self.pump_all(slot);
@@ -316,7 +322,7 @@ impl<H: Handler> Driver<H> {
     /// close its side: closing a socket with unread input makes the kernel discard the output in flight.
     fn remove(&mut self, slot: usize, side: Shutdown) {
         let connection = self.net.connections.remove(slot);
-        self.net.memory.change(connection.counted, MemoryUsage::default());
+        self.net.memory.change(connection.counted, ClientBufferUsage::default());
         connection.stream.shutdown(side);
         connection.drained.iter().for_each(|drained| drained.notify());
         connection.resume.notify();
@@ -339,7 +345,7 @@ impl<H: Handler> Driver<H> {
             let stalled = connection
                 .writing
                 .is_some_and(|writing| now >= writing.progressed + stall);
-            let silent = matches!(connection.protocol, Protocol::Unknown(_))
+            let silent = matches!(connection.protocol, ConnectionProtocol::Unknown(_))
                 && now >= connection.opened + Duration::from_secs(limits::HTTP_PREFACE_SECONDS);
             // Under memory pressure, drop stalled partial requests to free memory for other clients.
             let request_stalled =
@@ -350,7 +356,8 @@ impl<H: Handler> Driver<H> {
             }
             // An HTTP/1.1 write in flight is making progress, or the stall check above would have closed the
             // connection.
-            let is_writing = connection.writing.is_some() && matches!(connection.protocol, Protocol::Http1(_));
+            let is_writing =
+                connection.writing.is_some() && matches!(connection.protocol, ConnectionProtocol::Http1(_));
             if !is_writing && connection.protocol.on_timer(now) {
                 self.net.mark(slot);
             }
@@ -370,7 +377,9 @@ impl<H: Handler> Driver<H> {
     fn expire_calls(&mut self, slot: usize, now: Duration) {
         for index in 0..self.net.connections[slot].calls.len() {
             let Connection { calls, protocol, .. } = &mut self.net.connections[slot];
-            let Protocol::Grpc(grpc) = protocol else { return };
+            let ConnectionProtocol::Grpc(grpc) = protocol else {
+                return;
+            };
             let Some(entry) = calls[index].filter(|entry| entry.deadline.is_some_and(|deadline| now >= deadline))
             else {
                 continue;
@@ -381,7 +390,7 @@ impl<H: Handler> Driver<H> {
                 self.net.mark(slot);
                 let call = Call {
                     connection: self.net.key_of(slot),
-                    id: CallRoute::Stream(entry.id),
+                    id: GrpcCallLocator::Stream(entry.id),
                 };
                 self.handler.cancelled(&mut self.net, call, entry.tag);
             }
@@ -389,7 +398,7 @@ impl<H: Handler> Driver<H> {
     }
 
     /// Closes the connections that use `security` and whose client certificates were revoked.
-    pub(super) fn close_revoked(&mut self, security: &Arc<Security>, revocations: &Revocations) {
+    pub(super) fn close_revoked(&mut self, security: &Arc<TlsContext>, revocations: &RevokedSerialNumbers) {
         let listeners = self.net.options.listeners.clone();
         let uses_config = |listener: usize| {
             let acceptor = listeners.get(listener).and_then(|listener| listener.security.as_ref());
@@ -416,7 +425,7 @@ impl<H: Handler> Driver<H> {
         let slots: Vec<usize> = self.net.connections.iter().map(|(slot, _)| slot).collect();
         for slot in slots {
             self.net.connections[slot].protocol.shutdown(now);
-            if matches!(self.net.connections[slot].protocol, Protocol::Unknown(_)) {
+            if matches!(self.net.connections[slot].protocol, ConnectionProtocol::Unknown(_)) {
                 self.remove(slot, Shutdown::Write);
             } else {
                 self.net.mark(slot);
@@ -428,7 +437,7 @@ impl<H: Handler> Driver<H> {
     fn next_http1(&mut self, slot: usize) -> bool {
         let connection = self.net.key_of(slot);
         let listener = self.net.connections[slot].info.listener;
-        let Protocol::Http1(http1) = &mut self.net.connections[slot].protocol else {
+        let ConnectionProtocol::Http1(http1) = &mut self.net.connections[slot].protocol else {
             return false;
         };
         if let Some(upgrade_input) = http1.upgrade_input.as_ref().filter(|_| http1.connection.has_received()) {
@@ -453,7 +462,7 @@ impl<H: Handler> Driver<H> {
             Some(http1::Event::End) => {
                 if let Some((request, body)) = http1.incoming.take() {
                     http1.number = http1.number.wrapping_add(1);
-                    http1.response = ResponseState::Due;
+                    http1.response = Http1ResponseState::Due;
                     let number = http1.number;
                     self.handler
                         .http_request(&mut self.net, exchange(connection, number), request, body);
@@ -463,11 +472,11 @@ impl<H: Handler> Driver<H> {
         true
     }
 
-    /// Hands a connection to the handler if `Handler::takes_over` claimed it. If earlier responses are still being
+    /// Hands a connection to the handler if `RequestHandler::takes_over` claimed it. If earlier responses are still being
     /// written, the connection is closed instead, and the peer retries.
     pub(super) fn hand_off(&mut self, slot: usize) {
         let Some(Connection {
-            protocol: Protocol::Http1(http1),
+            protocol: ConnectionProtocol::Http1(http1),
             ..
         }) = self.net.connections.get_mut(slot)
         else {
@@ -479,9 +488,9 @@ impl<H: Handler> Driver<H> {
         }
         self.net.handed_off.push(self.net.key_of(slot));
         let connection = self.net.connections.remove(slot);
-        self.net.memory.change(connection.counted, MemoryUsage::default());
+        self.net.memory.change(connection.counted, ClientBufferUsage::default());
         connection.resume.notify();
-        if let Protocol::Http1(http1) = connection.protocol {
+        if let ConnectionProtocol::Http1(http1) = connection.protocol {
             self.handler.take_over(connection.stream, http1.connection, request);
         }
     }
@@ -496,7 +505,7 @@ impl<H: Handler> Driver<H> {
     /// Aborts an HTTP/1.1 connection, and notifies the handler if a response is outstanding.
     fn forget_exchange(&mut self, slot: usize) {
         let connection = self.net.key_of(slot);
-        let Protocol::Http1(http1) = &mut self.net.connections[slot].protocol else {
+        let ConnectionProtocol::Http1(http1) = &mut self.net.connections[slot].protocol else {
             return;
         };
         let number = http1.number;
@@ -504,7 +513,7 @@ impl<H: Handler> Driver<H> {
         if let Some(upgrade_input) = http1.upgrade_input.take() {
             upgrade_input.notify();
         }
-        if std::mem::replace(&mut http1.response, ResponseState::None) != ResponseState::None {
+        if std::mem::replace(&mut http1.response, Http1ResponseState::None) != Http1ResponseState::None {
             self.handler.http_gone(&mut self.net, exchange(connection, number));
         }
     }
@@ -512,10 +521,10 @@ impl<H: Handler> Driver<H> {
     /// Handles a half-close by the peer. Returns `true` if a complete HTTP/1.1 request still awaits its response, which
     /// will be sent.
     pub(super) fn end_input(&mut self, slot: usize) -> bool {
-        let Protocol::Http1(http1) = &mut self.net.connections[slot].protocol else {
+        let ConnectionProtocol::Http1(http1) = &mut self.net.connections[slot].protocol else {
             return false;
         };
-        let is_waiting = http1.response == ResponseState::Due;
+        let is_waiting = http1.response == Http1ResponseState::Due;
         if is_waiting {
             http1.input_ended = true;
             http1.connection.shutdown();
@@ -557,7 +566,7 @@ impl<H: Handler> Driver<H> {
         for (slot, connection) in &mut self.net.connections {
             let writing = connection.writing.map(|writing| writing.progressed);
             let stalled = match &mut connection.protocol {
-                Protocol::Grpc(grpc) => grpc.http().stalled_since(),
+                ConnectionProtocol::Grpc(grpc) => grpc.http().stalled_since(),
                 _ => None,
             };
             let since = writing.into_iter().chain(stalled).min();
@@ -582,9 +591,9 @@ impl<H: Handler> Driver<H> {
     }
 }
 
-fn exchange(connection: ConnectionKey, number: u32) -> Exchange {
+fn exchange(connection: ConnectionKey, number: u32) -> HttpExchangeId {
     let request = RequestId::Number(number);
-    Exchange { connection, request }
+    HttpExchangeId { connection, request }
 }
 
 /// Frees an output buffer that has grown large.

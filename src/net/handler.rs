@@ -1,10 +1,10 @@
 //! The interface between a serve core's connections and the services that respond to them.
 
-use super::ids::{Call, ClientInfo, Exchange};
+use super::ids::{Call, ClientInfo, HttpExchangeId};
 use super::table::Net;
 use crate::grpc::{Request, Status};
 use crate::http::http1;
-use crate::reactor::serve::Stream;
+use crate::reactor::serve::SocketStream;
 use bytes::Bytes;
 use std::net::Shutdown;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Handles the requests of one serve core. Every method is called on that core and must not block. Responses are sent
 /// through the [`Net`] argument, immediately or from any later method call, until the gRPC call is finished or
 /// [`cancelled`](Self::cancelled).
-pub trait Handler: 'static {
+pub trait RequestHandler: 'static {
     /// The data that the handler keeps from a call's path and metadata.
     type Head;
 
@@ -49,7 +49,7 @@ pub trait Handler: 'static {
     fn writable(&mut self, net: &mut Net, call: Call, tag: u64);
 
     /// A plain HTTP request arrived, with a body of at most `Options::max_body` bytes. Respond through [`Net`].
-    fn http_request(&mut self, net: &mut Net, exchange: Exchange, request: http1::Request, body: Vec<u8>) {
+    fn http_request(&mut self, net: &mut Net, exchange: HttpExchangeId, request: http1::Request, body: Vec<u8>) {
         let (_, _) = (request, body);
         let fields = [("Content-Type", "text/plain; charset=utf-8")];
         // If the peer has disconnected, `http_gone` reports that.
@@ -63,13 +63,13 @@ pub trait Handler: 'static {
     }
 
     /// Takes ownership of a connection whose request headers were just read. The body and later requests are unread.
-    fn take_over(&mut self, stream: Stream, connection: http1::Connection, request: http1::Request) {
+    fn take_over(&mut self, stream: SocketStream, connection: http1::Connection, request: http1::Request) {
         let (_, _) = (connection, request);
         stream.shutdown(Shutdown::Both);
     }
 
     /// The client of a plain HTTP request has disconnected. No response can be sent; drop the request's state.
-    fn http_gone(&mut self, net: &mut Net, exchange: Exchange) {
+    fn http_gone(&mut self, net: &mut Net, exchange: HttpExchangeId) {
         let (_, _) = (net, exchange);
     }
 

@@ -23,45 +23,45 @@ impl ConnectionKey {
 pub struct Call {
     /// The connection that the call, or its parent request, arrived on.
     pub connection: ConnectionKey,
-    pub(super) id: CallRoute,
+    pub(super) id: GrpcCallLocator,
 }
 
 /// Identifies a gRPC call among the streams of its connection, or among the core's in-process calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) enum CallRoute {
+pub(super) enum GrpcCallLocator {
     /// A call from a client.
     Stream(CallId),
     /// An in-process call, made by a task of this serve core.
-    Local(LocalCallId),
+    Local(InProcessCallId),
 }
 
 /// Identifies an in-process gRPC call on a serve core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) struct LocalCallId {
+pub(super) struct InProcessCallId {
     pub(super) slot: u32,
     pub(super) generation: u32,
 }
 
 /// The client request on whose behalf an in-process gRPC call is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ParentRequest {
+pub enum OriginatingClientRequest {
     /// A gRPC call, with the tag that `Handler::started` returned for it.
     Call(Call, u64),
     /// A plain HTTP request.
-    Exchange(Exchange),
+    Exchange(HttpExchangeId),
 }
 
-impl ParentRequest {
+impl OriginatingClientRequest {
     /// The connection that the request arrived on.
     pub fn connection(&self) -> ConnectionKey {
         match self {
-            ParentRequest::Call(call, _) => call.connection,
-            ParentRequest::Exchange(exchange) => exchange.connection,
+            OriginatingClientRequest::Call(call, _) => call.connection,
+            OriginatingClientRequest::Exchange(exchange) => exchange.connection,
         }
     }
 
     /// The identifier of an in-process gRPC call made on behalf of this request.
-    pub(super) fn call(&self, id: CallRoute) -> Call {
+    pub(super) fn call(&self, id: GrpcCallLocator) -> Call {
         let connection = self.connection();
         Call { connection, id }
     }
@@ -69,13 +69,13 @@ impl ParentRequest {
 
 /// Identifies a plain HTTP request and its response on a core. Identifiers are not reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Exchange {
+pub struct HttpExchangeId {
     /// The connection that the request arrived on.
     pub connection: ConnectionKey,
     pub(super) request: RequestId,
 }
 
-impl Exchange {
+impl HttpExchangeId {
     /// Whether the request came over HTTP/1.
     pub fn is_http1(self) -> bool {
         matches!(self.request, RequestId::Number(_))

@@ -6,9 +6,9 @@
 //! tick.
 
 use super::connections::Connections;
-use super::handler::Handler;
-use super::ids::{Call, ParentRequest};
-use super::local_calls::LocalEvent;
+use super::handler::RequestHandler;
+use super::ids::{Call, OriginatingClientRequest};
+use super::local_calls::InProcessResponsePart;
 use super::local_events as events;
 use crate::grpc::Status;
 use crate::http::HeaderList;
@@ -19,25 +19,25 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// A task's handle to an in-process gRPC call. Dropping it cancels the call.
-pub struct LocalCall<H: Handler> {
+pub struct InProcessGrpcCall<H: RequestHandler> {
     connections: Connections<H>,
     call: Call,
     changed: Rc<Notify>,
     dropped: Rc<RefCell<Vec<Call>>>,
 }
 
-impl<H: Handler> LocalCall<H> {
+impl<H: RequestHandler> InProcessGrpcCall<H> {
     /// Starts a call with these gRPC headers. Must not be called within [`Connections::with`].
     pub fn begin(
         connections: &Connections<H>,
-        parent: ParentRequest,
+        parent: OriginatingClientRequest,
         headers: &HeaderList,
         timeout: Option<Duration>,
-    ) -> Result<LocalCall<H>, Status> {
+    ) -> Result<InProcessGrpcCall<H>, Status> {
         let changed = Rc::new(Notify::new());
         connections.drive(|driver| {
             let call = events::begin(driver, parent, headers, timeout, changed.clone())?;
-            Ok(LocalCall {
+            Ok(InProcessGrpcCall {
                 connections: connections.clone(),
                 call,
                 changed,
@@ -64,8 +64,8 @@ impl<H: Handler> LocalCall<H> {
         self.connections.drive(|driver| events::half_close(driver, self.call));
     }
 
-    /// Waits for the next event. No event follows [`LocalEvent::End`].
-    pub async fn next(&mut self) -> LocalEvent {
+    /// Waits for the next event. No event follows [`InProcessResponsePart::End`].
+    pub async fn next(&mut self) -> InProcessResponsePart {
         loop {
             if let Some(event) = self.try_next() {
                 return event;
@@ -75,7 +75,7 @@ impl<H: Handler> LocalCall<H> {
     }
 
     /// Returns the next event if one is queued.
-    pub fn try_next(&mut self) -> Option<LocalEvent> {
+    pub fn try_next(&mut self) -> Option<InProcessResponsePart> {
         self.connections.with(|_, net| net.take_event(self.call))
     }
 
@@ -85,7 +85,7 @@ impl<H: Handler> LocalCall<H> {
     }
 }
 
-impl<H: Handler> Drop for LocalCall<H> {
+impl<H: RequestHandler> Drop for InProcessGrpcCall<H> {
     fn drop(&mut self) {
         // The request handler may be running now, so it learns of the drop at the end of the loop iteration.
         self.dropped.borrow_mut().push(self.call);

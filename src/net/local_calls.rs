@@ -1,8 +1,8 @@
 //! The [`Net`](super::Net)'s table of local calls. Responses are queued in memory until the calling task consumes them,
 //! with the same backpressure limit as the queue of an HTTP/2 stream.
 
-use super::ids::{Call, CallRoute, LocalCallId, ParentRequest};
-use super::memory::MemoryUsage;
+use super::ids::{Call, GrpcCallLocator, InProcessCallId, OriginatingClientRequest};
+use super::memory::ClientBufferUsage;
 use crate::grpc::Status;
 use crate::http::SendError;
 use crate::limits::HTTP_STREAM_QUEUE_BYTES;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// A piece of the response to an in-process gRPC call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LocalEvent {
+pub enum InProcessResponsePart {
     /// A message of this many bytes begins.
     Message(usize),
     /// The next part of the current message.
@@ -27,21 +27,21 @@ pub enum LocalEvent {
 
 /// The in-process gRPC calls of a serve core.
 #[derive(Default)]
-pub(super) struct LocalCalls {
-    calls: Slab<LocalCallState>,
+pub(super) struct InProcessGrpcCalls {
+    calls: Slab<InProcessCallState>,
     generation: u32,
-    /// The in-process calls whose `LocalCall` handles were dropped.
+    /// The in-process calls whose `InProcessGrpcCall` handles were dropped.
     pub(super) dropped: Rc<RefCell<Vec<Call>>>,
 }
 
 /// The state of one in-process gRPC call.
-pub(super) struct LocalCallState {
+pub(super) struct InProcessCallState {
     generation: u32,
-    pub(super) parent: ParentRequest,
+    pub(super) parent: OriginatingClientRequest,
     /// The tag that `Handler::started` returned for the call, passed back with each of its events.
     pub(super) tag: u64,
     pub(super) deadline: Option<Duration>,
-    events: VecDeque<LocalEvent>,
+    events: VecDeque<InProcessResponsePart>,
     /// Total length of the queued response parts.
     bytes: usize,
     is_finished: bool,
@@ -55,17 +55,17 @@ pub(super) struct LocalCallState {
     pub(super) changed: Rc<Notify>,
 }
 
-impl LocalCalls {
+impl InProcessGrpcCalls {
     pub(super) fn len(&self) -> usize {
         self.calls.len()
     }
 
-    pub(super) fn get(&self, id: LocalCallId) -> Option<&LocalCallState> {
+    pub(super) fn get(&self, id: InProcessCallId) -> Option<&InProcessCallState> {
         let local = self.calls.get(id.slot as usize);
         local.filter(|local| local.generation == id.generation)
     }
 
-    pub(super) fn get_mut(&mut self, id: LocalCallId) -> Option<&mut LocalCallState> {
+    pub(super) fn get_mut(&mut self, id: InProcessCallId) -> Option<&mut InProcessCallState> {
         let local = self.calls.get_mut(id.slot as usize);
         local.filter(|local| local.generation == id.generation)
     }
@@ -73,13 +73,13 @@ impl LocalCalls {
     /// Registers a new call. `changed` wakes its task.
     pub(super) fn insert(
         &mut self,
-        parent: ParentRequest,
+        parent: OriginatingClientRequest,
         deadline: Option<Duration>,
         changed: Rc<Notify>,
-    ) -> LocalCallId {
+    ) -> InProcessCallId {
         self.generation = self.generation.wrapping_add(1);
         let generation = self.generation;
-        let slot = self.calls.insert(LocalCallState {
+        let slot = self.calls.insert(InProcessCallState {
             generation,
             parent,
             tag: 0,
@@ -92,37 +92,37 @@ impl LocalCalls {
             wants_capacity: false,
             changed,
         });
-        LocalCallId {
+        InProcessCallId {
             slot: slot as u32,
             generation,
         }
     }
 
-    pub(super) fn remove(&mut self, id: LocalCallId) -> Option<LocalCallState> {
+    pub(super) fn remove(&mut self, id: InProcessCallId) -> Option<InProcessCallState> {
         self.get(id)?;
         Some(self.calls.remove(id.slot as usize))
     }
 
     /// The calls that have not completed.
-    pub(super) fn open(&self) -> impl Iterator<Item = (Call, &LocalCallState)> {
+    pub(super) fn open(&self) -> impl Iterator<Item = (Call, &InProcessCallState)> {
         let open = self.calls.iter().filter(|(_, local)| local.is_open());
         open.map(|(slot, local)| {
-            let id = LocalCallId {
+            let id = InProcessCallId {
                 slot: slot as u32,
                 generation: local.generation,
             };
-            (local.parent.call(CallRoute::Local(id)), local)
+            (local.parent.call(GrpcCallLocator::Local(id)), local)
         })
     }
 }
 
-impl LocalCallState {
+impl InProcessCallState {
     pub(super) fn is_open(&self) -> bool {
         !self.is_finished
     }
 
-    pub(super) fn memory_usage(&self) -> MemoryUsage {
-        MemoryUsage {
+    pub(super) fn memory_usage(&self) -> ClientBufferUsage {
+        ClientBufferUsage {
             responses: self.bytes,
             requests: 0,
         }
@@ -150,7 +150,7 @@ impl LocalCallState {
     }
 
     pub(super) fn begin_message(&mut self, length: usize) -> Result<(), SendError> {
-        self.push(LocalEvent::Message(length))
+        self.push(InProcessResponsePart::Message(length))
     }
 
     pub(super) fn send_part(&mut self, part: Bytes) -> Result<(), SendError> {
@@ -158,7 +158,7 @@ impl LocalCallState {
             return Ok(());
         }
         let length = part.len();
-        self.push(LocalEvent::Part(part))?;
+        self.push(InProcessResponsePart::Part(part))?;
         self.bytes += length;
         Ok(())
     }
@@ -169,12 +169,12 @@ impl LocalCallState {
     }
 
     pub(super) fn finish(&mut self, status: &Status) -> Result<(), SendError> {
-        self.push(LocalEvent::End(status.clone()))?;
+        self.push(InProcessResponsePart::End(status.clone()))?;
         self.is_finished = true;
         Ok(())
     }
 
-    fn push(&mut self, event: LocalEvent) -> Result<(), SendError> {
+    fn push(&mut self, event: InProcessResponsePart) -> Result<(), SendError> {
         if self.is_finished {
             return Err(SendError::Gone);
         }
@@ -183,9 +183,9 @@ impl LocalCallState {
         Ok(())
     }
 
-    pub(super) fn take(&mut self) -> Option<LocalEvent> {
+    pub(super) fn take(&mut self) -> Option<InProcessResponsePart> {
         let event = self.events.pop_front()?;
-        if let LocalEvent::Part(part) = &event {
+        if let InProcessResponsePart::Part(part) = &event {
             self.bytes -= part.len();
         }
         Some(event)

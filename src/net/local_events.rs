@@ -1,9 +1,9 @@
 //! Dispatches the events of in-process gRPC calls to the request handler.
 
-use super::driver::Driver;
-use super::handler::Handler;
-use super::ids::{Call, CallRoute, ClientInfo, ParentRequest};
-use super::memory::MemoryUsage;
+use super::driver::ConnectionDriver;
+use super::handler::RequestHandler;
+use super::ids::{Call, ClientInfo, GrpcCallLocator, OriginatingClientRequest};
+use super::memory::ClientBufferUsage;
 use crate::grpc::{Code, Request, Status};
 use crate::http::HeaderList;
 use crate::limits::NET_LOCAL_CALLS;
@@ -13,19 +13,19 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// Starts an in-process gRPC call. `changed` wakes the calling task.
-pub(super) fn begin<H: Handler>(
-    driver: &mut Driver<H>,
-    parent: ParentRequest,
+pub(super) fn begin<H: RequestHandler>(
+    driver: &mut ConnectionDriver<H>,
+    parent: OriginatingClientRequest,
     headers: &HeaderList,
     timeout: Option<Duration>,
     changed: Rc<Notify>,
 ) -> Result<Call, Status> {
-    let Driver { handler, net } = driver;
+    let ConnectionDriver { handler, net } = driver;
     let Some(peer) = net.peer(parent.connection()) else {
         return Err(cancelled());
     };
     // Check now, not at the next timer tick, that the parent call is open: a cancelled one must not acquire a lock.
-    if matches!(parent, ParentRequest::Call(call, _) if !net.is_open(call)) {
+    if matches!(parent, OriginatingClientRequest::Call(call, _) if !net.is_open(call)) {
         return Err(cancelled());
     }
     if net.locals.len() >= NET_LOCAL_CALLS {
@@ -38,12 +38,12 @@ pub(super) fn begin<H: Handler>(
         ..peer.clone()
     };
     let mut head = handler.head(&Request::new(headers), &peer);
-    if let ParentRequest::Call(parent_call, tag) = parent {
+    if let OriginatingClientRequest::Call(parent_call, tag) = parent {
         handler.inherit(&mut head, parent_call, tag);
     }
     let deadline = timeout.map(|timeout| net.now().saturating_add(timeout));
     let id = net.locals.insert(parent, deadline, changed);
-    let call = parent.call(CallRoute::Local(id));
+    let call = parent.call(GrpcCallLocator::Local(id));
     let tag = handler.started(net, call, head, timeout);
     if let Some(local) = net.locals.get_mut(id) {
         local.tag = tag;
@@ -52,13 +52,18 @@ pub(super) fn begin<H: Handler>(
 }
 
 /// Delivers a message, or discards it if the call has completed. Returns `false` if the call is paused.
-pub(super) fn message<H: Handler>(driver: &mut Driver<H>, call: Call, message: &Bytes, last: bool) -> bool {
+pub(super) fn message<H: RequestHandler>(
+    driver: &mut ConnectionDriver<H>,
+    call: Call,
+    message: &Bytes,
+    last: bool,
+) -> bool {
     let Some(local) = driver.net.local(call).filter(|local| local.is_open()) else {
         return true;
     };
     let (is_paused, tag) = (local.is_paused, local.tag);
     if !is_paused {
-        if let CallRoute::Local(id) = call.id
+        if let GrpcCallLocator::Local(id) = call.id
             && let Some(local) = driver.net.locals.get_mut(id)
         {
             local.is_unary = last;
@@ -71,7 +76,7 @@ pub(super) fn message<H: Handler>(driver: &mut Driver<H>, call: Call, message: &
 }
 
 /// Notifies the request handler that the calling task has half-closed its in-process call.
-pub(super) fn half_close<H: Handler>(driver: &mut Driver<H>, call: Call) {
+pub(super) fn half_close<H: RequestHandler>(driver: &mut ConnectionDriver<H>, call: Call) {
     let tag = driver
         .net
         .local(call)
@@ -82,15 +87,18 @@ pub(super) fn half_close<H: Handler>(driver: &mut Driver<H>, call: Call) {
     }
 }
 
-/// Removes the in-process calls whose `LocalCall` handles were dropped, and cancels those still open.
-pub(super) fn forget_dropped<H: Handler>(driver: &mut Driver<H>) {
+/// Removes the in-process calls whose `InProcessGrpcCall` handles were dropped, and cancels those still open.
+pub(super) fn forget_dropped<H: RequestHandler>(driver: &mut ConnectionDriver<H>) {
     let dropped = std::mem::take(&mut *driver.net.locals.dropped.borrow_mut());
     for call in dropped {
-        let CallRoute::Local(id) = call.id else { continue };
+        let GrpcCallLocator::Local(id) = call.id else { continue };
         let Some(local) = driver.net.locals.remove(id) else {
             continue;
         };
-        driver.net.memory.change(local.memory_usage(), MemoryUsage::default());
+        driver
+            .net
+            .memory
+            .change(local.memory_usage(), ClientBufferUsage::default());
         if local.is_open() {
             driver.handler.cancelled(&mut driver.net, call, local.tag);
         }
@@ -98,13 +106,13 @@ pub(super) fn forget_dropped<H: Handler>(driver: &mut Driver<H>) {
 }
 
 /// Cancels the calls whose deadline has passed or whose client is gone.
-pub(super) fn expire<H: Handler>(driver: &mut Driver<H>) {
+pub(super) fn expire<H: RequestHandler>(driver: &mut ConnectionDriver<H>) {
     let net = &driver.net;
     let over = net.locals.open().filter_map(|(call, local)| {
         let is_late = local.deadline.is_some_and(|deadline| net.now() >= deadline);
         let status = is_late.then(Status::deadline_exceeded);
         // Let a nested unary call finish even if its client is gone: its task needs the response to undo the write.
-        let completes = local.is_unary && matches!(local.parent, ParentRequest::Call(..));
+        let completes = local.is_unary && matches!(local.parent, OriginatingClientRequest::Call(..));
         let status = status.or_else(|| (!completes && !net.is_awaited(&local.parent)).then(cancelled));
         Some((call, local.tag, status?))
     });

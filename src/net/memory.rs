@@ -18,7 +18,7 @@
 
 use super::ids::Call;
 use crate::limits::{GRPC_ASSEMBLY_BYTES, HTTP_CONNECTION_QUEUE_BYTES, NET_BURST_BYTES, NET_BURST_RECEIVED_BYTES};
-use crate::reactor::allocator::{self, BurstDetector};
+use crate::reactor::allocator::{self, WorkBurstEndDetector};
 use rustc_hash::FxHashSet;
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -27,7 +27,7 @@ use std::time::Duration;
 
 /// Bytes buffered for clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemoryUsage {
+pub struct ClientBufferUsage {
     /// Bytes waiting to be sent.
     pub responses: usize,
     /// Bytes of partially received requests.
@@ -37,63 +37,63 @@ pub struct MemoryUsage {
 /// Memory reserved for a response part that is being produced; it counts as if the part were queued. Drop it once the
 /// part is queued or abandoned.
 #[derive(Debug)]
-pub struct Reservation {
+pub struct ResponseMemoryPermit {
     reserved: Rc<Cell<usize>>,
     bytes: usize,
 }
 
-impl Reservation {
+impl ResponseMemoryPermit {
     /// The number of bytes reserved.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 }
 
-impl Drop for Reservation {
+impl Drop for ResponseMemoryPermit {
     fn drop(&mut self) {
         self.reserved.set(self.reserved.get() - self.bytes);
     }
 }
 
 /// The total memory usage of a core's connections, and the limits for responses and for partial requests.
-pub(super) struct MemoryAccounting {
+pub(super) struct ConnectionMemoryBudget {
     responses_max: usize,
     requests_max: usize,
-    pub(super) used: MemoryUsage,
-    /// The sum of all live [`Reservation`]s.
+    pub(super) used: ClientBufferUsage,
+    /// The sum of all live [`ResponseMemoryPermit`]s.
     reserved: Rc<Cell<usize>>,
     /// Peak response bytes since a burst of responses last caused memory to be returned to the OS.
     responses_peak: usize,
-    received: BurstDetector,
+    received: WorkBurstEndDetector,
     /// Calls that wait for response memory rather than for their clients to read, in FIFO order.
     waiting: VecDeque<Call>,
     is_waiting: FxHashSet<Call>,
 }
 
-impl MemoryAccounting {
+impl ConnectionMemoryBudget {
     /// Creates the memory accounting of a core, with its limits for responses and for partial requests, in bytes.
-    pub(super) fn new(responses_max: usize, requests_max: usize) -> MemoryAccounting {
-        MemoryAccounting {
+    pub(super) fn new(responses_max: usize, requests_max: usize) -> ConnectionMemoryBudget {
+        ConnectionMemoryBudget {
             responses_max,
             requests_max,
-            used: MemoryUsage::default(),
+            used: ClientBufferUsage::default(),
             reserved: Rc::default(),
             responses_peak: 0,
-            received: BurstDetector::new(NET_BURST_RECEIVED_BYTES),
+            received: WorkBurstEndDetector::new(NET_BURST_RECEIVED_BYTES),
             waiting: VecDeque::new(),
             is_waiting: FxHashSet::default(),
         }
     }
 
     /// Records that a connection's memory usage changed from `before` to `now`.
-    pub(super) fn change(&mut self, before: MemoryUsage, now: MemoryUsage) {
+    pub(super) fn change(&mut self, before: ClientBufferUsage, now: ClientBufferUsage) {
         self.used.responses = self.used.responses + now.responses - before.responses;
         self.used.requests = self.used.requests + now.requests - before.requests;
     }
 
     /// The core's memory limits for responses and for partial requests.
-    pub(super) fn limits(&self) -> MemoryUsage {
-        MemoryUsage {
+    pub(super) fn limits(&self) -> ClientBufferUsage {
+        ClientBufferUsage {
             responses: self.responses_max,
             requests: self.requests_max,
         }
@@ -127,14 +127,14 @@ impl MemoryAccounting {
     }
 
     /// Reserves memory for a response part.
-    pub(super) fn reserve(&self, bytes: usize) -> Reservation {
+    pub(super) fn reserve(&self, bytes: usize) -> ResponseMemoryPermit {
         let reserved = self.reserved.clone();
         reserved.set(reserved.get() + bytes);
-        Reservation { reserved, bytes }
+        ResponseMemoryPermit { reserved, bytes }
     }
 
     /// The byte limit on partially received messages for a connection whose current memory usage is `own`.
-    pub(super) fn assembly_max(&self, own: MemoryUsage) -> usize {
+    pub(super) fn assembly_max(&self, own: ClientBufferUsage) -> usize {
         let others = self.used.requests - own.requests;
         self.requests_max.saturating_sub(others).min(GRPC_ASSEMBLY_BYTES)
     }
@@ -142,7 +142,7 @@ impl MemoryAccounting {
     /// The queued response bytes above which a connection with memory usage `own` refuses new calls. It is not reached
     /// while all connections together use less than half of the response memory limit, because a client with a single
     /// connection may read large records and make other calls concurrently.
-    pub(super) fn queue_max(&self, own: MemoryUsage) -> usize {
+    pub(super) fn queue_max(&self, own: ClientBufferUsage) -> usize {
         let others = self.used.responses - own.responses;
         (self.responses_max / 2)
             .saturating_sub(others)

@@ -1,9 +1,9 @@
 //! Listeners and the connection driver that moves bytes between a socket and `http`.
 //!
-//! A serve core has one [`Connections`], which owns its connections and the [`Handler`] that responds to them. Each
+//! A serve core has one [`Connections`], which owns its connections and the [`RequestHandler`] that responds to them. Each
 //! connection has one read task, which turns bytes into handler events immediately. Sending, whether from an event or
 //! later for a mailbox message, only marks the connection dirty. At the end of an iteration (of the core's
-//! loop), after all runnable tasks, [`Handler::turn_end`] is called and every dirty connection is flushed in one send.
+//! loop), after all runnable tasks, [`RequestHandler::turn_end`] is called and every dirty connection is flushed in one send.
 //!
 //! Backpressure is per connection: a client that does not read blocks only itself. `http` bounds its unsent output, and
 //! reading from it stops. `memory` bounds the total over all connections.
@@ -27,15 +27,15 @@ mod protocol;
 mod sink;
 mod table;
 
-pub use client::{LocalClient, LocalStream};
+pub use client::{InProcessGrpcClient, InProcessGrpcStream};
 pub use connections::Connections;
-pub use handler::Handler;
-pub use ids::{Call, ClientInfo, ConnectionKey, Exchange, ParentRequest};
-pub use local::LocalCall;
-pub use local_calls::LocalEvent;
-pub use memory::{MemoryUsage, Reservation};
-pub use options::{Listener, Options, Protocols};
-pub use table::{Net, Statistics};
+pub use handler::RequestHandler;
+pub use ids::{Call, ClientInfo, ConnectionKey, HttpExchangeId, OriginatingClientRequest};
+pub use local::InProcessGrpcCall;
+pub use local_calls::InProcessResponsePart;
+pub use memory::{ClientBufferUsage, ResponseMemoryPermit};
+pub use options::{AcceptedProtocols, ConnectionOptions, ListenerSettings};
+pub use table::{Net, TrafficStatistics};
 
 #[cfg(test)]
 mod tests;

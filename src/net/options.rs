@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// Settings of a core's connections.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct ConnectionOptions {
     /// The HTTP/2 settings.
     pub http: Arc<http::Config>,
     /// The gRPC settings.
@@ -21,14 +21,14 @@ pub struct Options {
     /// Limit on the bytes of partially received requests of all connections together.
     pub request_bytes_max: usize,
     /// Settings by listener index. A listener without an entry has no TLS and accepts both protocols.
-    pub listeners: Arc<[Listener]>,
+    pub listeners: Arc<[ListenerSettings]>,
 }
 
 /// Settings of one listener's connections.
 #[derive(Clone, Debug, Default)]
-pub struct Listener {
+pub struct ListenerSettings {
     /// The accepted protocols.
-    pub protocols: Protocols,
+    pub protocols: AcceptedProtocols,
     /// The TLS acceptor; `None` for plaintext.
     pub security: Option<Arc<Acceptor>>,
     /// For a port that serves both TLS and plaintext: the listener index for connections that do not begin with TLS.
@@ -37,7 +37,7 @@ pub struct Listener {
 
 /// The protocols that a listener accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Protocols {
+pub enum AcceptedProtocols {
     /// gRPC over HTTP/2, and HTTP/1.1, detected from the first bytes.
     #[default]
     Both,

@@ -2,16 +2,16 @@
 
 use crate::grpc::CallId;
 use crate::http::http1::{Request, ResponseError};
-use crate::http::{Connection, ErrorCode, Event, Field, SendError};
+use crate::http::{Connection, ErrorCode, Event, HeaderField, SendError};
 use bytes::Bytes;
 
 /// The plain HTTP/2 (not gRPC) requests of one connection whose responses are not complete.
 #[derive(Default)]
-pub(super) struct PlainRequests {
-    open: Vec<PendingRequest>,
+pub(super) struct NonGrpcHttp2Requests {
+    open: Vec<PendingHttpRequest>,
 }
 
-struct PendingRequest {
+struct PendingHttpRequest {
     id: CallId,
     /// The request's method, target and headers, kept until its body is complete.
     request: Option<Request>,
@@ -21,20 +21,25 @@ struct PendingRequest {
 }
 
 /// An event of a plain HTTP/2 (not gRPC) request, for the request handler.
-pub(super) enum PlainEvent {
+pub(super) enum NonGrpcRequestEvent {
     /// A complete request.
     Request(CallId, Request, Vec<u8>),
     /// The stream was reset; no response can be sent.
     Gone(CallId),
 }
 
-impl PlainRequests {
+impl NonGrpcHttp2Requests {
     /// Handles an HTTP/2 event of a request that is not a gRPC call.
-    pub(super) fn on_event(&mut self, event: Event, http: &mut Connection, max_body: u64) -> Option<PlainEvent> {
+    pub(super) fn on_event(
+        &mut self,
+        event: Event,
+        http: &mut Connection,
+        max_body: u64,
+    ) -> Option<NonGrpcRequestEvent> {
         match event {
             Event::Request { stream, end } => {
                 let request = Request::of_http2(http.request());
-                self.open.push(PendingRequest {
+                self.open.push(PendingHttpRequest {
                     id: stream,
                     is_head: request.method == "HEAD",
                     request: Some(request),
@@ -62,19 +67,23 @@ impl PlainRequests {
             Event::Trailers { stream } => self.complete(stream),
             Event::Reset { stream, .. } => {
                 let open = self.remove(stream)?;
-                open.request.is_none().then_some(PlainEvent::Gone(stream))
+                open.request.is_none().then_some(NonGrpcRequestEvent::Gone(stream))
             }
             Event::Writable { .. } => None,
         }
     }
 
-    fn complete(&mut self, id: CallId) -> Option<PlainEvent> {
+    fn complete(&mut self, id: CallId) -> Option<NonGrpcRequestEvent> {
         let open = self.open.iter_mut().find(|open| open.id == id)?;
         let request = open.request.take()?;
-        Some(PlainEvent::Request(id, request, std::mem::take(&mut open.body)))
+        Some(NonGrpcRequestEvent::Request(
+            id,
+            request,
+            std::mem::take(&mut open.body),
+        ))
     }
 
-    fn remove(&mut self, id: CallId) -> Option<PendingRequest> {
+    fn remove(&mut self, id: CallId) -> Option<PendingHttpRequest> {
         let at = self.open.iter().position(|open| open.id == id)?;
         Some(self.open.swap_remove(at))
     }
@@ -155,8 +164,8 @@ fn begin(
     // HTTP/2 requires lower-case names and forbids connection-specific fields.
     let names: Vec<String> = fields.iter().map(|(name, _)| name.to_ascii_lowercase()).collect();
     let named = names.iter().zip(fields).filter(|(name, _)| *name != "connection");
-    let fields: Vec<Field<'_>> = named
-        .map(|(name, (_, value))| Field::new(name, value.as_bytes()))
+    let fields: Vec<HeaderField<'_>> = named
+        .map(|(name, (_, value))| HeaderField::new(name, value.as_bytes()))
         .collect();
     sent(http.respond(id, status, &fields, end))
 }

@@ -1,13 +1,13 @@
 //! A common interface over a connection's protocol state machines, for the driver.
 
 use crate::grpc;
-use crate::http::{SharedPayloads, http1};
+use crate::http::{ZeroCopyPayloads, http1};
 use crate::reactor::serve::Notify;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// The protocol of a connection, detected from its first bytes.
-pub(super) enum Protocol {
+pub(super) enum ConnectionProtocol {
     /// Too few bytes have arrived to detect the protocol.
     Unknown(Vec<u8>),
     /// gRPC over HTTP/2.
@@ -25,7 +25,7 @@ pub(super) struct Http1State {
     pub(super) takeover: Option<http1::Request>,
     /// The number of this connection's HTTP/1.1 requests that were dispatched to the request handler.
     pub(super) number: u32,
-    pub(super) response: ResponseState,
+    pub(super) response: Http1ResponseState,
     /// The peer has half-closed, so the current response is the last.
     pub(super) input_ended: bool,
     /// After a protocol upgrade, wakes the task that reads the new protocol.
@@ -36,7 +36,7 @@ pub(super) struct Http1State {
 
 /// The state of the response to the current request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ResponseState {
+pub(super) enum Http1ResponseState {
     /// There is no request, or its response is complete.
     None,
     /// The response has not started.
@@ -52,7 +52,7 @@ impl Http1State {
             incoming: None,
             takeover: None,
             number: 0,
-            response: ResponseState::None,
+            response: Http1ResponseState::None,
             input_ended: false,
             upgrade_input: None,
             unfinished: 0,
@@ -71,22 +71,22 @@ impl Http1State {
     }
 }
 
-impl Protocol {
+impl ConnectionProtocol {
     /// Takes all pending output, and replaces it with the empty buffer `spare`.
-    pub(super) fn take_output(&mut self, spare: Vec<u8>, now: Duration) -> (Vec<u8>, SharedPayloads) {
+    pub(super) fn take_output(&mut self, spare: Vec<u8>, now: Duration) -> (Vec<u8>, ZeroCopyPayloads) {
         match self {
-            Protocol::Unknown(_) => (spare, SharedPayloads::default()),
-            Protocol::Grpc(grpc) => grpc.http().take_vectored_output(spare, now),
-            Protocol::Http1(http1) => (http1.connection.take_output(spare, now), SharedPayloads::default()),
+            ConnectionProtocol::Unknown(_) => (spare, ZeroCopyPayloads::default()),
+            ConnectionProtocol::Grpc(grpc) => grpc.http().take_vectored_output(spare, now),
+            ConnectionProtocol::Http1(http1) => (http1.connection.take_output(spare, now), ZeroCopyPayloads::default()),
         }
     }
 
     /// The reason why the connection is closed, if it is.
     pub(super) fn closed(&self) -> Option<String> {
         match self {
-            Protocol::Unknown(_) => None,
-            Protocol::Grpc(grpc) => grpc.closed().map(|reason| reason.to_string()),
-            Protocol::Http1(http1) => http1
+            ConnectionProtocol::Unknown(_) => None,
+            ConnectionProtocol::Grpc(grpc) => grpc.closed().map(|reason| reason.to_string()),
+            ConnectionProtocol::Http1(http1) => http1
                 .connection
                 .is_closed()
                 .then(|| "HTTP/1.1 connection serves no more requests".to_string()),
@@ -95,32 +95,34 @@ impl Protocol {
 
     pub(super) fn wants_read(&mut self) -> bool {
         match self {
-            Protocol::Unknown(_) => true,
-            Protocol::Grpc(grpc) => grpc.http().wants_read(),
-            Protocol::Http1(http1) => http1.connection.wants_read() && !http1.input_ended && http1.takeover.is_none(),
+            ConnectionProtocol::Unknown(_) => true,
+            ConnectionProtocol::Grpc(grpc) => grpc.http().wants_read(),
+            ConnectionProtocol::Http1(http1) => {
+                http1.connection.wants_read() && !http1.input_ended && http1.takeover.is_none()
+            }
         }
     }
 
     pub(super) fn buffered_bytes(&self) -> usize {
         match self {
-            Protocol::Unknown(bytes) => bytes.len(),
-            Protocol::Grpc(grpc) => grpc.buffered_bytes(),
-            Protocol::Http1(http1) => http1.buffered_bytes(),
+            ConnectionProtocol::Unknown(bytes) => bytes.len(),
+            ConnectionProtocol::Grpc(grpc) => grpc.buffered_bytes(),
+            ConnectionProtocol::Http1(http1) => http1.buffered_bytes(),
         }
     }
 
     /// Runs the timers that are due. Returns whether the connection needs a flush.
     pub(super) fn on_timer(&mut self, now: Duration) -> bool {
         match self {
-            Protocol::Unknown(_) => false,
-            Protocol::Grpc(grpc) => {
+            ConnectionProtocol::Unknown(_) => false,
+            ConnectionProtocol::Grpc(grpc) => {
                 let due = now >= grpc.http().deadline();
                 if due {
                     grpc.http().on_timer(now);
                 }
                 due
             }
-            Protocol::Http1(http1) => {
+            ConnectionProtocol::Http1(http1) => {
                 let wanted_read = http1.connection.wants_read();
                 http1.connection.on_timer(now);
                 http1.connection.is_closed() || http1.connection.wants_read() != wanted_read
@@ -131,9 +133,9 @@ impl Protocol {
     /// Starts a graceful shutdown.
     pub(super) fn shutdown(&mut self, now: Duration) {
         match self {
-            Protocol::Unknown(_) => {}
-            Protocol::Grpc(grpc) => grpc.http().shutdown(now),
-            Protocol::Http1(http1) => http1.connection.shutdown(),
+            ConnectionProtocol::Unknown(_) => {}
+            ConnectionProtocol::Grpc(grpc) => grpc.http().shutdown(now),
+            ConnectionProtocol::Http1(http1) => http1.connection.shutdown(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Routes a gRPC call's response to an HTTP/2 stream or to an in-process caller.
 
-use super::local_calls::LocalCallState;
+use super::local_calls::InProcessCallState;
 use crate::grpc::{self, CallId, Status};
 use crate::http::{ErrorCode, SendError};
 use bytes::Bytes;
@@ -10,7 +10,7 @@ pub(super) enum ResponseSink<'a> {
     /// The HTTP/2 stream of a remote client.
     Stream(&'a mut grpc::Connection, CallId),
     /// An in-process call made by a task of this serve core.
-    Local(&'a mut LocalCallState),
+    Local(&'a mut InProcessCallState),
 }
 
 /// Collects the message that `write` appends, which must be `length` bytes long.

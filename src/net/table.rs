@@ -3,17 +3,17 @@
 mod exchanges;
 
 use super::connection::Connection;
-use super::ids::{Call, CallRoute, ClientInfo, ConnectionKey};
-use super::local_calls::{self, LocalCallState, LocalCalls};
-use super::memory::{MemoryAccounting, MemoryUsage, Reservation};
-use super::options::Options;
-use super::plain::PlainRequests;
-use super::protocol::Protocol;
+use super::ids::{Call, ClientInfo, ConnectionKey, GrpcCallLocator};
+use super::local_calls::{self, InProcessCallState, InProcessGrpcCalls};
+use super::memory::{ClientBufferUsage, ConnectionMemoryBudget, ResponseMemoryPermit};
+use super::options::ConnectionOptions;
+use super::plain::NonGrpcHttp2Requests;
+use super::protocol::ConnectionProtocol;
 use super::sink::ResponseSink;
 use crate::grpc::{self, Status};
 use crate::http::{ErrorCode, SendError};
 use crate::limits;
-use crate::reactor::serve::{Notify, Stream};
+use crate::reactor::serve::{Notify, SocketStream};
 use bytes::Bytes;
 use slab::Slab;
 use std::collections::VecDeque;
@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 /// The connection and traffic counters of one serve core since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Statistics {
+pub struct TrafficStatistics {
     /// Connections open now.
     pub connections: usize,
     /// Bytes received.
@@ -41,17 +41,17 @@ pub struct Net {
     /// Connections paused by [`Net::pause_reading`], in FIFO order.
     paused: VecDeque<ConnectionKey>,
     /// The in-process gRPC calls made by the core's own tasks.
-    pub(super) locals: LocalCalls,
-    pub(super) statistics: Statistics,
-    pub(super) memory: MemoryAccounting,
-    pub(super) options: Options,
+    pub(super) locals: InProcessGrpcCalls,
+    pub(super) statistics: TrafficStatistics,
+    pub(super) memory: ConnectionMemoryBudget,
+    pub(super) options: ConnectionOptions,
     /// The number of TLS handshakes in flight.
     pub(super) handshakes: usize,
     pub(super) closing: bool,
     /// Shutdown is complete, and the flush task exits.
     pub(super) ended: bool,
     /// Fully flushed sockets, each kept until the peer closes its side or the deadline passes.
-    pub(super) lingering: Vec<(Duration, Stream)>,
+    pub(super) lingering: Vec<(Duration, SocketStream)>,
     /// Connections that the request handler took ownership of, listed until their read tasks exit.
     pub(super) handed_off: Vec<ConnectionKey>,
     pub(super) began: Instant,
@@ -62,14 +62,14 @@ pub struct Net {
 }
 
 impl Net {
-    pub(super) fn new(options: Options) -> Net {
+    pub(super) fn new(options: ConnectionOptions) -> Net {
         Net {
             connections: Slab::new(),
             dirty: Vec::new(),
             paused: VecDeque::new(),
-            locals: LocalCalls::default(),
-            statistics: Statistics::default(),
-            memory: MemoryAccounting::new(options.response_bytes_max, options.request_bytes_max),
+            locals: InProcessGrpcCalls::default(),
+            statistics: TrafficStatistics::default(),
+            memory: ConnectionMemoryBudget::new(options.response_bytes_max, options.request_bytes_max),
             options,
             handshakes: 0,
             closing: false,
@@ -100,8 +100,8 @@ impl Net {
     }
 
     /// The core's connection and traffic counters since startup.
-    pub fn statistics(&self) -> Statistics {
-        Statistics {
+    pub fn statistics(&self) -> TrafficStatistics {
+        TrafficStatistics {
             connections: self.connections.len(),
             ..self.statistics
         }
@@ -113,7 +113,7 @@ impl Net {
     }
 
     /// Returns the memory usage of all connections, and its limits.
-    pub fn memory(&self) -> (MemoryUsage, MemoryUsage) {
+    pub fn memory(&self) -> (ClientBufferUsage, ClientBufferUsage) {
         (self.memory.used, self.memory.limits())
     }
 
@@ -157,12 +157,12 @@ impl Net {
     /// Sends the message `head` + `body` without copying `body`, if this loop iteration's flush can write it. So a slow
     /// client never keeps the buffer of `body` alive. Returns whether the message was sent.
     pub fn try_send_shared(&mut self, call: Call, head: &[u8], body: Bytes) -> bool {
-        let (CallRoute::Stream(id), Some(slot)) = (call.id, self.find(call.connection)) else {
+        let (GrpcCallLocator::Stream(id), Some(slot)) = (call.id, self.find(call.connection)) else {
             return false;
         };
         let connection = &mut self.connections[slot];
         let is_sent = match &mut connection.protocol {
-            Protocol::Grpc(grpc) if connection.writing.is_none() => grpc.try_send_shared(id, head, body),
+            ConnectionProtocol::Grpc(grpc) if connection.writing.is_none() => grpc.try_send_shared(id, head, body),
             _ => false,
         };
         self.mark(slot);
@@ -215,18 +215,19 @@ impl Net {
     /// Whether a call has much output that waits only for the flush at the end of this loop iteration, not for its
     /// peer.
     pub fn is_flushing(&self, call: Call) -> bool {
-        let (CallRoute::Stream(id), Some(slot)) = (call.id, self.find(call.connection)) else {
+        let (GrpcCallLocator::Stream(id), Some(slot)) = (call.id, self.find(call.connection)) else {
             return false;
         };
         let connection = &self.connections[slot];
-        connection.writing.is_none() && matches!(&connection.protocol, Protocol::Grpc(grpc) if grpc.is_flushing(id))
+        connection.writing.is_none()
+            && matches!(&connection.protocol, ConnectionProtocol::Grpc(grpc) if grpc.is_flushing(id))
     }
 
     /// The bytes queued on a call that its client has not consumed yet.
     pub fn queued(&self, call: Call) -> usize {
         match call.id {
-            CallRoute::Stream(id) => self.grpc(call.connection).map_or(0, |grpc| grpc.queued(id)),
-            CallRoute::Local(id) => self.locals.get(id).map_or(0, |local| local.memory_usage().responses),
+            GrpcCallLocator::Stream(id) => self.grpc(call.connection).map_or(0, |grpc| grpc.queued(id)),
+            GrpcCallLocator::Local(id) => self.locals.get(id).map_or(0, |local| local.memory_usage().responses),
         }
     }
 
@@ -268,14 +269,14 @@ impl Net {
     /// The bytes that flow control allows on a call, regardless of the memory budget.
     pub(super) fn own_capacity(&self, call: Call) -> usize {
         match call.id {
-            CallRoute::Stream(id) => self.grpc(call.connection).map_or(0, |grpc| grpc.capacity(id)),
-            CallRoute::Local(id) => self.locals.get(id).map_or(0, LocalCallState::capacity),
+            GrpcCallLocator::Stream(id) => self.grpc(call.connection).map_or(0, |grpc| grpc.capacity(id)),
+            GrpcCallLocator::Local(id) => self.locals.get(id).map_or(0, InProcessCallState::capacity),
         }
     }
 
     /// Requests one [`Handler::writable`](super::Handler::writable) when the call has send capacity.
     pub fn notify_writable(&mut self, call: Call) {
-        let is_local = matches!(call.id, CallRoute::Local(_));
+        let is_local = matches!(call.id, GrpcCallLocator::Local(_));
         if self.own_capacity(call) > 0 && (is_local || self.capacity(call) == 0) {
             return self.memory.wait(call);
         }
@@ -288,8 +289,8 @@ impl Net {
     /// Whether a response can still be sent on a call.
     pub fn is_open(&self, call: Call) -> bool {
         match call.id {
-            CallRoute::Stream(id) => self.grpc(call.connection).is_some_and(|grpc| grpc.is_open(id)),
-            CallRoute::Local(id) => self.locals.get(id).is_some_and(LocalCallState::is_open),
+            GrpcCallLocator::Stream(id) => self.grpc(call.connection).is_some_and(|grpc| grpc.is_open(id)),
+            GrpcCallLocator::Local(id) => self.locals.get(id).is_some_and(InProcessCallState::is_open),
         }
     }
 
@@ -314,10 +315,11 @@ impl Net {
     /// Whether the memory budget lets a call produce output.
     pub(super) fn may_produce(&self, call: Call) -> bool {
         self.memory.admits(|| match call.id {
-            CallRoute::Local(id) => self.locals.get(id).is_some_and(LocalCallState::flows),
-            CallRoute::Stream(id) => self.find(call.connection).is_some_and(|slot| {
+            GrpcCallLocator::Local(id) => self.locals.get(id).is_some_and(InProcessCallState::flows),
+            GrpcCallLocator::Stream(id) => self.find(call.connection).is_some_and(|slot| {
                 let connection = &self.connections[slot];
-                connection.writing.is_none() && matches!(&connection.protocol, Protocol::Grpc(grpc) if grpc.flows(id))
+                connection.writing.is_none()
+                    && matches!(&connection.protocol, ConnectionProtocol::Grpc(grpc) if grpc.flows(id))
             }),
         })
     }
@@ -329,7 +331,7 @@ impl Net {
 
     /// Reserves `bytes` of response memory if the call has any [`capacity`](Net::capacity). The reservation may exceed
     /// the capacity, because a record is not split. Otherwise returns `None` and calls [`Net::notify_writable`].
-    pub fn reserve(&mut self, call: Call, bytes: usize) -> Option<Reservation> {
+    pub fn reserve(&mut self, call: Call, bytes: usize) -> Option<ResponseMemoryPermit> {
         if self.capacity(call) == 0 {
             self.notify_writable(call);
             return None;
@@ -338,12 +340,12 @@ impl Net {
     }
 
     /// Reserves `bytes` unconditionally, for response data that the caller already buffers.
-    pub fn force_reserve(&self, bytes: usize) -> Reservation {
+    pub fn force_reserve(&self, bytes: usize) -> ResponseMemoryPermit {
         self.memory.reserve(bytes)
     }
 
     /// Adds a connection.
-    pub(super) fn insert(&mut self, stream: Stream, info: ClientInfo) -> (ConnectionKey, Rc<Notify>) {
+    pub(super) fn insert(&mut self, stream: SocketStream, info: ClientInfo) -> (ConnectionKey, Rc<Notify>) {
         self.generation = self.generation.wrapping_add(1);
         let generation = self.generation;
         let resume = Rc::new(Notify::new());
@@ -352,13 +354,13 @@ impl Net {
             generation,
             info,
             stream,
-            protocol: Protocol::Unknown(Vec::new()),
+            protocol: ConnectionProtocol::Unknown(Vec::new()),
             opened,
             received: opened,
             calls: Vec::new(),
-            plain: PlainRequests::default(),
+            plain: NonGrpcHttp2Requests::default(),
             writing: None,
-            counted: MemoryUsage::default(),
+            counted: ClientBufferUsage::default(),
             spare: Vec::new(),
             drained: Vec::new(),
             dirty: false,
@@ -388,8 +390,8 @@ impl Net {
     /// The tag that `Handler::started` returned for an open call.
     pub(super) fn tag(&self, call: Call) -> Option<u64> {
         match call.id {
-            CallRoute::Stream(id) => Some(self.connections[self.find(call.connection)?].slot(id)?.tag),
-            CallRoute::Local(id) => self
+            GrpcCallLocator::Stream(id) => Some(self.connections[self.find(call.connection)?].slot(id)?.tag),
+            GrpcCallLocator::Local(id) => self
                 .locals
                 .get(id)
                 .filter(|local| local.is_open())
@@ -408,22 +410,24 @@ impl Net {
 
     fn grpc(&self, connection: ConnectionKey) -> Option<&grpc::Connection> {
         match &self.connections[self.find(connection)?].protocol {
-            Protocol::Grpc(grpc) => Some(grpc),
+            ConnectionProtocol::Grpc(grpc) => Some(grpc),
             _ => None,
         }
     }
 
     /// The state of an in-process gRPC call.
-    pub(super) fn local(&self, call: Call) -> Option<&LocalCallState> {
+    pub(super) fn local(&self, call: Call) -> Option<&InProcessCallState> {
         match call.id {
-            CallRoute::Local(id) => self.locals.get(id),
-            CallRoute::Stream(_) => None,
+            GrpcCallLocator::Local(id) => self.locals.get(id),
+            GrpcCallLocator::Stream(_) => None,
         }
     }
 
     /// Dequeues the next event of an in-process call, and schedules a wakeup if the handler awaited send capacity.
-    pub(super) fn take_event(&mut self, call: Call) -> Option<local_calls::LocalEvent> {
-        let CallRoute::Local(id) = call.id else { return None };
+    pub(super) fn take_event(&mut self, call: Call) -> Option<local_calls::InProcessResponsePart> {
+        let GrpcCallLocator::Local(id) = call.id else {
+            return None;
+        };
         let local = self.locals.get_mut(id)?;
         let before = local.memory_usage();
         let event = local.take()?;
@@ -441,8 +445,8 @@ impl Net {
         act: impl FnOnce(ResponseSink<'_>) -> Result<(), SendError>,
     ) -> Result<(), SendError> {
         let id = match call.id {
-            CallRoute::Stream(id) => id,
-            CallRoute::Local(id) => {
+            GrpcCallLocator::Stream(id) => id,
+            GrpcCallLocator::Local(id) => {
                 let local = self.locals.get_mut(id).ok_or(SendError::Gone)?;
                 let before = local.memory_usage();
                 let result = act(ResponseSink::Local(local));
@@ -453,7 +457,7 @@ impl Net {
         let slot = self.find(call.connection).ok_or(SendError::Gone)?;
         self.mark(slot);
         let result = match &mut self.connections[slot].protocol {
-            Protocol::Grpc(grpc) => act(ResponseSink::Stream(grpc, id)),
+            ConnectionProtocol::Grpc(grpc) => act(ResponseSink::Stream(grpc, id)),
             _ => Err(SendError::Gone),
         };
         self.recount(slot);

@@ -5,16 +5,16 @@
 //! processed, and a batch can be verified and decoded on any thread. Memory use is two batches, plus any that the
 //! caller keeps.
 
-use super::cache::Block;
-use super::failure::StoreFailure;
-use super::migration::Migration;
+use super::cache::VerifiedPageBytes;
+use super::failure::FatalStoreError;
+use super::migration::FileFormatMigration;
 use super::node::{LeafEntry, Node};
 use super::page::{Corrupt, ExtentRef, PageAddress, TreeId};
-use super::record::{ParsedRecord, RecordHead, not_a_record, parse};
+use super::record::{KeyVersionHeader, ParsedKeyVersion, not_a_record, parse};
 use super::root::Root;
 use super::store::{PageStore, read_outcome};
 use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Completion, Disk, DiskError, Operation};
+use crate::io::disk::{Disk, DiskCompletion, DiskError, Operation};
 use crate::limits::pages::{BOOT_GAP_PAGES, BOOT_READ_BYTES, PAGE_BYTES};
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -22,55 +22,55 @@ use std::collections::VecDeque;
 const RECORDS: u8 = TreeId::Records as u8;
 
 /// The startup scan over the leaves of the records tree, in one commit of the page file.
-pub struct BootScan {
+pub struct StartupLeafScan {
     root: Root,
     /// The B+tree path to the next leaf, without the leaf's parent: (level, node, index of the next child).
-    path: Vec<(u8, Block, usize)>,
+    path: Vec<(u8, VerifiedPageBytes, usize)>,
     /// Parent nodes of leaves, read from disk together. `next_child` is a child index in the first of them.
-    parents: VecDeque<Block>,
+    parents: VecDeque<VerifiedPageBytes>,
     next_child: usize,
     /// The root of a single-leaf tree, until it is read.
     single: Option<PageAddress>,
     reading: Option<PageBatchRead>,
     spare: BufferPool,
-    migration: Migration,
+    migration: FileFormatMigration,
 }
 
 /// A batch of leaf pages that the startup scan has read but not yet verified, in key order.
-pub struct LeafBatch {
+pub struct UnverifiedLeafPages {
     addresses: Vec<PageAddress>,
-    pages: ReadPages,
+    pages: LoadedPageBuffers,
     /// The ranges of this batch's records whose large values are still uncompressed (file format 1).
-    migration: Cell<Migration>,
+    migration: Cell<FileFormatMigration>,
 }
 
 /// The result of decoding a batch of leaf pages at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DecodeOutcome {
+pub enum LeafDecodeOutcome {
     /// All records were visited.
     Complete,
     /// A user key is stored in overflow pages outside its leaf. Discard the visited records and visit the batch again
-    /// with [`BootScan::heads`].
+    /// with [`StartupLeafScan::heads`].
     OverflowKeys,
 }
 
-impl LeafBatch {
+impl UnverifiedLeafPages {
     /// Verifies the leaves and visits their records in order.
-    pub fn heads(&self, mut visit: impl FnMut(RecordHead<'_>)) -> Result<DecodeOutcome, Corrupt> {
-        let mut migration = Migration::default();
+    pub fn heads(&self, mut visit: impl FnMut(KeyVersionHeader<'_>)) -> Result<LeafDecodeOutcome, Corrupt> {
+        let mut migration = FileFormatMigration::default();
         for (index, address) in self.addresses.iter().enumerate() {
             let leaf = self.leaf(index, address)?;
             for entry in (0..leaf.count()).map(|index| leaf.leaf_entry(index)) {
                 let parsed = parse(&entry).ok_or_else(|| not_a_record(address))?;
                 if overflow_key_extent(&entry, &parsed).is_some() {
-                    return Ok(DecodeOutcome::OverflowKeys);
+                    return Ok(LeafDecodeOutcome::OverflowKeys);
                 }
                 migration.note(&parsed.head);
                 visit(parsed.head);
             }
         }
         self.migration.set(migration);
-        Ok(DecodeOutcome::Complete)
+        Ok(LeafDecodeOutcome::Complete)
     }
 
     fn leaf(&self, index: usize, address: &PageAddress) -> Result<Node<'_>, Corrupt> {
@@ -80,17 +80,17 @@ impl LeafBatch {
     }
 }
 
-fn overflow_key_extent(entry: &LeafEntry<'_>, parsed: &ParsedRecord<'_>) -> Option<ExtentRef> {
+fn overflow_key_extent(entry: &LeafEntry<'_>, parsed: &ParsedKeyVersion<'_>) -> Option<ExtentRef> {
     let overflow = entry.overflow.filter(|_| parsed.key_overflow > 0)?;
     Some(overflow.extent)
 }
 
-impl BootScan {
+impl StartupLeafScan {
     /// Starts a scan of the newest commit. Nothing else may use the disk until the scan ends.
-    pub fn new(store: &PageStore, disk: &mut dyn Disk) -> Result<BootScan, StoreFailure> {
+    pub fn new(store: &PageStore, disk: &mut dyn Disk) -> Result<StartupLeafScan, FatalStoreError> {
         let root = store.root().clone();
         let start = root.inner.trees[TreeId::Records as usize];
-        let mut scan = BootScan {
+        let mut scan = StartupLeafScan {
             root,
             path: Vec::new(),
             parents: VecDeque::new(),
@@ -101,7 +101,7 @@ impl BootScan {
                 bytes_max: 2 * store.options.boot_leaves * PAGE_BYTES,
                 ..BufferPool::default()
             },
-            migration: Migration::default(),
+            migration: FileFormatMigration::default(),
         };
         match (start.root, start.height) {
             (None, _) => {}
@@ -120,14 +120,18 @@ impl BootScan {
     }
 
     /// Returns the next batch, or `None` at the end, and starts reading the following one.
-    pub fn next(&mut self, store: &PageStore, disk: &mut dyn Disk) -> Result<Option<LeafBatch>, StoreFailure> {
+    pub fn next(
+        &mut self,
+        store: &PageStore,
+        disk: &mut dyn Disk,
+    ) -> Result<Option<UnverifiedLeafPages>, FatalStoreError> {
         self.await_reads(store, disk);
         let Some(reading) = self.reading.take() else {
             return Ok(None);
         };
         let (addresses, pages) = reading.finish()?;
         self.read_next_batch(store, disk)?;
-        Ok(Some(LeafBatch {
+        Ok(Some(UnverifiedLeafPages {
             addresses,
             pages,
             migration: Cell::default(),
@@ -135,13 +139,13 @@ impl BootScan {
     }
 
     /// Ends the startup scan. Returns the ranges of records in recycled batches that are still uncompressed (format 1).
-    pub fn stop(mut self, store: &PageStore, disk: &mut dyn Disk) -> Migration {
+    pub fn stop(mut self, store: &PageStore, disk: &mut dyn Disk) -> FileFormatMigration {
         self.await_reads(store, disk);
         self.migration
     }
 
     /// Reuses the buffers of a visited batch. Batches must be recycled in order.
-    pub fn recycle(&mut self, batch: LeafBatch) {
+    pub fn recycle(&mut self, batch: UnverifiedLeafPages) {
         self.migration.append(batch.migration.into_inner());
         for (buffer, _) in batch.pages.buffers {
             self.spare.put(buffer);
@@ -149,17 +153,17 @@ impl BootScan {
     }
 
     /// Visits the records of a batch in order, including those whose user key is in an extent. Slower than
-    /// [`LeafBatch::heads`], because it reads those extents one at a time.
-    pub fn heads<E: From<StoreFailure>>(
+    /// [`UnverifiedLeafPages::heads`], because it reads those extents one at a time.
+    pub fn heads<E: From<FatalStoreError>>(
         &mut self,
         store: &PageStore,
         disk: &mut dyn Disk,
-        batch: &LeafBatch,
-        mut visit: impl FnMut(RecordHead<'_>) -> Result<(), E>,
+        batch: &UnverifiedLeafPages,
+        mut visit: impl FnMut(KeyVersionHeader<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         self.await_reads(store, disk);
-        let mut last: Option<(u32, Block)> = None;
-        let mut migration = Migration::default();
+        let mut last: Option<(u32, VerifiedPageBytes)> = None;
+        let mut migration = FileFormatMigration::default();
         for (index, address) in batch.addresses.iter().enumerate() {
             let leaf = batch.leaf(index, address).map_err(|source| corrupt(store, source))?;
             for entry in (0..leaf.count()).map(|index| leaf.leaf_entry(index)) {
@@ -182,7 +186,7 @@ impl BootScan {
     }
 
     /// Starts reading the next batch of leaves, if any.
-    fn read_next_batch(&mut self, store: &PageStore, disk: &mut dyn Disk) -> Result<(), StoreFailure> {
+    fn read_next_batch(&mut self, store: &PageStore, disk: &mut dyn Disk) -> Result<(), FatalStoreError> {
         assert!(self.reading.is_none());
         assert_eq!(
             self.root.generation(),
@@ -206,7 +210,7 @@ impl BootScan {
     }
 
     /// The page addresses of the next batch of leaves that the startup scan reads.
-    fn collect(&mut self, store: &PageStore, disk: &mut dyn Disk) -> Result<Vec<PageAddress>, StoreFailure> {
+    fn collect(&mut self, store: &PageStore, disk: &mut dyn Disk) -> Result<Vec<PageAddress>, FatalStoreError> {
         let mut addresses: Vec<PageAddress> = self.single.take().into_iter().collect();
         while addresses.len() < store.options.boot_leaves && self.has_parent(store, disk)? {
             let node = Node::new(self.parents[0].bytes());
@@ -223,7 +227,7 @@ impl BootScan {
     }
 
     /// Whether there are more leaves. If so, their parent is loaded into `parents`.
-    fn has_parent(&mut self, store: &PageStore, disk: &mut dyn Disk) -> Result<bool, StoreFailure> {
+    fn has_parent(&mut self, store: &PageStore, disk: &mut dyn Disk) -> Result<bool, FatalStoreError> {
         while self.parents.is_empty() {
             let Some((level, block, next)) = self.path.last_mut() else {
                 return Ok(false);
@@ -238,7 +242,7 @@ impl BootScan {
                 reading.run(store, disk, &mut self.spare);
                 let (addresses, pages) = reading.finish()?;
                 for (index, address) in addresses.iter().enumerate() {
-                    let block = Block::verified(address, pages.page(index));
+                    let block = VerifiedPageBytes::verified(address, pages.page(index));
                     self.parents.push_back(block.map_err(|source| corrupt(store, source))?);
                 }
             } else {
@@ -252,42 +256,42 @@ impl BootScan {
     }
 }
 
-fn read(store: &PageStore, disk: &mut dyn Disk, address: &PageAddress) -> Result<Block, StoreFailure> {
+fn read(store: &PageStore, disk: &mut dyn Disk, address: &PageAddress) -> Result<VerifiedPageBytes, FatalStoreError> {
     let (buffer, length) = disk
         .read(store.file(), address.offset(), address.length())
         .map_err(failed)?;
-    Block::verified(address, &buffer[..length]).map_err(|source| corrupt(store, source))
+    VerifiedPageBytes::verified(address, &buffer[..length]).map_err(|source| corrupt(store, source))
 }
 
-fn failed(source: DiskError) -> StoreFailure {
-    StoreFailure::Disk {
+fn failed(source: DiskError) -> FatalStoreError {
+    FatalStoreError::Disk {
         doing: "reading records",
         source,
     }
 }
 
-fn corrupt(store: &PageStore, source: Corrupt) -> StoreFailure {
-    StoreFailure::Corrupt {
+fn corrupt(store: &PageStore, source: Corrupt) -> FatalStoreError {
+    FatalStoreError::Corrupt {
         path: store.path().to_path_buf(),
         source,
     }
 }
 
 /// Consecutive pages covered by one read.
-struct PageRun {
+struct ContiguousPageRead {
     first: u32,
     pages: u32,
 }
 
 /// The pages that were read, indexed in request order.
-struct ReadPages {
+struct LoadedPageBuffers {
     /// One buffer per run of contiguous pages, with the number of bytes read.
     buffers: Vec<(AlignedBuffer, usize)>,
     /// For each page, the index of the buffer that holds it and its byte offset in that buffer.
     locations: Vec<(u32, u32)>,
 }
 
-impl ReadPages {
+impl LoadedPageBuffers {
     /// The page's bytes; truncated after a short read.
     fn page(&self, index: usize) -> &[u8] {
         let (run, from) = self.locations[index];
@@ -301,7 +305,7 @@ impl ReadPages {
 /// The in-progress read of a set of pages.
 struct PageBatchRead {
     addresses: Vec<PageAddress>,
-    runs: Vec<PageRun>,
+    runs: Vec<ContiguousPageRead>,
     locations: Vec<(u32, u32)>,
     buffers: Vec<Option<(AlignedBuffer, usize)>>,
     submitted: usize,
@@ -358,7 +362,7 @@ impl PageBatchRead {
 
     /// Blocks until all reads have completed.
     fn run(&mut self, store: &PageStore, disk: &mut dyn Disk, spare: &mut BufferPool) {
-        let mut completions: Vec<Completion> = Vec::new();
+        let mut completions: Vec<DiskCompletion> = Vec::new();
         loop {
             self.submit(store, disk, spare);
             if self.completed == self.submitted {
@@ -369,8 +373,8 @@ impl PageBatchRead {
         }
     }
 
-    fn take(&mut self, store: &PageStore, completions: &mut Vec<Completion>) {
-        for Completion { token, result } in completions.drain(..) {
+    fn take(&mut self, store: &PageStore, completions: &mut Vec<DiskCompletion>) {
+        for DiskCompletion { token, result } in completions.drain(..) {
             let token = (token - store.options.tokens.start) as usize;
             self.free_tokens.push(token);
             self.completed += 1;
@@ -381,12 +385,12 @@ impl PageBatchRead {
         }
     }
 
-    fn finish(self) -> Result<(Vec<PageAddress>, ReadPages), StoreFailure> {
+    fn finish(self) -> Result<(Vec<PageAddress>, LoadedPageBuffers), FatalStoreError> {
         if let Some(error) = self.failure {
             return Err(failed(error));
         }
         let buffers: Option<Vec<_>> = self.buffers.into_iter().collect();
-        let pages = ReadPages {
+        let pages = LoadedPageBuffers {
             buffers: buffers.expect("every read has completed"),
             locations: self.locations,
         };
@@ -395,10 +399,10 @@ impl PageBatchRead {
 }
 
 /// Merges nearby pages into contiguous runs, one per read. Also returns each page's run and its offset in it.
-fn runs(addresses: &[PageAddress]) -> (Vec<PageRun>, Vec<(u32, u32)>) {
+fn runs(addresses: &[PageAddress]) -> (Vec<ContiguousPageRead>, Vec<(u32, u32)>) {
     let mut order: Vec<usize> = (0..addresses.len()).collect();
     order.sort_unstable_by_key(|&index| addresses[index].number);
-    let mut runs: Vec<PageRun> = Vec::new();
+    let mut runs: Vec<ContiguousPageRead> = Vec::new();
     let mut locations = vec![(0, 0); addresses.len()];
     for index in order {
         let page = addresses[index].number;
@@ -410,7 +414,7 @@ fn runs(addresses: &[PageAddress]) -> (Vec<PageRun>, Vec<(u32, u32)>) {
                 // A corrupt parent node may reference a page twice, so `page` may be in this read already.
                 run.pages = run.pages.max(page - run.first + 1);
             }
-            _ => runs.push(PageRun { first: page, pages: 1 }),
+            _ => runs.push(ContiguousPageRead { first: page, pages: 1 }),
         }
         let run = runs.len() - 1;
         locations[index] = (run as u32, (page - runs[run].first) * PAGE_BYTES as u32);

@@ -3,23 +3,23 @@
 //! Each level buffers up to two nodes' worth of entries, so that the last two nodes can be balanced. All entries that
 //! share an extent stay in one leaf: an extent has exactly one owner, and is freed with it.
 
-use super::free::LimitReached;
-use super::node::{self, CAPACITY, OVERFLOW_REF_BYTES, Overflow, SLOT_BYTES, decode_leaf_entry};
-use super::output::CheckpointOutput;
-use super::page::{EXTENT_REF_BYTES, ExtentRef, Kind, NODE_REF_BYTES, NodeRef, TreeId, pages_for};
+use super::free::FileSizeLimitReached;
+use super::node::{self, CAPACITY, OVERFLOW_REF_BYTES, OverflowLocation, SLOT_BYTES, decode_leaf_entry};
+use super::output::CheckpointPageWriter;
+use super::page::{EXTENT_REF_BYTES, ExtentRef, NODE_REF_BYTES, NodeRef, StoredPageKind, TreeId, pages_for};
 use super::root::TreeRef;
 use crate::limits::pages::{EXTENT_PACK_BYTES, EXTENT_TARGET_BYTES, PAGE_BYTES};
 
 /// Metadata of a tree entry that is buffered until its node is written.
 #[derive(Clone, Copy)]
-struct BufferedEntry {
+struct BufferedTreeEntry {
     length: usize,
     extent: Option<ExtentRef>,
     /// The highest page number reachable from this entry.
     highest: u32,
 }
 
-impl BufferedEntry {
+impl BufferedTreeEntry {
     fn size(&self) -> usize {
         self.length + SLOT_BYTES
     }
@@ -27,13 +27,13 @@ impl BufferedEntry {
 
 /// Buffered B+tree entries that are not yet written to a node.
 #[derive(Default)]
-struct EntryBuffer {
-    items: Vec<BufferedEntry>,
+struct TreeEntryBuffer {
+    items: Vec<BufferedTreeEntry>,
     /// The encoded entries, concatenated as in a page.
     bytes: Vec<u8>,
 }
 
-impl EntryBuffer {
+impl TreeEntryBuffer {
     /// The bytes that the buffered entries need in nodes, including their slots.
     fn size(&self) -> usize {
         self.bytes.len() + self.items.len() * SLOT_BYTES
@@ -44,14 +44,14 @@ impl EntryBuffer {
         let before = self.bytes.len();
         write(&mut self.bytes);
         let length = self.bytes.len() - before;
-        self.items.push(BufferedEntry {
+        self.items.push(BufferedTreeEntry {
             length,
             extent,
             highest,
         });
     }
 
-    fn iter(&self) -> impl ExactSizeIterator<Item = (&BufferedEntry, &[u8])> {
+    fn iter(&self) -> impl ExactSizeIterator<Item = (&BufferedTreeEntry, &[u8])> {
         let mut at = 0;
         self.items.iter().map(move |item| {
             at += item.length;
@@ -88,20 +88,20 @@ impl EntryBuffer {
 }
 
 /// Builds a B+tree from left to right, from entries and unchanged subtrees in key order.
-pub(super) struct Builder {
+pub(super) struct BTreeBuilder {
     tree: TreeId,
-    levels: Vec<EntryBuffer>,
+    levels: Vec<TreeEntryBuffer>,
     /// Leaf entries whose values wait in `packed` for shared overflow pages, and the entries between them.
-    group: EntryBuffer,
+    group: TreeEntryBuffer,
     packed: Vec<u8>,
 }
 
-impl Builder {
-    pub fn new(tree: TreeId) -> Builder {
-        Builder {
+impl BTreeBuilder {
+    pub fn new(tree: TreeId) -> BTreeBuilder {
+        BTreeBuilder {
             tree,
             levels: Vec::new(),
-            group: EntryBuffer::default(),
+            group: TreeEntryBuffer::default(),
             packed: Vec::new(),
         }
     }
@@ -110,9 +110,9 @@ impl Builder {
     pub fn push_kept(
         &mut self,
         bytes: &[u8],
-        overflow: Option<Overflow>,
-        out: &mut CheckpointOutput,
-    ) -> Result<(), LimitReached> {
+        overflow: Option<OverflowLocation>,
+        out: &mut CheckpointPageWriter,
+    ) -> Result<(), FileSizeLimitReached> {
         if overflow.is_some() {
             self.close_group(out)?;
         }
@@ -131,15 +131,15 @@ impl Builder {
         key: &[u8],
         head: &[u8],
         payload: Option<&[u8]>,
-        out: &mut CheckpointOutput,
-    ) -> Result<(), LimitReached> {
+        out: &mut CheckpointPageWriter,
+    ) -> Result<(), FileSizeLimitReached> {
         let Some(payload) = payload else {
             return self.push_leaf_entry(None, out, |entries| node::encode_leaf_entry(entries, key, head, None));
         };
         let length = payload.len() as u32;
         if !self.tree.shares_extents() || payload.len() > EXTENT_PACK_BYTES / 2 {
             self.close_group(out)?;
-            let overflow = Overflow {
+            let overflow = OverflowLocation {
                 extent: out.extent(payload)?,
                 offset: 0,
                 length,
@@ -161,7 +161,7 @@ impl Builder {
             generation: 0,
             checksum: 0,
         };
-        let overflow = Overflow {
+        let overflow = OverflowLocation {
             extent,
             offset: self.packed.len() as u32,
             length,
@@ -177,9 +177,9 @@ impl Builder {
     fn push_leaf_entry(
         &mut self,
         extent: Option<ExtentRef>,
-        out: &mut CheckpointOutput,
+        out: &mut CheckpointPageWriter,
         write: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<(), LimitReached> {
+    ) -> Result<(), FileSizeLimitReached> {
         let highest = extent.map_or(0, |extent| extent.last());
         if self.packed.is_empty() {
             self.level(0).push(extent, highest, write);
@@ -194,7 +194,7 @@ impl Builder {
     }
 
     /// Writes the buffered values as one extent of overflow pages and moves their entries to the leaf level.
-    fn close_group(&mut self, out: &mut CheckpointOutput) -> Result<(), LimitReached> {
+    fn close_group(&mut self, out: &mut CheckpointPageWriter) -> Result<(), FileSizeLimitReached> {
         if self.packed.is_empty() {
             return Ok(());
         }
@@ -223,8 +223,8 @@ impl Builder {
         level: u8,
         key: &[u8],
         node: &NodeRef,
-        out: &mut CheckpointOutput,
-    ) -> Result<(), LimitReached> {
+        out: &mut CheckpointPageWriter,
+    ) -> Result<(), FileSizeLimitReached> {
         self.close_group(out)?;
         for below in 0..=usize::from(level) {
             self.close(below, true, out)?;
@@ -242,9 +242,9 @@ impl Builder {
     }
 
     /// The buffered entries of a tree level. Ensures that the level above exists too.
-    fn level(&mut self, level: usize) -> &mut EntryBuffer {
+    fn level(&mut self, level: usize) -> &mut TreeEntryBuffer {
         while self.levels.len() <= level + 1 {
-            self.levels.push(EntryBuffer::default());
+            self.levels.push(TreeEntryBuffer::default());
         }
         &mut self.levels[level]
     }
@@ -254,14 +254,14 @@ impl Builder {
         level: usize,
         key: &[u8],
         child: &NodeRef,
-        out: &mut CheckpointOutput,
-    ) -> Result<(), LimitReached> {
+        out: &mut CheckpointPageWriter,
+    ) -> Result<(), FileSizeLimitReached> {
         let write = |entries: &mut Vec<u8>| node::encode_inner_entry(entries, key, child);
         self.level(level).push(None, child.highest, write);
         self.emit_full(level, out)
     }
 
-    fn emit_full(&mut self, level: usize, out: &mut CheckpointOutput) -> Result<(), LimitReached> {
+    fn emit_full(&mut self, level: usize, out: &mut CheckpointPageWriter) -> Result<(), FileSizeLimitReached> {
         while self.levels[level].size() > 2 * CAPACITY {
             self.emit(level, CAPACITY, out)?;
         }
@@ -269,7 +269,7 @@ impl Builder {
     }
 
     /// Writes all buffered entries of a level: in balanced nodes if `even`, otherwise filling the first ones.
-    fn close(&mut self, level: usize, even: bool, out: &mut CheckpointOutput) -> Result<(), LimitReached> {
+    fn close(&mut self, level: usize, even: bool, out: &mut CheckpointPageWriter) -> Result<(), FileSizeLimitReached> {
         while self.levels.get(level).is_some_and(|pending| pending.size() > 0) {
             let bytes = self.levels[level].size();
             let limit = if even && bytes > CAPACITY {
@@ -283,16 +283,16 @@ impl Builder {
     }
 
     /// Writes one node of a level and adds its reference to the level above.
-    fn emit(&mut self, level: usize, limit: usize, out: &mut CheckpointOutput) -> Result<(), LimitReached> {
+    fn emit(&mut self, level: usize, limit: usize, out: &mut CheckpointPageWriter) -> Result<(), FileSizeLimitReached> {
         let pending = &mut self.levels[level];
         let count = pending.cut(limit);
         let items = &pending.items[..count];
-        let bytes: usize = items.iter().map(BufferedEntry::size).sum();
+        let bytes: usize = items.iter().map(BufferedTreeEntry::size).sum();
         assert!(bytes <= CAPACITY, "a node of {bytes} bytes");
         let (tree, generation) = (self.tree as u8, out.generation);
         let entries = pending.iter().take(count).map(|(_, bytes)| bytes);
         let (page, checksum) = out.node(
-            Kind::Node {
+            StoredPageKind::Node {
                 tree,
                 level: level as u8,
             },
@@ -312,7 +312,7 @@ impl Builder {
     }
 
     /// Writes the remaining nodes of all levels and returns the tree's root.
-    pub fn finish(&mut self, out: &mut CheckpointOutput) -> Result<TreeRef, LimitReached> {
+    pub fn finish(&mut self, out: &mut CheckpointPageWriter) -> Result<TreeRef, FileSizeLimitReached> {
         self.close_group(out)?;
         // Records are only ever appended, so their nodes are best filled; other trees grow in the middle.
         let even = self.tree != TreeId::Records;
@@ -322,7 +322,7 @@ impl Builder {
                 if self.levels[level].size() == 0 {
                     break;
                 }
-                let EntryBuffer { items, bytes } = &self.levels[level];
+                let TreeEntryBuffer { items, bytes } = &self.levels[level];
                 if level > 0 && items.len() == 1 {
                     let at = bytes.len() - NODE_REF_BYTES;
                     let root = Some(NodeRef::decode(&bytes[at..]).expect("encoded by this builder"));
@@ -340,7 +340,7 @@ impl Builder {
 }
 
 /// Replaces an encoded leaf entry's reference to its overflow pages.
-fn patch(bytes: &mut [u8], overflow: &Overflow) {
+fn patch(bytes: &mut [u8], overflow: &OverflowLocation) {
     debug_assert!(decode_leaf_entry(bytes).is_some_and(|entry| entry.overflow.is_some()));
     let at = bytes.len() - OVERFLOW_REF_BYTES;
     bytes[at..].copy_from_slice(&overflow.encode());

@@ -5,8 +5,8 @@
 //! its missing pages always makes progress. A leaf may be partial (see `version_eviction`): it then counts as missing,
 //! except for the records that it still has.
 
-use super::node::{LeafEntry, Node, Overflow, partial_leaf};
-use super::page::{Corrupt, Kind, PageAddress, TreeId, checksum};
+use super::node::{LeafEntry, Node, OverflowLocation, partial_leaf};
+use super::page::{Corrupt, PageAddress, StoredPageKind, TreeId, checksum};
 use super::prefetch::{PREFETCH_BATCH, prefetch_all};
 use crate::limits::pages::{
     CACHE_EXCESS_BYTES, CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, CACHE_SHED_ENTRIES, EVICTION_GRACE_PERIODS,
@@ -18,19 +18,19 @@ use std::sync::Arc;
 
 /// The verified bytes of a tree node or of an extent of overflow pages. Clones share the bytes.
 #[derive(Clone)]
-pub(super) struct Block(Arc<[u8]>);
+pub(super) struct VerifiedPageBytes(Arc<[u8]>);
 
-impl Block {
+impl VerifiedPageBytes {
     /// Verifies and copies the bytes read from `address`.
-    pub fn verified(address: &PageAddress, bytes: &[u8]) -> Result<Block, Corrupt> {
+    pub fn verified(address: &PageAddress, bytes: &[u8]) -> Result<VerifiedPageBytes, Corrupt> {
         if bytes.len() < address.length() {
             let reason = format!("short read: got {} of {} bytes", bytes.len(), address.length());
             return Err(address.corrupt(reason));
         }
         let bytes = &bytes[..address.length()];
         match address.kind {
-            Kind::Node { .. } => Node::check(address, bytes).map_err(|reason| address.corrupt(reason))?,
-            Kind::Extent => {
+            StoredPageKind::Node { .. } => Node::check(address, bytes).map_err(|reason| address.corrupt(reason))?,
+            StoredPageKind::Extent => {
                 let computed = checksum(address.kind, bytes);
                 if computed != address.checksum && !cfg!(fuzzing) {
                     let expected = address.checksum;
@@ -41,18 +41,18 @@ impl Block {
                 }
             }
         }
-        Ok(Block(bytes.into()))
+        Ok(VerifiedPageBytes(bytes.into()))
     }
 
     /// Copies the bytes of pages that a checkpoint is writing, and pads them with zeros to `length`.
-    pub fn padded(bytes: &[u8], length: usize) -> Block {
+    pub fn padded(bytes: &[u8], length: usize) -> VerifiedPageBytes {
         if bytes.len() == length {
-            return Block(bytes.into());
+            return VerifiedPageBytes(bytes.into());
         }
         let mut padded = Vec::with_capacity(length);
         padded.extend_from_slice(bytes);
         padded.resize(length, 0);
-        Block(padded.into())
+        VerifiedPageBytes(padded.into())
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -65,22 +65,22 @@ impl Block {
     }
 
     /// The bytes of a leaf entry that are stored in this extent of overflow pages.
-    pub fn overflow(&self, overflow: &Overflow) -> &[u8] {
+    pub fn overflow(&self, overflow: &OverflowLocation) -> &[u8] {
         &self.0[overflow.offset as usize..(overflow.offset + overflow.length) as usize]
     }
 }
 
-type Key = (u32, u64, Kind, u32);
+type Key = (u32, u64, StoredPageKind, u32);
 
 /// A cached page in the lookup map. A cache hit reads only this; it writes to the CLOCK state in `entries` but never
 /// waits for a CPU cache miss there.
 struct CachedPage {
-    block: Block,
+    block: VerifiedPageBytes,
     /// The index of this page's CLOCK state in `entries`.
     index: usize,
 }
 
-struct ClockEntry {
+struct ClockEvictionEntry {
     key: Key,
     length: usize,
     /// The cache's `uses` counter when this page was last used.
@@ -91,7 +91,7 @@ struct ClockEntry {
     grace_until: u32,
 }
 
-impl ClockEntry {
+impl ClockEvictionEntry {
     fn mark_used(&mut self, uses: &mut u64) {
         *uses += 1;
         self.used_at = *uses;
@@ -136,7 +136,7 @@ pub struct PageCache {
     resident_hits: u64,
     hand: usize,
     map: FxHashMap<Key, CachedPage>,
-    entries: Vec<ClockEntry>,
+    entries: Vec<ClockEvictionEntry>,
     is_shedding: bool,
     period: u32,
 }
@@ -189,7 +189,7 @@ impl PageCache {
     }
 
     /// Returns the cached page, unless some of its records were evicted, and marks it as used.
-    pub(super) fn get(&mut self, address: &PageAddress) -> Option<&Block> {
+    pub(super) fn get(&mut self, address: &PageAddress) -> Option<&VerifiedPageBytes> {
         let Some(slot) = self
             .map
             .get(&Self::key(address))
@@ -205,7 +205,7 @@ impl PageCache {
     }
 
     /// Returns a leaf (possibly partial) and the index of `key` in it, if present, and marks the leaf as used.
-    pub(super) fn get_partial(&mut self, address: &PageAddress, key: &[u8]) -> Option<(Block, usize)> {
+    pub(super) fn get_partial(&mut self, address: &PageAddress, key: &[u8]) -> Option<(VerifiedPageBytes, usize)> {
         let slot = self.map.get(&Self::key(address))?;
         let index = Node::new(slot.block.bytes()).position(key)?;
         self.entries[slot.index].mark_used(&mut self.uses);
@@ -218,7 +218,7 @@ impl PageCache {
     }
 
     /// Like `get`, without marking the page as used.
-    pub(super) fn peek(&self, address: &PageAddress) -> Option<&Block> {
+    pub(super) fn peek(&self, address: &PageAddress) -> Option<&VerifiedPageBytes> {
         Some(&self.map.get(&Self::key(address))?.block).filter(|block| block.is_complete())
     }
 
@@ -227,7 +227,7 @@ impl PageCache {
     pub(super) fn peek_all<'a>(
         &self,
         addresses: impl Iterator<Item = &'a PageAddress>,
-    ) -> [Option<&Block>; PREFETCH_BATCH] {
+    ) -> [Option<&VerifiedPageBytes>; PREFETCH_BATCH] {
         let mut found = [None; PREFETCH_BATCH];
         for (slot, address) in found.iter_mut().zip(addresses) {
             *slot = self.map.get(&Self::key(address));
@@ -244,12 +244,12 @@ impl PageCache {
 
     /// Verifies and caches the bytes read from `address`.
     pub(super) fn insert(&mut self, address: &PageAddress, bytes: &[u8]) -> Result<(), Corrupt> {
-        self.insert_block(address, Block::verified(address, bytes)?);
+        self.insert_block(address, VerifiedPageBytes::verified(address, bytes)?);
         Ok(())
     }
 
     /// Caches a verified page.
-    pub(super) fn insert_block(&mut self, address: &PageAddress, block: Block) {
+    pub(super) fn insert_block(&mut self, address: &PageAddress, block: VerifiedPageBytes) {
         let key = Self::key(address);
         let grace = match self.map.get(&key) {
             None => EVICTION_GRACE_PERIODS,
@@ -270,7 +270,7 @@ impl PageCache {
         self.inserted += 1;
         let index = self.entries.len();
         self.map.insert(key, CachedPage { block, index });
-        self.entries.push(ClockEntry {
+        self.entries.push(ClockEvictionEntry {
             key,
             length,
             used_at: self.uses,
@@ -349,9 +349,9 @@ impl PageCache {
     }
 
     /// The page at index `position`, if it is a record leaf whose grace period for version eviction has passed.
-    pub(super) fn eviction_candidate(&self, position: usize) -> Option<Block> {
+    pub(super) fn eviction_candidate(&self, position: usize) -> Option<VerifiedPageBytes> {
         let entry = &self.entries[position];
-        let is_leaf = matches!(entry.key.2, Kind::Node { tree, level: 0 } if tree == TreeId::Records as u8);
+        let is_leaf = matches!(entry.key.2, StoredPageKind::Node { tree, level: 0 } if tree == TreeId::Records as u8);
         (is_leaf && entry.grace_until <= self.period).then(|| self.map[&entry.key].block.clone())
     }
 
@@ -360,7 +360,7 @@ impl PageCache {
         if kept.is_empty() {
             return self.remove(position);
         }
-        let block = Block(partial_leaf(&mut [0; PAGE_BYTES], kept).into());
+        let block = VerifiedPageBytes(partial_leaf(&mut [0; PAGE_BYTES], kept).into());
         let entry = &mut self.entries[position];
         let length = entry.length.min(block.0.len() + PARTIAL_LEAF_OVERHEAD_BYTES);
         self.bytes -= entry.length - length;
@@ -412,7 +412,7 @@ mod tests {
             page,
             pages,
             generation: 1,
-            checksum: checksum(Kind::Extent, bytes),
+            checksum: checksum(StoredPageKind::Extent, bytes),
         }
         .address()
     }

@@ -1,7 +1,7 @@
 //! The changes that a checkpoint makes to one tree, consumed in key order.
 
 use super::page::TreeId;
-use super::record::{ID_BYTES, NewRecord, RecordId};
+use super::record::{ID_BYTES, KeyVersionToStore, RecordId};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -11,7 +11,7 @@ use std::ops::Bound;
 pub type TreeUpdates = BTreeMap<Vec<u8>, Option<Bytes>>;
 
 /// The new MVCC records of a checkpoint, in ascending revision order.
-pub type Records = Box<dyn Iterator<Item = NewRecord> + Send>;
+pub type Records = Box<dyn Iterator<Item = KeyVersionToStore> + Send>;
 
 /// A key in the records tree or in a metadata tree.
 pub(super) enum TreeKey {
@@ -31,10 +31,10 @@ impl std::ops::Deref for TreeKey {
 }
 
 /// A change to one key.
-pub(super) enum Change {
+pub(super) enum TreeKeyChange {
     Delete,
     /// Appends a new MVCC record.
-    Append(NewRecord),
+    Append(KeyVersionToStore),
     /// Puts an entry into a metadata tree: the bytes stored inline in the leaf, and those for overflow pages.
     Put {
         head: Vec<u8>,
@@ -43,7 +43,7 @@ pub(super) enum Change {
 }
 
 /// The changes to one tree that the checkpoint has not applied yet.
-pub(super) enum Changes {
+pub(super) enum PendingTreeChanges {
     Records {
         deletes: Vec<RecordId>,
         /// The index in `deletes` of the first record deletion not yet applied.
@@ -57,10 +57,10 @@ pub(super) enum Changes {
     },
 }
 
-impl Changes {
+impl PendingTreeChanges {
     /// Changes to the records tree. `deletes` must be ascending.
-    pub fn records(deletes: Vec<RecordId>, records: Records) -> Changes {
-        Changes::Records {
+    pub fn records(deletes: Vec<RecordId>, records: Records) -> PendingTreeChanges {
+        PendingTreeChanges::Records {
             deletes,
             at: 0,
             records: records.peekable(),
@@ -70,21 +70,21 @@ impl Changes {
 
     pub fn tree(&self) -> TreeId {
         match self {
-            Changes::Records { .. } => TreeId::Records,
-            Changes::Tree { tree, .. } => *tree,
+            PendingTreeChanges::Records { .. } => TreeId::Records,
+            PendingTreeChanges::Tree { tree, .. } => *tree,
         }
     }
 
     /// Whether any pending change has a key below `upper`; `None` is unbounded.
     pub fn any_below(&mut self, upper: Option<&[u8]>) -> bool {
         match self {
-            Changes::Records {
+            PendingTreeChanges::Records {
                 deletes, at, records, ..
             } => match upper {
                 None => *at < deletes.len() || records.peek().is_some(),
                 Some(upper) => deletes.get(*at).is_some_and(|delete| delete.encode()[..] < *upper),
             },
-            Changes::Tree { updates, .. } => match (updates.first_key_value(), upper) {
+            PendingTreeChanges::Tree { updates, .. } => match (updates.first_key_value(), upper) {
                 (Some((first, _)), Some(upper)) => first.as_slice() < upper,
                 (first, None) => first.is_some(),
                 (None, _) => false,
@@ -95,7 +95,7 @@ impl Changes {
     /// Whether any pending change has a key in `low..upper`.
     pub fn any_in_range(&mut self, low: &[u8], upper: Option<&[u8]>) -> bool {
         match self {
-            Changes::Records {
+            PendingTreeChanges::Records {
                 deletes, at, records, ..
             } => {
                 let rest = &deletes[*at..];
@@ -105,7 +105,7 @@ impl Changes {
                     Some(upper) => next.is_some_and(|delete| delete.encode()[..] < *upper),
                 }
             }
-            Changes::Tree { updates, .. } => {
+            PendingTreeChanges::Tree { updates, .. } => {
                 let upper = upper.map_or(Bound::Unbounded, Bound::Excluded);
                 updates.range::<[u8], _>((Bound::Included(low), upper)).next().is_some()
             }
@@ -115,25 +115,25 @@ impl Changes {
     /// Whether there is a pending change for exactly this key.
     pub fn contains_key(&self, key: &[u8]) -> bool {
         match self {
-            Changes::Records { deletes, at, .. } => deletes[*at..]
+            PendingTreeChanges::Records { deletes, at, .. } => deletes[*at..]
                 .binary_search_by(|delete| delete.encode()[..].cmp(key))
                 .is_ok(),
-            Changes::Tree { updates, .. } => updates.contains_key(key),
+            PendingTreeChanges::Tree { updates, .. } => updates.contains_key(key),
         }
     }
 
     /// Takes the first change at or before `key`.
-    pub fn next_to(&mut self, key: &[u8]) -> Option<(TreeKey, Change)> {
+    pub fn next_to(&mut self, key: &[u8]) -> Option<(TreeKey, TreeKeyChange)> {
         match self {
-            Changes::Records { deletes, at, .. } => {
+            PendingTreeChanges::Records { deletes, at, .. } => {
                 let id = deletes.get(*at)?.encode();
                 if id[..] > *key {
                     return None;
                 }
                 *at += 1;
-                Some((TreeKey::Record(id), Change::Delete))
+                Some((TreeKey::Record(id), TreeKeyChange::Delete))
             }
-            Changes::Tree { updates, .. } => {
+            PendingTreeChanges::Tree { updates, .. } => {
                 let first = updates.first_entry()?;
                 if first.key().as_slice() > key {
                     return None;
@@ -144,12 +144,12 @@ impl Changes {
     }
 
     /// Takes the first change below `upper`; `None` is unbounded.
-    pub fn next_before(&mut self, upper: Option<&[u8]>) -> Option<(TreeKey, Change)> {
+    pub fn next_before(&mut self, upper: Option<&[u8]>) -> Option<(TreeKey, TreeKeyChange)> {
         if !self.any_below(upper) {
             return None;
         }
         match self {
-            Changes::Records {
+            PendingTreeChanges::Records {
                 deletes,
                 at,
                 records,
@@ -158,7 +158,7 @@ impl Changes {
                 if *at < deletes.len() {
                     let id = deletes[*at].encode();
                     *at += 1;
-                    return Some((TreeKey::Record(id), Change::Delete));
+                    return Some((TreeKey::Record(id), TreeKeyChange::Delete));
                 }
                 let record = records.next()?;
                 assert!(
@@ -168,15 +168,15 @@ impl Changes {
                 );
                 assert!(record.id.main >= 0, "a revision is not negative: {:?}", record.id);
                 *last = Some(record.id);
-                Some((TreeKey::Record(record.id.encode()), Change::Append(record)))
+                Some((TreeKey::Record(record.id.encode()), TreeKeyChange::Append(record)))
             }
-            Changes::Tree { updates, .. } => updates.pop_first().map(put_or_delete),
+            PendingTreeChanges::Tree { updates, .. } => updates.pop_first().map(put_or_delete),
         }
     }
 
     /// Records that the tree already contains `key`, so that new records are checked to sort after it.
     pub fn set_last_stored(&mut self, key: &[u8]) {
-        if let Changes::Records { last, .. } = self {
+        if let PendingTreeChanges::Records { last, .. } = self {
             *last = (*last).max(RecordId::decode(key));
         }
     }
@@ -184,24 +184,24 @@ impl Changes {
     /// Removes and returns the deletes not yet applied.
     pub fn stop_deletes(&mut self) -> Vec<RecordId> {
         match self {
-            Changes::Records { deletes, at, .. } => {
+            PendingTreeChanges::Records { deletes, at, .. } => {
                 let left = deletes.split_off(*at);
                 deletes.truncate(*at);
                 left
             }
-            Changes::Tree { .. } => Vec::new(),
+            PendingTreeChanges::Tree { .. } => Vec::new(),
         }
     }
 }
 
-fn put_or_delete((key, value): (Vec<u8>, Option<Bytes>)) -> (TreeKey, Change) {
+fn put_or_delete((key, value): (Vec<u8>, Option<Bytes>)) -> (TreeKey, TreeKeyChange) {
     let change = match value {
-        None => Change::Delete,
-        Some(value) if value.len() > crate::limits::pages::INLINE_VALUE_MAX_BYTES => Change::Put {
+        None => TreeKeyChange::Delete,
+        Some(value) if value.len() > crate::limits::pages::INLINE_VALUE_MAX_BYTES => TreeKeyChange::Put {
             head: Vec::new(),
             payload: Some(value),
         },
-        Some(value) => Change::Put {
+        Some(value) => TreeKeyChange::Put {
             head: value.into(),
             payload: None,
         },

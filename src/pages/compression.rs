@@ -13,10 +13,10 @@ mod table;
 mod writer;
 
 pub(super) use dictionaries::{Dictionaries, NO_DICTIONARY};
-pub(super) use encoder::Encoder;
+pub(super) use encoder::ValueCompressor;
 pub(super) use lz4::{EXPANSION_MAX, decompress};
 pub(super) use table::DictionaryTable;
-pub(super) use writer::ValueWriter;
+pub(super) use writer::CheckpointValueWriter;
 pub use writer::{CompressedValues, CompressionJob};
 
 /// How a store writes large values. It can always read both compressed and uncompressed ones.

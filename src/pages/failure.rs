@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 /// A fatal error: the store cannot be opened or used any more. The operation must not be retried on the same store.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreFailure {
+pub enum FatalStoreError {
     /// A disk operation failed during startup, or its failure leaves the state of the file unknown.
     #[error("database file: disk error while {doing}: {source}")]
     Disk {
@@ -60,7 +60,7 @@ pub enum StoreFailure {
 
 /// Why a checkpoint was aborted. The store is unchanged.
 #[derive(Debug, thiserror::Error)]
-pub enum AbortReason {
+pub enum CheckpointAbortReason {
     /// The disk is full.
     #[error("not enough space for a database checkpoint: {0}")]
     DiskFull(DiskError),

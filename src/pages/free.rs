@@ -6,7 +6,7 @@
 
 use super::codec::{put_varint, take_varint};
 use super::page::FIRST_DATA_PAGE;
-use super::runs::PageRunSet;
+use super::runs::PageRangeSet;
 use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES};
 
 /// Page numbers are 32-bit, which limits the file to 32 TiB.
@@ -14,11 +14,11 @@ const FILE_PAGES_MAX: u32 = u32::MAX - 1;
 
 /// An allocation failed because the file may not grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LimitReached;
+pub(super) struct FileSizeLimitReached;
 
 /// A run of contiguous pages that a commit freed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct FreedPageRun {
+pub(super) struct FreedPageRange {
     pub start: u32,
     pub length: u32,
     /// The generation of the commit that wrote these pages; older commits do not reference them.
@@ -27,14 +27,14 @@ pub(super) struct FreedPageRun {
 
 /// The pages that one commit freed.
 #[derive(Debug, Default)]
-pub(super) struct FreedByCommit {
+pub(super) struct PagesFreedByCommit {
     pub generation: u64,
-    pub runs: Vec<FreedPageRun>,
+    pub runs: Vec<FreedPageRange>,
 }
 
 /// The position of an incremental pass that makes freed pages reusable once nothing references them.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ReclaimCursor {
+pub(super) struct PageReclaimCursor {
     batch: usize,
     run: usize,
 }
@@ -43,15 +43,15 @@ pub(super) struct ReclaimCursor {
 #[derive(Debug, Default)]
 pub(super) struct FreeSpace {
     /// Pages that are free in both meta pages and not pinned by any reader.
-    pub available: PageRunSet,
+    pub available: PageRangeSet,
     /// Freed pages that a meta page or a reader may still reference, ascending by generation.
-    pub pending: Vec<FreedByCommit>,
+    pub pending: Vec<PagesFreedByCommit>,
     /// The file's length in pages.
     pub file_pages: u32,
     /// Free pages that may have no disk blocks: writing them may need disk space.
-    pub unbacked: PageRunSet,
+    pub unbacked: PageRangeSet,
     /// The subset of `unbacked` that is known to have no disk blocks.
-    pub punched: PageRunSet,
+    pub punched: PageRangeSet,
     /// The number of free pages reserved for urgent checkpoints, which must succeed on a full disk.
     pub reserve: u32,
     /// The file never gets longer than this many pages.
@@ -62,15 +62,15 @@ pub(super) struct FreeSpace {
 
 /// A checkpoint's allocations, which are undone if it aborts.
 #[derive(Debug)]
-pub(super) struct AllocationJournal {
+pub(super) struct PageAllocationUndoLog {
     taken: Vec<(u32, u32)>,
     file_pages: u32,
     /// Pages that the checkpoint allocated and that probably have no disk blocks.
-    holes: PageRunSet,
+    holes: PageRangeSet,
     /// Pages that the checkpoint allocated and that were in `FreeSpace::unbacked`. They go back there unless written.
-    unbacked: PageRunSet,
+    unbacked: PageRangeSet,
     /// The free pages that have disk blocks. Only tracked while disk space is short, from the first allocation on.
-    backed: Option<PageRunSet>,
+    backed: Option<PageRangeSet>,
     /// The longest allocation for which enough free pages had disk blocks, but not consecutive ones.
     pub unplaced_pages: u32,
     urgent: bool,
@@ -78,7 +78,7 @@ pub(super) struct AllocationJournal {
     pub below: Option<u32>,
 }
 
-impl AllocationJournal {
+impl PageAllocationUndoLog {
     /// Whether writing these pages makes the file system allocate blocks.
     pub fn allocates(&self, start: u32, length: u32) -> bool {
         start + length > self.file_pages || !self.holes.disjoint(start, length)
@@ -87,12 +87,12 @@ impl AllocationJournal {
 
 impl FreeSpace {
     /// Starts the allocations of a checkpoint.
-    pub fn journal(&self, urgent: bool, below: Option<u32>) -> AllocationJournal {
-        AllocationJournal {
+    pub fn journal(&self, urgent: bool, below: Option<u32>) -> PageAllocationUndoLog {
+        PageAllocationUndoLog {
             taken: Vec::new(),
             file_pages: self.file_pages,
-            holes: PageRunSet::default(),
-            unbacked: PageRunSet::default(),
+            holes: PageRangeSet::default(),
+            unbacked: PageRangeSet::default(),
             backed: None,
             unplaced_pages: 0,
             urgent,
@@ -106,7 +106,7 @@ impl FreeSpace {
     }
 
     /// The set of the pages that [`FreeSpace::backed_pages`] counts.
-    pub fn backed(&self) -> PageRunSet {
+    pub fn backed(&self) -> PageRangeSet {
         let mut backed = self.available.clone();
         for (start, length) in self.unbacked.iter() {
             backed.subtract(start..start + length);
@@ -156,7 +156,7 @@ impl FreeSpace {
     }
 
     /// Allocates exactly `pages` consecutive pages.
-    pub fn take(&mut self, journal: &mut AllocationJournal, pages: u32) -> Result<u32, LimitReached> {
+    pub fn take(&mut self, journal: &mut PageAllocationUndoLog, pages: u32) -> Result<u32, FileSizeLimitReached> {
         self.track_backed(journal);
         if let Some(backed) = &journal.backed
             && backed.pages() >= pages
@@ -175,7 +175,11 @@ impl FreeSpace {
     }
 
     /// Allocates up to `pages` consecutive pages, preferring fewer contiguous free pages to growing the file.
-    pub fn take_some(&mut self, journal: &mut AllocationJournal, pages: u32) -> Result<(u32, u32), LimitReached> {
+    pub fn take_some(
+        &mut self,
+        journal: &mut PageAllocationUndoLog,
+        pages: u32,
+    ) -> Result<(u32, u32), FileSizeLimitReached> {
         self.track_backed(journal);
         let halves = || std::iter::successors(Some(pages), |length| Some(length / 2)).take_while(|&length| length > 0);
         let below = journal.below.unwrap_or(0);
@@ -195,7 +199,7 @@ impl FreeSpace {
         self.grow(journal, length).map(|start| (start, length))
     }
 
-    fn take_at(&mut self, journal: &mut AllocationJournal, start: u32, length: u32) {
+    fn take_at(&mut self, journal: &mut PageAllocationUndoLog, start: u32, length: u32) {
         // After a restart any free page may lack disk blocks, but only long ranges were punched: trust short ones.
         let unknown = if length >= CHUNK_PAGES {
             &self.unbacked
@@ -217,7 +221,7 @@ impl FreeSpace {
         journal.taken.push((start, length));
     }
 
-    fn track_backed(&self, journal: &mut AllocationJournal) {
+    fn track_backed(&self, journal: &mut PageAllocationUndoLog) {
         if journal.backed.is_none() && (journal.urgent || self.full) {
             journal.backed = Some(self.backed());
         }
@@ -225,12 +229,12 @@ impl FreeSpace {
 
     /// The sets of free pages to allocate from, in order of preference. While disk space is short, pages with disk
     /// blocks come first: a single write to a hole can abort a checkpoint for which the reserve had space.
-    fn candidates<'a>(&'a self, journal: &'a AllocationJournal) -> impl Iterator<Item = &'a PageRunSet> {
+    fn candidates<'a>(&'a self, journal: &'a PageAllocationUndoLog) -> impl Iterator<Item = &'a PageRangeSet> {
         journal.backed.iter().chain((!self.full).then_some(&self.available))
     }
 
     /// Finds `pages` consecutive pages in `set`, unless that would take from the reserve and is not urgent.
-    fn fit(&self, set: &PageRunSet, journal: &AllocationJournal, pages: u32) -> Option<u32> {
+    fn fit(&self, set: &PageRangeSet, journal: &PageAllocationUndoLog, pages: u32) -> Option<u32> {
         if !journal.urgent && self.usable_pages() < self.reserve.saturating_add(pages) {
             return None;
         }
@@ -242,9 +246,9 @@ impl FreeSpace {
         self.limit.min(FILE_PAGES_MAX).saturating_sub(self.file_pages)
     }
 
-    fn grow(&mut self, journal: &mut AllocationJournal, pages: u32) -> Result<u32, LimitReached> {
+    fn grow(&mut self, journal: &mut PageAllocationUndoLog, pages: u32) -> Result<u32, FileSizeLimitReached> {
         if self.growth_left() < pages {
-            return Err(LimitReached);
+            return Err(FileSizeLimitReached);
         }
         let start = self.file_pages;
         self.file_pages += pages;
@@ -254,7 +258,7 @@ impl FreeSpace {
     }
 
     /// Returns pages that this checkpoint allocated but did not write.
-    pub fn release_unused(&mut self, journal: &mut AllocationJournal, start: u32, length: u32) {
+    pub fn release_unused(&mut self, journal: &mut PageAllocationUndoLog, start: u32, length: u32) {
         let whole = journal
             .taken
             .iter()
@@ -277,7 +281,7 @@ impl FreeSpace {
     }
 
     /// Undoes an aborted checkpoint's allocations. Returns true if the file grew and must be truncated again.
-    pub fn undo(&mut self, journal: AllocationJournal) -> bool {
+    pub fn undo(&mut self, journal: PageAllocationUndoLog) -> bool {
         for (start, length) in journal.taken {
             self.available.insert(start, length);
         }
@@ -296,7 +300,7 @@ impl FreeSpace {
     /// Makes pending pages available once neither a meta page on disk nor a live root references them. Examines up to
     /// `budget` runs from `cursor`, and returns true when the pass is complete. `older` is the generation of the older
     /// meta page; `live` has the generations of all live roots except the newest.
-    pub fn reclaim(&mut self, cursor: &mut ReclaimCursor, older: u64, live: &[u64], budget: usize) -> bool {
+    pub fn reclaim(&mut self, cursor: &mut PageReclaimCursor, older: u64, live: &[u64], budget: usize) -> bool {
         for _ in 0..budget {
             let Some(batch) = self
                 .pending
@@ -308,7 +312,7 @@ impl FreeSpace {
                 return true;
             };
             let Some(freed) = batch.runs.get(cursor.run).copied() else {
-                *cursor = ReclaimCursor {
+                *cursor = PageReclaimCursor {
                     batch: cursor.batch + 1,
                     run: 0,
                 };
@@ -337,7 +341,7 @@ impl FreeSpace {
     }
 
     /// Encodes the free list of a commit that frees `freed`. The file's length is stored separately, in the meta page.
-    pub fn encode(&self, freed: &[FreedPageRun]) -> Vec<u8> {
+    pub fn encode(&self, freed: &[FreedPageRange]) -> Vec<u8> {
         let mut free: Vec<(u32, u32)> = self.available.iter().collect();
         let pending = self.pending.iter().flat_map(|batch| &batch.runs);
         free.extend(pending.map(|freed| (freed.start, freed.length)));
@@ -357,9 +361,9 @@ impl FreeSpace {
         if freed.iter().any(|(start, length)| !available.disjoint(start, length)) {
             return None;
         }
-        let runs: Vec<FreedPageRun> = freed
+        let runs: Vec<FreedPageRange> = freed
             .iter()
-            .map(|(start, length)| FreedPageRun {
+            .map(|(start, length)| FreedPageRange {
                 start,
                 length,
                 written_in: 0,
@@ -368,7 +372,7 @@ impl FreeSpace {
         let pending = if runs.is_empty() {
             Vec::new()
         } else {
-            vec![FreedByCommit { generation, runs }]
+            vec![PagesFreedByCommit { generation, runs }]
         };
         // The file does not record which free pages have disk blocks allocated, so assume that any may be a hole.
         let unbacked = available.clone();
@@ -401,9 +405,9 @@ fn encode_runs(out: &mut Vec<u8>, mut runs: Vec<(u32, u32)>) {
     }
 }
 
-fn decode_runs(bytes: &mut &[u8], file_pages: u32) -> Option<PageRunSet> {
+fn decode_runs(bytes: &mut &[u8], file_pages: u32) -> Option<PageRangeSet> {
     let count = take_varint(bytes)?;
-    let mut runs = PageRunSet::default();
+    let mut runs = PageRangeSet::default();
     let mut end = 0u64;
     for _ in 0..count {
         let start = end.checked_add(take_varint(bytes)?)?;
@@ -445,7 +449,7 @@ mod tests {
         space.limit = 23;
         assert_eq!(space.take_some(&mut journal, 32), Ok((12, 1)));
         assert_eq!(space.take_some(&mut journal, 32), Ok((22, 1)));
-        assert_eq!(space.take_some(&mut journal, 32), Err(LimitReached));
+        assert_eq!(space.take_some(&mut journal, 32), Err(FileSizeLimitReached));
         assert!(space.undo(journal));
         assert_eq!(space.file_pages, 20);
         assert_eq!(space.available.iter().collect::<Vec<_>>(), [(5, 3), (12, 1)]);
@@ -458,7 +462,7 @@ mod tests {
         space.available.insert(10, 5);
         let mut journal = space.journal(false, None);
         assert_eq!(space.take(&mut journal, 1), Ok(10));
-        assert_eq!(space.take(&mut journal, 1), Err(LimitReached));
+        assert_eq!(space.take(&mut journal, 1), Err(FileSizeLimitReached));
         let mut urgent = space.journal(true, None);
         assert_eq!(space.take(&mut urgent, 4), Ok(11));
     }
@@ -466,31 +470,31 @@ mod tests {
     #[test]
     fn pages_are_reclaimed_once_no_meta_or_reader_references_them() {
         let mut space = space(20);
-        space.pending.push(FreedByCommit {
+        space.pending.push(PagesFreedByCommit {
             generation: 7,
             runs: vec![
-                FreedPageRun {
+                FreedPageRange {
                     start: 5,
                     length: 1,
                     written_in: 3,
                 },
-                FreedPageRun {
+                FreedPageRange {
                     start: 8,
                     length: 2,
                     written_in: 6,
                 },
             ],
         });
-        assert!(space.reclaim(&mut ReclaimCursor::default(), 6, &[], 9));
+        assert!(space.reclaim(&mut PageReclaimCursor::default(), 6, &[], 9));
         assert_eq!(space.available.pages(), 0, "the older meta page still references them");
         assert_eq!(space.held_pages(4), 1);
-        assert!(space.reclaim(&mut ReclaimCursor::default(), 7, &[4], 9));
+        assert!(space.reclaim(&mut PageReclaimCursor::default(), 7, &[4], 9));
         assert_eq!(
             space.available.iter().collect::<Vec<_>>(),
             [(8, 2)],
             "written after the reader's root"
         );
-        assert!(space.reclaim(&mut ReclaimCursor::default(), 7, &[], 9));
+        assert!(space.reclaim(&mut PageReclaimCursor::default(), 7, &[], 9));
         assert_eq!(space.available.pages(), 3);
         assert_eq!(space.used_pages(), 17);
     }
@@ -499,15 +503,15 @@ mod tests {
     fn free_list_round_trips_and_rejects_overlaps() {
         let mut space = space(20);
         space.available.insert(5, 3);
-        space.pending.push(FreedByCommit {
+        space.pending.push(PagesFreedByCommit {
             generation: 3,
-            runs: vec![FreedPageRun {
+            runs: vec![FreedPageRange {
                 start: 8,
                 length: 1,
                 written_in: 1,
             }],
         });
-        let bytes = space.encode(&[FreedPageRun {
+        let bytes = space.encode(&[FreedPageRange {
             start: 12,
             length: 2,
             written_in: 2,
@@ -519,7 +523,7 @@ mod tests {
         for length in 0..bytes.len() {
             assert!(FreeSpace::decode(&bytes[..length], 4, 20).is_none());
         }
-        let twice = space.encode(&[FreedPageRun {
+        let twice = space.encode(&[FreedPageRange {
             start: 6,
             length: 1,
             written_in: 2,

@@ -1,16 +1,16 @@
 //! Fuzzing entry points: arbitrary bytes as a file, a page or a free list. None may panic or use much memory.
 
-use super::boot::{BootScan, DecodeOutcome};
+use super::boot::{LeafDecodeOutcome, StartupLeafScan};
 use super::compression::Dictionaries;
-use super::failure::StoreFailure;
+use super::failure::FatalStoreError;
 use super::free::FreeSpace;
 use super::meta;
 use super::node::Node;
 use super::page::{NodeRef, checksum};
-use super::preload::Preload;
+use super::preload::PagePreloadProgress;
 use super::record::parse;
 use super::store::{Options, PageStore};
-use crate::io::disk::{Disk, OpenMode, Operation, Outcome};
+use crate::io::disk::{Disk, DiskOpOutcome, OpenMode, Operation};
 use crate::io::memory::MemoryDisk;
 use crate::limits::pages::PAGE_BYTES;
 use std::path::Path;
@@ -31,7 +31,7 @@ pub fn file(bytes: &[u8]) -> bool {
             buffer,
             durable: true
         }),
-        Ok(Outcome::Written { .. })
+        Ok(DiskOpOutcome::Written { .. })
     ) {
         return false;
     }
@@ -47,13 +47,15 @@ pub fn file(bytes: &[u8]) -> bool {
     if store.check(&mut disk).is_err() {
         return false;
     }
-    let Ok(mut scan) = BootScan::new(&store, &mut disk) else {
+    let Ok(mut scan) = StartupLeafScan::new(&store, &mut disk) else {
         return false;
     };
     while let Ok(Some(batch)) = scan.next(&store, &mut disk) {
         let visited = match batch.heads(|_| {}) {
-            Ok(DecodeOutcome::Complete) => Ok(()),
-            Ok(DecodeOutcome::OverflowKeys) => scan.heads(&store, &mut disk, &batch, |_| Ok::<(), StoreFailure>(())),
+            Ok(LeafDecodeOutcome::Complete) => Ok(()),
+            Ok(LeafDecodeOutcome::OverflowKeys) => {
+                scan.heads(&store, &mut disk, &batch, |_| Ok::<(), FatalStoreError>(()))
+            }
             Err(_) => return false,
         };
         if visited.is_err() {
@@ -66,7 +68,7 @@ pub fn file(bytes: &[u8]) -> bool {
 
 /// Preloads the file's pages. Runs before the integrity check, because the server preloads an unchecked file.
 fn preload(disk: &mut MemoryDisk, store: &PageStore) {
-    let mut preload = Preload::default();
+    let mut preload = PagePreloadProgress::default();
     while let Some(reads) = preload.step(store.root()) {
         for read in reads {
             if let Ok((bytes, length)) = disk.read(store.file(), read.offset(), read.length().min(1 << 20)) {
@@ -129,14 +131,14 @@ pub fn meta_page(bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::super::tests::{PATH, compression::pods, created, record};
-    use super::super::{CheckpointInput, StateFields};
+    use super::super::{CheckpointInput, StateMachineMetadata};
     use super::*;
     use proptest::prelude::*;
 
     fn a_file() -> Vec<u8> {
         let (mut disk, mut store) = created();
         for round in 0..3 {
-            let mut cut = CheckpointInput::new(StateFields::default(), 0);
+            let mut cut = CheckpointInput::new(StateMachineMetadata::default(), 0);
             cut.records = Box::new((0..300).map(move |at| record(2 + round * 300 + at, "key", (at * 5) as usize)));
             store.run(&mut disk, cut).unwrap().unwrap();
         }

@@ -1,9 +1,9 @@
 //! Lookups of records that are mostly adjacent, such as those of keys that were written consecutively.
 
-use super::cache::{Block, PageCache};
+use super::cache::{PageCache, VerifiedPageBytes};
 use super::node::Node;
 use super::page::{PageAddress, ReadFailure, TreeId};
-use super::record::{ParsedRecord, Record, RecordHead, RecordId, not_a_record, parse};
+use super::record::{KeyVersionHeader, ParsedKeyVersion, RecordId, StoredKeyVersion, not_a_record, parse};
 use super::root::Root;
 
 /// Remembers the pages of the last record read, and searches them first to avoid a descent from the root.
@@ -12,15 +12,20 @@ use super::root::Root;
 /// deleted since may still be found.
 #[derive(Clone, Default)]
 pub struct LeafCursor {
-    leaf: Option<(Block, PageAddress)>,
+    leaf: Option<(VerifiedPageBytes, PageAddress)>,
     /// The index in the leaf after the last record read.
     next: usize,
-    extent: Option<(Block, PageAddress)>,
+    extent: Option<(VerifiedPageBytes, PageAddress)>,
 }
 
 impl LeafCursor {
     /// Reads the record with this revision, like [`Root::record`], but tries the last leaf used first.
-    pub fn record(&mut self, root: &Root, cache: &mut PageCache, id: RecordId) -> Result<Option<Record>, ReadFailure> {
+    pub fn record(
+        &mut self,
+        root: &Root,
+        cache: &mut PageCache,
+        id: RecordId,
+    ) -> Result<Option<StoredKeyVersion>, ReadFailure> {
         let Some((leaf, index)) = self.seek(root, cache, id)? else {
             return Ok(None);
         };
@@ -29,7 +34,7 @@ impl LeafCursor {
             Some(overflow) => Some(self.extent(root, cache, overflow.extent.address())?),
         };
         let (_, address) = self.leaf.as_ref().expect("the record was found in it");
-        Ok(Some(Record::new(
+        Ok(Some(StoredKeyVersion::new(
             (leaf, index),
             address,
             extent,
@@ -43,7 +48,7 @@ impl LeafCursor {
         root: &Root,
         cache: &mut PageCache,
         id: RecordId,
-        read: impl FnOnce(RecordHead<'_>) -> R,
+        read: impl FnOnce(KeyVersionHeader<'_>) -> R,
     ) -> Result<Option<R>, ReadFailure> {
         let Some((leaf, index)) = self.seek(root, cache, id)? else {
             return Ok(None);
@@ -65,7 +70,7 @@ impl LeafCursor {
         root: &Root,
         cache: &mut PageCache,
         id: RecordId,
-    ) -> Result<Option<(Block, usize)>, ReadFailure> {
+    ) -> Result<Option<(VerifiedPageBytes, usize)>, ReadFailure> {
         let key = id.encode();
         if let Some(found) = self.in_leaf(&key)? {
             return Ok(Some(found));
@@ -80,7 +85,7 @@ impl LeafCursor {
         self.in_leaf(&key)
     }
 
-    fn in_leaf(&mut self, key: &[u8]) -> Result<Option<(Block, usize)>, ReadFailure> {
+    fn in_leaf(&mut self, key: &[u8]) -> Result<Option<(VerifiedPageBytes, usize)>, ReadFailure> {
         let Some((leaf, address)) = &self.leaf else {
             return Ok(None);
         };
@@ -94,13 +99,18 @@ impl LeafCursor {
         if !is_at(index) {
             return Ok(None);
         }
-        let parsed: Option<ParsedRecord<'_>> = parse(&node.leaf_entry(index));
+        let parsed: Option<ParsedKeyVersion<'_>> = parse(&node.leaf_entry(index));
         parsed.ok_or_else(|| not_a_record(address))?;
         self.next = index + 1;
         Ok(Some((leaf.clone(), index)))
     }
 
-    fn extent(&mut self, root: &Root, cache: &mut PageCache, address: PageAddress) -> Result<Block, ReadFailure> {
+    fn extent(
+        &mut self,
+        root: &Root,
+        cache: &mut PageCache,
+        address: PageAddress,
+    ) -> Result<VerifiedPageBytes, ReadFailure> {
         if let Some((extent, _)) = self.extent.as_ref().filter(|(_, last)| *last == address) {
             return Ok(extent.clone());
         }
@@ -112,7 +122,7 @@ impl LeafCursor {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{Batch, Model, created, load, model::random_batch};
+    use super::super::tests::{CheckpointBatch, ExpectedStoreData, created, load, model::random_batch};
     use super::*;
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
@@ -122,10 +132,10 @@ mod tests {
     fn cursor_matches_root_lookup() {
         let mut rng = StdRng::seed_from_u64(5);
         let (mut disk, mut store) = created();
-        let mut model = Model::default();
+        let mut model = ExpectedStoreData::default();
         let mut cursor = LeafCursor::default();
         for _ in 0..20 {
-            let batch: Batch = random_batch(&mut rng, &model, 200);
+            let batch: CheckpointBatch = random_batch(&mut rng, &model, 200);
             let root = store.run(&mut disk, batch.cut()).unwrap().unwrap().root;
             model.apply(&batch);
             let mut cache = PageCache::new(256 << 10);

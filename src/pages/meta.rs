@@ -6,7 +6,7 @@
 
 use super::codec::{take, take_u8, take_u32, take_u64};
 use super::page::{ExtentRef, FIRST_DATA_PAGE, NODE_REF_BYTES, NodeRef, TREE_COUNT};
-use super::root::{StateFields, TreeRef};
+use super::root::{StateMachineMetadata, TreeRef};
 use crate::limits::pages::{HEIGHT_MAX, MEMBERSHIP_MAX_BYTES, PAGE_BYTES};
 use bytes::Bytes;
 
@@ -35,18 +35,18 @@ pub fn is_page_file(start: &[u8]) -> bool {
 
 /// The content of a meta page.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Meta {
+pub(super) struct MetaPageContents {
     pub format: u32,
     pub generation: u64,
     pub trees: [TreeRef; TREE_COUNT],
-    pub fields: StateFields,
+    pub fields: StateMachineMetadata,
     /// The file's length in pages.
     pub file_pages: u32,
     /// The pages that hold the free list, and its length in bytes.
     pub free_list: Option<(ExtentRef, u32)>,
 }
 
-impl Meta {
+impl MetaPageContents {
     /// The last page that the commit uses.
     pub fn last_page(&self) -> u32 {
         let roots = self.trees.iter().filter_map(|tree| tree.root);
@@ -90,7 +90,7 @@ impl Meta {
         }
     }
 
-    fn decode(generation: u64, mut bytes: &[u8]) -> Result<Meta, String> {
+    fn decode(generation: u64, mut bytes: &[u8]) -> Result<MetaPageContents, String> {
         let bytes = &mut bytes;
         let short = || "its content is truncated".to_string();
         if take(bytes, 8) != Some(MAGIC) {
@@ -111,7 +111,7 @@ impl Meta {
         Self::decode_body(format, generation, bytes).ok_or_else(|| "its content is inconsistent".into())
     }
 
-    fn decode_body(format: u32, generation: u64, bytes: &mut &[u8]) -> Option<Meta> {
+    fn decode_body(format: u32, generation: u64, bytes: &mut &[u8]) -> Option<MetaPageContents> {
         let revision = take_u64(bytes)? as i64;
         let compact_revision = take_u64(bytes)? as i64;
         let (applied_index, term) = (take_u64(bytes)?, take_u64(bytes)?);
@@ -145,14 +145,14 @@ impl Meta {
             return None;
         }
         let membership = Bytes::copy_from_slice(take(bytes, length)?);
-        let fields = StateFields {
+        let fields = StateMachineMetadata {
             revision,
             compact_revision,
             applied_index,
             term,
             membership,
         };
-        Some(Meta {
+        Some(MetaPageContents {
             format,
             generation,
             trees,
@@ -168,7 +168,7 @@ impl Meta {
 pub(super) enum MetaPageState {
     /// The meta page is all zeros: it was never written.
     Empty,
-    Valid(Box<Meta>),
+    Valid(Box<MetaPageContents>),
     /// A torn write: valid sectors from different commits. `newest` is their highest commit number.
     Torn {
         newest: u64,
@@ -206,7 +206,7 @@ pub(super) fn inspect(page: &[u8]) -> MetaPageState {
     match (newest, oldest) {
         (Some(0), _) | (None, _) => MetaPageState::Empty,
         (Some(newest), oldest) if oldest != Some(newest) => MetaPageState::Torn { newest },
-        (Some(generation), _) => match Meta::decode(generation, &payload) {
+        (Some(generation), _) => match MetaPageContents::decode(generation, &payload) {
             Ok(meta) => MetaPageState::Valid(Box::new(meta)),
             Err(reason) => MetaPageState::Corrupt {
                 newest: Some(generation),
@@ -242,12 +242,12 @@ fn check_sector(index: usize, sector: &[u8]) -> Result<u64, String> {
 
 /// The meta page that startup uses.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct SelectedMeta {
-    pub meta: Box<Meta>,
+pub(super) struct SelectedMetaPage {
+    pub meta: Box<MetaPageContents>,
     /// The number of the selected meta page; the next commit writes the other one.
     pub slot: usize,
     /// The other meta page, if it is valid.
-    pub older: Option<Box<Meta>>,
+    pub older: Option<Box<MetaPageContents>>,
     /// A commit number higher than any in the file.
     pub next_generation: u64,
     /// A warning to log if the other meta page was torn or corrupt.
@@ -256,17 +256,17 @@ pub(super) struct SelectedMeta {
 
 /// Why neither meta page can be trusted.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct MetaError {
+pub(super) struct MetaPageError {
     pub page: usize,
     pub offset: u64,
     pub reason: String,
 }
 
 /// Chooses the newer meta page, or the older one if the newer is a torn write.
-pub(super) fn choose(slots: [MetaPageState; 2]) -> Result<SelectedMeta, MetaError> {
-    let chosen = |meta: Box<Meta>, slot, newest: u64, note| {
+pub(super) fn choose(slots: [MetaPageState; 2]) -> Result<SelectedMetaPage, MetaPageError> {
+    let chosen = |meta: Box<MetaPageContents>, slot, newest: u64, note| {
         let next_generation = newest.max(meta.generation) + 1;
-        Ok(SelectedMeta {
+        Ok(SelectedMetaPage {
             meta,
             slot,
             older: None,
@@ -275,7 +275,7 @@ pub(super) fn choose(slots: [MetaPageState; 2]) -> Result<SelectedMeta, MetaErro
         })
     };
     let rejected = |page: usize, sector: usize, reason: String| {
-        Err(MetaError {
+        Err(MetaPageError {
             page,
             offset: (page * PAGE_BYTES + sector * SECTOR) as u64,
             reason,
@@ -288,7 +288,7 @@ pub(super) fn choose(slots: [MetaPageState; 2]) -> Result<SelectedMeta, MetaErro
         [MetaPageState::Valid(first), MetaPageState::Valid(second)] => {
             let newer = usize::from(second.generation > first.generation);
             let (older, meta) = if newer == 1 { (first, second) } else { (second, first) };
-            return Ok(SelectedMeta {
+            return Ok(SelectedMetaPage {
                 older: Some(older),
                 ..chosen(meta, newer, 0, None)?
             });
@@ -341,7 +341,7 @@ pub(super) fn choose(slots: [MetaPageState; 2]) -> Result<SelectedMeta, MetaErro
 mod tests {
     use super::*;
 
-    pub(super) fn meta(generation: u64) -> Meta {
+    pub(super) fn meta(generation: u64) -> MetaPageContents {
         let mut trees = [TreeRef::default(); TREE_COUNT];
         let root = NodeRef {
             page: 3,
@@ -353,11 +353,11 @@ mod tests {
             root: Some(root),
             height: 2,
         };
-        Meta {
+        MetaPageContents {
             format: FORMAT_COMPRESSED,
             generation,
             trees,
-            fields: StateFields {
+            fields: StateMachineMetadata {
                 revision: 40 + generation as i64,
                 compact_revision: 7,
                 applied_index: 90,
@@ -400,7 +400,7 @@ mod tests {
         assert_eq!(rejected.reason, "commit number 18446744073709551615 is out of range");
         let mut bytes = page(5);
         for file_pages in 0..=FIRST_DATA_PAGE {
-            let empty = Meta {
+            let empty = MetaPageContents {
                 trees: [TreeRef::default(); TREE_COUNT],
                 file_pages,
                 free_list: None,

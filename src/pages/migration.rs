@@ -3,12 +3,12 @@
 //! Nothing about a migration is stored: the startup scan sees which records are left, so a crash at any point only
 //! makes it resume.
 
-use super::record::{RecordHead, RecordId};
+use super::record::{KeyVersionHeader, RecordId};
 use crate::limits::pages::{INLINE_VALUE_MAX_BYTES, MIGRATION_GAP_RECORDS, MIGRATION_RANGE_BYTES, PAGE_BYTES};
 use std::collections::VecDeque;
 
 #[derive(Clone, Copy, Debug)]
-struct RecordRange {
+struct UnmigratedRevisionRange {
     first: RecordId,
     last: RecordId,
     /// Approximate bytes that must be read to rewrite this range of records in the compressed format.
@@ -17,20 +17,20 @@ struct RecordRange {
 
 /// The ranges of records, ascending, whose large values are still in the uncompressed file format 1.
 #[derive(Clone, Debug, Default)]
-pub struct Migration {
-    ranges: VecDeque<RecordRange>,
+pub struct FileFormatMigration {
+    ranges: VecDeque<UnmigratedRevisionRange>,
     /// The number of other records seen since the last one with a large value in the uncompressed file format 1.
     gap: usize,
 }
 
 /// Whether a record's value would be stored differently in file format 2, which adds compression.
-pub(super) fn is_unencoded(head: &RecordHead<'_>) -> bool {
+pub(super) fn is_unencoded(head: &KeyVersionHeader<'_>) -> bool {
     head.value_length > INLINE_VALUE_MAX_BYTES && head.value_checksum.is_none()
 }
 
-impl Migration {
+impl FileFormatMigration {
     /// Adds the next record of the startup scan to the ranges to migrate, if its value needs migration.
-    pub(super) fn note(&mut self, head: &RecordHead<'_>) {
+    pub(super) fn note(&mut self, head: &KeyVersionHeader<'_>) {
         if !is_unencoded(head) {
             self.gap += 1;
             return;
@@ -40,7 +40,7 @@ impl Migration {
             Some(range) if is_near && range.bytes < MIGRATION_RANGE_BYTES => {
                 (range.last, range.bytes) = (head.id, range.bytes + head.value_length);
             }
-            _ => self.ranges.push_back(RecordRange {
+            _ => self.ranges.push_back(UnmigratedRevisionRange {
                 first: head.id,
                 last: head.id,
                 bytes: PAGE_BYTES + head.value_length,
@@ -49,7 +49,7 @@ impl Migration {
     }
 
     /// Appends the record ranges of `later`, which must all have higher revisions than those in `self`.
-    pub(super) fn append(&mut self, mut later: Migration) {
+    pub(super) fn append(&mut self, mut later: FileFormatMigration) {
         self.ranges.append(&mut later.ranges);
     }
 
@@ -64,18 +64,18 @@ impl Migration {
     }
 
     /// The first ranges of records to migrate, up to about `bytes_max`: the work for one checkpoint.
-    pub fn head(&self, bytes_max: usize) -> Migration {
+    pub fn head(&self, bytes_max: usize) -> FileFormatMigration {
         let mut bytes = 0;
-        let fits = |range: &&RecordRange| {
+        let fits = |range: &&UnmigratedRevisionRange| {
             bytes += range.bytes;
             bytes - range.bytes < bytes_max
         };
         let ranges = self.ranges.iter().take_while(fits).copied().collect();
-        Migration { ranges, gap: 0 }
+        FileFormatMigration { ranges, gap: 0 }
     }
 
-    /// Drops the record ranges that [`Migration::head`] returned, once a checkpoint has rewritten them compressed.
-    pub fn advance(&mut self, head: &Migration) {
+    /// Drops the record ranges that [`FileFormatMigration::head`] returned, once a checkpoint has rewritten them compressed.
+    pub fn advance(&mut self, head: &FileFormatMigration) {
         self.ranges.drain(..head.ranges.len());
     }
 

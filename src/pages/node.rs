@@ -3,7 +3,7 @@
 //! A node is checked as a whole when it is loaded (`Node::check`); after that its accessors rely on the structure.
 
 use super::codec::{take_u16, take_u32, take_u64};
-use super::page::{EXTENT_REF_BYTES, ExtentRef, Kind, NODE_REF_BYTES, NodeRef, PageAddress, checksum};
+use super::page::{EXTENT_REF_BYTES, ExtentRef, NODE_REF_BYTES, NodeRef, PageAddress, StoredPageKind, checksum};
 use crate::limits::pages::{HEIGHT_MAX, KEY_MAX_BYTES, PAGE_BYTES};
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -21,13 +21,13 @@ const OVERFLOW: u16 = 0x8000;
 
 /// The location of the bytes of a leaf entry that are stored in overflow pages (an extent).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Overflow {
+pub(super) struct OverflowLocation {
     pub extent: ExtentRef,
     pub offset: u32,
     pub length: u32,
 }
 
-impl Overflow {
+impl OverflowLocation {
     pub fn encode(&self) -> [u8; OVERFLOW_REF_BYTES] {
         let mut out = [0; OVERFLOW_REF_BYTES];
         out[..EXTENT_REF_BYTES].copy_from_slice(&self.extent.encode());
@@ -36,12 +36,12 @@ impl Overflow {
         out
     }
 
-    fn decode(bytes: &[u8]) -> Option<Overflow> {
+    fn decode(bytes: &[u8]) -> Option<OverflowLocation> {
         let extent = ExtentRef::decode(bytes.get(..EXTENT_REF_BYTES)?)?;
         let mut rest = &bytes[EXTENT_REF_BYTES..];
         let (offset, length) = (take_u32(&mut rest)?, take_u32(&mut rest)?);
         let end = u64::from(offset) + u64::from(length);
-        (end <= u64::from(extent.pages) * PAGE_BYTES as u64).then_some(Overflow { extent, offset, length })
+        (end <= u64::from(extent.pages) * PAGE_BYTES as u64).then_some(OverflowLocation { extent, offset, length })
     }
 }
 
@@ -50,13 +50,13 @@ impl Overflow {
 pub(super) struct LeafEntry<'a> {
     pub key: &'a [u8],
     pub head: &'a [u8],
-    pub overflow: Option<Overflow>,
+    pub overflow: Option<OverflowLocation>,
     /// The whole encoded entry.
     pub bytes: &'a [u8],
 }
 
-/// Appends a leaf entry. Its `Overflow` reference, if any, is the last `OVERFLOW_REF_BYTES`.
-pub(super) fn encode_leaf_entry(out: &mut Vec<u8>, key: &[u8], head: &[u8], overflow: Option<&Overflow>) {
+/// Appends a leaf entry. Its `OverflowLocation` reference, if any, is the last `OVERFLOW_REF_BYTES`.
+pub(super) fn encode_leaf_entry(out: &mut Vec<u8>, key: &[u8], head: &[u8], overflow: Option<&OverflowLocation>) {
     assert!(key.len() <= KEY_MAX_BYTES && head.len() < usize::from(OVERFLOW));
     let mark = if overflow.is_some() { OVERFLOW } else { 0 };
     out.extend_from_slice(&(key.len() as u16).to_le_bytes());
@@ -79,7 +79,7 @@ pub(super) fn decode_leaf_entry(bytes: &[u8]) -> Option<LeafEntry<'_>> {
         (None, head_end)
     } else {
         let end = head_end + OVERFLOW_REF_BYTES;
-        (Some(Overflow::decode(bytes.get(head_end..end)?)?), end)
+        (Some(OverflowLocation::decode(bytes.get(head_end..end)?)?), end)
     };
     Some(LeafEntry {
         key: bytes.get(4..key_end)?,
@@ -198,7 +198,7 @@ impl<'a> Node<'a> {
 
     /// Verifies that the untrusted `bytes` are the node that `address` references.
     pub fn check(address: &PageAddress, bytes: &[u8]) -> Result<(), String> {
-        let Kind::Node { tree, level } = address.kind else {
+        let StoredPageKind::Node { tree, level } = address.kind else {
             return Err("the reference is not to a tree node".into());
         };
         if bytes.len() != PAGE_BYTES {
@@ -358,7 +358,7 @@ pub(super) fn build<'a>(
     page[8..16].copy_from_slice(&u64::from(number).to_le_bytes());
     page[16..24].copy_from_slice(&generation.to_le_bytes());
     put_entries(page, entries);
-    let checksum = checksum(Kind::Node { tree, level }, page);
+    let checksum = checksum(StoredPageKind::Node { tree, level }, page);
     page[..4].copy_from_slice(&checksum.to_le_bytes());
     checksum
 }

@@ -3,17 +3,17 @@
 //! Nodes and extents go to two separate streams of consecutive pages, so that leaves are contiguous, in key order, and
 //! written with few operations.
 
-use super::compression::ValueWriter;
-use super::free::{AllocationJournal, FreeSpace, FreedPageRun, LimitReached};
-use super::page::{ExtentRef, Kind, PageAddress, pages_for};
-use super::resident::ResidentSet;
+use super::compression::CheckpointValueWriter;
+use super::free::{FileSizeLimitReached, FreeSpace, FreedPageRange, PageAllocationUndoLog};
+use super::page::{ExtentRef, PageAddress, StoredPageKind, pages_for};
+use super::resident::SharedResidentPages;
 use crate::io::buffer::AlignedBuffer;
 use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES, WRITE_BYTES};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Consecutive pages that a checkpoint is filling, to write them with one disk operation.
-struct PageChunk {
+struct PageWriteBuffer {
     start: u32,
     length: u32,
     used: u32,
@@ -21,41 +21,41 @@ struct PageChunk {
 }
 
 /// A write that waits to be submitted.
-pub(super) struct QueuedWrite {
+pub(super) struct QueuedPageWrite {
     pub offset: u64,
     pub buffer: AlignedBuffer,
 }
 
 /// Allocates, buffers and queues the pages that one checkpoint writes.
-pub(super) struct CheckpointOutput {
+pub(super) struct CheckpointPageWriter {
     pub generation: u64,
     pub space: FreeSpace,
-    pub journal: AllocationJournal,
-    pub values: ValueWriter,
+    pub journal: PageAllocationUndoLog,
+    pub values: CheckpointValueWriter,
     /// The in-memory pages shared by all threads. Every page that the checkpoint writes is copied there.
-    pub resident: Arc<ResidentSet>,
+    pub resident: Arc<SharedResidentPages>,
     /// Pages that this checkpoint frees.
-    pub freed: Vec<FreedPageRun>,
+    pub freed: Vec<FreedPageRange>,
     /// Pages written so far.
     pub pages_written: u32,
     /// Pages at or above this number are moved towards the start of the file, up to the checkpoint's limit.
     pub relocate_from: u32,
     pub relocate_budget: u32,
-    nodes: Option<PageChunk>,
-    extents: Option<PageChunk>,
-    queue: VecDeque<QueuedWrite>,
+    nodes: Option<PageWriteBuffer>,
+    extents: Option<PageWriteBuffer>,
+    queue: VecDeque<QueuedPageWrite>,
     queued_bytes: usize,
 }
 
-impl CheckpointOutput {
+impl CheckpointPageWriter {
     pub fn new(
         generation: u64,
         space: FreeSpace,
-        journal: AllocationJournal,
-        values: ValueWriter,
-        resident: Arc<ResidentSet>,
-    ) -> CheckpointOutput {
-        CheckpointOutput {
+        journal: PageAllocationUndoLog,
+        values: CheckpointValueWriter,
+        resident: Arc<SharedResidentPages>,
+    ) -> CheckpointPageWriter {
+        CheckpointPageWriter {
             generation,
             space,
             journal,
@@ -80,7 +80,7 @@ impl CheckpointOutput {
     /// Frees pages of an older commit.
     pub fn free(&mut self, start: u32, length: u32, written_in: u64) {
         assert!(written_in < self.generation, "page {start} is of this commit");
-        self.freed.push(FreedPageRun {
+        self.freed.push(FreedPageRange {
             start,
             length,
             written_in,
@@ -91,7 +91,11 @@ impl CheckpointOutput {
     }
 
     /// Allocates a node's page for `fill`, which gets its number and a zeroed buffer and returns its checksum.
-    pub fn node(&mut self, kind: Kind, fill: impl FnOnce(u32, &mut [u8]) -> u32) -> Result<(u32, u32), LimitReached> {
+    pub fn node(
+        &mut self,
+        kind: StoredPageKind,
+        fill: impl FnOnce(u32, &mut [u8]) -> u32,
+    ) -> Result<(u32, u32), FileSizeLimitReached> {
         if self.nodes.as_ref().is_none_or(|chunk| chunk.used == chunk.length) {
             let full = self.nodes.take();
             self.finish_chunk(full);
@@ -113,7 +117,7 @@ impl CheckpointOutput {
     }
 
     /// Writes these bytes to contiguous overflow pages (an extent), padded with zeros.
-    pub fn extent(&mut self, bytes: &[u8]) -> Result<ExtentRef, LimitReached> {
+    pub fn extent(&mut self, bytes: &[u8]) -> Result<ExtentRef, FileSizeLimitReached> {
         assert!(!bytes.is_empty());
         let pages = pages_for(bytes.len());
         self.pages_written += pages;
@@ -131,7 +135,7 @@ impl CheckpointOutput {
             if chunk.length < pages {
                 self.space.release_unused(&mut self.journal, chunk.start, chunk.length);
                 let start = self.space.take(&mut self.journal, pages)?;
-                chunk = PageChunk::new(start, pages);
+                chunk = PageWriteBuffer::new(start, pages);
             }
             self.extents = Some(chunk);
         }
@@ -149,7 +153,7 @@ impl CheckpointOutput {
         Ok(extent)
     }
 
-    fn long_extent(&mut self, bytes: &[u8], pages: u32) -> Result<ExtentRef, LimitReached> {
+    fn long_extent(&mut self, bytes: &[u8], pages: u32) -> Result<ExtentRef, FileSizeLimitReached> {
         let page = self.space.take(&mut self.journal, pages)?;
         let extent = self.enqueue_extent(page, pages, bytes);
         self.resident.insert(extent.address(), bytes);
@@ -158,7 +162,7 @@ impl CheckpointOutput {
 
     /// Frees the old free list and writes the new one. Returns its pages and its length in bytes. Nothing can be
     /// allocated afterwards.
-    pub fn free_list(&mut self, old: Option<ExtentRef>) -> Result<(ExtentRef, u32), LimitReached> {
+    pub fn free_list(&mut self, old: Option<ExtentRef>) -> Result<(ExtentRef, u32), FileSizeLimitReached> {
         self.flush();
         if let Some(old) = old {
             self.free(old.page, old.pages, old.generation);
@@ -194,13 +198,13 @@ impl CheckpointOutput {
         }
     }
 
-    fn chunk(&mut self, pages: u32) -> Result<PageChunk, LimitReached> {
+    fn chunk(&mut self, pages: u32) -> Result<PageWriteBuffer, FileSizeLimitReached> {
         let (start, length) = self.space.take_some(&mut self.journal, pages)?;
-        Ok(PageChunk::new(start, length))
+        Ok(PageWriteBuffer::new(start, length))
     }
 
-    fn finish_chunk(&mut self, chunk: Option<PageChunk>) {
-        let Some(PageChunk {
+    fn finish_chunk(&mut self, chunk: Option<PageWriteBuffer>) {
+        let Some(PageWriteBuffer {
             start,
             length,
             used,
@@ -230,7 +234,7 @@ impl CheckpointOutput {
 
     fn enqueue(&mut self, offset: u64, buffer: AlignedBuffer) {
         self.queued_bytes += buffer.len();
-        self.queue.push_back(QueuedWrite { offset, buffer });
+        self.queue.push_back(QueuedPageWrite { offset, buffer });
     }
 
     /// Queues the partly filled buffers of nodes and of overflow pages for writing, and frees their unused pages.
@@ -249,7 +253,7 @@ impl CheckpointOutput {
     }
 
     /// The next write to be submitted.
-    pub fn pop(&mut self) -> Option<QueuedWrite> {
+    pub fn pop(&mut self) -> Option<QueuedPageWrite> {
         let write = self.queue.pop_front()?;
         self.queued_bytes -= write.buffer.len();
         Some(write)
@@ -261,10 +265,10 @@ impl CheckpointOutput {
     }
 }
 
-impl PageChunk {
-    fn new(start: u32, length: u32) -> PageChunk {
+impl PageWriteBuffer {
+    fn new(start: u32, length: u32) -> PageWriteBuffer {
         let buffer = AlignedBuffer::zeroed(length as usize * PAGE_BYTES);
-        PageChunk {
+        PageWriteBuffer {
             start,
             length,
             used: 0,

@@ -96,7 +96,7 @@ impl NodeRef {
             pages: 1,
             generation: self.generation,
             checksum: self.checksum,
-            kind: Kind::Node { tree, level },
+            kind: StoredPageKind::Node { tree, level },
         }
     }
 }
@@ -143,14 +143,14 @@ impl ExtentRef {
             pages: self.pages,
             generation: self.generation,
             checksum: self.checksum,
-            kind: Kind::Extent,
+            kind: StoredPageKind::Extent,
         }
     }
 }
 
 /// The kind of page at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Kind {
+pub(super) enum StoredPageKind {
     Node { tree: u8, level: u8 },
     Extent,
 }
@@ -162,7 +162,7 @@ pub struct PageAddress {
     pub(super) pages: u32,
     pub(super) generation: u64,
     pub(super) checksum: u32,
-    pub(super) kind: Kind,
+    pub(super) kind: StoredPageKind,
 }
 
 impl PageAddress {
@@ -230,10 +230,10 @@ pub enum ReadFailure {
 }
 
 /// The checksum of a whole page or extent. A node's own checksum field, its first four bytes, is left out.
-pub(super) fn checksum(kind: Kind, bytes: &[u8]) -> u32 {
+pub(super) fn checksum(kind: StoredPageKind, bytes: &[u8]) -> u32 {
     match kind {
-        Kind::Node { .. } => crc32c::crc32c(&bytes[4..]),
-        Kind::Extent => crc32c::crc32c(bytes),
+        StoredPageKind::Node { .. } => crc32c::crc32c(&bytes[4..]),
+        StoredPageKind::Extent => crc32c::crc32c(bytes),
     }
 }
 

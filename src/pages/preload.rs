@@ -2,11 +2,11 @@
 //!
 //! The preload position is a record id, so every step may read the newest commit and no old commit stays pinned.
 
-use super::cache::Block;
+use super::cache::VerifiedPageBytes;
 use super::node::Node;
 use super::page::{PageAddress, TreeId};
 use super::record::RecordId;
-use super::resident::ResidentSet;
+use super::resident::SharedResidentPages;
 use super::root::Root;
 use crate::limits::pages::{BOOT_GAP_PAGES, PAGE_BYTES, PRELOAD_READ_BYTES, PRELOAD_STEP_BYTES};
 use crossbeam_epoch::{self as epoch, Guard};
@@ -15,12 +15,12 @@ use std::sync::Arc;
 const RECORDS: u8 = TreeId::Records as u8;
 
 /// Pages to preload into memory with one read of the page file.
-pub struct PreloadRead {
+pub struct PagePreloadRead {
     pages: Vec<PageAddress>,
     end: u64,
 }
 
-impl PreloadRead {
+impl PagePreloadRead {
     /// The read's byte offset in the page file.
     pub fn offset(&self) -> u64 {
         self.pages[0].offset()
@@ -34,17 +34,17 @@ impl PreloadRead {
 
 /// The progress of loading the page file into memory in the background after startup.
 #[derive(Default)]
-pub struct Preload {
+pub struct PagePreloadProgress {
     /// The first key of the next leaf to preload; `None` until the start is chosen.
     next: Option<Vec<u8>>,
     /// The first page that the previous step loaded. If it is missing again it did not fit in memory: preloading ends.
     last_needed: Option<PageAddress>,
     is_done: bool,
     /// The in-memory page set that this preload fills.
-    resident: Option<Arc<ResidentSet>>,
+    resident: Option<Arc<SharedResidentPages>>,
 }
 
-impl Drop for Preload {
+impl Drop for PagePreloadProgress {
     fn drop(&mut self) {
         if let Some(resident) = &self.resident {
             resident.set_preloading(false);
@@ -52,9 +52,9 @@ impl Drop for Preload {
     }
 }
 
-impl Preload {
+impl PagePreloadProgress {
     /// The disk reads of the next preload step, possibly none. `None` once all pages are loaded or no more fit.
-    pub fn step(&mut self, root: &Root) -> Option<Vec<PreloadRead>> {
+    pub fn step(&mut self, root: &Root) -> Option<Vec<PagePreloadRead>> {
         if self.is_done || !root.inner.resident.admits(PAGE_BYTES) {
             return None;
         }
@@ -65,10 +65,10 @@ impl Preload {
             return None;
         }
         pages.sort_unstable_by_key(|page| page.number);
-        let mut reads: Vec<PreloadRead> = Vec::new();
+        let mut reads: Vec<PagePreloadRead> = Vec::new();
         for page in pages {
             let end = page.offset() + page.length() as u64;
-            let is_near = |read: &PreloadRead| {
+            let is_near = |read: &PagePreloadRead| {
                 let gap_max = u64::from(BOOT_GAP_PAGES) * PAGE_BYTES as u64;
                 page.offset() <= read.end + gap_max && end - read.offset() <= PRELOAD_READ_BYTES as u64
             };
@@ -77,17 +77,17 @@ impl Preload {
                     read.pages.push(page);
                     read.end = read.end.max(end);
                 }
-                None => reads.push(PreloadRead { pages: vec![page], end }),
+                None => reads.push(PagePreloadRead { pages: vec![page], end }),
             }
         }
         Some(reads)
     }
 
     /// Makes the pages of a completed read resident. A corrupt page is skipped: the request that needs it reports it.
-    pub fn insert(&mut self, root: &Root, read: &PreloadRead, bytes: &[u8]) {
+    pub fn insert(&mut self, root: &Root, read: &PagePreloadRead, bytes: &[u8]) {
         for page in read.pages.iter().filter(|page| !root.inner.resident.contains(page)) {
             let bytes = bytes.get((page.offset() - read.offset()) as usize..).unwrap_or(&[]);
-            if let Ok(block) = Block::verified(page, bytes) {
+            if let Ok(block) = VerifiedPageBytes::verified(page, bytes) {
                 self.is_done |= !root.inner.resident.insert_if_free(*page, block);
             }
         }

@@ -3,7 +3,7 @@
 //! The head of a leaf entry holds what the index needs: the user key and metadata. A short value follows inline; a long
 //! one overflows into an extent. A user key that is too long for a leaf also goes into the extent, before the value.
 
-use super::cache::Block;
+use super::cache::VerifiedPageBytes;
 use super::codec::{put_varint, take, take_u8, take_u32, take_u64, take_varint};
 use super::compression::{Dictionaries, EXPANSION_MAX, decompress};
 use super::node::{LeafEntry, Node};
@@ -28,7 +28,7 @@ const FLAGS: u8 = TOMBSTONE | LEASE | KEY_OVERFLOW | VALUE_OVERFLOW | CHECKSUM |
 
 /// How a record stores its value. Checksums are of the original value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ValueForm {
+pub(super) enum ValueStorageFormat {
     /// Stored uncompressed and without a checksum: small values, and all values in file format 1.
     Plain,
     /// Stored uncompressed with a checksum, because the value does not compress.
@@ -85,7 +85,7 @@ impl RecordId {
 
 /// A record to be stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NewRecord {
+pub struct KeyVersionToStore {
     /// The record's revision.
     pub id: RecordId,
     /// Whether the record marks the deletion of its key.
@@ -102,10 +102,10 @@ pub struct NewRecord {
     pub value: Bytes,
 }
 
-impl NewRecord {
-    /// Borrows the record as a [`RecordView`].
-    pub fn view(&self) -> RecordView<'_> {
-        RecordView {
+impl KeyVersionToStore {
+    /// Borrows the record as a [`BorrowedKeyVersion`].
+    pub fn view(&self) -> BorrowedKeyVersion<'_> {
+        BorrowedKeyVersion {
             id: self.id,
             tombstone: self.tombstone,
             key: &self.key,
@@ -118,7 +118,7 @@ impl NewRecord {
 
     /// Encodes the inline part of the record's leaf entry into `head`, and returns the bytes that go into overflow
     /// pages. `stored` is the value in the given form.
-    pub(super) fn encode(&self, form: ValueForm, stored: &Bytes, head: &mut Vec<u8>) -> Option<Bytes> {
+    pub(super) fn encode(&self, form: ValueStorageFormat, stored: &Bytes, head: &mut Vec<u8>) -> Option<Bytes> {
         let key_overflow = self.key.len() > KEY_MAX_BYTES;
         let value_overflow = key_overflow || stored.len() > INLINE_VALUE_MAX_BYTES;
         head.clear();
@@ -133,11 +133,11 @@ impl NewRecord {
         if self.lease != 0 {
             head.extend_from_slice(&self.lease.to_le_bytes());
         }
-        if let ValueForm::Checksummed { checksum } | ValueForm::Compressed { checksum, .. } = form {
+        if let ValueStorageFormat::Checksummed { checksum } | ValueStorageFormat::Compressed { checksum, .. } = form {
             head[0] |= CHECKSUM;
             head.extend_from_slice(&checksum.to_le_bytes());
         }
-        if let ValueForm::Compressed { dictionary, .. } = form {
+        if let ValueStorageFormat::Compressed { dictionary, .. } = form {
             head[0] |= COMPRESSED;
             put_varint(head, self.value.len() as u64);
             put_varint(head, u64::from(dictionary));
@@ -155,9 +155,9 @@ impl NewRecord {
     }
 }
 
-impl From<RecordView<'_>> for NewRecord {
-    fn from(view: RecordView<'_>) -> NewRecord {
-        NewRecord {
+impl From<BorrowedKeyVersion<'_>> for KeyVersionToStore {
+    fn from(view: BorrowedKeyVersion<'_>) -> KeyVersionToStore {
+        KeyVersionToStore {
             id: view.id,
             tombstone: view.tombstone,
             key: Bytes::copy_from_slice(view.key),
@@ -171,7 +171,7 @@ impl From<RecordView<'_>> for NewRecord {
 
 /// A stored record, borrowed from its pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RecordView<'a> {
+pub struct BorrowedKeyVersion<'a> {
     /// The record's revision.
     pub id: RecordId,
     /// Whether the record marks the deletion of its key.
@@ -190,7 +190,7 @@ pub struct RecordView<'a> {
 
 /// A record without its value, which is enough to rebuild the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RecordHead<'a> {
+pub struct KeyVersionHeader<'a> {
     /// The record's revision.
     pub id: RecordId,
     /// Whether the record marks the deletion of its key.
@@ -211,10 +211,10 @@ pub struct RecordHead<'a> {
     pub value_checksum: Option<u32>,
 }
 
-impl<'a> RecordHead<'a> {
+impl<'a> KeyVersionHeader<'a> {
     /// Combines this key and metadata with the record's value into a whole record.
-    pub fn with_value(self, value: &'a [u8]) -> RecordView<'a> {
-        RecordView {
+    pub fn with_value(self, value: &'a [u8]) -> BorrowedKeyVersion<'a> {
+        BorrowedKeyVersion {
             id: self.id,
             tombstone: self.tombstone,
             key: self.key,
@@ -228,8 +228,8 @@ impl<'a> RecordHead<'a> {
 
 /// A leaf entry parsed as a record. Of a key or value in overflow pages, it has only the length.
 #[derive(Clone, Copy)]
-pub(super) struct ParsedRecord<'a> {
-    pub head: RecordHead<'a>,
+pub(super) struct ParsedKeyVersion<'a> {
+    pub head: KeyVersionHeader<'a>,
     /// Length of the key at the start of the overflow bytes; 0 if the key is inline.
     pub key_overflow: usize,
     /// The dictionary of a compressed value; `None` if the value is not compressed.
@@ -239,7 +239,7 @@ pub(super) struct ParsedRecord<'a> {
 }
 
 /// Parses a leaf entry; `None` if it is not a valid record.
-pub(super) fn parse<'a>(entry: &LeafEntry<'a>) -> Option<ParsedRecord<'a>> {
+pub(super) fn parse<'a>(entry: &LeafEntry<'a>) -> Option<ParsedKeyVersion<'a>> {
     let mut head = entry.head;
     let flags = take_u8(&mut head)?;
     if flags & !FLAGS != 0 || (flags & VALUE_OVERFLOW != 0) != entry.overflow.is_some() {
@@ -283,8 +283,8 @@ pub(super) fn parse<'a>(entry: &LeafEntry<'a>) -> Option<ParsedRecord<'a>> {
             .ok()
             .filter(|length| *length <= stored_length.saturating_mul(EXPANSION_MAX).min(VALUE_MAX_BYTES))?,
     };
-    Some(ParsedRecord {
-        head: RecordHead {
+    Some(ParsedKeyVersion {
+        head: KeyVersionHeader {
             id: RecordId::decode(entry.key)?,
             tombstone: flags & TOMBSTONE != 0,
             key,
@@ -301,12 +301,12 @@ pub(super) fn parse<'a>(entry: &LeafEntry<'a>) -> Option<ParsedRecord<'a>> {
     })
 }
 
-impl<'a> ParsedRecord<'a> {
+impl<'a> ParsedKeyVersion<'a> {
     /// The record with its value as stored, given its overflow bytes (empty if it has none).
-    pub fn stored_view(&self, overflow: &'a [u8]) -> RecordView<'a> {
+    pub fn stored_view(&self, overflow: &'a [u8]) -> BorrowedKeyVersion<'a> {
         let (key, value) = overflow.split_at(self.key_overflow);
         let key = if self.key_overflow == 0 { self.head.key } else { key };
-        RecordHead { key, ..self.head }.with_value(if overflow.is_empty() { self.inline } else { value })
+        KeyVersionHeader { key, ..self.head }.with_value(if overflow.is_empty() { self.inline } else { value })
     }
 
     /// The record with its original value. A compressed value is decoded into `buffer`; errors name `leaf`.
@@ -316,7 +316,7 @@ impl<'a> ParsedRecord<'a> {
         dictionaries: &Dictionaries,
         leaf: &PageAddress,
         buffer: &'b mut Vec<u8>,
-    ) -> Result<RecordView<'b>, Corrupt>
+    ) -> Result<BorrowedKeyVersion<'b>, Corrupt>
     where
         'a: 'b,
     {
@@ -334,15 +334,15 @@ impl<'a> ParsedRecord<'a> {
         if !decompress(stored.value, dictionary, buffer) {
             return Err(corrupt(format!("is not an LZ4 block of {} bytes", buffer.len())));
         }
-        Ok(RecordView {
+        Ok(BorrowedKeyVersion {
             value: buffer,
             ..stored
         })
     }
 
     /// The record's key and metadata, for a key that is stored at the start of the `overflow` bytes.
-    pub fn head_with(&self, overflow: &'a [u8]) -> RecordHead<'a> {
-        RecordHead {
+    pub fn head_with(&self, overflow: &'a [u8]) -> KeyVersionHeader<'a> {
+        KeyVersionHeader {
             key: &overflow[..self.key_overflow],
             ..self.head
         }
@@ -351,12 +351,12 @@ impl<'a> ParsedRecord<'a> {
 
 /// A stored record. It keeps its pages alive even if the cache evicts them.
 #[derive(Clone)]
-pub struct Record {
-    leaf: Block,
+pub struct StoredKeyVersion {
+    leaf: VerifiedPageBytes,
     index: usize,
-    extent: Option<Block>,
+    extent: Option<VerifiedPageBytes>,
     /// The decompressed value, if the record stores it compressed.
-    value: Option<ValueBuffer>,
+    value: Option<DecompressedValueBuffer>,
 }
 
 thread_local! {
@@ -366,9 +366,9 @@ thread_local! {
 
 /// A buffer with a decompressed record value. When dropped, it returns to a thread-local pool for reuse.
 #[derive(Clone)]
-struct ValueBuffer(Vec<u8>);
+struct DecompressedValueBuffer(Vec<u8>);
 
-impl Drop for ValueBuffer {
+impl Drop for DecompressedValueBuffer {
     fn drop(&mut self) {
         // Access to the thread-local fails only while the thread exits.
         let _ = SPARE_BUFFERS.try_with(|spare| {
@@ -380,15 +380,15 @@ impl Drop for ValueBuffer {
     }
 }
 
-impl Record {
+impl StoredKeyVersion {
     /// Creates the record for entry `index` of the leaf at `address`, with its overflow pages if it has any.
     pub(super) fn new(
-        (leaf, index): (Block, usize),
+        (leaf, index): (VerifiedPageBytes, usize),
         address: &PageAddress,
-        extent: Option<Block>,
+        extent: Option<VerifiedPageBytes>,
         dictionaries: &Dictionaries,
-    ) -> Result<Record, Corrupt> {
-        let mut record = Record {
+    ) -> Result<StoredKeyVersion, Corrupt> {
+        let mut record = StoredKeyVersion {
             leaf,
             index,
             extent,
@@ -396,14 +396,14 @@ impl Record {
         };
         let (parsed, overflow) = record.parse().ok_or_else(|| not_a_record(address))?;
         if parsed.dictionary.is_some() {
-            let mut value = ValueBuffer(SPARE_BUFFERS.with_borrow_mut(Vec::pop).unwrap_or_default());
+            let mut value = DecompressedValueBuffer(SPARE_BUFFERS.with_borrow_mut(Vec::pop).unwrap_or_default());
             parsed.decode(overflow, dictionaries, address, &mut value.0)?;
             record.value = Some(value);
         }
         Ok(record)
     }
 
-    fn parse(&self) -> Option<(ParsedRecord<'_>, &[u8])> {
+    fn parse(&self) -> Option<(ParsedKeyVersion<'_>, &[u8])> {
         let entry = Node::new(self.leaf.bytes()).leaf_entry(self.index);
         let overflow = match (&self.extent, entry.overflow) {
             (Some(extent), Some(overflow)) => extent.overflow(&overflow),
@@ -413,11 +413,11 @@ impl Record {
     }
 
     /// Borrows the record's key, value and metadata.
-    pub fn view(&self) -> RecordView<'_> {
+    pub fn view(&self) -> BorrowedKeyVersion<'_> {
         let (parsed, overflow) = self.parse().expect("checked when it was found");
         let stored = parsed.stored_view(overflow);
         let value = self.value.as_ref().map_or(stored.value, |value| &value.0);
-        RecordView { value, ..stored }
+        BorrowedKeyVersion { value, ..stored }
     }
 }
 
@@ -425,7 +425,7 @@ pub(super) fn not_a_record(address: &PageAddress) -> Corrupt {
     address.corrupt("a leaf entry is not a valid record")
 }
 
-impl std::fmt::Debug for Record {
+impl std::fmt::Debug for StoredKeyVersion {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.view().fmt(formatter)
     }
@@ -452,7 +452,7 @@ mod tests {
 
     #[test]
     fn short_record_is_stored_inline() {
-        let record = NewRecord {
+        let record = KeyVersionToStore {
             id: RecordId::new(7, 1),
             tombstone: false,
             key: "key".into(),
@@ -462,7 +462,7 @@ mod tests {
             value: "value".into(),
         };
         let mut head = Vec::new();
-        let overflow = record.encode(ValueForm::Plain, &record.value, &mut head);
+        let overflow = record.encode(ValueStorageFormat::Plain, &record.value, &mut head);
         assert_eq!(overflow, None);
         let mut bytes = Vec::new();
         encode_leaf_entry(&mut bytes, &record.id.encode(), &head, None);

@@ -4,7 +4,7 @@
 //! writes and removes each page that it frees, so a store that fits the capacity is never read from disk. Beyond the
 //! capacity a CLOCK sweep evicts pages that were not read recently, and readers fall back to their own caches.
 
-use super::cache::{Block, CacheUsage};
+use super::cache::{CacheUsage, VerifiedPageBytes};
 use super::page::PageAddress;
 use super::prefetch::prefetch_all;
 use crate::limits::pages::{PAGE_BYTES, RESIDENT_FLUSH_BYTES, RESIDENT_SEGMENT_SLOTS};
@@ -13,17 +13,17 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-struct ResidentPage {
+struct MemoryResidentPage {
     address: PageAddress,
-    block: Block,
+    block: VerifiedPageBytes,
     /// Whether the page was read since the CLOCK sweep last passed it.
     referenced: AtomicBool,
 }
 
-type Slot = Atomic<ResidentPage>;
+type Slot = Atomic<MemoryResidentPage>;
 
 /// A lock-free table of pages, shared by all threads.
-pub(super) struct ResidentSet {
+pub(super) struct SharedResidentPages {
     capacity: usize,
     bytes: AtomicUsize,
     /// The table's segments, allocated on first use so that a small store has a small table. Their number is a power of
@@ -36,18 +36,18 @@ pub(super) struct ResidentSet {
     is_preloading: AtomicBool,
 }
 
-fn entry<'g>(slot: &Slot, guard: &'g Guard) -> Option<&'g ResidentPage> {
+fn entry<'g>(slot: &Slot, guard: &'g Guard) -> Option<&'g MemoryResidentPage> {
     // SAFETY: an entry is destroyed only after it left its slot and all guards from before that are gone.
     unsafe { slot.load(Acquire, guard).as_ref() }
 }
 
-impl ResidentSet {
+impl SharedResidentPages {
     /// An empty set that keeps up to `capacity` bytes of pages in memory.
-    pub fn new(capacity: usize) -> ResidentSet {
+    pub fn new(capacity: usize) -> SharedResidentPages {
         // Two pages map to the same table slot only in a file of more than four times the capacity.
         let slots = (capacity / PAGE_BYTES).saturating_mul(4).min(u32::MAX as usize);
         let segments = slots.div_ceil(RESIDENT_SEGMENT_SLOTS).next_power_of_two();
-        ResidentSet {
+        SharedResidentPages {
             capacity,
             bytes: AtomicUsize::new(0),
             segments: (0..segments).map(|_| OnceLock::new()).collect(),
@@ -80,7 +80,7 @@ impl ResidentSet {
     }
 
     /// Returns the page if it is resident, and marks it as recently read.
-    pub fn get<'g>(&'g self, address: &PageAddress, guard: &'g Guard) -> Option<&'g Block> {
+    pub fn get<'g>(&'g self, address: &PageAddress, guard: &'g Guard) -> Option<&'g VerifiedPageBytes> {
         let entry = entry(self.slot(address.number as usize)?, guard).filter(|entry| entry.address == *address)?;
         // An unconditional store would move the cache line between the cores that read it.
         if !entry.referenced.load(Relaxed) {
@@ -114,9 +114,9 @@ impl ResidentSet {
         let guard = &epoch::pin();
         self.evict_until(self.capacity - address.length(), guard);
         self.bytes.fetch_add(address.length(), Relaxed);
-        let entry = Owned::new(ResidentPage {
+        let entry = Owned::new(MemoryResidentPage {
             address,
-            block: Block::padded(bytes, address.length()),
+            block: VerifiedPageBytes::padded(bytes, address.length()),
             referenced: AtomicBool::new(false),
         });
         self.retire(self.new_slot(address.number as usize).swap(entry, AcqRel, guard), guard);
@@ -128,19 +128,19 @@ impl ResidentSet {
 
     /// Adds a page that a request read during the preload, which then need not read it again. Later pages are not
     /// added: a long read of an old commit would fill the set with pages that are already freed.
-    pub fn offer(&self, address: &PageAddress, block: &Block) {
+    pub fn offer(&self, address: &PageAddress, block: &VerifiedPageBytes) {
         if self.is_preloading.load(Relaxed) && self.admits(address.length()) {
             self.insert_if_free(*address, block.clone());
         }
     }
 
     /// Adds a page that was read from the file, unless its slot is taken. Returns false if the set is full.
-    pub fn insert_if_free(&self, address: PageAddress, block: Block) -> bool {
+    pub fn insert_if_free(&self, address: PageAddress, block: VerifiedPageBytes) -> bool {
         let grow = |bytes: usize| Some(bytes + address.length()).filter(|bytes| *bytes <= self.capacity);
         if self.bytes.fetch_update(Relaxed, Relaxed, grow).is_err() {
             return false;
         }
-        let entry = Owned::new(ResidentPage {
+        let entry = Owned::new(MemoryResidentPage {
             address,
             block,
             referenced: AtomicBool::new(false),
@@ -185,14 +185,14 @@ impl ResidentSet {
         }
     }
 
-    fn remove_if(&self, slot: &Slot, guard: &Guard, condition: impl FnOnce(&ResidentPage) -> bool) {
+    fn remove_if(&self, slot: &Slot, guard: &Guard, condition: impl FnOnce(&MemoryResidentPage) -> bool) {
         if entry(slot, guard).is_some_and(condition) {
             self.retire(slot.swap(Shared::null(), AcqRel, guard), guard);
         }
     }
 
     /// Frees an entry that was just swapped out of its slot, once no reader can hold it.
-    fn retire(&self, removed: Shared<'_, ResidentPage>, guard: &Guard) {
+    fn retire(&self, removed: Shared<'_, MemoryResidentPage>, guard: &Guard) {
         // SAFETY: the guard was pinned before the swap, so the entry is still alive.
         let Some(entry) = (unsafe { removed.as_ref() }) else {
             return;
@@ -209,7 +209,7 @@ impl ResidentSet {
     }
 }
 
-impl Drop for ResidentSet {
+impl Drop for SharedResidentPages {
     fn drop(&mut self) {
         for slot in self.segments.iter_mut().filter_map(OnceLock::take).flatten() {
             // SAFETY: readers borrow the resident set through a `Root`, so no reader is left when it is dropped.

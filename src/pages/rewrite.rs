@@ -3,40 +3,40 @@
 //! Unchanged subtrees are reused by reference. A sibling is rewritten too if a node would otherwise be less than half
 //! full. The same walk relocates pages from the end of the file towards its start.
 
-use super::builder::Builder;
-use super::cache::{Block, PageCache};
-use super::changes::{Change, Changes};
-use super::free::LimitReached;
-use super::migration::{Migration, is_unencoded};
-use super::node::{LeafEntry, Node, Overflow};
-use super::output::CheckpointOutput;
+use super::builder::BTreeBuilder;
+use super::cache::{PageCache, VerifiedPageBytes};
+use super::changes::{PendingTreeChanges, TreeKeyChange};
+use super::free::FileSizeLimitReached;
+use super::migration::{FileFormatMigration, is_unencoded};
+use super::node::{LeafEntry, Node, OverflowLocation};
+use super::output::CheckpointPageWriter;
 use super::page::{ExtentRef, NodeRef, PageAddress, TreeId, pages_for};
-use super::record::{NewRecord, ParsedRecord, RecordId, parse};
+use super::record::{KeyVersionToStore, ParsedKeyVersion, RecordId, parse};
 use super::root::TreeRef;
 use crate::limits::pages::{APPEND_UNIT_RECORDS, COMPRESS_UNIT_BYTES, EXTENT_PACK_BYTES, PAGE_BYTES, READ_AHEAD};
 
 /// Why a step of a tree rewrite could not be completed.
-pub(super) enum RewriteInterruption {
+pub(super) enum TreeRewriteInterruption {
     /// The cache lacks these pages; the first is needed now, the rest are read ahead.
     Missing(Vec<PageAddress>),
     /// The file may not grow.
     LimitReached,
 }
 
-impl From<LimitReached> for RewriteInterruption {
-    fn from(_: LimitReached) -> RewriteInterruption {
-        RewriteInterruption::LimitReached
+impl From<FileSizeLimitReached> for TreeRewriteInterruption {
+    fn from(_: FileSizeLimitReached) -> TreeRewriteInterruption {
+        TreeRewriteInterruption::LimitReached
     }
 }
 
-struct InnerNodeFrame {
-    node: Block,
+struct InnerNodeStackFrame {
+    node: VerifiedPageBytes,
     level: u8,
     next: usize,
     upper: Option<Vec<u8>>,
 }
 
-impl InnerNodeFrame {
+impl InnerNodeStackFrame {
     /// The separator key, page reference and upper key bound of a child node.
     fn child(&self, index: usize) -> (&[u8], NodeRef, Option<&[u8]>) {
         let node = Node::new(self.node.bytes());
@@ -52,7 +52,7 @@ impl InnerNodeFrame {
 
 /// The action for an extent of overflow pages when the leaf that owns it is rewritten.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ExtentAction {
+enum OverflowExtentAction {
     Keep,
     /// Free the overflow pages, which hold no live values.
     Drop,
@@ -62,63 +62,63 @@ enum ExtentAction {
     Move,
 }
 
-struct ExtentPlan {
+struct OverflowExtentPlan {
     extent: ExtentRef,
     live_bytes: usize,
     live: usize,
     migrates: bool,
-    action: ExtentAction,
+    action: OverflowExtentAction,
     moved: Option<ExtentRef>,
 }
 
 /// A leaf that is being merged with its changes. The merge needs only one extent of overflow pages at a time, so it
 /// makes progress with a cache of any size.
-struct LeafMerge {
-    block: Block,
+struct LeafChangeMerger {
+    block: VerifiedPageBytes,
     upper: Option<Vec<u8>>,
-    plans: Vec<ExtentPlan>,
+    plans: Vec<OverflowExtentPlan>,
     /// The index of the leaf's next entry to merge.
     next: usize,
     /// The index in `plans` of the overflow pages that the merge reached last.
     plan: usize,
 }
 
-impl LeafMerge {
+impl LeafChangeMerger {
     /// The overflow pages to load: those of the current entry, and later ones whose values will be copied.
-    fn missing(&self, cache: &PageCache, out: &CheckpointOutput) -> RewriteInterruption {
+    fn missing(&self, cache: &PageCache, out: &CheckpointPageWriter) -> TreeRewriteInterruption {
         let later = self.plans[self.plan + 1..].iter();
         let ahead = later
-            .filter(|plan| plan.action == ExtentAction::Repack)
+            .filter(|plan| plan.action == OverflowExtentAction::Repack)
             .map(|plan| plan.extent.address())
             .take(READ_AHEAD / 2)
             .filter(|address| !is_loaded(address, cache, out));
         let needed = self.plans[self.plan].extent.address();
-        RewriteInterruption::Missing(std::iter::once(needed).chain(ahead).collect())
+        TreeRewriteInterruption::Missing(std::iter::once(needed).chain(ahead).collect())
     }
 }
 
 /// The page from the resident pages shared by all threads, or else from the checkpoint's cache.
-fn load(address: &PageAddress, cache: &mut PageCache, out: &CheckpointOutput) -> Option<Block> {
+fn load(address: &PageAddress, cache: &mut PageCache, out: &CheckpointPageWriter) -> Option<VerifiedPageBytes> {
     let resident = out.resident.get(address, &crossbeam_epoch::pin()).cloned();
     resident.or_else(|| cache.get(address).cloned())
 }
 
-fn is_loaded(address: &PageAddress, cache: &PageCache, out: &CheckpointOutput) -> bool {
+fn is_loaded(address: &PageAddress, cache: &PageCache, out: &CheckpointPageWriter) -> bool {
     out.resident.contains(address) || cache.contains(address)
 }
 
 /// The record of a leaf entry, if this checkpoint migrates it to the compressed format.
-fn to_migrate<'a>(entry: &LeafEntry<'a>, migration: &Migration) -> Option<ParsedRecord<'a>> {
+fn to_migrate<'a>(entry: &LeafEntry<'a>, migration: &FileFormatMigration) -> Option<ParsedKeyVersion<'a>> {
     if migration.is_empty() {
         return None;
     }
     parse(entry).filter(|parsed| is_unencoded(&parsed.head) && migration.contains(parsed.head.id))
 }
 
-enum RewriteState {
+enum TreeRewriteState {
     Start(TreeRef),
     Walk,
-    Leaf(LeafMerge),
+    Leaf(LeafChangeMerger),
     /// Applying the changes whose keys lie between the last entry of a leaf and the next leaf.
     Tail {
         upper: Option<Vec<u8>>,
@@ -127,24 +127,29 @@ enum RewriteState {
 }
 
 /// The state of rewriting one tree.
-pub(super) struct Rewriter {
+pub(super) struct BTreeRewriter {
     tree: TreeId,
-    changes: Changes,
-    migration: Migration,
-    frames: Vec<InnerNodeFrame>,
-    builder: Builder,
-    state: RewriteState,
+    changes: PendingTreeChanges,
+    migration: FileFormatMigration,
+    frames: Vec<InnerNodeStackFrame>,
+    builder: BTreeBuilder,
+    state: TreeRewriteState,
     /// The checkpoint stops deleting records once it has written this many pages.
     delete_pages: u32,
     /// Record deletions that this checkpoint did not apply.
     pub remaining: Vec<RecordId>,
 }
 
-impl Rewriter {
-    pub fn new(start: TreeRef, changes: Changes, migration: Migration, delete_pages: u32) -> Rewriter {
+impl BTreeRewriter {
+    pub fn new(
+        start: TreeRef,
+        changes: PendingTreeChanges,
+        migration: FileFormatMigration,
+        delete_pages: u32,
+    ) -> BTreeRewriter {
         let tree = changes.tree();
-        let (frames, builder, state) = (Vec::new(), Builder::new(tree), RewriteState::Start(start));
-        Rewriter {
+        let (frames, builder, state) = (Vec::new(), BTreeBuilder::new(tree), TreeRewriteState::Start(start));
+        BTreeRewriter {
             tree,
             changes,
             migration,
@@ -165,30 +170,30 @@ impl Rewriter {
     pub fn advance(
         &mut self,
         cache: &mut PageCache,
-        out: &mut CheckpointOutput,
-    ) -> Result<Option<TreeRef>, RewriteInterruption> {
+        out: &mut CheckpointPageWriter,
+    ) -> Result<Option<TreeRef>, TreeRewriteInterruption> {
         match &mut self.state {
-            RewriteState::Start(start) => {
+            TreeRewriteState::Start(start) => {
                 let start = *start;
                 let is_unchanged = !self.changes.any_below(None) && self.migration.is_empty();
                 match start.root {
-                    None => self.state = RewriteState::Tail { upper: None },
+                    None => self.state = TreeRewriteState::Tail { upper: None },
                     Some(root) if is_unchanged && !out.wants_move(root.highest) => return Ok(Some(start)),
                     Some(root) => self.descend(&root, start.height - 1, None, cache, out)?,
                 }
             }
-            RewriteState::Walk => self.walk(cache, out)?,
-            RewriteState::Leaf(_) => self.leaf(cache, out)?,
-            RewriteState::Tail { .. } => self.tail(out)?,
-            RewriteState::Finish => return Ok(Some(self.builder.finish(out)?)),
+            TreeRewriteState::Walk => self.walk(cache, out)?,
+            TreeRewriteState::Leaf(_) => self.leaf(cache, out)?,
+            TreeRewriteState::Tail { .. } => self.tail(out)?,
+            TreeRewriteState::Finish => return Ok(Some(self.builder.finish(out)?)),
         }
         Ok(None)
     }
 
     /// Reuses the current inner node's next child unchanged, or descends into it to rewrite it.
-    fn walk(&mut self, cache: &mut PageCache, out: &mut CheckpointOutput) -> Result<(), RewriteInterruption> {
+    fn walk(&mut self, cache: &mut PageCache, out: &mut CheckpointPageWriter) -> Result<(), TreeRewriteInterruption> {
         let Some(frame) = self.frames.last_mut() else {
-            self.state = RewriteState::Finish;
+            self.state = TreeRewriteState::Finish;
             return Ok(());
         };
         if frame.next == Node::new(frame.node.bytes()).count() {
@@ -221,29 +226,29 @@ impl Rewriter {
         level: u8,
         upper: Option<Vec<u8>>,
         cache: &mut PageCache,
-        out: &mut CheckpointOutput,
-    ) -> Result<(), RewriteInterruption> {
+        out: &mut CheckpointPageWriter,
+    ) -> Result<(), TreeRewriteInterruption> {
         let address = child.address(self.tree as u8, level);
         let Some(block) = load(&address, cache, out) else {
-            return Err(RewriteInterruption::Missing(self.ahead(address, cache, out)));
+            return Err(TreeRewriteInterruption::Missing(self.ahead(address, cache, out)));
         };
         out.free(child.page, 1, child.generation);
         if let Some(frame) = self.frames.last_mut() {
             frame.next += 1;
         }
         if level > 0 {
-            self.frames.push(InnerNodeFrame {
+            self.frames.push(InnerNodeStackFrame {
                 node: block,
                 level,
                 next: 0,
                 upper,
             });
-            self.state = RewriteState::Walk;
+            self.state = TreeRewriteState::Walk;
         } else {
             let plans = self.plan(&block, out);
             let node = Node::new(block.bytes());
             self.changes.set_last_stored(node.leaf_entry(node.count() - 1).key);
-            self.state = RewriteState::Leaf(LeafMerge {
+            self.state = TreeRewriteState::Leaf(LeafChangeMerger {
                 block,
                 upper,
                 plans,
@@ -255,7 +260,7 @@ impl Rewriter {
     }
 
     /// The page that the tree rewrite needs now, followed by its siblings to read ahead.
-    fn ahead(&mut self, needed: PageAddress, cache: &PageCache, out: &CheckpointOutput) -> Vec<PageAddress> {
+    fn ahead(&mut self, needed: PageAddress, cache: &PageCache, out: &CheckpointPageWriter) -> Vec<PageAddress> {
         let mut missing = vec![needed];
         let Some(frame) = self.frames.last() else {
             return missing;
@@ -277,9 +282,9 @@ impl Rewriter {
     }
 
     /// Decides for each extent of overflow pages in a leaf whether to keep, free, repack or move it.
-    fn plan(&self, block: &Block, out: &CheckpointOutput) -> Vec<ExtentPlan> {
+    fn plan(&self, block: &VerifiedPageBytes, out: &CheckpointPageWriter) -> Vec<OverflowExtentPlan> {
         let node = Node::new(block.bytes());
-        let mut plans: Vec<ExtentPlan> = Vec::new();
+        let mut plans: Vec<OverflowExtentPlan> = Vec::new();
         for index in 0..node.count() {
             let entry = node.leaf_entry(index);
             let Some(overflow) = entry.overflow else {
@@ -287,12 +292,12 @@ impl Rewriter {
             };
             let extent = overflow.extent;
             if plans.last().is_none_or(|plan| plan.extent != extent) {
-                plans.push(ExtentPlan {
+                plans.push(OverflowExtentPlan {
                     extent,
                     live_bytes: 0,
                     live: 0,
                     migrates: false,
-                    action: ExtentAction::Keep,
+                    action: OverflowExtentAction::Keep,
                     moved: None,
                 });
             }
@@ -306,23 +311,23 @@ impl Rewriter {
             let bytes = plan.extent.pages as usize * PAGE_BYTES;
             let shared = self.tree.shares_extents() && bytes <= EXTENT_PACK_BYTES;
             plan.action = if plan.live == 0 {
-                ExtentAction::Drop
+                OverflowExtentAction::Drop
             } else if plan.migrates
                 || shared && plan.live_bytes * 2 < bytes && pages_for(plan.live_bytes) < plan.extent.pages
             {
-                ExtentAction::Repack
+                OverflowExtentAction::Repack
             } else if out.wants_move(plan.extent.last()) {
-                ExtentAction::Move
+                OverflowExtentAction::Move
             } else {
-                ExtentAction::Keep
+                OverflowExtentAction::Keep
             };
         }
         plans
     }
 
     /// Merges the leaf with its changes. Pauses when overflow pages are uncached or moved, or enough was compressed.
-    fn leaf(&mut self, cache: &mut PageCache, out: &mut CheckpointOutput) -> Result<(), RewriteInterruption> {
-        let RewriteState::Leaf(leaf) = &mut self.state else {
+    fn leaf(&mut self, cache: &mut PageCache, out: &mut CheckpointPageWriter) -> Result<(), TreeRewriteInterruption> {
+        let TreeRewriteState::Leaf(leaf) = &mut self.state else {
             unreachable!("the rewriter must be merging a leaf");
         };
         let block = leaf.block.clone();
@@ -339,12 +344,12 @@ impl Rewriter {
                 while leaf.plans[leaf.plan].extent != overflow.extent {
                     leaf.plan += 1;
                 }
-                let ExtentPlan { action, moved, .. } = leaf.plans[leaf.plan];
-                if action == ExtentAction::Repack || action == ExtentAction::Move && moved.is_none() {
+                let OverflowExtentPlan { action, moved, .. } = leaf.plans[leaf.plan];
+                if action == OverflowExtentAction::Repack || action == OverflowExtentAction::Move && moved.is_none() {
                     let cached = load(&overflow.extent.address(), cache, out);
                     values = Some(cached.ok_or_else(|| leaf.missing(cache, out))?);
                 }
-                if let (ExtentAction::Move, Some(values)) = (action, &values) {
+                if let (OverflowExtentAction::Move, Some(values)) = (action, &values) {
                     let moved = out.extent(values.bytes())?;
                     assert_eq!(
                         (moved.pages, moved.checksum),
@@ -359,7 +364,7 @@ impl Rewriter {
             let mut replaced = false;
             while let Some((key, change)) = self.changes.next_to(entry.key) {
                 replaced = *key == *entry.key;
-                if let Change::Put { head, payload } = change {
+                if let TreeKeyChange::Put { head, payload } = change {
                     self.builder.push_new(&key, &head, payload.as_deref(), out)?;
                 }
             }
@@ -372,29 +377,33 @@ impl Rewriter {
                 out.values.release(dictionary);
             }
         }
-        for plan in leaf.plans.iter().filter(|plan| plan.action != ExtentAction::Keep) {
+        for plan in leaf
+            .plans
+            .iter()
+            .filter(|plan| plan.action != OverflowExtentAction::Keep)
+        {
             out.free(plan.extent.page, plan.extent.pages, plan.extent.generation);
             cache.release(&plan.extent.address());
         }
         let upper = leaf.upper.take();
-        self.state = RewriteState::Tail { upper };
+        self.state = TreeRewriteState::Tail { upper };
         Ok(())
     }
 
-    fn tail(&mut self, out: &mut CheckpointOutput) -> Result<(), RewriteInterruption> {
-        let RewriteState::Tail { upper } = &self.state else {
+    fn tail(&mut self, out: &mut CheckpointPageWriter) -> Result<(), TreeRewriteInterruption> {
+        let TreeRewriteState::Tail { upper } = &self.state else {
             unreachable!("the rewriter must be between two leaves");
         };
         let (mut head, compressed_before) = (Vec::new(), out.values.compressed_bytes);
         for _ in 0..APPEND_UNIT_RECORDS {
             let Some((key, change)) = self.changes.next_before(upper.as_deref()) else {
-                self.state = RewriteState::Walk;
+                self.state = TreeRewriteState::Walk;
                 return Ok(());
             };
             let payload = match change {
-                Change::Delete => continue,
-                Change::Append(record) => out.values.encode(&record, &mut head),
-                Change::Put { head: value, payload } => {
+                TreeKeyChange::Delete => continue,
+                TreeKeyChange::Append(record) => out.values.encode(&record, &mut head),
+                TreeKeyChange::Put { head: value, payload } => {
                     head = value;
                     payload
                 }
@@ -413,18 +422,18 @@ impl Rewriter {
 /// and `moved` is their new location if they were relocated.
 fn keep(
     entry: &LeafEntry<'_>,
-    repacked: Option<&Block>,
+    repacked: Option<&VerifiedPageBytes>,
     moved: Option<ExtentRef>,
-    migration: &Migration,
-    builder: &mut Builder,
-    out: &mut CheckpointOutput,
-) -> Result<(), LimitReached> {
+    migration: &FileFormatMigration,
+    builder: &mut BTreeBuilder,
+    out: &mut CheckpointPageWriter,
+) -> Result<(), FileSizeLimitReached> {
     let Some(overflow) = entry.overflow else {
         return builder.push_kept(entry.bytes, None, out);
     };
     let Some(extent) = repacked else {
         let extent = moved.unwrap_or(overflow.extent);
-        return builder.push_kept(entry.bytes, Some(Overflow { extent, ..overflow }), out);
+        return builder.push_kept(entry.bytes, Some(OverflowLocation { extent, ..overflow }), out);
     };
     let stored = extent.overflow(&overflow);
     let Some(parsed) = to_migrate(entry, migration) else {
@@ -433,6 +442,6 @@ fn keep(
     let mut head = Vec::new();
     let payload = out
         .values
-        .compress(&NewRecord::from(parsed.stored_view(stored)), &mut head);
+        .compress(&KeyVersionToStore::from(parsed.stored_view(stored)), &mut head);
     builder.push_new(entry.key, &head, payload.as_deref(), out)
 }

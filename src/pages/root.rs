@@ -7,21 +7,21 @@
 
 pub(super) mod prefetch;
 
-use super::cache::{Block, PageCache};
+use super::cache::{PageCache, VerifiedPageBytes};
 use super::compression::Dictionaries;
 use super::node::Node;
 use super::page::{NodeRef, PageAddress, ReadFailure, TREE_COUNT, TreeId};
-use super::record::{Record, RecordId};
-use super::resident::ResidentSet;
+use super::record::{RecordId, StoredKeyVersion};
+use super::resident::SharedResidentPages;
 use bytes::Bytes;
 use crossbeam_epoch::{self as epoch, Guard};
-use prefetch::LeafHints;
+use prefetch::PrefetchedLeafHints;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// State machine fields that are committed atomically with the trees.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StateFields {
+pub struct StateMachineMetadata {
     /// The store revision.
     pub revision: i64,
     /// The compact revision: history below it may be compacted.
@@ -43,34 +43,34 @@ pub(super) struct TreeRef {
     pub height: u8,
 }
 
-pub(super) struct RootInner {
+pub(super) struct CommittedRootData {
     pub generation: u64,
     pub trees: [TreeRef; TREE_COUNT],
-    pub fields: StateFields,
+    pub fields: StateMachineMetadata,
     /// Bytes of the page file that this commit uses.
     pub bytes_in_use: u64,
     /// Set before this commit's pages are released for reuse although a reader still holds it.
     pub expired: AtomicBool,
     pub dictionaries: Dictionaries,
     /// The pages kept in memory, shared by all threads and all commits of the file.
-    pub resident: Arc<ResidentSet>,
+    pub resident: Arc<SharedResidentPages>,
 }
 
 /// One committed state of the page file.
 #[derive(Clone)]
 pub struct Root {
-    pub(super) inner: Arc<RootInner>,
+    pub(super) inner: Arc<CommittedRootData>,
 }
 
 /// A value of a metadata tree (leases, users, ...). It keeps its pages alive.
 #[derive(Clone)]
-pub struct TreeValue {
-    leaf: Block,
+pub struct MetadataTreeValue {
+    leaf: VerifiedPageBytes,
     index: usize,
-    extent: Option<Block>,
+    extent: Option<VerifiedPageBytes>,
 }
 
-impl std::ops::Deref for TreeValue {
+impl std::ops::Deref for MetadataTreeValue {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -82,15 +82,15 @@ impl std::ops::Deref for TreeValue {
     }
 }
 
-impl std::fmt::Debug for TreeValue {
+impl std::fmt::Debug for MetadataTreeValue {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "TreeValue({} bytes)", self.len())
+        write!(formatter, "MetadataTreeValue({} bytes)", self.len())
     }
 }
 
 /// The result of a seek: a leaf, the first entry at or above the key, and where the next leaf starts.
-pub(super) struct SeekPosition {
-    pub leaf: Block,
+pub(super) struct TreeSeekPosition {
+    pub leaf: VerifiedPageBytes,
     pub address: PageAddress,
     pub index: usize,
     /// The next leaf's lower bound; `None` in the last leaf.
@@ -101,14 +101,14 @@ impl Root {
     pub(super) fn new(
         generation: u64,
         trees: [TreeRef; TREE_COUNT],
-        fields: StateFields,
+        fields: StateMachineMetadata,
         bytes_in_use: u64,
         dictionaries: Dictionaries,
-        resident: Arc<ResidentSet>,
+        resident: Arc<SharedResidentPages>,
     ) -> Root {
         let expired = AtomicBool::new(false);
         Root {
-            inner: Arc::new(RootInner {
+            inner: Arc::new(CommittedRootData {
                 generation,
                 trees,
                 fields,
@@ -121,8 +121,8 @@ impl Root {
     }
 
     /// An empty root without a file: the state of a new store.
-    pub fn empty(fields: StateFields) -> Root {
-        let (trees, resident) = ([TreeRef::default(); TREE_COUNT], Arc::new(ResidentSet::new(0)));
+    pub fn empty(fields: StateMachineMetadata) -> Root {
+        let (trees, resident) = ([TreeRef::default(); TREE_COUNT], Arc::new(SharedResidentPages::new(0)));
         Root::new(0, trees, fields, 0, Dictionaries::default(), resident)
     }
 
@@ -132,7 +132,7 @@ impl Root {
     }
 
     /// Revision, applied index, membership and so on as of this commit.
-    pub fn fields(&self) -> &StateFields {
+    pub fn fields(&self) -> &StateMachineMetadata {
         &self.inner.fields
     }
 
@@ -143,7 +143,7 @@ impl Root {
 
     /// Verifies and caches the bytes of a page that a read reported as missing.
     pub fn insert(&self, cache: &mut PageCache, address: &PageAddress, bytes: &[u8]) -> Result<(), ReadFailure> {
-        match Block::verified(address, bytes) {
+        match VerifiedPageBytes::verified(address, bytes) {
             Ok(block) => {
                 self.inner.resident.offer(address, &block);
                 cache.insert_block(address, block);
@@ -167,7 +167,7 @@ impl Root {
     }
 
     /// Reads the MVCC record with exactly this revision.
-    pub fn record(&self, cache: &mut PageCache, id: RecordId) -> Result<Option<Record>, ReadFailure> {
+    pub fn record(&self, cache: &mut PageCache, id: RecordId) -> Result<Option<StoredKeyVersion>, ReadFailure> {
         match self.descend(cache, TreeId::Records, &id.encode(), |_, _| ())? {
             Some(leaf) => self.record_of_leaf(cache, &leaf, id),
             None => Ok(None),
@@ -178,9 +178,9 @@ impl Root {
     pub fn record_in(
         &self,
         cache: &mut PageCache,
-        leaves: &LeafHints,
+        leaves: &PrefetchedLeafHints,
         id: RecordId,
-    ) -> Result<Option<Record>, ReadFailure> {
+    ) -> Result<Option<StoredKeyVersion>, ReadFailure> {
         let Some(address) = leaves.of(id) else {
             return self.record(cache, id);
         };
@@ -192,11 +192,11 @@ impl Root {
         cache: &mut PageCache,
         address: &PageAddress,
         id: RecordId,
-    ) -> Result<Option<Record>, ReadFailure> {
+    ) -> Result<Option<StoredKeyVersion>, ReadFailure> {
         let Some((leaf, index, extent)) = self.search(cache, address, &id.encode())? else {
             return Ok(None);
         };
-        Ok(Some(Record::new(
+        Ok(Some(StoredKeyVersion::new(
             (leaf, index),
             address,
             extent,
@@ -238,10 +238,15 @@ impl Root {
     }
 
     /// Reads the value of a key in a metadata tree (leases, users, ...).
-    pub fn get(&self, cache: &mut PageCache, tree: TreeId, key: &[u8]) -> Result<Option<TreeValue>, ReadFailure> {
+    pub fn get(
+        &self,
+        cache: &mut PageCache,
+        tree: TreeId,
+        key: &[u8],
+    ) -> Result<Option<MetadataTreeValue>, ReadFailure> {
         assert_ne!(tree, TreeId::Records, "records are read by `record`");
         let found = self.lookup(cache, tree, key)?;
-        Ok(found.map(|(leaf, index, extent)| TreeValue { leaf, index, extent }))
+        Ok(found.map(|(leaf, index, extent)| MetadataTreeValue { leaf, index, extent }))
     }
 
     #[allow(clippy::type_complexity)]
@@ -250,7 +255,7 @@ impl Root {
         cache: &mut PageCache,
         tree: TreeId,
         key: &[u8],
-    ) -> Result<Option<(Block, usize, Option<Block>)>, ReadFailure> {
+    ) -> Result<Option<(VerifiedPageBytes, usize, Option<VerifiedPageBytes>)>, ReadFailure> {
         match self.descend(cache, tree, key, |_, _| ())? {
             Some(leaf) => self.search(cache, &leaf, key),
             None => Ok(None),
@@ -264,7 +269,7 @@ impl Root {
         cache: &mut PageCache,
         address: &PageAddress,
         key: &[u8],
-    ) -> Result<Option<(Block, usize, Option<Block>)>, ReadFailure> {
+    ) -> Result<Option<(VerifiedPageBytes, usize, Option<VerifiedPageBytes>)>, ReadFailure> {
         let Some((leaf, index)) = self.entry(cache, address, key)? else {
             return Ok(None);
         };
@@ -282,7 +287,7 @@ impl Root {
         cache: &mut PageCache,
         address: &PageAddress,
         key: &[u8],
-    ) -> Result<Option<(Block, usize)>, ReadFailure> {
+    ) -> Result<Option<(VerifiedPageBytes, usize)>, ReadFailure> {
         let guard = &epoch::pin();
         if let Some(leaf) = self.inner.resident.get(address, guard) {
             cache.count_resident_hit();
@@ -296,7 +301,7 @@ impl Root {
     }
 
     /// Like `get_page`, but returns an owned reference.
-    pub(super) fn load(&self, cache: &mut PageCache, address: &PageAddress) -> Result<Block, ReadFailure> {
+    pub(super) fn load(&self, cache: &mut PageCache, address: &PageAddress) -> Result<VerifiedPageBytes, ReadFailure> {
         self.get_page(cache, address, &epoch::pin()).cloned()
     }
 
@@ -311,7 +316,7 @@ impl Root {
         cache: &'c mut PageCache,
         address: &PageAddress,
         guard: &'c Guard,
-    ) -> Result<&'c Block, ReadFailure> {
+    ) -> Result<&'c VerifiedPageBytes, ReadFailure> {
         if let Some(block) = self.inner.resident.get(address, guard) {
             cache.count_resident_hit();
             return Ok(block);
@@ -329,7 +334,7 @@ impl Root {
         cache: &mut PageCache,
         tree: TreeId,
         key: &[u8],
-    ) -> Result<Option<SeekPosition>, ReadFailure> {
+    ) -> Result<Option<TreeSeekPosition>, ReadFailure> {
         let mut upper = None;
         let leaf = self.descend(cache, tree, key, |node, index| {
             if index + 1 < node.count() {
@@ -338,7 +343,7 @@ impl Root {
         })?;
         let Some(address) = leaf else { return Ok(None) };
         let leaf = self.load(cache, &address)?;
-        Ok(Some(SeekPosition {
+        Ok(Some(TreeSeekPosition {
             index: Node::new(leaf.bytes()).lower_bound(key),
             leaf,
             address,

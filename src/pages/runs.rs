@@ -8,7 +8,7 @@ const FIT_TRIES: usize = 64;
 
 /// A set of page numbers, stored as maximal runs of contiguous pages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct PageRunSet {
+pub(super) struct PageRangeSet {
     /// Maps the first page of each contiguous run to its length in pages. Runs are never adjacent and never overlap.
     runs: BTreeMap<u32, u32>,
     /// The first pages of the contiguous runs, grouped by `ilog2` of the run's length.
@@ -16,7 +16,7 @@ pub(super) struct PageRunSet {
     pages: u32,
 }
 
-impl PageRunSet {
+impl PageRangeSet {
     /// The number of pages in the set.
     pub fn pages(&self) -> u32 {
         self.pages
@@ -86,7 +86,7 @@ impl PageRunSet {
     }
 
     /// The highest run of contiguous pages below `end` that are in this set and not in `other`.
-    pub fn last_without(&self, other: &PageRunSet, mut end: u32) -> Option<Range<u32>> {
+    pub fn last_without(&self, other: &PageRangeSet, mut end: u32) -> Option<Range<u32>> {
         loop {
             let (start, length) = self.run_before(end.checked_sub(1)?)?;
             end = end.min(start + length);
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn finds_low_runs_that_fit() {
-        let mut set = PageRunSet::default();
+        let mut set = PageRangeSet::default();
         for (start, length) in [(2, 1), (10, 3), (20, 5), (40, 4), (100, 64)] {
             set.insert(start, length);
         }
@@ -205,7 +205,7 @@ mod tests {
             pages in prop::collection::vec(0u8..4, 1..40),
             end in 0u32..42,
         ) {
-            let (mut set, mut other) = (PageRunSet::default(), PageRunSet::default());
+            let (mut set, mut other) = (PageRangeSet::default(), PageRangeSet::default());
             for (page, bits) in (0..).zip(&pages) {
                 if bits & 1 != 0 { set.insert(page, 1); }
                 if bits & 2 != 0 { other.insert(page, 1); }
@@ -219,7 +219,7 @@ mod tests {
 
         #[test]
         fn behaves_as_a_set_of_pages(steps in prop::collection::vec((0u8..4, 0u32..120, 1u32..12), 1..60)) {
-            let mut set = PageRunSet::default();
+            let mut set = PageRangeSet::default();
             let mut model = BTreeSet::new();
             for (what, start, length) in steps {
                 let pages = start..start + length;

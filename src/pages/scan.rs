@@ -4,16 +4,16 @@
 //! The position advances past each visited entry, so the scan can resume in the same root or in a newer one.
 
 use super::cache::PageCache;
-use super::node::{Node, Overflow};
+use super::node::{Node, OverflowLocation};
 use super::page::{PageAddress, ReadFailure, TreeId};
-use super::record::{ParsedRecord, RecordHead, RecordId, RecordView, not_a_record, parse};
+use super::record::{BorrowedKeyVersion, KeyVersionHeader, ParsedKeyVersion, RecordId, not_a_record, parse};
 use super::root::Root;
 use crate::limits::pages::SCAN_STEP_BYTES;
 use std::ops::ControlFlow;
 
 /// The outcome of a successful scan step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ScanProgress {
+pub enum TreeScanProgress {
     /// The scan is complete: the tree has no more entries.
     End,
     /// The scan can continue: the step reached its entry limit, or the visitor stopped it.
@@ -22,14 +22,14 @@ pub enum ScanProgress {
 
 /// A resumable scan of the records in revision order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RecordScan {
+pub struct KeyVersionScan {
     next: RecordId,
 }
 
-impl RecordScan {
+impl KeyVersionScan {
     /// A scan of the records at and after `from`.
-    pub fn new(from: RecordId) -> RecordScan {
-        RecordScan { next: from }
+    pub fn new(from: RecordId) -> KeyVersionScan {
+        KeyVersionScan { next: from }
     }
 
     /// The record id at which the scan resumes.
@@ -44,9 +44,10 @@ impl RecordScan {
         root: &Root,
         cache: &mut PageCache,
         budget: usize,
-        mut visit: impl FnMut(RecordView<'_>) -> ControlFlow<()>,
-    ) -> Result<ScanProgress, ReadFailure> {
-        let visit = |head: RecordHead<'_>, value: Option<&[u8]>| visit(head.with_value(value.unwrap_or_default()));
+        mut visit: impl FnMut(BorrowedKeyVersion<'_>) -> ControlFlow<()>,
+    ) -> Result<TreeScanProgress, ReadFailure> {
+        let visit =
+            |head: KeyVersionHeader<'_>, value: Option<&[u8]>| visit(head.with_value(value.unwrap_or_default()));
         self.step_with(root, cache, budget, |_| true, visit)
     }
 
@@ -56,8 +57,8 @@ impl RecordScan {
         root: &Root,
         cache: &mut PageCache,
         budget: usize,
-        mut visit: impl FnMut(RecordHead<'_>) -> ControlFlow<()>,
-    ) -> Result<ScanProgress, ReadFailure> {
+        mut visit: impl FnMut(KeyVersionHeader<'_>) -> ControlFlow<()>,
+    ) -> Result<TreeScanProgress, ReadFailure> {
         self.step_with(root, cache, budget, |_| false, |head, _| visit(head))
     }
 
@@ -67,9 +68,9 @@ impl RecordScan {
         root: &Root,
         cache: &mut PageCache,
         budget: usize,
-        needs_value: impl Fn(&RecordHead<'_>) -> bool,
-        mut visit: impl FnMut(RecordHead<'_>, Option<&[u8]>) -> ControlFlow<()>,
-    ) -> Result<ScanProgress, ReadFailure> {
+        needs_value: impl Fn(&KeyVersionHeader<'_>) -> bool,
+        mut visit: impl FnMut(KeyVersionHeader<'_>, Option<&[u8]>) -> ControlFlow<()>,
+    ) -> Result<TreeScanProgress, ReadFailure> {
         let (mut buffer, mut value_bytes) = (Vec::new(), 0);
         self.walk(root, cache, budget, |parsed, overflow, leaf, cache| {
             let needs_value = needs_value(&parsed.head);
@@ -104,16 +105,16 @@ impl RecordScan {
         cache: &mut PageCache,
         budget: usize,
         mut visit: impl FnMut(
-            &ParsedRecord<'_>,
-            Option<Overflow>,
+            &ParsedKeyVersion<'_>,
+            Option<OverflowLocation>,
             &PageAddress,
             &mut PageCache,
         ) -> Result<ControlFlow<()>, ReadFailure>,
-    ) -> Result<ScanProgress, ReadFailure> {
+    ) -> Result<TreeScanProgress, ReadFailure> {
         let mut left = budget;
         while left > 0 {
             let Some(found) = root.seek(cache, TreeId::Records, &self.next.encode())? else {
-                return Ok(ScanProgress::End);
+                return Ok(TreeScanProgress::End);
             };
             let node = Node::new(found.leaf.bytes());
             for index in found.index..node.count() {
@@ -123,16 +124,16 @@ impl RecordScan {
                 self.next = parsed.head.id.next();
                 left -= 1;
                 if left == 0 || flow.is_break() {
-                    return Ok(ScanProgress::More);
+                    return Ok(TreeScanProgress::More);
                 }
             }
             match found.upper.as_deref().map(RecordId::decode) {
-                None => return Ok(ScanProgress::End),
+                None => return Ok(TreeScanProgress::End),
                 Some(Some(upper)) if upper >= self.next => self.next = upper,
                 Some(_) => return Err(out_of_bounds(&found.address)),
             }
         }
-        Ok(ScanProgress::More)
+        Ok(TreeScanProgress::More)
     }
 
     /// Up to `count` uncached pages that the scan will need next, in order, for read-ahead. Considers the leaves of one
@@ -200,16 +201,16 @@ fn add_extents(root: &Root, leaf: &Node<'_>, first: usize, cache: &PageCache, mi
 
 /// A resumable scan of a metadata tree (leases, users, ...) in key order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TreeScan {
+pub struct MetadataTreeScan {
     tree: TreeId,
     next: Vec<u8>,
 }
 
-impl TreeScan {
+impl MetadataTreeScan {
     /// A scan of the keys at and after `from`.
-    pub fn new(tree: TreeId, from: &[u8]) -> TreeScan {
-        assert_ne!(tree, TreeId::Records, "records are read by `RecordScan`");
-        TreeScan {
+    pub fn new(tree: TreeId, from: &[u8]) -> MetadataTreeScan {
+        assert_ne!(tree, TreeId::Records, "records are read by `KeyVersionScan`");
+        MetadataTreeScan {
             tree,
             next: from.to_vec(),
         }
@@ -222,11 +223,11 @@ impl TreeScan {
         cache: &mut PageCache,
         budget: usize,
         mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) -> Result<ScanProgress, ReadFailure> {
+    ) -> Result<TreeScanProgress, ReadFailure> {
         let mut left = budget;
         while left > 0 {
             let Some(found) = root.seek(cache, self.tree, &self.next)? else {
-                return Ok(ScanProgress::End);
+                return Ok(TreeScanProgress::End);
             };
             let node = Node::new(found.leaf.bytes());
             for index in found.index..node.count() {
@@ -244,16 +245,16 @@ impl TreeScan {
                 self.next.push(0);
                 left -= 1;
                 if left == 0 || flow.is_break() {
-                    return Ok(ScanProgress::More);
+                    return Ok(TreeScanProgress::More);
                 }
             }
             match found.upper {
-                None => return Ok(ScanProgress::End),
+                None => return Ok(TreeScanProgress::End),
                 Some(upper) if upper >= self.next => self.next = upper,
                 Some(_) => return Err(out_of_bounds(&found.address)),
             }
         }
-        Ok(ScanProgress::More)
+        Ok(TreeScanProgress::More)
     }
 }
 

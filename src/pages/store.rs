@@ -11,15 +11,15 @@ pub(super) mod space;
 
 use super::cache::{CacheUsage, PageCache};
 use super::changes::Records;
-use super::compression::{CompressionJob, CompressionOptions, DictionaryTable, Encoder};
-use super::failure::StoreFailure;
+use super::compression::{CompressionJob, CompressionOptions, DictionaryTable, ValueCompressor};
+use super::failure::FatalStoreError;
 use super::free::FreeSpace;
-use super::meta::{self, FORMAT_PLAIN, Meta, SelectedMeta};
+use super::meta::{self, FORMAT_PLAIN, MetaPageContents, SelectedMetaPage};
 use super::page::{ExtentRef, FIRST_DATA_PAGE, PageAddress, TREE_COUNT, checksum};
-use super::resident::ResidentSet;
-use super::root::{Root, RootInner, StateFields, TreeRef};
+use super::resident::SharedResidentPages;
+use super::root::{CommittedRootData, Root, StateMachineMetadata, TreeRef};
 use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Disk, DiskError, FileId, OpenMode, Operation, Outcome};
+use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use crate::limits::pages::{
     BOOT_LEAVES, BOOT_READS, CHUNK_PAGES, OPERATIONS, PAGE_BYTES, RESERVE_PAGES, WRITER_CACHE_BYTES,
     WRITER_CACHE_BYTES_MIN,
@@ -70,7 +70,7 @@ impl Options {
 
 /// An older commit that a reader still holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pin {
+pub struct PinnedCommit {
     /// The commit number (generation) of the pinned commit.
     pub generation: u64,
     /// Milliseconds since the commit was superseded, based on [`CheckpointInput::now_ms`].
@@ -79,9 +79,9 @@ pub struct Pin {
     pub held_bytes: u64,
 }
 
-pub(super) struct PublishedRoot {
+pub(super) struct PublishedCommitRoot {
     pub generation: u64,
-    pub root: Weak<RootInner>,
+    pub root: Weak<CommittedRootData>,
     /// When a newer commit superseded this one; `None` for the newest commit.
     pub superseded_ms: Option<u64>,
 }
@@ -95,7 +95,7 @@ pub(super) enum StoreActivity {
 
 /// A disk operation in flight.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum InFlightIo {
+pub(super) enum InFlightDiskOperation {
     Write { page: u32, bytes: usize },
     Read { address: PageAddress },
     Sync,
@@ -108,7 +108,7 @@ pub struct PageStore {
     pub(super) file: FileId,
     path: PathBuf,
     pub(super) options: Options,
-    pub(super) slots: Vec<Option<InFlightIo>>,
+    pub(super) slots: Vec<Option<InFlightDiskOperation>>,
     pub(super) in_flight: usize,
     pub(super) in_flight_bytes: usize,
     /// The cache of the pages that checkpoints read.
@@ -120,14 +120,14 @@ pub struct PageStore {
     pub(super) format: u32,
     pub(super) dictionaries: DictionaryTable,
     /// The value encoder; `None` while compression is off, and while a compression job or a checkpoint has it.
-    pub(super) encoder: Option<Box<Encoder>>,
+    pub(super) encoder: Option<Box<ValueCompressor>>,
     pub(super) meta_slot: usize,
     /// The commit number in the older of the two meta pages; 0 if that page is not known to be valid.
     pub(super) older_generation: u64,
     pub(super) older_applied_index: u64,
     pub(super) next_generation: u64,
     pub(super) free_list: Option<(ExtentRef, u32)>,
-    pub(super) published: Vec<PublishedRoot>,
+    pub(super) published: Vec<PublishedCommitRoot>,
     pub(super) activity: StoreActivity,
     pub(super) dead: bool,
     pub(super) sizes: (u64, u64),
@@ -145,8 +145,8 @@ pub struct PageStore {
 
 impl PageStore {
     /// Durably creates an empty page file and opens it.
-    pub fn create(disk: &mut dyn Disk, path: &Path, options: Options) -> Result<PageStore, StoreFailure> {
-        let fail = |source| StoreFailure::Disk {
+    pub fn create(disk: &mut dyn Disk, path: &Path, options: Options) -> Result<PageStore, FatalStoreError> {
+        let fail = |source| FatalStoreError::Disk {
             doing: "creating it",
             source,
         };
@@ -155,8 +155,8 @@ impl PageStore {
         let temporary = PathBuf::from(name);
         let mut buffer = AlignedBuffer::zeroed(FIRST_DATA_PAGE as usize * PAGE_BYTES);
         let trees = [TreeRef::default(); TREE_COUNT];
-        let fields = StateFields::default();
-        let meta = Meta {
+        let fields = StateMachineMetadata::default();
+        let meta = MetaPageContents {
             format: FORMAT_PLAIN,
             generation: 1,
             trees,
@@ -174,8 +174,8 @@ impl PageStore {
     /// The file is synced first, because a crashed process may have left data only in a volatile cache. The newest meta
     /// page is also rewritten, because after a failed sync a cache can still show data that never reached the disk.
     /// Everything else that the commit needs was synced before its meta page was written.
-    pub fn open(disk: &mut dyn Disk, path: &Path, options: Options) -> Result<PageStore, StoreFailure> {
-        let fail = |source| StoreFailure::Disk {
+    pub fn open(disk: &mut dyn Disk, path: &Path, options: Options) -> Result<PageStore, FatalStoreError> {
+        let fail = |source| FatalStoreError::Disk {
             doing: "opening it",
             source,
         };
@@ -191,14 +191,14 @@ impl PageStore {
         let (meta, slot) = (&chosen.meta, chosen.slot);
         let needed = u64::from(meta.last_page() + 1) * PAGE_BYTES as u64;
         if length < needed {
-            return Err(StoreFailure::Truncated {
+            return Err(FatalStoreError::Truncated {
                 path: path.to_path_buf(),
                 length,
                 needed,
             });
         }
         let mut space = read_free_list(disk, file, path, meta)?;
-        fit_length(&mut space, length).map_err(|needed| StoreFailure::Truncated {
+        fit_length(&mut space, length).map_err(|needed| FatalStoreError::Truncated {
             path: path.to_path_buf(),
             length,
             needed,
@@ -214,19 +214,20 @@ impl PageStore {
         file: FileId,
         path: &Path,
         options: Options,
-        SelectedMeta {
+        SelectedMetaPage {
             meta,
             slot,
             older,
             next_generation,
             note,
-        }: SelectedMeta,
+        }: SelectedMetaPage,
         space: FreeSpace,
         dictionaries: DictionaryTable,
     ) -> PageStore {
         let (stored, compression) = (dictionaries.dictionaries.clone(), options.compression);
-        let encoder = (compression.is_enabled).then(|| Box::new(Encoder::new(&stored, compression.dictionary_bytes)));
-        let resident = Arc::new(ResidentSet::new(options.resident_bytes));
+        let encoder =
+            (compression.is_enabled).then(|| Box::new(ValueCompressor::new(&stored, compression.dictionary_bytes)));
+        let resident = Arc::new(SharedResidentPages::new(options.resident_bytes));
         let root = Root::new(
             meta.generation,
             meta.trees,
@@ -377,10 +378,10 @@ impl PageStore {
     }
 
     /// Older commits that readers hold, oldest first.
-    pub fn pins(&self, now_ms: u64) -> Vec<Pin> {
+    pub fn pins(&self, now_ms: u64) -> Vec<PinnedCommit> {
         let held = self.published.iter().filter(|published| published.is_held());
         held.filter_map(|published| {
-            Some(Pin {
+            Some(PinnedCommit {
                 generation: published.generation,
                 age_ms: now_ms.saturating_sub(published.superseded_ms?),
                 held_bytes: self.space().held_pages(published.generation) * PAGE_BYTES as u64,
@@ -415,9 +416,9 @@ impl PageStore {
         for published in &mut self.published {
             published.superseded_ms.get_or_insert(now_ms);
         }
-        self.published.retain(PublishedRoot::is_held);
+        self.published.retain(PublishedCommitRoot::is_held);
         let root = std::sync::Arc::downgrade(&self.root.inner);
-        self.published.push(PublishedRoot {
+        self.published.push(PublishedCommitRoot {
             generation: self.root.generation(),
             root,
             superseded_ms: None,
@@ -426,7 +427,7 @@ impl PageStore {
 
     /// The numbers of the commits that readers still hold, except the newest.
     pub(super) fn live(&mut self) -> Vec<u64> {
-        self.published.retain(PublishedRoot::is_held);
+        self.published.retain(PublishedCommitRoot::is_held);
         // Orders a reader's last use of the pages, before it dropped its root, before their reuse.
         std::sync::atomic::fence(Ordering::Acquire);
         let newest = self.root.generation();
@@ -448,7 +449,7 @@ impl PageStore {
     }
 }
 
-impl PublishedRoot {
+impl PublishedCommitRoot {
     /// Whether a reader holds this commit and it has not expired.
     fn is_held(&self) -> bool {
         self.root
@@ -458,8 +459,12 @@ impl PublishedRoot {
 }
 
 /// Reads both meta pages. Returns the selected one and its bytes.
-fn read_metas(disk: &mut dyn Disk, file: FileId, path: &Path) -> Result<(SelectedMeta, AlignedBuffer), StoreFailure> {
-    let refused = |page, offset, reason| StoreFailure::Meta {
+fn read_metas(
+    disk: &mut dyn Disk,
+    file: FileId,
+    path: &Path,
+) -> Result<(SelectedMetaPage, AlignedBuffer), FatalStoreError> {
+    let refused = |page, offset, reason| FatalStoreError::Meta {
         path: path.to_path_buf(),
         page,
         offset,
@@ -470,7 +475,7 @@ fn read_metas(disk: &mut dyn Disk, file: FileId, path: &Path) -> Result<(Selecte
         let offset = page * PAGE_BYTES as u64;
         let (buffer, length) = disk
             .read(file, offset, PAGE_BYTES)
-            .map_err(|source| StoreFailure::Disk {
+            .map_err(|source| FatalStoreError::Disk {
                 doing: "reading its meta pages",
                 source,
             })?;
@@ -502,22 +507,27 @@ fn write_meta(disk: &mut dyn Disk, file: FileId, slot: usize, buffer: AlignedBuf
     disk.call(write).map(|_| ())
 }
 
-fn read_free_list(disk: &mut dyn Disk, file: FileId, path: &Path, meta: &Meta) -> Result<FreeSpace, StoreFailure> {
+fn read_free_list(
+    disk: &mut dyn Disk,
+    file: FileId,
+    path: &Path,
+    meta: &MetaPageContents,
+) -> Result<FreeSpace, FatalStoreError> {
     let Some((extent, length)) = meta.free_list else {
         let empty = FreeSpace::decode(&[0, 0], meta.generation, meta.file_pages);
         return Ok(empty.expect("an empty free list is valid"));
     };
     let address = extent.address();
-    let corrupt = |reason: &str| StoreFailure::Corrupt {
+    let corrupt = |reason: &str| FatalStoreError::Corrupt {
         path: path.to_path_buf(),
         source: address.corrupt(reason),
     };
-    let (buffer, count) = disk
-        .read(file, address.offset(), address.length())
-        .map_err(|source| StoreFailure::Disk {
-            doing: "reading its free list",
-            source,
-        })?;
+    let (buffer, count) =
+        disk.read(file, address.offset(), address.length())
+            .map_err(|source| FatalStoreError::Disk {
+                doing: "reading its free list",
+                source,
+            })?;
     if count < address.length() {
         return Err(corrupt("the free list is truncated"));
     }
@@ -554,9 +564,9 @@ impl std::fmt::Debug for PageStore {
 }
 
 /// Unwraps the outcome of a read.
-pub(super) fn read_outcome(outcome: Outcome) -> (AlignedBuffer, usize) {
+pub(super) fn read_outcome(outcome: DiskOpOutcome) -> (AlignedBuffer, usize) {
     match outcome {
-        Outcome::Read { buffer, length } => (buffer, length),
+        DiskOpOutcome::Read { buffer, length } => (buffer, length),
         other => unreachable!("a read completed with {other:?}"),
     }
 }

@@ -3,27 +3,27 @@
 //! Leaves are ordered by revision, so under updates they hold mostly old versions. A partial leaf serves the records
 //! that it kept; for any other record it counts as missing and is read again. A wrong eviction costs only that read.
 
-use super::cache::{Block, PageCache};
+use super::cache::{PageCache, VerifiedPageBytes};
 use super::node::{LeafEntry, Node};
 use super::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_bytes};
-use super::record::{RecordHead, parse};
+use super::record::{KeyVersionHeader, parse};
 use crate::limits::pages::{EVICTION_LEAF_DIVISOR, EVICTION_STEP_DIVISOR, EVICTION_STEP_RECORDS, PAGE_BYTES};
 
 /// Decides which of up to [`PREFETCH_BATCH`] records to keep.
-pub trait RecordFilter: FnMut(&[RecordHead<'_>]) -> [bool; PREFETCH_BATCH] {}
-impl<F: FnMut(&[RecordHead<'_>]) -> [bool; PREFETCH_BATCH]> RecordFilter for F {}
+pub trait StaleKeyVersionFilter: FnMut(&[KeyVersionHeader<'_>]) -> [bool; PREFETCH_BATCH] {}
+impl<F: FnMut(&[KeyVersionHeader<'_>]) -> [bool; PREFETCH_BATCH]> StaleKeyVersionFilter for F {}
 
 /// Sweeps over a page cache and evicts stale key versions from its leaves.
 #[derive(Default)]
-pub struct VersionEvictor {
+pub struct StaleKeyVersionEvictor {
     hand: usize,
     /// The position to which the version eviction sweep last jumped, as a fraction of the cached pages.
     jump: f64,
 }
 
-impl VersionEvictor {
+impl StaleKeyVersionEvictor {
     /// Processes a few leaves. Returns whether it evicted enough that the next step should follow soon.
-    pub fn step(&mut self, cache: &mut PageCache, mut filter: impl RecordFilter) -> bool {
+    pub fn step(&mut self, cache: &mut PageCache, mut filter: impl StaleKeyVersionFilter) -> bool {
         let (mut examined, mut dropped) = (0, 0);
         for _ in 0..cache.page_count().min(EVICTION_STEP_RECORDS) {
             if examined >= EVICTION_STEP_RECORDS || cache.page_count() == 0 {
@@ -48,7 +48,12 @@ impl VersionEvictor {
 
 /// Evicts stale records from the leaf at `position`, and overflow pages that it no longer references. Returns the
 /// number of records evicted.
-fn evict_versions(cache: &mut PageCache, position: usize, leaf: &Block, filter: &mut impl RecordFilter) -> usize {
+fn evict_versions(
+    cache: &mut PageCache,
+    position: usize,
+    leaf: &VerifiedPageBytes,
+    filter: &mut impl StaleKeyVersionFilter,
+) -> usize {
     prefetch_bytes(leaf.bytes(), PAGE_BYTES / LINE_BYTES);
     let node = Node::new(leaf.bytes());
     let entries: Vec<_> = (0..node.count()).map(|index| node.leaf_entry(index)).collect();
@@ -76,7 +81,7 @@ fn bytes(entries: &[LeafEntry<'_>]) -> usize {
 }
 
 /// The leaf entries that version eviction keeps. `None` if one is not a valid record, which its reader will report.
-fn kept<'a>(entries: &[LeafEntry<'a>], filter: &mut impl RecordFilter) -> Option<Vec<LeafEntry<'a>>> {
+fn kept<'a>(entries: &[LeafEntry<'a>], filter: &mut impl StaleKeyVersionFilter) -> Option<Vec<LeafEntry<'a>>> {
     let (mut kept, mut heads) = (Vec::with_capacity(entries.len()), Vec::with_capacity(PREFETCH_BATCH));
     for entries in entries.chunks(PREFETCH_BATCH) {
         heads.clear();
@@ -98,8 +103,8 @@ mod tests {
     use super::*;
     use crate::io::memory::MemoryDisk;
     use crate::limits::pages::{EVICTION_GRACE_PERIODS, EVICTION_RELOAD_GRACE_PERIODS};
-    use crate::pages::tests::{Batch, Model, created, load, model::random_batch, record};
-    use crate::pages::{LeafCursor, PageStore, Record, RecordId, RecordScan, ScanProgress};
+    use crate::pages::tests::{CheckpointBatch, ExpectedStoreData, created, load, model::random_batch, record};
+    use crate::pages::{KeyVersionScan, LeafCursor, PageStore, RecordId, StoredKeyVersion, TreeScanProgress};
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
     use std::ops::ControlFlow;
@@ -120,7 +125,7 @@ mod tests {
 
         /// Creates a reader of [`RECORDS`] values of this length, all in the cache.
         fn filled(length: usize) -> Reader {
-            let (mut reader, mut batch) = (Reader::new(1 << 30), Batch::default());
+            let (mut reader, mut batch) = (Reader::new(1 << 30), CheckpointBatch::default());
             batch.records = (1..=RECORDS).map(|main| record(main, "key", length)).collect();
             reader.store.run(&mut reader.disk, batch.cut()).unwrap().unwrap();
             reader.scan();
@@ -128,22 +133,22 @@ mod tests {
         }
 
         fn scan(&mut self) -> Vec<RecordId> {
-            let (mut scan, mut ids, root) = (RecordScan::new(RecordId::ZERO), Vec::new(), self.store.root());
+            let (mut scan, mut ids, root) = (KeyVersionScan::new(RecordId::ZERO), Vec::new(), self.store.root());
             let end = load(&mut self.disk, &self.store, root, &mut self.cache, |cache| {
                 scan.step(root, cache, usize::MAX, |record| {
                     ids.push(record.id);
                     ControlFlow::Continue(())
                 })
             });
-            assert_eq!(end.unwrap(), ScanProgress::End);
+            assert_eq!(end.unwrap(), TreeScanProgress::End);
             ids
         }
 
         fn evict_versions(&mut self, periods: u32, mut stays: impl FnMut(i64) -> bool) -> usize {
             (0..periods).for_each(|_| self.cache.next_period());
-            let mut evictor = VersionEvictor::default();
+            let mut evictor = StaleKeyVersionEvictor::default();
             for _ in 0..100 {
-                evictor.step(&mut self.cache, |heads: &[RecordHead<'_>]| {
+                evictor.step(&mut self.cache, |heads: &[KeyVersionHeader<'_>]| {
                     std::array::from_fn(|at| heads.get(at).is_some_and(|head| stays(head.id.main)))
                 });
             }
@@ -206,7 +211,11 @@ mod tests {
     fn eviction_never_changes_read_results() {
         let mut rng = StdRng::seed_from_u64(9);
         for capacity in [400 << 10, 1 << 30] {
-            let (mut reader, mut model, mut cursor) = (Reader::new(capacity), Model::default(), LeafCursor::default());
+            let (mut reader, mut model, mut cursor) = (
+                Reader::new(capacity),
+                ExpectedStoreData::default(),
+                LeafCursor::default(),
+            );
             for _ in 0..12 {
                 let batch = random_batch(&mut rng, &model, 200);
                 let root = reader.store.run(&mut reader.disk, batch.cut()).unwrap().unwrap().root;
@@ -228,7 +237,7 @@ mod tests {
                             _ => root.record(cache, id),
                         };
                         let found = load(&mut reader.disk, &reader.store, &root, &mut reader.cache, read).unwrap();
-                        assert_eq!(found.as_ref().map(Record::view), expected);
+                        assert_eq!(found.as_ref().map(StoredKeyVersion::view), expected);
                     }
                 }
             }

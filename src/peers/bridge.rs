@@ -3,10 +3,10 @@
 use super::snapshots::{self, SnapshotSender};
 use crate::limits::{PEER_LANE, SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT, SNAPSHOT_BYTES_PER_SECOND};
 use crate::pages::{CompressionOptions, Root};
-use crate::peers::messages::{FromPeers, SnapshotDecision, StagingResult, ToPeers};
-use crate::peers::transport::counters::Counters;
-use crate::peers::transport::identity::LocalMember;
-use crate::peers::transport::{LocalFuture, Sink, SnapshotBody, Transport};
+use crate::peers::messages::{SnapshotInstallDecision, SnapshotStagingResult, TransportCommand, TransportEvent};
+use crate::peers::transport::counters::TransportMetrics;
+use crate::peers::transport::identity::LocalMemberIdentity;
+use crate::peers::transport::{LocalFuture, PeerMessageSink, SnapshotBody, Transport};
 use crate::reactor::mailbox::{Receiver, SendError, Sender};
 use crate::reactor::serve::{self, PageFileReader};
 use raft::eraftpb::Message;
@@ -18,26 +18,26 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// The transport's ends of the mailboxes that it shares with the log core.
-pub struct PeerMailboxes {
+pub struct TransportMailboxEnds {
     /// Sends events to the log core.
-    pub events: Sender<FromPeers, 1>,
+    pub events: Sender<TransportEvent, 1>,
     /// Receives commands from the log core.
-    pub commands: Receiver<ToPeers, 1>,
+    pub commands: Receiver<TransportCommand, 1>,
 }
 
 /// The running transport and its link to the log core.
-pub struct PeerBridge {
+pub struct RaftTransportBridge {
     transport: Transport,
-    commands: Receiver<ToPeers, 1>,
+    commands: Receiver<TransportCommand, 1>,
     link: Rc<LogCoreLink>,
     page_file: PathBuf,
 }
 
 /// Delivers events to the log core and tracks the snapshot being received.
 struct LogCoreLink {
-    events: RefCell<Sender<FromPeers, 1>>,
+    events: RefCell<Sender<TransportEvent, 1>>,
     /// Events for the log core that must not be dropped and did not fit into its mailbox. At most a few per peer.
-    backlog: RefCell<VecDeque<FromPeers>>,
+    backlog: RefCell<VecDeque<TransportEvent>>,
     /// The directory for received snapshots.
     directory: PathBuf,
     /// How the values of received snapshots are compressed on import.
@@ -45,7 +45,7 @@ struct LogCoreLink {
     /// Whether a snapshot is being received. Only one is accepted at a time.
     receiving: Cell<bool>,
     decision_state: Cell<SnapshotDecisionState>,
-    decision: RefCell<Option<Result<SnapshotDecision, String>>>,
+    decision: RefCell<Option<Result<SnapshotInstallDecision, String>>>,
 }
 
 /// The state of the request for the log core's decision on whether to install a received snapshot.
@@ -63,12 +63,12 @@ enum SnapshotDecisionState {
 
 impl LogCoreLink {
     /// Sends an event to the log core unless its mailbox is full. Returns whether the event was sent.
-    fn try_send(&self, event: FromPeers) -> bool {
+    fn try_send(&self, event: TransportEvent) -> bool {
         self.flush_backlog() && self.events.borrow_mut().send(PEER_LANE, event).is_ok()
     }
 
     /// Sends an event to the log core now, or as soon as its mailbox has capacity.
-    fn send(&self, event: FromPeers) {
+    fn send(&self, event: TransportEvent) {
         self.backlog.borrow_mut().push_back(event);
         self.flush_backlog();
     }
@@ -93,21 +93,21 @@ impl LogCoreLink {
         tracing::info!("remote-peer-id" = from, index, "writing incoming snapshot to disk");
         let (received, bytes) = snapshots::receive(self.directory.clone(), self.compression, message, body).await?;
         self.decision_state.set(SnapshotDecisionState::Pending);
-        self.send(FromPeers::Snapshot(received));
+        self.send(TransportEvent::Snapshot(received));
         let started = Instant::now();
         while started.elapsed() < SNAPSHOT_ACCEPT_TIMEOUT {
             serve::sleep(SNAPSHOT_ACCEPT_POLL_INTERVAL).await;
             let Some(decision) = self.decision.take() else { continue };
             return match decision {
-                Ok(SnapshotDecision::Install) => {
+                Ok(SnapshotInstallDecision::Install) => {
                     let staged = snapshots::stage(self.directory.clone()).await;
-                    self.send(FromPeers::SnapshotStaged(staged.clone()));
+                    self.send(TransportEvent::SnapshotStaged(staged.clone()));
                     match staged {
-                        StagingResult::Staged => Ok(bytes),
-                        StagingResult::Failed(reason) | StagingResult::Uncertain(reason) => Err(reason),
+                        SnapshotStagingResult::Staged => Ok(bytes),
+                        SnapshotStagingResult::Failed(reason) | SnapshotStagingResult::Uncertain(reason) => Err(reason),
                     }
                 }
-                Ok(SnapshotDecision::AlreadyApplied) => {
+                Ok(SnapshotInstallDecision::AlreadyApplied) => {
                     snapshots::discard(self.directory.clone()).await;
                     Ok(bytes)
                 }
@@ -127,7 +127,7 @@ impl LogCoreLink {
     }
 
     /// Handles the log core's decision on whether to install a received snapshot.
-    fn decided(&self, decision: Result<SnapshotDecision, String>) {
+    fn decided(&self, decision: Result<SnapshotInstallDecision, String>) {
         if self.decision_state.replace(SnapshotDecisionState::Idle) == SnapshotDecisionState::Pending {
             *self.decision.borrow_mut() = Some(decision);
             return;
@@ -136,38 +136,38 @@ impl LogCoreLink {
         self.reject_late_decision(&decision);
     }
 
-    fn reject_late_decision(&self, decision: &Result<SnapshotDecision, String>) {
-        if *decision == Ok(SnapshotDecision::Install) {
+    fn reject_late_decision(&self, decision: &Result<SnapshotInstallDecision, String>) {
+        if *decision == Ok(SnapshotInstallDecision::Install) {
             let reason =
                 "the snapshot was discarded because the decision to install it came after the timeout".to_string();
-            self.send(FromPeers::SnapshotStaged(StagingResult::Failed(reason)));
+            self.send(TransportEvent::SnapshotStaged(SnapshotStagingResult::Failed(reason)));
         }
     }
 }
 
-/// The [`Sink`] that forwards the transport's incoming messages and delivery reports to the log core.
+/// The [`PeerMessageSink`] that forwards the transport's incoming messages and delivery reports to the log core.
 struct LogCoreSink(Rc<LogCoreLink>);
 
-impl Sink for LogCoreSink {
+impl PeerMessageSink for LogCoreSink {
     fn step(&self, message: Message) -> bool {
-        self.0.try_send(FromPeers::Message(Box::new(message)))
+        self.0.try_send(TransportEvent::Message(Box::new(message)))
     }
 
     fn unreachable(&self, id: u64) {
         // The event is safe to drop: the next lost message reports the peer as unreachable again.
-        self.0.try_send(FromPeers::Unreachable(id));
+        self.0.try_send(TransportEvent::Unreachable(id));
     }
 
     fn snapshot_sent(&self, id: u64, received: bool) {
-        self.0.send(FromPeers::SnapshotSent { id, received });
+        self.0.send(TransportEvent::SnapshotSent { id, received });
     }
 
     fn connected(&self, id: u64, is_connected: bool) {
-        self.0.send(FromPeers::Connected { id, is_connected });
+        self.0.send(TransportEvent::Connected { id, is_connected });
     }
 
     fn removed(&self, by: u64) {
-        self.0.send(FromPeers::Removed { by });
+        self.0.send(TransportEvent::Removed { by });
     }
 
     fn receive_snapshot(&self, message: Message, body: SnapshotBody) -> LocalFuture<'static, Result<u64, String>> {
@@ -176,7 +176,7 @@ impl Sink for LogCoreSink {
             if link.receiving.replace(true) {
                 return Err("another snapshot is being received".to_string());
             }
-            link.send(FromPeers::SnapshotStarted);
+            link.send(TransportEvent::SnapshotStarted);
             let result = link.receive(message, body).await;
             link.receiving
                 .set(link.decision_state.get() == SnapshotDecisionState::TimedOut);
@@ -185,17 +185,17 @@ impl Sink for LogCoreSink {
     }
 }
 
-impl PeerBridge {
+impl RaftTransportBridge {
     /// Starts the transport on the calling core.
     ///
     /// Snapshots are sent from `page_file` and received into its directory.
     pub fn start(
-        local: LocalMember,
-        counters: Arc<Counters>,
-        mailboxes: PeerMailboxes,
+        local: LocalMemberIdentity,
+        counters: Arc<TransportMetrics>,
+        mailboxes: TransportMailboxEnds,
         page_file: &Path,
         compression: CompressionOptions,
-    ) -> PeerBridge {
+    ) -> RaftTransportBridge {
         let link = Rc::new(LogCoreLink {
             events: RefCell::new(mailboxes.events),
             backlog: RefCell::default(),
@@ -206,7 +206,7 @@ impl PeerBridge {
             decision: RefCell::default(),
         });
         let transport = Transport::new(local, Rc::new(LogCoreSink(link.clone())), counters);
-        PeerBridge {
+        RaftTransportBridge {
             transport,
             commands: mailboxes.commands,
             link,
@@ -229,10 +229,10 @@ impl PeerBridge {
         self.link.flush_backlog();
         while let Some(command) = self.commands.pop() {
             match command {
-                ToPeers::Messages(messages) => self.transport.send(messages),
-                ToPeers::Snapshot { message, root } => self.send_snapshot(*message, root),
-                ToPeers::SnapshotDecided(decision) => self.link.decided(decision),
-                ToPeers::Members { members, removed } => {
+                TransportCommand::Messages(messages) => self.transport.send(messages),
+                TransportCommand::Snapshot { message, root } => self.send_snapshot(*message, root),
+                TransportCommand::SnapshotDecided(decision) => self.link.decided(decision),
+                TransportCommand::Members { members, removed } => {
                     let members = members.into_iter().map(|member| (member.id, member.peer_urls));
                     self.transport.set_members(members.collect(), removed);
                 }
@@ -250,7 +250,7 @@ impl PeerBridge {
                 ),
                 Err(error) => {
                     tracing::warn!("failed to open the database file to send a snapshot: {error}");
-                    link.send(FromPeers::SnapshotSent {
+                    link.send(TransportEvent::SnapshotSent {
                         id: message.to,
                         received: false,
                     });

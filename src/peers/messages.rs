@@ -1,6 +1,6 @@
 //! Messages between the peer transport and the log core.
 
-use crate::consensus::position::Position;
+use crate::consensus::position::EntryIndexAndTerm;
 use crate::pages::Root;
 use crate::state::members::Member;
 use raft::eraftpb::Message;
@@ -11,12 +11,12 @@ pub struct ReceivedSnapshot {
     /// The `MsgSnap` that preceded the snapshot's data.
     pub message: Box<Message>,
     /// The index and term of the last log entry that the snapshot contains.
-    pub position: Position,
+    pub position: EntryIndexAndTerm,
 }
 
 /// The log core's decision on whether to install a received snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SnapshotDecision {
+pub enum SnapshotInstallDecision {
     /// The member already has the snapshot's state, so the snapshot's page file is discarded.
     AlreadyApplied,
     /// Durably rename the page file to [`INSTALLING_FILE`](super::snapshot_receiver::INSTALLING_FILE) and report the
@@ -26,7 +26,7 @@ pub enum SnapshotDecision {
 
 /// The result of renaming a snapshot's page file to the name from which startup installs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StagingResult {
+pub enum SnapshotStagingResult {
     /// The received snapshot's page file was durably renamed for installation.
     Staged,
     /// The snapshot's page file was not renamed, so the member keeps its state.
@@ -37,7 +37,7 @@ pub enum StagingResult {
 
 /// Events from the transport to the log core.
 #[derive(Debug)]
-pub enum FromPeers {
+pub enum TransportEvent {
     /// A raft message from a peer.
     Message(Box<Message>),
     /// A message to the peer with this ID was dropped.
@@ -51,7 +51,7 @@ pub enum FromPeers {
     /// A snapshot was received and imported into a page file.
     Snapshot(ReceivedSnapshot),
     /// The result of renaming the page file of the snapshot that the log core decided to install.
-    SnapshotStaged(StagingResult),
+    SnapshotStaged(SnapshotStagingResult),
     /// An outgoing snapshot transfer has finished.
     SnapshotSent {
         id: u64,
@@ -62,13 +62,13 @@ pub enum FromPeers {
 
 /// Commands from the log core to the transport.
 #[derive(Debug)]
-pub enum ToPeers {
+pub enum TransportCommand {
     /// Raft messages that are ready to send.
     Messages(Vec<Message>),
     /// Sends a `MsgSnap`, followed by the store's contents as of the page tree root `root`.
     Snapshot { message: Box<Message>, root: Root },
     /// The log core's decision on whether to install the most recently received snapshot.
-    SnapshotDecided(Result<SnapshotDecision, String>),
+    SnapshotDecided(Result<SnapshotInstallDecision, String>),
     /// Updates the cluster membership.
     Members {
         /// All members except this one.

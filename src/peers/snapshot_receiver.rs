@@ -4,15 +4,15 @@
 //! [`INSTALLING_FILE`], a failure or crash leaves the member on its current state, and startup deletes the partial
 //! files (safety rule 9 in docs/safety.md).
 
-use super::messages::{ReceivedSnapshot, StagingResult};
-use crate::consensus::position::Position;
+use super::messages::{ReceivedSnapshot, SnapshotStagingResult};
+use crate::consensus::position::EntryIndexAndTerm;
 use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Disk, DiskError, FileId, OpenMode, Operation, Outcome};
+use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use crate::limits::{
     self, SNAPSHOT_REMOVE_BYTES, SNAPSHOT_REMOVE_PAUSE_MAX, SNAPSHOT_REMOVE_PAUSES, SNAPSHOT_WRITE_BYTES,
 };
 use crate::pages;
-use crate::state::backend::{Import, ImportProgress, ImportSummary};
+use crate::state::backend::{EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter};
 use raft::eraftpb::Message;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -75,7 +75,7 @@ impl SnapshotReceiver {
         self.written += self.filled as u64;
         self.filled = 0;
         match written {
-            Outcome::Written { buffer } => self.pending = buffer.with_length(SNAPSHOT_WRITE_BYTES),
+            DiskOpOutcome::Written { buffer } => self.pending = buffer.with_length(SNAPSHOT_WRITE_BYTES),
             other => unreachable!("write completed with {other:?}"),
         }
         Ok(())
@@ -96,7 +96,7 @@ impl SnapshotReceiver {
         // An error is ignored: the next startup deletes a leftover snapshot file.
         let _ = remove(disk, &self.directory, SNAPSHOT_FILE);
         let fields = imported?.fields;
-        let position = Position {
+        let position = EntryIndexAndTerm {
             index: fields.applied_index,
             term: fields.term,
         };
@@ -140,18 +140,18 @@ fn import_database<D: Disk>(
     disk: &mut D,
     directory: &Path,
     compression: pages::CompressionOptions,
-) -> Result<ImportSummary, String> {
+) -> Result<EtcdDbImportSummary, String> {
     let options = pages::Options {
         compression,
         ..pages::Options::new(0..limits::pages::OPERATIONS as u64)
     };
     let (database, pages) = (directory.join(SNAPSHOT_FILE), directory.join(RECEIVED_FILE));
-    let import = Import::new(disk, &database, &pages, options);
+    let import = EtcdDbImporter::new(disk, &database, &pages, options);
     let mut import = import.map_err(|error| error.to_string())?;
     loop {
         match import.step(disk) {
-            Ok(ImportProgress::More(_)) => {}
-            Ok(ImportProgress::Done(imported)) => return Ok(imported),
+            Ok(EtcdDbImportProgress::More(_)) => {}
+            Ok(EtcdDbImportProgress::Done(imported)) => return Ok(imported),
             Err(error) => {
                 // If this fails, the next startup deletes the file.
                 let _ = import.abandon(disk);
@@ -162,16 +162,16 @@ fn import_database<D: Disk>(
 }
 
 /// Durably renames [`RECEIVED_FILE`] to [`INSTALLING_FILE`].
-pub fn stage<D: Disk>(disk: &mut D, directory: &Path) -> StagingResult {
+pub fn stage<D: Disk>(disk: &mut D, directory: &Path) -> SnapshotStagingResult {
     let (from, to) = (directory.join(RECEIVED_FILE), directory.join(INSTALLING_FILE));
     if let Err(error) = disk.call(Operation::Rename { from, to }) {
-        return StagingResult::Failed(error.to_string());
+        return SnapshotStagingResult::Failed(error.to_string());
     }
     let path = directory.to_path_buf();
     match disk.call(Operation::SyncDirectory { path }) {
-        Ok(_) => StagingResult::Staged,
+        Ok(_) => SnapshotStagingResult::Staged,
         // The rename is visible, but may not survive a power failure.
-        Err(error) => StagingResult::Uncertain(error.to_string()),
+        Err(error) => SnapshotStagingResult::Uncertain(error.to_string()),
     }
 }
 

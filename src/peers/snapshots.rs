@@ -9,13 +9,13 @@ use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::DiskError;
 use crate::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_READS_AHEAD, SNAPSHOT_STEP_RECORDS, SNAPSHOT_WRITE_BYTES};
 use crate::pages::{CompressionOptions, PageAddress, PageCache, ReadFailure, Root};
-use crate::peers::messages::{ReceivedSnapshot, StagingResult};
+use crate::peers::messages::{ReceivedSnapshot, SnapshotStagingResult};
 use crate::peers::snapshot_receiver::{self, SnapshotReceiver};
 use crate::peers::transport::{LocalFuture, SnapshotBody, SnapshotSource};
 use crate::reactor::Doorbell;
-use crate::reactor::disk::{DiskOptions, ThreadDisk};
+use crate::reactor::disk::{DiskOptions, ThreadPoolDisk};
 use crate::reactor::serve::{self, Notify, PageFileReader};
-use crate::state::backend::{Export, ExportError, ExportProgress};
+use crate::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter};
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use std::cell::RefCell;
@@ -26,11 +26,11 @@ use std::time::{Duration, Instant};
 
 /// Streams a consistent snapshot of the page store to a peer, in etcd's database format.
 pub struct SnapshotSender {
-    export: Export,
+    export: EtcdDbExporter,
     cache: PageCache,
     file: PageFileReader,
     /// The background read of upcoming pages that is in flight, if any.
-    read_ahead: Option<ReadAhead>,
+    read_ahead: Option<SnapshotPagePrefetch>,
     bytes_per_second: u64,
     started: Instant,
     sent: u64,
@@ -41,7 +41,7 @@ impl SnapshotSender {
     /// `bytes_per_second`.
     pub fn new(root: Root, file: PageFileReader, bytes_per_second: u64) -> SnapshotSender {
         SnapshotSender {
-            export: Export::new(root),
+            export: EtcdDbExporter::new(root),
             cache: PageCache::new(SNAPSHOT_CACHE_BYTES),
             file,
             read_ahead: None,
@@ -59,14 +59,14 @@ impl SnapshotSender {
     async fn next(&mut self) -> io::Result<Option<Bytes>> {
         loop {
             match self.export.step(&mut self.cache, SNAPSHOT_STEP_RECORDS) {
-                Ok(ExportProgress::Chunk(chunk)) => {
+                Ok(EtcdDbExportProgress::Chunk(chunk)) => {
                     self.throttle(chunk.len()).await;
                     return Ok(Some(chunk.into()));
                 }
-                Ok(ExportProgress::End) => return Ok(None),
-                Ok(ExportProgress::Measured(length)) => tracing::info!(bytes = length, "streaming snapshot"),
-                Ok(ExportProgress::Measuring | ExportProgress::Writing) => serve::yield_now().await,
-                Err(ExportError::Page(ReadFailure::Missing(address))) => self.load(address).await?,
+                Ok(EtcdDbExportProgress::End) => return Ok(None),
+                Ok(EtcdDbExportProgress::Measured(length)) => tracing::info!(bytes = length, "streaming snapshot"),
+                Ok(EtcdDbExportProgress::Measuring | EtcdDbExportProgress::Writing) => serve::yield_now().await,
+                Err(EtcdDbExportError::Page(ReadFailure::Missing(address))) => self.load(address).await?,
                 Err(error) => return Err(io::Error::other(error.to_string())),
             }
         }
@@ -86,7 +86,7 @@ impl SnapshotSender {
         }
         let next = self.upcoming_pages();
         if !next.is_empty() {
-            self.read_ahead = Some(ReadAhead::new(self.file.clone(), next));
+            self.read_ahead = Some(SnapshotPagePrefetch::new(self.file.clone(), next));
         }
         Ok(())
     }
@@ -137,14 +137,14 @@ async fn read(file: &PageFileReader, addresses: Vec<PageAddress>) -> Vec<PageRea
 }
 
 /// Pages that a background task is prefetching for an outgoing snapshot.
-struct ReadAhead {
+struct SnapshotPagePrefetch {
     read: Rc<RefCell<Vec<PageRead>>>,
     done: Rc<Notify>,
 }
 
-impl ReadAhead {
-    fn new(file: PageFileReader, addresses: Vec<PageAddress>) -> ReadAhead {
-        let read_ahead = ReadAhead {
+impl SnapshotPagePrefetch {
+    fn new(file: PageFileReader, addresses: Vec<PageAddress>) -> SnapshotPagePrefetch {
+        let read_ahead = SnapshotPagePrefetch {
             read: Rc::default(),
             done: Rc::default(),
         };
@@ -219,10 +219,10 @@ pub async fn receive(
 
 /// Writes buffered snapshot data to disk on a blocking thread, and returns ownership of all arguments.
 async fn write_buffer(
-    mut disk: ThreadDisk,
+    mut disk: ThreadPoolDisk,
     mut receiver: SnapshotReceiver,
     mut buffered: Vec<u8>,
-) -> (ThreadDisk, SnapshotReceiver, Vec<u8>, Result<(), String>) {
+) -> (ThreadPoolDisk, SnapshotReceiver, Vec<u8>, Result<(), String>) {
     serve::run_blocking(move || {
         let result = receiver.append(&mut disk, &buffered);
         buffered.clear();
@@ -232,10 +232,10 @@ async fn write_buffer(
 }
 
 /// Runs [`snapshot_receiver::stage`] on a blocking thread.
-pub async fn stage(directory: PathBuf) -> StagingResult {
+pub async fn stage(directory: PathBuf) -> SnapshotStagingResult {
     serve::run_blocking(move || match disk() {
         Ok(mut disk) => snapshot_receiver::stage(&mut disk, &directory),
-        Err(reason) => StagingResult::Failed(reason),
+        Err(reason) => SnapshotStagingResult::Failed(reason),
     })
     .await
 }
@@ -251,7 +251,7 @@ pub async fn discard(directory: PathBuf) {
 }
 
 /// A `Disk` for use on a blocking thread.
-fn disk() -> Result<ThreadDisk, String> {
-    let disk = Doorbell::new("snapshot").and_then(|doorbell| ThreadDisk::new(DiskOptions::default(), &doorbell));
+fn disk() -> Result<ThreadPoolDisk, String> {
+    let disk = Doorbell::new("snapshot").and_then(|doorbell| ThreadPoolDisk::new(DiskOptions::default(), &doorbell));
     disk.map_err(|error| format!("failed to set up disk I/O for a snapshot: {error}"))
 }

@@ -14,32 +14,32 @@ use super::wire::take_field;
 use bytes::Bytes;
 
 /// A message that the single-pass protobuf decoder in this module can decode without prost.
-pub trait PlainMessage: Default {
+pub trait FastDecodableMessage: Default {
     /// Merges one protobuf field, whose bytes are a slice of `whole`. `None` if the field needs prost's full decoder.
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()>;
 }
 
 /// Decodes a message in one pass; `None` if it needs the full decoder. Its bytes fields share memory with `bytes`.
 #[inline]
-pub fn decode<M: PlainMessage>(bytes: &Bytes) -> Option<M> {
+pub fn decode<M: FastDecodableMessage>(bytes: &Bytes) -> Option<M> {
     decode_part(bytes, bytes)
 }
 
 /// Decodes into an empty message, which may be partly filled if the result is `None`.
 #[inline]
-pub fn fill<M: PlainMessage>(empty: &mut M, bytes: &Bytes) -> Option<()> {
+pub fn fill<M: FastDecodableMessage>(empty: &mut M, bytes: &Bytes) -> Option<()> {
     merge_all(empty, bytes, bytes)
 }
 
 #[inline]
-fn decode_part<M: PlainMessage>(bytes: &[u8], whole: &Bytes) -> Option<M> {
+fn decode_part<M: FastDecodableMessage>(bytes: &[u8], whole: &Bytes) -> Option<M> {
     let mut message = M::default();
     merge_all(&mut message, bytes, whole)?;
     Some(message)
 }
 
 #[inline]
-fn merge_all<M: PlainMessage>(message: &mut M, mut bytes: &[u8], whole: &Bytes) -> Option<()> {
+fn merge_all<M: FastDecodableMessage>(message: &mut M, mut bytes: &[u8], whole: &Bytes) -> Option<()> {
     while !bytes.is_empty() {
         message.merge_plain(take_field(&mut bytes)?, whole)?;
     }
@@ -48,14 +48,14 @@ fn merge_all<M: PlainMessage>(message: &mut M, mut bytes: &[u8], whole: &Bytes) 
 
 /// Decodes a singular message field. A second occurrence would need merging, which is left to the full decoder.
 #[inline]
-fn once<M: PlainMessage>(field: &mut Option<M>, bytes: &[u8], whole: &Bytes) -> Option<()> {
+fn once<M: FastDecodableMessage>(field: &mut Option<M>, bytes: &[u8], whole: &Bytes) -> Option<()> {
     match field {
         Some(_) => None,
         None => merge_all(field.insert(M::default()), bytes, whole),
     }
 }
 
-impl PlainMessage for RangeRequest {
+impl FastDecodableMessage for RangeRequest {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
@@ -74,7 +74,7 @@ impl PlainMessage for RangeRequest {
     }
 }
 
-impl PlainMessage for PutRequest {
+impl FastDecodableMessage for PutRequest {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
@@ -90,7 +90,7 @@ impl PlainMessage for PutRequest {
     }
 }
 
-impl PlainMessage for DeleteRangeRequest {
+impl FastDecodableMessage for DeleteRangeRequest {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
@@ -103,7 +103,7 @@ impl PlainMessage for DeleteRangeRequest {
     }
 }
 
-impl PlainMessage for Compare {
+impl FastDecodableMessage for Compare {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
@@ -122,7 +122,7 @@ impl PlainMessage for Compare {
     }
 }
 
-impl PlainMessage for RequestOp {
+impl FastDecodableMessage for RequestOp {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         self.request = Some(match field {
@@ -136,7 +136,7 @@ impl PlainMessage for RequestOp {
     }
 }
 
-impl PlainMessage for TxnRequest {
+impl FastDecodableMessage for TxnRequest {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
@@ -149,7 +149,7 @@ impl PlainMessage for TxnRequest {
     }
 }
 
-impl PlainMessage for RequestHeader {
+impl FastDecodableMessage for RequestHeader {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), _: &Bytes) -> Option<()> {
         match field {
@@ -162,7 +162,7 @@ impl PlainMessage for RequestHeader {
     }
 }
 
-impl PlainMessage for InternalRaftRequest {
+impl FastDecodableMessage for InternalRaftRequest {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
@@ -212,7 +212,7 @@ mod tests {
         out
     }
 
-    fn agrees_with_prost<M: PlainMessage + Message + HasSchema + PartialEq + Debug>() {
+    fn agrees_with_prost<M: FastDecodableMessage + Message + HasSchema + PartialEq + Debug>() {
         let (mut rng, mut plain) = (StdRng::seed_from_u64(1), BTreeSet::new());
         for round in 0..20_000 {
             let mut bytes = random_encoding(&mut rng, M::SCHEMA, 5);

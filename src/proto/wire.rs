@@ -6,7 +6,7 @@ use std::ops::Deref;
 
 /// The length in bytes of the longest varint.
 const VARINT_BYTES: usize = 10;
-/// Bytes of the longest [`HeaderField`]: its tag and length, and four numbers with their tags.
+/// Bytes of the longest [`EncodedResponseHeader`]: its tag and length, and four numbers with their tags.
 const HEADER_FIELD_BYTES: usize = 2 + 4 * (1 + VARINT_BYTES);
 
 /// Bytes that `put_varint` writes for `value`: 1 to 10.
@@ -81,14 +81,14 @@ pub fn take_field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, Value<'a>)> {
 
 /// A response header, encoded as field 1. Built on the stack, because a heap buffer checks its capacity for each byte.
 #[derive(Clone, Copy, Debug)]
-pub struct HeaderField {
+pub struct EncodedResponseHeader {
     bytes: [u8; HEADER_FIELD_BYTES],
     length: usize,
 }
 
-impl HeaderField {
+impl EncodedResponseHeader {
     /// Encodes a response header.
-    pub fn new(header: &ResponseHeader) -> HeaderField {
+    pub fn new(header: &ResponseHeader) -> EncodedResponseHeader {
         let numbers = [
             header.cluster_id,
             header.member_id,
@@ -107,11 +107,11 @@ impl HeaderField {
             length += 1 + last;
         }
         (bytes[0], bytes[1]) = (1 << 3 | 2, length as u8 - 2);
-        HeaderField { bytes, length }
+        EncodedResponseHeader { bytes, length }
     }
 }
 
-impl Deref for HeaderField {
+impl Deref for EncodedResponseHeader {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -152,7 +152,7 @@ mod tests {
             revision: -1,
             raft_term: u64::MAX,
         };
-        assert_eq!(HeaderField::new(&header).len(), HEADER_FIELD_BYTES);
+        assert_eq!(EncodedResponseHeader::new(&header).len(), HEADER_FIELD_BYTES);
     }
 
     proptest! {
@@ -172,7 +172,7 @@ mod tests {
             let [cluster_id, member_id, revision, raft_term] = numbers;
             let header = ResponseHeader { cluster_id, member_id, revision: revision as i64, raft_term };
             let expected = PutResponse { header: Some(header), prev_kv: None }.encode_to_vec();
-            prop_assert_eq!(&HeaderField::new(&header)[..], &expected[..]);
+            prop_assert_eq!(&EncodedResponseHeader::new(&header)[..], &expected[..]);
         }
     }
 }

@@ -6,7 +6,7 @@
 //! Load is recent work, not the number of connections: the core's recent CPU utilization, plus the expected load of the
 //! connections assigned since it was measured. Equally loaded cores are assigned connections round-robin.
 
-use super::activity::CoreClock;
+use super::activity::ThreadCpuClock;
 use super::mailbox::{self, SendError};
 use super::{Doorbell, ListenSocket, start};
 use crate::limits;
@@ -28,7 +28,7 @@ pub struct AcceptedConnection {
 
 /// Which serve core gets a listener's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Placement {
+pub enum ConnectionPlacement {
     /// The least loaded core.
     LeastLoaded,
     /// The first core, regardless of load. For peer connections, which share state.
@@ -39,16 +39,16 @@ pub enum Placement {
 pub type AcceptedReceiver = mailbox::Receiver<AcceptedConnection, 1>;
 
 /// A serve core to which the acceptor thread sends connections.
-pub struct TargetCore {
-    clock: CoreClock,
+pub struct ConnectionTargetCore {
+    clock: ThreadCpuClock,
     sender: mailbox::Sender<AcceptedConnection, 1>,
     cpu_time: Duration,
-    load: CoreLoad,
+    load: CoreLoadEstimate,
 }
 
 /// The load estimate of a core.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct CoreLoad {
+struct CoreLoadEstimate {
     /// Recent CPU utilization, between 0 and 1.
     busy: f64,
     /// Connections assigned to the core since its CPU utilization was last sampled.
@@ -62,21 +62,25 @@ const LOAD_PER_CONNECTION: f64 = 0.01;
 /// Cores whose loads differ by less than this count as equally loaded.
 const LOAD_STEP: f64 = 0.05;
 
-impl TargetCore {
+impl ConnectionTargetCore {
     /// Creates the connection mailbox for the core that owns `clock` and `doorbell`.
-    pub fn new(clock: CoreClock, doorbell: &Doorbell, acceptor: &Doorbell) -> (TargetCore, AcceptedReceiver) {
+    pub fn new(
+        clock: ThreadCpuClock,
+        doorbell: &Doorbell,
+        acceptor: &Doorbell,
+    ) -> (ConnectionTargetCore, AcceptedReceiver) {
         let (sender, receiver) = mailbox::mailbox([limits::ACCEPTED_QUEUE], doorbell, acceptor);
-        let target = TargetCore {
+        let target = ConnectionTargetCore {
             clock,
             sender,
             cpu_time: clock.cpu_time(),
-            load: CoreLoad::default(),
+            load: CoreLoadEstimate::default(),
         };
         (target, receiver)
     }
 
     /// A gauge of the mailbox's occupancy.
-    pub fn gauge(&self) -> mailbox::Gauge {
+    pub fn gauge(&self) -> mailbox::MailboxStatsProbe {
         self.sender.gauge()
     }
 }
@@ -89,35 +93,35 @@ struct AcceptorFlags {
 }
 
 /// The acceptor thread.
-pub struct Acceptor {
+pub struct AcceptorThread {
     control: Arc<AcceptorFlags>,
     doorbell: Doorbell,
     thread: Option<thread::JoinHandle<()>>,
 }
 
-impl Acceptor {
+impl AcceptorThread {
     /// Starts accepting from `listeners`. `doorbell` must be the acceptor doorbell that the targets were created with.
     pub fn start(
-        listeners: Vec<(ListenSocket, Placement)>,
-        targets: Vec<TargetCore>,
+        listeners: Vec<(ListenSocket, ConnectionPlacement)>,
+        targets: Vec<ConnectionTargetCore>,
         doorbell: &Doorbell,
-    ) -> io::Result<Acceptor> {
-        Acceptor::start_for_peers(listeners, targets, doorbell).inspect(Acceptor::open_to_clients)
+    ) -> io::Result<AcceptorThread> {
+        AcceptorThread::start_for_peers(listeners, targets, doorbell).inspect(AcceptorThread::open_to_clients)
     }
 
-    /// Like `start`, but accepts only peer connections ([`Placement::FirstCore`]) until [`Self::open_to_clients`].
+    /// Like `start`, but accepts only peer connections ([`ConnectionPlacement::FirstCore`]) until [`Self::open_to_clients`].
     pub fn start_for_peers(
-        listeners: Vec<(ListenSocket, Placement)>,
-        targets: Vec<TargetCore>,
+        listeners: Vec<(ListenSocket, ConnectionPlacement)>,
+        targets: Vec<ConnectionTargetCore>,
         doorbell: &Doorbell,
-    ) -> io::Result<Acceptor> {
+    ) -> io::Result<AcceptorThread> {
         assert!(!targets.is_empty(), "the acceptor needs a serve core");
         let control = Arc::<AcceptorFlags>::default();
         let (thread_control, thread_doorbell) = (control.clone(), doorbell.clone());
         let thread = thread::Builder::new().name("accept".to_string()).spawn(move || {
             accept_until(&thread_control, &listeners, targets, &thread_doorbell);
         })?;
-        Ok(Acceptor {
+        Ok(AcceptorThread {
             control,
             doorbell: doorbell.clone(),
             thread: Some(thread),
@@ -146,7 +150,7 @@ impl Acceptor {
     }
 }
 
-impl Drop for Acceptor {
+impl Drop for AcceptorThread {
     fn drop(&mut self) {
         self.end();
     }
@@ -154,12 +158,12 @@ impl Drop for Acceptor {
 
 fn accept_until(
     control: &AcceptorFlags,
-    listeners: &[(ListenSocket, Placement)],
-    mut targets: Vec<TargetCore>,
+    listeners: &[(ListenSocket, ConnectionPlacement)],
+    mut targets: Vec<ConnectionTargetCore>,
     doorbell: &Doorbell,
 ) {
     let mut sampled = Instant::now();
-    let mut warnings = WarningLimiter::default();
+    let mut warnings = WarningRateLimiter::default();
     while !control.stop.load(Ordering::Acquire) {
         let accepts_clients = control.accepts_clients.load(Ordering::Acquire);
         wait(listeners, doorbell, control, accepts_clients);
@@ -169,9 +173,9 @@ fn accept_until(
         }
         for (index, (listener, placement)) in listeners.iter().enumerate() {
             let targets = match placement {
-                Placement::LeastLoaded if !accepts_clients => continue,
-                Placement::LeastLoaded => &mut targets[..],
-                Placement::FirstCore => &mut targets[..1],
+                ConnectionPlacement::LeastLoaded if !accepts_clients => continue,
+                ConnectionPlacement::LeastLoaded => &mut targets[..],
+                ConnectionPlacement::FirstCore => &mut targets[..1],
             };
             let last = last_descriptor(*placement, start::descriptors_max());
             accept_from(listener, index, targets, last, &mut warnings);
@@ -181,16 +185,21 @@ fn accept_until(
 
 /// The descriptor number at which connections are rejected, given the limit `max`. The kernel allocates the lowest free
 /// descriptor, so all lower ones are in use. Clients may not use the reserved descriptors, and peers only half of them.
-fn last_descriptor(placement: Placement, max: u64) -> u64 {
+fn last_descriptor(placement: ConnectionPlacement, max: u64) -> u64 {
     let reserved = limits::DESCRIPTORS_RESERVED.min(max / limits::DESCRIPTORS_RESERVED_DIVISOR);
     max - match placement {
-        Placement::LeastLoaded => reserved,
-        Placement::FirstCore => reserved / 2,
+        ConnectionPlacement::LeastLoaded => reserved,
+        ConnectionPlacement::FirstCore => reserved / 2,
     }
 }
 
 /// Sleeps until a listener has a connection or the doorbell rings.
-fn wait(listeners: &[(ListenSocket, Placement)], doorbell: &Doorbell, control: &AcceptorFlags, accepts_clients: bool) {
+fn wait(
+    listeners: &[(ListenSocket, ConnectionPlacement)],
+    doorbell: &Doorbell,
+    control: &AcceptorFlags,
+    accepts_clients: bool,
+) {
     let entry = |fd| libc::pollfd {
         fd,
         events: libc::POLLIN,
@@ -198,7 +207,7 @@ fn wait(listeners: &[(ListenSocket, Placement)], doorbell: &Doorbell, control: &
     };
     let listeners = listeners
         .iter()
-        .filter(|(_, placement)| accepts_clients || *placement == Placement::FirstCore);
+        .filter(|(_, placement)| accepts_clients || *placement == ConnectionPlacement::FirstCore);
     let mut entries: Vec<_> = listeners.map(|(listener, _)| entry(listener.as_raw_fd())).collect();
     entries.push(entry(doorbell.as_raw_fd()));
     doorbell.about_to_sleep();
@@ -213,7 +222,7 @@ fn wait(listeners: &[(ListenSocket, Placement)], doorbell: &Doorbell, control: &
 }
 
 /// Updates each core's utilization, as a moving average in which the new sample has half the weight.
-fn sample(targets: &mut [TargetCore], interval: Duration) {
+fn sample(targets: &mut [ConnectionTargetCore], interval: Duration) {
     for target in targets {
         let cpu_time = target.clock.cpu_time();
         let busy = cpu_time.saturating_sub(target.cpu_time).as_secs_f64() / interval.as_secs_f64();
@@ -227,9 +236,9 @@ fn sample(targets: &mut [TargetCore], interval: Duration) {
 fn accept_from(
     listener: &ListenSocket,
     index: usize,
-    targets: &mut [TargetCore],
+    targets: &mut [ConnectionTargetCore],
     last: u64,
-    warnings: &mut WarningLimiter,
+    warnings: &mut WarningRateLimiter,
 ) {
     for _ in 0..limits::ACCEPTED_QUEUE {
         match listener.accept() {
@@ -267,11 +276,11 @@ fn accept_from(
 
 /// Rate-limits warnings, because their cause may persist for days.
 #[derive(Default)]
-struct WarningLimiter {
+struct WarningRateLimiter {
     last: Option<Instant>,
 }
 
-impl WarningLimiter {
+impl WarningRateLimiter {
     fn is_due(&mut self, now: Instant) -> bool {
         let is_due = self
             .last
@@ -301,8 +310,8 @@ fn is_connection_error(error: &io::Error) -> bool {
 }
 
 /// Sends a connection to the least loaded core whose mailbox is not full. If all are, closes it and returns `false`.
-fn hand_over(mut connection: AcceptedConnection, targets: &mut [TargetCore]) -> bool {
-    let loads: Vec<CoreLoad> = targets.iter().map(|target| target.load).collect();
+fn hand_over(mut connection: AcceptedConnection, targets: &mut [ConnectionTargetCore]) -> bool {
+    let loads: Vec<CoreLoadEstimate> = targets.iter().map(|target| target.load).collect();
     for index in by_load(&loads) {
         let target = &mut targets[index];
         match target.sender.send(0, connection) {
@@ -318,8 +327,8 @@ fn hand_over(mut connection: AcceptedConnection, targets: &mut [TargetCore]) -> 
 }
 
 /// The cores from least to most loaded.
-fn by_load(loads: &[CoreLoad]) -> Vec<usize> {
-    let step = |load: &CoreLoad| {
+fn by_load(loads: &[CoreLoadEstimate]) -> Vec<usize> {
+    let step = |load: &CoreLoadEstimate| {
         let expected = load.busy + f64::from(load.assigned) * LOAD_PER_CONNECTION;
         (expected / LOAD_STEP) as u64
     };
@@ -334,7 +343,7 @@ mod tests {
 
     #[test]
     fn the_less_busy_core_comes_first() {
-        let load = |busy, assigned, total| CoreLoad { busy, assigned, total };
+        let load = |busy, assigned, total| CoreLoadEstimate { busy, assigned, total };
         assert_eq!(by_load(&[load(0.9, 0, 1), load(0.1, 0, 100)]), [1, 0]);
         assert_eq!(by_load(&[load(0.11, 0, 7), load(0.12, 0, 5)]), [1, 0]);
         // A burst of connections goes to the idle core only until it is expected to be as busy as the other core.
@@ -343,22 +352,24 @@ mod tests {
 
     #[test]
     fn descriptor_reserve_is_larger_for_clients_than_for_peers() {
-        let last =
-            |max| [Placement::LeastLoaded, Placement::FirstCore].map(|placement| last_descriptor(placement, max));
+        let last = |max| {
+            [ConnectionPlacement::LeastLoaded, ConnectionPlacement::FirstCore]
+                .map(|placement| last_descriptor(placement, max))
+        };
         assert_eq!(last(65_536), [65_408, 65_472]);
         assert_eq!(last(256), [192, 224], "a quarter of a low limit");
     }
 
     #[test]
     fn warnings_are_rate_limited() {
-        let (mut warnings, begin) = (WarningLimiter::default(), Instant::now());
+        let (mut warnings, begin) = (WarningRateLimiter::default(), Instant::now());
         let due = (0..600).filter(|at| warnings.is_due(begin + *at * Duration::from_millis(50)));
         assert_eq!(due.count(), 3, "in 30 seconds");
     }
 
     #[test]
     fn a_burst_is_spread_over_idle_cores() {
-        let mut loads = [CoreLoad::default(); 3];
+        let mut loads = [CoreLoadEstimate::default(); 3];
         for _ in 0..90 {
             let next = by_load(&loads)[0];
             loads[next].assigned += 1;

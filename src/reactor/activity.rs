@@ -1,20 +1,20 @@
 //! Handles through which any thread can read the activity of a member's threads and the occupancy of their mailboxes.
 
-use super::mailbox::Gauge;
+use super::mailbox::MailboxStatsProbe;
 use crate::metrics::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Reads how much CPU time a thread has used, from any thread.
 #[derive(Clone, Copy, Debug)]
-pub struct CoreClock(libc::clockid_t);
+pub struct ThreadCpuClock(libc::clockid_t);
 
-impl CoreClock {
-    fn of_this_thread() -> CoreClock {
+impl ThreadCpuClock {
+    fn of_this_thread() -> ThreadCpuClock {
         let mut clock = 0;
         // SAFETY: `clock` is a clockid_t that outlives the call, and the calling thread exists.
         unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &mut clock) };
-        CoreClock(clock)
+        ThreadCpuClock(clock)
     }
 
     /// CPU time used so far, or zero if the thread has exited.
@@ -35,7 +35,7 @@ impl CoreClock {
 #[derive(Clone, Debug)]
 pub struct ThreadActivity {
     /// The clock of the thread's CPU time.
-    pub clock: CoreClock,
+    pub clock: ThreadCpuClock,
     /// Iterations of the thread's event loop.
     pub turns: Arc<Cell>,
 }
@@ -44,7 +44,7 @@ impl ThreadActivity {
     /// New counters for the calling thread.
     pub fn of_this_thread() -> ThreadActivity {
         ThreadActivity {
-            clock: CoreClock::of_this_thread(),
+            clock: ThreadCpuClock::of_this_thread(),
             turns: Arc::default(),
         }
     }
@@ -58,7 +58,7 @@ pub struct MailboxGauge {
     /// The serve core's name.
     pub core: String,
     /// The mailbox's occupancy.
-    pub gauge: Gauge,
+    pub gauge: MailboxStatsProbe,
 }
 
 /// The activity of all of a member's cores and mailboxes.

@@ -47,7 +47,7 @@ pub fn trim() {
 }
 
 /// Detects the end of a burst of work, after which [`trim`] is worthwhile.
-pub struct BurstDetector {
+pub struct WorkBurstEndDetector {
     /// The minimum number of bytes processed that counts as a burst of work.
     min_bytes: u64,
     polled_at: Duration,
@@ -55,10 +55,10 @@ pub struct BurstDetector {
     burst_bytes: u64,
 }
 
-impl BurstDetector {
+impl WorkBurstEndDetector {
     /// A detector for bursts of at least `min_bytes`.
-    pub fn new(min_bytes: u64) -> BurstDetector {
-        BurstDetector {
+    pub fn new(min_bytes: u64) -> WorkBurstEndDetector {
+        WorkBurstEndDetector {
             min_bytes,
             polled_at: Duration::ZERO,
             seen_bytes: 0,
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn end_of_a_burst_is_reported_once() {
-        let (mut bursts, mut bytes, mut now) = (BurstDetector::new(BURST_BYTES), 0, Duration::ZERO);
+        let (mut bursts, mut bytes, mut now) = (WorkBurstEndDetector::new(BURST_BYTES), 0, Duration::ZERO);
         let mut poll = |worked: u64| {
             now += BURST_POLL_INTERVAL;
             bytes += worked;

@@ -22,20 +22,20 @@ fn groups_of_this_process() -> String {
 }
 
 /// How to read a limit in each cgroup version.
-struct LimitReader<T> {
+struct CgroupLimitReader<T> {
     /// The controller's name in version 1, which is also the directory of its hierarchy.
     controller: &'static str,
     version_1: fn(&Path) -> Option<T>,
     version_2: fn(&Path) -> Option<T>,
 }
 
-const CPU: LimitReader<f64> = LimitReader {
+const CPU: CgroupLimitReader<f64> = CgroupLimitReader {
     controller: "cpu",
     version_1: quota_of_version_1,
     version_2: quota_of_version_2,
 };
 
-const MEMORY: LimitReader<u64> = LimitReader {
+const MEMORY: CgroupLimitReader<u64> = CgroupLimitReader {
     controller: "memory",
     // Without a limit, the file holds a number larger than any machine's memory.
     version_1: |group| number(group, "memory.limit_in_bytes"),
@@ -47,7 +47,7 @@ const MEMORY: LimitReader<u64> = LimitReader {
 };
 
 /// The lowest limit of the cgroups in `groups`, the contents of `/proc/self/cgroup`.
-fn lowest_limit<T: PartialOrd>(root: &Path, groups: &str, bound: &LimitReader<T>) -> Option<T> {
+fn lowest_limit<T: PartialOrd>(root: &Path, groups: &str, bound: &CgroupLimitReader<T>) -> Option<T> {
     let mut found: Vec<T> = Vec::new();
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);

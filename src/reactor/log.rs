@@ -4,10 +4,10 @@
 //! [`LogReactor::begin_turn`] and [`LogReactor::end_turn`]. When idle, the loop calls [`LogReactor::wait`], which
 //! sleeps until a disk completion, the doorbell or a timeout. It never spins and never touches a socket.
 
-use super::disk::{DiskOptions, RingDisk, ThreadDisk, WriteMethod};
+use super::disk::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
 use super::roles::CpuSet;
 use super::{Doorbell, stall, start};
-use crate::io::disk::{Completion, Disk, Operation};
+use crate::io::disk::{Disk, DiskCompletion, Operation};
 use crate::limits;
 use std::io;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskBackend {
     /// An io_uring ring, with the given method for durable writes.
-    Ring(WriteMethod),
+    Ring(DurableWriteMethod),
     /// Blocking system calls on threads; needs no io_uring.
     Threads,
 }
@@ -25,16 +25,16 @@ impl Default for DiskBackend {
     /// The default backend has the lowest tail latency and CPU use with many writes in flight. With one write in
     /// flight, all backends are equally fast.
     fn default() -> DiskBackend {
-        DiskBackend::Ring(WriteMethod::Dsync)
+        DiskBackend::Ring(DurableWriteMethod::Dsync)
     }
 }
 
 /// The log core's disk, chosen at startup.
 pub enum LogDisk {
     /// Disk I/O on the log core's own io_uring ring.
-    Ring(Box<RingDisk>),
+    Ring(Box<IoUringDisk>),
     /// Disk I/O on helper threads.
-    Threads(Box<ThreadDisk>),
+    Threads(Box<ThreadPoolDisk>),
 }
 
 impl LogDisk {
@@ -61,14 +61,14 @@ impl Disk for LogDisk {
         }
     }
 
-    fn poll(&mut self, completions: &mut Vec<Completion>) {
+    fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
         match self {
             LogDisk::Ring(disk) => disk.poll(completions),
             LogDisk::Threads(disk) => disk.poll(completions),
         }
     }
 
-    fn wait(&mut self, completions: &mut Vec<Completion>) {
+    fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         match self {
             LogDisk::Ring(disk) => disk.wait(completions),
             LogDisk::Threads(disk) => disk.wait(completions),
@@ -81,21 +81,21 @@ pub struct LogReactor {
     disk: LogDisk,
     turn_began: Instant,
     disk_checked: Instant,
-    disk_wait: stall::WaitMonitor,
+    disk_wait: stall::StalledWaitMonitor,
 }
 
 impl LogReactor {
     /// Creates a reactor for the calling thread. `doorbell` is the doorbell that its incoming mailboxes ring.
     pub fn new(writer: DiskBackend, options: DiskOptions, doorbell: &Doorbell) -> io::Result<LogReactor> {
         let disk = match writer {
-            DiskBackend::Ring(method) => LogDisk::Ring(Box::new(RingDisk::new(options, method, doorbell)?)),
-            DiskBackend::Threads => LogDisk::Threads(Box::new(ThreadDisk::new(options, doorbell)?)),
+            DiskBackend::Ring(method) => LogDisk::Ring(Box::new(IoUringDisk::new(options, method, doorbell)?)),
+            DiskBackend::Threads => LogDisk::Threads(Box::new(ThreadPoolDisk::new(options, doorbell)?)),
         };
         Ok(LogReactor {
             disk,
             turn_began: Instant::now(),
             disk_checked: Instant::now(),
-            disk_wait: stall::WaitMonitor::new(limits::STALL_REPORT),
+            disk_wait: stall::StalledWaitMonitor::new(limits::STALL_REPORT),
         })
     }
 
@@ -190,8 +190,8 @@ mod tests {
     #[test]
     fn one_wait_serves_messages_completions_and_time() {
         for writer in [
-            DiskBackend::Ring(WriteMethod::Dsync),
-            DiskBackend::Ring(WriteMethod::Thread),
+            DiskBackend::Ring(DurableWriteMethod::Dsync),
+            DiskBackend::Ring(DurableWriteMethod::Thread),
             DiskBackend::Threads,
         ] {
             const COUNT: u64 = 200;

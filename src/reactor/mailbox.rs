@@ -2,7 +2,7 @@
 //!
 //! A mailbox has one sender and one receiver. Nothing blocks: a full lane returns the message (backpressure), and the
 //! sender's doorbell rings when there is space again. Each lane is FIFO. The receiver drains lane 0 first, so replies
-//! never queue behind notifications of a new read view of the store. A `Reservation` holds a slot for a reply before
+//! never queue behind notifications of a new read view of the store. A `ReservedMailboxSlot` holds a slot for a reply before
 //! its request is dequeued, so that sending the reply cannot fail.
 //!
 //! `push` only makes a message visible; `ring` wakes the receiver. A batch of pushes needs only one `ring` call.
@@ -35,7 +35,7 @@ impl<T> fmt::Display for SendError<T> {
 /// A reserved slot in one of a mailbox's queues. Use it with `push_reserved` or return it with `release`.
 #[derive(Debug)]
 #[must_use = "a reservation that is neither used nor released leaks its slot"]
-pub struct Reservation {
+pub struct ReservedMailboxSlot {
     lane: usize,
 }
 
@@ -51,9 +51,9 @@ struct MailboxState {
 
 /// Reads a mailbox's statistics from any thread, without keeping its queues or messages alive.
 #[derive(Clone)]
-pub struct Gauge(Arc<MailboxState>);
+pub struct MailboxStatsProbe(Arc<MailboxState>);
 
-impl Gauge {
+impl MailboxStatsProbe {
     /// The approximate number of queued messages.
     pub fn messages(&self) -> usize {
         let lanes = self.0.lanes.iter().filter_map(Weak::upgrade);
@@ -66,7 +66,7 @@ impl Gauge {
     }
 }
 
-impl fmt::Debug for Gauge {
+impl fmt::Debug for MailboxStatsProbe {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} messages, {} refusals", self.messages(), self.refusals())
     }
@@ -168,16 +168,16 @@ impl<T, const LANES: usize> Sender<T, LANES> {
 
     /// Reserves a slot in the queue of priority `lane`. Returns `None` if it is full; the sender is woken when there is
     /// space.
-    pub fn reserve(&mut self, lane: usize) -> Option<Reservation> {
+    pub fn reserve(&mut self, lane: usize) -> Option<ReservedMailboxSlot> {
         if !self.has_space(lane) {
             return None;
         }
         self.lanes[lane].reserved += 1;
-        Some(Reservation { lane })
+        Some(ReservedMailboxSlot { lane })
     }
 
     /// Like `push`, but into a reserved slot, so it cannot fail. Drops the message if the receiver is gone.
-    pub fn push_reserved(&mut self, reservation: Reservation, message: T) {
+    pub fn push_reserved(&mut self, reservation: ReservedMailboxSlot, message: T) {
         let lane = reservation.lane;
         self.release(reservation);
         if !self.is_closed() {
@@ -186,7 +186,7 @@ impl<T, const LANES: usize> Sender<T, LANES> {
     }
 
     /// Returns an unused reservation.
-    pub fn release(&mut self, reservation: Reservation) {
+    pub fn release(&mut self, reservation: ReservedMailboxSlot) {
         let reserved = &mut self.lanes[reservation.lane].reserved;
         assert!(*reserved > 0, "reservation belongs to another mailbox");
         *reserved -= 1;
@@ -219,8 +219,8 @@ impl<T, const LANES: usize> Sender<T, LANES> {
     }
 
     /// A gauge of the mailbox's occupancy, for metrics.
-    pub fn gauge(&self) -> Gauge {
-        Gauge(self.shared.clone())
+    pub fn gauge(&self) -> MailboxStatsProbe {
+        MailboxStatsProbe(self.shared.clone())
     }
 }
 
@@ -245,8 +245,8 @@ impl<T, const LANES: usize> Receiver<T, LANES> {
     }
 
     /// A gauge of the mailbox's occupancy, for metrics.
-    pub fn gauge(&self) -> Gauge {
-        Gauge(self.shared.clone())
+    pub fn gauge(&self) -> MailboxStatsProbe {
+        MailboxStatsProbe(self.shared.clone())
     }
 
     /// Whether the sender is gone. Its queued messages can still be popped.

@@ -14,14 +14,14 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 
 /// A read at `offset + done` into `buffer[done..]`.
-pub(super) struct FileRead {
+pub(super) struct FileReadRequest {
     pub(super) file: Arc<OpenFile>,
     pub(super) offset: u64,
     pub(super) buffer: AlignedBuffer,
     pub(super) done: usize,
 }
 
-impl FileRead {
+impl FileReadRequest {
     /// Runs the read on the calling thread and returns the number of bytes read.
     fn execute(&mut self) -> io::Result<usize> {
         let offset = self.offset + self.done as u64;
@@ -30,35 +30,35 @@ impl FileRead {
 }
 
 /// A completed file read, and the key that identifies it.
-pub(super) struct CompletedRead {
+pub(super) struct CompletedFileRead {
     pub(super) key: usize,
-    pub(super) read: FileRead,
+    pub(super) read: FileReadRequest,
     pub(super) result: io::Result<usize>,
 }
 
 /// The reader threads. A new one starts when all others are busy. They are detached, and exit after their last read.
-pub(super) struct ReaderPool {
+pub(super) struct FileReaderThreadPool {
     owner: String,
     doorbell: Doorbell,
-    threads: Vec<ReaderThread>,
-    waiting: VecDeque<(usize, FileRead)>,
-    report: mpsc::Sender<(usize, CompletedRead)>,
-    reports: mpsc::Receiver<(usize, CompletedRead)>,
+    threads: Vec<FileReaderThread>,
+    waiting: VecDeque<(usize, FileReadRequest)>,
+    report: mpsc::Sender<(usize, CompletedFileRead)>,
+    reports: mpsc::Receiver<(usize, CompletedFileRead)>,
     /// Reads that ran inline because no thread could be spawned.
-    inline: VecDeque<CompletedRead>,
+    inline: VecDeque<CompletedFileRead>,
 }
 
-struct ReaderThread {
-    reads: mpsc::Sender<(usize, FileRead)>,
+struct FileReaderThread {
+    reads: mpsc::Sender<(usize, FileReadRequest)>,
     /// The number of reads dispatched to this thread whose results were not collected yet.
     queued: usize,
 }
 
-impl ReaderPool {
+impl FileReaderThreadPool {
     /// Creates a pool without threads. `doorbell` wakes the thread named `owner` after every completed read.
-    pub(super) fn new(owner: &str, doorbell: &Doorbell) -> ReaderPool {
+    pub(super) fn new(owner: &str, doorbell: &Doorbell) -> FileReaderThreadPool {
         let (report, reports) = mpsc::channel();
-        ReaderPool {
+        FileReaderThreadPool {
             owner: owner.to_string(),
             doorbell: doorbell.clone(),
             threads: Vec::new(),
@@ -70,7 +70,7 @@ impl ReaderPool {
     }
 
     /// Queues a file read; its result is returned with `key`.
-    pub(super) fn begin(&mut self, key: usize, read: FileRead) {
+    pub(super) fn begin(&mut self, key: usize, read: FileReadRequest) {
         self.waiting.push_back((key, read));
         self.dispatch();
     }
@@ -82,7 +82,7 @@ impl ReaderPool {
     }
 
     /// The next completed file read. Call after `Doorbell::about_to_sleep` and before sleeping.
-    pub(super) fn next_report(&mut self) -> Option<CompletedRead> {
+    pub(super) fn next_report(&mut self) -> Option<CompletedFileRead> {
         if let Ok((number, report)) = self.reports.try_recv() {
             self.threads[number].queued -= 1;
             self.dispatch();
@@ -109,7 +109,7 @@ impl ReaderPool {
                     );
                     let inline = self.waiting.pop_front().map(|(key, mut read)| {
                         let result = read.execute();
-                        CompletedRead { key, read, result }
+                        CompletedFileRead { key, read, result }
                     });
                     self.inline.extend(inline);
                 }
@@ -137,19 +137,19 @@ impl ReaderPool {
     }
 
     fn start(&mut self) -> io::Result<()> {
-        let (reads, queued) = mpsc::channel::<(usize, FileRead)>();
+        let (reads, queued) = mpsc::channel::<(usize, FileReadRequest)>();
         let (number, report, doorbell) = (self.threads.len(), self.report.clone(), self.doorbell.clone());
         let thread = thread::Builder::new().name(format!("{}-read-{number}", self.owner));
         thread.spawn(move || {
             for (key, mut read) in queued {
                 let result = read.execute();
-                if report.send((number, CompletedRead { key, read, result })).is_err() {
+                if report.send((number, CompletedFileRead { key, read, result })).is_err() {
                     return;
                 }
                 doorbell.ring();
             }
         })?;
-        self.threads.push(ReaderThread { reads, queued: 0 });
+        self.threads.push(FileReaderThread { reads, queued: 0 });
         Ok(())
     }
 }
@@ -172,9 +172,9 @@ mod tests {
         std::fs::write(&path, bytes).unwrap();
         let file = Arc::new(open(&path, OpenMode::ReadOnly, true).unwrap().0);
         let doorbell = Doorbell::new("test").unwrap();
-        let mut readers = ReaderPool::new("test", &doorbell);
+        let mut readers = FileReaderThreadPool::new("test", &doorbell);
         for key in 0..READS {
-            let read = FileRead {
+            let read = FileReadRequest {
                 file: file.clone(),
                 offset: (key * ALIGNMENT) as u64,
                 buffer: AlignedBuffer::zeroed(ALIGNMENT),
@@ -182,14 +182,14 @@ mod tests {
             };
             readers.begin(key, read);
         }
-        let queued = |readers: &ReaderPool| readers.threads.iter().map(|thread| thread.queued).sum::<usize>();
+        let queued = |readers: &FileReaderThreadPool| readers.threads.iter().map(|thread| thread.queued).sum::<usize>();
         assert!(queued(&readers) <= READ_THREADS * READS_PER_THREAD);
         let cancelled = (0..READS).filter(|key| key % 2 == 0 && readers.cancel(*key)).count();
         assert!(cancelled >= READS / 2 - READ_THREADS * READS_PER_THREAD);
         let mut reported = 0;
         while reported < READS - cancelled {
             match readers.next_report() {
-                Some(CompletedRead { key, read, result }) => {
+                Some(CompletedFileRead { key, read, result }) => {
                     assert_eq!(result.unwrap(), ALIGNMENT);
                     assert!(read.buffer.iter().all(|byte| *byte == key as u8));
                     assert!(!readers.cancel(key));

@@ -81,7 +81,7 @@ impl fmt::Debug for CpuSet {
 
 /// A thread's name and CPU affinity.
 #[derive(Clone, Debug)]
-pub struct Role {
+pub struct ThreadPlacement {
     /// The thread's name.
     pub name: String,
     /// The CPUs that the thread may use.
@@ -90,15 +90,15 @@ pub struct Role {
 
 /// The thread names and CPU affinities of the log core and all serve cores.
 #[derive(Clone, Debug)]
-pub struct Roles {
+pub struct ThreadPlacements {
     /// The log core, which runs raft, writes the WAL and applies entries.
-    pub log: Role,
+    pub log: ThreadPlacement,
     /// The serve cores, which handle connections, requests, reads and watches.
-    pub serve: Vec<Role>,
+    pub serve: Vec<ThreadPlacement>,
     cores: usize,
 }
 
-impl Roles {
+impl ThreadPlacements {
     /// All CPUs assigned to the log core and the serve cores.
     pub fn cpus(&self) -> CpuSet {
         let roles = std::iter::once(&self.log).chain(&self.serve);
@@ -114,7 +114,7 @@ impl Roles {
 
 /// An invalid `--cores` or `--cpus` value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RolesError {
+pub enum InvalidCpuFlagsError {
     /// `--cores` is 0.
     #[error("--cores 0: at least one core is needed; leave the flag out to use the available CPUs")]
     None,
@@ -163,9 +163,9 @@ impl AvailableCpus {
     }
 
     /// Keeps only the CPUs that `--cpus` names, in its order.
-    pub fn restrict(self, named: &[usize]) -> Result<AvailableCpus, RolesError> {
+    pub fn restrict(self, named: &[usize]) -> Result<AvailableCpus, InvalidCpuFlagsError> {
         match named.iter().find(|cpu| !self.cpus.contains(cpu)) {
-            Some(&cpu) => Err(RolesError::NotAvailable { cpu, mask: self.cpus }),
+            Some(&cpu) => Err(InvalidCpuFlagsError::NotAvailable { cpu, mask: self.cpus }),
             None => Ok(AvailableCpus {
                 cpus: named.to_vec(),
                 are_named: true,
@@ -186,12 +186,12 @@ impl AvailableCpus {
 
 /// Assigns CPUs: the first to the log core and the rest to serve cores. With one CPU, both share it. They remain two
 /// threads even then, since under load there is only one context switch per several hundred calls.
-pub fn assign(cores: Option<usize>, available: &AvailableCpus) -> Result<Roles, RolesError> {
+pub fn assign(cores: Option<usize>, available: &AvailableCpus) -> Result<ThreadPlacements, InvalidCpuFlagsError> {
     let usable = available.cpus.len();
     let count = match cores {
-        Some(0) => return Err(RolesError::None),
+        Some(0) => return Err(InvalidCpuFlagsError::None),
         Some(requested) if requested > usable.max(CORES_UNPINNED_MAX) => {
-            return Err(RolesError::TooMany { requested, usable });
+            return Err(InvalidCpuFlagsError::TooMany { requested, usable });
         }
         Some(requested) => requested,
         None => available.default_cores(),
@@ -212,12 +212,12 @@ pub fn assign(cores: Option<usize>, available: &AvailableCpus) -> Result<Roles, 
         }
     };
     let serving = if count == 1 { 0..1 } else { 1..count };
-    let serve = serving.enumerate().map(|(number, index)| Role {
+    let serve = serving.enumerate().map(|(number, index)| ThreadPlacement {
         name: format!("serve-{number}"),
         cpus: affinity(index),
     });
-    Ok(Roles {
-        log: Role {
+    Ok(ThreadPlacements {
+        log: ThreadPlacement {
             name: "log".to_string(),
             cpus: affinity(0),
         },
@@ -242,7 +242,7 @@ mod tests {
         cpus_of(&assign(cores, &mask(cpus, quota)).unwrap())
     }
 
-    fn cpus_of(roles: &Roles) -> (Vec<usize>, Vec<Vec<usize>>) {
+    fn cpus_of(roles: &ThreadPlacements) -> (Vec<usize>, Vec<Vec<usize>>) {
         (
             roles.log.cpus.cpus(),
             roles.serve.iter().map(|role| role.cpus.cpus()).collect(),
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn invalid_core_counts_are_rejected() {
         let available = mask(&[0, 1], None);
-        assert_eq!(assign(Some(0), &available).unwrap_err(), RolesError::None);
+        assert_eq!(assign(Some(0), &available).unwrap_err(), InvalidCpuFlagsError::None);
         let error = assign(Some(65), &available).unwrap_err();
         assert!(
             error

@@ -74,7 +74,7 @@ pub enum BindError {
     },
 }
 
-/// A socket that listens, for `accept::Acceptor`.
+/// A socket that listens, for `accept::AcceptorThread`.
 #[derive(Debug)]
 pub struct ListenSocket {
     socket: Socket,

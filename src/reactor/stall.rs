@@ -39,16 +39,16 @@ pub fn report(waited: Duration, resource: &dyn Display) {
 /// Monitors an ongoing wait for stalls. The wait is logged when it exceeds the limit, and again each time its duration
 /// doubles.
 #[derive(Debug)]
-pub struct WaitMonitor {
+pub struct StalledWaitMonitor {
     limit: Duration,
     /// The duration of the wait when it was last logged.
     logged: Duration,
 }
 
-impl WaitMonitor {
+impl StalledWaitMonitor {
     /// Tracks waits that count as stalled after `limit`.
-    pub fn new(limit: Duration) -> WaitMonitor {
-        WaitMonitor {
+    pub fn new(limit: Duration) -> StalledWaitMonitor {
+        StalledWaitMonitor {
             limit,
             logged: Duration::ZERO,
         }
@@ -85,7 +85,7 @@ mod tests {
     #[test]
     fn long_wait_is_logged_with_exponential_backoff() {
         let interval = Duration::from_millis(250);
-        let mut wait = WaitMonitor::new(Duration::from_secs(1));
+        let mut wait = StalledWaitMonitor::new(Duration::from_secs(1));
         let logged: Vec<f64> = (0..=2400)
             .map(|checks| checks * interval)
             .filter(|&waited| wait.should_log(waited))

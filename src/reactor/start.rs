@@ -16,7 +16,7 @@ pub enum Driver {
 
 /// Why the reactor cannot start, or cannot use io_uring.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum ReactorStartError {
     /// The kernel has no io_uring.
     #[error("this kernel has no io_uring (ENOSYS): run Linux 5.13 or newer, built with CONFIG_IO_URING")]
     Missing,
@@ -64,7 +64,7 @@ pub enum StartError {
 
 /// Chooses the driver for the log core and `serve_cores` serve cores, and raises resource limits to their hard limits.
 /// If none is requested, prefers io_uring and falls back to epoll with a warning. Call before threads start.
-pub fn choose(requested: Option<Driver>, serve_cores: usize) -> Result<Driver, StartError> {
+pub fn choose(requested: Option<Driver>, serve_cores: usize) -> Result<Driver, ReactorStartError> {
     raise(libc::RLIMIT_NOFILE)?;
     if requested == Some(Driver::Epoll) {
         return Ok(Driver::Epoll);
@@ -82,12 +82,12 @@ pub fn choose(requested: Option<Driver>, serve_cores: usize) -> Result<Driver, S
 }
 
 /// Checks that the io_uring rings of all cores can exist at the same time.
-fn try_rings(serve_cores: usize) -> Result<(), StartError> {
+fn try_rings(serve_cores: usize) -> Result<(), ReactorStartError> {
     let sizes = || std::iter::once(LOG_RING_ENTRIES).chain(std::iter::repeat_n(SERVE_RING_ENTRIES, serve_cores));
     let rings: io::Result<Vec<_>> = sizes().map(ring::build).collect();
     match rings {
         Ok(rings) if rings.iter().all(ring::has_required_features) => Ok(()),
-        Ok(_) => Err(StartError::TooOld),
+        Ok(_) => Err(ReactorStartError::TooOld),
         Err(error) => Err(explain(error, sizes().map(ring::bytes).sum())),
     }
 }
@@ -99,12 +99,12 @@ pub(super) fn log_fallback(core: &str, entries: u32, error: io::Error) {
 }
 
 /// The cause of a failed io_uring_setup for rings that take `needed` bytes.
-fn explain(error: io::Error, needed: u64) -> StartError {
+fn explain(error: io::Error, needed: u64) -> ReactorStartError {
     if error.raw_os_error() == Some(libc::ENOMEM)
         && let Ok(limit) = limit_of(libc::RLIMIT_MEMLOCK)
         && limit.rlim_cur != libc::RLIM_INFINITY
     {
-        return StartError::LockedMemory {
+        return ReactorStartError::LockedMemory {
             needed_kib: needed / 1024,
             limit_kib: limit.rlim_cur / 1024,
         };
@@ -114,15 +114,15 @@ fn explain(error: io::Error, needed: u64) -> StartError {
 }
 
 /// The cause of a refused io_uring_setup, given the text of `kernel.io_uring_disabled`.
-fn explain_refusal(error: io::Error, disabled: Option<&str>) -> StartError {
+fn explain_refusal(error: io::Error, disabled: Option<&str>) -> ReactorStartError {
     match error.raw_os_error() {
-        Some(libc::ENOSYS) => StartError::Missing,
+        Some(libc::ENOSYS) => ReactorStartError::Missing,
         Some(libc::EPERM | libc::EACCES) => match disabled.and_then(|text| text.trim().parse().ok()) {
-            Some(setting) if setting > 0 => StartError::Disabled { setting },
-            _ => StartError::Forbidden,
+            Some(setting) if setting > 0 => ReactorStartError::Disabled { setting },
+            _ => ReactorStartError::Forbidden,
         },
-        Some(libc::EINVAL) => StartError::TooOld,
-        _ => StartError::Setup(error),
+        Some(libc::EINVAL) => ReactorStartError::TooOld,
+        _ => ReactorStartError::Setup(error),
     }
 }
 

@@ -16,13 +16,13 @@ use crate::reactor::lookup::retry_unresolved;
 use crate::state::identity::{cluster_id, member_id};
 use crate::state::members::{Member, initial_members};
 use crate::state::version;
-use crate::tls::Security;
+use crate::tls::TlsContext;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 /// How a member starts. The default is a restart from the WAL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Bootstrap {
+pub struct MemberBootstrapPlan {
     /// The cluster and member ID, or `None` if they are read from the WAL.
     pub identity: Option<Identity>,
     /// The members of a new cluster, including this one. Empty when joining or restarting.
@@ -35,11 +35,11 @@ struct MemberList {
     members: Vec<Member>,
 }
 
-impl Bootstrap {
+impl MemberBootstrapPlan {
     /// Inspects the WAL directory and, if it is empty, runs discovery and queries the peers.
-    pub fn determine(config: &Config, security: &Arc<Security>) -> Result<Bootstrap, ServerError> {
+    pub fn determine(config: &Config, security: &Arc<TlsContext>) -> Result<MemberBootstrapPlan, ServerError> {
         if has_log(&config.wal_directory) {
-            return Ok(Bootstrap::default());
+            return Ok(MemberBootstrapPlan::default());
         }
         let found = match &config.discovery {
             None => config.clone(),
@@ -62,7 +62,7 @@ impl Bootstrap {
         if ids.len() > 1 {
             check_not_bootstrapped(config, security, identity.member_id)?;
         }
-        Ok(Bootstrap {
+        Ok(MemberBootstrapPlan {
             identity: Some(identity),
             initial_members,
         })
@@ -93,7 +93,7 @@ fn discovered(config: &Config, discovery: &Discovery) -> Result<Config, String> 
 }
 
 /// Fails if any reachable peer knows that this member has already run, which means that it has lost its data.
-fn check_not_bootstrapped(config: &Config, security: &Arc<Security>, own: u64) -> Result<(), ServerError> {
+fn check_not_bootstrapped(config: &Config, security: &Arc<TlsContext>, own: u64) -> Result<(), ServerError> {
     for (url, list) in fetch_member_lists(config, security, MEMBER_LIST_TIMEOUT) {
         if let Ok(list) = list {
             check_never_ran(&list, &url, own)?;
@@ -124,7 +124,7 @@ fn check_never_ran(list: &MemberList, url: &str, own: u64) -> Result<(), ServerE
 
 /// Learns this member's ID from its peers. A lagging peer may not know this member yet, so the first matching member
 /// list is used. All lists are checked for an earlier run.
-fn join(config: &Config, security: &Arc<Security>) -> Result<Bootstrap, ServerError> {
+fn join(config: &Config, security: &Arc<TlsContext>) -> Result<MemberBootstrapPlan, ServerError> {
     let (mut lists, mut problems) = (Vec::new(), Vec::new());
     for (url, list) in fetch_member_lists(config, security, JOIN_TIMEOUT) {
         match list {
@@ -151,7 +151,7 @@ fn join(config: &Config, security: &Arc<Security>) -> Result<Bootstrap, ServerEr
         check_never_ran(list, url, identity.member_id)?;
     }
     check_version(list, security, identity)?;
-    Ok(Bootstrap {
+    Ok(MemberBootstrapPlan {
         identity: Some(identity),
         initial_members: Vec::new(),
     })
@@ -196,7 +196,7 @@ fn find_identity(config: &Config, url: &str, list: &MemberList, resolve: Resolve
 }
 
 /// Fails if the cluster version is incompatible. Members that are down are skipped; one response is enough.
-fn check_version(list: &MemberList, security: &Arc<Security>, own: Identity) -> Result<(), ServerError> {
+fn check_version(list: &MemberList, security: &Arc<TlsContext>, own: Identity) -> Result<(), ServerError> {
     #[derive(serde::Deserialize)]
     struct Version {
         etcdcluster: String,
@@ -262,7 +262,7 @@ fn query_concurrently<A: Send + 'static, T: Send + 'static>(
 /// Fetches the member list from every other member in `--initial-cluster`.
 fn fetch_member_lists(
     config: &Config,
-    security: &Arc<Security>,
+    security: &Arc<TlsContext>,
     timeout: Duration,
 ) -> Vec<(String, Result<MemberList, String>)> {
     let (cluster, security) = (&config.initial_cluster, security.clone());
@@ -287,7 +287,7 @@ fn first_response<T>(urls: &[String], query: impl Fn(&str) -> Result<T, String>)
 }
 
 /// Fetches the member list from one peer.
-fn fetch_members(url: &str, security: &Security, timeout: Duration) -> Result<MemberList, String> {
+fn fetch_members(url: &str, security: &TlsContext, timeout: Duration) -> Result<MemberList, String> {
     let (cluster_id, body) = fetch(url, security, "members", timeout)?;
     let cluster_id = cluster_id.ok_or("response has no valid X-Etcd-Cluster-ID header")?;
     let members = serde_json::from_slice(&body).map_err(|error| format!("invalid member list: {error}"))?;
@@ -295,7 +295,7 @@ fn fetch_members(url: &str, security: &Security, timeout: Duration) -> Result<Me
 }
 
 /// Sends a GET request to a peer. Returns the cluster ID from the response headers, and the body.
-fn fetch(url: &str, security: &Security, path: &str, timeout: Duration) -> Result<(Option<u64>, Vec<u8>), String> {
+fn fetch(url: &str, security: &TlsContext, path: &str, timeout: Duration) -> Result<(Option<u64>, Vec<u8>), String> {
     let address = NetAddress::for_dial(url)?;
     let security = uses_tls(url).then_some(security);
     let response = get(&address, security, &format!("/{path}"), timeout, MEMBER_LIST_BYTES_MAX);
@@ -345,8 +345,8 @@ mod tests {
         std::thread::spawn(serve);
     }
 
-    fn bootstrap(config: &Config) -> Result<Bootstrap, ServerError> {
-        Bootstrap::determine(config, &Security::open(&config.peer_tls).unwrap())
+    fn bootstrap(config: &Config) -> Result<MemberBootstrapPlan, ServerError> {
+        MemberBootstrapPlan::determine(config, &TlsContext::open(&config.peer_tls).unwrap())
     }
 
     fn member(id: u64, url: &str, name: &str, client_urls: &[&str]) -> Member {
@@ -370,13 +370,13 @@ mod tests {
             format!("--initial-cluster-state={state}"),
         ];
         match parse::read(arguments, []) {
-            Ok(parse::Request::Start(raw)) => Config::from_raw(raw).unwrap(),
+            Ok(parse::CommandLineAction::Start(raw)) => Config::from_raw(raw).unwrap(),
             other => panic!("{other:?}"),
         }
     }
 
     /// Joins a cluster of members `a` and `b`, whose lists describe the joining member as `of_a` and `of_b`.
-    fn join_by(of_a: &Member, of_b: &Member) -> Result<Bootstrap, ServerError> {
+    fn join_by(of_a: &Member, of_b: &Member) -> Result<MemberBootstrapPlan, ServerError> {
         let [(a, a_url), (b, b_url)] = [peer(), peer()];
         let others = [
             member(1, &a_url, "a", &["http://a"]),
@@ -395,7 +395,7 @@ mod tests {
             member_id: 3,
         });
         let initial_members = Vec::new();
-        let joined = Bootstrap {
+        let joined = MemberBootstrapPlan {
             identity,
             initial_members,
         };

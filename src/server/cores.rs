@@ -1,25 +1,25 @@
 //! Starts the serve cores, connects them to the log core, and runs their main tasks.
 
+use super::MainThreadEvent;
 use super::Server;
 use super::ServerError;
-use super::ServerEvent;
 use super::audit_log::AuditLog;
 use super::budget::MemoryBudget;
 use super::log_thread::{LogCoreHandles, LogCoreMailboxes, PeerTransportMailboxes, ServeCoreMailboxes};
 use super::resources::listener_kinds;
 use super::security::TlsContexts;
-use super::spans::SpanExporter;
+use super::spans::TraceSpanExporter;
 use super::system;
 use super::thread_stats;
 use crate::api::auth::jwt::{self, KeyFiles};
 use crate::api::core::observers::audit::Auditor;
-use crate::api::core::observers::load::MeasurementRequest;
+use crate::api::core::observers::load::LoadMeasurementRequest;
 use crate::api::core::spans::Tracer;
-use crate::api::core::store::Store;
+use crate::api::core::store::MvccStoreHandle;
 use crate::api::peers::corruption::{self, CorruptionChecks};
 use crate::api::peers::initial_check;
-use crate::api::read::memory::ReadMemory;
-use crate::api::{self, ApiCore, PageReader, Settings, WriteLimits};
+use crate::api::read::memory::ReadMemoryBudget;
+use crate::api::{self, ApiCore, ApiServerSettings, PageReader, WriteLimits};
 use crate::config::{Config, ETCD_VERSION};
 use crate::consensus::replica::Identity;
 use crate::limits::diagnostics::LOAD_MEASUREMENTS_MAX;
@@ -30,16 +30,16 @@ use crate::limits::{
 };
 use crate::log_core::boot::directory::PAGE_FILE;
 use crate::log_core::mailbox::messages::{Reply, Request};
-use crate::metrics::PrefixMetrics;
-use crate::mvcc::readers::Readers;
+use crate::metrics::KeyPrefixMetrics;
+use crate::mvcc::readers::ActiveReadRevisions;
 use crate::pages::CompressionOptions;
-use crate::peers::bridge::{PeerBridge, PeerMailboxes};
+use crate::peers::bridge::{RaftTransportBridge, TransportMailboxEnds};
 use crate::peers::transport::Transport;
-use crate::peers::transport::identity::LocalMember;
+use crate::peers::transport::identity::LocalMemberIdentity;
 use crate::reactor::Doorbell;
-use crate::reactor::accept::TargetCore;
+use crate::reactor::accept::ConnectionTargetCore;
 use crate::reactor::mailbox::{Receiver, Sender, mailbox};
-use crate::reactor::serve::{self, CoreOptions, DoorbellWaiter, Notify, PageFileReader, ServeCore};
+use crate::reactor::serve::{self, DoorbellWaiter, Notify, PageFileReader, ReactorThreadOptions, ServeCore};
 use crate::state::members;
 use crate::{grpc, http, net};
 use std::path::PathBuf;
@@ -50,12 +50,12 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 /// A handle for stopping a serve core.
-pub struct StopHandle {
+pub struct ServeCoreStopHandle {
     flag: Arc<AtomicBool>,
     doorbell: Doorbell,
 }
 
-impl StopHandle {
+impl ServeCoreStopHandle {
     /// Signals the core to stop, without waiting for it.
     pub fn stop(&self) {
         self.flag.store(true, Ordering::Release);
@@ -68,15 +68,15 @@ pub struct ServeCores {
     /// The cores' threads.
     pub serving: Vec<ServeCore>,
     /// The acceptor's mailboxes to the cores.
-    pub targets: Vec<TargetCore>,
+    pub targets: Vec<ConnectionTargetCore>,
     /// The log core's ends of the mailboxes.
     pub ports: LogCoreMailboxes,
     /// One stop handle per core.
-    pub stops: Vec<StopHandle>,
+    pub stops: Vec<ServeCoreStopHandle>,
     /// The acceptor thread's doorbell.
     pub acceptor_doorbell: Doorbell,
     /// Exports the cores' tracing spans.
-    pub exporter: SpanExporter,
+    pub exporter: TraceSpanExporter,
     /// Writes the cores' audit records, with `--audit-log`.
     pub audit_log: Option<AuditLog>,
 }
@@ -85,20 +85,20 @@ pub struct ServeCores {
 const PEER_CORE: usize = 0;
 
 /// Everything that one serve core needs to start.
-struct ServeCoreInit {
+struct ServeCoreStartupInputs {
     number: usize,
-    settings: Settings,
-    net: net::Options,
+    settings: ApiServerSettings,
+    net: net::ConnectionOptions,
     page_file: PathBuf,
     compression: CompressionOptions,
     cache_bytes: usize,
-    store: Arc<Store>,
-    readers: Readers,
+    store: Arc<MvccStoreHandle>,
+    readers: ActiveReadRevisions,
     requests: Sender<Request, 1>,
     replies: Receiver<Reply, 2>,
-    peers: Option<(LocalMember, PeerMailboxes)>,
+    peers: Option<(LocalMemberIdentity, TransportMailboxEnds)>,
     /// If the initial corruption check is enabled: the members to compare with, and where to send the result.
-    initial_check_job: Option<(Vec<members::Member>, mpsc::Sender<ServerEvent>)>,
+    initial_check_job: Option<(Vec<members::Member>, mpsc::Sender<MainThreadEvent>)>,
     corruption_checks: CorruptionChecks,
     tracer: Option<Tracer>,
     observers: Option<ObserverPorts>,
@@ -110,14 +110,14 @@ struct ServeCoreInit {
 }
 
 /// A serve core's queue of load measurement requests, and its handle to the audit log.
-type ObserverPorts = (mpsc::Receiver<MeasurementRequest>, Option<Auditor>);
+type ObserverPorts = (mpsc::Receiver<LoadMeasurementRequest>, Option<Auditor>);
 
 fn new_doorbell(name: &str) -> Result<Doorbell, ServerError> {
     Doorbell::new(name).map_err(system("create a doorbell"))
 }
 
 /// Creates the mailboxes between the log core and the peer transport, which runs on the core that owns `doorbell`.
-fn peer_mailboxes(log_doorbell: &Doorbell, doorbell: &Doorbell) -> (PeerTransportMailboxes, PeerMailboxes) {
+fn peer_mailboxes(log_doorbell: &Doorbell, doorbell: &Doorbell) -> (PeerTransportMailboxes, TransportMailboxEnds) {
     let (event_sender, events) = mailbox([PEER_MAILBOX], log_doorbell, doorbell);
     let (command_sender, commands) = mailbox([PEER_MAILBOX], doorbell, log_doorbell);
     let port = PeerTransportMailboxes {
@@ -125,7 +125,7 @@ fn peer_mailboxes(log_doorbell: &Doorbell, doorbell: &Doorbell) -> (PeerTranspor
         commands: command_sender,
         backlog: Vec::new(),
     };
-    let mailboxes = PeerMailboxes {
+    let mailboxes = TransportMailboxEnds {
         events: event_sender,
         commands,
     };
@@ -133,8 +133,8 @@ fn peer_mailboxes(log_doorbell: &Doorbell, doorbell: &Doorbell) -> (PeerTranspor
 }
 
 /// The identity that this member presents to its peers.
-fn local(config: &Config, security: &TlsContexts, identity: Identity) -> LocalMember {
-    LocalMember {
+fn local(config: &Config, security: &TlsContexts, identity: Identity) -> LocalMemberIdentity {
+    LocalMemberIdentity {
         member_id: identity.member_id,
         cluster_id: identity.cluster_id,
         peer_urls: config.advertise_peer_urls.clone(),
@@ -148,9 +148,9 @@ impl ServeCores {
     pub fn start(
         server: &Server<'_>,
         log_doorbell: &Doorbell,
-        readers: &Readers,
+        readers: &ActiveReadRevisions,
         member: &LogCoreHandles,
-        initial_check_job: Option<mpsc::Sender<ServerEvent>>,
+        initial_check_job: Option<mpsc::Sender<MainThreadEvent>>,
     ) -> Result<ServeCores, ServerError> {
         let Server {
             config,
@@ -167,7 +167,7 @@ impl ServeCores {
         let local = local(config, security, member.identity);
         let mut peers = Some((local.clone(), mailboxes));
         let mut initial_check_job = initial_check_job.map(|events| (member.members.clone(), events));
-        let exporter = SpanExporter::start(config.distributed_tracing.as_ref(), &doorbells);
+        let exporter = TraceSpanExporter::start(config.distributed_tracing.as_ref(), &doorbells);
         let (exporter, mut tracers) = exporter.map_err(system("start the span exporter"))?;
         let mut cores = ServeCores::empty(peer_port, acceptor_doorbell, exporter);
         let mut settings = settings(server, member, local);
@@ -181,7 +181,7 @@ impl ServeCores {
             let (reply_sender, replies) = mailbox([REPLY_MAILBOX, PUBLISHED_MAILBOX], &doorbell, log_doorbell);
             let stop = Arc::new(AtomicBool::new(false));
             let (accepted_sender, accepted) = mpsc::channel();
-            let init = ServeCoreInit {
+            let init = ServeCoreStartupInputs {
                 number,
                 settings: settings.clone(),
                 token_keys: jwt::open(&config.auth.tokens)?,
@@ -202,13 +202,14 @@ impl ServeCores {
                 stop: stop.clone(),
                 accepted,
             };
-            let options = CoreOptions {
+            let options = ReactorThreadOptions {
                 name: role.name.clone(),
                 cpus: Some(role.cpus.clone()),
                 driver: *driver,
             };
             let core = ServeCore::start(options, move || init.serve())?;
-            let (target, receiver) = TargetCore::new(core.clock(), &accept_doorbell, &cores.acceptor_doorbell);
+            let (target, receiver) =
+                ConnectionTargetCore::new(core.clock(), &accept_doorbell, &cores.acceptor_doorbell);
             let _ = accepted_sender.send((receiver, accept_doorbell));
             cores.serving.push(core);
             cores.targets.push(target);
@@ -216,7 +217,7 @@ impl ServeCores {
                 .ports
                 .cores
                 .push(ServeCoreMailboxes::new(request_receiver, reply_sender));
-            cores.stops.push(StopHandle { flag: stop, doorbell });
+            cores.stops.push(ServeCoreStopHandle { flag: stop, doorbell });
         }
         let stats = thread_stats::collect(&cores.serving, &member.activity, &cores.ports, &cores.targets);
         let _ = settings.activities.set(stats);
@@ -228,7 +229,7 @@ impl ServeCores {
         &mut self,
         config: &Config,
         doorbells: &[Doorbell],
-        settings: &mut Settings,
+        settings: &mut ApiServerSettings,
     ) -> Result<Vec<ObserverPorts>, ServerError> {
         let mut auditors = Vec::new();
         if let Some(audit) = &config.diagnostics.audit {
@@ -244,7 +245,7 @@ impl ServeCores {
         Ok(receivers.into_iter().map(|queue| (queue, auditors.next())).collect())
     }
 
-    fn empty(peers: PeerTransportMailboxes, acceptor_doorbell: Doorbell, exporter: SpanExporter) -> ServeCores {
+    fn empty(peers: PeerTransportMailboxes, acceptor_doorbell: Doorbell, exporter: TraceSpanExporter) -> ServeCores {
         ServeCores {
             serving: Vec::new(),
             targets: Vec::new(),
@@ -263,8 +264,8 @@ impl ServeCores {
 }
 
 /// Stops the serve cores and waits for them to exit.
-pub fn stop(stops: &[StopHandle], serving: Vec<ServeCore>) {
-    stops.iter().for_each(StopHandle::stop);
+pub fn stop(stops: &[ServeCoreStopHandle], serving: Vec<ServeCore>) {
+    stops.iter().for_each(ServeCoreStopHandle::stop);
     for core in serving {
         core.join(SHUTDOWN_CORE);
     }
@@ -280,14 +281,14 @@ fn corruption_checks(config: &Config) -> CorruptionChecks {
     }
 }
 
-impl ServeCoreInit {
+impl ServeCoreStartupInputs {
     /// The main task of a serve core.
     async fn serve(self) {
         let pages = PageReader::new(PageFileReader::new(self.store.file()), self.cache_bytes);
         let counters = self.settings.peers.clone();
         let version_hold = self.settings.version_hold.clone();
         let core = ApiCore::new(
-            &api::Api,
+            &api::ApiRouter,
             self.settings,
             self.store,
             pages,
@@ -317,7 +318,7 @@ impl ServeCoreInit {
         serve::spawn(api::read::version_eviction::run(connections.clone()));
         let waiter = DoorbellWaiter::new(&self.doorbell);
         let peers = self.peers.map(|(local, mailboxes)| {
-            let peers = PeerBridge::start(local, counters, mailboxes, &self.page_file, self.compression);
+            let peers = RaftTransportBridge::start(local, counters, mailboxes, &self.page_file, self.compression);
             connections.with(|core, _| api::hash::compaction::enable(core));
             connections.with(|core, _| api::read::preload::spawn(core));
             serve::spawn(api::peers::versions::monitor(connections.clone()));
@@ -345,7 +346,7 @@ fn start_corruption_checks(
     connections: &net::Connections<ApiCore>,
     transport: Transport,
     corruption_checks: CorruptionChecks,
-    first: Option<(Vec<members::Member>, mpsc::Sender<ServerEvent>)>,
+    first: Option<(Vec<members::Member>, mpsc::Sender<MainThreadEvent>)>,
 ) {
     if let Some((members, events)) = first {
         let connections = connections.clone();
@@ -354,7 +355,7 @@ fn start_corruption_checks(
             if result.is_ok() {
                 connections.with(|core, _| core.serve_peers(transport));
             }
-            let _ = events.send(ServerEvent::InitialCheck(result));
+            let _ = events.send(MainThreadEvent::InitialCheck(result));
         });
     } else {
         connections.with(|core, _| core.serve_peers(transport));
@@ -391,7 +392,7 @@ async fn run_timers(connections: net::Connections<ApiCore>, _done: Rc<Notify>) {
 async fn dispatch_replies(
     connections: net::Connections<ApiCore>,
     mut replies: Receiver<Reply, 2>,
-    mut peers: Option<PeerBridge>,
+    mut peers: Option<RaftTransportBridge>,
     mut waiter: DoorbellWaiter,
     stop: &AtomicBool,
 ) {
@@ -411,7 +412,7 @@ async fn dispatch_replies(
             serve::spawn(async move { ended.shutdown(SHUTDOWN_CONNECTIONS).await });
         }
         if stopping && connections.with(|_, net| net.statistics().connections == 0) {
-            peers.iter().for_each(PeerBridge::stop);
+            peers.iter().for_each(RaftTransportBridge::stop);
             return;
         }
         if stopping {
@@ -423,7 +424,7 @@ async fn dispatch_replies(
         } else {
             waiter
                 .wait_unless(|| {
-                    let has_commands = peers.as_mut().is_some_and(PeerBridge::has_commands);
+                    let has_commands = peers.as_mut().is_some_and(RaftTransportBridge::has_commands);
                     has_commands || !replies.is_empty() || stop.load(Ordering::Acquire)
                 })
                 .await;
@@ -431,11 +432,11 @@ async fn dispatch_replies(
     }
 }
 
-fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMember) -> Settings {
+fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIdentity) -> ApiServerSettings {
     let (config, budget, cores) = (server.config, &server.budget, server.roles.serve.len());
     let identity = member.identity;
     let prefixes = &config.diagnostics.metrics_prefixes;
-    Settings {
+    ApiServerSettings {
         identity: api::Identity {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
@@ -452,7 +453,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMember) ->
         request_timeout: Duration::from_secs(5) + 2 * config.election_timeout,
         progress_interval: config.progress_interval,
         metrics: Arc::new(api::registry(cores, config.extensive_metrics)),
-        prefix_metrics: (!prefixes.is_empty()).then(|| Arc::new(PrefixMetrics::new(prefixes.clone(), cores))),
+        prefix_metrics: (!prefixes.is_empty()).then(|| Arc::new(KeyPrefixMetrics::new(prefixes.clone(), cores))),
         audit_counters: None,
         measurements: Arc::new([]),
         activities: Arc::default(),
@@ -468,7 +469,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMember) ->
         },
         write_throttle: Default::default(),
         // Reads may temporarily hold twice their limit, so the limit is half of their memory budget share.
-        read_memory: ReadMemory::new(budget.reads / 2),
+        read_memory: ReadMemoryBudget::new(budget.reads / 2),
         watch_key_bytes: (budget.watch_keys / cores).max(config.max_request_bytes),
         listener_roles: listener_kinds(config).into_iter().map(|kind| kind.offer).collect(),
         listener_tls: listener_kinds(config).into_iter().map(|kind| kind.uses_tls).collect(),
@@ -476,7 +477,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMember) ->
     }
 }
 
-fn net_options(config: &Config, security: &TlsContexts, budget: &MemoryBudget, cores: usize) -> net::Options {
+fn net_options(config: &Config, security: &TlsContexts, budget: &MemoryBudget, cores: usize) -> net::ConnectionOptions {
     let keepalive = http::Keepalive {
         minimum_time: config.keepalive_min_time,
         ..http::Keepalive::pinging(config.keepalive_interval, config.keepalive_timeout)
@@ -494,7 +495,7 @@ fn net_options(config: &Config, security: &TlsContexts, budget: &MemoryBudget, c
     };
     // In JSON, base64 adds a third, and there may be whitespace.
     let max_body = 2 * max_message;
-    net::Options {
+    net::ConnectionOptions {
         http: Arc::new(http),
         grpc: Arc::new(grpc),
         max_body: max_body as u64,

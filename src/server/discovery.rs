@@ -1,7 +1,7 @@
 //! Discovers the initial members of a new cluster: from DNS SRV records (`--discovery-srv`), or through a running etcd
 //! at which they register (`--discovery-endpoints`, etcd's v3 discovery).
 
-use crate::client::unary::{CallError, Timeouts, call};
+use crate::client::unary::{CallError, CallTimeouts, call};
 use crate::config::Config;
 use crate::config::cluster::{DiscoveryService, InitialCluster, SrvDiscovery};
 use crate::config::urls::{self, Url};
@@ -12,7 +12,7 @@ use crate::proto::etcdserverpb::{
 use crate::proto::mvccpb::KeyValue;
 use crate::reactor::lookup;
 use crate::reactor::lookup::dns::{Resolver, SrvRecord};
-use crate::tls::Security;
+use crate::tls::TlsContext;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -99,7 +99,7 @@ fn srv_members(config: &Config, scheme: &str, targets: &[SrvRecord]) -> Result<V
 /// A client of the v3 discovery service.
 struct DiscoveryClient<'a> {
     registry: &'a DiscoveryService,
-    security: Arc<Security>,
+    security: Arc<TlsContext>,
     /// Index of the endpoint to try first.
     endpoint: usize,
     /// The auth token, once logged in.
@@ -110,7 +110,7 @@ struct DiscoveryClient<'a> {
 pub fn from_registry(config: &Config, registry: &DiscoveryService, id: u64) -> Result<InitialCluster, String> {
     let mut client = DiscoveryClient {
         registry,
-        security: Security::open(&registry.tls).map_err(|error| error.to_string())?,
+        security: TlsContext::open(&registry.tls).map_err(|error| error.to_string())?,
         endpoint: 0,
         auth_token: None,
     };
@@ -146,7 +146,7 @@ impl DiscoveryClient<'_> {
 
     /// Sends a request, retrying over all endpoints with exponential backoff until one responds.
     fn request<R: prost::Message + Default>(&mut self, path: &str, request: &impl prost::Message) -> R {
-        let patience = Timeouts {
+        let patience = CallTimeouts {
             dial: self.registry.dial_timeout,
             request: self.registry.request_timeout,
         };
@@ -175,7 +175,7 @@ impl DiscoveryClient<'_> {
         endpoint: &Url,
         path: &str,
         request: &impl prost::Message,
-        patience: Timeouts,
+        patience: CallTimeouts,
     ) -> Result<R, CallError> {
         let (address, security) = (&endpoint.address, endpoint.uses_tls().then_some(&*self.security));
         if let (None, Some((name, password))) = (&self.auth_token, &self.registry.user) {
@@ -253,7 +253,7 @@ mod tests {
 
     fn config(arguments: &[&str]) -> Config {
         match parse::read(arguments.iter().map(|argument| argument.to_string()), []) {
-            Ok(parse::Request::Start(raw)) => Config::from_raw(raw).unwrap(),
+            Ok(parse::CommandLineAction::Start(raw)) => Config::from_raw(raw).unwrap(),
             other => panic!("{other:?}"),
         }
     }

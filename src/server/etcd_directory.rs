@@ -5,7 +5,7 @@ use super::budget::MemoryBudget;
 use super::resources::lock;
 use crate::config::Config;
 use crate::conversion::{
-    self, ConfiguredMember, ConversionError, Directories, ImportExportRecovery, ImportOptions, ImportOutcome,
+    self, ConfiguredMember, ConversionError, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, SnapAndWalDirs,
 };
 use crate::limits::conversion::PROGRESS_INTERVAL;
 use std::ops::ControlFlow;
@@ -18,7 +18,7 @@ pub fn prepare(
     budget: &MemoryBudget,
     is_stopping: impl Fn() -> bool,
 ) -> Result<ControlFlow<()>, ServerError> {
-    let directories = Directories::new(&config.data_directory, &config.wal_directory);
+    let directories = SnapAndWalDirs::new(&config.data_directory, &config.wal_directory);
     // If the data directory cannot be read, skip the import; the log core's startup reports the error.
     if !directories.has_interrupted_conversion() && !directories.belongs_to_etcd().unwrap_or(false) {
         return Ok(ControlFlow::Continue(()));
@@ -39,7 +39,7 @@ pub fn prepare(
         return Ok(ControlFlow::Continue(()));
     }
     tracing::info!(database = %directories.database().display(), "importing etcd's data directory");
-    let options = ImportOptions {
+    let options = EtcdImportOptions {
         compression: budget.compression(config),
         lock_timeout: Duration::ZERO,
         member: Some(ConfiguredMember {
@@ -70,8 +70,8 @@ pub fn prepare(
     Ok(ControlFlow::Continue(()))
 }
 
-fn log_outcome(outcome: &ImportOutcome, quota_bytes: Option<u64>, took: Duration) {
-    let ImportOutcome::Imported(summary) = outcome else {
+fn log_outcome(outcome: &EtcdImportOutcome, quota_bytes: Option<u64>, took: Duration) {
+    let EtcdImportOutcome::Imported(summary) = outcome else {
         return tracing::info!("removed etcd's database, which was empty and had no WAL");
     };
     for warning in &summary.warnings {

@@ -11,7 +11,7 @@ use tracing_subscriber::fmt::MakeWriter;
 /// A log output could not be opened.
 #[derive(Debug, thiserror::Error)]
 #[error("--log-outputs: {name}: {source}")]
-pub struct OutputError {
+pub struct LogOutputOpenError {
     name: String,
     source: io::Error,
 }
@@ -28,9 +28,9 @@ enum LogWriter {
 
 impl LogWriters {
     /// Opens the configured outputs.
-    pub fn open(log: &LogConfig) -> Result<LogWriters, OutputError> {
+    pub fn open(log: &LogConfig) -> Result<LogWriters, LogOutputOpenError> {
         let open = |output: &LogOutput| {
-            let failed = |name: &dyn std::fmt::Display, source| OutputError {
+            let failed = |name: &dyn std::fmt::Display, source| LogOutputOpenError {
                 name: name.to_string(),
                 source,
             };

@@ -4,9 +4,9 @@
 //! cores and peers only see a pause.
 
 use super::compression::CompressionThread;
-use super::{ServerError, ServerEvent};
+use super::{MainThreadEvent, ServerError};
 use crate::api::core::WriteThrottle;
-use crate::api::core::store::Store;
+use crate::api::core::store::MvccStoreHandle;
 use crate::consensus::replica::Identity;
 use crate::io::disk::{Disk, DiskError};
 use crate::limits::{
@@ -14,15 +14,15 @@ use crate::limits::{
     SHUTDOWN_TRANSFER, SHUTDOWN_TRANSFER_POLL_INTERVAL,
 };
 use crate::log_core::boot::{self, BootError, BootOptions};
-use crate::log_core::core::{Fatal, LogCore};
+use crate::log_core::core::{FatalError, LogCore};
 use crate::log_core::mailbox::messages::{Reply, Request};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
-use crate::peers::messages::{FromPeers, ToPeers};
+use crate::peers::messages::{TransportCommand, TransportEvent};
 use crate::reactor::activity::ThreadActivity;
-use crate::reactor::allocator::{self, BurstDetector};
+use crate::reactor::allocator::{self, WorkBurstEndDetector};
 use crate::reactor::disk::DiskOptions;
 use crate::reactor::log::{DiskBackend, LogReactor};
-use crate::reactor::mailbox::{Receiver, Reservation, SendError, Sender};
+use crate::reactor::mailbox::{Receiver, ReservedMailboxSlot, SendError, Sender};
 use crate::reactor::{Doorbell, roles};
 use crate::state::members;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub struct ServeCoreMailboxes {
     /// Replies, and notifications of new store views, to the serve core.
     pub replies: Sender<Reply, 2>,
     /// One reserved reply slot per pending request.
-    pub reservations: Vec<Reservation>,
+    pub reservations: Vec<ReservedMailboxSlot>,
 }
 
 impl ServeCoreMailboxes {
@@ -54,11 +54,11 @@ impl ServeCoreMailboxes {
 /// The log core's ends of the mailboxes to the peer transport.
 pub struct PeerTransportMailboxes {
     /// Messages and events from the transport.
-    pub events: Receiver<FromPeers, 1>,
+    pub events: Receiver<TransportEvent, 1>,
     /// Messages and commands to the transport.
-    pub commands: Sender<ToPeers, 1>,
+    pub commands: Sender<TransportCommand, 1>,
     /// Commands that did not fit in the mailbox and must not be dropped. At most a few of each kind.
-    pub backlog: Vec<ToPeers>,
+    pub backlog: Vec<TransportCommand>,
 }
 
 /// All mailboxes of the log core.
@@ -76,7 +76,7 @@ pub struct LogCoreMailboxes {
 /// The parameters of the log core's thread.
 pub struct LogThread {
     /// The thread's name and CPUs.
-    pub role: roles::Role,
+    pub role: roles::ThreadPlacement,
     /// The disk backend.
     pub writer: DiskBackend,
     /// Options of the disk backend.
@@ -90,7 +90,7 @@ pub struct LogThread {
     /// Shutdown signals.
     pub shutdown: Arc<Shutdown>,
     /// Notified once, when the member becomes ready.
-    pub ready: Option<mpsc::Sender<ServerEvent>>,
+    pub ready: Option<mpsc::Sender<MainThreadEvent>>,
 }
 
 /// Shuts the log core down in two steps: transfer leadership while the transport still runs, then stop.
@@ -132,7 +132,7 @@ pub struct LogCoreHandles {
     /// Cluster and member ID.
     pub identity: Identity,
     /// The store that serve cores read.
-    pub store: Arc<Store>,
+    pub store: Arc<MvccStoreHandle>,
     /// The published raft status.
     pub raft_status: Arc<SharedRaftStatus>,
     /// The origin of the log core's clock.
@@ -182,7 +182,7 @@ impl LogThread {
                 began,
                 &activity,
             ) {
-                Err(Fatal::Installed) => {}
+                Err(FatalError::Installed) => {}
                 end => return Ok(end?),
             }
             send_replies(&mut core, &mut ports.cores);
@@ -208,7 +208,7 @@ impl LogThread {
     }
 
     /// Starts a log core with a new reactor and disk.
-    fn start(&self, began: Instant) -> Result<(LogReactor, LogCore, Arc<Store>), BootError> {
+    fn start(&self, began: Instant) -> Result<(LogReactor, LogCore, Arc<MvccStoreHandle>), BootError> {
         self.boot_cpus.pin_this_thread();
         let mut reactor =
             LogReactor::with_fallback(self.writer, self.disk, &self.doorbell).map_err(|source| DiskError {
@@ -217,7 +217,7 @@ impl LogThread {
                 source,
             })?;
         let core = boot::start(reactor.disk(), self.boot.clone(), || began.elapsed())?;
-        let store = Store::open(core.state().index(), core.pages().path())?;
+        let store = MvccStoreHandle::open(core.state().index(), core.pages().path())?;
         reactor.pin(&self.role.cpus);
         Ok((reactor, core, store))
     }
@@ -228,14 +228,14 @@ fn serve(
     reactor: &mut LogReactor,
     ports: &mut LogCoreMailboxes,
     shutdown: &Shutdown,
-    ready: &mut Option<mpsc::Sender<ServerEvent>>,
+    ready: &mut Option<mpsc::Sender<MainThreadEvent>>,
     began: Instant,
     activity: &ThreadActivity,
-) -> Result<(), Fatal> {
+) -> Result<(), FatalError> {
     let mut completions = Vec::new();
     let mut last_checkpoint: Option<Duration> = None;
     // After a write burst, checkpoint the changes that it left in memory, then return the freed memory to the OS.
-    let (mut bursts, mut needs_trim, mut stored_at) = (BurstDetector::new(BURST_BYTES), false, None);
+    let (mut bursts, mut needs_trim, mut stored_at) = (WorkBurstEndDetector::new(BURST_BYTES), false, None);
     loop {
         reactor.begin_turn();
         activity.turns.add(1);
@@ -255,7 +255,7 @@ fn serve(
         if core.is_ready()
             && let Some(events) = ready.take()
         {
-            let _ = events.send(ServerEvent::Ready);
+            let _ = events.send(MainThreadEvent::Ready);
         }
         if shutdown.transfer.load(Ordering::Acquire) && core.prepare_shutdown(now) {
             shutdown.transfer_done.store(true, Ordering::Release);
@@ -328,7 +328,7 @@ fn send_to_peers(core: &mut LogCore, port: &mut PeerTransportMailboxes) {
     let waiting = std::mem::take(&mut port.backlog);
     for command in waiting.into_iter().chain(core.take_to_peers()) {
         match port.commands.push(PEER_LANE, command) {
-            Err(SendError::Full(ToPeers::Messages(messages))) => dropped.extend(messages),
+            Err(SendError::Full(TransportCommand::Messages(messages))) => dropped.extend(messages),
             Err(SendError::Full(command)) => port.backlog.push(command),
             Ok(()) | Err(SendError::Closed(_)) => {}
         }

@@ -4,11 +4,11 @@
 //! parts separated by tabs, with the fields as an object at the end. Times are in UTC. An event is always one line of
 //! printable characters, whatever text clients and peers supply.
 
-use super::log_outputs::{LogWriters, OutputError};
+use super::log_outputs::{LogOutputOpenError, LogWriters};
 use crate::config::log::{LogConfig, LogLevel};
 use crate::config::{Config, ETCD_VERSION};
 use crate::http::date::timestamp;
-use crate::reactor::roles::Roles;
+use crate::reactor::roles::ThreadPlacements;
 use crate::server::budget::MemoryBudget;
 use std::fmt::{self, Write};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -20,7 +20,7 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 /// Installs the global logger. Call once.
-pub fn start(log: &LogConfig) -> Result<(), OutputError> {
+pub fn start(log: &LogConfig) -> Result<(), LogOutputOpenError> {
     let level = match log.level {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Info => LevelFilter::INFO,
@@ -74,7 +74,7 @@ pub fn log_configuration(config: &Config) {
 }
 
 /// Logs the actual CPU assignment and the memory budget's shares in bytes, named as in `docs/sizing.md`.
-pub fn log_resources(roles: &Roles, budget: &MemoryBudget) {
+pub fn log_resources(roles: &ThreadPlacements, budget: &MemoryBudget) {
     let log_core = &budget.log_core;
     let serving: Vec<_> = roles.serve.iter().map(|role| role.cpus.cpus()).collect();
     tracing::info!(
@@ -110,7 +110,7 @@ where
 {
     fn format_event(&self, _context: &FmtContext<'_, S, N>, writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let mut fields = EventFields {
+        let mut fields = LogEventFields {
             separators: if self.json { (",", ":") } else { (", ", ": ") },
             ..Default::default()
         };
@@ -120,7 +120,7 @@ where
 }
 
 impl LogFormat {
-    fn write(&self, mut out: Writer<'_>, now: Duration, event: &Event<'_>, fields: &EventFields) -> fmt::Result {
+    fn write(&self, mut out: Writer<'_>, now: Duration, event: &Event<'_>, fields: &LogEventFields) -> fmt::Result {
         let metadata = event.metadata();
         let level = match *metadata.level() {
             Level::ERROR => "error",
@@ -130,7 +130,7 @@ impl LogFormat {
         };
         let time = timestamp(now);
         let caller = format!("{}:{}", short_path(metadata.file()), metadata.line().unwrap_or(0));
-        let EventFields { message, members, .. } = fields;
+        let LogEventFields { message, members, .. } = fields;
         if self.json {
             let (caller, message) = (quoted(&caller), quoted(message));
             write!(
@@ -185,7 +185,7 @@ fn write_escaped(out: &mut impl Write, text: &str) -> fmt::Result {
 
 /// The formatted fields of an event.
 #[derive(Default)]
-struct EventFields {
+struct LogEventFields {
     message: String,
     /// The members of a JSON object, without the braces.
     members: String,
@@ -193,7 +193,7 @@ struct EventFields {
     separators: (&'static str, &'static str),
 }
 
-impl EventFields {
+impl LogEventFields {
     fn push(&mut self, field: &Field, value: impl fmt::Display) {
         let (between, colon) = self.separators;
         if !self.members.is_empty() {
@@ -212,7 +212,7 @@ impl EventFields {
     }
 }
 
-impl Visit for EventFields {
+impl Visit for LogEventFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         self.push_text(field, &format!("{value:?}"));
     }

@@ -24,27 +24,27 @@ mod thread_stats;
 
 use crate::api::auth::jwt;
 use crate::config::cluster::has_log;
-use crate::config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver, WalWriter};
+use crate::config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver, WalWriteMode};
 use crate::consensus::replica::ReplicaOptions;
 use crate::conversion::ConversionError;
 use crate::limits::{BOOT_DECODERS_MAX, GRPC_OVERHEAD_BYTES, LOADER_READS, PIN_BYTES_MAX};
 use crate::log_core::boot::{BootError, BootOptions};
-use crate::log_core::core::{Fatal, Options};
-use crate::mvcc::readers::Readers;
+use crate::log_core::core::{FatalError, Options};
+use crate::mvcc::readers::ActiveReadRevisions;
 use crate::reactor::Doorbell;
-use crate::reactor::accept::Acceptor;
-use crate::reactor::disk::{DiskOptions, WriteMethod};
+use crate::reactor::accept::AcceptorThread;
+use crate::reactor::disk::{DiskOptions, DurableWriteMethod};
 use crate::reactor::log::DiskBackend;
-use crate::reactor::roles::{AvailableCpus, CpuSet, Roles, RolesError, assign};
+use crate::reactor::roles::{AvailableCpus, CpuSet, InvalidCpuFlagsError, ThreadPlacements, assign};
 use crate::reactor::signals::{self, TerminationSignals};
 use crate::reactor::socket::BindError;
-use crate::reactor::start::{Driver, StartError, choose};
+use crate::reactor::start::{Driver, ReactorStartError, choose};
 use crate::state::lease::LessorConfig;
 use crate::state::members::Member;
-use crate::state::version::VersionHold;
+use crate::state::version::ClusterVersionCap;
 use crate::tls::TlsError;
 use crate::{pages, wal};
-use bootstrap::Bootstrap;
+use bootstrap::MemberBootstrapPlan;
 use budget::MemoryBudget;
 use cores::ServeCores;
 use log_thread::{LogThread, Shutdown};
@@ -60,10 +60,10 @@ use std::sync::mpsc;
 pub enum ServerError {
     /// The reactor could not start on this system.
     #[error(transparent)]
-    Start(#[from] StartError),
+    Start(#[from] ReactorStartError),
     /// `--cores` is invalid for the available CPUs.
     #[error(transparent)]
-    Roles(#[from] RolesError),
+    Roles(#[from] InvalidCpuFlagsError),
     /// A listen URL does not resolve to a bindable address.
     #[error("--{flag}: {problem}")]
     Listen {
@@ -143,7 +143,7 @@ pub enum ServerError {
     Boot(#[from] BootError),
     /// The log core hit a fatal error, or the member was removed.
     #[error(transparent)]
-    Fatal(#[from] Fatal),
+    Fatal(#[from] FatalError),
     /// A thread or a signal handler could not be set up.
     #[error("failed to {what}: {source}")]
     System {
@@ -162,7 +162,7 @@ impl ServerError {
 }
 
 /// An event that the main thread waits for.
-enum ServerEvent {
+enum MainThreadEvent {
     /// SIGTERM or SIGINT.
     Signal,
     /// There is a leader, and the cluster knows this member.
@@ -170,7 +170,7 @@ enum ServerEvent {
     /// The log core exited.
     Log(Result<(), ServerError>),
     /// The bootstrap mode has been determined.
-    Bootstrap(Result<Bootstrap, ServerError>),
+    Bootstrap(Result<MemberBootstrapPlan, ServerError>),
     /// The initial corruption check has completed.
     InitialCheck(Result<(), String>),
 }
@@ -212,7 +212,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     let imported = crate::conversion::imported_from(&config.data_directory)?;
     let server = Server {
         config,
-        version_hold: imported.and_then(VersionHold::new).map(Arc::new),
+        version_hold: imported.and_then(ClusterVersionCap::new).map(Arc::new),
         driver,
         roles,
         budget,
@@ -227,17 +227,19 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
 fn determine_bootstrap(
     config: &Config,
     security: &TlsContexts,
-    events: &mpsc::Sender<ServerEvent>,
-    event_receiver: &mpsc::Receiver<ServerEvent>,
-) -> Result<Option<Bootstrap>, ServerError> {
+    events: &mpsc::Sender<MainThreadEvent>,
+    event_receiver: &mpsc::Receiver<MainThreadEvent>,
+) -> Result<Option<MemberBootstrapPlan>, ServerError> {
     let (config, security, events) = (config.clone(), security.peers.clone(), events.clone());
     let find = move || {
-        let _ = events.send(ServerEvent::Bootstrap(Bootstrap::determine(&config, &security)));
+        let _ = events.send(MainThreadEvent::Bootstrap(MemberBootstrapPlan::determine(
+            &config, &security,
+        )));
     };
     let thread = std::thread::Builder::new().name("origin".to_string());
     thread.spawn(find).map_err(system("spawn the bootstrap thread"))?;
     match event_receiver.recv() {
-        Ok(ServerEvent::Bootstrap(bootstrap)) => bootstrap.map(Some),
+        Ok(MainThreadEvent::Bootstrap(bootstrap)) => bootstrap.map(Some),
         event => exit_result(event).map(|()| None),
     }
 }
@@ -245,21 +247,21 @@ fn determine_bootstrap(
 /// A member's configuration and resources, and the main thread's event channel.
 struct Server<'a> {
     config: &'a Config,
-    version_hold: Option<Arc<VersionHold>>,
+    version_hold: Option<Arc<ClusterVersionCap>>,
     driver: Driver,
-    roles: Roles,
+    roles: ThreadPlacements,
     budget: MemoryBudget,
     security: TlsContexts,
-    events: mpsc::Sender<ServerEvent>,
-    event_receiver: mpsc::Receiver<ServerEvent>,
+    events: mpsc::Sender<MainThreadEvent>,
+    event_receiver: mpsc::Receiver<MainThreadEvent>,
 }
 
 impl Server<'_> {
     /// Builds the parameters of the log core's thread.
     fn log_thread(
         &self,
-        bootstrap: Bootstrap,
-        readers: &Readers,
+        bootstrap: MemberBootstrapPlan,
+        readers: &ActiveReadRevisions,
         doorbell: &Doorbell,
         shutdown: &Arc<Shutdown>,
     ) -> LogThread {
@@ -286,13 +288,13 @@ impl Server<'_> {
     }
 
     /// Serves until a termination signal arrives or the member fails.
-    fn run(self, bootstrap: Bootstrap, startup_peers: EarlyConnectionCloser) -> Result<(), ServerError> {
+    fn run(self, bootstrap: MemberBootstrapPlan, startup_peers: EarlyConnectionCloser) -> Result<(), ServerError> {
         // A new member has no data to check.
         let runs_initial_check =
-            self.config.gates.is_enabled("InitialCorruptCheck") && bootstrap == Bootstrap::default();
+            self.config.gates.is_enabled("InitialCorruptCheck") && bootstrap == MemberBootstrapPlan::default();
         let log_shutdown = Arc::new(Shutdown::default());
         let log_doorbell = Doorbell::new("log").map_err(system("create a doorbell"))?;
-        let readers = Readers::new(self.roles.serve.len());
+        let readers = ActiveReadRevisions::new(self.roles.serve.len());
         let thread = self.log_thread(bootstrap, &readers, &log_doorbell, &log_shutdown);
         let events = self.events.clone();
         let check_result = runs_initial_check.then(|| events.clone());
@@ -303,7 +305,7 @@ impl Server<'_> {
             .spawn(move || {
                 let result = thread.run(&started_sender, &ports_receiver);
                 drop(started_sender);
-                let _ = events.send(ServerEvent::Log(result));
+                let _ = events.send(MainThreadEvent::Log(result));
             })
             .map_err(system("start the raft thread"))?;
         let member = match started.recv() {
@@ -312,11 +314,11 @@ impl Server<'_> {
         };
         let cores = ServeCores::start(&self, &log_doorbell, &readers, &member, check_result)?;
         // Members that start together compare with each other, so peers are served during the check.
-        let acceptor = Acceptor::start_for_peers(startup_peers.stop(), cores.targets, &cores.acceptor_doorbell);
+        let acceptor = AcceptorThread::start_for_peers(startup_peers.stop(), cores.targets, &cores.acceptor_doorbell);
         let acceptor = acceptor.map_err(system("start the acceptor thread"))?;
         if runs_initial_check {
             let event = self.event_receiver.recv();
-            if !matches!(event, Ok(ServerEvent::InitialCheck(Ok(())))) {
+            if !matches!(event, Ok(MainThreadEvent::InitialCheck(Ok(())))) {
                 acceptor.stop();
                 cores::stop(&cores.stops, cores.serving);
                 drop(ports_sender);
@@ -327,14 +329,14 @@ impl Server<'_> {
         let _ = ports_sender.send(cores.ports);
         acceptor.open_to_clients();
         let mut event = self.event_receiver.recv();
-        if matches!(event, Ok(ServerEvent::Ready)) {
+        if matches!(event, Ok(MainThreadEvent::Ready)) {
             log_ready(self.config, cores.serving.len());
             systemd::notify(systemd::READY);
             event = self.event_receiver.recv();
         }
         tracing::info!("stopping");
         systemd::notify(systemd::STOPPING);
-        if matches!(event, Ok(ServerEvent::Signal)) {
+        if matches!(event, Ok(MainThreadEvent::Signal)) {
             log_shutdown.transfer_leadership(&log_doorbell);
         }
         acceptor.stop();
@@ -343,11 +345,11 @@ impl Server<'_> {
         cores.exporter.stop();
         cores.audit_log.into_iter().for_each(audit_log::AuditLog::stop);
         match event {
-            Ok(ServerEvent::Signal) => {
+            Ok(MainThreadEvent::Signal) => {
                 let last = self
                     .event_receiver
                     .iter()
-                    .find(|event| !matches!(event, ServerEvent::Ready));
+                    .find(|event| !matches!(event, MainThreadEvent::Ready));
                 let _ = log.join();
                 exit_result(last.ok_or(mpsc::RecvError))
             }
@@ -376,12 +378,12 @@ fn log_ready(config: &Config, cores: usize) {
     }
 }
 
-fn exit_result(event: Result<ServerEvent, mpsc::RecvError>) -> Result<(), ServerError> {
+fn exit_result(event: Result<MainThreadEvent, mpsc::RecvError>) -> Result<(), ServerError> {
     match event {
-        Ok(ServerEvent::Log(result)) => result,
-        Ok(ServerEvent::InitialCheck(result)) => result.map_err(ServerError::Inconsistent),
+        Ok(MainThreadEvent::Log(result)) => result,
+        Ok(MainThreadEvent::InitialCheck(result)) => result.map_err(ServerError::Inconsistent),
         // A second signal: exit without waiting for the log core.
-        Ok(ServerEvent::Signal | ServerEvent::Bootstrap(_) | ServerEvent::Ready) | Err(_) => Ok(()),
+        Ok(MainThreadEvent::Signal | MainThreadEvent::Bootstrap(_) | MainThreadEvent::Ready) | Err(_) => Ok(()),
     }
 }
 
@@ -395,12 +397,12 @@ fn block_signals() -> Result<TerminationSignals, ServerError> {
     TerminationSignals::block().map_err(system("set up signal handling"))
 }
 
-fn watch_signals(termination: TerminationSignals, events: mpsc::Sender<ServerEvent>) -> Result<(), ServerError> {
+fn watch_signals(termination: TerminationSignals, events: mpsc::Sender<MainThreadEvent>) -> Result<(), ServerError> {
     let waiting = move || {
         loop {
             let signal = termination.wait();
             tracing::info!(signal, "received signal; shutting down");
-            if events.send(ServerEvent::Signal).is_err() {
+            if events.send(MainThreadEvent::Signal).is_err() {
                 return;
             }
         }
@@ -410,7 +412,13 @@ fn watch_signals(termination: TerminationSignals, events: mpsc::Sender<ServerEve
     Ok(())
 }
 
-fn boot(config: &Config, roles: &Roles, budget: &MemoryBudget, readers: &Readers, bootstrap: Bootstrap) -> BootOptions {
+fn boot(
+    config: &Config,
+    roles: &ThreadPlacements,
+    budget: &MemoryBudget,
+    readers: &ActiveReadRevisions,
+    bootstrap: MemberBootstrapPlan,
+) -> BootOptions {
     let election_ticks = config
         .election_timeout
         .as_millis()
@@ -501,12 +509,12 @@ fn requested_driver(choice: IoDriver) -> Option<Driver> {
 }
 
 /// Maps `--wal-writer` to a disk backend.
-fn writer(choice: WalWriter) -> DiskBackend {
+fn writer(choice: WalWriteMode) -> DiskBackend {
     match choice {
-        WalWriter::Ring => DiskBackend::Ring(WriteMethod::Dsync),
-        WalWriter::RingLinked => DiskBackend::Ring(WriteMethod::LinkedSync),
-        WalWriter::RingHelper => DiskBackend::Ring(WriteMethod::Thread),
-        WalWriter::Threads => DiskBackend::Threads,
+        WalWriteMode::Ring => DiskBackend::Ring(DurableWriteMethod::Dsync),
+        WalWriteMode::RingLinked => DiskBackend::Ring(DurableWriteMethod::LinkedSync),
+        WalWriteMode::RingHelper => DiskBackend::Ring(DurableWriteMethod::Thread),
+        WalWriteMode::Threads => DiskBackend::Threads,
     }
 }
 

@@ -4,9 +4,9 @@ use super::ServerError;
 use crate::api::http::response::ListenerRole;
 use crate::config::Config;
 use crate::config::values::{NetAddress, bind_address};
-use crate::net::Protocols;
+use crate::net::AcceptedProtocols;
 use crate::reactor::ListenSocket;
-use crate::reactor::accept::Placement;
+use crate::reactor::accept::ConnectionPlacement;
 use crate::reactor::socket::{ListenAddress, ListenOptions};
 use std::fs::File;
 use std::io;
@@ -14,7 +14,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 /// A socket to listen on.
-struct SocketSpec<'a> {
+struct ListenSocketSpec<'a> {
     flag: &'static str,
     address: &'a NetAddress,
     kind: ListenerKind,
@@ -23,10 +23,10 @@ struct SocketSpec<'a> {
 }
 
 /// The sockets for the listen URLs. As in etcd, client URLs with the same address share one socket.
-fn socket_specs(config: &Config) -> Vec<SocketSpec<'_>> {
+fn socket_specs(config: &Config) -> Vec<ListenSocketSpec<'_>> {
     let client = match config.listen_client_http_urls.is_empty() {
-        true => Protocols::Both,
-        false => Protocols::Grpc,
+        true => AcceptedProtocols::Both,
+        false => AcceptedProtocols::Grpc,
     };
     let lists = [
         (
@@ -38,23 +38,23 @@ fn socket_specs(config: &Config) -> Vec<SocketSpec<'_>> {
         (
             "listen-client-http-urls",
             &config.listen_client_http_urls,
-            Protocols::Http1,
+            AcceptedProtocols::Http1,
             ListenerRole::Client,
         ),
         (
             "listen-metrics-urls",
             &config.listen_metrics_urls,
-            Protocols::Http1,
+            AcceptedProtocols::Http1,
             ListenerRole::Metrics,
         ),
         (
             "listen-peer-urls",
             &config.listen_peer_urls,
-            Protocols::Http1,
+            AcceptedProtocols::Http1,
             ListenerRole::Peer,
         ),
     ];
-    let mut specs: Vec<SocketSpec<'_>> = Vec::new();
+    let mut specs: Vec<ListenSocketSpec<'_>> = Vec::new();
     for (flag, urls, speaks, offer) in lists {
         for url in urls {
             let (address, uses_tls) = (&url.address, url.uses_tls());
@@ -73,7 +73,7 @@ fn socket_specs(config: &Config) -> Vec<SocketSpec<'_>> {
                         uses_tls,
                         plaintext: None,
                     };
-                    specs.push(SocketSpec {
+                    specs.push(ListenSocketSpec {
                         flag,
                         address,
                         kind,
@@ -87,18 +87,18 @@ fn socket_specs(config: &Config) -> Vec<SocketSpec<'_>> {
 }
 
 /// Binds all listen addresses.
-pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, Placement)>, ServerError> {
+pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, ConnectionPlacement)>, ServerError> {
     let options = ListenOptions {
         reuse_port: config.reuse_port,
     };
     let mut sockets = Vec::new();
-    for SocketSpec {
+    for ListenSocketSpec {
         flag, address, kind, ..
     } in socket_specs(config)
     {
         let placement = match kind.offer {
-            ListenerRole::Peer => Placement::FirstCore,
-            ListenerRole::Client | ListenerRole::Metrics => Placement::LeastLoaded,
+            ListenerRole::Peer => ConnectionPlacement::FirstCore,
+            ListenerRole::Client | ListenerRole::Metrics => ConnectionPlacement::LeastLoaded,
         };
         let address = match address {
             NetAddress::Unix(path) => ListenAddress::Unix(path.clone()),
@@ -117,7 +117,7 @@ pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, Placement)>, ServerE
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListenerKind {
     /// The protocols that the listener serves.
-    pub speaks: Protocols,
+    pub speaks: AcceptedProtocols,
     /// The services that the listener exposes.
     pub offer: ListenerRole,
     /// Whether the listener uses TLS.

@@ -5,38 +5,38 @@ use super::resources::{ListenerKind, listener_kinds};
 use crate::api::http::response::ListenerRole;
 use crate::config::Config;
 use crate::config::security::TlsSettings;
-use crate::net::{Listener, Protocols};
-use crate::tls::{Acceptor, Security};
+use crate::net::{AcceptedProtocols, ListenerSettings};
+use crate::tls::{Acceptor, TlsContext};
 use std::sync::Arc;
 
 /// The TLS contexts for client and peer connections.
 #[derive(Clone)]
 pub struct TlsContexts {
     /// The TLS context for client and metrics listeners.
-    pub clients: Arc<Security>,
+    pub clients: Arc<TlsContext>,
     /// The TLS context for incoming and outgoing peer connections.
-    pub peers: Arc<Security>,
+    pub peers: Arc<TlsContext>,
 }
 
 impl TlsContexts {
     /// Loads the configured certificate, key, CA and CRL files.
     pub fn open(config: &Config) -> Result<TlsContexts, ServerError> {
-        let peers = Security::open(&config.peer_tls).or_else(|error| {
+        let peers = TlsContext::open(&config.peer_tls).or_else(|error| {
             if !config.peer_tls.is_optional {
                 return Err(error);
             }
             tracing::warn!(%error, "failed to load the peer TLS files; members with https URLs may be unreachable");
-            Security::open(&TlsSettings::plain(config.peer_tls.protocol.clone()))
+            TlsContext::open(&TlsSettings::plain(config.peer_tls.protocol.clone()))
         });
         Ok(TlsContexts {
-            clients: Security::open(&config.client_tls)?,
+            clients: TlsContext::open(&config.client_tls)?,
             peers: peers?,
         })
     }
 
     /// The listeners, each with its TLS acceptor if it uses TLS.
-    pub fn listeners(&self, config: &Config) -> Arc<[Listener]> {
-        let listener = |kind: ListenerKind| Listener {
+    pub fn listeners(&self, config: &Config) -> Arc<[ListenerSettings]> {
+        let listener = |kind: ListenerKind| ListenerSettings {
             protocols: kind.speaks,
             security: kind.uses_tls.then(|| Arc::new(self.acceptor(config, kind))),
             plaintext: kind.plaintext,
@@ -55,9 +55,9 @@ impl TlsContexts {
             protocols: match kind.speaks {
                 // etcd peers do not use ALPN or HTTP/2.
                 _ if is_peer => &[],
-                Protocols::Both => &["h2", "http/1.1"],
-                Protocols::Grpc => &["h2"],
-                Protocols::Http1 => &["http/1.1"],
+                AcceptedProtocols::Both => &["h2", "http/1.1"],
+                AcceptedProtocols::Grpc => &["h2"],
+                AcceptedProtocols::Http1 => &["http/1.1"],
             },
             checks_address: match kind.offer {
                 ListenerRole::Peer => config.peer_tls.checks_address,

@@ -4,7 +4,7 @@
 //! fit are dropped, and their number is logged periodically.
 
 use crate::api::core::spans::{Span, SpanContext, Tracer};
-use crate::client::unary::{CallError, Timeouts, call};
+use crate::client::unary::{CallError, CallTimeouts, call};
 use crate::config::distributed_tracing::DistributedTracing;
 use crate::grpc::Code;
 use crate::limits::spans::{
@@ -13,7 +13,7 @@ use crate::limits::spans::{
 };
 use crate::proto::otlp::{self, KeyValue, Value};
 use crate::reactor::Doorbell;
-use crate::reactor::mailbox::{Gauge, Receiver, mailbox};
+use crate::reactor::mailbox::{MailboxStatsProbe, Receiver, mailbox};
 use prost::Message;
 use std::io;
 use std::thread::{self, JoinHandle};
@@ -41,22 +41,22 @@ const CODES: [&str; 17] = [
     "UNAUTHENTICATED",
 ];
 
-const TIMEOUTS: Timeouts = Timeouts {
+const TIMEOUTS: CallTimeouts = CallTimeouts {
     dial: SPANS_DIAL,
     request: SPANS_REQUEST,
 };
 
 /// The span exporter thread. It exits after all cores have, once it has sent their last tracing spans.
-pub struct SpanExporter(Option<JoinHandle<()>>);
+pub struct TraceSpanExporter(Option<JoinHandle<()>>);
 
-impl SpanExporter {
+impl TraceSpanExporter {
     /// Starts the thread if tracing is enabled, and returns one tracer per core.
     pub fn start(
         tracing: Option<&DistributedTracing>,
         cores: &[Doorbell],
-    ) -> io::Result<(SpanExporter, IntoIter<Tracer>)> {
+    ) -> io::Result<(TraceSpanExporter, IntoIter<Tracer>)> {
         let Some(tracing) = tracing.cloned() else {
-            return Ok((SpanExporter(None), Vec::new().into_iter()));
+            return Ok((TraceSpanExporter(None), Vec::new().into_iter()));
         };
         let doorbell = Doorbell::new("spans")?;
         let mailboxes = cores.iter().map(|core| mailbox([SPANS_MAILBOX], &doorbell, core));
@@ -64,14 +64,14 @@ impl SpanExporter {
         let gauges = senders.iter().map(|sender| sender.gauge()).collect();
         let rate = tracing.sampling_rate;
         let tracers: Vec<_> = senders.into_iter().map(|sender| Tracer::new(sender, rate)).collect();
-        let export = ExportLoop {
+        let export = TraceExportLoop {
             tracing,
             spans,
-            dropped: DroppedSpans::new(gauges),
+            dropped: DroppedTraceSpanCounter::new(gauges),
         };
         let thread = thread::Builder::new().name("spans".to_string());
         let thread = thread.spawn(move || export.run(&doorbell))?;
-        Ok((SpanExporter(Some(thread)), tracers.into_iter()))
+        Ok((TraceSpanExporter(Some(thread)), tracers.into_iter()))
     }
 
     /// Waits briefly for the exporter thread to exit.
@@ -84,13 +84,13 @@ impl SpanExporter {
 }
 
 /// The state of the exporter thread.
-struct ExportLoop {
+struct TraceExportLoop {
     tracing: DistributedTracing,
     spans: Vec<Receiver<Span, 1>>,
-    dropped: DroppedSpans,
+    dropped: DroppedTraceSpanCounter,
 }
 
-impl ExportLoop {
+impl TraceExportLoop {
     fn run(mut self, doorbell: &Doorbell) {
         let mut is_last = false;
         while !is_last {
@@ -146,9 +146,9 @@ impl ExportLoop {
 }
 
 /// Counts dropped spans.
-struct DroppedSpans {
+struct DroppedTraceSpanCounter {
     /// The cores' mailboxes, which count overflows.
-    gauges: Vec<Gauge>,
+    gauges: Vec<MailboxStatsProbe>,
     /// The number of spans lost in failed export requests.
     failed: u64,
     /// The number of dropped spans logged so far, and when it was last logged.
@@ -156,9 +156,9 @@ struct DroppedSpans {
     logged_at: Option<Instant>,
 }
 
-impl DroppedSpans {
-    fn new(gauges: Vec<Gauge>) -> DroppedSpans {
-        DroppedSpans {
+impl DroppedTraceSpanCounter {
+    fn new(gauges: Vec<MailboxStatsProbe>) -> DroppedTraceSpanCounter {
+        DroppedTraceSpanCounter {
             gauges,
             failed: 0,
             logged: 0,
@@ -168,7 +168,7 @@ impl DroppedSpans {
 
     /// Logs the number of newly dropped tracing spans, subject to a rate limit.
     fn log(&mut self, tracing: &DistributedTracing, error: Option<CallError>) {
-        let lost = self.failed + self.gauges.iter().map(Gauge::refusals).sum::<u64>();
+        let lost = self.failed + self.gauges.iter().map(MailboxStatsProbe::refusals).sum::<u64>();
         let is_due = self.logged_at.is_none_or(|at| at.elapsed() >= SPANS_WARNING_INTERVAL);
         if lost == self.logged || !is_due {
             return;

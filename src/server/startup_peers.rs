@@ -6,11 +6,11 @@
 
 use crate::limits::{ACCEPT_BACKLOG, STARTUP_PEERS_POLL_INTERVAL};
 use crate::reactor::ListenSocket;
-use crate::reactor::accept::Placement;
+use crate::reactor::accept::ConnectionPlacement;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::{io, thread};
 
-type Listeners = Vec<(ListenSocket, Placement)>;
+type Listeners = Vec<(ListenSocket, ConnectionPlacement)>;
 
 /// A thread that closes incoming peer connections during startup.
 pub struct EarlyConnectionCloser {
@@ -27,7 +27,7 @@ impl EarlyConnectionCloser {
             while is_new && stopped.recv_timeout(STARTUP_PEERS_POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 for (listener, _) in listeners
                     .iter()
-                    .filter(|(_, placement)| *placement == Placement::FirstCore)
+                    .filter(|(_, placement)| *placement == ConnectionPlacement::FirstCore)
                 {
                     (0..ACCEPT_BACKLOG)
                         .take_while(|_| listener.accept().is_ok())
@@ -75,7 +75,10 @@ mod tests {
     #[test]
     fn member_without_data_closes_peer_connections_at_startup() {
         let ((clients, client_address), (peers, peer_address)) = (listener(), listener());
-        let listeners = vec![(clients, Placement::LeastLoaded), (peers, Placement::FirstCore)];
+        let listeners = vec![
+            (clients, ConnectionPlacement::LeastLoaded),
+            (peers, ConnectionPlacement::FirstCore),
+        ];
         let early = EarlyConnectionCloser::refuse_if(true, listeners).unwrap();
         assert_ne!(read(peer_address), std::io::ErrorKind::WouldBlock);
         assert_eq!(

@@ -1,7 +1,7 @@
 //! Collects the handles through which metrics observe a member's threads and mailboxes.
 
 use super::log_thread::LogCoreMailboxes;
-use crate::reactor::accept::TargetCore;
+use crate::reactor::accept::ConnectionTargetCore;
 use crate::reactor::activity::{MailboxGauge, ThreadActivity, ThreadStats};
 use crate::reactor::serve::ServeCore;
 
@@ -10,7 +10,7 @@ pub fn collect(
     serving: &[ServeCore],
     log: &ThreadActivity,
     ports: &LogCoreMailboxes,
-    targets: &[TargetCore],
+    targets: &[ConnectionTargetCore],
 ) -> ThreadStats {
     let serve: Vec<_> = serving.iter().map(ServeCore::activity).collect();
     let mut mailboxes = Vec::new();

@@ -1,31 +1,31 @@
 //! Applies a log entry: checks alarms and permissions, then dispatches on the request type.
 
 use crate::auth::AuthError;
-use crate::mvcc::index::Tree;
+use crate::mvcc::index::KeyIndexTree;
 use crate::mvcc::revision::Revision;
-use crate::mvcc::window::WindowView;
+use crate::mvcc::window::RecentEventsSnapshot;
 use crate::proto::etcdserverpb::{
     AlarmType, CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest, RangeRequest,
     TxnRequest,
 };
 use crate::state::State;
 use crate::state::authz;
-use crate::state::compare::RangeCompares;
+use crate::state::compare::TxnRangeCompareEvaluator;
 use crate::state::error::StateError;
 use crate::state::outcome::{ApplyResponse, Outcome, RangeOutcome};
-use crate::state::placeholder::PlaceholderRecords;
+use crate::state::placeholder::PlaceholderKeyValues;
 use crate::state::plan::{TxnPlanner, needed_by_put, needed_by_txn};
 use crate::state::quota;
 use crate::state::read::Records;
-use crate::state::run::txn::{CompareRecords, PendingTxn};
-use crate::state::run::{Deletion, PendingApplyWork, RunningEntry, WriteContext};
+use crate::state::run::txn::{PendingTxn, TxnCompareKeyValues};
+use crate::state::run::{PartlyAppliedEntry, PendingApplyWork, RunningDeleteRange, WriteRevisionTracker};
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::time::Duration;
 
 /// A committed raft entry with its decoded request.
 #[derive(Clone, Copy, Debug)]
-pub struct Entry<'e> {
+pub struct CommittedEntry<'e> {
     /// The entry's raft index, which must be greater than that of the previous entry.
     pub index: u64,
     /// The entry's raft term.
@@ -41,7 +41,7 @@ pub struct Entry<'e> {
 
 /// The result of one call of [`State::apply`] or [`State::resume`].
 #[derive(Debug, PartialEq)]
-pub enum Progress {
+pub enum ApplyProgress {
     /// The entry is fully applied.
     Done(Outcome),
     /// The work budget ran out mid-entry. Call [`State::resume`] before applying, publishing or checkpointing anything.
@@ -51,12 +51,12 @@ pub enum Progress {
 }
 
 /// Looks up records in the in-memory event window first, then among those that the caller fetched.
-struct MemoryOrFetchedRecords<'a, R> {
-    window: &'a WindowView,
+struct CachedOrFetchedKeyValues<'a, R> {
+    window: &'a RecentEventsSnapshot,
     fetched: &'a R,
 }
 
-impl<R: Records> Records for MemoryOrFetchedRecords<'_, R> {
+impl<R: Records> Records for CachedOrFetchedKeyValues<'_, R> {
     fn record(&self, revision: Revision) -> Option<&[u8]> {
         match self.window.get(revision) {
             Some(record) => Some(record.stored()),
@@ -87,8 +87,8 @@ impl State {
     }
 
     /// Small stand-ins for the required records whose values the request only compares, to save memory.
-    pub fn placeholders(&self, request: &InternalRaftRequest) -> PlaceholderRecords {
-        PlaceholderRecords::new(request, self.keys())
+    pub fn placeholders(&self, request: &InternalRaftRequest) -> PlaceholderKeyValues {
+        PlaceholderKeyValues::new(request, self.keys())
     }
 
     /// Applies an entry. `fetched` must hold the [`State::required_records`]. `budget` bounds the work of this call, in
@@ -96,19 +96,19 @@ impl State {
     ///
     /// # Panics
     /// If the entry does not come after the last one, or the last one is still in progress.
-    pub fn apply(&mut self, entry: &Entry<'_>, fetched: &impl Records, budget: usize) -> Progress {
+    pub fn apply(&mut self, entry: &CommittedEntry<'_>, fetched: &impl Records, budget: usize) -> ApplyProgress {
         self.assert_follows(entry.index, entry.term);
         let started = self.begin(entry, fetched);
         if let Err(StateError::MissingRecord(_)) = started {
-            return Progress::NeedsRecords(self.required_records(entry.request));
+            return ApplyProgress::NeedsRecords(self.required_records(entry.request));
         }
         (self.applied_index, self.applied_term) = (entry.index, entry.term);
         match started {
-            Ok(ApplyStart::Done(response)) => self.done(Ok(response)),
-            Ok(ApplyStart::Work(work)) => self.run_slice(
-                Box::new(RunningEntry::new(
+            Ok(ApplyStartResult::Done(response)) => self.done(Ok(response)),
+            Ok(ApplyStartResult::Work(work)) => self.run_slice(
+                Box::new(PartlyAppliedEntry::new(
                     work,
-                    WriteContext::new(self.revision, entry.wants_response),
+                    WriteRevisionTracker::new(self.revision, entry.wants_response),
                 )),
                 budget,
             ),
@@ -116,40 +116,40 @@ impl State {
         }
     }
 
-    /// Continues the entry whose last call returned [`Progress::More`].
+    /// Continues the entry whose last call returned [`ApplyProgress::More`].
     ///
     /// # Panics
     /// If no entry is in progress.
-    pub fn resume(&mut self, budget: usize) -> Progress {
+    pub fn resume(&mut self, budget: usize) -> ApplyProgress {
         let running = self.running.take().expect("an entry to resume");
         self.run_slice(running, budget)
     }
 
-    fn run_slice(&mut self, running: Box<RunningEntry>, budget: usize) -> Progress {
+    fn run_slice(&mut self, running: Box<PartlyAppliedEntry>, budget: usize) -> ApplyProgress {
         match self.run(running, budget.max(1)) {
             Ok(response) => self.done(response),
             Err(running) => {
                 self.running = Some(running);
-                Progress::More
+                ApplyProgress::More
             }
         }
     }
 
-    fn done(&self, result: Result<ApplyResponse, StateError>) -> Progress {
-        Progress::Done(Outcome {
+    fn done(&self, result: Result<ApplyResponse, StateError>) -> ApplyProgress {
+        ApplyProgress::Done(Outcome {
             revision: self.revision,
             result,
         })
     }
 
     /// Starts applying an entry. If it holds more than one request, the first in etcd's dispatch order wins.
-    fn begin(&mut self, entry: &Entry<'_>, fetched: &impl Records) -> Result<ApplyStart, StateError> {
+    fn begin(&mut self, entry: &CommittedEntry<'_>, fetched: &impl Records) -> Result<ApplyStartResult, StateError> {
         let request = entry.request;
         if let Some(started) = self.begin_cluster(request) {
             return started;
         }
         if let Some(response) = self.accounts.apply(request, self.applied_index, entry.now) {
-            return Ok(ApplyStart::Done(ApplyResponse::Access(response?)));
+            return Ok(ApplyStartResult::Done(ApplyResponse::Access(response?)));
         }
         self.check_alarms(request)?;
         self.check_permission(request)?;
@@ -171,7 +171,7 @@ impl State {
         self.begin_lease_or_alarm(entry)
     }
 
-    fn begin_cluster(&mut self, request: &InternalRaftRequest) -> Option<Result<ApplyStart, StateError>> {
+    fn begin_cluster(&mut self, request: &InternalRaftRequest) -> Option<Result<ApplyStartResult, StateError>> {
         let result = if let Some(version) = &request.cluster_version_set {
             self.members.set_version(version)
         } else if let Some(attributes) = &request.cluster_member_attr_set {
@@ -183,7 +183,7 @@ impl State {
             request.downgrade_version_test.as_ref()?;
             Ok(())
         };
-        Some(result.map(|()| ApplyStart::Done(ApplyResponse::Cluster)))
+        Some(result.map(|()| ApplyStartResult::Done(ApplyResponse::Cluster)))
     }
 
     /// Rejects requests that an active alarm forbids. CORRUPT takes precedence over NOSPACE.
@@ -213,13 +213,13 @@ impl State {
         authz::check_entry(permissions.proposer(request), request, &self.lessor)
     }
 
-    fn begin_range(&self, range: &RangeRequest) -> Result<ApplyStart, StateError> {
+    fn begin_range(&self, range: &RangeRequest) -> Result<ApplyStartResult, StateError> {
         let at_main = self.readable().resolve(range.revision)?;
         let deferred = RangeOutcome::Deferred {
             revision: self.revision,
             at_main,
         };
-        Ok(ApplyStart::Done(ApplyResponse::Range(deferred)))
+        Ok(ApplyStartResult::Done(ApplyResponse::Range(deferred)))
     }
 
     fn apply_put(
@@ -227,34 +227,38 @@ impl State {
         put: &PutRequest,
         fetched: &impl Records,
         wants_response: bool,
-    ) -> Result<ApplyStart, StateError> {
+    ) -> Result<ApplyStartResult, StateError> {
         let window = self.window.view();
-        let records = MemoryOrFetchedRecords {
+        let records = CachedOrFetchedKeyValues {
             window: &window,
             fetched,
         };
-        let inherited = self.planner(&records, &RangeCompares::default(), |planner| planner.check_put(put))?;
-        Ok(ApplyStart::Done(self.run_one_put(
+        let inherited = self.planner(&records, &TxnRangeCompareEvaluator::default(), |planner| {
+            planner.check_put(put)
+        })?;
+        Ok(ApplyStartResult::Done(self.run_one_put(
             put,
             inherited.as_ref(),
             wants_response,
         )))
     }
 
-    fn begin_delete(&self, delete: &DeleteRangeRequest) -> ApplyStart {
-        ApplyStart::Work(PendingApplyWork::Delete(Deletion::new(delete, self.revision)))
+    fn begin_delete(&self, delete: &DeleteRangeRequest) -> ApplyStartResult {
+        ApplyStartResult::Work(PendingApplyWork::Delete(RunningDeleteRange::new(delete, self.revision)))
     }
 
-    fn begin_txn(&self, txn: &TxnRequest, fetched: &impl Records) -> Result<ApplyStart, StateError> {
+    fn begin_txn(&self, txn: &TxnRequest, fetched: &impl Records) -> Result<ApplyStartResult, StateError> {
         let window = self.window.view();
-        let records = MemoryOrFetchedRecords {
+        let records = CachedOrFetchedKeyValues {
             window: &window,
             fetched,
         };
-        let comparing = RangeCompares::new(txn);
+        let comparing = TxnRangeCompareEvaluator::new(txn);
         if comparing.is_done() {
             let steps = self.planner(&records, &comparing, |planner| planner.plan(txn))?;
-            return Ok(ApplyStart::Work(PendingApplyWork::Txn(PendingTxn::execute(steps))));
+            return Ok(ApplyStartResult::Work(PendingApplyWork::Txn(PendingTxn::execute(
+                steps,
+            ))));
         }
         let mut records = HashMap::new();
         for revision in needed_by_txn(txn, self.keys(), self.revision) {
@@ -265,11 +269,11 @@ impl State {
                 records.insert(revision, record);
             }
         }
-        let records = CompareRecords {
+        let records = TxnCompareKeyValues {
             window,
             fetched: records,
         };
-        Ok(ApplyStart::Work(PendingApplyWork::Txn(PendingTxn::compare(
+        Ok(ApplyStartResult::Work(PendingApplyWork::Txn(PendingTxn::compare(
             txn.clone(),
             records,
         ))))
@@ -278,8 +282,8 @@ impl State {
     pub(crate) fn planner<R: Records, T>(
         &self,
         records: &R,
-        comparing: &RangeCompares,
-        decide: impl FnOnce(TxnPlanner<'_, Tree, R>) -> T,
+        comparing: &TxnRangeCompareEvaluator,
+        decide: impl FnOnce(TxnPlanner<'_, KeyIndexTree, R>) -> T,
     ) -> T {
         let lease_exists = |id| self.lessor.contains(id);
         decide(TxnPlanner {
@@ -291,20 +295,20 @@ impl State {
         })
     }
 
-    fn begin_compaction(&mut self, request: &CompactionRequest) -> Result<ApplyStart, StateError> {
+    fn begin_compaction(&mut self, request: &CompactionRequest) -> Result<ApplyStartResult, StateError> {
         self.compaction.schedule(request.revision, self.revision)?;
-        Ok(ApplyStart::Done(ApplyResponse::Compaction))
+        Ok(ApplyStartResult::Done(ApplyResponse::Compaction))
     }
 
-    fn begin_lease_or_alarm(&mut self, entry: &Entry<'_>) -> Result<ApplyStart, StateError> {
+    fn begin_lease_or_alarm(&mut self, entry: &CommittedEntry<'_>) -> Result<ApplyStartResult, StateError> {
         let request = entry.request;
         if let Some(LeaseGrantRequest { id, ttl }) = request.lease_grant {
             let ttl_s = self.lessor.grant(id, ttl, entry.now)?;
-            return Ok(ApplyStart::Done(ApplyResponse::LeaseGrant { id, ttl_s }));
+            return Ok(ApplyStartResult::Done(ApplyResponse::LeaseGrant { id, ttl_s }));
         }
         if let Some(revoke) = &request.lease_revoke {
             let keys = self.lessor.take_keys(revoke.id).ok_or(StateError::LeaseNotFound)?;
-            return Ok(ApplyStart::Work(PendingApplyWork::Revoke {
+            return Ok(ApplyStartResult::Work(PendingApplyWork::Revoke {
                 id: revoke.id,
                 keys: Box::new(keys),
             }));
@@ -314,16 +318,16 @@ impl State {
                 self.lessor
                     .checkpoint(checkpoint.id, checkpoint.remaining_ttl, entry.now);
             }
-            return Ok(ApplyStart::Done(ApplyResponse::LeaseCheckpoint));
+            return Ok(ApplyStartResult::Done(ApplyResponse::LeaseCheckpoint));
         }
         if let Some(alarm) = &request.alarm {
-            return Ok(ApplyStart::Done(ApplyResponse::Alarm(self.alarms.apply(alarm))));
+            return Ok(ApplyStartResult::Done(ApplyResponse::Alarm(self.alarms.apply(alarm))));
         }
         Err(StateError::EmptyRequest { index: entry.index })
     }
 }
 
-enum ApplyStart {
+enum ApplyStartResult {
     Done(ApplyResponse),
     Work(PendingApplyWork),
 }

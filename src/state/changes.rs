@@ -7,10 +7,10 @@
 use crate::auth::{AccountChange, Accounts};
 use crate::io::corruption::REMEDY;
 use crate::limits::RESTORE_REVISION_MAX;
-use crate::mvcc::index::{self, IndexWriter, NEWEST, RestoreBatch, Tree};
+use crate::mvcc::index::{self, IndexRebuildBatch, IndexWriter, KeyIndexTree, NEWEST};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::mvcc::window::{WindowView, WindowWriter};
+use crate::mvcc::window::{RecentEventsSnapshot, RecentEventsWriter};
 use crate::pages::{Root, TreeId};
 use crate::proto::etcdserverpb::AlarmMember;
 use crate::proto::leasepb;
@@ -28,7 +28,7 @@ use std::ops::ControlFlow;
 
 /// A put or delete of one key in a metadata tree of the page store, such as the leases or members.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TreeUpdate {
+pub struct MetadataTreeUpdate {
     pub tree: TreeId,
     /// The key, in etcd's encoding.
     pub key: Vec<u8>,
@@ -38,7 +38,7 @@ pub struct TreeUpdate {
 
 /// An immutable snapshot of the state as of one entry, with everything that a checkpoint needs.
 #[derive(Clone, Debug)]
-pub struct Changes {
+pub struct CheckpointChanges {
     /// The store's revision.
     pub revision: i64,
     /// The compact revision; -1 before the first compaction.
@@ -48,9 +48,9 @@ pub struct Changes {
     /// The term of the last applied entry.
     pub applied_term: u64,
     /// The in-memory event window. Its records after the last checkpoint are new.
-    pub window: WindowView,
+    pub window: RecentEventsSnapshot,
     /// Changes to the metadata trees (leases, members and so on) since the last [`State::take_changes`].
-    pub updates: Vec<TreeUpdate>,
+    pub updates: Vec<MetadataTreeUpdate>,
     /// Records that compaction removed since the last [`State::take_changes`], in order, each with its tombstone flag.
     /// Some may exist only in the in-memory event window; those must not be written at all.
     pub removed: Vec<(Revision, bool)>,
@@ -61,14 +61,14 @@ impl State {
     ///
     /// # Panics
     /// While an entry is half applied.
-    pub fn take_changes(&mut self) -> Changes {
+    pub fn take_changes(&mut self) -> CheckpointChanges {
         assert!(
             self.running.is_none(),
             "checkpoint in the middle of entry {}",
             self.applied_index
         );
         let mut updates = Vec::new();
-        let mut add = |tree, key, value| updates.push(TreeUpdate { tree, key, value });
+        let mut add = |tree, key, value| updates.push(MetadataTreeUpdate { tree, key, value });
         for (key, value) in self.lessor.take_changes() {
             add(TreeId::Leases, key, value);
         }
@@ -100,7 +100,7 @@ impl State {
             add(TreeId::Meta, SCHEDULED_COMPACTION.to_vec(), encode_revision(scheduled));
             add(TreeId::Meta, FINISHED_COMPACTION.to_vec(), encode_revision(finished));
         }
-        Changes {
+        CheckpointChanges {
             revision: self.revision,
             compact_revision: self.compaction.compact_revision(),
             applied_index: self.applied_index,
@@ -140,7 +140,7 @@ pub enum RestoreError {
 /// revision order.
 pub struct StateRestorer {
     root: Root,
-    keys: Tree,
+    keys: KeyIndexTree,
     /// Whether any restored record is attached to a lease.
     has_leases: bool,
     lessor: Lessor,
@@ -158,7 +158,7 @@ impl StateRestorer {
     pub fn new(config: LessorConfig, root: &Root) -> StateRestorer {
         StateRestorer {
             root: root.clone(),
-            keys: Tree::new(),
+            keys: KeyIndexTree::new(),
             has_leases: false,
             lessor: Lessor::new(config),
             alarms: Alarms::default(),
@@ -218,7 +218,7 @@ impl StateRestorer {
     }
 
     /// Restores the next sorted batch of records. The metadata trees must have been restored first.
-    pub fn records(&mut self, batch: &RestoreBatch) -> Result<(), RestoreError> {
+    pub fn records(&mut self, batch: &IndexRebuildBatch) -> Result<(), RestoreError> {
         if let Some((first, last)) = batch.span() {
             let possible = 1..=RESTORE_REVISION_MAX;
             if let Some(revision) = [first, last].iter().find(|revision| !possible.contains(&revision.main)) {
@@ -246,7 +246,7 @@ impl StateRestorer {
         let stored = fields.revision.max(self.keys.last_revision().main);
         let revision = stored.max(compaction.compact_revision()).max(1);
         let (applied_index, applied_term) = (fields.applied_index, fields.term);
-        let window = WindowWriter::new(revision);
+        let window = RecentEventsWriter::new(revision);
         let view = View {
             sole_voter: false,
             revision,

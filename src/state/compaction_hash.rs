@@ -12,33 +12,37 @@ use crate::limits::{COMPACTION_SPAN_BYTES, COMPACTION_SPANS_MAX, COMPACTION_SPAN
 use crate::mvcc::compactions::KvHash;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::pages::RecordHead;
+use crate::pages::KeyVersionHeader;
 use std::ops::Range;
 
 /// A record in its stored encoding.
 #[derive(Clone, Copy, Debug)]
-pub struct StoredRecord<'a> {
+pub struct KeyVersionToHash<'a> {
     pub revision: Revision,
     /// Whether the record is a deletion.
     pub tombstone: bool,
     pub key: &'a [u8],
     /// The encoded `mvccpb.KeyValue`.
-    pub stored: StoredBytes<'a>,
+    pub stored: KeyValueHashInput<'a>,
 }
 
 /// The input for hashing one record: its encoded `KeyValue`, or only the checksum of that.
 #[derive(Clone, Copy, Debug)]
-pub enum StoredBytes<'a> {
+pub enum KeyValueHashInput<'a> {
     /// The record's encoded `KeyValue`.
     Bytes(&'a [u8]),
     /// The checksum of the encoding, for a record whose value was not read.
     Checksum(Checksum),
 }
 
-impl StoredBytes<'_> {
+impl KeyValueHashInput<'_> {
     /// Computes a stored put's checksum from its metadata (`head`) and the CRC-32C of its value, without reading the
     /// value. `buffer` is scratch space.
-    pub fn of_head(head: &RecordHead<'_>, value_checksum: u32, buffer: &mut Vec<u8>) -> StoredBytes<'static> {
+    pub fn of_head(
+        head: &KeyVersionHeader<'_>,
+        value_checksum: u32,
+        buffer: &mut Vec<u8>,
+    ) -> KeyValueHashInput<'static> {
         let (mut checksum, lease) = (Checksum::default(), head.lease);
         buffer.clear();
         KeyValueView::of_head(head).encode_before_value(head.value_length, buffer);
@@ -51,19 +55,19 @@ impl StoredBytes<'_> {
         }
         .encode(buffer);
         checksum.push(buffer);
-        StoredBytes::Checksum(checksum)
+        KeyValueHashInput::Checksum(checksum)
     }
 
     fn length(&self) -> u64 {
         match self {
-            StoredBytes::Bytes(bytes) => bytes.len() as u64,
-            StoredBytes::Checksum(checksum) => checksum.bytes(),
+            KeyValueHashInput::Bytes(bytes) => bytes.len() as u64,
+            KeyValueHashInput::Checksum(checksum) => checksum.bytes(),
         }
     }
 }
 
 /// The store to hash. It must still hold every record that the last hashed compaction kept.
-pub trait HashSource {
+pub trait CompactionHashSource {
     /// A read error.
     type Error;
 
@@ -71,7 +75,7 @@ pub trait HashSource {
     fn read(
         &self,
         from: Revision,
-        visit: &mut dyn FnMut(&StoredRecord<'_>) -> bool,
+        visit: &mut dyn FnMut(&KeyVersionToHash<'_>) -> bool,
     ) -> impl Future<Output = Result<(), Self::Error>>;
 
     /// The revision of the record that a read of `key` returns at each of these main revisions.
@@ -86,7 +90,7 @@ pub trait HashSource {
 pub struct CompactionHasher {
     /// The revision of the last compaction, or -1 if there was none.
     through: i64,
-    spans: RevisionSpans,
+    spans: RevisionRangeChecksums,
 }
 
 impl CompactionHasher {
@@ -97,8 +101,8 @@ impl CompactionHasher {
 
     /// Like `new`, but each cached checksum covers about `span_bytes` of records.
     pub(super) fn with_spans(through: i64, span_bytes: u64) -> CompactionHasher {
-        let mut spans = RevisionSpans::new(span_bytes);
-        spans.list.push(RevisionSpan {
+        let mut spans = RevisionRangeChecksums::new(span_bytes);
+        spans.list.push(ChecksummedRevisionRange {
             first: Revision::ZERO,
             kept: Checksum::default(),
             is_stale: true,
@@ -112,7 +116,7 @@ impl CompactionHasher {
     }
 
     /// Computes the hash of the next compaction, at `revision`. That compaction must not have removed any record yet.
-    pub async fn hash<C: HashSource>(
+    pub async fn hash<C: CompactionHashSource>(
         mut self,
         store: &C,
         revision: i64,
@@ -120,9 +124,9 @@ impl CompactionHasher {
         let previous = self.through;
         let before = self.refresh(store, previous).await?;
         let (mut since, mut keeps_deletion) = (Checksum::default(), false);
-        let mut added = RevisionSpans::new(self.spans.span_bytes);
+        let mut added = RevisionRangeChecksums::new(self.spans.span_bytes);
         let new = first_of(previous + 1)..first_of(revision + 1);
-        let is_kept = |record: &StoredRecord<'_>| {
+        let is_kept = |record: &KeyVersionToHash<'_>| {
             add(&mut since, record);
             let [replaced, kept] = store.find(record.key, [previous, revision]);
             if let Some(replaced) = replaced {
@@ -151,13 +155,14 @@ impl CompactionHasher {
 
     /// Recomputes the outdated span checksums from the records that a compaction at `at_main` keeps, and combines the
     /// checksums of all revision spans.
-    async fn refresh<C: HashSource>(&mut self, store: &C, at_main: i64) -> Result<Checksum, C::Error> {
+    async fn refresh<C: CompactionHashSource>(&mut self, store: &C, at_main: i64) -> Result<Checksum, C::Error> {
         let end = first_of(self.through + 1);
-        let mut spans = RevisionSpans::new(self.spans.span_bytes);
+        let mut spans = RevisionRangeChecksums::new(self.spans.span_bytes);
         for (nth, span) in self.spans.list.iter().enumerate() {
             if span.is_stale {
                 let until = self.spans.list.get(nth + 1).map_or(end, |next| next.first);
-                let is_kept = |record: &StoredRecord<'_>| store.find(record.key, [at_main]) == [Some(record.revision)];
+                let is_kept =
+                    |record: &KeyVersionToHash<'_>| store.find(record.key, [at_main]) == [Some(record.revision)];
                 spans.read(store, span.first..until, is_kept).await?;
             } else {
                 spans.push(*span);
@@ -175,7 +180,7 @@ impl CompactionHasher {
 
 /// A range of revisions with one cached checksum: from `first` up to the start of the next span.
 #[derive(Clone, Copy, Debug)]
-struct RevisionSpan {
+struct ChecksummedRevisionRange {
     first: Revision,
     /// The checksum of the records in this revision range that compaction keeps.
     kept: Checksum,
@@ -185,16 +190,16 @@ struct RevisionSpan {
 
 /// Contiguous revision ranges in order, each with a cached checksum.
 #[derive(Debug)]
-struct RevisionSpans {
-    list: Vec<RevisionSpan>,
+struct RevisionRangeChecksums {
+    list: Vec<ChecksummedRevisionRange>,
     /// The approximate bytes of kept records that one cached checksum covers.
     span_bytes: u64,
 }
 
-impl RevisionSpans {
-    fn new(span_bytes: u64) -> RevisionSpans {
+impl RevisionRangeChecksums {
+    fn new(span_bytes: u64) -> RevisionRangeChecksums {
         let list = Vec::new();
-        RevisionSpans { list, span_bytes }
+        RevisionRangeChecksums { list, span_bytes }
     }
 
     /// Whether no revision span has a record that compaction kept.
@@ -210,7 +215,7 @@ impl RevisionSpans {
 
     /// Appends a span, merging it into the last one if both are small, so that the number of spans is proportional to
     /// the kept bytes.
-    fn push(&mut self, span: RevisionSpan) {
+    fn push(&mut self, span: ChecksummedRevisionRange) {
         match self.list.last_mut() {
             Some(last) if last.kept.bytes() + span.kept.bytes() <= self.span_bytes => last.kept.append(span.kept),
             _ => self.list.push(span),
@@ -218,7 +223,7 @@ impl RevisionSpans {
     }
 
     /// Appends the revision spans of `next`, doubling the span size while there are too many spans.
-    fn append(&mut self, next: RevisionSpans) {
+    fn append(&mut self, next: RevisionRangeChecksums) {
         next.list.into_iter().for_each(|span| self.push(span));
         while self.list.len() > COMPACTION_SPANS_MAX {
             self.span_bytes *= 2;
@@ -228,16 +233,16 @@ impl RevisionSpans {
     }
 
     /// Reads the records at `revisions` and appends one checksum per revision span. Calls `is_kept` for each record.
-    async fn read<C: HashSource>(
+    async fn read<C: CompactionHashSource>(
         &mut self,
         store: &C,
         revisions: Range<Revision>,
-        mut is_kept: impl FnMut(&StoredRecord<'_>) -> bool,
+        mut is_kept: impl FnMut(&KeyVersionToHash<'_>) -> bool,
     ) -> Result<(), C::Error> {
         let mut next = Some(revisions.start);
         while let Some(first) = next.take() {
             let (mut kept, mut read_bytes) = (Checksum::default(), 0);
-            let mut visit = |record: &StoredRecord<'_>| {
+            let mut visit = |record: &KeyVersionToHash<'_>| {
                 if record.revision >= revisions.end {
                     return false;
                 }
@@ -253,7 +258,7 @@ impl RevisionSpans {
             };
             store.read(first, &mut visit).await?;
             let is_stale = false;
-            self.push(RevisionSpan { first, kept, is_stale });
+            self.push(ChecksummedRevisionRange { first, kept, is_stale });
         }
         Ok(())
     }
@@ -263,11 +268,11 @@ fn first_of(main: i64) -> Revision {
     Revision::new(main, 0)
 }
 
-fn add(checksum: &mut Checksum, record: &StoredRecord<'_>) {
+fn add(checksum: &mut Checksum, record: &KeyVersionToHash<'_>) {
     let (revision, length) = record.revision.to_bytes(record.tombstone);
     checksum.push(&revision[..length]);
     match record.stored {
-        StoredBytes::Bytes(bytes) => checksum.push(bytes),
-        StoredBytes::Checksum(stored) => checksum.append(stored),
+        KeyValueHashInput::Bytes(bytes) => checksum.push(bytes),
+        KeyValueHashInput::Checksum(stored) => checksum.append(stored),
     }
 }

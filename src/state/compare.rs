@@ -1,10 +1,10 @@
 //! Evaluates the compares of a transaction against the state before it.
 //!
 //! A single-key compare is one lookup. A range compare may visit every key of the store, so range compares are
-//! evaluated first, in steps of bounded work ([`RangeCompares`]).
+//! evaluated first, in steps of bounded work ([`TxnRangeCompareEvaluator`]).
 
 use crate::limits::{APPLY_SLICE_COST, INDEX_SLICE_ENTRIES};
-use crate::mvcc::index::{KeyMeta, KeyReader};
+use crate::mvcc::index::{KeyIndexReader, KeyVersionMetadata};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{
@@ -23,9 +23,9 @@ use std::ops::ControlFlow;
 /// Evaluates all range compares of a transaction, including those of nested transactions in both branches, in steps of
 /// bounded work at one revision.
 #[derive(Clone, Debug, Default)]
-pub struct RangeCompares {
+pub struct TxnRangeCompareEvaluator {
     /// The compares left to evaluate; the next one is last.
-    pending: Vec<PendingCompare>,
+    pending: Vec<PendingTxnRangeCompare>,
     /// Results, keyed by the compare's address, which is stable while the request lives.
     decided: HashMap<usize, bool>,
     /// The cost of the last `step` call, in units of the apply budget.
@@ -34,7 +34,7 @@ pub struct RangeCompares {
 
 /// A transaction's compare over a key range, whose evaluation is in progress.
 #[derive(Clone, Debug)]
-struct PendingCompare {
+struct PendingTxnRangeCompare {
     address: usize,
     compare: Compare,
     next: Bytes,
@@ -42,10 +42,10 @@ struct PendingCompare {
     seen: usize,
 }
 
-impl RangeCompares {
+impl TxnRangeCompareEvaluator {
     /// Collects the range compares. `request` must outlive the planning of the transaction.
-    pub fn new(request: &TxnRequest) -> RangeCompares {
-        let mut comparing = RangeCompares::default();
+    pub fn new(request: &TxnRequest) -> TxnRangeCompareEvaluator {
+        let mut comparing = TxnRangeCompareEvaluator::default();
         comparing.collect(request);
         comparing
     }
@@ -54,7 +54,7 @@ impl RangeCompares {
         for compare in request.compare.iter().filter(|compare| is_sliced(compare)) {
             let next = compare.key.clone();
             let address = address(compare);
-            self.pending.push(PendingCompare {
+            self.pending.push(PendingTxnRangeCompare {
                 address,
                 compare: compare.clone(),
                 next,
@@ -76,7 +76,7 @@ impl RangeCompares {
     /// Does a bounded amount of work and returns true when all compares are evaluated. `records` must hold the result
     /// of [`needed_by_txn`](crate::state::plan::needed_by_txn). A compare that needs any other value is in a branch
     /// that is not taken, and is skipped.
-    pub fn step(&mut self, keys: &impl KeyReader, at_main: i64, records: &impl Records) -> bool {
+    pub fn step(&mut self, keys: &impl KeyIndexReader, at_main: i64, records: &impl Records) -> bool {
         if let Some(current) = self.pending.last_mut() {
             let before = current.seen;
             let decided = current.step(keys, at_main, records);
@@ -103,11 +103,11 @@ impl RangeCompares {
     }
 }
 
-impl PendingCompare {
+impl PendingTxnRangeCompare {
     /// Compares a bounded number of keys. Returns the compare's result once it is known.
     fn step(
         &mut self,
-        keys: &impl KeyReader,
+        keys: &impl KeyIndexReader,
         at_main: i64,
         records: &impl Records,
     ) -> Result<Option<bool>, StateError> {
@@ -144,7 +144,7 @@ fn slice_cost(compare: &Compare, seen: usize, is_last: bool) -> usize {
     }
 }
 
-/// Whether this is a range compare, which [`RangeCompares`] evaluates.
+/// Whether this is a range compare, which [`TxnRangeCompareEvaluator`] evaluates.
 pub(crate) fn is_sliced(compare: &Compare) -> bool {
     !compare.range_end.is_empty()
 }
@@ -161,7 +161,7 @@ pub(crate) fn needs_values(compare: &Compare) -> bool {
 /// Whether `compare` holds at `at_main` for every key in its range or, if the range is empty, for a missing key.
 pub(crate) fn holds(
     compare: &Compare,
-    keys: &impl KeyReader,
+    keys: &impl KeyIndexReader,
     at_main: i64,
     records: &impl Records,
 ) -> Result<bool, StateError> {
@@ -187,7 +187,7 @@ fn holds_for_missing_key(compare: &Compare) -> bool {
     !needs_values(compare) && satisfies(compare, compare_number(compare, None))
 }
 
-fn holds_for_key(compare: &Compare, meta: &KeyMeta, records: &impl Records) -> Result<bool, StateError> {
+fn holds_for_key(compare: &Compare, meta: &KeyVersionMetadata, records: &impl Records) -> Result<bool, StateError> {
     if !needs_values(compare) {
         return Ok(satisfies(compare, compare_number(compare, Some(meta))));
     }
@@ -214,8 +214,8 @@ pub(crate) fn value_of(records: &impl Records, revision: Revision) -> Result<&[u
 }
 
 /// Compares the key's numeric field with the expected one, which is 0 if `target_union` does not match `target`.
-fn compare_number(compare: &Compare, meta: Option<&KeyMeta>) -> Ordering {
-    let of = |field: fn(&KeyMeta) -> i64| meta.map_or(0, field);
+fn compare_number(compare: &Compare, meta: Option<&KeyVersionMetadata>) -> Ordering {
+    let of = |field: fn(&KeyVersionMetadata) -> i64| meta.map_or(0, field);
     let (actual, wanted) = match (CompareTarget::try_from(compare.target), &compare.target_union) {
         (Ok(CompareTarget::Version), union) => (
             of(|meta| meta.version),

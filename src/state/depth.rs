@@ -12,7 +12,7 @@
 
 use crate::limits::{MAX_GROUP_LEVELS, MAX_MESSAGE_LEVELS, MAX_TXN_LEVELS};
 use crate::proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
-use crate::proto::plain::{self, PlainMessage};
+use crate::proto::plain::{self, FastDecodableMessage};
 use crate::proto::schema::{Field, HasSchema, Schema};
 use crate::proto::wire::take_varint;
 use crate::state::error::StateError;
@@ -30,7 +30,7 @@ pub fn decode<M: Message + Default + HasSchema>(bytes: Bytes) -> Result<M, State
 
 /// Like [`decode`], but tries the `proto::plain` fast path first.
 #[inline]
-pub fn decode_hot<M: Message + HasSchema + PlainMessage>(bytes: &Bytes) -> Result<M, StateError> {
+pub fn decode_hot<M: Message + HasSchema + FastDecodableMessage>(bytes: &Bytes) -> Result<M, StateError> {
     plain::decode(bytes).map_or_else(|| decode(bytes.clone()), Ok)
 }
 
@@ -72,7 +72,11 @@ pub fn decode_txn(bytes: Bytes, max_txn_ops: usize) -> Result<TxnRequest, StateE
     Ok(request)
 }
 
-fn merge_scanned(mut bytes: Bytes, scanned: &ScanResult, message: &mut impl Message) -> Result<(), StateError> {
+fn merge_scanned(
+    mut bytes: Bytes,
+    scanned: &MessageNestingDepths,
+    message: &mut impl Message,
+) -> Result<(), StateError> {
     if !scanned.mistyped.is_empty() || !scanned.unreached.is_empty() {
         let mut copy = BytesMut::from(&bytes[..]);
         for key in &scanned.mistyped {
@@ -117,7 +121,7 @@ fn blank(body: &mut [u8]) {
     }
 }
 
-struct ScanResult {
+struct MessageNestingDepths {
     /// Nesting depth of transactions: 1 for a flat transaction, 0 for a message without one.
     txns: usize,
     /// The byte ranges of the protobuf tags of known fields that have the wrong wire type.
@@ -127,7 +131,7 @@ struct ScanResult {
 }
 
 #[derive(Clone, Copy)]
-struct NestingFrame {
+struct ProtobufNestingLevel {
     /// The schema of the message; `None` inside a group, where every field is unknown.
     schema: Option<&'static Schema>,
     end: usize,
@@ -142,39 +146,39 @@ struct ProtobufGroup {
     is_mistyped: bool,
 }
 
-impl NestingFrame {
+impl ProtobufNestingLevel {
     fn is_txn(&self) -> bool {
         self.schema.is_some_and(|schema| schema.is(TxnRequest::SCHEMA))
     }
 }
 
 /// The next item found while scanning a protobuf message.
-enum WireItem {
+enum ProtobufWireItem {
     /// A protobuf field value that needs no further scanning and is skipped.
     Value,
     /// A value with the wrong wire type for its field, which is skipped.
     Mistyped,
     /// A nested protobuf message or group begins.
-    Begin(NestingFrame),
+    Begin(ProtobufNestingLevel),
     /// The protobuf group with this field number ends.
     GroupEnd(u64),
 }
 
 /// Scans the message without recursion. Fails on malformed input and on nesting beyond the limits.
-fn scan(schema: &'static Schema, bytes: &[u8], unreached_level: usize) -> Result<ScanResult, StateError> {
-    let mut frame = NestingFrame {
+fn scan(schema: &'static Schema, bytes: &[u8], unreached_level: usize) -> Result<MessageNestingDepths, StateError> {
+    let mut frame = ProtobufNestingLevel {
         schema: Some(schema),
         end: bytes.len(),
         group: None,
     };
-    let mut scanned = ScanResult {
+    let mut scanned = MessageNestingDepths {
         txns: usize::from(frame.is_txn()),
         mistyped: Vec::new(),
         unreached: Vec::new(),
     };
     let (mut txns, mut groups) = (scanned.txns, 0);
-    let mut parents: Vec<NestingFrame> = Vec::new();
-    let mut input = WireReader {
+    let mut parents: Vec<ProtobufNestingLevel> = Vec::new();
+    let mut input = ProtobufWireReader {
         bytes,
         at: 0,
         key: 0..0,
@@ -189,9 +193,9 @@ fn scan(schema: &'static Schema, bytes: &[u8], unreached_level: usize) -> Result
             continue;
         }
         match input.item(&frame)? {
-            WireItem::Value => {}
-            WireItem::Mistyped => scanned.mistyped.push(input.key.clone()),
-            WireItem::GroupEnd(field) => {
+            ProtobufWireItem::Value => {}
+            ProtobufWireItem::Mistyped => scanned.mistyped.push(input.key.clone()),
+            ProtobufWireItem::GroupEnd(field) => {
                 let group = frame.group.filter(|group| group.field == field);
                 let (Some(group), Some(parent)) = (group, parents.pop()) else {
                     return input.malformed("end-group tag without a matching start-group tag");
@@ -200,7 +204,7 @@ fn scan(schema: &'static Schema, bytes: &[u8], unreached_level: usize) -> Result
                 groups -= 1;
                 frame = parent;
             }
-            WireItem::Begin(child) => {
+            ProtobufWireItem::Begin(child) => {
                 scanned
                     .mistyped
                     .extend(child.group.filter(|group| group.is_mistyped).map(|_| input.key.clone()));
@@ -235,14 +239,14 @@ const GROUP_START: u8 = 3;
 const GROUP_END: u8 = 4;
 const FIXED_32: u8 = 5;
 
-struct WireReader<'a> {
+struct ProtobufWireReader<'a> {
     bytes: &'a [u8],
     at: usize,
     /// The byte range of the last protobuf tag read.
     key: Range<usize>,
 }
 
-impl WireReader<'_> {
+impl ProtobufWireReader<'_> {
     fn malformed<T>(&self, reason: &'static str) -> Result<T, StateError> {
         Err(StateError::Malformed {
             offset: self.at,
@@ -251,7 +255,7 @@ impl WireReader<'_> {
     }
 
     /// Consumes the next protobuf tag, and also its value unless that is a nested message or group.
-    fn item(&mut self, frame: &NestingFrame) -> Result<WireItem, StateError> {
+    fn item(&mut self, frame: &ProtobufNestingLevel) -> Result<ProtobufWireItem, StateError> {
         let (number, wire_type) = self.key(frame.end)?;
         let field = frame.schema.and_then(|schema| schema.field(number));
         let is_mistyped = field.is_some_and(|field| !field.accepts(wire_type));
@@ -265,18 +269,18 @@ impl WireReader<'_> {
             DELIMITED => usize::try_from(self.varint(frame.end)?).unwrap_or(usize::MAX),
             GROUP_START => {
                 let field = number;
-                return Ok(WireItem::Begin(NestingFrame {
+                return Ok(ProtobufWireItem::Begin(ProtobufNestingLevel {
                     schema: None,
                     end: frame.end,
                     group: Some(ProtobufGroup { field, is_mistyped }),
                 }));
             }
-            GROUP_END => return Ok(WireItem::GroupEnd(number)),
+            GROUP_END => return Ok(ProtobufWireItem::GroupEnd(number)),
             _ => return self.malformed("unknown wire type"),
         };
         let end = self.end_of(length, frame.end)?;
         if let Some(schema) = field.and_then(Field::child).filter(|_| !is_mistyped) {
-            return Ok(WireItem::Begin(NestingFrame {
+            return Ok(ProtobufWireItem::Begin(ProtobufNestingLevel {
                 schema: Some(schema),
                 end,
                 group: None,
@@ -284,9 +288,9 @@ impl WireReader<'_> {
         }
         self.at = end;
         Ok(if is_mistyped {
-            WireItem::Mistyped
+            ProtobufWireItem::Mistyped
         } else {
-            WireItem::Value
+            ProtobufWireItem::Value
         })
     }
 

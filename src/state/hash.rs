@@ -5,7 +5,7 @@
 //! If such a compaction would keep nothing, it includes everything that the last actual compaction kept.
 
 use crate::mvcc::compactions::KvHash;
-use crate::mvcc::index::{KeyReader, ResumeKey};
+use crate::mvcc::index::{KeyIndexReader, ResumeKey};
 use crate::mvcc::revision::Revision;
 use crate::proto::interval::RangeEnd;
 use crate::state::error::StateError;
@@ -47,7 +47,7 @@ impl KvHasher {
     }
 
     /// Determines which compacted history to hash, with bounded work. Call it until it returns true, before `feed`.
-    pub fn prepare(&mut self, keys: &impl KeyReader) -> bool {
+    pub fn prepare(&mut self, keys: &impl KeyIndexReader) -> bool {
         let Some(start) = self.probe.take() else {
             return true;
         };
@@ -77,7 +77,7 @@ impl KvHasher {
     /// are past the requested revision.
     pub fn feed(
         &mut self,
-        keys: &impl KeyReader,
+        keys: &impl KeyIndexReader,
         revision: Revision,
         tombstone: bool,
         key: &[u8],

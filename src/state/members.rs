@@ -51,7 +51,7 @@ fn list<'de, D: Deserializer<'de>>(json: D) -> Result<Vec<String>, D::Error> {
 
 /// An active or canceled downgrade, as etcd stores it in JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Downgrade {
+pub struct DowngradeInfo {
     /// The version to downgrade to; empty if no downgrade is active.
     #[serde(rename = "target-version")]
     pub target_version: String,
@@ -65,7 +65,7 @@ pub struct Members {
     members: BTreeMap<u64, Member>,
     removed: BTreeSet<u64>,
     version: Option<String>,
-    downgrade: Option<Downgrade>,
+    downgrade: Option<DowngradeInfo>,
     changed: BTreeSet<u64>,
     version_changed: bool,
     downgrade_changed: bool,
@@ -97,7 +97,7 @@ impl Members {
     }
 
     /// The downgrade, if there ever was one.
-    pub fn downgrade(&self) -> Option<&Downgrade> {
+    pub fn downgrade(&self) -> Option<&DowngradeInfo> {
         self.downgrade.as_ref()
     }
 
@@ -185,7 +185,7 @@ impl Members {
         } else {
             String::new()
         };
-        self.downgrade = Some(Downgrade {
+        self.downgrade = Some(DowngradeInfo {
             target_version,
             enabled: request.enabled,
         });

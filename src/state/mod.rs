@@ -38,28 +38,28 @@ mod run;
 pub mod validate;
 pub mod version;
 
-pub use apply::{Entry, Progress};
-pub use changes::{Changes, RestoreError, StateRestorer, TreeUpdate};
+pub use apply::{ApplyProgress, CommittedEntry};
+pub use changes::{CheckpointChanges, MetadataTreeUpdate, RestoreError, StateRestorer};
 pub use compaction::CompactionProgress;
 pub use error::StateError;
 
 use crate::auth::{Accounts, AuthError};
-use crate::mvcc::index::{Index, IndexWriter, Tree};
+use crate::mvcc::index::{IndexWriter, KeyIndexTree, SharedKeyIndex};
 use crate::mvcc::view::View;
-use crate::mvcc::window::WindowWriter;
+use crate::mvcc::window::RecentEventsWriter;
 use crate::pages::Root;
 use alarm::Alarms;
 use compaction::Compaction;
 use lease::{Lessor, LessorConfig};
 use members::Members;
 use range::ReadableRevisions;
-use run::RunningEntry;
+use run::PartlyAppliedEntry;
 use std::sync::Arc;
 
 /// The replicated state machine: all state that applying log entries changes.
 pub struct State {
     index: IndexWriter<View>,
-    window: WindowWriter,
+    window: RecentEventsWriter,
     /// The newest main revision; 1 in a new store.
     revision: i64,
     applied_index: u64,
@@ -70,7 +70,7 @@ pub struct State {
     members: Members,
     accounts: Accounts,
     /// The log entry that is partly applied because the work budget of the apply call ran out.
-    running: Option<Box<RunningEntry>>,
+    running: Option<Box<PartlyAppliedEntry>>,
 }
 
 impl State {
@@ -80,12 +80,12 @@ impl State {
     }
 
     /// The readers' handle to the index.
-    pub fn index(&self) -> &Arc<Index<View>> {
+    pub fn index(&self) -> &Arc<SharedKeyIndex<View>> {
         self.index.index()
     }
 
     /// The index as of the last applied entry, including unpublished changes.
-    pub fn keys(&self) -> &Tree {
+    pub fn keys(&self) -> &KeyIndexTree {
         self.index.tree()
     }
 
@@ -95,12 +95,12 @@ impl State {
     }
 
     /// The in-memory event window's writer, for trimming it.
-    pub fn window_mut(&mut self) -> &mut WindowWriter {
+    pub fn window_mut(&mut self) -> &mut RecentEventsWriter {
         &mut self.window
     }
 
     /// The in-memory event window's writer.
-    pub fn window(&self) -> &WindowWriter {
+    pub fn window(&self) -> &RecentEventsWriter {
         &self.window
     }
 

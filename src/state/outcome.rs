@@ -7,7 +7,7 @@ use crate::auth;
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::AlarmMember;
 use crate::state::error::StateError;
-use crate::state::range::RangeRun;
+use crate::state::range::RangeEvaluator;
 
 /// The result of applying one log entry.
 #[derive(Clone, Debug, PartialEq)]
@@ -52,12 +52,12 @@ impl DeleteOutcome {
 
 impl TxnOutcome {
     fn reads_at(&self) -> Option<i64> {
-        let of_operation = |operation: &OperationOutcome| match operation {
-            OperationOutcome::Range(range) => range.reads_at(),
-            OperationOutcome::Txn(nested) => nested.reads_at(),
-            OperationOutcome::Put(put) => put.reads_at(),
-            OperationOutcome::Delete(delete) => delete.reads_at(),
-            OperationOutcome::Empty => None,
+        let of_operation = |operation: &TxnOperationOutcome| match operation {
+            TxnOperationOutcome::Range(range) => range.reads_at(),
+            TxnOperationOutcome::Txn(nested) => nested.reads_at(),
+            TxnOperationOutcome::Put(put) => put.reads_at(),
+            TxnOperationOutcome::Delete(delete) => delete.reads_at(),
+            TxnOperationOutcome::Empty => None,
         };
         self.operations.iter().filter_map(of_operation).min()
     }
@@ -135,12 +135,12 @@ pub struct TxnOutcome {
     /// Whether the compares held, so that the success branch was taken.
     pub succeeded: bool,
     /// The result of each operation of the branch taken.
-    pub operations: Vec<OperationOutcome>,
+    pub operations: Vec<TxnOperationOutcome>,
 }
 
 /// The result of one operation of a transaction.
 #[derive(Clone, Debug, PartialEq)]
-pub enum OperationOutcome {
+pub enum TxnOperationOutcome {
     /// The result of a range.
     Range(RangeOutcome),
     /// The result of a put.
@@ -157,7 +157,7 @@ pub enum OperationOutcome {
 #[derive(Clone, Debug, PartialEq)]
 pub enum RangeOutcome {
     /// The range is not evaluated yet. The caller runs it at revision `at_main` on the store view that accompanies the
-    /// outcome (`RangeRun::resolved`), even if that view reports the revision as compacted.
+    /// outcome (`RangeEvaluator::resolved`), even if that view reports the revision as compacted.
     Deferred {
         /// The revision in the response header.
         revision: i64,
@@ -166,7 +166,7 @@ pub enum RangeOutcome {
     },
     /// The range request lies between two writes of its transaction, so apply had to evaluate it. All key-values are
     /// collected; the caller sorts and limits them with `finish`.
-    Evaluated(Box<RangeRun>),
+    Evaluated(Box<RangeEvaluator>),
     /// The range was not evaluated, because no client of this member is waiting for the response.
     Skipped,
 }

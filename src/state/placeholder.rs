@@ -4,7 +4,7 @@
 //! value is its order relative to the request's compare values: below the first, equal to one, or between two. So a few
 //! records built from the request's own values, shared by any number of revisions, replace the fetched records.
 
-use crate::mvcc::index::KeyReader;
+use crate::mvcc::index::KeyIndexReader;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{InternalRaftRequest, TxnRequest, request_op::Request};
@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 /// Small stand-ins for stored records, which give the same results in one transaction's value compares.
 #[derive(Debug, Default)]
-pub struct PlaceholderRecords {
+pub struct PlaceholderKeyValues {
     /// The distinct values that the transaction compares with, in ascending order. Each has two placeholder records:
     /// one with that value, and one with the smallest possible value above it.
     wanted: Vec<(Bytes, [Bytes; 2])>,
@@ -23,9 +23,9 @@ pub struct PlaceholderRecords {
     inherited: Vec<Revision>,
 }
 
-impl PlaceholderRecords {
+impl PlaceholderKeyValues {
     /// Builds the placeholders for the request that is applied to `keys` next.
-    pub fn new(request: &InternalRaftRequest, keys: &impl KeyReader) -> PlaceholderRecords {
+    pub fn new(request: &InternalRaftRequest, keys: &impl KeyIndexReader) -> PlaceholderKeyValues {
         let mut values = Vec::new();
         let mut inherited = Vec::new();
         inherited.extend(request.put.as_ref().and_then(|put| needed_by_put(put, keys)));
@@ -36,7 +36,7 @@ impl PlaceholderRecords {
         values.sort_unstable();
         values.dedup();
         let pair = |value: &[u8]| [record(value), record(&[value, b"\0"].concat())];
-        PlaceholderRecords {
+        PlaceholderKeyValues {
             wanted: values
                 .into_iter()
                 .map(|value| (Bytes::copy_from_slice(value), pair(value)))
@@ -71,7 +71,12 @@ fn record(value: &[u8]) -> Bytes {
     stored.into()
 }
 
-fn collect<'a>(txn: &'a TxnRequest, keys: &impl KeyReader, values: &mut Vec<&'a [u8]>, inherited: &mut Vec<Revision>) {
+fn collect<'a>(
+    txn: &'a TxnRequest,
+    keys: &impl KeyIndexReader,
+    values: &mut Vec<&'a [u8]>,
+    inherited: &mut Vec<Revision>,
+) {
     values.extend(
         txn.compare
             .iter()
@@ -90,7 +95,7 @@ fn collect<'a>(txn: &'a TxnRequest, keys: &impl KeyReader, values: &mut Vec<&'a 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::index::Tree;
+    use crate::mvcc::index::KeyIndexTree;
     use crate::proto::etcdserverpb::{Compare, RequestOp, compare::CompareTarget, compare::TargetUnion};
     use crate::state::compare::value_of;
     use std::collections::HashMap;
@@ -121,7 +126,7 @@ mod tests {
                 txn: Some(txn(outer, vec![operation])),
                 ..Default::default()
             };
-            let placeholders = PlaceholderRecords::new(&request, &Tree::new());
+            let placeholders = PlaceholderKeyValues::new(&request, &KeyIndexTree::new());
             for value in values {
                 let revision = Revision::new(2, 0);
                 let placeholder = placeholders.of(revision, value).expect("the value is only compared");

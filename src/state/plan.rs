@@ -4,17 +4,17 @@
 //! Planning flattens the request tree into the steps of the branches taken, and executing those steps cannot fail.
 //! `depth` has bounded the nesting, and with it the recursion.
 
-use crate::mvcc::index::{KeyMeta, KeyReader, NEWEST};
+use crate::mvcc::index::{KeyIndexReader, KeyVersionMetadata, NEWEST};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
 };
 use crate::proto::interval::RangeEnd;
-use crate::state::compare::{self, RangeCompares};
+use crate::state::compare::{self, TxnRangeCompareEvaluator};
 use crate::state::error::StateError;
-use crate::state::range::{RangeRun, ReadableRevisions};
-use crate::state::read::{NoRecords, Records, for_each};
+use crate::state::range::{RangeEvaluator, ReadableRevisions};
+use crate::state::read::{NoPrefetchedValues, Records, for_each};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
@@ -40,7 +40,7 @@ pub(crate) enum TxnStep {
 
 /// The parts of the previous record that a put with `ignore_value` or `ignore_lease` inherits.
 pub(crate) struct InheritedPutFields {
-    pub meta: KeyMeta,
+    pub meta: KeyVersionMetadata,
     /// The key's previous value; empty unless `ignore_value` is set. Shares the previous record's memory, since a
     /// transaction may inherit many large values.
     pub value: Bytes,
@@ -53,10 +53,10 @@ pub(crate) struct TxnPlanner<'a, K, R> {
     pub lease_exists: &'a dyn Fn(i64) -> bool,
     pub records: &'a R,
     /// The results of the range compares.
-    pub comparing: &'a RangeCompares,
+    pub comparing: &'a TxnRangeCompareEvaluator,
 }
 
-impl<K: KeyReader, R: Records> TxnPlanner<'_, K, R> {
+impl<K: KeyIndexReader, R: Records> TxnPlanner<'_, K, R> {
     /// Returns the steps of the transaction, or the error that rejects it.
     pub fn plan(&self, request: &TxnRequest) -> Result<Vec<TxnStep>, StateError> {
         let mut steps = Vec::with_capacity(2 + request.success.len().max(request.failure.len()));
@@ -150,10 +150,10 @@ impl<K: KeyReader, R: Records> TxnPlanner<'_, K, R> {
 
 /// The records whose values the transaction may need, without duplicates: a superset of those that [`TxnPlanner::plan`]
 /// reads. `at_main` is the newest revision.
-pub fn needed_by_txn(request: &TxnRequest, keys: &impl KeyReader, at_main: i64) -> Vec<Revision> {
-    let mut needed = RecordsNeededByTxn::default();
+pub fn needed_by_txn(request: &TxnRequest, keys: &impl KeyIndexReader, at_main: i64) -> Vec<Revision> {
+    let mut needed = KeyValuesNeededByTxn::default();
     collect_needed(request, keys, at_main, &mut needed);
-    let RecordsNeededByTxn {
+    let KeyValuesNeededByTxn {
         mut revisions,
         intervals,
     } = needed;
@@ -170,7 +170,7 @@ pub fn needed_by_txn(request: &TxnRequest, keys: &impl KeyReader, at_main: i64) 
 
 /// The records that a transaction needs.
 #[derive(Default)]
-struct RecordsNeededByTxn<'a> {
+struct KeyValuesNeededByTxn<'a> {
     revisions: Vec<Revision>,
     /// Key ranges whose newest records are all needed. They are merged first, because many compares may overlap.
     intervals: Vec<KeyInterval<'a>>,
@@ -194,9 +194,9 @@ fn union(mut intervals: Vec<KeyInterval<'_>>) -> Vec<KeyInterval<'_>> {
 
 fn collect_needed<'a>(
     request: &'a TxnRequest,
-    keys: &impl KeyReader,
+    keys: &impl KeyIndexReader,
     at_main: i64,
-    needed: &mut RecordsNeededByTxn<'a>,
+    needed: &mut KeyValuesNeededByTxn<'a>,
 ) {
     let (mut may_succeed, mut may_fail) = (true, false);
     for compare in &request.compare {
@@ -215,7 +215,7 @@ fn collect_needed<'a>(
             may_fail = true;
         } else if compare::is_sliced(compare) {
             may_fail = true;
-        } else if compare::holds(compare, keys, at_main, &NoRecords) != Ok(true) {
+        } else if compare::holds(compare, keys, at_main, &NoPrefetchedValues) != Ok(true) {
             may_succeed = false;
         }
     }
@@ -232,7 +232,7 @@ fn collect_needed<'a>(
 }
 
 /// The record whose value a put with `ignore_value` inherits.
-pub fn needed_by_put(request: &PutRequest, keys: &impl KeyReader) -> Option<Revision> {
+pub fn needed_by_put(request: &PutRequest, keys: &impl KeyIndexReader) -> Option<Revision> {
     let meta = if request.ignore_value {
         keys.get(&request.key, NEWEST)
     } else {
@@ -249,18 +249,18 @@ pub struct ReadTxn {
     /// Whether the compares held, so that the success branch was taken.
     pub succeeded: bool,
     /// The range requests in the transaction's chosen branch, ready to be evaluated.
-    pub ranges: Vec<RangeRun>,
+    pub ranges: Vec<RangeEvaluator>,
 }
 
 /// Plans a transaction that passes `validate::is_read_only`, on a pinned index and its view's revisions. `records` must
 /// hold the result of [`needed_by_txn`]. Range compares run without yielding; see [`decide_compared`].
 pub fn decide_read_only(
     request: &TxnRequest,
-    keys: &impl KeyReader,
+    keys: &impl KeyIndexReader,
     readable: ReadableRevisions,
     records: &impl Records,
 ) -> Result<ReadTxn, StateError> {
-    let mut comparing = RangeCompares::new(request);
+    let mut comparing = TxnRangeCompareEvaluator::new(request);
     while !comparing.step(keys, readable.revision, records) {}
     decide_compared(request, &comparing, keys, readable, records)
 }
@@ -269,8 +269,8 @@ pub fn decide_read_only(
 /// this same `request` and stepped to completion at the store view's revision.
 pub fn decide_compared(
     request: &TxnRequest,
-    comparing: &RangeCompares,
-    keys: &impl KeyReader,
+    comparing: &TxnRangeCompareEvaluator,
+    keys: &impl KeyIndexReader,
     readable: ReadableRevisions,
     records: &impl Records,
 ) -> Result<ReadTxn, StateError> {
@@ -289,7 +289,7 @@ pub fn decide_compared(
     for step in planner.plan(request)? {
         match step {
             TxnStep::Enter { succeeded } => decided.succeeded = succeeded,
-            TxnStep::Range { request, .. } => decided.ranges.push(RangeRun::new(&request, readable)?),
+            TxnStep::Range { request, .. } => decided.ranges.push(RangeEvaluator::new(&request, readable)?),
             TxnStep::Leave | TxnStep::Empty | TxnStep::Put { .. } | TxnStep::Delete(_) => {}
         }
     }

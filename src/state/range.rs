@@ -4,7 +4,7 @@
 //! seeks again in the index that it is given. Records are fetched afterwards, by revision. Only a sort by value needs
 //! the records to select the key-values.
 
-use crate::mvcc::index::{KeyMeta, KeyReader};
+use crate::mvcc::index::{KeyIndexReader, KeyVersionMetadata};
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{
     RangeRequest,
@@ -42,7 +42,7 @@ impl ReadableRevisions {
 
 /// One key of a range result.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row {
+pub struct RangeResultKey {
     /// The revision of the record; `main` is the mod revision.
     pub revision: Revision,
     /// Main revision of the key's creation.
@@ -55,45 +55,45 @@ pub struct Row {
 
 /// Which fields of a record the response includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Projection {
+pub enum ResponseFieldSelection {
     /// All fields of the key-value.
     Record,
     /// All fields of the key-value except the value.
     WithoutValue,
-    /// Key, create revision, mod revision and version. The [`Row`] has them all, so no record is read.
+    /// Key, create revision, mod revision and version. The [`RangeResultKey`] has them all, so no record is read.
     FromIndex,
 }
 
 /// The result of a range request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RangeRows {
+pub struct RangeQueryResult {
     /// The revision in the response header.
     pub revision: i64,
     /// The key-values, sorted and limited as requested.
-    pub rows: Vec<Row>,
+    pub rows: Vec<RangeResultKey>,
     /// Whether the limit cut key-values off.
     pub more: bool,
     /// The number of keys in the range, regardless of filters and limit.
     pub count: i64,
-    pub projection: Projection,
+    pub projection: ResponseFieldSelection,
 }
 
 /// A range request that is being evaluated on the index, in steps of bounded work.
 #[derive(Clone, Debug, PartialEq)]
-pub struct RangeRun {
+pub struct RangeEvaluator {
     request: RangeRequest,
     at_main: i64,
     /// Stop collecting after this many key-values: one more than the limit, to detect `more`.
     stop_after: usize,
-    projection: Projection,
-    next: RangePhase,
+    projection: ResponseFieldSelection,
+    next: RangeEvaluationPhase,
     /// Key-values found so far, including those that `take_rows` removed.
     found: usize,
-    result: RangeRows,
+    result: RangeQueryResult,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum RangePhase {
+enum RangeEvaluationPhase {
     /// Collect key-values from this key on.
     Rows(Bytes),
     /// All key-values to return are collected; only count the keys from this one on.
@@ -101,34 +101,34 @@ enum RangePhase {
     Done,
 }
 
-impl RangeRun {
+impl RangeEvaluator {
     /// Prepares a range on a store that can be read between the revisions of `readable`.
-    pub fn new(request: &RangeRequest, readable: ReadableRevisions) -> Result<RangeRun, StateError> {
+    pub fn new(request: &RangeRequest, readable: ReadableRevisions) -> Result<RangeEvaluator, StateError> {
         let at_main = readable.resolve(request.revision)?;
-        Ok(RangeRun::resolved(request, readable.revision, at_main))
+        Ok(RangeEvaluator::resolved(request, readable.revision, at_main))
     }
 
     /// Prepares a range at a revision that was already validated, as in `outcome::RangeOutcome::Deferred`.
-    pub fn resolved(request: &RangeRequest, header_revision: i64, at_main: i64) -> RangeRun {
+    pub fn resolved(request: &RangeRequest, header_revision: i64, at_main: i64) -> RangeEvaluator {
         let limited = request.limit > 0 && has_default_order(request) && !has_revision_filter(request);
         let limit = usize::try_from(request.limit).unwrap_or(usize::MAX);
         let projection = match (request.keys_only, request.sort_target == SortTarget::Value as i32) {
-            (false, _) => Projection::Record,
-            (true, true) => Projection::WithoutValue,
-            (true, false) => Projection::FromIndex,
+            (false, _) => ResponseFieldSelection::Record,
+            (true, true) => ResponseFieldSelection::WithoutValue,
+            (true, false) => ResponseFieldSelection::FromIndex,
         };
         let start = request.key.clone();
-        RangeRun {
+        RangeEvaluator {
             at_main,
             stop_after: if limited { limit.saturating_add(1) } else { usize::MAX },
             projection,
             next: if request.count_only {
-                RangePhase::Count(start)
+                RangeEvaluationPhase::Count(start)
             } else {
-                RangePhase::Rows(start)
+                RangeEvaluationPhase::Rows(start)
             },
             found: 0,
-            result: RangeRows {
+            result: RangeQueryResult {
                 revision: header_revision,
                 rows: Vec::new(),
                 more: false,
@@ -140,11 +140,11 @@ impl RangeRun {
     }
 
     /// An upper bound on the key-values that the range would return now. `at_main` is the newest revision.
-    pub fn rows_at_most(request: &RangeRequest, keys: &impl KeyReader, at_main: i64) -> u64 {
+    pub fn rows_at_most(request: &RangeRequest, keys: &impl KeyIndexReader, at_main: i64) -> u64 {
         if request.count_only {
             return 0;
         }
-        let run = RangeRun::resolved(request, at_main, at_main);
+        let run = RangeEvaluator::resolved(request, at_main, at_main);
         let end = RangeEnd::from_request(&request.range_end);
         let (mut counted, mut resume) = keys.count(&request.key, end, at_main);
         while let Some(key) = resume.filter(|_| counted < run.stop_after as u64) {
@@ -155,47 +155,47 @@ impl RangeRun {
     }
 
     /// A copy of this range evaluation, reset to its start, that does not keep the request's receive buffer alive.
-    pub fn restarted(&self) -> RangeRun {
+    pub fn restarted(&self) -> RangeEvaluator {
         let request = RangeRequest {
             key: Bytes::copy_from_slice(&self.request.key),
             range_end: Bytes::copy_from_slice(&self.request.range_end),
             ..self.request.clone()
         };
-        RangeRun::resolved(&request, self.result.revision, self.at_main)
+        RangeEvaluator::resolved(&request, self.result.revision, self.at_main)
     }
 
     /// Scans a bounded number of keys. Returns true when the range request is complete.
-    pub fn step(&mut self, keys: &impl KeyReader) -> bool {
+    pub fn step(&mut self, keys: &impl KeyIndexReader) -> bool {
         self.step_within(keys, usize::MAX)
     }
 
     /// Scans a bounded number of keys, collecting at most `rows_max`. Returns true when the range request is complete.
-    pub fn step_within(&mut self, keys: &impl KeyReader, rows_max: usize) -> bool {
-        match std::mem::replace(&mut self.next, RangePhase::Done) {
-            RangePhase::Rows(start) => self.collect(keys, &start, rows_max),
-            RangePhase::Count(start) => {
+    pub fn step_within(&mut self, keys: &impl KeyIndexReader, rows_max: usize) -> bool {
+        match std::mem::replace(&mut self.next, RangeEvaluationPhase::Done) {
+            RangeEvaluationPhase::Rows(start) => self.collect(keys, &start, rows_max),
+            RangeEvaluationPhase::Count(start) => {
                 let end = RangeEnd::from_request(&self.request.range_end);
                 let (counted, resume) = keys.count(&start, end, self.at_main);
                 self.result.count += counted as i64;
                 if let Some(key) = resume {
-                    self.next = RangePhase::Count(key.into());
+                    self.next = RangeEvaluationPhase::Count(key.into());
                 }
             }
-            RangePhase::Done => {}
+            RangeEvaluationPhase::Done => {}
         }
-        matches!(self.next, RangePhase::Done)
+        matches!(self.next, RangeEvaluationPhase::Done)
     }
 
-    fn collect(&mut self, keys: &impl KeyReader, start: &[u8], rows_max: usize) {
+    fn collect(&mut self, keys: &impl KeyIndexReader, start: &[u8], rows_max: usize) {
         let end = RangeEnd::from_request(&self.request.range_end);
-        let RangeRows { rows, count, .. } = &mut self.result;
+        let RangeQueryResult { rows, count, .. } = &mut self.result;
         let (request, before) = (&self.request, rows.len());
         let stop_at = before.saturating_add(rows_max.min(self.stop_after - self.found));
-        let with_key = self.projection == Projection::FromIndex;
+        let with_key = self.projection == ResponseFieldSelection::FromIndex;
         let resume = keys.range(start, end, self.at_main, &mut |key, meta| {
             *count += 1;
             if matches_filters(request, &meta) {
-                rows.push(Row {
+                rows.push(RangeResultKey {
                     revision: meta.revision,
                     create_revision: meta.create_revision,
                     version: meta.version,
@@ -212,9 +212,9 @@ impl RangeRun {
         if let Some(key) = resume {
             let key = Bytes::from(key);
             self.next = if self.found < self.stop_after {
-                RangePhase::Rows(key)
+                RangeEvaluationPhase::Rows(key)
             } else {
-                RangePhase::Count(key)
+                RangeEvaluationPhase::Count(key)
             };
         }
     }
@@ -225,13 +225,13 @@ impl RangeRun {
     }
 
     /// The key-values found so far and not yet taken.
-    pub fn rows(&self) -> &[Row] {
+    pub fn rows(&self) -> &[RangeResultKey] {
         &self.result.rows
     }
 
     /// Takes the key-values found so far, up to the limit, so that they can be streamed. The response must be [in key
     /// order](Self::is_in_key_order).
-    pub fn take_rows(&mut self) -> Vec<Row> {
+    pub fn take_rows(&mut self) -> Vec<RangeResultKey> {
         debug_assert!(self.is_in_key_order());
         let beyond = self.found.saturating_sub(self.limit().unwrap_or(usize::MAX));
         let mut rows = std::mem::take(&mut self.result.rows);
@@ -248,7 +248,7 @@ impl RangeRun {
         self.request.count_only || (by_key && self.request.sort_order != SortOrder::Descend as i32)
     }
 
-    pub fn projection(&self) -> Projection {
+    pub fn projection(&self) -> ResponseFieldSelection {
         self.projection
     }
 
@@ -267,14 +267,14 @@ impl RangeRun {
         self.at_main
     }
 
-    /// Whether the key-values are sorted by value, so that `finish` needs the records of [`RangeRun::rows`].
+    /// Whether the key-values are sorted by value, so that `finish` needs the records of [`RangeEvaluator::rows`].
     pub fn needs_values(&self) -> bool {
         !self.request.count_only && self.request.sort_target == SortTarget::Value as i32
     }
 
     /// Sorts the key-values and applies the limit, after `step` has returned true. `value` returns the value of a
-    /// key-value by its position in [`RangeRun::rows`], and is only called if [`RangeRun::needs_values`].
-    pub fn finish<'v>(mut self, value: impl Fn(usize) -> &'v [u8]) -> RangeRows {
+    /// key-value by its position in [`RangeEvaluator::rows`], and is only called if [`RangeEvaluator::needs_values`].
+    pub fn finish<'v>(mut self, value: impl Fn(usize) -> &'v [u8]) -> RangeQueryResult {
         self.sort(value);
         if let Some(limit) = self.limit().filter(|limit| self.found > *limit) {
             self.result.rows.truncate(limit);
@@ -308,7 +308,7 @@ impl RangeRun {
     }
 }
 
-fn matches_filters(request: &RangeRequest, meta: &KeyMeta) -> bool {
+fn matches_filters(request: &RangeRequest, meta: &KeyVersionMetadata) -> bool {
     let (modified, created) = (meta.revision.main, meta.create_revision);
     (request.max_mod_revision == 0 || modified <= request.max_mod_revision)
         && (request.min_mod_revision == 0 || modified >= request.min_mod_revision)

@@ -1,6 +1,6 @@
 //! Helpers for evaluating requests: iteration over a whole key range, and access to prefetched records.
 
-use crate::mvcc::index::{KeyMeta, KeyReader};
+use crate::mvcc::index::{KeyIndexReader, KeyVersionMetadata};
 use crate::mvcc::revision::Revision;
 use crate::proto::interval::RangeEnd;
 use bytes::Bytes;
@@ -10,11 +10,11 @@ use std::ops::ControlFlow;
 
 /// Visits every key of a range, resuming the index scan as often as needed, until `visit` breaks.
 pub fn for_each(
-    keys: &impl KeyReader,
+    keys: &impl KeyIndexReader,
     start: &[u8],
     end: &[u8],
     at_main: i64,
-    mut visit: impl FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+    mut visit: impl FnMut(&[u8], KeyVersionMetadata) -> ControlFlow<()>,
 ) {
     let end = RangeEnd::from_request(end);
     if end == RangeEnd::Single {
@@ -23,7 +23,7 @@ pub fn for_each(
         return;
     }
     let broken = Cell::new(false);
-    let mut visit = |key: &[u8], meta: KeyMeta| {
+    let mut visit = |key: &[u8], meta: KeyVersionMetadata| {
         let flow = visit(key, meta);
         broken.set(flow.is_break());
         flow
@@ -56,9 +56,9 @@ impl Records for HashMap<Revision, Bytes> {
 }
 
 /// An empty set of records, for requests that need none.
-pub struct NoRecords;
+pub struct NoPrefetchedValues;
 
-impl Records for NoRecords {
+impl Records for NoPrefetchedValues {
     fn record(&self, _: Revision) -> Option<&[u8]> {
         None
     }

@@ -19,13 +19,13 @@ use bytes::Bytes;
 use std::ops::ControlFlow;
 
 /// A log entry that is partly applied and continues in the next call of `State::resume`.
-pub(crate) struct RunningEntry {
+pub(crate) struct PartlyAppliedEntry {
     work: PendingApplyWork,
-    writing: WriteContext,
+    writing: WriteRevisionTracker,
 }
 
 /// Tracks the main revision that an entry creates if it writes anything.
-pub(crate) struct WriteContext {
+pub(crate) struct WriteRevisionTracker {
     /// The store revision before the entry.
     pub begin: i64,
     /// The number of keys that the log entry has written so far.
@@ -36,7 +36,7 @@ pub(crate) struct WriteContext {
 
 /// The work that remains to apply a log entry.
 pub(crate) enum PendingApplyWork {
-    Delete(Deletion),
+    Delete(RunningDeleteRange),
     Txn(PendingTxn),
     Revoke {
         id: i64,
@@ -45,7 +45,7 @@ pub(crate) enum PendingApplyWork {
 }
 
 /// A delete range in progress.
-pub(crate) struct Deletion {
+pub(crate) struct RunningDeleteRange {
     /// The key at which the delete range resumes; `None` at the end of the range.
     next: Option<Bytes>,
     end: Bytes,
@@ -56,9 +56,9 @@ pub(crate) struct Deletion {
     previous: Vec<Revision>,
 }
 
-impl Deletion {
-    pub fn new(request: &DeleteRangeRequest, at_main: i64) -> Deletion {
-        Deletion {
+impl RunningDeleteRange {
+    pub fn new(request: &DeleteRangeRequest, at_main: i64) -> RunningDeleteRange {
+        RunningDeleteRange {
             next: Some(request.key.clone()),
             end: request.range_end.clone(),
             at_main,
@@ -69,15 +69,15 @@ impl Deletion {
     }
 }
 
-impl RunningEntry {
-    pub fn new(work: PendingApplyWork, writing: WriteContext) -> RunningEntry {
-        RunningEntry { work, writing }
+impl PartlyAppliedEntry {
+    pub fn new(work: PendingApplyWork, writing: WriteRevisionTracker) -> PartlyAppliedEntry {
+        PartlyAppliedEntry { work, writing }
     }
 }
 
-impl WriteContext {
-    pub fn new(begin: i64, wants_response: bool) -> WriteContext {
-        WriteContext {
+impl WriteRevisionTracker {
+    pub fn new(begin: i64, wants_response: bool) -> WriteRevisionTracker {
+        WriteRevisionTracker {
             begin,
             changes: 0,
             wants_response,
@@ -104,10 +104,10 @@ impl State {
     /// Applies the log entry's remaining writes until they are done or the work budget is exhausted.
     pub(crate) fn run(
         &mut self,
-        mut running: Box<RunningEntry>,
+        mut running: Box<PartlyAppliedEntry>,
         mut budget: usize,
-    ) -> Result<Result<ApplyResponse, StateError>, Box<RunningEntry>> {
-        let RunningEntry { work, writing } = &mut *running;
+    ) -> Result<Result<ApplyResponse, StateError>, Box<PartlyAppliedEntry>> {
+        let PartlyAppliedEntry { work, writing } = &mut *running;
         let response = match work {
             PendingApplyWork::Delete(deletion) => self
                 .run_deletion(writing, deletion, &mut budget)
@@ -131,7 +131,7 @@ impl State {
         inherited: Option<&InheritedPutFields>,
         wants_response: bool,
     ) -> ApplyResponse {
-        let mut writing = WriteContext::new(self.revision, wants_response);
+        let mut writing = WriteRevisionTracker::new(self.revision, wants_response);
         let outcome = self.run_put(&mut writing, request, inherited);
         self.revision = writing.revision();
         ApplyResponse::Put(outcome)
@@ -139,7 +139,7 @@ impl State {
 
     pub(crate) fn run_put(
         &mut self,
-        writing: &mut WriteContext,
+        writing: &mut WriteRevisionTracker,
         request: &PutRequest,
         inherited: Option<&InheritedPutFields>,
     ) -> PutOutcome {
@@ -177,7 +177,7 @@ impl State {
     }
 
     /// Deletes a key if it exists, and returns the revision of the deleted version.
-    fn run_delete(&mut self, writing: &mut WriteContext, key: &[u8]) -> Option<Revision> {
+    fn run_delete(&mut self, writing: &mut WriteRevisionTracker, key: &[u8]) -> Option<Revision> {
         let revision = Revision::new(writing.begin + 1, writing.changes);
         let previous = self.index.delete(key, revision)?;
         writing.next_record();
@@ -195,8 +195,8 @@ impl State {
 
     pub(crate) fn run_deletion(
         &mut self,
-        writing: &mut WriteContext,
-        deletion: &mut Deletion,
+        writing: &mut WriteRevisionTracker,
+        deletion: &mut RunningDeleteRange,
         budget: &mut usize,
     ) -> Option<DeleteOutcome> {
         while let Some(start) = deletion.next.take() {
@@ -236,7 +236,7 @@ impl State {
 
     fn run_revoke(
         &mut self,
-        writing: &mut WriteContext,
+        writing: &mut WriteRevisionTracker,
         id: i64,
         keys: &mut dyn Iterator<Item = Box<[u8]>>,
         budget: usize,

@@ -4,7 +4,7 @@
 //! only falls during a downgrade, by one minor version.
 
 use crate::config::CLUSTER_VERSION;
-use crate::state::members::{Downgrade, parse_version};
+use crate::state::members::{DowngradeInfo, parse_version};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -64,18 +64,18 @@ impl fmt::Display for MinorVersion {
 /// Keeps the cluster version from rising after an import from etcd: the member reports the cluster version at the
 /// import as its own version to its peers.
 #[derive(Debug)]
-pub struct VersionHold {
+pub struct ClusterVersionCap {
     /// The cluster version at the import.
     pub version: MinorVersion,
     /// Whether the member has stopped reporting the cluster version of its import; stays set even after a downgrade.
     is_ended: AtomicBool,
 }
 
-impl VersionHold {
+impl ClusterVersionCap {
     /// Pins the version of a member imported at cluster version `version`; `None` if that is ringd's own version.
-    pub fn new(version: MinorVersion) -> Option<VersionHold> {
+    pub fn new(version: MinorVersion) -> Option<ClusterVersionCap> {
         let is_ended = AtomicBool::new(false);
-        (version < MinorVersion::ours()).then_some(VersionHold { version, is_ended })
+        (version < MinorVersion::ours()).then_some(ClusterVersionCap { version, is_ended })
     }
 
     /// The cluster version at the import, to report to peers as this member's; `None` once the cluster is above it.
@@ -92,7 +92,7 @@ impl VersionHold {
 pub fn decide(
     current: Option<MinorVersion>,
     members: &[Option<MinorVersion>],
-    downgrade: Option<&Downgrade>,
+    downgrade: Option<&DowngradeInfo>,
 ) -> Result<Option<MinorVersion>, String> {
     let known: Option<Vec<MinorVersion>> = members.iter().copied().collect();
     let lowest = known.and_then(|known| known.into_iter().min());
@@ -174,8 +174,8 @@ mod tests {
         MinorVersion::parse_short(text).unwrap()
     }
 
-    fn downgrade(target: &str) -> Downgrade {
-        Downgrade {
+    fn downgrade(target: &str) -> DowngradeInfo {
+        DowngradeInfo {
             target_version: target.into(),
             enabled: true,
         }
@@ -214,7 +214,7 @@ mod tests {
         assert_eq!(decide(Some(minor("3.6")), &new, Some(&target)), Ok(None));
         assert!(decide(Some(minor("3.7")), &new, Some(&downgrade("3.5.0"))).is_err());
         assert!(decide(Some(minor("3.7")), &new, Some(&downgrade("x"))).is_err());
-        let over = Downgrade::default();
+        let over = DowngradeInfo::default();
         assert_eq!(decide(Some(minor("3.6")), &new, Some(&over)), Ok(Some(minor("3.7"))));
     }
 

@@ -2,7 +2,7 @@
 //!
 //! This rejects what Go's parser rejects: all members must agree on which certificates they trust.
 
-use super::der::{BIT_STRING, Der, SEQUENCE};
+use super::der::{BIT_STRING, DerReader, SEQUENCE};
 use super::extensions::Extensions;
 use super::names::{SubjectAltNames, ascii};
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
@@ -38,12 +38,12 @@ pub(super) struct Certificate {
     pub public_key: SubjectPublicKeyInfoDer<'static>,
     pub names: SubjectAltNames,
     pub extensions: Extensions,
-    pub signature: Signature,
+    pub signature: SignatureWithData,
 }
 
 /// A signature with the signed bytes.
 #[derive(Clone, Debug)]
-pub(super) struct Signature {
+pub(super) struct SignatureWithData {
     pub message: Vec<u8>,
     /// The algorithm's identifier, without its outer tag.
     pub algorithm: Vec<u8>,
@@ -151,11 +151,11 @@ pub(super) fn plain_serial(serial: &[u8]) -> &[u8] {
 }
 
 /// Splits a signed certificate into the parts of `SEQUENCE { message, algorithm, signature }`.
-fn signature(der: &[u8]) -> Option<Signature> {
-    let whole = Der(der).read(SEQUENCE)?;
+fn signature(der: &[u8]) -> Option<SignatureWithData> {
+    let whole = DerReader(der).read(SEQUENCE)?;
     let mut rest = whole;
     rest.read(SEQUENCE)?;
-    Some(Signature {
+    Some(SignatureWithData {
         message: whole.0[..whole.0.len() - rest.0.len()].to_vec(),
         algorithm: rest.read(SEQUENCE)?.0.to_vec(),
         // The first byte of a bit string is the number of unused bits.

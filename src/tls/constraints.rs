@@ -1,18 +1,18 @@
 //! Name constraints: the names that a CA may certify, by Go's rules.
 
-use super::der::{CONSTRUCTED_CONTEXT, Der, SEQUENCE};
+use super::der::{CONSTRUCTED_CONTEXT, DerReader, SEQUENCE};
 use super::names::{DNS, EMAIL, IP, SubjectAltNames, URI, address, ascii, is_domain, mailbox};
 use std::net::IpAddr;
 
 /// The name constraints extension of a CA.
 #[derive(Clone, Debug)]
 pub struct NameConstraints {
-    permitted: Subtrees,
-    excluded: Subtrees,
+    permitted: ConstraintSubtrees,
+    excluded: ConstraintSubtrees,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Subtrees {
+struct ConstraintSubtrees {
     hosts: Vec<String>,
     /// IP ranges, each as network and mask.
     networks: Vec<(IpAddr, IpAddr)>,
@@ -24,7 +24,7 @@ struct Subtrees {
 
 impl NameConstraints {
     /// Parses a name constraints extension.
-    pub fn parse(mut value: Der<'_>) -> Option<NameConstraints> {
+    pub fn parse(mut value: DerReader<'_>) -> Option<NameConstraints> {
         let mut lists = value.read(SEQUENCE)?;
         let permitted = lists.optional(CONSTRUCTED_CONTEXT)?.unwrap_or_default();
         let excluded = lists.optional(CONSTRUCTED_CONTEXT + 1)?.unwrap_or_default();
@@ -32,8 +32,8 @@ impl NameConstraints {
             return None;
         }
         Some(NameConstraints {
-            permitted: Subtrees::parse(permitted)?,
-            excluded: Subtrees::parse(excluded)?,
+            permitted: ConstraintSubtrees::parse(permitted)?,
+            excluded: ConstraintSubtrees::parse(excluded)?,
         })
     }
 
@@ -60,7 +60,7 @@ impl NameConstraints {
 
     /// Whether the permitted and excluded subtrees allow a name. The second argument of `matches` is whether the
     /// subtree is an excluded one.
-    fn allows<T>(&self, kind: fn(&Subtrees) -> &Vec<T>, matches: impl Fn(&T, bool) -> bool) -> bool {
+    fn allows<T>(&self, kind: fn(&ConstraintSubtrees) -> &Vec<T>, matches: impl Fn(&T, bool) -> bool) -> bool {
         let (permitted, excluded) = (kind(&self.permitted), kind(&self.excluded));
         (permitted.is_empty() || permitted.iter().any(|subtree| matches(subtree, false)))
             && !excluded.iter().any(|subtree| matches(subtree, true))
@@ -100,13 +100,13 @@ impl NameConstraints {
     }
 }
 
-impl Subtrees {
-    fn parse(list: Der<'_>) -> Option<Subtrees> {
+impl ConstraintSubtrees {
+    fn parse(list: DerReader<'_>) -> Option<ConstraintSubtrees> {
         let domain = |base| {
             let text = ascii(base).filter(|text| *text != ".")?;
             is_domain(text.strip_prefix('.').unwrap_or(text)).then(|| text.to_string())
         };
-        let mut found = Subtrees::default();
+        let mut found = ConstraintSubtrees::default();
         // The `minimum` and `maximum` fields of each X.509 GeneralSubtree are ignored.
         for (tag, base) in list.all(|list| list.read(SEQUENCE)?.any())? {
             match tag {

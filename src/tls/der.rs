@@ -15,9 +15,9 @@ pub const CONSTRUCTED_CONTEXT: u8 = 0xa0;
 
 /// A reader over the DER elements that are not read yet. Every method returns `None` for invalid input.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Der<'a>(pub &'a [u8]);
+pub struct DerReader<'a>(pub &'a [u8]);
 
-impl<'a> Der<'a> {
+impl<'a> DerReader<'a> {
     /// The tag and content of the next element.
     pub fn any(&mut self) -> Option<(u8, &'a [u8])> {
         let [tag, first, rest @ ..] = self.0 else { return None };
@@ -36,14 +36,14 @@ impl<'a> Der<'a> {
     }
 
     /// The content of the next element, which must have this tag.
-    pub fn read(&mut self, tag: u8) -> Option<Der<'a>> {
+    pub fn read(&mut self, tag: u8) -> Option<DerReader<'a>> {
         self.any()
             .filter(|(found, _)| *found == tag)
-            .map(|(_, content)| Der(content))
+            .map(|(_, content)| DerReader(content))
     }
 
     /// As `read`, but `Some(None)` if the next element has another tag.
-    pub fn optional(&mut self, tag: u8) -> Option<Option<Der<'a>>> {
+    pub fn optional(&mut self, tag: u8) -> Option<Option<DerReader<'a>>> {
         match self.0.first() == Some(&tag) {
             true => self.read(tag).map(Some),
             false => Some(None),
@@ -52,7 +52,7 @@ impl<'a> Der<'a> {
 
     /// An optional integer of at most 64 bits.
     pub fn optional_integer(&mut self, tag: u8) -> Option<Option<i64>> {
-        let Some(Der(bytes)) = self.optional(tag)? else {
+        let Some(DerReader(bytes)) = self.optional(tag)? else {
             return Some(None);
         };
         if bytes.len() > 8 || matches!(bytes, [0, 0..0x80, ..] | [0xff, 0x80..=0xff, ..]) {
@@ -66,13 +66,13 @@ impl<'a> Der<'a> {
 
     /// The content of an object identifier.
     pub fn oid(&mut self) -> Option<&'a [u8]> {
-        let Der(oid) = self.read(OID)?;
+        let DerReader(oid) = self.read(OID)?;
         let mut arcs = oid.split_inclusive(|byte| byte & 0x80 == 0);
         (*oid.last()? < 0x80 && arcs.all(|arc| arc[0] != 0x80)).then_some(oid)
     }
 
     /// Reads all remaining elements.
-    pub fn all<T>(mut self, mut read: impl FnMut(&mut Der<'a>) -> Option<T>) -> Option<Vec<T>> {
+    pub fn all<T>(mut self, mut read: impl FnMut(&mut DerReader<'a>) -> Option<T>) -> Option<Vec<T>> {
         std::iter::from_fn(|| (!self.0.is_empty()).then(|| read(&mut self))).collect()
     }
 }

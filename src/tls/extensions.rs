@@ -1,9 +1,9 @@
 //! Parses X.509 certificate extensions. Understands and rejects the same extensions as Go's `crypto/x509`.
 
 use super::constraints::NameConstraints;
-use super::der::{BIT_STRING, BOOLEAN, CONSTRUCTED_CONTEXT, CONTEXT, Der, INTEGER, OCTET_STRING, OID, SEQUENCE};
+use super::der::{BIT_STRING, BOOLEAN, CONSTRUCTED_CONTEXT, CONTEXT, DerReader, INTEGER, OCTET_STRING, OID, SEQUENCE};
 use super::names::{SubjectAltNames, URI};
-use super::policies::Policies;
+use super::policies::CertificatePolicies;
 
 const AUTHORITY_INFO_ACCESS: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 1, 1];
 const ANY_USAGE: &[u8] = &[0x55, 0x1d, 0x25, 0];
@@ -34,7 +34,7 @@ pub struct Extensions {
     /// The roles (client or server) that the extended key usage omits.
     pub forbidden_usages: Vec<CertificateRole>,
     pub constraints: Option<NameConstraints>,
-    pub policies: Policies,
+    pub policies: CertificatePolicies,
     pub has_unhandled_critical: bool,
 }
 
@@ -44,8 +44,8 @@ impl Extensions {
         let is_handled = match oid {
             // The key identifier and authority information access extensions must not be critical.
             [0x55, 0x1d, 14 | 35] | AUTHORITY_INFO_ACCESS if is_critical => return None,
-            [0x55, 0x1d, number] => self.add_standard(names, *number, Der(value))?,
-            AUTHORITY_INFO_ACCESS => Der(value).read(SEQUENCE)?.all(access_location).map(|_| true)?,
+            [0x55, 0x1d, number] => self.add_standard(names, *number, DerReader(value))?,
+            AUTHORITY_INFO_ACCESS => DerReader(value).read(SEQUENCE)?.all(access_location).map(|_| true)?,
             _ => false,
         };
         self.has_unhandled_critical |= is_critical && !is_handled;
@@ -53,7 +53,7 @@ impl Extensions {
     }
 
     /// Parses the X.509 extension with the OID 2.5.29.`number` into `self`. Returns whether all of it is understood.
-    fn add_standard(&mut self, names: &mut SubjectAltNames, number: u8, mut value: Der<'_>) -> Option<bool> {
+    fn add_standard(&mut self, names: &mut SubjectAltNames, number: u8, mut value: DerReader<'_>) -> Option<bool> {
         // Go ignores a negative certificate count in a constraint.
         let count = |number: Option<i64>| number.and_then(|number| usize::try_from(number).ok());
         match number {
@@ -91,7 +91,7 @@ impl Extensions {
                 self.policies.inhibit_mapping = count(limits.optional_integer(CONTEXT + 1)?);
             }
             37 => {
-                let listed = value.read(SEQUENCE)?.all(Der::oid)?;
+                let listed = value.read(SEQUENCE)?.all(DerReader::oid)?;
                 let is_limited = !listed.is_empty() && !listed.contains(&ANY_USAGE);
                 let all = [
                     (CertificateRole::Client, CLIENT_AUTH),
@@ -108,7 +108,7 @@ impl Extensions {
 }
 
 /// Whether a key usage extension forbids signing certificates. One without any bit restricts nothing.
-fn forbids_signing(mut value: Der<'_>) -> Option<bool> {
+fn forbids_signing(mut value: DerReader<'_>) -> Option<bool> {
     const KEY_CERT_SIGN: u8 = 0x80 >> 5;
     let (unused, bits) = value.read(BIT_STRING)?.0.split_first()?;
     let padding = 1u8.checked_shl(u32::from(*unused))? - 1;
@@ -117,11 +117,11 @@ fn forbids_signing(mut value: Der<'_>) -> Option<bool> {
     is_valid.then(|| (byte(0) != 0 || byte(1) & 0x80 != 0) && byte(0) & KEY_CERT_SIGN == 0)
 }
 
-fn basic_constraints(mut value: Der<'_>) -> Option<BasicConstraints> {
+fn basic_constraints(mut value: DerReader<'_>) -> Option<BasicConstraints> {
     let mut fields = value.read(SEQUENCE)?;
     let is_ca = match fields.optional(BOOLEAN)? {
-        None | Some(Der([0])) => false,
-        Some(Der([0xff])) => true,
+        None | Some(DerReader([0])) => false,
+        Some(DerReader([0xff])) => true,
         Some(_) => return None,
     };
     let path_length = fields
@@ -132,13 +132,13 @@ fn basic_constraints(mut value: Der<'_>) -> Option<BasicConstraints> {
     Some(BasicConstraints { is_ca, path_length })
 }
 
-fn access_location(list: &mut Der<'_>) -> Option<()> {
+fn access_location(list: &mut DerReader<'_>) -> Option<()> {
     let mut location = list.read(SEQUENCE)?;
     location.oid()?;
     location.optional(URI).map(drop)
 }
 
-fn distribution_point(list: &mut Der<'_>) -> Option<()> {
+fn distribution_point(list: &mut DerReader<'_>) -> Option<()> {
     if let Some(mut name) = list.read(SEQUENCE)?.optional(CONSTRUCTED_CONTEXT)? {
         let mut names = name.read(CONSTRUCTED_CONTEXT)?;
         while names.optional(URI)?.is_some() {}

@@ -2,7 +2,7 @@
 
 use super::certificate::Certificate;
 use crate::config::decode_text;
-use crate::config::security::NamedFile;
+use crate::config::security::FilePathWithFlag;
 use crate::limits::tls::{FILE_BYTES_MAX, FILE_SETTLED};
 use base64::Engine;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -36,24 +36,24 @@ pub struct TlsError {
 
 /// A file named by a flag, with its content as last read.
 #[derive(Debug)]
-pub struct File {
+pub struct LoadedTlsFile {
     flag: String,
     path: PathBuf,
-    stamp: Option<FileStamp>,
+    stamp: Option<FileChangeFingerprint>,
     bytes: Vec<u8>,
 }
 
 /// The metadata that changes when a file is written or replaced, also through a symlink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct FileStamp {
+struct FileChangeFingerprint {
     file: (u64, u64),
     length: u64,
     changed: (i64, i64),
 }
 
-impl FileStamp {
-    fn of(metadata: &Metadata) -> FileStamp {
-        FileStamp {
+impl FileChangeFingerprint {
+    fn of(metadata: &Metadata) -> FileChangeFingerprint {
+        FileChangeFingerprint {
             file: (metadata.dev(), metadata.ino()),
             length: metadata.len(),
             changed: (metadata.ctime(), metadata.ctime_nsec()),
@@ -69,10 +69,10 @@ impl FileStamp {
     }
 }
 
-impl File {
-    /// Creates a `File` for this path without reading it.
-    pub fn new(named: &NamedFile) -> File {
-        File {
+impl LoadedTlsFile {
+    /// Creates a `LoadedTlsFile` for this path without reading it.
+    pub fn new(named: &FilePathWithFlag) -> LoadedTlsFile {
+        LoadedTlsFile {
             flag: named.flag.to_string(),
             path: named.path.clone(),
             stamp: None,
@@ -98,7 +98,7 @@ impl File {
     pub fn refresh(&mut self) -> Result<bool, TlsError> {
         let to_error = |error: io::Error| self.error(error);
         let metadata = fs::metadata(&self.path).map_err(to_error)?;
-        let stamp = FileStamp::of(&metadata);
+        let stamp = FileChangeFingerprint::of(&metadata);
         if self.stamp == Some(stamp) {
             return Ok(false);
         }

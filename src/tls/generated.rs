@@ -1,8 +1,8 @@
 //! The self-signed certificate of `--auto-tls`. It is stored where etcd stores it, and reused after a restart.
 
 use super::certificate::Certificate;
-use super::files::{File, TlsError};
-use crate::config::security::{KeyPair, NamedFile, SelfSignedCertificate};
+use super::files::{LoadedTlsFile, TlsError};
+use crate::config::security::{FilePathWithFlag, KeyPair, SelfSignedCertificate};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose,
     PKCS_ECDSA_P521_SHA512, SanType,
@@ -18,7 +18,7 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Returns the certificate and key files, generating them if one is missing or the certificate is not currently valid.
 pub(super) fn pair(generated: &SelfSignedCertificate) -> Result<KeyPair, TlsError> {
-    let named = |name: &str| NamedFile {
+    let named = |name: &str| FilePathWithFlag {
         flag: "auto-tls",
         path: generated.directory.join(name),
     };
@@ -28,7 +28,8 @@ pub(super) fn pair(generated: &SelfSignedCertificate) -> Result<KeyPair, TlsErro
     };
     if !pair.key.path.exists() || !has_valid_certificate(&pair.certificate) {
         let to_error = |error: io::Error| {
-            File::new(&pair.certificate).error(format!("failed to generate a self-signed certificate: {error}"))
+            LoadedTlsFile::new(&pair.certificate)
+                .error(format!("failed to generate a self-signed certificate: {error}"))
         };
         generate(generated, &pair).map_err(to_error)?;
     }
@@ -36,8 +37,8 @@ pub(super) fn pair(generated: &SelfSignedCertificate) -> Result<KeyPair, TlsErro
 }
 
 /// Whether the file has a certificate within its validity period.
-fn has_valid_certificate(named: &NamedFile) -> bool {
-    let mut file = File::new(named);
+fn has_valid_certificate(named: &FilePathWithFlag) -> bool {
+    let mut file = LoadedTlsFile::new(named);
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()

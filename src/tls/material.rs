@@ -2,7 +2,7 @@
 
 use super::certificate::{Certificate, plain_serial};
 use super::chain::TrustedCas;
-use super::files::{File, TlsError};
+use super::files::{LoadedTlsFile, TlsError};
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
@@ -12,7 +12,7 @@ use x509_parser::revocation_list::CertificateRevocationList;
 
 /// Loads a certificate chain and its key from two files, which may be the same. The leaf is the certificate that
 /// matches the key, wherever it is in the file; the others follow in issuer order.
-pub(super) fn certified_key(files: &[File]) -> Result<CertifiedKey, TlsError> {
+pub(super) fn certified_key(files: &[LoadedTlsFile]) -> Result<CertifiedKey, TlsError> {
     let (certificate_file, key_file) = (&files[0], &files[1]);
     let key = any_supported_type(&key_file.key()?)
         .map_err(|error| key_file.error(format!("unsupported private key: {error}")))?;
@@ -45,7 +45,7 @@ pub(super) fn certified_key(files: &[File]) -> Result<CertifiedKey, TlsError> {
 }
 
 /// Loads the trusted CAs from a file.
-pub(super) fn trusted_cas(files: &[File]) -> Result<TrustedCas, TlsError> {
+pub(super) fn trusted_cas(files: &[LoadedTlsFile]) -> Result<TrustedCas, TlsError> {
     let file = &files[0];
     let parsed: Result<Vec<Certificate>, _> = file.certificates()?.iter().map(Certificate::parse).collect();
     parsed.map(TrustedCas::new).map_err(|error| file.error(error))
@@ -53,11 +53,11 @@ pub(super) fn trusted_cas(files: &[File]) -> Result<TrustedCas, TlsError> {
 
 /// The serial numbers of revoked certificates. As in etcd, the issuer is ignored.
 #[derive(Debug, Default)]
-pub struct Revocations {
+pub struct RevokedSerialNumbers {
     serials: HashSet<Vec<u8>>,
 }
 
-impl Revocations {
+impl RevokedSerialNumbers {
     /// Whether one of these certificates was revoked.
     pub fn contains_any(&self, chain: &[CertificateDer<'_>]) -> bool {
         let mut parsed = chain.iter().filter_map(|der| Certificate::parse(der).ok());
@@ -66,7 +66,7 @@ impl Revocations {
 }
 
 /// Loads the certificate revocation lists (CRLs) from a file.
-pub(super) fn revocations(files: &[File]) -> Result<Revocations, TlsError> {
+pub(super) fn revocations(files: &[LoadedTlsFile]) -> Result<RevokedSerialNumbers, TlsError> {
     let file = &files[0];
     let mut serials = HashSet::new();
     for der in file.revocation_lists()? {
@@ -76,5 +76,5 @@ pub(super) fn revocations(files: &[File]) -> Result<Revocations, TlsError> {
                 .map(|revoked| plain_serial(revoked.raw_serial()).to_vec()),
         );
     }
-    Ok(Revocations { serials })
+    Ok(RevokedSerialNumbers { serials })
 }

@@ -24,12 +24,12 @@ mod sni;
 mod verifier;
 
 pub use certificate::common_name;
-pub use files::{File, TlsError};
+pub use files::{LoadedTlsFile, TlsError};
 pub use hosts::CertificateHostsToResolve;
-pub use material::Revocations;
+pub use material::RevokedSerialNumbers;
 pub use rejection::handshake_error;
-pub use reload::Reloadable;
-pub use security::{Acceptor, Security};
+pub use reload::ReloadableFileValue;
+pub use security::{Acceptor, TlsContext};
 pub use sni::{HANDSHAKE_RECORD, is_partial_hello, mask_invalid_sni};
 
 #[cfg(test)]

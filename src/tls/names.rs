@@ -1,6 +1,6 @@
 //! Subject alternative names, and their syntax as Go's `crypto/x509` checks it.
 
-use super::der::{CONTEXT, Der, SEQUENCE};
+use super::der::{CONTEXT, DerReader, SEQUENCE};
 use std::net::{IpAddr, Ipv6Addr};
 
 pub const EMAIL: u8 = CONTEXT + 1;
@@ -20,9 +20,9 @@ pub struct SubjectAltNames {
 
 impl SubjectAltNames {
     /// Parses a subject alternative name extension. Kinds other than DNS, IP, email and URI are ignored.
-    pub fn parse(mut value: Der<'_>) -> Option<SubjectAltNames> {
+    pub fn parse(mut value: DerReader<'_>) -> Option<SubjectAltNames> {
         let mut names = SubjectAltNames::default();
-        for (tag, name) in value.read(SEQUENCE)?.all(Der::any)? {
+        for (tag, name) in value.read(SEQUENCE)?.all(DerReader::any)? {
             match tag {
                 DNS => names.hosts.push(ascii(name)?.to_string()),
                 EMAIL => names.emails.push(ascii(name)?.to_string()),

@@ -82,17 +82,17 @@ pub fn handshake_error(error: &Error) -> io::Error {
 
 /// Logs each rejection reason once per remote address and time window.
 #[derive(Default)]
-pub(super) struct RejectionLog(Mutex<RateLimitWindow>);
+pub(super) struct HandshakeRejectionLog(Mutex<LogRateLimitWindow>);
 
 #[derive(Default)]
-struct RateLimitWindow {
+struct LogRateLimitWindow {
     start: Option<Instant>,
     logged: Vec<(Option<IpAddr>, String)>,
     /// Rejections suppressed since the last log line.
     suppressed: u64,
 }
 
-impl RejectionLog {
+impl HandshakeRejectionLog {
     pub fn log(&self, endpoint: &str, address: Option<SocketAddr>, error: &io::Error) {
         use ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
         let (remote, reason) = (address.map(|address| address.to_string()), error.to_string());
@@ -119,7 +119,7 @@ impl RejectionLog {
     }
 }
 
-impl RateLimitWindow {
+impl LogRateLimitWindow {
     /// If this rejected connection should be logged, returns how many were suppressed before it.
     fn admit(&mut self, now: Instant, address: Option<IpAddr>, reason: &str) -> Option<u64> {
         if self.start.is_none_or(|start| now >= start + REJECTIONS_WINDOW) {
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn repeated_and_excess_rejections_are_counted_and_logged_in_the_next_window() {
-        let (mut window, now) = (RateLimitWindow::default(), Instant::now());
+        let (mut window, now) = (LogRateLimitWindow::default(), Instant::now());
         let address = |last: usize| Some(IpAddr::from([127, 0, 0, last as u8]));
         assert_eq!(window.admit(now, address(0), "expired"), Some(0));
         assert_eq!(window.admit(now, address(0), "expired"), None);

@@ -1,15 +1,15 @@
 //! Hot reload of certificates, keys, CAs and CRLs: a value that is rebuilt when its files change.
 
-use super::files::{File, TlsError};
+use super::files::{LoadedTlsFile, TlsError};
 use std::sync::Arc;
 
 /// Builds the value from the files.
-type BuildFn<T> = Box<dyn Fn(&[File]) -> Result<T, TlsError> + Send + Sync>;
+type BuildFn<T> = Box<dyn Fn(&[LoadedTlsFile]) -> Result<T, TlsError> + Send + Sync>;
 
 /// A value and its source files. If a reload fails, as when a certificate was replaced but its key not yet, the
 /// previous value stays in use.
-pub struct Reloadable<T> {
-    files: Vec<File>,
+pub struct ReloadableFileValue<T> {
+    files: Vec<LoadedTlsFile>,
     build: BuildFn<T>,
     value: Arc<T>,
     /// A file has changed since the last attempt to build the certificate, CA list or CRL from the files.
@@ -18,17 +18,17 @@ pub struct Reloadable<T> {
     logged_error: Option<TlsError>,
 }
 
-impl<T> Reloadable<T> {
+impl<T> ReloadableFileValue<T> {
     /// Reads the certificate, key, CA or CRL files for the first time, and builds the value.
     pub fn load(
-        mut files: Vec<File>,
-        build: impl Fn(&[File]) -> Result<T, TlsError> + Send + Sync + 'static,
-    ) -> Result<Reloadable<T>, TlsError> {
+        mut files: Vec<LoadedTlsFile>,
+        build: impl Fn(&[LoadedTlsFile]) -> Result<T, TlsError> + Send + Sync + 'static,
+    ) -> Result<ReloadableFileValue<T>, TlsError> {
         for file in &mut files {
             file.refresh()?;
         }
         let value = Arc::new(build(&files)?);
-        Ok(Reloadable {
+        Ok(ReloadableFileValue {
             files,
             build: Box::new(build),
             value,

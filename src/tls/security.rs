@@ -1,12 +1,12 @@
 //! The TLS configuration for client or for peer traffic, kept current with its files.
 
 use super::chain::TrustedCas;
-use super::files::{File, TlsError};
-use super::material::{self, Revocations};
-use super::rejection::RejectionLog;
-use super::reload::Reloadable;
+use super::files::{LoadedTlsFile, TlsError};
+use super::material::{self, RevokedSerialNumbers};
+use super::rejection::HandshakeRejectionLog;
+use super::reload::ReloadableFileValue;
 use super::resumption::{EarliestCertificateExpiry, ServerSessionStore};
-use super::verifier::Verifier;
+use super::verifier::CertificateVerifier;
 use super::{generated, protocol, sni};
 use crate::config::security::{AllowedNames, KeyPair, TlsSettings};
 use rustls::crypto::CryptoProvider;
@@ -19,33 +19,33 @@ use std::{fmt, io};
 
 /// The certificates, keys, CAs and revocation lists for client or for peer traffic. Every handshake checks the files
 /// and reloads those that changed, so handshakes must run on a thread that may block.
-pub struct Security {
+pub struct TlsContext {
     settings: TlsSettings,
     provider: Arc<CryptoProvider>,
     state: Mutex<TlsMaterial>,
-    rejections: RejectionLog,
+    rejections: HandshakeRejectionLog,
 }
 
 #[derive(Default)]
 struct TlsMaterial {
-    own: Option<Reloadable<CertifiedKey>>,
-    connecting: Option<Reloadable<CertifiedKey>>,
-    authorities: Option<Reloadable<TrustedCas>>,
-    revocations: Option<Reloadable<Revocations>>,
+    own: Option<ReloadableFileValue<CertifiedKey>>,
+    connecting: Option<ReloadableFileValue<CertifiedKey>>,
+    authorities: Option<ReloadableFileValue<TrustedCas>>,
+    revocations: Option<ReloadableFileValue<RevokedSerialNumbers>>,
     /// The rustls configurations, cached until a file changes or `expiry` passes. Resumable sessions are dropped with
     /// them, because a resumed session is not verified again.
-    server_configs: Option<Arc<ServerConfigs>>,
+    server_configs: Option<Arc<RustlsServerConfigs>>,
     client_config: Option<Arc<ClientConfig>>,
     expiry: Arc<EarliestCertificateExpiry>,
 }
 
-struct ServerConfigs {
+struct RustlsServerConfigs {
     standard: ServerConfig,
     /// The configuration for connections whose invalid SNI extension was hidden from rustls; see [`sni`].
     for_masked_sni: ServerConfig,
 }
 
-impl fmt::Debug for Security {
+impl fmt::Debug for TlsContext {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.settings.fmt(formatter)
     }
@@ -68,12 +68,12 @@ fn system_cas() -> Arc<TrustedCas> {
     SYSTEM_CAS.get_or_init(read).clone()
 }
 
-impl Security {
+impl TlsContext {
     /// Loads the configured files, first generating a self-signed certificate if the settings require one.
-    pub fn open(settings: &TlsSettings) -> Result<Arc<Security>, TlsError> {
+    pub fn open(settings: &TlsSettings) -> Result<Arc<TlsContext>, TlsError> {
         let load = |pair: &KeyPair| {
-            let files = vec![File::new(&pair.certificate), File::new(&pair.key)];
-            Reloadable::load(files, material::certified_key)
+            let files = vec![LoadedTlsFile::new(&pair.certificate), LoadedTlsFile::new(&pair.key)];
+            ReloadableFileValue::load(files, material::certified_key)
         };
         let generated = settings.generated.as_ref().map(generated::pair).transpose()?;
         let own = settings.key_pair.as_ref().or(generated.as_ref());
@@ -83,18 +83,18 @@ impl Security {
             own: own.map(load).transpose()?,
             connecting: settings.client_key_pair.as_ref().map(load).transpose()?,
             authorities: authorities
-                .map(|file| Reloadable::load(vec![File::new(file)], material::trusted_cas))
+                .map(|file| ReloadableFileValue::load(vec![LoadedTlsFile::new(file)], material::trusted_cas))
                 .transpose()?,
             revocations: revocations
-                .map(|file| Reloadable::load(vec![File::new(file)], material::revocations))
+                .map(|file| ReloadableFileValue::load(vec![LoadedTlsFile::new(file)], material::revocations))
                 .transpose()?,
             ..TlsMaterial::default()
         };
-        Ok(Arc::new(Security {
+        Ok(Arc::new(TlsContext {
             settings: settings.clone(),
             provider: protocol::provider(&settings.protocol),
             state: Mutex::new(state),
-            rejections: RejectionLog::default(),
+            rejections: HandshakeRejectionLog::default(),
         }))
     }
 
@@ -106,7 +106,7 @@ impl Security {
     }
 
     /// The currently revoked certificates.
-    pub fn revocations(&self) -> Arc<Revocations> {
+    pub fn revocations(&self) -> Arc<RevokedSerialNumbers> {
         self.state().revoked()
     }
 
@@ -143,12 +143,12 @@ impl Security {
         Ok(state.client_config.insert(Arc::new(config)).clone())
     }
 
-    fn server_configs(&self) -> Result<Arc<ServerConfigs>, Error> {
+    fn server_configs(&self) -> Result<Arc<RustlsServerConfigs>, Error> {
         let mut state = self.state();
         if let Some(configs) = &state.server_configs {
             return Ok(configs.clone());
         }
-        let configs = ServerConfigs {
+        let configs = RustlsServerConfigs {
             standard: self.server_config(&state, self.provider.clone())?,
             for_masked_sni: self.server_config(&state, Arc::new(sni::unmasking(&self.provider)))?,
         };
@@ -177,24 +177,24 @@ impl Security {
         &self,
         state: &TlsMaterial,
         authorities: Option<Arc<TrustedCas>>,
-        revocations: Arc<Revocations>,
-    ) -> Verifier {
+        revocations: Arc<RevokedSerialNumbers>,
+    ) -> CertificateVerifier {
         let allowed = match authorities {
             Some(_) => self.settings.allowed.clone(),
             None => AllowedNames::All,
         };
         let algorithms = self.provider.signature_verification_algorithms;
-        Verifier::new(authorities, revocations, allowed, algorithms, state.expiry.clone())
+        CertificateVerifier::new(authorities, revocations, allowed, algorithms, state.expiry.clone())
     }
 }
 
 impl TlsMaterial {
     fn refresh(&mut self) {
         let mut is_new = false;
-        is_new |= self.own.as_mut().is_some_and(Reloadable::refresh);
-        is_new |= self.connecting.as_mut().is_some_and(Reloadable::refresh);
-        is_new |= self.authorities.as_mut().is_some_and(Reloadable::refresh);
-        is_new |= self.revocations.as_mut().is_some_and(Reloadable::refresh);
+        is_new |= self.own.as_mut().is_some_and(ReloadableFileValue::refresh);
+        is_new |= self.connecting.as_mut().is_some_and(ReloadableFileValue::refresh);
+        is_new |= self.authorities.as_mut().is_some_and(ReloadableFileValue::refresh);
+        is_new |= self.revocations.as_mut().is_some_and(ReloadableFileValue::refresh);
         if is_new || self.expiry.has_passed() {
             (self.server_configs, self.client_config, self.expiry) = (None, None, Arc::default());
         }
@@ -205,7 +205,7 @@ impl TlsMaterial {
         own.unwrap_or_else(system_cas)
     }
 
-    fn revoked(&self) -> Arc<Revocations> {
+    fn revoked(&self) -> Arc<RevokedSerialNumbers> {
         let revocations = self.revocations.as_ref().map(|revocations| revocations.value().clone());
         revocations.unwrap_or_default()
     }
@@ -219,7 +219,7 @@ fn alpn_ids(protocols: &[&str]) -> Vec<Vec<u8>> {
 #[derive(Clone, Debug)]
 pub struct Acceptor {
     /// The certificates and CAs to use.
-    pub security: Arc<Security>,
+    pub security: Arc<TlsContext>,
     /// The ALPN protocols, in order of preference.
     pub protocols: &'static [&'static str],
     /// Whether a client certificate must be valid for the client's address.

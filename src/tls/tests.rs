@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// A CA that writes the certificates it signs into a directory.
-struct Ca<'a> {
+struct TestCa<'a> {
     directory: &'a Path,
     issuer: Issuer<'static, KeyPair>,
     pem: String,
 }
 
-impl<'a> Ca<'a> {
-    fn new(directory: &'a Path, name: &str) -> Ca<'a> {
+impl<'a> TestCa<'a> {
+    fn new(directory: &'a Path, name: &str) -> TestCa<'a> {
         let mut parameters = CertificateParams::default();
         parameters.distinguished_name.push(DnType::CommonName, name);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -29,7 +29,7 @@ impl<'a> Ca<'a> {
         let key = KeyPair::generate().unwrap();
         let pem = parameters.self_signed(&key).unwrap().pem();
         let issuer = Issuer::new(parameters, key);
-        Ca { directory, issuer, pem }
+        TestCa { directory, issuer, pem }
     }
 
     /// Writes a certificate for 127.0.0.1 and its key.
@@ -71,7 +71,7 @@ impl<'a> Ca<'a> {
     }
 }
 
-fn open(directory: &Path, own: &str, more: &[&str]) -> Arc<Security> {
+fn open(directory: &Path, own: &str, more: &[&str]) -> Arc<TlsContext> {
     let path = |name: &str| directory.join(name).display().to_string();
     let mut flags = vec![
         "--listen-client-urls=https://127.0.0.1:1".to_string(),
@@ -82,7 +82,9 @@ fn open(directory: &Path, own: &str, more: &[&str]) -> Arc<Security> {
     ];
     flags.extend(more.iter().map(|flag| format!("--{flag}={}", path("crl"))));
     match parse::read(flags, []) {
-        Ok(parse::Request::Start(raw)) => Security::open(&Config::from_raw(raw).unwrap().client_tls).unwrap(),
+        Ok(parse::CommandLineAction::Start(raw)) => {
+            TlsContext::open(&Config::from_raw(raw).unwrap().client_tls).unwrap()
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -112,7 +114,7 @@ fn handshake(client: ClientConnection, server: ServerConnection) -> Result<bool,
     Ok(server.handshake_kind() == Some(rustls::HandshakeKind::Resumed))
 }
 
-fn connect(client: &Security, server: &Arc<Security>) -> Result<bool, rustls::Error> {
+fn connect(client: &TlsContext, server: &Arc<TlsContext>) -> Result<bool, rustls::Error> {
     let acceptor = Acceptor {
         security: server.clone(),
         protocols: &["h2"],
@@ -129,7 +131,7 @@ fn connect(client: &Security, server: &Arc<Security>) -> Result<bool, rustls::Er
 fn changed_files_are_reloaded_once_valid() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
-    let (first, second) = (Ca::new(path, "first"), Ca::new(path, "second"));
+    let (first, second) = (TestCa::new(path, "first"), TestCa::new(path, "second"));
     first.write("ca", &first.pem);
     first.sign("server", 1);
     first.sign("client", 2);
@@ -159,7 +161,7 @@ fn changed_files_are_reloaded_once_valid() {
 #[test]
 fn revoked_client_is_rejected_and_cannot_resume() {
     let directory = tempfile::tempdir().unwrap();
-    let ca = Ca::new(directory.path(), "authority");
+    let ca = TestCa::new(directory.path(), "authority");
     ca.write("ca", &ca.pem);
     ca.sign("server", 1);
     ca.sign("client", 0x80);
@@ -183,7 +185,7 @@ fn revoked_client_is_rejected_and_cannot_resume() {
 #[test]
 fn client_does_not_resume_after_the_servers_certificate_has_expired() {
     let directory = tempfile::tempdir().unwrap();
-    let ca = Ca::new(directory.path(), "authority");
+    let ca = TestCa::new(directory.path(), "authority");
     ca.write("ca", &ca.pem);
     ca.sign("client", 1);
     ca.sign_until("server", 2, SystemTime::now() + Duration::from_secs(3));

@@ -4,7 +4,7 @@ use super::certificate::Certificate;
 use super::chain::{ChainSearch, TrustedCas};
 use super::extensions::CertificateRole;
 use super::hosts::is_valid_for_host;
-use super::material::Revocations;
+use super::material::RevokedSerialNumbers;
 use super::rejection::{VerifyError, certificate_error};
 use super::resumption::EarliestCertificateExpiry;
 use super::sni::unmasked;
@@ -20,9 +20,9 @@ use x509_parser::asn1_rs::{Any, FromDer};
 
 /// Verifies certificates against the trusted CAs, the revocation lists and the allowed names.
 #[derive(Debug)]
-pub(super) struct Verifier {
+pub(super) struct CertificateVerifier {
     cas: Option<Arc<TrustedCas>>,
-    revocations: Arc<Revocations>,
+    revocations: Arc<RevokedSerialNumbers>,
     allowed: AllowedNames,
     algorithms: WebPkiSupportedAlgorithms,
     /// The CA subjects, sent to clients so that they can choose a certificate.
@@ -30,21 +30,21 @@ pub(super) struct Verifier {
     expiry: Arc<EarliestCertificateExpiry>,
 }
 
-impl Verifier {
+impl CertificateVerifier {
     /// If `cas` is `None`, every well-formed certificate is accepted.
     pub fn new(
         cas: Option<Arc<TrustedCas>>,
-        revocations: Arc<Revocations>,
+        revocations: Arc<RevokedSerialNumbers>,
         allowed: AllowedNames,
         algorithms: WebPkiSupportedAlgorithms,
         expiry: Arc<EarliestCertificateExpiry>,
-    ) -> Verifier {
+    ) -> CertificateVerifier {
         let content = |subject: &[u8]| Any::from_der(subject).ok().map(|(_, name)| name.data.to_vec());
         let subjects = cas.iter().flat_map(|cas| cas.subjects());
         let subjects = subjects
             .filter_map(content)
             .map(|name| DistinguishedName::in_sequence(&name));
-        Verifier {
+        CertificateVerifier {
             subjects: subjects.collect(),
             cas,
             revocations,
@@ -125,7 +125,7 @@ fn not_valid_for(certificate: &Certificate, hosts: &[String]) -> CertificateErro
 /// several.
 const TLS13_ALGORITHMS: usize = 1;
 
-impl ClientCertVerifier for Verifier {
+impl ClientCertVerifier for CertificateVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.subjects
     }
@@ -167,7 +167,7 @@ impl ClientCertVerifier for Verifier {
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for CertificateVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,

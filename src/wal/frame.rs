@@ -30,9 +30,9 @@ const MARK_RECORD_MAX: u64 = 2 + 6 + 2 + 5;
 
 /// The secret that authenticates a WAL segment's batch markers, chosen at random when the segment is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MarkKey(pub u64);
+pub struct BatchMarkerSecret(pub u64);
 
-impl MarkKey {
+impl BatchMarkerSecret {
     fn check(self, sequence: u64, offset: u64, crc: u32) -> [u8; 4] {
         let mut bytes = [0; 28];
         bytes[..8].copy_from_slice(&self.0.to_le_bytes());
@@ -49,7 +49,7 @@ pub enum ChecksumRecordKind {
     /// The first record of a segment's header, or a checksum record that etcd wrote.
     Plain,
     /// The last record of the header of a segment written by ringd.
-    Format(MarkKey),
+    Format(BatchMarkerSecret),
     /// The marker at the start of a batch of WAL records.
     Mark([u8; 4]),
     /// Padding to the end of a block.
@@ -63,7 +63,7 @@ impl ChecksumRecordKind {
             [] => Some(ChecksumRecordKind::Plain),
             [FORMAT_TAG, FORMAT_VERSION, key @ ..] => {
                 let key = u64::from_le_bytes(key.try_into().ok()?);
-                Some(ChecksumRecordKind::Format(MarkKey(key)))
+                Some(ChecksumRecordKind::Format(BatchMarkerSecret(key)))
             }
             [MARK_TAG, check @ ..] => Some(ChecksumRecordKind::Mark(check.try_into().ok()?)),
             [PADDING_TAG, ..] => Some(ChecksumRecordKind::Padding),
@@ -126,14 +126,14 @@ impl<'a> FrameWriter<'a> {
     }
 
     /// Writes the format record, which ends a segment's header and holds the key for its batch markers.
-    pub fn put_format(&mut self, key: MarkKey) {
+    pub fn put_format(&mut self, key: BatchMarkerSecret) {
         let mut data = [FORMAT_TAG, FORMAT_VERSION, 0, 0, 0, 0, 0, 0, 0, 0];
         data[2..].copy_from_slice(&key.0.to_le_bytes());
         self.put(RecordKind::Checksum, &data, &[]);
     }
 
     /// Writes the record that opens a batch at `offset` of segment `sequence`.
-    pub fn put_mark(&mut self, key: MarkKey, sequence: u64, offset: u64) {
+    pub fn put_mark(&mut self, key: BatchMarkerSecret, sequence: u64, offset: u64) {
         let [a, b, c, d] = key.check(sequence, offset, self.crc);
         self.put(RecordKind::Checksum, &[MARK_TAG, a, b, c, d], &[]);
     }
@@ -184,7 +184,7 @@ impl<'a> FrameWriter<'a> {
 
 /// The result of reading a frame.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Frame<'a> {
+pub enum FrameReadResult<'a> {
     /// There are no more frames: zeros follow, or the file ends.
     End,
     /// A record, and where the next frame begins. Its checksum is not verified.
@@ -200,43 +200,43 @@ pub fn claimed_length(bytes: &[u8], position: usize) -> Option<u64> {
 }
 
 /// Reads the frame at `position`.
-pub fn read_frame(bytes: &[u8], position: usize) -> Frame<'_> {
+pub fn read_frame(bytes: &[u8], position: usize) -> FrameReadResult<'_> {
     let rest = &bytes[position..];
     let Some((field, rest)) = rest.split_first_chunk::<FRAME_HEADER>() else {
         if is_zero(rest) {
-            return Frame::End;
+            return FrameReadResult::End;
         }
-        return Frame::Invalid {
+        return FrameReadResult::Invalid {
             reason: format!("{} stray bytes at the end of the file", rest.len()),
             torn: false,
         };
     };
     let field = u64::from_le_bytes(*field);
     if field == 0 {
-        return Frame::End;
+        return FrameReadResult::End;
     }
     let length = field & !(0xff << 56);
     let padding = length.wrapping_neg() % 8;
     let flag = if padding == 0 { 0 } else { 0x80 | padding };
     if field >> 56 != flag || length == 0 {
-        return Frame::Invalid {
+        return FrameReadResult::Invalid {
             reason: format!("invalid length field {field:#018x}"),
             torn: false,
         };
     }
     if length + padding > rest.len() as u64 {
-        return Frame::Invalid {
+        return FrameReadResult::Invalid {
             reason: format!("a record of {length} bytes extends past the end of the file"),
             torn: false,
         };
     }
     let (record, framed) = (&rest[..length as usize], &rest[..(length + padding) as usize]);
     match RawRecord::decode(record) {
-        Ok(record) => Frame::Record {
+        Ok(record) => FrameReadResult::Record {
             record,
             next: position + FRAME_HEADER + framed.len(),
         },
-        Err(malformed) => Frame::Invalid {
+        Err(malformed) => FrameReadResult::Invalid {
             reason: format!("malformed record: {malformed}"),
             torn: is_torn(bytes, position),
         },
@@ -265,21 +265,21 @@ pub fn is_torn(bytes: &[u8], position: usize) -> bool {
 }
 
 /// Whether the batch marker found at `offset` of segment `sequence` has the check value that `key` gives it.
-pub fn is_mark(record: &RawRecord<'_>, key: MarkKey, sequence: u64, offset: u64) -> bool {
+pub fn is_mark(record: &RawRecord<'_>, key: BatchMarkerSecret, sequence: u64, offset: u64) -> bool {
     record.kind == RecordKind::Checksum as u64
         && ChecksumRecordKind::of(record.data)
             == Some(ChecksumRecordKind::Mark(key.check(sequence, offset, record.crc)))
 }
 
 /// The first authentic batch marker at or after `from`, even after corruption. `bytes` start at segment offset `base`.
-pub fn find_mark(bytes: &[u8], base: u64, from: usize, key: MarkKey, sequence: u64) -> Option<usize> {
+pub fn find_mark(bytes: &[u8], base: u64, from: usize, key: BatchMarkerSecret, sequence: u64) -> Option<usize> {
     let mut at = from.next_multiple_of(FRAME_HEADER);
     while let Some(field) = bytes.get(at..at + FRAME_HEADER) {
         let mut word = [0; FRAME_HEADER];
         word.copy_from_slice(field);
         let length = u64::from_le_bytes(word) & !(0xff << 56);
         if (1..=MARK_RECORD_MAX).contains(&length)
-            && let Frame::Record { record, .. } = read_frame(bytes, at)
+            && let FrameReadResult::Record { record, .. } = read_frame(bytes, at)
             && is_mark(&record, key, sequence, base + at as u64)
         {
             return Some(at);
@@ -293,7 +293,7 @@ pub fn find_mark(bytes: &[u8], base: u64, from: usize, key: MarkKey, sequence: u
 mod tests {
     use super::*;
 
-    const KEY: MarkKey = MarkKey(0x1122_3344_5566_7788);
+    const KEY: BatchMarkerSecret = BatchMarkerSecret(0x1122_3344_5566_7788);
 
     fn written(write: impl FnOnce(&mut FrameWriter<'_>)) -> (Vec<u8>, u32) {
         let mut buffer = vec![0; 1 << 16];
@@ -330,14 +330,14 @@ mod tests {
                 writer.put(RecordKind::Entry, &data, &data);
             });
             assert_eq!(bytes.len() % 8, 0);
-            let Frame::Record { next, .. } = read_frame(&bytes, 0) else {
+            let FrameReadResult::Record { next, .. } = read_frame(&bytes, 0) else {
                 panic!()
             };
-            let Frame::Record { record, next } = read_frame(&bytes, next) else {
+            let FrameReadResult::Record { record, next } = read_frame(&bytes, next) else {
                 panic!()
             };
             assert_eq!((record.kind, record.crc, record.data.len()), (2, crc, 2 * length));
-            assert_eq!(read_frame(&bytes, next), Frame::End);
+            assert_eq!(read_frame(&bytes, next), FrameReadResult::End);
         }
     }
 
@@ -355,7 +355,7 @@ mod tests {
                     assert_eq!(end, 0);
                     continue;
                 }
-                let Frame::Record { record, next } = read_frame(&buffer, position) else {
+                let FrameReadResult::Record { record, next } = read_frame(&buffer, position) else {
                     panic!("{position}")
                 };
                 assert_eq!((record.kind, record.crc, next), (4, crc, end));
@@ -375,7 +375,11 @@ mod tests {
         assert_eq!(find_mark(&buffer, 0, 1, KEY, 3), Some(504));
         assert_eq!(find_mark(&buffer, 0, 505, KEY, 3), None);
         assert_eq!(find_mark(&buffer, 0, 0, KEY, 4), None, "mark of another segment");
-        assert_eq!(find_mark(&buffer, 0, 0, MarkKey(1), 3), None, "mark with another key");
+        assert_eq!(
+            find_mark(&buffer, 0, 0, BatchMarkerSecret(1), 3),
+            None,
+            "mark with another key"
+        );
         let mut moved = vec![0; 8192];
         moved[..4000].copy_from_slice(&buffer[8..4008]);
         assert_eq!(find_mark(&moved, 0, 0, KEY, 3), None, "copy at another offset");
@@ -396,7 +400,7 @@ mod tests {
     #[test]
     fn invalid_frames_report_the_reason() {
         let reason = |bytes: &[u8]| match read_frame(bytes, 0) {
-            Frame::Invalid { reason, .. } => reason,
+            FrameReadResult::Invalid { reason, .. } => reason,
             other => panic!("{other:?}"),
         };
         assert_eq!(reason(&[1; 3]), "3 stray bytes at the end of the file");
@@ -416,6 +420,6 @@ mod tests {
             reason(&[8, 0, 0, 0, 0, 0, 0, 0, 8, 1, 8, 1, 8, 1, 8, 0x80]),
             "malformed record: unterminated varint"
         );
-        assert_eq!(read_frame(&[0; 5], 0), Frame::End);
+        assert_eq!(read_frame(&[0; 5], 0), FrameReadResult::End);
     }
 }

@@ -2,18 +2,18 @@
 //! system delays other writes while it frees blocks.
 
 use super::Error;
-use crate::io::disk::{Disk, DiskError, FileId, Operation, Outcome};
+use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, Operation};
 use crate::limits::WAL_REMOVE_PAUSE;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The queue of background operations that close full WAL segments and remove old ones.
-pub struct SegmentMaintenance {
+pub struct SegmentCleanupQueue {
     directory: PathBuf,
     sync: bool,
     token: u64,
-    tasks: VecDeque<FileTask>,
+    tasks: VecDeque<SegmentCleanupTask>,
     in_flight: bool,
     /// When the next file may be removed.
     remove_at: Duration,
@@ -21,16 +21,16 @@ pub struct SegmentMaintenance {
     is_urgent: bool,
 }
 
-enum FileTask {
+enum SegmentCleanupTask {
     Close(FileId),
     Remove(PathBuf),
     SyncDirectory,
 }
 
-impl SegmentMaintenance {
+impl SegmentCleanupQueue {
     /// Creates an empty queue.
-    pub fn new(directory: &Path, sync: bool, token: u64) -> SegmentMaintenance {
-        SegmentMaintenance {
+    pub fn new(directory: &Path, sync: bool, token: u64) -> SegmentCleanupQueue {
+        SegmentCleanupQueue {
             directory: directory.to_path_buf(),
             sync,
             token,
@@ -49,20 +49,20 @@ impl SegmentMaintenance {
     /// Queues the closing of a full segment. Also ends the pause between removals, so that purging keeps up.
     pub fn close(&mut self, file: FileId) {
         self.remove_at = Duration::ZERO;
-        self.tasks.push_back(FileTask::Close(file));
+        self.tasks.push_back(SegmentCleanupTask::Close(file));
     }
 
     /// Queues a removal. The directory is synced before the next one, so that power loss leaves no gap in the WAL.
     pub fn remove(&mut self, path: PathBuf) {
-        self.tasks.push_back(FileTask::Remove(path));
+        self.tasks.push_back(SegmentCleanupTask::Remove(path));
         if self.sync {
-            self.tasks.push_back(FileTask::SyncDirectory);
+            self.tasks.push_back(SegmentCleanupTask::SyncDirectory);
         }
     }
 
     /// When the pause between segment removals ends, if a removal is waiting for it.
     pub fn deadline(&self) -> Option<Duration> {
-        let waits = matches!(self.tasks.front(), Some(FileTask::Remove(_))) && !self.in_flight;
+        let waits = matches!(self.tasks.front(), Some(SegmentCleanupTask::Remove(_))) && !self.in_flight;
         waits.then_some(if self.is_urgent { Duration::ZERO } else { self.remove_at })
     }
 
@@ -76,7 +76,7 @@ impl SegmentMaintenance {
         if self.in_flight {
             return;
         }
-        if let Some(FileTask::Remove(_)) = self.tasks.front() {
+        if let Some(SegmentCleanupTask::Remove(_)) = self.tasks.front() {
             if now < self.remove_at && !self.is_urgent {
                 return;
             }
@@ -88,9 +88,9 @@ impl SegmentMaintenance {
         };
         self.in_flight = true;
         let operation = match task {
-            FileTask::Close(file) => Operation::Close { file },
-            FileTask::Remove(path) => Operation::Remove { path },
-            FileTask::SyncDirectory => Operation::SyncDirectory {
+            SegmentCleanupTask::Close(file) => Operation::Close { file },
+            SegmentCleanupTask::Remove(path) => Operation::Remove { path },
+            SegmentCleanupTask::SyncDirectory => Operation::SyncDirectory {
                 path: self.directory.clone(),
             },
         };
@@ -98,7 +98,7 @@ impl SegmentMaintenance {
     }
 
     /// Handles the completion of the in-flight operation.
-    pub fn completed(&mut self, result: Result<Outcome, DiskError>) -> Result<(), Error> {
+    pub fn completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<(), Error> {
         assert!(self.in_flight, "a completion although nothing was in flight");
         self.in_flight = false;
         match result {

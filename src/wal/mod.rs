@@ -23,13 +23,13 @@ mod tracker;
 mod writer;
 
 pub use error::Error;
-pub use readback::ReadBack;
+pub use readback::AsyncWalEntryReader;
 pub use record::{ConfState, Entry, HardState, Metadata, ProtobufError, Snapshot};
 pub use recovery::repair::TailRepair;
-pub use recovery::{Payload, RecoveredWal, create, exists, recover, recover_all};
+pub use recovery::{RecoveredWal, WalRecordPayload, create, exists, recover, recover_all};
 pub use segment::SegmentName;
-pub use tracker::{Tracker, TrackerError};
-pub use writer::{PersistedBatch, SyncTicket, Writer};
+pub use tracker::{IncompleteWalError, NewestSegmentFile};
+pub use writer::{AppendDurabilityTicket, PersistedBatch, Writer};
 
 use crate::limits;
 use std::ops::Range;

@@ -2,10 +2,10 @@
 //!
 //! Unlike recovery, reading repairs nothing and leaves the meaning of the records to the caller.
 
-use super::frame::{FRAME_OVERHEAD_MAX, FrameWriter, MarkKey, claimed_length};
+use super::frame::{BatchMarkerSecret, FRAME_OVERHEAD_MAX, FrameWriter, claimed_length};
 use super::record::{Entry, HardState, Metadata, RecordKind, Snapshot};
-use super::recovery::{Payload, decode_payload};
-use super::segment::{HEAD_MAX, Scanner, SegmentName, SegmentWindow, write_head};
+use super::recovery::{WalRecordPayload, decode_payload};
+use super::segment::{HEAD_MAX, SegmentByteChunk, SegmentName, SegmentScanner, write_head};
 use crate::io::buffer::ALIGNMENT;
 use crate::limits::{WAL_PIECE_BYTES, WAL_READ_BYTES, WAL_SEGMENT_READ_BYTES_MAX};
 use std::io::{self, Read, Write};
@@ -56,13 +56,13 @@ impl<R: Read> SegmentReader<R> {
         name: SegmentName,
         previous_crc: Option<u32>,
         is_last: bool,
-        mut visit: impl FnMut(Payload) -> Result<(), String>,
+        mut visit: impl FnMut(WalRecordPayload) -> Result<(), String>,
     ) -> Result<SegmentEnd, SegmentError> {
         let corrupt = |offset, reason| SegmentError::Corrupt { offset, reason };
         if self.length > WAL_SEGMENT_READ_BYTES_MAX {
             return Err(corrupt(0, format!("a segment cannot have {} bytes", self.length)));
         }
-        let mut scanner = Scanner::new(name.sequence, previous_crc);
+        let mut scanner = SegmentScanner::new(name.sequence, previous_crc);
         while !scanner.records(self.window(), &mut |place, kind, data| {
             let payload = decode_payload(kind, data).map_err(|malformed| format!("{kind:?} record: {malformed}"));
             payload.and_then(&mut visit).map_err(|why| corrupt(place.offset, why))
@@ -93,8 +93,8 @@ impl<R: Read> SegmentReader<R> {
         })
     }
 
-    fn window(&self) -> SegmentWindow<'_> {
-        SegmentWindow {
+    fn window(&self) -> SegmentByteChunk<'_> {
+        SegmentByteChunk {
             base: self.base,
             bytes: &self.bytes,
             file_length: self.length,
@@ -119,7 +119,7 @@ impl<R: Read> SegmentReader<R> {
 pub struct SegmentWriter<W> {
     file: W,
     sequence: u64,
-    key: MarkKey,
+    key: BatchMarkerSecret,
     offset: u64,
     crc: u32,
     /// The offset of the last batch marker. Recovery holds and rewrites the last batch, so batches are kept short.
@@ -137,7 +137,7 @@ impl<W: Write> SegmentWriter<W> {
         hard_state: &HardState,
         mark_key: u64,
     ) -> io::Result<SegmentWriter<W>> {
-        let (key, mut frame) = (MarkKey(mark_key), vec![0; HEAD_MAX]);
+        let (key, mut frame) = (BatchMarkerSecret(mark_key), vec![0; HEAD_MAX]);
         let (length, crc) = write_head(&mut frame, name, crc, metadata, hard_state, key);
         file.write_all(&frame[..length])?;
         Ok(SegmentWriter {

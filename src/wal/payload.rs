@@ -3,7 +3,7 @@
 use super::frame::{FRAME_OVERHEAD_MAX, FrameWriter};
 use super::record::{Entry, HardState, RecordKind, Snapshot};
 
-pub enum Payload {
+pub enum WalRecordPayload {
     Entry(Entry),
     State(HardState),
     Snapshot(Snapshot),
@@ -12,14 +12,14 @@ pub enum Payload {
 /// The maximum size of three varint fields: a whole hard state, or an entry without its payload.
 const THREE_NUMBERS_MAX: usize = 3 * 11;
 
-impl Payload {
+impl WalRecordPayload {
     /// An upper bound on the size of the record's frame.
     pub fn bytes_max(&self) -> usize {
         FRAME_OVERHEAD_MAX
             + match self {
-                Payload::Entry(entry) => THREE_NUMBERS_MAX + 11 + entry.data.len(),
-                Payload::State(_) => THREE_NUMBERS_MAX,
-                Payload::Snapshot(snapshot) => {
+                WalRecordPayload::Entry(entry) => THREE_NUMBERS_MAX + 11 + entry.data.len(),
+                WalRecordPayload::State(_) => THREE_NUMBERS_MAX,
+                WalRecordPayload::Snapshot(snapshot) => {
                     let mut data = Vec::new();
                     snapshot.encode(&mut data);
                     data.len()
@@ -30,15 +30,15 @@ impl Payload {
     pub fn write(&self, frames: &mut FrameWriter<'_>, scratch: &mut Vec<u8>) {
         scratch.clear();
         match self {
-            Payload::Entry(entry) => {
+            WalRecordPayload::Entry(entry) => {
                 entry.encode_head(scratch);
                 frames.put(RecordKind::Entry, scratch, &entry.data);
             }
-            Payload::State(state) => {
+            WalRecordPayload::State(state) => {
                 state.encode(scratch);
                 frames.put(RecordKind::State, scratch, &[]);
             }
-            Payload::Snapshot(snapshot) => {
+            WalRecordPayload::Snapshot(snapshot) => {
                 snapshot.encode(scratch);
                 frames.put(RecordKind::Snapshot, scratch, &[]);
             }

@@ -13,7 +13,7 @@
 
 use super::{Error, Options};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
-use crate::io::disk::{Disk, DiskError, FileId, OpenMode, Operation, Outcome};
+use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use crate::limits::{
     WAL_FAST_SEGMENT_TIME, WAL_LARGE_BATCH_BYTES, WAL_LARGE_ENTRY_BYTES, WAL_PIECE_BYTES, WAL_SPACE_RETRY,
     WAL_ZERO_BYTES_PER_BYTE, WAL_ZERO_BYTES_PER_SECOND,
@@ -251,13 +251,13 @@ impl Preallocator {
     }
 
     /// Handles the completion of the in-flight operation. Any error except a full disk is fatal.
-    pub fn completed(&mut self, result: Result<Outcome, DiskError>) -> Result<(), Error> {
+    pub fn completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<(), Error> {
         assert!(self.in_flight, "a completion although nothing was in flight");
         self.in_flight = false;
         let result = match self.step {
             PreallocationStep::Allocate(_) => {
                 self.is_reserved = result.is_ok();
-                tolerate_unsupported(result.map(|_| ())).map(|()| Outcome::Done)
+                tolerate_unsupported(result.map(|_| ())).map(|()| DiskOpOutcome::Done)
             }
             _ => result,
         };
@@ -269,9 +269,9 @@ impl Preallocator {
         Ok(())
     }
 
-    fn advance(&mut self, outcome: Outcome) {
+    fn advance(&mut self, outcome: DiskOpOutcome) {
         self.step = match (self.step, outcome) {
-            (PreallocationStep::Open, Outcome::Opened { file, .. }) => PreallocationStep::Allocate(file),
+            (PreallocationStep::Open, DiskOpOutcome::Opened { file, .. }) => PreallocationStep::Allocate(file),
             (PreallocationStep::Allocate(file), _) => {
                 let is_fast = self.now <= self.began + WAL_FAST_SEGMENT_TIME;
                 self.skips_zeroing = self.is_reserved && is_fast && self.large_bytes >= self.segment_bytes / 2;
@@ -279,7 +279,7 @@ impl Preallocator {
                 self.began = self.now;
                 PreallocationStep::Zero(file)
             }
-            (PreallocationStep::Zero(file), Outcome::Written { buffer }) => {
+            (PreallocationStep::Zero(file), DiskOpOutcome::Written { buffer }) => {
                 self.zeroed += buffer.len() as u64;
                 self.chunk = Some(buffer);
                 match self.zeroed >= self.segment_bytes || self.ends_early() {

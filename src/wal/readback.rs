@@ -6,17 +6,17 @@
 //! indexes below the next position's count.
 
 use super::Error;
-use super::frame::{Frame, read_frame};
+use super::frame::{FrameReadResult, read_frame};
 use super::record::{Entry, RecordKind};
 use super::segment::{FramePosition, SegmentName, crc_mismatch};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
-use crate::io::disk::{DiskError, FileId, OpenMode, Operation, Outcome};
+use crate::io::disk::{DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use crate::limits::{WAL_POSITION_BYTES, WAL_READ_BACK_BYTES};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy, Debug)]
-struct EntryPosition {
+struct WalEntryPosition {
     index: u64,
     segment: SegmentName,
     place: FramePosition,
@@ -24,19 +24,19 @@ struct EntryPosition {
 
 /// A sparse index from entry index to WAL offset, in ascending order.
 #[derive(Clone, Debug, Default)]
-pub struct OffsetIndex(VecDeque<EntryPosition>);
+pub struct EntryOffsetIndex(VecDeque<WalEntryPosition>);
 
-impl OffsetIndex {
+impl EntryOffsetIndex {
     /// Records that raft entry `index` is written at the WAL position `place`, or in the batch that begins there.
     pub fn note(&mut self, index: u64, segment: SegmentName, place: FramePosition) {
         while self.0.back().is_some_and(|last| last.index >= index) {
             self.0.pop_back();
         }
-        let near = |last: &EntryPosition| {
+        let near = |last: &WalEntryPosition| {
             last.segment == segment && place.offset.saturating_sub(last.place.offset) < WAL_POSITION_BYTES
         };
         if !self.0.back().is_some_and(near) {
-            self.0.push_back(EntryPosition { index, segment, place });
+            self.0.push_back(WalEntryPosition { index, segment, place });
         }
     }
 
@@ -60,10 +60,17 @@ impl OffsetIndex {
 
     /// Plans a WAL read of the byte range that holds entry `low`, plus following ranges up to a size limit. The WAL is
     /// durable up to offset `end` of the `active` segment.
-    pub fn read_back(&self, directory: &Path, low: u64, high: u64, active: SegmentName, end: u64) -> Option<ReadBack> {
+    pub fn read_back(
+        &self,
+        directory: &Path,
+        low: u64,
+        high: u64,
+        active: SegmentName,
+        end: u64,
+    ) -> Option<AsyncWalEntryReader> {
         let mut next = self.0.partition_point(|position| position.index <= low);
         let position = *self.0.get(next.checked_sub(1)?)?;
-        let is_in_same_read = |later: &EntryPosition| {
+        let is_in_same_read = |later: &WalEntryPosition| {
             later.segment == position.segment && later.place.offset - position.place.offset <= WAL_READ_BACK_BYTES
         };
         while self.0.get(next + 1).is_some_and(is_in_same_read) {
@@ -79,13 +86,13 @@ impl OffsetIndex {
         if end.is_some_and(|end| end <= position.place.offset) {
             return None;
         }
-        Some(ReadBack {
+        Some(AsyncWalEntryReader {
             path: directory.join(position.segment.file_name()),
             start: position.place,
             end,
             low,
             high: high.min(next.map_or(u64::MAX, |next| next.index)),
-            step: ReadBackStep::Open,
+            step: WalEntryReadStep::Open,
             entries: Vec::new(),
             failure: None,
         })
@@ -93,37 +100,37 @@ impl OffsetIndex {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum ReadBackStep {
+enum WalEntryReadStep {
     Open,
     Read(FileId, u64),
     Close(FileId),
     Done,
 }
 
-/// An asynchronous read of raft entries from the WAL. Submit each [`ReadBack::operation`] with your own I/O request ID and
-/// pass the result to [`ReadBack::completed`], until that returns the entries.
-pub struct ReadBack {
+/// An asynchronous read of raft entries from the WAL. Submit each [`AsyncWalEntryReader::operation`] with your own I/O request ID and
+/// pass the result to [`AsyncWalEntryReader::completed`], until that returns the entries.
+pub struct AsyncWalEntryReader {
     path: PathBuf,
     start: FramePosition,
     /// The segment offset at which the read ends; `None` for the end of the segment.
     end: Option<u64>,
     low: u64,
     high: u64,
-    step: ReadBackStep,
+    step: WalEntryReadStep,
     entries: Vec<Entry>,
     /// The first error, reported once the file is closed.
     failure: Option<Error>,
 }
 
-impl ReadBack {
+impl AsyncWalEntryReader {
     /// The next disk operation to submit; `None` when the read is finished.
     pub fn operation(&mut self) -> Option<Operation> {
         Some(match self.step {
-            ReadBackStep::Open => Operation::Open {
+            WalEntryReadStep::Open => Operation::Open {
                 path: self.path.clone(),
                 mode: OpenMode::ReadOnly,
             },
-            ReadBackStep::Read(file, length) => {
+            WalEntryReadStep::Read(file, length) => {
                 let offset = self.block();
                 let end = self.end.unwrap_or(length);
                 Operation::Read {
@@ -132,8 +139,8 @@ impl ReadBack {
                     buffer: AlignedBuffer::zeroed((end - offset) as usize),
                 }
             }
-            ReadBackStep::Close(file) => Operation::Close { file },
-            ReadBackStep::Done => return None,
+            WalEntryReadStep::Close(file) => Operation::Close { file },
+            WalEntryReadStep::Done => return None,
         })
     }
 
@@ -143,30 +150,30 @@ impl ReadBack {
 
     /// Handles a completion. The last one returns the entries from `low` on: at least one, unless the log has since
     /// been truncated below `low`.
-    pub fn completed(&mut self, result: Result<Outcome, DiskError>) -> Result<Option<Vec<Entry>>, Error> {
+    pub fn completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<Option<Vec<Entry>>, Error> {
         let (step, failure) = match (self.step, result) {
-            (ReadBackStep::Open, Ok(Outcome::Opened { file, length })) if length > self.start.offset => {
-                (ReadBackStep::Read(file, length), None)
+            (WalEntryReadStep::Open, Ok(DiskOpOutcome::Opened { file, length })) if length > self.start.offset => {
+                (WalEntryReadStep::Read(file, length), None)
             }
-            (ReadBackStep::Open, Ok(Outcome::Opened { file, length })) => {
+            (WalEntryReadStep::Open, Ok(DiskOpOutcome::Opened { file, length })) => {
                 let reason = "the file was truncated".to_string();
-                (ReadBackStep::Close(file), Some(self.corrupt(length, reason)))
+                (WalEntryReadStep::Close(file), Some(self.corrupt(length, reason)))
             }
-            (ReadBackStep::Read(file, _), Ok(Outcome::Read { buffer, length })) => {
-                (ReadBackStep::Close(file), self.parse(&buffer[..length]).err())
+            (WalEntryReadStep::Read(file, _), Ok(DiskOpOutcome::Read { buffer, length })) => {
+                (WalEntryReadStep::Close(file), self.parse(&buffer[..length]).err())
             }
-            (ReadBackStep::Read(file, _), Err(error)) => (ReadBackStep::Close(file), Some(error.into())),
-            (ReadBackStep::Close(_), Ok(_)) => (ReadBackStep::Done, None),
-            (ReadBackStep::Open | ReadBackStep::Close(_) | ReadBackStep::Done, Err(error)) => {
-                (ReadBackStep::Done, Some(error.into()))
+            (WalEntryReadStep::Read(file, _), Err(error)) => (WalEntryReadStep::Close(file), Some(error.into())),
+            (WalEntryReadStep::Close(_), Ok(_)) => (WalEntryReadStep::Done, None),
+            (WalEntryReadStep::Open | WalEntryReadStep::Close(_) | WalEntryReadStep::Done, Err(error)) => {
+                (WalEntryReadStep::Done, Some(error.into()))
             }
             (step, Ok(outcome)) => unreachable!("WAL read-back: {step:?} completed with {outcome:?}"),
         };
         self.step = step;
         self.failure = self.failure.take().or(failure);
         match (step, self.failure.take()) {
-            (ReadBackStep::Done, Some(failure)) => Err(failure),
-            (ReadBackStep::Done, None) => Ok(Some(std::mem::take(&mut self.entries))),
+            (WalEntryReadStep::Done, Some(failure)) => Err(failure),
+            (WalEntryReadStep::Done, None) => Ok(Some(std::mem::take(&mut self.entries))),
             (_, failure) => {
                 self.failure = failure;
                 Ok(None)
@@ -190,10 +197,10 @@ impl ReadBack {
         while position < end.min(bytes.len()) {
             let at = block + position as u64;
             let (record, next) = match read_frame(bytes, position) {
-                Frame::End if self.end.is_none() => return Ok(()),
-                Frame::End => return Err(self.corrupt(at, "a written record is missing".to_string())),
-                Frame::Invalid { reason, .. } => return Err(self.corrupt(at, reason)),
-                Frame::Record { record, next } => (record, next),
+                FrameReadResult::End if self.end.is_none() => return Ok(()),
+                FrameReadResult::End => return Err(self.corrupt(at, "a written record is missing".to_string())),
+                FrameReadResult::Invalid { reason, .. } => return Err(self.corrupt(at, reason)),
+                FrameReadResult::Record { record, next } => (record, next),
             };
             let kind = RecordKind::from_number(record.kind);
             if kind != Some(RecordKind::Checksum) {
@@ -226,7 +233,7 @@ mod tests {
 
     #[test]
     fn positions_of_replaced_entries_are_forgotten() {
-        let mut positions = OffsetIndex::default();
+        let mut positions = EntryOffsetIndex::default();
         let segment = SegmentName::default();
         for index in 1..=10 {
             let offset = index * WAL_POSITION_BYTES;

@@ -8,11 +8,13 @@
 mod reader;
 pub(super) mod repair;
 
-use super::frame::MarkKey;
+use super::frame::BatchMarkerSecret;
 use super::preallocate;
-use super::readback::OffsetIndex;
+use super::readback::EntryOffsetIndex;
 use super::record::{Entry, HardState, Metadata, ProtobufError, RecordKind, Snapshot};
-use super::segment::{ActiveSegment, Corruption, FramePosition, HEAD_MAX, ScanResult, SegmentName, write_head};
+use super::segment::{
+    ActiveSegment, FramePosition, HEAD_MAX, SegmentCorruption, SegmentName, SegmentScanResult, write_head,
+};
 use super::writer::Writer;
 use super::{Error, Options};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
@@ -169,7 +171,7 @@ fn make_first_segment<D: Disk + ?Sized>(
 ) -> Result<ActiveSegment, Error> {
     allocate(disk, file, options.segment_bytes)?;
     write_zeros(disk, file, 0, options.segment_bytes)?;
-    let key = MarkKey(options.mark_key);
+    let key = BatchMarkerSecret(options.mark_key);
     let mut buffer = AlignedBuffer::zeroed(ALIGNMENT);
     let (length, crc) = write_head(&mut buffer, name, 0, metadata, &HardState::default(), key);
     let tail = buffer[..length].to_vec();
@@ -357,7 +359,7 @@ fn read_segment<D: Disk + ?Sized>(
     segment: &mut Segment,
     previous: Option<(SegmentName, u32)>,
     log: &mut ReplayState,
-) -> Result<ScanResult, Error> {
+) -> Result<SegmentScanResult, Error> {
     let (name, path) = (segment.name, segment.path.clone());
     let scanned = segment.scan(disk, previous.map(|(_, crc)| crc), |place, kind, data| {
         log.add_record(name, place, kind, data)
@@ -393,7 +395,7 @@ fn check_length(segment: &Segment, options: &Options) -> Result<(), Error> {
     })
 }
 
-fn corrupt(segment: &Segment, corruption: &Corruption) -> Error {
+fn corrupt(segment: &Segment, corruption: &SegmentCorruption) -> Error {
     let reason = match corruption.later_mark {
         Some(mark) => format!("{}; a later batch begins at offset {mark}", corruption.reason),
         None => corruption.reason.clone(),
@@ -406,7 +408,7 @@ fn corrupt(segment: &Segment, corruption: &Corruption) -> Error {
 }
 
 /// A record's payload.
-pub enum Payload {
+pub enum WalRecordPayload {
     /// The member and cluster that the WAL belongs to.
     Metadata(Metadata),
     /// A raft log entry.
@@ -420,13 +422,13 @@ pub enum Payload {
 }
 
 /// Decodes a record's data by its kind.
-pub fn decode_payload(kind: RecordKind, data: &[u8]) -> Result<Payload, ProtobufError> {
+pub fn decode_payload(kind: RecordKind, data: &[u8]) -> Result<WalRecordPayload, ProtobufError> {
     Ok(match kind {
-        RecordKind::Metadata => Payload::Metadata(Metadata::decode(data)?),
-        RecordKind::Entry => Payload::Entry(Entry::decode(data)?),
-        RecordKind::State => Payload::State(HardState::decode(data)?),
-        RecordKind::Snapshot => Payload::Snapshot(Snapshot::decode(data)?),
-        RecordKind::Checksum => Payload::Checksum,
+        RecordKind::Metadata => WalRecordPayload::Metadata(Metadata::decode(data)?),
+        RecordKind::Entry => WalRecordPayload::Entry(Entry::decode(data)?),
+        RecordKind::State => WalRecordPayload::State(HardState::decode(data)?),
+        RecordKind::Snapshot => WalRecordPayload::Snapshot(Snapshot::decode(data)?),
+        RecordKind::Checksum => WalRecordPayload::Checksum,
     })
 }
 
@@ -442,7 +444,7 @@ struct ReplayState {
     applied: u64,
     peak_bytes: usize,
     last_index: u64,
-    positions: OffsetIndex,
+    positions: EntryOffsetIndex,
     /// A snapshot record above the commit index read so far. Once committed, it supersedes all earlier raft entries,
     /// however many there are.
     installed: Option<Snapshot>,
@@ -460,7 +462,7 @@ impl ReplayState {
             applied,
             peak_bytes: 0,
             last_index: 0,
-            positions: OffsetIndex::default(),
+            positions: EntryOffsetIndex::default(),
             installed: None,
         }
     }
@@ -481,18 +483,18 @@ impl ReplayState {
         data: &[u8],
     ) -> Result<(), String> {
         match decode_payload(kind, data).map_err(|malformed| format!("{kind:?} record: {malformed}"))? {
-            Payload::Metadata(metadata) => match self.metadata.replace(metadata) {
+            WalRecordPayload::Metadata(metadata) => match self.metadata.replace(metadata) {
                 Some(before) if before != metadata => Err(format!(
                     "the WAL belongs to member {:x} of cluster {:x}, this segment to member {:x} of cluster {:x}",
                     before.node_id, before.cluster_id, metadata.node_id, metadata.cluster_id
                 )),
                 _ => Ok(()),
             },
-            Payload::Entry(entry) => {
+            WalRecordPayload::Entry(entry) => {
                 self.positions.note(entry.index, segment, place);
                 self.add_entry(entry)
             }
-            Payload::State(state) => {
+            WalRecordPayload::State(state) => {
                 self.hard_state = state;
                 if let Some(installed) = self.installed.take_if(|installed| installed.index <= state.commit) {
                     self.reset_to_snapshot(installed.index, installed.term);
@@ -500,7 +502,7 @@ impl ReplayState {
                 }
                 Ok(())
             }
-            Payload::Snapshot(snapshot) => {
+            WalRecordPayload::Snapshot(snapshot) => {
                 // A local checkpoint never exceeds the commit index, so a snapshot above it came from another member.
                 if snapshot.index > self.hard_state.commit {
                     self.installed = Some(snapshot.clone());
@@ -512,7 +514,7 @@ impl ReplayState {
                 self.snapshots.push(snapshot);
                 Ok(())
             }
-            Payload::Checksum => Ok(()),
+            WalRecordPayload::Checksum => Ok(()),
         }
     }
 

@@ -1,7 +1,8 @@
 //! WAL segments: their names, their head records, and validating their contents.
 
 use super::frame::{
-    ChecksumRecordKind, Frame, FrameWriter, MarkKey, claimed_length, find_mark, is_mark, is_torn, read_frame,
+    BatchMarkerSecret, ChecksumRecordKind, FrameReadResult, FrameWriter, claimed_length, find_mark, is_mark, is_torn,
+    read_frame,
 };
 use super::record::{HardState, Metadata, RecordKind, Snapshot};
 use crate::io::buffer::{ALIGNMENT, is_zero};
@@ -51,7 +52,7 @@ pub fn write_head(
     crc: u32,
     metadata: &Metadata,
     hard_state: &HardState,
-    key: MarkKey,
+    key: BatchMarkerSecret,
 ) -> (usize, u32) {
     let mut writer = FrameWriter::new(block, 0, crc);
     let mut data = Vec::new();
@@ -75,7 +76,7 @@ pub fn write_head(
 
 /// The offset and reason of an invalid record that stopped the scan of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Corruption {
+pub struct SegmentCorruption {
     /// The offset of the first invalid record; everything before it is valid.
     pub offset: u64,
     /// The reason why the record is invalid.
@@ -90,17 +91,17 @@ pub struct Corruption {
 
 /// The result of scanning a segment, apart from its records.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScanResult {
+pub struct SegmentScanResult {
     /// The end offset of the valid records.
     pub end: u64,
     /// The running checksum at `end`.
     pub crc: u32,
     /// The key that authenticates the segment's batch markers; `None` if etcd wrote the segment.
-    pub key: Option<MarkKey>,
+    pub key: Option<BatchMarkerSecret>,
     /// The offset of the last valid batch marker.
     pub last_mark: Option<u64>,
     /// Why the valid records end; `None` if only zeros follow.
-    pub corruption: Option<Corruption>,
+    pub corruption: Option<SegmentCorruption>,
 }
 
 /// Describes a record whose checksum differs from the running one.
@@ -117,14 +118,14 @@ pub struct FramePosition {
 
 /// Consecutive bytes of a segment.
 #[derive(Clone, Copy)]
-pub struct SegmentWindow<'a> {
+pub struct SegmentByteChunk<'a> {
     /// The file offset of `bytes`, a multiple of the sector size.
     pub base: u64,
     pub bytes: &'a [u8],
     pub file_length: u64,
 }
 
-impl SegmentWindow<'_> {
+impl SegmentByteChunk<'_> {
     /// The file offset after the last byte.
     pub fn end(&self) -> u64 {
         self.base + self.bytes.len() as u64
@@ -139,11 +140,11 @@ impl SegmentWindow<'_> {
 }
 
 /// Validates a WAL segment from consecutive chunks of its bytes: first its records, then the remainder of the file.
-pub struct Scanner {
+pub struct SegmentScanner {
     sequence: u64,
     previous_crc: Option<u32>,
     /// The scan result for the valid records so far.
-    scanned: ScanResult,
+    scanned: SegmentScanResult,
     /// Why the record at `scanned.end` is invalid, and whether a torn write explains it.
     invalid: Option<(String, bool)>,
     /// The offset after the last non-zero byte that follows the valid records.
@@ -151,13 +152,13 @@ pub struct Scanner {
     later_mark: Option<u64>,
 }
 
-impl Scanner {
+impl SegmentScanner {
     /// `previous_crc` is the running checksum at the end of the preceding segment, if that was read.
-    pub fn new(sequence: u64, previous_crc: Option<u32>) -> Scanner {
-        Scanner {
+    pub fn new(sequence: u64, previous_crc: Option<u32>) -> SegmentScanner {
+        SegmentScanner {
             sequence,
             previous_crc,
-            scanned: ScanResult {
+            scanned: SegmentScanResult {
                 end: 0,
                 crc: previous_crc.unwrap_or(0),
                 key: None,
@@ -184,7 +185,7 @@ impl Scanner {
     /// end of the valid records, and false if it needs more of the segment's bytes.
     pub fn records<E>(
         &mut self,
-        window: SegmentWindow<'_>,
+        window: SegmentByteChunk<'_>,
         visit: &mut impl FnMut(FramePosition, RecordKind, &[u8]) -> Result<(), E>,
     ) -> Result<bool, E> {
         let (bytes, valid) = (window.bytes, &mut self.scanned);
@@ -194,9 +195,9 @@ impl Scanner {
                 return Ok(false);
             }
             let (record, next) = match read_frame(bytes, position) {
-                Frame::End => return Ok(true),
-                Frame::Invalid { reason, torn } => break (reason, torn),
-                Frame::Record { record, next } => (record, next),
+                FrameReadResult::End => return Ok(true),
+                FrameReadResult::Invalid { reason, torn } => break (reason, torn),
+                FrameReadResult::Record { record, next } => (record, next),
             };
             let kind = RecordKind::from_number(record.kind);
             if offset == 0 && kind != Some(RecordKind::Checksum) {
@@ -242,7 +243,7 @@ impl Scanner {
     }
 
     /// Searches the bytes after the valid records for data and batch markers. Chunks must ascend and may overlap.
-    pub fn remainder(&mut self, window: SegmentWindow<'_>) {
+    pub fn remainder(&mut self, window: SegmentByteChunk<'_>) {
         let from = self.scanned.end.saturating_sub(window.base) as usize;
         let rest = &window.bytes[from..];
         if is_zero(rest) {
@@ -257,33 +258,33 @@ impl Scanner {
     }
 
     /// Returns the scan result, once the rest of the segment has been searched.
-    pub fn finish(self) -> ScanResult {
+    pub fn finish(self) -> SegmentScanResult {
         let offset = self.scanned.end;
         let bytes = self.data_end.saturating_sub(offset);
         let orphaned = || (bytes > 0).then(|| ("the start of a record is missing".to_string(), true));
-        let corruption = self.invalid.or_else(orphaned).map(|(reason, torn)| Corruption {
+        let corruption = self.invalid.or_else(orphaned).map(|(reason, torn)| SegmentCorruption {
             offset,
             reason,
             torn,
             later_mark: self.later_mark,
             bytes,
         });
-        ScanResult {
+        SegmentScanResult {
             corruption,
             ..self.scanned
         }
     }
 }
 
-/// Runs a [`Scanner`] over a segment that is entirely in memory.
+/// Runs a [`SegmentScanner`] over a segment that is entirely in memory.
 pub fn scan<E>(
     bytes: &[u8],
     sequence: u64,
     previous_crc: Option<u32>,
     mut visit: impl FnMut(FramePosition, RecordKind, &[u8]) -> Result<(), E>,
-) -> Result<ScanResult, E> {
-    let mut scanner = Scanner::new(sequence, previous_crc);
-    let window = SegmentWindow {
+) -> Result<SegmentScanResult, E> {
+    let mut scanner = SegmentScanner::new(sequence, previous_crc);
+    let window = SegmentByteChunk {
         base: 0,
         bytes,
         file_length: bytes.len() as u64,
@@ -304,7 +305,7 @@ pub struct ActiveSegment {
     /// The running checksum at `offset`.
     pub(super) crc: u32,
     /// The key for the segment's batch markers. A segment without one was written by etcd and is never appended to.
-    pub(super) key: Option<MarkKey>,
+    pub(super) key: Option<BatchMarkerSecret>,
     /// Whether the segment holds any record after its header.
     pub(super) used: bool,
 }
@@ -317,7 +318,7 @@ impl ActiveSegment {
         offset: u64,
         tail: Vec<u8>,
         crc: u32,
-        key: Option<MarkKey>,
+        key: Option<BatchMarkerSecret>,
     ) -> ActiveSegment {
         assert_eq!(tail.len() as u64, offset % ALIGNMENT as u64);
         assert_eq!(offset % 8, 0, "frames are multiples of 8 bytes");
@@ -347,7 +348,7 @@ mod tests {
         sequence: 2,
         first_index: 10,
     };
-    const KEY: MarkKey = MarkKey(99);
+    const KEY: BatchMarkerSecret = BatchMarkerSecret(99);
 
     #[test]
     fn file_names_match_etcd() {
@@ -389,7 +390,7 @@ mod tests {
         (bytes, [head, second, end])
     }
 
-    fn read(bytes: &[u8], previous_crc: Option<u32>) -> (Vec<RecordKind>, ScanResult) {
+    fn read(bytes: &[u8], previous_crc: Option<u32>) -> (Vec<RecordKind>, SegmentScanResult) {
         let mut kinds = Vec::new();
         let scanned = scan(bytes, 2, previous_crc, |_, kind, _| {
             kinds.push(kind);

@@ -9,11 +9,11 @@
 //! writer catches up later.
 
 use super::Error;
-use super::frame::MarkKey;
+use super::frame::BatchMarkerSecret;
 use super::record::{Metadata, RecordKind};
 use super::segment::{ActiveSegment, SegmentName, scan};
 use crate::io::buffer::ALIGNMENT;
-use crate::io::disk::{Disk, DiskError, FileId, OpenMode, Operation, Outcome};
+use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 
@@ -21,7 +21,7 @@ const PREFIX: &str = "last-wal-";
 
 /// Why the WAL found at startup is not the complete WAL that the member last wrote to.
 #[derive(Debug, thiserror::Error)]
-pub enum TrackerError {
+pub enum IncompleteWalError {
     /// A directory or segment can't be read.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -54,18 +54,18 @@ pub enum TrackerError {
 
 /// The parsed name of the empty file that records the newest WAL segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct TrackerName {
+struct NewestSegmentMarkerName {
     segment: SegmentName,
     /// A hash of the segment's random key. Member and cluster IDs would not do: all members with default flags share
     /// them.
     fingerprint: u32,
 }
 
-impl TrackerName {
-    fn new(segment: SegmentName, key: MarkKey) -> TrackerName {
+impl NewestSegmentMarkerName {
+    fn new(segment: SegmentName, key: BatchMarkerSecret) -> NewestSegmentMarkerName {
         // Not a CRC: batch markers are CRCs over the secret key, and this file name may appear in logs.
         let fingerprint = (key.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
-        TrackerName { segment, fingerprint }
+        NewestSegmentMarkerName { segment, fingerprint }
     }
 
     fn file_name(self) -> String {
@@ -73,9 +73,9 @@ impl TrackerName {
         format!("{PREFIX}{sequence:016x}-{first_index:016x}-{:08x}", self.fingerprint)
     }
 
-    fn parse(name: &str) -> Option<TrackerName> {
+    fn parse(name: &str) -> Option<NewestSegmentMarkerName> {
         let (segment, fingerprint) = name.strip_prefix(PREFIX)?.rsplit_once('-')?;
-        let tracked = TrackerName {
+        let tracked = NewestSegmentMarkerName {
             segment: SegmentName::parse(&format!("{segment}.wal"))?,
             fingerprint: u32::from_str_radix(fingerprint, 16).ok()?,
         };
@@ -83,15 +83,15 @@ impl TrackerName {
     }
 
     /// Checks that the WAL in `directory` reaches this segment.
-    fn verify<D: Disk + ?Sized>(self, disk: &mut D, directory: &Path) -> Result<(), TrackerError> {
+    fn verify<D: Disk + ?Sized>(self, disk: &mut D, directory: &Path) -> Result<(), IncompleteWalError> {
         let names = list(disk, directory)?;
         let segments = || names.iter().filter_map(|name| SegmentName::parse(name));
         let (directory, segment) = (directory.to_path_buf(), self.segment.file_name());
         let Some(last) = segments().max() else {
-            return Err(TrackerError::NoWal { directory, segment });
+            return Err(IncompleteWalError::NoWal { directory, segment });
         };
         if last.sequence < self.segment.sequence {
-            return Err(TrackerError::SegmentMissing {
+            return Err(IncompleteWalError::SegmentMissing {
                 directory,
                 found: last.file_name(),
                 segment,
@@ -105,7 +105,12 @@ impl TrackerName {
         }
     }
 
-    fn verify_head<D: Disk + ?Sized>(self, disk: &mut D, name: SegmentName, path: PathBuf) -> Result<(), TrackerError> {
+    fn verify_head<D: Disk + ?Sized>(
+        self,
+        disk: &mut D,
+        name: SegmentName,
+        path: PathBuf,
+    ) -> Result<(), IncompleteWalError> {
         let (file, length) = disk.open(&path, OpenMode::ReadOnly)?;
         let read = disk.read(file, 0, ALIGNMENT);
         disk.call(Operation::Close { file })?;
@@ -118,9 +123,9 @@ impl TrackerName {
             Ok::<_, Infallible>(())
         });
         match head.key {
-            Some(key) if TrackerName::new(name, key) == self => Ok(()),
-            Some(_) => Err(TrackerError::Foreign { path, metadata }),
-            None => Err(TrackerError::HeadCorrupt {
+            Some(key) if NewestSegmentMarkerName::new(name, key) == self => Ok(()),
+            Some(_) => Err(IncompleteWalError::Foreign { path, metadata }),
+            None => Err(IncompleteWalError::HeadCorrupt {
                 path,
                 offset: head.end,
                 length,
@@ -137,36 +142,43 @@ fn list<D: Disk + ?Sized>(disk: &mut D, directory: &Path) -> Result<Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum TrackerStep {
+enum SegmentMarkerUpdateStep {
     Create,
     Close(FileId),
-    Rename(TrackerName),
+    Rename(NewestSegmentMarkerName),
     SyncDirectory,
 }
 
 /// The file that records the newest WAL segment in its name. [`super::Writer::track`] keeps it up to date.
 #[derive(Debug)]
-pub struct Tracker {
+pub struct NewestSegmentFile {
     directory: PathBuf,
     /// The name of the file that tracks the newest WAL segment on disk, if there is one.
-    current: Option<TrackerName>,
+    current: Option<NewestSegmentMarkerName>,
     /// The name that the file that tracks the newest WAL segment will have once the latest update completes.
-    wanted: Option<TrackerName>,
+    wanted: Option<NewestSegmentMarkerName>,
     /// The next or in-flight step of the tracker update; `None` when the update is finished.
-    step: Option<TrackerStep>,
+    step: Option<SegmentMarkerUpdateStep>,
 }
 
-impl Tracker {
+impl NewestSegmentFile {
     /// Finds the file in `directory` that names the newest WAL segment, if any, and checks the WAL against it. Changes
     /// nothing; the caller syncs `directory` before the writer continues.
-    pub fn open<D: Disk + ?Sized>(disk: &mut D, directory: &Path, wal: &Path) -> Result<Tracker, TrackerError> {
+    pub fn open<D: Disk + ?Sized>(
+        disk: &mut D,
+        directory: &Path,
+        wal: &Path,
+    ) -> Result<NewestSegmentFile, IncompleteWalError> {
         let names = list(disk, directory)?;
         // A directory copied from a running member may have both the old and the new tracker file. Use the newer.
-        let current = names.iter().filter_map(|name| TrackerName::parse(name)).max();
+        let current = names
+            .iter()
+            .filter_map(|name| NewestSegmentMarkerName::parse(name))
+            .max();
         if let Some(tracked) = current {
             tracked.verify(disk, wal)?;
         }
-        Ok(Tracker {
+        Ok(NewestSegmentFile {
             directory: directory.to_path_buf(),
             current,
             wanted: current,
@@ -176,42 +188,49 @@ impl Tracker {
 
     /// The next operation that has to complete before a batch may be written to `active`, whose name is durable.
     pub(super) fn next_operation(&mut self, active: &ActiveSegment) -> Option<Operation> {
-        let wanted = TrackerName::new(active.name, active.key?);
+        let wanted = NewestSegmentMarkerName::new(active.name, active.key?);
         if self.wanted.replace(wanted) != Some(wanted) {
-            self.step = Some(self.current.map_or(TrackerStep::Create, TrackerStep::Rename));
+            self.step = Some(
+                self.current
+                    .map_or(SegmentMarkerUpdateStep::Create, SegmentMarkerUpdateStep::Rename),
+            );
         }
-        let path = |tracked: TrackerName| self.directory.join(tracked.file_name());
+        let path = |tracked: NewestSegmentMarkerName| self.directory.join(tracked.file_name());
         Some(match self.step? {
-            TrackerStep::Create => Operation::Open {
+            SegmentMarkerUpdateStep::Create => Operation::Open {
                 path: path(wanted),
                 mode: OpenMode::CreateNew,
             },
-            TrackerStep::Close(file) => Operation::Close { file },
-            TrackerStep::Rename(from) => Operation::Rename {
+            SegmentMarkerUpdateStep::Close(file) => Operation::Close { file },
+            SegmentMarkerUpdateStep::Rename(from) => Operation::Rename {
                 from: path(from),
                 to: path(wanted),
             },
-            TrackerStep::SyncDirectory => Operation::SyncDirectory {
+            SegmentMarkerUpdateStep::SyncDirectory => Operation::SyncDirectory {
                 path: self.directory.clone(),
             },
         })
     }
 
     /// Handles the completion of the operation from `next_operation`.
-    pub(super) fn completed(&mut self, result: Result<Outcome, DiskError>) -> Result<(), Error> {
+    pub(super) fn completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<(), Error> {
         self.step = match (self.step, result) {
-            (Some(TrackerStep::Create), Ok(Outcome::Opened { file, .. })) => Some(TrackerStep::Close(file)),
-            (Some(TrackerStep::Close(_) | TrackerStep::Rename(_)), Ok(_)) => {
+            (Some(SegmentMarkerUpdateStep::Create), Ok(DiskOpOutcome::Opened { file, .. })) => {
+                Some(SegmentMarkerUpdateStep::Close(file))
+            }
+            (Some(SegmentMarkerUpdateStep::Close(_) | SegmentMarkerUpdateStep::Rename(_)), Ok(_)) => {
                 self.current = self.wanted;
-                Some(TrackerStep::SyncDirectory)
+                Some(SegmentMarkerUpdateStep::SyncDirectory)
             }
             (_, Ok(_)) => None,
-            (Some(TrackerStep::Rename(_)), Err(error)) if error.is_not_found() => {
+            (Some(SegmentMarkerUpdateStep::Rename(_)), Err(error)) if error.is_not_found() => {
                 self.current = None;
-                Some(TrackerStep::Create)
+                Some(SegmentMarkerUpdateStep::Create)
             }
             // The WAL must keep accepting writes on a full disk: deletions and compactions are what frees the space.
-            (Some(TrackerStep::Create | TrackerStep::Rename(_)), Err(error)) if error.is_no_space() => {
+            (Some(SegmentMarkerUpdateStep::Create | SegmentMarkerUpdateStep::Rename(_)), Err(error))
+                if error.is_no_space() =>
+            {
                 tracing::warn!(
                     %error,
                     "failed to save which WAL segment is the newest; startup would not detect the loss of that segment"

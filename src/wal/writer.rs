@@ -5,23 +5,23 @@
 //! that starts at the block in which the WAL ended and opens with a mark.
 //!
 //! When a batch does not fit, the writer rotates to the preallocated segment: it writes the head durably, renames the
-//! file, syncs the directory and updates the [`Tracker`]. Only then is the batch written; by that time the whole
+//! file, syncs the directory and updates the [`NewestSegmentFile`]. Only then is the batch written; by that time the whole
 //! previous segment is durable.
 //!
 //! The caller routes completions by token to [`Writer::completed`], and calls `submit` after each one and at
 //! [`Writer::deadline`]. An error from `completed` is fatal: it is unknown what is durable, nothing is retried, and the
 //! member must stop.
 
-use super::frame::{FRAME_OVERHEAD_MAX, FrameWriter, MarkKey};
-use super::housekeeping::SegmentMaintenance;
-use super::payload::Payload;
+use super::frame::{BatchMarkerSecret, FRAME_OVERHEAD_MAX, FrameWriter};
+use super::housekeeping::SegmentCleanupQueue;
+use super::payload::WalRecordPayload;
 use super::preallocate::Preallocator;
-use super::readback::{OffsetIndex, ReadBack};
+use super::readback::{AsyncWalEntryReader, EntryOffsetIndex};
 use super::record::{Entry, HardState, Metadata, Snapshot};
 use super::segment::{ActiveSegment, FramePosition, SegmentName, write_head};
-use super::{Error, Options, TOKENS, Tracker};
+use super::{Error, NewestSegmentFile, Options, TOKENS};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
-use crate::io::disk::{Disk, DiskError, Operation, Outcome};
+use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use crate::limits::{WAL_BATCH_BYTES_MAX, WAL_SPARE_BUFFER_BYTES_MAX};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -29,13 +29,13 @@ use std::time::Duration;
 
 /// Identifies an append. Appends become durable in ticket order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SyncTicket(pub u64);
+pub struct AppendDurabilityTicket(pub u64);
 
 /// Describes a batch that has become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PersistedBatch {
     /// Every WAL append with this sequence number (ticket) or a lower one is durable.
-    pub through: SyncTicket,
+    pub through: AppendDurabilityTicket,
     /// The highest index of the durable log.
     pub last_index: u64,
     /// Entries in the batch.
@@ -46,13 +46,13 @@ pub struct PersistedBatch {
 
 /// A queued record.
 struct QueuedRecord {
-    payload: Payload,
+    payload: WalRecordPayload,
     /// The ticket that becomes durable with this record; set only on the last record of an append.
-    ticket: Option<SyncTicket>,
+    ticket: Option<AppendDurabilityTicket>,
 }
 
 /// The WAL writer's in-flight operation, apart from preallocating, closing and removing segments.
-enum WriterState {
+enum WalWriterIoState {
     Idle,
     Batch {
         /// The active segment's state once the batch is durable: end offset, bytes of its last block, running checksum.
@@ -60,7 +60,7 @@ enum WriterState {
         persisted: PersistedBatch,
     },
     Rotation {
-        step: RotationStep,
+        step: SegmentRotationStep,
         submitted: bool,
         /// The next segment's name until it is renamed.
         temporary: PathBuf,
@@ -72,7 +72,7 @@ enum WriterState {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RotationStep {
+enum SegmentRotationStep {
     Head,
     Rename,
     SyncDirectory,
@@ -86,12 +86,12 @@ pub struct Writer {
     /// All segments, oldest first; the last is the active one.
     segments: VecDeque<SegmentName>,
     active: ActiveSegment,
-    current: WriterState,
+    current: WalWriterIoState,
     queue: VecDeque<QueuedRecord>,
     queued_bytes: usize,
     /// The ticket of the newest append, and that of the newest durable append.
-    last_ticket: SyncTicket,
-    durable: SyncTicket,
+    last_ticket: AppendDurabilityTicket,
+    durable: AppendDurabilityTicket,
     /// The raft index of the last entry appended, which may still be queued.
     last_index: u64,
     /// The raft index of the last entry that was put into a WAL batch.
@@ -101,13 +101,13 @@ pub struct Writer {
     /// Entries below index `released` are not needed for recovery; followers do not need those below `wanted` either.
     released: u64,
     wanted: u64,
-    positions: OffsetIndex,
+    positions: EntryOffsetIndex,
     spare: Option<AlignedBuffer>,
     /// The buffer that held the previous partial last block of the segment, kept for reuse.
     spare_tail: Vec<u8>,
     preallocator: Preallocator,
-    housekeeping: SegmentMaintenance,
-    tracker: Option<Tracker>,
+    housekeeping: SegmentCleanupQueue,
+    tracker: Option<NewestSegmentFile>,
 }
 
 impl Writer {
@@ -126,24 +126,24 @@ impl Writer {
         let token = options.tokens.start;
         Writer {
             preallocator: Preallocator::new(directory, &options, token + 1),
-            housekeeping: SegmentMaintenance::new(directory, !options.unsafe_no_fsync, token + 2),
+            housekeeping: SegmentCleanupQueue::new(directory, !options.unsafe_no_fsync, token + 2),
             options,
             directory: directory.to_path_buf(),
             metadata,
             segments: segments.into(),
             active,
-            current: WriterState::Idle,
+            current: WalWriterIoState::Idle,
             queue: VecDeque::new(),
             queued_bytes: 0,
-            last_ticket: SyncTicket(0),
-            durable: SyncTicket(0),
+            last_ticket: AppendDurabilityTicket(0),
+            durable: AppendDurabilityTicket(0),
             last_index,
             written_index: last_index,
             written_state: hard_state,
             written_bytes: 0,
             released: 0,
             wanted: 0,
-            positions: OffsetIndex::default(),
+            positions: EntryOffsetIndex::default(),
             spare: None,
             spare_tail: Vec::new(),
             tracker: None,
@@ -151,14 +151,18 @@ impl Writer {
     }
 
     /// Sets the tracker of the newest WAL segment. No batch is written to a segment before the tracker has recorded it.
-    pub fn track(&mut self, tracker: Tracker) {
+    pub fn track(&mut self, tracker: NewestSegmentFile) {
         self.tracker = Some(tracker);
     }
 
     /// Queues entries, followed by a hard state. The entries must be consecutive; if the first is at or below the last
     /// index, it truncates the log there. Returns the ticket with which all of it is durable, or the last ticket issued
     /// if there is nothing to write.
-    pub fn append(&mut self, entries: impl IntoIterator<Item = Entry>, hard_state: Option<&HardState>) -> SyncTicket {
+    pub fn append(
+        &mut self,
+        entries: impl IntoIterator<Item = Entry>,
+        hard_state: Option<&HardState>,
+    ) -> AppendDurabilityTicket {
         for entry in entries {
             assert!(
                 entry.index > 0 && entry.index <= self.last_index + 1,
@@ -166,31 +170,31 @@ impl Writer {
                 entry.index
             );
             self.last_index = entry.index;
-            self.push(Payload::Entry(entry));
+            self.push(WalRecordPayload::Entry(entry));
         }
         if let Some(state) = hard_state.filter(|state| !state.is_empty()) {
-            self.push(Payload::State(*state));
+            self.push(WalRecordPayload::State(*state));
         }
         self.close_append()
     }
 
     /// Queues a snapshot record: everything up to its index is, or is about to be, in the page store.
-    pub fn save_snapshot(&mut self, snapshot: &Snapshot) -> SyncTicket {
+    pub fn save_snapshot(&mut self, snapshot: &Snapshot) -> AppendDurabilityTicket {
         assert!(
             snapshot.index == 0 || snapshot.conf_state.is_some(),
             "etcd starts from a snapshot's conf state"
         );
         self.last_index = self.last_index.max(snapshot.index);
-        self.push(Payload::Snapshot(snapshot.clone()));
+        self.push(WalRecordPayload::Snapshot(snapshot.clone()));
         self.close_append()
     }
 
-    fn push(&mut self, payload: Payload) {
+    fn push(&mut self, payload: WalRecordPayload) {
         self.queued_bytes += payload.bytes_max();
         self.queue.push_back(QueuedRecord { payload, ticket: None });
     }
 
-    fn close_append(&mut self) -> SyncTicket {
+    fn close_append(&mut self) -> AppendDurabilityTicket {
         if let Some(item) = self.queue.back_mut().filter(|item| item.ticket.is_none()) {
             self.last_ticket.0 += 1;
             item.ticket = Some(self.last_ticket);
@@ -218,7 +222,7 @@ impl Writer {
     pub fn completed(
         &mut self,
         token: u64,
-        result: Result<Outcome, DiskError>,
+        result: Result<DiskOpOutcome, DiskError>,
     ) -> Result<Option<PersistedBatch>, Error> {
         let outcome = match token - self.options.tokens.start {
             0 => self.log_completed(result),
@@ -231,7 +235,7 @@ impl Writer {
         };
         match &outcome {
             Ok(_) => self.trim(),
-            Err(_) => self.current = WriterState::Failed,
+            Err(_) => self.current = WalWriterIoState::Failed,
         }
         outcome
     }
@@ -250,17 +254,17 @@ impl Writer {
 
     /// Whether an operation has failed fatally.
     pub fn has_failed(&self) -> bool {
-        matches!(self.current, WriterState::Failed)
+        matches!(self.current, WalWriterIoState::Failed)
     }
 
     /// Whether all appended records are durable.
     pub fn is_idle(&self) -> bool {
-        self.queue.is_empty() && matches!(self.current, WriterState::Idle | WriterState::Failed)
+        self.queue.is_empty() && matches!(self.current, WalWriterIoState::Idle | WalWriterIoState::Failed)
     }
 
     /// The number of operations in flight.
     pub fn in_flight(&self) -> usize {
-        let log = !matches!(self.current, WriterState::Idle | WriterState::Failed);
+        let log = !matches!(self.current, WalWriterIoState::Idle | WalWriterIoState::Failed);
         usize::from(log) + usize::from(self.preallocator.in_flight()) + usize::from(self.housekeeping.in_flight())
     }
 
@@ -271,7 +275,7 @@ impl Writer {
 
     /// Whether a batch is in flight.
     pub fn is_writing(&self) -> bool {
-        matches!(self.current, WriterState::Batch { .. })
+        matches!(self.current, WalWriterIoState::Batch { .. })
     }
 
     /// Bytes written in batches since the WAL was opened.
@@ -285,7 +289,7 @@ impl Writer {
     }
 
     /// The newest durable ticket: every append with this ticket or a lower one is durable.
-    pub fn durable(&self) -> SyncTicket {
+    pub fn durable(&self) -> AppendDurabilityTicket {
         self.durable
     }
 
@@ -311,7 +315,7 @@ impl Writer {
 
     /// Plans a read of the entries `low..high` from the WAL; `None` if `low` is not known to be in its durable part.
     /// One read returns at least one entry and at most about 1 MiB; call again for the rest.
-    pub fn read_back(&self, low: u64, high: u64) -> Option<ReadBack> {
+    pub fn read_back(&self, low: u64, high: u64) -> Option<AsyncWalEntryReader> {
         self.positions
             .read_back(&self.directory, low, high, self.active.name, self.active.offset)
     }
@@ -320,7 +324,7 @@ impl Writer {
         self.preallocator.reuse(name);
     }
 
-    pub(super) fn set_positions(&mut self, positions: OffsetIndex) {
+    pub(super) fn set_positions(&mut self, positions: EntryOffsetIndex) {
         self.positions = positions;
     }
 
@@ -366,25 +370,28 @@ impl Writer {
     }
 
     fn pump_log<D: Disk + ?Sized>(&mut self, disk: &mut D) {
-        if let (WriterState::Idle, Some(tracker)) = (&self.current, &mut self.tracker)
+        if let (WalWriterIoState::Idle, Some(tracker)) = (&self.current, &mut self.tracker)
             && let Some(operation) = tracker.next_operation(&self.active)
         {
-            self.current = WriterState::Tracking;
+            self.current = WalWriterIoState::Tracking;
             return disk.submit(self.options.tokens.start, operation);
         }
         match &self.current {
-            WriterState::Idle if self.queue.is_empty() => {}
-            WriterState::Idle => {
+            WalWriterIoState::Idle if self.queue.is_empty() => {}
+            WalWriterIoState::Idle => {
                 let (count, bytes) = self.next_batch();
                 match self.active.key {
                     Some(key) if self.fits(bytes) => self.submit_batch(disk, key, count, bytes),
                     _ => self.rotate(disk),
                 }
             }
-            WriterState::Rotation {
+            WalWriterIoState::Rotation {
                 step, submitted: false, ..
             } => self.submit_rotation_step(disk, *step),
-            WriterState::Rotation { .. } | WriterState::Batch { .. } | WriterState::Tracking | WriterState::Failed => {}
+            WalWriterIoState::Rotation { .. }
+            | WalWriterIoState::Batch { .. }
+            | WalWriterIoState::Tracking
+            | WalWriterIoState::Failed => {}
         }
     }
 
@@ -409,7 +416,7 @@ impl Writer {
         !self.active.used || self.active.offset + bytes as u64 <= self.options.segment_bytes
     }
 
-    fn submit_batch<D: Disk + ?Sized>(&mut self, disk: &mut D, key: MarkKey, count: usize, bytes: usize) {
+    fn submit_batch<D: Disk + ?Sized>(&mut self, disk: &mut D, key: BatchMarkerSecret, count: usize, bytes: usize) {
         let active = &self.active;
         let (offset, crc) = (active.offset, active.crc);
         let place = FramePosition { offset, crc };
@@ -427,16 +434,16 @@ impl Writer {
         let (mut through, mut entries, mut scratch) = (self.durable, 0, Vec::new());
         for item in self.queue.drain(..count) {
             self.queued_bytes -= item.payload.bytes_max();
-            entries += usize::from(matches!(item.payload, Payload::Entry(_)));
+            entries += usize::from(matches!(item.payload, WalRecordPayload::Entry(_)));
             through = item.ticket.unwrap_or(through);
             item.payload.write(&mut frames, &mut scratch);
             match item.payload {
-                Payload::Entry(entry) => {
+                WalRecordPayload::Entry(entry) => {
                     self.positions.note(entry.index, active.name, place);
                     self.written_index = entry.index;
                 }
-                Payload::State(state) => self.written_state = state,
-                Payload::Snapshot(snapshot) => self.written_index = self.written_index.max(snapshot.index),
+                WalRecordPayload::State(state) => self.written_state = state,
+                WalRecordPayload::Snapshot(snapshot) => self.written_index = self.written_index.max(snapshot.index),
             }
         }
         if self.options.pad_batches {
@@ -452,7 +459,7 @@ impl Writer {
         let written = position - start;
         self.written_bytes += written as u64;
         self.preallocator.count_batch(written as u64, entries as u64);
-        self.current = WriterState::Batch {
+        self.current = WalWriterIoState::Batch {
             end: (active.offset + written as u64, tail, crc),
             persisted: PersistedBatch {
                 through,
@@ -480,7 +487,7 @@ impl Writer {
             first_index: self.written_index + 1,
         };
         let mut head = AlignedBuffer::zeroed(ALIGNMENT);
-        let key = MarkKey(self.options.mark_key);
+        let key = BatchMarkerSecret(self.options.mark_key);
         let (length, crc) = write_head(
             &mut head,
             name,
@@ -490,17 +497,17 @@ impl Writer {
             key,
         );
         let next = ActiveSegment::new(file, name, length as u64, head[..length].to_vec(), crc, Some(key)).unused();
-        self.current = WriterState::Rotation {
-            step: RotationStep::Head,
+        self.current = WalWriterIoState::Rotation {
+            step: SegmentRotationStep::Head,
             submitted: false,
             temporary,
             next: Box::new(next),
         };
-        self.submit_rotation_step(disk, RotationStep::Head);
+        self.submit_rotation_step(disk, SegmentRotationStep::Head);
     }
 
-    fn submit_rotation_step<D: Disk + ?Sized>(&mut self, disk: &mut D, step: RotationStep) {
-        let WriterState::Rotation {
+    fn submit_rotation_step<D: Disk + ?Sized>(&mut self, disk: &mut D, step: SegmentRotationStep) {
+        let WalWriterIoState::Rotation {
             submitted,
             temporary,
             next,
@@ -512,7 +519,7 @@ impl Writer {
         assert!(!*submitted);
         *submitted = true;
         let operation = match step {
-            RotationStep::Head => {
+            SegmentRotationStep::Head => {
                 let mut buffer = AlignedBuffer::zeroed(ALIGNMENT);
                 buffer[..next.tail.len()].copy_from_slice(&next.tail);
                 Operation::Write {
@@ -522,21 +529,21 @@ impl Writer {
                     durable: !self.options.unsafe_no_fsync,
                 }
             }
-            RotationStep::Rename => Operation::Rename {
+            SegmentRotationStep::Rename => Operation::Rename {
                 from: temporary.clone(),
                 to: self.directory.join(next.name.file_name()),
             },
-            RotationStep::SyncDirectory => Operation::SyncDirectory {
+            SegmentRotationStep::SyncDirectory => Operation::SyncDirectory {
                 path: self.directory.clone(),
             },
         };
         disk.submit(self.options.tokens.start, operation);
     }
 
-    fn log_completed(&mut self, result: Result<Outcome, DiskError>) -> Result<Option<PersistedBatch>, Error> {
-        match std::mem::replace(&mut self.current, WriterState::Failed) {
-            WriterState::Batch { end, persisted } => {
-                if let Outcome::Written { buffer } = result? {
+    fn log_completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<Option<PersistedBatch>, Error> {
+        match std::mem::replace(&mut self.current, WalWriterIoState::Failed) {
+            WalWriterIoState::Batch { end, persisted } => {
+                if let DiskOpOutcome::Written { buffer } = result? {
                     self.spare = Some(buffer).filter(|buffer| buffer.capacity() <= WAL_SPARE_BUFFER_BYTES_MAX);
                 }
                 assert!(persisted.through >= self.durable);
@@ -544,10 +551,10 @@ impl Writer {
                 (self.active.offset, self.active.tail, self.active.crc) = end;
                 self.active.used = true;
                 self.durable = persisted.through;
-                self.current = WriterState::Idle;
+                self.current = WalWriterIoState::Idle;
                 Ok(Some(persisted))
             }
-            WriterState::Rotation {
+            WalWriterIoState::Rotation {
                 step,
                 submitted,
                 temporary,
@@ -558,31 +565,36 @@ impl Writer {
                 self.current = self.after_rotation_step(step, temporary, next);
                 Ok(None)
             }
-            WriterState::Tracking => {
+            WalWriterIoState::Tracking => {
                 if let Some(tracker) = &mut self.tracker {
                     tracker.completed(result)?;
                 }
-                self.current = WriterState::Idle;
+                self.current = WalWriterIoState::Idle;
                 Ok(None)
             }
-            WriterState::Failed => Ok(None),
-            WriterState::Idle => unreachable!("a completion although nothing was in flight"),
+            WalWriterIoState::Failed => Ok(None),
+            WalWriterIoState::Idle => unreachable!("a completion although nothing was in flight"),
         }
     }
 
-    fn after_rotation_step(&mut self, step: RotationStep, temporary: PathBuf, next: Box<ActiveSegment>) -> WriterState {
+    fn after_rotation_step(
+        &mut self,
+        step: SegmentRotationStep,
+        temporary: PathBuf,
+        next: Box<ActiveSegment>,
+    ) -> WalWriterIoState {
         let step = match step {
-            RotationStep::Head => RotationStep::Rename,
-            RotationStep::Rename if !self.options.unsafe_no_fsync => RotationStep::SyncDirectory,
-            RotationStep::Rename | RotationStep::SyncDirectory => {
+            SegmentRotationStep::Head => SegmentRotationStep::Rename,
+            SegmentRotationStep::Rename if !self.options.unsafe_no_fsync => SegmentRotationStep::SyncDirectory,
+            SegmentRotationStep::Rename | SegmentRotationStep::SyncDirectory => {
                 assert_eq!(next.name.sequence, self.active.name.sequence + 1);
                 self.segments.push_back(next.name);
                 self.housekeeping.close(self.active.file);
                 self.active = *next;
-                return WriterState::Idle;
+                return WalWriterIoState::Idle;
             }
         };
-        WriterState::Rotation {
+        WalWriterIoState::Rotation {
             step,
             submitted: false,
             temporary,

@@ -4,33 +4,33 @@
 //! type, because users of the type cannot tell them apart. Dependencies between a module and its descendants are
 //! ignored.
 
-use crate::sources::{Source, assert_none};
-use crate::syntax::{LIBRARY, Module, Path, production_modules};
+use crate::sources::{RustSourceFile, assert_none};
+use crate::syntax::{LIBRARY, ModuleSummary, Path, production_modules};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How many re-exports a lookup follows. Glob imports can form loops.
 const REEXPORTS_MAX: usize = 4;
 
 /// Resolves paths to the files that define them. A file is identified by its index in `modules`.
-struct Resolver<'a> {
-    modules: &'a [Module],
+struct ModulePathResolver<'a> {
+    modules: &'a [ModuleSummary],
     indexes: BTreeMap<&'a [String], usize>,
 }
 
-impl<'a> Resolver<'a> {
-    fn new(modules: &'a [Module]) -> Resolver<'a> {
+impl<'a> ModulePathResolver<'a> {
+    fn new(modules: &'a [ModuleSummary]) -> ModulePathResolver<'a> {
         let indexes = modules
             .iter()
             .enumerate()
             .map(|(index, module)| (&module.path[..], index));
-        Resolver {
+        ModulePathResolver {
             modules,
             indexes: indexes.collect(),
         }
     }
 
     /// Makes a path used in `module` relative to the crate root. `None` unless it begins with `crate` or a submodule.
-    fn absolute(&self, module: &Module, path: &[String]) -> Option<Path> {
+    fn absolute(&self, module: &ModuleSummary, path: &[String]) -> Option<Path> {
         if path.first()? == "crate" {
             return Some(path[1..].to_vec());
         }
@@ -89,8 +89,8 @@ impl<'a> Resolver<'a> {
 }
 
 /// The strongly connected components with more than one file, each as a list of its files.
-fn cycles(modules: &[Module]) -> Vec<String> {
-    let edges = Resolver::new(modules).dependencies();
+fn cycles(modules: &[ModuleSummary]) -> Vec<String> {
+    let edges = ModulePathResolver::new(modules).dependencies();
     let reachable: Vec<BTreeSet<usize>> = (0..modules.len())
         .map(|start| {
             let (mut seen, mut stack) = (BTreeSet::new(), vec![start]);
@@ -119,9 +119,9 @@ fn files_have_no_dependency_cycles() {
 fn planted_cycles_are_found() {
     let cycles_between = |b: &str, c: &str| {
         cycles(&production_modules(&[
-            Source::new("src/a/mod.rs", "mod b; pub mod c; pub use b::{B, help as assist};"),
-            Source::new("src/a/b.rs", b),
-            Source::new("src/a/c.rs", c),
+            RustSourceFile::new("src/a/mod.rs", "mod b; pub mod c; pub use b::{B, help as assist};"),
+            RustSourceFile::new("src/a/b.rs", b),
+            RustSourceFile::new("src/a/c.rs", c),
         ]))
     };
     let through_reexport = cycles_between("use super::c::C; pub fn help() {}", "fn f() { crate::a::assist(); }");

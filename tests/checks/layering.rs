@@ -1,7 +1,7 @@
 //! Layering: which top-level module may use which, and where io_uring and stream sockets may be used.
 
-use crate::sources::{Source, assert_none, read, root};
-use crate::syntax::{LIBRARY, Module, production_modules};
+use crate::sources::{RustSourceFile, assert_none, read, root};
+use crate::syntax::{LIBRARY, ModuleSummary, production_modules};
 use std::collections::BTreeSet;
 
 /// The library's top-level modules. Each may use only those listed before it.
@@ -82,7 +82,7 @@ fn may_use(file: &str, layer: &str, used: &str) -> bool {
 }
 
 /// Describes the rule that `module` breaks by referring to `path`, if any.
-fn violation(module: &Module, path: &[String]) -> Option<String> {
+fn violation(module: &ModuleSummary, path: &[String]) -> Option<String> {
     let layer = module.path.first().filter(|layer| position(layer).is_some())?;
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
     let is_socket = path.contains(&"TcpStream") || path.contains(&"UnixStream") || path.ends_with(&["Type", "STREAM"]);
@@ -97,7 +97,7 @@ fn violation(module: &Module, path: &[String]) -> Option<String> {
     }
 }
 
-fn violations(modules: &[Module]) -> Vec<String> {
+fn violations(modules: &[ModuleSummary]) -> Vec<String> {
     let mut violations = Vec::new();
     for module in modules {
         for (line, path) in &module.references {
@@ -107,7 +107,7 @@ fn violations(modules: &[Module]) -> Vec<String> {
     violations
 }
 
-fn violations_in(sources: &[Source]) -> Vec<String> {
+fn violations_in(sources: &[RustSourceFile]) -> Vec<String> {
     violations(&production_modules(sources))
 }
 
@@ -118,7 +118,7 @@ fn modules_use_only_lower_layers() {
 
 #[test]
 fn every_top_level_module_is_a_layer() {
-    let library = production_modules(&[Source::new("src/lib.rs", &read("src/lib.rs"))]);
+    let library = production_modules(&[RustSourceFile::new("src/lib.rs", &read("src/lib.rs"))]);
     let declared: BTreeSet<&str> = library[0].defined.iter().map(String::as_str).collect();
     assert_eq!(declared, LAYERS.iter().copied().collect());
 }
@@ -152,7 +152,11 @@ fn planted_violations_are_found() {
         ("src/peers/x.rs", "use crate::reactor::serve;"),
         ("src/peers/transport/driver/x.rs", "use crate::net::Net;"),
     ] {
-        assert_eq!(violations_in(&[Source::new(file, text)]).len(), 1, "{file}: {text}");
+        assert_eq!(
+            violations_in(&[RustSourceFile::new(file, text)]).len(),
+            1,
+            "{file}: {text}"
+        );
     }
 }
 
@@ -163,7 +167,7 @@ fn violation_after_a_test_only_item_is_found() {
         "#[cfg(test)]\nuse crate::server::{A, B};",
         "impl A { #[cfg(test)]\nfn f() { crate::server::f() } }",
     ] {
-        let source = Source::new("src/wal/x.rs", &format!("{before}\nfn g() {{ crate::api::g() }}"));
+        let source = RustSourceFile::new("src/wal/x.rs", &format!("{before}\nfn g() {{ crate::api::g() }}"));
         assert_eq!(violations_in(&[source]), ["src/wal/x.rs:3: `wal` must not use `api`"]);
     }
 }
@@ -175,15 +179,15 @@ fn violation_after_a_precise_capturing_bound_is_found() {
         "src/wal/x.rs:2: `wal` must not use `api`",
         "src/wal/x.rs:4: `wal` must not use `net`",
     ];
-    assert_eq!(violations_in(&[Source::new("src/wal/x.rs", text)]), expected);
+    assert_eq!(violations_in(&[RustSourceFile::new("src/wal/x.rs", text)]), expected);
 }
 
 #[test]
 fn lower_layers_exemptions_and_test_code_are_accepted() {
     assert_none(violations_in(&[
-        Source::new("src/mvcc/x.rs", "use crate::{limits, io::disk};\n// crate::api"),
-        Source::new("src/peers/transport/driver/x.rs", "use crate::reactor::serve;"),
-        Source::new("src/wal/mod.rs", "#[cfg(test)]\nmod fixtures;"),
-        Source::new("src/wal/fixtures/x.rs", "use crate::server::run;"),
+        RustSourceFile::new("src/mvcc/x.rs", "use crate::{limits, io::disk};\n// crate::api"),
+        RustSourceFile::new("src/peers/transport/driver/x.rs", "use crate::reactor::serve;"),
+        RustSourceFile::new("src/wal/mod.rs", "#[cfg(test)]\nmod fixtures;"),
+        RustSourceFile::new("src/wal/fixtures/x.rs", "use crate::server::run;"),
     ]));
 }

@@ -4,15 +4,15 @@ use std::fs;
 use std::path::Path;
 
 /// A Rust source file.
-pub struct Source {
+pub struct RustSourceFile {
     /// The file's path, relative to the repository root.
     pub path: String,
     pub text: String,
 }
 
-impl Source {
-    pub fn new(path: &str, text: &str) -> Source {
-        Source {
+impl RustSourceFile {
+    pub fn new(path: &str, text: &str) -> RustSourceFile {
+        RustSourceFile {
             path: path.to_string(),
             text: text.to_string(),
         }
@@ -41,11 +41,11 @@ pub fn list(directory: &str) -> Vec<String> {
 }
 
 /// Every `.rs` file below the directories, except for cargo's build output.
-pub fn rust_files(directories: &[&str]) -> Vec<Source> {
+pub fn rust_files(directories: &[&str]) -> Vec<RustSourceFile> {
     let mut files = Vec::new();
     for path in directories.iter().flat_map(|directory| list(directory)) {
         if path.ends_with(".rs") {
-            files.push(Source::new(&path, &read(&path)));
+            files.push(RustSourceFile::new(&path, &read(&path)));
         } else if root().join(&path).is_dir() && !path.ends_with("/target") {
             files.extend(rust_files(&[&path]));
         }

@@ -1,6 +1,6 @@
 //! Parses source files with `syn` and summarizes what they define and refer to.
 
-use crate::sources::{Source, rust_files};
+use crate::sources::{RustSourceFile, rust_files};
 use proc_macro2::{Delimiter, Ident, Span, TokenStream, TokenTree};
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -13,7 +13,7 @@ pub type Path = Vec<String>;
 
 /// A summary of one file's non-test code. A leading `self` or `super` in a path is resolved to `crate::...`.
 #[derive(Debug, Default)]
-pub struct Module {
+pub struct ModuleSummary {
     pub file: String,
     /// The module path: `src/a/b.rs` and `src/a/b/mod.rs` are both `a::b`.
     pub path: Path,
@@ -34,11 +34,11 @@ pub struct Module {
 }
 
 /// The non-test code in `src/`, parsed once for all checks.
-pub static LIBRARY: LazyLock<Vec<Module>> = LazyLock::new(|| production_modules(&rust_files(&["src"])));
+pub static LIBRARY: LazyLock<Vec<ModuleSummary>> = LazyLock::new(|| production_modules(&rust_files(&["src"])));
 
 /// Summarizes the sources, omitting files that are only compiled for tests.
-pub fn production_modules(sources: &[Source]) -> Vec<Module> {
-    let mut files: Vec<(Path, &Source)> = sources.iter().map(|source| (module_path(source), source)).collect();
+pub fn production_modules(sources: &[RustSourceFile]) -> Vec<ModuleSummary> {
+    let mut files: Vec<(Path, &RustSourceFile)> = sources.iter().map(|source| (module_path(source), source)).collect();
     // Parents first, so that a test module is known as one before its file would be parsed.
     files.sort_by(|a, b| a.0.cmp(&b.0));
     let (mut modules, mut test_modules) = (Vec::new(), Vec::<Path>::new());
@@ -52,25 +52,25 @@ pub fn production_modules(sources: &[Source]) -> Vec<Module> {
     modules
 }
 
-fn parse(source: &Source) -> syn::File {
+fn parse(source: &RustSourceFile) -> syn::File {
     syn::parse_file(&source.text)
         .unwrap_or_else(|error| panic!("{}:{}: {error}", source.path, error.span().start().line))
 }
 
-fn module_path(source: &Source) -> Path {
+fn module_path(source: &RustSourceFile) -> Path {
     let file = source.path.strip_prefix("src/").unwrap_or(&source.path);
     let mut path: Path = file.trim_end_matches(".rs").split('/').map(str::to_string).collect();
     path.pop_if(|last| last == "mod" || last == "lib");
     path
 }
 
-fn summarize(path: Path, source: &Source) -> Module {
+fn summarize(path: Path, source: &RustSourceFile) -> ModuleSummary {
     let mut summarizer = ModuleVisitor {
         scope: path.clone(),
-        module: Module {
+        module: ModuleSummary {
             file: source.path.clone(),
             path,
-            ..Module::default()
+            ..ModuleSummary::default()
         },
     };
     summarizer.visit_file(&parse(source));
@@ -102,7 +102,7 @@ fn item_header(item: &Item) -> (&[Attribute], Option<&Ident>) {
 }
 
 struct ModuleVisitor {
-    module: Module,
+    module: ModuleSummary,
     /// The module being visited: the file's own, or an inline module inside it.
     scope: Path,
 }
@@ -261,7 +261,7 @@ impl Visit<'_> for ModuleVisitor {
 }
 
 /// The names of a file's `#[test]` functions.
-pub fn test_names(source: &Source) -> Vec<String> {
+pub fn test_names(source: &RustSourceFile) -> Vec<String> {
     // Works on tokens, because the tests inside `proptest!` are not valid Rust syntax.
     fn collect(tokens: TokenStream, names: &mut Vec<String>) {
         let mut tokens = tokens.into_iter();
@@ -295,5 +295,5 @@ pub fn test_names(source: &Source) -> Vec<String> {
 #[test]
 fn test_names_include_property_tests() {
     let text = "#[cfg(test)] fn helper() {}\n#[test] #[ignore] fn a() {}\nproptest! { #[test] fn b(x in 0..9) {} }";
-    assert_eq!(test_names(&Source::new("src/a.rs", text)), ["a", "b"]);
+    assert_eq!(test_names(&RustSourceFile::new("src/a.rs", text)), ["a", "b"]);
 }

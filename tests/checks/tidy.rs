@@ -1,6 +1,6 @@
 //! Style rules that rustfmt and clippy do not enforce.
 
-use crate::sources::{Source, assert_none, rust_files};
+use crate::sources::{RustSourceFile, assert_none, rust_files};
 
 /// rustfmt's `max_width`, which rustfmt does not apply to comments, strings or macro bodies.
 const COLUMNS_MAX: usize = 120;
@@ -13,7 +13,7 @@ const MARKERS: &[&str] = &[
     concat!("TO", "DO"),
 ];
 
-fn problems(source: &Source) -> Vec<String> {
+fn problems(source: &RustSourceFile) -> Vec<String> {
     let mut problems = Vec::new();
     if !source.text.starts_with("//!") {
         problems.push(format!("{}:1: missing `//!` module comment", source.path));
@@ -40,5 +40,5 @@ fn sources_are_tidy() {
 #[test]
 fn planted_problems_are_found() {
     let text = format!("// {}\n{}\n", MARKERS[0], "/".repeat(COLUMNS_MAX + 1));
-    assert_eq!(problems(&Source::new("a.rs", &text)).len(), 3);
+    assert_eq!(problems(&RustSourceFile::new("a.rs", &text)).len(), 3);
 }

@@ -1,7 +1,7 @@
 //! Finds library functions that only tests call. rustc's `dead_code` lint misses them because they are public.
 
-use crate::sources::{Source, assert_none, rust_files};
-use crate::syntax::{LIBRARY, Module, production_modules};
+use crate::sources::{RustSourceFile, assert_none, rust_files};
+use crate::syntax::{LIBRARY, ModuleSummary, production_modules};
 use std::collections::BTreeSet;
 
 /// Functions that are known to have no caller outside tests. The simulator counts as a caller.
@@ -27,10 +27,11 @@ const ENTRY_POINTS: &[&str] = &["fuzz", "models"];
 
 /// Functions whose name is never used in non-test code. Matching is by name only, so a function is missed if anything
 /// else with the same name is used.
-fn unused_functions(modules: &[&Module]) -> Vec<String> {
+fn unused_functions(modules: &[&ModuleSummary]) -> Vec<String> {
     let used: BTreeSet<&String> = modules.iter().flat_map(|module| &module.used_names).collect();
     let is_entry_point = |name: &String| ENTRY_POINTS.contains(&name.as_str());
-    let is_checked = |module: &&Module| !module.file.starts_with("tests/") && !module.path.iter().any(is_entry_point);
+    let is_checked =
+        |module: &&ModuleSummary| !module.file.starts_with("tests/") && !module.path.iter().any(is_entry_point);
     let unused = modules.iter().copied().filter(is_checked).flat_map(|module| {
         let names = module
             .functions
@@ -58,6 +59,6 @@ fn every_function_has_a_caller_outside_tests() {
 fn planted_unused_function_is_found() {
     let text = "pub fn b() -> impl Sized + use<> { c() }\nfn c() {}\nimpl Drop for D { fn drop(&mut self) {} }\n\
                 #[cfg(test)]\nmod tests { fn d() { super::b() } }\n";
-    let modules = production_modules(&[Source::new("src/a.rs", text)]);
+    let modules = production_modules(&[RustSourceFile::new("src/a.rs", text)]);
     assert_eq!(unused_functions(&[&modules[0]]), ["a::b"]);
 }

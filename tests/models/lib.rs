@@ -29,4 +29,4 @@ mod models;
 #[path = "../../src/mvcc/index/sync.rs"]
 mod sync;
 
-use meta::{KeyMeta, NEWEST};
+use meta::{KeyVersionMetadata, NEWEST};

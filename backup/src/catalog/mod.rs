@@ -6,10 +6,10 @@
 #[cfg(test)]
 mod tests;
 
-use crate::format::HeadObject;
+use crate::format::BackupHeadMetadata;
 use crate::format::name::{self, FullBackupName, SegmentName};
-use crate::format::object::ObjectReader;
-use crate::{Error, Result, Target, Timestamp};
+use crate::format::object::BackupFileReader;
+use crate::{BackupLocation, Error, Result, Timestamp};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -28,7 +28,7 @@ impl fmt::Display for PointInTime {
 
 /// A range of points in the cluster's history that can all be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RestorableSpan {
+pub struct RestorableHistoryRange {
     pub first: PointInTime,
     pub last: PointInTime,
     pub full_backups: usize,
@@ -38,32 +38,32 @@ pub struct RestorableSpan {
 
 /// A backup object's parsed name and size, from a listing of the backup target.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ListedObject<N> {
+pub(crate) struct ListedBackupFile<N> {
     pub name: N,
     pub size: u64,
 }
 
 #[derive(Debug, Default)]
-pub struct Timeline {
+pub struct BackupTimeline {
     pub id: String,
-    pub(crate) head: Option<HeadObject>,
+    pub(crate) head: Option<BackupHeadMetadata>,
     /// The full backups, in name order.
-    pub(crate) fulls: Vec<ListedObject<FullBackupName>>,
+    pub(crate) fulls: Vec<ListedBackupFile<FullBackupName>>,
     /// The segments, in name order. Two can have the same sequence number, after another backup process took over.
-    pub(crate) segments: Vec<ListedObject<SegmentName>>,
+    pub(crate) segments: Vec<ListedBackupFile<SegmentName>>,
     /// The description of the damage to each backup object known to be damaged, by path.
     pub(crate) damaged: BTreeMap<String, String>,
 }
 
 pub(crate) struct BackupChain {
-    pub full: ListedObject<FullBackupName>,
-    pub segments: Vec<ListedObject<SegmentName>>,
+    pub full: ListedBackupFile<FullBackupName>,
+    pub segments: Vec<ListedBackupFile<SegmentName>>,
     pub last: PointInTime,
     pub gap: Option<String>,
 }
 
 /// Reads the timelines (unbroken cluster histories) of a backup target, oldest first. Fails if there are none.
-pub async fn load(target: &Target) -> Result<Vec<Timeline>> {
+pub async fn load(target: &BackupLocation) -> Result<Vec<BackupTimeline>> {
     let timelines = load_any(target).await?;
     match timelines.is_empty() {
         true => Err(Error::NotRestorable(format!("{} has no backup", target.url()))),
@@ -71,13 +71,13 @@ pub async fn load(target: &Target) -> Result<Vec<Timeline>> {
     }
 }
 
-pub(crate) async fn load_any(target: &Target) -> Result<Vec<Timeline>> {
+pub(crate) async fn load_any(target: &BackupLocation) -> Result<Vec<BackupTimeline>> {
     let mut ids = target.folders().await?;
     ids.retain(|id| name::timeline_number(id).is_some());
     ids.sort_by_key(|id| (name::timeline_number(id), id.clone()));
     let mut timelines = Vec::new();
     for id in ids {
-        let timeline = Timeline::load(target, id).await?;
+        let timeline = BackupTimeline::load(target, id).await?;
         if timeline.head.is_some() || timeline.size() > 0 || !timeline.damaged.is_empty() {
             timelines.push(timeline);
         }
@@ -85,22 +85,22 @@ pub(crate) async fn load_any(target: &Target) -> Result<Vec<Timeline>> {
     Ok(timelines)
 }
 
-impl Timeline {
-    async fn load(target: &Target, id: String) -> Result<Timeline> {
-        let mut timeline = Timeline {
+impl BackupTimeline {
+    async fn load(target: &BackupLocation, id: String) -> Result<BackupTimeline> {
+        let mut timeline = BackupTimeline {
             id,
             ..Default::default()
         };
         // Read the object that records the backup's end before listing: all that it refers to was written earlier.
-        match ObjectReader::read_mutable(target, &name::head(&timeline.id)).await {
+        match BackupFileReader::read_mutable(target, &name::head(&timeline.id)).await {
             Ok(head) => timeline.head = head,
             Err(error) => timeline.mark_damaged(error)?,
         }
         for (path, size) in target.list(&timeline.id).await? {
             if let Some(name) = SegmentName::parse(&timeline.id, &path) {
-                timeline.segments.push(ListedObject { name, size });
+                timeline.segments.push(ListedBackupFile { name, size });
             } else if let Some(name) = FullBackupName::parse(&timeline.id, &path) {
-                timeline.fulls.push(ListedObject { name, size });
+                timeline.fulls.push(ListedBackupFile { name, size });
             }
         }
         timeline.fulls.sort_by_key(|full| full.name);
@@ -174,11 +174,12 @@ impl Timeline {
 
     /// Each full backup that is not known to be damaged, with the gapless segments after it, oldest first.
     pub(crate) fn chains(&self) -> impl DoubleEndedIterator<Item = BackupChain> {
-        let is_intact = |full: &&ListedObject<FullBackupName>| !self.damaged.contains_key(&full.name.path(&self.id));
+        let is_intact =
+            |full: &&ListedBackupFile<FullBackupName>| !self.damaged.contains_key(&full.name.path(&self.id));
         self.fulls.iter().filter(is_intact).map(|full| self.chain(*full))
     }
 
-    fn chain(&self, full: ListedObject<FullBackupName>) -> BackupChain {
+    fn chain(&self, full: ListedBackupFile<FullBackupName>) -> BackupChain {
         let mut next = full.name.sequence;
         let mut last = PointInTime::of_full(&full.name);
         let mut segments = Vec::new();
@@ -238,8 +239,8 @@ impl Timeline {
     }
 
     /// The restorable ranges of revisions and times, oldest first.
-    pub fn spans(&self) -> Vec<RestorableSpan> {
-        let mut spans: Vec<RestorableSpan> = Vec::new();
+    pub fn spans(&self) -> Vec<RestorableHistoryRange> {
+        let mut spans: Vec<RestorableHistoryRange> = Vec::new();
         for chain in self.chains() {
             let first = PointInTime::of_full(&chain.full.name);
             match spans.last_mut() {
@@ -249,7 +250,7 @@ impl Timeline {
                         (span.last, span.gap) = (chain.last, chain.gap);
                     }
                 }
-                _ => spans.push(RestorableSpan {
+                _ => spans.push(RestorableHistoryRange {
                     first,
                     last: chain.last,
                     full_backups: 1,

@@ -5,7 +5,7 @@ use crate::format::BackupPosition;
 use crate::run::retention::base_of_retention;
 
 /// Segment `n` has the revisions above `10 * n`, up to `10 * n + 10`. Times equal revisions.
-fn segment(sequence: u64) -> ListedObject<SegmentName> {
+fn segment(sequence: u64) -> ListedBackupFile<SegmentName> {
     let after = 10 * sequence as i64;
     let name = SegmentName {
         sequence,
@@ -15,11 +15,11 @@ fn segment(sequence: u64) -> ListedObject<SegmentName> {
         synced: Timestamp(after + 10),
         sealed: Timestamp(after + 10),
     };
-    ListedObject { name, size: 1 }
+    ListedBackupFile { name, size: 1 }
 }
 
 /// A backup timeline with the segments 0 to 9 except `missing`, and full backups at the given revisions.
-fn timeline(fulls: &[i64], missing: &[u64]) -> Timeline {
+fn timeline(fulls: &[i64], missing: &[u64]) -> BackupTimeline {
     let full = |revision: &i64| FullBackupName {
         sequence: *revision as u64 / 10,
         revision: *revision,
@@ -32,21 +32,21 @@ fn timeline(fulls: &[i64], missing: &[u64]) -> Timeline {
         next_sequence: 10,
         ..Default::default()
     };
-    Timeline {
+    BackupTimeline {
         id: "t".to_string(),
-        head: Some(HeadObject { position, full: None }),
+        head: Some(BackupHeadMetadata { position, full: None }),
         fulls: fulls
             .iter()
             .map(full)
-            .map(|name| ListedObject { name, size: 1 })
+            .map(|name| ListedBackupFile { name, size: 1 })
             .collect(),
         segments: (0..10).filter(|n| !missing.contains(n)).map(segment).collect(),
         damaged: BTreeMap::new(),
     }
 }
 
-fn ranges(timeline: &Timeline) -> Vec<(i64, i64, i64)> {
-    let range = |span: &RestorableSpan| (span.first.revision, span.last.revision, span.last.time.0);
+fn ranges(timeline: &BackupTimeline) -> Vec<(i64, i64, i64)> {
+    let range = |span: &RestorableHistoryRange| (span.first.revision, span.last.revision, span.last.time.0);
     timeline.spans().iter().map(range).collect()
 }
 
@@ -103,8 +103,9 @@ fn segments_written_during_a_listing_are_not_a_gap() {
 #[test]
 fn retention_keeps_the_newest_intact_full_backup_before_the_horizon() {
     let mut timeline = timeline(&[5, 35, 75], &[]);
-    let base =
-        |timeline: &Timeline, horizon| base_of_retention(timeline, Timestamp(horizon)).map(|full| full.name.revision);
+    let base = |timeline: &BackupTimeline, horizon| {
+        base_of_retention(timeline, Timestamp(horizon)).map(|full| full.name.revision)
+    };
     assert_eq!(base(&timeline, 4), None);
     assert_eq!(base(&timeline, 74), Some(35));
     assert_eq!(base(&timeline, 9000), Some(75));

@@ -27,7 +27,7 @@ pub struct BackupPosition {
 /// The metadata of the head object, the only mutable object of a backup timeline. It reveals missing objects at the
 /// timeline's end, and advances the time of an idle cluster's backup without new segments.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct HeadObject {
+pub struct BackupHeadMetadata {
     pub position: BackupPosition,
     /// The name of the newest full backup.
     pub full: Option<String>,
@@ -35,7 +35,7 @@ pub struct HeadObject {
 
 /// The cluster's auth status, stored as the metadata of a full backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AuthState {
+pub struct BackedUpAuthStatus {
     pub auth_enabled: bool,
     pub auth_revision: u64,
 }

@@ -4,10 +4,10 @@
 //! checksum continues that of the previous one, so frames cannot be dropped or reordered unnoticed. Checksums and
 //! headers are not encrypted, so the backup process can verify and continue a backup without the private key.
 
-use super::encryption::Identities;
-use super::record::{Record, decode_block};
+use super::encryption::DecryptionKeys;
+use super::record::{BackupRecord, decode_block};
 use crate::limits::TRANSFER_BYTES;
-use crate::{Error, Result, Target, blocking};
+use crate::{BackupLocation, Error, Result, blocking};
 use bytes::{Buf, Bytes};
 use crc32c::{crc32c, crc32c_append};
 use serde::de::DeserializeOwned;
@@ -19,7 +19,7 @@ const VERSION: u32 = 1;
 const SIGNATURE_BYTES: usize = 16;
 
 #[derive(Serialize, Deserialize)]
-struct Header<M> {
+struct BackupFileHeader<M> {
     /// The backup object's own path, stored to detect a file that was copied over another.
     path: String,
     encrypted: bool,
@@ -27,18 +27,18 @@ struct Header<M> {
 }
 
 /// Encodes a backup object incrementally.
-pub struct ObjectEncoder {
+pub struct BackupFileEncoder {
     checksum: u32,
     output: Vec<u8>,
 }
 
-impl ObjectEncoder {
-    pub fn new(path: &str, encrypted: bool, metadata: &impl Serialize) -> ObjectEncoder {
+impl BackupFileEncoder {
+    pub fn new(path: &str, encrypted: bool, metadata: &impl Serialize) -> BackupFileEncoder {
         let mut output = [&MAGIC[..], &VERSION.to_le_bytes()].concat();
         let checksum = crc32c(&output);
         output.extend(checksum.to_le_bytes());
-        let mut encoder = ObjectEncoder { checksum, output };
-        let header = Header {
+        let mut encoder = BackupFileEncoder { checksum, output };
+        let header = BackupFileHeader {
             path: path.to_string(),
             encrypted,
             metadata,
@@ -69,8 +69,8 @@ impl ObjectEncoder {
 }
 
 /// Reads a backup object block by block.
-pub struct ObjectReader<'a> {
-    target: &'a Target,
+pub struct BackupFileReader<'a> {
+    target: &'a BackupLocation,
     path: String,
     size: u64,
     /// The offset of the first byte after `buffer`.
@@ -80,14 +80,14 @@ pub struct ObjectReader<'a> {
     pub is_encrypted: bool,
 }
 
-impl<'a> ObjectReader<'a> {
+impl<'a> BackupFileReader<'a> {
     /// Opens an immutable object, whose size is known from a listing. Also returns its metadata.
-    pub async fn open<M: DeserializeOwned>(target: &'a Target, path: &str, size: u64) -> Result<(Self, M)> {
+    pub async fn open<M: DeserializeOwned>(target: &'a BackupLocation, path: &str, size: u64) -> Result<(Self, M)> {
         Self::start(target, path, size, Bytes::new()).await
     }
 
     /// Returns the metadata of a backup object that has only a header, or `None` if it does not exist.
-    pub async fn read_mutable<M: DeserializeOwned>(target: &'a Target, path: &str) -> Result<Option<M>> {
+    pub async fn read_mutable<M: DeserializeOwned>(target: &'a BackupLocation, path: &str) -> Result<Option<M>> {
         let Some(bytes) = target.read(path, None).await? else {
             return Ok(None);
         };
@@ -95,8 +95,13 @@ impl<'a> ObjectReader<'a> {
         reader.verify_checksums().await.map(|()| Some(metadata))
     }
 
-    async fn start<M: DeserializeOwned>(target: &'a Target, path: &str, size: u64, buffer: Bytes) -> Result<(Self, M)> {
-        let mut reader = ObjectReader {
+    async fn start<M: DeserializeOwned>(
+        target: &'a BackupLocation,
+        path: &str,
+        size: u64,
+        buffer: Bytes,
+    ) -> Result<(Self, M)> {
+        let mut reader = BackupFileReader {
             target,
             path: path.to_string(),
             size,
@@ -117,7 +122,8 @@ impl<'a> ObjectReader<'a> {
             return Err(Error::NewerFormat { object, version });
         }
         let header = serde_json::from_slice(&reader.frame().await?);
-        let header: Header<M> = header.map_err(|error| Error::corrupt(path, format!("invalid header: {error}")))?;
+        let header: BackupFileHeader<M> =
+            header.map_err(|error| Error::corrupt(path, format!("invalid header: {error}")))?;
         if header.path != path {
             return Err(Error::corrupt(
                 path,
@@ -129,7 +135,7 @@ impl<'a> ObjectReader<'a> {
     }
 
     /// The records of the next block, or `None` at the end of the object.
-    pub async fn next_block(&mut self, identities: &Identities) -> Result<Option<Vec<Record>>> {
+    pub async fn next_block(&mut self, identities: &DecryptionKeys) -> Result<Option<Vec<BackupRecord>>> {
         let Some(payload) = self.next_payload().await? else {
             return Ok(None);
         };
@@ -192,26 +198,26 @@ impl<'a> ObjectReader<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Recipients;
-    use crate::format::record::{BlockBuilder, Row};
+    use crate::EncryptionPublicKeys;
+    use crate::format::record::{BackupBlockBuilder, BucketEntry};
 
-    async fn read(bytes: &[u8]) -> Result<Vec<Record>> {
-        let target = Target::open("unused", &Default::default())?;
+    async fn read(bytes: &[u8]) -> Result<Vec<BackupRecord>> {
+        let target = BackupLocation::open("unused", &Default::default())?;
         let (size, bytes) = (bytes.len() as u64, Bytes::copy_from_slice(bytes));
-        let (mut reader, ()) = ObjectReader::start(&target, "a", size, bytes).await?;
+        let (mut reader, ()) = BackupFileReader::start(&target, "a", size, bytes).await?;
         let mut records = Vec::new();
-        while let Some(block) = reader.next_block(&Identities::default()).await? {
+        while let Some(block) = reader.next_block(&DecryptionKeys::default()).await? {
             records.extend(block);
         }
         Ok(records)
     }
 
     fn object(path: &str) -> Vec<u8> {
-        let mut encoder = ObjectEncoder::new(path, false, &());
+        let mut encoder = BackupFileEncoder::new(path, false, &());
         for _ in 0..2 {
-            let mut block = BlockBuilder::default();
-            block.push(Record::Row(Row::default()));
-            encoder.frame(&block.seal(&Recipients::default()));
+            let mut block = BackupBlockBuilder::default();
+            block.push(BackupRecord::Row(BucketEntry::default()));
+            encoder.frame(&block.seal(&EncryptionPublicKeys::default()));
         }
         encoder.finish().to_vec()
     }

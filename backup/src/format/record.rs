@@ -1,6 +1,6 @@
 //! The contents of a block of a backup object: protobuf records, compressed with zstd and optionally encrypted.
 
-use super::encryption::{Identities, Recipients};
+use super::encryption::{DecryptionKeys, EncryptionPublicKeys};
 use crate::{Error, Result};
 use bytes::Bytes;
 use prost::Message;
@@ -11,9 +11,9 @@ const COMPRESSION_LEVEL: i32 = 3;
 const WINDOW_LOG: u32 = 24;
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Record {
+pub enum BackupRecord {
     #[prost(message, tag = "1")]
-    Row(Row),
+    Row(BucketEntry),
     #[prost(message, tag = "2")]
     Revision(RevisionRecord),
     #[prost(message, tag = "3")]
@@ -21,14 +21,14 @@ pub enum Record {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct RecordEnvelope {
+struct BackupRecordEnvelope {
     #[prost(oneof = "Record", tags = "1, 2, 3")]
-    record: Option<Record>,
+    record: Option<BackupRecord>,
 }
 
 /// A key-value pair of etcd's database, in a full backup.
 #[derive(Clone, PartialEq, Message)]
-pub struct Row {
+pub struct BucketEntry {
     #[prost(bytes = "bytes", tag = "1")]
     pub bucket: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
@@ -49,11 +49,11 @@ pub struct RevisionRecord {
     pub not_before: i64,
     /// The revision's puts and deletes. The index of each is its sub revision.
     #[prost(message, repeated, tag = "4")]
-    pub changes: Vec<Change>,
+    pub changes: Vec<PutOrTombstone>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Change {
+pub struct PutOrTombstone {
     #[prost(bool, tag = "1")]
     pub tombstone: bool,
     /// An `mvccpb.KeyValue` as etcd stores it.
@@ -89,11 +89,11 @@ pub struct Lease {
 
 /// Collects backup records into the next block of a backup object.
 #[derive(Default)]
-pub struct BlockBuilder(Vec<u8>);
+pub struct BackupBlockBuilder(Vec<u8>);
 
-impl BlockBuilder {
-    pub fn push(&mut self, record: Record) {
-        let envelope = RecordEnvelope { record: Some(record) };
+impl BackupBlockBuilder {
+    pub fn push(&mut self, record: BackupRecord) {
+        let envelope = BackupRecordEnvelope { record: Some(record) };
         envelope.encode_length_delimited(&mut self.0).expect("a Vec grows");
     }
 
@@ -103,7 +103,7 @@ impl BlockBuilder {
     }
 
     /// Compresses and optionally encrypts the collected backup records as one block, and starts the next block.
-    pub fn seal(&mut self, recipients: &Recipients) -> Vec<u8> {
+    pub fn seal(&mut self, recipients: &EncryptionPublicKeys) -> Vec<u8> {
         let compress = |records: &[u8]| {
             let mut compressor = zstd::bulk::Compressor::new(COMPRESSION_LEVEL)?;
             compressor.set_parameter(CParameter::WindowLog(WINDOW_LOG))?;
@@ -117,7 +117,7 @@ impl BlockBuilder {
 }
 
 /// Decodes a block's payload. `identities` is `None` if it is not encrypted.
-pub fn decode_block(object: &str, payload: Bytes, identities: Option<&Identities>) -> Result<Vec<Record>> {
+pub fn decode_block(object: &str, payload: Bytes, identities: Option<&DecryptionKeys>) -> Result<Vec<BackupRecord>> {
     let compressed = match identities {
         Some(identities) => identities.decrypt(object, &payload)?.into(),
         None => payload,
@@ -133,7 +133,7 @@ pub fn decode_block(object: &str, payload: Bytes, identities: Option<&Identities
     let mut records = Vec::new();
     while !rest.is_empty() {
         let envelope =
-            RecordEnvelope::decode_length_delimited(&mut rest).map_err(|error| Error::corrupt(object, error))?;
+            BackupRecordEnvelope::decode_length_delimited(&mut rest).map_err(|error| Error::corrupt(object, error))?;
         records.push(
             envelope
                 .record

@@ -3,16 +3,16 @@
 //! Values are streamed, so memory grows with the number of keys but not with their values or history. The history is
 //! compacted as the cluster's was. That makes HashKV equal the cluster's, and keeps the file within its quota.
 
-use super::Source;
+use super::SourceBackup;
 use super::leases::LeaseTable;
 use super::plan::RestorePlan;
-use super::replay::{KeyVersion, ReplayedItem, replay};
-use crate::format::record::{Lease, Row};
+use super::replay::{KeyVersion, ReplayedBackupItem, replay};
+use crate::format::record::{BucketEntry, Lease};
 use crate::limits::UNKNOWN_LEASE_TTL;
 use crate::{Error, Result};
 use aws_lc_rs::digest::{Context, SHA256};
 use prost::Message;
-use ringd::bbolt::{FileLayout, MeasuringPass, WriteError, Writer};
+use ringd::bbolt::{FileLayout, FileSizingPass, WriteError, Writer};
 use ringd::mvcc::revision::Revision;
 use ringd::state::backend::names;
 use std::collections::{BTreeMap, HashMap};
@@ -31,7 +31,7 @@ type KeptVersion = (Revision, bool, usize);
 
 /// Atomically writes the restored database file. Returns warnings for the user.
 pub async fn write(
-    source: &Source,
+    source: &SourceBackup,
     plan: &RestorePlan,
     output: &Path,
     progress: &dyn Fn(u64, u64),
@@ -46,13 +46,13 @@ pub async fn write(
     let size = plan.size();
 
     let mut survey = DatabaseSizingPass::new(plan.summary.compact_revision);
-    let visit = |item: ReplayedItem<'_>| survey.visit(item).map_err(|error| Error::file(output, error));
+    let visit = |item: ReplayedBackupItem<'_>| survey.visit(item).map_err(|error| Error::file(output, error));
     replay(source, plan, &|bytes| progress(bytes, 2 * size), visit).await?;
     let contents = survey.finish().map_err(|error| Error::file(output, error))?;
 
     let mut writer = DatabaseWriter::new(&contents, file.as_file_mut()).map_err(failed)?;
-    let visit = |item: ReplayedItem<'_>| match item {
-        ReplayedItem::Version(version) => writer.version(&version).map_err(failed),
+    let visit = |item: ReplayedBackupItem<'_>| match item {
+        ReplayedBackupItem::Version(version) => writer.version(&version).map_err(failed),
         _ => Ok(()),
     };
     replay(source, plan, &|bytes| progress(size + bytes, 2 * size), visit).await?;
@@ -79,7 +79,7 @@ struct DatabaseSizingPass {
     /// revision.
     newest: HashMap<Box<[u8]>, KeptVersion>,
     kept: Vec<KeptVersion>,
-    pass: MeasuringPass,
+    pass: FileSizingPass,
     is_measuring: bool,
 }
 
@@ -100,22 +100,22 @@ impl DatabaseSizingPass {
             leases: LeaseTable::default(),
             newest: HashMap::new(),
             kept: Vec::new(),
-            pass: MeasuringPass::new(),
+            pass: FileSizingPass::new(),
             is_measuring: false,
         }
     }
 
-    fn visit(&mut self, item: ReplayedItem<'_>) -> Result<(), WriteError> {
+    fn visit(&mut self, item: ReplayedBackupItem<'_>) -> Result<(), WriteError> {
         match item {
-            ReplayedItem::Row(row) => self.row(row),
-            ReplayedItem::Leases(changes) => self.leases.apply(changes),
-            ReplayedItem::LaterLeases(changes) => self.leases.learn_ttls(changes),
-            ReplayedItem::Version(version) => return self.version(&version),
+            ReplayedBackupItem::Row(row) => self.row(row),
+            ReplayedBackupItem::Leases(changes) => self.leases.apply(changes),
+            ReplayedBackupItem::LaterLeases(changes) => self.leases.learn_ttls(changes),
+            ReplayedBackupItem::Version(version) => return self.version(&version),
         }
         Ok(())
     }
 
-    fn row(&mut self, row: &Row) {
+    fn row(&mut self, row: &BucketEntry) {
         match &row.bucket[..] {
             // Alarms are not restored: they concern the old cluster's members, and would block writes.
             names::ALARM => {}
@@ -192,7 +192,7 @@ impl DatabaseSizingPass {
     }
 }
 
-fn measure(pass: &mut MeasuringPass, (revision, is_tombstone, length): KeptVersion) -> Result<(), WriteError> {
+fn measure(pass: &mut FileSizingPass, (revision, is_tombstone, length): KeptVersion) -> Result<(), WriteError> {
     let (key, key_length) = revision.to_bytes(is_tombstone);
     pass.put(&key[..key_length], length)
 }

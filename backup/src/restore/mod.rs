@@ -8,12 +8,12 @@ mod leases;
 mod plan;
 pub(crate) mod replay;
 
-use crate::catalog::{self, Timeline};
-use crate::revert::{Listing, StoredValue};
-use crate::{Identities, Result, Target, Timestamp};
+use crate::catalog::{self, BackupTimeline};
+use crate::revert::{Listing, ValueWithLease};
+use crate::{BackupLocation, DecryptionKeys, Result, Timestamp};
 use bytes::Bytes;
 use plan::RestorePlan;
-use replay::{ReplayedItem, replay};
+use replay::{ReplayedBackupItem, replay};
 use std::path::Path;
 
 /// The point in the cluster's history to restore.
@@ -26,9 +26,9 @@ pub enum RestorePoint {
 }
 
 /// A backup to restore from.
-pub struct Source {
-    pub target: Target,
-    pub identities: Identities,
+pub struct SourceBackup {
+    pub target: BackupLocation,
+    pub identities: DecryptionKeys,
     /// The ID or number of the backup timeline to use, if several contain the requested revision or time.
     pub timeline: Option<String>,
 }
@@ -44,7 +44,7 @@ pub struct RestoreOutcome {
     pub warnings: Vec<String>,
 }
 
-impl Source {
+impl SourceBackup {
     /// Writes a file like that of `etcdctl snapshot save`. `progress` gets the bytes read so far and in total.
     pub async fn restore_file(
         &self,
@@ -62,8 +62,8 @@ impl Source {
     pub async fn restore_prefix(&self, goal: RestorePoint, prefix: &[u8]) -> Result<(RestoreOutcome, Listing)> {
         let list = async |plan: &RestorePlan| {
             let mut listing = Listing::new();
-            let visit = |item: ReplayedItem<'_>| {
-                if let ReplayedItem::Version(version) = item
+            let visit = |item: ReplayedBackupItem<'_>| {
+                if let ReplayedBackupItem::Version(version) = item
                     && version.fields.key.starts_with(prefix)
                 {
                     // The value is copied, because a `Bytes` slice would keep its whole decoded block in memory.
@@ -71,7 +71,7 @@ impl Source {
                     let lease = version.fields.lease;
                     match version.is_tombstone || key.is_empty() {
                         true => listing.remove(key),
-                        false => listing.insert(Bytes::copy_from_slice(key), StoredValue { value, lease }),
+                        false => listing.insert(Bytes::copy_from_slice(key), ValueWithLease { value, lease }),
                     };
                 }
                 Ok(())
@@ -89,7 +89,7 @@ impl Source {
     ) -> Result<(RestoreOutcome, T)> {
         let timelines = catalog::load(&self.target).await?;
         let newest = timelines.last().map(|timeline| timeline.id.clone());
-        let mut timeline: Timeline = plan::select_timeline(timelines, self.timeline.as_deref(), goal)?;
+        let mut timeline: BackupTimeline = plan::select_timeline(timelines, self.timeline.as_deref(), goal)?;
         let skipped =
             newest.filter(|id| matches!(goal, RestorePoint::Latest) && self.timeline.is_none() && *id != timeline.id);
         let warning = skipped.map(|id| format!("the newer timeline {id} has no full backup yet"));

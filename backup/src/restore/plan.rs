@@ -1,10 +1,10 @@
 //! Chooses the backup timeline, the revision and the backup objects that a restore uses.
 
 use super::replay::read_segment;
-use super::{RestoreOutcome, RestorePoint, Source};
-use crate::catalog::{BackupChain, ListedObject, PointInTime, Timeline};
+use super::{RestoreOutcome, RestorePoint, SourceBackup};
+use crate::catalog::{BackupChain, BackupTimeline, ListedBackupFile, PointInTime};
 use crate::format::name::{FullBackupName, SegmentName, timeline_number};
-use crate::format::record::Record;
+use crate::format::record::BackupRecord;
 use crate::{Error, Result, Timestamp};
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ const UNCERTAINTY_MAX: Duration = Duration::from_secs(5);
 
 pub struct RestorePlan {
     pub summary: RestoreOutcome,
-    pub full: ListedObject<FullBackupName>,
+    pub full: ListedBackupFile<FullBackupName>,
     /// The backup segments after the full backup. The first `required` reach the restore point; the rest are read only
     /// for lease TTLs.
-    pub segments: Vec<ListedObject<SegmentName>>,
+    pub segments: Vec<ListedBackupFile<SegmentName>>,
     pub required: usize,
     /// The restore ignores lease grants and revocations recorded after this time.
     pub time: Timestamp,
@@ -49,7 +49,11 @@ impl RestorePoint {
 }
 
 /// Selects the backup timeline to restore from. Gaps are ignored, so that damage never selects another history.
-pub fn select_timeline(mut timelines: Vec<Timeline>, wanted: Option<&str>, goal: RestorePoint) -> Result<Timeline> {
+pub fn select_timeline(
+    mut timelines: Vec<BackupTimeline>,
+    wanted: Option<&str>,
+    goal: RestorePoint,
+) -> Result<BackupTimeline> {
     if let Some(wanted) = wanted {
         let number = wanted.parse().ok();
         timelines.retain(|timeline| timeline.id == wanted || timeline_number(&timeline.id) == number);
@@ -58,7 +62,7 @@ pub fn select_timeline(mut timelines: Vec<Timeline>, wanted: Option<&str>, goal:
             return Err(Error::NotRestorable(message));
         }
     }
-    let has_goal = |timeline: &Timeline| {
+    let has_goal = |timeline: &BackupTimeline| {
         let newest = timeline
             .head
             .as_ref()
@@ -82,8 +86,8 @@ pub fn select_timeline(mut timelines: Vec<Timeline>, wanted: Option<&str>, goal:
 }
 
 /// Explains why the requested revision or time cannot be restored, and names the nearest one that can.
-fn not_restorable(timelines: &[Timeline], goal: RestorePoint) -> Error {
-    let spans: Vec<_> = timelines.iter().flat_map(Timeline::spans).collect();
+fn not_restorable(timelines: &[BackupTimeline], goal: RestorePoint) -> Error {
+    let spans: Vec<_> = timelines.iter().flat_map(BackupTimeline::spans).collect();
     let earlier = spans.iter().rfind(|span| !goal.is_before(span.last));
     let mut reasons = Vec::new();
     match (earlier, spans.first()) {
@@ -94,7 +98,7 @@ fn not_restorable(timelines: &[Timeline], goal: RestorePoint) -> Error {
         (None, Some(span)) => reasons.push(format!("the first restorable moment is {}", span.first)),
         (None, None) => reasons.push("there is no usable full backup".to_string()),
     }
-    for problem in timelines.iter().flat_map(Timeline::problems) {
+    for problem in timelines.iter().flat_map(BackupTimeline::problems) {
         if !problem.starts_with(&reasons[0]) {
             reasons.push(format!("also, {problem}"));
         }
@@ -103,7 +107,7 @@ fn not_restorable(timelines: &[Timeline], goal: RestorePoint) -> Error {
 }
 
 impl RestorePlan {
-    pub async fn new(source: &Source, timeline: &Timeline, goal: RestorePoint) -> Result<RestorePlan> {
+    pub async fn new(source: &SourceBackup, timeline: &BackupTimeline, goal: RestorePoint) -> Result<RestorePlan> {
         let has_goal = |chain: &BackupChain| match goal {
             RestorePoint::Latest => chain.gap.is_none(),
             _ => !goal.is_before(PointInTime::of_full(&chain.full.name)) && !goal.is_after(chain.last),
@@ -125,7 +129,7 @@ impl RestorePlan {
             RestorePoint::Revision(revision) => (revision, Timestamp(i64::MAX)),
             RestorePoint::Time(time) => (revision_at(source, timeline, &chain, time, &mut warnings).await?, time),
         };
-        let covers = |segment: &ListedObject<SegmentName>| match goal {
+        let covers = |segment: &ListedBackupFile<SegmentName>| match goal {
             RestorePoint::Latest => false,
             RestorePoint::Revision(_) => segment.name.last >= revision,
             RestorePoint::Time(_) => segment.name.last >= revision && segment.name.synced >= time,
@@ -159,8 +163,8 @@ impl RestorePlan {
 
 /// The last revision that the backup had received by `time`. A later commit is therefore never included.
 async fn revision_at(
-    source: &Source,
-    timeline: &Timeline,
+    source: &SourceBackup,
+    timeline: &BackupTimeline,
     chain: &BackupChain,
     time: Timestamp,
     warnings: &mut Vec<String>,
@@ -172,7 +176,7 @@ async fn revision_at(
             continue;
         }
         for record in read_segment(&source.target, &timeline.id, *segment, &source.identities).await? {
-            let Record::Revision(next) = record else { continue };
+            let BackupRecord::Revision(next) = record else { continue };
             if next.time <= time.0 || next.revision <= revision {
                 revision = revision.max(next.revision);
                 continue;

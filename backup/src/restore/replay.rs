@@ -1,23 +1,23 @@
 //! Reads the backup objects selected for a restore in order, and passes their contents up to the restore point to a
 //! callback.
 
-use super::Source;
+use super::SourceBackup;
 use super::plan::RestorePlan;
-use crate::catalog::ListedObject;
+use crate::catalog::ListedBackupFile;
 use crate::format::name::SegmentName;
-use crate::format::object::ObjectReader;
-use crate::format::record::{LeaseChanges, Record, RevisionRecord, Row};
+use crate::format::object::BackupFileReader;
+use crate::format::record::{BackupRecord, BucketEntry, LeaseChanges, RevisionRecord};
 use crate::limits::{LEASE_LOOKAHEAD_SEGMENTS, PREFETCH_SEGMENTS};
-use crate::{Error, Identities, Result, Target};
+use crate::{BackupLocation, DecryptionKeys, Error, Result};
 use futures_util::{StreamExt, stream};
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
 use ringd::state::backend::names;
 use serde::de::IgnoredAny;
 
-pub enum ReplayedItem<'a> {
+pub enum ReplayedBackupItem<'a> {
     /// A key-value pair of any bbolt bucket except `key`. These are replayed first.
-    Row(&'a Row),
+    Row(&'a BucketEntry),
     /// A key-value pair of the `key` bucket. These are replayed in revision order.
     Version(KeyVersion<'a>),
     Leases(&'a LeaseChanges),
@@ -33,9 +33,9 @@ pub struct KeyVersion<'a> {
 }
 
 impl<'a> KeyVersion<'a> {
-    fn item(object: &str, revision: Revision, is_tombstone: bool, stored: &'a [u8]) -> Result<ReplayedItem<'a>> {
+    fn item(object: &str, revision: Revision, is_tombstone: bool, stored: &'a [u8]) -> Result<ReplayedBackupItem<'a>> {
         let invalid = || Error::corrupt(object, format!("invalid key-value pair at revision {}", revision.main));
-        Ok(ReplayedItem::Version(KeyVersion {
+        Ok(ReplayedBackupItem::Version(KeyVersion {
             revision,
             is_tombstone,
             stored,
@@ -46,19 +46,19 @@ impl<'a> KeyVersion<'a> {
 
 /// Reads a backup segment, and checks that it has exactly the revisions that its name states.
 pub async fn read_segment(
-    target: &Target,
+    target: &BackupLocation,
     timeline: &str,
-    segment: ListedObject<SegmentName>,
-    identities: &Identities,
-) -> Result<Vec<Record>> {
+    segment: ListedBackupFile<SegmentName>,
+    identities: &DecryptionKeys,
+) -> Result<Vec<BackupRecord>> {
     let path = segment.name.path(timeline);
-    let (mut reader, IgnoredAny) = ObjectReader::open(target, &path, segment.size).await?;
+    let (mut reader, IgnoredAny) = BackupFileReader::open(target, &path, segment.size).await?;
     let mut records = Vec::new();
     while let Some(block) = reader.next_block(identities).await? {
         records.extend(block);
     }
     let revisions = records.iter().filter_map(|record| match record {
-        Record::Revision(record) => Some(record.revision),
+        BackupRecord::Revision(record) => Some(record.revision),
         _ => None,
     });
     match revisions.eq(segment.name.after + 1..=segment.name.last) {
@@ -69,14 +69,14 @@ pub async fn read_segment(
 
 /// Calls `visit` for each item that the restore plan reads from the backup. `progress` gets the bytes read so far.
 pub(super) async fn replay(
-    source: &Source,
+    source: &SourceBackup,
     plan: &RestorePlan,
     progress: &dyn Fn(u64),
-    mut visit: impl FnMut(ReplayedItem<'_>) -> Result<()>,
+    mut visit: impl FnMut(ReplayedBackupItem<'_>) -> Result<()>,
 ) -> Result<()> {
     replay_full(source, plan, &mut visit).await?;
     let timeline = &plan.summary.timeline;
-    let read = |segment: &ListedObject<_>| read_segment(&source.target, timeline, *segment, &source.identities);
+    let read = |segment: &ListedBackupFile<_>| read_segment(&source.target, timeline, *segment, &source.identities);
     let mut contents = stream::iter(&plan.segments).map(read).buffered(PREFETCH_SEGMENTS);
     let (mut revision, mut bytes) = (plan.full.name.revision, plan.full.size);
     let (mut is_past, mut lookahead) = (false, 0);
@@ -92,18 +92,18 @@ pub(super) async fn replay(
         let path = segment.name.path(timeline);
         for record in &records {
             match record {
-                Record::Revision(record) if record.revision > plan.summary.revision => is_past = true,
+                BackupRecord::Revision(record) if record.revision > plan.summary.revision => is_past = true,
                 // Skip revisions already replayed from the full backup or from an overlapping backup segment.
-                Record::Revision(record) if record.revision > revision => {
+                BackupRecord::Revision(record) if record.revision > revision => {
                     revision = record.revision;
                     replay_revision(&path, record, &mut visit)?;
                 }
-                Record::Leases(changes) if is_past || changes.time > plan.time.0 => {
+                BackupRecord::Leases(changes) if is_past || changes.time > plan.time.0 => {
                     is_past = true;
-                    visit(ReplayedItem::LaterLeases(changes))?;
+                    visit(ReplayedBackupItem::LaterLeases(changes))?;
                 }
-                Record::Leases(changes) => visit(ReplayedItem::Leases(changes))?,
-                Record::Revision(_) | Record::Row(_) => {}
+                BackupRecord::Leases(changes) => visit(ReplayedBackupItem::Leases(changes))?,
+                BackupRecord::Revision(_) | BackupRecord::Row(_) => {}
             }
         }
     }
@@ -115,17 +115,17 @@ pub(super) async fn replay(
 }
 
 async fn replay_full(
-    source: &Source,
+    source: &SourceBackup,
     plan: &RestorePlan,
-    visit: &mut impl FnMut(ReplayedItem<'_>) -> Result<()>,
+    visit: &mut impl FnMut(ReplayedBackupItem<'_>) -> Result<()>,
 ) -> Result<()> {
     let path = plan.full.name.path(&plan.summary.timeline);
-    let (mut reader, IgnoredAny) = ObjectReader::open(&source.target, &path, plan.full.size).await?;
+    let (mut reader, IgnoredAny) = BackupFileReader::open(&source.target, &path, plan.full.size).await?;
     let mut last = None;
     while let Some(block) = reader.next_block(&source.identities).await? {
         for record in &block {
             match record {
-                Record::Row(row) if row.bucket == names::KEY => {
+                BackupRecord::Row(row) if row.bucket == names::KEY => {
                     let is_next = |(revision, _): &(Revision, bool)| {
                         Some(*revision) > last && revision.main <= plan.full.name.revision
                     };
@@ -134,7 +134,7 @@ async fn replay_full(
                     last = Some(revision);
                     visit(KeyVersion::item(&path, revision, is_tombstone, &row.value)?)?;
                 }
-                Record::Row(row) if last.is_none() => visit(ReplayedItem::Row(row))?,
+                BackupRecord::Row(row) if last.is_none() => visit(ReplayedBackupItem::Row(row))?,
                 _ => return Err(Error::corrupt(&path, "unexpected record")),
             }
         }
@@ -145,7 +145,7 @@ async fn replay_full(
 fn replay_revision(
     path: &str,
     record: &RevisionRecord,
-    visit: &mut impl FnMut(ReplayedItem<'_>) -> Result<()>,
+    visit: &mut impl FnMut(ReplayedBackupItem<'_>) -> Result<()>,
 ) -> Result<()> {
     for (sub, change) in (0..).zip(&record.changes) {
         let revision = Revision::new(record.revision, sub);

@@ -1,11 +1,11 @@
 //! Streams changes from one member at a time: watches all keys, and polls for what a watch does not show.
 
-use super::journal::{SegmentJournal, WatchInterruption};
+use super::journal::{IncrementalBackupWriter, WatchInterruption};
 use super::leases::LeasePoller;
-use super::probe::{ClusterProbe, RawWatch};
+use super::probe::{NonResumingWatch, PolledClusterStatus};
 use super::session::FailureLog;
-use crate::format::AuthState;
-use crate::format::record::Change;
+use crate::format::BackedUpAuthStatus;
+use crate::format::record::PutOrTombstone;
 use crate::limits::{CALL_TIMEOUT, POLL_INTERVAL, RECONNECT_DELAY, STALL_TIMEOUT};
 use crate::{Error, Result};
 use prost::Message;
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 /// Backs up the cluster's changes until its history no longer continues the backup, and returns the reason.
-pub async fn run(journal: &SegmentJournal<'_>) -> String {
+pub async fn run(journal: &IncrementalBackupWriter<'_>) -> String {
     let (session, context) = (journal.session, journal.session.context);
     let mut leases = LeasePoller::default();
     // A rejection, such as that of a wrong password, needs the operator, so a connection error must not hide it.
@@ -51,18 +51,21 @@ pub async fn run(journal: &SegmentJournal<'_>) -> String {
     }
 }
 
-async fn follow(journal: &SegmentJournal<'_>, leases: &mut LeasePoller) -> Result<Infallible, WatchInterruption> {
+async fn follow(
+    journal: &IncrementalBackupWriter<'_>,
+    leases: &mut LeasePoller,
+) -> Result<Infallible, WatchInterruption> {
     let client = journal.session.context.connect()?.with_timeout(CALL_TIMEOUT);
     let start = journal.connect(probe(journal, &client).await?)?;
-    let watch = RawWatch::open(&client, WatchCreateRequest::from_key([0]), start).await?;
+    let watch = NonResumingWatch::open(&client, WatchCreateRequest::from_key([0]), start).await?;
     tokio::select! {
         result = receive(journal, watch) => result,
         result = poll(journal, &client, leases) => result,
     }
 }
 
-async fn probe(journal: &SegmentJournal<'_>, client: &Client) -> Result<ClusterProbe> {
-    let probe = ClusterProbe::take(
+async fn probe(journal: &IncrementalBackupWriter<'_>, client: &Client) -> Result<PolledClusterStatus> {
+    let probe = PolledClusterStatus::take(
         client,
         journal.session.context.now(),
         journal.position().compact_revision,
@@ -73,7 +76,10 @@ async fn probe(journal: &SegmentJournal<'_>, client: &Client) -> Result<ClusterP
 
 /// Passes only whole revisions to the open backup segment. A revision can span the fragments of a watch response, but
 /// not two responses.
-async fn receive(journal: &SegmentJournal<'_>, mut watch: RawWatch) -> Result<Infallible, WatchInterruption> {
+async fn receive(
+    journal: &IncrementalBackupWriter<'_>,
+    mut watch: NonResumingWatch,
+) -> Result<Infallible, WatchInterruption> {
     let (mut revision, mut changes) = (0, Vec::new());
     loop {
         let was_behind = journal.is_behind();
@@ -105,7 +111,7 @@ async fn receive(journal: &SegmentJournal<'_>, mut watch: RawWatch) -> Result<In
 }
 
 /// An event's revision, and the event as etcd stores it. A stored tombstone has only its key.
-fn stored_change(event: Event) -> Result<(i64, Change)> {
+fn stored_change(event: Event) -> Result<(i64, PutOrTombstone)> {
     let tombstone = event.r#type() == EventType::Delete;
     let pair = event
         .kv
@@ -119,11 +125,11 @@ fn stored_change(event: Event) -> Result<(i64, Change)> {
         false => pair,
     };
     let key_value = stored.encode_to_vec().into();
-    Ok((revision, Change { tombstone, key_value }))
+    Ok((revision, PutOrTombstone { tombstone, key_value }))
 }
 
 async fn poll(
-    journal: &SegmentJournal<'_>,
+    journal: &IncrementalBackupWriter<'_>,
     client: &Client,
     leases: &mut LeasePoller,
 ) -> Result<Infallible, WatchInterruption> {
@@ -142,7 +148,7 @@ async fn poll(
             next_flush = started + context.options.flush_interval;
             journal.seal();
             let status = client.call(AuthStatusRequest {}).await?;
-            let auth = AuthState {
+            let auth = BackedUpAuthStatus {
                 auth_enabled: status.enabled,
                 auth_revision: status.auth_revision,
             };

@@ -1,10 +1,10 @@
 //! Takes a full backup and adds it to the current backup timeline.
 
-use super::session::TimelineSession;
+use super::session::BackupUploadSession;
 use super::snapshot::Snapshot;
 use crate::format::name::FullBackupName;
-use crate::format::object::ObjectEncoder;
-use crate::format::{AuthState, BackupPosition};
+use crate::format::object::BackupFileEncoder;
+use crate::format::{BackedUpAuthStatus, BackupPosition};
 use crate::limits::STALL_TIMEOUT;
 use crate::{Error, Result, blocking};
 use std::sync::Arc;
@@ -12,7 +12,11 @@ use tracing::info;
 
 /// Takes a full backup. Read the backup position `sealed` and the auth status `auth` before the call, so that the
 /// snapshot is at least as new as both.
-pub async fn take(session: &TimelineSession<'_>, sealed: BackupPosition, auth: AuthState) -> Result<FullBackupName> {
+pub async fn take(
+    session: &BackupUploadSession<'_>,
+    sealed: BackupPosition,
+    auth: BackedUpAuthStatus,
+) -> Result<FullBackupName> {
     let context = session.context;
     let client = context.connect()?.with_timeout(STALL_TIMEOUT);
     let snapshot = Snapshot::download(&client, &context.options.spool_directory, || context.now()).await?;
@@ -53,11 +57,16 @@ pub async fn take(session: &TimelineSession<'_>, sealed: BackupPosition, auth: A
 }
 
 /// Uploads `snapshot` as a full backup, and returns the stored size in bytes.
-async fn upload(session: &TimelineSession<'_>, path: &str, snapshot: Arc<Snapshot>, auth: AuthState) -> Result<usize> {
+async fn upload(
+    session: &BackupUploadSession<'_>,
+    path: &str,
+    snapshot: Arc<Snapshot>,
+    auth: BackedUpAuthStatus,
+) -> Result<usize> {
     let context = session.context;
     let mut upload = context.target.upload(path).await?;
     let recipients = context.options.recipients.clone();
-    let mut encoder = ObjectEncoder::new(path, !recipients.is_empty(), &auth);
+    let mut encoder = BackupFileEncoder::new(path, !recipients.is_empty(), &auth);
     let (sender, mut payloads) = tokio::sync::mpsc::channel(1);
     let encode = blocking(move || {
         let abandoned = |_| Error::Cluster("the upload of the full backup was aborted".to_string());

@@ -3,11 +3,11 @@
 //! A restored cluster can have the old ID and a higher revision. So each watch starts at the last stored revision, not
 //! after it, and that revision's changes must match their stored digest before anything else is accepted.
 
-use super::probe::ClusterProbe;
-use super::session::TimelineSession;
+use super::probe::PolledClusterStatus;
+use super::session::BackupUploadSession;
 use crate::format::name::SegmentName;
-use crate::format::object::ObjectEncoder;
-use crate::format::record::{BlockBuilder, Change, LeaseChanges, Record, RevisionRecord};
+use crate::format::object::BackupFileEncoder;
+use crate::format::record::{BackupBlockBuilder, BackupRecord, LeaseChanges, PutOrTombstone, RevisionRecord};
 use crate::format::{BackupPosition, hexadecimal};
 use crate::limits::BLOCK_BYTES;
 use crate::{Error, Timestamp};
@@ -30,32 +30,32 @@ impl<E: Into<Error>> From<E> for WatchInterruption {
     }
 }
 
-pub struct SegmentJournal<'a> {
-    pub session: &'a TimelineSession<'a>,
-    state: RefCell<SegmentJournalState>,
+pub struct IncrementalBackupWriter<'a> {
+    pub session: &'a BackupUploadSession<'a>,
+    state: RefCell<IncrementalBackupState>,
 }
 
 #[derive(Default)]
-struct SegmentJournalState {
+struct IncrementalBackupState {
     /// The backup position at the end of the segment being filled. Its revision is 0 until a new backup first connects
     /// to the cluster.
     position: BackupPosition,
-    block: BlockBuilder,
+    block: BackupBlockBuilder,
     /// The puts and deletes of the last backed-up revision, kept until their digest is computed.
-    last_changes: Option<Vec<Change>>,
+    last_changes: Option<Vec<PutOrTombstone>>,
     /// Whether the watch's first revision has matched the digest stored in the backup.
     is_verified: bool,
     /// A poll of the cluster's revision that the watch has not caught up with yet.
-    pending: Option<ClusterProbe>,
+    pending: Option<PolledClusterStatus>,
 }
 
-impl<'a> SegmentJournal<'a> {
-    pub fn new(session: &'a TimelineSession<'a>) -> SegmentJournal<'a> {
-        let state = SegmentJournalState {
+impl<'a> IncrementalBackupWriter<'a> {
+    pub fn new(session: &'a BackupUploadSession<'a>) -> IncrementalBackupWriter<'a> {
+        let state = IncrementalBackupState {
             position: session.state().sealed.clone().unwrap_or_default(),
             ..Default::default()
         };
-        SegmentJournal {
+        IncrementalBackupWriter {
             session,
             state: RefCell::new(state),
         }
@@ -76,7 +76,7 @@ impl<'a> SegmentJournal<'a> {
 
     /// Prepares the backup for a new connection to a member; close the open segment with `seal` first. Returns the
     /// revision at which to start the watch.
-    pub fn connect(&self, probe: ClusterProbe) -> Result<i64, WatchInterruption> {
+    pub fn connect(&self, probe: PolledClusterStatus) -> Result<i64, WatchInterruption> {
         if self.position().revision == 0 {
             info!(
                 timeline = self.session.timeline,
@@ -113,7 +113,7 @@ impl<'a> SegmentJournal<'a> {
     }
 
     /// Checks a poll of the cluster's state for signs of a restore. `received` is the last revision received before it.
-    pub fn observe(&self, probe: ClusterProbe, received: i64) -> Result<(), WatchInterruption> {
+    pub fn observe(&self, probe: PolledClusterStatus, received: i64) -> Result<(), WatchInterruption> {
         let mut state = self.state.borrow_mut();
         let (cluster_id, term) = (state.position.cluster_id, state.position.raft_term);
         let change = if probe.cluster_id != cluster_id {
@@ -132,7 +132,7 @@ impl<'a> SegmentJournal<'a> {
     }
 
     /// Appends all changes of the watch's next revision to the open backup segment.
-    pub fn append(&self, revision: i64, changes: Vec<Change>) -> Result<(), WatchInterruption> {
+    pub fn append(&self, revision: i64, changes: Vec<PutOrTombstone>) -> Result<(), WatchInterruption> {
         let mut state = self.state.borrow_mut();
         let expected = state.position.revision + i64::from(state.is_verified);
         if revision != expected {
@@ -146,7 +146,7 @@ impl<'a> SegmentJournal<'a> {
                 not_before: state.position.synced.0,
                 changes: changes.clone(),
             };
-            state.block.push(Record::Revision(record));
+            state.block.push(BackupRecord::Revision(record));
             (state.position.revision, state.last_changes) = (revision, Some(changes));
         } else {
             let witness = self.witness(&changes);
@@ -169,10 +169,10 @@ impl<'a> SegmentJournal<'a> {
         self.state
             .borrow_mut()
             .block
-            .push(Record::Leases(LeaseChanges { time, ..changes }));
+            .push(BackupRecord::Leases(LeaseChanges { time, ..changes }));
     }
 
-    fn witness(&self, changes: &[Change]) -> String {
+    fn witness(&self, changes: &[PutOrTombstone]) -> String {
         let mut hash = self.session.context.options.recipients.keyed_hash();
         for change in changes {
             hash.update(&(change.key_value.len() as u64).to_le_bytes());
@@ -193,7 +193,7 @@ impl<'a> SegmentJournal<'a> {
         let segment = (state.block.size() > 0).then(|| {
             let recipients = &session.context.options.recipients;
             let path = state.next_name(after, session.context.now()).path(&session.timeline);
-            let mut encoder = ObjectEncoder::new(&path, !recipients.is_empty(), &state.position);
+            let mut encoder = BackupFileEncoder::new(&path, !recipients.is_empty(), &state.position);
             encoder.frame(&state.block.seal(recipients));
             (path, encoder.finish())
         });
@@ -205,7 +205,7 @@ impl<'a> SegmentJournal<'a> {
     }
 }
 
-impl SegmentJournalState {
+impl IncrementalBackupState {
     /// Advances the backup position's time, term and compact revision to those of the last cluster poll, once the watch
     /// has delivered the polled revision.
     fn settle(&mut self) {

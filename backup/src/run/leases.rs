@@ -1,6 +1,6 @@
 //! Polls the cluster's leases, because no watch reports grants and revocations.
 
-use super::journal::SegmentJournal;
+use super::journal::IncrementalBackupWriter;
 use crate::Result;
 use crate::format::record::{Lease, LeaseChanges};
 use crate::limits::{LEASE_LOOKUPS, LEASE_POLL_TIMEOUT};
@@ -21,7 +21,7 @@ pub struct LeasePoller {
 
 impl LeasePoller {
     /// Records the lease changes since the last poll. A lookup that fails or takes too long is left to the next poll.
-    pub async fn poll(&mut self, journal: &SegmentJournal<'_>, client: &Client) {
+    pub async fn poll(&mut self, journal: &IncrementalBackupWriter<'_>, client: &Client) {
         // Update `self` only when the lease changes are recorded, because this future can be dropped at any `await`.
         let mut changes = LeaseChanges::default();
         let result = tokio::time::timeout(LEASE_POLL_TIMEOUT, self.collect(client, &mut changes)).await;

@@ -1,6 +1,6 @@
 //! `ringctl backup run`: follows a cluster and stores its history.
 //!
-//! Three tasks on one thread share a [`TimelineSession`], which backs up one timeline (an unbroken cluster history).
+//! Three tasks on one thread share a [`BackupUploadSession`], which backs up one timeline (an unbroken cluster history).
 //! The follower task turns watch events into backup segments, the uploader stores them, and the scheduler takes full
 //! backups and applies retention. A full backup therefore never delays the segments, and slow backup storage never
 //! stalls a gRPC stream from the cluster. When the cluster's history no longer continues the timeline, the session ends
@@ -18,16 +18,16 @@ mod session;
 mod snapshot;
 mod uploader;
 
-use crate::catalog::{self, Timeline};
+use crate::catalog::{self, BackupTimeline};
 use crate::format::BackupPosition;
 use crate::format::name;
-use crate::format::object::ObjectReader;
+use crate::format::object::BackupFileReader;
 use crate::limits::SHUTDOWN_TIMEOUT;
-use crate::{Error, Recipients, Result, Target};
-use journal::SegmentJournal;
+use crate::{BackupLocation, EncryptionPublicKeys, Error, Result};
+use journal::IncrementalBackupWriter;
 use metrics::Metrics;
 use ringd_client::Client;
-use session::{BackupProcessState, TimelineSession};
+use session::{BackupProcessState, BackupUploadSession};
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -42,14 +42,19 @@ pub struct Options {
     pub full_interval: Duration,
     /// How long each point in time stays restorable. `None` keeps everything.
     pub retention: Option<Duration>,
-    pub recipients: Recipients,
+    pub recipients: EncryptionPublicKeys,
     /// The directory for the temporary copy of the cluster's database.
     pub spool_directory: PathBuf,
     pub metrics_address: Option<SocketAddr>,
 }
 
 /// Runs the continuous backup until `stop` completes. Failures of the cluster and of the backup target are retried.
-pub async fn run(client: Client, target: Target, options: Options, stop: impl Future<Output = ()>) -> Result<()> {
+pub async fn run(
+    client: Client,
+    target: BackupLocation,
+    options: Options,
+    stop: impl Future<Output = ()>,
+) -> Result<()> {
     snapshot::create_spool(&options.spool_directory)?;
     let metrics = Arc::new(Metrics::default());
     if let Some(address) = options.metrics_address {
@@ -65,17 +70,17 @@ pub async fn run(client: Client, target: Target, options: Options, stop: impl Fu
     while let Some(reason) = run_session(&session, stop.as_mut()).await? {
         warn!(%reason, timeline = session.timeline, "cannot continue the timeline; starting a new one");
         context.metrics.timeline_breaks.add(1);
-        session = TimelineSession::new(&context, next_timeline(Some(&session.timeline)), None);
+        session = BackupUploadSession::new(&context, next_timeline(Some(&session.timeline)), None);
     }
     Ok(())
 }
 
 /// Backs up one timeline (an unbroken cluster history). Returns why it ended, or `None` after a stop signal.
 async fn run_session(
-    session: &TimelineSession<'_>,
+    session: &BackupUploadSession<'_>,
     mut stop: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<Option<String>> {
-    let journal = SegmentJournal::new(session);
+    let journal = IncrementalBackupWriter::new(session);
     // The uploader is not cancelled when the other tasks end, so that no upload is abandoned.
     let mut uploads = pin!(uploader::run(session));
     let mut reason = tokio::select! {
@@ -104,7 +109,7 @@ async fn run_session(
 }
 
 /// Becomes the backup target's only writer, and resumes its newest timeline if possible.
-async fn start<'a>(context: &'a BackupProcessState, next_cleanup: &Cell<Instant>) -> Result<TimelineSession<'a>> {
+async fn start<'a>(context: &'a BackupProcessState, next_cleanup: &Cell<Instant>) -> Result<BackupUploadSession<'a>> {
     let claimed = context.claim_target().await;
     // The claim is a write, so a full target accepts it only after its expired objects are gone.
     if matches!(claimed, Err(Error::Target { operation: "write", .. })) && Instant::now() >= next_cleanup.get() {
@@ -124,7 +129,7 @@ async fn start<'a>(context: &'a BackupProcessState, next_cleanup: &Cell<Instant>
                     revision = position.revision,
                     "resuming the timeline"
                 );
-                let session = TimelineSession::new(context, timeline.id.clone(), Some(position));
+                let session = BackupUploadSession::new(context, timeline.id.clone(), Some(position));
                 session.state().newest_full = timeline.fulls.last().map(|full| full.name);
                 session.state().has_damaged_segment = is_damaged;
                 return Ok(session);
@@ -137,18 +142,18 @@ async fn start<'a>(context: &'a BackupProcessState, next_cleanup: &Cell<Instant>
         }
     }
     let id = next_timeline(newest.as_ref().map(|timeline| timeline.id.as_str()));
-    Ok(TimelineSession::new(context, id, None))
+    Ok(BackupUploadSession::new(context, id, None))
 }
 
 /// Where a backup timeline ends, and whether its last segment is damaged. After a crash, segments can be newer than the
 /// timeline's head object.
-async fn stored_position(target: &Target, timeline: &Timeline) -> Result<(Option<BackupPosition>, bool)> {
+async fn stored_position(target: &BackupLocation, timeline: &BackupTimeline) -> Result<(Option<BackupPosition>, bool)> {
     let head = timeline.head.as_ref().map(|head| head.position.clone());
     let Some(segment) = timeline.segments.last() else {
         return Ok((head, false));
     };
     let read = async {
-        let (reader, position) = ObjectReader::open(target, &segment.name.path(&timeline.id), segment.size).await?;
+        let (reader, position) = BackupFileReader::open(target, &segment.name.path(&timeline.id), segment.size).await?;
         reader.verify_checksums().await.map(|()| position)
     };
     match read.await {

@@ -9,7 +9,7 @@ const WATCH: Method = Method::read("/etcdserverpb.Watch/Watch");
 
 /// The cluster's ID, term and revisions, as read by a poll that began at `started`.
 #[derive(Clone, Copy)]
-pub struct ClusterProbe {
+pub struct PolledClusterStatus {
     pub started: Timestamp,
     pub cluster_id: u64,
     pub raft_term: u64,
@@ -17,9 +17,9 @@ pub struct ClusterProbe {
     pub compact_revision: i64,
 }
 
-impl ClusterProbe {
+impl PolledClusterStatus {
     /// Polls the cluster's revisions with a linearizable read. `compact_revision` is the last known compact revision.
-    pub async fn take(client: &Client, started: Timestamp, compact_revision: i64) -> Result<ClusterProbe> {
+    pub async fn take(client: &Client, started: Timestamp, compact_revision: i64) -> Result<PolledClusterStatus> {
         let response = client.get(count_at(0)).await?;
         let header = response
             .header
@@ -35,7 +35,7 @@ impl ClusterProbe {
             Err(error) if error.reason() != Some(Reason::FutureRevision) => return Err(error.into()),
             _ => compact_revision,
         };
-        Ok(ClusterProbe {
+        Ok(PolledClusterStatus {
             started,
             cluster_id: header.cluster_id,
             raft_term: header.raft_term,
@@ -54,7 +54,7 @@ fn count_at(revision: i64) -> RangeRequest {
 }
 
 async fn compaction_after(client: &Client, revision: i64) -> Result<i64> {
-    let mut watch = RawWatch::open(client, WatchCreateRequest::key([0]), revision).await?;
+    let mut watch = NonResumingWatch::open(client, WatchCreateRequest::key([0]), revision).await?;
     loop {
         let response = watch.next().await?;
         if response.compact_revision > 0 {
@@ -64,13 +64,13 @@ async fn compaction_after(client: &Client, revision: i64) -> Result<i64> {
 }
 
 /// A watch that does not resume by itself, because each reconnect must check that the cluster was not restored.
-pub struct RawWatch {
+pub struct NonResumingWatch {
     _requests: RequestSender<WatchRequest>,
     responses: ResponseStream<WatchResponse>,
 }
 
-impl RawWatch {
-    pub async fn open(client: &Client, keys: WatchCreateRequest, start_revision: i64) -> Result<RawWatch> {
+impl NonResumingWatch {
+    pub async fn open(client: &Client, keys: WatchCreateRequest, start_revision: i64) -> Result<NonResumingWatch> {
         let create = WatchCreateRequest {
             start_revision,
             fragment: true,
@@ -80,7 +80,7 @@ impl RawWatch {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
         let (_requests, responses) = client.bidi_stream(WATCH, &request).await?;
-        Ok(RawWatch { _requests, responses })
+        Ok(NonResumingWatch { _requests, responses })
     }
 
     /// The next watch response. A cancellation is an error, unless a compaction caused it.

@@ -1,11 +1,11 @@
 //! Removes the backup objects that are not needed to restore any time within the retention period.
 
 use super::session::BackupProcessState;
-use crate::catalog::{ListedObject, Timeline};
+use crate::catalog::{BackupTimeline, ListedBackupFile};
 use crate::format::name::{self, FullBackupName};
-use crate::format::object::ObjectReader;
+use crate::format::object::BackupFileReader;
 use crate::limits::PREFETCH_SEGMENTS;
-use crate::{Result, Target, Timestamp};
+use crate::{BackupLocation, Result, Timestamp};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::de::IgnoredAny;
 use tracing::{info, warn};
@@ -14,7 +14,7 @@ use tracing::{info, warn};
 /// there is a `restorable` current one, so that one backup always remains.
 pub(super) async fn apply(
     context: &BackupProcessState,
-    timelines: Vec<Timeline>,
+    timelines: Vec<BackupTimeline>,
     restorable: Option<&str>,
 ) -> Result<()> {
     let Some(retention) = context.options.retention else {
@@ -51,8 +51,9 @@ pub(super) async fn apply(
 
 /// The newest intact full backup taken by `horizon`, the start of the retention period. No restore to a later time
 /// needs an older backup object.
-pub fn base_of_retention(timeline: &Timeline, horizon: Timestamp) -> Option<ListedObject<FullBackupName>> {
-    let is_intact = |full: &ListedObject<FullBackupName>| !timeline.damaged.contains_key(&full.name.path(&timeline.id));
+pub fn base_of_retention(timeline: &BackupTimeline, horizon: Timestamp) -> Option<ListedBackupFile<FullBackupName>> {
+    let is_intact =
+        |full: &ListedBackupFile<FullBackupName>| !timeline.damaged.contains_key(&full.name.path(&timeline.id));
     timeline
         .fulls
         .iter()
@@ -62,13 +63,17 @@ pub fn base_of_retention(timeline: &Timeline, horizon: Timestamp) -> Option<List
 
 /// The oldest full backup to retain, if older backup objects exist. Its checksums are verified first, because nothing
 /// can replace it once those are deleted.
-async fn verified_base(target: &Target, timeline: &mut Timeline, horizon: Timestamp) -> Result<Option<FullBackupName>> {
+async fn verified_base(
+    target: &BackupLocation,
+    timeline: &mut BackupTimeline,
+    horizon: Timestamp,
+) -> Result<Option<FullBackupName>> {
     while let Some(base) = base_of_retention(timeline, horizon) {
         if objects_before(timeline, Some(base.name)) == Default::default() {
             break;
         }
         let verify = async {
-            let (reader, IgnoredAny) = ObjectReader::open(target, &base.name.path(&timeline.id), base.size).await?;
+            let (reader, IgnoredAny) = BackupFileReader::open(target, &base.name.path(&timeline.id), base.size).await?;
             reader.verify_checksums().await
         };
         match verify.await {
@@ -84,7 +89,7 @@ async fn verified_base(target: &Target, timeline: &mut Timeline, horizon: Timest
 
 /// The paths of the full backups and of the segments that are older than the full backup `base`, or all paths if `base`
 /// is `None`.
-fn objects_before(timeline: &Timeline, base: Option<FullBackupName>) -> (Vec<String>, Vec<String>) {
+fn objects_before(timeline: &BackupTimeline, base: Option<FullBackupName>) -> (Vec<String>, Vec<String>) {
     let fulls = timeline.fulls.iter().map(|full| full.name);
     let fulls = fulls.filter(|name| base.is_none_or(|base| *name < base));
     let segments = timeline.segments.iter().map(|segment| segment.name);

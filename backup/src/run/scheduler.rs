@@ -1,11 +1,11 @@
 //! Decides when to take a full backup, and when to list the backup target and remove expired objects.
 
-use super::session::{BackupProcessState, SessionState, TimelineSession};
+use super::session::{BackupProcessState, BackupUploadSession, BackupUploadState};
 use super::{full, retention};
-use crate::catalog::{self, Timeline};
-use crate::format::AuthState;
+use crate::catalog::{self, BackupTimeline};
+use crate::format::BackedUpAuthStatus;
 use crate::format::name::FullBackupName;
-use crate::format::object::ObjectReader;
+use crate::format::object::BackupFileReader;
 use crate::limits::{FULL_RETRY_DELAY_MAX, POLL_INTERVAL, TARGET_RETRY_DELAY};
 use crate::{Error, Result};
 use std::convert::Infallible;
@@ -16,16 +16,16 @@ use tracing::{info, warn};
 #[derive(Clone, Copy)]
 struct BaseFullBackup {
     name: FullBackupName,
-    auth: AuthState,
+    auth: BackedUpAuthStatus,
 }
 
 /// Schedules full backups and retention until an error occurs that cannot be retried.
-pub async fn run(session: &TimelineSession<'_>) -> Error {
+pub async fn run(session: &BackupUploadSession<'_>) -> Error {
     let Err(error) = schedule(session).await;
     error
 }
 
-async fn schedule(session: &TimelineSession<'_>) -> Result<Infallible> {
+async fn schedule(session: &BackupUploadSession<'_>) -> Result<Infallible> {
     let (context, options) = (session.context, &session.context.options);
     let (mut base, mut next_inspection, mut retry_delay) = (None, Instant::now(), TARGET_RETRY_DELAY);
     loop {
@@ -64,9 +64,9 @@ async fn schedule(session: &TimelineSession<'_>) -> Result<Infallible> {
 }
 
 fn reason_for_full(
-    session: &TimelineSession<'_>,
+    session: &BackupUploadSession<'_>,
     base: Option<BaseFullBackup>,
-    auth: AuthState,
+    auth: BackedUpAuthStatus,
 ) -> Option<&'static str> {
     let context = session.context;
     match base {
@@ -77,13 +77,13 @@ fn reason_for_full(
     }
 }
 
-fn publish(state: &mut SessionState, base: Option<BaseFullBackup>) {
+fn publish(state: &mut BackupUploadState, base: Option<BaseFullBackup>) {
     state.is_restorable = base.is_some();
     state.newest_full = base.map(|base| base.name).or(state.newest_full);
 }
 
 /// Lists the backup target to find the newest usable full backup, and removes expired objects.
-async fn inspect(session: &TimelineSession<'_>, known: Option<BaseFullBackup>) -> Result<Option<BaseFullBackup>> {
+async fn inspect(session: &BackupUploadSession<'_>, known: Option<BaseFullBackup>) -> Result<Option<BaseFullBackup>> {
     let context = session.context;
     let read = async || {
         let timelines = catalog::load_any(&context.target).await?;
@@ -107,7 +107,7 @@ async fn inspect(session: &TimelineSession<'_>, known: Option<BaseFullBackup>) -
 }
 
 /// Keeps removing expired objects during a full backup, which may be waiting for their space.
-async fn keep_inspecting(session: &TimelineSession<'_>, known: Option<BaseFullBackup>) -> Result<Infallible> {
+async fn keep_inspecting(session: &BackupUploadSession<'_>, known: Option<BaseFullBackup>) -> Result<Infallible> {
     loop {
         sleep(session.context.inspection_interval().max(TARGET_RETRY_DELAY)).await;
         inspect(session, known).await?;
@@ -124,7 +124,7 @@ pub async fn free_space(context: &BackupProcessState) -> Result<()> {
 
 async fn find_base(
     context: &BackupProcessState,
-    timeline: &Timeline,
+    timeline: &BackupTimeline,
     known: Option<BaseFullBackup>,
 ) -> Result<Option<BaseFullBackup>> {
     let Some(chain) = timeline.chains().next_back() else {
@@ -138,7 +138,7 @@ async fn find_base(
     if known.is_some_and(|base| base.name == name) {
         return Ok(known);
     }
-    match ObjectReader::open(&context.target, &name.path(&timeline.id), chain.full.size).await {
+    match BackupFileReader::open(&context.target, &name.path(&timeline.id), chain.full.size).await {
         Ok((_, auth)) => Ok(Some(BaseFullBackup { name, auth })),
         Err(error @ Error::Damaged { .. }) => {
             warn!(%error, "the newest full backup is damaged");

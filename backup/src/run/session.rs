@@ -3,10 +3,10 @@
 use super::Options;
 use super::metrics::Metrics;
 use crate::format::name::{self, FullBackupName};
-use crate::format::object::{ObjectEncoder, ObjectReader};
-use crate::format::{AuthState, BackupPosition};
+use crate::format::object::{BackupFileEncoder, BackupFileReader};
+use crate::format::{BackedUpAuthStatus, BackupPosition};
 use crate::limits::{FAILURE_LOG_INTERVAL, INSPECTION_INTERVAL_MAX, QUEUE_BYTES, QUEUE_SEGMENTS, TARGET_RETRY_DELAY};
-use crate::{Error, Result, Target, Timestamp};
+use crate::{BackupLocation, Error, Result, Timestamp};
 use bytes::Bytes;
 use ringd_client::Client;
 use std::cell::{Cell, RefCell, RefMut};
@@ -19,7 +19,7 @@ use tracing::{info, warn};
 /// The state of a backup process that is kept when it starts a new backup timeline.
 pub struct BackupProcessState {
     pub client: Client,
-    pub target: Target,
+    pub target: BackupLocation,
     pub options: Options,
     pub metrics: Arc<Metrics>,
     /// Identifies this process in the backup target's `writer` object.
@@ -31,15 +31,15 @@ pub struct BackupProcessState {
     latest_time: Cell<Timestamp>,
 }
 
-pub struct TimelineSession<'a> {
+pub struct BackupUploadSession<'a> {
     pub context: &'a BackupProcessState,
     pub timeline: String,
-    state: RefCell<SessionState>,
+    state: RefCell<BackupUploadState>,
     changed: Notify,
 }
 
 #[derive(Default)]
-pub struct SessionState {
+pub struct BackupUploadState {
     /// The paths and contents of the backup segments that wait to be uploaded.
     pub queue: VecDeque<(String, Bytes)>,
     pub queued_bytes: usize,
@@ -48,7 +48,7 @@ pub struct SessionState {
     /// The backup position last written to the timeline's head object.
     pub stored: Option<BackupPosition>,
     /// The cluster's auth status. `None` unless the backup is watching a member whose history continues the backup.
-    pub auth: Option<AuthState>,
+    pub auth: Option<BackedUpAuthStatus>,
     pub newest_full: Option<FullBackupName>,
     /// Whether a stored full backup and the segments after it reach the latest backed-up revision.
     pub is_restorable: bool,
@@ -78,7 +78,7 @@ impl FailureLog {
 }
 
 impl BackupProcessState {
-    pub fn new(client: Client, target: Target, options: Options, metrics: Arc<Metrics>) -> BackupProcessState {
+    pub fn new(client: Client, target: BackupLocation, options: Options, metrics: Arc<Metrics>) -> BackupProcessState {
         BackupProcessState {
             client,
             target,
@@ -130,14 +130,14 @@ impl BackupProcessState {
     }
 
     async fn read_writer(&self) -> Result<Option<String>> {
-        match ObjectReader::read_mutable(&self.target, name::WRITER).await {
+        match BackupFileReader::read_mutable(&self.target, name::WRITER).await {
             Err(Error::Damaged { .. }) => Ok(None),
             result => result,
         }
     }
 
     async fn write_writer(&self) -> Result<()> {
-        let object = ObjectEncoder::new(name::WRITER, false, &self.writer_id).finish();
+        let object = BackupFileEncoder::new(name::WRITER, false, &self.writer_id).finish();
         self.target.write(name::WRITER, object).await
     }
 
@@ -166,19 +166,19 @@ impl BackupProcessState {
     }
 }
 
-impl<'a> TimelineSession<'a> {
+impl<'a> BackupUploadSession<'a> {
     pub fn new(
         context: &'a BackupProcessState,
         timeline: String,
         position: Option<BackupPosition>,
-    ) -> TimelineSession<'a> {
+    ) -> BackupUploadSession<'a> {
         let synced = position.as_ref().map(|position| position.synced);
         context.latest_time.set(context.now().max(synced.unwrap_or_default()));
-        let state = SessionState {
+        let state = BackupUploadState {
             sealed: position,
             ..Default::default()
         };
-        TimelineSession {
+        BackupUploadSession {
             context,
             timeline,
             state: RefCell::new(state),
@@ -187,12 +187,12 @@ impl<'a> TimelineSession<'a> {
     }
 
     /// Borrows the state that the backup's tasks share, for changes that need not wake any of them.
-    pub fn state(&self) -> RefMut<'_, SessionState> {
+    pub fn state(&self) -> RefMut<'_, BackupUploadState> {
         self.state.borrow_mut()
     }
 
     /// Changes the state, publishes it as metrics, and wakes the waiting tasks.
-    pub fn update(&self, change: impl FnOnce(&mut SessionState)) {
+    pub fn update(&self, change: impl FnOnce(&mut BackupUploadState)) {
         let (mut state, metrics) = (self.state(), &self.context.metrics);
         change(&mut state);
         metrics.queued_bytes.set(state.queued_bytes as i64);
@@ -204,7 +204,7 @@ impl<'a> TimelineSession<'a> {
         self.changed.notify_waiters();
     }
 
-    pub async fn wait_until(&self, condition: impl Fn(&SessionState) -> bool) {
+    pub async fn wait_until(&self, condition: impl Fn(&BackupUploadState) -> bool) {
         while !condition(&self.state.borrow()) {
             self.changed.notified().await;
         }
@@ -216,7 +216,7 @@ impl<'a> TimelineSession<'a> {
     }
 }
 
-impl SessionState {
+impl BackupUploadState {
     pub fn is_queue_full(&self) -> bool {
         self.queued_bytes >= QUEUE_BYTES || self.queue.len() >= QUEUE_SEGMENTS
     }

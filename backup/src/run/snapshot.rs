@@ -3,12 +3,12 @@
 //! bbolt needs random access, so the snapshot is spooled to a file without a name. That also releases the member as
 //! soon as possible, however slow the target is.
 
-use crate::format::record::{BlockBuilder, Record, Row};
+use crate::format::record::{BackupBlockBuilder, BackupRecord, BucketEntry};
 use crate::limits::{BLOCK_BYTES, STALL_TIMEOUT, TRANSFER_BYTES};
-use crate::{Error, Recipients, Result, Timestamp, blocking};
+use crate::{EncryptionPublicKeys, Error, Result, Timestamp, blocking};
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use bytes::Bytes;
-use ringd::bbolt::{self, Content};
+use ringd::bbolt::{self, ValueOrBucket};
 use ringd::mvcc::revision::Revision;
 use ringd::state::backend::names;
 use ringd_client::Client;
@@ -94,14 +94,14 @@ impl Snapshot {
     }
 
     /// Encodes the snapshot as backup blocks and passes each to `emit`. It does blocking I/O, and can be repeated.
-    pub fn encode(&self, recipients: &Recipients, mut emit: impl FnMut(Vec<u8>) -> Result<()>) -> Result<()> {
-        let mut block = BlockBuilder::default();
+    pub fn encode(&self, recipients: &EncryptionPublicKeys, mut emit: impl FnMut(Vec<u8>) -> Result<()>) -> Result<()> {
+        let mut block = BackupBlockBuilder::default();
         for_each_row(&mut self.file.try_clone().map_err(invalid)?, |bucket, key, value| {
             if block.size() >= BLOCK_BYTES {
                 emit(block.seal(recipients))?;
             }
             let [bucket, key, value] = [bucket, key, value].map(Bytes::copy_from_slice);
-            block.push(Record::Row(Row { bucket, key, value }));
+            block.push(BackupRecord::Row(BucketEntry { bucket, key, value }));
             Ok(())
         })?;
         emit(block.seal(recipients))
@@ -113,7 +113,7 @@ fn for_each_row(source: &mut File, mut visit: impl FnMut(&[u8], &[u8], &[u8]) ->
     let file = bbolt::File::open(source, "snapshot").map_err(invalid)?;
     let (mut buckets, mut root) = (Vec::new(), file.cursor(&file.root()));
     while let Some(element) = root.next(source).map_err(invalid)? {
-        if let Content::Bucket(bucket) = element.content {
+        if let ValueOrBucket::Bucket(bucket) = element.content {
             buckets.push((element.key.to_vec(), bucket));
         }
     }
@@ -122,8 +122,8 @@ fn for_each_row(source: &mut File, mut visit: impl FnMut(&[u8], &[u8], &[u8]) ->
         let mut cursor = file.cursor(&bucket);
         while let Some(element) = cursor.next(source).map_err(invalid)? {
             match element.content {
-                Content::Value(value) => visit(&name, element.key, value)?,
-                Content::Bucket(_) => return Err(invalid("it has a nested bucket")),
+                ValueOrBucket::Value(value) => visit(&name, element.key, value)?,
+                ValueOrBucket::Bucket(_) => return Err(invalid("it has a nested bucket")),
             }
         }
     }

@@ -1,12 +1,12 @@
 //! Uploads the queued backup segments in order, and then the head object, which records where they end.
 
-use super::session::TimelineSession;
+use super::session::BackupUploadSession;
 use crate::Result;
-use crate::format::object::ObjectEncoder;
-use crate::format::{HeadObject, name};
+use crate::format::object::BackupFileEncoder;
+use crate::format::{BackupHeadMetadata, name};
 
 /// Uploads backup segments until the upload queue is closed and empty.
-pub async fn run(session: &TimelineSession<'_>) -> Result<()> {
+pub async fn run(session: &BackupUploadSession<'_>) -> Result<()> {
     loop {
         session
             .wait_until(|state| state.sealed != state.stored || state.is_closed)
@@ -22,7 +22,7 @@ pub async fn run(session: &TimelineSession<'_>) -> Result<()> {
     }
 }
 
-async fn store_queue(session: &TimelineSession<'_>) -> Result<()> {
+async fn store_queue(session: &BackupUploadSession<'_>) -> Result<()> {
     let context = session.context;
     let (count, position, full) = {
         let state = session.state();
@@ -42,13 +42,13 @@ async fn store_queue(session: &TimelineSession<'_>) -> Result<()> {
         });
     }
     let path = name::head(&session.timeline);
-    let head = HeadObject {
+    let head = BackupHeadMetadata {
         position,
         full: full.map(|full| full.path(&session.timeline)),
     };
     context
         .target
-        .write(&path, ObjectEncoder::new(&path, false, &head).finish())
+        .write(&path, BackupFileEncoder::new(&path, false, &head).finish())
         .await?;
     session.update(|state| state.stored = Some(head.position));
     Ok(())

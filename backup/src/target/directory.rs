@@ -14,22 +14,22 @@ use tempfile::NamedTempFile;
 const PARTIAL_PREFIX: &str = ".ringctl-partial-";
 
 #[derive(Clone)]
-pub struct Directory(PathBuf);
+pub struct BackupDirectory(PathBuf);
 
 /// A file under a temporary name. It is removed if dropped before `finish`.
-pub struct PartialFile {
+pub struct UnfinishedTempFile {
     file: NamedTempFile,
     root: PathBuf,
     path: PathBuf,
 }
 
-impl Directory {
-    pub fn new(path: &str) -> Directory {
-        Directory(path.into())
+impl BackupDirectory {
+    pub fn new(path: &str) -> BackupDirectory {
+        BackupDirectory(path.into())
     }
 
     /// Runs an operation on a thread that may block.
-    pub async fn run<T: Send + 'static>(&self, operation: impl FnOnce(&Directory) -> T + Send + 'static) -> T {
+    pub async fn run<T: Send + 'static>(&self, operation: impl FnOnce(&BackupDirectory) -> T + Send + 'static) -> T {
         let directory = self.clone();
         blocking(move || operation(&directory)).await
     }
@@ -80,8 +80,8 @@ impl Directory {
         Ok(bytes.into())
     }
 
-    pub fn create(&self, path: &str) -> io::Result<PartialFile> {
-        Ok(PartialFile {
+    pub fn create(&self, path: &str) -> io::Result<UnfinishedTempFile> {
+        Ok(UnfinishedTempFile {
             file: NamedTempFile::with_prefix_in(PARTIAL_PREFIX, &self.0)?,
             root: self.0.clone(),
             path: self.0.join(path),
@@ -98,8 +98,8 @@ impl Directory {
     }
 }
 
-impl PartialFile {
-    pub fn append(mut self, bytes: &[u8]) -> io::Result<PartialFile> {
+impl UnfinishedTempFile {
+    pub fn append(mut self, bytes: &[u8]) -> io::Result<UnfinishedTempFile> {
         self.file.write_all(bytes)?;
         Ok(self)
     }

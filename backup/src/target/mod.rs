@@ -9,50 +9,52 @@ pub use s3::S3Options;
 
 use crate::{Error, Result, blocking};
 use bytes::Bytes;
-use directory::{Directory, PartialFile};
+use directory::{BackupDirectory, UnfinishedTempFile};
 use s3::{Bucket, MultipartWriter};
 use std::io;
 use std::ops::Range;
 
-pub struct Target {
+pub struct BackupLocation {
     url: String,
-    backend: Storage,
+    backend: StorageBackend,
 }
 
-enum Storage {
-    Directory(Directory),
+enum StorageBackend {
+    Directory(BackupDirectory),
     S3(Bucket),
 }
 
 /// A backup object that is written in parts. It does not exist until it is finished.
-pub(crate) struct Upload<'a> {
-    target: &'a Target,
+pub(crate) struct BackupFileUpload<'a> {
+    target: &'a BackupLocation,
     path: String,
     writer: UploadWriter,
 }
 
 enum UploadWriter {
-    File(PartialFile),
+    File(UnfinishedTempFile),
     S3(MultipartWriter),
 }
 
-impl Target {
+impl BackupLocation {
     /// Parses a path, `file:///PATH` or `s3://BUCKET/PREFIX`. Nothing is accessed yet.
-    pub fn open(url: &str, options: &S3Options) -> Result<Target> {
+    pub fn open(url: &str, options: &S3Options) -> Result<BackupLocation> {
         let url = url.trim_end_matches(['\r', '\n']);
         let invalid =
             || format!("invalid backup URL {url:?}: expected a directory, file:///PATH or s3://BUCKET/PREFIX");
         let backend = match url.split_once("://") {
             _ if url.contains(char::is_control) => return Err(Error::Config(invalid())),
-            None if !is_mistyped(url) => Storage::Directory(Directory::new(url)),
+            None if !is_mistyped(url) => StorageBackend::Directory(BackupDirectory::new(url)),
             Some((scheme, path)) if scheme.eq_ignore_ascii_case("file") && path.starts_with('/') => {
-                Storage::Directory(Directory::new(path))
+                StorageBackend::Directory(BackupDirectory::new(path))
             }
-            Some((scheme, path)) if scheme.eq_ignore_ascii_case("s3") => Storage::S3(Bucket::open(path, options)?),
+            Some((scheme, path)) if scheme.eq_ignore_ascii_case("s3") => {
+                StorageBackend::S3(Bucket::open(path, options)?)
+            }
             _ => return Err(Error::Config(invalid())),
         };
         let url = url.to_string();
-        Ok(Target { url, backend })
+        Ok(BackupLocation { url, backend })
     }
 
     pub fn url(&self) -> &str {
@@ -62,16 +64,16 @@ impl Target {
     /// Creates the backup directory, if the target is one, and removes the partial files of a killed process from it.
     pub(crate) async fn prepare(&self) -> Result<()> {
         let result = match &self.backend {
-            Storage::Directory(directory) => directory.run(Directory::prepare).await,
-            Storage::S3(_) => Ok(()),
+            StorageBackend::Directory(directory) => directory.run(BackupDirectory::prepare).await,
+            StorageBackend::S3(_) => Ok(()),
         };
         result.map_err(self.failure("create", ""))
     }
 
     pub(crate) async fn folders(&self) -> Result<Vec<String>> {
         let result = match &self.backend {
-            Storage::Directory(directory) => directory.run(Directory::folders).await,
-            Storage::S3(bucket) => bucket.folders().await,
+            StorageBackend::Directory(directory) => directory.run(BackupDirectory::folders).await,
+            StorageBackend::S3(bucket) => bucket.folders().await,
         };
         result.map_err(self.failure("list", ""))
     }
@@ -80,8 +82,8 @@ impl Target {
     pub(crate) async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>> {
         let owned = folder.to_string();
         let result = match &self.backend {
-            Storage::Directory(directory) => directory.run(move |directory| directory.list(&owned)).await,
-            Storage::S3(bucket) => bucket.list(folder).await,
+            StorageBackend::Directory(directory) => directory.run(move |directory| directory.list(&owned)).await,
+            StorageBackend::S3(bucket) => bucket.list(folder).await,
         };
         result.map_err(self.failure("list", folder))
     }
@@ -90,8 +92,8 @@ impl Target {
     pub(crate) async fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
         let owned = path.to_string();
         let result = match &self.backend {
-            Storage::Directory(directory) => directory.run(move |directory| directory.read(&owned, range)).await,
-            Storage::S3(bucket) => bucket.read(path, range).await,
+            StorageBackend::Directory(directory) => directory.run(move |directory| directory.read(&owned, range)).await,
+            StorageBackend::S3(bucket) => bucket.read(path, range).await,
         };
         match unless_missing(result) {
             Err(error) if is_unreadable(&error) => Err(Error::damaged(path, format!("unreadable ({error})"))),
@@ -102,25 +104,25 @@ impl Target {
     pub(crate) async fn write(&self, path: &str, bytes: Bytes) -> Result<()> {
         let owned = path.to_string();
         let result = match &self.backend {
-            Storage::Directory(directory) => {
-                let write = move |directory: &Directory| directory.create(&owned)?.append(&bytes)?.finish();
+            StorageBackend::Directory(directory) => {
+                let write = move |directory: &BackupDirectory| directory.create(&owned)?.append(&bytes)?.finish();
                 directory.run(write).await
             }
-            Storage::S3(bucket) => bucket.write(path, bytes).await,
+            StorageBackend::S3(bucket) => bucket.write(path, bytes).await,
         };
         result.map_err(self.failure("write", path))
     }
 
-    pub(crate) async fn upload(&self, path: &str) -> Result<Upload<'_>> {
+    pub(crate) async fn upload(&self, path: &str) -> Result<BackupFileUpload<'_>> {
         let owned = path.to_string();
         let writer = match &self.backend {
-            Storage::Directory(directory) => {
+            StorageBackend::Directory(directory) => {
                 let created = directory.run(move |directory| directory.create(&owned)).await;
                 created.map(UploadWriter::File)
             }
-            Storage::S3(bucket) => bucket.upload(path).await.map(UploadWriter::S3),
+            StorageBackend::S3(bucket) => bucket.upload(path).await.map(UploadWriter::S3),
         };
-        Ok(Upload {
+        Ok(BackupFileUpload {
             target: self,
             path: path.to_string(),
             writer: writer.map_err(self.failure("write", path))?,
@@ -131,8 +133,8 @@ impl Target {
     pub(crate) async fn delete(&self, path: &str) -> Result<()> {
         let owned = path.to_string();
         let result = match &self.backend {
-            Storage::Directory(directory) => directory.run(move |directory| directory.delete(&owned)).await,
-            Storage::S3(bucket) => bucket.delete(path).await,
+            StorageBackend::Directory(directory) => directory.run(move |directory| directory.delete(&owned)).await,
+            StorageBackend::S3(bucket) => bucket.delete(path).await,
         };
         unless_missing(result).map(drop).map_err(self.failure("delete", path))
     }
@@ -146,7 +148,7 @@ impl Target {
     }
 }
 
-impl Upload<'_> {
+impl BackupFileUpload<'_> {
     pub async fn append(mut self, bytes: Bytes) -> Result<Self> {
         let writer = match self.writer {
             UploadWriter::File(file) => blocking(move || file.append(&bytes)).await.map(UploadWriter::File),

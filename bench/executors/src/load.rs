@@ -4,7 +4,7 @@
 use crate::job::{self, ANSWER_BYTES, BLOCK_BYTES, FILE_BYTES, NOWHERE, REQUEST_BYTES};
 use clap::Args;
 use hdrhistogram::Histogram;
-use ringd::reactor::serve::{self, CoreOptions, Notify, ServeCore, Stream};
+use ringd::reactor::serve::{self, ReactorThreadOptions, Notify, ServeCore, SocketStream};
 use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
 use std::error::Error;
@@ -70,9 +70,9 @@ struct Run {
 /// Runs the load and prints the results as JSON.
 pub fn run(load: Load) -> Result<(), Box<dyn Error>> {
     let (sender, receiver) = mpsc::channel();
-    let options = CoreOptions {
+    let options = ReactorThreadOptions {
         name: "load".to_string(),
-        ..CoreOptions::default()
+        ..ReactorThreadOptions::default()
     };
     let _core = ServeCore::start(options, move || async move {
         let _ = sender.send(measure(&load).await);
@@ -84,7 +84,7 @@ pub fn run(load: Load) -> Result<(), Box<dyn Error>> {
 async fn measure(load: &Load) -> io::Result<Value> {
     let run = Rc::new(Run::new(load.connections)?);
     for _ in 0..load.connections {
-        let stream = Stream::from_socket(TcpStream::connect(load.address)?.into());
+        let stream = SocketStream::from_socket(TcpStream::connect(load.address)?.into());
         serve::spawn(run.clone().converse(stream));
     }
     serve::sleep(WARM_UP).await;
@@ -136,7 +136,7 @@ impl Run {
         })
     }
 
-    async fn converse(self: Rc<Run>, stream: Stream) {
+    async fn converse(self: Rc<Run>, stream: SocketStream) {
         while self.phase.get() != Phase::Over {
             if let Err(error) = self.round_trip(&stream).await {
                 self.failure.replace(Some(error));
@@ -150,7 +150,7 @@ impl Run {
     }
 
     /// Sends one request and verifies its response.
-    async fn round_trip(&self, stream: &Stream) -> io::Result<()> {
+    async fn round_trip(&self, stream: &SocketStream) -> io::Result<()> {
         let number = self.last_number.get() + 1;
         self.last_number.set(number);
         let began = Instant::now();
@@ -214,7 +214,7 @@ fn cpu_time(process: u32) -> io::Result<Duration> {
     Ok(Duration::from_nanos(nanoseconds))
 }
 
-async fn receive(stream: &Stream) -> io::Result<[u8; ANSWER_BYTES]> {
+async fn receive(stream: &SocketStream) -> io::Result<[u8; ANSWER_BYTES]> {
     let (mut answer, mut length) = ([0; ANSWER_BYTES], 0);
     while length < ANSWER_BYTES {
         let bytes = stream.receive().await?;

@@ -5,11 +5,11 @@ use crate::commit::GroupCommit;
 use crate::job::{self, Job, REQUEST_BYTES};
 use ringd::io::buffer::AlignedBuffer;
 use ringd::io::disk::{Disk, OpenMode, Operation};
-use ringd::reactor::accept::{AcceptedReceiver, Acceptor, Placement, TargetCore};
+use ringd::reactor::accept::{AcceptedReceiver, AcceptorThread, ConnectionPlacement, ConnectionTargetCore};
 use ringd::reactor::disk::DiskOptions;
 use ringd::reactor::log::{LogReactor, DiskBackend};
 use ringd::reactor::mailbox::{Receiver, Sender, mailbox};
-use ringd::reactor::serve::{DoorbellWaiter, CoreOptions, ServeCore, Stream, spawn};
+use ringd::reactor::serve::{DoorbellWaiter, ReactorThreadOptions, ServeCore, SocketStream, spawn};
 use ringd::reactor::socket::{ListenAddress, ListenOptions};
 use ringd::reactor::start::{self, Driver};
 use ringd::reactor::{Doorbell, ListenSocket};
@@ -34,9 +34,9 @@ pub fn serve(job: &Job) -> Result<(), Box<dyn Error>> {
     let (done, written) = mailbox([MAILBOX], &serve_bell, &log_bell);
     let (give_connections, connections) = mpsc::channel();
     let writes = !job.no_write;
-    let options = CoreOptions {
+    let options = ReactorThreadOptions {
         name: "serve".to_string(),
-        ..CoreOptions::default()
+        ..ReactorThreadOptions::default()
     };
     let core = ServeCore::start(options, move || async move {
         let commits = GroupCommit::new(writes);
@@ -50,11 +50,11 @@ pub fn serve(job: &Job) -> Result<(), Box<dyn Error>> {
             accept(accepted, DoorbellWaiter::new(&bell), commits).await;
         }
     })?;
-    let (target, accepted) = TargetCore::new(core.clock(), &accepted_bell, &acceptor_bell);
+    let (target, accepted) = ConnectionTargetCore::new(core.clock(), &accepted_bell, &acceptor_bell);
     give_connections.send((accepted, accepted_bell))?;
     let listener = ListenSocket::bind(&ListenAddress::Tcp(job.listen), ListenOptions::default())?;
     let address = listener.local_address();
-    let _acceptor = Acceptor::start(vec![(listener, Placement::LeastLoaded)], vec![target], &acceptor_bell)?;
+    let _acceptor = AcceptorThread::start(vec![(listener, ConnectionPlacement::LeastLoaded)], vec![target], &acceptor_bell)?;
     job::announce(address);
     run_log(&job.path(), &log_bell, write_receiver, done)
 }
@@ -62,14 +62,14 @@ pub fn serve(job: &Job) -> Result<(), Box<dyn Error>> {
 async fn accept(mut accepted: AcceptedReceiver, mut bell: DoorbellWaiter, commits: Rc<GroupCommit>) {
     loop {
         match accepted.pop() {
-            Some(connection) => spawn(converse(Stream::from_socket(connection.socket), commits.clone())),
+            Some(connection) => spawn(converse(SocketStream::from_socket(connection.socket), commits.clone())),
             None => bell.wait_unless(|| !accepted.is_empty()).await,
         }
     }
 }
 
 /// Serves one connection until the client disconnects.
-async fn converse(stream: Stream, commits: Rc<GroupCommit>) {
+async fn converse(stream: SocketStream, commits: Rc<GroupCommit>) {
     let mut received = Vec::with_capacity(REQUEST_BYTES);
     while let Ok(bytes) = stream.receive().await
         && !bytes.is_empty()

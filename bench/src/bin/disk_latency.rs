@@ -6,9 +6,9 @@
 //! The last row is a minimal server that only receives, writes and replies, as seen by a client on `CPU`.
 
 use ringd::io::buffer::AlignedBuffer;
-use ringd::io::disk::{Disk, FileId, OpenMode, Operation, Outcome};
+use ringd::io::disk::{Disk, DiskOpOutcome, FileId, OpenMode, Operation};
 use ringd::reactor::Doorbell;
-use ringd::reactor::disk::{DiskOptions, WriteMethod};
+use ringd::reactor::disk::{DiskOptions, DurableWriteMethod};
 use ringd::reactor::log::{DiskBackend, LogReactor};
 use ringd::reactor::roles::CpuSet;
 use std::io::{self, Read, Write};
@@ -21,15 +21,15 @@ const ROUNDS: usize = 4;
 const FILE_BYTES: usize = 16 << 20;
 
 #[derive(Clone, Copy)]
-enum WritePath {
+enum DiskWriteMethod {
     ThisThread,
     Reactor(DiskBackend),
     Socket,
 }
 
-struct MeasuredMethod {
+struct WritePathSamples {
     name: &'static str,
-    write_path: WritePath,
+    write_path: DiskWriteMethod,
     samples: Vec<Duration>,
     cpu: Duration,
 }
@@ -47,28 +47,31 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         Some(cpu) => CpuSet::of(&[cpu.parse()?]),
         None => CpuSet::of_this_thread()?,
     };
-    let method = |name, write_path| MeasuredMethod {
+    let method = |name, write_path| WritePathSamples {
         name,
         write_path,
         samples: Vec::new(),
         cpu: Duration::ZERO,
     };
     let mut methods = [
-        method("pwritev2(RWF_DSYNC), calling thread", WritePath::ThisThread),
-        method("threads: pwritev2(RWF_DSYNC)", WritePath::Reactor(DiskBackend::Threads)),
+        method("pwritev2(RWF_DSYNC), calling thread", DiskWriteMethod::ThisThread),
+        method(
+            "threads: pwritev2(RWF_DSYNC)",
+            DiskWriteMethod::Reactor(DiskBackend::Threads),
+        ),
         method(
             "ring: write RWF_DSYNC",
-            WritePath::Reactor(DiskBackend::Ring(WriteMethod::Dsync)),
+            DiskWriteMethod::Reactor(DiskBackend::Ring(DurableWriteMethod::Dsync)),
         ),
         method(
             "ring: write, linked fdatasync",
-            WritePath::Reactor(DiskBackend::Ring(WriteMethod::LinkedSync)),
+            DiskWriteMethod::Reactor(DiskBackend::Ring(DurableWriteMethod::LinkedSync)),
         ),
         method(
             "ring, durable writes on a thread",
-            WritePath::Reactor(DiskBackend::Ring(WriteMethod::Thread)),
+            DiskWriteMethod::Reactor(DiskBackend::Ring(DurableWriteMethod::Thread)),
         ),
-        method("calling thread, requested over a socket", WritePath::Socket),
+        method("calling thread, requested over a socket", DiskWriteMethod::Socket),
     ];
     for _ in 0..ROUNDS {
         for method in &mut methods {
@@ -76,9 +79,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             let cpu = cpu_time();
             let (writes, samples) = (writes / ROUNDS, &mut method.samples);
             match method.write_path {
-                WritePath::ThisThread => samples.extend(timed(writes, blocking_writer(&path, bytes)?)?),
-                WritePath::Reactor(writer) => through_reactor(writer, &path, writes, bytes, samples)?,
-                WritePath::Socket => {
+                DiskWriteMethod::ThisThread => samples.extend(timed(writes, blocking_writer(&path, bytes)?)?),
+                DiskWriteMethod::Reactor(writer) => through_reactor(writer, &path, writes, bytes, samples)?,
+                DiskWriteMethod::Socket => {
                     samples.extend(over_a_socket(writes, &client_cpus, blocking_writer(&path, bytes)?)?)
                 }
             }
@@ -145,7 +148,8 @@ fn through_reactor(
             reactor.disk().poll(&mut completions);
         }
         samples.push(began.elapsed());
-        let Some(Ok(Outcome::Written { buffer: back })) = completions.pop().map(|completion| completion.result) else {
+        let Some(Ok(DiskOpOutcome::Written { buffer: back })) = completions.pop().map(|completion| completion.result)
+        else {
             return Err("a durable write failed".into());
         };
         buffer = back;

@@ -6,25 +6,25 @@
 
 use bytes::Bytes;
 use ringd::grpc::{Config, Request, Status};
-use ringd::net::{Call, ClientInfo, Connections, Handler, Net, Options};
+use ringd::net::{Call, ClientInfo, ConnectionOptions, Connections, Net, RequestHandler};
 use ringd::reactor::Doorbell;
-use ringd::reactor::accept::{Acceptor, Placement, TargetCore};
+use ringd::reactor::accept::{AcceptorThread, ConnectionPlacement, ConnectionTargetCore};
 use ringd::reactor::roles::CpuSet;
-use ringd::reactor::serve::{CoreOptions, DoorbellWaiter, ServeCore, run_blocking};
+use ringd::reactor::serve::{DoorbellWaiter, ReactorThreadOptions, ServeCore, run_blocking};
 use ringd::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 #[derive(Default)]
-struct Counters {
+struct EchoCounters {
     requests: AtomicU64,
     sends: AtomicU64,
 }
 
-struct Echo(Arc<Counters>);
+struct EchoHandler(Arc<EchoCounters>);
 
-impl Handler for Echo {
+impl RequestHandler for EchoHandler {
     type Head = ();
 
     fn head(&mut self, _: &Request<'_>, _: &ClientInfo) {}
@@ -62,10 +62,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .transpose()?;
     let listener = ListenSocket::bind(&ListenAddress::Tcp(address.parse()?), ListenOptions::default())?;
     let (accept_doorbell, doorbell) = (Doorbell::new("accept")?, Doorbell::new("serve")?);
-    let counters = Arc::new(Counters::default());
+    let counters = Arc::new(EchoCounters::default());
     let (pass, passed) = mpsc::channel();
     let (core_counters, core_doorbell) = (counters.clone(), doorbell.clone());
-    let options = Options {
+    let options = ConnectionOptions {
         http: Arc::default(),
         grpc: Arc::new(Config {
             max_message: 2 << 20,
@@ -78,22 +78,26 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         listeners: std::sync::Arc::new([]),
     };
     let name = "serve-0".to_string();
-    let core_options = CoreOptions {
+    let core_options = ReactorThreadOptions {
         name,
         cpus,
-        ..CoreOptions::default()
+        ..ReactorThreadOptions::default()
     };
     let core = ServeCore::start(core_options, move || async move {
-        let core = Connections::new(Echo(core_counters), options);
+        let core = Connections::new(EchoHandler(core_counters), options);
         let received = run_blocking(move || passed.recv()).await;
         if let Ok(accepted) = received {
             let waiter = DoorbellWaiter::new(&core_doorbell);
             core.accept_all(accepted, waiter).await;
         }
     })?;
-    let (target, receiver) = TargetCore::new(core.clock(), &doorbell, &accept_doorbell);
+    let (target, receiver) = ConnectionTargetCore::new(core.clock(), &doorbell, &accept_doorbell);
     pass.send(receiver)?;
-    let _acceptor = Acceptor::start(vec![(listener, Placement::LeastLoaded)], vec![target], &accept_doorbell)?;
+    let _acceptor = AcceptorThread::start(
+        vec![(listener, ConnectionPlacement::LeastLoaded)],
+        vec![target],
+        &accept_doorbell,
+    )?;
     let (mut requests, mut sends, mut cpu) = (0, 0, Duration::ZERO);
     loop {
         std::thread::sleep(Duration::from_secs(1));

@@ -71,15 +71,15 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
     Some(options)
 }
 
-struct WriteBatch {
+struct DiskWriteBatch {
     memory: Vec<u8>,
     /// The number of requests in the batch from each writer connection.
     requests: [usize; WRITERS],
 }
 
-impl WriteBatch {
-    fn new(bytes: usize) -> WriteBatch {
-        WriteBatch {
+impl DiskWriteBatch {
+    fn new(bytes: usize) -> DiskWriteBatch {
+        DiskWriteBatch {
             memory: vec![0; bytes + 2 * BLOCK],
             requests: [0; WRITERS],
         }
@@ -96,7 +96,7 @@ fn preallocate(directory: &Path) -> io::Result<File> {
     const CHUNK: usize = 1 << 20;
     let flags = libc::O_TMPFILE | libc::O_DIRECT | libc::O_DSYNC;
     let file = OpenOptions::new().write(true).custom_flags(flags).open(directory)?;
-    let mut zeros = WriteBatch::new(CHUNK);
+    let mut zeros = DiskWriteBatch::new(CHUNK);
     for offset in (0..FILE_BYTES).step_by(CHUNK) {
         file.write_all_at(&zeros.aligned()[..CHUNK], offset as u64)?;
     }
@@ -153,8 +153,8 @@ fn commit(
     options: &Options,
     file: &File,
     writers: &[TcpStream],
-    free: Receiver<WriteBatch>,
-    durable: Sender<WriteBatch>,
+    free: Receiver<DiskWriteBatch>,
+    durable: Sender<DiskWriteBatch>,
 ) -> io::Result<()> {
     let size = options.value_bytes;
     let mut interests: Vec<_> = writers.iter().map(interest).collect();
@@ -195,8 +195,8 @@ fn commit(
 fn publish(
     options: &Options,
     sockets: &[TcpStream],
-    durable: Receiver<WriteBatch>,
-    free: Sender<WriteBatch>,
+    durable: Receiver<DiskWriteBatch>,
+    free: Sender<DiskWriteBatch>,
 ) -> io::Result<()> {
     let (writers, watchers) = sockets.split_at(WRITERS);
     let acks = [0; IN_FLIGHT * ACK_BYTES];
@@ -326,7 +326,7 @@ fn run(options: &Options) -> io::Result<serde_json::Value> {
     }
     let ((free, free_batches), (durable, durable_batches)) = (channel(), channel());
     for _ in 0..BATCHES {
-        let batch = WriteBatch::new(options.batch * options.value_bytes);
+        let batch = DiskWriteBatch::new(options.batch * options.value_bytes);
         free.send(batch).map_err(io::Error::other)?;
     }
     // The load generator ends the benchmark by disconnecting; any other error of the server is fatal.

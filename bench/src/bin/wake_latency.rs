@@ -8,7 +8,7 @@ use ringd::reactor::disk::DiskOptions;
 use ringd::reactor::log::{DiskBackend, LogReactor};
 use ringd::reactor::mailbox::mailbox;
 use ringd::reactor::roles::CpuSet;
-use ringd::reactor::serve::{CoreOptions, DoorbellWaiter, ServeCore};
+use ringd::reactor::serve::{DoorbellWaiter, ReactorThreadOptions, ServeCore};
 use std::time::{Duration, Instant};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -33,10 +33,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             reactor.wait(None, || at_log.is_closed() || !at_log.is_empty());
         }
     });
-    let options = CoreOptions {
+    let options = ReactorThreadOptions {
         name: "serve".to_string(),
         cpus: Some(CpuSet::of(&cpus[..1])),
-        ..CoreOptions::default()
+        ..ReactorThreadOptions::default()
     };
     let cpu = cpu_time();
     let core = ServeCore::start(options, move || async move {

@@ -3,7 +3,7 @@
 //! An event may arrive before its write's acknowledgement, so a revision is tracked from whichever comes first until
 //! the acknowledgement and all events are in. What remains at the end is a lost event, or an event without a write.
 
-use super::resource::Resource;
+use super::resource::KubeResourceKind;
 use super::{APISERVERS, Nanos};
 use crate::objects::client::CounterMap;
 use crate::objects::scan::Event;
@@ -13,8 +13,8 @@ use std::ops::RangeInclusive;
 
 /// The facts that a write and its events must agree on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Change {
-    pub resource: Resource,
+pub struct KeyChangeSummary {
+    pub resource: KubeResourceKind,
     pub key_hash: u32,
     /// 0 for a deletion.
     pub value_bytes: u32,
@@ -22,8 +22,8 @@ pub struct Change {
     pub previous_revision: i64,
 }
 
-struct PendingRevision {
-    change: Change,
+struct UndeliveredRevision {
+    change: KeyChangeSummary,
     /// When the write was due, once it is acknowledged.
     due: Option<Nanos>,
     arrivals: [Option<Nanos>; APISERVERS],
@@ -48,16 +48,16 @@ impl WatchPosition {
 }
 
 /// The event of a write that was due at `due` arrived at `arrived`.
-pub struct Delivery {
-    pub resource: Resource,
+pub struct WatchEventDelivery {
+    pub resource: KubeResourceKind,
     pub due: Nanos,
     pub arrived: Nanos,
 }
 
-pub struct WatchAudit {
-    /// Indexed by [`Resource`], then by apiserver.
+pub struct WatchDeliveryVerifier {
+    /// Indexed by [`KubeResourceKind`], then by apiserver.
     positions: [[WatchPosition; APISERVERS]; 4],
-    pending: CounterMap<i64, PendingRevision>,
+    pending: CounterMap<i64, UndeliveredRevision>,
     /// The Events that each apiserver saw expire, by revision. No write of the load causes these deletions.
     expiries: BTreeMap<i64, [u32; APISERVERS]>,
     /// Events up to this revision may lack their `prev_kv`, because a compaction may have removed it.
@@ -65,28 +65,28 @@ pub struct WatchAudit {
     /// Failed writes, which may still have taken effect.
     pub unknown_writes: usize,
     /// Verified events; the caller drains them.
-    pub deliveries: Vec<Delivery>,
+    pub deliveries: Vec<WatchEventDelivery>,
 }
 
 fn violation(message: String) -> io::Error {
     io::Error::other(format!("watch verification failed: {message}"))
 }
 
-impl PendingRevision {
+impl UndeliveredRevision {
     fn is_settled(&self, revision: i64, positions: &[[WatchPosition; APISERVERS]; 4]) -> bool {
         let mut watches = self.arrivals.iter().zip(&positions[self.change.resource as usize]);
         self.due.is_some() && watches.all(|(arrival, position)| arrival.is_some() || position.was_listed(revision))
     }
 }
 
-impl WatchAudit {
+impl WatchDeliveryVerifier {
     /// Creates the audit for watches that start after `revision`.
-    pub fn new(revision: i64) -> WatchAudit {
+    pub fn new(revision: i64) -> WatchDeliveryVerifier {
         let position = |_| WatchPosition {
             delivered: revision,
             ..WatchPosition::default()
         };
-        WatchAudit {
+        WatchDeliveryVerifier {
             positions: std::array::from_fn(|_| std::array::from_fn(position)),
             pending: CounterMap::default(),
             expiries: BTreeMap::new(),
@@ -96,23 +96,29 @@ impl WatchAudit {
         }
     }
 
-    pub fn delivered(&self, resource: Resource, apiserver: usize) -> i64 {
+    pub fn delivered(&self, resource: KubeResourceKind, apiserver: usize) -> i64 {
         self.positions[resource as usize][apiserver].delivered
     }
 
-    pub fn acknowledged(&mut self, revision: i64, change: Change, due: Nanos) -> io::Result<()> {
+    pub fn acknowledged(&mut self, revision: i64, change: KeyChangeSummary, due: Nanos) -> io::Result<()> {
         self.merge(revision, change, |pending| {
             let is_first = pending.due.replace(due).is_none();
             is_first.then_some(0..APISERVERS)
         })
     }
 
-    pub fn received(&mut self, resource: Resource, apiserver: usize, event: &Event, now: Nanos) -> io::Result<()> {
+    pub fn received(
+        &mut self,
+        resource: KubeResourceKind,
+        apiserver: usize,
+        event: &Event,
+        now: Nanos,
+    ) -> io::Result<()> {
         let (position, revision) = (
             &mut self.positions[resource as usize][apiserver],
             event.row.mod_revision,
         );
-        let is_expiry = event.deleted && resource == Resource::Events;
+        let is_expiry = event.deleted && resource == KubeResourceKind::Events;
         if revision <= position.delivered && !(is_expiry && position.expiring == Some(revision)) {
             let delivered = position.delivered;
             return Err(violation(format!(
@@ -124,7 +130,7 @@ impl WatchAudit {
             self.expiries.entry(revision).or_default()[apiserver] += 1;
             return Ok(());
         }
-        let change = Change {
+        let change = KeyChangeSummary {
             resource,
             key_hash: event.key_hash,
             value_bytes: event.row.value_bytes,
@@ -149,10 +155,10 @@ impl WatchAudit {
     fn merge(
         &mut self,
         revision: i64,
-        change: Change,
-        update: impl FnOnce(&mut PendingRevision) -> Option<std::ops::Range<usize>>,
+        change: KeyChangeSummary,
+        update: impl FnOnce(&mut UndeliveredRevision) -> Option<std::ops::Range<usize>>,
     ) -> io::Result<()> {
-        let pending = self.pending.entry(revision).or_insert(PendingRevision {
+        let pending = self.pending.entry(revision).or_insert(UndeliveredRevision {
             change,
             due: None,
             arrivals: [None; APISERVERS],
@@ -172,7 +178,7 @@ impl WatchAudit {
             if let (Some(due), Some(arrived)) = (pending.due, pending.arrivals[apiserver])
                 && due >= self.positions[resource as usize][apiserver].began
             {
-                self.deliveries.push(Delivery { resource, due, arrived });
+                self.deliveries.push(WatchEventDelivery { resource, due, arrived });
             }
         }
         if pending.is_settled(revision, &self.positions) {
@@ -182,13 +188,13 @@ impl WatchAudit {
     }
 
     /// Records a progress notification, after which no event up to `revision` may arrive.
-    pub fn progressed(&mut self, resource: Resource, apiserver: usize, revision: i64) {
+    pub fn progressed(&mut self, resource: KubeResourceKind, apiserver: usize, revision: i64) {
         let position = &mut self.positions[resource as usize][apiserver];
         position.delivered = position.delivered.max(revision);
     }
 
     /// Records that an apiserver has listed the resource at `revision`, and watches from the next revision.
-    pub fn relisted(&mut self, resource: Resource, apiserver: usize, revision: i64, now: Nanos) {
+    pub fn relisted(&mut self, resource: KubeResourceKind, apiserver: usize, revision: i64, now: Nanos) {
         let position = &mut self.positions[resource as usize][apiserver];
         // The old watch may have stopped in the middle of an expiry's events.
         position
@@ -222,7 +228,7 @@ impl WatchAudit {
             }
         }
         for (&revision, counts) in &self.expiries {
-            for (count, position) in counts.iter().zip(&self.positions[Resource::Events as usize]) {
+            for (count, position) in counts.iter().zip(&self.positions[KubeResourceKind::Events as usize]) {
                 if position.delivered > revision && !position.was_listed(revision) && counts.iter().any(|n| n > count) {
                     return Err(violation(format!(
                         "the watches saw {counts:?} Events expire at revision {revision}"
@@ -239,8 +245,8 @@ mod tests {
     use super::*;
     use crate::objects::scan::KeyValueMetadata;
 
-    const CHANGE: Change = Change {
-        resource: Resource::Pods,
+    const CHANGE: KeyChangeSummary = KeyChangeSummary {
+        resource: KubeResourceKind::Pods,
         key_hash: 7,
         value_bytes: 100,
         previous_revision: 3,
@@ -261,16 +267,16 @@ mod tests {
     }
 
     /// Revisions 11 to 13 are written. Two watches are correct and ahead of the acknowledgements; the third is given.
-    fn audit(third: &[Event]) -> io::Result<WatchAudit> {
-        let mut audit = WatchAudit::new(10);
+    fn audit(third: &[Event]) -> io::Result<WatchDeliveryVerifier> {
+        let mut audit = WatchDeliveryVerifier::new(10);
         for revision in 11..=13 {
-            audit.received(Resource::Pods, 0, &event(revision), 5)?;
-            audit.received(Resource::Pods, 1, &event(revision), 5)?;
+            audit.received(KubeResourceKind::Pods, 0, &event(revision), 5)?;
+            audit.received(KubeResourceKind::Pods, 1, &event(revision), 5)?;
             audit.acknowledged(revision, CHANGE, 2)?;
         }
         third
             .iter()
-            .try_for_each(|event| audit.received(Resource::Pods, 2, event, 9))?;
+            .try_for_each(|event| audit.received(KubeResourceKind::Pods, 2, event, 9))?;
         Ok(audit)
     }
 
@@ -313,15 +319,15 @@ mod tests {
     #[test]
     fn progress_notification_ahead_of_an_event_fails() {
         let mut audit = audit(&[11, 12].map(event)).unwrap();
-        audit.progressed(Resource::Pods, 2, 13);
-        assert!(audit.is_complete().is_err() && audit.received(Resource::Pods, 2, &event(13), 9).is_err());
+        audit.progressed(KubeResourceKind::Pods, 2, 13);
+        assert!(audit.is_complete().is_err() && audit.received(KubeResourceKind::Pods, 2, &event(13), 9).is_err());
     }
 
     #[test]
     fn relist_excuses_only_the_revisions_after_the_old_watch() {
         for (received, is_valid) in [(11, true), (12, false)] {
             let mut audit = audit(&[event(received)]).unwrap();
-            audit.relisted(Resource::Pods, 2, 13, 20);
+            audit.relisted(KubeResourceKind::Pods, 2, 13, 20);
             assert_eq!(audit.is_complete().ok(), is_valid.then_some(true));
         }
     }
@@ -329,14 +335,14 @@ mod tests {
     #[test]
     fn watches_must_agree_on_expired_events() {
         for (third, is_valid) in [(2, true), (1, false)] {
-            let (mut audit, deleted) = (WatchAudit::new(10), true);
+            let (mut audit, deleted) = (WatchDeliveryVerifier::new(10), true);
             for (apiserver, count) in [2, 2, third].into_iter().enumerate() {
                 for _ in 0..count {
                     audit
-                        .received(Resource::Events, apiserver, &Event { deleted, ..event(11) }, 0)
+                        .received(KubeResourceKind::Events, apiserver, &Event { deleted, ..event(11) }, 0)
                         .unwrap();
                 }
-                audit.progressed(Resource::Events, apiserver, 12);
+                audit.progressed(KubeResourceKind::Events, apiserver, 12);
             }
             assert_eq!(audit.is_complete().is_ok(), is_valid);
         }

@@ -1,16 +1,16 @@
 //! Compaction as kube-apiserver does it: a Txn on the version of `compact_rev_key`, then a Compact to the revision of
 //! the previous Txn. That revision is the key's `mod_revision`, so the schedule continues from one run to the next.
 
-use super::{Call, Nanos};
+use super::{InFlightCallTag, Nanos};
 use crate::objects::client::Client;
 use crate::objects::requests;
-use crate::objects::scan::{KeyValueMetadata, Response, RpcMethod};
+use crate::objects::scan::{KeyValueMetadata, RpcMethod, ScannedResponse};
 
 const KEY: &[u8] = b"compact_rev_key";
 const ALREADY_COMPACTED: &str = "required revision has been compacted";
 
 #[derive(Clone, Copy)]
-enum CompactorStep {
+enum NextCompactorRequest {
     Txn,
     Compact(i64),
 }
@@ -19,7 +19,7 @@ pub struct Compactor {
     /// 0 disables compaction.
     interval: Nanos,
     due: Nanos,
-    step: CompactorStep,
+    step: NextCompactorRequest,
     key: KeyValueMetadata,
     /// The highest revision that a Compact was sent for.
     pub revision: i64,
@@ -31,7 +31,7 @@ impl Compactor {
         Compactor {
             interval,
             due: first,
-            step: CompactorStep::Txn,
+            step: NextCompactorRequest::Txn,
             key: KeyValueMetadata::default(),
             revision: 0,
             compactions: 0,
@@ -39,21 +39,21 @@ impl Compactor {
     }
 
     /// Sends the next request on the compactor's own connection, if one is due.
-    pub fn send(&mut self, client: &mut Client<Call>, now: Nanos) {
+    pub fn send(&mut self, client: &mut Client<InFlightCallTag>, now: Nanos) {
         if self.interval == 0 || client.in_flight() > 0 {
             return;
         }
         match self.step {
-            CompactorStep::Txn if now >= self.due => {
+            NextCompactorRequest::Txn if now >= self.due => {
                 let value = self.key.mod_revision.to_string();
                 let request =
                     |out: &mut Vec<u8>| requests::update_version(out, KEY, self.key.version, value.as_bytes());
-                client.call(RpcMethod::Txn, Call::Compactor, request);
+                client.call(RpcMethod::Txn, InFlightCallTag::Compactor, request);
             }
-            CompactorStep::Txn => {}
-            CompactorStep::Compact(revision) => {
+            NextCompactorRequest::Txn => {}
+            NextCompactorRequest::Compact(revision) => {
                 self.revision = revision;
-                client.call(RpcMethod::Compact, Call::Compactor, |out| {
+                client.call(RpcMethod::Compact, InFlightCallTag::Compactor, |out| {
                     requests::compact(out, revision)
                 });
             }
@@ -61,21 +61,21 @@ impl Compactor {
     }
 
     /// Handles a response, and returns the error of a failed call.
-    pub fn complete(&mut self, response: &mut Response, now: Nanos) -> Option<String> {
+    pub fn complete(&mut self, response: &mut ScannedResponse, now: Nanos) -> Option<String> {
         match self.step {
             _ if response.refused => {}
-            CompactorStep::Compact(_) => {
+            NextCompactorRequest::Compact(_) => {
                 self.compactions += u64::from(response.error.is_none());
-                self.step = CompactorStep::Txn;
+                self.step = NextCompactorRequest::Txn;
             }
-            CompactorStep::Txn if response.succeeded => {
+            NextCompactorRequest::Txn if response.succeeded => {
                 if self.key.mod_revision > 0 {
-                    self.step = CompactorStep::Compact(self.key.mod_revision);
+                    self.step = NextCompactorRequest::Compact(self.key.mod_revision);
                 }
                 (self.key.mod_revision, self.key.version) = (response.revision, self.key.version + 1);
                 self.due = now + self.interval;
             }
-            CompactorStep::Txn => self.key = response.row,
+            NextCompactorRequest::Txn => self.key = response.row,
         }
         response.error.take().filter(|error| !error.contains(ALREADY_COMPACTED))
     }

@@ -6,7 +6,7 @@ use super::options::Options;
 use crate::noise::SeededRng;
 use crate::objects::client::{Client, ConnectionPool};
 use crate::objects::requests;
-use crate::objects::scan::{Response, RpcMethod};
+use crate::objects::scan::{RpcMethod, ScannedResponse};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::io;
@@ -125,7 +125,7 @@ impl FaultyClient {
 
     /// Handles responses for at most `timeout`, and counts the outcomes of calls.
     fn poll(&mut self, pool: &mut ConnectionPool<RpcMethod>, timeout: Duration) -> io::Result<()> {
-        let polled = pool.poll(timeout, &mut |method, response: &mut Response, _| {
+        let polled = pool.poll(timeout, &mut |method, response: &mut ScannedResponse, _| {
             response.events.clear();
             if let Some(error) = response.error.take() {
                 self.count_error(error);

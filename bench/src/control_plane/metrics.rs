@@ -1,7 +1,7 @@
 //! Latencies, rates and resource usage: over the whole measurement, and as a time series.
 
 use super::options::Options;
-use super::resource::Resource;
+use super::resource::KubeResourceKind;
 use super::{Nanos, SECOND};
 use crate::load::process::{cpu_time, resident_bytes};
 use crate::load::series::histogram;
@@ -75,7 +75,7 @@ impl CpuSample {
 pub struct Metrics {
     /// The measured period. Its end moves if a relist outlasts it or the run is aborted.
     pub period: Range<Nanos>,
-    /// The writes and the delays of their events, indexed by [`Resource`].
+    /// The writes and the delays of their events, indexed by [`KubeResourceKind`].
     writes: Vec<LatencyStats>,
     event_delays: Vec<LatencyStats>,
     gets: LatencyStats,
@@ -90,7 +90,7 @@ pub struct Metrics {
 impl Metrics {
     pub fn new(period: Range<Nanos>) -> io::Result<Metrics> {
         let per_resource = || {
-            Resource::ALL
+            KubeResourceKind::ALL
                 .iter()
                 .map(|_| LatencyStats::new())
                 .collect::<io::Result<_>>()
@@ -107,9 +107,9 @@ impl Metrics {
         })
     }
 
-    pub fn record_write(&mut self, resource: Resource, due: Nanos, now: Nanos) {
+    pub fn record_write(&mut self, resource: KubeResourceKind, due: Nanos, now: Nanos) {
         self.writes[resource as usize].record(&self.period, due, now);
-        if resource == Resource::Leases {
+        if resource == KubeResourceKind::Leases {
             self.recent_heartbeats.saturating_record(now.saturating_sub(due));
         }
     }
@@ -118,7 +118,7 @@ impl Metrics {
         self.gets.record(&self.period, due, now);
     }
 
-    pub fn record_event(&mut self, resource: Resource, due: Nanos, now: Nanos) {
+    pub fn record_event(&mut self, resource: KubeResourceKind, due: Nanos, now: Nanos) {
         self.event_delays[resource as usize].record(&self.period, due, now);
         self.recent_events.saturating_record(now.saturating_sub(due));
     }

@@ -29,9 +29,9 @@ const SECOND: f64 = 1e9;
 
 /// The tag of a call in flight.
 #[derive(Clone, Copy)]
-enum Call {
-    Write(traffic::Write),
-    Get(traffic::Get),
+enum InFlightCallTag {
+    Write(traffic::ScheduledWrite),
+    Get(traffic::ScheduledGet),
     /// A watch or a page of the list, for the watch cache with this index.
     WatchCache(usize),
     /// A lease for the Events of this apiserver.

@@ -1,8 +1,8 @@
 //! The command line of the `control-plane` scenario.
 
-use super::resource::Resource;
+use super::resource::KubeResourceKind;
 use crate::flags::{number, seconds, switch};
-use crate::load::process::Processes;
+use crate::load::process::ServerProcessIds;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -44,7 +44,7 @@ const _: () = assert!(NODES_MAX * PODS_PER_NODE <= crate::objects::generator::PO
 #[derive(Clone, Debug)]
 pub struct Options {
     pub endpoints: Vec<SocketAddr>,
-    pub process: Option<Processes>,
+    pub process: Option<ServerProcessIds>,
     pub data_dir: Option<PathBuf>,
     pub nodes: u64,
     pub heartbeats_only: bool,
@@ -157,46 +157,46 @@ impl Options {
         }
     }
 
-    /// The resources that are written and watched: a prefix of [`Resource::ALL`].
-    pub fn resources(&self) -> &'static [Resource] {
+    /// The resources that are written and watched: a prefix of [`KubeResourceKind::ALL`].
+    pub fn resources(&self) -> &'static [KubeResourceKind] {
         if self.heartbeats_only {
-            &Resource::ALL[..1]
+            &KubeResourceKind::ALL[..1]
         } else {
-            &Resource::ALL
+            &KubeResourceKind::ALL
         }
     }
 
     /// The objects of a resource that exist throughout a run.
-    pub fn objects(&self, resource: Resource) -> u64 {
+    pub fn objects(&self, resource: KubeResourceKind) -> u64 {
         match resource {
-            Resource::Leases => self.nodes,
+            KubeResourceKind::Leases => self.nodes,
             _ if self.heartbeats_only => 0,
-            Resource::Nodes => self.nodes,
-            Resource::Pods => self.nodes * PODS_PER_NODE,
-            Resource::Events => 0,
+            KubeResourceKind::Nodes => self.nodes,
+            KubeResourceKind::Pods => self.nodes * PODS_PER_NODE,
+            KubeResourceKind::Events => 0,
         }
     }
 
     /// Writes per second.
-    pub fn write_rate(&self, resource: Resource) -> f64 {
+    pub fn write_rate(&self, resource: KubeResourceKind) -> f64 {
         let per_node = match resource {
-            Resource::Leases => 1.0 / 10.0,
+            KubeResourceKind::Leases => 1.0 / 10.0,
             _ if self.heartbeats_only => 0.0,
-            Resource::Nodes => 1.0 / 300.0,
-            Resource::Pods => 1.0 / 100.0,
-            Resource::Events => self.events_per_write / 100.0,
+            KubeResourceKind::Nodes => 1.0 / 300.0,
+            KubeResourceKind::Pods => 1.0 / 100.0,
+            KubeResourceKind::Events => self.events_per_write / 100.0,
         };
         self.nodes as f64 * per_node
     }
 
     /// Gets per second: one for three writes, so that they are a quarter of all calls. Events are never read, and their
     /// share goes to the pods.
-    pub fn get_rate(&self, resource: Resource) -> f64 {
+    pub fn get_rate(&self, resource: KubeResourceKind) -> f64 {
         match resource {
             _ if self.heartbeats_only => 0.0,
-            Resource::Leases | Resource::Nodes => self.write_rate(resource) / 3.0,
-            Resource::Pods => (self.write_rate(resource) + self.write_rate(Resource::Events)) / 3.0,
-            Resource::Events => 0.0,
+            KubeResourceKind::Leases | KubeResourceKind::Nodes => self.write_rate(resource) / 3.0,
+            KubeResourceKind::Pods => (self.write_rate(resource) + self.write_rate(KubeResourceKind::Events)) / 3.0,
+            KubeResourceKind::Events => 0.0,
         }
     }
 }
@@ -218,8 +218,14 @@ mod tests {
     #[test]
     fn a_quarter_of_all_calls_are_gets() {
         let options = parse("--nodes 3000").unwrap();
-        let writes: f64 = Resource::ALL.map(|resource| options.write_rate(resource)).iter().sum();
-        let gets: f64 = Resource::ALL.map(|resource| options.get_rate(resource)).iter().sum();
+        let writes: f64 = KubeResourceKind::ALL
+            .map(|resource| options.write_rate(resource))
+            .iter()
+            .sum();
+        let gets: f64 = KubeResourceKind::ALL
+            .map(|resource| options.get_rate(resource))
+            .iter()
+            .sum();
         assert!((writes - 370.0).abs() < 1e-9 && (gets / (gets + writes) - 0.25).abs() < 1e-9);
     }
 

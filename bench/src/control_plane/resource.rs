@@ -2,19 +2,24 @@
 
 use super::APISERVERS;
 use crate::objects::generator::{
-    EVENTS_PREFIX, Generator, LEASES_PREFIX, NODES_PREFIX, PODS_PREFIX, node_number, pod_number,
+    EVENTS_PREFIX, KubeObjectGenerator, LEASES_PREFIX, NODES_PREFIX, PODS_PREFIX, node_number, pod_number,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resource {
+pub enum KubeResourceKind {
     Leases,
     Nodes,
     Pods,
     Events,
 }
 
-impl Resource {
-    pub const ALL: [Resource; 4] = [Resource::Leases, Resource::Nodes, Resource::Pods, Resource::Events];
+impl KubeResourceKind {
+    pub const ALL: [KubeResourceKind; 4] = [
+        KubeResourceKind::Leases,
+        KubeResourceKind::Nodes,
+        KubeResourceKind::Pods,
+        KubeResourceKind::Events,
+    ];
 
     /// The JSON field for the resource's writes.
     pub fn name(self) -> &'static str {
@@ -33,39 +38,39 @@ impl Resource {
     /// The number of the object whose key ends with `suffix`. Events have none.
     pub fn object_number(self, suffix: &[u8; 8]) -> Option<u64> {
         match self {
-            Resource::Leases | Resource::Nodes => node_number(suffix),
-            Resource::Pods => pod_number(suffix),
-            Resource::Events => None,
+            KubeResourceKind::Leases | KubeResourceKind::Nodes => node_number(suffix),
+            KubeResourceKind::Pods => pod_number(suffix),
+            KubeResourceKind::Events => None,
         }
     }
 }
 
 /// Reused buffers for the key and value of one object. An Event's `object` is its pod, and its `version` its ID.
 #[derive(Default)]
-pub struct ObjectBuffer {
+pub struct KubeObjectBuffer {
     pub key: Vec<u8>,
     pub value: Vec<u8>,
 }
 
-impl ObjectBuffer {
-    pub fn set_key(&mut self, generator: &Generator, resource: Resource, object: u64, version: u64) {
+impl KubeObjectBuffer {
+    pub fn set_key(&mut self, generator: &KubeObjectGenerator, resource: KubeResourceKind, object: u64, version: u64) {
         self.key.clear();
         match resource {
-            Resource::Leases => generator.lease_key(object, &mut self.key),
-            Resource::Nodes => generator.node_key(object, &mut self.key),
-            Resource::Pods => generator.key(object, &mut self.key),
-            Resource::Events => generator.event_key(object, version, &mut self.key),
+            KubeResourceKind::Leases => generator.lease_key(object, &mut self.key),
+            KubeResourceKind::Nodes => generator.node_key(object, &mut self.key),
+            KubeResourceKind::Pods => generator.key(object, &mut self.key),
+            KubeResourceKind::Events => generator.event_key(object, version, &mut self.key),
         }
     }
 
-    pub fn set(&mut self, generator: &Generator, resource: Resource, object: u64, version: u64) {
+    pub fn set(&mut self, generator: &KubeObjectGenerator, resource: KubeResourceKind, object: u64, version: u64) {
         self.set_key(generator, resource, object, version);
         self.value.clear();
         match resource {
-            Resource::Leases => generator.lease_value(object, version, &mut self.value),
-            Resource::Nodes => generator.node_value(object, version, &mut self.value),
-            Resource::Pods => generator.value(object, version, &mut self.value),
-            Resource::Events => generator.event_value(object, version, &mut self.value),
+            KubeResourceKind::Leases => generator.lease_value(object, version, &mut self.value),
+            KubeResourceKind::Nodes => generator.node_value(object, version, &mut self.value),
+            KubeResourceKind::Pods => generator.value(object, version, &mut self.value),
+            KubeResourceKind::Events => generator.event_value(object, version, &mut self.value),
         }
     }
 }

@@ -1,18 +1,18 @@
 //! The event loop of a run: warm-up, measurement, and the wait for the remaining responses and events.
 
-use super::audit::WatchAudit;
+use super::audit::WatchDeliveryVerifier;
 use super::compactor::Compactor;
 use super::faulty::FaultyClients;
 use super::metrics::{LatencyStats, Metrics};
 use super::options::Options;
-use super::resource::Resource;
-use super::store::{self, PreparedStore};
-use super::traffic::Traffic;
+use super::resource::KubeResourceKind;
+use super::store::{self, PreloadedKubeObjects};
+use super::traffic::KubeTrafficModel;
 use super::watch_cache::{CacheCounters, WatchCache};
-use super::{APISERVERS, Call, Nanos, SECOND};
+use super::{APISERVERS, InFlightCallTag, Nanos, SECOND};
 use crate::objects::client::ConnectionPool;
-use crate::objects::generator::Generator;
-use crate::objects::scan::Response;
+use crate::objects::generator::KubeObjectGenerator;
+use crate::objects::scan::ScannedResponse;
 use serde_json::{Value, json};
 use std::io;
 use std::ops::Range;
@@ -34,7 +34,7 @@ fn nanos(seconds: f64) -> Nanos {
 }
 
 /// The restart of all apiservers.
-struct Relist {
+struct ApiserverRestart {
     /// Open-ended until all watches have caught up.
     period: Range<Nanos>,
     listed_at: Option<Nanos>,
@@ -45,19 +45,19 @@ struct Relist {
 struct ControlPlane<'a> {
     options: &'a Options,
     began: Instant,
-    traffic: Traffic<'a>,
+    traffic: KubeTrafficModel<'a>,
     /// Indexed like the connections.
     caches: Vec<WatchCache>,
     compactor: Compactor,
-    audit: WatchAudit,
+    audit: WatchDeliveryVerifier,
     metrics: Metrics,
-    relist: Option<Relist>,
+    relist: Option<ApiserverRestart>,
     aborted: Option<String>,
 }
 
 pub fn run(options: &Options) -> io::Result<Value> {
-    let pods = options.objects(Resource::Pods);
-    let generator = Generator::new(options.seed, pods, POD_BYTES, options.incompressible);
+    let pods = options.objects(KubeResourceKind::Pods);
+    let generator = KubeObjectGenerator::new(options.seed, pods, POD_BYTES, options.incompressible);
     let mut store = store::prepare(options, &generator)?;
     let load = store.report.take();
     if options.seconds == 0.0 {
@@ -90,17 +90,17 @@ pub fn run(options: &Options) -> io::Result<Value> {
 }
 
 impl<'a> ControlPlane<'a> {
-    fn new(options: &'a Options, generator: &'a Generator, store: PreparedStore) -> io::Result<Self> {
+    fn new(options: &'a Options, generator: &'a KubeObjectGenerator, store: PreloadedKubeObjects) -> io::Result<Self> {
         let (start, revision) = (nanos(options.warm_up), store.revision);
         let caches = options.resources().iter().flat_map(|&resource| {
             (0..APISERVERS).map(move |apiserver| WatchCache::new(resource, apiserver, options.limit, revision))
         });
         Ok(ControlPlane {
             options,
-            traffic: Traffic::new(options, generator, store.objects, revision),
+            traffic: KubeTrafficModel::new(options, generator, store.objects, revision),
             caches: caches.collect(),
             compactor: Compactor::new(start, nanos(options.compact_interval)),
-            audit: WatchAudit::new(revision),
+            audit: WatchDeliveryVerifier::new(revision),
             metrics: Metrics::new(start..start + nanos(options.seconds))?,
             relist: None,
             aborted: None,
@@ -113,7 +113,7 @@ impl<'a> ControlPlane<'a> {
     }
 
     /// Sends the requests that are due, then handles responses until the next tick.
-    fn step(&mut self, pool: &mut ConnectionPool<Call>) -> io::Result<()> {
+    fn step(&mut self, pool: &mut ConnectionPool<InFlightCallTag>) -> io::Result<()> {
         let (now, clients) = (self.now(), &mut pool.clients);
         self.check_lateness(self.traffic.next_due(), now);
         self.follow_relist(now);
@@ -128,9 +128,13 @@ impl<'a> ControlPlane<'a> {
             },
         );
         self.caches.iter_mut().for_each(|cache| cache.send(clients, now));
-        if self.options.write_rate(Resource::Events) > 0.0 {
+        if self.options.write_rate(KubeResourceKind::Events) > 0.0 {
             for (apiserver, lease) in self.traffic.event_leases.iter_mut().enumerate() {
-                lease.send(&mut clients[Resource::Events.connection(apiserver)], apiserver, now);
+                lease.send(
+                    &mut clients[KubeResourceKind::Events.connection(apiserver)],
+                    apiserver,
+                    now,
+                );
             }
         }
         if now < self.metrics.period.end {
@@ -144,7 +148,7 @@ impl<'a> ControlPlane<'a> {
             .clamp(now + TICK, now + if is_listing { TICK } else { IDLE_POLL });
         loop {
             let timeout = Duration::from_nanos(wake.saturating_sub(self.now()));
-            pool.poll(timeout, &mut |call, response: &mut Response, at| {
+            pool.poll(timeout, &mut |call, response: &mut ScannedResponse, at| {
                 self.handle(call, response, at)
             })?;
             if self.now() >= wake {
@@ -153,14 +157,14 @@ impl<'a> ControlPlane<'a> {
         }
     }
 
-    fn handle(&mut self, call: Call, response: &mut Response, at: Instant) -> io::Result<()> {
+    fn handle(&mut self, call: InFlightCallTag, response: &mut ScannedResponse, at: Instant) -> io::Result<()> {
         let now = (at - self.began).as_nanos() as Nanos;
         let error = match call {
-            Call::Write(write) => {
+            InFlightCallTag::Write(write) => {
                 if self.traffic.complete_write(write, response)? {
                     self.audit.acknowledged(response.revision, write.change, write.due)?;
                     self.metrics.record_write(write.change.resource, write.due, now);
-                    if let (Some(relist), Resource::Leases) = (&mut self.relist, write.change.resource) {
+                    if let (Some(relist), KubeResourceKind::Leases) = (&mut self.relist, write.change.resource) {
                         relist.heartbeats.record(&relist.period, write.due, now);
                     }
                 }
@@ -168,22 +172,22 @@ impl<'a> ControlPlane<'a> {
                 self.audit.unknown_writes += usize::from(response.error.is_some());
                 response.error.take()
             }
-            Call::Get(get) => {
+            InFlightCallTag::Get(get) => {
                 if self.traffic.complete_get(get, response)? {
                     self.metrics.record_get(get.due, now);
                 }
                 response.error.take()
             }
-            Call::WatchCache(index) => {
+            InFlightCallTag::WatchCache(index) => {
                 self.caches[index].handle(response, &mut self.audit, now)?;
                 let has_failed = self.caches[index].counters.lists_failed >= LIST_FAILURES_MAX;
                 response.error.take().filter(|_| has_failed)
             }
-            Call::Grant(apiserver) => {
+            InFlightCallTag::Grant(apiserver) => {
                 self.traffic.event_leases[apiserver].complete(response, now);
                 response.error.take()
             }
-            Call::Compactor => self.compactor.complete(response, now),
+            InFlightCallTag::Compactor => self.compactor.complete(response, now),
         };
         for delivery in self.audit.deliveries.drain(..) {
             self.metrics
@@ -212,7 +216,7 @@ impl<'a> ControlPlane<'a> {
     fn restart_apiservers(&mut self) -> io::Result<()> {
         self.caches.iter_mut().for_each(WatchCache::restart);
         self.metrics.period.end = Nanos::MAX;
-        self.relist = Some(Relist {
+        self.relist = Some(ApiserverRestart {
             period: self.now()..Nanos::MAX,
             listed_at: None,
             heartbeats: LatencyStats::new()?,
@@ -222,7 +226,7 @@ impl<'a> ControlPlane<'a> {
 
     /// Notes when the lists have ended and the watches have caught up, after which the measurement may end.
     fn follow_relist(&mut self, now: Nanos) {
-        let is_running = |relist: &&mut Relist| relist.period.end == Nanos::MAX && self.aborted.is_none();
+        let is_running = |relist: &&mut ApiserverRestart| relist.period.end == Nanos::MAX && self.aborted.is_none();
         let Some(relist) = self.relist.as_mut().filter(is_running) else {
             return;
         };
@@ -235,7 +239,7 @@ impl<'a> ControlPlane<'a> {
         }
     }
 
-    fn drain(&mut self, pool: &mut ConnectionPool<Call>) -> io::Result<()> {
+    fn drain(&mut self, pool: &mut ConnectionPool<InFlightCallTag>) -> io::Result<()> {
         loop {
             self.step(pool)?;
             let has_backlog = self.aborted.is_none() && self.traffic.next_due() < self.metrics.period.end;
@@ -261,14 +265,14 @@ impl<'a> ControlPlane<'a> {
             |field: fn(&CacheCounters) -> u64| self.caches.iter().map(|cache| field(&cache.counters)).sum::<u64>();
         let mut report = self.metrics.report(self.options)?;
         report["node_count"] = json!(self.options.nodes);
-        report["pod_count"] = json!(self.options.objects(Resource::Pods));
+        report["pod_count"] = json!(self.options.objects(KubeResourceKind::Pods));
         report["aborted"] = json!(self.aborted);
         report["refused"] = json!(self.traffic.refused);
         report["conflicts"] = json!(self.traffic.conflicts);
         report["compactions"] = json!(self.compactor.compactions);
         report["watches_cancelled"] = json!(total(|counters| counters.watches_cancelled));
         report["expired_events"] = json!(total(|counters| counters.expired_events) / APISERVERS as u64);
-        if let Some(Relist {
+        if let Some(ApiserverRestart {
             period,
             listed_at,
             heartbeats,

@@ -2,11 +2,11 @@
 
 use super::APISERVERS;
 use super::options::Options;
-use super::resource::{ObjectBuffer, Resource};
+use super::resource::{KubeObjectBuffer, KubeResourceKind};
 use crate::objects::client::ConnectionPool;
-use crate::objects::generator::Generator;
+use crate::objects::generator::KubeObjectGenerator;
 use crate::objects::requests;
-use crate::objects::scan::{Response, RpcMethod, key_hash};
+use crate::objects::scan::{RpcMethod, ScannedResponse, key_hash};
 use serde_json::{Value, json};
 use std::io;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ const SMALL_STREAMS: usize = 512;
 const LARGE_STREAMS: usize = 64;
 
 #[derive(Clone, Copy, Default)]
-pub struct ObjectState {
+pub struct KubeObjectVersion {
     /// 0 while the object does not exist.
     pub mod_revision: i64,
     /// The version of the next value.
@@ -27,33 +27,34 @@ pub struct ObjectState {
     pub busy: bool,
 }
 
-pub struct PreparedStore {
-    /// Indexed by [`Resource`], then by the object's number.
-    pub objects: [Vec<ObjectState>; 4],
+pub struct PreloadedKubeObjects {
+    /// Indexed by [`KubeResourceKind`], then by the object's number.
+    pub objects: [Vec<KubeObjectVersion>; 4],
     /// A revision at which the objects are as recorded.
     pub revision: i64,
     pub report: Value,
 }
 
-struct StoreLoader<'a> {
-    generator: &'a Generator,
+struct KubeObjectPreloader<'a> {
+    generator: &'a KubeObjectGenerator,
     /// A call's tag is the number of its object.
     pool: ConnectionPool<usize>,
-    buffer: ObjectBuffer,
+    buffer: KubeObjectBuffer,
     revision: i64,
 }
 
-pub fn prepare(options: &Options, generator: &Generator) -> io::Result<PreparedStore> {
+pub fn prepare(options: &Options, generator: &KubeObjectGenerator) -> io::Result<PreloadedKubeObjects> {
     let began = Instant::now();
-    let mut loader = StoreLoader {
+    let mut loader = KubeObjectPreloader {
         generator,
         pool: ConnectionPool::connect(&options.endpoints, APISERVERS)?,
-        buffer: ObjectBuffer::default(),
+        buffer: KubeObjectBuffer::default(),
         revision: 0,
     };
-    let mut objects = Resource::ALL.map(|resource| vec![ObjectState::default(); options.objects(resource) as usize]);
+    let mut objects =
+        KubeResourceKind::ALL.map(|resource| vec![KubeObjectVersion::default(); options.objects(resource) as usize]);
     let (mut adopted, mut created) = (0, 0);
-    for (resource, states) in Resource::ALL.into_iter().zip(&mut objects) {
+    for (resource, states) in KubeResourceKind::ALL.into_iter().zip(&mut objects) {
         if !states.is_empty() {
             loader.adopt(resource, states)?;
             let missing = states.iter().filter(|state| state.mod_revision == 0).count();
@@ -61,22 +62,22 @@ pub fn prepare(options: &Options, generator: &Generator) -> io::Result<PreparedS
             loader.create(resource, states)?;
         }
     }
-    Ok(PreparedStore {
+    Ok(PreloadedKubeObjects {
         objects,
         revision: loader.revision,
         report: json!({"adopted": adopted, "created": created, "seconds": began.elapsed().as_secs_f64()}),
     })
 }
 
-impl StoreLoader<'_> {
+impl KubeObjectPreloader<'_> {
     /// Records the objects that exist. Other keys, such as those of a larger cluster, are ignored.
-    fn adopt(&mut self, resource: Resource, states: &mut [ObjectState]) -> io::Result<()> {
+    fn adopt(&mut self, resource: KubeResourceKind, states: &mut [KubeObjectVersion]) -> io::Result<()> {
         let mut next_key = Some(resource.prefix().to_vec());
         while let Some(key) = next_key.clone() {
             let request = |out: &mut Vec<u8>| requests::key_page(out, resource.prefix(), &key, KEYS_PER_PAGE);
             self.pool.clients[0].call(RpcMethod::ListKeys, 0, request);
             while self.pool.clients[0].in_flight() > 0 {
-                self.pool.poll(POLL, &mut |_, page: &mut Response, _| {
+                self.pool.poll(POLL, &mut |_, page: &mut ScannedResponse, _| {
                     for listed in page.listed.drain(..) {
                         if let Some(object) = resource.object_number(&listed.suffix)
                             && let Some(state) = states.get_mut(object as usize)
@@ -99,8 +100,8 @@ impl StoreLoader<'_> {
         Ok(())
     }
 
-    fn create(&mut self, resource: Resource, states: &mut [ObjectState]) -> io::Result<()> {
-        let streams = if resource == Resource::Leases {
+    fn create(&mut self, resource: KubeResourceKind, states: &mut [KubeObjectVersion]) -> io::Result<()> {
+        let streams = if resource == KubeResourceKind::Leases {
             SMALL_STREAMS
         } else {
             LARGE_STREAMS
@@ -114,25 +115,27 @@ impl StoreLoader<'_> {
                         .or_else(|| unsent.find(|next| states[*next].mod_revision == 0))
                 {
                     self.buffer.set(self.generator, resource, object as u64, 0);
-                    let ObjectBuffer { key, value } = &self.buffer;
+                    let KubeObjectBuffer { key, value } = &self.buffer;
                     client.call(RpcMethod::Txn, object, |out| requests::create(out, key, value, 0));
                 }
             }
             if self.pool.clients.iter().all(|client| client.in_flight() == 0) {
                 return Ok(());
             }
-            self.pool.poll(POLL, &mut |object: usize, response: &mut Response, _| {
-                if response.refused {
-                    refused.push(object);
-                } else if response.succeeded {
-                    (states[object].mod_revision, states[object].version) = (response.revision, 1);
-                    self.revision = self.revision.max(response.revision);
-                } else {
-                    let message = format!("object {object} of {resource:?} exists: is another client creating them?");
-                    return Err(io::Error::other(message));
-                }
-                Ok(())
-            })?;
+            self.pool
+                .poll(POLL, &mut |object: usize, response: &mut ScannedResponse, _| {
+                    if response.refused {
+                        refused.push(object);
+                    } else if response.succeeded {
+                        (states[object].mod_revision, states[object].version) = (response.revision, 1);
+                        self.revision = self.revision.max(response.revision);
+                    } else {
+                        let message =
+                            format!("object {object} of {resource:?} exists: is another client creating them?");
+                        return Err(io::Error::other(message));
+                    }
+                    Ok(())
+                })?;
         }
     }
 }

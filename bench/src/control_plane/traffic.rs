@@ -1,17 +1,17 @@
 //! The writes and gets of the apiservers, in an open loop: each request has a time at which it is due, and its latency
 //! counts from then, however long it had to wait for a stream or for the object's previous write.
 
-use super::audit::Change;
-use super::event_leases::EventLease;
+use super::audit::KeyChangeSummary;
+use super::event_leases::KubeEventTtlLease;
 use super::options::Options;
-use super::resource::{ObjectBuffer, Resource};
-use super::store::ObjectState;
-use super::{APISERVERS, Call, Nanos, SECOND};
+use super::resource::{KubeObjectBuffer, KubeResourceKind};
+use super::store::KubeObjectVersion;
+use super::{APISERVERS, InFlightCallTag, Nanos, SECOND};
 use crate::noise::SeededRng;
 use crate::objects::client::Client;
-use crate::objects::generator::Generator;
+use crate::objects::generator::KubeObjectGenerator;
 use crate::objects::requests;
-use crate::objects::scan::{Response, RpcMethod, key_hash};
+use crate::objects::scan::{RpcMethod, ScannedResponse, key_hash};
 use std::collections::VecDeque;
 use std::io;
 
@@ -34,8 +34,8 @@ enum WriteKind {
 }
 
 #[derive(Clone, Copy)]
-pub struct Write {
-    pub change: Change,
+pub struct ScheduledWrite {
+    pub change: KeyChangeSummary,
     pub due: Nanos,
     kind: WriteKind,
     object: u32,
@@ -44,24 +44,24 @@ pub struct Write {
 }
 
 #[derive(Clone, Copy)]
-pub struct Get {
+pub struct ScheduledGet {
     pub due: Nanos,
-    resource: Resource,
+    resource: KubeResourceKind,
     object: u32,
     /// The object's last acknowledged revision when the get was sent.
     known_revision: i64,
 }
 
 /// Evenly spaced due times.
-struct Schedule {
+struct FixedRateSchedule {
     /// Infinite if nothing is ever due.
     period: f64,
     sent: u64,
 }
 
-impl Schedule {
-    fn new(rate: f64) -> Schedule {
-        Schedule {
+impl FixedRateSchedule {
+    fn new(rate: f64) -> FixedRateSchedule {
+        FixedRateSchedule {
             period: SECOND / rate,
             sent: 0,
         }
@@ -76,35 +76,40 @@ impl Schedule {
     }
 }
 
-pub struct Traffic<'a> {
-    generator: &'a Generator,
-    /// The objects and the schedules are indexed by [`Resource`].
-    objects: [Vec<ObjectState>; 4],
-    writes: [Schedule; 4],
-    gets: [Schedule; 4],
-    pub event_leases: [EventLease; APISERVERS],
+pub struct KubeTrafficModel<'a> {
+    generator: &'a KubeObjectGenerator,
+    /// The objects and the schedules are indexed by [`KubeResourceKind`].
+    objects: [Vec<KubeObjectVersion>; 4],
+    writes: [FixedRateSchedule; 4],
+    gets: [FixedRateSchedule; 4],
+    pub event_leases: [KubeEventTtlLease; APISERVERS],
     /// Makes the IDs of Events distinct from those of earlier runs.
     first_event_id: u64,
     /// Deleted pods, which the next pod writes create again.
     deleted_pods: VecDeque<u32>,
     /// Requests to send again, whose latency keeps counting.
-    retries: Vec<Call>,
+    retries: Vec<InFlightCallTag>,
     /// Requests that were started and have not completed.
     pub outstanding: usize,
     pub refused: u64,
     pub conflicts: u64,
     noise: SeededRng,
-    buffer: ObjectBuffer,
+    buffer: KubeObjectBuffer,
 }
 
-impl<'a> Traffic<'a> {
-    pub fn new(options: &Options, generator: &'a Generator, objects: [Vec<ObjectState>; 4], revision: i64) -> Self {
-        Traffic {
+impl<'a> KubeTrafficModel<'a> {
+    pub fn new(
+        options: &Options,
+        generator: &'a KubeObjectGenerator,
+        objects: [Vec<KubeObjectVersion>; 4],
+        revision: i64,
+    ) -> Self {
+        KubeTrafficModel {
             generator,
             objects,
-            writes: Resource::ALL.map(|resource| Schedule::new(options.write_rate(resource))),
-            gets: Resource::ALL.map(|resource| Schedule::new(options.get_rate(resource))),
-            event_leases: std::array::from_fn(|_| EventLease::new(options.event_ttl)),
+            writes: KubeResourceKind::ALL.map(|resource| FixedRateSchedule::new(options.write_rate(resource))),
+            gets: KubeResourceKind::ALL.map(|resource| FixedRateSchedule::new(options.get_rate(resource))),
+            event_leases: std::array::from_fn(|_| KubeEventTtlLease::new(options.event_ttl)),
             first_event_id: (revision as u64) << 24,
             deleted_pods: VecDeque::new(),
             retries: Vec::new(),
@@ -112,7 +117,7 @@ impl<'a> Traffic<'a> {
             refused: 0,
             conflicts: 0,
             noise: SeededRng::of(&[options.seed, revision as u64]),
-            buffer: ObjectBuffer::default(),
+            buffer: KubeObjectBuffer::default(),
         }
     }
 
@@ -121,22 +126,22 @@ impl<'a> Traffic<'a> {
         self.writes
             .iter()
             .chain(&self.gets)
-            .map(Schedule::due)
+            .map(FixedRateSchedule::due)
             .min()
             .unwrap_or(Nanos::MAX)
     }
 
     /// Sends the retries, and the requests that were due before `until`.
-    pub fn send(&mut self, clients: &mut [Client<Call>], until: Nanos) {
+    pub fn send(&mut self, clients: &mut [Client<InFlightCallTag>], until: Nanos) {
         while let Some(call) = self.retries.pop() {
             match call {
-                Call::Write(write) => self.send_write(clients, write),
-                Call::Get(get) => self.send_get(clients, get),
+                InFlightCallTag::Write(write) => self.send_write(clients, write),
+                InFlightCallTag::Get(get) => self.send_get(clients, get),
                 _ => {}
             }
         }
-        for resource in Resource::ALL {
-            let is_ready = |schedule: &Schedule, clients: &[Client<Call>]| {
+        for resource in KubeResourceKind::ALL {
+            let is_ready = |schedule: &FixedRateSchedule, clients: &[Client<InFlightCallTag>]| {
                 schedule.due() < until && clients[resource.connection(schedule.apiserver())].in_flight() < STREAMS_MAX
             };
             while is_ready(&self.writes[resource as usize], clients)
@@ -149,7 +154,7 @@ impl<'a> Traffic<'a> {
             while is_ready(&self.gets[resource as usize], clients) {
                 let states = &self.objects[resource as usize];
                 let object = self.noise.below(states.len() as u64) as usize;
-                let get = Get {
+                let get = ScheduledGet {
                     due: self.gets[resource as usize].due(),
                     resource,
                     object: object as u32,
@@ -163,18 +168,18 @@ impl<'a> Traffic<'a> {
     }
 
     /// Chooses the object of a resource's next write; `None` if the write has to wait.
-    fn next_write(&mut self, resource: Resource) -> Option<Write> {
+    fn next_write(&mut self, resource: KubeResourceKind) -> Option<ScheduledWrite> {
         let (schedule, pods) = (
             &self.writes[resource as usize],
-            self.objects[Resource::Pods as usize].len() as u64,
+            self.objects[KubeResourceKind::Pods as usize].len() as u64,
         );
         let (sequence, states) = (schedule.sent, &mut self.objects[resource as usize]);
         let mut kind = WriteKind::Put;
         let object = match resource {
-            Resource::Events if !self.event_leases[schedule.apiserver()].is_granted() => return None,
-            Resource::Events => self.noise.below(pods),
-            Resource::Pods if let Some(pod) = self.deleted_pods.pop_front() => pod.into(),
-            Resource::Pods => {
+            KubeResourceKind::Events if !self.event_leases[schedule.apiserver()].is_granted() => return None,
+            KubeResourceKind::Events => self.noise.below(pods),
+            KubeResourceKind::Pods if let Some(pod) = self.deleted_pods.pop_front() => pod.into(),
+            KubeResourceKind::Pods => {
                 if sequence % WRITES_PER_DELETION == WRITES_PER_DELETION - 1 {
                     kind = WriteKind::Delete;
                 } else if sequence % WRITES_PER_CONFLICT == WRITES_PER_DELETION / 2 {
@@ -182,7 +187,7 @@ impl<'a> Traffic<'a> {
                 }
                 Some(self.noise.below(pods)).filter(|pod| !states[*pod as usize].busy)?
             }
-            Resource::Leases | Resource::Nodes => {
+            KubeResourceKind::Leases | KubeResourceKind::Nodes => {
                 let nodes = states.len() as u64;
                 Some(sequence % nodes * NODE_STRIDE % nodes).filter(|node| !states[*node as usize].busy)?
             }
@@ -191,8 +196,8 @@ impl<'a> Traffic<'a> {
         if let Some(state) = states.get_mut(object as usize) {
             (state.busy, previous_revision) = (true, state.mod_revision);
         }
-        Some(Write {
-            change: Change {
+        Some(ScheduledWrite {
+            change: KeyChangeSummary {
                 resource,
                 key_hash: 0,
                 value_bytes: 0,
@@ -205,24 +210,26 @@ impl<'a> Traffic<'a> {
         })
     }
 
-    fn send_write(&mut self, clients: &mut [Client<Call>], mut write: Write) {
+    fn send_write(&mut self, clients: &mut [Client<InFlightCallTag>], mut write: ScheduledWrite) {
         let (resource, apiserver) = (write.change.resource, write.sequence as usize % APISERVERS);
         let (version, lease) = match resource {
-            Resource::Events => (
+            KubeResourceKind::Events => (
                 self.first_event_id + write.sequence,
                 self.event_leases[apiserver].attach(),
             ),
             _ => (self.objects[resource as usize][write.object as usize].version.into(), 0),
         };
         self.buffer.set(self.generator, resource, write.object.into(), version);
-        let (ObjectBuffer { key, value }, revision) = (&self.buffer, write.change.previous_revision);
+        let (KubeObjectBuffer { key, value }, revision) = (&self.buffer, write.change.previous_revision);
         write.change.key_hash = key_hash(key);
         write.change.value_bytes = if write.kind == WriteKind::Delete {
             0
         } else {
             value.len() as u32
         };
-        clients[resource.connection(apiserver)].call(RpcMethod::Txn, Call::Write(write), |out| match write.kind {
+        clients[resource.connection(apiserver)].call(RpcMethod::Txn, InFlightCallTag::Write(write), |out| match write
+            .kind
+        {
             WriteKind::Put if revision == 0 => requests::create(out, key, value, lease),
             WriteKind::Put => requests::update(out, key, revision, value),
             WriteKind::Conflict => requests::update(out, key, revision - 1, value),
@@ -230,17 +237,17 @@ impl<'a> Traffic<'a> {
         });
     }
 
-    fn send_get(&mut self, clients: &mut [Client<Call>], get: Get) {
+    fn send_get(&mut self, clients: &mut [Client<InFlightCallTag>], get: ScheduledGet) {
         self.buffer.set_key(self.generator, get.resource, get.object.into(), 0);
         let client = &mut clients[get.resource.connection(self.gets[get.resource as usize].apiserver())];
-        client.call(RpcMethod::Range, Call::Get(get), |out| {
+        client.call(RpcMethod::Range, InFlightCallTag::Get(get), |out| {
             requests::get(out, &self.buffer.key)
         });
     }
 
     /// Handles the response to a write, and returns whether the write took effect. It leaves an error in the response.
-    pub fn complete_write(&mut self, mut write: Write, response: &mut Response) -> io::Result<bool> {
-        let Change {
+    pub fn complete_write(&mut self, mut write: ScheduledWrite, response: &mut ScannedResponse) -> io::Result<bool> {
+        let KeyChangeSummary {
             resource,
             previous_revision,
             ..
@@ -253,13 +260,13 @@ impl<'a> Traffic<'a> {
                 .is_some()
         {
             self.refused += 1;
-            self.retries.push(Call::Write(write));
+            self.retries.push(InFlightCallTag::Write(write));
             return Ok(false);
         }
         if write.kind == WriteKind::Conflict && !response.succeeded && response.row.mod_revision == previous_revision {
             self.conflicts += 1;
             write.kind = WriteKind::Put;
-            self.retries.push(Call::Write(write));
+            self.retries.push(InFlightCallTag::Write(write));
             return Ok(false);
         }
         self.outstanding -= 1;
@@ -285,14 +292,14 @@ impl<'a> Traffic<'a> {
     }
 
     /// Handles the response to a get, and returns whether it has a result. Fails if the result is stale.
-    pub fn complete_get(&mut self, get: Get, response: &Response) -> io::Result<bool> {
+    pub fn complete_get(&mut self, get: ScheduledGet, response: &ScannedResponse) -> io::Result<bool> {
         if response.refused {
             self.refused += 1;
-            self.retries.push(Call::Get(get));
+            self.retries.push(InFlightCallTag::Get(get));
             return Ok(false);
         }
         self.outstanding -= 1;
-        let Get {
+        let ScheduledGet {
             resource,
             object,
             known_revision,
@@ -302,7 +309,7 @@ impl<'a> Traffic<'a> {
             self.objects[resource as usize][object as usize],
             response.row.mod_revision,
         );
-        let may_be_deleted = resource == Resource::Pods && (state.busy || state.mod_revision != known_revision);
+        let may_be_deleted = resource == KubeResourceKind::Pods && (state.busy || state.mod_revision != known_revision);
         if response.error.is_none() && found < known_revision && !(found == 0 && may_be_deleted) {
             return Err(io::Error::other(format!(
                 "stale read: object {object} of {resource:?} has revision {found} after {known_revision}"

@@ -1,11 +1,11 @@
 //! One apiserver's watch cache of one resource: it watches, and after a restart or a cancellation lists by pages first.
 
-use super::audit::WatchAudit;
-use super::resource::Resource;
-use super::{Call, Nanos};
+use super::audit::WatchDeliveryVerifier;
+use super::resource::KubeResourceKind;
+use super::{InFlightCallTag, Nanos};
 use crate::objects::client::Client;
 use crate::objects::requests;
-use crate::objects::scan::{Response, RpcMethod};
+use crate::objects::scan::{RpcMethod, ScannedResponse};
 use std::io;
 
 const PROGRESS_INTERVAL: Nanos = 100_000_000;
@@ -19,7 +19,7 @@ struct ListCursor {
     remaining: u64,
 }
 
-enum CacheState {
+enum ListWatchPhase {
     Listing(ListCursor),
     /// Watches from the revision after `listed`. It has caught up once it has delivered `newest`.
     Watching {
@@ -39,10 +39,10 @@ pub struct CacheCounters {
 }
 
 pub struct WatchCache {
-    resource: Resource,
+    resource: KubeResourceKind,
     apiserver: usize,
     page_keys: u64,
-    state: CacheState,
+    state: ListWatchPhase,
     /// The stream of the watch, or of the page in flight.
     stream: Option<u32>,
     /// A watch's stream that is still to be reset.
@@ -53,12 +53,12 @@ pub struct WatchCache {
 
 impl WatchCache {
     /// Creates a cache that is current at `revision`.
-    pub fn new(resource: Resource, apiserver: usize, page_keys: u64, revision: i64) -> WatchCache {
+    pub fn new(resource: KubeResourceKind, apiserver: usize, page_keys: u64, revision: i64) -> WatchCache {
         WatchCache {
             resource,
             apiserver,
             page_keys,
-            state: CacheState::Watching {
+            state: ListWatchPhase::Watching {
                 listed: revision,
                 newest: revision,
             },
@@ -73,28 +73,28 @@ impl WatchCache {
     pub fn restart(&mut self) {
         if !self.is_listing() {
             self.stale_stream = self.stream.take();
-            self.state = CacheState::Listing(ListCursor::default());
+            self.state = ListWatchPhase::Listing(ListCursor::default());
         }
     }
 
     pub fn is_listing(&self) -> bool {
-        matches!(self.state, CacheState::Listing(_))
+        matches!(self.state, ListWatchPhase::Listing(_))
     }
 
-    pub fn has_caught_up(&self, audit: &WatchAudit) -> bool {
+    pub fn has_caught_up(&self, audit: &WatchDeliveryVerifier) -> bool {
         let delivered = audit.delivered(self.resource, self.apiserver);
-        matches!(self.state, CacheState::Watching { newest, .. } if delivered >= newest)
+        matches!(self.state, ListWatchPhase::Watching { newest, .. } if delivered >= newest)
     }
 
     /// Sends the request that is due: for a page, a watch, or a progress notification.
-    pub fn send(&mut self, clients: &mut [Client<Call>], now: Nanos) {
+    pub fn send(&mut self, clients: &mut [Client<InFlightCallTag>], now: Nanos) {
         let (index, prefix) = (self.resource.connection(self.apiserver), self.resource.prefix());
-        let (client, tag) = (&mut clients[index], Call::WatchCache(index));
+        let (client, tag) = (&mut clients[index], InFlightCallTag::WatchCache(index));
         if let Some(stream) = self.stale_stream.take() {
             client.cancel(stream);
         }
         match (&self.state, self.stream) {
-            (CacheState::Listing(cursor), None) => {
+            (ListWatchPhase::Listing(cursor), None) => {
                 let key = if cursor.revision == 0 {
                     prefix
                 } else {
@@ -103,11 +103,11 @@ impl WatchCache {
                 let request = |out: &mut Vec<u8>| requests::page(out, prefix, key, self.page_keys, cursor.revision);
                 self.stream = Some(client.call(RpcMethod::Range, tag, request));
             }
-            (CacheState::Watching { listed, .. }, None) => {
+            (ListWatchPhase::Watching { listed, .. }, None) => {
                 self.stream = Some(client.call(RpcMethod::Watch, tag, |out| requests::watch(out, prefix, listed + 1)));
                 self.progress_due = now + PROGRESS_INTERVAL;
             }
-            (CacheState::Watching { .. }, Some(stream)) if now >= self.progress_due => {
+            (ListWatchPhase::Watching { .. }, Some(stream)) if now >= self.progress_due => {
                 client.send(stream, requests::progress);
                 self.progress_due = now + PROGRESS_INTERVAL;
             }
@@ -115,7 +115,12 @@ impl WatchCache {
         }
     }
 
-    pub fn handle(&mut self, response: &mut Response, audit: &mut WatchAudit, now: Nanos) -> io::Result<()> {
+    pub fn handle(
+        &mut self,
+        response: &mut ScannedResponse,
+        audit: &mut WatchDeliveryVerifier,
+        now: Nanos,
+    ) -> io::Result<()> {
         if self.stale_stream.is_some() {
             return Ok(());
         }
@@ -123,7 +128,7 @@ impl WatchCache {
             return self.handle_page(response, audit, now);
         }
         for event in response.events.drain(..) {
-            self.counters.expired_events += u64::from(event.deleted && self.resource == Resource::Events);
+            self.counters.expired_events += u64::from(event.deleted && self.resource == KubeResourceKind::Events);
             audit.received(self.resource, self.apiserver, &event, now)?;
         }
         audit.progressed(self.resource, self.apiserver, response.progress);
@@ -134,9 +139,14 @@ impl WatchCache {
         Ok(())
     }
 
-    fn handle_page(&mut self, page: &mut Response, audit: &mut WatchAudit, now: Nanos) -> io::Result<()> {
+    fn handle_page(
+        &mut self,
+        page: &mut ScannedResponse,
+        audit: &mut WatchDeliveryVerifier,
+        now: Nanos,
+    ) -> io::Result<()> {
         self.stream = None;
-        let CacheState::Listing(cursor) = &mut self.state else {
+        let ListWatchPhase::Listing(cursor) = &mut self.state else {
             return Ok(());
         };
         if page.error.is_some() {
@@ -164,7 +174,7 @@ impl WatchCache {
         self.counters.listed_bytes += page.value_bytes;
         if !page.more {
             audit.relisted(self.resource, self.apiserver, cursor.revision, now);
-            self.state = CacheState::Watching {
+            self.state = ListWatchPhase::Watching {
                 listed: cursor.revision,
                 newest: page.revision,
             };

@@ -5,8 +5,8 @@
 //! messages. Frames that the benchmarked servers never send (padding, CONTINUATION, push) abort the run with an error.
 
 use super::fields::HeaderEncoder;
-use super::reply::Reply;
-use super::template::{Call, ResponseCheck, Template};
+use super::reply::ParsedResponse;
+use super::template::{Call, RequestTemplate, ResponseCheck};
 use crate::wire::{
     Http2Connection, INITIAL_WINDOW, LAST_STREAM, PREFIX_LENGTH, TABLE_BYTES, message_length, write_prefix,
 };
@@ -30,7 +30,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Holds one in-flight call. A long-lived stream keeps its slot between calls.
 #[derive(Clone, Default)]
-struct CallSlot {
+struct InFlightCallSlot {
     /// The stream ID, or 0 if there is no stream.
     stream: u32,
     call: Call,
@@ -39,7 +39,7 @@ struct CallSlot {
     accept: Option<ResponseCheck>,
     /// DATA bytes received; `reply` is parsed from the first of them.
     bytes: u64,
-    reply: Reply,
+    reply: ParsedResponse,
     /// The start of a response, buffered until there is enough of it to parse.
     head: Vec<u8>,
     /// The length of the response, including the five-byte gRPC message prefix.
@@ -50,7 +50,7 @@ struct CallSlot {
     rest: Vec<u8>,
 }
 
-impl CallSlot {
+impl InFlightCallSlot {
     /// Handles a chunk of a response, and parses the response once all of it, or a full frame, has arrived.
     #[inline]
     fn begin_reply(&mut self, payload: &[u8]) {
@@ -68,7 +68,7 @@ impl CallSlot {
             let length = PREFIX_LENGTH + message_length(prefix);
             self.length = length as u64;
             if start.len() >= length.min(FRAME_BYTES) {
-                self.reply = Reply::parse(message);
+                self.reply = ParsedResponse::parse(message);
                 self.head.clear();
                 return;
             }
@@ -87,7 +87,7 @@ pub struct CallResult {
     pub ok: bool,
     /// The server rejected the call with "too many requests", without executing it.
     pub refused: bool,
-    pub reply: Reply,
+    pub reply: ParsedResponse,
     pub bytes: u64,
 }
 
@@ -103,7 +103,7 @@ pub struct Connection {
     streams_max: usize,
     table_bytes: u32,
     next_stream: u32,
-    slots: Vec<CallSlot>,
+    slots: Vec<InFlightCallSlot>,
     /// The call slot of each open stream, indexed by stream ID / 2 modulo the length.
     slot_by_stream: Vec<Option<usize>>,
     free: Vec<usize>,
@@ -140,7 +140,7 @@ impl Connection {
             streams_max: streams,
             table_bytes: TABLE_BYTES as u32,
             next_stream: 1,
-            slots: vec![CallSlot::default(); streams],
+            slots: vec![InFlightCallSlot::default(); streams],
             slot_by_stream: vec![None; (2 * streams).next_power_of_two()],
             free: (0..streams).rev().collect(),
             in_flight: 0,
@@ -178,7 +178,7 @@ impl Connection {
     /// Queues a call in `slot`, for which `can_start` must hold, and returns its stream ID. Latency counts from
     /// `began`.
     #[inline]
-    pub fn start(&mut self, slot: usize, template: &Template, call: Call, stamp: u64, began: Instant) -> u32 {
+    pub fn start(&mut self, slot: usize, template: &RequestTemplate, call: Call, stamp: u64, began: Instant) -> u32 {
         // Almost always the most recently freed slot.
         let position = self.free.iter().rposition(|free| *free == slot);
         self.free.remove(position.expect("the slot is free"));
@@ -202,7 +202,7 @@ impl Connection {
         }
         let state = &mut self.slots[slot];
         (state.call, state.began, state.bytes) = (call, Some(began), 0);
-        (state.reply, state.length) = (Reply::default(), 0);
+        (state.reply, state.length) = (ParsedResponse::default(), 0);
         state.head.clear();
         (state.streaming, state.accept) = (template.streaming, Some(template.accept));
         self.started = true;
@@ -485,7 +485,7 @@ fn number(bytes: &[u8]) -> io::Result<u32> {
 
 /// Appends a gRPC message.
 #[inline]
-fn write_message(out: &mut Vec<u8>, template: &Template, call: &Call, stamp: u64) {
+fn write_message(out: &mut Vec<u8>, template: &RequestTemplate, call: &Call, stamp: u64) {
     write_prefix(out, template.length());
     template.write(out, call, stamp);
 }
@@ -510,7 +510,7 @@ mod tests {
         write_prefix(&mut bytes, response.encoded_len());
         bytes.extend(response.encode_to_vec());
         for size in 1..=bytes.len() {
-            let mut slot = CallSlot::default();
+            let mut slot = InFlightCallSlot::default();
             for piece in bytes.chunks(size) {
                 slot.begin_reply(piece);
                 slot.bytes += piece.len() as u64;

@@ -2,10 +2,10 @@
 //! background load is another.
 
 use super::connection::{CallResult, Connection};
-use super::ready::Poller;
+use super::ready::EpollPoller;
 use super::series;
-use super::template::{Call, Template};
-use super::workload::{CallAccounting, FreeSlot, Workload};
+use super::template::{Call, RequestTemplate};
+use super::workload::{CallCountingMode, FreeCallSlot, Workload};
 use hdrhistogram::Histogram;
 use std::collections::VecDeque;
 use std::io;
@@ -15,7 +15,7 @@ use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 /// The configuration of a connection group.
-pub struct GroupSpec {
+pub struct ConnectionGroupConfig {
     pub name: &'static str,
     pub workload: Box<dyn Workload>,
     pub connections: usize,
@@ -34,7 +34,7 @@ pub struct GroupSpec {
 
 /// A connection group's call counters, over the whole benchmark run.
 #[derive(Clone, Copy, Default)]
-pub struct Counters {
+pub struct GroupCallCounters {
     pub started: u64,
     pub ok: u64,
     pub failed: u64,
@@ -51,8 +51,8 @@ pub struct Counters {
     pub changes: u64,
 }
 
-impl AddAssign for Counters {
-    fn add_assign(&mut self, other: Counters) {
+impl AddAssign for GroupCallCounters {
+    fn add_assign(&mut self, other: GroupCallCounters) {
         self.started += other.started;
         self.ok += other.ok;
         self.failed += other.failed;
@@ -87,11 +87,11 @@ pub struct ConnectionGroup {
 /// A connection group's workload and its results.
 pub struct WorkloadState {
     pub workload: Box<dyn Workload>,
-    templates: Vec<Template>,
+    templates: Vec<RequestTemplate>,
     /// Calls that continue an operation and are waiting to start, with their call slots.
     pending: VecDeque<(usize, Call)>,
     tolerates_refusals: bool,
-    pub counts: Counters,
+    pub counts: GroupCallCounters,
     pub latency_ns: Histogram<u64>,
     /// The highest revision seen in a response.
     pub newest: i64,
@@ -134,9 +134,9 @@ impl WorkloadState {
         let counts = self.workload.done(slot, &call.call, &call.reply);
         self.collect_follow_ups();
         let began = match counts {
-            CallAccounting::Step => return None,
-            CallAccounting::Call => call.began,
-            CallAccounting::Since(began) => began,
+            CallCountingMode::Step => return None,
+            CallCountingMode::Call => call.began,
+            CallCountingMode::Since(began) => began,
         };
         self.counts.measured += 1;
         Some(call.ended.saturating_duration_since(began))
@@ -152,7 +152,7 @@ impl WorkloadState {
 }
 
 impl ConnectionGroup {
-    pub fn open(part: GroupSpec, address: SocketAddr, seed: u64) -> io::Result<Self> {
+    pub fn open(part: ConnectionGroupConfig, address: SocketAddr, seed: u64) -> io::Result<Self> {
         let templates = part.workload.templates().to_vec();
         let connections = (0..part.connections)
             .map(|_| Connection::open(address, templates.len(), part.streams))
@@ -162,13 +162,13 @@ impl ConnectionGroup {
             touched: (0..connections.len()).collect(),
             connections,
             streams: part.streams,
-            message_bytes_max: templates.iter().map(Template::length).max().unwrap_or_default(),
+            message_bytes_max: templates.iter().map(RequestTemplate::length).max().unwrap_or_default(),
             state: WorkloadState {
                 workload: part.workload,
                 templates,
                 pending: VecDeque::new(),
                 tolerates_refusals: part.tolerates_refusals,
-                counts: Counters::default(),
+                counts: GroupCallCounters::default(),
                 latency_ns: series::histogram()?,
                 newest: 0,
             },
@@ -259,7 +259,7 @@ impl ConnectionGroup {
 
     /// Sends queued output. `full` records, by epoll token, whether a socket is polled for writability; this group's
     /// tokens begin at `first`.
-    pub fn flush(&mut self, first: usize, full: &mut [bool], ready: &Poller) -> io::Result<()> {
+    pub fn flush(&mut self, first: usize, full: &mut [bool], ready: &EpollPoller) -> io::Result<()> {
         self.touched.sort_unstable();
         self.touched.dedup();
         for which in self.touched.drain(..) {
@@ -340,7 +340,7 @@ impl ConnectionGroup {
         if self.begun == self.total {
             return false;
         }
-        let turn = FreeSlot {
+        let turn = FreeCallSlot {
             slot: which * self.streams + slot,
             random: self.next_random(),
             due,

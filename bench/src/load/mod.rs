@@ -19,16 +19,16 @@ mod watchers;
 pub mod workload;
 
 use connection::Connection;
-use group::{ConnectionGroup, Counters, GroupSpec};
+use group::{ConnectionGroup, ConnectionGroupConfig, GroupCallCounters};
 use hdrhistogram::Histogram;
 use process::cpu_time;
-use ready::Poller;
+use ready::EpollPoller;
 use series::{PerSecondStats, TimeSeries};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
-use template::Template;
+use template::RequestTemplate;
 use watchers::Watchers;
 
 /// A server that does not respond for this long has failed.
@@ -53,7 +53,7 @@ pub struct Options {
     pub until: StopCondition,
     pub seed: u64,
     /// The server's process IDs, for measuring its resource usage.
-    pub process: Option<process::Processes>,
+    pub process: Option<process::ServerProcessIds>,
     /// The number of background watches on all keys.
     pub watchers: usize,
 }
@@ -80,7 +80,7 @@ pub struct Report {
     pub unknown: u64,
     /// The name and value of a workload-specific metric.
     pub extra_metric: Option<(&'static str, u64)>,
-    pub background: Vec<BackgroundReport>,
+    pub background: Vec<BackgroundLoadReport>,
     /// Events received by the background watches.
     pub events: u64,
     /// How long lease expiry continued after the load stopped.
@@ -88,7 +88,7 @@ pub struct Report {
 }
 
 /// The results of a background load during the measurement.
-pub struct BackgroundReport {
+pub struct BackgroundLoadReport {
     pub name: &'static str,
     pub measured: u64,
     pub bytes: u64,
@@ -97,10 +97,10 @@ pub struct BackgroundReport {
 
 /// The call, event and CPU counters at one instant.
 #[derive(Clone)]
-struct CounterSample {
+struct CallEventCpuCounts {
     at: Instant,
     /// The counters of each connection group.
-    counts: Vec<Counters>,
+    counts: Vec<GroupCallCounters>,
     events: u64,
     server_cpu: Option<Duration>,
     client_cpu: Duration,
@@ -113,7 +113,7 @@ struct LoadRun<'a> {
     watchers: Watchers,
     /// The group and connection of each epoll token. Watchers use the index after the last group.
     sockets_by_token: Vec<(usize, usize)>,
-    ready: Poller,
+    ready: EpollPoller,
     /// Whether each socket is polled for writability, by epoll token.
     full: Vec<bool>,
     series: TimeSeries,
@@ -124,7 +124,7 @@ struct LoadRun<'a> {
 }
 
 /// Runs the load. Each thread's first connection group is measured; the first thread also runs background groups.
-pub fn run(options: &Options, threads: Vec<Vec<GroupSpec>>) -> io::Result<Report> {
+pub fn run(options: &Options, threads: Vec<Vec<ConnectionGroupConfig>>) -> io::Result<Report> {
     let before = revision(options.address)?;
     let open = |(thread, parts)| LoadRun::open(options, parts, options.seed + ((thread as u64) << 48), before);
     let runs = threads
@@ -146,7 +146,8 @@ pub fn run(options: &Options, threads: Vec<Vec<GroupSpec>>) -> io::Result<Report
         from.counts[0] += other_from.counts[0];
         to.counts[0] += other_to.counts[0];
     }
-    let sum = |count: fn(&Counters) -> u64| run.groups.iter().map(|group| count(&group.state.counts)).sum::<u64>();
+    let sum =
+        |count: fn(&GroupCallCounters) -> u64| run.groups.iter().map(|group| count(&group.state.counts)).sum::<u64>();
     let expiry_revisions = run
         .groups
         .iter()
@@ -163,7 +164,7 @@ pub fn run(options: &Options, threads: Vec<Vec<GroupSpec>>) -> io::Result<Report
     let (unknown, skipped) = (sum(|counts| counts.timed_out), sum(|counts| counts.skipped));
     let mut groups = run.groups.into_iter();
     let main = groups.next().expect("the measured group exists");
-    let background = groups.enumerate().map(|(at, group)| BackgroundReport {
+    let background = groups.enumerate().map(|(at, group)| BackgroundLoadReport {
         name: group.name,
         measured: to.counts[at + 1].measured - from.counts[at + 1].measured,
         bytes: to.counts[at + 1].bytes - from.counts[at + 1].bytes,
@@ -196,9 +197,9 @@ pub fn run(options: &Options, threads: Vec<Vec<GroupSpec>>) -> io::Result<Report
 
 /// The store's revision, from the header of a get.
 pub fn revision(address: SocketAddr) -> io::Result<i64> {
-    let template = Template::count();
+    let template = RequestTemplate::count();
     let mut connection = Connection::open(address, 1, 1)?;
-    let mut ready = Poller::new()?;
+    let mut ready = EpollPoller::new()?;
     ready.add(connection.wire.socket().as_fd(), 0)?;
     connection.start(0, &template, template::Call::default(), 0, Instant::now());
     connection.wire.flush()?;
@@ -247,14 +248,19 @@ fn stall_error() -> io::Error {
 }
 
 impl<'a> LoadRun<'a> {
-    fn open(options: &'a Options, parts: Vec<GroupSpec>, seed: u64, newest: i64) -> io::Result<LoadRun<'a>> {
+    fn open(
+        options: &'a Options,
+        parts: Vec<ConnectionGroupConfig>,
+        seed: u64,
+        newest: i64,
+    ) -> io::Result<LoadRun<'a>> {
         let opened = parts
             .into_iter()
             .enumerate()
             .map(|(at, part)| ConnectionGroup::open(part, options.address, seed + ((at as u64) << 32)));
         let groups = opened.collect::<io::Result<Vec<_>>>()?;
         let watchers = Watchers::open(options.address, options.watchers)?;
-        let ready = Poller::new()?;
+        let ready = EpollPoller::new()?;
         let mut sockets_by_token = Vec::new();
         let sockets = groups.iter().enumerate().flat_map(|(group, each)| {
             let connections = each.connections.iter().enumerate();
@@ -292,7 +298,7 @@ impl<'a> LoadRun<'a> {
     }
 
     /// Runs the load, then drains the calls in flight. Returns the samples at the start and end of the measurement.
-    fn drive(mut self) -> io::Result<(LoadRun<'a>, CounterSample, CounterSample)> {
+    fn drive(mut self) -> io::Result<(LoadRun<'a>, CallEventCpuCounts, CallEventCpuCounts)> {
         let (mut from, mut to) = (None, None);
         let mut events = Vec::new();
         let mut last_activity = Instant::now();
@@ -373,8 +379,8 @@ impl<'a> LoadRun<'a> {
 
     /// Whether the measurement is over. Unless `may_sample` is set, it is extended as the warm-up is. If the server was
     /// stalled throughout, the measurement continues until a call completes.
-    fn is_measured(&self, from: &CounterSample, now: Instant, may_sample: bool) -> bool {
-        let ended = |counts: &Counters| counts.measured + counts.failed + counts.refused + counts.timed_out;
+    fn is_measured(&self, from: &CallEventCpuCounts, now: Instant, may_sample: bool) -> bool {
+        let ended = |counts: &GroupCallCounters| counts.measured + counts.failed + counts.refused + counts.timed_out;
         let may_sample = may_sample && ended(&self.groups[0].state.counts) > ended(&from.counts[0]);
         match self.options.until {
             StopCondition::Elapsed { measured, .. } => now - from.at >= measured + grace(may_sample),
@@ -438,8 +444,8 @@ impl<'a> LoadRun<'a> {
         }
     }
 
-    fn sample(&self, at: Instant) -> io::Result<CounterSample> {
-        Ok(CounterSample {
+    fn sample(&self, at: Instant) -> io::Result<CallEventCpuCounts> {
+        Ok(CallEventCpuCounts {
             at,
             counts: self.groups.iter().map(|group| group.state.counts).collect(),
             events: self.watchers.events,

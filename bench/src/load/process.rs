@@ -9,24 +9,24 @@ const PROCESSES_MAX: usize = 8;
 
 /// A server's process, or those of a cluster's members: `12` or `12,13,14`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Processes {
+pub struct ServerProcessIds {
     ids: [u32; PROCESSES_MAX],
     count: usize,
 }
 
-impl From<u32> for Processes {
-    fn from(id: u32) -> Processes {
+impl From<u32> for ServerProcessIds {
+    fn from(id: u32) -> ServerProcessIds {
         let mut ids = [0; PROCESSES_MAX];
         ids[0] = id;
-        Processes { ids, count: 1 }
+        ServerProcessIds { ids, count: 1 }
     }
 }
 
-impl FromStr for Processes {
+impl FromStr for ServerProcessIds {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Processes, String> {
-        let mut processes = Processes {
+    fn from_str(text: &str) -> Result<ServerProcessIds, String> {
+        let mut processes = ServerProcessIds {
             ids: [0; PROCESSES_MAX],
             count: 0,
         };
@@ -42,7 +42,7 @@ impl FromStr for Processes {
     }
 }
 
-impl Processes {
+impl ServerProcessIds {
     fn ids(&self) -> &[u32] {
         &self.ids[..self.count]
     }
@@ -52,7 +52,7 @@ impl Processes {
 const TICK: Duration = Duration::from_millis(10);
 
 /// User and system time of the processes, including threads that have exited.
-pub fn cpu_time(processes: impl Into<Processes>) -> io::Result<Duration> {
+pub fn cpu_time(processes: impl Into<ServerProcessIds>) -> io::Result<Duration> {
     processes.into().ids().iter().copied().map(cpu_time_of).sum()
 }
 
@@ -70,7 +70,7 @@ fn parse_stat(text: &str) -> Option<Duration> {
 }
 
 /// Resident memory of the processes in bytes: total and anonymous.
-pub fn resident_bytes(processes: impl Into<Processes>) -> io::Result<(u64, u64)> {
+pub fn resident_bytes(processes: impl Into<ServerProcessIds>) -> io::Result<(u64, u64)> {
     let mut sum = (0, 0);
     for process in processes.into().ids() {
         let (all, anonymous) = resident_bytes_of(*process)?;
@@ -93,7 +93,7 @@ fn resident_bytes_of(process: u32) -> io::Result<(u64, u64)> {
 
 /// Bytes that processes have caused to be read from and written to storage: proc_pid_io(5). Direct I/O, io_uring and
 /// major faults count; page cache hits do not, and buffered writes count when they dirty a page.
-pub fn disk_bytes(processes: Processes) -> io::Result<(u64, u64)> {
+pub fn disk_bytes(processes: ServerProcessIds) -> io::Result<(u64, u64)> {
     let mut sum = (0, 0);
     for process in processes.ids() {
         let text = std::fs::read_to_string(format!("/proc/{process}/io"))?;
@@ -122,12 +122,12 @@ mod tests {
     #[test]
     fn usage_of_several_processes_is_summed() {
         let own = std::process::id();
-        assert_eq!(own.to_string().parse(), Ok(Processes::from(own)));
-        let twice: Processes = format!("{own},{own}").parse().unwrap();
+        assert_eq!(own.to_string().parse(), Ok(ServerProcessIds::from(own)));
+        let twice: ServerProcessIds = format!("{own},{own}").parse().unwrap();
         assert!(resident_bytes(twice).unwrap().0 > resident_bytes(own).unwrap().0 * 3 / 2);
         assert!(cpu_time(twice).unwrap() >= cpu_time(own).unwrap());
         for wrong in ["", "1,", "1,x", "1,2,3,4,5,6,7,8,9"] {
-            assert!(wrong.parse::<Processes>().is_err(), "{wrong}");
+            assert!(wrong.parse::<ServerProcessIds>().is_err(), "{wrong}");
         }
     }
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 const EVENTS: usize = 256;
 
-pub struct Poller {
+pub struct EpollPoller {
     epoll: OwnedFd,
     events: Vec<libc::epoll_event>,
 }
 
-impl Poller {
+impl EpollPoller {
     pub fn new() -> io::Result<Self> {
         // SAFETY: no pointers; the result is checked.
         let epoll = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };

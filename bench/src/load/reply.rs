@@ -2,7 +2,7 @@
 
 /// The fields parsed from the start of a response message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Reply {
+pub struct ParsedResponse {
     /// The header's revision; 0 if there is none.
     pub revision: i64,
     /// The response's protobuf fields 2 and 3, if they are varints: a Txn's `succeeded`, or a lease's ID and TTL.
@@ -12,18 +12,18 @@ pub struct Reply {
     pub mod_revision: i64,
 }
 
-impl Reply {
+impl ParsedResponse {
     /// Parses the complete fields in `message`, which may be truncated.
     pub fn parse(message: &[u8]) -> Self {
         let mut reply = Self::default();
         let mut rest = message;
         while let Some((field, after)) = field(rest) {
             match field {
-                (1, Value::Bytes(header)) => reply.revision = revision(header),
+                (1, ProtobufValue::Bytes(header)) => reply.revision = revision(header),
                 // `ResponseHeader.revision` and `KeyValue.mod_revision` have the same field number.
-                (2, Value::Bytes(kv)) => reply.mod_revision = revision(kv),
-                (2, Value::Number(number)) => reply.second = number,
-                (3, Value::Number(number)) => reply.third = number,
+                (2, ProtobufValue::Bytes(kv)) => reply.mod_revision = revision(kv),
+                (2, ProtobufValue::Number(number)) => reply.second = number,
+                (3, ProtobufValue::Number(number)) => reply.third = number,
                 (4.., _) => break,
                 _ => {}
             }
@@ -37,7 +37,7 @@ impl Reply {
 fn revision(header: &[u8]) -> i64 {
     let mut rest = header;
     while let Some((field, after)) = field(rest) {
-        if let (3, Value::Number(number)) = field {
+        if let (3, ProtobufValue::Number(number)) = field {
             return number as i64;
         }
         rest = after;
@@ -45,23 +45,23 @@ fn revision(header: &[u8]) -> i64 {
     0
 }
 
-enum Value<'a> {
+enum ProtobufValue<'a> {
     Number(u64),
     Bytes(&'a [u8]),
 }
 
 /// The first protobuf field and the rest; `None` at the end, for a truncated field, or for an unused wire type.
-fn field(bytes: &[u8]) -> Option<((u64, Value<'_>), &[u8])> {
+fn field(bytes: &[u8]) -> Option<((u64, ProtobufValue<'_>), &[u8])> {
     let (tag, rest) = varint(bytes)?;
     let (value, rest) = match tag & 7 {
         0 => {
             let (number, rest) = varint(rest)?;
-            (Value::Number(number), rest)
+            (ProtobufValue::Number(number), rest)
         }
         2 => {
             let (length, rest) = varint(rest)?;
             let (payload, rest) = rest.split_at_checked(length as usize)?;
-            (Value::Bytes(payload), rest)
+            (ProtobufValue::Bytes(payload), rest)
         }
         _ => return None,
     };
@@ -103,7 +103,7 @@ mod tests {
                 succeeded,
                 ..Default::default()
             };
-            let reply = Reply::parse(&response.encode_to_vec());
+            let reply = ParsedResponse::parse(&response.encode_to_vec());
             assert_eq!((reply.revision, reply.second), (123_456, u64::from(succeeded)));
         }
     }
@@ -115,7 +115,7 @@ mod tests {
             id: 99,
             ttl: 3600,
         };
-        let reply = Reply::parse(&response.encode_to_vec());
+        let reply = ParsedResponse::parse(&response.encode_to_vec());
         assert_eq!((reply.revision, reply.second, reply.third), (3, 99, 3600));
     }
 
@@ -134,10 +134,10 @@ mod tests {
             more: false,
             count: 1,
         };
-        let reply = Reply::parse(&response.encode_to_vec());
+        let reply = ParsedResponse::parse(&response.encode_to_vec());
         assert_eq!((reply.revision, reply.mod_revision), (77, 60));
         response.kvs.clear();
-        assert_eq!(Reply::parse(&response.encode_to_vec()).mod_revision, 0);
+        assert_eq!(ParsedResponse::parse(&response.encode_to_vec()).mod_revision, 0);
     }
 
     #[test]
@@ -148,8 +148,8 @@ mod tests {
             ..Default::default()
         };
         let bytes = response.encode_to_vec();
-        assert_eq!(Reply::parse(&bytes[..bytes.len() - 1]).revision, 5);
-        assert_eq!(Reply::parse(&bytes[..4]), Reply::default());
-        assert_eq!(Reply::parse(&[0xff; 30]), Reply::default());
+        assert_eq!(ParsedResponse::parse(&bytes[..bytes.len() - 1]).revision, 5);
+        assert_eq!(ParsedResponse::parse(&bytes[..4]), ParsedResponse::default());
+        assert_eq!(ParsedResponse::parse(&[0xff; 30]), ParsedResponse::default());
     }
 }

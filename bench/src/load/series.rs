@@ -1,7 +1,7 @@
 //! Per-second statistics and latency distributions.
 
 use super::LATENCY_NS_MAX;
-use super::process::{Processes, cpu_time, resident_bytes};
+use super::process::{ServerProcessIds, cpu_time, resident_bytes};
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::{Serializer, V2Serializer};
 use serde_json::{Value, json};
@@ -73,7 +73,7 @@ pub fn store(latency_ns: &Histogram<u64>, path: &Path) -> io::Result<()> {
 }
 
 pub struct TimeSeries {
-    process: Option<Processes>,
+    process: Option<ServerProcessIds>,
     pub seconds: Vec<PerSecondStats>,
     latency_ns: Histogram<u64>,
     began: Option<Instant>,
@@ -82,7 +82,7 @@ pub struct TimeSeries {
 }
 
 impl TimeSeries {
-    pub fn new(process: Option<Processes>) -> io::Result<Self> {
+    pub fn new(process: Option<ServerProcessIds>) -> io::Result<Self> {
         Ok(Self {
             process,
             seconds: Vec::new(),

@@ -3,7 +3,7 @@
 //! prost encodes each message with placeholders: keys numbered from 0, a range end, a value stamp and nine-byte
 //! varints. Each call overwrites them in place.
 
-use super::reply::Reply;
+use super::reply::ParsedResponse;
 use crate::noise::SeededRng;
 use prost::Message;
 use ringd::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -38,7 +38,7 @@ pub const LEASE_TTL: i64 = 36_000;
 
 /// A field of a pre-encoded request that is overwritten for each call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PatchedField {
+enum PerCallRequestField {
     /// A key field of the request template. It is set to the call's key number plus this offset.
     Key(u64),
     End,
@@ -63,11 +63,11 @@ pub enum ResponseCheck {
 
 /// A pre-encoded request.
 #[derive(Clone, Debug)]
-pub struct Template {
+pub struct RequestTemplate {
     /// The gRPC method's path.
     pub path: &'static str,
     message: Vec<u8>,
-    patches: Vec<(usize, PatchedField)>,
+    patches: Vec<(usize, PerCallRequestField)>,
     /// Whether calls are messages on one long-lived stream, each with one response message.
     pub streaming: bool,
     pub accept: ResponseCheck,
@@ -100,7 +100,7 @@ impl Call {
     }
 }
 
-impl Template {
+impl RequestTemplate {
     fn new(path: &'static str, message: &impl Message) -> Self {
         let message = message.encode_to_vec();
         let offsets = |mark: Vec<u8>| {
@@ -115,18 +115,19 @@ impl Template {
                 .parse()
                 .ok()?
             {
-                END_MARK => Some((digits, PatchedField::End)),
-                key => Some((digits, PatchedField::Key(key))),
+                END_MARK => Some((digits, PerCallRequestField::End)),
+                key => Some((digits, PerCallRequestField::Key(key))),
             }
         });
         let stamps = offsets(STAMP.to_vec()).map(|offset| {
             let padding = message[offset + STAMP.len()..]
                 .iter()
                 .take_while(|byte| **byte == PADDING);
-            (offset, PatchedField::Value(STAMP.len() + padding.count()))
+            (offset, PerCallRequestField::Value(STAMP.len() + padding.count()))
         });
-        let numbers = (0..NUMBERS_PER_CALL)
-            .flat_map(|which| offsets(number_mark(which)).map(move |offset| (offset, PatchedField::Number(which))));
+        let numbers = (0..NUMBERS_PER_CALL).flat_map(|which| {
+            offsets(number_mark(which)).map(move |offset| (offset, PerCallRequestField::Number(which)))
+        });
         let patches = keys.chain(stamps).chain(numbers).collect();
         Self {
             path,
@@ -197,8 +198,8 @@ impl Template {
             revision: if list.at_revision { NUMBER } else { 0 },
             serializable: list.serializable,
             limit: list.limit as i64,
-            keys_only: list.projection == Projection::Keys,
-            count_only: list.projection == Projection::Count,
+            keys_only: list.projection == ListedFields::Keys,
+            count_only: list.projection == ListedFields::Count,
             ..Default::default()
         };
         let path = if list.stream {
@@ -322,7 +323,7 @@ impl Template {
     }
 
     /// Whether a successful response means that the writes were applied.
-    pub fn has_changed(&self, reply: &Reply) -> bool {
+    pub fn has_changed(&self, reply: &ParsedResponse) -> bool {
         self.accept != ResponseCheck::Decided || reply.second == 1
     }
 
@@ -339,16 +340,16 @@ impl Template {
         for &(offset, patch) in &self.patches {
             let part = &mut out[start + offset..];
             match patch {
-                PatchedField::Key(delta) => write_digits(&mut part[..KEY_DIGITS], call.key + delta),
-                PatchedField::End => write_digits(&mut part[..KEY_DIGITS], call.end),
-                PatchedField::Value(length) => {
+                PerCallRequestField::Key(delta) => write_digits(&mut part[..KEY_DIGITS], call.key + delta),
+                PerCallRequestField::End => write_digits(&mut part[..KEY_DIGITS], call.end),
+                PerCallRequestField::Value(length) => {
                     part[..STAMP.len()].copy_from_slice(&stamp.to_le_bytes());
                     write_text(
                         &mut part[STAMP.len()..length],
                         SeededRng::of(&[stamp, call.key, offset as u64]),
                     );
                 }
-                PatchedField::Number(which) => write_number(&mut part[..NUMBER_LENGTH], call.number(which)),
+                PerCallRequestField::Number(which) => write_number(&mut part[..NUMBER_LENGTH], call.number(which)),
             }
         }
     }
@@ -366,14 +367,14 @@ pub struct ListOptions {
     pub has_end: bool,
     /// Whether the list reads at the revision `Call::number`, where 0 is the latest.
     pub at_revision: bool,
-    pub projection: Projection,
+    pub projection: ListedFields,
     /// The minimum response size per key.
     pub row_bytes: u64,
 }
 
 /// The parts of each key-value pair that a list returns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Projection {
+pub enum ListedFields {
     #[default]
     All,
     Keys,
@@ -467,7 +468,7 @@ fn write_number(bytes: &mut [u8], number: i64) {
 mod tests {
     use super::*;
 
-    fn written(template: &Template, key: u64, number: i64) -> Vec<u8> {
+    fn written(template: &RequestTemplate, key: u64, number: i64) -> Vec<u8> {
         let mut out = Vec::new();
         let call = Call {
             key,
@@ -483,19 +484,19 @@ mod tests {
 
     #[test]
     fn put_is_patched_with_key_stamp_and_lease() {
-        let request = PutRequest::decode(&written(&Template::put(256), 123_456, 0)[..]).unwrap();
+        let request = PutRequest::decode(&written(&RequestTemplate::put(256), 123_456, 0)[..]).unwrap();
         assert_eq!(request.key, "/bench/key/000123456");
         assert_eq!(
             (request.value.len(), &request.value[..8]),
             (256, &7u64.to_le_bytes()[..])
         );
-        let request = PutRequest::decode(&written(&Template::put_with_lease(8), 1, i64::MAX)[..]).unwrap();
+        let request = PutRequest::decode(&written(&RequestTemplate::put_with_lease(8), 1, i64::MAX)[..]).unwrap();
         assert_eq!((request.value.len(), request.lease), (8, i64::MAX));
     }
 
     #[test]
     fn values_are_reproducible_and_barely_compress() {
-        let template = Template::txn_put(4, 1000);
+        let template = RequestTemplate::txn_put(4, 1000);
         assert_eq!(written(&template, 1, 0), written(&template, 1, 0));
         let requests: Vec<u8> = (0..16).flat_map(|key| written(&template, key, 0)).collect();
         let compressed = zstd::bulk::compress(&requests, 1).unwrap();
@@ -504,7 +505,8 @@ mod tests {
 
     #[test]
     fn conditional_put_is_patched_in_compare_and_both_branches() {
-        let request = TxnRequest::decode(&written(&Template::put_if_unchanged(64), 999_999_999, 300)[..]).unwrap();
+        let request =
+            TxnRequest::decode(&written(&RequestTemplate::put_if_unchanged(64), 999_999_999, 300)[..]).unwrap();
         let key = key_of(999_999_999);
         assert_eq!(request.compare[0].key, key);
         assert_eq!(request.compare[0].target_union, Some(TargetUnion::ModRevision(300)));
@@ -519,9 +521,10 @@ mod tests {
 
     #[test]
     fn lease_requests_are_patched_with_the_id() {
-        let grant = LeaseGrantRequest::decode(&written(&Template::lease_grant(LEASE_TTL), 0, 5)[..]).unwrap();
+        let grant = LeaseGrantRequest::decode(&written(&RequestTemplate::lease_grant(LEASE_TTL), 0, 5)[..]).unwrap();
         assert_eq!((grant.id, grant.ttl), (5, LEASE_TTL));
-        let renewal = LeaseKeepAliveRequest::decode(&written(&Template::lease_keep_alive(), 0, 1 << 40)[..]).unwrap();
+        let renewal =
+            LeaseKeepAliveRequest::decode(&written(&RequestTemplate::lease_keep_alive(), 0, 1 << 40)[..]).unwrap();
         assert_eq!(renewal.id, 1 << 40);
     }
 
@@ -532,7 +535,7 @@ mod tests {
             limit: 500,
             ..ListOptions::default()
         };
-        let request = RangeRequest::decode(&written(&Template::list(list, 0), 0, 0)[..]).unwrap();
+        let request = RangeRequest::decode(&written(&RequestTemplate::list(list, 0), 0, 0)[..]).unwrap();
         assert!(request.range_end[..] > key_of(999_999_999)[..] && request.range_end.len() == KEY_PREFIX.len());
         assert_eq!((request.limit, request.serializable, request.revision), (500, true, 0));
     }
@@ -542,18 +545,18 @@ mod tests {
         let list = ListOptions {
             has_end: true,
             at_revision: true,
-            projection: Projection::Keys,
+            projection: ListedFields::Keys,
             ..ListOptions::default()
         };
         for revision in [0, 77] {
-            let request = RangeRequest::decode(&written(&Template::list(list, 0), 20, revision)[..]).unwrap();
+            let request = RangeRequest::decode(&written(&RequestTemplate::list(list, 0), 20, revision)[..]).unwrap();
             assert_eq!(
                 (&request.key[..], &request.range_end[..]),
                 (&key_of(20)[..], &key_of(520)[..])
             );
             assert_eq!((request.revision, request.keys_only), (revision, true));
         }
-        let request = WatchRequest::decode(&written(&Template::watch(), 20, 78)[..]).unwrap();
+        let request = WatchRequest::decode(&written(&RequestTemplate::watch(), 20, 78)[..]).unwrap();
         let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
             panic!("{request:?}");
         };
@@ -566,7 +569,7 @@ mod tests {
 
     #[test]
     fn multi_key_transactions_use_consecutive_keys() {
-        let template = Template::txn_put(128, 8);
+        let template = RequestTemplate::txn_put(128, 8);
         let request = TxnRequest::decode(&written(&template, 1000, 0)[..]).unwrap();
         for (at, operation) in request.success.iter().enumerate() {
             let Some(Request::RequestPut(put)) = &operation.request else {
@@ -578,7 +581,7 @@ mod tests {
             (request.success.len(), template.revisions, template.changes),
             (128, 1, 128)
         );
-        let request = TxnRequest::decode(&written(&Template::stm_commit(4, 2, 8), 7, 300)[..]).unwrap();
+        let request = TxnRequest::decode(&written(&RequestTemplate::stm_commit(4, 2, 8), 7, 300)[..]).unwrap();
         for (at, compare) in request.compare.iter().enumerate() {
             assert_eq!(compare.key, key_of(7 + at as u64));
             assert_eq!(compare.target_union, Some(TargetUnion::ModRevision(300 + at as i64)));

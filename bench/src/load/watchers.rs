@@ -2,7 +2,7 @@
 //! and in order.
 
 use super::template::{KEYS_END, key_of};
-use super::{STALL_TIMEOUT, ready::Poller, stall_error};
+use super::{STALL_TIMEOUT, ready::EpollPoller, stall_error};
 use crate::watch::streams::WatchStreams;
 use ringd::proto::etcdserverpb::WatchCreateRequest;
 use std::io;
@@ -21,7 +21,7 @@ pub struct Watchers {
 impl Watchers {
     /// Connects, and waits until all `count` watches are created.
     pub fn open(address: SocketAddr, count: usize) -> io::Result<Self> {
-        let mut ready = Poller::new()?;
+        let mut ready = EpollPoller::new()?;
         let mut connections = Vec::new();
         for which in 0..count.div_ceil(STREAMS) {
             let mut connection = WatchStreams::open(address)?;

@@ -27,7 +27,7 @@ struct WatchProgress {
     unchecked: VecDeque<(Event, Instant)>,
 }
 
-pub struct EventAudit {
+pub struct WatchEventVerifier {
     first_revision: i64,
     /// The acknowledged writes, indexed by revision from `first_revision` on. Node heartbeats leave gaps.
     writes: Vec<Option<AcknowledgedWrite>>,
@@ -36,9 +36,9 @@ pub struct EventAudit {
     pub since_acknowledgement: Histogram<u64>,
 }
 
-impl EventAudit {
-    pub fn new(first_revision: i64, watches: usize) -> io::Result<EventAudit> {
-        let mut audit = EventAudit {
+impl WatchEventVerifier {
+    pub fn new(first_revision: i64, watches: usize) -> io::Result<WatchEventVerifier> {
+        let mut audit = WatchEventVerifier {
             first_revision,
             writes: Vec::new(),
             watches: (0..watches).map(|_| WatchProgress::default()).collect(),
@@ -153,8 +153,8 @@ mod tests {
     }
 
     /// Audits `events`, which all arrive before the writes 10, 12 and 13 are acknowledged.
-    fn audit(events: &[Event]) -> io::Result<(bool, EventAudit)> {
-        let (mut audit, start) = (EventAudit::new(10, 1)?, Instant::now());
+    fn audit(events: &[Event]) -> io::Result<(bool, WatchEventVerifier)> {
+        let (mut audit, start) = (WatchEventVerifier::new(10, 1)?, Instant::now());
         for event in events {
             audit.received(0, *event, start + Duration::from_millis(5))?;
             audit.check()?;

@@ -1,9 +1,9 @@
-//! gRPC connections for requests of varying size, with responses read by [`Scanner`].
+//! gRPC connections for requests of varying size, with responses read by [`ProtobufScanner`].
 
-use super::scan::{Response, RpcMethod, Scanner};
+use super::scan::{ProtobufScanner, RpcMethod, ScannedResponse};
 use crate::load::connection::TOO_MANY;
 use crate::load::fields::HeaderEncoder;
-use crate::load::ready::Poller;
+use crate::load::ready::EpollPoller;
 use crate::wire::{Http2Connection, INITIAL_WINDOW, PREFIX_LENGTH, TABLE_BYTES};
 use ringd::http::ErrorCode;
 use ringd::http::frame::{FrameHeader, flag, kind, setting};
@@ -26,12 +26,12 @@ const READS_PER_TURN: usize = 64;
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A hash map for keys that are counters, such as stream IDs and revisions.
-pub type CounterMap<K, V> = HashMap<K, V, BuildHasherDefault<CounterHasher>>;
+pub type CounterMap<K, V> = HashMap<K, V, BuildHasherDefault<SequentialIdHasher>>;
 
 #[derive(Default)]
-pub struct CounterHasher(u64);
+pub struct SequentialIdHasher(u64);
 
-impl Hasher for CounterHasher {
+impl Hasher for SequentialIdHasher {
     fn write(&mut self, bytes: &[u8]) {
         bytes.iter().for_each(|byte| self.write_u32((*byte).into()));
     }
@@ -49,10 +49,10 @@ impl Hasher for CounterHasher {
     }
 }
 
-struct Stream<T> {
+struct GrpcCallStream<T> {
     tag: T,
     method: RpcMethod,
-    scanner: Scanner,
+    scanner: ProtobufScanner,
     send_window: i64,
     /// The part of the request that flow control holds back.
     unsent: Vec<u8>,
@@ -64,10 +64,10 @@ struct Stream<T> {
 pub struct Client<T> {
     wire: Http2Connection,
     fields: HeaderEncoder,
-    streams: CounterMap<u32, Stream<T>>,
+    streams: CounterMap<u32, GrpcCallStream<T>>,
     /// The scanners of completed calls, so that a call allocates nothing.
-    spare_scanners: Vec<Scanner>,
-    /// Passes a failed call to the handler with [`Response::error`] set, instead of failing the poll.
+    spare_scanners: Vec<ProtobufScanner>,
+    /// Passes a failed call to the handler with [`ScannedResponse::error`] set, instead of failing the poll.
     pub reports_errors: bool,
     /// Never replenishes a stream's window, like an application that stops receiving from a gRPC stream.
     pub withholds_window: bool,
@@ -82,8 +82,8 @@ pub struct Client<T> {
 }
 
 /// Receives each completed unary call, and a watch's response whenever it has grown, with the time of arrival.
-pub trait ResponseHandler<T>: FnMut(T, &mut Response, Instant) -> io::Result<()> {}
-impl<T, F: FnMut(T, &mut Response, Instant) -> io::Result<()>> ResponseHandler<T> for F {}
+pub trait ResponseHandler<T>: FnMut(T, &mut ScannedResponse, Instant) -> io::Result<()> {}
+impl<T, F: FnMut(T, &mut ScannedResponse, Instant) -> io::Result<()>> ResponseHandler<T> for F {}
 
 impl<T: Copy> Client<T> {
     fn connect(address: SocketAddr) -> io::Result<Self> {
@@ -105,7 +105,7 @@ impl<T: Copy> Client<T> {
         client.wire.socket().set_read_timeout(Some(TIMEOUT))?;
         while client.table_bytes.is_none() {
             client.wire.flush()?;
-            if !client.read(&mut |_, _: &mut Response, _| Ok(()))? {
+            if !client.read(&mut |_, _: &mut ScannedResponse, _| Ok(()))? {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "the server sent no settings"));
             }
         }
@@ -127,9 +127,12 @@ impl<T: Copy> Client<T> {
         self.wire.frame(kind::HEADERS, flag::END_HEADERS, id, bytes.len());
         self.wire.output.extend_from_slice(&bytes);
         encode_message(&mut bytes, encode);
-        let mut scanner = self.spare_scanners.pop().unwrap_or_else(|| Scanner::new(method));
+        let mut scanner = self
+            .spare_scanners
+            .pop()
+            .unwrap_or_else(|| ProtobufScanner::new(method));
         scanner.reset(method);
-        let mut stream = Stream {
+        let mut stream = GrpcCallStream {
             tag,
             method,
             scanner,
@@ -284,7 +287,7 @@ impl<T: Copy> Client<T> {
 
     fn complete(
         &mut self,
-        mut stream: Stream<T>,
+        mut stream: GrpcCallStream<T>,
         now: Instant,
         handler: &mut impl ResponseHandler<T>,
     ) -> io::Result<()> {
@@ -327,7 +330,7 @@ fn encode_message(bytes: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
     bytes[1..PREFIX_LENGTH].copy_from_slice(&length.to_be_bytes());
 }
 
-impl<T> Stream<T> {
+impl<T> GrpcCallStream<T> {
     /// Queues as much of the request's remaining `bytes` as the send windows allow, and returns how much that is.
     fn send(&mut self, id: u32, bytes: &[u8], wire: &mut Http2Connection, connection_window: &mut i64) -> usize {
         let allowed = bytes
@@ -351,7 +354,7 @@ pub struct ConnectionPool<T> {
     pub clients: Vec<Client<T>>,
     /// Socket reads on one connection before the others are served.
     pub reads_per_turn: usize,
-    ready: Poller,
+    ready: EpollPoller,
     /// For each connection: whether epoll also waits for it to become writable.
     awaits_writable: Vec<bool>,
     events: Vec<(usize, bool)>,
@@ -361,7 +364,7 @@ pub struct ConnectionPool<T> {
 impl<T: Copy> ConnectionPool<T> {
     /// Opens `count` connections, round-robin over the endpoints.
     pub fn connect(endpoints: &[SocketAddr], count: usize) -> io::Result<Self> {
-        let ready = Poller::new()?;
+        let ready = EpollPoller::new()?;
         let mut clients = Vec::new();
         for (index, &address) in endpoints.iter().cycle().take(count).enumerate() {
             let named = |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));

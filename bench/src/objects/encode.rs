@@ -2,7 +2,7 @@
 
 use prost::encoding::{encode_varint, encoded_len_varint};
 
-pub trait Encode {
+pub trait ProtobufEncode {
     /// Appends a varint field.
     fn number(&mut self, field: u64, value: u64);
     /// Appends a length-delimited field.
@@ -24,7 +24,7 @@ pub trait Encode {
     }
 }
 
-impl Encode for Vec<u8> {
+impl ProtobufEncode for Vec<u8> {
     fn number(&mut self, field: u64, value: u64) {
         encode_varint(field << 3, self);
         encode_varint(value, self);

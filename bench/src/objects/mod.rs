@@ -11,7 +11,7 @@ pub mod scan;
 mod updates;
 pub mod usage;
 
-use generator::Generator;
+use generator::KubeObjectGenerator;
 use options::Options;
 pub use options::USAGE;
 use std::process::ExitCode;
@@ -27,7 +27,8 @@ pub fn main(scenario: &str, arguments: impl Iterator<Item = String>) -> ExitCode
             return ExitCode::from(2);
         }
     };
-    let generator = || Generator::new(options.seed, options.keys, options.value_bytes, options.incompressible);
+    let generator =
+        || KubeObjectGenerator::new(options.seed, options.keys, options.value_bytes, options.incompressible);
     let outcome = match scenario {
         "objects-load" => updates::load(&options, &generator()),
         "objects-list" => reads::list(&options),

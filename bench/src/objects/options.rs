@@ -2,7 +2,7 @@
 
 use super::generator::MEAN_BYTES;
 use crate::flags::{number, seconds, switch};
-use crate::load::process::Processes;
+use crate::load::process::ServerProcessIds;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -38,7 +38,7 @@ or wrong. A watch that the server cancels is counted and created again; a reques
 #[derive(Clone, Debug)]
 pub struct Options {
     pub endpoints: Vec<SocketAddr>,
-    pub process: Option<Processes>,
+    pub process: Option<ServerProcessIds>,
     pub device_of: Option<PathBuf>,
     pub keys: u64,
     pub value_bytes: usize,

@@ -1,11 +1,11 @@
 //! Paged lists and random gets of pods that `objects-load` created. Neither warms up: they measure a cold server.
 
 use super::client::ConnectionPool;
-use super::generator::{Generator, MEAN_BYTES, PODS_PREFIX};
+use super::generator::{KubeObjectGenerator, MEAN_BYTES, PODS_PREFIX};
 use super::options::Options;
 use super::requests;
-use super::scan::{Response, RpcMethod, key_hash};
-use super::usage::UsageSample;
+use super::scan::{RpcMethod, ScannedResponse, key_hash};
+use super::usage::ResourceUsageSample;
 use crate::load::series::histogram;
 use crate::noise::SeededRng;
 use serde_json::{Value, json};
@@ -19,12 +19,12 @@ pub fn list(options: &Options) -> io::Result<Value> {
     let mut latency = histogram()?;
     let (mut key, mut revision, mut more) = (PODS_PREFIX.to_vec(), 0, true);
     let (mut rows, mut bytes, mut refused) = (0, 0, 0);
-    let (start, began) = (UsageSample::now(options)?, Instant::now());
+    let (start, began) = (ResourceUsageSample::now(options)?, Instant::now());
     while more && began.elapsed().as_secs_f64() < options.seconds {
         let request = |out: &mut Vec<u8>| requests::page(out, PODS_PREFIX, &key, options.limit, revision);
         pool.clients[0].call(RpcMethod::Range, Instant::now(), request);
         while pool.clients[0].in_flight() > 0 {
-            pool.poll(POLL, &mut |sent: Instant, page: &mut Response, now: Instant| {
+            pool.poll(POLL, &mut |sent: Instant, page: &mut ScannedResponse, now: Instant| {
                 if page.refused {
                     refused += 1;
                     return Ok(());
@@ -42,7 +42,7 @@ pub fn list(options: &Options) -> io::Result<Value> {
             })?;
         }
     }
-    let (end, seconds) = (UsageSample::now(options)?, began.elapsed().as_secs_f64());
+    let (end, seconds) = (ResourceUsageSample::now(options)?, began.elapsed().as_secs_f64());
     if !more && rows != options.keys {
         return Err(io::Error::other(format!(
             "listed {rows} pods, expected {}",
@@ -57,12 +57,12 @@ pub fn list(options: &Options) -> io::Result<Value> {
     Ok(report)
 }
 
-pub fn get(options: &Options, generator: &Generator) -> io::Result<Value> {
+pub fn get(options: &Options, generator: &KubeObjectGenerator) -> io::Result<Value> {
     let mut pool = ConnectionPool::connect(&options.endpoints, options.connections)?;
     let mut latency = histogram()?;
     let (mut noise, mut key) = (SeededRng::of(&[options.seed]), Vec::new());
     let (mut sent, mut bytes, mut refused) = (0, 0, 0);
-    let (start, began) = (UsageSample::now(options)?, Instant::now());
+    let (start, began) = (ResourceUsageSample::now(options)?, Instant::now());
     loop {
         let now = Instant::now();
         let has_time = (now - began).as_secs_f64() < options.seconds;
@@ -77,7 +77,7 @@ pub fn get(options: &Options, generator: &Generator) -> io::Result<Value> {
         if latency.len() + refused == sent {
             break;
         }
-        pool.poll(POLL, &mut |(sent, hash), found: &mut Response, now: Instant| {
+        pool.poll(POLL, &mut |(sent, hash), found: &mut ScannedResponse, now: Instant| {
             if found.refused {
                 refused += 1;
                 return Ok(());
@@ -92,7 +92,7 @@ pub fn get(options: &Options, generator: &Generator) -> io::Result<Value> {
             Ok(())
         })?;
     }
-    let mut report = start.report(&UsageSample::now(options)?, latency.len(), &latency);
+    let mut report = start.report(&ResourceUsageSample::now(options)?, latency.len(), &latency);
     report["refused"] = json!(refused);
     report["bytes"] = json!(bytes);
     Ok(report)

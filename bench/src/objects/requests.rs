@@ -1,6 +1,6 @@
 //! Requests in the shapes that kube-apiserver sends.
 
-use super::encode::Encode;
+use super::encode::ProtobufEncode;
 
 const COMPARE_TARGET_VERSION: u64 = 0;
 const COMPARE_TARGET_MOD: u64 = 2;

@@ -8,7 +8,7 @@ use std::io;
 pub enum RpcMethod {
     Txn,
     Range,
-    /// A Range whose rows are collected in [`Response::listed`].
+    /// A Range whose rows are collected in [`ScannedResponse::listed`].
     ListKeys,
     Compact,
     Watch,
@@ -57,7 +57,7 @@ pub struct ListedKey {
 
 /// The fields extracted so far from a stream's responses.
 #[derive(Debug, Default)]
-pub struct Response {
+pub struct ScannedResponse {
     pub messages: u64,
     /// The server answered "too many requests" and did nothing.
     pub refused: bool,
@@ -107,8 +107,8 @@ enum ProtobufScanState {
     Bytes { left: u64, is_key: bool },
 }
 
-pub struct Scanner {
-    pub response: Response,
+pub struct ProtobufScanner {
+    pub response: ScannedResponse,
     method: RpcMethod,
     state: ProtobufScanState,
     /// Bytes of the stream consumed so far.
@@ -130,10 +130,10 @@ fn malformed() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "malformed protobuf in a response")
 }
 
-impl Scanner {
-    pub fn new(method: RpcMethod) -> Scanner {
-        Scanner {
-            response: Response::default(),
+impl ProtobufScanner {
+    pub fn new(method: RpcMethod) -> ProtobufScanner {
+        ProtobufScanner {
+            response: ScannedResponse::default(),
             method,
             state: ProtobufScanState::Prefix { read: 0 },
             position: 0,
@@ -148,7 +148,7 @@ impl Scanner {
         let (mut key, mut open) = (std::mem::take(&mut self.response.key), std::mem::take(&mut self.open));
         key.clear();
         open.clear();
-        *self = Scanner::new(method);
+        *self = ProtobufScanner::new(method);
         (self.response.key, self.open) = (key, open);
     }
 
@@ -283,7 +283,7 @@ impl Scanner {
     }
 }
 
-impl Response {
+impl ScannedResponse {
     fn set(&mut self, parent: MessageType, field: u64, number: u64) {
         match (parent, field) {
             (MessageType::Header, 3) => self.revision = number as i64,
@@ -357,7 +357,7 @@ mod tests {
             deleted: false,
         });
         for size in 1..=bytes.len() {
-            let mut scanner = Scanner::new(RpcMethod::Watch);
+            let mut scanner = ProtobufScanner::new(RpcMethod::Watch);
             bytes.chunks(size).for_each(|part| scanner.feed(part).unwrap());
             assert_eq!(scanner.response.events, expected, "in pieces of {size}");
             assert_eq!((scanner.response.messages, scanner.response.cancelled), (3, true));
@@ -366,7 +366,7 @@ mod tests {
 
     #[test]
     fn only_empty_watch_messages_are_progress_notifications() {
-        let mut scanner = Scanner::new(RpcMethod::Watch);
+        let mut scanner = ProtobufScanner::new(RpcMethod::Watch);
         let deletion = mvccpb::Event {
             r#type: 1,
             kv: Some(pair("a", 6, 0).0),
@@ -395,7 +395,7 @@ mod tests {
 
     #[test]
     fn page_yields_totals_and_last_key() {
-        let mut scanner = Scanner::new(RpcMethod::Range);
+        let mut scanner = ProtobufScanner::new(RpcMethod::Range);
         let page = RangeResponse {
             header: Some(ResponseHeader {
                 revision: 9,
@@ -420,7 +420,7 @@ mod tests {
             &[0, 0, 0, 0, 1, 8, 1],
             &overlong,
         ] {
-            assert!(Scanner::new(RpcMethod::Range).feed(bytes).is_err(), "{bytes:?}");
+            assert!(ProtobufScanner::new(RpcMethod::Range).feed(bytes).is_err(), "{bytes:?}");
         }
     }
 }

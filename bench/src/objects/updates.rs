@@ -3,13 +3,13 @@
 //! At a fixed rate latency counts from the moment a request was due, so a stalled server is charged for every request
 //! that had to wait. Requests that were due in the measured window are all sent and awaited.
 
-use super::audit::{AcknowledgedWrite, EventAudit};
+use super::audit::{AcknowledgedWrite, WatchEventVerifier};
 use super::client::{Client, ConnectionPool, TIMEOUT};
-use super::generator::{Generator, PODS_PREFIX};
+use super::generator::{KubeObjectGenerator, PODS_PREFIX};
 use super::options::Options;
 use super::requests;
-use super::scan::{Event, KeyValueMetadata, Response, RpcMethod, key_hash};
-use super::usage::{UsageSample, percentiles};
+use super::scan::{Event, KeyValueMetadata, RpcMethod, ScannedResponse, key_hash};
+use super::usage::{ResourceUsageSample, percentiles};
 use crate::load::series::histogram;
 use crate::noise::SeededRng;
 use hdrhistogram::Histogram;
@@ -23,14 +23,14 @@ const HEARTBEAT_PERIOD_SECONDS: f64 = 10.0;
 const POLL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ObjectKind {
+enum KubeObjectKind {
     Pod,
     Lease,
 }
 
 #[derive(Clone, Copy)]
 struct Txn {
-    kind: ObjectKind,
+    kind: KubeObjectKind,
     object: usize,
     key_hash: u32,
     value_bytes: u32,
@@ -39,15 +39,15 @@ struct Txn {
 }
 
 #[derive(Clone, Copy)]
-enum Call {
+enum InFlightCallTag {
     Txn(Txn),
     Watch(usize),
     Compact,
 }
 
 /// The objects of one kind and the connections that write them.
-struct ObjectWriter {
-    kind: ObjectKind,
+struct KubeObjectWriter {
+    kind: KubeObjectKind,
     clients: Range<usize>,
     rate: Option<f64>,
     rows: Vec<KeyValueMetadata>,
@@ -63,9 +63,14 @@ struct ObjectWriter {
     value: Vec<u8>,
 }
 
-impl ObjectWriter {
-    fn new(kind: ObjectKind, objects: usize, clients: Range<usize>, rate: Option<f64>) -> io::Result<ObjectWriter> {
-        Ok(ObjectWriter {
+impl KubeObjectWriter {
+    fn new(
+        kind: KubeObjectKind,
+        objects: usize,
+        clients: Range<usize>,
+        rate: Option<f64>,
+    ) -> io::Result<KubeObjectWriter> {
+        Ok(KubeObjectWriter {
             kind,
             clients,
             rate,
@@ -82,18 +87,28 @@ impl ObjectWriter {
     }
 
     /// The least busy connection, if it has fewer than `streams` requests in flight. Ties rotate.
-    fn client<'a>(&self, pool: &'a mut ConnectionPool<Call>, streams: usize) -> Option<&'a mut Client<Call>> {
+    fn client<'a>(
+        &self,
+        pool: &'a mut ConnectionPool<InFlightCallTag>,
+        streams: usize,
+    ) -> Option<&'a mut Client<InFlightCallTag>> {
         let count = self.clients.len();
         let rotated = (0..count).map(|step| self.clients.start + (self.sent as usize + step) % count);
         let index = rotated.min_by_key(|index| pool.clients[*index].in_flight())?;
         Some(&mut pool.clients[index]).filter(|client| client.in_flight() < streams)
     }
 
-    fn send(&mut self, client: &mut Client<Call>, generator: &Generator, object: usize, due: Instant) {
+    fn send(
+        &mut self,
+        client: &mut Client<InFlightCallTag>,
+        generator: &KubeObjectGenerator,
+        object: usize,
+        due: Instant,
+    ) {
         let row = self.rows[object];
         self.key.clear();
         self.value.clear();
-        if self.kind == ObjectKind::Pod {
+        if self.kind == KubeObjectKind::Pod {
             generator.key(object as u64, &mut self.key);
             generator.value(object as u64, row.version, &mut self.value);
         } else {
@@ -109,11 +124,11 @@ impl ObjectWriter {
             submitted: Instant::now(),
         };
         let request = |out: &mut Vec<u8>| requests::update(out, &self.key, row.mod_revision, &self.value);
-        client.call(RpcMethod::Txn, Call::Txn(txn), request);
+        client.call(RpcMethod::Txn, InFlightCallTag::Txn(txn), request);
         self.sent += 1;
     }
 
-    fn retry(&mut self, pool: &mut ConnectionPool<Call>, generator: &Generator, streams: usize) {
+    fn retry(&mut self, pool: &mut ConnectionPool<InFlightCallTag>, generator: &KubeObjectGenerator, streams: usize) {
         while let Some(client) = self.client(pool, streams)
             && let Some(txn) = self.retries.pop()
         {
@@ -125,7 +140,7 @@ impl ObjectWriter {
 
     /// Records the response to a pod update, and returns the write's event. After a failed compare, records the pod's
     /// current version on the server.
-    fn complete(&mut self, txn: &Txn, response: &Response) -> Event {
+    fn complete(&mut self, txn: &Txn, response: &ScannedResponse) -> Event {
         let previous = self.rows[txn.object];
         let written = KeyValueMetadata {
             mod_revision: response.revision,
@@ -145,7 +160,12 @@ impl ObjectWriter {
     }
 
     /// Creates the objects in order, or reuses those of an earlier benchmark run. Returns the newest revision seen.
-    fn create(&mut self, pool: &mut ConnectionPool<Call>, generator: &Generator, streams: usize) -> io::Result<i64> {
+    fn create(
+        &mut self,
+        pool: &mut ConnectionPool<InFlightCallTag>,
+        generator: &KubeObjectGenerator,
+        streams: usize,
+    ) -> io::Result<i64> {
         let (objects, mut newest) = (self.rows.len() as u64, 0);
         while self.completed < objects {
             self.retry(pool, generator, streams);
@@ -154,10 +174,10 @@ impl ObjectWriter {
             {
                 self.send(client, generator, self.sent as usize, Instant::now());
             }
-            pool.poll(POLL, &mut |call, response: &mut Response, now: Instant| {
+            pool.poll(POLL, &mut |call, response: &mut ScannedResponse, now: Instant| {
                 match call {
-                    Call::Txn(txn) if response.refused => self.retries.push(txn),
-                    Call::Txn(txn) => {
+                    InFlightCallTag::Txn(txn) if response.refused => self.retries.push(txn),
+                    InFlightCallTag::Txn(txn) => {
                         self.complete(&txn, response);
                         self.latency_ns.saturating_record((now - txn.due).as_nanos() as u64);
                         newest = newest.max(response.revision);
@@ -179,12 +199,12 @@ impl ObjectWriter {
 }
 
 /// Runs the `objects-load` subcommand.
-pub fn load(options: &Options, generator: &Generator) -> io::Result<Value> {
+pub fn load(options: &Options, generator: &KubeObjectGenerator) -> io::Result<Value> {
     let mut pool = ConnectionPool::connect(&options.endpoints, options.connections)?;
-    let mut pods = ObjectWriter::new(ObjectKind::Pod, options.keys as usize, 0..options.connections, None)?;
-    let start = UsageSample::now(options)?;
+    let mut pods = KubeObjectWriter::new(KubeObjectKind::Pod, options.keys as usize, 0..options.connections, None)?;
+    let start = ResourceUsageSample::now(options)?;
     pods.create(&mut pool, generator, options.streams)?;
-    let mut report = start.report(&UsageSample::now(options)?, options.keys, &pods.latency_ns);
+    let mut report = start.report(&ResourceUsageSample::now(options)?, options.keys, &pods.latency_ns);
     report["refused"] = json!(pods.refused);
     report["bytes"] = json!(pods.rows.iter().map(|row| u64::from(row.value_bytes)).sum::<u64>());
     Ok(report)
@@ -192,9 +212,9 @@ pub fn load(options: &Options, generator: &Generator) -> io::Result<Value> {
 
 /// The writers, watch event checker and counters of a benchmark run, which the response handler updates.
 struct PodUpdateLoad {
-    /// The pod writer and the Lease writer, indexed by [`ObjectKind`].
-    writers: [ObjectWriter; 2],
-    audit: EventAudit,
+    /// The pod writer and the Lease writer, indexed by [`KubeObjectKind`].
+    writers: [KubeObjectWriter; 2],
+    audit: WatchEventVerifier,
     measured: Range<Instant>,
     newest: i64,
     /// For each watch, whether it has to be created.
@@ -206,22 +226,22 @@ struct PodUpdateLoad {
 }
 
 impl PodUpdateLoad {
-    fn handle(&mut self, call: Call, response: &mut Response, now: Instant) -> io::Result<()> {
+    fn handle(&mut self, call: InFlightCallTag, response: &mut ScannedResponse, now: Instant) -> io::Result<()> {
         match call {
-            Call::Txn(txn) if response.refused => self.writers[txn.kind as usize].retries.push(txn),
-            Call::Txn(_) if !response.succeeded => {
+            InFlightCallTag::Txn(txn) if response.refused => self.writers[txn.kind as usize].retries.push(txn),
+            InFlightCallTag::Txn(_) if !response.succeeded => {
                 return Err(io::Error::other(
                     "a compare failed: is another client writing these keys?",
                 ));
             }
-            Call::Txn(txn) => {
+            InFlightCallTag::Txn(txn) => {
                 let (writer, measured) = (&mut self.writers[txn.kind as usize], self.measured.contains(&txn.due));
                 let event = writer.complete(&txn, response);
                 self.newest = self.newest.max(response.revision);
                 if measured {
                     writer.latency_ns.saturating_record((now - txn.due).as_nanos() as u64);
                 }
-                if txn.kind == ObjectKind::Pod {
+                if txn.kind == KubeObjectKind::Pod {
                     self.audit.acknowledged(AcknowledgedWrite {
                         event,
                         submitted: txn.submitted,
@@ -231,7 +251,7 @@ impl PodUpdateLoad {
                     self.last_event = now;
                 }
             }
-            Call::Watch(watch) => {
+            InFlightCallTag::Watch(watch) => {
                 for event in response.events.drain(..) {
                     self.audit.received(watch, event, now)?;
                     self.last_event = now;
@@ -240,18 +260,18 @@ impl PodUpdateLoad {
                     self.watches_cancelled += 1;
                 }
             }
-            Call::Compact if response.refused => self.compactions_refused += 1,
-            Call::Compact => self.compactions += 1,
+            InFlightCallTag::Compact if response.refused => self.compactions_refused += 1,
+            InFlightCallTag::Compact => self.compactions += 1,
         }
         Ok(())
     }
 }
 
 /// A run of the update workload. Its connections are, in order: pod writers, watches, heartbeats, compactions.
-struct UpdateRun<'a> {
+struct PodUpdateBenchmark<'a> {
     options: &'a Options,
-    generator: &'a Generator,
-    pool: ConnectionPool<Call>,
+    generator: &'a KubeObjectGenerator,
+    pool: ConnectionPool<InFlightCallTag>,
     progress: PodUpdateLoad,
     noise: SeededRng,
     began: Instant,
@@ -260,20 +280,20 @@ struct UpdateRun<'a> {
     compacted: i64,
 }
 
-impl<'a> UpdateRun<'a> {
-    fn prepare(options: &'a Options, generator: &'a Generator) -> io::Result<UpdateRun<'a>> {
+impl<'a> PodUpdateBenchmark<'a> {
+    fn prepare(options: &'a Options, generator: &'a KubeObjectGenerator) -> io::Result<PodUpdateBenchmark<'a>> {
         let heartbeats = options.connections + options.watchers;
         let mut pool = ConnectionPool::connect(&options.endpoints, heartbeats + 2)?;
         let nodes = (options.heartbeat_rate * HEARTBEAT_PERIOD_SECONDS).ceil() as usize;
         let mut writers = [
-            ObjectWriter::new(
-                ObjectKind::Pod,
+            KubeObjectWriter::new(
+                KubeObjectKind::Pod,
                 options.keys as usize,
                 0..options.connections,
                 options.rate,
             )?,
-            ObjectWriter::new(
-                ObjectKind::Lease,
+            KubeObjectWriter::new(
+                KubeObjectKind::Lease,
                 nodes,
                 heartbeats..heartbeats + 1,
                 Some(options.heartbeat_rate),
@@ -289,7 +309,7 @@ impl<'a> UpdateRun<'a> {
         let start = began + Duration::from_secs_f64(options.warm_up);
         let progress = PodUpdateLoad {
             writers,
-            audit: EventAudit::new(newest + 1, options.watchers)?,
+            audit: WatchEventVerifier::new(newest + 1, options.watchers)?,
             measured: start..start + Duration::from_secs_f64(options.seconds),
             newest,
             needs_watch: vec![true; options.watchers],
@@ -298,7 +318,7 @@ impl<'a> UpdateRun<'a> {
             compactions_refused: 0,
             last_event: began,
         };
-        Ok(UpdateRun {
+        Ok(PodUpdateBenchmark {
             options,
             generator,
             pool,
@@ -337,7 +357,7 @@ impl<'a> UpdateRun<'a> {
         }
         let timeout = wake.saturating_duration_since(Instant::now());
         let progress = &mut self.progress;
-        let handler = &mut |call, response: &mut Response, now| progress.handle(call, response, now);
+        let handler = &mut |call, response: &mut ScannedResponse, now| progress.handle(call, response, now);
         self.pool.poll(timeout, handler)?;
         self.progress.audit.check()
     }
@@ -354,7 +374,7 @@ impl<'a> UpdateRun<'a> {
                 progress.audit.check()?;
                 progress.audit.restart(watch, start);
                 client.cancel_all();
-                client.call(RpcMethod::Watch, Call::Watch(watch), |out| {
+                client.call(RpcMethod::Watch, InFlightCallTag::Watch(watch), |out| {
                     requests::watch(out, PODS_PREFIX, start)
                 });
             }
@@ -367,7 +387,7 @@ impl<'a> UpdateRun<'a> {
         let is_due = interval > 0.0 && (now - last).as_secs_f64() >= interval && now < self.progress.measured.end;
         if is_due && let Some(client) = self.pool.clients.last_mut().filter(|client| client.in_flight() == 0) {
             if revision > self.compacted {
-                client.call(RpcMethod::Compact, Call::Compact, |out| {
+                client.call(RpcMethod::Compact, InFlightCallTag::Compact, |out| {
                     requests::compact(out, revision)
                 });
                 self.compacted = revision;
@@ -377,19 +397,19 @@ impl<'a> UpdateRun<'a> {
     }
 
     /// Runs until `deadline`; returns the resource usage at that time, and the pod updates completed so far.
-    fn run_until(&mut self, deadline: Instant) -> io::Result<(UsageSample, u64)> {
+    fn run_until(&mut self, deadline: Instant) -> io::Result<(ResourceUsageSample, u64)> {
         while Instant::now() < deadline {
             self.step(deadline)?;
         }
-        let updates = self.progress.writers[ObjectKind::Pod as usize].completed;
-        Ok((UsageSample::now(self.options)?, updates))
+        let updates = self.progress.writers[KubeObjectKind::Pod as usize].completed;
+        Ok((ResourceUsageSample::now(self.options)?, updates))
     }
 
     /// Waits for the remaining responses and events.
     fn drain(&mut self) -> io::Result<()> {
         loop {
             let (now, progress) = (Instant::now(), &mut self.progress);
-            let is_done = |writer: &ObjectWriter| {
+            let is_done = |writer: &KubeObjectWriter| {
                 let has_backlog = !writer.rows.is_empty() && writer.next_due(self.began, now) < progress.measured.end;
                 writer.completed == writer.sent && !has_backlog
             };
@@ -406,8 +426,8 @@ impl<'a> UpdateRun<'a> {
 }
 
 /// Runs the `objects` subcommand.
-pub fn run(options: &Options, generator: &Generator) -> io::Result<Value> {
-    let mut run = UpdateRun::prepare(options, generator)?;
+pub fn run(options: &Options, generator: &KubeObjectGenerator) -> io::Result<Value> {
+    let mut run = PodUpdateBenchmark::prepare(options, generator)?;
     let (start, before) = run.run_until(run.progress.measured.start)?;
     let (mut end, mut after) = run.run_until(run.progress.measured.end)?;
     run.drain()?;

@@ -9,30 +9,30 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-pub struct UsageSample {
+pub struct ResourceUsageSample {
     at: Instant,
     client_cpu: Duration,
-    server: Option<ServerUsage>,
+    server: Option<ServerResourceUsage>,
     device_written: Option<u64>,
 }
 
-struct ServerUsage {
+struct ServerResourceUsage {
     cpu: Duration,
     /// Disk bytes read and written; `None` without permission to see them.
     disk: Option<(u64, u64)>,
     resident: (u64, u64),
 }
 
-impl UsageSample {
-    pub fn now(options: &Options) -> io::Result<UsageSample> {
+impl ResourceUsageSample {
+    pub fn now(options: &Options) -> io::Result<ResourceUsageSample> {
         let server = |process| {
-            io::Result::Ok(ServerUsage {
+            io::Result::Ok(ServerResourceUsage {
                 cpu: cpu_time(process)?,
                 disk: disk_bytes(process).ok(),
                 resident: resident_bytes(process)?,
             })
         };
-        Ok(UsageSample {
+        Ok(ResourceUsageSample {
             at: Instant::now(),
             client_cpu: cpu_time(std::process::id())?,
             server: options.process.map(server).transpose()?,
@@ -41,7 +41,7 @@ impl UsageSample {
     }
 
     /// The JSON report for the `calls` calls that completed between the samples `self` and `end`.
-    pub fn report(&self, end: &UsageSample, calls: u64, latency_ns: &Histogram<u64>) -> Value {
+    pub fn report(&self, end: &ResourceUsageSample, calls: u64, latency_ns: &Histogram<u64>) -> Value {
         let (seconds, per_call) = ((end.at - self.at).as_secs_f64(), 1.0 / calls.max(1) as f64);
         let client_cpu = end.client_cpu.saturating_sub(self.client_cpu).as_secs_f64();
         let mut report = percentiles(latency_ns);

@@ -7,7 +7,7 @@ use crate::load::connection::Connection;
 use crate::load::process::cpu_time;
 use crate::load::revision;
 use crate::load::series;
-use crate::load::template::{Call, Template, key_of};
+use crate::load::template::{Call, RequestTemplate, key_of};
 use crate::wire::Http2Connection;
 use hdrhistogram::Histogram;
 use ringd::proto::etcdserverpb::WatchCreateRequest;
@@ -32,8 +32,8 @@ struct WatchGetResults {
 pub(super) fn run(options: &Options) -> io::Result<()> {
     let mut client = Connection::open(options.address, 2, 1)?;
     let templates = [
-        Template::put(options.value_bytes),
-        Template::get(true, options.value_bytes),
+        RequestTemplate::put(options.value_bytes),
+        RequestTemplate::get(true, options.value_bytes),
     ];
     let before = revision(options.address)?;
     for _ in 0..options.events {
@@ -51,7 +51,7 @@ pub(super) fn run(options: &Options) -> io::Result<()> {
 fn catch_up(
     options: &Options,
     client: &mut Connection,
-    templates: &[Template; 2],
+    templates: &[RequestTemplate; 2],
     start_revision: i64,
 ) -> io::Result<WatchGetResults> {
     let expected = options.events * (options.connections * options.streams * options.watches) as u64;
@@ -163,7 +163,7 @@ impl WatchConnection {
     }
 }
 
-fn start(client: &mut Connection, templates: &[Template; 2], template: usize) {
+fn start(client: &mut Connection, templates: &[RequestTemplate; 2], template: usize) {
     let call = Call {
         template,
         ..Call::default()
@@ -172,7 +172,7 @@ fn start(client: &mut Connection, templates: &[Template; 2], template: usize) {
 }
 
 /// Sends one put and waits for its response.
-fn put(client: &mut Connection, templates: &[Template; 2]) -> io::Result<()> {
+fn put(client: &mut Connection, templates: &[RequestTemplate; 2]) -> io::Result<()> {
     start(client, templates, PUT);
     let mut ok = None;
     while ok.is_none() {

@@ -10,9 +10,9 @@ mod get;
 pub mod streams;
 
 use crate::load::connection::Connection;
-use crate::load::process::{self, Processes, cpu_time};
+use crate::load::process::{self, ServerProcessIds, cpu_time};
 use crate::load::series;
-use crate::load::template::{Call, Template, key_of};
+use crate::load::template::{Call, RequestTemplate, key_of};
 use crate::wire::Http2Connection;
 use hdrhistogram::Histogram;
 use ringd::proto::etcdserverpb::WatchCreateRequest;
@@ -59,7 +59,7 @@ const CREATING: usize = 2000;
 struct Options {
     address: SocketAddr,
     watch_address: Option<SocketAddr>,
-    process: Option<Processes>,
+    process: Option<ServerProcessIds>,
     connections: usize,
     streams: usize,
     watches: usize,
@@ -214,7 +214,7 @@ fn number<T: std::str::FromStr<Err: std::fmt::Display>>(flag: &str, value: &str)
 
 /// The put, event and CPU counters at one instant.
 #[derive(Clone, Copy)]
-struct CounterSample {
+struct PutEventCpuCounts {
     at: Instant,
     puts: u64,
     events: u64,
@@ -224,7 +224,7 @@ struct CounterSample {
 
 struct WatchLoad<'a> {
     options: &'a Options,
-    put: Template,
+    put: RequestTemplate,
     writer: Connection,
     watching: Vec<WatchStreams>,
     /// The number of watches on each key.
@@ -243,7 +243,7 @@ impl WatchLoad<'_> {
         let watches = options.connections * options.streams * options.watches;
         let mut load = WatchLoad {
             options,
-            put: Template::put(options.value_bytes),
+            put: RequestTemplate::put(options.value_bytes),
             writer: Connection::open(options.address, 1, WRITES)?,
             watching: Vec::new(),
             fan_out: watches as u64 / options.keys,
@@ -287,10 +287,10 @@ impl WatchLoad<'_> {
 
     /// Sends puts until the time is up, then waits for all events. Returns the samples at the start and end of the
     /// measurement.
-    fn drive(&mut self) -> io::Result<(CounterSample, CounterSample)> {
+    fn drive(&mut self) -> io::Result<(PutEventCpuCounts, PutEventCpuCounts)> {
         self.began = Instant::now();
         let warm_up = self.options.measured / 5;
-        let (mut from, mut to): (Option<CounterSample>, Option<CounterSample>) = (None, None);
+        let (mut from, mut to): (Option<PutEventCpuCounts>, Option<PutEventCpuCounts>) = (None, None);
         loop {
             let now = Instant::now();
             if from.is_none() && now - self.began >= warm_up {
@@ -382,8 +382,8 @@ impl WatchLoad<'_> {
         Ok(())
     }
 
-    fn sample(&self, at: Instant) -> io::Result<CounterSample> {
-        Ok(CounterSample {
+    fn sample(&self, at: Instant) -> io::Result<PutEventCpuCounts> {
+        Ok(PutEventCpuCounts {
             at,
             puts: self.done,
             events: self.events,
@@ -392,7 +392,7 @@ impl WatchLoad<'_> {
         })
     }
 
-    fn describe(&self, from: CounterSample, to: CounterSample) -> io::Result<serde_json::Value> {
+    fn describe(&self, from: PutEventCpuCounts, to: PutEventCpuCounts) -> io::Result<serde_json::Value> {
         let seconds = (to.at - from.at).as_secs_f64();
         let events = to.events - from.events;
         let per_event = |cpu: Duration| cpu.as_secs_f64() * 1e6 / events.max(1) as f64;

@@ -16,7 +16,7 @@ const INPUT_BYTES: usize = 1 << 20;
 const STREAM_WINDOW: u32 = 16 << 20;
 
 /// One gRPC Watch stream with its watches.
-struct Stream {
+struct GrpcWatchStream {
     /// The bytes of a partially received message.
     partial: Vec<u8>,
     /// Bytes received since the stream's last WINDOW_UPDATE.
@@ -29,7 +29,7 @@ struct Stream {
 pub struct WatchStreams {
     pub wire: Http2Connection,
     fields: HeaderEncoder,
-    streams: Vec<Stream>,
+    streams: Vec<GrpcWatchStream>,
     /// The number of watches that the server has reported as created.
     pub created: usize,
 }
@@ -63,7 +63,7 @@ impl WatchStreams {
         self.wire
             .frame(kind::HEADERS, flag::END_HEADERS, stream_id, block.len());
         self.wire.output.extend_from_slice(&block);
-        self.streams.push(Stream {
+        self.streams.push(GrpcWatchStream {
             partial: Vec::new(),
             received: 0,
             newest: Vec::new(),
@@ -139,7 +139,7 @@ impl WatchStreams {
     }
 }
 
-impl Stream {
+impl GrpcWatchStream {
     /// Handles a chunk of a Watch stream's data. Returns the number of watches that the chunk reports as created.
     fn take(&mut self, payload: &[u8], event: &mut impl FnMut(Event<'_>)) -> io::Result<usize> {
         let mut created = 0;

@@ -14,7 +14,7 @@ pub use request::Request;
 pub(crate) use retry::CallOptions;
 
 use crate::limits::QUEUED_REQUESTS;
-use crate::transport::{Responses, encode};
+use crate::transport::{ResponseMessages, encode};
 use crate::{Client, RequestSender, ResponseStream, Result};
 use futures_util::stream::try_unfold;
 use namespace::Namespaced;
@@ -96,7 +96,7 @@ impl Client {
     }
 }
 
-fn into_stream<T: Send + 'static>(responses: Responses<T>, method: Method) -> ResponseStream<T> {
+fn into_stream<T: Send + 'static>(responses: ResponseMessages<T>, method: Method) -> ResponseStream<T> {
     ResponseStream::new(try_unfold(responses, move |mut responses| async move {
         match responses.next().await {
             Ok(message) => Ok(message.map(|message| (message, responses))),

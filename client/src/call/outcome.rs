@@ -2,7 +2,7 @@
 //! or reported as not applied only for the failures that are listed here, and any other failure has an unknown outcome.
 
 use super::{CallOptions, Method};
-use crate::transport::Failure;
+use crate::transport::AttemptFailure;
 use crate::{Code, Error, Reason, Status};
 
 #[derive(Debug)]
@@ -11,14 +11,16 @@ pub(super) enum RetryDecision {
     Fail(Error),
 }
 
-pub(super) fn decide(failure: Failure, plan: CallOptions) -> RetryDecision {
+pub(super) fn decide(failure: AttemptFailure, plan: CallOptions) -> RetryDecision {
     let is_read = plan.method.is_repeatable;
     match failure {
-        Failure::Unsent(status) => RetryDecision::Retry(status),
-        Failure::Interrupted(status) if is_read => RetryDecision::Retry(status),
-        Failure::Oversized(status) if is_read => RetryDecision::Fail(Error::Rejected(status)),
-        Failure::Interrupted(status) | Failure::Oversized(status) => RetryDecision::Fail(Error::OutcomeUnknown(status)),
-        Failure::Status(status) => match Reason::from_message(status.message()) {
+        AttemptFailure::Unsent(status) => RetryDecision::Retry(status),
+        AttemptFailure::Interrupted(status) if is_read => RetryDecision::Retry(status),
+        AttemptFailure::Oversized(status) if is_read => RetryDecision::Fail(Error::Rejected(status)),
+        AttemptFailure::Interrupted(status) | AttemptFailure::Oversized(status) => {
+            RetryDecision::Fail(Error::OutcomeUnknown(status))
+        }
+        AttemptFailure::Status(status) => match Reason::from_message(status.message()) {
             // `NoLeader` can also end a stream that was already running, so the outcome of its writes is unknown.
             Some(Reason::NoLeader) if plan.is_stream && !is_read => RetryDecision::Fail(Error::OutcomeUnknown(status)),
             // Members return these errors before they propose the request to Raft.
@@ -37,7 +39,7 @@ pub(super) fn decide(failure: Failure, plan: CallOptions) -> RetryDecision {
 }
 
 /// The error of a stream that failed after the server had started to respond.
-pub(super) fn after_opening(failure: Failure, method: Method) -> Error {
+pub(super) fn after_opening(failure: AttemptFailure, method: Method) -> Error {
     let status = failure.into_status();
     if !method.is_repeatable {
         Error::OutcomeUnknown(status)
@@ -87,7 +89,7 @@ fn is_refusal(status: &Status) -> bool {
 mod tests {
     use super::*;
 
-    fn summary(failure: Failure, method: Method) -> &'static str {
+    fn summary(failure: AttemptFailure, method: Method) -> &'static str {
         match decide(failure, CallOptions::unary(method, None)) {
             RetryDecision::Retry(_) => "retry",
             RetryDecision::Fail(Error::OutcomeUnknown(_)) => "unknown",
@@ -122,7 +124,7 @@ mod tests {
             ),
         ] {
             let methods = [Method::read("/a/b"), Method::write("/a/b")];
-            let decided = methods.map(|method| summary(Failure::Status(Status::new(code, message)), method));
+            let decided = methods.map(|method| summary(AttemptFailure::Status(Status::new(code, message)), method));
             assert_eq!(decided, [read, write], "{message}");
         }
     }

@@ -3,7 +3,7 @@
 use super::Method;
 use super::outcome::{RetryDecision, decide};
 use crate::limits::{LOGINS_PER_CALL, RETRY_DELAYS, STALL_DELAY, STALL_DELAY_MAX};
-use crate::transport::{Exchange, Failure, PickedConnection};
+use crate::transport::{AttemptFailure, GrpcCallAttempt, PickedConnection};
 use crate::{Client, Error, Reason, Result, Status, backoff::Backoff, task::until};
 use http::HeaderValue;
 use std::{convert::Infallible, pin::pin};
@@ -41,9 +41,9 @@ impl CallOptions {
 }
 
 /// Requests a health check if an attempt is dropped, so callers with short timeouts also reveal a stalled endpoint.
-struct ProbeOnDrop<'a>(Option<&'a PickedConnection>);
+struct HealthCheckOnDrop<'a>(Option<&'a PickedConnection>);
 
-impl Drop for ProbeOnDrop<'_> {
+impl Drop for HealthCheckOnDrop<'_> {
     fn drop(&mut self) {
         self.0.inspect(|route| route.request_probe());
     }
@@ -54,10 +54,10 @@ impl Client {
     pub(crate) async fn execute<T, F>(
         &self,
         plan: CallOptions,
-        attempt: impl Fn(Exchange, &PickedConnection) -> F,
+        attempt: impl Fn(GrpcCallAttempt, &PickedConnection) -> F,
     ) -> Result<T>
     where
-        F: Future<Output = Result<T, Failure>>,
+        F: Future<Output = Result<T, AttemptFailure>>,
     {
         let mut logins = 0;
         loop {
@@ -78,10 +78,10 @@ impl Client {
         &self,
         plan: CallOptions,
         token: Option<&HeaderValue>,
-        attempt: &impl Fn(Exchange, &PickedConnection) -> F,
+        attempt: &impl Fn(GrpcCallAttempt, &PickedConnection) -> F,
     ) -> Result<T>
     where
-        F: Future<Output = Result<T, Failure>>,
+        F: Future<Output = Result<T, AttemptFailure>>,
     {
         let (mut backoff, mut attempts) = (Backoff::new(RETRY_DELAYS), 0);
         loop {
@@ -123,9 +123,9 @@ impl Client {
         &self,
         plan: CallOptions,
         route: &PickedConnection,
-        attempt: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<Result<T, Failure>> {
-        let (mut attempt, mut guard) = (pin!(attempt), ProbeOnDrop(Some(route)));
+        attempt: impl Future<Output = Result<T, AttemptFailure>>,
+    ) -> Result<Result<T, AttemptFailure>> {
+        let (mut attempt, mut guard) = (pin!(attempt), HealthCheckOnDrop(Some(route)));
         // Fast path: a call that completes within `STALL_DELAY` needs one timer and no health checks.
         let stall = Instant::now() + STALL_DELAY;
         if let Ok(result) = timeout_at(plan.deadline.map_or(stall, |end| end.min(stall)), &mut attempt).await {
@@ -138,7 +138,7 @@ impl Client {
                 result = attempt => result,
                 // Only repeatable calls fail over: a write must await its response, which alone tells its outcome.
                 () = self.balancer().superseded(route), if plan.method.is_repeatable => {
-                    Err(Failure::Interrupted(Status::unavailable("the endpoint became unhealthy")))
+                    Err(AttemptFailure::Interrupted(Status::unavailable("the endpoint became unhealthy")))
                 }
                 never = keep_probing(route) => match never {},
             }
@@ -154,7 +154,7 @@ impl Client {
     }
 
     /// Records a failure with the balancer. Returns its status if the call should be retried, or else the call's error.
-    fn check_retry(&self, plan: CallOptions, route: &PickedConnection, failure: Failure) -> Result<Status> {
+    fn check_retry(&self, plan: CallOptions, route: &PickedConnection, failure: AttemptFailure) -> Result<Status> {
         let reason = self.report_failure(route, &failure);
         match (decide(failure, plan), reason) {
             (RetryDecision::Fail(error), _) => Err(error),
@@ -173,11 +173,11 @@ impl Client {
     }
 
     /// Updates the endpoint's health after a failure, and returns the server's reason for it.
-    pub(crate) fn report_failure(&self, route: &PickedConnection, failure: &Failure) -> Option<Reason> {
+    pub(crate) fn report_failure(&self, route: &PickedConnection, failure: &AttemptFailure) -> Option<Reason> {
         let reason = match failure {
-            Failure::Status(status) => Reason::from_message(status.message()),
-            Failure::Oversized(_) => None,
-            Failure::Unsent(_) | Failure::Interrupted(_) => {
+            AttemptFailure::Status(status) => Reason::from_message(status.message()),
+            AttemptFailure::Oversized(_) => None,
+            AttemptFailure::Unsent(_) | AttemptFailure::Interrupted(_) => {
                 route.request_probe();
                 None
             }

@@ -1,7 +1,7 @@
 //! Leader elections.
 
 use super::Session;
-use super::queue::{QueueEntry, owner_request, prefix_of};
+use super::queue::{LockWaiterKey, owner_request, prefix_of};
 use crate::proto::{event::EventType, *};
 use crate::{Client, Error, ResponseStream, Result, Watcher};
 use bytes::Bytes;
@@ -34,14 +34,14 @@ impl Session {
     /// Dropping the future withdraws the candidacy, and deletes the session's key in the background.
     pub async fn campaign(&self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Leadership> {
         let value = Bytes::copy_from_slice(value.as_ref());
-        QueueEntry::acquire(self, name.as_ref(), value).await.map(Leadership)
+        LockWaiterKey::acquire(self, name.as_ref(), value).await.map(Leadership)
     }
 }
 
 /// A won election. Dropping it resigns in the background.
 #[derive(Debug)]
 #[must_use = "dropping the leadership resigns"]
-pub struct Leadership(QueueEntry);
+pub struct Leadership(LockWaiterKey);
 
 impl Leadership {
     /// The key that holds the leadership.

@@ -1,6 +1,6 @@
 //! Distributed locks.
 
-use super::{Session, queue::QueueEntry};
+use super::{Session, queue::LockWaiterKey};
 use crate::Result;
 use crate::proto::{Compare, ResponseHeader};
 use bytes::Bytes;
@@ -33,21 +33,21 @@ impl Session {
     ///
     /// Dropping the future gives up the place in the queue, and deletes the session's key in the background.
     pub async fn lock(&self, name: impl AsRef<[u8]>) -> Result<LockGuard> {
-        QueueEntry::acquire(self, name.as_ref(), Bytes::new())
+        LockWaiterKey::acquire(self, name.as_ref(), Bytes::new())
             .await
             .map(LockGuard)
     }
 
     /// Like [`Session::lock`], but returns `None` if the lock is held, or is still being released by this session.
     pub async fn try_lock(&self, name: impl AsRef<[u8]>) -> Result<Option<LockGuard>> {
-        Ok(QueueEntry::try_acquire(self, name.as_ref()).await?.map(LockGuard))
+        Ok(LockWaiterKey::try_acquire(self, name.as_ref()).await?.map(LockGuard))
     }
 }
 
 /// A held lock. Dropping it releases the lock in the background.
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the lock"]
-pub struct LockGuard(QueueEntry);
+pub struct LockGuard(LockWaiterKey);
 
 impl LockGuard {
     /// The key that holds the lock.

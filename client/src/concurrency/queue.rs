@@ -28,7 +28,7 @@ pub(super) fn owner_request(prefix: &[u8]) -> RangeRequest {
 
 /// A session's key in the wait queue of a lock or election. Dropping it deletes the key in the background.
 #[derive(Debug)]
-pub(super) struct QueueEntry {
+pub(super) struct LockWaiterKey {
     session: Session,
     prefix: Bytes,
     pub key: Bytes,
@@ -41,7 +41,7 @@ pub(super) struct QueueEntry {
     turn: Option<OwnedMutexGuard<()>>,
 }
 
-impl QueueEntry {
+impl LockWaiterKey {
     /// Joins the wait queue of the lock or election `name`, and waits to become its holder.
     pub async fn acquire(session: &Session, name: &[u8], value: Bytes) -> Result<Self> {
         let acquiring = async {
@@ -199,7 +199,7 @@ impl QueueEntry {
     }
 }
 
-impl Drop for QueueEntry {
+impl Drop for LockWaiterKey {
     fn drop(&mut self) {
         self.spawn_release();
     }

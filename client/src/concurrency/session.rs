@@ -1,7 +1,7 @@
 //! A lease that is kept alive for as long as its locks and elections need it.
 
 use crate::lease::RenewalState;
-use crate::{Client, Error, Reason, Result, task::OwnedTask};
+use crate::{Client, Error, Reason, Result, task::AbortOnDropTask};
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,7 +43,7 @@ struct SessionState {
     client: Client,
     lease: i64,
     renewals: RenewalState,
-    renewer: OwnedTask,
+    renewer: AbortOnDropTask,
     /// Whether the session was closed or orphaned, so that dropping it has nothing to revoke.
     is_ended: AtomicBool,
     /// One mutex per lock or election key: a session has one key for each name, so its tasks must use it in turn.

@@ -1,15 +1,15 @@
 //! Chooses an endpoint for each attempt: round-robin among those with the best health.
 
 use super::dialer::{Connection, DialTarget, Dialer};
-use super::{Exchange, monitor::HealthMonitor};
-use crate::{Error, Result, task::OwnedTask};
+use super::{GrpcCallAttempt, monitor::HealthMonitor};
+use crate::{Error, Result, task::AbortOnDropTask};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::{Notify, watch};
 
 /// The state of a connected endpoint, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Health {
+pub(super) enum EndpointHealth {
     Healthy,
     /// The member responds, but has no leader, is a learner, or reports that it is not serving.
     Degraded,
@@ -24,17 +24,17 @@ pub(super) struct EndpointHandle {
 }
 
 /// An endpoint and its current state.
-pub(super) struct EndpointSlot {
+pub(super) struct TrackedEndpoint {
     pub handle: Arc<EndpointHandle>,
     /// The connection, or why there is none.
     pub connection: Result<Arc<Connection>, String>,
-    pub health: Health,
-    _monitor: OwnedTask,
+    pub health: EndpointHealth,
+    _monitor: AbortOnDropTask,
 }
 
-impl EndpointSlot {
+impl TrackedEndpoint {
     /// The endpoint's health, or `None` if it has no open connection.
-    fn usable_health(&self) -> Option<Health> {
+    fn usable_health(&self) -> Option<EndpointHealth> {
         let is_open = self
             .connection
             .as_ref()
@@ -49,7 +49,7 @@ impl EndpointSlot {
     }
 
     fn is_healthy(&self) -> bool {
-        self.usable_health() == Some(Health::Healthy)
+        self.usable_health() == Some(EndpointHealth::Healthy)
     }
 }
 
@@ -65,8 +65,8 @@ impl PickedConnection {
         &self.handle.target.endpoint.text
     }
 
-    pub fn exchange(&self, path: &'static str) -> Exchange {
-        Exchange::new(self.connection.clone(), path)
+    pub fn exchange(&self, path: &'static str) -> GrpcCallAttempt {
+        GrpcCallAttempt::new(self.connection.clone(), path)
     }
 
     /// Has the endpoint's health checked soon. Concurrent requests share one probe.
@@ -77,7 +77,7 @@ impl PickedConnection {
 
 pub(crate) struct Balancer {
     dialer: Arc<Dialer>,
-    slots: watch::Sender<Vec<EndpointSlot>>,
+    slots: watch::Sender<Vec<TrackedEndpoint>>,
     turn: AtomicUsize,
 }
 
@@ -122,7 +122,7 @@ impl Balancer {
         self.slots.send_modify(|slots| {
             let mut previous = std::mem::take(slots);
             for target in targets {
-                let is_same = |slot: &EndpointSlot| slot.handle.target.endpoint.text == target.endpoint.text;
+                let is_same = |slot: &TrackedEndpoint| slot.handle.target.endpoint.text == target.endpoint.text;
                 if let Some(index) = previous.iter().position(is_same) {
                     slots.push(previous.swap_remove(index));
                 } else if !slots.iter().any(is_same) {
@@ -133,7 +133,7 @@ impl Balancer {
         Ok(())
     }
 
-    fn new_slot(&self, target: DialTarget) -> EndpointSlot {
+    fn new_slot(&self, target: DialTarget) -> TrackedEndpoint {
         let handle = Arc::new(EndpointHandle {
             target,
             probe_requested: Notify::new(),
@@ -143,18 +143,18 @@ impl Balancer {
             handle: handle.clone(),
             slots: self.slots.clone(),
         };
-        EndpointSlot {
+        TrackedEndpoint {
             handle,
             connection: Err("no response yet".into()),
-            health: Health::Unresponsive,
-            _monitor: OwnedTask::spawn(monitor.run()),
+            health: EndpointHealth::Unresponsive,
+            _monitor: AbortOnDropTask::spawn(monitor.run()),
         }
     }
 
     /// The next of the healthiest connections, if any endpoint is connected.
     pub fn pick(&self) -> Option<PickedConnection> {
         let slots = self.slots.borrow();
-        let best = slots.iter().filter_map(EndpointSlot::usable_health).min()?;
+        let best = slots.iter().filter_map(TrackedEndpoint::usable_health).min()?;
         let mut candidates = slots.iter().filter(|slot| slot.usable_health() == Some(best));
         let turn = self
             .turn
@@ -180,7 +180,7 @@ impl Balancer {
     }
 
     pub fn has_healthy_endpoint(&self) -> bool {
-        self.slots.borrow().iter().any(EndpointSlot::is_healthy)
+        self.slots.borrow().iter().any(TrackedEndpoint::is_healthy)
     }
 
     /// Makes the balancer avoid the endpoint that `route` connects to, until a health check finds it healthy.
@@ -188,8 +188,8 @@ impl Balancer {
         self.slots.send_if_modified(|slots| {
             let slot = slots
                 .iter_mut()
-                .find(|slot| slot.carries(route) && slot.health == Health::Healthy);
-            slot.map(|slot| slot.health = Health::Degraded).is_some()
+                .find(|slot| slot.carries(route) && slot.health == EndpointHealth::Healthy);
+            slot.map(|slot| slot.health = EndpointHealth::Degraded).is_some()
         });
         route.request_probe();
     }
@@ -197,7 +197,7 @@ impl Balancer {
     /// Completes when the route's endpoint is unhealthy or removed, and a healthy connection could take over its call.
     pub async fn superseded(&self, route: &PickedConnection) {
         let mut changes = self.slots.subscribe();
-        let is_superseded = |slots: &Vec<EndpointSlot>| {
+        let is_superseded = |slots: &Vec<TrackedEndpoint>| {
             let mut healthy = slots.iter().filter(|slot| slot.is_healthy()).peekable();
             healthy.peek().is_some() && !healthy.any(|slot| slot.carries(route))
         };
@@ -206,7 +206,7 @@ impl Balancer {
 
     /// The state of every endpoint, for an error message.
     pub fn describe(&self) -> String {
-        let describe = |slot: &EndpointSlot| {
+        let describe = |slot: &TrackedEndpoint| {
             let state = slot.connection.as_ref().map_or_else(String::as_str, |_| "connected");
             format!("{}: {state}", slot.handle.target.endpoint.text)
         };

@@ -26,7 +26,7 @@ const PREFIX_BYTES: usize = 5;
 
 /// Why an attempt failed.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum AttemptFailure {
     /// The server did not process the request: it was never written, or HTTP/2 refused its stream.
     Unsent(Status),
     /// The request may have been processed, but the connection or the stream broke.
@@ -37,7 +37,7 @@ pub(crate) enum Failure {
     Status(Status),
 }
 
-impl Failure {
+impl AttemptFailure {
     pub fn into_status(self) -> Status {
         match self {
             Self::Unsent(status) | Self::Interrupted(status) | Self::Oversized(status) | Self::Status(status) => status,
@@ -88,7 +88,7 @@ impl Body for RequestBody {
 }
 
 /// One attempt of a gRPC call, about to be sent on a connection.
-pub(crate) struct Exchange {
+pub(crate) struct GrpcCallAttempt {
     pub(super) connection: Arc<Connection>,
     pub path: &'static str,
     pub token: Option<HeaderValue>,
@@ -97,7 +97,7 @@ pub(crate) struct Exchange {
     pub max_receive_bytes: usize,
 }
 
-impl Exchange {
+impl GrpcCallAttempt {
     pub(super) fn new(connection: Arc<Connection>, path: &'static str) -> Self {
         Self {
             connection,
@@ -109,9 +109,9 @@ impl Exchange {
     }
 
     /// Sends one request, and reads one response and the status.
-    pub async fn unary<T: Message + Default + 'static>(self, request: Bytes) -> Result<T, Failure> {
+    pub async fn unary<T: Message + Default + 'static>(self, request: Bytes) -> Result<T, AttemptFailure> {
         let mut responses = self.open(request, None).await?;
-        let violation = |problem| Failure::Status(Status::internal(problem));
+        let violation = |problem| AttemptFailure::Status(Status::internal(problem));
         let response = responses
             .next()
             .await?
@@ -127,7 +127,7 @@ impl Exchange {
         self,
         first: Bytes,
         rest: Option<mpsc::Receiver<Bytes>>,
-    ) -> Result<Responses<T>, Failure> {
+    ) -> Result<ResponseMessages<T>, AttemptFailure> {
         let (mut sender, limit) = (self.connection.sender.clone(), self.max_receive_bytes);
         let request = self.into_request(RequestBody {
             first: Some(first),
@@ -138,19 +138,19 @@ impl Exchange {
             let error = error.into_error();
             let status = Status::unavailable(describe_error(&error));
             if was_returned || was_refused(&error) {
-                Failure::Unsent(status)
+                AttemptFailure::Unsent(status)
             } else {
-                Failure::Interrupted(status)
+                AttemptFailure::Interrupted(status)
             }
         })?;
         let (head, body) = response.into_parts();
         match Status::from_header_map(&head.headers) {
-            Some(status) if status.code() == Code::Ok => Ok(Responses(None)),
-            Some(status) => Err(Failure::Status(status)),
+            Some(status) if status.code() == Code::Ok => Ok(ResponseMessages(None)),
+            Some(status) => Err(AttemptFailure::Status(status)),
             None => {
                 // The buffer starts empty and grows to the size of the message, which responses then share.
                 let decoder = ProstDecoder::new(BufferSettings::new(0, 0));
-                Ok(Responses(Some(Streaming::new_response(
+                Ok(ResponseMessages(Some(Streaming::new_response(
                     decoder,
                     body,
                     head.status,
@@ -161,9 +161,10 @@ impl Exchange {
         }
     }
 
-    fn into_request(self, body: RequestBody) -> Result<http::Request<RequestBody>, Failure> {
+    fn into_request(self, body: RequestBody) -> Result<http::Request<RequestBody>, AttemptFailure> {
         const AGENT: HeaderValue = HeaderValue::from_static(concat!("ringd-client/", env!("CARGO_PKG_VERSION")));
-        let invalid = || Failure::Status(Status::invalid_argument(format!("invalid method path {:?}", self.path)));
+        let invalid =
+            || AttemptFailure::Status(Status::invalid_argument(format!("invalid method path {:?}", self.path)));
         let path = PathAndQuery::from_maybe_shared(Bytes::from_static(self.path.as_bytes()));
         let mut uri = http::uri::Parts::default();
         uri.scheme = Some(self.connection.scheme.clone());
@@ -205,19 +206,19 @@ fn was_refused(error: &hyper::Error) -> bool {
 }
 
 /// The response messages of one attempt of a gRPC call. `None` if the call succeeded without any.
-pub(crate) struct Responses<T>(Option<Streaming<T>>);
+pub(crate) struct ResponseMessages<T>(Option<Streaming<T>>);
 
-impl<T> Responses<T> {
+impl<T> ResponseMessages<T> {
     /// The next response message, or `None` at the end of the stream. Cancel safe.
-    pub async fn next(&mut self) -> Result<Option<T>, Failure> {
+    pub async fn next(&mut self) -> Result<Option<T>, AttemptFailure> {
         let Some(stream) = &mut self.0 else { return Ok(None) };
         stream.message().await.map_err(|status| match status.source() {
-            Some(source) => Failure::Interrupted(Status::unavailable(describe_error(source))),
+            Some(source) => AttemptFailure::Interrupted(Status::unavailable(describe_error(source))),
             // tonic reports its size limit as `OutOfRange`, which servers use only with known messages.
             None if status.code() == Code::OutOfRange && Reason::from_message(status.message()).is_none() => {
-                Failure::Oversized(oversized(status))
+                AttemptFailure::Oversized(oversized(status))
             }
-            None => Failure::Status(status),
+            None => AttemptFailure::Status(status),
         })
     }
 }

@@ -10,7 +10,7 @@ mod tls;
 
 pub(crate) use balancer::{Balancer, PickedConnection};
 pub(crate) use dialer::{DialOptions, Dialer};
-pub(crate) use exchange::{Exchange, Failure, Responses, encode};
+pub(crate) use exchange::{AttemptFailure, GrpcCallAttempt, ResponseMessages, encode};
 #[cfg(feature = "tls")]
 pub use tls::TlsOptions;
 

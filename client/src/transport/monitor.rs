@@ -4,9 +4,9 @@
 //! one is probed until it recovers. A probe is a gRPC health check with the require-leader flag: it needs no token,
 //! and both ringd and etcd refuse it on a learner and on a member without a leader.
 
-use super::balancer::{EndpointHandle, EndpointSlot, Health};
+use super::balancer::{EndpointHandle, EndpointHealth, TrackedEndpoint};
 use super::dialer::{Connection, Dialer};
-use super::{Exchange, Failure, describe_error};
+use super::{AttemptFailure, GrpcCallAttempt, describe_error};
 use crate::limits::{PROBE_TIMEOUT, RECONNECT_DELAYS};
 use crate::{Code, Reason, backoff::Backoff};
 use bytes::Bytes;
@@ -26,7 +26,7 @@ struct HealthCheckResponse {
 pub(super) struct HealthMonitor {
     pub dialer: Arc<Dialer>,
     pub handle: Arc<EndpointHandle>,
-    pub slots: watch::Sender<Vec<EndpointSlot>>,
+    pub slots: watch::Sender<Vec<TrackedEndpoint>>,
 }
 
 impl HealthMonitor {
@@ -60,7 +60,7 @@ impl HealthMonitor {
 
     /// Connects, and waits for a first response. The kernel accepts connections for a paused process, and a TLS 1.3
     /// server rejects a client certificate after the handshake; a write sent there would have an unknown outcome.
-    async fn connect(&self) -> Result<(Arc<Connection>, Health, JoinHandle<()>), String> {
+    async fn connect(&self) -> Result<(Arc<Connection>, EndpointHealth, JoinHandle<()>), String> {
         let dialed = self.dialer.dial(&self.handle.target).await;
         let (connection, closed) = dialed.map_err(|error| describe_error(&error))?;
         let connection = Arc::new(connection);
@@ -69,17 +69,17 @@ impl HealthMonitor {
     }
 
     /// Tracks the endpoint's health until the connection should be replaced, and returns the reason.
-    async fn track_health(&self, connection: &Arc<Connection>, mut health: Health) -> String {
+    async fn track_health(&self, connection: &Arc<Connection>, mut health: EndpointHealth) -> String {
         let mut backoff = Backoff::new(RECONNECT_DELAYS);
         loop {
-            if health == Health::Healthy {
+            if health == EndpointHealth::Healthy {
                 backoff.reset();
                 self.handle.probe_requested.notified().await;
             }
             let mut probing = pin!(probe(connection));
             let mut result = timeout(PROBE_TIMEOUT, &mut probing).await;
             if result.is_err() {
-                self.set_health(Health::Unresponsive);
+                self.set_health(EndpointHealth::Unresponsive);
                 result = timeout(self.dialer.timeout(), probing).await;
             }
             health = match result {
@@ -96,12 +96,12 @@ impl HealthMonitor {
         format!("no response within {:?}", self.dialer.timeout())
     }
 
-    fn set_health(&self, health: Health) {
+    fn set_health(&self, health: EndpointHealth) {
         self.update(|slot| std::mem::replace(&mut slot.health, health) != health);
     }
 
     /// Updates this endpoint's state in the balancer. `change` returns whether waiting calls need to be woken.
-    fn update(&self, change: impl FnOnce(&mut EndpointSlot) -> bool) {
+    fn update(&self, change: impl FnOnce(&mut TrackedEndpoint) -> bool) {
         self.slots.send_if_modified(|slots| {
             slots
                 .iter_mut()
@@ -111,17 +111,23 @@ impl HealthMonitor {
     }
 }
 
-async fn probe(connection: &Arc<Connection>) -> Result<Health, String> {
-    let mut exchange = Exchange::new(connection.clone(), "/grpc.health.v1.Health/Check");
+async fn probe(connection: &Arc<Connection>) -> Result<EndpointHealth, String> {
+    let mut exchange = GrpcCallAttempt::new(connection.clone(), "/grpc.health.v1.Health/Check");
     exchange.checks_leader = true;
     let is_degraded = match exchange.unary::<HealthCheckResponse>(EMPTY_REQUEST).await {
         Ok(response) => response.status == NOT_SERVING,
         // Other errors, such as that of a proxy without a health service, say nothing about the member.
-        Err(Failure::Status(status) | Failure::Oversized(status)) => {
+        Err(AttemptFailure::Status(status) | AttemptFailure::Oversized(status)) => {
             status.code() == Code::Unavailable
                 || Reason::from_message(status.message()) == Some(Reason::NotSupportedForLearner)
         }
-        Err(Failure::Unsent(status) | Failure::Interrupted(status)) => return Err(status.message().to_string()),
+        Err(AttemptFailure::Unsent(status) | AttemptFailure::Interrupted(status)) => {
+            return Err(status.message().to_string());
+        }
     };
-    Ok(if is_degraded { Health::Degraded } else { Health::Healthy })
+    Ok(if is_degraded {
+        EndpointHealth::Degraded
+    } else {
+        EndpointHealth::Healthy
+    })
 }

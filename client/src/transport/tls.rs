@@ -79,7 +79,7 @@ impl TlsOptions {
             .with_safe_default_protocol_versions()
             .map_err(invalid("TLS versions"))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Verifier { trust, provider }));
+            .with_custom_certificate_verifier(Arc::new(TlsServerVerifier { trust, provider }));
         let mut config = match &self.identity {
             None => builder.with_no_client_auth(),
             Some((chain, key)) => {
@@ -176,13 +176,13 @@ struct TrustedRoots {
 }
 
 #[derive(Debug)]
-struct Verifier {
+struct TlsServerVerifier {
     /// The CAs to verify the server's certificate against; `None` accepts every certificate.
     trust: Option<TrustedRoots>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for TlsServerVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,

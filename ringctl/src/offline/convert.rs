@@ -1,11 +1,13 @@
 //! `import` and `export`: convert a stopped member's data directory in place, from etcd's form to ringd's and back.
 
-use super::directory::{self, Directory, DirectoryError, LockMode};
+use super::directory::{self, DirectoryError, LockMode, LockedDataDirectory};
 use super::disk::ReadOnlyDisk;
 use crate::progress::Progress;
 use clap::ArgAction;
 use ringd::config::values;
-use ringd::conversion::{self, ConversionSummary, Directories, ImportExportRecovery, ImportOptions, ImportOutcome};
+use ringd::conversion::{
+    self, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, ImportExportSummary, SnapAndWalDirs,
+};
 use ringd::pages::CompressionOptions;
 use ringd::state::version::{MIN_STORAGE_VERSION, MinorVersion};
 use std::error::Error;
@@ -15,7 +17,7 @@ use std::time::Duration;
 #[derive(clap::Args)]
 pub struct ImportArguments {
     #[command(flatten)]
-    directory: directory::Flags,
+    directory: directory::DataDirFlags,
     /// Compress large values, like ringd's flag of this name
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "true",
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
@@ -25,7 +27,7 @@ pub struct ImportArguments {
 #[derive(clap::Args)]
 pub struct ExportArguments {
     #[command(flatten)]
-    directory: directory::Flags,
+    directory: directory::DataDirFlags,
     /// Version of the etcd that will start on the directory: 3.5, 3.6 or 3.7
     #[arg(long, value_name = "VERSION", value_parser = etcd_version)]
     etcd_version: MinorVersion,
@@ -54,15 +56,15 @@ pub fn import(arguments: &ImportArguments, timeout: Duration) -> Result<(), Box<
         stderr_line!("{data} is ringd's data directory; nothing to import");
         return Ok(());
     }
-    let options = ImportOptions {
+    let options = EtcdImportOptions {
         compression: CompressionOptions::enabled(arguments.value_compression),
         lock_timeout: if timeout.is_zero() { Duration::MAX } else { timeout },
         member: None,
     };
     let outcome = conversion::import(&directories, options, &mut progress_bar("importing"))?;
     match outcome {
-        ImportOutcome::Imported(summary) => report(&format!("imported {data}"), "etcd", &summary),
-        ImportOutcome::Empty => stderr_line!("{data}: removed etcd's database, which was empty and had no WAL"),
+        EtcdImportOutcome::Imported(summary) => report(&format!("imported {data}"), "etcd", &summary),
+        EtcdImportOutcome::Empty => stderr_line!("{data}: removed etcd's database, which was empty and had no WAL"),
     }
     Ok(())
 }
@@ -89,9 +91,12 @@ pub fn export(arguments: &ExportArguments, timeout: Duration) -> Result<(), Box<
 }
 
 /// Locks the directory, and completes or undoes an interrupted conversion.
-fn open(flags: &directory::Flags, timeout: Duration) -> Result<(Directory, Directories), Box<dyn Error>> {
-    let directory = Directory::lock(flags, LockMode::Exclusive, timeout)?;
-    let directories = Directories::new(&directory.data, &directory.wal);
+fn open(
+    flags: &directory::DataDirFlags,
+    timeout: Duration,
+) -> Result<(LockedDataDirectory, SnapAndWalDirs), Box<dyn Error>> {
+    let directory = LockedDataDirectory::lock(flags, LockMode::Exclusive, timeout)?;
+    let directories = SnapAndWalDirs::new(&directory.data, &directory.wal);
     match conversion::recover(&directories)? {
         ImportExportRecovery::Nothing => {}
         ImportExportRecovery::Discarded => {
@@ -111,7 +116,7 @@ fn progress_bar(label: &'static str) -> impl FnMut(u64, u64) -> ControlFlow<()> 
     }
 }
 
-fn report(action: &str, old_server: &str, summary: &ConversionSummary) {
+fn report(action: &str, old_server: &str, summary: &ImportExportSummary) {
     for warning in &summary.warnings {
         stderr_line!("Warning: {warning}");
     }

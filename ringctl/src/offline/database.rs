@@ -5,16 +5,16 @@
 use super::directory::{DirectoryError, LockMode, lock};
 use super::disk::ReadOnlyDisk;
 use crate::progress::Progress;
-use ringd::bbolt::{Bucket, Content, DiskFile, File, ReadError};
+use ringd::bbolt::{Bucket, DiskFile, File, ReadError, ValueOrBucket};
 use ringd::io::buffer::ALIGNMENT;
 use ringd::io::disk::{Disk, DiskError, OpenMode};
 use ringd::limits::pages::OPERATIONS;
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
-use ringd::mvcc::usage::RecordUsage;
+use ringd::mvcc::usage::KeyVersionSizes;
 use ringd::pages::{
-    Options, PageCache, PageStore, ReadFailure, RecordId, RecordScan, Root, ScanProgress, StoreFailure, TreeId,
-    TreeScan, is_page_file,
+    FatalStoreError, KeyVersionScan, MetadataTreeScan, Options, PageCache, PageStore, ReadFailure, RecordId, Root,
+    TreeId, TreeScanProgress, is_page_file,
 };
 use ringd::state::backend::{Row, names};
 use std::error::Error;
@@ -47,7 +47,7 @@ pub enum DatabaseError {
     Read(#[from] ReadError),
     /// The page file can't be opened.
     #[error(transparent)]
-    Store(#[from] StoreFailure),
+    Store(#[from] FatalStoreError),
     /// A page of the page file can't be read.
     #[error("{}: {failure}", path.display())]
     Page {
@@ -140,8 +140,8 @@ impl Database {
 
     /// Visits the main revision, key and sizes of each record in revision order, as if every version were live. Large
     /// values of a page file are not read.
-    pub fn for_each_size(&mut self, visit: &mut dyn FnMut(i64, &[u8], RecordUsage)) -> Result<(), DatabaseError> {
-        let usage = |value_bytes, stored_value_bytes, tombstone: bool, version| RecordUsage {
+    pub fn for_each_size(&mut self, visit: &mut dyn FnMut(i64, &[u8], KeyVersionSizes)) -> Result<(), DatabaseError> {
+        let usage = |value_bytes, stored_value_bytes, tombstone: bool, version| KeyVersionSizes {
             value_bytes,
             stored_value_bytes,
             live_version: (!tombstone).then_some(version),
@@ -159,7 +159,7 @@ impl Database {
                 Ok(())
             });
         };
-        let mut scan = RecordScan::new(RecordId::ZERO);
+        let mut scan = KeyVersionScan::new(RecordId::ZERO);
         run_scan(store, &mut self.disk, |root, cache, _| {
             scan.step_heads(root, cache, STEP, |head| {
                 let usage = usage(head.value_length, head.stored_length, head.tombstone, head.version);
@@ -219,7 +219,7 @@ impl Database {
                 if let Some((_, found)) = buckets.iter().find(|(name, _)| name == bucket) {
                     let mut cursor = file.cursor(found);
                     while let Some(element) = cursor.next(&mut source.on(&mut self.disk))? {
-                        if let Content::Value(value) = element.content
+                        if let ValueOrBucket::Value(value) = element.content
                             && visit(element.key, value).is_break()
                         {
                             break;
@@ -243,7 +243,7 @@ fn list_buckets(
     let mut cursor = file.cursor(&file.root());
     let mut buckets = Vec::new();
     while let Some(element) = cursor.next(&mut source.on(disk))? {
-        if let Content::Bucket(bucket) = element.content {
+        if let ValueOrBucket::Bucket(bucket) = element.content {
             buckets.push((element.key.to_vec(), bucket));
         }
     }
@@ -258,7 +258,7 @@ fn walk(
     mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
 ) -> Result<(), DatabaseError> {
     if bucket == names::KEY {
-        let mut scan = RecordScan::new(RecordId::ZERO);
+        let mut scan = KeyVersionScan::new(RecordId::ZERO);
         let mut value = Vec::new();
         return run_scan(store, disk, |root, cache, is_stopped| {
             scan.step(root, cache, STEP, |record| {
@@ -271,7 +271,7 @@ fn walk(
             })
         });
     }
-    let mut scan = TreeScan::new(tree(bucket), b"");
+    let mut scan = MetadataTreeScan::new(tree(bucket), b"");
     run_scan(store, disk, |root, cache, is_stopped| {
         scan.step(root, cache, STEP, |key, value| match belongs_to(bucket, key, value) {
             true => {
@@ -288,7 +288,7 @@ fn walk(
 fn run_scan(
     store: &PageStore,
     disk: &mut ReadOnlyDisk,
-    mut step: impl FnMut(&Root, &mut PageCache, &mut bool) -> Result<ScanProgress, ReadFailure>,
+    mut step: impl FnMut(&Root, &mut PageCache, &mut bool) -> Result<TreeScanProgress, ReadFailure>,
 ) -> Result<(), DatabaseError> {
     let page = |failure| DatabaseError::Page {
         path: store.path().to_path_buf(),
@@ -298,8 +298,8 @@ fn run_scan(
     let mut is_stopped = false;
     while !is_stopped {
         match step(root, &mut cache, &mut is_stopped) {
-            Ok(ScanProgress::End) => break,
-            Ok(ScanProgress::More) => {}
+            Ok(TreeScanProgress::End) => break,
+            Ok(TreeScanProgress::More) => {}
             Err(ReadFailure::Missing(address)) => {
                 let (buffer, filled) = disk.read(store.file(), address.offset(), address.length())?;
                 let filled = filled.min(address.length());

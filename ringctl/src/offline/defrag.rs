@@ -1,6 +1,6 @@
 //! `defrag`: shrinks ringd's database file to the size of its contents. A running server does this on its own.
 
-use super::directory::{self, Directory, LockMode};
+use super::directory::{self, LockMode, LockedDataDirectory};
 use super::{disk, output};
 use crate::progress::Progress;
 use ringd::io::disk::{Disk, Operation};
@@ -13,11 +13,11 @@ use std::time::Duration;
 #[derive(clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
-    directory: directory::Flags,
+    directory: directory::DataDirFlags,
 }
 
 pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
-    let directory = Directory::open(&arguments.directory, LockMode::Exclusive, timeout)?;
+    let directory = LockedDataDirectory::open(&arguments.directory, LockMode::Exclusive, timeout)?;
     let mut disk = disk::open()?;
     let options = Options {
         reserve_pages: 0,

@@ -1,6 +1,6 @@
 //! Locks a member's data directory and locates its files.
 
-use ringd::conversion::Directories;
+use ringd::conversion::SnapAndWalDirs;
 use ringd::log_core::boot::directory::PAGE_FILE;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -56,7 +56,7 @@ pub enum DirectoryError {
 }
 
 #[derive(clap::Args)]
-pub struct Flags {
+pub struct DataDirFlags {
     /// Path to the data directory
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: PathBuf,
@@ -66,19 +66,23 @@ pub struct Flags {
 }
 
 /// A locked data directory. No server can start on it until this is dropped.
-pub struct Directory {
+pub struct LockedDataDirectory {
     pub data: PathBuf,
     pub page_file: PathBuf,
     pub wal: PathBuf,
     _locks: Vec<File>,
 }
 
-impl Directory {
+impl LockedDataDirectory {
     /// Locks ringd's data directory without modifying it.
-    pub fn open(flags: &Flags, mode: LockMode, timeout: Duration) -> Result<Directory, DirectoryError> {
-        let directory = Directory::lock(flags, mode, timeout)?;
+    pub fn open(
+        flags: &DataDirFlags,
+        mode: LockMode,
+        timeout: Duration,
+    ) -> Result<LockedDataDirectory, DirectoryError> {
+        let directory = LockedDataDirectory::lock(flags, mode, timeout)?;
         let (directories, path) = (
-            Directories::new(&directory.data, &directory.wal),
+            SnapAndWalDirs::new(&directory.data, &directory.wal),
             directory.data.clone(),
         );
         if directories.has_interrupted_conversion() {
@@ -93,7 +97,11 @@ impl Directory {
     }
 
     /// Locks a data directory, whether it is etcd's or ringd's.
-    pub fn lock(flags: &Flags, mode: LockMode, timeout: Duration) -> Result<Directory, DirectoryError> {
+    pub fn lock(
+        flags: &DataDirFlags,
+        mode: LockMode,
+        timeout: Duration,
+    ) -> Result<LockedDataDirectory, DirectoryError> {
         let data = &flags.data_dir;
         let page_file = data.join("member/snap").join(PAGE_FILE);
         let mut locks = vec![lock(data, mode, timeout)?];
@@ -101,7 +109,7 @@ impl Directory {
         if !wal.starts_with(data) {
             locks.push(lock(&wal, mode, timeout)?);
         }
-        Ok(Directory {
+        Ok(LockedDataDirectory {
             data: data.clone(),
             page_file,
             wal,

@@ -1,51 +1,51 @@
 //! `Disk` implementations for the ringd library: one that reports progress, and one that never writes.
 
 use crate::progress::Progress;
-use ringd::io::disk::{Completion, Disk, DiskError, OpenMode, Operation, Outcome};
+use ringd::io::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, OpenMode, Operation};
 use ringd::reactor::Doorbell;
-use ringd::reactor::disk::{DiskOptions, ThreadDisk};
+use ringd::reactor::disk::{DiskOptions, ThreadPoolDisk};
 use std::io;
 
 /// A thread-based disk, which works without io_uring.
-pub fn open() -> io::Result<ThreadDisk> {
-    ThreadDisk::new(DiskOptions::default(), &Doorbell::new("ringctl")?)
+pub fn open() -> io::Result<ThreadPoolDisk> {
+    ThreadPoolDisk::new(DiskOptions::default(), &Doorbell::new("ringctl")?)
 }
 
 /// A disk that reports the bytes read to a progress bar.
-pub struct ProgressDisk {
-    disk: ThreadDisk,
+pub struct ProgressReportingDisk {
+    disk: ThreadPoolDisk,
     progress: Progress,
 }
 
-impl ProgressDisk {
-    pub fn open(progress: Progress) -> io::Result<ProgressDisk> {
-        Ok(ProgressDisk {
+impl ProgressReportingDisk {
+    pub fn open(progress: Progress) -> io::Result<ProgressReportingDisk> {
+        Ok(ProgressReportingDisk {
             disk: open()?,
             progress,
         })
     }
 
-    fn report_reads(&mut self, completions: &[Completion]) {
+    fn report_reads(&mut self, completions: &[DiskCompletion]) {
         for completion in completions {
-            if let Ok(Outcome::Read { length, .. }) = completion.result {
+            if let Ok(DiskOpOutcome::Read { length, .. }) = completion.result {
                 self.progress.advance(length as u64);
             }
         }
     }
 }
 
-impl Disk for ProgressDisk {
+impl Disk for ProgressReportingDisk {
     fn submit(&mut self, token: u64, operation: Operation) {
         self.disk.submit(token, operation);
     }
 
-    fn poll(&mut self, completions: &mut Vec<Completion>) {
+    fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
         let known = completions.len();
         self.disk.poll(completions);
         self.report_reads(&completions[known..]);
     }
 
-    fn wait(&mut self, completions: &mut Vec<Completion>) {
+    fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         let known = completions.len();
         self.disk.wait(completions);
         self.report_reads(&completions[known..]);
@@ -55,14 +55,14 @@ impl Disk for ProgressDisk {
 /// A disk that never modifies files. Opening a WAL or page file only rewrites bytes just read from it, or makes a
 /// repair that the next startup also makes. Such writes are reported as successful and discarded.
 pub struct ReadOnlyDisk {
-    disk: ProgressDisk,
-    completed: Vec<Completion>,
+    disk: ProgressReportingDisk,
+    completed: Vec<DiskCompletion>,
 }
 
 impl ReadOnlyDisk {
     pub fn open() -> io::Result<ReadOnlyDisk> {
         Ok(ReadOnlyDisk {
-            disk: ProgressDisk::open(Progress::none())?,
+            disk: ProgressReportingDisk::open(Progress::none())?,
             completed: Vec::new(),
         })
     }
@@ -72,8 +72,8 @@ impl ReadOnlyDisk {
         self.disk.progress = progress;
     }
 
-    fn complete(&mut self, token: u64, result: Result<Outcome, DiskError>) {
-        self.completed.push(Completion { token, result });
+    fn complete(&mut self, token: u64, result: Result<DiskOpOutcome, DiskError>) {
+        self.completed.push(DiskCompletion { token, result });
     }
 }
 
@@ -95,7 +95,7 @@ impl Disk for ReadOnlyDisk {
             Operation::Read { .. } | Operation::List { .. } | Operation::Close { .. } => {
                 self.disk.submit(token, operation);
             }
-            Operation::Write { buffer, .. } => self.complete(token, Ok(Outcome::Written { buffer })),
+            Operation::Write { buffer, .. } => self.complete(token, Ok(DiskOpOutcome::Written { buffer })),
             Operation::Sync { .. }
             | Operation::Allocate { .. }
             | Operation::PunchHole { .. }
@@ -103,16 +103,16 @@ impl Disk for ReadOnlyDisk {
             | Operation::Rename { .. }
             | Operation::Remove { .. }
             | Operation::CreateDirectory { .. }
-            | Operation::SyncDirectory { .. } => self.complete(token, Ok(Outcome::Done)),
+            | Operation::SyncDirectory { .. } => self.complete(token, Ok(DiskOpOutcome::Done)),
         }
     }
 
-    fn poll(&mut self, completions: &mut Vec<Completion>) {
+    fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
         completions.append(&mut self.completed);
         self.disk.poll(completions);
     }
 
-    fn wait(&mut self, completions: &mut Vec<Completion>) {
+    fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         match self.completed.is_empty() {
             true => self.disk.wait(completions),
             false => self.poll(completions),

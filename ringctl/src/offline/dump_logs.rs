@@ -1,6 +1,6 @@
 //! `dump-logs`: prints the WAL's metadata and hard state, then one line per entry.
 
-use super::directory::{self, Directory, LockMode};
+use super::directory::{self, LockMode, LockedDataDirectory};
 use super::{log, output};
 use prost::Message;
 use raft::eraftpb::{ConfChange, ConfChangeType};
@@ -12,14 +12,14 @@ use std::time::Duration;
 #[derive(clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
-    directory: directory::Flags,
+    directory: directory::DataDirFlags,
     /// Index of the first entry to print
     #[arg(long, value_name = "INDEX", default_value_t = 0, value_parser = super::arguments::unsigned)]
     from: u64,
 }
 
 pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
-    let directory = Directory::open(&arguments.directory, LockMode::Shared, timeout)?;
+    let directory = LockedDataDirectory::open(&arguments.directory, LockMode::Shared, timeout)?;
     let log = log::read(&directory.wal)?;
     let (owner, state) = (log.metadata, log.hard_state);
     output::print(&format!(

@@ -1,8 +1,8 @@
 //! `hashkv`: the hash of a file's key history, equal to `etcdctl endpoint hashkv` on a server with the same data.
 
 use super::database::Database;
-use super::output::{self, Field, Format};
-use ringd::mvcc::index::{RestoreBatch, Tree};
+use super::output::{self, Format, OutputField};
+use ringd::mvcc::index::{IndexRebuildBatch, KeyIndexTree};
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
 use ringd::state::backend::names;
@@ -27,7 +27,7 @@ pub struct Arguments {
 
 #[derive(serde::Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Hash {
+struct HashKvResult {
     hash: u32,
     hash_revision: i64,
     compact_revision: i64,
@@ -44,7 +44,7 @@ pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(
         Ok(())
     })?;
     let found = hasher.finish();
-    let hash = Hash {
+    let hash = HashKvResult {
         hash: found.hash,
         hash_revision: found.revision,
         compact_revision: found.compact_revision,
@@ -53,9 +53,9 @@ pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(
 }
 
 /// Builds the key index, which is needed to decide which key versions below the compact revision the hash includes.
-fn index(database: &mut Database) -> Result<(Tree, ReadableRevisions), Box<dyn Error>> {
+fn index(database: &mut Database) -> Result<(KeyIndexTree, ReadableRevisions), Box<dyn Error>> {
     let compacted = database.compact_revision()?;
-    let (mut keys, mut batch, mut removed) = (Tree::new(), RestoreBatch::default(), Vec::new());
+    let (mut keys, mut batch, mut removed) = (KeyIndexTree::new(), IndexRebuildBatch::default(), Vec::new());
     let (mut count, mut last) = (0, 0);
     database.for_each(names::KEY, &mut |key, value| {
         let (revision, tombstone, record) = record(key, value)?;
@@ -90,8 +90,8 @@ fn record<'a>(key: &[u8], value: &'a [u8]) -> Result<(Revision, bool, KeyValueVi
     Ok((revision, tombstone, record))
 }
 
-fn fields(hash: &Hash) -> [Field; 3] {
-    let field = |heading, field, value: String| Field {
+fn fields(hash: &HashKvResult) -> [OutputField; 3] {
+    let field = |heading, field, value: String| OutputField {
         heading,
         field,
         display: value.clone(),

@@ -20,7 +20,7 @@ pub enum Format {
 }
 
 /// A value and its name in each output format.
-pub struct Field {
+pub struct OutputField {
     /// The value's column heading in the `table` output format.
     pub heading: &'static str,
     /// The value's label in the `fields` output format.
@@ -32,7 +32,7 @@ pub struct Field {
 }
 
 /// Prints `fields`, or `json` in the JSON format.
-pub fn row(format: Format, fields: &[Field], json: &impl serde::Serialize) -> Result<(), Box<dyn Error>> {
+pub fn row(format: Format, fields: &[OutputField], json: &impl serde::Serialize) -> Result<(), Box<dyn Error>> {
     let text = match format {
         Format::Simple => {
             let display: Vec<&str> = fields.iter().map(|field| field.display.as_str()).collect();

@@ -6,7 +6,7 @@ use ringd::io::buffer::ALIGNMENT;
 use ringd::log_core::boot::backup::{Backup, BackupRestorer};
 use ringd::log_core::boot::directory::{PAGE_FILE, is_guard};
 use ringd::pages::is_page_file;
-use ringd::state::backend::ImportSummary;
+use ringd::state::backend::EtcdDbImportSummary;
 use std::error::Error;
 use std::fs::File;
 use std::io::Read;
@@ -35,7 +35,7 @@ pub fn open(path: &Path, timeout: Duration) -> Result<Option<Database>, Box<dyn 
 }
 
 /// Creates the member's directory from the last checkpoint in `source`, verifying every page that it reads.
-pub fn restore(mut source: Database, backup: &Backup) -> Result<ImportSummary, Box<dyn Error>> {
+pub fn restore(mut source: Database, backup: &Backup) -> Result<EtcdDbImportSummary, Box<dyn Error>> {
     let mut disk = disk::open()?;
     let mut restore = BackupRestorer::begin(&mut disk, backup)?;
     for bucket in source.buckets()? {

@@ -1,8 +1,8 @@
 //! `snapshot restore`: creates the data directory for a member of a new cluster from a backup.
 
 use super::arguments::unsigned;
-use super::disk::ProgressDisk;
-use super::staging::{StagingDirectory, StagingError, TargetPathState, make_directory, target_state};
+use super::disk::ProgressReportingDisk;
+use super::staging::{RestorePathContents, StagingDirectory, StagingError, make_directory, target_state};
 use super::{BadFlags, backup, page_file};
 use crate::progress::Progress;
 use clap::ArgAction;
@@ -84,7 +84,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     let restored = match page_file {
         Some(page_file) => page_file::restore(page_file, &backup)?,
         None => {
-            let mut disk = ProgressDisk::open(Progress::reading("restoring", &backup.database))?;
+            let mut disk = ProgressReportingDisk::open(Progress::reading("restoring", &backup.database))?;
             restore(&mut disk, &backup, |_| {})?
         }
     };
@@ -169,9 +169,9 @@ impl RestoreTarget {
         let default = || PathBuf::from(format!("{}.etcd", arguments.name));
         let data = normalize(non_empty(&arguments.data_dir).unwrap_or_else(default))?;
         let place = match target_state(&data)? {
-            TargetPathState::Missing => data.clone(),
-            TargetPathState::Empty => data.join("member"),
-            TargetPathState::Occupied => {
+            RestorePathContents::Missing => data.clone(),
+            RestorePathContents::Empty => data.join("member"),
+            RestorePathContents::Occupied => {
                 let problem = "data-dir not empty; choose another with --data-dir, or move its contents away";
                 return Err(StagingError::new(&data, problem).into());
             }
@@ -188,7 +188,7 @@ impl RestoreTarget {
                 make_directory(wal.parent().unwrap_or(staging.path()))?;
                 (None, wal)
             }
-            Err(_) if target_state(&wal)? == TargetPathState::Missing => {
+            Err(_) if target_state(&wal)? == RestorePathContents::Missing => {
                 let staging = StagingDirectory::begin(&wal)?;
                 let made = staging.path().to_path_buf();
                 (Some(staging), made)

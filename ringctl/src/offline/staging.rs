@@ -104,7 +104,7 @@ pub fn make_directory(path: &Path) -> Result<(), StagingError> {
 
 /// The current content of the path that a restore is to create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TargetPathState {
+pub enum RestorePathContents {
     Missing,
     /// A directory that contains nothing but the temporary directories of restores.
     Empty,
@@ -112,17 +112,17 @@ pub enum TargetPathState {
 }
 
 /// Determines what exists at the path that a restore is to create.
-pub fn target_state(target: &Path) -> Result<TargetPathState, StagingError> {
+pub fn target_state(target: &Path) -> Result<RestorePathContents, StagingError> {
     let failed = |error: io::Error| StagingError::new(target, error);
     let entries = match fs::read_dir(target) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(TargetPathState::Missing),
-        Err(error) if error.kind() == ErrorKind::NotADirectory => return Ok(TargetPathState::Occupied),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(RestorePathContents::Missing),
+        Err(error) if error.kind() == ErrorKind::NotADirectory => return Ok(RestorePathContents::Occupied),
         entries => entries.map_err(failed)?,
     };
     for entry in entries {
         if !entry.map_err(failed)?.file_name().to_string_lossy().ends_with(SUFFIX) {
-            return Ok(TargetPathState::Occupied);
+            return Ok(RestorePathContents::Occupied);
         }
     }
-    Ok(TargetPathState::Empty)
+    Ok(RestorePathContents::Empty)
 }

@@ -2,7 +2,7 @@
 
 use super::backup::check_hash;
 use super::database::Database;
-use super::output::{self, Field, Format};
+use super::output::{self, Format, OutputField};
 use crc32c::crc32c_append;
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
@@ -62,8 +62,8 @@ pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(
     output::row(format, &fields(&status), &status)
 }
 
-fn fields(status: &Status) -> [Field; 5] {
-    let field = |heading, field, display: String, value: String| Field {
+fn fields(status: &Status) -> [OutputField; 5] {
+    let field = |heading, field, display: String, value: String| OutputField {
         heading,
         field,
         display,

@@ -1,9 +1,9 @@
 //! `ringctl usage` for a data directory or a backup: totals the space per key prefix, as a running member does.
 
 use super::database::Database;
-use ringd::conversion::Directories;
+use ringd::conversion::SnapAndWalDirs;
 use ringd::log_core::boot::directory::PAGE_FILE;
-use ringd::mvcc::usage::{RecordUsage, UsageTally};
+use ringd::mvcc::usage::{KeyVersionSizes, KeyspaceUsageTotals};
 use ringd::proto::etcdserverpb::ResponseHeader;
 use ringd::proto::ringdpb::UsageResponse;
 use std::collections::HashMap;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The database file of ringd's or etcd's data directory.
 pub fn database_of(directory: &Path) -> Result<PathBuf, Box<dyn Error>> {
-    let directories = Directories::new(directory, &directory.join("member/wal"));
+    let directories = SnapAndWalDirs::new(directory, &directory.join("member/wal"));
     let page_file = directory.join("member/snap").join(PAGE_FILE);
     if !directories.database().exists() && !page_file.exists() {
         let problem = format!("not a data directory: member/snap has neither db nor {PAGE_FILE}");
@@ -26,10 +26,10 @@ pub fn database_of(directory: &Path) -> Result<PathBuf, Box<dyn Error>> {
 }
 
 /// Counts the records of a database file, waiting up to `timeout` for its lock.
-pub fn scan(path: &Path, mut tally: UsageTally, timeout: Duration) -> Result<UsageResponse, Box<dyn Error>> {
+pub fn scan(path: &Path, mut tally: KeyspaceUsageTotals, timeout: Duration) -> Result<UsageResponse, Box<dyn Error>> {
     let mut database = Database::open(path, timeout)?;
     // Records come in revision order, so a key's record becomes an old version once another for that key follows.
-    let (mut newest, mut revision) = (HashMap::<Box<[u8]>, RecordUsage>::new(), 1);
+    let (mut newest, mut revision) = (HashMap::<Box<[u8]>, KeyVersionSizes>::new(), 1);
     database.for_each_size(&mut |main, key, record| {
         revision = main;
         match newest.get_mut(key) {
@@ -37,7 +37,7 @@ pub fn scan(path: &Path, mut tally: UsageTally, timeout: Duration) -> Result<Usa
                 let older = std::mem::replace(slot, record);
                 tally.add(
                     key,
-                    RecordUsage {
+                    KeyVersionSizes {
                         live_version: None,
                         ..older
                     },

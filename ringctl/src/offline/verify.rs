@@ -2,7 +2,7 @@
 //!
 //! Scripts parse the lines on standard output, so their wording must not change.
 
-use super::directory::{self, Directory, LockMode};
+use super::directory::{self, LockMode, LockedDataDirectory};
 use super::disk::ReadOnlyDisk;
 use super::{log, output};
 use crate::progress::Progress;
@@ -19,7 +19,7 @@ use std::time::Duration;
 #[derive(clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
-    directory: directory::Flags,
+    directory: directory::DataDirFlags,
 }
 
 /// The error that lists all problems found in the data directory.
@@ -28,7 +28,7 @@ pub struct Arguments {
 struct VerificationError(String);
 
 pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
-    let directory = Directory::open(&arguments.directory, LockMode::Shared, timeout)?;
+    let directory = LockedDataDirectory::open(&arguments.directory, LockMode::Shared, timeout)?;
     let (page_file, wal) = (directory.page_file.display(), directory.wal.display());
     let (pages, log) = (pages(&directory), log::read(&directory.wal));
     if let Ok((text, _)) = &pages {
@@ -86,7 +86,7 @@ fn find_mismatch(state: &AppliedState, log: &RecoveredWal) -> Option<String> {
 
 /// Checks the page file's pages, and that its records and bucket entries form a consistent state. Returns a summary and
 /// the applied state that the WAL must match.
-fn pages(directory: &Directory) -> Result<(String, AppliedState), Box<dyn Error>> {
+fn pages(directory: &LockedDataDirectory) -> Result<(String, AppliedState), Box<dyn Error>> {
     let mut disk = ReadOnlyDisk::open()?;
     let options = Options::new(0..OPERATIONS as u64);
     let mut store = PageStore::open(&mut disk, &directory.page_file, options)?;

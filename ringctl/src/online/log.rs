@@ -1,6 +1,6 @@
 //! Log lines on standard error, in etcdctl's JSON form.
 
-use super::print::json::Object;
+use super::print::json::JsonObjectBuilder;
 use ringd::http::date::UtcDateTime;
 use std::time::SystemTime;
 
@@ -30,7 +30,7 @@ fn write(level: &str, message: &str, fields: &[(&str, &str)]) {
     let date = format!("{:04}-{:02}-{:02}", time.year, time.month, time.day);
     let clock = format!("{:02}:{:02}:{:02}", time.hour, time.minute, time.second);
     let timestamp = format!("{date}T{clock}.{:06}Z", now.subsec_micros());
-    let line = Object::new().field("level", level).field("ts", &timestamp);
+    let line = JsonObjectBuilder::new().field("level", level).field("ts", &timestamp);
     let line = (fields.iter()).fold(line.field("msg", message), |line, (name, value)| {
         line.field(name, *value)
     });

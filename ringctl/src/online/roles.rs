@@ -9,16 +9,16 @@ const MEMBER_ROLES: Method = Method::read("/ringdpb.Admin/MemberRoles");
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The roles of the cluster's members, as one member reports them.
-pub struct Roles(pub MemberRolesResponse);
+pub struct MemberRaftRoles(pub MemberRolesResponse);
 
-impl Roles {
+impl MemberRaftRoles {
     /// Requests the members' roles; `None` if the endpoint runs etcd or does not respond.
-    pub async fn fetch(client: &Client) -> Option<Roles> {
+    pub async fn fetch(client: &Client) -> Option<MemberRaftRoles> {
         let response = client
             .with_timeout(TIMEOUT)
             .unary(MEMBER_ROLES, &MemberRolesRequest {})
             .await;
-        response.ok().map(Roles)
+        response.ok().map(MemberRaftRoles)
     }
 
     fn get(&self, id: u64) -> Option<&MemberRole> {

@@ -45,7 +45,7 @@ pub async fn read_line() -> Result<Vec<u8>, String> {
 /// Prints `prompt` and reads a line of standard input. On a terminal, the input is not echoed.
 pub fn ask_password(prompt: &str) -> Result<String> {
     let line = {
-        let _hidden = HiddenInput::start();
+        let _hidden = TerminalEchoGuard::start();
         write(prompt)?;
         read_line_blocking()
     };
@@ -59,12 +59,12 @@ pub fn ask_password(prompt: &str) -> Result<String> {
 const FATAL_SIGNALS: [libc::c_int; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
 
 /// Disables the terminal's echo until it is dropped or a signal ends the process.
-struct HiddenInput {
+struct TerminalEchoGuard {
     previous_handlers: [libc::sighandler_t; FATAL_SIGNALS.len()],
 }
 
-impl HiddenInput {
-    fn start() -> Option<HiddenInput> {
+impl TerminalEchoGuard {
+    fn start() -> Option<TerminalEchoGuard> {
         extern "C" fn restore_and_exit(_: libc::c_int) {
             set_echo(true);
             // SAFETY: `_exit` is async-signal-safe and has no preconditions.
@@ -73,12 +73,12 @@ impl HiddenInput {
         let handler = restore_and_exit as extern "C" fn(libc::c_int) as libc::sighandler_t;
         // SAFETY: the handler calls only async-signal-safe functions.
         let previous_handlers = FATAL_SIGNALS.map(|signal| unsafe { libc::signal(signal, handler) });
-        let hidden = HiddenInput { previous_handlers };
+        let hidden = TerminalEchoGuard { previous_handlers };
         set_echo(false).then_some(hidden)
     }
 }
 
-impl Drop for HiddenInput {
+impl Drop for TerminalEchoGuard {
     fn drop(&mut self) {
         set_echo(true);
         for (signal, handler) in FATAL_SIGNALS.into_iter().zip(self.previous_handlers) {

@@ -7,7 +7,7 @@
 use crate::config::auth::TokenKind;
 use crate::limits::auth::{JWT_CACHE_ENTRIES, JWT_KEY_RELOAD_INTERVAL};
 use crate::reactor::serve;
-use crate::tls::{File, Reloadable, TlsError};
+use crate::tls::{LoadedTlsFile, ReloadableFileValue, TlsError};
 use aws_lc_rs::error::{KeyRejected, Unspecified};
 use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
@@ -78,7 +78,7 @@ pub struct JwtKeys {
 }
 
 /// The verification and signing algorithms of a signature scheme.
-enum Scheme {
+enum SignatureScheme {
     Secret(hmac::Algorithm),
     Rsa(&'static dyn VerificationAlgorithm, &'static dyn algorithms::RsaEncoding),
     Ecdsa(
@@ -89,38 +89,56 @@ enum Scheme {
 }
 
 /// The `alg` name and the scheme for a `sign-method`.
-fn algorithm(method: &str) -> Option<(&'static str, Scheme)> {
+fn algorithm(method: &str) -> Option<(&'static str, SignatureScheme)> {
     use aws_lc_rs::signature::*;
     Some(match method {
-        "HS256" => ("HS256", Scheme::Secret(hmac::HMAC_SHA256)),
-        "HS384" => ("HS384", Scheme::Secret(hmac::HMAC_SHA384)),
-        "HS512" => ("HS512", Scheme::Secret(hmac::HMAC_SHA512)),
-        "RS256" => ("RS256", Scheme::Rsa(&RSA_PKCS1_2048_8192_SHA256, &RSA_PKCS1_SHA256)),
-        "RS384" => ("RS384", Scheme::Rsa(&RSA_PKCS1_2048_8192_SHA384, &RSA_PKCS1_SHA384)),
-        "RS512" => ("RS512", Scheme::Rsa(&RSA_PKCS1_2048_8192_SHA512, &RSA_PKCS1_SHA512)),
-        "PS256" => ("PS256", Scheme::Rsa(&RSA_PSS_2048_8192_SHA256, &RSA_PSS_SHA256)),
-        "PS384" => ("PS384", Scheme::Rsa(&RSA_PSS_2048_8192_SHA384, &RSA_PSS_SHA384)),
-        "PS512" => ("PS512", Scheme::Rsa(&RSA_PSS_2048_8192_SHA512, &RSA_PSS_SHA512)),
+        "HS256" => ("HS256", SignatureScheme::Secret(hmac::HMAC_SHA256)),
+        "HS384" => ("HS384", SignatureScheme::Secret(hmac::HMAC_SHA384)),
+        "HS512" => ("HS512", SignatureScheme::Secret(hmac::HMAC_SHA512)),
+        "RS256" => (
+            "RS256",
+            SignatureScheme::Rsa(&RSA_PKCS1_2048_8192_SHA256, &RSA_PKCS1_SHA256),
+        ),
+        "RS384" => (
+            "RS384",
+            SignatureScheme::Rsa(&RSA_PKCS1_2048_8192_SHA384, &RSA_PKCS1_SHA384),
+        ),
+        "RS512" => (
+            "RS512",
+            SignatureScheme::Rsa(&RSA_PKCS1_2048_8192_SHA512, &RSA_PKCS1_SHA512),
+        ),
+        "PS256" => (
+            "PS256",
+            SignatureScheme::Rsa(&RSA_PSS_2048_8192_SHA256, &RSA_PSS_SHA256),
+        ),
+        "PS384" => (
+            "PS384",
+            SignatureScheme::Rsa(&RSA_PSS_2048_8192_SHA384, &RSA_PSS_SHA384),
+        ),
+        "PS512" => (
+            "PS512",
+            SignatureScheme::Rsa(&RSA_PSS_2048_8192_SHA512, &RSA_PSS_SHA512),
+        ),
         "ES256" => (
             "ES256",
-            Scheme::Ecdsa(&ECDSA_P256_SHA256_FIXED, &ECDSA_P256_SHA256_FIXED_SIGNING),
+            SignatureScheme::Ecdsa(&ECDSA_P256_SHA256_FIXED, &ECDSA_P256_SHA256_FIXED_SIGNING),
         ),
         "ES384" => (
             "ES384",
-            Scheme::Ecdsa(&ECDSA_P384_SHA384_FIXED, &ECDSA_P384_SHA384_FIXED_SIGNING),
+            SignatureScheme::Ecdsa(&ECDSA_P384_SHA384_FIXED, &ECDSA_P384_SHA384_FIXED_SIGNING),
         ),
         "ES512" => (
             "ES512",
-            Scheme::Ecdsa(&ECDSA_P521_SHA512_FIXED, &ECDSA_P521_SHA512_FIXED_SIGNING),
+            SignatureScheme::Ecdsa(&ECDSA_P521_SHA512_FIXED, &ECDSA_P521_SHA512_FIXED_SIGNING),
         ),
-        "EDDSA" => ("EdDSA", Scheme::Ed25519),
+        "EDDSA" => ("EdDSA", SignatureScheme::Ed25519),
         _ => return None,
     })
 }
 
 impl JwtKeys {
     /// Loads a private key, a public key, or both.
-    fn new(method: &str, private: Option<&File>, public: Option<&File>) -> Result<JwtKeys, TlsError> {
+    fn new(method: &str, private: Option<&LoadedTlsFile>, public: Option<&LoadedTlsFile>) -> Result<JwtKeys, TlsError> {
         // Configuration parsing has already validated the `sign-method`.
         let (algorithm, kind) = algorithm(method).expect("the sign method was validated");
         let mut keys = JwtKeys {
@@ -130,18 +148,20 @@ impl JwtKeys {
         };
         if let Some(file) = private {
             keys.pair = match &kind {
-                Scheme::Secret(_) if file.bytes().is_empty() => return Err(file.error("the HMAC secret is empty")),
-                Scheme::Secret(algorithm) => SigningKey::Secret(hmac::Key::new(*algorithm, file.bytes())),
+                SignatureScheme::Secret(_) if file.bytes().is_empty() => {
+                    return Err(file.error("the HMAC secret is empty"));
+                }
+                SignatureScheme::Secret(algorithm) => SigningKey::Secret(hmac::Key::new(*algorithm, file.bytes())),
                 _ => pair(&kind, &file.key()?)
                     .map_err(|problem| file.error(format!("not a valid private key for {algorithm}: {problem}")))?,
             };
         }
         let verifier: &'static dyn VerificationAlgorithm = match kind {
-            Scheme::Secret(_) => return Ok(keys),
-            Scheme::Rsa(verifier, _) | Scheme::Ecdsa(verifier, _) => verifier,
-            Scheme::Ed25519 => &algorithms::ED25519,
+            SignatureScheme::Secret(_) => return Ok(keys),
+            SignatureScheme::Rsa(verifier, _) | SignatureScheme::Ecdsa(verifier, _) => verifier,
+            SignatureScheme::Ed25519 => &algorithms::ED25519,
         };
-        let given = public.map(File::public_key).transpose()?;
+        let given = public.map(LoadedTlsFile::public_key).transpose()?;
         let own = match &keys.pair {
             SigningKey::Rsa(pair, _) => Some(pair.public_key().as_ref().to_vec()),
             SigningKey::Ecdsa(pair) => Some(pair.public_key().as_ref().to_vec()),
@@ -194,18 +214,22 @@ impl JwtKeys {
     }
 }
 
-fn pair(kind: &Scheme, key: &PrivateKeyDer<'_>) -> Result<SigningKey, KeyRejected> {
+fn pair(kind: &SignatureScheme, key: &PrivateKeyDer<'_>) -> Result<SigningKey, KeyRejected> {
     let der = key.secret_der();
     match kind {
-        Scheme::Rsa(_, encoding) => {
+        SignatureScheme::Rsa(_, encoding) => {
             let pair = match key {
                 PrivateKeyDer::Pkcs1(_) => RsaKeyPair::from_der(der),
                 _ => RsaKeyPair::from_pkcs8(der),
             };
             pair.map(|pair| SigningKey::Rsa(pair, *encoding))
         }
-        Scheme::Ecdsa(_, algorithm) => EcdsaKeyPair::from_private_key_der(algorithm, der).map(SigningKey::Ecdsa),
-        Scheme::Ed25519 | Scheme::Secret(_) => Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(SigningKey::Ed25519),
+        SignatureScheme::Ecdsa(_, algorithm) => {
+            EcdsaKeyPair::from_private_key_der(algorithm, der).map(SigningKey::Ecdsa)
+        }
+        SignatureScheme::Ed25519 | SignatureScheme::Secret(_) => {
+            Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(SigningKey::Ed25519)
+        }
     }
 }
 
@@ -218,7 +242,7 @@ pub(in crate::api) struct JwtProvider {
 }
 
 /// The JWT key files and the keys last loaded from them.
-pub type KeyFiles = Reloadable<JwtKeys>;
+pub type KeyFiles = ReloadableFileValue<JwtKeys>;
 
 /// Loads the configured key files. `None` unless tokens are JWTs.
 pub fn open(tokens: &TokenKind) -> Result<Option<KeyFiles>, TlsError> {
@@ -228,8 +252,8 @@ pub fn open(tokens: &TokenKind) -> Result<Option<KeyFiles>, TlsError> {
     let named = [&settings.private_key, &settings.public_key];
     let has_private = settings.private_key.is_some();
     let method = settings.method.clone();
-    let files = named.into_iter().flatten().map(File::new).collect();
-    let loaded = Reloadable::load(files, move |files| {
+    let files = named.into_iter().flatten().map(LoadedTlsFile::new).collect();
+    let loaded = ReloadableFileValue::load(files, move |files| {
         let (private, public) = match has_private {
             true => (files.first(), files.get(1)),
             false => (None, files.first()),
@@ -317,16 +341,16 @@ impl JwtProvider {
 mod tests {
     use super::*;
     use crate::config::auth::JwtConfig;
-    use crate::config::security::NamedFile;
+    use crate::config::security::FilePathWithFlag;
     use std::path::Path;
 
     /// Writes the key pair or HMAC secret for the JWT signing algorithm `method` to files.
-    fn write(directory: &Path, method: &str) -> [Option<NamedFile>; 2] {
+    fn write(directory: &Path, method: &str) -> [Option<FilePathWithFlag>; 2] {
         use rcgen::*;
         let file = |name: &str, text: String| {
             let path = directory.join(format!("{method}-{name}"));
             std::fs::write(&path, text).unwrap();
-            Some(NamedFile {
+            Some(FilePathWithFlag {
                 flag: "auth-token",
                 path,
             })
@@ -347,7 +371,7 @@ mod tests {
         [file("key", pair.serialize_pem()), file("public", public)]
     }
 
-    fn tokens(method: &str, [private_key, public_key]: [Option<NamedFile>; 2]) -> JwtProvider {
+    fn tokens(method: &str, [private_key, public_key]: [Option<FilePathWithFlag>; 2]) -> JwtProvider {
         let ttl = Duration::from_secs(60);
         let settings = JwtConfig {
             method: method.into(),

@@ -3,10 +3,10 @@
 //! [`Authenticator`] holds a serve core's state for verifying tokens and passwords. [`CallAuth`] applies it to one
 //! call, and is the only source of the [`ReadableRevisions`] that a client's read needs.
 
-use super::Settings;
+use super::ApiServerSettings;
 use super::caller::Caller;
 use super::calls::Calls;
-use super::credentials::{Credentials, CredentialsCache, LongCallUser, VerifiedUser};
+use super::credentials::{Credentials, CredentialsCache, UserAtCallStart, VerifiedUser};
 use super::token_wait::{LoginWaitQueue, token_index};
 use crate::api::auth::jwt::{self, JwtProvider, KeyFiles};
 use crate::api::auth::passwords::PasswordHasher;
@@ -15,7 +15,7 @@ use crate::api::method::Permission;
 use crate::auth::{AuthError, Permissions, Principal};
 use crate::grpc::Status;
 use crate::limits::auth::LOGINS_WAITING_MAX;
-use crate::mvcc::index::Index;
+use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::{RangeRequest, RequestHeader, TxnRequest};
 use crate::reactor::serve;
@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 
 /// The request whose keys are to be read.
 #[derive(Clone, Copy, Debug)]
-pub enum ReadTarget<'a> {
+pub enum KeyReadingRequest<'a> {
     /// A range request.
     Range(&'a RangeRequest),
     /// A read-only transaction.
@@ -74,7 +74,7 @@ pub(in crate::api) struct Authenticator {
 }
 
 impl Authenticator {
-    pub(super) fn new(settings: &Settings) -> Authenticator {
+    pub(super) fn new(settings: &ApiServerSettings) -> Authenticator {
         Authenticator {
             cache: CredentialsCache::default(),
             now_s: 0,
@@ -143,7 +143,7 @@ impl Authenticator {
         if let Some(VerifiedUser { name, user, .. }) = credentials.verified.get().filter(|verified| verified.at == at) {
             return Ok(permissions.user_with(name, user));
         }
-        if let Some(LongCallUser { name, since }) = &credentials.pinned
+        if let Some(UserAtCallStart { name, since }) = &credentials.pinned
             && let Some(principal) = permissions.existing_user(name)
             && principal.account().is_some_and(|account| account.since == *since)
         {
@@ -179,7 +179,7 @@ impl Authenticator {
 pub(in crate::api) struct CallAuth<'a> {
     pub(super) authenticator: &'a Authenticator,
     pub(super) calls: &'a Calls,
-    pub(super) index: &'a Index<View>,
+    pub(super) index: &'a SharedKeyIndex<View>,
     pub(super) caller: Caller,
 }
 
@@ -200,12 +200,12 @@ impl<'a> CallAuth<'a> {
     /// Authorizes a read of the store view. The read functions take the returned value as proof, so none can skip this
     /// check.
     #[inline]
-    pub fn readable(self, view: &View, target: ReadTarget<'_>) -> Result<ReadableRevisions, Status> {
+    pub fn readable(self, view: &View, target: KeyReadingRequest<'_>) -> Result<ReadableRevisions, Status> {
         if let Some(permissions) = &view.permissions {
             let principal = self.principal(permissions).map_err(error::auth)?;
             let permitted = match target {
-                ReadTarget::Range(range) => authz::check_range(principal, range),
-                ReadTarget::Txn(txn) => authz::check_read_txn(principal, txn),
+                KeyReadingRequest::Range(range) => authz::check_range(principal, range),
+                KeyReadingRequest::Txn(txn) => authz::check_read_txn(principal, txn),
             };
             permitted.map_err(error::auth)?;
         }
@@ -301,7 +301,7 @@ impl<'a> CallAuth<'a> {
         let (name, since) = (principal.name.into(), principal.account()?.since);
         Some(Credentials {
             token: Some(token.clone()),
-            pinned: Some(LongCallUser { name, since }),
+            pinned: Some(UserAtCallStart { name, since }),
             ..Default::default()
         })
     }

@@ -46,14 +46,14 @@ pub(super) struct WriteBackpressure {
     /// Writes in flight, by connection slot. The writes of a closed connection count for the next connection in its
     /// slot.
     per_connection: Vec<u32>,
-    interval: WriteLatencyInterval,
+    interval: RecentWriteLatency,
     /// No write completed in the last measurement interval, although some were in flight.
     is_stalled: bool,
 }
 
 /// Write completions and latency since the in-flight limit was last updated.
 #[derive(Default)]
-struct WriteLatencyInterval {
+struct RecentWriteLatency {
     end: Duration,
     completed: usize,
     shortest_wait: Option<Duration>,
@@ -69,7 +69,7 @@ impl WriteBackpressure {
             count: 0,
             bytes: 0,
             per_connection: Vec::new(),
-            interval: WriteLatencyInterval::default(),
+            interval: RecentWriteLatency::default(),
             is_stalled: false,
         }
     }
@@ -129,7 +129,7 @@ impl WriteBackpressure {
         self.per_connection[slot] -= 1;
         self.count -= 1;
         self.bytes -= bytes;
-        let WriteLatencyInterval {
+        let RecentWriteLatency {
             completed,
             shortest_wait,
             ..
@@ -143,10 +143,10 @@ impl WriteBackpressure {
         if now < self.interval.end {
             return;
         }
-        let next = WriteLatencyInterval {
+        let next = RecentWriteLatency {
             end: now + WRITE_LATENCY_INTERVAL,
             started_busy: self.count > 0,
-            ..WriteLatencyInterval::default()
+            ..RecentWriteLatency::default()
         };
         let last = std::mem::replace(&mut self.interval, next);
         self.is_stalled = last.completed == 0 && last.started_busy;

@@ -19,12 +19,12 @@ use std::time::Duration;
 pub(super) struct CompletedCall {
     pub method: Method,
     pub code: Code,
-    pub times: CallTimes,
+    pub times: CallTimestamps,
 }
 
 /// The timestamps of a call.
 #[derive(Clone, Copy)]
-pub(super) struct CallTimes {
+pub(super) struct CallTimestamps {
     /// When the call started.
     pub started: Duration,
     /// When the call's latest request message arrived.
@@ -33,10 +33,10 @@ pub(super) struct CallTimes {
     pub responded: Option<Duration>,
 }
 
-impl CallTimes {
+impl CallTimestamps {
     /// The timestamps of a call that starts `now`.
-    pub fn new(now: Duration) -> CallTimes {
-        CallTimes {
+    pub fn new(now: Duration) -> CallTimestamps {
+        CallTimestamps {
             started: now,
             received: now,
             responded: None,

@@ -3,7 +3,7 @@
 use crate::grpc::Status;
 use crate::http::SendError;
 use crate::limits::API_DIRECT_BYTES;
-use crate::net::{Call, Net, Reservation};
+use crate::net::{Call, Net, ResponseMemoryPermit};
 use bytes::Bytes;
 
 /// Identifies a call and its [`CallState`](super::calls::CallState).
@@ -67,7 +67,7 @@ impl Caller {
     }
 
     /// Reserves memory for a response part, if the budget allows it and the stream has send capacity.
-    pub fn reserve(self, net: &mut Net, bytes: usize) -> Option<Reservation> {
+    pub fn reserve(self, net: &mut Net, bytes: usize) -> Option<ResponseMemoryPermit> {
         net.reserve(self.call, bytes)
     }
 

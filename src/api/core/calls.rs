@@ -1,10 +1,10 @@
 //! The table of a serve core's open gRPC calls.
 
-use super::call_metrics::{CallTimes, CompletedCall, LocalMetrics};
+use super::call_metrics::{CallTimestamps, CompletedCall, LocalMetrics};
 use super::caller::Caller;
 use super::credentials::Credentials;
 use super::keep_alives::KeepAlives;
-use super::slow_log::{CallProgress, SlowCall, SlowLog};
+use super::slow_log::{RaftWaitProgress, SlowCall, SlowLog};
 use super::spans::{SpanContext, Tracer};
 use crate::api::method::Method;
 use crate::grpc::{Code, Status};
@@ -57,8 +57,8 @@ pub(in crate::api) struct CallState {
     pub keep_alives: KeepAlives,
     /// Whether the delivery of this stream's further request messages is paused, for backpressure.
     pub paused: bool,
-    pub(super) times: CallTimes,
-    pub(super) progress: CallProgress,
+    pub(super) times: CallTimestamps,
+    pub(super) progress: RaftWaitProgress,
     /// The client's address; `None` on a Unix socket. Kept here, because a call can outlive its connection.
     pub(super) address: Option<SocketAddr>,
     /// The size of the latest request message.
@@ -89,8 +89,8 @@ impl CallState {
             request: RequestState::Awaiting,
             keep_alives: KeepAlives::default(),
             paused: false,
-            times: CallTimes::new(now),
-            progress: CallProgress::Pending,
+            times: CallTimestamps::new(now),
+            progress: RaftWaitProgress::Pending,
             address: None,
             request_length: 0,
             response_length: 0,
@@ -183,7 +183,7 @@ impl Calls {
     }
 
     /// Records the end of a call's wait for raft, for the slow request log.
-    pub fn set_progress(&mut self, caller: Caller, progress: CallProgress) {
+    pub fn set_progress(&mut self, caller: Caller, progress: RaftWaitProgress) {
         if let Some(state) = self.get_mut(caller) {
             state.progress = progress;
         }

@@ -10,24 +10,24 @@
 use super::ApiCore;
 use super::authn::request_header_for;
 use super::caller::Caller;
-use super::slow_log::CallProgress;
-use super::store::Store;
+use super::slow_log::RaftWaitProgress;
+use super::store::MvccStoreHandle;
 use super::submit::{propose, query, read_index};
 use crate::api::error;
 use crate::api::method::Method;
-use crate::api::read::memory::{MemoryGrant, ReadMemory, ReserveResult};
-use crate::api::read::records::{PageReader, RecordError, Records};
+use crate::api::read::memory::{MemoryReserveResult, ReadMemoryBudget, ReadMemoryReservation};
+use crate::api::read::records::{KeyValueReadError, PageReader, Records};
 use crate::auth::Permissions;
 use crate::grpc::Status;
 use crate::limits::{
     API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, COMPACTION_READER_GRACE, FETCHED_RECORD_BYTES, PIN_AGE_MAX,
 };
-use crate::log_core::mailbox::messages::{DropReason, Request};
-use crate::log_core::mailbox::rpc::{self, AppliedProposal, Rpc};
-use crate::mvcc::index::Index;
+use crate::log_core::mailbox::messages::{Request, RequestDropReason};
+use crate::log_core::mailbox::rpc::{self, AppliedProposal, RaftLoopRequest};
+use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::net::{Connections, LocalClient, Net, ParentRequest, Reservation};
+use crate::net::{Connections, InProcessGrpcClient, Net, OriginatingClientRequest, ResponseMemoryPermit};
 use crate::proto::etcdserverpb::{InternalRaftRequest, RequestHeader, ResponseHeader};
 use crate::proto::schema::HasSchema;
 use crate::reactor::serve::{self, Notify};
@@ -46,11 +46,11 @@ pub struct Context {
     pub(in crate::api) connections: Connections<ApiCore>,
     pub(in crate::api) caller: Caller,
     writable: Rc<Notify>,
-    store: Arc<Store>,
+    store: Arc<MvccStoreHandle>,
     /// Reads the page file of `store`.
     pub(in crate::api) pages: PageReader,
-    pub(in crate::api) index: Arc<Index<View>>,
-    memory: ReadMemory,
+    pub(in crate::api) index: Arc<SharedKeyIndex<View>>,
+    memory: ReadMemoryBudget,
     /// When the task started, or last called `reset_deadline`.
     started_at: Cell<Instant>,
     /// The main revision that the task has pinned against compaction, if any.
@@ -61,7 +61,7 @@ pub struct Context {
 
 /// The scheduling class of a task.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Priority {
+pub enum TaskPriority {
     /// The task is scheduled with ordinary short calls, because it does no more work than they do.
     Foreground,
     /// The task runs in the background queue, with the long reads.
@@ -86,15 +86,15 @@ impl From<Status> for TaskExit {
     }
 }
 
-impl From<RecordError> for TaskExit {
-    fn from(failure: RecordError) -> TaskExit {
+impl From<KeyValueReadError> for TaskExit {
+    fn from(failure: KeyValueReadError) -> TaskExit {
         match failure {
-            RecordError::Corrupt(description) => TaskExit::Corrupt(description),
-            RecordError::Disk(description) => {
+            KeyValueReadError::Corrupt(description) => TaskExit::Corrupt(description),
+            KeyValueReadError::Disk(description) => {
                 tracing::error!("failed to read a database page: {description}");
                 TaskExit::Failed(error::page_read_failed(&description))
             }
-            RecordError::Expired => TaskExit::Failed(error::expired()),
+            KeyValueReadError::Expired => TaskExit::Failed(error::expired()),
         }
     }
 }
@@ -145,7 +145,7 @@ impl ApiCore {
         caller: Caller,
         view: View,
         at_main: i64,
-        priority: Priority,
+        priority: TaskPriority,
         body: impl FnOnce(Context, View) -> F,
     ) where
         F: Future<Output = Result<(), TaskExit>> + 'static,
@@ -170,7 +170,7 @@ impl ApiCore {
     pub(in crate::api) fn spawn_task<F>(
         &mut self,
         caller: Caller,
-        priority: Priority,
+        priority: TaskPriority,
         reads_at: Option<i64>,
         body: impl FnOnce(Context) -> F,
     ) where
@@ -190,8 +190,8 @@ impl ApiCore {
             });
         };
         match priority {
-            Priority::Foreground => serve::spawn(task),
-            Priority::Background => serve::spawn_background(task),
+            TaskPriority::Foreground => serve::spawn(task),
+            TaskPriority::Background => serve::spawn_background(task),
         }
     }
 
@@ -219,11 +219,11 @@ impl ApiCore {
             return Ok(());
         }
         let mut grant = self.settings.read_memory.grant();
-        if grant.grow(bytes.len()) != ReserveResult::Granted {
-            return Err(error::dropped(DropReason::TooManyRequests));
+        if grant.grow(bytes.len()) != MemoryReserveResult::Granted {
+            return Err(error::dropped(RequestDropReason::TooManyRequests));
         }
         let bytes = Bytes::copy_from_slice(bytes);
-        self.spawn_task(caller, Priority::Background, None, |task| async move {
+        self.spawn_task(caller, TaskPriority::Background, None, |task| async move {
             let sent = task.send_whole(bytes).await;
             drop(grant);
             sent
@@ -247,7 +247,7 @@ where
     if core.connections.is_none() {
         return Err(error::stopped());
     }
-    core.spawn_task(caller, Priority::Foreground, None, |cx| async move {
+    core.spawn_task(caller, TaskPriority::Foreground, None, |cx| async move {
         let response = handler(&cx, request).await?;
         cx.connections.with(|core, net| core.respond(net, caller, &response));
         Err(TaskExit::HandedOver)
@@ -258,7 +258,7 @@ where
 impl Context {
     /// A client for in-process calls on the caller's behalf. These calls stay authorized after the caller's token
     /// expires.
-    pub(in crate::api) fn client(&self) -> LocalClient<ApiCore> {
+    pub(in crate::api) fn client(&self) -> InProcessGrpcClient<ApiCore> {
         self.connections.with(|core, _| {
             let pinned = core.auth(self.caller).pinned_credentials();
             if let Some((credentials, state)) = pinned.zip(core.calls.get_mut(self.caller)) {
@@ -266,11 +266,15 @@ impl Context {
             }
         });
         let Caller { call, tag } = self.caller;
-        LocalClient::new(self.connections.clone(), ParentRequest::Call(call, tag), Vec::new())
+        InProcessGrpcClient::new(
+            self.connections.clone(),
+            OriginatingClientRequest::Call(call, tag),
+            Vec::new(),
+        )
     }
 
     /// Sends a query to the log core and waits for the reply.
-    pub(in crate::api) async fn query<Q: Rpc>(&self, question: Q) -> Result<Q::Response, Status> {
+    pub(in crate::api) async fn query<Q: RaftLoopRequest>(&self, question: Q) -> Result<Q::Response, Status> {
         query(&self.connections, question).await
     }
 
@@ -334,7 +338,7 @@ impl Context {
         let header = self.connections.with(|core, net| {
             let at = net.now();
             core.calls
-                .set_progress(self.caller, CallProgress::Applied { at, apply_time });
+                .set_progress(self.caller, RaftWaitProgress::Applied { at, apply_time });
             core.observers.applied(self.caller, &outcome);
             core.settings.identity.header(outcome.revision, view.term)
         });
@@ -358,7 +362,7 @@ impl Context {
     }
 
     /// An empty reservation of read memory.
-    pub(in crate::api) fn grant(&self) -> MemoryGrant {
+    pub(in crate::api) fn grant(&self) -> ReadMemoryReservation {
         self.memory.grant()
     }
 
@@ -386,16 +390,18 @@ impl Context {
     }
 
     /// Reserves more read memory, waiting a bounded time for other reads to release it.
-    pub(in crate::api) async fn grow(&self, grant: &mut MemoryGrant, bytes: usize) -> Result<(), TaskExit> {
+    pub(in crate::api) async fn grow(&self, grant: &mut ReadMemoryReservation, bytes: usize) -> Result<(), TaskExit> {
         let deadline = Instant::now() + API_MEMORY_WAIT;
         loop {
             match grant.grow(bytes) {
-                ReserveResult::Granted => return Ok(()),
-                ReserveResult::TooLarge => return Err(TaskExit::Failed(error::exceeds_read_memory(self.memory.max()))),
-                ReserveResult::Busy if Instant::now() >= deadline || self.is_overdue() => {
-                    return Err(TaskExit::Failed(error::dropped(DropReason::TooManyRequests)));
+                MemoryReserveResult::Granted => return Ok(()),
+                MemoryReserveResult::TooLarge => {
+                    return Err(TaskExit::Failed(error::exceeds_read_memory(self.memory.max())));
                 }
-                ReserveResult::Busy => serve::sleep(API_MEMORY_POLL).await,
+                MemoryReserveResult::Busy if Instant::now() >= deadline || self.is_overdue() => {
+                    return Err(TaskExit::Failed(error::dropped(RequestDropReason::TooManyRequests)));
+                }
+                MemoryReserveResult::Busy => serve::sleep(API_MEMORY_POLL).await,
             }
             self.check_open()?;
         }
@@ -407,7 +413,7 @@ impl Context {
         view: &View,
         records: &mut Records<'_>,
         missing: Vec<Revision>,
-        grant: &mut MemoryGrant,
+        grant: &mut ReadMemoryReservation,
     ) -> Result<(), TaskExit> {
         for revision in missing {
             let length = self.pages.record_length(view, revision, true).await?;
@@ -456,7 +462,7 @@ impl Context {
 
     /// Waits for send capacity and for `bytes` of response memory, and reserves them. While it holds the reservation,
     /// the task must not wait for any other memory. `None` once the read has delayed a compaction for too long.
-    pub(in crate::api) async fn reserve(&self, bytes: usize) -> Result<Option<Reservation>, TaskExit> {
+    pub(in crate::api) async fn reserve(&self, bytes: usize) -> Result<Option<ResponseMemoryPermit>, TaskExit> {
         loop {
             self.check_open()?;
             if self.is_overdue() {

@@ -15,7 +15,7 @@ pub(super) struct Credentials {
     pub common_name: Option<Rc<str>>,
     /// The result of the token's first successful verification.
     pub verified: OnceCell<VerifiedUser>,
-    pub pinned: Option<LongCallUser>,
+    pub pinned: Option<UserAtCallStart>,
 }
 
 impl Credentials {
@@ -31,7 +31,7 @@ impl Credentials {
 /// The user of a token that was valid when a long call began. Expiry of the token does not affect it; deleting the user
 /// or changing the password does.
 #[derive(Debug)]
-pub(super) struct LongCallUser {
+pub(super) struct UserAtCallStart {
     pub name: Box<str>,
     /// The user's [`User::since`] when the call began.
     pub since: u64,

@@ -13,11 +13,11 @@ use crate::grpc::{Code, Metadata, Request as GrpcRequest, Status};
 use crate::http::http1;
 use crate::limits::REPLACED_STORE_GRACE;
 use crate::log_core::mailbox::messages::Request;
-use crate::net::{Call, ClientInfo, Exchange, Handler, Net};
+use crate::net::{Call, ClientInfo, HttpExchangeId, Net, RequestHandler};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::health::HealthCheckRequest;
 use crate::proto::v3electionpb::LeaderRequest;
-use crate::reactor::serve::{self, Stream};
+use crate::reactor::serve::{self, SocketStream};
 use crate::state::depth::decode;
 use bytes::Bytes;
 use std::net::SocketAddr;
@@ -77,7 +77,7 @@ impl<'a> CallMetadata<'a> {
 /// The placeholder call table key of a call that is rejected before it gets a `CallState`.
 const REFUSED: u64 = u64::MAX;
 
-impl Handler for ApiCore {
+impl RequestHandler for ApiCore {
     type Head = ParsedHeaders;
 
     fn head(&mut self, request: &GrpcRequest<'_>, peer: &ClientInfo) -> ParsedHeaders {
@@ -282,11 +282,11 @@ impl Handler for ApiCore {
         role == ListenerRole::Peer && self.peers.transport_serves(request)
     }
 
-    fn take_over(&mut self, stream: Stream, connection: http1::Connection, request: http1::Request) {
+    fn take_over(&mut self, stream: SocketStream, connection: http1::Connection, request: http1::Request) {
         self.peers.hand_over(stream, connection, request);
     }
 
-    fn http_request(&mut self, net: &mut Net, exchange: Exchange, request: http1::Request, body: Vec<u8>) {
+    fn http_request(&mut self, net: &mut Net, exchange: HttpExchangeId, request: http1::Request, body: Vec<u8>) {
         self.follow_store();
         let services = self.services;
         services.http(self, net, exchange, &request, &body);

@@ -1,7 +1,7 @@
 //! A serve core's client of the log core: sends requests, matches replies to their waiters, and bounds what is in
 //! flight.
 
-use super::Settings;
+use super::ApiServerSettings;
 use super::backpressure::{WriteAdmission, WriteBackpressure};
 use super::read_index::ReadIndexQueue;
 use super::waiter::Waiter;
@@ -36,7 +36,7 @@ pub(in crate::api) struct Proposal<'a> {
 }
 
 /// A request to the log core that has no reply yet.
-struct InFlightRequest {
+struct PendingRaftRequest {
     /// Part of the reply token, so that a late reply does not match a later request with the same in-flight table key.
     generation: u32,
     waiter: Waiter,
@@ -51,7 +51,7 @@ pub(in crate::api) struct LogClient {
     /// Requests that did not fit into the log core's mailbox. There are at most as many as are in flight, plus a few
     /// that expect no reply.
     backlog: VecDeque<Request>,
-    in_flight: Slab<InFlightRequest>,
+    in_flight: Slab<PendingRaftRequest>,
     generation: u32,
     timeout: Duration,
 
@@ -70,7 +70,7 @@ pub(in crate::api) struct LogClient {
 
 impl LogClient {
     /// Creates the log core client of serve core number `core`.
-    pub(super) fn new(to_log_core: Sender<Request, 1>, settings: &Settings, core: usize) -> LogClient {
+    pub(super) fn new(to_log_core: Sender<Request, 1>, settings: &ApiServerSettings, core: usize) -> LogClient {
         LogClient {
             to_log_core,
             backlog: VecDeque::new(),
@@ -142,7 +142,7 @@ impl LogClient {
         if let Waiter::Write { caller, .. } = &waiter {
             self.writes.add(caller.call.connection.slot(), bytes);
         }
-        let key = self.in_flight.insert(InFlightRequest {
+        let key = self.in_flight.insert(PendingRaftRequest {
             generation: self.generation,
             waiter,
             since: now,
@@ -210,7 +210,7 @@ impl LogClient {
 
     /// Removes a request in flight to the log core, and returns the waiter for its reply.
     pub(super) fn remove(&mut self, key: usize, now: Duration) -> Waiter {
-        let InFlightRequest {
+        let PendingRaftRequest {
             waiter, since, bytes, ..
         } = self.in_flight.remove(key);
         if let Waiter::Write { caller, .. } = &waiter {

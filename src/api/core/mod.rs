@@ -4,7 +4,7 @@
 //! several parts are in five files: `dispatch` (events from connections), `respond` (completing calls), `submit`
 //! (requests to the log core), `context` (tasks) and `observe` (accounting and auditing).
 //!
-//! The services are functions over `ApiCore` outside this module, which reaches them only through [`Services`]. Hot
+//! The services are functions over `ApiCore` outside this module, which reaches them only through [`RequestHandlers`]. Hot
 //! calls borrow the core directly and need no task. The others are `async` functions of a [`Context`] and a request.
 
 mod admission;
@@ -39,13 +39,13 @@ mod watch_sink;
 mod watches;
 mod write_queue;
 
-pub use authn::{ReadTarget, all_readable};
+pub use authn::{KeyReadingRequest, all_readable};
 pub use backpressure::WriteLimits;
 pub use caller::Caller;
 pub(super) use calls::RequestState;
-pub use context::{Context, Priority, TaskExit, unary};
+pub use context::{Context, TaskExit, TaskPriority, unary};
 pub(super) use log_client::Proposal;
-pub use slow_log::CallProgress;
+pub use slow_log::RaftWaitProgress;
 pub use submit::{query, read_index};
 pub(super) use waiter::{PendingRead, Waiter, WriteRequest};
 pub use watches::Request as WatchesRequest;
@@ -55,26 +55,26 @@ use super::auth::jwt::KeyFiles;
 use super::encode::Identity;
 use super::http::response::ListenerRole;
 use super::method::Method;
-use super::read::memory::ReadMemory;
+use super::read::memory::ReadMemoryBudget;
 use super::read::records::PageReader;
 use crate::config::auth::{AuthConfig, JwtConfig, TokenKind};
 use crate::config::feature_gates::FeatureGates;
-use crate::config::http_access::HttpAccess;
+use crate::config::http_access::BrowserAccessPolicy;
 use crate::grpc::Status;
 use crate::http::http1;
 use crate::log_core::mailbox::messages::Request;
 use crate::log_core::mailbox::messages::Status as MemberStatus;
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
-use crate::metrics::{PrefixMetrics, Registry};
-use crate::mvcc::readers::Readers;
-use crate::net::{Connections, Exchange, Net};
+use crate::metrics::{KeyPrefixMetrics, Registry};
+use crate::mvcc::readers::ActiveReadRevisions;
+use crate::net::{Connections, HttpExchangeId, Net};
 use crate::peers::transport::Transport;
-use crate::peers::transport::identity::LocalMember;
+use crate::peers::transport::identity::LocalMemberIdentity;
 use crate::proto::etcdserverpb::ResponseHeader;
 use crate::reactor::activity::ThreadStats;
 use crate::reactor::mailbox::Sender;
 use crate::state::compaction_hash::CompactionHasher;
-use crate::state::version::{MinorVersion, VersionHold};
+use crate::state::version::{ClusterVersionCap, MinorVersion};
 use admission::CallAdmission;
 use authn::{Authenticator, CallAuth};
 use bytes::Bytes;
@@ -83,7 +83,7 @@ use calls::Calls;
 use log_client::LogClient;
 use observers::CallObservers;
 use observers::audit::AuditCounters;
-use observers::load::MeasurementRequest;
+use observers::load::LoadMeasurementRequest;
 use peer_link::PeerLink;
 use read_path::ReadPath;
 use read_pins::ReadPins;
@@ -92,12 +92,12 @@ use spans::Tracer;
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use store::Store;
+use store::MvccStoreHandle;
 use watches::Watches;
 
 /// Configuration and shared handles, the same for every serve core.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct ApiServerSettings {
     /// The cluster and member ids for response headers.
     pub identity: Identity,
     /// The base of request ids. Differs between restarts, so that ids are not reused.
@@ -115,7 +115,7 @@ pub struct Settings {
     /// The etcd version that this member reports.
     pub version: &'static str,
     /// Keeps the cluster version from rising; set if the member's data was imported from an older etcd.
-    pub version_hold: Option<Arc<VersionHold>>,
+    pub version_hold: Option<Arc<ClusterVersionCap>>,
     /// Time after which a pending request fails.
     pub request_timeout: Duration,
     /// `--warning-apply-duration`: a request that takes longer is logged.
@@ -127,7 +127,7 @@ pub struct Settings {
     /// The signals that delay writes, shared by all serve cores.
     pub write_throttle: WriteThrottle,
     /// The memory budget of long reads, shared by all cores.
-    pub read_memory: ReadMemory,
+    pub read_memory: ReadMemoryBudget,
     /// Memory for long keys of this core's watches, in bytes.
     pub watch_key_bytes: usize,
     /// The role of each listener, by listener index.
@@ -135,21 +135,21 @@ pub struct Settings {
     /// Whether each listener's URL requires TLS, by listener index.
     pub listener_tls: Arc<[bool]>,
     /// `--cors` and `--host-whitelist`.
-    pub http_access: HttpAccess,
+    pub http_access: BrowserAccessPolicy,
     /// The metrics of all serve cores.
     pub metrics: Arc<Registry>,
     /// The counters of `--metrics-prefixes`.
-    pub prefix_metrics: Option<Arc<PrefixMetrics>>,
+    pub prefix_metrics: Option<Arc<KeyPrefixMetrics>>,
     /// The counters of `--audit-log`.
     pub audit_counters: Option<Arc<AuditCounters>>,
     /// Each serve core's queue of requests for a load measurement.
-    pub measurements: Arc<[SyncSender<MeasurementRequest>]>,
+    pub measurements: Arc<[SyncSender<LoadMeasurementRequest>]>,
     /// Thread and mailbox statistics. Set once all threads have started.
     pub activities: Arc<OnceLock<ThreadStats>>,
     /// Per-peer transport counters.
-    pub peers: Arc<crate::peers::transport::counters::Counters>,
+    pub peers: Arc<crate::peers::transport::counters::TransportMetrics>,
     /// The identity that this member presents to its peers.
-    pub local: LocalMember,
+    pub local: LocalMemberIdentity,
     /// The current leader and this member's role, as published by the log core.
     pub raft_status: Arc<SharedRaftStatus>,
     /// The instant from which the log core's clock counts.
@@ -160,7 +160,7 @@ pub struct Settings {
     pub auth: AuthConfig,
 }
 
-impl Settings {
+impl ApiServerSettings {
     /// The old etcd version at which this imported member holds the cluster version; `None` if there is no hold.
     pub(in crate::api) fn held_version(&self, status: &MemberStatus) -> Option<MinorVersion> {
         self.version_hold
@@ -170,7 +170,7 @@ impl Settings {
 }
 
 /// The handlers of gRPC calls and HTTP requests. A trait, so that this module does not depend on them.
-pub trait Services {
+pub trait RequestHandlers {
     /// Handles a request message; the response may follow later. An error completes the call with that status.
     fn call(
         &self,
@@ -188,7 +188,7 @@ pub trait Services {
     fn writable(&self, core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method);
 
     /// Handles a plain HTTP request; the response may follow later.
-    fn http(&self, core: &mut ApiCore, net: &mut Net, exchange: Exchange, request: &http1::Request, body: &[u8]);
+    fn http(&self, core: &mut ApiCore, net: &mut Net, exchange: HttpExchangeId, request: &http1::Request, body: &[u8]);
 
     /// Called when a raft snapshot from another member has replaced the store.
     fn store_replaced(&self, core: &mut ApiCore);
@@ -199,8 +199,8 @@ pub trait Services {
 
 /// The state of the API on one serve core.
 pub struct ApiCore {
-    services: &'static dyn Services,
-    pub(super) settings: Settings,
+    services: &'static dyn RequestHandlers,
+    pub(super) settings: ApiServerSettings,
     /// The serve core's number.
     pub(super) number: usize,
     pub(super) metrics: LocalMetrics,
@@ -231,13 +231,13 @@ impl ApiCore {
     /// The state for serve core `number`, which reads `store` through `pages` and reaches the log core through
     /// `requests`.
     pub fn new(
-        services: &'static dyn Services,
-        settings: Settings,
-        store: Arc<Store>,
+        services: &'static dyn RequestHandlers,
+        settings: ApiServerSettings,
+        store: Arc<MvccStoreHandle>,
         pages: PageReader,
         number: usize,
         requests: Sender<Request, 1>,
-        readers: Readers,
+        readers: ActiveReadRevisions,
     ) -> ApiCore {
         let metrics = LocalMetrics::new(settings.metrics.clone(), number);
         let revision = store.index().pin().view().revision;

@@ -5,11 +5,11 @@ use super::ApiCore;
 use super::caller::Caller;
 use super::calls::address_text;
 use super::observers::audit::{Auditor, is_audited};
-use super::observers::load::{LoadReport, MeasurementRequest};
+use super::observers::load::{LoadMeasurementRequest, LoadReport};
 use crate::api::method::Method;
 use crate::grpc::Status;
 use crate::limits::diagnostics::{LOAD_WATCHES_MAX, PREFIX_BYTES_MAX, USER_NAME_BYTES_MAX};
-use crate::metrics::CorePrefixMetrics;
+use crate::metrics::PerCoreKeyPrefixMetrics;
 use crate::proto::keys::truncated;
 use crate::proto::ringdpb::LaggingWatch;
 use crate::reactor::serve;
@@ -20,9 +20,9 @@ use std::time::Duration;
 
 impl ApiCore {
     /// Connects this core to the load measurement requests from all cores, and to the audit log if there is one.
-    pub fn connect_observers(&mut self, measurements: Receiver<MeasurementRequest>, auditor: Option<Auditor>) {
+    pub fn connect_observers(&mut self, measurements: Receiver<LoadMeasurementRequest>, auditor: Option<Auditor>) {
         let metrics = self.settings.prefix_metrics.clone();
-        let metrics = metrics.map(|metrics| CorePrefixMetrics::new(metrics, self.number));
+        let metrics = metrics.map(|metrics| PerCoreKeyPrefixMetrics::new(metrics, self.number));
         self.observers.load.connect(measurements, metrics);
         self.observers.auditor = auditor;
     }

@@ -1,11 +1,11 @@
 //! A serve core's connection to the other members.
 
-use super::slots::{Permit, PermitCounter};
+use super::slots::{InFlightPermit, InFlightSemaphore};
 use crate::http::http1;
 use crate::limits::{API_FORWARDS, PEER_HASHES_MAX};
-use crate::peers::transport::identity::LocalMember;
+use crate::peers::transport::identity::LocalMemberIdentity;
 use crate::peers::transport::{PeerClient, Transport};
-use crate::reactor::serve::Stream;
+use crate::reactor::serve::SocketStream;
 
 /// The HTTP client for peers, the limits on peer requests in flight, and the raft transport.
 pub(in crate::api) struct PeerLink {
@@ -13,18 +13,18 @@ pub(in crate::api) struct PeerLink {
     /// The raft transport; set only on the core that serves peer connections.
     transport: Option<Transport>,
     /// Requests being forwarded to the leader.
-    forwards: PermitCounter,
+    forwards: InFlightSemaphore,
     /// HashKV requests from other members that are in progress.
-    hashes: PermitCounter,
+    hashes: InFlightSemaphore,
 }
 
 impl PeerLink {
-    pub(super) fn new(local: LocalMember) -> PeerLink {
+    pub(super) fn new(local: LocalMemberIdentity) -> PeerLink {
         PeerLink {
             client: PeerClient::new(local),
             transport: None,
-            forwards: PermitCounter::default(),
-            hashes: PermitCounter::default(),
+            forwards: InFlightSemaphore::default(),
+            hashes: InFlightSemaphore::default(),
         }
     }
 
@@ -38,19 +38,19 @@ impl PeerLink {
     }
 
     /// Passes a peer's HTTP connection to the raft transport.
-    pub(super) fn hand_over(&self, stream: Stream, connection: http1::Connection, request: http1::Request) {
+    pub(super) fn hand_over(&self, stream: SocketStream, connection: http1::Connection, request: http1::Request) {
         if let Some(transport) = &self.transport {
             transport.serve(stream, connection, request);
         }
     }
 
     /// A permit to forward a request to the leader; `None` if too many are in flight.
-    pub fn forward_slot(&self) -> Option<Permit> {
+    pub fn forward_slot(&self) -> Option<InFlightPermit> {
         self.forwards.take(API_FORWARDS)
     }
 
     /// A permit to compute a HashKV for a peer; `None` if too many are in flight.
-    pub fn hash_slot(&self) -> Option<Permit> {
+    pub fn hash_slot(&self) -> Option<InFlightPermit> {
         self.hashes.take(PEER_HASHES_MAX)
     }
 }

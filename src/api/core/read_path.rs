@@ -2,18 +2,18 @@
 
 use super::caller::Caller;
 use super::horizon::OldestCachedRevision;
-use super::store::Store;
+use super::store::MvccStoreHandle;
 use crate::api::read::records::PageReader;
-use crate::mvcc::index::Index;
+use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::RangeRequest;
 use std::sync::Arc;
 
 /// The read state of one serve core.
 pub(in crate::api) struct ReadPath {
-    pub store: Arc<Store>,
+    pub store: Arc<MvccStoreHandle>,
     /// The key index of `store`, which also holds the published store view.
-    pub index: Arc<Index<View>>,
+    pub index: Arc<SharedKeyIndex<View>>,
     /// Reads the page file of `store`.
     pub pages: PageReader,
     pub horizon: OldestCachedRevision,
@@ -22,7 +22,7 @@ pub(in crate::api) struct ReadPath {
 }
 
 impl ReadPath {
-    pub(super) fn new(store: Arc<Store>, pages: PageReader) -> ReadPath {
+    pub(super) fn new(store: Arc<MvccStoreHandle>, pages: PageReader) -> ReadPath {
         ReadPath {
             index: store.index().clone(),
             store,

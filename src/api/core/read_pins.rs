@@ -6,7 +6,7 @@
 //! After that it reads and buffers the rest at once, or fails if there is no memory for that.
 
 use super::call_metrics::LocalMetrics;
-use crate::mvcc::readers::Readers;
+use crate::mvcc::readers::ActiveReadRevisions;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use std::rc::Rc;
 /// The revisions that one serve core's reads pin against compaction. The lowest is published to the log core.
 pub(in crate::api) struct ReadPins {
     /// The lowest pinned revision of each serve core, shared with the log core and the other serve cores.
-    pub readers: Readers,
+    pub readers: ActiveReadRevisions,
     /// This core's index in the shared table of lowest pinned revisions, `readers`.
     core: usize,
     /// The number of reads at each main revision.
@@ -29,7 +29,7 @@ pub(in crate::api) struct ReadPins {
 }
 
 impl ReadPins {
-    pub(super) fn new(readers: Readers, core: usize, metrics: LocalMetrics) -> ReadPins {
+    pub(super) fn new(readers: ActiveReadRevisions, core: usize, metrics: LocalMetrics) -> ReadPins {
         ReadPins {
             readers,
             core,

@@ -1,13 +1,13 @@
 //! Leases that a serve core may renew without a round trip to the log core (see `state::lease`).
 
 use crate::limits::API_RENEWERS;
-use crate::state::lease::Renewer;
+use crate::state::lease::DelegatedRenewer;
 use std::collections::HashMap;
 use std::time::Duration;
 
 /// Lease renewal handles by lease id. A missing handle is obtained from the log core with the next renewal.
 #[derive(Default)]
-pub(in crate::api) struct LeaseRenewers(HashMap<i64, Renewer>);
+pub(in crate::api) struct LeaseRenewers(HashMap<i64, DelegatedRenewer>);
 
 impl LeaseRenewers {
     /// Renews a lease at `now` on the log core's clock and returns its TTL. `None` if the log core has to renew it.
@@ -20,7 +20,7 @@ impl LeaseRenewers {
     }
 
     /// Stores a lease's renewal handle from the log core. When the map is full, every second entry is evicted.
-    pub fn insert(&mut self, id: i64, renewer: Option<Renewer>) {
+    pub fn insert(&mut self, id: i64, renewer: Option<DelegatedRenewer>) {
         let Some(renewer) = renewer else { return };
         if self.0.len() >= API_RENEWERS {
             let mut stays = false;

@@ -11,7 +11,7 @@ use std::fmt::Write;
 
 /// The first bytes of an encoded request.
 #[derive(Clone, Copy)]
-struct RequestPrefix {
+struct RequestLeadingBytes {
     /// The length of the whole request, of which only the first bytes are stored.
     length: usize,
     bytes: [u8; API_REQUEST_PREFIX_BYTES],
@@ -19,15 +19,15 @@ struct RequestPrefix {
 
 /// The first bytes of each open call's request, indexed by the call's key in the call table.
 #[derive(Default)]
-pub(super) struct RequestPrefixes {
-    prefixes: Vec<RequestPrefix>,
+pub(super) struct LeadingBytesByCall {
+    prefixes: Vec<RequestLeadingBytes>,
 }
 
-impl RequestPrefixes {
+impl LeadingBytesByCall {
     /// Stores as much of a call's request as fits into its fixed-size prefix buffer.
     pub fn record(&mut self, key: usize, request: &[u8]) {
         if key >= self.prefixes.len() {
-            let empty = RequestPrefix {
+            let empty = RequestLeadingBytes {
                 length: 0,
                 bytes: [0; API_REQUEST_PREFIX_BYTES],
             };
@@ -112,7 +112,7 @@ pub(super) fn first_key(method: Method, mut start: &[u8]) -> Option<&[u8]> {
 }
 
 /// How a protobuf field is formatted, with its name.
-enum FieldFormat {
+enum ProtobufFieldFormat {
     Number(&'static str),
     /// An id, printed in hexadecimal as etcdctl does.
     Id(&'static str),
@@ -121,73 +121,79 @@ enum FieldFormat {
     Text(&'static str),
     /// A bytes field of which only the length is printed.
     Size(&'static str),
-    Message(&'static str, &'static [(u32, FieldFormat)]),
+    Message(&'static str, &'static [(u32, ProtobufFieldFormat)]),
 }
 
-static RANGE: [(u32, FieldFormat); 13] = [
-    (1, FieldFormat::Text("key")),
-    (2, FieldFormat::Text("range_end")),
-    (3, FieldFormat::Number("limit")),
-    (4, FieldFormat::Number("revision")),
-    (5, FieldFormat::Enum("sort_order", &["NONE", "ASCEND", "DESCEND"])),
+static RANGE: [(u32, ProtobufFieldFormat); 13] = [
+    (1, ProtobufFieldFormat::Text("key")),
+    (2, ProtobufFieldFormat::Text("range_end")),
+    (3, ProtobufFieldFormat::Number("limit")),
+    (4, ProtobufFieldFormat::Number("revision")),
+    (
+        5,
+        ProtobufFieldFormat::Enum("sort_order", &["NONE", "ASCEND", "DESCEND"]),
+    ),
     (
         6,
-        FieldFormat::Enum("sort_target", &["KEY", "VERSION", "CREATE", "MOD", "VALUE"]),
+        ProtobufFieldFormat::Enum("sort_target", &["KEY", "VERSION", "CREATE", "MOD", "VALUE"]),
     ),
-    (7, FieldFormat::Number("serializable")),
-    (8, FieldFormat::Number("keys_only")),
-    (9, FieldFormat::Number("count_only")),
-    (10, FieldFormat::Number("min_mod_revision")),
-    (11, FieldFormat::Number("max_mod_revision")),
-    (12, FieldFormat::Number("min_create_revision")),
-    (13, FieldFormat::Number("max_create_revision")),
+    (7, ProtobufFieldFormat::Number("serializable")),
+    (8, ProtobufFieldFormat::Number("keys_only")),
+    (9, ProtobufFieldFormat::Number("count_only")),
+    (10, ProtobufFieldFormat::Number("min_mod_revision")),
+    (11, ProtobufFieldFormat::Number("max_mod_revision")),
+    (12, ProtobufFieldFormat::Number("min_create_revision")),
+    (13, ProtobufFieldFormat::Number("max_create_revision")),
 ];
-static PUT: [(u32, FieldFormat); 6] = [
-    (1, FieldFormat::Text("key")),
-    (2, FieldFormat::Size("value_size")),
-    (3, FieldFormat::Number("lease")),
-    (4, FieldFormat::Number("prev_kv")),
-    (5, FieldFormat::Number("ignore_value")),
-    (6, FieldFormat::Number("ignore_lease")),
+static PUT: [(u32, ProtobufFieldFormat); 6] = [
+    (1, ProtobufFieldFormat::Text("key")),
+    (2, ProtobufFieldFormat::Size("value_size")),
+    (3, ProtobufFieldFormat::Number("lease")),
+    (4, ProtobufFieldFormat::Number("prev_kv")),
+    (5, ProtobufFieldFormat::Number("ignore_value")),
+    (6, ProtobufFieldFormat::Number("ignore_lease")),
 ];
-static DELETE_RANGE: [(u32, FieldFormat); 3] = [
-    (1, FieldFormat::Text("key")),
-    (2, FieldFormat::Text("range_end")),
-    (3, FieldFormat::Number("prev_kv")),
+static DELETE_RANGE: [(u32, ProtobufFieldFormat); 3] = [
+    (1, ProtobufFieldFormat::Text("key")),
+    (2, ProtobufFieldFormat::Text("range_end")),
+    (3, ProtobufFieldFormat::Number("prev_kv")),
 ];
-static COMPARE: [(u32, FieldFormat); 9] = [
+static COMPARE: [(u32, ProtobufFieldFormat); 9] = [
     (
         1,
-        FieldFormat::Enum("result", &["EQUAL", "GREATER", "LESS", "NOT_EQUAL"]),
+        ProtobufFieldFormat::Enum("result", &["EQUAL", "GREATER", "LESS", "NOT_EQUAL"]),
     ),
     (
         2,
-        FieldFormat::Enum("target", &["VERSION", "CREATE", "MOD", "VALUE", "LEASE"]),
+        ProtobufFieldFormat::Enum("target", &["VERSION", "CREATE", "MOD", "VALUE", "LEASE"]),
     ),
-    (3, FieldFormat::Text("key")),
-    (4, FieldFormat::Number("version")),
-    (5, FieldFormat::Number("create_revision")),
-    (6, FieldFormat::Number("mod_revision")),
-    (7, FieldFormat::Size("value_size")),
-    (8, FieldFormat::Number("lease")),
-    (64, FieldFormat::Text("range_end")),
+    (3, ProtobufFieldFormat::Text("key")),
+    (4, ProtobufFieldFormat::Number("version")),
+    (5, ProtobufFieldFormat::Number("create_revision")),
+    (6, ProtobufFieldFormat::Number("mod_revision")),
+    (7, ProtobufFieldFormat::Size("value_size")),
+    (8, ProtobufFieldFormat::Number("lease")),
+    (64, ProtobufFieldFormat::Text("range_end")),
 ];
-static OPERATION: [(u32, FieldFormat); 4] = [
-    (1, FieldFormat::Message("request_range", &RANGE)),
-    (2, FieldFormat::Message("request_put", &PUT)),
-    (3, FieldFormat::Message("request_delete_range", &DELETE_RANGE)),
-    (4, FieldFormat::Message("request_txn", &TXN)),
+static OPERATION: [(u32, ProtobufFieldFormat); 4] = [
+    (1, ProtobufFieldFormat::Message("request_range", &RANGE)),
+    (2, ProtobufFieldFormat::Message("request_put", &PUT)),
+    (3, ProtobufFieldFormat::Message("request_delete_range", &DELETE_RANGE)),
+    (4, ProtobufFieldFormat::Message("request_txn", &TXN)),
 ];
-static TXN: [(u32, FieldFormat); 3] = [
-    (1, FieldFormat::Message("compare", &COMPARE)),
-    (2, FieldFormat::Message("success", &OPERATION)),
-    (3, FieldFormat::Message("failure", &OPERATION)),
+static TXN: [(u32, ProtobufFieldFormat); 3] = [
+    (1, ProtobufFieldFormat::Message("compare", &COMPARE)),
+    (2, ProtobufFieldFormat::Message("success", &OPERATION)),
+    (3, ProtobufFieldFormat::Message("failure", &OPERATION)),
 ];
-static LEASE_GRANT: [(u32, FieldFormat); 2] = [(1, FieldFormat::Number("ttl")), (2, FieldFormat::Id("id"))];
-static LEASE_REVOKE: [(u32, FieldFormat); 1] = [(1, FieldFormat::Id("id"))];
+static LEASE_GRANT: [(u32, ProtobufFieldFormat); 2] = [
+    (1, ProtobufFieldFormat::Number("ttl")),
+    (2, ProtobufFieldFormat::Id("id")),
+];
+static LEASE_REVOKE: [(u32, ProtobufFieldFormat); 1] = [(1, ProtobufFieldFormat::Id("id"))];
 
 /// The name and fields of a method's request. `None` for methods whose latency does not reflect the member's health.
-fn schema(method: Method) -> Option<(&'static str, &'static [(u32, FieldFormat)])> {
+fn schema(method: Method) -> Option<(&'static str, &'static [(u32, ProtobufFieldFormat)])> {
     match method {
         Method::Range => Some(("", &RANGE)),
         Method::Put => Some(("put", &PUT)),
@@ -205,7 +211,7 @@ pub(super) fn is_slow_logged(method: Method) -> bool {
 }
 
 /// Formats a message of `length` bytes, of which `available` is a prefix.
-fn format_fields(text: &mut String, fields: &[(u32, FieldFormat)], available: &[u8], length: usize) {
+fn format_fields(text: &mut String, fields: &[(u32, ProtobufFieldFormat)], available: &[u8], length: usize) {
     let (mut rest, mut missing) = (available, 0);
     while !rest.is_empty() {
         let Ok((number, wire_type)) = decode_key(&mut rest) else {
@@ -226,18 +232,18 @@ fn format_fields(text: &mut String, fields: &[(u32, FieldFormat)], available: &[
         }
         // Writing to a `String` cannot fail.
         let _ = match field {
-            FieldFormat::Number(name) => write!(text, "{name}:{}", value as i64),
-            FieldFormat::Id(name) => write!(text, "{name}:{value:x}"),
-            FieldFormat::Enum(name, names) => match names.get(value as usize) {
+            ProtobufFieldFormat::Number(name) => write!(text, "{name}:{}", value as i64),
+            ProtobufFieldFormat::Id(name) => write!(text, "{name}:{value:x}"),
+            ProtobufFieldFormat::Enum(name, names) => match names.get(value as usize) {
                 Some(variant) => write!(text, "{name}:{variant}"),
                 None => write!(text, "{name}:{value}"),
             },
-            FieldFormat::Size(name) => write!(text, "{name}:{value}"),
-            FieldFormat::Text(name) => {
+            ProtobufFieldFormat::Size(name) => write!(text, "{name}:{value}"),
+            ProtobufFieldFormat::Text(name) => {
                 let more = if missing > 0 { "..." } else { "" };
                 write!(text, "{name}:\"{}\"{more}", part.escape_ascii())
             }
-            FieldFormat::Message(name, fields) => {
+            ProtobufFieldFormat::Message(name, fields) => {
                 let _ = write!(text, "{name}:<");
                 format_fields(text, fields, part, part.len() + missing);
                 write!(text, ">")
@@ -257,7 +263,7 @@ mod tests {
     use prost::Message;
 
     fn text(method: Method, request: &impl Message) -> String {
-        let mut prefixes = RequestPrefixes::default();
+        let mut prefixes = LeadingBytesByCall::default();
         prefixes.record(3, &request.encode_to_vec());
         prefixes.text(3, method)
     }
@@ -362,7 +368,7 @@ mod tests {
     /// A request's first bytes are recorded before it is validated, so formatting must cope with malformed input.
     #[test]
     fn arbitrary_bytes_give_a_bounded_text() {
-        let mut prefixes = RequestPrefixes::default();
+        let mut prefixes = LeadingBytesByCall::default();
         for seed in 0..2000u32 {
             let bytes: Vec<u8> = (0..seed % 300)
                 .map(|at| (seed.wrapping_mul(2_654_435_761).rotate_left(at % 31) ^ at) as u8 & 0x7f)

@@ -2,17 +2,17 @@
 
 use std::rc::Rc;
 
-/// A semaphore that counts operations in flight by the number of live [`Permit`]s.
+/// A semaphore that counts operations in flight by the number of live [`InFlightPermit`]s.
 #[derive(Default)]
-pub struct PermitCounter(Rc<()>);
+pub struct InFlightSemaphore(Rc<()>);
 
 /// A semaphore permit for one operation in flight, released on drop.
-pub struct Permit(#[expect(dead_code, reason = "held only for its reference count")] Rc<()>);
+pub struct InFlightPermit(#[expect(dead_code, reason = "held only for its reference count")] Rc<()>);
 
-impl PermitCounter {
+impl InFlightSemaphore {
     /// Acquires a permit, if fewer than `max` are in use.
-    pub fn take(&self, max: usize) -> Option<Permit> {
-        (Rc::strong_count(&self.0) <= max).then(|| Permit(self.0.clone()))
+    pub fn take(&self, max: usize) -> Option<InFlightPermit> {
+        (Rc::strong_count(&self.0) <= max).then(|| InFlightPermit(self.0.clone()))
     }
 }
 
@@ -22,7 +22,7 @@ mod tests {
 
     #[test]
     fn dropped_slots_can_be_taken_again() {
-        let slots = PermitCounter::default();
+        let slots = InFlightSemaphore::default();
         let taken = [slots.take(2), slots.take(2)];
         assert!(taken.iter().all(Option::is_some) && slots.take(2).is_none());
         drop(taken);

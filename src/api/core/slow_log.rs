@@ -2,8 +2,8 @@
 //!
 //! A fast call costs one comparison. The log is rate-limited, because a slow disk delays many calls at once.
 
-use super::call_metrics::CallTimes;
-use super::request_prefix::{RequestPrefixes, has_keys, is_slow_logged};
+use super::call_metrics::CallTimestamps;
+use super::request_prefix::{LeadingBytesByCall, has_keys, is_slow_logged};
 use crate::api::method::Method;
 use crate::grpc::Status;
 use crate::limits::API_SLOW_LINES_PER_SECOND;
@@ -15,7 +15,7 @@ use tracing::field;
 
 /// Whether a call's wait for ReadIndex or for apply has ended, and when.
 #[derive(Clone, Copy, Debug, Default)]
-pub enum CallProgress {
+pub enum RaftWaitProgress {
     /// The call is still waiting for raft, or did not need to wait.
     #[default]
     Pending,
@@ -70,15 +70,15 @@ struct LatencyPhases {
 }
 
 impl LatencyPhases {
-    fn of(is_read: bool, received: Duration, took: Duration, progress: CallProgress) -> LatencyPhases {
+    fn of(is_read: bool, received: Duration, took: Duration, progress: RaftWaitProgress) -> LatencyPhases {
         let respond = |at: Duration| Some((received + took).saturating_sub(at));
         match progress {
-            CallProgress::Readable(at) => LatencyPhases {
+            RaftWaitProgress::Readable(at) => LatencyPhases {
                 read_index: Some(at.saturating_sub(received)),
                 respond: respond(at),
                 ..LatencyPhases::default()
             },
-            CallProgress::Applied { at, apply_time } => {
+            RaftWaitProgress::Applied { at, apply_time } => {
                 let waited = at.saturating_sub(received);
                 let apply = apply_time.min(waited);
                 LatencyPhases {
@@ -88,11 +88,11 @@ impl LatencyPhases {
                     ..LatencyPhases::default()
                 }
             }
-            CallProgress::Pending if is_read => LatencyPhases {
+            RaftWaitProgress::Pending if is_read => LatencyPhases {
                 respond: Some(took),
                 ..LatencyPhases::default()
             },
-            CallProgress::Pending => LatencyPhases {
+            RaftWaitProgress::Pending => LatencyPhases {
                 commit: Some(took),
                 ..LatencyPhases::default()
             },
@@ -107,8 +107,8 @@ pub(super) struct SlowCall<'a> {
     pub remote: &'a dyn Fn() -> String,
     pub user: &'a str,
     pub method: Method,
-    pub times: CallTimes,
-    pub progress: CallProgress,
+    pub times: CallTimestamps,
+    pub progress: RaftWaitProgress,
     /// The size of the response, or the error.
     pub result: Result<usize, &'a Status>,
 }
@@ -117,7 +117,7 @@ pub(super) struct SlowCall<'a> {
 pub(super) struct SlowLog {
     /// `--warning-apply-duration`.
     threshold: Duration,
-    pub prefixes: RequestPrefixes,
+    pub prefixes: LeadingBytesByCall,
     limiter: SlowLogLimiter,
 }
 
@@ -125,7 +125,7 @@ impl SlowLog {
     pub fn new(threshold: Duration) -> SlowLog {
         SlowLog {
             threshold,
-            prefixes: RequestPrefixes::default(),
+            prefixes: LeadingBytesByCall::default(),
             limiter: SlowLogLimiter::default(),
         }
     }
@@ -137,7 +137,7 @@ impl SlowLog {
         }
     }
 
-    pub fn is_slow(&self, times: &CallTimes, now: Duration) -> bool {
+    pub fn is_slow(&self, times: &CallTimestamps, now: Duration) -> bool {
         times.took(now) > self.threshold
     }
 
@@ -160,7 +160,7 @@ impl SlowLog {
         let Some(suppressed) = self.limiter.admit(now) else {
             return;
         };
-        let is_read = method == Method::Range || matches!(progress, CallProgress::Readable(_));
+        let is_read = method == Method::Range || matches!(progress, RaftWaitProgress::Readable(_));
         let took = times.took(now);
         let phases = LatencyPhases::of(is_read, times.received, took, progress);
         tracing::warn!(
@@ -203,14 +203,18 @@ mod tests {
 
     #[test]
     fn phases_add_up_to_the_total() {
-        let applied = |apply_time| CallProgress::Applied {
+        let applied = |apply_time| RaftWaitProgress::Applied {
             at: 4 * SECOND,
             apply_time,
         };
         let table = [
-            (true, CallProgress::Pending, [None, None, None, Some(5)]),
-            (false, CallProgress::Pending, [None, Some(5), None, None]),
-            (true, CallProgress::Readable(3 * SECOND), [Some(2), None, None, Some(3)]),
+            (true, RaftWaitProgress::Pending, [None, None, None, Some(5)]),
+            (false, RaftWaitProgress::Pending, [None, Some(5), None, None]),
+            (
+                true,
+                RaftWaitProgress::Readable(3 * SECOND),
+                [Some(2), None, None, Some(3)],
+            ),
             (false, applied(SECOND), [None, Some(2), Some(1), Some(2)]),
             (false, applied(9 * SECOND), [None, Some(0), Some(3), Some(2)]),
         ];

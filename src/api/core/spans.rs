@@ -4,7 +4,7 @@
 //! configured rate per million. The decision is made when the call starts. Spans go to the exporter through a mailbox,
 //! and are dropped if it is full.
 
-use super::call_metrics::CallTimes;
+use super::call_metrics::CallTimestamps;
 use crate::api::method::Method;
 use crate::grpc::{Code, Metadata, Status};
 use crate::limits::spans::{SPAN_STATE_BYTES_MAX, SPANS_LANE};
@@ -97,7 +97,7 @@ impl Tracer {
         &mut self,
         span_context: Box<SpanContext>,
         method: Method,
-        times: &CallTimes,
+        times: &CallTimestamps,
         now: Duration,
         error: Option<&Status>,
     ) {

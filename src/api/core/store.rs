@@ -5,7 +5,7 @@
 
 use crate::io::disk::DiskError;
 use crate::limits::{REPLACED_STORE_GRACE, REPLACED_STORE_POLL_INTERVAL};
-use crate::mvcc::index::Index;
+use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::view::View;
 use crate::reactor::serve::PageFile;
 use std::path::Path;
@@ -13,20 +13,20 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 /// A key index with its page file.
-pub struct Store {
-    index: Arc<Index<View>>,
+pub struct MvccStoreHandle {
+    index: Arc<SharedKeyIndex<View>>,
     file: PageFile,
     /// The applied index when the store was opened. A store view with a lower applied index belongs to an earlier
     /// store.
     since: u64,
-    next: OnceLock<(Arc<Store>, Instant)>,
+    next: OnceLock<(Arc<MvccStoreHandle>, Instant)>,
 }
 
-impl Store {
+impl MvccStoreHandle {
     /// Opens the page file at `path` for reading, and pairs it with the key index built from it. Blocks on disk I/O.
-    pub fn open(index: &Arc<Index<View>>, path: &Path) -> Result<Arc<Store>, DiskError> {
+    pub fn open(index: &Arc<SharedKeyIndex<View>>, path: &Path) -> Result<Arc<MvccStoreHandle>, DiskError> {
         let (file, _) = PageFile::open(path)?;
-        Ok(Arc::new(Store {
+        Ok(Arc::new(MvccStoreHandle {
             index: index.clone(),
             file,
             since: index.pin().view().applied_index,
@@ -36,7 +36,7 @@ impl Store {
 
     /// Makes all cores switch to the store `next`. A separate thread frees this store after the last core has dropped
     /// it, because freeing the index takes too long for a serve core.
-    pub fn replace(self: Arc<Store>, next: Arc<Store>) {
+    pub fn replace(self: Arc<MvccStoreHandle>, next: Arc<MvccStoreHandle>) {
         let replaced = self.next.set((next, Instant::now()));
         assert!(replaced.is_ok(), "the store was already replaced");
         let free = move || {
@@ -52,7 +52,7 @@ impl Store {
     }
 
     /// The key index.
-    pub fn index(&self) -> &Arc<Index<View>> {
+    pub fn index(&self) -> &Arc<SharedKeyIndex<View>> {
         &self.index
     }
 
@@ -73,7 +73,7 @@ impl Store {
     }
 
     /// The store that has replaced this one, if any.
-    pub(in crate::api) fn successor(&self) -> Option<&Arc<Store>> {
+    pub(in crate::api) fn successor(&self) -> Option<&Arc<MvccStoreHandle>> {
         self.next.get().map(|(next, _)| next)
     }
 }

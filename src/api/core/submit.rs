@@ -8,13 +8,13 @@ use super::waiter::{Oneshot, PendingRead, Waiter, WriteRequest};
 use crate::api::error;
 use crate::grpc::Status;
 use crate::limits::overload::THROTTLE_POLL;
-use crate::log_core::mailbox::messages::{DropReason, Reply, Request};
-use crate::log_core::mailbox::rpc::{self, AppliedProposal, Propose, Rpc};
+use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
+use crate::log_core::mailbox::rpc::{self, AppliedProposal, Propose, RaftLoopRequest};
 use crate::net::{Connections, Net};
 use crate::reactor::serve;
 
 /// Sends a query to the log core and waits for the reply.
-pub async fn query<Q: Rpc>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
+pub async fn query<Q: RaftLoopRequest>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
     round_trip(connections, question, false).await
 }
 
@@ -23,7 +23,7 @@ pub(super) async fn propose(connections: &Connections<ApiCore>, proposal: Propos
     round_trip(connections, proposal, true).await
 }
 
-async fn round_trip<Q: Rpc>(
+async fn round_trip<Q: RaftLoopRequest>(
     connections: &Connections<ApiCore>,
     question: Q,
     is_write: bool,
@@ -56,7 +56,7 @@ impl ApiCore {
     fn send_sized(&mut self, net: &mut Net, waiter: Waiter, bytes: usize, request: impl FnOnce(u64) -> Request) {
         match self.log.has_capacity(bytes) {
             true => self.log.send(net.now(), waiter, bytes, request),
-            false => self.fail_waiter(net, waiter, &error::dropped(DropReason::TooManyRequests)),
+            false => self.fail_waiter(net, waiter, &error::dropped(RequestDropReason::TooManyRequests)),
         }
     }
 
@@ -72,7 +72,7 @@ impl ApiCore {
         match self.log.admit_write(connection.slot()) {
             WriteAdmission::Accept => {}
             WriteAdmission::AcceptAndPause => net.pause_reading(connection),
-            WriteAdmission::Reject => return Err(error::dropped(DropReason::TooManyRequests)),
+            WriteAdmission::Reject => return Err(error::dropped(RequestDropReason::TooManyRequests)),
         }
         let id = self.log.next_request_id();
         let header = self.auth(caller).request_header(id)?;
@@ -109,7 +109,7 @@ impl ApiCore {
     pub(in crate::api) fn enqueue_read(&mut self, net: &mut Net, read: PendingRead) {
         let bytes = read.bytes();
         if !self.log.read_index.has_capacity(bytes) {
-            return self.fail_read(net, read, &error::dropped(DropReason::TooManyRequests));
+            return self.fail_read(net, read, &error::dropped(RequestDropReason::TooManyRequests));
         }
         self.log.read_index.push(read, bytes);
         self.start_read_index(net);
@@ -134,7 +134,7 @@ impl ApiCore {
         if let Reply::Dropped { reason, .. } = reply
             && !matches!(
                 reason,
-                DropReason::TooManyRequests | DropReason::NoSpace | DropReason::Stopping
+                RequestDropReason::TooManyRequests | RequestDropReason::NoSpace | RequestDropReason::Stopping
             )
         {
             self.metrics.proposals_failed.add(u64::from(waiter.is_write()));

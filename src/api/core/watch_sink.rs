@@ -4,7 +4,7 @@ use super::caller::Caller;
 use crate::api::method::Method;
 use crate::limits::{API_DIRECT_BYTES, WATCH_COPIED_BYTES_MAX, WATCH_PINNED_BUFFERS};
 use crate::metrics::CoreMetrics;
-use crate::mvcc::watch::{Message, StreamId, WatchSink};
+use crate::mvcc::watch::{Message, StreamId, WatchResponseSink};
 use crate::net::Net;
 use bytes::Bytes;
 use std::cell::RefCell;
@@ -68,7 +68,7 @@ impl<'a> GrpcWatchSink<'a> {
     }
 }
 
-impl WatchSink for GrpcWatchSink<'_> {
+impl WatchResponseSink for GrpcWatchSink<'_> {
     fn can_send(&self, stream: StreamId) -> bool {
         let Some(caller) = self.caller(stream) else { return true };
         let has_capacity = !caller.is_open(self.net) || caller.has_capacity(self.net);

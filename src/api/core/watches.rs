@@ -1,18 +1,21 @@
 //! The watches of one serve core: its watch hub (which matches events to watches), and their gRPC streams.
 
-use super::Settings;
+use super::ApiServerSettings;
 use super::caller::Caller;
 use super::read_pins::ReadPins;
 use super::watch_sink::GrpcWatchSink;
 use super::write_queue::WriteThrottle;
 use crate::api::read::records::PageReader;
 use crate::limits::GRPC_OVERHEAD_BYTES;
-use crate::log_core::mailbox::messages::Subscription;
+use crate::log_core::mailbox::messages::StoreUpdateSubscription;
 use crate::metrics::CoreMetrics;
-use crate::mvcc::index::Index;
+use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::mvcc::watch::{AdvanceResult, Counters, CreateRequest, History, Hub, HubConfig, StreamId, WatchLag};
+use crate::mvcc::watch::{
+    CreateRequest, EventDeliveryResult, EventHistorySources, StreamId, WatchDeliveryStats, WatchDispatcher,
+    WatchDispatcherConfig, WatchLag,
+};
 use crate::net::Net;
 use crate::pages::{Corrupt, PageAddress, PageCache};
 use std::cell::RefMut;
@@ -20,7 +23,7 @@ use std::time::{Duration, Instant};
 
 /// One serve core's watch hub (which matches events to watches), with its streams and scheduling state.
 pub(in crate::api) struct Watches {
-    hub: Hub,
+    hub: WatchDispatcher,
     /// The gRPC call of each watch stream, indexed by the call's key in the call table.
     callers: Vec<Option<Caller>>,
     /// The bytes that each watch stream has sent since load accounting last collected them, indexed like `callers`.
@@ -65,12 +68,12 @@ pub enum Request<'a> {
 /// Gives unsynced watches access to the page cache and the key index, for reading past events.
 struct WatchHistoryReader<'a> {
     cache: RefMut<'a, PageCache>,
-    index: &'a Index<View>,
+    index: &'a SharedKeyIndex<View>,
     corrupt_pages: Vec<(PageAddress, Corrupt)>,
     protected_from: i64,
 }
 
-impl History for WatchHistoryReader<'_> {
+impl EventHistorySources for WatchHistoryReader<'_> {
     fn cache(&mut self) -> &mut PageCache {
         &mut self.cache
     }
@@ -98,8 +101,8 @@ impl History for WatchHistoryReader<'_> {
 
 impl Watches {
     /// The watches of core `number`, with the store at `revision`.
-    pub(super) fn new(settings: &Settings, number: usize, revision: i64) -> Watches {
-        let config = HubConfig {
+    pub(super) fn new(settings: &ApiServerSettings, number: usize, revision: i64) -> Watches {
+        let config = WatchDispatcherConfig {
             cluster_id: settings.identity.cluster_id,
             member_id: settings.identity.member_id,
             fragment_bytes: settings.max_request_bytes + GRPC_OVERHEAD_BYTES,
@@ -108,7 +111,7 @@ impl Watches {
             key_bytes_max: settings.watch_key_bytes,
         };
         Watches {
-            hub: Hub::new(config, revision),
+            hub: WatchDispatcher::new(config, revision),
             callers: Vec::new(),
             sent_bytes: Vec::new(),
             streams: 0,
@@ -199,7 +202,7 @@ impl Watches {
 
     /// The subscription to new store views to send to the log core, if it has changed. `has_other_waiters` says whether
     /// anything else on this core waits for the next view.
-    pub(super) fn changed_subscription(&mut self, has_other_waiters: bool) -> Option<Subscription> {
+    pub(super) fn changed_subscription(&mut self, has_other_waiters: bool) -> Option<StoreUpdateSubscription> {
         if self.is_subscribing {
             return None;
         }
@@ -208,8 +211,8 @@ impl Watches {
         let before = self.is_subscribed_to_all.replace(needs_all);
         self.is_subscribing = before != Some(needs_all) || has_new_keys && !needs_all;
         self.is_subscribing.then(|| match needs_all {
-            true => Subscription::EveryView,
-            false => Subscription::Keys(self.hub.key_filter().clone()),
+            true => StoreUpdateSubscription::EveryView,
+            false => StoreUpdateSubscription::Keys(self.hub.key_filter().clone()),
         })
     }
 
@@ -278,10 +281,10 @@ impl Watches {
         &mut self,
         net: &mut Net,
         view: &View,
-        index: &Index<View>,
+        index: &SharedKeyIndex<View>,
         pages: &PageReader,
         metrics: &CoreMetrics,
-    ) -> AdvanceResult {
+    ) -> EventDeliveryResult {
         let now = net.now();
         let mut reads = WatchHistoryReader {
             cache: pages.cache(),
@@ -311,7 +314,7 @@ impl Watches {
 
     /// Records the send latencies of the watch responses sent since the counters were `before`. Reading the clock per
     /// response would cost more than most responses do, so each is attributed an equal part of `time`.
-    fn count_sends(&self, metrics: &CoreMetrics, before: Counters, time: Duration) {
+    fn count_sends(&self, metrics: &CoreMetrics, before: WatchDeliveryStats, time: Duration) {
         self.count(metrics);
         let after = self.hub.counters();
         let messages = after.messages - before.messages;
@@ -340,7 +343,7 @@ impl Watches {
 
     /// Pins the oversized revisions that watches are streaming against compaction, under the same deadline as other
     /// reads. Returns whether the pinned revision has changed.
-    pub fn pin_streamed_revisions(&mut self, pins: &mut ReadPins, index: &Index<View>) -> bool {
+    pub fn pin_streamed_revisions(&mut self, pins: &mut ReadPins, index: &SharedKeyIndex<View>) -> bool {
         let wanted = self
             .hub
             .oldest_read_revision()

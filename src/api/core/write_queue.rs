@@ -18,10 +18,10 @@ use std::time::Duration;
 
 /// The signals that delay writes: overloaded watches and lagging checkpoints. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct WriteThrottle(Arc<ThrottleSignals>);
+pub struct WriteThrottle(Arc<WriteOverloadSignals>);
 
 #[derive(Debug, Default)]
-struct ThrottleSignals {
+struct WriteOverloadSignals {
     /// The number of serve cores whose watches are overloaded.
     overloaded_hubs: AtomicUsize,
     is_checkpoint_lagging: AtomicBool,

@@ -5,7 +5,7 @@
 //! hash for a compaction that was in progress at startup or when a snapshot was installed.
 
 use super::{KvHistoryReader, ValueReadMode, report_corruption};
-use crate::api::core::store::Store;
+use crate::api::core::store::MvccStoreHandle;
 use crate::api::core::{ApiCore, TaskExit};
 use crate::api::error;
 use crate::limits::PIN_AGE_MAX;
@@ -14,17 +14,17 @@ use crate::mvcc::compactions::{Compaction, KvHash};
 use crate::mvcc::revision::Revision;
 use crate::pages::RecordId;
 use crate::reactor::serve;
-use crate::state::compaction_hash::{CompactionHasher, HashSource, StoredRecord};
+use crate::state::compaction_hash::{CompactionHashSource, CompactionHasher, KeyVersionToHash};
 use std::sync::Arc;
 use std::time::Instant;
 
 /// The records that survive compactions, read through a serve core.
-struct RecordsKeptByCompaction<'a>(KvHistoryReader<'a>);
+struct RevisionsKeptByCompaction<'a>(KvHistoryReader<'a>);
 
-impl HashSource for RecordsKeptByCompaction<'_> {
+impl CompactionHashSource for RevisionsKeptByCompaction<'_> {
     type Error = TaskExit;
 
-    async fn read(&self, from: Revision, visit: &mut dyn FnMut(&StoredRecord<'_>) -> bool) -> Result<(), TaskExit> {
+    async fn read(&self, from: Revision, visit: &mut dyn FnMut(&KeyVersionToHash<'_>) -> bool) -> Result<(), TaskExit> {
         // The revision is pinned against compaction, so each batch can read from the newest store view.
         let view = self.0.index.pin().view().clone();
         let Revision { main, sub } = from;
@@ -34,7 +34,7 @@ impl HashSource for RecordsKeptByCompaction<'_> {
                 RecordId { main, sub },
                 ValueReadMode::Checksummed,
                 |revision, tombstone, key, stored| {
-                    visit(&StoredRecord {
+                    visit(&KeyVersionToHash {
                         revision,
                         tombstone,
                         key,
@@ -58,7 +58,7 @@ impl HashSource for RecordsKeptByCompaction<'_> {
 /// Hashes the compaction `next`. If earlier compactions were skipped, the hasher first catches up with them.
 async fn hash(
     mut hasher: CompactionHasher,
-    survivors: &RecordsKeptByCompaction<'_>,
+    survivors: &RevisionsKeptByCompaction<'_>,
     next: Compaction,
 ) -> Result<(CompactionHasher, KvHash), TaskExit> {
     if hasher.through() < next.previous {
@@ -107,7 +107,7 @@ pub(in crate::api) fn poll(core: &mut ApiCore) {
             }
             Ok(())
         };
-        let survivors = RecordsKeptByCompaction(KvHistoryReader::new(&pages, store.index(), &check_open));
+        let survivors = RevisionsKeptByCompaction(KvHistoryReader::new(&pages, store.index(), &check_open));
         let hashed = hash(hasher, &survivors, next).await;
         report_corruption(&connections, &hashed);
         connections.with(|core, _| compaction_hashed(core, &store, next.revision, hashed));
@@ -116,7 +116,7 @@ pub(in crate::api) fn poll(core: &mut ApiCore) {
 
 fn compaction_hashed(
     core: &mut ApiCore,
-    store: &Arc<Store>,
+    store: &Arc<MvccStoreHandle>,
     revision: i64,
     hashed: Result<(CompactionHasher, KvHash), TaskExit>,
 ) {

@@ -3,8 +3,8 @@
 
 pub mod compaction;
 
-use super::core::store::Store;
-use super::core::{ApiCore, Caller, Priority, TaskExit, all_readable};
+use super::core::store::MvccStoreHandle;
+use super::core::{ApiCore, Caller, TaskExit, TaskPriority, all_readable};
 use super::encode::encode;
 use super::error;
 use super::read::records::PageReader;
@@ -12,15 +12,15 @@ use crate::grpc::Status;
 use crate::limits::API_SLICE_ROWS;
 use crate::log_core::mailbox::messages::Request;
 use crate::mvcc::compactions::KvHash;
-use crate::mvcc::index::Index;
+use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::{Connections, Net};
-use crate::pages::{RecordHead, RecordId, RecordScan, ScanProgress};
+use crate::pages::{KeyVersionHeader, KeyVersionScan, RecordId, TreeScanProgress};
 use crate::proto::etcdserverpb::{HashKvRequest, HashKvResponse, HashRequest, HashResponse, ResponseHeader};
 use crate::reactor::serve;
-use crate::state::compaction_hash::StoredBytes;
+use crate::state::compaction_hash::KeyValueHashInput;
 use crate::state::depth::decode;
 use crate::state::hash::KvHasher;
 use bytes::Bytes;
@@ -78,7 +78,7 @@ fn hash_history(
         caller,
         view,
         at_main,
-        Priority::Background,
+        TaskPriority::Background,
         move |cx, view| async move {
             let check_open = || cx.check_open();
             let history = KvHistoryReader::new(&cx.pages, &cx.index, &check_open);
@@ -90,7 +90,7 @@ fn hash_history(
 }
 
 /// A store and the reader of its page file.
-pub(super) type StoreReader = (Arc<Store>, PageReader);
+pub(super) type StoreReader = (Arc<MvccStoreHandle>, PageReader);
 
 /// Reports a corrupt page to the log core, which raises the CORRUPT alarm.
 pub(super) fn report_corruption<T>(connections: &Connections<ApiCore>, read: &Result<T, TaskExit>) {
@@ -110,19 +110,23 @@ pub(super) enum ValueReadMode {
 }
 
 /// The stored encoding of a record in the page file, or its checksum if the value was not read.
-fn stored_bytes<'b>(head: &RecordHead<'_>, value: Option<&[u8]>, buffer: &'b mut Vec<u8>) -> StoredBytes<'b> {
+fn stored_bytes<'b>(
+    head: &KeyVersionHeader<'_>,
+    value: Option<&[u8]>,
+    buffer: &'b mut Vec<u8>,
+) -> KeyValueHashInput<'b> {
     if let (None, Some(checksum)) = (value, head.value_checksum) {
-        return StoredBytes::of_head(head, checksum, buffer);
+        return KeyValueHashInput::of_head(head, checksum, buffer);
     }
     buffer.clear();
     KeyValueView::of_stored(&head.with_value(value.unwrap_or_default())).encode(buffer);
-    StoredBytes::Bytes(buffer)
+    KeyValueHashInput::Bytes(buffer)
 }
 
 /// The whole key-value history of one store view, read incrementally.
 pub(super) struct KvHistoryReader<'a> {
     pages: &'a PageReader,
-    pub index: &'a Arc<Index<View>>,
+    pub index: &'a Arc<SharedKeyIndex<View>>,
     /// Fails once the read is canceled or has run too long.
     check_open: &'a dyn Fn() -> Result<(), TaskExit>,
 }
@@ -130,7 +134,7 @@ pub(super) struct KvHistoryReader<'a> {
 impl<'a> KvHistoryReader<'a> {
     pub fn new(
         pages: &'a PageReader,
-        index: &'a Arc<Index<View>>,
+        index: &'a Arc<SharedKeyIndex<View>>,
         check_open: &'a dyn Fn() -> Result<(), TaskExit>,
     ) -> KvHistoryReader<'a> {
         KvHistoryReader {
@@ -154,8 +158,8 @@ impl<'a> KvHistoryReader<'a> {
             RecordId { main: 0, sub: 0 },
             ValueReadMode::Read,
             |revision, tombstone, key, stored| match stored {
-                StoredBytes::Bytes(stored) => hasher.feed(&index.pin(), revision, tombstone, key, stored),
-                StoredBytes::Checksum(_) => unreachable!("all values are read"),
+                KeyValueHashInput::Bytes(stored) => hasher.feed(&index.pin(), revision, tombstone, key, stored),
+                KeyValueHashInput::Checksum(_) => unreachable!("all values are read"),
             },
         )
         .await?;
@@ -168,12 +172,12 @@ impl<'a> KvHistoryReader<'a> {
         view: &View,
         from: RecordId,
         values: ValueReadMode,
-        mut visit: impl FnMut(Revision, bool, &[u8], StoredBytes<'_>) -> bool,
+        mut visit: impl FnMut(Revision, bool, &[u8], KeyValueHashInput<'_>) -> bool,
     ) -> Result<(), TaskExit> {
         let mut proceed = true;
-        let mut scan = RecordScan::new(from);
+        let mut scan = KeyVersionScan::new(from);
         let mut buffer = Vec::new();
-        let needs_value = |head: &RecordHead<'_>| values == ValueReadMode::Read || head.value_checksum.is_none();
+        let needs_value = |head: &KeyVersionHeader<'_>| values == ValueReadMode::Read || head.value_checksum.is_none();
         while proceed {
             let scanned = self
                 .pages
@@ -194,7 +198,7 @@ impl<'a> KvHistoryReader<'a> {
                     })
                 })
                 .await?;
-            if scanned == ScanProgress::End {
+            if scanned == TreeScanProgress::End {
                 break;
             }
             serve::yield_now().await;
@@ -211,7 +215,7 @@ impl<'a> KvHistoryReader<'a> {
                     record.revision,
                     record.tombstone,
                     record.key(),
-                    StoredBytes::Bytes(record.stored()),
+                    KeyValueHashInput::Bytes(record.stored()),
                 );
                 if !proceed {
                     break;

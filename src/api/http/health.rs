@@ -22,7 +22,7 @@ pub(super) enum ProbeKind {
 
 /// One health check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Check {
+pub(super) enum HealthCheck {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
@@ -42,26 +42,26 @@ impl ProbeKind {
     }
 
     /// The health checks that etcd runs for this probe.
-    pub fn checks(self) -> &'static [Check] {
+    pub fn checks(self) -> &'static [HealthCheck] {
         match self {
-            ProbeKind::Live => &[Check::SerializableRead],
+            ProbeKind::Live => &[HealthCheck::SerializableRead],
             ProbeKind::Ready => &[
-                Check::DataCorruption,
-                Check::SerializableRead,
-                Check::LinearizableRead,
-                Check::NonLearner,
+                HealthCheck::DataCorruption,
+                HealthCheck::SerializableRead,
+                HealthCheck::LinearizableRead,
+                HealthCheck::NonLearner,
             ],
         }
     }
 
     /// All health checks of this probe: etcd's and ringd's own.
-    pub fn all_checks(self) -> impl Iterator<Item = Check> {
-        let own = (self == ProbeKind::Ready).then_some(Check::ApplyProgress);
+    pub fn all_checks(self) -> impl Iterator<Item = HealthCheck> {
+        let own = (self == ProbeKind::Ready).then_some(HealthCheck::ApplyProgress);
         self.checks().iter().copied().chain(own)
     }
 
     /// Parses a probe's path into its kind and, if it names one, a single check.
-    pub fn of_path(path: &str) -> Option<(ProbeKind, Option<Check>)> {
+    pub fn of_path(path: &str) -> Option<(ProbeKind, Option<HealthCheck>)> {
         for kind in [ProbeKind::Live, ProbeKind::Ready] {
             let Some(rest) = path.strip_prefix('/').and_then(|path| path.strip_prefix(kind.name())) else {
                 continue;
@@ -78,7 +78,7 @@ impl ProbeKind {
 }
 
 /// The index of a health check in the per-core metric arrays, which have `CHECKS` elements.
-pub(super) fn check_number(kind: ProbeKind, check: Check) -> usize {
+pub(super) fn check_number(kind: ProbeKind, check: HealthCheck) -> usize {
     match kind {
         ProbeKind::Live => 0,
         ProbeKind::Ready => 1 + check as usize,
@@ -88,42 +88,42 @@ pub(super) fn check_number(kind: ProbeKind, check: Check) -> usize {
 /// The number of health checks that have metrics.
 pub(super) const CHECKS: usize = 5;
 
-impl Check {
+impl HealthCheck {
     /// The health check's name in paths, responses and metrics.
     pub fn name(self) -> &'static str {
         match self {
-            Check::DataCorruption => "data_corruption",
-            Check::SerializableRead => "serializable_read",
-            Check::LinearizableRead => "linearizable_read",
-            Check::NonLearner => "non_learner",
-            Check::ApplyProgress => "apply_progress",
+            HealthCheck::DataCorruption => "data_corruption",
+            HealthCheck::SerializableRead => "serializable_read",
+            HealthCheck::LinearizableRead => "linearizable_read",
+            HealthCheck::NonLearner => "non_learner",
+            HealthCheck::ApplyProgress => "apply_progress",
         }
     }
 
     /// Whether the check needs the log core's status. A serializable read does not, so it passes even if the log core
     /// is stalled.
     pub fn needs_status(self) -> bool {
-        self != Check::SerializableRead
+        self != HealthCheck::SerializableRead
     }
 
     /// Whether etcd implements the check as a range request.
     pub fn reads(self) -> bool {
-        matches!(self, Check::SerializableRead | Check::LinearizableRead)
+        matches!(self, HealthCheck::SerializableRead | HealthCheck::LinearizableRead)
     }
 
     /// Runs the health check for the member with id `own`.
     pub fn run(self, own: u64, status: Result<&Status, Failure>) -> Result<(), String> {
-        if self == Check::SerializableRead {
+        if self == HealthCheck::SerializableRead {
             return Ok(());
         }
         let status = status.map_err(str::to_string)?;
         match self {
-            Check::DataCorruption if status.has_alarm(AlarmType::Corrupt) => {
+            HealthCheck::DataCorruption if status.has_alarm(AlarmType::Corrupt) => {
                 Err("alarm activated: CORRUPT".to_string())
             }
-            Check::LinearizableRead if status.leader == 0 => Err("etcdserver: no leader".to_string()),
-            Check::LinearizableRead if !status.is_published => Err(UNPUBLISHED.to_string()),
-            Check::NonLearner => {
+            HealthCheck::LinearizableRead if status.leader == 0 => Err("etcdserver: no leader".to_string()),
+            HealthCheck::LinearizableRead if !status.is_published => Err(UNPUBLISHED.to_string()),
+            HealthCheck::NonLearner => {
                 let member = status.members.iter().find(|member| member.id == own);
                 match member.map(|member| MemberRole::of(member, Some(&status.membership.own))) {
                     Some(MemberRole::Learner | MemberRole::Standby) => Err("not supported for learner".to_string()),
@@ -131,7 +131,7 @@ impl Check {
                     Some(MemberRole::Voter | MemberRole::ReadOnly) | None => Ok(()),
                 }
             }
-            Check::ApplyProgress => status.stall.clone().map_or(Ok(()), Err),
+            HealthCheck::ApplyProgress => status.stall.clone().map_or(Ok(()), Err),
             _ => Ok(()),
         }
     }
@@ -176,7 +176,7 @@ pub(super) fn response(problem: Option<String>) -> Response {
 /// full disk (`shortage`) is no failure, because reads, deletions, compactions and leases still work.
 pub(super) fn checks_response(
     kind: ProbeKind,
-    results: &[(Check, Result<(), String>)],
+    results: &[(HealthCheck, Result<(), String>)],
     shortage: Option<&str>,
     verbose: bool,
 ) -> Response {
@@ -184,7 +184,7 @@ pub(super) fn checks_response(
     for (check, result) in results {
         let name = check.name();
         match result {
-            Ok(()) if *check == Check::ApplyProgress => {}
+            Ok(()) if *check == HealthCheck::ApplyProgress => {}
             Ok(()) => reason.push_str(&format!("[+]{name} ok\n")),
             Err(failure) => reason.push_str(&format!("[-]{name} failed: {failure}\n")),
         }

@@ -18,15 +18,15 @@ use crate::grpc::{Status, quote};
 use crate::http::http1;
 use crate::log_core::mailbox::messages::Status as MemberStatus;
 use crate::log_core::mailbox::rpc;
-use crate::net::{Connections, Exchange, Net};
+use crate::net::{Connections, HttpExchangeId, Net};
 use crate::reactor::serve;
 use crate::state::version::storage_version;
-use health::{Check, Failure, ProbeKind};
+use health::{Failure, HealthCheck, ProbeKind};
 use response::{AllowedOrigin, ListenerRole, Response, TEXT, respond};
 
 /// An endpoint whose response depends on the member's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Endpoint {
+enum StatusEndpoint {
     /// `/metrics`, with any HTTP method.
     Metrics,
     /// `/version`.
@@ -44,16 +44,16 @@ enum Endpoint {
     /// `/livez`, `/readyz` and the paths of single checks.
     Checks {
         kind: ProbeKind,
-        checks: Vec<Check>,
+        checks: Vec<HealthCheck>,
         verbose: bool,
     },
 }
 
-impl Endpoint {
+impl StatusEndpoint {
     /// Whether the endpoint needs the member's status from the log core.
     fn needs_status(&self) -> bool {
         match self {
-            Endpoint::Checks { checks, .. } => checks.iter().any(|check| check.needs_status()),
+            StatusEndpoint::Checks { checks, .. } => checks.iter().any(|check| check.needs_status()),
             _ => true,
         }
     }
@@ -61,11 +61,13 @@ impl Endpoint {
     /// Whether the endpoint needs a ReadIndex round.
     fn is_linearizable(&self) -> bool {
         match self {
-            Endpoint::Health { serializable, .. } => !serializable,
-            Endpoint::Checks { checks, .. } => checks.contains(&Check::LinearizableRead),
-            Endpoint::Downgrade => true,
-            Endpoint::Metrics | Endpoint::Version | Endpoint::Variables | Endpoint::Members => false,
-            Endpoint::PeerVersion(_) => false,
+            StatusEndpoint::Health { serializable, .. } => !serializable,
+            StatusEndpoint::Checks { checks, .. } => checks.contains(&HealthCheck::LinearizableRead),
+            StatusEndpoint::Downgrade => true,
+            StatusEndpoint::Metrics | StatusEndpoint::Version | StatusEndpoint::Variables | StatusEndpoint::Members => {
+                false
+            }
+            StatusEndpoint::PeerVersion(_) => false,
         }
     }
 }
@@ -79,22 +81,28 @@ const HEALTH_RANGES: u64 = 1;
 /// The result of routing a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Route {
-    Endpoint(Endpoint),
+    Endpoint(StatusEndpoint),
     /// A JSON gateway call, with the path after `/v3/`.
     Call(String),
     Response(Response),
 }
 
 /// An HTTP request that waits for the member's status from the log core.
-struct EndpointRequest {
-    exchange: Exchange,
+struct HttpRequestAwaitingStatus {
+    exchange: HttpExchangeId,
     allowed_origin: AllowedOrigin,
-    endpoint: Endpoint,
+    endpoint: StatusEndpoint,
     role: ListenerRole,
 }
 
 /// Handles a plain HTTP request.
-pub(super) fn handle(core: &mut ApiCore, net: &mut Net, exchange: Exchange, request: &http1::Request, body: &[u8]) {
+pub(super) fn handle(
+    core: &mut ApiCore,
+    net: &mut Net,
+    exchange: HttpExchangeId,
+    request: &http1::Request,
+    body: &[u8],
+) {
     let listener = net.peer(exchange.connection).map_or(0, |peer| peer.listener);
     let role = core.settings.listener_roles.get(listener).copied().unwrap_or_default();
     if role == ListenerRole::Peer && leader_requests::try_handle(core, net, exchange, request, body) {
@@ -116,7 +124,7 @@ pub(super) fn handle(core: &mut ApiCore, net: &mut Net, exchange: Exchange, requ
         Route::Endpoint(endpoint) => endpoint,
     };
     let needs_status = endpoint.needs_status();
-    let pending = EndpointRequest {
+    let pending = HttpRequestAwaitingStatus {
         exchange,
         allowed_origin,
         endpoint,
@@ -157,23 +165,23 @@ fn misdirected(host: &[u8]) -> Response {
 }
 
 /// Queries the log core for the member's status, then responds to the HTTP request.
-async fn query_and_respond(connections: Connections<ApiCore>, pending: EndpointRequest) {
+async fn query_and_respond(connections: Connections<ApiCore>, pending: HttpRequestAwaitingStatus) {
     // Without a leader, /health reports that instead of attempting ReadIndex.
     let has_leader = connections.with(|core, _| core.settings.raft_status.leader() != 0);
-    let reports_no_leader = matches!(pending.endpoint, Endpoint::Health { .. }) && !has_leader;
+    let reports_no_leader = matches!(pending.endpoint, StatusEndpoint::Health { .. }) && !has_leader;
     let read_index_error = match pending.endpoint.is_linearizable() && !reports_no_leader {
         true => read_index(&connections).await.err(),
         false => None,
     };
     let status = match &read_index_error {
         // After a failed ReadIndex round, the other `/livez` and `/readyz` checks can still run.
-        Some(failure) if !matches!(pending.endpoint, Endpoint::Checks { .. }) => Err(failure.clone()),
+        Some(failure) if !matches!(pending.endpoint, StatusEndpoint::Checks { .. }) => Err(failure.clone()),
         _ => query(&connections, rpc::Status {}).await,
     };
     connections.with(|core, net| pending.respond(core, net, status.as_deref(), read_index_error.as_ref()));
 }
 
-impl EndpointRequest {
+impl HttpRequestAwaitingStatus {
     /// Responds to an HTTP request, given the member's status and the error of the ReadIndex round, if it failed.
     fn respond(
         self,
@@ -184,25 +192,25 @@ impl EndpointRequest {
     ) {
         let cluster_id = core.settings.identity.cluster_id;
         let response = match (self.endpoint, status) {
-            (Endpoint::Metrics, status) => {
+            (StatusEndpoint::Metrics, status) => {
                 let body = metrics::render(core, status.ok());
                 // As in etcd, a scrape does not include itself in the count.
                 core.metrics.scrapes.add(1);
                 Response::new(200, METRICS, body)
             }
-            (Endpoint::Version, Ok(status)) => version(core, status, self.role),
-            (Endpoint::PeerVersion(query), Ok(status)) => query.respond(
+            (StatusEndpoint::Version, Ok(status)) => version(core, status, self.role),
+            (StatusEndpoint::PeerVersion(query), Ok(status)) => query.respond(
                 version(core, status, self.role),
                 &status.membership.own,
                 &core.settings.raft_status,
             ),
-            (Endpoint::Variables, status) => debug_vars::render(status.ok()),
-            (Endpoint::Members, Ok(status)) => endpoints::members(cluster_id, &status.members),
-            (Endpoint::Downgrade, status) => endpoints::downgrade(cluster_id, status),
-            (Endpoint::Version | Endpoint::PeerVersion(_) | Endpoint::Members, Err(error)) => {
+            (StatusEndpoint::Variables, status) => debug_vars::render(status.ok()),
+            (StatusEndpoint::Members, Ok(status)) => endpoints::members(cluster_id, &status.members),
+            (StatusEndpoint::Downgrade, status) => endpoints::downgrade(cluster_id, status),
+            (StatusEndpoint::Version | StatusEndpoint::PeerVersion(_) | StatusEndpoint::Members, Err(error)) => {
                 Response::error(503, &error.message)
             }
-            (Endpoint::Health { excluded, serializable }, status) => {
+            (StatusEndpoint::Health { excluded, serializable }, status) => {
                 let problem = match status {
                     Ok(status) => health::problem(status, &excluded, serializable),
                     Err(error) => Some(format!("RANGE ERROR:{}", error.message)),
@@ -216,7 +224,7 @@ impl EndpointRequest {
                 counter.add(1);
                 health::response(problem)
             }
-            (Endpoint::Checks { kind, checks, verbose }, status) => {
+            (StatusEndpoint::Checks { kind, checks, verbose }, status) => {
                 let status = status.map_err(|error| error.message.as_ref());
                 check(core, kind, &checks, verbose, status, read_index_error)
             }
@@ -228,14 +236,14 @@ impl EndpointRequest {
 fn check(
     core: &ApiCore,
     kind: ProbeKind,
-    checks: &[Check],
+    checks: &[HealthCheck],
     verbose: bool,
     status: Result<&MemberStatus, Failure>,
     read_index_error: Option<&Status>,
 ) -> Response {
     let own = core.settings.identity.member_id;
     let results = checks.iter().map(|check| match read_index_error {
-        Some(failure) if *check == Check::LinearizableRead => (*check, Err(failure.message.to_string())),
+        Some(failure) if *check == HealthCheck::LinearizableRead => (*check, Err(failure.message.to_string())),
         _ => (*check, check.run(own, status)),
     });
     let results: Vec<_> = results.collect();
@@ -285,16 +293,16 @@ fn route(role: ListenerRole, has_gateway: bool, request: &http1::Request) -> Rou
     if let Some(path) = path.strip_prefix(gateway::ROOT).filter(|_| has_gateway) {
         return Route::Call(path.to_string());
     }
-    let query = Query::parse(request.query());
+    let query = UrlQueryParams::parse(request.query());
     let endpoint = match path.as_str() {
-        "/version" if role == ListenerRole::Client => Endpoint::Version,
-        "/version" if role == ListenerRole::Peer => Endpoint::PeerVersion(VersionQuery::parse(request.query())),
-        "/debug/vars" if role == ListenerRole::Client => Endpoint::Variables,
-        "/members" if role == ListenerRole::Peer => Endpoint::Members,
-        "/downgrade/enabled" if role == ListenerRole::Peer => Endpoint::Downgrade,
+        "/version" if role == ListenerRole::Client => StatusEndpoint::Version,
+        "/version" if role == ListenerRole::Peer => StatusEndpoint::PeerVersion(VersionQuery::parse(request.query())),
+        "/debug/vars" if role == ListenerRole::Client => StatusEndpoint::Variables,
+        "/members" if role == ListenerRole::Peer => StatusEndpoint::Members,
+        "/downgrade/enabled" if role == ListenerRole::Peer => StatusEndpoint::Downgrade,
         _ if role == ListenerRole::Peer => return Route::Response(Response::error(404, "404 page not found")),
-        "/metrics" => return Route::Endpoint(Endpoint::Metrics),
-        "/health" => Endpoint::Health {
+        "/metrics" => return Route::Endpoint(StatusEndpoint::Metrics),
+        "/health" => StatusEndpoint::Health {
             excluded: query.all("exclude"),
             serializable: query.first("serializable") == Some("true"),
         },
@@ -304,13 +312,13 @@ fn route(role: ListenerRole, has_gateway: bool, request: &http1::Request) -> Rou
                 let checks = kind.all_checks();
                 let checks = checks.filter(|check| !excluded.iter().any(|name| name == check.name()));
                 let verbose = query.has("verbose");
-                Endpoint::Checks {
+                StatusEndpoint::Checks {
                     kind,
                     checks: checks.collect(),
                     verbose,
                 }
             }
-            Some((kind, Some(check))) => Endpoint::Checks {
+            Some((kind, Some(check))) => StatusEndpoint::Checks {
                 kind,
                 checks: vec![check],
                 verbose: query.has("verbose"),
@@ -392,16 +400,16 @@ fn unescape(text: &str, plus_is_space: bool) -> Option<String> {
 }
 
 /// The parameters of a query string. Like Go, it skips malformed pairs.
-struct Query(Vec<(String, String)>);
+struct UrlQueryParams(Vec<(String, String)>);
 
-impl Query {
-    fn parse(query: &str) -> Query {
+impl UrlQueryParams {
+    fn parse(query: &str) -> UrlQueryParams {
         let pairs = query.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';'));
         let pairs = pairs.filter_map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             Some((unescape(name, true)?, unescape(value, true)?))
         });
-        Query(pairs.collect())
+        UrlQueryParams(pairs.collect())
     }
 
     fn has(&self, name: &str) -> bool {

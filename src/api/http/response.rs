@@ -2,7 +2,7 @@
 
 use crate::http::date::UtcDateTime;
 use crate::http::http1::ResponseError;
-use crate::net::{Exchange, Net};
+use crate::net::{HttpExchangeId, Net};
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -66,7 +66,12 @@ pub(in crate::api) const TEXT: &str = "text/plain; charset=utf-8";
 pub(in crate::api) type AllowedOrigin = Option<Arc<str>>;
 
 /// Sends a complete response.
-pub(in crate::api) fn respond(net: &mut Net, exchange: Exchange, allowed_origin: &AllowedOrigin, response: &Response) {
+pub(in crate::api) fn respond(
+    net: &mut Net,
+    exchange: HttpExchangeId,
+    allowed_origin: &AllowedOrigin,
+    response: &Response,
+) {
     // Sending fails only if the client has disconnected.
     let _ = with_fields(allowed_origin, response, |fields| {
         net.respond(exchange, response.status, fields, response.body.as_bytes())
@@ -76,7 +81,7 @@ pub(in crate::api) fn respond(net: &mut Net, exchange: Exchange, allowed_origin:
 /// Starts a response whose body follows in parts.
 pub(in crate::api) fn start(
     net: &mut Net,
-    exchange: Exchange,
+    exchange: HttpExchangeId,
     allowed_origin: &AllowedOrigin,
     response: &Response,
 ) -> Result<(), ResponseError> {
@@ -103,7 +108,7 @@ fn with_fields<R>(allowed_origin: &AllowedOrigin, response: &Response, act: impl
 }
 
 /// Sends a protobuf response to another member.
-pub(in crate::api) fn respond_protobuf(net: &mut Net, exchange: Exchange, body: &[u8]) {
+pub(in crate::api) fn respond_protobuf(net: &mut Net, exchange: HttpExchangeId, body: &[u8]) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let date = UtcDateTime::from_unix(now.as_secs()).to_string();
     let fields = [("Content-Type", "application/protobuf"), ("Date", &date)];

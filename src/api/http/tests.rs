@@ -24,7 +24,7 @@ fn response_to(role: ListenerRole, method: &str, target: &str) -> Response {
     }
 }
 
-fn endpoint(target: &str) -> Endpoint {
+fn endpoint(target: &str) -> StatusEndpoint {
     match route(ListenerRole::Metrics, true, &request("GET", target)) {
         Route::Endpoint(endpoint) => endpoint,
         other => panic!("{target} leads to {other:?}"),
@@ -40,7 +40,7 @@ fn malformed_path_is_rejected() {
 
 #[test]
 fn paths_are_routed_like_etcd() {
-    let health = |excluded: &[&str], serializable| Endpoint::Health {
+    let health = |excluded: &[&str], serializable| StatusEndpoint::Health {
         excluded: excluded.iter().map(|name| name.to_string()).collect(),
         serializable,
     };
@@ -51,31 +51,31 @@ fn paths_are_routed_like_etcd() {
         endpoint("/health?exclude=NOSPACE&exclude=&exclude=%43ORRUPT&a;b&exclude=%zz"),
         health(&["NOSPACE", "CORRUPT"], false)
     );
-    let checks = |kind, checks: &[Check], verbose| Endpoint::Checks {
+    let checks = |kind, checks: &[HealthCheck], verbose| StatusEndpoint::Checks {
         kind,
         checks: checks.to_vec(),
         verbose,
     };
     assert_eq!(
         endpoint("/livez"),
-        checks(ProbeKind::Live, &[Check::SerializableRead], false)
+        checks(ProbeKind::Live, &[HealthCheck::SerializableRead], false)
     );
     assert_eq!(
         endpoint("/readyz?verbose&exclude=linearizable_read&exclude=x"),
         checks(
             ProbeKind::Ready,
             &[
-                Check::DataCorruption,
-                Check::SerializableRead,
-                Check::NonLearner,
-                Check::ApplyProgress
+                HealthCheck::DataCorruption,
+                HealthCheck::SerializableRead,
+                HealthCheck::NonLearner,
+                HealthCheck::ApplyProgress
             ],
             true
         )
     );
     assert_eq!(
         endpoint("/readyz/non_learner?exclude=non_learner"),
-        checks(ProbeKind::Ready, &[Check::NonLearner], false)
+        checks(ProbeKind::Ready, &[HealthCheck::NonLearner], false)
     );
     for unknown in [
         "/",
@@ -95,7 +95,7 @@ fn paths_are_routed_like_etcd() {
     }
     assert_eq!(
         route(ListenerRole::Client, true, &request("GET", "/version")),
-        Route::Endpoint(Endpoint::Version)
+        Route::Endpoint(StatusEndpoint::Version)
     );
 }
 
@@ -247,8 +247,8 @@ fn readyz_lists_failed_checks() {
 #[test]
 fn peer_listener_serves_only_peer_endpoints() {
     for (target, expected) in [
-        ("/version", Endpoint::PeerVersion(VersionQuery::Plain)),
-        ("/members", Endpoint::Members),
+        ("/version", StatusEndpoint::PeerVersion(VersionQuery::Plain)),
+        ("/members", StatusEndpoint::Members),
     ] {
         assert_eq!(
             route(ListenerRole::Peer, true, &request("GET", target)),

@@ -1,11 +1,11 @@
 //! Forwards requests that only the leader can serve to its peer URLs, as etcd does, retrying until the request timeout.
 
-use crate::api::core::slots::Permit;
+use crate::api::core::slots::InFlightPermit;
 use crate::api::core::{ApiCore, query};
 use crate::api::error;
 use crate::grpc::Status;
 use crate::limits::transport::LEADER_RETRY_DELAY;
-use crate::log_core::mailbox::messages::{DropReason, LeaderAddress, MemberError};
+use crate::log_core::mailbox::messages::{LeaderAddress, MemberChangeError, RequestDropReason};
 use crate::log_core::mailbox::rpc;
 use crate::net::Connections;
 use crate::peers::transport::{PeerClient, PeerRequest, PeerResponse};
@@ -18,7 +18,7 @@ use prost::Message;
 use std::time::{Duration, Instant};
 
 /// The member list after a learner promotion, or the reason for its rejection.
-type PromotionResult = Result<Vec<Member>, MemberError>;
+type PromotionResult = Result<Vec<Member>, MemberChangeError>;
 
 /// A request that is being forwarded to the leader.
 pub(in crate::api) struct ForwardedRequest {
@@ -27,7 +27,7 @@ pub(in crate::api) struct ForwardedRequest {
     deadline: Instant,
     /// The client's auth token, for requests that the leader authorizes itself.
     token: Option<String>,
-    _slot: Permit,
+    _slot: InFlightPermit,
 }
 
 impl ForwardedRequest {
@@ -43,7 +43,7 @@ impl ForwardedRequest {
             client: core.peers.client.clone(),
             deadline: Instant::now() + core.settings.request_timeout,
             token: None,
-            _slot: slot.ok_or_else(|| error::dropped(DropReason::TooManyRequests))?,
+            _slot: slot.ok_or_else(|| error::dropped(RequestDropReason::TooManyRequests))?,
         })
     }
 
@@ -174,16 +174,16 @@ impl ForwardedRequest {
             let text = String::from_utf8_lossy(&response.body);
             match response.status {
                 200 => Some(Ok(serde_json::from_slice(&response.body).ok()?)),
-                404 => Some(Err(MemberError::NotFound)),
-                412 if text.contains("read-only replica") => Some(Err(MemberError::ReadOnlyReplica)),
-                412 if text.contains("in sync with leader") => Some(Err(MemberError::LearnerNotReady)),
-                412 if text.contains("can only promote a learner") => Some(Err(MemberError::NotLearner)),
+                404 => Some(Err(MemberChangeError::NotFound)),
+                412 if text.contains("read-only replica") => Some(Err(MemberChangeError::ReadOnlyReplica)),
+                412 if text.contains("in sync with leader") => Some(Err(MemberChangeError::LearnerNotReady)),
+                412 if text.contains("can only promote a learner") => Some(Err(MemberChangeError::NotLearner)),
                 _ => None,
             }
         };
         let locally = async || {
             let result = query(&self.connections, change.clone()).await.ok()?;
-            Some(result).filter(|result| *result != Err(MemberError::NotLeader))
+            Some(result).filter(|result| *result != Err(MemberChangeError::NotLeader))
         };
         self.send_to_leader(&format!("POST /members/promote/{id}"), &[], read, locally)
             .await

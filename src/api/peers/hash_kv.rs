@@ -8,7 +8,7 @@ use crate::http::http1;
 use crate::limits::PIN_AGE_MAX;
 use crate::mvcc::compactions::KvHash;
 use crate::mvcc::view::View;
-use crate::net::{Connections, Exchange, Net};
+use crate::net::{Connections, HttpExchangeId, Net};
 use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, field};
 use crate::reactor::serve;
 use crate::state::StateError;
@@ -119,7 +119,7 @@ fn hash_response(cluster_id: u64, hash: KvHash, revision: i64) -> Response {
 pub(in crate::api) fn handle(
     core: &mut ApiCore,
     net: &mut Net,
-    exchange: Exchange,
+    exchange: HttpExchangeId,
     request: &http1::Request,
     body: &[u8],
 ) {

@@ -11,9 +11,9 @@ use crate::api::peers::profiles;
 use crate::grpc::Status;
 use crate::http::http1;
 use crate::limits::transport::LEASE_REQUEST_BYTES_MAX;
-use crate::log_core::mailbox::messages::{MemberChange, MemberError};
+use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
 use crate::log_core::mailbox::rpc;
-use crate::net::{Connections, Exchange, Net};
+use crate::net::{Connections, HttpExchangeId, Net};
 use crate::peers::transport::Transport;
 use crate::proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader,
@@ -87,7 +87,7 @@ fn parse(request: &http1::Request, body: &[u8]) -> Option<Result<LeaderRequest, 
 pub(in crate::api) fn try_handle(
     core: &mut ApiCore,
     net: &mut Net,
-    exchange: Exchange,
+    exchange: HttpExchangeId,
     request: &http1::Request,
     body: &[u8],
 ) -> bool {
@@ -182,7 +182,7 @@ async fn promote(
         reachable: None,
     };
     let mut result = query(connections, change.clone()).await?;
-    if result == Err(MemberError::NotLeader) {
+    if result == Err(MemberChangeError::NotLeader) {
         result = ForwardedRequest::begin(connections)?
             .promote(&change, member, token)
             .await?;
@@ -227,17 +227,17 @@ fn time_to_live_response(id: i64, lease: TimeToLive) -> LeaseInternalResponse {
     }
 }
 
-fn promoted(cluster_id: u64, result: Result<Vec<Member>, MemberError>) -> Response {
+fn promoted(cluster_id: u64, result: Result<Vec<Member>, MemberChangeError>) -> Response {
     match result {
         Ok(members) => endpoints::members(cluster_id, &members),
-        Err(MemberError::NotFound) => Response::error(404, "membership: ID not found"),
-        Err(MemberError::NotLearner) => Response::error(412, "membership: can only promote a learner member"),
+        Err(MemberChangeError::NotFound) => Response::error(404, "membership: ID not found"),
+        Err(MemberChangeError::NotLearner) => Response::error(412, "membership: can only promote a learner member"),
         // An etcd follower retries until it times out, unless the response text contains an error that etcd knows.
-        Err(MemberError::ReadOnlyReplica) => Response::error(
+        Err(MemberChangeError::ReadOnlyReplica) => Response::error(
             412,
             "membership: can only promote a learner member that is not a read-only replica",
         ),
-        Err(MemberError::LearnerNotReady) => Response::error(
+        Err(MemberChangeError::LearnerNotReady) => Response::error(
             412,
             "etcdserver: can only promote a learner member which is in sync with leader",
         ),

@@ -10,7 +10,7 @@ use crate::api::http::response::Response;
 use crate::api::peers::task_context::PeerTaskContext;
 use crate::limits::{MEMBER_PROBE_TIMEOUT, PROFILE_POLL_INTERVAL};
 use crate::log_core::mailbox::messages::Request;
-use crate::log_core::mailbox::profile::{MemberProfile, MembershipStatus};
+use crate::log_core::mailbox::profile::{AutoMembershipFlags, MembershipStatus};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::net::Connections;
 use crate::peers::transport::{PeerRequest, PeerResponse};
@@ -63,7 +63,7 @@ impl VersionQuery {
 
     /// Adds this member's profile (its automatic-membership flags) to the `/version` response, if this kind of request
     /// needs it.
-    pub fn respond(self, response: Response, own: &MemberProfile, raft_status: &SharedRaftStatus) -> Response {
+    pub fn respond(self, response: Response, own: &AutoMembershipFlags, raft_status: &SharedRaftStatus) -> Response {
         if self == VersionQuery::Announcement {
             raft_status.request_profiles();
         }
@@ -76,15 +76,15 @@ impl VersionQuery {
 
     /// The profile (automatic-membership flags) of member `id` in its `/version` response. A malformed profile, or that
     /// of another member which now has the URL, counts as no response.
-    fn profile_in(self, response: &PeerResponse, id: u64) -> Option<MemberProfile> {
+    fn profile_in(self, response: &PeerResponse, id: u64) -> Option<AutoMembershipFlags> {
         let header = response.fields.iter().find(|(name, _)| name == HEADER);
         let profile = match header {
             Some((_, json)) => serde_json::from_slice(json).ok()?,
             None if self == VersionQuery::Plain => return None,
-            None => MemberProfile {
+            None => AutoMembershipFlags {
                 id,
                 is_etcd: true,
-                ..MemberProfile::default()
+                ..AutoMembershipFlags::default()
             },
         };
         (response.status == 200 && profile.id == id).then_some(profile)

@@ -12,14 +12,14 @@ use crate::api::peers::task_context::PeerTaskContext;
 use crate::limits::VERSION_MONITOR_POLL_INTERVAL;
 use crate::net::Connections;
 use crate::reactor::serve;
-use crate::state::version::VersionHold;
+use crate::state::version::ClusterVersionCap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
 /// Logs that the cluster version is held at the imported etcd's, waits until that hold ends, and then removes `marker`,
 /// the file that records the import.
-pub async fn run(connections: Connections<ApiCore>, hold: Arc<VersionHold>, marker: PathBuf) {
+pub async fn run(connections: Connections<ApiCore>, hold: Arc<ClusterVersionCap>, marker: PathBuf) {
     let cx = PeerTaskContext::new(&connections);
     let (version, mut is_logged) = (hold.version.short(), false);
     loop {

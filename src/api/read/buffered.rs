@@ -4,28 +4,30 @@
 //! a background task first reserves memory for the records that it fetches and for twice the response, which briefly
 //! exists both as a message and encoded. Larger responses to writes are streamed instead, see `write_response`.
 
-use crate::api::core::{ApiCore, CallProgress, Caller, Context, Priority, ReadTarget, TaskExit, WriteRequest};
-use crate::api::encode::{self, RangeResolver, encode};
+use crate::api::core::{
+    ApiCore, Caller, Context, KeyReadingRequest, RaftWaitProgress, TaskExit, TaskPriority, WriteRequest,
+};
+use crate::api::encode::{self, TxnRangeResolver, encode};
 use crate::api::error;
 use crate::api::read::long_range;
-use crate::api::read::memory::MemoryGrant;
-use crate::api::read::records::{CacheLookup, PageReader, Records};
+use crate::api::read::memory::ReadMemoryReservation;
+use crate::api::read::records::{PageCacheLookupResult, PageReader, Records};
 use crate::api::read::short_range::{finish_cached, is_small_page};
 use crate::api::read::write_response::{WriteResponse, failure_after_apply};
 use crate::grpc::Status;
 use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS};
-use crate::mvcc::index::{KeyReader, PinnedIndex};
-use crate::mvcc::readers::RevisionHold;
+use crate::mvcc::index::{KeyIndexReader, PinnedIndex};
+use crate::mvcc::readers::CompactionGuard;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::Net;
 use crate::pages::{PageAddress, RecordId};
 use crate::proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 use crate::reactor::serve;
-use crate::state::compare::RangeCompares;
-use crate::state::outcome::{ApplyResponse, OperationOutcome, RangeOutcome, TxnOutcome};
+use crate::state::compare::TxnRangeCompareEvaluator;
+use crate::state::outcome::{ApplyResponse, RangeOutcome, TxnOperationOutcome, TxnOutcome};
 use crate::state::plan;
-use crate::state::range::{RangeRows, RangeRun, ReadableRevisions};
+use crate::state::range::{RangeEvaluator, RangeQueryResult, ReadableRevisions};
 use bytes::Bytes;
 
 /// Why the response to a write cannot be encoded right away.
@@ -42,7 +44,7 @@ pub(in crate::api) fn read_txn(
     caller: Caller,
     request: TxnRequest,
 ) -> Result<(), Status> {
-    core.calls.set_progress(caller, CallProgress::Readable(net.now()));
+    core.calls.set_progress(caller, RaftWaitProgress::Readable(net.now()));
     // The range count for the metrics is an estimate: the branch taken and the number of compares evaluated are not
     // known yet.
     let ranges = (request.compare.len() + request.success.len().max(request.failure.len())) as u64;
@@ -63,7 +65,7 @@ fn serve_read_txn(
     let index = core.reads.index.clone();
     let pinned = index.pin();
     let view = pinned.view();
-    let readable = core.auth(caller).readable(view, ReadTarget::Txn(&request))?;
+    let readable = core.auth(caller).readable(view, KeyReadingRequest::Txn(&request))?;
     match read_small_txn(
         &request,
         readable,
@@ -75,7 +77,9 @@ fn serve_read_txn(
         Ok(bytes) if !waits_for_memory(net, caller, &bytes, loads) => {
             return core.respond_bytes(net, caller, &bytes);
         }
-        Err(CacheLookup::Miss(address, id)) if loads > 0 && is_small_page(&address) && core.reads.store.owns(view) => {
+        Err(PageCacheLookupResult::Miss(address, id))
+            if loads > 0 && is_small_page(&address) && core.reads.store.owns(view) =>
+        {
             after_load(
                 core,
                 caller,
@@ -101,7 +105,7 @@ fn serve_read_txn(
         caller,
         view,
         at_main,
-        Priority::Background,
+        TaskPriority::Background,
         move |task, view| async move {
             let mut grant = task.grant();
             let bytes = encode_read_txn(&task, view, readable, &request, identity, &mut grant).await?;
@@ -121,7 +125,7 @@ fn after_load(
     resume: impl FnOnce(&mut ApiCore, &mut Net, &View) + 'static,
 ) {
     let view = view.clone();
-    core.spawn_task(caller, Priority::Foreground, None, move |cx| async move {
+    core.spawn_task(caller, TaskPriority::Foreground, None, move |cx| async move {
         let loaded = cx
             .pages
             .load_with_read_ahead(&view, &address, id)
@@ -154,7 +158,7 @@ pub(in crate::api) fn respond_to_write(
     caller: Caller,
     write: AppliedWrite,
     view: &View,
-    hold: Option<RevisionHold>,
+    hold: Option<CompactionGuard>,
 ) {
     respond_to_write_within(core, net, caller, write, view, hold, API_SMALL_LOADS);
 }
@@ -166,7 +170,7 @@ fn respond_to_write_within(
     caller: Caller,
     write: AppliedWrite,
     view: &View,
-    hold: Option<RevisionHold>,
+    hold: Option<CompactionGuard>,
     loads: usize,
 ) {
     if !core.reads.store.owns(view) {
@@ -184,7 +188,7 @@ fn respond_to_write_within(
         // The response needs an async task, and none starts during shutdown.
         return core.fail(net, caller, &error::timed_out());
     }
-    if let Err(CacheLookup::Miss(address, id)) = encoded
+    if let Err(PageCacheLookupResult::Miss(address, id)) = encoded
         && loads > 0
         && is_small_page(&address)
     {
@@ -200,7 +204,7 @@ fn respond_to_write_within(
     // Start the time limit for reads, because an earlier compaction may already be waiting for this pinned revision.
     core.start_read_deadline();
     let response = WriteResponse::new(&write.payload, write.answer, core.settings.identity, view.term);
-    core.spawn_task(caller, Priority::Background, reads_at, move |cx| async move {
+    core.spawn_task(caller, TaskPriority::Background, reads_at, move |cx| async move {
         response
             .send(&cx)
             .await
@@ -208,8 +212,8 @@ fn respond_to_write_within(
     });
 }
 
-/// Encodes the response to a write, or returns the missing page. [`CacheLookup::SlowPath`] if it is too large.
-fn encode_small_write(core: &ApiCore, write: &AppliedWrite, view: &View) -> Result<Bytes, CacheLookup> {
+/// Encodes the response to a write, or returns the missing page. [`PageCacheLookupResult::SlowPath`] if it is too large.
+fn encode_small_write(core: &ApiCore, write: &AppliedWrite, view: &View) -> Result<Bytes, PageCacheLookupResult> {
     let pinned = core.reads.index.pin();
     let rows = match (&write.answer, &write.payload) {
         (ApplyResponse::Delete(delete), _) => delete.previous.len() as u64,
@@ -217,38 +221,38 @@ fn encode_small_write(core: &ApiCore, write: &AppliedWrite, view: &View) -> Resu
         _ => 1,
     };
     if rows > API_SLICE_ROWS as u64 {
-        return Err(CacheLookup::SlowPath);
+        return Err(PageCacheLookupResult::SlowPath);
     }
     let mut records = Records::resident(view);
     let encode = |records: &Records<'_>| encode_write(&pinned, write, core.settings.identity, view, records);
     let missing = match encode(&records) {
         Ok(bytes) => return Ok(bytes),
-        Err(EncodeFailure::TooLarge) => return Err(CacheLookup::SlowPath),
+        Err(EncodeFailure::TooLarge) => return Err(PageCacheLookupResult::SlowPath),
         Err(EncodeFailure::MissingRecords(missing)) => missing,
     };
     match records.take_cached(&core.reads.pages, &missing, API_PART_BYTES) {
-        CacheLookup::Hit => encode(&records).map_err(|_| CacheLookup::SlowPath),
-        miss @ CacheLookup::Miss(..) if missing.len() <= API_DIRECT_ROWS => Err(miss),
-        _ => Err(CacheLookup::SlowPath),
+        PageCacheLookupResult::Hit => encode(&records).map_err(|_| PageCacheLookupResult::SlowPath),
+        miss @ PageCacheLookupResult::Miss(..) if missing.len() <= API_DIRECT_ROWS => Err(miss),
+        _ => Err(PageCacheLookupResult::SlowPath),
     }
 }
 
 /// Upper bound on the number of records that the response to an applied transaction returns or sorts.
-fn rows_at_most(request: &TxnRequest, txn: &TxnOutcome, keys: &impl KeyReader) -> u64 {
+fn rows_at_most(request: &TxnRequest, txn: &TxnOutcome, keys: &impl KeyIndexReader) -> u64 {
     let branch = if txn.succeeded {
         &request.success
     } else {
         &request.failure
     };
-    let rows = |(operation, outcome): (&RequestOp, &OperationOutcome)| match (outcome, &operation.request) {
-        (OperationOutcome::Range(RangeOutcome::Evaluated(run)), _) => run.rows().len() as u64,
-        (OperationOutcome::Range(RangeOutcome::Deferred { at_main, .. }), Some(Request::RequestRange(range)))
+    let rows = |(operation, outcome): (&RequestOp, &TxnOperationOutcome)| match (outcome, &operation.request) {
+        (TxnOperationOutcome::Range(RangeOutcome::Evaluated(run)), _) => run.rows().len() as u64,
+        (TxnOperationOutcome::Range(RangeOutcome::Deferred { at_main, .. }), Some(Request::RequestRange(range)))
             if !range.range_end.is_empty() =>
         {
-            RangeRun::rows_at_most(range, keys, *at_main)
+            RangeEvaluator::rows_at_most(range, keys, *at_main)
         }
-        (OperationOutcome::Txn(nested), Some(Request::RequestTxn(request))) => rows_at_most(request, nested, keys),
-        (OperationOutcome::Delete(delete), _) => delete.previous.len() as u64,
+        (TxnOperationOutcome::Txn(nested), Some(Request::RequestTxn(request))) => rows_at_most(request, nested, keys),
+        (TxnOperationOutcome::Delete(delete), _) => delete.previous.len() as u64,
         _ => 1,
     };
     branch.iter().zip(&txn.operations).map(rows).sum()
@@ -260,7 +264,7 @@ async fn encode_read_txn(
     readable: ReadableRevisions,
     request: &TxnRequest,
     identity: encode::Identity,
-    grant: &mut MemoryGrant,
+    grant: &mut ReadMemoryReservation,
 ) -> Result<Bytes, TaskExit> {
     let mut records = Records::resident(&view);
     let missing = {
@@ -268,7 +272,7 @@ async fn encode_read_txn(
         records.missing(plan::needed_by_txn(request, &pinned, view.revision))
     };
     cx.fetch(&view, &mut records, missing, grant).await?;
-    let mut comparing = RangeCompares::new(request);
+    let mut comparing = TxnRangeCompareEvaluator::new(request);
     while !comparing.is_done() {
         comparing.step(&cx.index.pin(), view.revision, &records);
         serve::yield_now().await;
@@ -291,7 +295,7 @@ async fn encode_read_txn(
     Ok(encode(&response.expect("all records were fetched")))
 }
 
-/// Encodes the response to a small transaction, or returns the missing page. [`CacheLookup::SlowPath`] if it is large.
+/// Encodes the response to a small transaction, or returns the missing page. [`PageCacheLookupResult::SlowPath`] if it is large.
 fn read_small_txn(
     request: &TxnRequest,
     readable: ReadableRevisions,
@@ -299,7 +303,7 @@ fn read_small_txn(
     pages: &PageReader,
     identity: encode::Identity,
     net: &mut Net,
-) -> Result<Result<Bytes, CacheLookup>, Status> {
+) -> Result<Result<Bytes, PageCacheLookupResult>, Status> {
     let view = keys.view();
     let mut records = Records::resident(view);
     let needed = plan::needed_by_txn(request, keys, view.revision);
@@ -309,24 +313,24 @@ fn read_small_txn(
         if values + rows <= API_DIRECT_ROWS {
             lookup
         } else {
-            CacheLookup::SlowPath
+            PageCacheLookupResult::SlowPath
         }
     };
     let missing = records.missing(needed);
-    let mut comparing = RangeCompares::new(request);
+    let mut comparing = TxnRangeCompareEvaluator::new(request);
     let compared = records.take_cached(pages, &missing, API_PART_BYTES);
     if !compared.is_hit() {
         return Ok(Err(if_few(compared, 0)));
     }
     if !comparing.step(keys, view.revision, &records) {
-        return Ok(Err(CacheLookup::SlowPath));
+        return Ok(Err(PageCacheLookupResult::SlowPath));
     }
     let mut decided =
         plan::decide_compared(request, &comparing, keys, readable, &records).map_err(|error| error::status(&error))?;
     if !run_short(&mut decided.ranges, keys, net) {
-        return Ok(Err(CacheLookup::SlowPath));
+        return Ok(Err(PageCacheLookupResult::SlowPath));
     }
-    let finished = finish_cached(keys, &mut records, pages, |runs| -> Vec<RangeRows> {
+    let finished = finish_cached(keys, &mut records, pages, |runs| -> Vec<RangeQueryResult> {
         decided.ranges.iter().map(|run| runs.finish(run.clone())).collect()
     });
     let rows = decided.ranges.iter().map(|run| run.rows().len()).sum();
@@ -336,15 +340,17 @@ fn read_small_txn(
     };
     let bytes: usize = ranges.iter().map(|rows| encode::rows_length(rows, &records)).sum();
     if bytes > API_PART_BYTES {
-        return Ok(Err(CacheLookup::SlowPath));
+        return Ok(Err(PageCacheLookupResult::SlowPath));
     }
     let header = identity.header(decided.revision, view.term);
     let response = encode::read_txn_response(header, decided.succeeded, &ranges, &records);
-    Ok(response.map(|response| encode(&response)).ok_or(CacheLookup::SlowPath))
+    Ok(response
+        .map(|response| encode(&response))
+        .ok_or(PageCacheLookupResult::SlowPath))
 }
 
 /// Scans the index for a transaction's ranges. Returns false if together they have too many key-values.
-fn run_short(ranges: &mut [RangeRun], keys: &impl KeyReader, net: &mut Net) -> bool {
+fn run_short(ranges: &mut [RangeEvaluator], keys: &impl KeyIndexReader, net: &mut Net) -> bool {
     let mut left = API_SLICE_ROWS;
     ranges.iter_mut().all(|run| {
         let is_whole = run.step(keys);
@@ -371,7 +377,7 @@ fn lowest_revision(request: &TxnRequest, view: &View) -> i64 {
 
 /// Encodes the response to a write from the records that are in memory.
 fn encode_write(
-    keys: &impl KeyReader,
+    keys: &impl KeyIndexReader,
     write: &AppliedWrite,
     identity: encode::Identity,
     view: &View,
@@ -397,7 +403,7 @@ fn encode_write(
             Ok(encode(&response.expect(complete)))
         }
         (ApplyResponse::Txn(txn), WriteRequest::Txn(request)) => {
-            let mut runs = RangeResolver {
+            let mut runs = TxnRangeResolver {
                 keys,
                 records,
                 missing: Vec::new(),

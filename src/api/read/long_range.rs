@@ -4,11 +4,11 @@
 //! key order, each walk reads key-values from the index in batches and keeps none. Other sort orders have to hold all
 //! key-values, which counts against the memory budget.
 
-use crate::api::core::{ApiCore, Caller, Context, PendingRead, Priority, ReadTarget, TaskExit};
-use crate::api::encode::{self, RangeResolver};
+use crate::api::core::{ApiCore, Caller, Context, KeyReadingRequest, PendingRead, TaskExit, TaskPriority};
+use crate::api::encode::{self, TxnRangeResolver};
 use crate::api::error;
 use crate::api::method::Method;
-use crate::api::read::memory::MemoryGrant;
+use crate::api::read::memory::ReadMemoryReservation;
 use crate::api::read::output::ResponsePartWriter;
 use crate::api::read::records::Records;
 use crate::api::read::walk::{EncodedRangeSize, RangeIterator, measure, row_size};
@@ -17,10 +17,10 @@ use crate::limits::API_SLICE_ROWS;
 use crate::mvcc::view::View;
 use crate::net::Net;
 use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader};
-use crate::proto::wire::{HeaderField, put_varint, varint_length};
+use crate::proto::wire::{EncodedResponseHeader, put_varint, varint_length};
 use crate::reactor::serve;
 use crate::state::depth::decode;
-use crate::state::range::{RangeRows, RangeRun};
+use crate::state::range::{RangeEvaluator, RangeQueryResult};
 use crate::state::validate;
 use bytes::Bytes;
 
@@ -28,7 +28,7 @@ use bytes::Bytes;
 const SORT_MEMORY_FACTOR: usize = 3;
 
 /// Continues a range in a background task, because it is long or needs the disk.
-pub(in crate::api) fn spawn_range(core: &mut ApiCore, net: &mut Net, caller: Caller, view: View, run: &RangeRun) {
+pub(in crate::api) fn spawn_range(core: &mut ApiCore, net: &mut Net, caller: Caller, view: View, run: &RangeEvaluator) {
     let (at_main, run) = (run.at_main(), run.restarted());
     let header = core.settings.identity.header(view.revision, view.term);
     core.spawn_read(
@@ -36,7 +36,7 @@ pub(in crate::api) fn spawn_range(core: &mut ApiCore, net: &mut Net, caller: Cal
         caller,
         view,
         at_main,
-        Priority::Background,
+        TaskPriority::Background,
         move |task, view| async move {
             let walk = walk(&task, run, view).await?;
             send_range(&task, &header, walk).await
@@ -67,8 +67,8 @@ pub(in crate::api) fn range_stream_now(
     request: &RangeRequest,
 ) -> Result<(), Status> {
     let view = core.reads.index.clone().pin().view().clone();
-    let readable = core.auth(caller).readable(&view, ReadTarget::Range(request))?;
-    let run = RangeRun::new(request, readable).map_err(|error| error::status(&error))?;
+    let readable = core.auth(caller).readable(&view, KeyReadingRequest::Range(request))?;
+    let run = RangeEvaluator::new(request, readable).map_err(|error| error::status(&error))?;
     let (at_main, run) = (run.at_main(), run.restarted());
     let header = core.settings.identity.header(view.revision, view.term);
     let chunk_bytes = core.settings.max_request_bytes / 2;
@@ -77,7 +77,7 @@ pub(in crate::api) fn range_stream_now(
         caller,
         view,
         at_main,
-        Priority::Background,
+        TaskPriority::Background,
         move |task, view| async move {
             let walk = walk(&task, run, view).await?;
             send_stream(&task, &header, walk, at_main, chunk_bytes).await
@@ -86,7 +86,7 @@ pub(in crate::api) fn range_stream_now(
     Ok(())
 }
 
-async fn walk(cx: &Context, run: RangeRun, view: View) -> Result<RangeIterator, TaskExit> {
+async fn walk(cx: &Context, run: RangeEvaluator, view: View) -> Result<RangeIterator, TaskExit> {
     if run.is_in_key_order() {
         return Ok(RangeIterator::of_index(run));
     }
@@ -99,10 +99,10 @@ async fn walk(cx: &Context, run: RangeRun, view: View) -> Result<RangeIterator, 
 pub(in crate::api) async fn find(
     cx: &Context,
     view: &View,
-    mut run: RangeRun,
+    mut run: RangeEvaluator,
     records: &mut Records<'_>,
-    grant: &mut MemoryGrant,
-) -> Result<RangeRows, TaskExit> {
+    grant: &mut ReadMemoryReservation,
+) -> Result<RangeQueryResult, TaskExit> {
     loop {
         let before = run.rows().len();
         let done = run.step_within(&cx.index.pin(), API_SLICE_ROWS);
@@ -119,7 +119,7 @@ pub(in crate::api) async fn find(
         cx.fetch(view, records, missing, grant).await?;
     }
     let pinned = cx.index.pin();
-    Ok(RangeResolver {
+    Ok(TxnRangeResolver {
         keys: &pinned,
         records,
         missing: Vec::new(),
@@ -131,7 +131,7 @@ pub(in crate::api) async fn find(
 async fn send_range(cx: &Context, header: &ResponseHeader, mut walk: RangeIterator) -> Result<(), TaskExit> {
     let EncodedRangeSize { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
     let (mut head, mut tail) = (Vec::new(), Vec::new());
-    head.extend_from_slice(&HeaderField::new(header));
+    head.extend_from_slice(&EncodedResponseHeader::new(header));
     if let Some((more, count)) = end {
         encode::put_range_end(&mut tail, more, count);
     }
@@ -163,7 +163,7 @@ async fn send_stream(
         let EncodedRangeSize { rows, length, end } = measure(cx, walk.clone(), chunk_bytes).await?;
         let (mut first, mut tail) = (Vec::new(), Vec::new());
         if let Some((more, count)) = end {
-            first.extend_from_slice(&HeaderField::new(header));
+            first.extend_from_slice(&EncodedResponseHeader::new(header));
             encode::put_range_end(&mut tail, more, count);
         }
         // Field 1 of a `RangeStreamResponse` is the `RangeResponse`.

@@ -10,21 +10,21 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 /// The memory budget of long reads. Clones share it.
 #[derive(Clone, Debug)]
-pub struct ReadMemory {
-    shared: Arc<ReadBudgetState>,
+pub struct ReadMemoryBudget {
+    shared: Arc<ReadMemoryBudgetState>,
 }
 
 #[derive(Debug)]
-struct ReadBudgetState {
+struct ReadMemoryBudgetState {
     max: usize,
     used: AtomicUsize,
     /// Whether a read is currently overdrawing the budget.
     exceeded: AtomicBool,
 }
 
-/// The result of [`MemoryGrant::grow`].
+/// The result of [`ReadMemoryReservation::grow`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReserveResult {
+pub enum MemoryReserveResult {
     /// The bytes are reserved.
     Granted,
     /// Other reads must release memory before this reservation can grow.
@@ -35,17 +35,17 @@ pub enum ReserveResult {
 
 /// One read's memory reservation, released on drop.
 #[derive(Debug)]
-pub struct MemoryGrant {
-    shared: Arc<ReadBudgetState>,
+pub struct ReadMemoryReservation {
+    shared: Arc<ReadMemoryBudgetState>,
     bytes: usize,
     exceeds: bool,
 }
 
-impl ReadMemory {
+impl ReadMemoryBudget {
     /// Creates a read memory budget of `max` bytes.
-    pub fn new(max: usize) -> ReadMemory {
-        ReadMemory {
-            shared: Arc::new(ReadBudgetState {
+    pub fn new(max: usize) -> ReadMemoryBudget {
+        ReadMemoryBudget {
+            shared: Arc::new(ReadMemoryBudgetState {
                 max,
                 used: AtomicUsize::new(0),
                 exceeded: AtomicBool::new(false),
@@ -54,8 +54,8 @@ impl ReadMemory {
     }
 
     /// Creates an empty memory reservation against this budget.
-    pub fn grant(&self) -> MemoryGrant {
-        MemoryGrant {
+    pub fn grant(&self) -> ReadMemoryReservation {
+        ReadMemoryReservation {
             shared: self.shared.clone(),
             bytes: 0,
             exceeds: false,
@@ -73,23 +73,23 @@ impl ReadMemory {
     }
 }
 
-impl MemoryGrant {
+impl ReadMemoryReservation {
     /// Tries to reserve `bytes` more, without waiting.
-    pub fn grow(&mut self, bytes: usize) -> ReserveResult {
-        let ReadBudgetState { max, used, exceeded } = &*self.shared;
+    pub fn grow(&mut self, bytes: usize) -> MemoryReserveResult {
+        let ReadMemoryBudgetState { max, used, exceeded } = &*self.shared;
         if self.bytes.saturating_add(bytes) > *max {
-            return ReserveResult::TooLarge;
+            return MemoryReserveResult::TooLarge;
         }
         let within = |used: usize| used.checked_add(bytes).filter(|used| used <= max);
         if used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, within).is_err() {
             if !self.exceeds && exceeded.swap(true, Ordering::Relaxed) {
-                return ReserveResult::Busy;
+                return MemoryReserveResult::Busy;
             }
             self.exceeds = true;
             used.fetch_add(bytes, Ordering::Relaxed);
         }
         self.bytes += bytes;
-        ReserveResult::Granted
+        MemoryReserveResult::Granted
     }
 
     /// Shrinks this memory reservation to `bytes`.
@@ -104,7 +104,7 @@ impl MemoryGrant {
     }
 }
 
-impl Drop for MemoryGrant {
+impl Drop for ReadMemoryReservation {
     fn drop(&mut self) {
         self.shared.used.fetch_sub(self.bytes, Ordering::Relaxed);
         if self.exceeds {
@@ -119,43 +119,47 @@ mod tests {
 
     #[test]
     fn one_read_may_overdraw_while_the_others_wait() {
-        let memory = ReadMemory::new(100);
+        let memory = ReadMemoryBudget::new(100);
         let (mut first, mut second, mut third) = (memory.grant(), memory.grant(), memory.grant());
         assert_eq!(
             (first.grow(60), second.grow(40)),
-            (ReserveResult::Granted, ReserveResult::Granted)
+            (MemoryReserveResult::Granted, MemoryReserveResult::Granted)
         );
-        assert_eq!(second.grow(60), ReserveResult::Granted, "one read may overdraw");
+        assert_eq!(second.grow(60), MemoryReserveResult::Granted, "one read may overdraw");
         assert_eq!(
             (first.grow(1), third.grow(1)),
-            (ReserveResult::Busy, ReserveResult::Busy)
+            (MemoryReserveResult::Busy, MemoryReserveResult::Busy)
         );
-        assert_eq!(second.grow(1), ReserveResult::TooLarge, "no read may exceed the budget");
+        assert_eq!(
+            second.grow(1),
+            MemoryReserveResult::TooLarge,
+            "no read may exceed the budget"
+        );
         assert_eq!(memory.used(), 160);
         drop(second);
         assert_eq!(
             (first.grow(40), third.grow(1)),
-            (ReserveResult::Granted, ReserveResult::Granted)
+            (MemoryReserveResult::Granted, MemoryReserveResult::Granted)
         );
         drop((first, third));
         assert_eq!(memory.used(), 0);
-        assert_eq!(memory.grant().grow(100), ReserveResult::Granted);
+        assert_eq!(memory.grant().grow(100), MemoryReserveResult::Granted);
     }
 
     #[test]
     fn shrinking_a_grant_unblocks_other_reads() {
-        let memory = ReadMemory::new(100);
+        let memory = ReadMemoryBudget::new(100);
         let (mut first, mut second, mut third) = (memory.grant(), memory.grant(), memory.grant());
         assert_eq!(
             (first.grow(80), second.grow(80)),
-            (ReserveResult::Granted, ReserveResult::Granted)
+            (MemoryReserveResult::Granted, MemoryReserveResult::Granted)
         );
         second.shrink(30);
-        assert_eq!(third.grow(30), ReserveResult::Busy, "the second still overdraws");
+        assert_eq!(third.grow(30), MemoryReserveResult::Busy, "the second still overdraws");
         second.shrink(10);
         assert_eq!(
             (memory.used(), third.grow(30)),
-            (90, ReserveResult::Granted),
+            (90, MemoryReserveResult::Granted),
             "now the third overdraws"
         );
         second.shrink(50);
@@ -164,18 +168,18 @@ mod tests {
 
     #[test]
     fn concurrent_grants_stay_bounded_and_are_all_released() {
-        let memory = ReadMemory::new(1000);
+        let memory = ReadMemoryBudget::new(1000);
         std::thread::scope(|scope| {
             for thread in 1..4usize {
                 let memory = memory.clone();
                 scope.spawn(move || {
                     for step in 0..2000 {
                         let mut grant = memory.grant();
-                        while grant.grow(400 + thread * 50) != ReserveResult::Granted {
+                        while grant.grow(400 + thread * 50) != MemoryReserveResult::Granted {
                             std::thread::yield_now();
                         }
                         if step % 3 == 0 {
-                            while grant.grow(400) == ReserveResult::Busy {
+                            while grant.grow(400) == MemoryReserveResult::Busy {
                                 std::thread::yield_now();
                             }
                         }

@@ -6,11 +6,11 @@
 use crate::api::core::{Context, TaskExit};
 use crate::api::encode;
 use crate::api::error;
-use crate::api::read::memory::{MemoryGrant, ReserveResult};
+use crate::api::read::memory::{MemoryReserveResult, ReadMemoryReservation};
 use crate::api::read::walk::{RangeIterator, fill, row_length, with_row};
 use crate::grpc::Status;
 use crate::limits::API_PART_BYTES;
-use crate::net::Reservation;
+use crate::net::ResponseMemoryPermit;
 use crate::reactor::serve;
 use crate::state::StateError;
 
@@ -26,10 +26,10 @@ pub(super) struct ResponsePartWriter<'a> {
 /// The memory reservation that covers `ResponsePartWriter::part`.
 enum ResponsePartMemory {
     None,
-    Part(Reservation),
+    Part(ResponseMemoryPermit),
     /// A memory reservation for all unsent bytes of the response.
     Rest {
-        _grant: MemoryGrant,
+        _grant: ReadMemoryReservation,
     },
 }
 
@@ -73,7 +73,7 @@ impl ResponsePartWriter<'_> {
             return Ok(());
         }
         let mut grant = self.cx.grant();
-        if grant.grow(self.unsent) != ReserveResult::Granted {
+        if grant.grow(self.unsent) != MemoryReserveResult::Granted {
             return Err(error::status(&StateError::Compacted).into());
         }
         self.part.reserve_exact(self.unsent);

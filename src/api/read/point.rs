@@ -3,27 +3,27 @@
 //! A lookup mostly waits for CPU cache misses. Prefetching lets a batch overlap them (`pages::prefetch`), and the view
 //! is pinned only once. A single get is still served in its own iteration.
 
-use crate::api::core::{ApiCore, Caller, PendingRead, ReadTarget};
+use crate::api::core::{ApiCore, Caller, KeyReadingRequest, PendingRead};
 use crate::api::encode;
 use crate::api::read::records;
 use crate::api::read::short_range::serve_range;
 use crate::limits::API_PART_BYTES;
-use crate::mvcc::index::{KeyMeta, PinnedIndex};
+use crate::mvcc::index::{KeyVersionMetadata, PinnedIndex};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::Net;
 use crate::pages::prefetch::PREFETCH_BATCH;
-use crate::pages::{LeafHints, RecordId};
+use crate::pages::{PrefetchedLeafHints, RecordId};
 use crate::proto::etcdserverpb::RangeRequest;
-use crate::proto::wire::HeaderField;
+use crate::proto::wire::EncodedResponseHeader;
 use crate::state::validate::has_revision_filter;
 
 /// The result of the batched lookup for one get.
-struct PrefetchedKey<'a> {
+struct BatchedKeyLookup<'a> {
     /// The key's index metadata at the revision being read.
-    newest: Option<KeyMeta>,
-    leaves: &'a LeafHints,
+    newest: Option<KeyVersionMetadata>,
+    leaves: &'a PrefetchedLeafHints,
 }
 
 /// Queues a get until the end of the loop iteration, or until the batch is full.
@@ -57,11 +57,11 @@ pub(in crate::api) fn serve_gets(core: &mut ApiCore, net: &mut Net) {
 pub(in crate::api) fn serve_ranges(core: &mut ApiCore, net: &mut Net, ranges: &[(Caller, RangeRequest)]) {
     let index = core.reads.index.clone();
     let pinned = index.pin();
-    let header = HeaderField::new(&core.settings.identity.header_of(pinned.view()));
+    let header = EncodedResponseHeader::new(&core.settings.identity.header_of(pinned.view()));
     for batch in ranges.chunks(PREFETCH_BATCH) {
         let (newest, leaves) = look_up(core, &pinned, batch);
         for ((caller, request), newest) in batch.iter().zip(newest) {
-            let found = PrefetchedKey {
+            let found = BatchedKeyLookup {
                 newest,
                 leaves: &leaves,
             };
@@ -81,14 +81,14 @@ fn try_fast_get(
     caller: Caller,
     request: &RangeRequest,
     pinned: &PinnedIndex<'_, View>,
-    PrefetchedKey { newest, leaves }: PrefetchedKey<'_>,
+    BatchedKeyLookup { newest, leaves }: BatchedKeyLookup<'_>,
     header: &[u8],
 ) -> bool {
     if !returns_whole_record(request) {
         return false;
     }
     let view = pinned.view();
-    let Ok(readable) = core.auth(caller).readable(view, ReadTarget::Range(request)) else {
+    let Ok(readable) = core.auth(caller).readable(view, KeyReadingRequest::Range(request)) else {
         return false;
     };
     let Ok(at_main) = readable.resolve(request.revision) else {
@@ -148,7 +148,7 @@ fn look_up(
     core: &ApiCore,
     pinned: &PinnedIndex<'_, View>,
     ranges: &[(Caller, RangeRequest)],
-) -> ([Option<KeyMeta>; PREFETCH_BATCH], LeafHints) {
+) -> ([Option<KeyVersionMetadata>; PREFETCH_BATCH], PrefetchedLeafHints) {
     let mut keys: [&[u8]; PREFETCH_BATCH] = [&[]; PREFETCH_BATCH];
     for (key, (_, request)) in keys.iter_mut().zip(ranges) {
         *key = &request.key;
@@ -156,11 +156,11 @@ fn look_up(
     let View { window, pages, .. } = pinned.view();
     let newest = pinned.get_all(&keys[..ranges.len()], pinned.view().revision);
     if ranges.len() == 1 {
-        return (newest, LeafHints::default());
+        return (newest, PrefetchedLeafHints::default());
     }
     let (mut recent, mut recent_count) = ([Revision::ZERO; PREFETCH_BATCH], 0);
     let (mut stored, mut stored_count) = ([RecordId::ZERO; PREFETCH_BATCH], 0);
-    for KeyMeta { revision, .. } in newest.into_iter().flatten() {
+    for KeyVersionMetadata { revision, .. } in newest.into_iter().flatten() {
         if revision.main < window.first_main() {
             stored[stored_count] = records::record_id(revision);
             stored_count += 1;

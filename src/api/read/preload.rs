@@ -1,9 +1,9 @@
 //! Loads the page file into memory (the resident page set) after startup, while the core serves requests.
 
 use crate::api::core::ApiCore;
-use crate::api::core::store::Store;
+use crate::api::core::store::MvccStoreHandle;
 use crate::limits::pages::PRELOAD_READS;
-use crate::pages::Preload;
+use crate::pages::PagePreloadProgress;
 use crate::reactor::serve::{self, PageFileReader};
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,9 +15,9 @@ pub fn spawn(core: &ApiCore) {
 
 /// Preloads pages until the in-memory resident page set is full or has the whole store. A read error ends the preload:
 /// client requests report their own read errors.
-async fn run(store: Arc<Store>) {
+async fn run(store: Arc<MvccStoreHandle>) {
     let (file, started_at) = (PageFileReader::new(store.file()), Instant::now());
-    let (mut preload, mut bytes) = (Preload::default(), 0);
+    let (mut preload, mut bytes) = (PagePreloadProgress::default(), 0);
     // Stop once a raft snapshot has replaced the store, so that two stores do not fill memory at the same time.
     while store.successor().is_none() {
         let root = store.index().pin().view().pages.clone();

@@ -9,7 +9,9 @@ use crate::limits::{API_READ_AHEAD_PAGES, API_READ_AHEAD_STORE_BYTES};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::pages::{Corrupt, LeafCursor, PageAddress, PageCache, ReadFailure, Record, RecordHead, RecordId};
+use crate::pages::{
+    Corrupt, KeyVersionHeader, LeafCursor, PageAddress, PageCache, ReadFailure, RecordId, StoredKeyVersion,
+};
 use crate::reactor::allocator;
 use crate::reactor::serve::{self, PageFile, PageFileReader};
 use bytes::Bytes;
@@ -19,7 +21,7 @@ use std::rc::Rc;
 
 /// Why a record could not be read.
 #[derive(Debug)]
-pub enum RecordError {
+pub enum KeyValueReadError {
     /// The page is corrupt or lacks a record that the index refers to. Raises the CORRUPT alarm.
     Corrupt(String),
     /// An I/O error, with its location. It does not imply that the stored data is bad.
@@ -29,7 +31,7 @@ pub enum RecordError {
 }
 
 /// The result of looking records up in the core's page cache.
-pub enum CacheLookup {
+pub enum PageCacheLookupResult {
     /// All records were found.
     Hit,
     /// This page must be loaded first, to read the record with this id.
@@ -38,10 +40,10 @@ pub enum CacheLookup {
     SlowPath,
 }
 
-impl CacheLookup {
+impl PageCacheLookupResult {
     /// Whether all records were found.
     pub fn is_hit(&self) -> bool {
-        matches!(self, CacheLookup::Hit)
+        matches!(self, PageCacheLookupResult::Hit)
     }
 }
 
@@ -73,13 +75,13 @@ impl PageReader {
         &self,
         view: &View,
         mut read: impl FnMut(&mut PageCache) -> Result<T, ReadFailure>,
-    ) -> Result<T, RecordError> {
+    ) -> Result<T, KeyValueReadError> {
         loop {
             let result = read(&mut self.cache.borrow_mut());
             let address = match result {
                 Ok(value) => return Ok(value),
                 Err(ReadFailure::Missing(address)) => address,
-                Err(ReadFailure::Expired { .. }) => return Err(RecordError::Expired),
+                Err(ReadFailure::Expired { .. }) => return Err(KeyValueReadError::Expired),
                 Err(ReadFailure::Corrupt(corrupt)) => return Err(self.corrupt(&corrupt)),
             };
             self.load(view, &address).await?;
@@ -87,7 +89,7 @@ impl PageReader {
     }
 
     /// Loads a page that a read missed.
-    pub async fn load(&self, view: &View, address: &PageAddress) -> Result<(), RecordError> {
+    pub async fn load(&self, view: &View, address: &PageAddress) -> Result<(), KeyValueReadError> {
         let read = self.file.read(address.offset(), address.length()).await;
         self.insert(view, address, read)?
             .map_err(|corrupt| self.corrupt(&corrupt))
@@ -100,7 +102,7 @@ impl PageReader {
         view: &View,
         address: &PageAddress,
         id: RecordId,
-    ) -> Result<(), RecordError> {
+    ) -> Result<(), KeyValueReadError> {
         let run = self.read_ahead_run(view, address, id);
         let length = run.iter().map(PageAddress::length).sum();
         let (buffer, filled) = self
@@ -138,14 +140,14 @@ impl PageReader {
         &self,
         view: &View,
         addresses: &[PageAddress],
-    ) -> Result<Vec<(PageAddress, Corrupt)>, RecordError> {
+    ) -> Result<Vec<(PageAddress, Corrupt)>, KeyValueReadError> {
         let reads = addresses
             .iter()
             .map(|address| self.file.read(address.offset(), address.length()));
         let mut corrupt_pages = Vec::new();
         for (address, read) in addresses.iter().zip(serve::join(reads).await) {
             match self.insert(view, address, read) {
-                Ok(Ok(())) | Err(RecordError::Expired) => {}
+                Ok(Ok(())) | Err(KeyValueReadError::Expired) => {}
                 Ok(Err(corrupt)) => corrupt_pages.push((*address, corrupt)),
                 Err(failure) => return Err(failure),
             }
@@ -159,22 +161,22 @@ impl PageReader {
         view: &View,
         address: &PageAddress,
         read: Result<(AlignedBuffer, usize), DiskError>,
-    ) -> Result<Result<(), Corrupt>, RecordError> {
+    ) -> Result<Result<(), Corrupt>, KeyValueReadError> {
         let (buffer, length) = read.map_err(|error| failed(&error, address))?;
         self.keep(view, address, &buffer[..length.min(address.length())])
     }
 
-    fn keep(&self, view: &View, address: &PageAddress, bytes: &[u8]) -> Result<Result<(), Corrupt>, RecordError> {
+    fn keep(&self, view: &View, address: &PageAddress, bytes: &[u8]) -> Result<Result<(), Corrupt>, KeyValueReadError> {
         match view.pages.insert(&mut self.cache.borrow_mut(), address, bytes) {
             Ok(()) | Err(ReadFailure::Missing(_)) => Ok(Ok(())),
-            Err(ReadFailure::Expired { .. }) => Err(RecordError::Expired),
+            Err(ReadFailure::Expired { .. }) => Err(KeyValueReadError::Expired),
             Err(ReadFailure::Corrupt(corrupt)) => Ok(Err(corrupt)),
         }
     }
 
     /// A corruption error that includes the file's path.
-    pub fn corrupt(&self, corrupt: &Corrupt) -> RecordError {
-        RecordError::Corrupt(format!("database file {}: {corrupt}", self.file.path().display()))
+    pub fn corrupt(&self, corrupt: &Corrupt) -> KeyValueReadError {
+        KeyValueReadError::Corrupt(format!("database file {}: {corrupt}", self.file.path().display()))
     }
 
     /// Evicts a batch of pages from the page cache after the store has shrunk, and returns the memory to the OS after
@@ -192,25 +194,30 @@ impl PageReader {
     }
 
     /// A record of the page store.
-    pub async fn record(&self, view: &View, revision: Revision) -> Result<Record, RecordError> {
+    pub async fn record(&self, view: &View, revision: Revision) -> Result<StoredKeyVersion, KeyValueReadError> {
         let id = record_id(revision);
         let found = self.retry(view, |cache| view.pages.record(cache, id)).await?;
-        found.ok_or_else(|| RecordError::Corrupt(missing(revision)))
+        found.ok_or_else(|| KeyValueReadError::Corrupt(missing(revision)))
     }
 
     /// The encoded length of a record of the page store, without reading its value.
-    pub async fn record_length(&self, view: &View, revision: Revision, with_value: bool) -> Result<usize, RecordError> {
+    pub async fn record_length(
+        &self,
+        view: &View,
+        revision: Revision,
+        with_value: bool,
+    ) -> Result<usize, KeyValueReadError> {
         let id = record_id(revision);
-        let of = |head: RecordHead<'_>| encoded_length(&head, if with_value { head.value_length } else { 0 });
+        let of = |head: KeyVersionHeader<'_>| encoded_length(&head, if with_value { head.value_length } else { 0 });
         let length = self
             .retry(view, |cache| LeafCursor::default().head(&view.pages, cache, id, of))
             .await?;
-        length.ok_or_else(|| RecordError::Corrupt(missing(revision)))
+        length.ok_or_else(|| KeyValueReadError::Corrupt(missing(revision)))
     }
 }
 
-fn failed(error: &DiskError, address: &PageAddress) -> RecordError {
-    RecordError::Disk(format!("{error}, at byte offset {}", address.offset()))
+fn failed(error: &DiskError, address: &PageAddress) -> KeyValueReadError {
+    KeyValueReadError::Disk(format!("{error}, at byte offset {}", address.offset()))
 }
 
 pub(super) fn record_id(revision: Revision) -> RecordId {
@@ -222,7 +229,7 @@ fn missing(revision: Revision) -> String {
 }
 
 /// The encoded length of a record if its value had this length.
-pub(super) fn encoded_length(head: &RecordHead<'_>, value_length: usize) -> usize {
+pub(super) fn encoded_length(head: &KeyVersionHeader<'_>, value_length: usize) -> usize {
     KeyValueView::of_head(head).encoded_length_with(value_length)
 }
 
@@ -258,28 +265,33 @@ impl<'v> Records<'v> {
     }
 
     /// Fetches `revisions` from the page cache without I/O, up to `bytes_max` bytes in total.
-    pub fn take_cached(&mut self, pages: &PageReader, revisions: &[Revision], bytes_max: usize) -> CacheLookup {
+    pub fn take_cached(
+        &mut self,
+        pages: &PageReader,
+        revisions: &[Revision],
+        bytes_max: usize,
+    ) -> PageCacheLookupResult {
         let mut cache = pages.cache();
         let mut left = bytes_max;
         for revision in revisions {
             let id = record_id(*revision);
             let record = match self.view.pages.record(&mut cache, id) {
                 Ok(Some(record)) => record,
-                Err(ReadFailure::Missing(address)) => return CacheLookup::Miss(address, id),
-                Ok(None) | Err(_) => return CacheLookup::SlowPath,
+                Err(ReadFailure::Missing(address)) => return PageCacheLookupResult::Miss(address, id),
+                Ok(None) | Err(_) => return PageCacheLookupResult::SlowPath,
             };
             let fields = record.view();
             let length = fields.key.len() + fields.value.len();
             if length > left {
-                return CacheLookup::SlowPath;
+                return PageCacheLookupResult::SlowPath;
             }
             left -= length;
             self.keep(*revision, &record);
         }
-        CacheLookup::Hit
+        PageCacheLookupResult::Hit
     }
 
-    fn keep(&mut self, revision: Revision, record: &Record) {
+    fn keep(&mut self, revision: Revision, record: &StoredKeyVersion) {
         let fields = KeyValueView::of_stored(&record.view());
         let mut bytes = Vec::with_capacity(fields.encoded_length());
         fields.encode(&mut bytes);
@@ -287,7 +299,7 @@ impl<'v> Records<'v> {
     }
 
     /// Fetches records from the page store.
-    pub async fn fetch(&mut self, pages: &PageReader, revisions: Vec<Revision>) -> Result<(), RecordError> {
+    pub async fn fetch(&mut self, pages: &PageReader, revisions: Vec<Revision>) -> Result<(), KeyValueReadError> {
         for revision in revisions {
             let record = pages.record(self.view, revision).await?;
             self.keep(revision, &record);
@@ -317,9 +329,9 @@ mod tests {
     use crate::grpc::Code;
     use crate::io::disk::Disk;
     use crate::io::memory::MemoryDisk;
-    use crate::mvcc::window::WindowWriter;
-    use crate::pages::{CheckpointInput, NewRecord, Options, PageStore, StateFields};
-    use crate::reactor::serve::{CoreOptions, ServeCore};
+    use crate::mvcc::window::RecentEventsWriter;
+    use crate::pages::{CheckpointInput, KeyVersionToStore, Options, PageStore, StateMachineMetadata};
+    use crate::reactor::serve::{ReactorThreadOptions, ServeCore};
     use std::path::{Path, PathBuf};
     use std::sync::mpsc;
     use std::time::Duration;
@@ -330,11 +342,11 @@ mod tests {
     fn stored_view() -> View {
         let mut disk = MemoryDisk::new();
         let mut store = PageStore::create(&mut disk, Path::new("/db"), Options::new(0..64)).unwrap();
-        let fields = StateFields {
+        let fields = StateMachineMetadata {
             revision: 2,
             ..Default::default()
         };
-        let record = NewRecord {
+        let record = KeyVersionToStore {
             id: RecordId { main: 2, sub: 0 },
             key: "k".into(),
             create_revision: 2,
@@ -351,7 +363,7 @@ mod tests {
             applied_index: 1,
             term: 1,
             sole_voter: true,
-            window: WindowWriter::new(2).view(),
+            window: RecentEventsWriter::new(2).view(),
             pages: store.root().clone(),
         }
     }
@@ -359,18 +371,18 @@ mod tests {
     /// Reads the record from the page file at `path`. Returns the error's description and gRPC code.
     fn read_from(path: PathBuf) -> (String, Option<Code>) {
         let (sender, receiver) = mpsc::channel();
-        let options = CoreOptions {
+        let options = ReactorThreadOptions {
             name: "test".to_string(),
-            ..CoreOptions::default()
+            ..ReactorThreadOptions::default()
         };
         let core = ServeCore::start(options, move || async move {
             let (file, _) = PageFileReader::open(&path).await.unwrap();
             let pages = PageReader::new(file, 1 << 20);
             let failure = pages.record(&stored_view(), Revision::new(2, 0)).await.err().unwrap();
             let description = match &failure {
-                RecordError::Corrupt(text) => format!("corrupt: {text}"),
-                RecordError::Disk(text) => format!("disk: {text}"),
-                RecordError::Expired => "expired".to_string(),
+                KeyValueReadError::Corrupt(text) => format!("corrupt: {text}"),
+                KeyValueReadError::Disk(text) => format!("disk: {text}"),
+                KeyValueReadError::Expired => "expired".to_string(),
             };
             let code = match TaskExit::from(failure) {
                 TaskExit::Failed(status) => Some(status.code),
@@ -388,7 +400,7 @@ mod tests {
     fn stored_history() -> (View, tempfile::NamedTempFile) {
         let mut disk = MemoryDisk::new();
         let mut store = PageStore::create(&mut disk, Path::new("/db"), Options::new(0..64)).unwrap();
-        let record = |main| NewRecord {
+        let record = |main| KeyVersionToStore {
             id: RecordId { main, sub: 0 },
             key: "k".into(),
             create_revision: 2,
@@ -396,7 +408,7 @@ mod tests {
             value: vec![b'v'; 400].into(),
             ..Default::default()
         };
-        let fields = StateFields {
+        let fields = StateMachineMetadata {
             revision: 301,
             ..Default::default()
         };
@@ -408,7 +420,7 @@ mod tests {
         std::fs::write(file.path(), &bytes[..length]).unwrap();
         let view = View {
             revision: 301,
-            window: WindowWriter::new(301).view(),
+            window: RecentEventsWriter::new(301).view(),
             pages: store.root().clone(),
             ..stored_view()
         };
@@ -420,16 +432,16 @@ mod tests {
         let (view, file) = stored_history();
         let path = file.path().to_path_buf();
         let (sender, receiver) = mpsc::channel();
-        let options = CoreOptions {
+        let options = ReactorThreadOptions {
             name: "test".to_string(),
-            ..CoreOptions::default()
+            ..ReactorThreadOptions::default()
         };
         let core = ServeCore::start(options, move || async move {
             let (file, _) = PageFileReader::open(&path).await.unwrap();
             for cache_bytes in [1 << 20, 0] {
                 let pages = PageReader::new(file.clone(), cache_bytes);
                 let take = |main| Records::resident(&view).take_cached(&pages, &[Revision::new(main, 0)], usize::MAX);
-                while let CacheLookup::Miss(address, id) = take(2) {
+                while let PageCacheLookupResult::Miss(address, id) = take(2) {
                     pages.load_with_read_ahead(&view, &address, id).await.unwrap();
                 }
                 sender

@@ -6,8 +6,8 @@ use crate::api::read::records::{Records, encoded_length, record_id};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::view::View;
 use crate::pages::prefetch::prefetch_bytes;
-use crate::pages::{LeafCursor, PageCache, Record, RecordHead, RecordId};
-use crate::state::range::{Projection, Row};
+use crate::pages::{KeyVersionHeader, LeafCursor, PageCache, RecordId, StoredKeyVersion};
+use crate::state::range::{RangeResultKey, ResponseFieldSelection};
 use std::collections::VecDeque;
 
 /// Cache lines to prefetch per record. The hardware prefetcher continues from there.
@@ -22,38 +22,38 @@ const ADJACENT_REVISIONS: u64 = 16;
 pub struct KeyValueBatch {
     /// Protobuf tag of the repeated response field that holds the key-values.
     tag: u8,
-    rows: VecDeque<Row>,
+    rows: VecDeque<RangeResultKey>,
     /// The leaf page of the last record read from the page store.
     near: LeafCursor,
 }
 
 /// A record in memory.
-enum ResidentRecord<'v> {
+enum InMemoryKeyValue<'v> {
     /// An encoded record in the in-memory event window.
     Recent(&'v [u8]),
     /// A record in the page cache.
-    Stored(Record),
+    Stored(StoredKeyVersion),
 }
 
-impl ResidentRecord<'_> {
+impl InMemoryKeyValue<'_> {
     fn length(&self) -> usize {
         match self {
-            ResidentRecord::Recent(bytes) => bytes.len(),
-            ResidentRecord::Stored(record) => KeyValueView::of_stored(&record.view()).encoded_length(),
+            InMemoryKeyValue::Recent(bytes) => bytes.len(),
+            InMemoryKeyValue::Stored(record) => KeyValueView::of_stored(&record.view()).encoded_length(),
         }
     }
 
     fn prefetch(&self) {
         match self {
-            ResidentRecord::Recent(bytes) => prefetch_bytes(bytes, ROW_LINES),
-            ResidentRecord::Stored(record) => prefetch_bytes(record.view().value, ROW_LINES),
+            InMemoryKeyValue::Recent(bytes) => prefetch_bytes(bytes, ROW_LINES),
+            InMemoryKeyValue::Stored(record) => prefetch_bytes(record.view().value, ROW_LINES),
         }
     }
 
     fn put(&self, tag: u8, part: &mut Vec<u8>) {
         match self {
-            ResidentRecord::Recent(bytes) => encode::put_field(part, tag, bytes),
-            ResidentRecord::Stored(record) => {
+            InMemoryKeyValue::Recent(bytes) => encode::put_field(part, tag, bytes),
+            InMemoryKeyValue::Stored(record) => {
                 let fields = KeyValueView::of_stored(&record.view());
                 encode::put_field_head(part, tag, fields.encoded_length());
                 fields.encode(part);
@@ -88,7 +88,7 @@ impl KeyValueBatch {
     }
 
     /// Replaces the key-values with the next batch.
-    pub fn refill(&mut self, rows: VecDeque<Row>) {
+    pub fn refill(&mut self, rows: VecDeque<RangeResultKey>) {
         self.rows = rows;
     }
 
@@ -98,19 +98,27 @@ impl KeyValueBatch {
     }
 
     /// Removes the next key-value.
-    pub fn pop(&mut self) -> Option<Row> {
+    pub fn pop(&mut self) -> Option<RangeResultKey> {
         self.rows.pop_front()
     }
 
     /// The encoded length of the next key-value, if it is a whole record that is in memory. Does not read the value.
-    pub fn next_length(&mut self, view: &View, cache: &mut PageCache, projection: Projection) -> Option<usize> {
-        let row = self.rows.front().filter(|_| projection == Projection::Record)?;
+    pub fn next_length(
+        &mut self,
+        view: &View,
+        cache: &mut PageCache,
+        projection: ResponseFieldSelection,
+    ) -> Option<usize> {
+        let row = self
+            .rows
+            .front()
+            .filter(|_| projection == ResponseFieldSelection::Record)?;
         prefetch_leaves(&self.rows, 0, view, cache);
         if let Some(event) = view.window.event(row.revision) {
             return Some(event.len());
         }
         let id = record_id(row.revision);
-        let length = |head: RecordHead<'_>| encoded_length(&head, head.value_length);
+        let length = |head: KeyVersionHeader<'_>| encoded_length(&head, head.value_length);
         self.near.head(&view.pages, cache, id, length).ok().flatten()
     }
 
@@ -120,7 +128,7 @@ impl KeyValueBatch {
         &mut self,
         view: &View,
         cache: &mut PageCache,
-        projection: Projection,
+        projection: ResponseFieldSelection,
         rows_max: usize,
         mut left: usize,
         part: &mut Vec<u8>,
@@ -131,13 +139,13 @@ impl KeyValueBatch {
             rest.is_some()
         };
         let (rows, near, tag) = (self.rows.iter().take(rows_max), &mut self.near, self.tag);
-        let put = if projection == Projection::Record {
+        let put = if projection == ResponseFieldSelection::Record {
             let found = rows.enumerate().map_while(|(index, row)| {
                 prefetch_leaves(&self.rows, index, view, cache);
                 find(view, cache, near, row).filter(|found| fits(found.length()))
             });
             // Find all key-values before copying the first, so that their prefetches overlap.
-            let found: Vec<ResidentRecord<'_>> = found.inspect(ResidentRecord::prefetch).collect();
+            let found: Vec<InMemoryKeyValue<'_>> = found.inspect(InMemoryKeyValue::prefetch).collect();
             found.iter().for_each(|found| found.put(tag, part));
             found.len()
         } else {
@@ -156,12 +164,12 @@ impl KeyValueBatch {
 
 /// At the first row of each group, prefetches the group's leaf pages. Keys that are updated at different times have
 /// their records in different leaves, and each lookup would wait for its own CPU cache misses.
-fn prefetch_leaves(rows: &VecDeque<Row>, index: usize, view: &View, cache: &mut PageCache) {
+fn prefetch_leaves(rows: &VecDeque<RangeResultKey>, index: usize, view: &View, cache: &mut PageCache) {
     if !(rows.len() - index).is_multiple_of(PREFETCH_ROWS) {
         return;
     }
     let (mut ids, mut count, mut previous) = ([RecordId::ZERO; PREFETCH_ROWS], 0, 0);
-    for Row { revision, .. } in rows.range(index..index + PREFETCH_ROWS) {
+    for RangeResultKey { revision, .. } in rows.range(index..index + PREFETCH_ROWS) {
         let is_adjacent = revision.main.abs_diff(std::mem::replace(&mut previous, revision.main)) <= ADJACENT_REVISIONS;
         if !is_adjacent && revision.main < view.window.first_main() {
             ids[count] = record_id(*revision);
@@ -173,10 +181,15 @@ fn prefetch_leaves(rows: &VecDeque<Row>, index: usize, view: &View, cache: &mut 
     }
 }
 
-fn find<'v>(view: &'v View, cache: &mut PageCache, near: &mut LeafCursor, row: &Row) -> Option<ResidentRecord<'v>> {
+fn find<'v>(
+    view: &'v View,
+    cache: &mut PageCache,
+    near: &mut LeafCursor,
+    row: &RangeResultKey,
+) -> Option<InMemoryKeyValue<'v>> {
     if let Some(event) = view.window.event(row.revision) {
-        return Some(ResidentRecord::Recent(event));
+        return Some(InMemoryKeyValue::Recent(event));
     }
     let record = near.record(&view.pages, cache, record_id(row.revision)).ok()??;
-    Some(ResidentRecord::Stored(record))
+    Some(InMemoryKeyValue::Stored(record))
 }

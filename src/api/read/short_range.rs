@@ -1,11 +1,11 @@
 //! Short ranges: served immediately from memory, or after loading a page or two at foreground priority, so that they do
 //! not queue behind long reads.
 
-use crate::api::core::{ApiCore, Caller, Context, Priority, ReadTarget, TaskExit};
-use crate::api::encode::{self, Identity, RangeResolver};
+use crate::api::core::{ApiCore, Caller, Context, KeyReadingRequest, TaskExit, TaskPriority};
+use crate::api::encode::{self, Identity, TxnRangeResolver};
 use crate::api::error;
 use crate::api::read::long_range::spawn_range;
-use crate::api::read::records::{CacheLookup, PageReader, Records};
+use crate::api::read::records::{PageCacheLookupResult, PageReader, Records};
 use crate::grpc::Status;
 use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SHORT_LOADS, API_WHOLE_ROWS};
 use crate::mvcc::index::PinnedIndex;
@@ -13,7 +13,7 @@ use crate::mvcc::view::View;
 use crate::net::Net;
 use crate::pages::{PageAddress, RecordId};
 use crate::proto::etcdserverpb::RangeRequest;
-use crate::state::range::RangeRun;
+use crate::state::range::RangeEvaluator;
 
 /// The result of trying to encode a short range.
 pub(in crate::api) enum ShortRange {
@@ -27,7 +27,7 @@ pub(in crate::api) enum ShortRange {
 
 /// Encodes the response to a range whose key-values have been found.
 pub(in crate::api) fn encode_short_range(
-    run: &RangeRun,
+    run: &RangeEvaluator,
     keys: &PinnedIndex<'_, View>,
     view: &View,
     pages: &PageReader,
@@ -39,7 +39,7 @@ pub(in crate::api) fn encode_short_range(
             let header = identity.header(rows.revision, view.term);
             encode::range_response(&header, &rows, &records).map_or(ShortRange::SlowPath, ShortRange::Response)
         }
-        Err(CacheLookup::Miss(address, id)) => ShortRange::Miss(address, id),
+        Err(PageCacheLookupResult::Miss(address, id)) => ShortRange::Miss(address, id),
         _ => ShortRange::SlowPath,
     }
 }
@@ -49,10 +49,10 @@ pub(in crate::api) fn finish_cached<T>(
     keys: &PinnedIndex<'_, View>,
     records: &mut Records<'_>,
     pages: &PageReader,
-    finish: impl Fn(&mut RangeResolver<'_, PinnedIndex<'_, View>>) -> T,
-) -> Result<T, CacheLookup> {
+    finish: impl Fn(&mut TxnRangeResolver<'_, PinnedIndex<'_, View>>) -> T,
+) -> Result<T, PageCacheLookupResult> {
     loop {
-        let mut runs = RangeResolver {
+        let mut runs = TxnRangeResolver {
             keys,
             records,
             missing: Vec::new(),
@@ -63,7 +63,7 @@ pub(in crate::api) fn finish_cached<T>(
             return Ok(finished);
         }
         match records.take_cached(pages, &missing, API_PART_BYTES) {
-            CacheLookup::Hit => {}
+            PageCacheLookupResult::Hit => {}
             other => return Err(other),
         }
     }
@@ -80,8 +80,8 @@ pub(in crate::api) fn serve_range(
 ) -> Result<(), Status> {
     core.metrics.ranges.add(1);
     let view = pinned.view();
-    let readable = core.auth(caller).readable(view, ReadTarget::Range(request))?;
-    let mut run = RangeRun::new(request, readable).map_err(|error| error::status(&error))?;
+    let readable = core.auth(caller).readable(view, KeyReadingRequest::Range(request))?;
+    let mut run = RangeEvaluator::new(request, readable).map_err(|error| error::status(&error))?;
     // Scan one key-value more than a short range may have, to find out whether this range is longer.
     let found = run.step_within(pinned, API_DIRECT_ROWS + 1);
     net.charge_keys(run.counted());
@@ -96,14 +96,14 @@ pub(in crate::api) fn serve_range(
     }
     // Keys can be counted without a scan only at the newest revision.
     let is_new = run.at_main() == view.revision;
-    let is_whole = || is_new && RangeRun::rows_at_most(request, pinned, run.at_main()) <= API_WHOLE_ROWS;
+    let is_whole = || is_new && RangeEvaluator::rows_at_most(request, pinned, run.at_main()) <= API_WHOLE_ROWS;
     let held = view.clone();
     match short {
         ShortRange::Miss(address, _) if is_small_page(&address) => {
-            spawn_short_range(core, net, caller, held, run, Priority::Foreground);
+            spawn_short_range(core, net, caller, held, run, TaskPriority::Foreground);
         }
         ShortRange::SlowPath if !found && is_whole() => {
-            spawn_short_range(core, net, caller, held, run.restarted(), Priority::Background);
+            spawn_short_range(core, net, caller, held, run.restarted(), TaskPriority::Background);
         }
         _ => spawn_range(core, net, caller, held, &run),
     }
@@ -121,13 +121,13 @@ pub(in crate::api) fn spawn_short_range(
     net: &mut Net,
     caller: Caller,
     view: View,
-    run: RangeRun,
-    priority: Priority,
+    run: RangeEvaluator,
+    priority: TaskPriority,
 ) {
     let (at_main, identity) = (run.at_main(), core.settings.identity);
     core.spawn_read(net, caller, view, at_main, priority, move |task, view| async move {
         // Every retry after a page load looks up all key-values again, which is too expensive for many key-values.
-        let loads = if priority == Priority::Foreground {
+        let loads = if priority == TaskPriority::Foreground {
             API_SHORT_LOADS
         } else {
             1
@@ -138,7 +138,7 @@ pub(in crate::api) fn spawn_short_range(
 
 async fn send_short_range(
     cx: &Context,
-    mut run: RangeRun,
+    mut run: RangeEvaluator,
     view: View,
     identity: Identity,
     loads: usize,

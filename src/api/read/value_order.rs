@@ -8,11 +8,11 @@ use crate::api::read::walk::with_row;
 use crate::limits::API_WALK_ROWS;
 use crate::mvcc::record::KeyValueView;
 use crate::reactor::serve;
-use crate::state::range::{Projection, Row};
+use crate::state::range::{RangeResultKey, ResponseFieldSelection};
 
 /// For each key-value, its rank when sorted by value, as big-endian bytes. Equal values get equal ranks.
-pub(super) async fn ranks(cx: &Context, rows: &[Row]) -> Result<Vec<[u8; 8]>, TaskExit> {
-    let mut values = ValueReader { cx, rows, reads: 0 };
+pub(super) async fn ranks(cx: &Context, rows: &[RangeResultKey]) -> Result<Vec<[u8; 8]>, TaskExit> {
+    let mut values = SortValueReader { cx, rows, reads: 0 };
     let mut order: Vec<usize> = (0..rows.len()).collect();
     let mut width = 1;
     while width < order.len() {
@@ -32,13 +32,13 @@ pub(super) async fn ranks(cx: &Context, rows: &[Row]) -> Result<Vec<[u8; 8]>, Ta
     Ok(ranks)
 }
 
-struct ValueReader<'a> {
+struct SortValueReader<'a> {
     cx: &'a Context,
-    rows: &'a [Row],
+    rows: &'a [RangeResultKey],
     reads: usize,
 }
 
-impl ValueReader<'_> {
+impl SortValueReader<'_> {
     async fn read(&mut self, at: usize) -> Result<Vec<u8>, TaskExit> {
         self.reads += 1;
         if self.reads.is_multiple_of(API_WALK_ROWS) {
@@ -47,7 +47,15 @@ impl ValueReader<'_> {
         }
         let value = |record: &[u8]| KeyValueView::decode(record).map_or(Vec::new(), |fields| fields.value.to_vec());
         let (view, row) = (self.cx.view(), &self.rows[at]);
-        with_row(self.cx, &view, row, Projection::Record, &mut Vec::new(), value).await
+        with_row(
+            self.cx,
+            &view,
+            row,
+            ResponseFieldSelection::Record,
+            &mut Vec::new(),
+            value,
+        )
+        .await
     }
 
     async fn merge(&mut self, mut runs: [&[usize]; 2], merged: &mut Vec<usize>) -> Result<(), TaskExit> {

@@ -7,7 +7,7 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::Connections;
 use crate::pages::prefetch::PREFETCH_BATCH;
-use crate::pages::{RecordHead, VersionEvictor};
+use crate::pages::{KeyVersionHeader, StaleKeyVersionEvictor};
 use crate::reactor::{allocator, serve};
 use std::array;
 use std::time::Instant;
@@ -15,7 +15,7 @@ use std::time::Instant;
 /// Evicts stale versions from the page cache for the lifetime of the core. Eviction steps follow quickly while they
 /// free memory, and back off exponentially otherwise.
 pub async fn run(connections: Connections<ApiCore>) {
-    let (mut evictor, mut pause) = (VersionEvictor::default(), EVICTION_PAUSE_MAX);
+    let (mut evictor, mut pause) = (StaleKeyVersionEvictor::default(), EVICTION_PAUSE_MAX);
     let (mut period_start, mut peak_bytes) = (Instant::now(), 0);
     loop {
         serve::sleep(pause).await;
@@ -27,7 +27,7 @@ pub async fn run(connections: Connections<ApiCore>) {
                 cache.next_period();
                 release_memory_if_shrunk(cache.usage().bytes, &mut peak_bytes);
             }
-            let liveness = |heads: &[RecordHead<'_>]| are_live(heads, &keys, core.reads.horizon.revision());
+            let liveness = |heads: &[KeyVersionHeader<'_>]| are_live(heads, &keys, core.reads.horizon.revision());
             evictor.step(&mut cache, liveness)
         });
         pause = if is_productive {
@@ -49,12 +49,12 @@ fn release_memory_if_shrunk(bytes: usize, peak_bytes: &mut usize) {
 }
 
 /// Which of the records are visible to a read at revision `horizon` or later.
-fn are_live(heads: &[RecordHead<'_>], keys: &PinnedIndex<'_, View>, horizon: i64) -> [bool; PREFETCH_BATCH] {
+fn are_live(heads: &[KeyVersionHeader<'_>], keys: &PinnedIndex<'_, View>, horizon: i64) -> [bool; PREFETCH_BATCH] {
     let horizon = horizon.max(keys.view().compact_revision).min(keys.view().revision);
     let names: [&[u8]; PREFETCH_BATCH] = array::from_fn(|at| heads.get(at).map_or(&[][..], |head| head.key));
     let visible = keys.get_all(&names[..heads.len()], horizon);
     array::from_fn(|at| {
-        heads.get(at).is_some_and(|RecordHead { id, .. }| {
+        heads.get(at).is_some_and(|KeyVersionHeader { id, .. }| {
             id.main > horizon || visible[at].is_some_and(|meta| meta.revision == Revision::new(id.main, id.sub))
         })
     })

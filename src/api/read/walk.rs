@@ -2,14 +2,14 @@
 
 use crate::api::core::{Context, TaskExit};
 use crate::api::encode::{self, row_bytes};
-use crate::api::read::memory::MemoryGrant;
+use crate::api::read::memory::ReadMemoryReservation;
 use crate::api::read::records::Records;
 use crate::api::read::rows::KeyValueBatch;
 use crate::limits::{API_STREAM_ROWS_MIN, API_WALK_ROWS};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::reactor::serve;
-use crate::state::range::{Projection, RangeRows, RangeRun, Row};
+use crate::state::range::{RangeEvaluator, RangeQueryResult, RangeResultKey, ResponseFieldSelection};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
@@ -17,32 +17,32 @@ use std::rc::Rc;
 #[derive(Clone)]
 pub(super) struct RangeIterator {
     source: KeyValueSource,
-    pub projection: Projection,
+    pub projection: ResponseFieldSelection,
     pub batch: KeyValueBatch,
 }
 
 #[derive(Clone)]
 enum KeyValueSource {
     /// Key-values are read from the key index on each pass over the range.
-    Index { run: Box<RangeRun>, done: bool },
+    Index { run: Box<RangeEvaluator>, done: bool },
     /// All key-values are in memory.
-    SortedRows { held: Rc<SortedRows>, next: usize },
+    SortedRows { held: Rc<SortedKeyValues>, next: usize },
 }
 
 /// Sorted key-values. If the response is built from records, only their revisions are kept.
-struct SortedRows {
-    rows: Vec<Row>,
+struct SortedKeyValues {
+    rows: Vec<RangeResultKey>,
     revisions: Vec<Revision>,
     more: bool,
     count: i64,
-    _memory: Option<MemoryGrant>,
+    _memory: Option<ReadMemoryReservation>,
 }
 
-impl SortedRows {
-    fn new(found: RangeRows, mut memory: Option<MemoryGrant>) -> SortedRows {
-        let RangeRows { rows, more, count, .. } = found;
-        let by_record = found.projection != Projection::FromIndex;
-        let (rows, revisions): (Vec<Row>, Vec<Revision>) = match by_record {
+impl SortedKeyValues {
+    fn new(found: RangeQueryResult, mut memory: Option<ReadMemoryReservation>) -> SortedKeyValues {
+        let RangeQueryResult { rows, more, count, .. } = found;
+        let by_record = found.projection != ResponseFieldSelection::FromIndex;
+        let (rows, revisions): (Vec<RangeResultKey>, Vec<Revision>) = match by_record {
             true => (Vec::new(), rows.iter().map(|row| row.revision).collect()),
             false => (rows, Vec::new()),
         };
@@ -50,7 +50,7 @@ impl SortedRows {
         if let Some(memory) = &mut memory {
             memory.shrink(bytes);
         }
-        SortedRows {
+        SortedKeyValues {
             rows,
             revisions,
             more,
@@ -60,8 +60,8 @@ impl SortedRows {
     }
 
     /// The batch of sorted key-values that starts at key-value `at`.
-    fn batch(&self, at: usize) -> VecDeque<Row> {
-        let named = |revision: &Revision| Row {
+    fn batch(&self, at: usize) -> VecDeque<RangeResultKey> {
+        let named = |revision: &Revision| RangeResultKey {
             revision: *revision,
             create_revision: 0,
             version: 0,
@@ -74,8 +74,8 @@ impl SortedRows {
 }
 
 /// The memory that a key-value occupies, including its key.
-pub(super) fn row_size(row: &Row) -> usize {
-    size_of::<Row>() + row.key.as_ref().map_or(0, |key| key.len())
+pub(super) fn row_size(row: &RangeResultKey) -> usize {
+    size_of::<RangeResultKey>() + row.key.as_ref().map_or(0, |key| key.len())
 }
 
 /// The encoded size of a range's key-values, or of one chunk of them.
@@ -89,7 +89,7 @@ pub(super) struct EncodedRangeSize {
 
 impl RangeIterator {
     /// Creates an iterator over a range in key order, whose key-values are read from the index.
-    pub fn of_index(run: RangeRun) -> RangeIterator {
+    pub fn of_index(run: RangeEvaluator) -> RangeIterator {
         RangeIterator {
             projection: run.projection(),
             source: KeyValueSource::Index {
@@ -102,23 +102,23 @@ impl RangeIterator {
 
     /// Creates an iterator over key-values that are already sorted. The reservation `memory` shrinks to their remaining
     /// size.
-    pub fn of_rows(found: RangeRows, memory: Option<MemoryGrant>) -> RangeIterator {
-        RangeIterator::of_held(found.projection, encode::KVS, SortedRows::new(found, memory))
+    pub fn of_rows(found: RangeQueryResult, memory: Option<ReadMemoryReservation>) -> RangeIterator {
+        RangeIterator::of_held(found.projection, encode::KVS, SortedKeyValues::new(found, memory))
     }
 
     /// Creates an iterator over whole records, for the repeated response field with this protobuf tag.
     pub fn of_records(revisions: Vec<Revision>, tag: u8) -> RangeIterator {
-        let held = SortedRows {
+        let held = SortedKeyValues {
             rows: Vec::new(),
             revisions,
             more: false,
             count: 0,
             _memory: None,
         };
-        RangeIterator::of_held(Projection::Record, tag, held)
+        RangeIterator::of_held(ResponseFieldSelection::Record, tag, held)
     }
 
-    fn of_held(projection: Projection, tag: u8, held: SortedRows) -> RangeIterator {
+    fn of_held(projection: ResponseFieldSelection, tag: u8, held: SortedKeyValues) -> RangeIterator {
         let held = Rc::new(held);
         RangeIterator {
             source: KeyValueSource::SortedRows { held, next: 0 },
@@ -167,13 +167,13 @@ pub(super) async fn fill(cx: &Context, walk: &mut RangeIterator) -> Result<bool,
 pub(super) async fn with_row<R>(
     cx: &Context,
     view: &View,
-    row: &Row,
-    projection: Projection,
+    row: &RangeResultKey,
+    projection: ResponseFieldSelection,
     buffer: &mut Vec<u8>,
     take: impl FnOnce(&[u8]) -> R,
 ) -> Result<R, TaskExit> {
     let mut records = Records::resident(view);
-    if projection != Projection::FromIndex && records.bytes(row.revision).is_none() {
+    if projection != ResponseFieldSelection::FromIndex && records.bytes(row.revision).is_none() {
         records.fetch(&cx.pages, vec![row.revision]).await?;
     }
     let bytes = row_bytes(row, projection, &records, buffer);
@@ -184,14 +184,14 @@ pub(super) async fn with_row<R>(
 pub(super) async fn row_length(
     cx: &Context,
     view: &View,
-    row: &Row,
-    projection: Projection,
+    row: &RangeResultKey,
+    projection: ResponseFieldSelection,
     buffer: &mut Vec<u8>,
 ) -> Result<usize, TaskExit> {
     match row_bytes(row, projection, &Records::resident(view), buffer) {
         Some(bytes) => Ok(bytes.len()),
         None => {
-            let with_value = projection == Projection::Record;
+            let with_value = projection == ResponseFieldSelection::Record;
             Ok(cx.pages.record_length(view, row.revision, with_value).await?)
         }
     }

@@ -7,19 +7,19 @@
 use crate::api::core::{Context, TaskExit, WriteRequest};
 use crate::api::encode::{self, Identity, KVS, RESPONSE_PUT, RESPONSES, SUCCEEDED};
 use crate::api::error;
-use crate::api::read::memory::MemoryGrant;
+use crate::api::read::memory::ReadMemoryReservation;
 use crate::api::read::output::ResponsePartWriter;
 use crate::api::read::value_order;
 use crate::api::read::walk::{EncodedRangeSize, RangeIterator, measure, row_size};
 use crate::limits::API_SLICE_ROWS;
 use crate::log_core::mailbox::messages::Request as LogRequest;
-use crate::mvcc::index::KeyReader;
+use crate::mvcc::index::KeyIndexReader;
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader, TxnRequest, request_op::Request};
-use crate::proto::wire::{HeaderField, put_varint};
+use crate::proto::wire::{EncodedResponseHeader, put_varint};
 use crate::reactor::serve;
-use crate::state::outcome::{ApplyResponse, DeleteOutcome, OperationOutcome, PutOutcome, RangeOutcome, TxnOutcome};
-use crate::state::range::{Projection, RangeRun, Row};
+use crate::state::outcome::{ApplyResponse, DeleteOutcome, PutOutcome, RangeOutcome, TxnOperationOutcome, TxnOutcome};
+use crate::state::range::{RangeEvaluator, RangeResultKey, ResponseFieldSelection};
 
 /// Tag of `PutResponse.prev_kv`.
 const PREV_KV: u8 = KVS;
@@ -33,10 +33,10 @@ const RESPONSE_TXN: u8 = 0x22;
 
 /// The response to a write, as a flat list of encoded bytes and of key-values still to be read, in wire order.
 pub(super) struct WriteResponse {
-    pieces: Vec<ResponsePiece>,
+    pieces: Vec<ResponseEncodingStep>,
 }
 
-enum ResponsePiece {
+enum ResponseEncodingStep {
     Bytes(Vec<u8>),
     /// The start of a nested protobuf message. Its `length` is filled in when the response is measured.
     Open {
@@ -50,7 +50,7 @@ enum ResponsePiece {
         revisions: Vec<Revision>,
     },
     /// The key-values, `more` and `count` of a `RangeResponse`.
-    Range(Box<RangeRun>),
+    Range(Box<RangeEvaluator>),
     /// The key-values of a range, or previous key-values, after their encoded length has been measured.
     Rows {
         walk: Box<RangeIterator>,
@@ -74,17 +74,17 @@ impl WriteResponse {
     }
 
     fn header(&mut self, header: &ResponseHeader, tag: u8, number: i64) {
-        let mut bytes = HeaderField::new(header).to_vec();
+        let mut bytes = EncodedResponseHeader::new(header).to_vec();
         if number != 0 {
             bytes.push(tag);
             put_varint(&mut bytes, number as u64);
         }
-        self.pieces.push(ResponsePiece::Bytes(bytes));
+        self.pieces.push(ResponseEncodingStep::Bytes(bytes));
     }
 
     fn records(&mut self, tag: u8, revisions: Vec<Revision>) {
         if !revisions.is_empty() {
-            self.pieces.push(ResponsePiece::Records { tag, revisions });
+            self.pieces.push(ResponseEncodingStep::Records { tag, revisions });
         }
     }
 
@@ -102,12 +102,12 @@ impl WriteResponse {
         let run = match outcome {
             RangeOutcome::Evaluated(run) => run,
             RangeOutcome::Deferred { revision, at_main } => {
-                RangeRun::resolved(request, revision, at_main).restarted().into()
+                RangeEvaluator::resolved(request, revision, at_main).restarted().into()
             }
-            RangeOutcome::Skipped => RangeRun::resolved(request, 0, 0).into(),
+            RangeOutcome::Skipped => RangeEvaluator::resolved(request, 0, 0).into(),
         };
         self.header(&inner_header(run.header_revision()), 0, 0);
-        self.pieces.push(ResponsePiece::Range(run));
+        self.pieces.push(ResponseEncodingStep::Range(run));
     }
 
     fn txn(&mut self, header: &ResponseHeader, request: &TxnRequest, txn: TxnOutcome) {
@@ -119,16 +119,16 @@ impl WriteResponse {
         };
         for (operation, outcome) in branch.iter().zip(txn.operations) {
             self.nested(RESPONSES, |this| match (outcome, &operation.request) {
-                (OperationOutcome::Range(range), Some(Request::RequestRange(request))) => {
+                (TxnOperationOutcome::Range(range), Some(Request::RequestRange(request))) => {
                     this.nested(RESPONSE_RANGE, |this| this.range(request, range));
                 }
-                (OperationOutcome::Txn(txn), Some(Request::RequestTxn(request))) => {
+                (TxnOperationOutcome::Txn(txn), Some(Request::RequestTxn(request))) => {
                     this.nested(RESPONSE_TXN, |this| this.txn(&inner_header(txn.revision), request, txn));
                 }
-                (OperationOutcome::Put(put), _) => {
+                (TxnOperationOutcome::Put(put), _) => {
                     this.nested(RESPONSE_PUT, |this| this.put(&inner_header(put.revision), put));
                 }
-                (OperationOutcome::Delete(delete), _) => {
+                (TxnOperationOutcome::Delete(delete), _) => {
                     this.nested(RESPONSE_DELETE, |this| {
                         this.delete(&inner_header(delete.revision), delete)
                     });
@@ -139,9 +139,9 @@ impl WriteResponse {
     }
 
     fn nested(&mut self, tag: u8, content: impl FnOnce(&mut WriteResponse)) {
-        self.pieces.push(ResponsePiece::Open { tag, length: 0 });
+        self.pieces.push(ResponseEncodingStep::Open { tag, length: 0 });
         content(self);
-        self.pieces.push(ResponsePiece::Close);
+        self.pieces.push(ResponseEncodingStep::Close);
     }
 
     /// Sends the response and completes the call.
@@ -153,17 +153,18 @@ impl WriteResponse {
             .with(|core, net| core.calls.response_started(cx.caller, net.now(), length));
         for piece in self.pieces {
             match piece {
-                ResponsePiece::Bytes(bytes) => output.put(&bytes).await?,
-                ResponsePiece::Open { tag, length } => {
+                ResponseEncodingStep::Bytes(bytes) => output.put(&bytes).await?,
+                ResponseEncodingStep::Open { tag, length } => {
                     let mut head = Vec::new();
                     encode::put_field_head(&mut head, tag, length);
                     output.put(&head).await?;
                 }
-                ResponsePiece::Rows { mut walk, rows, tail } => {
+                ResponseEncodingStep::Rows { mut walk, rows, tail } => {
                     output.put_rows(&mut walk, rows).await?;
                     output.put(&tail).await?;
                 }
-                ResponsePiece::Close | ResponsePiece::Records { .. } | ResponsePiece::Range(_) => {}
+                ResponseEncodingStep::Close | ResponseEncodingStep::Records { .. } | ResponseEncodingStep::Range(_) => {
+                }
             }
         }
         output.end(&[]).await?;
@@ -172,42 +173,42 @@ impl WriteResponse {
 
     /// Finds the response's key-values and the lengths of its nested messages. Returns the length of the whole
     /// response.
-    async fn measure(&mut self, cx: &Context, grant: &mut MemoryGrant) -> Result<usize, TaskExit> {
+    async fn measure(&mut self, cx: &Context, grant: &mut ReadMemoryReservation) -> Result<usize, TaskExit> {
         // `open` has each unfinished nested message: its index in `pieces`, its tag, the response length before it.
         let (mut total, mut open) = (0, Vec::new());
         for at in 0..self.pieces.len() {
-            let walk = match std::mem::replace(&mut self.pieces[at], ResponsePiece::Close) {
-                ResponsePiece::Records { tag, revisions } => {
+            let walk = match std::mem::replace(&mut self.pieces[at], ResponseEncodingStep::Close) {
+                ResponseEncodingStep::Records { tag, revisions } => {
                     // The list of revisions is already allocated, so do not wait for memory. Reserving it only delays
                     // other reads.
                     grant.grow(size_of_val(&revisions[..]));
                     RangeIterator::of_records(revisions, tag)
                 }
-                ResponsePiece::Range(run) => walk(cx, *run, grant).await?,
-                ResponsePiece::Open { tag, .. } => {
+                ResponseEncodingStep::Range(run) => walk(cx, *run, grant).await?,
+                ResponseEncodingStep::Open { tag, .. } => {
                     open.push((at, tag, total));
                     continue;
                 }
-                ResponsePiece::Close => {
+                ResponseEncodingStep::Close => {
                     let (opened, tag, start) = open.pop().expect("pieces are nested");
                     let length = total - start;
-                    self.pieces[opened] = ResponsePiece::Open { tag, length };
+                    self.pieces[opened] = ResponseEncodingStep::Open { tag, length };
                     total = start + encode::kv_length(length);
                     continue;
                 }
-                ResponsePiece::Bytes(bytes) => {
+                ResponseEncodingStep::Bytes(bytes) => {
                     total += bytes.len();
-                    self.pieces[at] = ResponsePiece::Bytes(bytes);
+                    self.pieces[at] = ResponseEncodingStep::Bytes(bytes);
                     continue;
                 }
-                ResponsePiece::Rows { .. } => unreachable!("a response is measured once"),
+                ResponseEncodingStep::Rows { .. } => unreachable!("a response is measured once"),
             };
             let EncodedRangeSize { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
             let (mut tail, (more, count)) = (Vec::new(), end.unwrap_or_default());
             encode::put_range_end(&mut tail, more, count);
             total += length + tail.len();
             let walk = Box::new(walk);
-            self.pieces[at] = ResponsePiece::Rows { walk, rows, tail };
+            self.pieces[at] = ResponseEncodingStep::Rows { walk, rows, tail };
         }
         Ok(total)
     }
@@ -221,7 +222,11 @@ fn inner_header(revision: i64) -> ResponseHeader {
 }
 
 /// Creates an iterator over the key-values of a transaction's range, which apply may have found already.
-async fn walk(cx: &Context, mut run: RangeRun, grant: &mut MemoryGrant) -> Result<RangeIterator, TaskExit> {
+async fn walk(
+    cx: &Context,
+    mut run: RangeEvaluator,
+    grant: &mut ReadMemoryReservation,
+) -> Result<RangeIterator, TaskExit> {
     if run.is_in_key_order() && run.rows().is_empty() {
         return Ok(RangeIterator::of_index(run));
     }
@@ -268,8 +273,13 @@ pub(super) fn failure_after_apply(cx: &Context, ended: TaskExit) -> TaskExit {
 
 /// Estimates the memory for the key-values that a transaction's response has to hold, were it applied at `revision`.
 /// Both branches count, as if one followed the other. Counting may stop above `limit`.
-pub(in crate::api) fn held_bytes(request: &TxnRequest, keys: &impl KeyReader, revision: i64, limit: usize) -> usize {
-    let mut ranges = BufferedTxnRangeFinder::default();
+pub(in crate::api) fn held_bytes(
+    request: &TxnRequest,
+    keys: &impl KeyIndexReader,
+    revision: i64,
+    limit: usize,
+) -> usize {
+    let mut ranges = TxnRangeBufferPlanner::default();
     ranges.visit(request);
     let mut bytes = 0usize;
     for range in ranges.held {
@@ -278,10 +288,10 @@ pub(in crate::api) fn held_bytes(request: &TxnRequest, keys: &impl KeyReader, re
         } else {
             revision
         };
-        let mut run = RangeRun::resolved(range, revision, at_main);
-        if run.projection() != Projection::FromIndex {
-            let rows = usize::try_from(RangeRun::rows_at_most(range, keys, at_main)).unwrap_or(usize::MAX);
-            bytes = bytes.saturating_add(rows.saturating_mul(size_of::<Row>()));
+        let mut run = RangeEvaluator::resolved(range, revision, at_main);
+        if run.projection() != ResponseFieldSelection::FromIndex {
+            let rows = usize::try_from(RangeEvaluator::rows_at_most(range, keys, at_main)).unwrap_or(usize::MAX);
+            bytes = bytes.saturating_add(rows.saturating_mul(size_of::<RangeResultKey>()));
             continue;
         }
         // Key-values built from the key index alone hold their keys in memory, so the key lengths count too.
@@ -297,20 +307,20 @@ pub(in crate::api) fn held_bytes(request: &TxnRequest, keys: &impl KeyReader, re
 
 /// Finds the ranges of a transaction whose key-values have to be held in memory.
 #[derive(Default)]
-struct BufferedTxnRangeFinder<'a> {
+struct TxnRangeBufferPlanner<'a> {
     held: Vec<&'a RangeRequest>,
     has_written: bool,
     /// Ranges since the transaction's last write. Their key-values must be held in memory if another write follows.
     after_write: Vec<&'a RangeRequest>,
 }
 
-impl<'a> BufferedTxnRangeFinder<'a> {
+impl<'a> TxnRangeBufferPlanner<'a> {
     /// Recursion is as deep as the request, which decoding has bounded.
     fn visit(&mut self, request: &'a TxnRequest) {
         for operation in request.success.iter().chain(&request.failure) {
             match &operation.request {
                 Some(Request::RequestRange(range)) if !range.range_end.is_empty() => {
-                    if !RangeRun::resolved(range, 0, 0).is_in_key_order() {
+                    if !RangeEvaluator::resolved(range, 0, 0).is_in_key_order() {
                         self.held.push(range);
                     } else if self.has_written {
                         self.after_write.push(range);

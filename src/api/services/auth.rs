@@ -6,7 +6,7 @@ use crate::api::peers::versions;
 use crate::auth::{AuthError, AuthResponse};
 use crate::grpc::{Code, Status};
 use crate::limits::pages::KEY_MAX_BYTES;
-use crate::log_core::mailbox::messages::DropReason;
+use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::proto::etcdserverpb::*;
 use crate::reactor::serve;
 use crate::state::outcome::ApplyResponse;
@@ -58,7 +58,7 @@ async fn run_password_job<T: Send + 'static>(
         .connections
         .with(|core, _| core.authenticator.try_start_password_job())
     {
-        return Err(error::dropped(DropReason::TooManyRequests));
+        return Err(error::dropped(RequestDropReason::TooManyRequests));
     }
     let computed = serve::run_heavy(move || (Instant::now() < deadline).then(compute)).await;
     cx.connections.with(|core, _| core.authenticator.finish_password_job());

@@ -1,6 +1,6 @@
 //! `Maintenance.Snapshot`, which streams the state in etcd's database format, and `Maintenance.Defragment`.
 
-use crate::api::core::{ApiCore, Caller, Context, Priority, TaskExit};
+use crate::api::core::{ApiCore, Caller, Context, TaskExit, TaskPriority};
 use crate::api::error;
 use crate::api::method::Method;
 use crate::grpc::Status;
@@ -24,7 +24,7 @@ use std::time::Duration;
 pub(super) fn snapshot(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let _: SnapshotRequest = decode(message).map_err(|error| error::stream_status(&error))?;
     let file = PageFileReader::new(core.reads.store.file());
-    core.spawn_task(caller, Priority::Background, None, |cx| send(cx, file));
+    core.spawn_task(caller, TaskPriority::Background, None, |cx| send(cx, file));
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use crate::api::peers::task_context::PeerTaskContext;
 use crate::config::urls::strict_url;
 use crate::grpc::{Code, Status};
 use crate::limits::MEMBER_PROBE_TIMEOUT;
-use crate::log_core::mailbox::messages::{MemberChange, MemberError, MoveLeaderError};
+use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError, MoveLeaderError};
 use crate::log_core::mailbox::rpc;
 use crate::peers::transport::PeerRequest;
 use crate::proto::etcdserverpb::{
@@ -90,7 +90,7 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
     };
     let request = rpc::ChangeMembers { id, change, reachable };
     let mut result = cx.query(request.clone()).await?;
-    if let (Err(MemberError::NotLeader), Some(id)) = (&result, promoted) {
+    if let (Err(MemberChangeError::NotLeader), Some(id)) = (&result, promoted) {
         let token = cx.connections.with(|core, _| core.auth(cx.caller).token());
         result = ForwardedRequest::begin(&cx.connections)?
             .promote(&request, id, token)
@@ -159,7 +159,7 @@ pub(super) async fn move_leader(cx: &Context, request: MoveLeaderRequest) -> Res
     match cx.query(rpc::MoveLeader { to }).await? {
         // etcd's `MoveLeaderResponse` has no header either.
         Ok(()) => Ok(MoveLeaderResponse::default()),
-        Err(MoveLeaderError::NotLeader) => Err(member_error_status(MemberError::NotLeader)),
+        Err(MoveLeaderError::NotLeader) => Err(member_error_status(MemberChangeError::NotLeader)),
         Err(MoveLeaderError::BadTransferee) => Err(Status::new(
             Code::FailedPrecondition,
             "etcdserver: bad leader transferee",
@@ -171,34 +171,34 @@ pub(super) async fn move_leader(cx: &Context, request: MoveLeaderRequest) -> Res
     }
 }
 
-fn member_error_status(error: MemberError) -> Status {
+fn member_error_status(error: MemberChangeError) -> Status {
     let (code, text) = match error {
-        MemberError::IdExists => (Code::FailedPrecondition, "etcdserver: member ID already exist"),
-        MemberError::PeerUrlExists => (Code::FailedPrecondition, "etcdserver: Peer URLs already exists"),
-        MemberError::NotFound => (Code::NotFound, "etcdserver: member not found"),
-        MemberError::NotLearner => (
+        MemberChangeError::IdExists => (Code::FailedPrecondition, "etcdserver: member ID already exist"),
+        MemberChangeError::PeerUrlExists => (Code::FailedPrecondition, "etcdserver: Peer URLs already exists"),
+        MemberChangeError::NotFound => (Code::NotFound, "etcdserver: member not found"),
+        MemberChangeError::NotLearner => (
             Code::FailedPrecondition,
             "etcdserver: can only promote a learner member",
         ),
-        MemberError::TooManyLearners => (
+        MemberChangeError::TooManyLearners => (
             Code::FailedPrecondition,
             "etcdserver: too many learner members in cluster",
         ),
-        MemberError::NotEnoughStarted => (
+        MemberChangeError::NotEnoughStarted => (
             Code::FailedPrecondition,
             "etcdserver: re-configuration failed due to not enough started members",
         ),
-        MemberError::Unhealthy => (Code::Unavailable, "etcdserver: unhealthy cluster"),
+        MemberChangeError::Unhealthy => (Code::Unavailable, "etcdserver: unhealthy cluster"),
         // Clients match this error text exactly, so the learner's lag is reported only in the leader's log output.
-        MemberError::LearnerNotReady => (
+        MemberChangeError::LearnerNotReady => (
             Code::FailedPrecondition,
             "etcdserver: can only promote a learner member which is in sync with leader",
         ),
-        MemberError::ReadOnlyReplica => (
+        MemberChangeError::ReadOnlyReplica => (
             Code::FailedPrecondition,
             "etcdserver: cannot promote a read-only replica; restart it without --learner-role first",
         ),
-        MemberError::NotLeader => (Code::FailedPrecondition, "etcdserver: not leader"),
+        MemberChangeError::NotLeader => (Code::FailedPrecondition, "etcdserver: not leader"),
     };
     Status::new(code, text)
 }

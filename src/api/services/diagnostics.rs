@@ -1,7 +1,7 @@
 //! ringd's Diagnostics service: the store's usage by prefix, and the member's load.
 
-use crate::api::core::observers::load::{CoreLoad, LoadReport, MeasurementRequest};
-use crate::api::core::{ApiCore, Caller, Context, Priority, TaskExit};
+use crate::api::core::observers::load::{LoadMeasurementRequest, LoadReport, PerCoreCallLoad};
+use crate::api::core::{ApiCore, Caller, Context, TaskExit, TaskPriority};
 use crate::api::error;
 use crate::grpc::{Code, Status};
 use crate::limits::API_SLICE_ROWS;
@@ -13,10 +13,10 @@ use crate::log_core::mailbox::messages::Status as MemberStatus;
 use crate::log_core::mailbox::rpc;
 use crate::mvcc::index::PinnedIndex;
 use crate::mvcc::revision::Revision;
-use crate::mvcc::usage::{RecordUsage, UsageTally};
+use crate::mvcc::usage::{KeyVersionSizes, KeyspaceUsageTotals};
 use crate::mvcc::view::View;
 use crate::net::Net;
-use crate::pages::{RecordId, RecordScan, ScanProgress};
+use crate::pages::{KeyVersionScan, RecordId, TreeScanProgress};
 use crate::proto::ringdpb::{LoadRequest, LoadResponse, MemberProgress, UsageRequest, UsageResponse};
 use crate::reactor::serve;
 use crate::state::depth::decode;
@@ -30,7 +30,7 @@ use std::time::Duration;
 
 pub(super) fn usage(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let request: UsageRequest = decode(message).map_err(|error| error::status(&error))?;
-    let mut tally = UsageTally::new(&request).map_err(|error| invalid(&error.to_string()))?;
+    let mut tally = KeyspaceUsageTotals::new(&request).map_err(|error| invalid(&error.to_string()))?;
     let view = core.reads.index.pin().view().clone();
     let header = Some(core.settings.identity.header_of(&view));
     let db_size_quota = core.settings.quota_reported;
@@ -55,13 +55,13 @@ pub(super) fn usage(core: &mut ApiCore, net: &mut Net, caller: Caller, message: 
         drop(response);
         cx.send_whole(encoded.into()).await
     };
-    core.spawn_read(net, caller, view, at_main, Priority::Background, respond);
+    core.spawn_read(net, caller, view, at_main, TaskPriority::Background, respond);
     Ok(())
 }
 
 /// Counts the records in the page file. Leaf pages hold keys and value lengths, so large values are not read.
-async fn scan_pages(cx: &Context, view: &View, tally: &mut UsageTally) -> Result<(), TaskExit> {
-    let mut scan = RecordScan::new(RecordId::ZERO);
+async fn scan_pages(cx: &Context, view: &View, tally: &mut KeyspaceUsageTotals) -> Result<(), TaskExit> {
+    let mut scan = KeyVersionScan::new(RecordId::ZERO);
     loop {
         let step = cx.pages.retry(view, |cache| {
             let index = cx.index.pin();
@@ -72,7 +72,7 @@ async fn scan_pages(cx: &Context, view: &View, tally: &mut UsageTally) -> Result
                 ControlFlow::Continue(())
             })
         });
-        if step.await? == ScanProgress::End {
+        if step.await? == TreeScanProgress::End {
             return Ok(());
         }
         serve::yield_now().await;
@@ -81,7 +81,7 @@ async fn scan_pages(cx: &Context, view: &View, tally: &mut UsageTally) -> Result
 }
 
 /// Adds the records written since the last checkpoint to the usage report. They are not compressed yet.
-async fn scan_window(cx: &Context, view: &View, tally: &mut UsageTally) -> Result<(), TaskExit> {
+async fn scan_window(cx: &Context, view: &View, tally: &mut KeyspaceUsageTotals) -> Result<(), TaskExit> {
     let mut next = Revision::new(view.pages.fields().revision + 1, 0);
     loop {
         let start = next;
@@ -106,7 +106,7 @@ async fn scan_window(cx: &Context, view: &View, tally: &mut UsageTally) -> Resul
 
 /// Counts a record as live or as history, unless it has been compacted and only waits to be removed.
 fn count(
-    tally: &mut UsageTally,
+    tally: &mut KeyspaceUsageTotals,
     index: &PinnedIndex<'_, View>,
     view: &View,
     (key, revision): (&[u8], Revision),
@@ -115,7 +115,7 @@ fn count(
     let live = index.get(key, view.revision).filter(|meta| meta.revision == revision);
     let compacted = view.compact_revision;
     if live.is_some() || revision.main >= compacted || index.is_kept(key, revision, compacted) {
-        let record = RecordUsage {
+        let record = KeyVersionSizes {
             value_bytes,
             stored_value_bytes,
             live_version: live.map(|meta| meta.version),
@@ -125,7 +125,7 @@ fn count(
 }
 
 pub(super) async fn load(cx: &Context, request: LoadRequest) -> Result<LoadResponse, Status> {
-    let mut total = CoreLoad::default();
+    let mut total = PerCoreCallLoad::default();
     for report in measure(cx, &request).await? {
         let load = report
             .get()
@@ -176,7 +176,7 @@ async fn measure(cx: &Context, request: &LoadRequest) -> Result<Vec<Arc<LoadRepo
     let mut reports = Vec::new();
     for core in cx.connections.with(|core, _| core.settings.measurements.clone()).iter() {
         let report = Arc::new(LoadReport::new());
-        let request = MeasurementRequest {
+        let request = LoadMeasurementRequest {
             duration,
             depth,
             by_port: request.by_port,

@@ -1,4 +1,4 @@
-//! `Maintenance.Downgrade`: validates, enables or cancels a downgrade to the previous minor version.
+//! `Maintenance.DowngradeInfo`: validates, enables or cancels a downgrade to the previous minor version.
 //!
 //! During a downgrade, members of both versions may join. The leader lowers the cluster version (`state::version`), and
 //! an etcd leader finishes the downgrade once all members run the lower version.
@@ -64,7 +64,7 @@ impl DowngradeCommand {
     }
 }
 
-/// Handles `Maintenance.Downgrade`. The response carries the cluster version from before the request.
+/// Handles `Maintenance.DowngradeInfo`. The response carries the cluster version from before the request.
 pub(super) async fn downgrade(cx: &Context, request: DowngradeRequest) -> Result<DowngradeResponse, Status> {
     let command = DowngradeCommand::parse(&request)?;
     cx.read_index().await?;
@@ -108,7 +108,7 @@ async fn end_hold(cx: &Context, status: &MemberStatus) -> Result<(), Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::members::Downgrade;
+    use crate::state::members::DowngradeInfo;
 
     fn command(action: DowngradeAction, version: &str) -> Result<DowngradeCommand, Status> {
         let request = DowngradeRequest {
@@ -141,7 +141,7 @@ mod tests {
         assert_eq!(cancel.validate_against(&status), Ok(None));
         let set = enable.validate_against(&status).unwrap().unwrap();
         assert_eq!((set.enabled, &*set.ver), (true, "3.6.0"));
-        status.downgrade = Some(Downgrade {
+        status.downgrade = Some(DowngradeInfo {
             target_version: "3.6.0".into(),
             enabled: true,
         });

@@ -1,7 +1,7 @@
-//! The Election service: candidates wait in a [`WaitQueue`], and the first one is the leader.
+//! The Election service: candidates wait in a [`LockWaitQueue`], and the first one is the leader.
 
-use super::wait_queue::{QueueEntry, WaitQueue, first_kv, revision, unknown_error};
-use crate::api::core::{ApiCore, Caller, Context, Priority, TaskExit};
+use super::wait_queue::{LockWaitQueue, LockWaiterKey, first_kv, revision, unknown_error};
+use crate::api::core::{ApiCore, Caller, Context, TaskExit, TaskPriority};
 use crate::api::error;
 use crate::api::method::Method;
 use crate::grpc::Status;
@@ -18,7 +18,7 @@ use std::convert::Infallible;
 
 pub(super) async fn campaign(cx: &Context, request: CampaignRequest) -> Result<CampaignResponse, Status> {
     let CampaignRequest { name, lease, value } = request;
-    let queue = WaitQueue::new(cx, name.clone());
+    let queue = LockWaitQueue::new(cx, name.clone());
     let (entry, joined) = queue.join(lease, value.clone()).await?;
     if first_kv(&joined, 0).is_some_and(|own| own.value != value)
         && let Err(status) = put(&queue, &entry, value).await
@@ -27,7 +27,7 @@ pub(super) async fn campaign(cx: &Context, request: CampaignRequest) -> Result<C
         return Err(status);
     }
     queue.wait(&entry).await?;
-    let QueueEntry { key, revision, lease } = entry;
+    let LockWaiterKey { key, revision, lease } = entry;
     let leader = LeaderKey {
         name,
         key,
@@ -42,7 +42,7 @@ pub(super) async fn campaign(cx: &Context, request: CampaignRequest) -> Result<C
 
 pub(super) async fn proclaim(cx: &Context, request: ProclaimRequest) -> Result<ProclaimResponse, Status> {
     let mut entry = entry_of(request.leader)?;
-    let queue = WaitQueue::new(cx, Bytes::new());
+    let queue = LockWaitQueue::new(cx, Bytes::new());
     entry.lease = queue.lease(entry.lease).await?;
     let header = put(&queue, &entry, request.value).await?;
     Ok(ProclaimResponse { header })
@@ -50,13 +50,15 @@ pub(super) async fn proclaim(cx: &Context, request: ProclaimRequest) -> Result<P
 
 pub(super) async fn resign(cx: &Context, request: ResignRequest) -> Result<ResignResponse, Status> {
     let entry = entry_of(request.leader)?;
-    let ended: TxnResponse = WaitQueue::new(cx, Bytes::new()).call(Method::Txn, &entry.end()).await?;
+    let ended: TxnResponse = LockWaitQueue::new(cx, Bytes::new())
+        .call(Method::Txn, &entry.end())
+        .await?;
     let header = ended.header;
     Ok(ResignResponse { header })
 }
 
 pub(super) async fn leader(cx: &Context, request: LeaderRequest) -> Result<LeaderResponse, Status> {
-    let queue = WaitQueue::new(cx, request.name);
+    let queue = LockWaitQueue::new(cx, request.name);
     let response: RangeResponse = queue.call(Method::Range, &queue.first()).await?;
     let leader = response.kvs.into_iter().next();
     match leader {
@@ -70,8 +72,8 @@ pub(super) async fn leader(cx: &Context, request: LeaderRequest) -> Result<Leade
 
 pub(super) fn observe(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let request: LeaderRequest = decode(message).map_err(|error| error::stream_status(&error))?;
-    core.spawn_task(caller, Priority::Foreground, None, |cx| async move {
-        let Err(ended) = stream_leaders(&cx, &WaitQueue::new(&cx, request.name)).await;
+    core.spawn_task(caller, TaskPriority::Foreground, None, |cx| async move {
+        let Err(ended) = stream_leaders(&cx, &LockWaitQueue::new(&cx, request.name)).await;
         match ended {
             // etcd ends a failed `Observe` stream with OK, without reporting the error.
             TaskExit::Failed(_) => cx.finish(),
@@ -82,7 +84,7 @@ pub(super) fn observe(core: &mut ApiCore, _: &mut Net, caller: Caller, message: 
 }
 
 /// Streams each successive leader and the values that it proclaims.
-async fn stream_leaders(cx: &Context, queue: &WaitQueue<'_>) -> Result<Infallible, TaskExit> {
+async fn stream_leaders(cx: &Context, queue: &LockWaitQueue<'_>) -> Result<Infallible, TaskExit> {
     loop {
         let (header, kv) = next_leader(queue).await?;
         let (key, since) = (kv.key.clone(), revision(&header));
@@ -106,7 +108,7 @@ async fn send_leader(cx: &Context, header: Option<ResponseHeader>, kv: KeyValue)
 }
 
 /// Returns the election's current leader, or waits for the next one.
-async fn next_leader(queue: &WaitQueue<'_>) -> Result<(Option<ResponseHeader>, KeyValue), Status> {
+async fn next_leader(queue: &LockWaitQueue<'_>) -> Result<(Option<ResponseHeader>, KeyValue), Status> {
     let response: RangeResponse = queue.call(Method::Range, &queue.first()).await?;
     if let Some(kv) = response.kvs.into_iter().next() {
         return Ok((response.header, kv));
@@ -126,7 +128,7 @@ async fn next_leader(queue: &WaitQueue<'_>) -> Result<(Option<ResponseHeader>, K
 }
 
 /// Proclaims a value. Fails if the leader's key no longer exists.
-async fn put(queue: &WaitQueue<'_>, entry: &QueueEntry, value: Bytes) -> Result<Option<ResponseHeader>, Status> {
+async fn put(queue: &LockWaitQueue<'_>, entry: &LockWaiterKey, value: Bytes) -> Result<Option<ResponseHeader>, Status> {
     let response: TxnResponse = queue.call(Method::Txn, &entry.put(value)).await?;
     match response.succeeded {
         true => Ok(response.header),
@@ -135,9 +137,9 @@ async fn put(queue: &WaitQueue<'_>, entry: &QueueEntry, value: Bytes) -> Result<
 }
 
 /// The queue entry that a `LeaderKey` refers to.
-fn entry_of(leader: Option<LeaderKey>) -> Result<QueueEntry, Status> {
+fn entry_of(leader: Option<LeaderKey>) -> Result<LockWaiterKey, Status> {
     let leader = leader.ok_or_else(|| unknown_error("\"leader\" field must be provided"))?;
-    Ok(QueueEntry {
+    Ok(LockWaiterKey {
         key: leader.key,
         revision: leader.rev,
         lease: leader.lease,

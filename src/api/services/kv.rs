@@ -12,7 +12,7 @@ use crate::net::Net;
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
 };
-use crate::proto::wire::HeaderField;
+use crate::proto::wire::EncodedResponseHeader;
 use crate::state::depth::{decode_hot, decode_txn};
 use crate::state::outcome::{ApplyResponse, PutOutcome};
 use crate::state::{quota, validate};
@@ -118,7 +118,7 @@ pub(super) fn applied(
         previous: None,
     }) = answer
     {
-        let response = HeaderField::new(&identity.header(revision, view.term));
+        let response = EncodedResponseHeader::new(&identity.header(revision, view.term));
         return core.reply(net, caller, response.len(), |out| out.extend_from_slice(&response));
     }
     if let ApplyResponse::Txn(txn) = &answer

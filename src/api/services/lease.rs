@@ -1,6 +1,6 @@
 //! The Lease service.
 
-use crate::api::core::{ApiCore, Caller, Context, Priority, RequestState, TaskExit, Waiter, query};
+use crate::api::core::{ApiCore, Caller, Context, RequestState, TaskExit, TaskPriority, Waiter, query};
 use crate::api::encode::encode;
 use crate::api::error;
 use crate::api::method::Method;
@@ -17,7 +17,7 @@ use crate::proto::etcdserverpb::{
 };
 use crate::reactor::serve;
 use crate::state::depth::decode;
-use crate::state::lease::{Renewer, TimeToLive};
+use crate::state::lease::{DelegatedRenewer, TimeToLive};
 use crate::state::outcome::ApplyResponse;
 use crate::state::quota;
 use bytes::Bytes;
@@ -101,7 +101,7 @@ fn time_to_live_response(header: ResponseHeader, id: i64, lease: Option<TimeToLi
 /// capacity.
 pub(super) fn leases(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let _: LeaseLeasesRequest = decode(message).map_err(|error| error::status(&error))?;
-    core.spawn_task(caller, Priority::Foreground, None, |cx| async move {
+    core.spawn_task(caller, TaskPriority::Foreground, None, |cx| async move {
         authorize_read(&cx, None).await?;
         let ids = cx.query(rpc::Leases {}).await?;
         let header = cx.header();
@@ -188,7 +188,7 @@ pub(super) fn renewed_by_log_core(
     net: &mut Net,
     caller: Caller,
     (nth, id): (u64, i64),
-    (ttl_s, renewer): (Option<i64>, Option<Renewer>),
+    (ttl_s, renewer): (Option<i64>, Option<DelegatedRenewer>),
 ) {
     core.renewers.insert(id, renewer);
     renewed(core, net, caller, nth, ttl_s);

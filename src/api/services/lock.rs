@@ -1,6 +1,6 @@
-//! The Lock service: a lock is a [`WaitQueue`], and the first entry holds it.
+//! The Lock service: a lock is a [`LockWaitQueue`], and the first entry holds it.
 
-use super::wait_queue::{WaitQueue, first_kv, unknown_error};
+use super::wait_queue::{LockWaitQueue, first_kv, unknown_error};
 use crate::api::core::Context;
 use crate::api::method::Method;
 use crate::grpc::Status;
@@ -9,7 +9,7 @@ use crate::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRes
 use bytes::Bytes;
 
 pub(super) async fn lock(cx: &Context, request: LockRequest) -> Result<LockResponse, Status> {
-    let queue = WaitQueue::new(cx, request.name);
+    let queue = LockWaitQueue::new(cx, request.name);
     let (entry, joined) = queue.join(request.lease, Bytes::new()).await?;
     let key = entry.key.clone();
     if first_kv(&joined, 1).is_none_or(|first| first.create_revision == entry.revision) {
@@ -37,7 +37,7 @@ pub(super) async fn lock(cx: &Context, request: LockRequest) -> Result<LockRespo
 }
 
 pub(super) async fn unlock(cx: &Context, request: UnlockRequest) -> Result<UnlockResponse, Status> {
-    let queue = WaitQueue::new(cx, Bytes::new());
+    let queue = LockWaitQueue::new(cx, Bytes::new());
     let delete = DeleteRangeRequest {
         key: request.key,
         ..Default::default()

@@ -15,7 +15,7 @@ mod reflection;
 mod wait_queue;
 mod watch;
 
-use super::core::{ApiCore, CallProgress, Caller, PendingRead, Services, Waiter, unary};
+use super::core::{ApiCore, Caller, PendingRead, RaftWaitProgress, RequestHandlers, Waiter, unary};
 use super::method::{Method, methods};
 use super::read::{buffered, long_range, point, preload};
 use super::{error, hash, http};
@@ -23,11 +23,11 @@ use crate::grpc::Status;
 use crate::http::http1;
 use crate::log_core::mailbox::messages::Reply;
 use crate::log_core::mailbox::rpc::{self, AppliedProposal, Propose, ReadIndex, Renew};
-use crate::net::{Exchange, Net};
+use crate::net::{HttpExchangeId, Net};
 use bytes::Bytes;
 
-/// The implementation of [`Services`] that routes to all gRPC services and HTTP endpoints.
-pub struct Api;
+/// The implementation of [`RequestHandlers`] that routes to all gRPC services and HTTP endpoints.
+pub struct ApiRouter;
 
 macro_rules! invoke {
     (direct $handler:path, $core:ident $net:ident $caller:ident $method:ident $message:ident) => {
@@ -55,7 +55,7 @@ macro_rules! calls {
     };
 }
 
-impl Services for Api {
+impl RequestHandlers for ApiRouter {
     methods!(calls);
 
     fn half_closed(&self, core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method) {
@@ -72,7 +72,7 @@ impl Services for Api {
         }
     }
 
-    fn http(&self, core: &mut ApiCore, net: &mut Net, exchange: Exchange, request: &http1::Request, body: &[u8]) {
+    fn http(&self, core: &mut ApiCore, net: &mut Net, exchange: HttpExchangeId, request: &http1::Request, body: &[u8]) {
         http::handle(core, net, exchange, request, body);
     }
 
@@ -107,7 +107,7 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
                 let AppliedProposal { apply_time, .. } = applied;
                 let at = net.now();
                 core.calls
-                    .set_progress(caller, CallProgress::Applied { at, apply_time });
+                    .set_progress(caller, RaftWaitProgress::Applied { at, apply_time });
                 core.observers.applied(caller, &applied.outcome);
                 return kv::applied(core, net, caller, payload, applied);
             }
@@ -135,7 +135,7 @@ fn read_index_completed(core: &mut ApiCore, net: &mut Net, reads: Vec<PendingRea
     for read in reads {
         match read {
             PendingRead::Range { caller, request } => {
-                core.calls.set_progress(caller, CallProgress::Readable(net.now()));
+                core.calls.set_progress(caller, RaftWaitProgress::Readable(net.now()));
                 ranges.push((caller, request));
             }
             PendingRead::RangeStream { caller, request } => {

@@ -10,7 +10,7 @@ use crate::api::core::{ApiCore, Context};
 use crate::api::error;
 use crate::api::method::Method;
 use crate::grpc::{Code, Status};
-use crate::net::{LocalClient, LocalStream};
+use crate::net::{InProcessGrpcClient, InProcessGrpcStream};
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::request_op::Request;
@@ -29,9 +29,9 @@ use prost::Message;
 const LEASE_TTL_S: i64 = 60;
 
 /// One caller's access to the wait queue of a named lock or election.
-pub struct WaitQueue<'a> {
+pub struct LockWaitQueue<'a> {
     cx: &'a Context,
-    client: LocalClient<ApiCore>,
+    client: InProcessGrpcClient<ApiCore>,
     /// The caller's user name, for cleanup after the call has been canceled.
     user: String,
     name: Bytes,
@@ -39,16 +39,16 @@ pub struct WaitQueue<'a> {
 
 /// A waiter's key in the queue of a lock or election.
 #[derive(Clone, Debug)]
-pub struct QueueEntry {
+pub struct LockWaiterKey {
     pub key: Bytes,
     /// The key's create revision.
     pub revision: i64,
     pub lease: i64,
 }
 
-impl<'a> WaitQueue<'a> {
-    pub fn new(cx: &'a Context, name: Bytes) -> WaitQueue<'a> {
-        WaitQueue {
+impl<'a> LockWaitQueue<'a> {
+    pub fn new(cx: &'a Context, name: Bytes) -> LockWaitQueue<'a> {
+        LockWaitQueue {
             cx,
             client: cx.client(),
             user: cx.connections.with(|core, _| core.auth(cx.caller).user_name()),
@@ -77,7 +77,7 @@ impl<'a> WaitQueue<'a> {
     /// A call that is canceled while its key is being written deletes that key. A retry with the same lease may have
     /// found the key meanwhile, so the retry writes it once more, and the canceled call deletes only the key's first
     /// version.
-    pub async fn join(&self, lease: i64, value: Bytes) -> Result<(QueueEntry, TxnResponse), Status> {
+    pub async fn join(&self, lease: i64, value: Bytes) -> Result<(LockWaiterKey, TxnResponse), Status> {
         let lease = self.lease(lease).await?;
         loop {
             let before = self.cx.header().revision;
@@ -106,7 +106,7 @@ impl<'a> WaitQueue<'a> {
     }
 
     /// Leaves the wait queue if the call was canceled, since the client would otherwise hold the lock without knowing.
-    pub async fn leave_if_canceled(&self, entry: &QueueEntry) -> Result<(), Status> {
+    pub async fn leave_if_canceled(&self, entry: &LockWaiterKey) -> Result<(), Status> {
         let checked = self.check_caller();
         if checked.is_err() {
             self.leave(entry).await;
@@ -114,7 +114,7 @@ impl<'a> WaitQueue<'a> {
         checked
     }
 
-    async fn create_or_find(&self, lease: i64, value: Bytes) -> Result<(QueueEntry, TxnResponse), Status> {
+    async fn create_or_find(&self, lease: i64, value: Bytes) -> Result<(LockWaiterKey, TxnResponse), Status> {
         let sign = if lease < 0 { "-" } else { "" };
         let key = Bytes::from([&self.name[..], format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat());
         let first = || Request::RequestRange(self.first());
@@ -138,11 +138,11 @@ impl<'a> WaitQueue<'a> {
             Some(own) => own.create_revision,
             None => revision(&response.header),
         };
-        Ok((QueueEntry { key, revision, lease }, response))
+        Ok((LockWaiterKey { key, revision, lease }, response))
     }
 
     /// Waits until `entry` is at the front of the wait queue. On failure, including cancellation, the entry is removed.
-    pub async fn wait(&self, entry: &QueueEntry) -> Result<(), Status> {
+    pub async fn wait(&self, entry: &LockWaiterKey) -> Result<(), Status> {
         let waited = self.wait_for_turn(entry).await.and_then(|()| self.check_caller());
         if waited.is_err() {
             self.leave(entry).await;
@@ -150,7 +150,7 @@ impl<'a> WaitQueue<'a> {
         waited
     }
 
-    async fn wait_for_turn(&self, entry: &QueueEntry) -> Result<(), Status> {
+    async fn wait_for_turn(&self, entry: &LockWaiterKey) -> Result<(), Status> {
         let before = RangeRequest {
             sort_order: SortOrder::Descend as i32,
             max_create_revision: entry.revision - 1,
@@ -179,7 +179,7 @@ impl<'a> WaitQueue<'a> {
 
     /// Deletes the waiter's key, even if the call was canceled. If that fails, the key disappears when its lease
     /// expires.
-    pub async fn leave(&self, entry: &QueueEntry) {
+    pub async fn leave(&self, entry: &LockWaiterKey) {
         self.undo(entry.end()).await;
     }
 
@@ -229,7 +229,7 @@ impl<'a> WaitQueue<'a> {
     }
 }
 
-impl QueueEntry {
+impl LockWaiterKey {
     /// A transaction that sets the value of the waiter's key, if that key still exists with the same create revision.
     pub fn put(&self, value: Bytes) -> TxnRequest {
         let put = PutRequest {
@@ -270,7 +270,7 @@ impl QueueEntry {
 }
 
 /// The events of an in-process watch that a lock or election has started.
-pub struct WatchEventStream(LocalStream<ApiCore, WatchResponse>);
+pub struct WatchEventStream(InProcessGrpcStream<ApiCore, WatchResponse>);
 
 impl WatchEventStream {
     /// Waits for the next response that has events.

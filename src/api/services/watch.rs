@@ -6,13 +6,13 @@
 use crate::api::core::{ApiCore, Caller, WatchesRequest};
 use crate::api::error;
 use crate::api::method::Method;
-use crate::api::read::records::{PageReader, RecordError};
+use crate::api::read::records::{KeyValueReadError, PageReader};
 use crate::auth::{AuthError, Permissions};
 use crate::grpc::Status;
 use crate::limits::WATCH_READ_RETRY;
 use crate::log_core::mailbox::messages::Request;
 use crate::mvcc::view::View;
-use crate::mvcc::watch::{CreateRequest, HistoryFailure, WatchOptions};
+use crate::mvcc::watch::{CreateRequest, EventHistoryReadError, WatchOptions};
 use crate::net::Net;
 use crate::pages::{PageAddress, ReadFailure};
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
@@ -71,8 +71,8 @@ fn advance_hub(core: &mut ApiCore, net: &mut Net) {
         .watches
         .advance(net, &view, &core.reads.index, &core.reads.pages, metrics);
     for failure in &advance.failures {
-        if let HistoryFailure::Read(ReadFailure::Corrupt(corrupt)) = failure
-            && let RecordError::Corrupt(description) = core.reads.pages.corrupt(corrupt)
+        if let EventHistoryReadError::Read(ReadFailure::Corrupt(corrupt)) = failure
+            && let KeyValueReadError::Corrupt(description) = core.reads.pages.corrupt(corrupt)
         {
             core.log.post(Request::Corrupt { description });
         }
@@ -105,7 +105,7 @@ fn schedule_advance(core: &mut ApiCore, view: View, missing: Vec<PageAddress>) {
         let corrupt_pages = match pages.load_all(&view, &missing).await {
             Ok(corrupt_pages) => corrupt_pages,
             Err(failure) => {
-                if let RecordError::Disk(description) = failure {
+                if let KeyValueReadError::Disk(description) = failure {
                     tracing::error!("failed to read a database page for unsynced watchers; retrying: {description}");
                     serve::sleep(WATCH_READ_RETRY).await;
                 }

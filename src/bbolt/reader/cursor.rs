@@ -5,20 +5,20 @@ use crate::bbolt::format::{
     BUCKET_FLAG, BUCKET_HEADER, BranchElement, ELEMENT, LeafElement, META_PAGES, PAGE_HEADER, PageHeader, PageKind,
     u64_at,
 };
-use crate::bbolt::reader::{Bucket, BucketRoot, FileGeometry};
-use crate::bbolt::source::Source;
+use crate::bbolt::reader::{Bucket, BucketRoot, FilePageLayout};
+use crate::bbolt::source::FileByteSource;
 use crate::limits::bbolt::{DEPTH_MAX, KEY_BYTES_MAX, NESTING_MAX, PAGE_READ_BYTES_MAX, VALUE_BYTES_MAX};
 use std::sync::Arc;
 
 /// A key with its value or nested bucket.
 #[derive(Debug)]
-pub struct Element<'a> {
+pub struct BucketElement<'a> {
     pub key: &'a [u8],
-    pub content: Content<'a>,
+    pub content: ValueOrBucket<'a>,
 }
 
 #[derive(Debug)]
-pub enum Content<'a> {
+pub enum ValueOrBucket<'a> {
     /// The key's value.
     Value(&'a [u8]),
     /// A nested bucket, which needs its own cursor. In a corrupt file buckets can nest cyclically, so a caller that
@@ -29,8 +29,8 @@ pub enum Content<'a> {
 /// A position in a bucket. Buffers part of each page on the path from the root, and one value.
 #[derive(Debug)]
 pub struct Cursor {
-    layout: Arc<FileGeometry>,
-    levels: Vec<PathLevel>,
+    layout: Arc<FilePageLayout>,
+    levels: Vec<CursorStackFrame>,
     /// The bucket's root, until the first call of `next`.
     start: Option<BucketRoot>,
     nesting: usize,
@@ -39,7 +39,7 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    pub(in crate::bbolt) fn new(layout: Arc<FileGeometry>, bucket: &Bucket) -> Cursor {
+    pub(in crate::bbolt) fn new(layout: Arc<FilePageLayout>, bucket: &Bucket) -> Cursor {
         Cursor {
             layout,
             levels: Vec::new(),
@@ -50,7 +50,7 @@ impl Cursor {
     }
 
     /// The next element, or `None` at the end. The cursor is unusable after an error.
-    pub fn next(&mut self, source: &mut dyn Source) -> Result<Option<Element<'_>>, ReadError> {
+    pub fn next(&mut self, source: &mut dyn FileByteSource) -> Result<Option<BucketElement<'_>>, ReadError> {
         match self.find(source) {
             Ok(false) => Ok(None),
             Ok(true) => {
@@ -72,13 +72,13 @@ impl Cursor {
     }
 
     /// Advances to the next leaf that has an element left. Returns false at the end.
-    fn find(&mut self, source: &mut dyn Source) -> Result<bool, ReadError> {
+    fn find(&mut self, source: &mut dyn FileByteSource) -> Result<bool, ReadError> {
         if let Some(root) = self.start.take() {
             let page = match root {
                 BucketRoot::Page(id) => Page::open(&self.layout, source, id)?,
                 BucketRoot::Inline { bytes, offset, page } => Page::inline(&self.layout, bytes, offset, page)?,
             };
-            self.levels.push(PathLevel::new(page, Vec::new(), None));
+            self.levels.push(CursorStackFrame::new(page, Vec::new(), None));
         }
         loop {
             let depth = self.levels.len();
@@ -97,14 +97,14 @@ impl Cursor {
                 return Err(level.page.corrupt(&self.layout, 0, "the tree is too deep"));
             }
             let page = Page::open(&self.layout, source, id)?;
-            self.levels.push(PathLevel::new(page, lower, upper));
+            self.levels.push(CursorStackFrame::new(page, lower, upper));
         }
     }
 }
 
 /// A page on the cursor's path from the root to a leaf, and the bounds for its keys.
 #[derive(Debug)]
-struct PathLevel {
+struct CursorStackFrame {
     page: Page,
     /// The index of the page's next element.
     next: u16,
@@ -114,9 +114,9 @@ struct PathLevel {
     upper: Option<Vec<u8>>,
 }
 
-impl PathLevel {
-    fn new(page: Page, lower: Vec<u8>, upper: Option<Vec<u8>>) -> PathLevel {
-        PathLevel {
+impl CursorStackFrame {
+    fn new(page: Page, lower: Vec<u8>, upper: Option<Vec<u8>>) -> CursorStackFrame {
+        CursorStackFrame {
             page,
             next: 0,
             next_key: Vec::new(),
@@ -133,8 +133,8 @@ impl PathLevel {
     #[allow(clippy::type_complexity)]
     fn child(
         &mut self,
-        layout: &FileGeometry,
-        source: &mut dyn Source,
+        layout: &FilePageLayout,
+        source: &mut dyn FileByteSource,
     ) -> Result<(u64, Vec<u8>, Option<Vec<u8>>), ReadError> {
         let (element, key) = self.branch_element(layout, source, self.next)?;
         // Every key but the page's first was already checked for order, as the upper bound of the previous child.
@@ -160,15 +160,15 @@ impl PathLevel {
         Ok((element.page, key, upper))
     }
 
-    fn out_of_order(&self, layout: &FileGeometry, index: u16) -> ReadError {
+    fn out_of_order(&self, layout: &FilePageLayout, index: u16) -> ReadError {
         let at = element_position(index);
         self.page.corrupt(layout, at, "a key is out of order")
     }
 
     fn branch_element(
         &mut self,
-        layout: &FileGeometry,
-        source: &mut dyn Source,
+        layout: &FilePageLayout,
+        source: &mut dyn FileByteSource,
         index: u16,
     ) -> Result<(BranchElement, Vec<u8>), ReadError> {
         let at = element_position(index);
@@ -185,11 +185,11 @@ impl PathLevel {
     /// The next element of a leaf. `last` holds the previous key and is updated.
     fn element(
         &mut self,
-        layout: &FileGeometry,
-        source: &mut dyn Source,
+        layout: &FilePageLayout,
+        source: &mut dyn FileByteSource,
         nesting: usize,
         last: &mut Vec<u8>,
-    ) -> Result<Element<'_>, ReadError> {
+    ) -> Result<BucketElement<'_>, ReadError> {
         let index = self.next;
         self.next += 1;
         let at = element_position(index);
@@ -215,18 +215,18 @@ impl PathLevel {
         last.extend_from_slice(key);
         let (key, value) = self.page.buffer[span].split_at(key_length);
         let content = match element.flags {
-            0 => Content::Value(value),
+            0 => ValueOrBucket::Value(value),
             _ => match bucket(layout, &self.page, bytes_at + key_length as u64, value, nesting + 1) {
-                Ok(bucket) => Content::Bucket(bucket),
+                Ok(bucket) => ValueOrBucket::Bucket(bucket),
                 Err(reason) => return corrupt(&self.page, reason),
             },
         };
-        Ok(Element { key, content })
+        Ok(BucketElement { key, content })
     }
 }
 
 /// Decodes the value of a bucket element.
-fn bucket(layout: &FileGeometry, page: &Page, at: u64, value: &[u8], nesting: usize) -> Result<Bucket, &'static str> {
+fn bucket(layout: &FilePageLayout, page: &Page, at: u64, value: &[u8], nesting: usize) -> Result<Bucket, &'static str> {
     if nesting > NESTING_MAX {
         return Err("buckets are nested too deeply");
     }
@@ -278,7 +278,7 @@ struct Page {
 }
 
 impl Page {
-    fn open(layout: &FileGeometry, source: &mut dyn Source, id: u64) -> Result<Page, ReadError> {
+    fn open(layout: &FilePageLayout, source: &mut dyn FileByteSource, id: u64) -> Result<Page, ReadError> {
         let start = layout.offset(id);
         let corrupt = |reason| Err(layout.corrupt(id, start, reason));
         if !(META_PAGES..layout.pages).contains(&id) {
@@ -320,7 +320,7 @@ impl Page {
     }
 
     /// The inline page in a bucket's value.
-    fn inline(layout: &FileGeometry, bytes: Vec<u8>, start: u64, id: u64) -> Result<Page, ReadError> {
+    fn inline(layout: &FilePageLayout, bytes: Vec<u8>, start: u64, id: u64) -> Result<Page, ReadError> {
         let header = bytes.first_chunk().and_then(PageHeader::decode);
         let Some(header) = header.filter(|header| header.kind == PageKind::Leaf) else {
             return Err(layout.corrupt(id, start, "a bucket's inline page is not a leaf"));
@@ -337,7 +337,7 @@ impl Page {
         page.checked(layout)
     }
 
-    fn checked(self, layout: &FileGeometry) -> Result<Page, ReadError> {
+    fn checked(self, layout: &FilePageLayout) -> Result<Page, ReadError> {
         if self.kind == PageKind::Branch && self.count == 0 {
             return Err(self.corrupt(layout, 0, "a branch has no children"));
         }
@@ -348,19 +348,24 @@ impl Page {
     }
 
     /// A corruption error at offset `at` of this page.
-    fn corrupt(&self, layout: &FileGeometry, at: u64, reason: &'static str) -> ReadError {
+    fn corrupt(&self, layout: &FilePageLayout, at: u64, reason: &'static str) -> ReadError {
         layout.corrupt(self.id, self.start + at, reason)
     }
 
-    fn element(&mut self, layout: &FileGeometry, source: &mut dyn Source, at: u64) -> Result<[u8; ELEMENT], ReadError> {
+    fn element(
+        &mut self,
+        layout: &FilePageLayout,
+        source: &mut dyn FileByteSource,
+        at: u64,
+    ) -> Result<[u8; ELEMENT], ReadError> {
         let bytes = self.bytes(layout, source, at, ELEMENT)?;
         Ok(*bytes.first_chunk().expect("`bytes` returns the requested length"))
     }
 
     fn bytes(
         &mut self,
-        layout: &FileGeometry,
-        source: &mut dyn Source,
+        layout: &FilePageLayout,
+        source: &mut dyn FileByteSource,
         at: u64,
         length: usize,
     ) -> Result<&[u8], ReadError> {
@@ -371,8 +376,8 @@ impl Page {
     /// The range of the buffer that holds these bytes of the page. Refills the buffer if needed.
     fn range(
         &mut self,
-        layout: &FileGeometry,
-        source: &mut dyn Source,
+        layout: &FilePageLayout,
+        source: &mut dyn FileByteSource,
         at: u64,
         length: usize,
     ) -> Result<std::ops::Range<usize>, ReadError> {

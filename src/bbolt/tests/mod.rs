@@ -3,7 +3,7 @@
 mod corruption;
 mod model;
 
-use super::{Content, File, MeasuringPass, ReadError, Source, WriteError, Writer};
+use super::{File, FileByteSource, FileSizingPass, ReadError, ValueOrBucket, WriteError, Writer};
 use std::collections::BTreeMap;
 
 /// The contents of a bbolt file: for each bucket name, its keys and values.
@@ -11,7 +11,7 @@ pub(crate) type Contents = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 
 /// Writes `contents` as a bbolt file in two passes, draining the writer whenever it has output.
 pub(crate) fn written(contents: &Contents) -> Result<Vec<u8>, WriteError> {
-    let mut measure = MeasuringPass::new();
+    let mut measure = FileSizingPass::new();
     for (name, bucket) in contents {
         measure.bucket(name)?;
         for (key, value) in bucket {
@@ -35,18 +35,18 @@ pub(crate) fn written(contents: &Contents) -> Result<Vec<u8>, WriteError> {
 }
 
 /// Reads a file's contents, two levels of buckets deep.
-pub(crate) fn contents(source: &mut dyn Source) -> Result<Contents, ReadError> {
+pub(crate) fn contents(source: &mut dyn FileByteSource) -> Result<Contents, ReadError> {
     let file = File::open(source, "test.db")?;
     let mut contents = Contents::new();
     let mut buckets = file.cursor(&file.root());
     while let Some(element) = buckets.next(source)? {
-        let Content::Bucket(bucket) = element.content else {
+        let ValueOrBucket::Bucket(bucket) = element.content else {
             panic!("the root has a value")
         };
         let keys = contents.entry(element.key.to_vec()).or_default();
         let mut cursor = file.cursor(&bucket);
         while let Some(element) = cursor.next(source)? {
-            let Content::Value(value) = element.content else {
+            let ValueOrBucket::Value(value) = element.content else {
                 continue;
             };
             keys.insert(element.key.to_vec(), value.to_vec());

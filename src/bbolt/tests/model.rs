@@ -54,7 +54,7 @@ fn trees_of_all_heights_are_read() {
 /// The bbolt writer's memory use does not grow with the amount written.
 #[test]
 fn memory_is_bounded_by_a_few_pages() {
-    let mut measure = MeasuringPass::new();
+    let mut measure = FileSizingPass::new();
     measure.bucket(b"key").unwrap();
     for at in 0..200_000u64 {
         measure.put(&at.to_be_bytes(), 100).unwrap();
@@ -73,7 +73,7 @@ fn memory_is_bounded_by_a_few_pages() {
 
 #[test]
 fn invalid_keys_values_and_order_are_rejected() {
-    let mut measure = MeasuringPass::new();
+    let mut measure = FileSizingPass::new();
     measure.bucket(b"b").unwrap();
     measure.put(b"k", 0).unwrap();
     let order = |bucket: &[u8], key: &[u8]| {
@@ -103,7 +103,7 @@ fn invalid_keys_values_and_order_are_rejected() {
 
 #[test]
 fn second_pass_mismatch_is_detected() {
-    let mut measure = MeasuringPass::new();
+    let mut measure = FileSizingPass::new();
     measure.bucket(b"b").unwrap();
     for at in 0..100u64 {
         measure.put(&at.to_be_bytes(), 1_000).unwrap();
@@ -162,7 +162,7 @@ fn disk_file_reads_back_and_detects_truncation() {
 #[test]
 fn space_overhead_is_at_most_12_percent() {
     for value_length in [100, 1_000, 2_100, 2_500, 5_000, 9_000, 100_000] {
-        let mut measure = MeasuringPass::new();
+        let mut measure = FileSizingPass::new();
         measure.bucket(b"key").unwrap();
         for at in 0..2_000u64 {
             measure.put(&at.to_be_bytes(), value_length).unwrap();

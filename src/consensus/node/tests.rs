@@ -1,7 +1,7 @@
 //! Tests of the node without a WAL: its persistence guarantees and its handling of raft-rs's messages.
 
 use crate::consensus::node::{Node, Options, ProposeOutcome};
-use crate::consensus::position::Position;
+use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::storage::{LogStorage, RetainedEntries};
 use crate::limits::{RAFT_INFLIGHT_BYTES_MAX, RAFT_UNCOMMITTED_BYTES_MAX};
 use prost::Message as _;
@@ -13,7 +13,7 @@ fn node(voters: &[u64]) -> Node {
         voters: voters.to_vec(),
         ..Default::default()
     };
-    let storage = LogStorage::new(Position::default(), [], HardState::default(), conf_state);
+    let storage = LogStorage::new(EntryIndexAndTerm::default(), [], HardState::default(), conf_state);
     let options = Options {
         id: 7,
         election_ticks: 10,
@@ -52,7 +52,7 @@ fn a_sole_voter_leads_and_commits_only_what_is_persisted() {
     node.campaign().unwrap();
     assert_eq!(drain(&mut node), [1]);
     assert!(node.is_leader());
-    let expected = Position {
+    let expected = EntryIndexAndTerm {
         index: 2,
         term: node.term(),
     };
@@ -76,7 +76,7 @@ fn a_sole_voter_leads_and_commits_only_what_is_persisted() {
     assert_eq!(applied, ["a", "b"]);
     node.applied(3);
     node.checkpointed(
-        Position { index: 2, term: 1 },
+        EntryIndexAndTerm { index: 2, term: 1 },
         ConfState::default(),
         RetainedEntries::NOTHING,
     );

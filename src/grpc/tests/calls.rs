@@ -7,12 +7,12 @@ use bytes::Bytes;
 
 use crate::grpc::{Code, Config, Connection, Event, Status, message_prefix};
 use crate::http::frame::{self, flag, kind};
-use crate::http::hpack::{Decoder, Field};
+use crate::http::hpack::{Decoder, HeaderField};
 use crate::http::{self, HeaderList};
 
 const NOW: Duration = Duration::from_secs(1);
 
-pub(super) struct Caller {
+pub(super) struct TestGrpcClient {
     pub server: Connection,
     decoder: Decoder,
 }
@@ -20,7 +20,9 @@ pub(super) struct Caller {
 /// An HPACK header block of literal fields.
 pub(super) fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut out = Vec::new();
-    let fields = fields.iter().map(|(name, value)| Field::new(name, value.as_bytes()));
+    let fields = fields
+        .iter()
+        .map(|(name, value)| HeaderField::new(name, value.as_bytes()));
     http::hpack::Encoder::default().encode_trailers(&fields.collect::<Vec<_>>(), &mut out);
     out
 }
@@ -49,7 +51,7 @@ pub(super) struct Response {
     pub reset: bool,
 }
 
-impl Caller {
+impl TestGrpcClient {
     pub fn new(config: Config) -> Self {
         let http = http::Connection::new(Arc::new(http::Config::default()), NOW);
         let mut server = Connection::new(http, Arc::new(config));
@@ -134,8 +136,8 @@ impl Caller {
     }
 }
 
-pub(super) fn caller() -> Caller {
-    Caller::new(Config {
+pub(super) fn caller() -> TestGrpcClient {
+    TestGrpcClient::new(Config {
         max_message: 1000,
         plain_http: false,
     })
@@ -446,7 +448,7 @@ fn cancellation_is_reported_once() {
 
 #[test]
 fn paused_call_withholds_window_updates() {
-    let updates = |caller: &mut Caller| {
+    let updates = |caller: &mut TestGrpcClient| {
         let output = caller.server.take_output(Vec::new(), NOW);
         let frames = crate::http::tests::frames(&output);
         frames
@@ -511,7 +513,7 @@ fn a_message_may_be_sent_in_parts() {
 
 #[test]
 fn unfinished_messages_of_a_connection_are_bounded() {
-    let mut caller = Caller::new(Config {
+    let mut caller = TestGrpcClient::new(Config {
         max_message: 1 << 30,
         plain_http: false,
     });
@@ -541,7 +543,7 @@ fn unfinished_messages_of_a_connection_are_bounded() {
 
 #[test]
 fn plain_http_is_passed_on_when_enabled() {
-    let mut caller = Caller::new(Config {
+    let mut caller = TestGrpcClient::new(Config {
         max_message: 1000,
         plain_http: true,
     });

@@ -29,9 +29,9 @@ use super::headers::HeaderList;
 use super::hpack::{Decoder, Encoder};
 use super::input::InputBuffer;
 use super::keepalive;
-use super::output::SharedPayloads;
+use super::output::ZeroCopyPayloads;
 use super::rate_limits::RateLimits;
-use super::stream::{StreamKey, Streams};
+use super::stream::{OpenStreamTable, StreamKey};
 use crate::limits::{
     HTTP_CONNECTION_QUEUE_BYTES, HTTP_CONTROL_BYTES, HTTP_FRAME_BYTES, HTTP_HEADER_BLOCK_BYTES, HTTP_HEADER_LIST_BYTES,
     HTTP_HEADER_TABLE_BYTES, HTTP_OUTPUT_BYTES,
@@ -84,12 +84,12 @@ pub enum CloseReason {
 
 /// A stream error or a connection error (RFC 9113 §5.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+enum StreamOrConnError {
     Stream { id: u32, code: ErrorCode },
     Connection { code: ErrorCode, reason: &'static str },
 }
 
-impl Fault {
+impl StreamOrConnError {
     fn connection(code: ErrorCode, reason: &'static str) -> Self {
         Self::Connection { code, reason }
     }
@@ -154,7 +154,7 @@ pub struct Connection {
     rate_limits: RateLimits,
     keepalive: keepalive::KeepaliveState,
 
-    streams: Streams,
+    streams: OpenStreamTable,
     /// The highest stream ID that the peer opened.
     last_stream: u32,
     /// The last stream ID in the final GOAWAY, which no later GOAWAY may exceed.
@@ -167,7 +167,7 @@ pub struct Connection {
     encoder: Encoder,
     output: Vec<u8>,
     /// Parts of the output that are not copied into `output`.
-    shared: SharedPayloads,
+    shared: ZeroCopyPayloads,
     last_data: Option<send::LastDataFrame>,
     /// When `output` last became non-empty.
     output_since: Duration,
@@ -214,14 +214,14 @@ impl Connection {
             receive: ReceiveWindow::new(connection_window),
             rate_limits: RateLimits::default(),
             keepalive: keepalive::KeepaliveState::default(),
-            streams: Streams::default(),
+            streams: OpenStreamTable::default(),
             last_stream: 0,
             announced_last_stream: u32::MAX,
             recently_reset: VecDeque::new(),
             pending: VecDeque::new(),
             encoder: Encoder::default(),
             output: Vec::new(),
-            shared: SharedPayloads::default(),
+            shared: ZeroCopyPayloads::default(),
             last_data: None,
             output_since: now,
             control_bytes: 0,
@@ -277,9 +277,9 @@ impl Connection {
                 return None;
             }
             match self.advance() {
-                Ok(ParseStep::Event(event)) => return Some(event),
-                Ok(ParseStep::Again) => {}
-                Ok(ParseStep::NeedBytes) => return None,
+                Ok(FrameParseResult::Event(event)) => return Some(event),
+                Ok(FrameParseResult::Again) => {}
+                Ok(FrameParseResult::NeedBytes) => return None,
                 Err(fault) => self.fail(fault),
             }
         }
@@ -353,13 +353,13 @@ impl Connection {
 
     /// Closes the connection immediately with GOAWAY.
     pub fn close(&mut self, code: ErrorCode, reason: &'static str) {
-        self.fail(Fault::connection(code, reason));
+        self.fail(StreamOrConnError::connection(code, reason));
     }
 
-    fn fail(&mut self, fault: Fault) {
+    fn fail(&mut self, fault: StreamOrConnError) {
         match fault {
-            Fault::Stream { id, code } => self.fail_stream(id, code),
-            Fault::Connection { code, reason } => {
+            StreamOrConnError::Stream { id, code } => self.fail_stream(id, code),
+            StreamOrConnError::Connection { code, reason } => {
                 if self.closed.is_none() {
                     let last_stream = self.last_stream.min(self.announced_last_stream);
                     frame::write_goaway(self.output(), last_stream, code, reason.as_bytes());
@@ -372,7 +372,7 @@ impl Connection {
     /// Resets a stream for an error that the peer caused.
     fn fail_stream(&mut self, id: u32, code: ErrorCode) {
         if !self.rate_limits.resets.take(self.now) {
-            return self.fail(Fault::calm("too many stream errors"));
+            return self.fail(StreamOrConnError::calm("too many stream errors"));
         }
         if let Some(stream) = self.streams.find(id) {
             self.remove(stream);
@@ -416,7 +416,7 @@ impl Connection {
     fn count_control(&mut self, length: usize) {
         self.control_bytes += length;
         if self.control_bytes > HTTP_CONTROL_BYTES {
-            self.fail(Fault::calm("too many unread control frames"));
+            self.fail(StreamOrConnError::calm("too many unread control frames"));
         }
     }
 
@@ -436,7 +436,7 @@ impl Connection {
 }
 
 /// The result of one parser step.
-enum ParseStep {
+enum FrameParseResult {
     Event(Event),
     Again,
     NeedBytes,

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 
-use super::{Connection, ConnectionPhase, Event, Fault, ParseStep, PartialHeaderBlock, ShutdownState};
+use super::{
+    Connection, ConnectionPhase, Event, FrameParseResult, PartialHeaderBlock, ShutdownState, StreamOrConnError,
+};
 use crate::http::flow::{MAX_WINDOW, ReceiveWindow, SendWindow};
 use crate::http::frame::{self, ErrorCode, FrameHeader, flag, kind, read_u32, setting};
 use crate::http::stream::{Stream, StreamKey};
@@ -14,47 +16,47 @@ use crate::limits::{
 impl Connection {
     /// Parses and handles the next received frame.
     #[inline]
-    pub(super) fn advance(&mut self) -> Result<ParseStep, Fault> {
+    pub(super) fn advance(&mut self) -> Result<FrameParseResult, StreamOrConnError> {
         if self.phase == ConnectionPhase::Preface && !self.read_magic()? {
-            return Ok(ParseStep::NeedBytes);
+            return Ok(FrameParseResult::NeedBytes);
         }
         let frame = self.input.next_frame(HTTP_FRAME_BYTES);
-        let frame = frame.map_err(|_| Fault::connection(ErrorCode::FRAME_SIZE_ERROR, "frame too long"))?;
+        let frame = frame.map_err(|_| StreamOrConnError::connection(ErrorCode::FRAME_SIZE_ERROR, "frame too long"))?;
         let Some((header, payload)) = frame else {
-            return Ok(ParseStep::NeedBytes);
+            return Ok(FrameParseResult::NeedBytes);
         };
         let event = self.on_frame(&header, payload)?;
-        Ok(event.map_or(ParseStep::Again, ParseStep::Event))
+        Ok(event.map_or(FrameParseResult::Again, FrameParseResult::Event))
     }
 
-    fn read_magic(&mut self) -> Result<bool, Fault> {
+    fn read_magic(&mut self) -> Result<bool, StreamOrConnError> {
         let seen = self.input.peek();
         let length = seen.len().min(frame::PREFACE.len());
         if seen[..length] != frame::PREFACE[..length] {
-            return Err(Fault::protocol("no HTTP/2 preface"));
+            return Err(StreamOrConnError::protocol("no HTTP/2 preface"));
         }
         match self.input.take_exact(frame::PREFACE.len()) {
             Some(magic) if magic[..] == frame::PREFACE[..] => {
                 self.phase = ConnectionPhase::FirstSettings;
                 Ok(true)
             }
-            Some(_) => Err(Fault::protocol("no HTTP/2 preface")),
+            Some(_) => Err(StreamOrConnError::protocol("no HTTP/2 preface")),
             None => Ok(false),
         }
     }
 
     #[inline]
-    fn on_frame(&mut self, header: &FrameHeader, payload: Bytes) -> Result<Option<Event>, Fault> {
+    fn on_frame(&mut self, header: &FrameHeader, payload: Bytes) -> Result<Option<Event>, StreamOrConnError> {
         if self.phase == ConnectionPhase::FirstSettings {
             if header.kind != kind::SETTINGS || header.has(flag::ACK) {
-                return Err(Fault::protocol("first frame is not SETTINGS"));
+                return Err(StreamOrConnError::protocol("first frame is not SETTINGS"));
             }
             self.phase = ConnectionPhase::Open;
         }
         if let Some(block) = &self.block
             && (header.kind != kind::CONTINUATION || header.stream != block.id)
         {
-            return Err(Fault::protocol("header block interrupted"));
+            return Err(StreamOrConnError::protocol("header block interrupted"));
         }
         match header.kind {
             kind::DATA => self.on_data(header, payload),
@@ -66,17 +68,17 @@ impl Connection {
             kind::PING => self.on_ping(header, &payload).map(|()| None),
             kind::PRIORITY => self.on_priority(header, &payload).map(|()| None),
             kind::GOAWAY => self.on_goaway(header, &payload).map(|()| None),
-            kind::PUSH_PROMISE => Err(Fault::protocol("PUSH_PROMISE from a client")),
+            kind::PUSH_PROMISE => Err(StreamOrConnError::protocol("PUSH_PROMISE from a client")),
             _ => self.on_idle_frame().map(|()| None),
         }
     }
 
     /// Rate-limits frames that advance no request, such as PRIORITY frames and frames for closed streams.
-    fn on_idle_frame(&mut self) -> Result<(), Fault> {
+    fn on_idle_frame(&mut self) -> Result<(), StreamOrConnError> {
         if self.rate_limits.idle_frames.take(self.now) {
             Ok(())
         } else {
-            Err(Fault::calm("too many frames without progress"))
+            Err(StreamOrConnError::calm("too many frames without progress"))
         }
     }
 
@@ -85,15 +87,18 @@ impl Connection {
         id > self.last_stream || id.is_multiple_of(2)
     }
 
-    fn on_headers(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<Option<Event>, Fault> {
+    fn on_headers(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<Option<Event>, StreamOrConnError> {
         if header.stream.is_multiple_of(2) {
-            return Err(Fault::protocol("HEADERS on a stream that a client may not open"));
+            return Err(StreamOrConnError::protocol(
+                "HEADERS on a stream that a client may not open",
+            ));
         }
-        let range = frame::unpad(header, payload).ok_or(Fault::protocol("padding longer than the frame"))?;
+        let range =
+            frame::unpad(header, payload).ok_or(StreamOrConnError::protocol("padding longer than the frame"))?;
         let mut fragment = &payload[range];
         if header.has(flag::PRIORITY) {
             let Some((priority, rest)) = fragment.split_first_chunk::<5>() else {
-                return Err(Fault::connection(
+                return Err(StreamOrConnError::connection(
                     ErrorCode::FRAME_SIZE_ERROR,
                     "HEADERS too short for its priority",
                 ));
@@ -101,7 +106,7 @@ impl Connection {
             if read_u32(priority) & MAX_WINDOW == header.stream {
                 // A stream error would still require decoding the block for the HPACK table; a connection error is
                 // simpler.
-                return Err(Fault::protocol("stream depends on itself"));
+                return Err(StreamOrConnError::protocol("stream depends on itself"));
             }
             fragment = rest;
         }
@@ -119,17 +124,17 @@ impl Connection {
         Ok(None)
     }
 
-    fn on_continuation(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<Option<Event>, Fault> {
+    fn on_continuation(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<Option<Event>, StreamOrConnError> {
         let mut block = self
             .block
             .take()
-            .ok_or(Fault::protocol("CONTINUATION without HEADERS"))?;
+            .ok_or(StreamOrConnError::protocol("CONTINUATION without HEADERS"))?;
         block.continuations += 1;
         if block.continuations > HTTP_CONTINUATION_FRAMES {
-            return Err(Fault::calm("header block in too many frames"));
+            return Err(StreamOrConnError::calm("header block in too many frames"));
         }
         if block.bytes.len() + payload.len() > self.block_max {
-            return Err(Fault::calm("header block too long"));
+            return Err(StreamOrConnError::calm("header block too long"));
         }
         block.bytes.extend_from_slice(payload);
         if header.has(flag::END_HEADERS) {
@@ -140,9 +145,11 @@ impl Connection {
     }
 
     /// Handles a complete header block. It is always decoded, to keep the HPACK table in sync.
-    fn on_block(&mut self, id: u32, end: bool, block: &[u8]) -> Result<Option<Event>, Fault> {
+    fn on_block(&mut self, id: u32, end: bool, block: &[u8]) -> Result<Option<Event>, StreamOrConnError> {
         let decoded = self.decoder.decode(block, &mut self.headers);
-        decoded.map_err(|_| Fault::connection(ErrorCode::COMPRESSION_ERROR, "header block cannot be decoded"))?;
+        decoded.map_err(|_| {
+            StreamOrConnError::connection(ErrorCode::COMPRESSION_ERROR, "header block cannot be decoded")
+        })?;
         if id > self.last_stream {
             return self.on_request(id, end);
         }
@@ -152,13 +159,13 @@ impl Connection {
         if self.recently_reset.contains(&id) {
             return self.on_idle_frame().map(|()| None);
         }
-        Err(Fault::connection(
+        Err(StreamOrConnError::connection(
             ErrorCode::STREAM_CLOSED,
             "HEADERS on a closed stream",
         ))
     }
 
-    fn on_request(&mut self, id: u32, end: bool) -> Result<Option<Event>, Fault> {
+    fn on_request(&mut self, id: u32, end: bool) -> Result<Option<Event>, StreamOrConnError> {
         self.last_stream = id;
         if self.drain == ShutdownState::Final {
             // Above the last stream ID in GOAWAY: the client retries the request on another connection.
@@ -173,18 +180,18 @@ impl Connection {
             return Ok(None);
         }
         if self.headers.malformed().is_some() {
-            return Err(Fault::stream(id, ErrorCode::PROTOCOL_ERROR));
+            return Err(StreamOrConnError::stream(id, ErrorCode::PROTOCOL_ERROR));
         }
         let limit = HTTP_STREAMS.min(self.config.max_concurrent_streams as usize);
         // Only complete responses pile up with each new stream, so only they justify refusing one. Streaming responses
         // wait for send capacity, however much they queue.
         let is_backed_up = self.queued > self.queue_max as usize && self.ended >= HTTP_UNSENT_RESPONSES;
         if self.streams.len() >= limit || is_backed_up {
-            return Err(Fault::stream(id, ErrorCode::REFUSED_STREAM));
+            return Err(StreamOrConnError::stream(id, ErrorCode::REFUSED_STREAM));
         }
         let content_length = self.headers.content_length();
         if end && content_length.is_some_and(|length| length > 0) {
-            return Err(Fault::stream(id, ErrorCode::PROTOCOL_ERROR));
+            return Err(StreamOrConnError::stream(id, ErrorCode::PROTOCOL_ERROR));
         }
         let receive = ReceiveWindow::new(self.config.stream_window);
         let mut stream = Stream::new(id, SendWindow::new(self.peer_window), receive);
@@ -195,34 +202,35 @@ impl Connection {
         Ok(Some(Event::Request { stream, end }))
     }
 
-    fn on_trailers(&mut self, key: StreamKey, end: bool) -> Result<Event, Fault> {
+    fn on_trailers(&mut self, key: StreamKey, end: bool) -> Result<Event, StreamOrConnError> {
         // The check below modifies the header list, so the decoder must not reuse it for an identical block.
         self.decoder.forget();
         self.headers.check_trailers();
         let broken = self.headers.malformed().is_some() || self.headers.is_truncated() || !end;
         let id = key.id();
         let Some(stream) = self.streams.get_mut(key) else {
-            return Err(Fault::stream(id, ErrorCode::INTERNAL_ERROR));
+            return Err(StreamOrConnError::stream(id, ErrorCode::INTERNAL_ERROR));
         };
         if !stream.remote_open {
-            return Err(Fault::stream(id, ErrorCode::STREAM_CLOSED));
+            return Err(StreamOrConnError::stream(id, ErrorCode::STREAM_CLOSED));
         }
         if broken || stream.content_left.is_some_and(|left| left > 0) {
-            return Err(Fault::stream(id, ErrorCode::PROTOCOL_ERROR));
+            return Err(StreamOrConnError::stream(id, ErrorCode::PROTOCOL_ERROR));
         }
         stream.remote_open = false;
         Ok(Event::Trailers { stream: key })
     }
 
-    fn on_data(&mut self, header: &FrameHeader, payload: Bytes) -> Result<Option<Event>, Fault> {
+    fn on_data(&mut self, header: &FrameHeader, payload: Bytes) -> Result<Option<Event>, StreamOrConnError> {
         let id = header.stream;
         if self.is_idle(id) {
-            return Err(Fault::protocol("DATA on an idle stream"));
+            return Err(StreamOrConnError::protocol("DATA on an idle stream"));
         }
-        let content = frame::unpad(header, &payload).ok_or(Fault::protocol("padding longer than the frame"))?;
+        let content =
+            frame::unpad(header, &payload).ok_or(StreamOrConnError::protocol("padding longer than the frame"))?;
         // The connection's window is replenished immediately, so a slow consumer blocks only its own stream.
         if !self.receive.receive(payload.len()) {
-            return Err(Fault::connection(
+            return Err(StreamOrConnError::connection(
                 ErrorCode::FLOW_CONTROL_ERROR,
                 "DATA beyond the connection's window",
             ));
@@ -234,19 +242,19 @@ impl Connection {
             if self.recently_reset.contains(&id) {
                 return self.on_idle_frame().map(|()| None);
             }
-            return Err(Fault::stream(id, ErrorCode::STREAM_CLOSED));
+            return Err(StreamOrConnError::stream(id, ErrorCode::STREAM_CLOSED));
         };
         let Some(stream) = self.streams.get_mut(key).filter(|stream| stream.remote_open) else {
-            return Err(Fault::stream(id, ErrorCode::STREAM_CLOSED));
+            return Err(StreamOrConnError::stream(id, ErrorCode::STREAM_CLOSED));
         };
         if !stream.receive.receive(payload.len()) {
-            return Err(Fault::stream(id, ErrorCode::FLOW_CONTROL_ERROR));
+            return Err(StreamOrConnError::stream(id, ErrorCode::FLOW_CONTROL_ERROR));
         }
         let end = header.has(flag::END_STREAM) || self.input.take_empty_end(id);
         if let Some(left) = &mut stream.content_left {
             match left.checked_sub(content.len() as u64) {
                 Some(rest) if rest == 0 || !end => *left = rest,
-                _ => return Err(Fault::stream(id, ErrorCode::PROTOCOL_ERROR)),
+                _ => return Err(StreamOrConnError::stream(id, ErrorCode::PROTOCOL_ERROR)),
             }
         }
         stream.remote_open = !end;
@@ -259,7 +267,7 @@ impl Connection {
             return if is_allowed {
                 Ok(None)
             } else {
-                Err(Fault::calm("too many empty DATA frames"))
+                Err(StreamOrConnError::calm("too many empty DATA frames"))
             };
         }
         // Pass an unpadded payload on as it is, which avoids another reference to its buffer.
@@ -278,15 +286,15 @@ impl Connection {
         }
     }
 
-    fn on_reset(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<Option<Event>, Fault> {
+    fn on_reset(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<Option<Event>, StreamOrConnError> {
         if payload.len() != 4 {
-            return Err(Fault::connection(
+            return Err(StreamOrConnError::connection(
                 ErrorCode::FRAME_SIZE_ERROR,
                 "RST_STREAM length is not 4",
             ));
         }
         if self.is_idle(header.stream) {
-            return Err(Fault::protocol("RST_STREAM on an idle stream"));
+            return Err(StreamOrConnError::protocol("RST_STREAM on an idle stream"));
         }
         let Some(stream) = self.streams.find(header.stream) else {
             return self.on_idle_frame().map(|()| None);
@@ -294,7 +302,7 @@ impl Connection {
         // Resetting a stream whose responses were all sent, as when a watch is cancelled, costs no more than any call.
         let has_outstanding_response = self.streams.get(stream).is_some_and(Stream::has_outstanding_response);
         if has_outstanding_response && !self.rate_limits.resets.take(self.now) {
-            return Err(Fault::calm("too many resets"));
+            return Err(StreamOrConnError::calm("too many resets"));
         }
         self.remove(stream);
         // Some clients send another RST_STREAM for each frame that was still in flight.
@@ -305,33 +313,34 @@ impl Connection {
         }))
     }
 
-    fn on_window_update(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<(), Fault> {
+    fn on_window_update(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<(), StreamOrConnError> {
         if payload.len() != 4 {
-            return Err(Fault::connection(
+            return Err(StreamOrConnError::connection(
                 ErrorCode::FRAME_SIZE_ERROR,
                 "WINDOW_UPDATE length is not 4",
             ));
         }
         if !self.rate_limits.window_updates.take(self.now) {
-            return Err(Fault::calm("too many WINDOW_UPDATE frames"));
+            return Err(StreamOrConnError::calm("too many WINDOW_UPDATE frames"));
         }
         let (id, increment) = (header.stream, read_u32(payload) & MAX_WINDOW);
         if id == 0 {
             if increment == 0 {
-                return Err(Fault::protocol("WINDOW_UPDATE by 0"));
+                return Err(StreamOrConnError::protocol("WINDOW_UPDATE by 0"));
             }
             self.recheck_waiting |= !self.waiting.is_empty();
-            let overflow = Fault::connection(ErrorCode::FLOW_CONTROL_ERROR, "connection window above 2^31 - 1");
+            let overflow =
+                StreamOrConnError::connection(ErrorCode::FLOW_CONTROL_ERROR, "connection window above 2^31 - 1");
             return self.send.grow(increment).map_err(|_| overflow);
         }
         if self.is_idle(id) {
-            return Err(Fault::protocol("WINDOW_UPDATE on an idle stream"));
+            return Err(StreamOrConnError::protocol("WINDOW_UPDATE on an idle stream"));
         }
         let Some(key) = self.streams.find(id) else {
             return Ok(());
         };
         if increment == 0 {
-            return Err(Fault::stream(id, ErrorCode::PROTOCOL_ERROR));
+            return Err(StreamOrConnError::stream(id, ErrorCode::PROTOCOL_ERROR));
         }
         let Some(stream) = self.streams.get_mut(key) else {
             return Ok(());
@@ -339,25 +348,25 @@ impl Connection {
         stream
             .send
             .grow(increment)
-            .map_err(|_| Fault::stream(id, ErrorCode::FLOW_CONTROL_ERROR))?;
+            .map_err(|_| StreamOrConnError::stream(id, ErrorCode::FLOW_CONTROL_ERROR))?;
         self.recheck_waiting |= stream.wants_writable;
         self.make_ready(key);
         Ok(())
     }
 
-    fn on_settings(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<(), Fault> {
+    fn on_settings(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<(), StreamOrConnError> {
         if header.stream != 0 {
-            return Err(Fault::protocol("SETTINGS frame on a stream other than 0"));
+            return Err(StreamOrConnError::protocol("SETTINGS frame on a stream other than 0"));
         }
         let is_ack = header.has(flag::ACK);
         if !payload.len().is_multiple_of(6) || (is_ack && !payload.is_empty()) {
-            return Err(Fault::connection(
+            return Err(StreamOrConnError::connection(
                 ErrorCode::FRAME_SIZE_ERROR,
                 "SETTINGS has an invalid length",
             ));
         }
         if !self.rate_limits.settings.take(self.now) {
-            return Err(Fault::calm("too many SETTINGS frames"));
+            return Err(StreamOrConnError::calm("too many SETTINGS frames"));
         }
         if is_ack {
             return Ok(());
@@ -371,15 +380,17 @@ impl Connection {
     }
 
     /// SETTINGS_MAX_FRAME_SIZE is only checked: it cannot go below the size that the server uses.
-    fn on_setting(&mut self, id: u16, value: u32) -> Result<(), Fault> {
+    fn on_setting(&mut self, id: u16, value: u32) -> Result<(), StreamOrConnError> {
         match id {
             setting::HEADER_TABLE_SIZE => self.encoder.set_table_size(value),
-            setting::ENABLE_PUSH if value > 1 => return Err(Fault::protocol("ENABLE_PUSH is neither 0 nor 1")),
+            setting::ENABLE_PUSH if value > 1 => {
+                return Err(StreamOrConnError::protocol("ENABLE_PUSH is neither 0 nor 1"));
+            }
             setting::MAX_FRAME_SIZE if !(16_384..1 << 24).contains(&value) => {
-                return Err(Fault::protocol("MAX_FRAME_SIZE out of range"));
+                return Err(StreamOrConnError::protocol("MAX_FRAME_SIZE out of range"));
             }
             setting::INITIAL_WINDOW_SIZE => {
-                let overflow = Fault::connection(ErrorCode::FLOW_CONTROL_ERROR, "window above 2^31 - 1");
+                let overflow = StreamOrConnError::connection(ErrorCode::FLOW_CONTROL_ERROR, "window above 2^31 - 1");
                 if value > MAX_WINDOW {
                     return Err(overflow);
                 }
@@ -398,15 +409,18 @@ impl Connection {
         Ok(())
     }
 
-    fn on_ping(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<(), Fault> {
+    fn on_ping(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<(), StreamOrConnError> {
         if header.stream != 0 {
-            return Err(Fault::protocol("PING frame on a stream other than 0"));
+            return Err(StreamOrConnError::protocol("PING frame on a stream other than 0"));
         }
         let Ok(payload) = <&[u8; 8]>::try_from(payload) else {
-            return Err(Fault::connection(ErrorCode::FRAME_SIZE_ERROR, "PING length is not 8"));
+            return Err(StreamOrConnError::connection(
+                ErrorCode::FRAME_SIZE_ERROR,
+                "PING length is not 8",
+            ));
         };
         if !self.rate_limits.pings.take(self.now) {
-            return Err(Fault::calm("too many PING frames"));
+            return Err(StreamOrConnError::calm("too many PING frames"));
         }
         if header.has(flag::ACK) {
             self.on_ping_ack(payload);
@@ -421,13 +435,13 @@ impl Connection {
             Ok(())
         } else {
             // gRPC clients look for this exact text, and then ping less often.
-            Err(Fault::calm("too_many_pings"))
+            Err(StreamOrConnError::calm("too_many_pings"))
         }
     }
 
-    fn on_priority(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<(), Fault> {
+    fn on_priority(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<(), StreamOrConnError> {
         if header.stream == 0 {
-            return Err(Fault::protocol("PRIORITY frame on stream 0"));
+            return Err(StreamOrConnError::protocol("PRIORITY frame on stream 0"));
         }
         let code = if payload.len() != 5 {
             ErrorCode::FRAME_SIZE_ERROR
@@ -438,18 +452,21 @@ impl Connection {
         };
         if self.is_idle(header.stream) {
             // RST_STREAM must not be sent for an idle stream.
-            return Err(Fault::connection(code, "bad PRIORITY on an idle stream"));
+            return Err(StreamOrConnError::connection(code, "bad PRIORITY on an idle stream"));
         }
-        Err(Fault::stream(header.stream, code))
+        Err(StreamOrConnError::stream(header.stream, code))
     }
 
     /// A client's GOAWAY only concerns server-initiated streams, and there are none. The client closes when it is done.
-    fn on_goaway(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<(), Fault> {
+    fn on_goaway(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<(), StreamOrConnError> {
         if header.stream != 0 {
-            return Err(Fault::protocol("GOAWAY frame on a stream other than 0"));
+            return Err(StreamOrConnError::protocol("GOAWAY frame on a stream other than 0"));
         }
         if payload.len() < 8 {
-            return Err(Fault::connection(ErrorCode::FRAME_SIZE_ERROR, "GOAWAY too short"));
+            return Err(StreamOrConnError::connection(
+                ErrorCode::FRAME_SIZE_ERROR,
+                "GOAWAY too short",
+            ));
         }
         self.on_idle_frame()
     }

@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use super::{Connection, Event};
 use crate::http::frame::{self, ErrorCode, FrameHeader, HEADER_LENGTH, flag, kind};
-use crate::http::hpack::Field;
-use crate::http::output::SharedPayloads;
-use crate::http::stream::{OwnedField, OwnedFields, ResponseEnd, SendState, Stream, StreamKey};
+use crate::http::hpack::HeaderField;
+use crate::http::output::ZeroCopyPayloads;
+use crate::http::stream::{OwnedHeaderField, QueuedTrailers, ResponseEnd, SendState, Stream, StreamKey};
 use crate::limits::{
     HTTP_CONNECTION_QUEUE_BYTES, HTTP_DIRECT_BYTES, HTTP_DIRECT_FRAMES_BYTES, HTTP_FRAME_BYTES, HTTP_OUTPUT_BYTES,
     HTTP_PINGS_PER_DATA, HTTP_RESET_MEMORY, HTTP_STREAM_QUEUE_BYTES, HTTP_WINDOW_UPDATES_PER_DATA,
@@ -45,7 +45,7 @@ impl Connection {
         &mut self,
         stream: StreamKey,
         status: u16,
-        fields: &[Field<'_>],
+        fields: &[HeaderField<'_>],
         end: bool,
     ) -> Result<(), SendError> {
         let found = self.streams.get_mut(stream).ok_or(SendError::Gone)?;
@@ -164,18 +164,18 @@ impl Connection {
     }
 
     /// Ends the response with trailers, after the data already queued.
-    pub fn send_trailers(&mut self, stream: StreamKey, fields: &[Field<'_>]) -> Result<(), SendError> {
+    pub fn send_trailers(&mut self, stream: StreamKey, fields: &[HeaderField<'_>]) -> Result<(), SendError> {
         self.check_open(stream)?;
         let found = self.streams.get_mut(stream).ok_or(SendError::Gone)?;
         found.local = SendState::Ended;
         self.ended += 1;
         if found.has_pending() {
-            let own = |field: &Field<'_>| OwnedField {
+            let own = |field: &HeaderField<'_>| OwnedHeaderField {
                 name: field.name.into(),
                 value: field.value.into(),
                 repeated: field.repeated,
             };
-            found.tail = ResponseEnd::Trailers(OwnedFields(fields.iter().map(own).collect()));
+            found.tail = ResponseEnd::Trailers(QueuedTrailers(fields.iter().map(own).collect()));
             return Ok(());
         }
         self.write_trailers(stream, fields);
@@ -278,7 +278,7 @@ impl Connection {
     }
 
     /// Like [`take_output`](Self::take_output), without copying the shared payloads into the buffer.
-    pub fn take_vectored_output(&mut self, spare: Vec<u8>, now: Duration) -> (Vec<u8>, SharedPayloads) {
+    pub fn take_vectored_output(&mut self, spare: Vec<u8>, now: Duration) -> (Vec<u8>, ZeroCopyPayloads) {
         debug_assert!(spare.is_empty());
         self.now = now;
         self.schedule();
@@ -334,10 +334,10 @@ impl Connection {
             return;
         };
         if let ResponseEnd::Trailers(fields) = std::mem::replace(&mut stream.tail, ResponseEnd::None) {
-            let borrowed: Vec<Field<'_>> = fields
+            let borrowed: Vec<HeaderField<'_>> = fields
                 .0
                 .iter()
-                .map(|field| Field {
+                .map(|field| HeaderField {
                     name: &field.name,
                     value: &field.value,
                     repeated: field.repeated,
@@ -495,7 +495,7 @@ impl Connection {
         self.keepalive.on_sent();
     }
 
-    fn write_trailers(&mut self, key: StreamKey, fields: &[Field<'_>]) {
+    fn write_trailers(&mut self, key: StreamKey, fields: &[HeaderField<'_>]) {
         let start = self.begin_headers(key.id(), true);
         self.encoder.encode_trailers(fields, &mut self.output);
         self.finish_headers(start);

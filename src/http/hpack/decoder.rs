@@ -2,7 +2,7 @@
 
 use super::table::Table;
 use super::{STATIC_TABLE, huffman, read_integer};
-use crate::http::headers::{FieldClass, HeaderList, is_valid_field};
+use crate::http::headers::{HeaderList, HeaderNameClass, is_valid_field};
 
 /// An HPACK decoding error. It invalidates the dynamic table, so the connection must close (COMPRESSION_ERROR).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -112,7 +112,7 @@ impl Decoder {
     #[inline]
     /// The field class, validity, name and value of the HPACK table entry at `index`.
     #[expect(clippy::type_complexity)]
-    fn entry(&self, index: usize) -> Result<(FieldClass, bool, &[u8], &[u8]), HpackError> {
+    fn entry(&self, index: usize) -> Result<(HeaderNameClass, bool, &[u8], &[u8]), HpackError> {
         let static_index = index.checked_sub(1).ok_or(HpackError::NoSuchEntry(0))?;
         if let Some((name, value)) = STATIC_TABLE.get(static_index) {
             return Ok((STATIC_CLASSES[static_index], true, name.as_bytes(), value.as_bytes()));
@@ -147,7 +147,7 @@ impl Decoder {
         let name_length = list.buffer().len() - start;
         read_string(block, position, list.buffer())?;
         let (name, value) = list.buffer()[start..].split_at(name_length);
-        let class = known.unwrap_or_else(|| FieldClass::of(name));
+        let class = known.unwrap_or_else(|| HeaderNameClass::of(name));
         let valid = is_valid_field(name, value);
         if insert {
             self.table.insert(&list.buffer()[start..], name_length, class, valid);
@@ -172,11 +172,11 @@ fn read_string(block: &[u8], position: &mut usize, out: &mut Vec<u8>) -> Result<
     }
 }
 
-static STATIC_CLASSES: [FieldClass; STATIC_TABLE.len()] = {
-    let mut classes = [FieldClass::Other; STATIC_TABLE.len()];
+static STATIC_CLASSES: [HeaderNameClass; STATIC_TABLE.len()] = {
+    let mut classes = [HeaderNameClass::Other; STATIC_TABLE.len()];
     let mut index = 0;
     while index < STATIC_TABLE.len() {
-        classes[index] = FieldClass::of(STATIC_TABLE[index].0.as_bytes());
+        classes[index] = HeaderNameClass::of(STATIC_TABLE[index].0.as_bytes());
         index += 1;
     }
     classes

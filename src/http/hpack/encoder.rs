@@ -9,14 +9,14 @@ use crate::limits::HTTP_HEADER_TABLE_BYTES;
 
 /// A field to send; `name` in lower case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Field<'a> {
+pub struct HeaderField<'a> {
     pub name: &'a str,
     pub value: &'a [u8],
     /// Whether the same header field will be sent often, so that it should enter the peer's dynamic table.
     pub repeated: bool,
 }
 
-impl<'a> Field<'a> {
+impl<'a> HeaderField<'a> {
     /// A field whose value changes from response to response.
     pub const fn new(name: &'a str, value: &'a [u8]) -> Self {
         Self {
@@ -68,7 +68,7 @@ impl Encoder {
     }
 
     /// Appends the HPACK header block of a response.
-    pub fn encode_response(&mut self, status: u16, fields: &[Field<'_>], out: &mut Vec<u8>) {
+    pub fn encode_response(&mut self, status: u16, fields: &[HeaderField<'_>], out: &mut Vec<u8>) {
         self.announce_size(out);
         match status {
             200 => out.push(0x88),
@@ -88,12 +88,12 @@ impl Encoder {
     }
 
     /// Appends the header block of a response's trailers.
-    pub fn encode_trailers(&mut self, fields: &[Field<'_>], out: &mut Vec<u8>) {
+    pub fn encode_trailers(&mut self, fields: &[HeaderField<'_>], out: &mut Vec<u8>) {
         self.announce_size(out);
         self.fields(fields, out);
     }
 
-    fn fields(&mut self, fields: &[Field<'_>], out: &mut Vec<u8>) {
+    fn fields(&mut self, fields: &[HeaderField<'_>], out: &mut Vec<u8>) {
         for field in fields {
             if field.repeated {
                 self.repeated(field, out);
@@ -103,7 +103,7 @@ impl Encoder {
         }
     }
 
-    fn repeated(&mut self, field: &Field<'_>, out: &mut Vec<u8>) {
+    fn repeated(&mut self, field: &HeaderField<'_>, out: &mut Vec<u8>) {
         let same = |(name, value): &(Box<str>, Box<[u8]>)| **value == *field.value && **name == *field.name;
         if let Some(position) = self.entries.iter().position(same) {
             let age = self.entries.len() - 1 - position;
@@ -135,7 +135,7 @@ impl Encoder {
 }
 
 /// Encodes a literal header field. Names in the static table are sent by index; strings are not Huffman-coded.
-fn literal(field: &Field<'_>, high: u8, prefix: u32, out: &mut Vec<u8>) {
+fn literal(field: &HeaderField<'_>, high: u8, prefix: u32, out: &mut Vec<u8>) {
     let static_index = STATIC_TABLE.iter().position(|(name, _)| *name == field.name);
     write_integer(
         out,
@@ -157,8 +157,8 @@ mod tests {
     use crate::http::headers::HeaderList;
     use crate::http::hpack::Decoder;
 
-    const TYPE: Field<'static> = Field::repeated("content-type", b"application/grpc");
-    const STATUS: Field<'static> = Field::repeated("grpc-status", b"0");
+    const TYPE: HeaderField<'static> = HeaderField::repeated("content-type", b"application/grpc");
+    const STATUS: HeaderField<'static> = HeaderField::repeated("grpc-status", b"0");
 
     fn read(decoder: &mut Decoder, block: &[u8]) -> Vec<(String, String)> {
         let mut list = HeaderList::new(65_536);
@@ -178,7 +178,7 @@ mod tests {
         for round in 0..3 {
             let (mut head, mut tail) = (Vec::new(), Vec::new());
             encoder.encode_response(200, &[TYPE], &mut head);
-            encoder.encode_trailers(&[STATUS, Field::new("x", b"y")], &mut tail);
+            encoder.encode_trailers(&[STATUS, HeaderField::new("x", b"y")], &mut tail);
             assert_eq!(read(&mut decoder, &head), [pair("content-type", "application/grpc")]);
             assert_eq!(read(&mut decoder, &tail), [pair("grpc-status", "0"), pair("x", "y")]);
             if round > 0 {

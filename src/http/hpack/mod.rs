@@ -6,7 +6,7 @@ pub mod huffman;
 mod table;
 
 pub use decoder::{Decoder, HpackError};
-pub use encoder::{Encoder, Field};
+pub use encoder::{Encoder, HeaderField};
 
 /// Entries of the static table (RFC 7541 Appendix A); index 1 is the first.
 pub const STATIC_TABLE: [(&str, &str); 61] = [

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use super::ENTRY_OVERHEAD;
-use crate::http::headers::FieldClass;
+use crate::http::headers::HeaderNameClass;
 
 /// The number of evicted bytes at the front of the buffer above which compaction is worthwhile.
 const COMPACT_BYTES: usize = 1_024;
@@ -17,7 +17,7 @@ pub(super) struct Entry {
     name_length: u16,
     value_length: u16,
     /// The role of the field name in HTTP/2, computed once at insertion.
-    pub class: FieldClass,
+    pub class: HeaderNameClass,
     /// Whether name and value conform to RFC 9113 §8.2.1.
     pub valid: bool,
 }
@@ -72,7 +72,7 @@ impl Table {
 
     /// Inserts a name (the first `name_length` bytes of `field`) and its value (the rest). An entry larger than the
     /// table empties it, which is not an error (RFC 7541 §4.4).
-    pub fn insert(&mut self, field: &[u8], name_length: usize, class: FieldClass, valid: bool) {
+    pub fn insert(&mut self, field: &[u8], name_length: usize, class: HeaderNameClass, valid: bool) {
         self.generation = self.generation.wrapping_add(1);
         let cost = field.len() + ENTRY_OVERHEAD;
         if cost > self.maximum {
@@ -135,7 +135,7 @@ mod tests {
 
     fn insert(table: &mut Table, name: &str, value: &str) {
         let field = format!("{name}{value}");
-        table.insert(field.as_bytes(), name.len(), FieldClass::Other, true);
+        table.insert(field.as_bytes(), name.len(), HeaderNameClass::Other, true);
     }
 
     #[test]

@@ -29,7 +29,7 @@ enum BodyState {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum BodyPiece {
+pub(super) enum BodyParseResult {
     Data(Bytes),
     More,
     End,
@@ -73,20 +73,20 @@ impl Body {
     }
 
     /// Consumes the next part of the body from `input`. `max` limits the total length of a chunked body.
-    pub fn next(&mut self, input: &mut BytesMut, max: u64) -> Result<BodyPiece, BodyError> {
+    pub fn next(&mut self, input: &mut BytesMut, max: u64) -> Result<BodyParseResult, BodyError> {
         loop {
             match self.state {
-                BodyState::Sized(0) => return Ok(BodyPiece::End),
+                BodyState::Sized(0) => return Ok(BodyParseResult::End),
                 BodyState::Sized(left) => {
                     let Some(data) = self.take(input, left) else {
-                        return Ok(BodyPiece::More);
+                        return Ok(BodyParseResult::More);
                     };
                     self.state = BodyState::Sized(left - data.len() as u64);
-                    return Ok(BodyPiece::Data(data));
+                    return Ok(BodyParseResult::Data(data));
                 }
                 BodyState::Chunk(left) => {
                     let Some(data) = self.take(input, left) else {
-                        return Ok(BodyPiece::More);
+                        return Ok(BodyParseResult::More);
                     };
                     let left = left - data.len() as u64;
                     self.state = if left == 0 {
@@ -94,11 +94,11 @@ impl Body {
                     } else {
                         BodyState::Chunk(left)
                     };
-                    return Ok(BodyPiece::Data(data));
+                    return Ok(BodyParseResult::Data(data));
                 }
                 BodyState::ChunkSize => {
                     let Some(line) = take_line(input)? else {
-                        return Ok(BodyPiece::More);
+                        return Ok(BodyParseResult::More);
                     };
                     let size = chunk_size(&line)?;
                     if size > max.saturating_sub(self.taken) {
@@ -112,7 +112,7 @@ impl Body {
                 }
                 BodyState::ChunkEnd => {
                     let Some(line) = take_line(input)? else {
-                        return Ok(BodyPiece::More);
+                        return Ok(BodyParseResult::More);
                     };
                     if !line.is_empty() {
                         return Err(BodyError::Malformed("missing CRLF after a chunk"));
@@ -121,7 +121,7 @@ impl Body {
                 }
                 BodyState::Trailers => {
                     let Some(line) = take_line(input)? else {
-                        return Ok(BodyPiece::More);
+                        return Ok(BodyParseResult::More);
                     };
                     if line.is_empty() {
                         self.state = BodyState::Sized(0);

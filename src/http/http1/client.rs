@@ -3,7 +3,7 @@
 //! It is used for requests between members. Heads and bodies are bounded, and bodies are returned in parts. With no
 //! limit on the body, a response may be endless.
 
-use super::body::{Body, BodyError, BodyPiece};
+use super::body::{Body, BodyError, BodyParseResult};
 use crate::limits::{HTTP1_HEAD_BYTES, HTTP1_HEADERS};
 use bytes::{Bytes, BytesMut};
 
@@ -91,9 +91,9 @@ impl ResponseParser {
         match &mut self.state {
             ParserState::Head => self.head(),
             ParserState::Body(body) => match body.next(&mut self.input, self.body_max) {
-                Ok(BodyPiece::Data(data)) => Ok(Some(ResponseEvent::Body(data))),
-                Ok(BodyPiece::More) => self.want(),
-                Ok(BodyPiece::End) => {
+                Ok(BodyParseResult::Data(data)) => Ok(Some(ResponseEvent::Body(data))),
+                Ok(BodyParseResult::More) => self.want(),
+                Ok(BodyParseResult::End) => {
                     self.state = ParserState::Head;
                     Ok(Some(ResponseEvent::End))
                 }

@@ -15,9 +15,9 @@ use bytes::{Buf, Bytes, BytesMut};
 use crate::limits::{
     HTTP_OUTPUT_BYTES, HTTP_STALL_SECONDS, HTTP1_HEAD_BYTES, HTTP1_HEAD_SECONDS, HTTP1_PIPELINE_PAUSE,
 };
-use body::{Body, BodyError, BodyPiece};
+use body::{Body, BodyError, BodyParseResult};
 pub use request::Request;
-use request::{HeadError, parse_head};
+use request::{RequestHeadError, parse_head};
 
 /// An event on an HTTP/1.1 connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -192,7 +192,7 @@ impl Connection {
         None
     }
 
-    fn begin(&mut self, head: Result<(Request, Body), HeadError>) -> Option<Event> {
+    fn begin(&mut self, head: Result<(Request, Body), RequestHeadError>) -> Option<Event> {
         let (request, body) = match head {
             Ok(head) => head,
             Err(error) => {
@@ -218,9 +218,9 @@ impl Connection {
             return None;
         }
         match body.next(&mut self.input, self.max_body) {
-            Ok(BodyPiece::Data(data)) => Some(Event::Body(data)),
-            Ok(BodyPiece::More) => None,
-            Ok(BodyPiece::End) => {
+            Ok(BodyParseResult::Data(data)) => Some(Event::Body(data)),
+            Ok(BodyParseResult::More) => None,
+            Ok(BodyParseResult::End) => {
                 self.body = None;
                 if self.response == ResponseState::Done {
                     self.response = ResponseState::Idle;

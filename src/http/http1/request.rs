@@ -92,40 +92,40 @@ impl Request {
 
 /// The HTTP status and reason with which a request line or its headers are rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct HeadError {
+pub(super) struct RequestHeadError {
     pub status: u16,
     pub reason: &'static str,
 }
 
-impl HeadError {
+impl RequestHeadError {
     fn bad(reason: &'static str) -> Self {
         Self { status: 400, reason }
     }
 }
 
 /// Parses a request line and its headers, up to and including the empty line.
-pub(super) fn parse_head(head: &[u8]) -> Result<(Request, Body), HeadError> {
+pub(super) fn parse_head(head: &[u8]) -> Result<(Request, Body), RequestHeadError> {
     let mut fields = [httparse::EMPTY_HEADER; HTTP1_HEADERS];
     let mut parsed = httparse::Request::new(&mut fields);
     match parsed.parse(head) {
         Ok(httparse::Status::Complete(_)) => {}
-        Ok(httparse::Status::Partial) => return Err(HeadError::bad("malformed request")),
+        Ok(httparse::Status::Partial) => return Err(RequestHeadError::bad("malformed request")),
         Err(httparse::Error::TooManyHeaders) => {
-            return Err(HeadError {
+            return Err(RequestHeadError {
                 status: 431,
                 reason: "too many header fields",
             });
         }
         Err(httparse::Error::Version) => {
-            return Err(HeadError {
+            return Err(RequestHeadError {
                 status: 505,
                 reason: "unsupported HTTP version",
             });
         }
-        Err(_) => return Err(HeadError::bad("malformed request")),
+        Err(_) => return Err(RequestHeadError::bad("malformed request")),
     }
     let (Some(method), Some(target), Some(minor_version)) = (parsed.method, parsed.path, parsed.version) else {
-        return Err(HeadError::bad("malformed request line"));
+        return Err(RequestHeadError::bad("malformed request line"));
     };
     let fields = parsed
         .headers
@@ -147,7 +147,7 @@ pub(super) fn parse_head(head: &[u8]) -> Result<(Request, Body), HeadError> {
     request.expects_continue = minor_version > 0 && request.has_token("expect", "100-continue");
     let hosts = request.all("host").count();
     if hosts > 1 || (hosts == 0 && minor_version > 0) {
-        return Err(HeadError::bad("exactly one Host header is required"));
+        return Err(RequestHeadError::bad("exactly one Host header is required"));
     }
     let body = body_length(&request)?;
     Ok((request, body))
@@ -155,21 +155,21 @@ pub(super) fn parse_head(head: &[u8]) -> Result<(Request, Body), HeadError> {
 
 /// Determines the length of a request's body (RFC 9112 §6.3). Rejects every request whose length is ambiguous, to
 /// prevent request smuggling.
-fn body_length(request: &Request) -> Result<Body, HeadError> {
+fn body_length(request: &Request) -> Result<Body, RequestHeadError> {
     let mut lengths = request.all("content-length");
     let length = lengths.next();
     if lengths.any(|other| Some(other) != length) {
-        return Err(HeadError::bad("conflicting Content-Length headers"));
+        return Err(RequestHeadError::bad("conflicting Content-Length headers"));
     }
     let mut encodings = request.all("transfer-encoding");
     if let Some(encoding) = encodings.next() {
         if length.is_some() || request.minor_version == 0 {
-            return Err(HeadError::bad(
+            return Err(RequestHeadError::bad(
                 "Transfer-Encoding together with Content-Length or HTTP/1.0",
             ));
         }
         if encodings.next().is_some() || !encoding.trim_ascii().eq_ignore_ascii_case(b"chunked") {
-            return Err(HeadError {
+            return Err(RequestHeadError {
                 status: 501,
                 reason: "unsupported transfer encoding",
             });
@@ -185,5 +185,5 @@ fn body_length(request: &Request) -> Result<Body, HeadError> {
     let number = number.and_then(|text| text.parse().ok());
     number
         .map(Body::sized)
-        .ok_or(HeadError::bad("malformed Content-Length"))
+        .ok_or(RequestHeadError::bad("malformed Content-Length"))
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::client::Client;
 use crate::http::frame::{flag, kind, setting};
-use crate::http::{CloseReason, Config, ErrorCode, Event, Field, StreamKey};
+use crate::http::{CloseReason, Config, ErrorCode, Event, HeaderField, StreamKey};
 use crate::limits::{HTTP_CONNECTION_QUEUE_BYTES, HTTP_OUTPUT_BYTES, HTTP_STREAM_QUEUE_BYTES, HTTP_UNSENT_RESPONSES};
 
 fn respond(client: &mut Client, id: u32) -> StreamKey {
@@ -44,13 +44,13 @@ fn queued_data_and_trailers_keep_their_order() {
     client.server.send_data(stream, bulk(1), false).unwrap();
     client
         .server
-        .send_trailers(stream, &[Field::repeated("grpc-status", b"0")])
+        .send_trailers(stream, &[HeaderField::repeated("grpc-status", b"0")])
         .unwrap();
     let other = respond(&mut client, 3);
     client.server.send_data(other, bulk(1), false).unwrap();
     client
         .server
-        .send_trailers(other, &[Field::repeated("grpc-status", b"0")])
+        .send_trailers(other, &[HeaderField::repeated("grpc-status", b"0")])
         .unwrap();
     let frames = client.read();
     for header in frames.iter().filter(|frame| frame.kind == kind::HEADERS) {

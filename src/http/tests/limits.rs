@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::client::{Client, POST};
 use crate::http::frame::{flag, kind, setting};
-use crate::http::{CloseReason, Config, ErrorCode, Event, Field, Keepalive};
+use crate::http::{CloseReason, Config, ErrorCode, Event, HeaderField, Keepalive};
 use crate::limits;
 
 const CALM: ErrorCode = ErrorCode::ENHANCE_YOUR_CALM;
@@ -408,7 +408,7 @@ fn an_idle_connection_is_small_even_after_a_busy_time() {
     for stream in streams {
         client
             .server
-            .respond(stream, 200, &[Field::repeated("a", b"b")], true)
+            .respond(stream, 200, &[HeaderField::repeated("a", b"b")], true)
             .unwrap();
     }
     while client.server.has_output() {

@@ -11,7 +11,7 @@ use h2::client::{Builder, SendRequest};
 use http::{HeaderMap, Method, Request, Response};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
-use crate::http::{CloseReason, Config, Connection, ErrorCode, Event, Field, StreamKey};
+use crate::http::{CloseReason, Config, Connection, ErrorCode, Event, HeaderField, StreamKey};
 
 /// A server whose behaviour is selected by the request path.
 struct Server {
@@ -19,11 +19,11 @@ struct Server {
     bodies: HashMap<u64, (Vec<u8>, RequestKind)>,
     /// Bytes still to be produced for each `/produce/N`.
     producing: HashMap<u64, usize>,
-    seen: Rc<RefCell<Counters>>,
+    seen: Rc<RefCell<TestServerStats>>,
 }
 
 #[derive(Default)]
-struct Counters {
+struct TestServerStats {
     resets: Vec<ErrorCode>,
     max_streams: usize,
     max_buffered: usize,
@@ -123,7 +123,7 @@ impl Server {
             .respond(
                 stream,
                 200,
-                &[Field::repeated("content-type", b"application/grpc")],
+                &[HeaderField::repeated("content-type", b"application/grpc")],
                 false,
             )
             .unwrap();
@@ -151,7 +151,7 @@ impl Server {
     }
 
     fn finish(&mut self, stream: StreamKey) {
-        let fields = [Field::repeated("grpc-status", b"0"), Field::new("x", b"y")];
+        let fields = [HeaderField::repeated("grpc-status", b"0"), HeaderField::new("x", b"y")];
         self.connection.send_trailers(stream, &fields).unwrap();
     }
 }
@@ -160,7 +160,7 @@ impl Server {
 fn with_client<F: Future<Output = ()>>(
     config: Config,
     builder: Builder,
-    test: impl FnOnce(SendRequest<Bytes>, Rc<RefCell<Counters>>) -> F,
+    test: impl FnOnce(SendRequest<Bytes>, Rc<RefCell<TestServerStats>>) -> F,
 ) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -169,7 +169,7 @@ fn with_client<F: Future<Output = ()>>(
     let tasks = tokio::task::LocalSet::new();
     tasks.block_on(&runtime, async {
         let (near, far) = tokio::io::duplex(20_000);
-        let seen = Rc::new(RefCell::new(Counters::default()));
+        let seen = Rc::new(RefCell::new(TestServerStats::default()));
         let connection = Connection::new(Arc::new(config), Duration::ZERO);
         let server = Server {
             connection,

@@ -9,13 +9,13 @@ use proptest::prelude::*;
 
 use super::client::{frame_bytes, frames};
 use crate::http::frame::{self, flag, kind, read_u32, setting};
-use crate::http::{Config, Connection, Event, Field, fuzz};
+use crate::http::{Config, Connection, Event, HeaderField, fuzz};
 
 const NOW: Duration = Duration::from_secs(1);
 
 /// A request's body parts and padding, and the length of its response.
 #[derive(Clone, Debug)]
-struct Exchange {
+struct RequestResponseCase {
     parts: Vec<Vec<u8>>,
     padding: u8,
     reply: usize,
@@ -23,7 +23,7 @@ struct Exchange {
     split_headers: bool,
 }
 
-fn exchange() -> impl Strategy<Value = Exchange> {
+fn exchange() -> impl Strategy<Value = RequestResponseCase> {
     let part = proptest::collection::vec(any::<u8>(), 0..3_000);
     (
         proptest::collection::vec(part, 0..5),
@@ -32,7 +32,7 @@ fn exchange() -> impl Strategy<Value = Exchange> {
         any::<bool>(),
         any::<bool>(),
     )
-        .prop_map(|(parts, padding, reply, trailers, split_headers)| Exchange {
+        .prop_map(|(parts, padding, reply, trailers, split_headers)| RequestResponseCase {
             parts,
             padding,
             reply,
@@ -42,7 +42,7 @@ fn exchange() -> impl Strategy<Value = Exchange> {
 }
 
 /// The frames of one request, grouped into units that must not be interleaved.
-fn request_frames(id: u32, exchange: &Exchange) -> Vec<Vec<u8>> {
+fn request_frames(id: u32, exchange: &RequestResponseCase) -> Vec<Vec<u8>> {
     let mut block = super::client::POST.to_vec();
     block.extend_from_slice(&[0x40, 1, b'n', 3]);
     block.extend_from_slice(format!("{id:03}").as_bytes());
@@ -68,7 +68,7 @@ fn request_frames(id: u32, exchange: &Exchange) -> Vec<Vec<u8>> {
 }
 
 /// Interleaves the frames of all requests by `order`, requests beginning in the order of their ids.
-fn interleave(exchanges: &[Exchange], order: &[u8]) -> Vec<u8> {
+fn interleave(exchanges: &[RequestResponseCase], order: &[u8]) -> Vec<u8> {
     let mut queues: Vec<std::collections::VecDeque<Vec<u8>>> = exchanges
         .iter()
         .enumerate()
@@ -92,13 +92,13 @@ fn interleave(exchanges: &[Exchange], order: &[u8]) -> Vec<u8> {
 
 /// The server's side: collects bodies, and responds to each complete request.
 #[derive(Default)]
-struct ServerSide {
+struct TestHttp2Server {
     bodies: BTreeMap<u32, Vec<u8>>,
     names: BTreeMap<u32, Vec<u8>>,
 }
 
-impl ServerSide {
-    fn on(&mut self, connection: &mut Connection, event: Event, exchanges: &[Exchange]) {
+impl TestHttp2Server {
+    fn on(&mut self, connection: &mut Connection, event: Event, exchanges: &[RequestResponseCase]) {
         match event {
             Event::Request { stream, .. } => {
                 let name = connection.request().get("n").unwrap().to_vec();
@@ -111,13 +111,15 @@ impl ServerSide {
                     let exchange = &exchanges[stream.id() as usize / 2];
                     let reply: Vec<u8> = (0..exchange.reply).map(|position| (position % 251) as u8).collect();
                     connection
-                        .respond(stream, 200, &[Field::repeated("a", b"b")], false)
+                        .respond(stream, 200, &[HeaderField::repeated("a", b"b")], false)
                         .unwrap();
                     connection
                         .send_data(stream, Bytes::from(reply), !exchange.trailers)
                         .unwrap();
                     if exchange.trailers {
-                        connection.send_trailers(stream, &[Field::repeated("c", b"d")]).unwrap();
+                        connection
+                            .send_trailers(stream, &[HeaderField::repeated("c", b"d")])
+                            .unwrap();
                     }
                 }
             }
@@ -128,14 +130,14 @@ impl ServerSide {
 
 /// The client's side: collects replies and opens windows a little at a time.
 #[derive(Default)]
-struct ClientSide {
+struct TestHttp2Client {
     replies: BTreeMap<u32, Vec<u8>>,
     ended: Vec<u32>,
     windows: BTreeMap<u32, i64>,
     connection_window: i64,
 }
 
-impl ClientSide {
+impl TestHttp2Client {
     fn on(&mut self, output: &[u8], step: u32) -> Vec<u8> {
         let mut back = Vec::new();
         for frame in frames(output) {
@@ -169,12 +171,17 @@ impl ClientSide {
     }
 }
 
-fn converse(exchanges: &[Exchange], wire: &[u8], cuts: &[usize], step: u32) -> (ServerSide, ClientSide) {
+fn converse(
+    exchanges: &[RequestResponseCase],
+    wire: &[u8],
+    cuts: &[usize],
+    step: u32,
+) -> (TestHttp2Server, TestHttp2Client) {
     let mut connection = Connection::new(Arc::new(Config::default()), NOW);
-    let mut served = ServerSide::default();
-    let mut received = ClientSide {
+    let mut served = TestHttp2Server::default();
+    let mut received = TestHttp2Client {
         connection_window: 65_535,
-        ..ClientSide::default()
+        ..TestHttp2Client::default()
     };
     let mut wire = Bytes::copy_from_slice(wire);
     let mut cuts = cuts.iter().cycle();
@@ -250,7 +257,7 @@ proptest! {
 
 #[test]
 fn a_conversation_may_come_byte_by_byte() {
-    let exchange = Exchange {
+    let exchange = RequestResponseCase {
         parts: vec![b"abc".to_vec(), vec![]],
         padding: 3,
         reply: 2_500,
@@ -259,7 +266,7 @@ fn a_conversation_may_come_byte_by_byte() {
     };
     let exchanges = [
         exchange.clone(),
-        Exchange {
+        RequestResponseCase {
             padding: 0,
             trailers: false,
             split_headers: false,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::client::{Client, POST, frame_bytes};
 use crate::http::frame::{flag, kind, setting};
-use crate::http::{CloseReason, Config, ErrorCode, Event, Field, SendError, SniffedProtocol, sniff};
+use crate::http::{CloseReason, Config, ErrorCode, Event, HeaderField, SendError, SniffedProtocol, sniff};
 
 const END_HEADERS: u8 = flag::END_HEADERS;
 const WHOLE: u8 = flag::END_HEADERS | flag::END_STREAM;
@@ -110,7 +110,7 @@ fn stream_errors_send_rst_stream() {
     let list = |fields: &[(&str, &str)]| {
         let fields: Vec<_> = fields
             .iter()
-            .map(|(name, value)| Field::new(name, value.as_bytes()))
+            .map(|(name, value)| HeaderField::new(name, value.as_bytes()))
             .collect();
         let mut out = POST.to_vec();
         crate::http::hpack::Encoder::default().encode_trailers(&fields, &mut out);
@@ -350,7 +350,9 @@ fn responses_go_out_in_order_and_only_once() {
         server.send_data(stream, Bytes::new(), true),
         Err(SendError::OutOfOrder("no header yet"))
     );
-    server.respond(stream, 200, &[Field::new("a", b"b")], false).unwrap();
+    server
+        .respond(stream, 200, &[HeaderField::new("a", b"b")], false)
+        .unwrap();
     assert_eq!(
         server.respond(stream, 200, &[], false),
         Err(SendError::OutOfOrder("header sent twice"))
@@ -360,7 +362,7 @@ fn responses_go_out_in_order_and_only_once() {
         .send_data_with(stream, 3, false, |out| out.extend_from_slice(b"two"))
         .unwrap();
     server.send_data_with(stream, 0, false, |_| {}).unwrap();
-    server.send_trailers(stream, &[Field::new("c", b"d")]).unwrap();
+    server.send_trailers(stream, &[HeaderField::new("c", b"d")]).unwrap();
     assert_eq!(server.send_data(stream, Bytes::new(), true), Err(SendError::Gone));
     let frames = client.read();
     let kinds: Vec<_> = frames.iter().map(|frame| (frame.kind, frame.flags)).collect();
@@ -381,7 +383,7 @@ fn header_list_longer_than_a_frame_uses_continuation() {
     let long = vec![b'x'; 40_000];
     client
         .server
-        .respond(stream, 200, &[Field::new("a", &long)], true)
+        .respond(stream, 200, &[HeaderField::new("a", &long)], true)
         .unwrap();
     let frames = client.read();
     let kinds: Vec<_> = frames
@@ -448,7 +450,7 @@ fn peer_reset_drops_queued_data() {
 #[test]
 fn peer_header_table_size_is_honoured() {
     let mut client = Client::new();
-    let fields = [Field::repeated("content-type", b"application/grpc")];
+    let fields = [HeaderField::repeated("content-type", b"application/grpc")];
     for (id, size, expected) in [(1, 4096, 0x88), (3, 0, 0x20), (5, 0, 0x88)] {
         client.settings(&[(setting::HEADER_TABLE_SIZE, size)]);
         let stream = client.open(id, true);

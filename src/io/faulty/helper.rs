@@ -4,7 +4,7 @@
 //! The machine can be set to crash after a number of operations. All later ones fail, and the simulation driver notices
 //! and stops the member.
 
-use super::{Completion, Disk, FaultyDisk, InFlight, Operation, errno, file_of};
+use super::{Disk, DiskCompletion, FaultyDisk, InFlightDiskOp, Operation, errno, file_of};
 use crate::io::disk::DiskError;
 
 /// A helper thread's handle to the disk. Created for each use.
@@ -12,7 +12,7 @@ pub struct HelperThreadDisk<'a> {
     disk: &'a mut FaultyDisk,
     /// Disk operations left until the simulated machine crashes.
     left: u64,
-    in_flight: Vec<InFlight>,
+    in_flight: Vec<InFlightDiskOp>,
 }
 
 impl FaultyDisk {
@@ -51,7 +51,7 @@ impl Disk for HelperThreadDisk<'_> {
             let event = self.disk.event(token, &operation);
             self.disk.violations.push(event);
         }
-        self.in_flight.push(InFlight {
+        self.in_flight.push(InFlightDiskOp {
             token,
             operation,
             due_us: self.disk.now_us,
@@ -60,12 +60,12 @@ impl Disk for HelperThreadDisk<'_> {
         });
     }
 
-    fn poll(&mut self, completions: &mut Vec<Completion>) {
+    fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
         for in_flight in std::mem::take(&mut self.in_flight) {
             self.left = self.left.saturating_sub(1);
             completions.push(match self.is_dead() {
                 false => self.disk.complete(in_flight),
-                true => Completion {
+                true => DiskCompletion {
                     token: in_flight.token,
                     result: Err(DiskError {
                         operation: in_flight.operation.name(),
@@ -77,7 +77,7 @@ impl Disk for HelperThreadDisk<'_> {
         }
     }
 
-    fn wait(&mut self, completions: &mut Vec<Completion>) {
+    fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         self.poll(completions);
     }
 }

@@ -69,7 +69,7 @@ fn synced_data_survives_and_unsynced_data_tears_by_sector() {
 fn a_sync_covers_only_writes_that_completed_before_it_was_submitted() {
     for seed in 0..20 {
         let (mut disk, file) = with_file();
-        disk.random = Random::new(seed);
+        disk.random = SeededRng::new(seed);
         disk.submit(1, write(file, 2, false));
         disk.submit(2, Operation::Sync { file });
         disk.poll(&mut Vec::new());
@@ -136,7 +136,7 @@ fn operations_in_flight_may_happen_and_never_complete() {
 fn injected_sync_failure_loses_data_permanently() {
     let (mut disk, file) = with_file();
     let errno = libc::EIO;
-    disk.add_fault(Fault {
+    disk.add_fault(DiskFaultRule {
         operation: "sync",
         path: "f".into(),
         skip: 1,
@@ -178,7 +178,7 @@ fn delays_reorder_completions_and_waiting_moves_the_clock() {
 fn the_same_seed_gives_the_same_run() {
     let run = |seed| {
         let (mut disk, file) = with_file();
-        disk.random = Random::new(seed);
+        disk.random = SeededRng::new(seed);
         disk.set_delay_us(0..100);
         for token in 0..20 {
             disk.submit(token, write(file, token as u8, token % 3 == 0));

@@ -22,7 +22,7 @@ const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The member's state, as input to the compactor.
 #[derive(Clone, Copy, Debug)]
-pub struct CompactorInput {
+pub struct CompactorMemberState {
     /// The log core's time.
     pub now: Duration,
     /// The store's revision.
@@ -96,7 +96,7 @@ impl Compactor {
     }
 
     /// Checks whether the last proposed compaction succeeded, and returns the revision to compact to if another is due.
-    pub fn poll(&mut self, observation: CompactorInput) -> Option<i64> {
+    pub fn poll(&mut self, observation: CompactorMemberState) -> Option<i64> {
         self.check_success(observation);
         let Some(next) = self.next else {
             self.begin(observation);
@@ -118,7 +118,7 @@ impl Compactor {
         due.filter(|_| self.proposed.is_some())
     }
 
-    fn begin(&mut self, observation: CompactorInput) {
+    fn begin(&mut self, observation: CompactorMemberState) {
         if let CompactorMode::Periodic { last_success, .. } = &mut self.mode {
             *last_success = observation.now;
         }
@@ -126,7 +126,7 @@ impl Compactor {
         self.next = Some(observation.now + self.interval);
     }
 
-    fn check_success(&mut self, observation: CompactorInput) {
+    fn check_success(&mut self, observation: CompactorMemberState) {
         let done = self
             .proposed
             .filter(|(revision, _)| *revision <= observation.compact_revision);
@@ -148,7 +148,7 @@ impl Compactor {
     }
 
     /// The revision to compact to now, if any.
-    fn due(&mut self, observation: CompactorInput) -> Option<i64> {
+    fn due(&mut self, observation: CompactorMemberState) -> Option<i64> {
         let revision = match &mut self.mode {
             CompactorMode::Revision { retention } => observation.revision - *retention,
             CompactorMode::Periodic {
@@ -221,7 +221,7 @@ mod tests {
         fn run(&mut self, minutes: std::ops::Range<u32>) -> Vec<(u32, i64)> {
             let mut found = Vec::new();
             for minute in minutes {
-                let observation = CompactorInput {
+                let observation = CompactorMemberState {
                     now: MINUTE * minute,
                     revision: i64::from(minute) + 1,
                     compact_revision: self.compact_revision,
@@ -234,7 +234,7 @@ mod tests {
                 if self.proposals_succeed {
                     self.compact_revision = revision;
                     // Simulate that the compaction is applied in the loop iteration that proposed it.
-                    let applied = CompactorInput {
+                    let applied = CompactorMemberState {
                         compact_revision: revision,
                         ..observation
                     };
@@ -297,7 +297,7 @@ mod tests {
         let mut compact_revision = -1;
         let mut proposed = Vec::new();
         for minute in 0..500 {
-            let observation = CompactorInput {
+            let observation = CompactorMemberState {
                 now: MINUTE * minute,
                 revision: 9,
                 compact_revision,
@@ -321,7 +321,7 @@ mod tests {
     #[test]
     fn the_shortest_retention_does_not_spin() {
         let mut compactor = Compactor::new(AutoCompaction::Periodic(Duration::from_nanos(1))).unwrap();
-        let observation = CompactorInput {
+        let observation = CompactorMemberState {
             now: Duration::ZERO,
             revision: 1,
             compact_revision: -1,

@@ -1,13 +1,13 @@
 //! History compaction: proposes auto compactions, removes compacted records in bounded steps, and replies to physical
 //! compactions when the removal is done.
 
-use super::auto_compaction::{Compactor, CompactorInput};
+use super::auto_compaction::{Compactor, CompactorMemberState};
 use super::loader::ApplyPageLoader;
 use crate::config::values::CompactionPace;
 use crate::io::disk::Disk;
 use crate::limits::{COMPACTION_RETRY, COMPACTION_SLICE_RECORDS};
-use crate::log_core::counters::Counters;
-use crate::log_core::fatal::LoadError;
+use crate::log_core::counters::RaftLoopCounters;
+use crate::log_core::fatal::PageFileLoadError;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::options::Options;
 use crate::mvcc::revision::Revision;
@@ -100,7 +100,7 @@ impl Compaction {
     pub fn begin_if_due(&mut self, state: &State, is_leader: bool, now: Duration) -> Option<InternalRaftRequest> {
         let compactor = self.compactor.as_mut()?;
         let readable = state.readable();
-        let revision = compactor.poll(CompactorInput {
+        let revision = compactor.poll(CompactorMemberState {
             now,
             revision: readable.revision,
             compact_revision: readable.compact_revision,
@@ -156,7 +156,7 @@ impl Compaction {
     }
 
     /// Counts the records removed since the index held `before` revisions.
-    fn count_removed(&mut self, before: usize, state: &State, counters: &mut Counters) {
+    fn count_removed(&mut self, before: usize, state: &State, counters: &mut RaftLoopCounters) {
         let removed = before.saturating_sub(state.keys().revisions()) as u64;
         self.records_removed += removed;
         counters.records_compacted += removed;
@@ -169,7 +169,7 @@ impl Compaction {
         state: &mut State,
         store: &PageStore,
         loader: &mut ApplyPageLoader,
-        counters: &mut Counters,
+        counters: &mut RaftLoopCounters,
         now: Duration,
     ) -> CompactionStep {
         counters.compacting(now);
@@ -204,10 +204,10 @@ impl Compaction {
     /// not urgent.
     fn compact_keys(
         &mut self,
-        keys: Result<Option<(Vec<bytes::Bytes>, Revision)>, LoadError>,
+        keys: Result<Option<(Vec<bytes::Bytes>, Revision)>, PageFileLoadError>,
         state: &mut State,
         store: &PageStore,
-        counters: &mut Counters,
+        counters: &mut RaftLoopCounters,
         now: Duration,
     ) -> CompactionStep {
         match keys {
@@ -221,7 +221,7 @@ impl Compaction {
             Err(error) => {
                 self.resume_at = Some(now + COMPACTION_RETRY);
                 match error {
-                    LoadError::Disk { .. } => {
+                    PageFileLoadError::Disk { .. } => {
                         tracing::error!(%error, "failed to read key-values for compaction; retrying later");
                         CompactionStep::Idle
                     }

@@ -3,20 +3,20 @@
 //! Apply never blocks the log core (safety rule 18). An entry that uses up its work budget resumes in the next loop
 //! iteration, and one whose records are not in memory waits while everything else continues.
 
-use super::loader::{ApplyPageLoader, RecordFetchProgress};
-use crate::consensus::position::Position;
-use crate::consensus::replica::Replica;
+use super::loader::{ApplyPageLoader, KeyValueFetchProgress};
+use crate::consensus::position::EntryIndexAndTerm;
+use crate::consensus::replica::RaftNodeWithWal;
 use crate::io::disk::Disk;
 use crate::limits::APPLY_SLICE_RECORDS;
-use crate::log_core::fatal::Fatal;
+use crate::log_core::fatal::FatalError;
 use crate::log_core::mailbox::replies::Waiter;
-use crate::log_core::storage::checkpoint::Checkpoints;
+use crate::log_core::storage::checkpoint::CheckpointScheduler;
 use crate::pages::prefetch::PREFETCH_BATCH;
 use crate::proto::etcdserverpb::InternalRaftRequest;
 use crate::state::outcome::Outcome;
 use crate::state::prefetch::likely_key;
-use crate::state::{self, Progress, State};
-use crate::wal::SyncTicket;
+use crate::state::{self, ApplyProgress, State};
+use crate::wal::AppendDurabilityTicket;
 use prost::Message;
 use raft::eraftpb::EntryType;
 use std::time::Duration;
@@ -25,9 +25,9 @@ use std::time::Duration;
 #[derive(Default)]
 pub struct EntryApplier {
     /// The partly applied entry: it waits for stored records or has used up its work budget.
-    current: Option<CurrentEntry>,
+    current: Option<EntryBeingApplied>,
     /// The WAL ticket of the commit index that must be durable before the next entry, a membership change, is applied.
-    commit_ticket: Option<SyncTicket>,
+    commit_ticket: Option<AppendDurabilityTicket>,
     /// Reused across entries: an allocation this large makes malloc consolidate its small free chunks.
     spare: Option<Box<InternalRaftRequest>>,
 }
@@ -35,7 +35,7 @@ pub struct EntryApplier {
 /// A decoded log entry.
 pub struct DecodedEntry {
     /// The entry's index and term.
-    pub position: Position,
+    pub position: EntryIndexAndTerm,
     /// The entry's request, boxed because it is large and this struct is moved.
     pub request: Box<InternalRaftRequest>,
     /// The length of the entry's payload, in bytes.
@@ -44,16 +44,16 @@ pub struct DecodedEntry {
     pub waiter: Option<Waiter>,
 }
 
-struct CurrentEntry {
+struct EntryBeingApplied {
     entry: DecodedEntry,
     /// Bytes of the records that the entry has written so far.
     record_bytes: u64,
     /// The entry's bytes that were already counted toward the next checkpoint.
     counted_bytes: u64,
-    stage: EntryStage,
+    stage: EntryApplyStage,
 }
 
-enum EntryStage {
+enum EntryApplyStage {
     /// The records that the entry depends on are being fetched.
     Loading,
     /// The entry is partly applied, and paused because its work budget is used up.
@@ -73,7 +73,7 @@ impl EntryApplier {
 
     /// Whether the next entry may be applied. A membership change waits until its commit index is durable in the WAL: a
     /// member that forgot the commit after a crash would need the votes of members that have since been removed.
-    pub fn may_begin_next(&mut self, replica: &mut Replica) -> bool {
+    pub fn may_begin_next(&mut self, replica: &mut RaftNodeWithWal) -> bool {
         let next = replica.node_ref().committed().next();
         if next.is_none_or(|next| next.get_entry_type() == EntryType::EntryNormal) {
             return true;
@@ -106,7 +106,7 @@ impl EntryApplier {
         &mut self,
         entry: DecodedEntry,
         state: &State,
-        checkpoints: &Checkpoints,
+        checkpoints: &CheckpointScheduler,
         loader: &mut ApplyPageLoader,
     ) {
         let needed = state.required_records(&entry.request);
@@ -114,11 +114,11 @@ impl EntryApplier {
             let root = checkpoints.store().root().clone();
             loader.start(root, needed, state.placeholders(&entry.request));
         }
-        self.current = Some(CurrentEntry {
+        self.current = Some(EntryBeingApplied {
             entry,
             record_bytes: 0,
             counted_bytes: 0,
-            stage: EntryStage::Loading,
+            stage: EntryApplyStage::Loading,
         });
     }
 
@@ -128,18 +128,18 @@ impl EntryApplier {
         &mut self,
         disk: &mut D,
         state: &mut State,
-        checkpoints: &mut Checkpoints,
+        checkpoints: &mut CheckpointScheduler,
         loader: &mut ApplyPageLoader,
         now: Duration,
-    ) -> Result<Option<(DecodedEntry, Outcome)>, Fatal> {
+    ) -> Result<Option<(DecodedEntry, Outcome)>, FatalError> {
         let current = self.current.as_mut().expect("an entry is being applied");
         let written = state.window().appended_bytes();
         let progress = match current.stage {
-            EntryStage::Loading => {
-                if loader.step(disk)? != RecordFetchProgress::Done {
+            EntryApplyStage::Loading => {
+                if loader.step(disk)? != KeyValueFetchProgress::Done {
                     return Ok(None);
                 }
-                let entry = state::Entry {
+                let entry = state::CommittedEntry {
                     index: current.entry.position.index,
                     term: current.entry.position.term,
                     request: &current.entry.request,
@@ -148,24 +148,24 @@ impl EntryApplier {
                 };
                 state.apply(&entry, loader.found(), APPLY_SLICE_RECORDS)
             }
-            EntryStage::Begun => state.resume(APPLY_SLICE_RECORDS),
+            EntryApplyStage::Begun => state.resume(APPLY_SLICE_RECORDS),
         };
         // An entry can be longer than the records that it writes, or far shorter, as with `ignore_value` puts.
         current.record_bytes += state.window().appended_bytes() - written;
         let unstored = current.record_bytes.max(current.entry.length as u64);
         checkpoints.count_applied(unstored - std::mem::replace(&mut current.counted_bytes, unstored));
         match progress {
-            Progress::More => {
-                current.stage = EntryStage::Begun;
+            ApplyProgress::More => {
+                current.stage = EntryApplyStage::Begun;
                 Ok(None)
             }
-            Progress::NeedsRecords(revisions) => {
+            ApplyProgress::NeedsRecords(revisions) => {
                 let root = checkpoints.store().root().clone();
                 loader.start(root, revisions, state.placeholders(&current.entry.request));
-                current.stage = EntryStage::Loading;
+                current.stage = EntryApplyStage::Loading;
                 Ok(None)
             }
-            Progress::Done(outcome) => {
+            ApplyProgress::Done(outcome) => {
                 let current = self.current.take().expect("an entry is being applied");
                 Ok(Some((current.entry, outcome)))
             }
@@ -173,9 +173,14 @@ impl EntryApplier {
     }
 
     /// Whether more entries can be applied without waiting.
-    pub fn has_more(&mut self, replica: &mut Replica, checkpoints: &Checkpoints, loader: &ApplyPageLoader) -> bool {
+    pub fn has_more(
+        &mut self,
+        replica: &mut RaftNodeWithWal,
+        checkpoints: &CheckpointScheduler,
+        loader: &ApplyPageLoader,
+    ) -> bool {
         match &self.current {
-            Some(current) => matches!(current.stage, EntryStage::Begun) || !loader.is_reading(),
+            Some(current) => matches!(current.stage, EntryApplyStage::Begun) || !loader.is_reading(),
             None => {
                 let has_next = replica.node().has_committed() && self.may_begin_next(replica);
                 has_next && !checkpoints.is_saturated() && !loader.is_reading()
@@ -185,7 +190,7 @@ impl EntryApplier {
 }
 
 /// Prefetches the index nodes for the keys of the next committed entries.
-pub fn prefetch_committed_keys(replica: &Replica, state: &mut State) {
+pub fn prefetch_committed_keys(replica: &RaftNodeWithWal, state: &mut State) {
     let mut keys: [&[u8]; PREFETCH_BATCH] = [&[]; PREFETCH_BATCH];
     let mut count = 0;
     let entries = replica.node_ref().committed().take(PREFETCH_BATCH);

@@ -4,13 +4,13 @@
 //! arrived.
 
 use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Completion, Disk, FileId, Operation, Outcome};
+use crate::io::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, Operation};
 use crate::limits::{APPLY_SLICE_BYTES, APPLY_SLICE_RECORDS, LOADER_AHEAD_RECORDS};
-use crate::log_core::fatal::LoadError;
+use crate::log_core::fatal::PageFileLoadError;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::pages::{CacheUsage, PageAddress, PageCache, ReadFailure, RecordId, RecordScan, Root, ScanProgress};
-use crate::state::placeholder::PlaceholderRecords;
+use crate::pages::{CacheUsage, KeyVersionScan, PageAddress, PageCache, ReadFailure, RecordId, Root, TreeScanProgress};
+use crate::state::placeholder::PlaceholderKeyValues;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
@@ -26,19 +26,19 @@ pub struct ApplyPageLoader {
     root: Option<Root>,
     /// The revisions still to fetch, in ascending order; they are taken from the end.
     wanted: Vec<Revision>,
-    placeholders: PlaceholderRecords,
+    placeholders: PlaceholderKeyValues,
     found: HashMap<Revision, Bytes>,
     /// The pages being read, by I/O request ID.
     in_flight: HashMap<u64, PageAddress>,
     /// Whether a wanted record was found since the last batch of page reads.
     made_progress: bool,
     /// The first read error, returned by the next `step` or `keys`.
-    failed: Option<LoadError>,
+    failed: Option<PageFileLoadError>,
 }
 
 /// The progress of a fetch of records from the page store.
 #[derive(Debug, PartialEq, Eq)]
-pub enum RecordFetchProgress {
+pub enum KeyValueFetchProgress {
     /// All records are loaded.
     Done,
     /// More records can be fetched without waiting for the disk.
@@ -58,7 +58,7 @@ impl ApplyPageLoader {
             read_batch_bytes: cache_bytes / 2,
             root: None,
             wanted: Vec::new(),
-            placeholders: PlaceholderRecords::default(),
+            placeholders: PlaceholderKeyValues::default(),
             found: HashMap::new(),
             in_flight: HashMap::new(),
             made_progress: true,
@@ -68,7 +68,7 @@ impl ApplyPageLoader {
 
     /// Starts fetching the `wanted` records from the checkpoint `root`. For a record that has a placeholder, only the
     /// placeholder is kept.
-    pub fn start(&mut self, root: Root, wanted: Vec<Revision>, placeholders: PlaceholderRecords) {
+    pub fn start(&mut self, root: Root, wanted: Vec<Revision>, placeholders: PlaceholderKeyValues) {
         assert!(!self.is_reading(), "one fetch at a time");
         debug_assert!(wanted.is_sorted());
         (self.root, self.wanted, self.placeholders) = (Some(root), wanted, placeholders);
@@ -97,14 +97,14 @@ impl ApplyPageLoader {
     }
 
     /// Continues fetching, by a bounded number of records.
-    pub fn step<D: Disk + ?Sized>(&mut self, disk: &mut D) -> Result<RecordFetchProgress, LoadError> {
+    pub fn step<D: Disk + ?Sized>(&mut self, disk: &mut D) -> Result<KeyValueFetchProgress, PageFileLoadError> {
         if self.is_reading() {
-            return Ok(RecordFetchProgress::Reading);
+            return Ok(KeyValueFetchProgress::Reading);
         }
         // With no record to fetch, a pending read error is from a compaction's key scan, so leave it to that scan.
         if self.wanted.is_empty() {
             self.root = None;
-            return Ok(RecordFetchProgress::Done);
+            return Ok(KeyValueFetchProgress::Done);
         }
         if let Some(error) = self.failed.take() {
             return Err(error);
@@ -114,7 +114,7 @@ impl ApplyPageLoader {
         for _ in 0..APPLY_SLICE_RECORDS {
             let Some(revision) = self.wanted.last().copied() else {
                 self.root = None;
-                return Ok(RecordFetchProgress::Done);
+                return Ok(KeyValueFetchProgress::Done);
             };
             if kept_bytes > APPLY_SLICE_BYTES {
                 break;
@@ -131,15 +131,15 @@ impl ApplyPageLoader {
                     self.wanted.pop();
                     self.made_progress = true;
                 }
-                Ok(None) => return Err(LoadError::Missing(revision)),
+                Ok(None) => return Err(PageFileLoadError::Missing(revision)),
                 Err(ReadFailure::Missing(address)) => {
                     self.read_batch(disk, &root, address);
-                    return Ok(RecordFetchProgress::Reading);
+                    return Ok(KeyValueFetchProgress::Reading);
                 }
                 Err(failure) => return Err(failure.into()),
             }
         }
-        Ok(RecordFetchProgress::More)
+        Ok(KeyValueFetchProgress::More)
     }
 
     /// Reads the missing page together with the pages that the next records need. If the previous batch yielded no
@@ -176,17 +176,17 @@ impl ApplyPageLoader {
     }
 
     /// Handles a read completion. An error is returned by the next `step` or `keys`.
-    pub fn completed(&mut self, completion: Completion) {
+    pub fn completed(&mut self, completion: DiskCompletion) {
         let address = self.in_flight.remove(&completion.token).expect("a read was in flight");
         let root = self.root.as_ref().expect("reading for a root");
         let result = match completion.result {
-            Ok(Outcome::Read { buffer, length }) => {
+            Ok(DiskOpOutcome::Read { buffer, length }) => {
                 let length = length.min(address.length());
                 let inserted = root.insert(&mut self.cache, &address, &buffer[..length]);
-                inserted.map_err(LoadError::from)
+                inserted.map_err(PageFileLoadError::from)
             }
             Ok(other) => unreachable!("a read completed with {other:?}"),
-            Err(source) => Err(LoadError::Disk {
+            Err(source) => Err(PageFileLoadError::Disk {
                 offset: address.offset(),
                 source,
             }),
@@ -203,7 +203,7 @@ fn id_of(revision: Revision) -> RecordId {
 }
 
 /// The stored form of a record: the encoded `KeyValue`, with only the key for a tombstone.
-pub fn stored_bytes(record: &crate::pages::RecordView<'_>) -> Bytes {
+pub fn stored_bytes(record: &crate::pages::BorrowedKeyVersion<'_>) -> Bytes {
     let mut bytes = Vec::new();
     KeyValueView::of_stored(record).encode(&mut bytes);
     bytes.into()
@@ -219,7 +219,7 @@ impl ApplyPageLoader {
         from: Revision,
         through: i64,
         budget: usize,
-    ) -> Result<Option<(Vec<Bytes>, Revision)>, LoadError> {
+    ) -> Result<Option<(Vec<Bytes>, Revision)>, PageFileLoadError> {
         if self.is_reading() {
             return Ok(None);
         }
@@ -229,7 +229,7 @@ impl ApplyPageLoader {
         // Drop the checkpoint's root: holding it keeps its pages from being reused.
         self.root = None;
         let mut keys = Vec::new();
-        let mut scan = RecordScan::new(id_of(from));
+        let mut scan = KeyVersionScan::new(id_of(from));
         let mut passed = false;
         let scanned = scan.step_heads(root, &mut self.cache, budget, |head| {
             if head.id.main > through {
@@ -241,9 +241,9 @@ impl ApplyPageLoader {
         });
         let end = Revision::new(through + 1, 0);
         match scanned {
-            Ok(ScanProgress::End) => Ok(Some((keys, end))),
-            Ok(ScanProgress::More) if passed => Ok(Some((keys, end))),
-            Ok(ScanProgress::More) => {
+            Ok(TreeScanProgress::End) => Ok(Some((keys, end))),
+            Ok(TreeScanProgress::More) if passed => Ok(Some((keys, end))),
+            Ok(TreeScanProgress::More) => {
                 let next = scan.position();
                 Ok(Some((keys, Revision::new(next.main, next.sub).min(end))))
             }

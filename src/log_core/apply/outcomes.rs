@@ -1,8 +1,8 @@
 //! Outcomes of applied entries, held back until a published view of the store contains their writes.
 
-use crate::log_core::mailbox::messages::{DropReason, MemberError, Reply};
+use crate::log_core::mailbox::messages::{MemberChangeError, Reply, RequestDropReason};
 use crate::log_core::mailbox::replies::{Replies, Waiter};
-use crate::mvcc::readers::RevisionHolds;
+use crate::mvcc::readers::CompactionGuards;
 use crate::state::State;
 use crate::state::members::Member;
 use crate::state::outcome::Outcome;
@@ -11,17 +11,17 @@ use std::time::Duration;
 
 /// The outcomes of the current apply batch, in log order.
 #[derive(Default)]
-pub struct PendingOutcomes {
+pub struct ApplyBatchOutcomes {
     outcomes: Vec<(Waiter, Outcome)>,
     /// Queued replies to membership change requests, each with its serve core.
     members: Vec<(usize, Reply)>,
     /// When the current apply batch started.
     busy_since: Option<Duration>,
     /// Revisions that the serve cores will still read to build range responses; compaction must keep them.
-    holds: RevisionHolds,
+    holds: CompactionGuards,
 }
 
-impl PendingOutcomes {
+impl ApplyBatchOutcomes {
     /// Starts timing the apply batch, unless it has started already.
     pub fn begin(&mut self, now: Duration) {
         self.busy_since.get_or_insert(now);
@@ -33,7 +33,7 @@ impl PendingOutcomes {
     }
 
     /// Queues the result of a membership change.
-    pub fn push_members(&mut self, waiter: Option<Waiter>, result: Result<Vec<Member>, MemberError>) {
+    pub fn push_members(&mut self, waiter: Option<Waiter>, result: Result<Vec<Member>, MemberChangeError>) {
         self.members
             .extend(waiter.map(|Waiter { core, token }| (core, Reply::Members { token, result })));
     }
@@ -92,7 +92,7 @@ impl PendingOutcomes {
     /// Fails the queued outcomes when the log core stops: their entries were not published here, and may never be.
     pub fn abort(&mut self, replies: &mut Replies) {
         let waiting = self.outcomes.drain(..).map(|(waiter, _)| waiter);
-        replies.fail_all(waiting, DropReason::TimedOut);
+        replies.fail_all(waiting, RequestDropReason::TimedOut);
         replies.append(&mut self.members);
     }
 }

@@ -1,14 +1,14 @@
 //! Detects that writes wait while apply makes no progress, for `/readyz`, the log and a metric.
 
-use crate::consensus::replica::Replica;
+use crate::consensus::replica::RaftNodeWithWal;
 use crate::limits::overload::APPLY_STALL;
-use crate::log_core::storage::checkpoint::Checkpoints;
+use crate::log_core::storage::checkpoint::CheckpointScheduler;
 use crate::state::State;
 use std::time::Duration;
 
 /// Detects a stalled apply by sampling its progress on every raft tick.
 #[derive(Default)]
-pub struct StallDetector {
+pub struct ApplyStallDetector {
     /// Apply's progress: the applied index, and the bytes of records written, which grow even within one large entry.
     progress: (u64, u64),
     /// Since when writes have waited without apply making progress.
@@ -17,7 +17,7 @@ pub struct StallDetector {
     cause: Option<String>,
 }
 
-impl StallDetector {
+impl ApplyStallDetector {
     /// Why apply is stalled, if it is.
     pub fn cause(&self) -> Option<&String> {
         self.cause.as_ref()
@@ -29,8 +29,8 @@ impl StallDetector {
         &mut self,
         is_applying: bool,
         state: &State,
-        replica: &Replica,
-        checkpoints: &Checkpoints,
+        replica: &RaftNodeWithWal,
+        checkpoints: &CheckpointScheduler,
         now: Duration,
     ) {
         let progress = (state.applied_index(), state.window().appended_bytes());
@@ -56,7 +56,7 @@ impl StallDetector {
     }
 }
 
-fn describe(is_applying: bool, replica: &Replica, checkpoints: &Checkpoints) -> String {
+fn describe(is_applying: bool, replica: &RaftNodeWithWal, checkpoints: &CheckpointScheduler) -> String {
     let (wal, pages) = (replica.wal_ref(), checkpoints.store().path().display());
     if is_applying && checkpoints.is_saturated() {
         match checkpoints.last_failure() {

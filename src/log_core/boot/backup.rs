@@ -6,12 +6,14 @@
 
 use super::directory::{PAGE_FILE, make_guard};
 use crate::consensus::bootstrap::create_from_backup;
-use crate::consensus::position::Position;
+use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::{AppliedState, Identity, ReplicaError};
 use crate::io::disk::{Disk, DiskError, Operation};
 use crate::limits::pages::OPERATIONS;
-use crate::pages::{Options, StateFields};
-use crate::state::backend::{Import, ImportError, ImportProgress, ImportSummary, StoreBuilder};
+use crate::pages::{Options, StateMachineMetadata};
+use crate::state::backend::{
+    EtcdDbImportError, EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter, PageFileBuilder,
+};
 use crate::state::identity::cluster_id;
 use crate::state::members::Member;
 use crate::wal;
@@ -43,7 +45,7 @@ pub enum BackupError {
     Disk(#[from] DiskError),
     /// The backup can't be imported.
     #[error(transparent)]
-    Import(#[from] ImportError),
+    Import(#[from] EtcdDbImportError),
     /// The WAL can't be created.
     #[error(transparent)]
     Log(#[from] ReplicaError),
@@ -55,14 +57,14 @@ pub fn restore<D: Disk>(
     disk: &mut D,
     backup: &Backup,
     mut progress: impl FnMut(u64),
-) -> Result<ImportSummary, BackupError> {
+) -> Result<EtcdDbImportSummary, BackupError> {
     let pages = make_directories(disk, backup)?;
-    let mut import = Import::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
+    let mut import = EtcdDbImporter::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
     import.bootstrap_cluster(&backup.initial_members, backup.raise_revision)?;
     let imported = loop {
         match import.step(disk)? {
-            ImportProgress::More(records) => progress(records),
-            ImportProgress::Done(imported) => break imported,
+            EtcdDbImportProgress::More(records) => progress(records),
+            EtcdDbImportProgress::Done(imported) => break imported,
         }
     };
     complete(disk, backup, imported)
@@ -72,25 +74,25 @@ pub fn restore<D: Disk>(
 pub struct BackupRestorer<'a, D> {
     disk: &'a mut D,
     backup: &'a Backup,
-    builder: StoreBuilder,
+    builder: PageFileBuilder,
 }
 
 impl<'a, D: Disk> BackupRestorer<'a, D> {
     /// Creates the restored member's directory with an empty page file.
     pub fn begin(disk: &'a mut D, backup: &'a Backup) -> Result<Self, BackupError> {
         let pages = make_directories(disk, backup)?;
-        let mut builder = StoreBuilder::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
+        let mut builder = PageFileBuilder::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
         builder.bootstrap_cluster(&backup.initial_members, backup.raise_revision)?;
         Ok(BackupRestorer { disk, backup, builder })
     }
 
-    /// Adds a key-value pair of an etcd bucket to the page file; see [`StoreBuilder::put`].
+    /// Adds a key-value pair of an etcd bucket to the page file; see [`PageFileBuilder::put`].
     pub fn put(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), BackupError> {
         Ok(self.builder.put(self.disk, bucket, key, value)?)
     }
 
     /// Completes the restored member's directory, which is durable on return.
-    pub fn finish(mut self) -> Result<ImportSummary, BackupError> {
+    pub fn finish(mut self) -> Result<EtcdDbImportSummary, BackupError> {
         let imported = self.builder.finish(self.disk)?;
         complete(self.disk, self.backup, imported)
     }
@@ -107,7 +109,11 @@ fn make_directories<D: Disk>(disk: &mut D, backup: &Backup) -> Result<PathBuf, D
     Ok(snap.join(PAGE_FILE))
 }
 
-fn complete<D: Disk>(disk: &mut D, backup: &Backup, imported: ImportSummary) -> Result<ImportSummary, BackupError> {
+fn complete<D: Disk>(
+    disk: &mut D,
+    backup: &Backup,
+    imported: EtcdDbImportSummary,
+) -> Result<EtcdDbImportSummary, BackupError> {
     create_wal(disk, backup, &imported.fields)?;
     for path in [backup.directory.join("snap"), backup.directory.clone()] {
         disk.call(Operation::SyncDirectory { path })?;
@@ -116,14 +122,14 @@ fn complete<D: Disk>(disk: &mut D, backup: &Backup, imported: ImportSummary) -> 
 }
 
 /// Creates a WAL that starts after the page file's applied index.
-fn create_wal<D: Disk>(disk: &mut D, backup: &Backup, fields: &StateFields) -> Result<(), ReplicaError> {
+fn create_wal<D: Disk>(disk: &mut D, backup: &Backup, fields: &StateMachineMetadata) -> Result<(), ReplicaError> {
     let voters: Vec<u64> = backup.initial_members.iter().map(|member| member.id).collect();
     let identity = Identity {
         cluster_id: cluster_id(&voters),
         member_id: backup.member_id,
     };
     let applied = AppliedState {
-        position: Position {
+        position: EntryIndexAndTerm {
             index: fields.applied_index,
             term: fields.term,
         },

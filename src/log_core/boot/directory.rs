@@ -34,10 +34,10 @@ instead of beginning with an empty store. Do not remove it. `ringctl export` con
 const GUARD_BYTES: usize = 8192;
 
 /// Opens the record of the last WAL segment written, and checks that the WAL still reaches it. Changes nothing.
-pub fn open_tracker<D: Disk>(disk: &mut D, data: &Path, wal: &Path) -> Result<wal::Tracker, BootError> {
+pub fn open_tracker<D: Disk>(disk: &mut D, data: &Path, wal: &Path) -> Result<wal::NewestSegmentFile, BootError> {
     let snap = data.join("member").join("snap");
-    wal::Tracker::open(disk, &snap, wal).map_err(|error| match error {
-        wal::TrackerError::Disk(error) => error.into(),
+    wal::NewestSegmentFile::open(disk, &snap, wal).map_err(|error| match error {
+        wal::IncompleteWalError::Disk(error) => error.into(),
         lost => BootError::WalLost {
             problem: lost.to_string(),
             pages: snap.join(PAGE_FILE),
@@ -51,7 +51,7 @@ pub(super) fn open_pages<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<Pa
     let snap = member.join("snap");
     let pages = snap.join(PAGE_FILE);
     let wal = boot.wal_directory.clone();
-    let found = DirectoryContents::inspect(disk, &snap, &wal)?;
+    let found = DataDirContents::inspect(disk, &snap, &wal)?;
     if found.etcd_data {
         let path = snap.join(GUARD_FILE);
         return Err(BootError::EtcdData { path });
@@ -90,7 +90,7 @@ pub(super) fn open_pages<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<Pa
 }
 
 /// The files found in a data directory.
-struct DirectoryContents {
+struct DataDirContents {
     /// Whether ringd's guard file, which keeps etcd from starting in the directory, exists.
     guard: bool,
     /// A file has the guard file's name but other contents, so it is taken for etcd's database.
@@ -101,16 +101,16 @@ struct DirectoryContents {
     log: bool,
 }
 
-impl DirectoryContents {
+impl DataDirContents {
     /// Finds out which files the data directory holds, without changing anything on disk.
-    fn inspect<D: Disk>(disk: &mut D, snap: &Path, wal: &Path) -> Result<DirectoryContents, BootError> {
+    fn inspect<D: Disk>(disk: &mut D, snap: &Path, wal: &Path) -> Result<DataDirContents, BootError> {
         let names = match disk.list(snap) {
             Err(error) if error.is_not_found() => Vec::new(),
             other => other?,
         };
         let has = |file: &str| names.iter().any(|name| name == file);
         let guard = has(GUARD_FILE) && is_guard(disk, &snap.join(GUARD_FILE))?;
-        Ok(DirectoryContents {
+        Ok(DataDirContents {
             guard,
             etcd_data: has(GUARD_FILE) && !guard,
             pages: has(PAGE_FILE),

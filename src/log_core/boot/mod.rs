@@ -10,19 +10,19 @@ mod restore;
 
 use super::apply::loader::ApplyPageLoader;
 use super::core::LogCore;
-use super::fatal::Fatal;
+use super::fatal::FatalError;
 use super::membership::attributes::MemberAttributes;
 use super::options::Options;
 use super::storage::checkpoint::tombstone_bytes;
 use super::storage::conf_state;
 use super::storage::space;
-use crate::consensus::position::Position;
-use crate::consensus::replica::{InitialMember, Replica, ReplicaError, ReplicaOptions};
+use crate::consensus::position::EntryIndexAndTerm;
+use crate::consensus::replica::{InitialMember, RaftNodeWithWal, ReplicaError, ReplicaOptions};
 use crate::io::corruption::REMEDY;
 use crate::io::disk::{Disk, DiskError};
 use crate::limits::pages::{BOOT_IDLE_SLEEP, BOOT_IDLE_TURNS};
-use crate::mvcc::readers::Readers;
-use crate::pages::{self, PageStore, Root, StoreFailure};
+use crate::mvcc::readers::ActiveReadRevisions;
+use crate::pages::{self, FatalStoreError, PageStore, Root};
 use crate::state::RestoreError;
 use crate::state::lease::LessorConfig;
 use crate::state::members::Member;
@@ -65,7 +65,7 @@ pub struct BootOptions {
     /// The cluster version to set when there is none.
     pub cluster_version: String,
     /// The revisions that the serve cores are reading.
-    pub readers: Readers,
+    pub readers: ActiveReadRevisions,
 }
 
 impl BootOptions {
@@ -140,7 +140,7 @@ pub enum BootError {
     },
     /// The page store failed.
     #[error(transparent)]
-    Pages(#[from] StoreFailure),
+    Pages(#[from] FatalStoreError),
     /// A page needed for startup is unreadable or invalid.
     #[error("{path}: {reason}; {}", REMEDY)]
     Page {
@@ -157,7 +157,7 @@ pub enum BootError {
     Replica(#[from] ReplicaError),
     /// Replaying the WAL failed.
     #[error(transparent)]
-    Fatal(#[from] Fatal),
+    Fatal(#[from] FatalError),
 }
 
 /// Starts a log core. On return a sole voter is the leader, has applied an entry of its own term and has published its
@@ -176,11 +176,11 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
         "restored the key index from the database file"
     );
     if let Some(problem) = state.members().version().and_then(version::invalid_downgrade_error) {
-        return Err(Fatal::TooOld(problem).into());
+        return Err(FatalError::TooOld(problem).into());
     }
     let applied = applied(store.root(), store.path())?;
     let initial_members: Vec<InitialMember> = boot.initial_members.iter().map(initial_member).collect();
-    let (mut replica, repair) = Replica::start(
+    let (mut replica, repair) = RaftNodeWithWal::start(
         disk,
         &boot.wal_directory,
         boot.replica.clone(),
@@ -259,7 +259,7 @@ pub fn applied(root: &Root, path: &Path) -> Result<AppliedState, BootError> {
     };
     let conf_state = conf_state::decode(&fields.membership).map_err(not_json)?;
     let owner = conf_state::owner(&fields.membership).map_err(not_json)?;
-    let position = Position {
+    let position = EntryIndexAndTerm {
         index: fields.applied_index,
         term: fields.term,
     };

@@ -7,12 +7,12 @@
 use super::BootError;
 use crate::io::disk::Disk;
 use crate::limits::{RESTORE_KEY_BYTES, RESTORE_SLICE};
-use crate::mvcc::index::{self, RestoreBatch};
+use crate::mvcc::index::{self, IndexRebuildBatch};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::{
-    BootScan, Corrupt, DecodeOutcome, LeafBatch, Migration, PageCache, PageStore, ReadFailure, RecordHead, Root,
-    ScanProgress, StoreFailure, TreeId, TreeScan,
+    Corrupt, FatalStoreError, FileFormatMigration, KeyVersionHeader, LeafDecodeOutcome, MetadataTreeScan, PageCache,
+    PageStore, ReadFailure, Root, StartupLeafScan, TreeId, TreeScanProgress, UnverifiedLeafPages,
 };
 use crate::state::lease::LessorConfig;
 use crate::state::{RestoreError, State, StateRestorer};
@@ -27,17 +27,17 @@ pub(super) fn restore<D: Disk>(
     store: &PageStore,
     lessor: LessorConfig,
     decoders: usize,
-) -> Result<(State, Migration), BootError> {
+) -> Result<(State, FileFormatMigration), BootError> {
     let root = store.root().clone();
     let mut restore = StateRestorer::new(lessor, &root);
     for tree in TreeId::ALL.into_iter().filter(|tree| *tree != TreeId::Records) {
         restore_tree(disk, store, &root, tree, &mut restore)?;
     }
     let migration = std::thread::scope(|scope| {
-        let decoders = (0..decoders).map_while(|number| DecoderThread::start(scope, number));
+        let decoders = (0..decoders).map_while(|number| LeafPageDecoderThread::start(scope, number));
         let mut records = IndexRebuildPipeline {
             store,
-            scan: BootScan::new(store, disk)?,
+            scan: StartupLeafScan::new(store, disk)?,
             restore: &mut restore,
             decoders: decoders.collect(),
             sent: 0,
@@ -64,7 +64,7 @@ fn restore_tree<D: Disk>(
         reason: failure.to_string(),
     };
     let mut cache = PageCache::new(store.cache_usage().capacity);
-    let mut scan = TreeScan::new(tree, b"");
+    let mut scan = MetadataTreeScan::new(tree, b"");
     loop {
         let mut failed = None;
         let scanned = scan.step(root, &mut cache, RESTORE_SLICE, |key, value| {
@@ -78,8 +78,8 @@ fn restore_tree<D: Disk>(
             return Err(error.into());
         }
         match scanned {
-            Ok(ScanProgress::End) => return Ok(()),
-            Ok(ScanProgress::More) => {}
+            Ok(TreeScanProgress::End) => return Ok(()),
+            Ok(TreeScanProgress::More) => {}
             Err(ReadFailure::Missing(address)) => {
                 let (buffer, length) = disk.read(store.file(), address.offset(), address.length())?;
                 let length = length.min(address.length());
@@ -100,15 +100,15 @@ enum LeafDecodeError {
 }
 
 /// The channels to and from one decoding thread. Each batch of leaf pages travels with the buffer for its records.
-struct DecoderThread {
-    work: Sender<(LeafBatch, RestoreBatch)>,
-    done: Receiver<(LeafBatch, RestoreBatch, Result<(), LeafDecodeError>)>,
+struct LeafPageDecoderThread {
+    work: Sender<(UnverifiedLeafPages, IndexRebuildBatch)>,
+    done: Receiver<(UnverifiedLeafPages, IndexRebuildBatch, Result<(), LeafDecodeError>)>,
 }
 
-impl DecoderThread {
+impl LeafPageDecoderThread {
     /// Spawns a decoding thread; `None` if that fails.
-    fn start<'scope>(scope: &'scope Scope<'scope, '_>, number: usize) -> Option<DecoderThread> {
-        let (work, batches) = channel::<(LeafBatch, RestoreBatch)>();
+    fn start<'scope>(scope: &'scope Scope<'scope, '_>, number: usize) -> Option<LeafPageDecoderThread> {
+        let (work, batches) = channel::<(UnverifiedLeafPages, IndexRebuildBatch)>();
         let (results, done) = channel();
         let decode_all = move || {
             for (leaves, mut records) in batches {
@@ -120,7 +120,7 @@ impl DecoderThread {
         };
         let thread = std::thread::Builder::new().name(format!("restore-{number}"));
         match thread.spawn_scoped(scope, decode_all) {
-            Ok(_) => Some(DecoderThread { work, done }),
+            Ok(_) => Some(LeafPageDecoderThread { work, done }),
             Err(error) => {
                 tracing::warn!(%error, threads = number, "failed to spawn a key index restore thread; using fewer");
                 None
@@ -129,7 +129,7 @@ impl DecoderThread {
     }
 }
 
-fn decode(leaves: &LeafBatch, records: &mut RestoreBatch) -> Result<(), LeafDecodeError> {
+fn decode(leaves: &UnverifiedLeafPages, records: &mut IndexRebuildBatch) -> Result<(), LeafDecodeError> {
     records.clear();
     let mut pushed = Ok(());
     let decoded = leaves.heads(|head| {
@@ -138,14 +138,14 @@ fn decode(leaves: &LeafBatch, records: &mut RestoreBatch) -> Result<(), LeafDeco
         }
     });
     match decoded.map_err(LeafDecodeError::Page)? {
-        DecodeOutcome::OverflowKeys => return Err(LeafDecodeError::OverflowKeys),
-        DecodeOutcome::Complete => pushed.map_err(LeafDecodeError::Records)?,
+        LeafDecodeOutcome::OverflowKeys => return Err(LeafDecodeError::OverflowKeys),
+        LeafDecodeOutcome::Complete => pushed.map_err(LeafDecodeError::Records)?,
     }
     records.sort();
     Ok(())
 }
 
-fn push(records: &mut RestoreBatch, head: &RecordHead<'_>) -> Result<(), index::RestoreError> {
+fn push(records: &mut IndexRebuildBatch, head: &KeyVersionHeader<'_>) -> Result<(), index::RestoreError> {
     let fields = KeyValueView {
         key: head.key,
         create_revision: head.create_revision,
@@ -160,13 +160,13 @@ fn push(records: &mut RestoreBatch, head: &RecordHead<'_>) -> Result<(), index::
 /// The pipeline that moves all records from the page file into the index.
 struct IndexRebuildPipeline<'a> {
     store: &'a PageStore,
-    scan: BootScan,
+    scan: StartupLeafScan,
     restore: &'a mut StateRestorer,
-    decoders: Vec<DecoderThread>,
+    decoders: Vec<LeafPageDecoderThread>,
     /// The number of leaf page batches sent to the decoding threads, round-robin. Results are received in that order.
     sent: usize,
     received: usize,
-    spare: Vec<RestoreBatch>,
+    spare: Vec<IndexRebuildBatch>,
 }
 
 impl IndexRebuildPipeline<'_> {
@@ -202,8 +202,8 @@ impl IndexRebuildPipeline<'_> {
     fn add_batch<D: Disk>(
         &mut self,
         disk: &mut D,
-        leaves: LeafBatch,
-        mut records: RestoreBatch,
+        leaves: UnverifiedLeafPages,
+        mut records: IndexRebuildBatch,
         result: Result<(), LeafDecodeError>,
     ) -> Result<(), BootError> {
         match result {
@@ -212,7 +212,7 @@ impl IndexRebuildPipeline<'_> {
             Err(LeafDecodeError::Records(error)) => return Err(RestoreError::from(error).into()),
             Err(LeafDecodeError::Page(source)) => {
                 let path = self.store.path().to_path_buf();
-                return Err(StoreFailure::Corrupt { path, source }.into());
+                return Err(FatalStoreError::Corrupt { path, source }.into());
             }
         }
         self.scan.recycle(leaves);
@@ -225,8 +225,8 @@ impl IndexRebuildPipeline<'_> {
     fn add_batch_with_overflow_keys<D: Disk>(
         &mut self,
         disk: &mut D,
-        leaves: &LeafBatch,
-        records: &mut RestoreBatch,
+        leaves: &UnverifiedLeafPages,
+        records: &mut IndexRebuildBatch,
     ) -> Result<(), BootError> {
         records.clear();
         let restore = &mut *self.restore;

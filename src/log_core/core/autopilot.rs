@@ -2,7 +2,7 @@
 
 use super::LogCore;
 use crate::log_core::mailbox::messages::MemberChange;
-use crate::log_core::membership::autopilot::{Autopilot, AutopilotAction};
+use crate::log_core::membership::autopilot::{AutoMembershipAction, AutoMembershipManager};
 use crate::log_core::membership::conf_change;
 use crate::log_core::replication::proposals::Proposal;
 use prost::Message as _;
@@ -24,9 +24,9 @@ impl LogCore {
         };
         let id = self.proposals.next_internal_id();
         let change = match action {
-            AutopilotAction::TransferLeadership { to } => return node.transfer_leader(to),
-            AutopilotAction::RemoveVoter { voter, standby } => conf_change::encode_replacement(voter, standby, id),
-            AutopilotAction::PromoteLearner { .. } | AutopilotAction::PromoteStandby { .. } => {
+            AutoMembershipAction::TransferLeadership { to } => return node.transfer_leader(to),
+            AutoMembershipAction::RemoveVoter { voter, standby } => conf_change::encode_replacement(voter, standby, id),
+            AutoMembershipAction::PromoteLearner { .. } | AutoMembershipAction::PromoteStandby { .. } => {
                 conf_change::encode(MemberChange::Promote(action.subject()), id, members, 0)
             }
         };
@@ -42,7 +42,7 @@ impl LogCore {
     }
 
     /// The state machine for automatic membership changes, for simulations.
-    pub fn autopilot(&mut self) -> &mut Autopilot {
+    pub fn autopilot(&mut self) -> &mut AutoMembershipManager {
         &mut self.autopilot
     }
 }

@@ -1,13 +1,13 @@
 //! Applies committed entries in batches. Each batch publishes a view of the store before its replies are sent.
 
-use super::{Fatal, LogCore};
+use super::{FatalError, LogCore};
 use crate::auth;
-use crate::consensus::position::Position;
+use crate::consensus::position::EntryIndexAndTerm;
 use crate::io::disk::Disk;
 use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_SLICE_BYTES};
 use crate::log_core::apply::compaction::CompactionStep;
 use crate::log_core::apply::entry::{DecodedEntry, prefetch_committed_keys};
-use crate::log_core::mailbox::messages::DropReason;
+use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::changes::count_promotion;
 use crate::log_core::storage::space;
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 impl LogCore {
     /// Applies up to one batch of entries. Returns true if more can be applied without waiting.
-    pub(super) fn apply_some<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, Fatal> {
+    pub(super) fn apply_some<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
         if !self.is_up_to_date() {
             self.outcomes.begin(now);
         }
@@ -70,8 +70,8 @@ impl LogCore {
     }
 
     /// Starts applying an entry. Returns false if the entry needs no further steps.
-    fn begin_entry(&mut self, entry: Entry, now: Duration) -> Result<bool, Fatal> {
-        let position = Position {
+    fn begin_entry(&mut self, entry: Entry, now: Duration) -> Result<bool, FatalError> {
+        let position = EntryIndexAndTerm {
             index: entry.index,
             term: entry.term,
         };
@@ -79,7 +79,7 @@ impl LogCore {
         match entry.get_entry_type() {
             EntryType::EntryNormal if entry.data.is_empty() => {
                 // raft replaces a membership change by an empty entry if another one is pending.
-                self.replies.fail_all(waiter, DropReason::NoLeader);
+                self.replies.fail_all(waiter, RequestDropReason::NoLeader);
                 self.state.skip(position.index, position.term);
                 Ok(false)
             }
@@ -92,7 +92,7 @@ impl LogCore {
                 self.change_members(&entry, waiter, now)?;
                 Ok(false)
             }
-            EntryType::EntryConfChangeV2 => Err(Fatal::Entry {
+            EntryType::EntryConfChangeV2 => Err(FatalError::Entry {
                 index: position.index,
                 reason: "ConfChangeV2 is not supported (etcd never writes it)".to_string(),
             }),
@@ -102,13 +102,13 @@ impl LogCore {
     fn begin_request(
         &mut self,
         entry: Entry,
-        position: Position,
+        position: EntryIndexAndTerm,
         waiter: Option<Waiter>,
         now: Duration,
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         let length = entry.data.len();
         let mut request = self.applier.empty_request();
-        depth::decode_entry(&entry.data, &mut request).map_err(|error| Fatal::Entry {
+        depth::decode_entry(&entry.data, &mut request).map_err(|error| FatalError::Entry {
             index: position.index,
             reason: error.to_string(),
         })?;
@@ -117,10 +117,10 @@ impl LogCore {
         if let Some(set) = &request.cluster_version_set
             && let Some(problem) = version::invalid_downgrade_error(&set.ver)
         {
-            return Err(Fatal::TooOld(problem));
+            return Err(FatalError::TooOld(problem));
         }
         if let Some(name) = auth::name_too_long(&request) {
-            return Err(Fatal::Entry {
+            return Err(FatalError::Entry {
                 index: position.index,
                 reason: format!(
                     "the name {:?}... exceeds ringd's length limit",
@@ -171,10 +171,10 @@ impl LogCore {
     }
 
     /// Applies a committed membership change. `waiter` is the request that waits for this log position.
-    fn change_members(&mut self, entry: &Entry, waiter: Option<Waiter>, now: Duration) -> Result<(), Fatal> {
+    fn change_members(&mut self, entry: &Entry, waiter: Option<Waiter>, now: Duration) -> Result<(), FatalError> {
         let (node, members) = (self.replica.node(), self.state.members_mut());
         let applied = self.changes.apply(entry, node, members);
-        let change = applied.map_err(|reason| Fatal::Entry {
+        let change = applied.map_err(|reason| FatalError::Entry {
             index: entry.index,
             reason,
         })?;

@@ -1,16 +1,18 @@
 //! Dispatches requests from the serve cores and events from the peer transport to the log core's parts.
 
-use super::{Counters, LogCore};
-use crate::consensus::position::Position;
-use crate::log_core::mailbox::messages::{DropReason, MemberChange, MemberError, NotPrimary, Reply, Request, Status};
+use super::{LogCore, RaftLoopCounters};
+use crate::consensus::position::EntryIndexAndTerm;
+use crate::log_core::mailbox::messages::{
+    MemberChange, MemberChangeError, NotPrimary, Reply, Request, RequestDropReason, Status,
+};
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::attributes;
 use crate::log_core::membership::changes::count_promotion;
 use crate::log_core::memory::MemoryUse;
 use crate::log_core::replication::incoming::admit;
 use crate::log_core::replication::read_index::ReadWaiter;
-use crate::log_core::storage::space::{self, SpaceAdmission};
-use crate::peers::messages::{FromPeers, ReceivedSnapshot, SnapshotDecision};
+use crate::log_core::storage::space::{self, WriteSpaceVerdict};
+use crate::peers::messages::{ReceivedSnapshot, SnapshotInstallDecision, TransportEvent};
 use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use bytes::Bytes;
 use std::time::Duration;
@@ -80,13 +82,13 @@ impl LogCore {
     /// Admits or refuses a client's proposal.
     fn propose(&mut self, waiter: Waiter, id: u64, payload: Bytes, quota_bytes: usize, now: Duration) {
         let refused = if self.shutdown.is_stopping() {
-            Some(DropReason::Stopping)
+            Some(RequestDropReason::Stopping)
         } else if self.proposals.is_full(payload.len()) {
-            Some(DropReason::TooManyRequests)
+            Some(RequestDropReason::TooManyRequests)
         } else if quota_bytes > 0 && !self.has_space(quota_bytes, now)
             || self.is_backlog_full() && !space::is_remedy(&payload)
         {
-            Some(DropReason::NoSpace)
+            Some(RequestDropReason::NoSpace)
         } else {
             None
         };
@@ -111,11 +113,11 @@ impl LogCore {
     pub(super) fn has_space(&mut self, quota_bytes: usize, now: Duration) -> bool {
         let (log, state) = (self.replica.wal(), &self.state);
         let admission = self.space.admit_write(quota_bytes, log, state, &self.checkpoints, now);
-        if admission == SpaceAdmission::Exhausted {
+        if admission == WriteSpaceVerdict::Exhausted {
             let alarm = space::alarm(AlarmType::Nospace, self.member_id());
             self.proposals.add_internal(alarm, now);
         }
-        admission == SpaceAdmission::Accepted
+        admission == WriteSpaceVerdict::Accepted
     }
 
     pub(super) fn raise_corrupt(&mut self, description: &str, now: Duration) {
@@ -136,12 +138,14 @@ impl LogCore {
         now: Duration,
     ) {
         if self.shutdown.is_stopping() {
-            return self.replies.fail(waiter, DropReason::Stopping);
+            return self.replies.fail(waiter, RequestDropReason::Stopping);
         }
         let (node, members) = (self.replica.node_ref(), self.state.members());
         let change = self.changes.with_learner_first(change);
         let allowed = match change {
-            MemberChange::Promote(id) if self.autopilot.is_read_only(id, members) => Err(MemberError::ReadOnlyReplica),
+            MemberChange::Promote(id) if self.autopilot.is_read_only(id, members) => {
+                Err(MemberChangeError::ReadOnlyReplica)
+            }
             _ => self
                 .changes
                 .may_change(&change, reachable, node, members, &self.connected, now),
@@ -149,7 +153,7 @@ impl LogCore {
         let Err(error) = allowed else {
             return self.changes.add(waiter, id, change, members, now);
         };
-        if matches!(change, MemberChange::Promote(_)) && error != MemberError::NotLeader {
+        if matches!(change, MemberChange::Promote(_)) && error != MemberChangeError::NotLeader {
             count_promotion(Err(error), &mut self.counters);
         }
         let Waiter { core, token } = waiter;
@@ -211,7 +215,7 @@ impl LogCore {
     }
 
     fn status(&mut self, now: Duration) -> Status {
-        let counters = Counters {
+        let counters = RaftLoopCounters {
             log_bytes: self.log_bytes(),
             group_commits: self.replica.group_commits().clone(),
             ..self.counters.clone()
@@ -266,14 +270,14 @@ impl LogCore {
     }
 
     /// Handles an event from the peer transport.
-    pub fn handle_peer(&mut self, event: FromPeers, now: Duration) {
+    pub fn handle_peer(&mut self, event: TransportEvent, now: Duration) {
         let for_state = matches!(
             event,
-            FromPeers::Message(_)
-                | FromPeers::Unreachable(_)
-                | FromPeers::SnapshotSent { .. }
-                | FromPeers::Removed { .. }
-                | FromPeers::SnapshotStarted
+            TransportEvent::Message(_)
+                | TransportEvent::Unreachable(_)
+                | TransportEvent::SnapshotSent { .. }
+                | TransportEvent::Removed { .. }
+                | TransportEvent::SnapshotStarted
         );
         if self.snapshot_install.is_in_progress() && for_state {
             // Ignore peer messages during a snapshot installation: any response would come from the state that is being
@@ -282,34 +286,34 @@ impl LogCore {
         }
         let node = self.replica.node();
         match event {
-            FromPeers::Message(message) => {
+            TransportEvent::Message(message) => {
                 self.autopilot.on_message(&message, now);
                 self.incoming.step(*message, node, self.state.members(), now);
             }
-            FromPeers::Unreachable(id) => node.unreachable(id),
-            FromPeers::SnapshotSent { id, received } => {
+            TransportEvent::Unreachable(id) => node.unreachable(id),
+            TransportEvent::SnapshotSent { id, received } => {
                 self.checkpoints.track_snapshots(node, now);
                 node.snapshot_sent(id, received);
             }
-            FromPeers::Removed { by } => self.removal.reported_by(by, now),
-            FromPeers::Connected { id, is_connected: true } => self.connected.on_connect(id, node, now),
-            FromPeers::Connected {
+            TransportEvent::Removed { by } => self.removal.reported_by(by, now),
+            TransportEvent::Connected { id, is_connected: true } => self.connected.on_connect(id, node, now),
+            TransportEvent::Connected {
                 id,
                 is_connected: false,
             } => {
                 self.connected.on_disconnect(id);
                 self.autopilot.on_disconnect(id);
             }
-            FromPeers::Snapshot(received) => self.handle_snapshot(received, now),
-            FromPeers::SnapshotStarted => self.checkpoints.release_spare_wal(&mut self.replica),
-            FromPeers::SnapshotStaged(staging) => self.snapshot_install.on_staged(staging),
+            TransportEvent::Snapshot(received) => self.handle_snapshot(received, now),
+            TransportEvent::SnapshotStarted => self.checkpoints.release_spare_wal(&mut self.replica),
+            TransportEvent::SnapshotStaged(staging) => self.snapshot_install.on_staged(staging),
         }
     }
 
     /// Decides whether to install a received snapshot, and tells the transport. A snapshot that is stale or fails
     /// validation is discarded. Otherwise the log core stops using its current state.
     fn handle_snapshot(&mut self, received: ReceivedSnapshot, now: Duration) {
-        let Position { index, term } = received.position;
+        let EntryIndexAndTerm { index, term } = received.position;
         let (node, members) = (self.replica.node(), self.state.members());
         let is_known = index <= node.commit_index() || node.term_at(index) == Some(term);
         let decision = if self.snapshot_install.is_in_progress() {
@@ -317,14 +321,14 @@ impl LogCore {
         } else if is_known {
             // raft advances its commit index to the snapshot, or replies that it already has the entries.
             self.incoming.step(*received.message, node, members, now);
-            Ok(SnapshotDecision::AlreadyApplied)
+            Ok(SnapshotInstallDecision::AlreadyApplied)
         } else {
             let admitted = admit(&received.message, node, members);
             admitted
-                .map(|()| SnapshotDecision::Install)
+                .map(|()| SnapshotInstallDecision::Install)
                 .map_err(|refusal| refusal.to_string())
         };
-        if decision == Ok(SnapshotDecision::Install) {
+        if decision == Ok(SnapshotInstallDecision::Install) {
             self.snapshot_install.begin(index);
         }
         self.outgoing.reply_to_snapshot(decision);

@@ -18,68 +18,68 @@ mod tests;
 use super::apply::compaction::Compaction;
 use super::apply::entry::EntryApplier;
 use super::apply::loader::ApplyPageLoader;
-use super::apply::outcomes::PendingOutcomes;
-use super::apply::stall::StallDetector;
-use super::counters::Counters;
+use super::apply::outcomes::ApplyBatchOutcomes;
+use super::apply::stall::ApplyStallDetector;
+use super::counters::RaftLoopCounters;
 use super::leases::Leases;
 use super::mailbox::messages::{DbSize, Reply};
 use super::mailbox::raft_status::SharedRaftStatus;
 use super::mailbox::replies::{Replies, Waiter};
 use super::membership::attributes::{AttributePublisher, MemberAttributes};
-use super::membership::autopilot::Autopilot;
+use super::membership::autopilot::AutoMembershipManager;
 use super::membership::changes::MemberChanges;
-use super::membership::removal::RemovalTracker;
-use super::replication::connectivity::Connectivity;
-use super::replication::incoming::IncomingMessages;
+use super::membership::removal::SelfRemovalTracker;
+use super::replication::connectivity::ConnectedPeers;
+use super::replication::incoming::RaftMessageValidator;
 use super::replication::leadership::Leadership;
-use super::replication::outgoing::OutgoingCommands;
+use super::replication::outgoing::PeerTransportCommands;
 use super::replication::proposals::Proposals;
 use super::replication::read_index::ReadIndexRounds;
 use super::replication::snapshot_install::SnapshotInstall;
-use super::replication::ticker::Ticker;
-use super::storage::checkpoint::{CheckpointEvent, Checkpoints};
+use super::replication::ticker::RaftTickSchedule;
+use super::storage::checkpoint::{CheckpointEvent, CheckpointScheduler};
 use super::storage::compression::CheckpointCompression;
-use super::storage::space::{self, SpaceTracker};
-use super::storage::views::ViewPublisher;
+use super::storage::space::{self, StorageSpaceTracker};
+use super::storage::views::ReadSnapshotPublisher;
 use crate::auth::ROOT;
 use crate::consensus::node::Node;
-use crate::consensus::replica::{Identity, Replica};
-use crate::io::disk::{Completion, Disk};
+use crate::consensus::replica::{Identity, RaftNodeWithWal};
+use crate::io::disk::{Disk, DiskCompletion};
 use crate::limits::SNAPSHOT_ACCEPT_TIMEOUT;
-use crate::mvcc::readers::Readers;
-use crate::pages::{Migration, PageStore};
-use crate::peers::messages::ToPeers;
+use crate::mvcc::readers::ActiveReadRevisions;
+use crate::pages::{FileFormatMigration, PageStore};
+use crate::peers::messages::TransportCommand;
 use crate::proto::etcdserverpb::RequestHeader;
 use crate::state::State;
 use shutdown::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use super::fatal::Fatal;
+pub use super::fatal::FatalError;
 pub use super::options::Options;
-pub use shutdown::Handoff;
+pub use shutdown::PostSnapshotState;
 
 /// The single writer: it drives raft and the WAL, applies committed entries and writes checkpoints.
 pub struct LogCore {
-    ticker: Ticker,
+    ticker: RaftTickSchedule,
 
     // The raft log and the state built from it.
-    replica: Replica,
+    replica: RaftNodeWithWal,
     state: State,
     loader: ApplyPageLoader,
     applier: EntryApplier,
-    checkpoints: Checkpoints,
+    checkpoints: CheckpointScheduler,
     compaction: Compaction,
-    space: SpaceTracker,
-    stall: StallDetector,
+    space: StorageSpaceTracker,
+    stall: ApplyStallDetector,
     /// The peak of the log core's tracked memory usage during startup, in bytes.
     startup_bytes: usize,
 
     // Output to the serve cores.
-    views: ViewPublisher,
-    outcomes: PendingOutcomes,
+    views: ReadSnapshotPublisher,
+    outcomes: ApplyBatchOutcomes,
     replies: Replies,
-    counters: Counters,
+    counters: RaftLoopCounters,
 
     // Requests in flight.
     proposals: Proposals,
@@ -89,13 +89,13 @@ pub struct LogCore {
 
     // This member's role in the cluster.
     leadership: Leadership,
-    autopilot: Autopilot,
-    connected: Connectivity,
-    incoming: IncomingMessages,
-    outgoing: OutgoingCommands,
+    autopilot: AutoMembershipManager,
+    connected: ConnectedPeers,
+    incoming: RaftMessageValidator,
+    outgoing: PeerTransportCommands,
     attribute_publisher: AttributePublisher,
     snapshot_install: SnapshotInstall,
-    removal: RemovalTracker,
+    removal: SelfRemovalTracker,
     shutdown: Shutdown,
 }
 
@@ -103,11 +103,11 @@ impl LogCore {
     /// Assembles a log core from recovered state.
     pub(super) fn new(
         options: Options,
-        replica: Replica,
+        replica: RaftNodeWithWal,
         mut state: State,
         store: PageStore,
         loader: ApplyPageLoader,
-        readers: Readers,
+        readers: ActiveReadRevisions,
     ) -> LogCore {
         let member_id = replica.identity().member_id;
         let startup_bytes = space::index_bytes(&state) + replica.recovery_bytes();
@@ -115,35 +115,35 @@ impl LogCore {
         if let Some(revision) = state.compaction_target() {
             tracing::info!("scheduled-compact-revision" = revision, "resume scheduled compaction");
         }
-        let mut space = SpaceTracker::new(&options);
+        let mut space = StorageSpaceTracker::new(&options);
         space.on_startup(&store);
         LogCore {
-            ticker: Ticker::new(options.tick),
+            ticker: RaftTickSchedule::new(options.tick),
             replica,
             state,
             loader,
             applier: EntryApplier::default(),
-            checkpoints: Checkpoints::new(store, &options),
+            checkpoints: CheckpointScheduler::new(store, &options),
             compaction: Compaction::new(&options),
             space,
-            stall: StallDetector::default(),
+            stall: ApplyStallDetector::default(),
             startup_bytes,
-            views: ViewPublisher::new(readers),
-            outcomes: PendingOutcomes::default(),
+            views: ReadSnapshotPublisher::new(readers),
+            outcomes: ApplyBatchOutcomes::default(),
             replies: Replies::default(),
-            counters: Counters::default(),
+            counters: RaftLoopCounters::default(),
             proposals: Proposals::new(&options),
             reads: ReadIndexRounds::new(&options, member_id),
             changes: MemberChanges::new(&options),
             leases: Leases::default(),
             leadership: Leadership::new(&options, member_id),
-            autopilot: Autopilot::new(&options, member_id),
-            connected: Connectivity::default(),
-            incoming: IncomingMessages::new(options.tick, options.memory.unapplied_max()),
-            outgoing: OutgoingCommands::new(options.tick),
+            autopilot: AutoMembershipManager::new(&options, member_id),
+            connected: ConnectedPeers::default(),
+            incoming: RaftMessageValidator::new(options.tick, options.memory.unapplied_max()),
+            outgoing: PeerTransportCommands::new(options.tick),
             attribute_publisher: AttributePublisher::new(&options, member_id),
             snapshot_install: SnapshotInstall::default(),
-            removal: RemovalTracker::default(),
+            removal: SelfRemovalTracker::default(),
             shutdown: Shutdown::default(),
         }
     }
@@ -166,7 +166,7 @@ impl LogCore {
     }
 
     /// Runs one loop iteration during startup, when a failing checkpoint does not block the WAL replay.
-    pub(super) fn startup_turn<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, Fatal> {
+    pub(super) fn startup_turn<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
         self.checkpoints.is_replaying = true;
         let busy = self.turn(disk, now);
         self.checkpoints.is_replaying = false;
@@ -175,7 +175,7 @@ impl LogCore {
     }
 
     /// Runs one loop iteration. Returns true if more work is ready.
-    pub fn turn<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, Fatal> {
+    pub fn turn<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
         self.incoming.check()?;
         self.removal.check(self.state.members(), self.member_id(), now)?;
         self.snapshot_install.check()?;
@@ -295,7 +295,7 @@ impl LogCore {
     }
 
     /// Starts a checkpoint if one is due, and advances the running one by a step.
-    fn checkpoint<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, Fatal> {
+    fn checkpoint<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
         self.space.update(self.replica.wal(), &self.checkpoints);
         let pressure = self.space.pressure(self.replica.wal(), &self.state, &self.checkpoints);
         let is_apply_idle = self.applier.is_idle();
@@ -336,7 +336,7 @@ impl LogCore {
     }
 
     /// Handles a disk completion.
-    pub fn completed(&mut self, completion: Completion) -> Result<(), Fatal> {
+    pub fn completed(&mut self, completion: DiskCompletion) -> Result<(), FatalError> {
         let token = completion.token;
         if self.replica.owns(token) {
             self.replica.completed(token, completion.result)?;
@@ -385,7 +385,7 @@ impl LogCore {
     }
 
     /// Makes checkpoints compress the values that startup found in the uncompressed format 1.
-    pub(super) fn begin_migration(&mut self, migration: Migration) {
+    pub(super) fn begin_migration(&mut self, migration: FileFormatMigration) {
         self.checkpoints.begin_migration(migration);
     }
 
@@ -395,7 +395,7 @@ impl LogCore {
     }
 
     /// Drains the queued commands for the peer transport.
-    pub fn take_to_peers(&mut self) -> std::vec::Drain<'_, ToPeers> {
+    pub fn take_to_peers(&mut self) -> std::vec::Drain<'_, TransportCommand> {
         self.outgoing.take()
     }
 

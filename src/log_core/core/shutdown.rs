@@ -6,16 +6,16 @@
 //! After a snapshot is installed (`replication::snapshot_install`), a new log core replaces this one in the same
 //! process and takes over its pending requests, known leader and counters. Clients and peers see only a pause.
 
-use super::{Counters, LogCore};
+use super::{LogCore, RaftLoopCounters};
 use crate::limits::SHUTDOWN_COMMIT;
 use crate::log_core::apply::compaction::Compaction;
 use crate::log_core::leases::Leases;
-use crate::log_core::mailbox::messages::DropReason;
+use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::Replies;
-use crate::log_core::membership::autopilot::Autopilot;
+use crate::log_core::membership::autopilot::AutoMembershipManager;
 use crate::log_core::membership::changes::MemberChanges;
-use crate::log_core::membership::removal::RemovalTracker;
-use crate::log_core::replication::connectivity::Connectivity;
+use crate::log_core::membership::removal::SelfRemovalTracker;
+use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::log_core::replication::leadership::Leadership;
 use crate::log_core::replication::proposals::Proposals;
 use crate::log_core::replication::read_index::ReadIndexRounds;
@@ -49,7 +49,7 @@ impl Shutdown {
 /// machine.
 ///
 /// As in etcd, a request whose entry is contained in the snapshot times out, since this member never applies it.
-pub struct Handoff {
+pub struct PostSnapshotState {
     proposals: Proposals,
     reads: ReadIndexRounds,
     changes: MemberChanges,
@@ -58,10 +58,10 @@ pub struct Handoff {
     compaction: Compaction,
     space: SpaceTracker,
     leadership: Leadership,
-    autopilot: Autopilot,
-    connected: Connectivity,
-    removal: RemovalTracker,
-    counters: Counters,
+    autopilot: AutoMembershipManager,
+    connected: ConnectedPeers,
+    removal: SelfRemovalTracker,
+    counters: RaftLoopCounters,
     /// When a shutdown began, if one is in progress.
     shutdown_since: Option<Duration>,
     /// The leader's ID (0 for none) and the term.
@@ -88,10 +88,10 @@ impl LogCore {
         }
         self.shutdown.is_stopping = true;
         let replies = &mut self.replies;
-        replies.fail_all(self.proposals.take_waiters(), DropReason::Stopping);
-        replies.fail_all(self.reads.take_waiters(), DropReason::Stopping);
-        replies.fail_all(self.changes.take_waiters(), DropReason::Stopping);
-        replies.fail_all(self.leadership.take_waiter(), DropReason::Stopping);
+        replies.fail_all(self.proposals.take_waiters(), RequestDropReason::Stopping);
+        replies.fail_all(self.reads.take_waiters(), RequestDropReason::Stopping);
+        replies.fail_all(self.changes.take_waiters(), RequestDropReason::Stopping);
+        replies.fail_all(self.leadership.take_waiter(), RequestDropReason::Stopping);
         self.leases.fail_renewals(replies);
     }
 
@@ -119,19 +119,19 @@ impl LogCore {
     }
 
     /// Stops this log core and returns its pending requests for the successor.
-    pub fn into_handoff(mut self) -> Handoff {
+    pub fn into_handoff(mut self) -> PostSnapshotState {
         let replies = &mut self.replies;
         self.leases.fail_renewals(replies);
         // Entries that this member appended or began to apply may or may not be in the snapshot.
-        replies.fail_all(self.proposals.take_all_appended(), DropReason::LeaderFailed);
-        replies.fail_all(self.applier.take_waiter(), DropReason::TimedOut);
-        replies.fail_all(self.compaction.take_waiters(), DropReason::TimedOut);
-        replies.fail_all(self.checkpoints.take_waiters(), DropReason::TimedOut);
+        replies.fail_all(self.proposals.take_all_appended(), RequestDropReason::LeaderFailed);
+        replies.fail_all(self.applier.take_waiter(), RequestDropReason::TimedOut);
+        replies.fail_all(self.compaction.take_waiters(), RequestDropReason::TimedOut);
+        replies.fail_all(self.checkpoints.take_waiters(), RequestDropReason::TimedOut);
         self.outcomes.abort(replies);
         self.counters.log_bytes += self.replica.wal().written_bytes();
         self.counters.group_commits = self.replica.group_commits().clone();
         let node = self.replica.node();
-        Handoff {
+        PostSnapshotState {
             leader_and_term: (node.leader(), node.term()),
             proposals: self.proposals,
             reads: self.reads,
@@ -151,7 +151,7 @@ impl LogCore {
 
     /// Takes over from the previous log core, which must have used the same clock. Call it before the first loop
     /// iteration.
-    pub fn inherit(&mut self, handoff: Handoff) {
+    pub fn inherit(&mut self, handoff: PostSnapshotState) {
         let (leader, term) = handoff.leader_and_term;
         self.replica.node().follow(leader, term);
         *self.replica.group_commits() = handoff.counters.group_commits.clone();

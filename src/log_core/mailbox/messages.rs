@@ -3,17 +3,17 @@
 //! The sender chooses each request's `token`, which comes back in the single reply. Requests from one core are handled
 //! in order, but replies may arrive in any order.
 
-use super::profile::{MemberProfile, MembershipStatus};
+use super::profile::{AutoMembershipFlags, MembershipStatus};
 use crate::auth::AuthError;
 use crate::consensus::node::status::RaftStatus;
-use crate::log_core::counters::Counters;
+use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::memory::MemoryUse;
-use crate::mvcc::readers::RevisionHold;
+use crate::mvcc::readers::CompactionGuard;
 use crate::mvcc::view::View;
-use crate::mvcc::watch::KeyFilter;
+use crate::mvcc::watch::WatchedPrefixFilter;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
-use crate::state::lease::{Renewer, TimeToLive};
-use crate::state::members::{Downgrade, Member};
+use crate::state::lease::{DelegatedRenewer, TimeToLive};
+use crate::state::members::{DowngradeInfo, Member};
 use crate::state::outcome::Outcome;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -91,7 +91,7 @@ pub enum Request {
         to: u64,
     },
     /// Choose which new store views wake this serve core with `Published`. No reply.
-    Subscribe(Subscription),
+    Subscribe(StoreUpdateSubscription),
     /// Raise the CORRUPT alarm because a read found a corrupt page. No reply.
     Corrupt {
         /// The file, page and offset of the corruption, and its kind.
@@ -110,7 +110,7 @@ pub enum Request {
     /// Record the automatic-membership flags that a peer has reported. No reply.
     PeerProfile {
         /// The peer's automatic-membership flags.
-        profile: MemberProfile,
+        profile: AutoMembershipFlags,
     },
     /// A compaction was hashed or its hash skipped, so it may start removing records. No reply.
     CompactionHashed,
@@ -133,11 +133,11 @@ impl Request {
 
 /// The new store views that wake a serve core. Compactions, checkpoints and changes of permissions always do.
 #[derive(Debug)]
-pub enum Subscription {
+pub enum StoreUpdateSubscription {
     /// Wake the serve core for every new store view.
     EveryView,
     /// Wake the serve core for the store views in which one of these keys changed.
-    Keys(KeyFilter),
+    Keys(WatchedPrefixFilter),
 }
 
 /// The database size, as etcd reports it.
@@ -165,7 +165,7 @@ pub enum Reply {
         view: Arc<View>,
         /// Keeps compaction from removing the revisions that the outcome's ranges will read; drop it once they are
         /// sent. `None` if the batch has no such ranges.
-        hold: Option<RevisionHold>,
+        hold: Option<CompactionGuard>,
         /// How long the entry's batch took to apply.
         apply_time: Duration,
     },
@@ -173,7 +173,7 @@ pub enum Reply {
     Dropped {
         token: u64,
         /// Why the request was dropped.
-        reason: DropReason,
+        reason: RequestDropReason,
     },
     /// The result of a lease renewal.
     Renewed {
@@ -181,7 +181,7 @@ pub enum Reply {
         /// The new TTL in seconds; 0 if the lease does not exist, `None` if this member is not the leader.
         ttl_s: Option<i64>,
         /// Lets the serve core renew the lease directly from now on, where that is allowed.
-        renewer: Option<Renewer>,
+        renewer: Option<DelegatedRenewer>,
     },
     /// The result of a lease permission check.
     LeaseChecked {
@@ -225,7 +225,7 @@ pub enum Reply {
     Members {
         token: u64,
         /// The members after the change.
-        result: Result<Vec<Member>, MemberError>,
+        result: Result<Vec<Member>, MemberChangeError>,
     },
     /// The result of a leadership transfer.
     LeaderMoved {
@@ -291,7 +291,7 @@ pub enum MemberChange {
 
 /// Why a membership change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MemberError {
+pub enum MemberChangeError {
     /// A member with this ID exists.
     IdExists,
     /// A member has one of the peer URLs already.
@@ -327,7 +327,7 @@ pub enum MoveLeaderError {
 
 /// Why a request was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DropReason {
+pub enum RequestDropReason {
     /// The leader changed, or there is none. The entry is in no log that this member knows of, but one that was already
     /// sent may still be committed.
     NoLeader,
@@ -377,7 +377,7 @@ pub struct Status {
     /// The cluster's version once it is set.
     pub cluster_version: Option<String>,
     /// The current or most recent downgrade.
-    pub downgrade: Option<Downgrade>,
+    pub downgrade: Option<DowngradeInfo>,
     /// The auth revision.
     pub auth_revision: u64,
     /// The number of leases.
@@ -401,7 +401,7 @@ pub struct Status {
     /// The log core's memory usage.
     pub memory: MemoryUse,
     /// Counters since startup.
-    pub counters: Counters,
+    pub counters: RaftLoopCounters,
 }
 
 impl Status {

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 /// The automatic-membership flags of one member. Peers exchange it as JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct MemberProfile {
+pub struct AutoMembershipFlags {
     /// The member's ID.
     pub id: u64,
     /// `--learner-role`. It has no effect once the member is a voter.
@@ -31,17 +31,17 @@ pub struct MemberProfile {
     pub is_etcd: bool,
 }
 
-impl MemberProfile {
+impl AutoMembershipFlags {
     /// The profile that member `id` reports to its peers, built from the automatic-membership flags in `config`.
-    pub fn new(id: u64, config: &MembershipConfig) -> MemberProfile {
-        MemberProfile {
+    pub fn new(id: u64, config: &MembershipConfig) -> AutoMembershipFlags {
+        AutoMembershipFlags {
             id,
             learner_role: config.learner_role,
             standby_delay_ms: u64::try_from(config.standby_delay.as_millis()).unwrap_or(u64::MAX),
             leader_priority: config.leader_priority,
             adds_learners: config.adds_learners,
             promotes_learners: config.promotes_learners,
-            ..MemberProfile::default()
+            ..AutoMembershipFlags::default()
         }
     }
 
@@ -69,7 +69,7 @@ impl MemberRole {
     pub const ALL: [MemberRole; 4] = [Self::Voter, Self::Learner, Self::Standby, Self::ReadOnly];
 
     /// The role of `member`, given its automatic-membership flags (`profile`) if they are known.
-    pub fn of(member: &Member, profile: Option<&MemberProfile>) -> MemberRole {
+    pub fn of(member: &Member, profile: Option<&AutoMembershipFlags>) -> MemberRole {
         match profile.and_then(|profile| profile.learner_role) {
             _ if !member.is_learner => MemberRole::Voter,
             None => MemberRole::Learner,
@@ -91,7 +91,7 @@ impl MemberRole {
 
 /// Counts of the automatic membership changes and leadership transfers that this member has started as the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct AutopilotActionCounts {
+pub struct AutoMembershipActionCounts {
     /// Automatic promotions of learners that have no `--learner-role`.
     pub learner_promotions: u64,
     /// Removals of unreachable voters.
@@ -107,25 +107,25 @@ pub struct AutopilotActionCounts {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MembershipStatus {
     /// This member's automatic-membership flags.
-    pub own: MemberProfile,
+    pub own: AutoMembershipFlags,
     /// The last known automatic-membership flags of the other members, by ID.
-    pub peers: BTreeMap<u64, MemberProfile>,
+    pub peers: BTreeMap<u64, AutoMembershipFlags>,
     /// The IDs of former members.
     pub removed: Vec<u64>,
     /// This member's `--max-learners`.
     pub learners_max: usize,
     /// Counts of the automatic membership changes and leadership transfers so far.
-    pub actions: AutopilotActionCounts,
+    pub actions: AutoMembershipActionCounts,
 }
 
 impl MembershipStatus {
     /// The automatic-membership flags of member `id`, if they are known.
-    pub fn profile(&self, id: u64) -> Option<&MemberProfile> {
+    pub fn profile(&self, id: u64) -> Option<&AutoMembershipFlags> {
         self.peers.get(&id).or((id == self.own.id).then_some(&self.own))
     }
 
     /// Whether any member is known to have turned on a membership flag, such as `--learner-role`.
     pub fn is_in_use(&self) -> bool {
-        self.own.has_flags() || self.peers.values().any(MemberProfile::has_flags)
+        self.own.has_flags() || self.peers.values().any(AutoMembershipFlags::has_flags)
     }
 }

@@ -1,6 +1,6 @@
 //! The queue of replies to the serve cores.
 
-use super::messages::{DropReason, Reply};
+use super::messages::{Reply, RequestDropReason};
 
 /// Identifies a request that waits for a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,13 +29,13 @@ impl Replies {
     }
 
     /// Fails the waiting request with a `Dropped` reply.
-    pub fn fail(&mut self, waiter: Waiter, reason: DropReason) {
+    pub fn fail(&mut self, waiter: Waiter, reason: RequestDropReason) {
         let token = waiter.token;
         self.send(waiter.core, Reply::Dropped { token, reason });
     }
 
     /// Replies to each waiter with `Dropped`.
-    pub fn fail_all(&mut self, waiters: impl IntoIterator<Item = Waiter>, reason: DropReason) {
+    pub fn fail_all(&mut self, waiters: impl IntoIterator<Item = Waiter>, reason: RequestDropReason) {
         for waiter in waiters {
             self.fail(waiter, reason);
         }

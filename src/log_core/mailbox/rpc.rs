@@ -1,12 +1,13 @@
 //! Typed calls from the serve cores to the log core: each request type is paired with its response type.
 
 use super::messages::{
-    DbSize, DropReason, LeaderAddress, MemberChange, MemberError, MoveLeaderError, NotPrimary, Reply, Request,
+    DbSize, LeaderAddress, MemberChange, MemberChangeError, MoveLeaderError, NotPrimary, Reply, Request,
+    RequestDropReason,
 };
 use crate::auth::AuthError;
-use crate::mvcc::readers::RevisionHold;
+use crate::mvcc::readers::CompactionGuard;
 use crate::mvcc::view::View;
-use crate::state::lease::{Renewer, TimeToLive as LeaseTimeToLive};
+use crate::state::lease::{DelegatedRenewer, TimeToLive as LeaseTimeToLive};
 use crate::state::members::Member;
 use crate::state::outcome::Outcome;
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A request to the log core with a typed response.
-pub trait Rpc: Sized {
+pub trait RaftLoopRequest: Sized {
     /// The response type.
     type Response;
 
@@ -26,7 +27,7 @@ pub trait Rpc: Sized {
 }
 
 /// Converts a reply into the response to `Q`, or the reason why the request was dropped.
-pub fn response<Q: Rpc>(reply: Reply) -> Result<Q::Response, DropReason> {
+pub fn response<Q: RaftLoopRequest>(reply: Reply) -> Result<Q::Response, RequestDropReason> {
     Q::response(reply).map_err(|reply| match reply {
         Reply::Dropped { reason, .. } => reason,
         // The log core always replies with the kind that matches the request.
@@ -34,7 +35,7 @@ pub fn response<Q: Rpc>(reply: Reply) -> Result<Q::Response, DropReason> {
     })
 }
 
-/// Defines [`Rpc`] types, each with its `Request` and `Reply` variants.
+/// Defines [`RaftLoopRequest`] types, each with its `Request` and `Reply` variants.
 macro_rules! rpcs {
     ($(
         $(#[$doc:meta])*
@@ -50,7 +51,7 @@ macro_rules! rpcs {
                 $(pub $field: $type,)*
             }
 
-            impl Rpc for $name {
+            impl RaftLoopRequest for $name {
                 type Response = $response;
 
                 fn request(self, token: u64) -> Request {
@@ -77,7 +78,7 @@ pub struct AppliedProposal {
     /// The store view published after the entry's batch was applied.
     pub view: Arc<View>,
     /// Keeps compaction from removing the revisions that the outcome's ranges will read.
-    pub hold: Option<RevisionHold>,
+    pub hold: Option<CompactionGuard>,
     /// How long the entry's batch took to apply.
     pub apply_time: Duration,
 }
@@ -88,7 +89,7 @@ rpcs! {
         Applied { outcome, view, hold, apply_time } => AppliedProposal { outcome, view, hold, apply_time }
     }
     /// Renews a lease. Returns the TTL in seconds: 0 if the lease does not exist, `None` on a non-leader.
-    Renew { id: i64 } -> (Option<i64>, Option<Renewer>) {
+    Renew { id: i64 } -> (Option<i64>, Option<DelegatedRenewer>) {
         Renewed { ttl_s, renewer } => (ttl_s, renewer)
     }
     /// Returns a lease's remaining TTL; `None` if the lease does not exist.
@@ -108,7 +109,7 @@ rpcs! {
     /// Waits until the published store view is recent enough for a linearizable read.
     ReadIndex {} -> () { ReadIndexConfirmed {} => () }
     /// Changes the membership and returns the new member list.
-    ChangeMembers { id: u64, change: MemberChange, reachable: Option<Vec<u64>> } -> Result<Vec<Member>, MemberError> {
+    ChangeMembers { id: u64, change: MemberChange, reachable: Option<Vec<u64>> } -> Result<Vec<Member>, MemberChangeError> {
         Members { result } => result
     }
     /// Checkpoints everything applied, optionally shrinking the page file.

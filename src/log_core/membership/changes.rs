@@ -4,11 +4,11 @@
 use super::conf_change::{self, AppliedConfChange};
 use crate::consensus::node::{Node, quorum};
 use crate::limits::PROMOTION_MATCH_PERCENT;
-use crate::log_core::counters::Counters;
-use crate::log_core::mailbox::messages::{DropReason, MemberChange, MemberError};
+use crate::log_core::counters::RaftLoopCounters;
+use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError, RequestDropReason};
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
-use crate::log_core::replication::connectivity::Connectivity;
+use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::log_core::replication::proposals::{Proposal, Proposals};
 use crate::state::members::{Member, Members};
 use prost::Message as _;
@@ -87,7 +87,7 @@ impl MemberChanges {
             }
             let change = self.waiting.pop_front().expect("the queue is not empty");
             match is_expired {
-                true => replies.fail_all(change.waiter, DropReason::Deadline),
+                true => replies.fail_all(change.waiter, RequestDropReason::Deadline),
                 false => proposals.submit_conf_change(change, node, replies),
             }
         }
@@ -100,9 +100,9 @@ impl MemberChanges {
         reachable: Option<&[u64]>,
         node: &Node,
         members: &Members,
-        connected: &Connectivity,
+        connected: &ConnectedPeers,
         now: Duration,
-    ) -> Result<(), MemberError> {
+    ) -> Result<(), MemberChangeError> {
         if let MemberChange::Promote(id) = change {
             may_promote(*id, node, members)?;
         }
@@ -121,11 +121,11 @@ impl MemberChanges {
                 // Growing from one member to two is how a cluster is rebuilt after losing its quorum.
                 let first = started_count == 1 && count == 1;
                 if !member.is_learner && !first && started_count < quorum(count + 1) {
-                    return Err(MemberError::NotEnoughStarted);
+                    return Err(MemberChangeError::NotEnoughStarted);
                 }
                 // The new member counts as down, even as a learner, since it may never start.
                 if count > 1 && active < quorum(count + 1) {
-                    return Err(MemberError::Unhealthy);
+                    return Err(MemberChangeError::Unhealthy);
                 }
             }
             MemberChange::Remove(id) => {
@@ -133,16 +133,16 @@ impl MemberChanges {
                     return Ok(());
                 };
                 if started_count - usize::from(started(&member)) < quorum(count - 1) {
-                    return Err(MemberError::NotEnoughStarted);
+                    return Err(MemberChangeError::NotEnoughStarted);
                 }
                 // Only a member that is not connected at all is outside the active quorum.
                 let is_down = *id != node.id() && !connected.is_connected(*id);
                 if !is_down && active < quorum(count - 1) + usize::from(is_reachable(*id)) {
-                    return Err(MemberError::Unhealthy);
+                    return Err(MemberChangeError::Unhealthy);
                 }
             }
             MemberChange::Promote(_) if started_count + 1 < quorum(count + 1) => {
-                return Err(MemberError::NotEnoughStarted);
+                return Err(MemberChangeError::NotEnoughStarted);
             }
             MemberChange::Promote(_) | MemberChange::Update { .. } => {}
         }
@@ -150,12 +150,12 @@ impl MemberChanges {
     }
 }
 
-fn may_promote(id: u64, node: &Node, members: &Members) -> Result<(), MemberError> {
+fn may_promote(id: u64, node: &Node, members: &Members) -> Result<(), MemberChangeError> {
     if !node.is_leader() {
-        return Err(MemberError::NotLeader);
+        return Err(MemberChangeError::NotLeader);
     }
     if members.get(id).is_none() {
-        return Err(MemberError::NotFound);
+        return Err(MemberChangeError::NotFound);
     }
     let (last, _) = node.progress(node.id()).unwrap_or_default();
     let (matched, _) = node.progress(id).unwrap_or_default();
@@ -168,23 +168,25 @@ fn may_promote(id: u64, node: &Node, members: &Members) -> Result<(), MemberErro
             "ready-percent-threshold" = PROMOTION_MATCH_PERCENT as f64 / 100.0,
             "rejecting promote learner: learner is not ready"
         );
-        return Err(MemberError::LearnerNotReady);
+        return Err(MemberChangeError::LearnerNotReady);
     }
     Ok(())
 }
 
 /// Counts a promotion that was requested on this member.
-pub fn count_promotion(result: Result<(), MemberError>, counters: &mut Counters) {
+pub fn count_promotion(result: Result<(), MemberChangeError>, counters: &mut RaftLoopCounters) {
     let Err(error) = result else {
         counters.promotions += 1;
         return;
     };
     let reason = match error {
-        MemberError::LearnerNotReady => "etcdserver: can only promote a learner member which is in sync with leader",
-        MemberError::NotFound => "membership: ID not found",
-        MemberError::NotLearner => "membership: can only promote a learner member",
-        MemberError::NotEnoughStarted => "etcdserver: re-configuration failed due to not enough started members",
-        MemberError::ReadOnlyReplica => "etcdserver: cannot promote a read-only replica",
+        MemberChangeError::LearnerNotReady => {
+            "etcdserver: can only promote a learner member which is in sync with leader"
+        }
+        MemberChangeError::NotFound => "membership: ID not found",
+        MemberChangeError::NotLearner => "membership: can only promote a learner member",
+        MemberChangeError::NotEnoughStarted => "etcdserver: re-configuration failed due to not enough started members",
+        MemberChangeError::ReadOnlyReplica => "etcdserver: cannot promote a read-only replica",
         _ => "etcdserver: unhealthy cluster",
     };
     *counters.promotions_refused.entry(reason).or_default() += 1;

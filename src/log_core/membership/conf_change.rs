@@ -6,7 +6,7 @@
 
 use crate::consensus::convert::kind;
 use crate::consensus::node::Node;
-use crate::log_core::mailbox::messages::{MemberChange, MemberError};
+use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
 use crate::state::members::{Member, Members};
 use bytes::Bytes;
 use prost::Message as _;
@@ -109,7 +109,7 @@ pub struct AppliedConfChange {
     /// Whether the change promotes a learner.
     pub is_promotion: bool,
     /// The members after the change.
-    pub result: Result<Vec<Member>, MemberError>,
+    pub result: Result<Vec<Member>, MemberChangeError>,
 }
 
 /// Applies a committed membership change. Fails if the entry is not a valid etcd `ConfChange`.
@@ -148,10 +148,10 @@ fn validate(
     change: &ConfChange,
     members: &Members,
     learners_max: usize,
-) -> Result<Result<Option<ConfChangeContext>, MemberError>, String> {
+) -> Result<Result<Option<ConfChangeContext>, MemberChangeError>, String> {
     let id = change.node_id;
     if id == 0 || members.is_removed(id) {
-        return Ok(Err(MemberError::NotFound));
+        return Ok(Err(MemberChangeError::NotFound));
     }
     let context = match change.change_type {
         kind::REMOVE => None,
@@ -170,17 +170,17 @@ fn validate(
     };
     let learners = members.iter().filter(|member| member.is_learner).count();
     let refused = match (&context, change.change_type) {
-        (None, _) | (_, kind::UPDATE) if known.is_none() => Some(MemberError::NotFound),
+        (None, _) | (_, kind::UPDATE) if known.is_none() => Some(MemberChangeError::NotFound),
         (None, _) => None,
         (Some(context), kind::ADD) if context.is_promote => match known {
-            None => Some(MemberError::NotFound),
-            Some(member) => (!member.is_learner).then_some(MemberError::NotLearner),
+            None => Some(MemberChangeError::NotFound),
+            Some(member) => (!member.is_learner).then_some(MemberChangeError::NotLearner),
         },
-        (Some(context), _) if url_in_use(context) => Some(MemberError::PeerUrlExists),
+        (Some(context), _) if url_in_use(context) => Some(MemberChangeError::PeerUrlExists),
         (Some(_), kind::UPDATE) => None,
-        (Some(_), _) if known.is_some() => Some(MemberError::IdExists),
+        (Some(_), _) if known.is_some() => Some(MemberChangeError::IdExists),
         (Some(context), kind::ADD_LEARNER) if learners >= context.learners_max.unwrap_or(learners_max) => {
-            Some(MemberError::TooManyLearners)
+            Some(MemberChangeError::TooManyLearners)
         }
         (Some(_), _) => None,
     };

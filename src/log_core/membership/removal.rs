@@ -2,21 +2,21 @@
 
 use crate::consensus::node::quorum;
 use crate::limits::{REMOVED_MEMBER_LINGER, REMOVED_MEMBER_LINGER_MAX};
-use crate::log_core::fatal::Fatal;
+use crate::log_core::fatal::FatalError;
 use crate::state::members::Members;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The state of this member's own removal.
 #[derive(Default)]
-pub struct RemovalTracker {
+pub struct SelfRemovalTracker {
     /// When this member learned of its removal.
     at: Option<Duration>,
     /// The peers that have reported the removal.
     reporters: BTreeSet<u64>,
 }
 
-impl RemovalTracker {
+impl SelfRemovalTracker {
     /// Records that the entry removing this member was applied.
     pub fn applied(&mut self, now: Duration) {
         tracing::warn!("this member was removed from the cluster; exiting once the other members confirm it");
@@ -29,11 +29,11 @@ impl RemovalTracker {
         self.reporters.insert(by);
     }
 
-    /// Fails with `Fatal::Removed` once clients have had time to get their responses and the cluster no longer needs
+    /// Fails with `FatalError::Removed` once clients have had time to get their responses and the cluster no longer needs
     /// this member's vote: every quorum of the others includes a peer that has reported the removal. A member that was
     /// down for long may be waiting for peers that were removed too, so it exits after a longer delay if any peer has
     /// reported.
-    pub fn check(&self, members: &Members, member_id: u64, now: Duration) -> Result<(), Fatal> {
+    pub fn check(&self, members: &Members, member_id: u64, now: Duration) -> Result<(), FatalError> {
         let Some(at) = self.at else {
             return Ok(());
         };
@@ -44,7 +44,7 @@ impl RemovalTracker {
         let is_known = others.len() < quorum(confirmed.len() + others.len());
         let is_overdue = !self.reporters.is_empty() && now >= at + REMOVED_MEMBER_LINGER_MAX;
         match is_overdue || is_known && now >= at + REMOVED_MEMBER_LINGER {
-            true => Err(Fatal::Removed),
+            true => Err(FatalError::Removed),
             false => Ok(()),
         }
     }

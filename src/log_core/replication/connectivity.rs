@@ -7,14 +7,14 @@ use std::time::Duration;
 
 /// The connected peers.
 #[derive(Default)]
-pub struct Connectivity {
+pub struct ConnectedPeers {
     /// When each peer connected, by member ID.
     since: BTreeMap<u64, Duration>,
     /// Ticks by which to fast-forward the first election timeout (`--initial-election-tick-advance`); 0 once used.
     initial_tick_advance: usize,
 }
 
-impl Connectivity {
+impl ConnectedPeers {
     /// Fast-forwards the first election timeout by `ticks` once two peers are connected.
     pub fn set_initial_tick_advance(&mut self, ticks: usize) {
         self.initial_tick_advance = ticks;

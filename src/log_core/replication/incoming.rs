@@ -6,7 +6,7 @@
 use super::log_loss::LogLossDetector;
 use crate::consensus::node::Node;
 use crate::limits::RAFT_REFUSAL_REPORT;
-use crate::log_core::fatal::Fatal;
+use crate::log_core::fatal::FatalError;
 use crate::peers::transport::validate::{self, InvalidMessage, RaftState};
 use crate::state::members::Members;
 use raft::StateRole;
@@ -14,7 +14,7 @@ use raft::eraftpb::Message;
 use std::time::Duration;
 
 /// Validates incoming raft messages, counts the rejected ones and checks them for evidence of log loss.
-pub struct IncomingMessages {
+pub struct RaftMessageValidator {
     /// Raft messages rejected since a rejection was last logged.
     rejected: u64,
     /// When the next rejected message may be logged.
@@ -72,10 +72,10 @@ pub fn admit(message: &Message, node: &Node, members: &Members) -> Result<(), In
     validate::against_raft_state(message, &RaftValidationState { node, members })
 }
 
-impl IncomingMessages {
+impl RaftMessageValidator {
     /// Creates a handler for incoming messages. A follower drops entries above `unapplied_max` unapplied bytes.
-    pub fn new(tick: Duration, unapplied_max: usize) -> IncomingMessages {
-        IncomingMessages {
+    pub fn new(tick: Duration, unapplied_max: usize) -> RaftMessageValidator {
+        RaftMessageValidator {
             rejected: 0,
             report_at: Duration::ZERO,
             log_loss: LogLossDetector::new(tick),
@@ -114,7 +114,7 @@ impl IncomingMessages {
     }
 
     /// Fails if the messages have shown that this member lost acknowledged entries.
-    pub fn check(&self) -> Result<(), Fatal> {
+    pub fn check(&self) -> Result<(), FatalError> {
         Ok(self.log_loss.check()?)
     }
 }

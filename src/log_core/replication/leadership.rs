@@ -1,11 +1,11 @@
 //! Tracks the current leader and performs leadership transfers.
 
-use super::connectivity::Connectivity;
+use super::connectivity::ConnectedPeers;
 use crate::config::membership::LearnerRole;
 use crate::consensus::node::{Node, quorum};
-use crate::consensus::replica::Replica;
-use crate::log_core::counters::Counters;
-use crate::log_core::mailbox::messages::{DropReason, LeaderAddress, MoveLeaderError, Reply};
+use crate::consensus::replica::RaftNodeWithWal;
+use crate::log_core::counters::RaftLoopCounters;
+use crate::log_core::mailbox::messages::{LeaderAddress, MoveLeaderError, Reply, RequestDropReason};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
@@ -79,7 +79,7 @@ impl Leadership {
     }
 
     /// Logs and counts a change of leader.
-    pub fn update_leader(&mut self, node: &Node, members: &Members, counters: &mut Counters, now: Duration) {
+    pub fn update_leader(&mut self, node: &Node, members: &Members, counters: &mut RaftLoopCounters, now: Duration) {
         let leader = node.leader();
         if leader != self.leader {
             counters.leader_changes += u64::from(leader != 0);
@@ -131,17 +131,17 @@ impl Leadership {
     }
 
     /// The likely reason, as etcd would report it, why a forwarded proposal has just timed out.
-    pub fn timeout_reason(&self, node: &Node, connected: &Connectivity, now: Duration) -> DropReason {
+    pub fn timeout_reason(&self, node: &Node, connected: &ConnectedPeers, now: Duration) -> RequestDropReason {
         let began = now.saturating_sub(self.timeout);
         let leader = node.leader();
         if leader == 0 {
-            DropReason::TimedOut
+            RequestDropReason::TimedOut
         } else if began < self.since && self.since < began + 2 * self.election_timeout {
-            DropReason::LeaderFailed
+            RequestDropReason::LeaderFailed
         } else if leader != self.member_id && !connected.is_connected_since(leader, began) {
-            DropReason::ConnectionLost
+            RequestDropReason::ConnectionLost
         } else {
-            DropReason::TimedOut
+            RequestDropReason::TimedOut
         }
     }
 
@@ -192,7 +192,7 @@ impl Leadership {
 
     /// Transfers leadership if this leader's WAL is stalled while a quorum of followers has persisted more. Heartbeats
     /// do not wait for the disk, so no follower would notice, yet this leader can't complete any write.
-    pub fn transfer_if_wal_stalled(&self, replica: &mut Replica, now: Duration) {
+    pub fn transfer_if_wal_stalled(&self, replica: &mut RaftNodeWithWal, now: Duration) {
         let waited = replica.stalled_for(now);
         let node = replica.node();
         if waited < self.election_timeout || !node.is_leader() || node.transferee().is_some() {

@@ -25,14 +25,14 @@
 
 use crate::consensus::node::Node;
 use crate::limits::LOG_LOST_HEARTBEATS;
-use crate::log_core::fatal::LogLost;
+use crate::log_core::fatal::RaftLogLossError;
 use crate::peers::transport::validate::InvalidMessage;
 use raft::eraftpb::{Message, MessageType};
 use std::time::Duration;
 
 /// Consecutive heartbeats that refer to entries beyond this member's log.
 #[derive(Clone, Copy, Debug)]
-struct HeartbeatStreak {
+struct HeartbeatsBeyondLogEnd {
     leader: u64,
     term: u64,
     count: u32,
@@ -44,8 +44,8 @@ struct HeartbeatStreak {
 #[derive(Debug)]
 pub struct LogLossDetector {
     tick: Duration,
-    streak: Option<HeartbeatStreak>,
-    lost: Option<LogLost>,
+    streak: Option<HeartbeatsBeyondLogEnd>,
+    lost: Option<RaftLogLossError>,
 }
 
 impl LogLossDetector {
@@ -59,7 +59,7 @@ impl LogLossDetector {
     }
 
     /// Fails once this member is known to have lost acknowledged log entries.
-    pub fn check(&self) -> Result<(), LogLost> {
+    pub fn check(&self) -> Result<(), RaftLogLossError> {
         self.lost.map_or(Ok(()), Err)
     }
 
@@ -72,7 +72,7 @@ impl LogLossDetector {
             Some(streak) if now < streak.last_at + self.tick / 2 => return false,
             streak => streak.map_or(0, |streak| streak.count) + 1,
         };
-        self.streak = Some(HeartbeatStreak {
+        self.streak = Some(HeartbeatsBeyondLogEnd {
             leader,
             term,
             count,
@@ -105,7 +105,7 @@ impl LogLossDetector {
         let may_lead = message.term > node.term() || known == 0 || known == leader;
         let is_evidence = may_lead && message.msg_type() == MessageType::MsgHeartbeat;
         if is_evidence && self.count(leader, message.term, now) {
-            self.lost = Some(LogLost { leader, index, last });
+            self.lost = Some(RaftLogLossError { leader, index, last });
         }
     }
 }

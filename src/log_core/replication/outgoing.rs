@@ -1,10 +1,10 @@
 //! Queues commands for the peer transport: raft messages, snapshots and member updates.
 
 use crate::consensus::node::Node;
-use crate::log_core::counters::Counters;
+use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::storage::conf_state;
 use crate::pages::Root;
-use crate::peers::messages::{SnapshotDecision, ToPeers};
+use crate::peers::messages::{SnapshotInstallDecision, TransportCommand};
 use crate::state::legacy;
 use crate::state::members::Members;
 use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
@@ -12,18 +12,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Commands that the peer transport has not taken yet.
-pub struct OutgoingCommands {
-    commands: Vec<ToPeers>,
+pub struct PeerTransportCommands {
+    commands: Vec<TransportCommand>,
     /// On a leader: when the last heartbeat was sent to each member.
     heartbeats: BTreeMap<u64, Duration>,
     /// The longest gap between two heartbeats that does not count as late.
     heartbeats_expected: Duration,
 }
 
-impl OutgoingCommands {
+impl PeerTransportCommands {
     /// Creates an empty command queue; `tick` is the length of a raft tick.
-    pub fn new(tick: Duration) -> OutgoingCommands {
-        OutgoingCommands {
+    pub fn new(tick: Duration) -> PeerTransportCommands {
+        PeerTransportCommands {
             commands: Vec::new(),
             heartbeats: BTreeMap::new(),
             heartbeats_expected: 2 * tick,
@@ -31,18 +31,25 @@ impl OutgoingCommands {
     }
 
     /// Drains the queued commands.
-    pub fn take(&mut self) -> std::vec::Drain<'_, ToPeers> {
+    pub fn take(&mut self) -> std::vec::Drain<'_, TransportCommand> {
         self.commands.drain(..)
     }
 
     /// Queues raft's outgoing messages. A snapshot message is paired with the checkpoint `stored`.
-    pub fn send(&mut self, node: &mut Node, stored: &Root, members: &Members, counters: &mut Counters, now: Duration) {
+    pub fn send(
+        &mut self,
+        node: &mut Node,
+        stored: &Root,
+        members: &Members,
+        counters: &mut RaftLoopCounters,
+        now: Duration,
+    ) {
         let messages = node.take_messages();
         self.time_heartbeats(&messages, node.is_leader(), counters, now);
         let is_snapshot = |message: &Message| message.get_msg_type() == MessageType::MsgSnapshot;
         let (snapshots, messages): (Vec<Message>, Vec<Message>) = messages.into_iter().partition(is_snapshot);
         if !messages.is_empty() {
-            self.commands.push(ToPeers::Messages(messages));
+            self.commands.push(TransportCommand::Messages(messages));
         }
         for mut message in snapshots {
             let root = stored.clone();
@@ -58,7 +65,7 @@ impl OutgoingCommands {
                 data: legacy::snapshot(members).into(),
                 metadata: Some(metadata),
             });
-            self.commands.push(ToPeers::Snapshot {
+            self.commands.push(TransportCommand::Snapshot {
                 message: Box::new(message),
                 root,
             });
@@ -66,7 +73,13 @@ impl OutgoingCommands {
     }
 
     /// Counts and logs late heartbeats, a sign that this member is overloaded.
-    fn time_heartbeats(&mut self, messages: &[Message], is_leader: bool, counters: &mut Counters, now: Duration) {
+    fn time_heartbeats(
+        &mut self,
+        messages: &[Message],
+        is_leader: bool,
+        counters: &mut RaftLoopCounters,
+        now: Duration,
+    ) {
         if !is_leader {
             return self.heartbeats.clear();
         }
@@ -92,14 +105,14 @@ impl OutgoingCommands {
     /// Sends the list of peers to the transport.
     pub fn update_peers(&mut self, members: &Members, member_id: u64) {
         let others = members.iter().filter(|member| member.id != member_id);
-        self.commands.push(ToPeers::Members {
+        self.commands.push(TransportCommand::Members {
             members: others.cloned().collect(),
             removed: members.removed().collect(),
         });
     }
 
     /// Tells the transport whether the snapshot received last will be installed.
-    pub fn reply_to_snapshot(&mut self, decision: Result<SnapshotDecision, String>) {
-        self.commands.push(ToPeers::SnapshotDecided(decision));
+    pub fn reply_to_snapshot(&mut self, decision: Result<SnapshotInstallDecision, String>) {
+        self.commands.push(TransportCommand::SnapshotDecided(decision));
     }
 }

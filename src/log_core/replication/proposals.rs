@@ -3,9 +3,9 @@
 
 use super::waiters::ProposalWaiters;
 use crate::consensus::node::{Node, ProposeOutcome};
-use crate::consensus::position::Position;
+use crate::consensus::position::EntryIndexAndTerm;
 use crate::limits::{PROPOSALS_PENDING_MAX, RAFT_MESSAGE_BYTES_MAX};
-use crate::log_core::mailbox::messages::DropReason;
+use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
 use crate::proto::etcdserverpb::InternalRaftRequest;
@@ -164,7 +164,7 @@ impl Proposals {
             if !proposal.leader_only && proposal.deadline > now {
                 self.push(proposal);
             } else if let Some(waiter) = proposal.waiter {
-                replies.fail(waiter, DropReason::Deadline);
+                replies.fail(waiter, RequestDropReason::Deadline);
             }
         }
     }
@@ -182,17 +182,17 @@ impl Proposals {
             ProposeOutcome::Appended(first) => {
                 let mut replaced = Vec::new();
                 for ((waiter, bytes), index) in waiters.drain(..).zip(first.index..) {
-                    let position = Position {
+                    let position = EntryIndexAndTerm {
                         index,
                         term: first.term,
                     };
                     self.in_flight.appended(position, waiter, bytes, &mut replaced);
                 }
-                replies.fail_all(replaced, DropReason::NoLeader);
+                replies.fail_all(replaced, RequestDropReason::NoLeader);
             }
             ProposeOutcome::Forwarded | ProposeOutcome::Dropped => {
                 let waiters = waiters.drain(..).filter_map(|(waiter, _)| waiter);
-                replies.fail_all(waiters, DropReason::NoLeader);
+                replies.fail_all(waiters, RequestDropReason::NoLeader);
             }
         }
         self.appending = waiters;
@@ -205,7 +205,7 @@ impl Proposals {
         let payloads = proposals.iter().map(|proposal| proposal.payload.clone());
         if node.propose(payloads) != ProposeOutcome::Forwarded {
             let waiters = proposals.into_iter().filter_map(|proposal| proposal.waiter);
-            return replies.fail_all(waiters, DropReason::NoLeader);
+            return replies.fail_all(waiters, RequestDropReason::NoLeader);
         }
         let term = node.term();
         for proposal in proposals {
@@ -223,21 +223,21 @@ impl Proposals {
             ProposeOutcome::Appended(position) => {
                 let mut replaced = Vec::new();
                 self.in_flight.appended(position, waiter, bytes, &mut replaced);
-                replies.fail_all(replaced, DropReason::NoLeader);
+                replies.fail_all(replaced, RequestDropReason::NoLeader);
             }
             ProposeOutcome::Forwarded => {
                 self.in_flight
                     .forwarded(change.id, node.term(), waiter, bytes, change.deadline);
             }
-            ProposeOutcome::Dropped => replies.fail_all(waiter, DropReason::NoLeader),
+            ProposeOutcome::Dropped => replies.fail_all(waiter, RequestDropReason::NoLeader),
         }
     }
 
     /// Takes the waiter of the entry being applied, if this member appended it.
-    pub fn take_appended(&mut self, applied: Position, replies: &mut Replies) -> Option<Waiter> {
+    pub fn take_appended(&mut self, applied: EntryIndexAndTerm, replies: &mut Replies) -> Option<Waiter> {
         let mut replaced = Vec::new();
         let waiter = self.in_flight.take(applied, &mut replaced);
-        replies.fail_all(replaced, DropReason::NoLeader);
+        replies.fail_all(replaced, RequestDropReason::NoLeader);
         waiter
     }
 
@@ -253,7 +253,7 @@ impl Proposals {
 
     /// Fails proposals forwarded to leaders before `term`. Call it once an entry of `term` is applied.
     pub fn expire_before_term(&mut self, term: u64, replies: &mut Replies) {
-        replies.fail_all(self.in_flight.expire_before_term(term), DropReason::LeaderFailed);
+        replies.fail_all(self.in_flight.expire_before_term(term), RequestDropReason::LeaderFailed);
     }
 
     /// Takes the waiters of all entries that this member appended as the leader.

@@ -14,8 +14,8 @@
 
 use crate::consensus::node::Node;
 use crate::limits::{RAFT_READ_CONTEXTS, RAFT_READ_RETRY_TICKS};
-use crate::log_core::counters::Counters;
-use crate::log_core::mailbox::messages::DropReason;
+use crate::log_core::counters::RaftLoopCounters;
+use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -138,7 +138,7 @@ impl ReadIndexRounds {
 
     /// Collects raft's confirmations, then starts or resends a ReadIndex round if needed. `applied_term` is the term of
     /// the last applied entry.
-    pub fn submit(&mut self, node: &mut Node, applied_term: u64, counters: &mut Counters, now: Duration) {
+    pub fn submit(&mut self, node: &mut Node, applied_term: u64, counters: &mut RaftLoopCounters, now: Duration) {
         let (is_leader, term) = (node.is_leader(), node.term());
         let leader_and_term = (node.leader(), term);
         for read_index in node.take_read_indexes() {
@@ -193,7 +193,7 @@ impl ReadIndexRounds {
     }
 
     /// Fails the requests that have waited too long for a leader or a quorum.
-    pub fn expire_waiters(&mut self, replies: &mut Replies, counters: &mut Counters, now: Duration) {
+    pub fn expire_waiters(&mut self, replies: &mut Replies, counters: &mut RaftLoopCounters, now: Duration) {
         let timeout = self.timeout;
         let is_expired = |(since, _): &mut TimedWaiter| *since + timeout <= now;
         let mut expired: Vec<TimedWaiter> = self.waiting.extract_if(.., is_expired).collect();
@@ -203,7 +203,7 @@ impl ReadIndexRounds {
         counters.reads_timed_out += u64::from(!expired.is_empty());
         replies.fail_all(
             expired.into_iter().map(|(_, waiter)| waiter.waiter()),
-            DropReason::TimedOut,
+            RequestDropReason::TimedOut,
         );
     }
 

@@ -9,8 +9,8 @@
 //!
 //! The next log core's startup (`boot::install`) performs steps 3 and 4, exactly as it would after a crash.
 
-use crate::log_core::fatal::Fatal;
-use crate::peers::messages::StagingResult;
+use crate::log_core::fatal::FatalError;
+use crate::peers::messages::SnapshotStagingResult;
 
 /// The progress of a snapshot installation.
 #[derive(Default)]
@@ -18,7 +18,7 @@ pub struct SnapshotInstall {
     /// Whether a snapshot is replacing the state, which must not be used any more.
     is_in_progress: bool,
     /// The result of renaming the snapshot's page file to the name that startup looks for, once known.
-    staging: Option<StagingResult>,
+    staging: Option<SnapshotStagingResult>,
 }
 
 impl SnapshotInstall {
@@ -34,8 +34,8 @@ impl SnapshotInstall {
     }
 
     /// Records the result of renaming the snapshot's page file.
-    pub fn on_staged(&mut self, staging: StagingResult) {
-        if let StagingResult::Failed(reason) = &staging {
+    pub fn on_staged(&mut self, staging: SnapshotStagingResult) {
+        if let SnapshotStagingResult::Failed(reason) = &staging {
             tracing::warn!(error = %reason, "failed to install snapshot; keeping the current state");
             self.is_in_progress = false;
         }
@@ -43,12 +43,12 @@ impl SnapshotInstall {
     }
 
     /// Fails if this log core must stop because a snapshot has replaced, or may have replaced, its state.
-    pub fn check(&self) -> Result<(), Fatal> {
+    pub fn check(&self) -> Result<(), FatalError> {
         match &self.staging {
-            Some(StagingResult::Staged) => Err(Fatal::Installed),
+            Some(SnapshotStagingResult::Staged) => Err(FatalError::Installed),
             // Stop: the next startup may install the snapshot and discard anything acknowledged from now on.
-            Some(StagingResult::Uncertain(reason)) => Err(Fatal::HalfInstalled(reason.clone())),
-            Some(StagingResult::Failed(_)) | None => Ok(()),
+            Some(SnapshotStagingResult::Uncertain(reason)) => Err(FatalError::HalfInstalled(reason.clone())),
+            Some(SnapshotStagingResult::Failed(_)) | None => Ok(()),
         }
     }
 }

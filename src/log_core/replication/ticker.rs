@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 /// The schedule of raft ticks.
-pub struct Ticker {
+pub struct RaftTickSchedule {
     tick: Duration,
     next: Duration,
 }
 
-impl Ticker {
+impl RaftTickSchedule {
     /// Creates a ticker whose first tick is due immediately.
-    pub fn new(tick: Duration) -> Ticker {
-        Ticker {
+    pub fn new(tick: Duration) -> RaftTickSchedule {
+        RaftTickSchedule {
             tick,
             next: Duration::ZERO,
         }

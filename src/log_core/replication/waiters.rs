@@ -4,7 +4,7 @@
 //! O(1) to add and find, without hashing. Forwarded proposals are looked up by request ID when their entry is applied.
 //! Each waiter gets one reply: the entry's outcome, or `Dropped` if another entry replaced it.
 
-use crate::consensus::position::Position;
+use crate::consensus::position::EntryIndexAndTerm;
 use crate::log_core::mailbox::replies::Waiter;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// A proposal that this member appended as the leader.
 #[derive(Debug)]
 struct AppendedProposal {
-    position: Position,
+    position: EntryIndexAndTerm,
     /// The request that waits for the outcome; `None` for an internal proposal.
     waiter: Option<Waiter>,
     bytes: usize,
@@ -40,7 +40,13 @@ pub struct ProposalWaiters {
 impl ProposalWaiters {
     /// Adds a proposal of `bytes` bytes appended at `position`. Waiters of an earlier term at or after that index go to
     /// `dropped`: another leader has overwritten their entries.
-    pub fn appended(&mut self, position: Position, waiter: Option<Waiter>, bytes: usize, dropped: &mut Vec<Waiter>) {
+    pub fn appended(
+        &mut self,
+        position: EntryIndexAndTerm,
+        waiter: Option<Waiter>,
+        bytes: usize,
+        dropped: &mut Vec<Waiter>,
+    ) {
         while let Some(last) = self.queue.back().filter(|last| last.position.index >= position.index) {
             assert!(
                 last.position.term < position.term,
@@ -74,7 +80,7 @@ impl ProposalWaiters {
 
     /// Takes the waiter of the entry being applied. Waiters whose entries were replaced go to `dropped`, and so do
     /// those of later entries from an earlier term, since terms never decrease within a log.
-    pub fn take(&mut self, applied: Position, dropped: &mut Vec<Waiter>) -> Option<Waiter> {
+    pub fn take(&mut self, applied: EntryIndexAndTerm, dropped: &mut Vec<Waiter>) -> Option<Waiter> {
         while let Some(first) = self.queue.front() {
             if first.position.index > applied.index && first.position.term >= applied.term {
                 return None;
@@ -150,8 +156,8 @@ mod tests {
         Waiter { core: 0, token }
     }
 
-    fn at(index: u64, term: u64) -> Position {
-        Position { index, term }
+    fn at(index: u64, term: u64) -> EntryIndexAndTerm {
+        EntryIndexAndTerm { index, term }
     }
 
     #[test]

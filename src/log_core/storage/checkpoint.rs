@@ -13,34 +13,37 @@
 
 use super::compression::CheckpointCompression;
 use super::conf_state;
-use super::cut::CompactedRecordDeletions;
+use super::cut::PendingCompactionDeletes;
 use super::retention::LogRetention;
-use super::views::ViewPublisher;
+use super::views::ReadSnapshotPublisher;
 use crate::consensus::node::Node;
-use crate::consensus::position::Position;
-use crate::consensus::replica::Replica;
-use crate::io::disk::{Completion, Disk};
+use crate::consensus::position::EntryIndexAndTerm;
+use crate::consensus::replica::RaftNodeWithWal;
+use crate::io::disk::{Disk, DiskCompletion};
 use crate::limits::pages::{MIGRATION_PAUSE, RESERVE_TOMBSTONES_BYTES_MAX, TOMBSTONE_OVERHEAD_BYTES};
 use crate::limits::{
     CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL, CHECKPOINT_LAG_FACTOR, CHECKPOINT_NO_PROGRESS_MAX,
     CHECKPOINT_QUOTA_PAUSE, CHECKPOINT_REMOVED_MAX, CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS,
     CHECKPOINT_SPACE_RETRY, PIN_AGE_MAX, PIN_BYTES_MAX, PIN_OLD_BYTES_MAX,
 };
-use crate::log_core::fatal::Fatal;
+use crate::log_core::fatal::FatalError;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::memory::MemoryLimits;
 use crate::log_core::options::Options;
 use crate::mvcc::index::NEWEST;
-use crate::pages::{AbortReason, CheckpointInput, Commit, Migration, PageStore, Progress, Root, StoreFailure};
+use crate::pages::{
+    CheckpointAbortReason, CheckpointInput, CheckpointProgress, DurableCheckpoint, FatalStoreError,
+    FileFormatMigration, PageStore, Root,
+};
 use crate::proto::interval::RangeEnd;
-use crate::state::{Changes, State};
-use crate::wal::SyncTicket;
+use crate::state::{CheckpointChanges, State};
+use crate::wal::AppendDurabilityTicket;
 use bytes::Bytes;
 use std::time::Duration;
 
 /// Which kind of space is running out, if any: the backend quota or the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SpacePressure {
+pub enum StorageSpaceShortage {
     /// There is enough space.
     None,
     /// The backend quota is running out. Checkpoints shrink the page file as long as it has reclaimable space.
@@ -49,7 +52,7 @@ pub enum SpacePressure {
     Disk,
 }
 
-/// The result of [`Checkpoints::step`].
+/// The result of [`CheckpointScheduler::step`].
 pub enum CheckpointEvent {
     /// The checkpoint step has nothing to report.
     None,
@@ -70,7 +73,7 @@ pub struct CommittedCheckpoint {
     /// The root of the page store's trees as of this checkpoint.
     pub root: Root,
     /// The last entry that the checkpoint contains.
-    pub position: Position,
+    pub position: EntryIndexAndTerm,
     /// The requests that wait for this checkpoint.
     pub waiters: Vec<Waiter>,
     /// The duration of the final write, which does not depend on the checkpoint's size, plus the time that apply was
@@ -80,16 +83,16 @@ pub struct CommittedCheckpoint {
 
 /// The changes captured for a checkpoint that is not durable yet.
 struct PendingCheckpoint {
-    changes: Changes,
+    changes: CheckpointChanges,
     membership: Bytes,
     /// The bytes of tombstones that deleting all keys would add to the page file.
     tombstone_bytes: usize,
     /// The WAL sync ticket that completes once the checkpoint's commit index is durable.
-    ticket: SyncTicket,
+    ticket: AppendDurabilityTicket,
 }
 
 /// The checkpoint scheduler; it owns the page store.
-pub struct Checkpoints {
+pub struct CheckpointScheduler {
     store: PageStore,
     /// Decides how much of the raft log is kept after a checkpoint.
     retention: LogRetention,
@@ -107,14 +110,14 @@ pub struct Checkpoints {
     /// Whether the next checkpoint should shrink the file, even by a small amount.
     shrink: bool,
     pending: Option<PendingCheckpoint>,
-    running: Option<Position>,
+    running: Option<EntryIndexAndTerm>,
     /// Whether a reclaiming checkpoint is due, and whether the running checkpoint is one.
     is_reclaim_due: bool,
     is_reclaim_running: bool,
-    deletions: CompactedRecordDeletions,
+    deletions: PendingCompactionDeletes,
     compression: CheckpointCompression,
     /// The changes of the running checkpoint. If it aborts, they are merged into the next checkpoint.
-    uncommitted: Option<Changes>,
+    uncommitted: Option<CheckpointChanges>,
     last_at: Duration,
     /// When the last write of the running checkpoint was handed to the disk.
     committing_since: Option<Duration>,
@@ -137,10 +140,10 @@ pub struct Checkpoints {
     pub pin_bytes_max: u64,
 }
 
-impl Checkpoints {
+impl CheckpointScheduler {
     /// Creates a scheduler that writes to `store`.
-    pub fn new(store: PageStore, options: &Options) -> Checkpoints {
-        Checkpoints {
+    pub fn new(store: PageStore, options: &Options) -> CheckpointScheduler {
+        CheckpointScheduler {
             store,
             retention: LogRetention::new(options.catchup_entries, options.memory.catchup_max()),
             memory: options.memory,
@@ -155,7 +158,7 @@ impl Checkpoints {
             running: None,
             is_reclaim_due: false,
             is_reclaim_running: false,
-            deletions: CompactedRecordDeletions::default(),
+            deletions: PendingCompactionDeletes::default(),
             compression: CheckpointCompression::default(),
             uncommitted: None,
             last_at: Duration::ZERO,
@@ -183,7 +186,7 @@ impl Checkpoints {
     }
 
     /// Makes later checkpoints compress the values that startup found in the uncompressed format 1.
-    pub fn begin_migration(&mut self, migration: Migration) {
+    pub fn begin_migration(&mut self, migration: FileFormatMigration) {
         self.compression.begin_migration(migration, &self.store);
     }
 
@@ -300,15 +303,17 @@ impl Checkpoints {
     ///
     /// On a full disk a checkpoint is attempted periodically, even an empty one: it makes pages freed by earlier ones
     /// reusable, and detects that space is back. Under quota pressure checkpoints repeat as long as they reclaim space.
-    fn is_due(&self, now: Duration, state: &State, pressure: SpacePressure) -> bool {
+    fn is_due(&self, now: Duration, state: &State, pressure: StorageSpaceShortage) -> bool {
         if self.is_active() || !self.store.is_idle() || self.is_reclaim_due || now < self.retry_at {
             return false;
         }
         match pressure {
             _ if !self.next_waiters.is_empty() => return true,
             _ if self.migrates(pressure) && now >= self.last_at + MIGRATION_PAUSE => return true,
-            SpacePressure::Disk if now >= self.last_at + self.quota_pause().min(CHECKPOINT_SPACE_RETRY) => return true,
-            SpacePressure::Quota
+            StorageSpaceShortage::Disk if now >= self.last_at + self.quota_pause().min(CHECKPOINT_SPACE_RETRY) => {
+                return true;
+            }
+            StorageSpaceShortage::Quota
                 if now >= self.last_at + self.quota_pause() && self.has_garbage(state, self.dirty_bytes) =>
             {
                 return true;
@@ -324,8 +329,11 @@ impl Checkpoints {
 
     /// Whether the next checkpoint continues compressing old values. That needs space, and must not be why checkpoints
     /// fail.
-    fn migrates(&self, pressure: SpacePressure) -> bool {
-        self.compression.is_migrating() && pressure != SpacePressure::Disk && self.failures == 0 && !self.is_replaying
+    fn migrates(&self, pressure: StorageSpaceShortage) -> bool {
+        self.compression.is_migrating()
+            && pressure != StorageSpaceShortage::Disk
+            && self.failures == 0
+            && !self.is_replaying
     }
 
     /// Whether checkpoints are about to reclaim quota space without operator action.
@@ -358,10 +366,10 @@ impl Checkpoints {
     pub fn cut_if_due<D: Disk>(
         &mut self,
         disk: &mut D,
-        replica: &mut Replica,
+        replica: &mut RaftNodeWithWal,
         state: &mut State,
         is_apply_idle: bool,
-        pressure: SpacePressure,
+        pressure: StorageSpaceShortage,
         now: Duration,
     ) {
         self.is_wanted |= replica.node_ref().take_snapshot_wanted();
@@ -373,7 +381,7 @@ impl Checkpoints {
     }
 
     /// Captures the changes for a checkpoint now. They are written once their commit index is durable in the WAL.
-    pub fn cut(&mut self, replica: &mut Replica, state: &mut State) {
+    pub fn cut(&mut self, replica: &mut RaftNodeWithWal, state: &mut State) {
         assert!(!self.is_active());
         self.running_waiters.append(&mut self.next_waiters);
         let ticket = replica.save_commit();
@@ -404,7 +412,7 @@ impl Checkpoints {
     }
 
     /// Handles the completion of a page store operation.
-    pub fn completed(&mut self, completion: Completion) -> Result<(), StoreFailure> {
+    pub fn completed(&mut self, completion: DiskCompletion) -> Result<(), FatalStoreError> {
         self.store.completed(completion)
     }
 
@@ -412,10 +420,10 @@ impl Checkpoints {
     pub fn step(
         &mut self,
         disk: &mut dyn Disk,
-        durable: SyncTicket,
+        durable: AppendDurabilityTicket,
         now: Duration,
-        pressure: SpacePressure,
-    ) -> Result<CheckpointEvent, StoreFailure> {
+        pressure: StorageSpaceShortage,
+    ) -> Result<CheckpointEvent, FatalStoreError> {
         log_warnings(&mut self.store);
         if self.store.is_idle() {
             match self
@@ -432,20 +440,20 @@ impl Checkpoints {
             self.committing_since.get_or_insert(now);
         }
         Ok(match progress {
-            Progress::Idle | Progress::Waiting => CheckpointEvent::None,
-            Progress::Busy => CheckpointEvent::Busy,
-            Progress::Committed(commit) if self.is_reclaim_running => self.reclaimed(commit, now),
-            Progress::Aborted(_) if self.is_reclaim_running => {
+            CheckpointProgress::Idle | CheckpointProgress::Waiting => CheckpointEvent::None,
+            CheckpointProgress::Busy => CheckpointEvent::Busy,
+            CheckpointProgress::Committed(commit) if self.is_reclaim_running => self.reclaimed(commit, now),
+            CheckpointProgress::Aborted(_) if self.is_reclaim_running => {
                 // The retry that follows meets the same cause, and reports it.
                 (self.running, self.is_reclaim_running) = (None, false);
                 CheckpointEvent::Busy
             }
-            Progress::Committed(commit) => self.committed(commit, now),
-            Progress::Aborted(reason) => self.aborted(reason, now),
+            CheckpointProgress::Committed(commit) => self.committed(commit, now),
+            CheckpointProgress::Aborted(reason) => self.aborted(reason, now),
         })
     }
 
-    fn begin(&mut self, pending: PendingCheckpoint, now: Duration, pressure: SpacePressure) {
+    fn begin(&mut self, pending: PendingCheckpoint, now: Duration, pressure: StorageSpaceShortage) {
         self.track_reclaimed_space(pressure);
         self.is_reclaim_due = false;
         let (changes, stored) = (pending.changes, self.store.root().fields());
@@ -455,12 +463,12 @@ impl Checkpoints {
         let mut cut = self
             .deletions
             .cut(&changes, pending.membership, stored, omit_tombstones);
-        cut.urgent = pressure == SpacePressure::Disk;
+        cut.urgent = pressure == StorageSpaceShortage::Disk;
         let migrates = self.migrates(pressure);
         self.compression.begin(&mut cut, migrates);
         cut.shrink = std::mem::take(&mut self.shrink);
         cut.now_ms = now.as_millis() as u64;
-        self.running = Some(Position {
+        self.running = Some(EntryIndexAndTerm {
             index: changes.applied_index,
             term: changes.applied_term,
         });
@@ -476,7 +484,7 @@ impl Checkpoints {
     fn begin_reclaim(&mut self, now: Duration) {
         (self.is_reclaim_due, self.is_reclaim_running) = (false, true);
         let fields = self.store.root().fields().clone();
-        self.running = Some(Position {
+        self.running = Some(EntryIndexAndTerm {
             index: fields.applied_index,
             term: fields.term,
         });
@@ -492,7 +500,7 @@ impl Checkpoints {
     }
 
     /// Ends a reclaiming checkpoint. It has freed space, so the aborted one is retried without backoff.
-    fn reclaimed(&mut self, commit: Commit, now: Duration) -> CheckpointEvent {
+    fn reclaimed(&mut self, commit: DurableCheckpoint, now: Duration) -> CheckpointEvent {
         self.is_reclaim_running = false;
         self.deletions.reclaimed(commit.remaining_deletes);
         self.retry_at = self.retry_at.min(now + CHECKPOINT_RETRY);
@@ -506,16 +514,18 @@ impl Checkpoints {
 
     /// Records whether the previous checkpoint freed space: whether the page file, its used part or the queued
     /// deletions shrank.
-    fn track_reclaimed_space(&mut self, pressure: SpacePressure) {
+    fn track_reclaimed_space(&mut self, pressure: StorageSpaceShortage) {
         let extent = self.store.size() + self.store.size_in_use() + self.deletions.queued() as u64;
         self.fruitless = match pressure {
-            SpacePressure::Quota | SpacePressure::Disk if extent >= self.extent => self.fruitless.saturating_add(1),
+            StorageSpaceShortage::Quota | StorageSpaceShortage::Disk if extent >= self.extent => {
+                self.fruitless.saturating_add(1)
+            }
             _ => 0,
         };
         self.extent = extent;
     }
 
-    fn committed(&mut self, commit: Commit, now: Duration) -> CheckpointEvent {
+    fn committed(&mut self, commit: DurableCheckpoint, now: Duration) -> CheckpointEvent {
         let since = [self.committing_since.take(), self.apply_blocked_since.take()];
         let took = since.into_iter().flatten().map(|since| now.saturating_sub(since)).sum();
         self.cut_bytes = 0;
@@ -539,24 +549,24 @@ impl Checkpoints {
     pub fn conclude(
         &mut self,
         committed: &CommittedCheckpoint,
-        views: Option<&mut ViewPublisher>,
-        replica: &mut Replica,
+        views: Option<&mut ReadSnapshotPublisher>,
+        replica: &mut RaftNodeWithWal,
         state: &mut State,
-        pressure: SpacePressure,
+        pressure: StorageSpaceShortage,
         now: Duration,
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         let CommittedCheckpoint { root, position, .. } = committed;
         if let Some(views) = views {
             views.publish(state, replica.node_ref(), root.clone());
         }
         state.window_mut().trim(root.fields().revision, self.memory.window);
-        let conf_state = conf_state::decode(&root.fields().membership).map_err(|error| Fatal::Entry {
+        let conf_state = conf_state::decode(&root.fields().membership).map_err(|error| FatalError::Entry {
             index: position.index,
             reason: format!("failed to decode the membership in its checkpoint: {error}"),
         })?;
         self.is_wanted &= state.applied_index() > position.index;
         let stored_bytes = self.store.size_in_use();
-        let is_full = pressure == SpacePressure::Disk;
+        let is_full = pressure == StorageSpaceShortage::Disk;
         let retained = self
             .retention
             .retained_after(position.index, stored_bytes, is_full, replica, now);
@@ -574,7 +584,7 @@ impl Checkpoints {
     }
 
     /// Removes the WAL segments that are kept only for lagging followers, to free disk space.
-    pub fn release_spare_wal(&self, replica: &mut Replica) {
+    pub fn release_spare_wal(&self, replica: &mut RaftNodeWithWal) {
         replica.wal().release_to(self.store.log_needed_after(), u64::MAX);
         replica.wal().free_space();
     }
@@ -594,7 +604,7 @@ impl Checkpoints {
         }
     }
 
-    fn aborted(&mut self, reason: AbortReason, now: Duration) -> CheckpointEvent {
+    fn aborted(&mut self, reason: CheckpointAbortReason, now: Duration) -> CheckpointEvent {
         self.dirty_bytes += std::mem::take(&mut self.cut_bytes);
         self.running = None;
         self.next_waiters.append(&mut self.running_waiters);
@@ -604,28 +614,34 @@ impl Checkpoints {
         if let Some(changes) = &mut self.uncommitted {
             changes.removed.retain(|(revision, _)| revision.main > stored_main);
         }
-        if matches!(reason, AbortReason::Corrupt(_) | AbortReason::Read(_)) {
+        if matches!(
+            reason,
+            CheckpointAbortReason::Corrupt(_) | CheckpointAbortReason::Read(_)
+        ) {
             self.compression.skip_migrating();
         }
         self.retry_at = now + (CHECKPOINT_RETRY * (1 << self.failures.min(CHECKPOINT_RETRY_DOUBLINGS)));
         self.failures += 1;
         self.last_failure = Some(format!("database file {}: {reason}", self.store.path().display()));
-        self.is_out_of_space = matches!(reason, AbortReason::DiskFull(_) | AbortReason::Limit { .. });
+        self.is_out_of_space = matches!(
+            reason,
+            CheckpointAbortReason::DiskFull(_) | CheckpointAbortReason::Limit { .. }
+        );
         self.is_reclaim_due = self.is_out_of_space
             && (!self.deletions.reclaimable().is_empty() || self.store.is_older_commit_holding_space());
         // The checkpoint may lack space because long reads keep old pages from being reused.
         self.expire_pins(now);
         match reason {
-            AbortReason::DiskFull(_) => {
+            CheckpointAbortReason::DiskFull(_) => {
                 let path = self.store.path().display();
                 CheckpointEvent::NoSpace(format!("the file system of {path} is full: {reason}"))
             }
-            AbortReason::Limit { .. } => CheckpointEvent::NoSpace(reason.to_string()),
-            AbortReason::Corrupt(_) => {
+            CheckpointAbortReason::Limit { .. } => CheckpointEvent::NoSpace(reason.to_string()),
+            CheckpointAbortReason::Corrupt(_) => {
                 CheckpointEvent::Corrupt(format!("database file {}: {reason}", self.store.path().display()))
             }
             // A failed read does not mean that the stored data is corrupt, so the checkpoint is retried.
-            AbortReason::Read(_) => CheckpointEvent::Unreadable(reason.to_string()),
+            CheckpointAbortReason::Read(_) => CheckpointEvent::Unreadable(reason.to_string()),
         }
     }
 }

@@ -3,8 +3,8 @@
 
 use super::cut::new_records;
 use crate::limits::pages::{COMPRESS_OFFLOAD_BYTES, MIGRATION_CHECKPOINT_BYTES};
-use crate::pages::{CheckpointInput, CompressedValues, CompressionJob, Migration, PageStore};
-use crate::state::Changes;
+use crate::pages::{CheckpointInput, CompressedValues, CompressionJob, FileFormatMigration, PageStore};
+use crate::state::CheckpointChanges;
 
 /// The compression job of the pending checkpoint.
 #[derive(Default)]
@@ -27,9 +27,9 @@ pub struct CheckpointCompression {
     /// The running total of bytes in large records written to the in-memory event window, when the last checkpoint
     /// started.
     large_bytes: u64,
-    migration: Migration,
+    migration: FileFormatMigration,
     /// The old uncompressed values, taken from `migration`, that the running checkpoint rewrites.
-    migrating: Migration,
+    migrating: FileFormatMigration,
 }
 
 impl CheckpointCompression {
@@ -56,7 +56,7 @@ impl CheckpointCompression {
     }
 
     /// Queues the values that startup found in the uncompressed format 1, for later checkpoints to compress.
-    pub fn begin_migration(&mut self, migration: Migration, store: &PageStore) {
+    pub fn begin_migration(&mut self, migration: FileFormatMigration, store: &PageStore) {
         if store.compresses() && !migration.is_empty() {
             tracing::info!(bytes = migration.bytes(), "compressing stored values in the background");
             self.migration = migration;
@@ -69,7 +69,7 @@ impl CheckpointCompression {
 
     /// Queues a compression job for a new checkpoint if it has enough large values. `large_bytes` is the running total
     /// of bytes in large records written to the in-memory event window.
-    pub fn cut(&mut self, changes: &Changes, large_bytes: u64, store: &mut PageStore) {
+    pub fn cut(&mut self, changes: &CheckpointChanges, large_bytes: u64, store: &mut PageStore) {
         let new_bytes = large_bytes - std::mem::replace(&mut self.large_bytes, large_bytes);
         if self.is_offloaded && new_bytes >= COMPRESS_OFFLOAD_BYTES {
             let records = new_records(changes.window.clone(), store.root().fields().revision, changes.revision);

@@ -13,11 +13,11 @@ struct StoredMembership {
     /// The member that owns the page file. Absent in older files, and in files built from a backup or snapshot until
     /// the member's first checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    owner: Option<PageFileOwner>,
+    owner: Option<MemberAndClusterId>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct PageFileOwner {
+struct MemberAndClusterId {
     member: u64,
     cluster: u64,
 }
@@ -30,7 +30,7 @@ pub fn decode(bytes: &[u8]) -> Result<ConfState, serde_json::Error> {
 
 /// Decodes the member that owns the page file, if one is recorded.
 pub fn owner(bytes: &[u8]) -> Result<Option<Identity>, serde_json::Error> {
-    let identity = |owner: PageFileOwner| Identity {
+    let identity = |owner: MemberAndClusterId| Identity {
         cluster_id: owner.cluster,
         member_id: owner.member,
     };
@@ -49,7 +49,7 @@ pub fn encode(conf_state: &ConfState, identity: Identity) -> Bytes {
     let membership = StoredMembership {
         voters: conf_state.voters.clone(),
         learners: conf_state.learners.clone(),
-        owner: Some(PageFileOwner {
+        owner: Some(MemberAndClusterId {
             member: identity.member_id,
             cluster: identity.cluster_id,
         }),

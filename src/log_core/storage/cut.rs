@@ -5,15 +5,15 @@
 //! would be live again after a restart.
 
 use crate::mvcc::revision::Revision;
-use crate::mvcc::window::WindowView;
-use crate::pages::{self, CheckpointInput, NewRecord, RecordId, StateFields};
-use crate::state::Changes;
+use crate::mvcc::window::RecentEventsSnapshot;
+use crate::pages::{self, CheckpointInput, KeyVersionToStore, RecordId, StateMachineMetadata};
+use crate::state::CheckpointChanges;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// Records that compactions removed and the page file still holds.
 #[derive(Default)]
-pub struct CompactedRecordDeletions {
+pub struct PendingCompactionDeletes {
     /// Records for the next checkpoint to delete.
     queued: Vec<RecordId>,
     /// Records that the running checkpoint deletes; queued again if it aborts.
@@ -25,7 +25,7 @@ pub struct CompactedRecordDeletions {
     reclaimable: Vec<RecordId>,
 }
 
-impl CompactedRecordDeletions {
+impl PendingCompactionDeletes {
     /// How many record deletions wait for the next checkpoint.
     pub fn queued(&self) -> usize {
         self.queued.len()
@@ -42,9 +42,9 @@ impl CompactedRecordDeletions {
     /// records at once. That can fit on a full disk where the tombstones of a mass deletion don't.
     pub fn cut(
         &mut self,
-        changes: &Changes,
+        changes: &CheckpointChanges,
         membership: Bytes,
-        stored: &StateFields,
+        stored: &StateMachineMetadata,
         omit_tombstones: bool,
     ) -> CheckpointInput {
         let stored_main = stored.revision;
@@ -72,7 +72,7 @@ impl CompactedRecordDeletions {
             let value = update.value.clone().map(Bytes::from);
             trees.entry(update.tree).or_default().insert(update.key.clone(), value);
         }
-        let fields = StateFields {
+        let fields = StateMachineMetadata {
             revision: changes.revision,
             compact_revision: changes.compact_revision,
             applied_index: changes.applied_index,
@@ -124,10 +124,14 @@ fn record_id(revision: Revision) -> RecordId {
 }
 
 /// The records in a view of the in-memory event window that the page store does not have yet.
-pub fn new_records(window: WindowView, stored_main: i64, through_main: i64) -> impl Iterator<Item = NewRecord> {
+pub fn new_records(
+    window: RecentEventsSnapshot,
+    stored_main: i64,
+    through_main: i64,
+) -> impl Iterator<Item = KeyVersionToStore> {
     let records = window.map_from(Revision::new(stored_main + 1, 0), |record, block| {
         let fields = record.fields();
-        NewRecord {
+        KeyVersionToStore {
             id: record_id(record.revision),
             tombstone: record.tombstone,
             key: block.slice_ref(fields.key),

@@ -1,7 +1,7 @@
 //! Space accounting for the disk, the backend quota and the index's memory: refuses writes when one runs out, manages
 //! the NOSPACE alarm, and tells checkpoints when to reclaim space.
 
-use super::checkpoint::{Checkpoints, SpacePressure};
+use super::checkpoint::{CheckpointScheduler, StorageSpaceShortage};
 use crate::limits::overload::UNBLOCKING_PUT_BYTES_MAX;
 use crate::limits::{CHECKPOINT_QUOTA_MARGIN, LEASE_BYTES};
 use crate::log_core::memory::MemoryLimits;
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// Whether there is space for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SpaceAdmission {
+pub enum WriteSpaceVerdict {
     /// There is space for the write.
     Accepted,
     /// There is no space, and the alarm is already raised or the shortage clears by itself.
@@ -28,7 +28,7 @@ pub enum SpaceAdmission {
 }
 
 /// The member's space limits and current shortages.
-pub struct SpaceTracker {
+pub struct StorageSpaceTracker {
     quota_bytes: Option<u64>,
     memory: MemoryLimits,
     /// How long to wait for a proposed alarm to be applied.
@@ -47,10 +47,10 @@ pub struct SpaceTracker {
     shortage: Option<String>,
 }
 
-impl SpaceTracker {
+impl StorageSpaceTracker {
     /// Creates a tracker with the quota and memory limits from `options`.
-    pub fn new(options: &Options) -> SpaceTracker {
-        SpaceTracker {
+    pub fn new(options: &Options) -> StorageSpaceTracker {
+        StorageSpaceTracker {
             quota_bytes: options.quota_bytes,
             memory: options.memory,
             alarm_timeout: options.proposal_timeout(),
@@ -69,18 +69,18 @@ impl SpaceTracker {
         quota_bytes: usize,
         wal: &wal::Writer,
         state: &State,
-        checkpoints: &Checkpoints,
+        checkpoints: &CheckpointScheduler,
         now: Duration,
-    ) -> SpaceAdmission {
+    ) -> WriteSpaceVerdict {
         if (wal.no_space() || self.pages_are_full) && !unblocks_compaction(quota_bytes, state) {
-            return SpaceAdmission::Refused;
+            return WriteSpaceVerdict::Refused;
         }
         let (size, index) = (size(state, checkpoints), index_bytes(state));
         let over_quota = |quota: u64| size + quota_bytes as u64 >= quota;
         self.has_refused = true;
         let reason = if self.quota_bytes.is_some_and(over_quota) {
             if self.is_reclaiming_space(state, checkpoints) {
-                return SpaceAdmission::Refused;
+                return WriteSpaceVerdict::Refused;
             }
             "message exceeded backend quota".to_string()
         } else if let Some(overflow) = self.memory.index_overflow(index)
@@ -90,12 +90,12 @@ impl SpaceTracker {
         } else {
             self.disarmed &= checkpoints.is_reclaiming_space(state);
             self.has_refused = false;
-            return SpaceAdmission::Accepted;
+            return WriteSpaceVerdict::Accepted;
         };
         self.was_exhausted = true;
         let is_proposed = self.alarm_proposed.is_some_and(|until| until > now);
         if is_proposed || state.alarms().is_raised(AlarmType::Nospace) {
-            return SpaceAdmission::Refused;
+            return WriteSpaceVerdict::Refused;
         }
         self.alarm_proposed = Some(now + self.alarm_timeout);
         let (quota, index_max) = (self.quota_bytes, self.memory.index_max);
@@ -107,18 +107,18 @@ impl SpaceTracker {
             alarm = "NOSPACE",
             "{reason}; raising alarm"
         );
-        SpaceAdmission::Exhausted
+        WriteSpaceVerdict::Exhausted
     }
 
     /// Whether the alarm was disarmed while compacted records are still being removed from the page file. Until then, a
     /// write refused by the quota raises no alarm, so that the operator need not disarm twice.
-    pub fn is_reclaiming_space(&self, state: &State, checkpoints: &Checkpoints) -> bool {
+    pub fn is_reclaiming_space(&self, state: &State, checkpoints: &CheckpointScheduler) -> bool {
         self.disarmed && checkpoints.is_reclaiming_space(state)
     }
 
     /// Whether a write was refused and no alarm shows it: NOSPACE is still in flight, or is not raised because space is
     /// being freed.
-    pub fn is_over_quota(&self, state: &State, checkpoints: &Checkpoints, now: Duration) -> bool {
+    pub fn is_over_quota(&self, state: &State, checkpoints: &CheckpointScheduler, now: Duration) -> bool {
         let is_proposed = self.was_exhausted && self.alarm_proposed.is_some_and(|until| until > now);
         is_proposed || self.has_refused && self.is_reclaiming_space(state, checkpoints)
     }
@@ -129,7 +129,7 @@ impl SpaceTracker {
         &mut self,
         member_id: u64,
         state: &State,
-        checkpoints: &Checkpoints,
+        checkpoints: &CheckpointScheduler,
         now: Duration,
     ) -> Option<InternalRaftRequest> {
         if !self.was_exhausted || self.alarm_proposed.is_some_and(|until| until > now) {
@@ -167,7 +167,7 @@ impl SpaceTracker {
     }
 
     /// Takes over the duty to disarm NOSPACE from the log core that a snapshot installation has replaced.
-    pub fn inherit(&mut self, previous: &SpaceTracker) {
+    pub fn inherit(&mut self, previous: &StorageSpaceTracker) {
         self.was_exhausted |= previous.was_exhausted;
     }
 
@@ -200,7 +200,7 @@ impl SpaceTracker {
     }
 
     /// Updates the disk-full state. The WAL detects free space by preallocating, and the page file by checkpointing.
-    pub fn update(&mut self, wal: &wal::Writer, checkpoints: &Checkpoints) {
+    pub fn update(&mut self, wal: &wal::Writer, checkpoints: &CheckpointScheduler) {
         if self.pages_are_full && checkpoints.has_space() {
             self.pages_are_full = false;
         }
@@ -225,15 +225,20 @@ impl SpaceTracker {
 
     /// Which kind of space is running out. A full disk may show first in the WAL or in the page file; checkpoints free
     /// space in both.
-    pub fn pressure(&self, wal: &wal::Writer, state: &State, checkpoints: &Checkpoints) -> SpacePressure {
+    pub fn pressure(
+        &self,
+        wal: &wal::Writer,
+        state: &State,
+        checkpoints: &CheckpointScheduler,
+    ) -> StorageSpaceShortage {
         let size = size(state, checkpoints);
         let nearly_full = |quota: u64| size >= quota - quota / CHECKPOINT_QUOTA_MARGIN;
         if self.pages_are_full || wal.no_space() {
-            SpacePressure::Disk
+            StorageSpaceShortage::Disk
         } else if self.quota_bytes.is_some_and(nearly_full) || state.alarms().is_raised(AlarmType::Nospace) {
-            SpacePressure::Quota
+            StorageSpaceShortage::Quota
         } else {
-            SpacePressure::None
+            StorageSpaceShortage::None
         }
     }
 
@@ -245,12 +250,12 @@ impl SpaceTracker {
 }
 
 /// The database size as the quota counts it: the page file, uncheckpointed changes and the index.
-fn size(state: &State, checkpoints: &Checkpoints) -> u64 {
+fn size(state: &State, checkpoints: &CheckpointScheduler) -> u64 {
     checkpoints.size() + state.keys().bytes() as u64
 }
 
 /// The database size as the quota counts it, with and without the page file's free pages.
-pub fn sizes(state: &State, checkpoints: &Checkpoints) -> (u64, u64) {
+pub fn sizes(state: &State, checkpoints: &CheckpointScheduler) -> (u64, u64) {
     let (size, store) = (size(state, checkpoints), checkpoints.store());
     (size, size - store.size().saturating_sub(store.size_in_use()))
 }

@@ -4,20 +4,20 @@
 //! [`WATCH_SKIPPED_BYTES_MAX`], so its cursor never falls out of the in-memory event window because of this.
 
 use crate::limits::{WATCH_FILTERED_RECORDS_MAX, WATCH_SKIPPED_BYTES_MAX};
-use crate::log_core::mailbox::messages::Subscription;
+use crate::log_core::mailbox::messages::StoreUpdateSubscription;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 
 /// Which new store views wake each serve core, and which have been announced.
-pub struct Subscriptions {
-    cores: Vec<SubscribedServeCore>,
+pub struct StoreUpdateSubscribers {
+    cores: Vec<StoreUpdateSubscriber>,
     /// The revision of the last store view announced to the serve cores.
     revision: i64,
     global: Option<ChangesThatWakeAllCores>,
 }
 
-struct SubscribedServeCore {
-    subscription: Subscription,
+struct StoreUpdateSubscriber {
+    subscription: StoreUpdateSubscription,
     /// The total bytes appended to the in-memory event window when the serve core was last woken.
     woken_at_bytes: u64,
 }
@@ -31,14 +31,14 @@ struct ChangesThatWakeAllCores {
     root_generation: u64,
 }
 
-impl Subscriptions {
+impl StoreUpdateSubscribers {
     /// Subscribes `cores` serve cores to every new store view.
-    pub fn new(cores: usize) -> Subscriptions {
-        let subscriber = |_| SubscribedServeCore {
-            subscription: Subscription::EveryView,
+    pub fn new(cores: usize) -> StoreUpdateSubscribers {
+        let subscriber = |_| StoreUpdateSubscriber {
+            subscription: StoreUpdateSubscription::EveryView,
             woken_at_bytes: 0,
         };
-        Subscriptions {
+        StoreUpdateSubscribers {
             cores: (0..cores).map(subscriber).collect(),
             revision: 0,
             global: None,
@@ -46,7 +46,7 @@ impl Subscriptions {
     }
 
     /// Replaces a serve core's choice of the store views that wake it.
-    pub fn set(&mut self, core: usize, subscription: Subscription) {
+    pub fn set(&mut self, core: usize, subscription: StoreUpdateSubscription) {
         self.cores[core].subscription = subscription;
     }
 
@@ -64,9 +64,9 @@ impl Subscriptions {
         for (core, subscriber) in self.cores.iter_mut().enumerate() {
             let is_concerned = match &subscriber.subscription {
                 _ if concerns_all => true,
-                Subscription::EveryView => true,
-                Subscription::Keys(filter) if filter.is_empty() => false,
-                Subscription::Keys(filter) => {
+                StoreUpdateSubscription::EveryView => true,
+                StoreUpdateSubscription::Keys(filter) if filter.is_empty() => false,
+                StoreUpdateSubscription::Keys(filter) => {
                     // A large batch of events amortizes the wakeup, so it is not searched to its end for watched keys.
                     let mut records = view.window.scan(Revision::new(first, 0)).enumerate();
                     appended_bytes.wrapping_sub(subscriber.woken_at_bytes) >= WATCH_SKIPPED_BYTES_MAX

@@ -1,29 +1,29 @@
 //! Publishes the immutable views of the store that the serve cores read.
 
-use super::subscriptions::Subscriptions;
+use super::subscriptions::StoreUpdateSubscribers;
 use crate::consensus::node::Node;
-use crate::log_core::mailbox::messages::{Reply, Subscription};
+use crate::log_core::mailbox::messages::{Reply, StoreUpdateSubscription};
 use crate::log_core::mailbox::replies::Replies;
-use crate::mvcc::readers::Readers;
+use crate::mvcc::readers::ActiveReadRevisions;
 use crate::pages::Root;
 use crate::state::State;
 
 /// Publishes views of the state, and tracks the revisions that the serve cores read.
-pub struct ViewPublisher {
+pub struct ReadSnapshotPublisher {
     /// The revisions that the serve cores are reading.
-    readers: Readers,
+    readers: ActiveReadRevisions,
     /// The applied index of the newest store view.
     index: u64,
     /// Whether the serve cores still have to be notified of the newest store view.
     is_new: bool,
-    subscriptions: Subscriptions,
+    subscriptions: StoreUpdateSubscribers,
 }
 
-impl ViewPublisher {
+impl ReadSnapshotPublisher {
     /// Creates a publisher that has not published a store view yet.
-    pub fn new(readers: Readers) -> ViewPublisher {
-        ViewPublisher {
-            subscriptions: Subscriptions::new(readers.cores()),
+    pub fn new(readers: ActiveReadRevisions) -> ReadSnapshotPublisher {
+        ReadSnapshotPublisher {
+            subscriptions: StoreUpdateSubscribers::new(readers.cores()),
             readers,
             index: 0,
             is_new: false,
@@ -57,7 +57,7 @@ impl ViewPublisher {
 
     /// Replaces a serve core's subscription to store views. The core is notified once, because the old subscription may
     /// have missed a view that was published while the request was in its mailbox.
-    pub fn subscribe(&mut self, core: usize, subscription: Subscription, replies: &mut Replies) {
+    pub fn subscribe(&mut self, core: usize, subscription: StoreUpdateSubscription, replies: &mut Replies) {
         self.subscriptions.set(core, subscription);
         replies.send(core, Reply::Published);
     }

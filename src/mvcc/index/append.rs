@@ -23,13 +23,13 @@ pub struct AppendOnlyBlock {
     length: AtomicUsize,
 }
 
-// SAFETY: bytes at or above `length` are touched by the one `AppendWriter` alone (it can't be cloned); bytes below it
+// SAFETY: bytes at or above `length` are touched by the one `AppendOnlyBlockWriter` alone (it can't be cloned); bytes below it
 // are only read. The release store of `length` orders the writer's copies before any reader's acquire load that sees
 // it.
 unsafe impl Sync for AppendOnlyBlock {}
 
 /// The writing side of a block. There is one per block.
-pub struct AppendWriter {
+pub struct AppendOnlyBlockWriter {
     block: Arc<AppendOnlyBlock>,
 }
 
@@ -58,10 +58,10 @@ impl AppendOnlyBlock {
     }
 }
 
-impl AppendWriter {
+impl AppendOnlyBlockWriter {
     /// A new block of `capacity` bytes. Untouched memory of a large block is not resident.
-    pub fn new(capacity: usize) -> AppendWriter {
-        AppendWriter {
+    pub fn new(capacity: usize) -> AppendOnlyBlockWriter {
+        AppendOnlyBlockWriter {
             block: Arc::new(AppendOnlyBlock {
                 bytes: zeroed(capacity),
                 length: AtomicUsize::new(0),
@@ -71,12 +71,12 @@ impl AppendWriter {
 
     /// An empty block in the memory of `block`, if there is no other reference to it.
     #[cfg(not(loom))]
-    pub fn reuse(mut block: Arc<AppendOnlyBlock>) -> Result<AppendWriter, Arc<AppendOnlyBlock>> {
+    pub fn reuse(mut block: Arc<AppendOnlyBlock>) -> Result<AppendOnlyBlockWriter, Arc<AppendOnlyBlock>> {
         match Arc::get_mut(&mut block) {
             Some(unique) => *unique.length.get_mut() = 0,
             None => return Err(block),
         }
-        Ok(AppendWriter { block })
+        Ok(AppendOnlyBlockWriter { block })
     }
 
     /// The readers' side of the block.
@@ -152,7 +152,7 @@ mod model {
     #[test]
     fn readers_see_whole_appends() {
         loom::model(|| {
-            let mut writer = AppendWriter::new(3);
+            let mut writer = AppendOnlyBlockWriter::new(3);
             let block = writer.block().clone();
             let reader = loom::thread::spawn(move || {
                 for _ in 0..2 {
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn appends_up_to_capacity() {
-        let mut writer = AppendWriter::new(4);
+        let mut writer = AppendOnlyBlockWriter::new(4);
         writer.append(3, |bytes| bytes.copy_from_slice(b"abc"));
         writer.append(0, |_| {});
         writer.append(1, |bytes| bytes[0] = b'd');
@@ -187,14 +187,14 @@ mod tests {
     #[test]
     #[should_panic(expected = "append of 2 bytes")]
     fn append_beyond_capacity_panics() {
-        AppendWriter::new(1).append(2, |_| {});
+        AppendOnlyBlockWriter::new(1).append(2, |_| {});
     }
 
     /// Readers on other threads see only whole appends, and never a byte change.
     #[test]
     fn readers_see_whole_appends() {
         const RECORDS: usize = 20_000;
-        let mut writer = AppendWriter::new(RECORDS * 8);
+        let mut writer = AppendOnlyBlockWriter::new(RECORDS * 8);
         let readers: Vec<_> = (0..2)
             .map(|_| {
                 let block = writer.block().clone();

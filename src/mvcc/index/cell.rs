@@ -12,24 +12,24 @@ use std::ptr::null_mut;
 use std::sync::Arc;
 
 /// An RCU cell for values of type `T`. `G` is the garbage that replacing a value makes unreachable.
-pub struct PublishCell<T, G> {
+pub struct RcuCell<T, G> {
     current: AtomicPtr<T>,
-    release_list: Arc<ReleaseList<T, G>>,
+    release_list: Arc<ReclaimableValueStack<T, G>>,
     owns: PhantomData<T>,
 }
 
 // SAFETY: readers on other threads get `&T`, so T must be Sync; the last value may be dropped on whichever thread
 // drops the cell, so T must be Send. Garbage is only ever moved, so it must be Send.
-unsafe impl<T: Send + Sync, G: Send> Send for PublishCell<T, G> {}
+unsafe impl<T: Send + Sync, G: Send> Send for RcuCell<T, G> {}
 // SAFETY: as for `Send`: readers on other threads get `&T`, and values and garbage are only moved between threads.
-unsafe impl<T: Send + Sync, G: Send> Sync for PublishCell<T, G> {}
+unsafe impl<T: Send + Sync, G: Send> Sync for RcuCell<T, G> {}
 
-impl<T: Send + Sync + 'static, G: Send + 'static> PublishCell<T, G> {
+impl<T: Send + Sync + 'static, G: Send + 'static> RcuCell<T, G> {
     /// A cell that holds `value`.
-    pub fn new(value: T) -> PublishCell<T, G> {
-        PublishCell {
+    pub fn new(value: T) -> RcuCell<T, G> {
+        RcuCell {
             current: AtomicPtr::new(Box::into_raw(Box::new(value))),
-            release_list: Arc::new(ReleaseList(AtomicPtr::new(null_mut()))),
+            release_list: Arc::new(ReclaimableValueStack(AtomicPtr::new(null_mut()))),
             owns: PhantomData,
         }
     }
@@ -46,7 +46,7 @@ impl<T: Send + Sync + 'static, G: Send + 'static> PublishCell<T, G> {
     pub fn replace(&self, value: T, garbage: G) {
         let old = self.current.swap(Box::into_raw(Box::new(value)), Ordering::AcqRel);
         let guard = pin();
-        let retired = Box::into_raw(Box::new(RetiredValue {
+        let retired = Box::into_raw(Box::new(RetiredRcuValue {
             value: old,
             garbage,
             next: null_mut(),
@@ -65,12 +65,12 @@ impl<T: Send + Sync + 'static, G: Send + 'static> PublishCell<T, G> {
     }
 
     /// Takes the replaced values that no reader holds any more, oldest last, for the writer to drop.
-    pub fn released(&self) -> ReleasedValues<T, G> {
-        ReleasedValues(self.release_list.0.swap(null_mut(), Ordering::Acquire))
+    pub fn released(&self) -> ReclaimableRcuValues<T, G> {
+        ReclaimableRcuValues(self.release_list.0.swap(null_mut(), Ordering::Acquire))
     }
 }
 
-impl<T, G> Drop for PublishCell<T, G> {
+impl<T, G> Drop for RcuCell<T, G> {
     fn drop(&mut self) {
         let last = self.current.load(Ordering::Relaxed);
         // SAFETY: the cell is dropped, so no reader borrows it, and the value in it was never retired.
@@ -79,18 +79,18 @@ impl<T, G> Drop for PublishCell<T, G> {
 }
 
 /// A replaced value and its garbage, as a node of a linked list.
-struct RetiredValue<T, G> {
+struct RetiredRcuValue<T, G> {
     /// From `Box::into_raw`. Must stay a raw pointer until released, because readers may still reference it.
     value: *mut T,
     garbage: G,
-    next: *mut RetiredValue<T, G>,
+    next: *mut RetiredRcuValue<T, G>,
 }
 
 /// A lock-free stack of replaced values that have no readers left. Any thread pushes; the writer takes them all.
-struct ReleaseList<T, G>(AtomicPtr<RetiredValue<T, G>>);
+struct ReclaimableValueStack<T, G>(AtomicPtr<RetiredRcuValue<T, G>>);
 
-impl<T, G> ReleaseList<T, G> {
-    fn push(&self, retired: *mut RetiredValue<T, G>) {
+impl<T, G> ReclaimableValueStack<T, G> {
+    fn push(&self, retired: *mut RetiredRcuValue<T, G>) {
         let mut first = self.0.load(Ordering::Relaxed);
         loop {
             // SAFETY: the node is not in the list yet, so access is exclusive.
@@ -106,16 +106,16 @@ impl<T, G> ReleaseList<T, G> {
     }
 }
 
-impl<T, G> Drop for ReleaseList<T, G> {
+impl<T, G> Drop for ReclaimableValueStack<T, G> {
     fn drop(&mut self) {
-        ReleasedValues(self.0.swap(null_mut(), Ordering::Acquire)).for_each(drop);
+        ReclaimableRcuValues(self.0.swap(null_mut(), Ordering::Acquire)).for_each(drop);
     }
 }
 
 /// Replaced values that no reader can hold any more, each with the memory that only it referenced.
-pub struct ReleasedValues<T, G>(*mut RetiredValue<T, G>);
+pub struct ReclaimableRcuValues<T, G>(*mut RetiredRcuValue<T, G>);
 
-impl<T, G> Iterator for ReleasedValues<T, G> {
+impl<T, G> Iterator for ReclaimableRcuValues<T, G> {
     type Item = (Box<T>, G);
 
     fn next(&mut self) -> Option<(Box<T>, G)> {
@@ -134,7 +134,7 @@ impl<T, G> Iterator for ReleasedValues<T, G> {
     }
 }
 
-impl<T, G> Drop for ReleasedValues<T, G> {
+impl<T, G> Drop for ReclaimableRcuValues<T, G> {
     fn drop(&mut self) {
         self.for_each(drop);
     }

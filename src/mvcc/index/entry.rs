@@ -3,32 +3,32 @@
 //! A key keeps its entry until it is pruned, even when it moves between leaves. The separators of inner nodes are
 //! entries too, without a list. An entry costs 12 bytes plus the key.
 
-use super::list::{KeyRevisions, List, ListHeader};
+use super::list::{KeyRevisions, RevisionList, RevisionListHeader};
 use super::sync::{AtomicPtr, Ordering};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::mem::offset_of;
 use std::ptr::null_mut;
 
 #[repr(C)]
-struct EntryHead {
+struct IndexEntryHeader {
     /// The key's revision list; null in a separator.
-    list: AtomicPtr<ListHeader>,
+    list: AtomicPtr<RevisionListHeader>,
     key_length: u32,
 }
 
-/// The byte offset of the key in an index entry: directly after the last field of `EntryHead`.
-const KEY: usize = offset_of!(EntryHead, key_length) + size_of::<u32>();
+/// The byte offset of the key in an index entry: directly after the last field of `IndexEntryHeader`.
+const KEY: usize = offset_of!(IndexEntryHeader, key_length) + size_of::<u32>();
 
 /// A pointer to an index entry (a key and its revision list). Copying it copies the pointer; freeing is explicit.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Entry(*mut EntryHead);
+pub struct Entry(*mut IndexEntryHeader);
 
 impl Entry {
     /// The null entry, which fills the unused slots of a node. Never dereferenced.
     pub const NONE: Entry = Entry(null_mut());
 
     /// Allocates the index entry of `key`, with its revision list.
-    pub fn new(key: &[u8], list: List) -> Entry {
+    pub fn new(key: &[u8], list: RevisionList) -> Entry {
         Entry::allocate(key, list.address())
     }
 
@@ -37,11 +37,11 @@ impl Entry {
         Entry::allocate(key, null_mut())
     }
 
-    fn allocate(key: &[u8], list: *mut ListHeader) -> Entry {
+    fn allocate(key: &[u8], list: *mut RevisionListHeader) -> Entry {
         let key_length = u32::try_from(key.len()).expect("a key is far shorter than 4 GiB: requests are bounded");
         let layout = layout(key.len());
         // SAFETY: the layout is never of size zero.
-        let head = unsafe { alloc(layout) }.cast::<EntryHead>();
+        let head = unsafe { alloc(layout) }.cast::<IndexEntryHeader>();
         if head.is_null() {
             handle_alloc_error(layout);
         }
@@ -78,10 +78,10 @@ impl Entry {
     /// # Safety
     /// The entry must not be freed or a separator. The list is valid for as long as the epoch that it was read in is
     /// pinned; for the writer, until it retires it.
-    pub unsafe fn list(self) -> List {
+    pub unsafe fn list(self) -> RevisionList {
         // SAFETY: the caller guarantees that the entry is alive; the field only ever points to lists. Acquire makes
         // their content visible.
-        unsafe { List::from_address(self.list_field().load(Ordering::Acquire)) }
+        unsafe { RevisionList::from_address(self.list_field().load(Ordering::Acquire)) }
     }
 
     /// The revisions of the key that are visible now.
@@ -97,7 +97,7 @@ impl Entry {
     ///
     /// # Safety
     /// The entry must not be freed or a separator; writer only.
-    pub unsafe fn set_list(self, list: List) {
+    pub unsafe fn set_list(self, list: RevisionList) {
         // SAFETY: the caller guarantees that the entry is alive.
         unsafe { self.list_field() }.store(list.address(), Ordering::Release);
     }
@@ -120,12 +120,13 @@ impl Entry {
         unsafe { dealloc(self.0.cast(), layout(self.key().len())) };
     }
 
-    unsafe fn list_field<'a>(self) -> &'a AtomicPtr<ListHeader> {
+    unsafe fn list_field<'a>(self) -> &'a AtomicPtr<RevisionListHeader> {
         // SAFETY: the caller guarantees that the entry is alive; the reference covers this field alone.
         unsafe { &(*self.0).list }
     }
 }
 
 fn layout(key_length: usize) -> Layout {
-    Layout::from_size_align(KEY + key_length, align_of::<EntryHead>()).expect("a key's length fits an allocation")
+    Layout::from_size_align(KEY + key_length, align_of::<IndexEntryHeader>())
+        .expect("a key's length fits an allocation")
 }

@@ -1,17 +1,17 @@
 //! Memory that is unreachable from the key index's tree and waits to be freed.
 
 use super::entry::Entry;
-use super::list::List;
-use super::node::{Node, NodeKind};
+use super::list::RevisionList;
+use super::node::{IndexTreeNode, NodeKind};
 
 /// An allocation that is no longer reachable from the key index's tree.
 pub enum RetiredAllocation {
-    Node(*mut Node),
+    Node(*mut IndexTreeNode),
     /// An index entry: a separator key of an inner node, or a user key whose revision list is retired separately.
     Entry(Entry),
-    List(List),
+    List(RevisionList),
     /// A node and all its descendants, from a tree that was replaced as a whole.
-    Subtree(*mut Node),
+    Subtree(*mut IndexTreeNode),
 }
 
 // SAFETY: garbage owns its memory, and nothing else accesses it when it is dropped.
@@ -69,7 +69,7 @@ impl RetiredAllocation {
 
 /// # Safety
 /// The node must be part of a tree that nobody uses any more.
-pub unsafe fn free_below(node: *mut Node) {
+pub unsafe fn free_below(node: *mut IndexTreeNode) {
     // SAFETY: the caller guarantees that nobody uses the node's tree any more.
     unsafe {
         match &(*node).kind {

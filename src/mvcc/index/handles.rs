@@ -1,12 +1,12 @@
-//! The handles to an index: [`IndexWriter`] publishes states, and readers pin them through [`Index`].
+//! The handles to an index: [`IndexWriter`] publishes states, and readers pin them through [`SharedKeyIndex`].
 
-use super::cell::PublishCell;
+use super::cell::RcuCell;
 use super::garbage::RetiredAllocation;
-use super::node::Node;
-use super::read::Root;
+use super::node::IndexTreeNode;
+use super::read::IndexTreeRoot;
 use super::sync::{Guard, pin};
-use super::tree::Tree;
-use super::{KeyMeta, KeyReader, Put, ResumeKey};
+use super::tree::KeyIndexTree;
+use super::{IndexPutResult, KeyIndexReader, KeyVersionMetadata, ResumeKey};
 use crate::limits::INDEX_FREE_PIECES;
 use crate::mvcc::revision::Revision;
 use crate::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
@@ -16,30 +16,30 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 
 /// One published state of the index: the B+tree root, and the store view published with it.
-struct PublishedIndex<V> {
-    root: *mut Node,
+struct PublishedKeyIndex<V> {
+    root: *mut IndexTreeNode,
     /// Main revision of the newest change under this tree root. The keys' revision lists may hold newer ones by now.
     last_main: i64,
     view: V,
 }
 
 // SAFETY: the root is only read through this type, under a guard that keeps it from being freed.
-unsafe impl<V: Send> Send for PublishedIndex<V> {}
+unsafe impl<V: Send> Send for PublishedKeyIndex<V> {}
 // SAFETY: as for `Send`: the tree root is only read, under a guard that keeps it from being freed.
-unsafe impl<V: Sync> Sync for PublishedIndex<V> {}
+unsafe impl<V: Sync> Sync for PublishedKeyIndex<V> {}
 
 /// The readers' handle to an index, shared by all threads.
-pub struct Index<V> {
-    current: PublishCell<PublishedIndex<V>, Vec<RetiredAllocation>>,
+pub struct SharedKeyIndex<V> {
+    current: RcuCell<PublishedKeyIndex<V>, Vec<RetiredAllocation>>,
     /// Owns the index tree after the index writer is dropped, until the last reader is gone.
-    abandoned: OnceLock<Tree>,
+    abandoned: OnceLock<KeyIndexTree>,
 }
 
-impl<V: Send + Sync + 'static> Index<V> {
+impl<V: Send + Sync + 'static> SharedKeyIndex<V> {
     /// Pins the newest published state with one atomic load. Its memory is not freed until the pin is dropped.
     pub fn pin(&self) -> PinnedIndex<'_, V> {
         let guard = pin();
-        let published: *const PublishedIndex<V> = self.current.load(&guard);
+        let published: *const PublishedKeyIndex<V> = self.current.load(&guard);
         PinnedIndex {
             published,
             _guard: guard,
@@ -60,9 +60,9 @@ impl<V: Send + Sync + 'static> Index<V> {
 /// A pinned, immutable index root and its store view. Must not be held across a yield or sent to another thread.
 pub struct PinnedIndex<'i, V> {
     /// The pinned state, which is valid as long as `_guard` is held.
-    published: *const PublishedIndex<V>,
+    published: *const PublishedKeyIndex<V>,
     _guard: Guard,
-    index: PhantomData<&'i Index<V>>,
+    index: PhantomData<&'i SharedKeyIndex<V>>,
 }
 
 impl<V> PinnedIndex<'_, V> {
@@ -76,25 +76,25 @@ impl<V> PinnedIndex<'_, V> {
     /// An `at_main` above the published state, such as [`super::NEWEST`], reads that state. Below the revision at which
     /// keys were last pruned, the results of this and the following methods are meaningless, so check the view's
     /// compact revision first.
-    pub fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta> {
+    pub fn get(&self, key: &[u8], at_main: i64) -> Option<KeyVersionMetadata> {
         self.root().get(key, self.clamp_revision(at_main))
     }
 
     /// [`PinnedIndex::get`] at several revisions, with one lookup of the key.
-    pub fn get_at_each<const N: usize>(&self, key: &[u8], at_mains: [i64; N]) -> [Option<KeyMeta>; N] {
+    pub fn get_at_each<const N: usize>(&self, key: &[u8], at_mains: [i64; N]) -> [Option<KeyVersionMetadata>; N] {
         let at_mains = at_mains.map(|at_main| self.clamp_revision(at_main));
         self.root().get_at_each(key, at_mains)
     }
 
     /// The version of a key that the change at `revision` replaced or deleted; `None` when the key did not exist
     /// before.
-    pub fn get_before(&self, key: &[u8], revision: Revision) -> Option<KeyMeta> {
+    pub fn get_before(&self, key: &[u8], revision: Revision) -> Option<KeyVersionMetadata> {
         let newest = Revision::new(self.published().last_main, u32::MAX);
         self.root().get_before(key, revision.min(newest))
     }
 
     /// Batched [`PinnedIndex::get`] for at most [`PREFETCH_BATCH`] keys, with prefetching.
-    pub fn get_all(&self, keys: &[&[u8]], at_main: i64) -> [Option<KeyMeta>; PREFETCH_BATCH] {
+    pub fn get_all(&self, keys: &[&[u8]], at_main: i64) -> [Option<KeyVersionMetadata>; PREFETCH_BATCH] {
         self.root().get_all(keys, self.clamp_revision(at_main))
     }
 
@@ -108,7 +108,7 @@ impl<V> PinnedIndex<'_, V> {
         start: &[u8],
         end: RangeEnd<'_>,
         at_main: i64,
-        visit: impl FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+        visit: impl FnMut(&[u8], KeyVersionMetadata) -> ControlFlow<()>,
     ) -> Option<ResumeKey> {
         self.root().range(start, end, self.clamp_revision(at_main), visit)
     }
@@ -130,15 +130,15 @@ impl<V> PinnedIndex<'_, V> {
         at_main.min(self.published().last_main)
     }
 
-    fn published(&self) -> &PublishedIndex<V> {
+    fn published(&self) -> &PublishedKeyIndex<V> {
         // SAFETY: the pointer was loaded under `_guard`, and the result borrows `self`, which owns the guard.
         unsafe { &*self.published }
     }
 
-    fn root(&self) -> Root<'_> {
+    fn root(&self) -> IndexTreeRoot<'_> {
         // SAFETY: a published root is retired only after it is replaced in the cell. The guard, which the result
         // borrows, was pinned before this root was loaded.
-        Root::new(unsafe { &*self.published().root })
+        IndexTreeRoot::new(unsafe { &*self.published().root })
     }
 }
 
@@ -146,23 +146,23 @@ impl<V> PinnedIndex<'_, V> {
 ///
 /// Its reads see what it has written, published or not.
 pub struct IndexWriter<V: Send + Sync + 'static> {
-    tree: Tree,
-    index: Arc<Index<V>>,
+    tree: KeyIndexTree,
+    index: Arc<SharedKeyIndex<V>>,
     /// Index allocations that no reader can reach any more, freed incrementally.
     released: Vec<RetiredAllocation>,
 }
 
 impl<V: Send + Sync + 'static> IndexWriter<V> {
     /// Creates the writer of `tree`, and publishes the tree to readers together with `view`.
-    pub fn new(mut tree: Tree, view: V) -> IndexWriter<V> {
+    pub fn new(mut tree: KeyIndexTree, view: V) -> IndexWriter<V> {
         // The tree was never shared, so nothing waits to be freed.
         drop(tree.seal());
-        let current = PublishCell::new(PublishedIndex {
+        let current = RcuCell::new(PublishedKeyIndex {
             root: tree.root,
             last_main: tree.last_revision().main,
             view,
         });
-        let index = Arc::new(Index {
+        let index = Arc::new(SharedKeyIndex {
             current,
             abandoned: OnceLock::new(),
         });
@@ -174,7 +174,7 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
     }
 
     /// The readers' handle to the index.
-    pub fn index(&self) -> &Arc<Index<V>> {
+    pub fn index(&self) -> &Arc<SharedKeyIndex<V>> {
         &self.index
     }
 
@@ -182,7 +182,7 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
     pub fn publish(&mut self, view: V) {
         let garbage = self.tree.seal();
         let retired = garbage.len();
-        let published = PublishedIndex {
+        let published = PublishedKeyIndex {
             root: self.tree.root,
             last_main: self.tree.last_revision().main,
             view,
@@ -222,32 +222,32 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
 
     /// Replaces the whole tree, when a snapshot is installed. Visible after the next [`IndexWriter::publish`]; the old
     /// tree is freed incrementally.
-    pub fn replace(&mut self, tree: Tree) {
+    pub fn replace(&mut self, tree: KeyIndexTree) {
         self.tree.replace(tree);
     }
 
-    /// See [`Tree::prefetch`].
+    /// See [`KeyIndexTree::prefetch`].
     pub fn prefetch(&mut self, keys: &[&[u8]]) {
         self.tree.prefetch(keys);
     }
 
-    /// See [`Tree::put`].
-    pub fn put(&mut self, key: &[u8], revision: Revision, lease: i64) -> Put {
+    /// See [`KeyIndexTree::put`].
+    pub fn put(&mut self, key: &[u8], revision: Revision, lease: i64) -> IndexPutResult {
         self.tree.put(key, revision, lease)
     }
 
-    /// See [`Tree::delete`].
-    pub fn delete(&mut self, key: &[u8], revision: Revision) -> Option<KeyMeta> {
+    /// See [`KeyIndexTree::delete`].
+    pub fn delete(&mut self, key: &[u8], revision: Revision) -> Option<KeyVersionMetadata> {
         self.tree.delete(key, revision)
     }
 
-    /// See [`Tree::prune`].
+    /// See [`KeyIndexTree::prune`].
     pub fn prune(&mut self, key: &[u8], compact_main: i64, removed: &mut Vec<(Revision, bool)>) {
         self.tree.prune(key, compact_main, removed);
     }
 
     /// The writer's tree, for reads that include unpublished changes.
-    pub fn tree(&self) -> &Tree {
+    pub fn tree(&self) -> &KeyIndexTree {
         &self.tree
     }
 }
@@ -261,8 +261,8 @@ impl<V: Send + Sync + 'static> Drop for IndexWriter<V> {
     }
 }
 
-impl<V: Send + Sync + 'static> KeyReader for PinnedIndex<'_, V> {
-    fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta> {
+impl<V: Send + Sync + 'static> KeyIndexReader for PinnedIndex<'_, V> {
+    fn get(&self, key: &[u8], at_main: i64) -> Option<KeyVersionMetadata> {
         PinnedIndex::get(self, key, at_main)
     }
 
@@ -271,7 +271,7 @@ impl<V: Send + Sync + 'static> KeyReader for PinnedIndex<'_, V> {
         start: &[u8],
         end: RangeEnd<'_>,
         at_main: i64,
-        visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&[u8], KeyVersionMetadata) -> ControlFlow<()>,
     ) -> Option<ResumeKey> {
         PinnedIndex::range(self, start, end, at_main, visit)
     }

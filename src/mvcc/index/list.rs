@@ -9,7 +9,7 @@
 //! checks the last element and otherwise does a binary search; version and create revision follow from the element in
 //! O(1).
 
-use super::KeyMeta;
+use super::KeyVersionMetadata;
 use super::sync::{AtomicU32, Ordering, Slot, free};
 use crate::mvcc::revision::Revision;
 use std::alloc::{Layout, alloc, handle_alloc_error};
@@ -22,12 +22,12 @@ const CAPACITY_SHIFT: u32 = 2;
 /// The most revisions that one key can have in the index at a time: 2^30, some 16 GiB.
 const MAX_CAPACITY: usize = (u32::MAX >> CAPACITY_SHIFT) as usize;
 
-const ALIGN: usize = align_of::<Slot<RevisionElement>>();
-const ELEMENTS: usize = size_of::<ListHeader>().next_multiple_of(ALIGN);
+const ALIGN: usize = align_of::<Slot<RevisionListEntry>>();
+const ELEMENTS: usize = size_of::<RevisionListHeader>().next_multiple_of(ALIGN);
 
 /// One revision of a key.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct RevisionElement {
+pub struct RevisionListEntry {
     main: i64,
     sub: u32,
     /// The revision's position in its generation (the key's life from creation to deletion), counted from 1 at the
@@ -35,7 +35,7 @@ pub struct RevisionElement {
     ordinal: u32,
 }
 
-impl RevisionElement {
+impl RevisionListEntry {
     fn revision(self) -> Revision {
         Revision::new(self.main, self.sub)
     }
@@ -47,24 +47,24 @@ impl RevisionElement {
 
 /// The create revision and version of a key's oldest retained revision, if compaction removed the key's creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GenerationOrigin {
+pub struct CompactedKeyOrigin {
     pub create_revision: i64,
     pub version: i64,
 }
 
-pub struct ListHeader {
+pub struct RevisionListHeader {
     length: AtomicU32,
-    /// The list's capacity, and flags for whether it stores leases and a `GenerationOrigin`.
+    /// The list's capacity, and flags for whether it stores leases and a `CompactedKeyOrigin`.
     shape: u32,
 }
 
 /// A pointer to a key's revision list. Copying it copies the pointer; freeing is explicit.
 #[derive(Clone, Copy)]
-pub struct List(NonNull<ListHeader>);
+pub struct RevisionList(NonNull<RevisionListHeader>);
 
-impl List {
+impl RevisionList {
     /// An empty list with the given capacity.
-    pub fn new(capacity: usize, origin: Option<GenerationOrigin>, leases: bool) -> List {
+    pub fn new(capacity: usize, origin: Option<CompactedKeyOrigin>, leases: bool) -> RevisionList {
         assert!(
             (1..=MAX_CAPACITY).contains(&capacity),
             "a key cannot have {capacity} revisions in the index: the limit is {MAX_CAPACITY}"
@@ -74,21 +74,21 @@ impl List {
         let layout = layout(shape);
         // SAFETY: the layout is never of size zero.
         let memory = unsafe { alloc(layout) };
-        let Some(header) = NonNull::new(memory.cast::<ListHeader>()) else {
+        let Some(header) = NonNull::new(memory.cast::<RevisionListHeader>()) else {
             handle_alloc_error(layout)
         };
         // SAFETY: the allocation is new, aligned for the header, and the offsets stay within `layout`.
         unsafe {
-            header.write(ListHeader {
+            header.write(RevisionListHeader {
                 length: AtomicU32::new(0),
                 shape,
             });
             for index in 0..capacity {
                 memory
                     .add(ELEMENTS)
-                    .cast::<Slot<RevisionElement>>()
+                    .cast::<Slot<RevisionListEntry>>()
                     .add(index)
-                    .write(Slot::new(RevisionElement::default()));
+                    .write(Slot::new(RevisionListEntry::default()));
             }
             if leases {
                 for index in 0..capacity {
@@ -102,24 +102,24 @@ impl List {
             if let Some(origin) = origin {
                 memory
                     .add(origin_offset(shape))
-                    .cast::<GenerationOrigin>()
+                    .cast::<CompactedKeyOrigin>()
                     .write(origin);
             }
         }
-        List(header)
+        RevisionList(header)
     }
 
-    /// The list at an address taken with [`List::address`].
+    /// The list at an address taken with [`RevisionList::address`].
     ///
     /// # Safety
     /// The address must be of a list that is not freed.
-    pub unsafe fn from_address(address: *mut ListHeader) -> List {
+    pub unsafe fn from_address(address: *mut RevisionListHeader) -> RevisionList {
         debug_assert!(!address.is_null());
         // SAFETY: a list's address is never null.
-        List(unsafe { NonNull::new_unchecked(address) })
+        RevisionList(unsafe { NonNull::new_unchecked(address) })
     }
 
-    pub fn address(self) -> *mut ListHeader {
+    pub fn address(self) -> *mut RevisionListHeader {
         self.0.as_ptr()
     }
 
@@ -140,7 +140,7 @@ impl List {
         // SAFETY: the caller guarantees that the list is alive until here; the layout is the one it was made with.
         unsafe {
             #[cfg(loom)]
-            (0..self.capacity()).for_each(|index| self.element(index).write(RevisionElement::default()));
+            (0..self.capacity()).for_each(|index| self.element(index).write(RevisionListEntry::default()));
             free(self.0.as_ptr().cast(), layout(self.shape()));
         }
     }
@@ -168,7 +168,7 @@ impl List {
         // SAFETY: the caller guarantees that the list is alive.
         let revisions = unsafe { self.revisions() };
         let last = revisions.last();
-        let element = RevisionElement {
+        let element = RevisionListEntry {
             main: revision.main,
             sub: revision.sub,
             ordinal: if tombstone {
@@ -183,7 +183,7 @@ impl List {
 
     /// # Safety
     /// As `push`.
-    unsafe fn push_element(self, element: RevisionElement, lease: i64) -> bool {
+    unsafe fn push_element(self, element: RevisionListEntry, lease: i64) -> bool {
         // SAFETY: the caller guarantees that the list is alive, and no element at or beyond the length has a reader.
         unsafe {
             let length = (*self.0.as_ptr()).length.load(Ordering::Relaxed) as usize;
@@ -204,13 +204,13 @@ impl List {
     ///
     /// # Safety
     /// The list must not be freed.
-    pub unsafe fn grown(self, leases: bool) -> List {
+    pub unsafe fn grown(self, leases: bool) -> RevisionList {
         // SAFETY: the caller guarantees that the list is alive; the copy is not shared yet.
         unsafe {
             let revisions = self.revisions();
             let capacity = revisions.length + (revisions.length / 2).max(2);
             let leases = leases || self.shape() & HAS_LEASES != 0;
-            let copy = List::new(capacity, revisions.origin(), leases);
+            let copy = RevisionList::new(capacity, revisions.origin(), leases);
             for index in 0..revisions.length {
                 copy.push_element(revisions.element(index), revisions.lease(index));
             }
@@ -222,16 +222,16 @@ impl List {
     ///
     /// # Safety
     /// The list must not be freed, and `from` must be below its length.
-    pub unsafe fn suffix(self, from: usize) -> List {
+    pub unsafe fn suffix(self, from: usize) -> RevisionList {
         // SAFETY: the caller guarantees that the list is alive; the copy is not shared yet.
         unsafe {
             let revisions = self.revisions();
             assert!(from < revisions.length, "a list is never empty");
             let first = revisions.element(from);
             let meta = revisions.meta(from);
-            let origin = meta.and_then(|meta| GenerationOrigin::of(meta.create_revision, meta.version, first.main));
+            let origin = meta.and_then(|meta| CompactedKeyOrigin::of(meta.create_revision, meta.version, first.main));
             let leases = (from..revisions.length).any(|index| revisions.lease(index) != 0);
-            let copy = List::new(revisions.length - from, origin, leases);
+            let copy = RevisionList::new(revisions.length - from, origin, leases);
             // Renumber from 1 the remaining revisions of the key's first generation (creation to deletion).
             let mut shift = first.ordinal.saturating_sub(1);
             for index in from..revisions.length {
@@ -256,7 +256,7 @@ impl List {
         (unsafe { self.shape() } >> CAPACITY_SHIFT) as usize
     }
 
-    unsafe fn element<'a>(self, index: usize) -> &'a Slot<RevisionElement> {
+    unsafe fn element<'a>(self, index: usize) -> &'a Slot<RevisionListEntry> {
         // SAFETY: the list is alive and `index` is below its capacity, as the caller guarantees.
         unsafe {
             &*self
@@ -264,7 +264,7 @@ impl List {
                 .as_ptr()
                 .cast::<u8>()
                 .add(ELEMENTS)
-                .cast::<Slot<RevisionElement>>()
+                .cast::<Slot<RevisionListEntry>>()
                 .add(index)
         }
     }
@@ -283,11 +283,11 @@ impl List {
     }
 }
 
-impl GenerationOrigin {
+impl CompactedKeyOrigin {
     /// The origin to store for a list whose first element is this version, written at `main`. `None` if that element
     /// starts its generation.
-    pub fn of(create_revision: i64, version: i64, main: i64) -> Option<GenerationOrigin> {
-        (version != 1 || create_revision != main).then_some(GenerationOrigin {
+    pub fn of(create_revision: i64, version: i64, main: i64) -> Option<CompactedKeyOrigin> {
+        (version != 1 || create_revision != main).then_some(CompactedKeyOrigin {
             create_revision,
             version,
         })
@@ -295,7 +295,7 @@ impl GenerationOrigin {
 }
 
 fn leases_offset(shape: u32) -> usize {
-    ELEMENTS + (shape >> CAPACITY_SHIFT) as usize * size_of::<Slot<RevisionElement>>()
+    ELEMENTS + (shape >> CAPACITY_SHIFT) as usize * size_of::<Slot<RevisionListEntry>>()
 }
 
 fn origin_offset(shape: u32) -> usize {
@@ -309,7 +309,7 @@ fn origin_offset(shape: u32) -> usize {
 
 fn layout(shape: u32) -> Layout {
     let origin = if shape & HAS_ORIGIN != 0 {
-        size_of::<GenerationOrigin>()
+        size_of::<CompactedKeyOrigin>()
     } else {
         0
     };
@@ -320,9 +320,9 @@ fn layout(shape: u32) -> Layout {
 /// The revisions of one key that were visible when the length of its revision list was loaded.
 #[derive(Clone, Copy)]
 pub struct KeyRevisions<'a> {
-    list: List,
+    list: RevisionList,
     length: usize,
-    borrowed: PhantomData<&'a ListHeader>,
+    borrowed: PhantomData<&'a RevisionListHeader>,
 }
 
 impl KeyRevisions<'_> {
@@ -341,7 +341,7 @@ impl KeyRevisions<'_> {
     }
 
     /// The last position whose element satisfies a condition that holds for a prefix of the list.
-    fn position_by(&self, holds: impl Fn(RevisionElement) -> bool) -> Option<usize> {
+    fn position_by(&self, holds: impl Fn(RevisionListEntry) -> bool) -> Option<usize> {
         let (mut low, mut high) = (0, self.length);
         if high > 0 && holds(self.element(high - 1)) {
             return Some(high - 1);
@@ -357,11 +357,11 @@ impl KeyRevisions<'_> {
     }
 
     /// The key's version at position `index`; `None` for a tombstone.
-    pub fn meta(&self, index: usize) -> Option<KeyMeta> {
+    pub fn meta(&self, index: usize) -> Option<KeyVersionMetadata> {
         let element = self.element(index);
         let back = element.ordinal.checked_sub(1)?;
         let first = index - back as usize;
-        let generation_start = GenerationOrigin {
+        let generation_start = CompactedKeyOrigin {
             create_revision: self.element(first).main,
             version: 1,
         };
@@ -370,7 +370,7 @@ impl KeyRevisions<'_> {
         } else {
             generation_start
         };
-        Some(KeyMeta {
+        Some(KeyVersionMetadata {
             revision: element.revision(),
             create_revision: origin.create_revision,
             version: origin.version + i64::from(back),
@@ -379,12 +379,12 @@ impl KeyRevisions<'_> {
     }
 
     /// The newest version at `at_main`; `None` if the key did not exist then.
-    pub fn meta_at(&self, at_main: i64) -> Option<KeyMeta> {
+    pub fn meta_at(&self, at_main: i64) -> Option<KeyVersionMetadata> {
         self.position_at(at_main).and_then(|index| self.meta(index))
     }
 
     /// The newest version; `None` if the key is deleted.
-    pub fn newest(&self) -> Option<KeyMeta> {
+    pub fn newest(&self) -> Option<KeyVersionMetadata> {
         self.length.checked_sub(1).and_then(|index| self.meta(index))
     }
 
@@ -406,11 +406,11 @@ impl KeyRevisions<'_> {
         }
     }
 
-    fn last(&self) -> Option<RevisionElement> {
+    fn last(&self) -> Option<RevisionListEntry> {
         self.length.checked_sub(1).map(|index| self.element(index))
     }
 
-    fn element(&self, index: usize) -> RevisionElement {
+    fn element(&self, index: usize) -> RevisionListEntry {
         assert!(index < self.length, "element {index} of {}", self.length);
         // SAFETY: the list is alive during the borrow; below the acquired length nobody writes.
         unsafe { self.list.element(index).read() }
@@ -427,7 +427,7 @@ impl KeyRevisions<'_> {
         }
     }
 
-    fn origin(&self) -> Option<GenerationOrigin> {
+    fn origin(&self) -> Option<CompactedKeyOrigin> {
         // SAFETY: the list is alive during the borrow; the flag says that an origin was written when it was made.
         unsafe {
             let shape = self.list.shape();
@@ -436,7 +436,7 @@ impl KeyRevisions<'_> {
                 .address()
                 .cast::<u8>()
                 .add(origin_offset(shape))
-                .cast::<GenerationOrigin>();
+                .cast::<CompactedKeyOrigin>();
             (shape & HAS_ORIGIN != 0).then(|| pointer.read())
         }
     }

@@ -7,7 +7,7 @@ pub const NEWEST: i64 = i64::MAX;
 
 /// The metadata of one version of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeyMeta {
+pub struct KeyVersionMetadata {
     /// The revision of the record.
     pub revision: Revision,
     /// Main revision at which the key was last created.
@@ -20,9 +20,9 @@ pub struct KeyMeta {
 
 /// The result of a put. The key's lease changed if `previous` and `current` have different leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Put {
+pub struct IndexPutResult {
     /// The key's version before the put, if the key existed.
-    pub previous: Option<KeyMeta>,
+    pub previous: Option<KeyVersionMetadata>,
     /// The version that the put wrote.
-    pub current: KeyMeta,
+    pub current: KeyVersionMetadata,
 }

@@ -5,7 +5,7 @@
 //! A B+tree of entries; an entry is a key and an append-only list of its revisions, tombstones among them (see `list`).
 //! The writer appends to the list of a live key in place, and copies the path for a creation, a deletion or a pruning
 //! (see `tree`). Nothing of it is visible before [`IndexWriter::publish`], which puts a new root and the caller's view
-//! into a cell as one immutable object (see `cell`). A reader pins it with [`Index::pin`], and ignores revisions in the
+//! into a cell as one immutable object (see `cell`). A reader pins it with [`SharedKeyIndex::pin`], and ignores revisions in the
 //! lists that are newer than the root it holds. So a pinned state is exact and unchanging, prunings included.
 //!
 //! A [`PinnedIndex`] keeps the epoch from advancing, and so keeps memory from being freed: it must not live across a
@@ -24,7 +24,7 @@
 //!
 //! # Guarantees
 //!
-//! Revision, create revision, version and lease of a [`KeyMeta`] are exact at every revision that no pruning has
+//! Revision, create revision, version and lease of a [`KeyVersionMetadata`] are exact at every revision that no pruning has
 //! passed. Compaction follows etcd's `keyIndex` (`server/storage/mvcc/key_index.go`, 3.7) for every history that etcd
 //! can produce; a key deleted and written again under one main revision, which etcd's transactions forbid, keeps its
 //! newest.
@@ -47,11 +47,11 @@ mod tree;
 
 use super::revision::Revision;
 use crate::io::corruption::REMEDY;
-pub use handles::{Index, IndexWriter, PinnedIndex};
-pub use meta::{KeyMeta, NEWEST, Put};
-pub use reader::KeyReader;
-pub use restore::RestoreBatch;
-pub use tree::Tree;
+pub use handles::{IndexWriter, PinnedIndex, SharedKeyIndex};
+pub use meta::{IndexPutResult, KeyVersionMetadata, NEWEST};
+pub use reader::KeyIndexReader;
+pub use restore::IndexRebuildBatch;
+pub use tree::KeyIndexTree;
 
 /// The first key that a paused index scan has not visited, where the next call resumes.
 pub type ResumeKey = Vec<u8>;

@@ -3,18 +3,18 @@
 //!
 //! Only `tests/models` compiles this file, so that loom builds a few files instead of the whole server. loom runs the
 //! real `cell`, `list` and `entry` on its own atomics and cells. Memory is overwritten when it is freed (see
-//! `List::free`), so a use after free is a race and fails the model.
+//! `RevisionList::free`), so a use after free is a race and fails the model.
 
 use super::NEWEST;
-use super::cell::PublishCell;
+use super::cell::RcuCell;
 use super::entry::Entry;
-use super::list::List;
+use super::list::RevisionList;
 use super::sync::{Slot, pin};
 use crate::mvcc::revision::Revision;
 use loom::sync::Arc;
 
 /// The published state of the modelled index: one key's entry, and the newest main revision that a reader may read.
-struct State {
+struct LoomIndexState {
     entry: Entry,
     last_main: i64,
     /// Stands in for the store view. Overwritten on drop, so that loom detects a later read.
@@ -22,13 +22,13 @@ struct State {
 }
 
 // SAFETY: the entry is only read through this type, and is freed only when it has no readers.
-unsafe impl Send for State {}
+unsafe impl Send for LoomIndexState {}
 // SAFETY: as for `Send`: the entry is only read, and is freed only when it has no readers.
-unsafe impl Sync for State {}
+unsafe impl Sync for LoomIndexState {}
 
-impl State {
-    fn new(entry: Entry, last_main: i64) -> State {
-        State {
+impl LoomIndexState {
+    fn new(entry: Entry, last_main: i64) -> LoomIndexState {
+        LoomIndexState {
             entry,
             last_main,
             view: Slot::new(last_main),
@@ -36,22 +36,22 @@ impl State {
     }
 }
 
-impl Drop for State {
+impl Drop for LoomIndexState {
     fn drop(&mut self) {
         // SAFETY: loom checks that no reader accesses the slot.
         unsafe { self.view.write(-1) };
     }
 }
 
-type Cell = PublishCell<State, Vec<RetiredList>>;
+type Cell = RcuCell<LoomIndexState, Vec<RetiredRevisionList>>;
 
 /// A replaced revision list that waits to be freed, as in the tree's garbage.
-struct RetiredList(List);
+struct RetiredRevisionList(RevisionList);
 
 // SAFETY: nothing else accesses the list when it is dropped.
-unsafe impl Send for RetiredList {}
+unsafe impl Send for RetiredRevisionList {}
 
-impl Drop for RetiredList {
+impl Drop for RetiredRevisionList {
     fn drop(&mut self) {
         // SAFETY: the list is retired only once.
         unsafe { self.0.free() };
@@ -60,14 +60,14 @@ impl Drop for RetiredList {
 
 /// A new entry with one revision, `main`, in a list of the given capacity.
 fn entry(main: i64, capacity: usize) -> Entry {
-    let list = List::new(capacity, None, false);
+    let list = RevisionList::new(capacity, None, false);
     // SAFETY: the list is new.
     assert!(unsafe { list.push(Revision::new(main, 0), false, 0) });
     Entry::new(b"k", list)
 }
 
 /// Mirrors the tree's put of a live key: appends to the list, or replaces it with a larger one.
-fn append(entry: Entry, main: i64, lease: i64) -> Vec<RetiredList> {
+fn append(entry: Entry, main: i64, lease: i64) -> Vec<RetiredRevisionList> {
     // SAFETY: only the writer calls this, and it frees memory only when it publishes.
     unsafe {
         let list = entry.list();
@@ -77,7 +77,7 @@ fn append(entry: Entry, main: i64, lease: i64) -> Vec<RetiredList> {
         let grown = list.grown(lease != 0);
         assert!(grown.push(Revision::new(main, 0), false, lease));
         entry.set_list(grown);
-        vec![RetiredList(list)]
+        vec![RetiredRevisionList(list)]
     }
 }
 
@@ -107,7 +107,7 @@ fn read(cell: &Cell) -> i64 {
 fn a_reader_sees_whole_states_in_order() {
     loom::model(|| {
         let entry = entry(2, 2);
-        let cell = Arc::new(PublishCell::new(State::new(entry, 2)));
+        let cell = Arc::new(RcuCell::new(LoomIndexState::new(entry, 2)));
         let readers: Vec<_> = (0..1)
             .map(|_| {
                 let cell = Arc::clone(&cell);
@@ -121,7 +121,7 @@ fn a_reader_sees_whole_states_in_order() {
         // The first append fits in the revision list; the second needs a larger list with leases.
         for (main, lease) in [(3, 0), (4, 9)] {
             let garbage = append(entry, main, lease);
-            cell.replace(State::new(entry, main), garbage);
+            cell.replace(LoomIndexState::new(entry, main), garbage);
         }
         readers
             .into_iter()
@@ -137,7 +137,7 @@ fn a_reader_sees_whole_states_in_order() {
 fn unpublished_revisions_do_no_harm() {
     loom::model(|| {
         let entry = entry(2, 3);
-        let cell = Arc::new(PublishCell::new(State::new(entry, 2)));
+        let cell = Arc::new(RcuCell::new(LoomIndexState::new(entry, 2)));
         let reader = {
             let cell = Arc::clone(&cell);
             loom::thread::spawn(move || read(&cell))
@@ -145,7 +145,7 @@ fn unpublished_revisions_do_no_harm() {
         // Three appends before one publication: two fit in the revision list, the third does not.
         let mut garbage = Vec::new();
         (3..6).for_each(|main| garbage.extend(append(entry, main, 0)));
-        cell.replace(State::new(entry, 5), garbage);
+        cell.replace(LoomIndexState::new(entry, 5), garbage);
         cell.released().for_each(drop);
         assert!([2, 5].contains(&reader.join().expect("the reader ends")));
     });
@@ -155,7 +155,7 @@ fn unpublished_revisions_do_no_harm() {
 fn two_readers_and_a_replaced_entry() {
     loom::model(|| {
         let old = entry(2, 1);
-        let cell = Arc::new(PublishCell::new(State::new(old, 2)));
+        let cell = Arc::new(RcuCell::new(LoomIndexState::new(old, 2)));
         let readers: Vec<_> = (0..2)
             .map(|_| {
                 let cell = Arc::clone(&cell);
@@ -167,8 +167,8 @@ fn two_readers_and_a_replaced_entry() {
         // SAFETY: the list is alive until it is retired below.
         let new = Entry::new(b"k", unsafe { list.suffix(0) });
         let mut garbage = append(new, 3, 0);
-        garbage.push(RetiredList(list));
-        cell.replace(State::new(new, 3), garbage);
+        garbage.push(RetiredRevisionList(list));
+        cell.replace(LoomIndexState::new(new, 3), garbage);
         cell.released().for_each(drop);
         for reader in readers {
             assert!([2, 3].contains(&reader.join().expect("the reader ends")));
@@ -187,7 +187,7 @@ fn two_readers_and_a_replaced_entry() {
 fn freeing_too_early_is_found() {
     loom::model(|| {
         let entry = entry(2, 1);
-        let cell = Arc::new(PublishCell::new(State::new(entry, 2)));
+        let cell = Arc::new(RcuCell::new(LoomIndexState::new(entry, 2)));
         let reader = {
             let cell = Arc::clone(&cell);
             loom::thread::spawn(move || read(&cell))

@@ -5,7 +5,7 @@
 //! Counts and live bits describe the root that the node belongs to. `changed` is the revision since which they hold, so
 //! a read at that revision or later can use them instead of checking each key.
 //!
-//! **Pointer validity.** A `&Node` derives from a pinned root or from the writer's own root. Its entries and children
+//! **Pointer validity.** A `&IndexTreeNode` derives from a pinned root or from the writer's own root. Its entries and children
 //! are retired only after that root is replaced, so they are valid as long as the reference. Every `unsafe` below
 //! relies on this and on nothing else.
 //!
@@ -19,7 +19,7 @@ use std::cmp::Ordering;
 use std::mem::offset_of;
 use std::ops::Range;
 
-/// Keys in a leaf: one for each bit of `Leaf::live`.
+/// Keys in a leaf: one for each bit of `LeafTreeNode::live`.
 pub const LEAF_KEYS: usize = 64;
 /// Children of an inner node; chosen so that both kinds of node are of one size.
 pub const INNER_CHILDREN: usize = 26;
@@ -28,13 +28,13 @@ const PREFIX_BYTES: usize = 56;
 /// The number of eight-byte key fragments in a cache line.
 const LINE: usize = 8;
 /// A search only reads this many bytes at the start of a node. The `repr(C)` field order ensures this.
-pub const SEARCHED_BYTES: usize = 2 * size_of::<u64>() + offset_of!(Leaf, keys.entries);
-const _: () = assert!(offset_of!(Inner, separators.entries) <= offset_of!(Leaf, keys.entries));
+pub const SEARCHED_BYTES: usize = 2 * size_of::<u64>() + offset_of!(LeafTreeNode, keys.entries);
+const _: () = assert!(offset_of!(InnerTreeNode, separators.entries) <= offset_of!(LeafTreeNode, keys.entries));
 
 /// A node, and the number of the write batch that created it.
 #[derive(Clone)]
 #[repr(C)]
-pub struct Node {
+pub struct IndexTreeNode {
     pub batch: u64,
     pub kind: NodeKind,
 }
@@ -42,13 +42,13 @@ pub struct Node {
 #[derive(Clone)]
 #[repr(u8)]
 pub enum NodeKind {
-    Leaf(Leaf),
-    Inner(Inner),
+    Leaf(LeafTreeNode),
+    Inner(InnerTreeNode),
 }
 
 #[derive(Clone)]
 #[repr(C)]
-pub struct Leaf {
+pub struct LeafTreeNode {
     pub keys: NodeKeys<LEAF_KEYS>,
     /// Bit `i` is set if key `i` is live (not deleted) at revision `changed` and ever since.
     pub live: u64,
@@ -58,8 +58,8 @@ pub struct Leaf {
 
 #[derive(Clone)]
 #[repr(C)]
-pub struct Inner {
-    pub children: [*mut Node; INNER_CHILDREN],
+pub struct InnerTreeNode {
+    pub children: [*mut IndexTreeNode; INNER_CHILDREN],
     /// Separator `i` is above every key of child `i` and not above any key of child `i + 1`.
     pub separators: NodeKeys<{ INNER_CHILDREN - 1 }>,
     /// Live keys below each child.
@@ -82,22 +82,22 @@ pub struct NodeKeys<const N: usize> {
     entries: [Entry; N],
 }
 
-impl Node {
-    pub fn leaf(batch: u64, leaf: Leaf) -> *mut Node {
-        Box::into_raw(Box::new(Node {
+impl IndexTreeNode {
+    pub fn leaf(batch: u64, leaf: LeafTreeNode) -> *mut IndexTreeNode {
+        Box::into_raw(Box::new(IndexTreeNode {
             batch,
             kind: NodeKind::Leaf(leaf),
         }))
     }
 
-    pub fn inner(batch: u64, inner: Inner) -> *mut Node {
-        Box::into_raw(Box::new(Node {
+    pub fn inner(batch: u64, inner: InnerTreeNode) -> *mut IndexTreeNode {
+        Box::into_raw(Box::new(IndexTreeNode {
             batch,
             kind: NodeKind::Inner(inner),
         }))
     }
 
-    /// Live keys below this node, for a read at [`Node::changed`] or later.
+    /// Live keys below this node, for a read at [`IndexTreeNode::changed`] or later.
     pub fn live(&self) -> u64 {
         match &self.kind {
             NodeKind::Leaf(leaf) => u64::from(leaf.live.count_ones()),
@@ -122,15 +122,15 @@ impl Node {
     }
 }
 
-impl Leaf {
+impl LeafTreeNode {
     /// Builds a leaf from keys, each with a flag for whether it is live (not deleted).
-    pub fn of(marked_keys: &[(Entry, bool)], changed: i64) -> Leaf {
+    pub fn of(marked_keys: &[(Entry, bool)], changed: i64) -> LeafTreeNode {
         let entries: Vec<Entry> = marked_keys.iter().map(|(entry, _)| *entry).collect();
         let live = marked_keys
             .iter()
             .enumerate()
             .map(|(at, (_, live))| u64::from(*live) << at);
-        Leaf {
+        LeafTreeNode {
             keys: NodeKeys::of(&entries),
             live: live.sum(),
             changed,
@@ -166,8 +166,8 @@ impl Leaf {
     }
 
     /// Moves the keys from `at` on into a new leaf.
-    pub fn split_off(&mut self, at: usize) -> Leaf {
-        let right = Leaf {
+    pub fn split_off(&mut self, at: usize) -> LeafTreeNode {
+        let right = LeafTreeNode {
             keys: NodeKeys::of(&self.keys.entries()[at..]),
             live: if at < LEAF_KEYS { self.live >> at } else { 0 },
             changed: self.changed,
@@ -188,15 +188,15 @@ fn below(at: usize) -> u64 {
     if at < 64 { (1 << at) - 1 } else { u64::MAX }
 }
 
-impl Inner {
+impl InnerTreeNode {
     /// Builds an inner node from one or more `children`, with a separator key between every two.
-    pub fn of(children: &[*mut Node], separators: &[Entry]) -> Inner {
+    pub fn of(children: &[*mut IndexTreeNode], separators: &[Entry]) -> InnerTreeNode {
         assert_eq!(
             children.len(),
             separators.len() + 1,
             "a separator between every two children"
         );
-        let mut inner = Inner {
+        let mut inner = InnerTreeNode {
             separators: NodeKeys::of(separators),
             children: [std::ptr::null_mut(); INNER_CHILDREN],
             counts: [0; INNER_CHILDREN],
@@ -229,14 +229,14 @@ impl Inner {
         }
     }
 
-    pub fn child(&self, at: usize) -> &Node {
+    pub fn child(&self, at: usize) -> &IndexTreeNode {
         assert!(at < self.len(), "child {at} of {}", self.len());
         // SAFETY: children of a reachable node are valid (see the module documentation).
         unsafe { &*self.children[at] }
     }
 
     /// Sets a child and caches its live count and `changed` revision.
-    pub fn set_child(&mut self, at: usize, child: *mut Node) {
+    pub fn set_child(&mut self, at: usize, child: *mut IndexTreeNode) {
         self.children[at] = child;
         // SAFETY: the writer has just made or found the child in its own tree.
         let child = unsafe { &*child };
@@ -245,7 +245,7 @@ impl Inner {
     }
 
     /// Inserts `child` at position `at`, with `separator` between it and its left sibling.
-    pub fn insert(&mut self, at: usize, separator: Entry, child: *mut Node) {
+    pub fn insert(&mut self, at: usize, separator: Entry, child: *mut IndexTreeNode) {
         let length = self.len();
         self.separators.insert(at - 1, separator);
         self.children.copy_within(at..length, at + 1);
@@ -264,8 +264,8 @@ impl Inner {
     }
 
     /// Moves the children from `at` on into a new node. Also returns the separator between the two nodes.
-    pub fn split_off(&mut self, at: usize) -> (Entry, Inner) {
-        let right = Inner::of(&self.children[at..self.len()], &self.separators.entries()[at..]);
+    pub fn split_off(&mut self, at: usize) -> (Entry, InnerTreeNode) {
+        let right = InnerTreeNode::of(&self.children[at..self.len()], &self.separators.entries()[at..]);
         let separator = self.separators.entries()[at - 1];
         self.separators.truncate(at - 1);
         (separator, right)

@@ -7,8 +7,8 @@
 pub(super) mod prefetch;
 
 use super::entry::Entry;
-use super::node::{Leaf, Node, NodeKind};
-use super::{KeyMeta, ResumeKey};
+use super::node::{IndexTreeNode, LeafTreeNode, NodeKind};
+use super::{KeyVersionMetadata, ResumeKey};
 use crate::limits::INDEX_SLICE_ENTRIES;
 use crate::mvcc::revision::Revision;
 use crate::proto::interval::RangeEnd;
@@ -16,7 +16,7 @@ use std::ops::ControlFlow;
 
 /// The root node of one immutable state of the index tree, valid as long as that state is pinned.
 #[derive(Clone, Copy)]
-pub struct Root<'t>(&'t Node);
+pub struct IndexTreeRoot<'t>(&'t IndexTreeNode);
 
 /// The part of a range that concerns a node. A bound is `None` if the range extends past that end of the node.
 #[derive(Clone, Copy)]
@@ -26,18 +26,18 @@ struct KeyBounds<'a> {
 }
 
 /// A walk over the B+tree leaves of a key range, which pauses after a bounded number of keys.
-struct LeafWalk<F> {
+struct LeafRangeTraversal<F> {
     at_main: i64,
     budget: usize,
     visit: F,
 }
 
-impl<'t> Root<'t> {
-    pub fn new(node: &'t Node) -> Root<'t> {
-        Root(node)
+impl<'t> IndexTreeRoot<'t> {
+    pub fn new(node: &'t IndexTreeNode) -> IndexTreeRoot<'t> {
+        IndexTreeRoot(node)
     }
 
-    pub fn node(self) -> &'t Node {
+    pub fn node(self) -> &'t IndexTreeNode {
         self.0
     }
 
@@ -52,18 +52,18 @@ impl<'t> Root<'t> {
         }
     }
 
-    pub fn get(self, key: &[u8], at_main: i64) -> Option<KeyMeta> {
+    pub fn get(self, key: &[u8], at_main: i64) -> Option<KeyVersionMetadata> {
         // SAFETY: an entry of a pinned root is valid while the root is.
         unsafe { self.entry(key)?.revisions() }.meta_at(at_main)
     }
 
-    pub fn get_at_each<const N: usize>(self, key: &[u8], at_mains: [i64; N]) -> [Option<KeyMeta>; N] {
+    pub fn get_at_each<const N: usize>(self, key: &[u8], at_mains: [i64; N]) -> [Option<KeyVersionMetadata>; N] {
         let entry = self.entry(key);
         // SAFETY: an entry of a pinned root is valid while the root is.
         at_mains.map(|at_main| unsafe { entry?.revisions() }.meta_at(at_main))
     }
 
-    pub fn get_before(self, key: &[u8], revision: Revision) -> Option<KeyMeta> {
+    pub fn get_before(self, key: &[u8], revision: Revision) -> Option<KeyVersionMetadata> {
         // SAFETY: an entry of a pinned root is valid while the root is.
         let revisions = unsafe { self.entry(key)?.revisions() };
         revisions
@@ -81,7 +81,7 @@ impl<'t> Root<'t> {
         start: &[u8],
         end: RangeEnd<'_>,
         at_main: i64,
-        mut visit: impl FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+        mut visit: impl FnMut(&[u8], KeyVersionMetadata) -> ControlFlow<()>,
     ) -> Option<ResumeKey> {
         let Some(bounds) = KeyBounds::new(start, end) else {
             // A single key needs no resume key, even if `visit` breaks.
@@ -90,7 +90,7 @@ impl<'t> Root<'t> {
             }
             return None;
         };
-        let mut walk = LeafWalk {
+        let mut walk = LeafRangeTraversal {
             at_main,
             budget: INDEX_SLICE_ENTRIES,
             visit,
@@ -103,7 +103,7 @@ impl<'t> Root<'t> {
             return (u64::from(self.get(start, at_main).is_some()), None);
         };
         let mut total = 0;
-        let mut walk = LeafWalk {
+        let mut walk = LeafRangeTraversal {
             at_main,
             budget: INDEX_SLICE_ENTRIES,
             visit: |keys: u64| total += keys,
@@ -126,7 +126,10 @@ impl<'a> KeyBounds<'a> {
     }
 
     /// The children of a node that overlap the range, each with its own bounds.
-    fn children<'n>(self, inner: &'n super::node::Inner) -> impl Iterator<Item = (usize, KeyBounds<'a>)> + use<'n, 'a> {
+    fn children<'n>(
+        self,
+        inner: &'n super::node::InnerTreeNode,
+    ) -> impl Iterator<Item = (usize, KeyBounds<'a>)> + use<'n, 'a> {
         let first = self.start.map_or(0, |start| inner.child_for(start));
         let last = self.end.map_or(inner.len() - 1, |end| inner.child_before(end));
         (first..=last).map(move |at| {
@@ -137,7 +140,7 @@ impl<'a> KeyBounds<'a> {
     }
 
     /// The positions of a leaf's keys that are in the interval.
-    fn positions(self, leaf: &Leaf) -> std::ops::Range<usize> {
+    fn positions(self, leaf: &LeafTreeNode) -> std::ops::Range<usize> {
         let find = |key| leaf.keys.search(key).unwrap_or_else(|at| at);
         let from = self.start.map_or(0, find);
         from..self.end.map_or(leaf.keys.len(), find).max(from)
@@ -148,9 +151,9 @@ impl<'a> KeyBounds<'a> {
     }
 }
 
-impl<F: FnMut(&[u8], KeyMeta) -> ControlFlow<()>> LeafWalk<F> {
+impl<F: FnMut(&[u8], KeyVersionMetadata) -> ControlFlow<()>> LeafRangeTraversal<F> {
     /// Visits the live keys below a node. Breaks with the key to resume from.
-    fn range(&mut self, node: &Node, bounds: KeyBounds<'_>) -> ControlFlow<ResumeKey> {
+    fn range(&mut self, node: &IndexTreeNode, bounds: KeyBounds<'_>) -> ControlFlow<ResumeKey> {
         match &node.kind {
             NodeKind::Inner(inner) => {
                 for (at, bounds) in bounds.children(inner) {
@@ -177,9 +180,9 @@ impl<F: FnMut(&[u8], KeyMeta) -> ControlFlow<()>> LeafWalk<F> {
     }
 }
 
-impl<F: FnMut(u64)> LeafWalk<F> {
+impl<F: FnMut(u64)> LeafRangeTraversal<F> {
     /// Reports the number of live keys below a node. Breaks with the key to resume from.
-    fn count(&mut self, node: &Node, bounds: KeyBounds<'_>) -> ControlFlow<ResumeKey> {
+    fn count(&mut self, node: &IndexTreeNode, bounds: KeyBounds<'_>) -> ControlFlow<ResumeKey> {
         match &node.kind {
             NodeKind::Inner(inner) => {
                 for (at, bounds) in bounds.children(inner) {
@@ -205,7 +208,7 @@ impl<F: FnMut(u64)> LeafWalk<F> {
     }
 }
 
-impl<F> LeafWalk<F> {
+impl<F> LeafRangeTraversal<F> {
     /// Charges `key` to the walk's work budget; breaks with `key` as the resume point if the budget is exhausted.
     fn spend(&mut self, key: &[u8]) -> ControlFlow<ResumeKey> {
         match self.budget.checked_sub(1) {
@@ -218,7 +221,7 @@ impl<F> LeafWalk<F> {
     }
 }
 
-fn meta_at(leaf: &Leaf, at: usize, at_main: i64) -> Option<KeyMeta> {
+fn meta_at(leaf: &LeafTreeNode, at: usize, at_main: i64) -> Option<KeyVersionMetadata> {
     // SAFETY: an entry of a pinned root is valid while the root is.
     unsafe { leaf.keys.entries()[at].revisions() }.meta_at(at_main)
 }

@@ -1,13 +1,13 @@
 //! The read interface that the writer's index tree and a reader's pinned index share.
 
-use super::{KeyMeta, ResumeKey};
+use super::{KeyVersionMetadata, ResumeKey};
 use crate::proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 
 /// Reads an index. [`PinnedIndex`](super::PinnedIndex) documents the methods.
-pub trait KeyReader {
+pub trait KeyIndexReader {
     /// The version of `key` that a read at `at_main` sees.
-    fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta>;
+    fn get(&self, key: &[u8], at_main: i64) -> Option<KeyVersionMetadata>;
 
     /// Visits a bounded number of the keys from `start` to `end`. Returns the key to resume from, if any.
     fn range(
@@ -15,7 +15,7 @@ pub trait KeyReader {
         start: &[u8],
         end: RangeEnd<'_>,
         at_main: i64,
-        visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&[u8], KeyVersionMetadata) -> ControlFlow<()>,
     ) -> Option<ResumeKey>;
 
     /// Counts the keys from `start` to `end`, with bounded work. Also returns the key to resume from, if any.

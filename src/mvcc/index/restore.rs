@@ -10,9 +10,9 @@ use crate::mvcc::revision::Revision;
 
 /// Consecutive records of the store, without their values, from which the key index is rebuilt.
 #[derive(Debug, Default)]
-pub struct RestoreBatch {
+pub struct IndexRebuildBatch {
     keys: Vec<u8>,
-    rows: Vec<RestoredRecord>,
+    rows: Vec<RestoredKeyVersion>,
     /// The length of the common prefix of all keys.
     prefix: usize,
     /// The records ordered by key and then revision, as (eight bytes after the prefix, record index). Empty until
@@ -21,7 +21,7 @@ pub struct RestoreBatch {
 }
 
 #[derive(Debug)]
-struct RestoredRecord {
+struct RestoredKeyVersion {
     key_start: usize,
     key_length: u32,
     tombstone: bool,
@@ -31,7 +31,7 @@ struct RestoredRecord {
     lease: i64,
 }
 
-impl RestoreBatch {
+impl IndexRebuildBatch {
     /// Adds a record to the batch. Its revision must be higher than those added before.
     pub fn push(&mut self, revision: Revision, record: &KeyValueView<'_>, tombstone: bool) -> Result<(), RestoreError> {
         assert!(self.order.is_empty(), "cannot push to a sorted batch");
@@ -43,7 +43,7 @@ impl RestoreBatch {
             Some(_) => self.prefix = common_prefix(&self.keys[..self.prefix], record.key),
             None => self.prefix = record.key.len(),
         }
-        self.rows.push(RestoredRecord {
+        self.rows.push(RestoredKeyVersion {
             key_start: self.keys.len(),
             key_length: u32::try_from(record.key.len()).expect("a key is far shorter than 4 GiB: requests are bounded"),
             tombstone,

@@ -10,27 +10,27 @@ mod restore;
 
 use super::entry::Entry;
 use super::garbage::{RetiredAllocation, free_below};
-use super::list::{GenerationOrigin, List};
-use super::node::{INNER_CHILDREN, Inner, LEAF_KEYS, Leaf, Node, NodeKind, common_prefix};
-use super::read::Root;
-use super::{KeyMeta, KeyReader, Put, ResumeKey};
+use super::list::{CompactedKeyOrigin, RevisionList};
+use super::node::{INNER_CHILDREN, IndexTreeNode, InnerTreeNode, LEAF_KEYS, LeafTreeNode, NodeKind, common_prefix};
+use super::read::IndexTreeRoot;
+use super::{IndexPutResult, KeyIndexReader, KeyVersionMetadata, ResumeKey};
 use crate::mvcc::revision::Revision;
 use crate::proto::interval::RangeEnd;
-use entry_cache::EntryCache;
+use entry_cache::IndexEntryCache;
 use std::ops::ControlFlow;
 use std::ptr::null_mut;
 
 /// The writer's tree.
 ///
 /// Startup and snapshot installation fill a standalone tree; an [`super::IndexWriter`] shares one with readers.
-pub struct Tree {
-    pub(super) root: *mut Node,
+pub struct KeyIndexTree {
+    pub(super) root: *mut IndexTreeNode,
     /// The number of the current write batch. Nodes that it created are unpublished.
     batch: u64,
     /// Whether the tree was ever published; if not, removed nodes, entries and lists are freed at once.
     shared: bool,
     garbage: Vec<RetiredAllocation>,
-    entry_cache: EntryCache,
+    entry_cache: IndexEntryCache,
     bytes: usize,
     keys: usize,
     live_key_bytes: usize,
@@ -39,14 +39,14 @@ pub struct Tree {
 }
 
 // SAFETY: the tree owns everything that it points to, and its raw pointers are followed only through it.
-unsafe impl Send for Tree {}
-// SAFETY: through `&Tree` everything is only read.
-unsafe impl Sync for Tree {}
+unsafe impl Send for KeyIndexTree {}
+// SAFETY: through `&KeyIndexTree` everything is only read.
+unsafe impl Sync for KeyIndexTree {}
 
 /// The result of splitting a node: its new right sibling, and the separator between the two.
 struct NodeSplit {
     separator: Entry,
-    right: *mut Node,
+    right: *mut IndexTreeNode,
 }
 
 /// The memory cost of an allocation of `size` bytes, including the allocator's overhead.
@@ -54,23 +54,23 @@ fn cost(size: usize) -> usize {
     (size + size_of::<usize>()).next_multiple_of(16)
 }
 
-const NODE_COST: usize = size_of::<Node>();
+const NODE_COST: usize = size_of::<IndexTreeNode>();
 
-impl Default for Tree {
-    fn default() -> Tree {
-        Tree::new()
+impl Default for KeyIndexTree {
+    fn default() -> KeyIndexTree {
+        KeyIndexTree::new()
     }
 }
 
-impl Tree {
+impl KeyIndexTree {
     /// A tree without keys.
-    pub fn new() -> Tree {
-        Tree {
-            root: Node::leaf(0, Leaf::of(&[], 0)),
+    pub fn new() -> KeyIndexTree {
+        KeyIndexTree {
+            root: IndexTreeNode::leaf(0, LeafTreeNode::of(&[], 0)),
             batch: 0,
             shared: false,
             garbage: Vec::new(),
-            entry_cache: EntryCache::new(),
+            entry_cache: IndexEntryCache::new(),
             bytes: NODE_COST,
             keys: 0,
             live_key_bytes: 0,
@@ -104,9 +104,9 @@ impl Tree {
         self.last
     }
 
-    pub(super) fn root(&self) -> Root<'_> {
+    pub(super) fn root(&self) -> IndexTreeRoot<'_> {
         // SAFETY: the root is valid while the tree is, and nothing is freed while the tree is borrowed.
-        Root::new(unsafe { &*self.root })
+        IndexTreeRoot::new(unsafe { &*self.root })
     }
 
     /// Looks up a batch of keys that are about to be written and caches their entries. The batch limit is that of
@@ -124,13 +124,13 @@ impl Tree {
     }
 
     /// Like [`super::PinnedIndex::get`], including unpublished changes.
-    pub fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta> {
+    pub fn get(&self, key: &[u8], at_main: i64) -> Option<KeyVersionMetadata> {
         // SAFETY: the entry was found in the writer's tree.
         unsafe { self.entry(key)?.revisions() }.meta_at(at_main)
     }
 
     /// Like [`super::PinnedIndex::get_before`], including unpublished changes.
-    pub fn get_before(&self, key: &[u8], revision: Revision) -> Option<KeyMeta> {
+    pub fn get_before(&self, key: &[u8], revision: Revision) -> Option<KeyVersionMetadata> {
         self.root().get_before(key, revision)
     }
 
@@ -140,7 +140,7 @@ impl Tree {
         start: &[u8],
         end: RangeEnd<'_>,
         at_main: i64,
-        visit: impl FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+        visit: impl FnMut(&[u8], KeyVersionMetadata) -> ControlFlow<()>,
     ) -> Option<ResumeKey> {
         self.root().range(start, end, at_main, visit)
     }
@@ -159,7 +159,7 @@ impl Tree {
     ///
     /// # Panics
     /// When `revision` is not above the newest change of the tree: revisions are made by the one writer, in order.
-    pub fn put(&mut self, key: &[u8], revision: Revision, lease: i64) -> Put {
+    pub fn put(&mut self, key: &[u8], revision: Revision, lease: i64) -> IndexPutResult {
         let found = self.entry(key);
         self.advance(revision);
         let previous = match found {
@@ -183,21 +183,21 @@ impl Tree {
             Some(meta) => (meta.create_revision, meta.version + 1),
             None => (revision.main, 1),
         };
-        let current = KeyMeta {
+        let current = KeyVersionMetadata {
             revision,
             create_revision,
             version,
             lease,
         };
-        Put { previous, current }
+        IndexPutResult { previous, current }
     }
 
     /// Records that `key` was deleted at `revision` and returns its last version. Does nothing if the key does not
     /// exist.
     ///
     /// # Panics
-    /// As [`Tree::put`].
-    pub fn delete(&mut self, key: &[u8], revision: Revision) -> Option<KeyMeta> {
+    /// As [`KeyIndexTree::put`].
+    pub fn delete(&mut self, key: &[u8], revision: Revision) -> Option<KeyVersionMetadata> {
         let entry = self.entry(key)?;
         // SAFETY: the entry was found in the writer's tree.
         let previous = unsafe { entry.revisions() }.newest()?;
@@ -283,10 +283,10 @@ impl Tree {
         key: &[u8],
         revision: Revision,
         tombstone: bool,
-        origin: Option<GenerationOrigin>,
+        origin: Option<CompactedKeyOrigin>,
         lease: i64,
     ) -> Entry {
-        let list = List::new(1, origin, lease != 0);
+        let list = RevisionList::new(1, origin, lease != 0);
         // SAFETY: the list is new.
         let pushed = unsafe { list.push(revision, tombstone, lease) };
         assert!(pushed, "a new list has capacity for one revision");
@@ -303,7 +303,7 @@ impl Tree {
         let (root, split) = self.insert(self.root, entry, live, main);
         self.root = root;
         if let Some(NodeSplit { separator, right }) = split {
-            self.root = self.alloc_inner(Inner::of(&[root, right], &[separator]));
+            self.root = self.alloc_inner(InnerTreeNode::of(&[root, right], &[separator]));
         }
     }
 
@@ -316,7 +316,7 @@ impl Tree {
 
     /// Makes the path to an existing key writable and returns its leaf and position. For a creation or deletion,
     /// `created` is (whether the key is now live, main revision), and the live-key counts on the path are updated.
-    fn writable_leaf(&mut self, key: &[u8], created: Option<(bool, i64)>) -> (&mut Leaf, usize) {
+    fn writable_leaf(&mut self, key: &[u8], created: Option<(bool, i64)>) -> (&mut LeafTreeNode, usize) {
         self.root = self.make_writable(self.root);
         let mut node = self.root;
         loop {
@@ -344,7 +344,13 @@ impl Tree {
     }
 
     /// Inserts a new entry below `node`. Returns the writable node, and a split if it was full.
-    fn insert(&mut self, node: *mut Node, entry: Entry, live: bool, main: i64) -> (*mut Node, Option<NodeSplit>) {
+    fn insert(
+        &mut self,
+        node: *mut IndexTreeNode,
+        entry: Entry,
+        live: bool,
+        main: i64,
+    ) -> (*mut IndexTreeNode, Option<NodeSplit>) {
         let node = self.make_writable(node);
         // SAFETY: the entry is alive; a writable node is unpublished, so only the writer can reach it.
         let (key, kind): (&[u8], _) = unsafe { (entry.key(), &mut (*node).kind) };
@@ -364,7 +370,7 @@ impl Tree {
         (node, split)
     }
 
-    fn insert_in_leaf(&mut self, leaf: &mut Leaf, at: usize, entry: Entry, live: bool) -> Option<NodeSplit> {
+    fn insert_in_leaf(&mut self, leaf: &mut LeafTreeNode, at: usize, entry: Entry, live: bool) -> Option<NodeSplit> {
         if !leaf.keys.is_full() {
             leaf.insert(at, entry, live);
             return None;
@@ -381,13 +387,13 @@ impl Tree {
         Some(NodeSplit { separator, right })
     }
 
-    fn insert_in_inner(&mut self, inner: &mut Inner, at: usize, split: NodeSplit) -> Option<NodeSplit> {
+    fn insert_in_inner(&mut self, inner: &mut InnerTreeNode, at: usize, split: NodeSplit) -> Option<NodeSplit> {
         if inner.len() < INNER_CHILDREN {
             inner.insert(at, split.separator, split.right);
             return None;
         }
         if at == INNER_CHILDREN {
-            let right = self.alloc_inner(Inner::of(&[split.right], &[]));
+            let right = self.alloc_inner(InnerTreeNode::of(&[split.right], &[]));
             return Some(NodeSplit { right, ..split });
         }
         let cut = INNER_CHILDREN / 2;
@@ -414,7 +420,7 @@ impl Tree {
         }
     }
 
-    fn remove_below(&mut self, node: *mut Node, key: &[u8]) -> *mut Node {
+    fn remove_below(&mut self, node: *mut IndexTreeNode, key: &[u8]) -> *mut IndexTreeNode {
         let node = self.make_writable(node);
         // SAFETY: a writable node is unpublished, so only the writer can reach it.
         match unsafe { &mut (*node).kind } {
@@ -435,7 +441,7 @@ impl Tree {
     }
 
     /// Merges the children `at - 1` and `at`, or rebalances them if they do not fit in one node.
-    fn merge(&mut self, inner: &mut Inner, at: usize) {
+    fn merge(&mut self, inner: &mut InnerTreeNode, at: usize) {
         let left = self.make_writable(inner.children[at - 1]);
         let right = self.make_writable(inner.children[at]);
         let separator = inner.remove(at);
@@ -456,13 +462,13 @@ impl Tree {
     }
 
     /// Copy-on-write: returns the node itself if it is unpublished, otherwise a copy that replaces it.
-    fn make_writable(&mut self, node: *mut Node) -> *mut Node {
+    fn make_writable(&mut self, node: *mut IndexTreeNode) -> *mut IndexTreeNode {
         // SAFETY: the node is in the writer's tree.
         let published = unsafe { &*node };
         if published.batch == self.batch {
             return node;
         }
-        let copy = Node {
+        let copy = IndexTreeNode {
             batch: self.batch,
             kind: published.kind.clone(),
         };
@@ -471,14 +477,14 @@ impl Tree {
         Box::into_raw(Box::new(copy))
     }
 
-    fn alloc_leaf(&mut self, leaf: Leaf) -> *mut Node {
+    fn alloc_leaf(&mut self, leaf: LeafTreeNode) -> *mut IndexTreeNode {
         self.bytes += NODE_COST;
-        Node::leaf(self.batch, leaf)
+        IndexTreeNode::leaf(self.batch, leaf)
     }
 
-    fn alloc_inner(&mut self, inner: Inner) -> *mut Node {
+    fn alloc_inner(&mut self, inner: InnerTreeNode) -> *mut IndexTreeNode {
         self.bytes += NODE_COST;
-        Node::inner(self.batch, inner)
+        IndexTreeNode::inner(self.batch, inner)
     }
 
     fn account_entry(&mut self, entry: Entry) {
@@ -486,20 +492,20 @@ impl Tree {
         self.bytes += cost(unsafe { entry.size() });
     }
 
-    fn account_list(&mut self, list: List) {
+    fn account_list(&mut self, list: RevisionList) {
         // SAFETY: the list is new.
         self.bytes += cost(unsafe { list.size() });
     }
 
     /// The shortest key that is above every key of `left` and not above any of `right`.
-    fn alloc_separator(&mut self, left: &Leaf, right: &Leaf) -> Entry {
+    fn alloc_separator(&mut self, left: &LeafTreeNode, right: &LeafTreeNode) -> Entry {
         let (last, first) = (left.keys.key(left.keys.len() - 1), right.keys.key(0));
         let separator = Entry::separator(&first[..common_prefix(last, first) + 1]);
         self.account_entry(separator);
         separator
     }
 
-    fn retire_node(&mut self, node: *mut Node) {
+    fn retire_node(&mut self, node: *mut IndexTreeNode) {
         self.bytes -= NODE_COST;
         self.retire(RetiredAllocation::Node(node));
     }
@@ -512,7 +518,7 @@ impl Tree {
         self.retire(RetiredAllocation::Entry(entry));
     }
 
-    fn retire_list(&mut self, list: List) {
+    fn retire_list(&mut self, list: RevisionList) {
         // SAFETY: the list is not freed before it is retired.
         self.bytes -= cost(unsafe { list.size() });
         self.retire(RetiredAllocation::List(list));
@@ -525,7 +531,7 @@ impl Tree {
     }
 
     /// Replaces this tree with `tree`. All of the old tree becomes garbage.
-    pub(super) fn replace(&mut self, tree: Tree) {
+    pub(super) fn replace(&mut self, tree: KeyIndexTree) {
         let mut old = std::mem::replace(self, tree);
         self.shared = true;
         self.garbage.append(&mut old.garbage);
@@ -543,25 +549,25 @@ impl Tree {
 
 /// Merges two siblings if the result has spare capacity, otherwise rebalances them. Returns the new separator if both
 /// remain.
-fn merge_inners(one: &mut Inner, separator: Entry, two: &mut Inner) -> Option<Entry> {
+fn merge_inners(one: &mut InnerTreeNode, separator: Entry, two: &mut InnerTreeNode) -> Option<Entry> {
     let children = [&one.children[..one.len()], &two.children[..two.len()]].concat();
     let separators = [one.separators.entries(), &[separator], two.separators.entries()].concat();
     let keep = left_share(children.len(), INNER_CHILDREN);
-    *one = Inner::of(&children[..keep], &separators[..keep - 1]);
+    *one = InnerTreeNode::of(&children[..keep], &separators[..keep - 1]);
     if keep == children.len() {
         return None;
     }
-    *two = Inner::of(&children[keep..], &separators[keep..]);
+    *two = InnerTreeNode::of(&children[keep..], &separators[keep..]);
     Some(separators[keep - 1])
 }
 
 /// Merges or rebalances two sibling leaves, like `merge_inners`. Returns whether both remain.
-fn merge_leaves(one: &mut Leaf, two: &mut Leaf) -> bool {
+fn merge_leaves(one: &mut LeafTreeNode, two: &mut LeafTreeNode) -> bool {
     let keys: Vec<(Entry, bool)> = one.marked_keys().chain(two.marked_keys()).collect();
     let changed = one.changed.max(two.changed);
     let keep = left_share(keys.len(), LEAF_KEYS);
-    *one = Leaf::of(&keys[..keep], changed);
-    *two = Leaf::of(&keys[keep..], changed);
+    *one = LeafTreeNode::of(&keys[..keep], changed);
+    *two = LeafTreeNode::of(&keys[keep..], changed);
     keep < keys.len()
 }
 
@@ -570,9 +576,9 @@ fn left_share(total: usize, capacity: usize) -> usize {
     if total <= capacity * 3 / 4 { total } else { total / 2 }
 }
 
-impl Drop for Tree {
+impl Drop for KeyIndexTree {
     fn drop(&mut self) {
-        // The root is null if `Tree::replace` has retired it.
+        // The root is null if `KeyIndexTree::replace` has retired it.
         if !self.root.is_null() {
             // SAFETY: a shared tree is dropped only when it has no readers. Each allocation is in the tree once, and
             // none is both in the tree and in the garbage.
@@ -581,9 +587,9 @@ impl Drop for Tree {
     }
 }
 
-impl KeyReader for Tree {
-    fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta> {
-        Tree::get(self, key, at_main)
+impl KeyIndexReader for KeyIndexTree {
+    fn get(&self, key: &[u8], at_main: i64) -> Option<KeyVersionMetadata> {
+        KeyIndexTree::get(self, key, at_main)
     }
 
     fn range(
@@ -591,12 +597,12 @@ impl KeyReader for Tree {
         start: &[u8],
         end: RangeEnd<'_>,
         at_main: i64,
-        visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&[u8], KeyVersionMetadata) -> ControlFlow<()>,
     ) -> Option<ResumeKey> {
-        Tree::range(self, start, end, at_main, visit)
+        KeyIndexTree::range(self, start, end, at_main, visit)
     }
 
     fn count(&self, start: &[u8], end: RangeEnd<'_>, at_main: i64) -> (u64, Option<ResumeKey>) {
-        Tree::count(self, start, end, at_main)
+        KeyIndexTree::count(self, start, end, at_main)
     }
 }

@@ -14,16 +14,16 @@
 
 mod previous;
 
-use super::History;
-use super::change::{Change, EventBody, PrevKvLocation};
+use super::EventHistorySources;
+use super::change::{EventKeyValue, KeyChangeEvent, PrevKvLocation};
 use super::message::put_event_head;
-use super::retries::RetryCounter;
+use super::retries::HistoryReadRetryCounter;
 use super::set::WatchSet;
 use super::watch::Watch;
 use crate::limits;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::pages::{PageAddress, ReadFailure, RecordHead, RecordId, RecordScan, ScanProgress};
+use crate::pages::{KeyVersionScan, PageAddress, ReadFailure, RecordHead, RecordId, TreeScanProgress};
 use bytes::{Bytes, BytesMut};
 use slab::Slab;
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ use std::ops::{ControlFlow, Range};
 
 /// Limits on the size of a batch of watch events and on the work per call. Tests use small values.
 #[derive(Clone, Copy)]
-pub(super) struct BatchLimits {
+pub(super) struct EventBatchLimits {
     pub records: usize,
     pub events: usize,
     pub bytes: usize,
@@ -46,8 +46,8 @@ pub(super) struct BatchLimits {
     pub moves: usize,
 }
 
-impl BatchLimits {
-    pub const LIMITS: BatchLimits = BatchLimits {
+impl EventBatchLimits {
+    pub const LIMITS: EventBatchLimits = EventBatchLimits {
         records: limits::WATCH_BATCH_RECORDS,
         events: limits::WATCH_BATCH_EVENTS,
         bytes: limits::WATCH_BATCH_BYTES,
@@ -63,9 +63,9 @@ impl BatchLimits {
     };
 
     /// The limits for a reader that may be thrashing the page cache: then one record at a time, without read-ahead.
-    pub fn reduced_if(self, is_thrashing: bool) -> BatchLimits {
+    pub fn reduced_if(self, is_thrashing: bool) -> EventBatchLimits {
         match is_thrashing {
-            true => BatchLimits {
+            true => EventBatchLimits {
                 missing_pages: 0,
                 transfer_records: 1,
                 ..self
@@ -76,7 +76,12 @@ impl BatchLimits {
 
     /// Whether `page` may be read ahead together with `missing`. Read-ahead stays within a fraction of the cache: more
     /// could evict the pages that lead to the needed record, and then the same reads would repeat forever.
-    pub fn may_read_ahead(&self, page: &PageAddress, missing: &[PageAddress], history: &mut impl History) -> bool {
+    pub fn may_read_ahead(
+        &self,
+        page: &PageAddress,
+        missing: &[PageAddress],
+        history: &mut impl EventHistorySources,
+    ) -> bool {
         let bytes_max = history.cache().usage().capacity / limits::WATCH_MISSING_CACHE_PART;
         let bytes: usize = missing.iter().chain([page]).map(PageAddress::length).sum();
         missing.len() < self.missing_pages && bytes <= bytes_max.min(limits::WATCH_MISSING_BYTES)
@@ -86,9 +91,9 @@ impl BatchLimits {
     /// that a small cache still has it when the scan resumes.
     pub fn pages_of_scan(
         &self,
-        scan: &RecordScan,
+        scan: &KeyVersionScan,
         view: &View,
-        history: &mut impl History,
+        history: &mut impl EventHistorySources,
         needed: PageAddress,
     ) -> Vec<PageAddress> {
         let mut missing = Vec::new();
@@ -107,14 +112,14 @@ impl BatchLimits {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BatchStage {
+pub(super) enum EventBatchStage {
     Gathering,
     Completing,
     Sending,
 }
 
 /// The result of running one stage (gathering, completing or sending) of a batch of watch events.
-pub(super) enum BatchProgress {
+pub(super) enum EventBatchProgress {
     /// This stage of the event batch is finished; the next can begin.
     Done,
     /// The work budget of this call is spent.
@@ -137,7 +142,7 @@ struct BatchedEvent {
 
 impl BatchedEvent {
     /// The byte range of the encoded event to send to the matched watch: with or without `prev_kv`.
-    fn part(&self, found: &EventMatch) -> Range<usize> {
+    fn part(&self, found: &EventWatchMatch) -> Range<usize> {
         if found.with_previous && !self.with_previous.is_empty() {
             self.with_previous.clone()
         } else {
@@ -148,7 +153,7 @@ impl BatchedEvent {
 
 /// A pairing of an event with a watch that wants it.
 #[derive(Clone, Copy)]
-struct EventMatch {
+struct EventWatchMatch {
     watch: u32,
     event: u32,
     with_previous: bool,
@@ -156,7 +161,7 @@ struct EventMatch {
 
 /// The events that one message delivers to one watch.
 #[derive(Clone)]
-pub(super) struct PlannedResponse {
+pub(super) struct PlannedWatchResponse {
     pub watch: u32,
     /// Main revisions of the message's first and last event.
     pub first: i64,
@@ -169,9 +174,9 @@ pub(super) struct PlannedResponse {
 }
 
 /// The events of consecutive main revisions for one group of watches.
-pub(super) struct Batch {
-    bounds: BatchLimits,
-    stage: BatchStage,
+pub(super) struct WatchEventBatch {
+    bounds: EventBatchLimits,
+    stage: EventBatchStage,
     /// The first main revision to scan.
     first: i64,
     /// The last main revision to scan.
@@ -183,7 +188,7 @@ pub(super) struct Batch {
     records: usize,
     revisions: usize,
     events: Vec<BatchedEvent>,
-    matches: Vec<EventMatch>,
+    matches: Vec<EventWatchMatch>,
     pending: Vec<(u32, PrevKvLocation)>,
     bytes: BytesMut,
     /// Estimate of the bytes that the `prev_kv`s still to be fetched will add to the encoded events.
@@ -192,13 +197,13 @@ pub(super) struct Batch {
     dead_bytes: usize,
     /// If revision `until` is too large to buffer: the range of its sub revisions that each watch needs.
     oversized: Option<BTreeMap<u32, Range<u32>>>,
-    sends: Vec<PlannedResponse>,
+    sends: Vec<PlannedWatchResponse>,
     parts: Vec<Range<usize>>,
     sent: usize,
     /// The encoded events (`bytes`), frozen so that messages can share them while they are sent.
     shared: Bytes,
     /// Detects page cache thrashing: counts page store reads without progress in scanning or in fetching `prev_kv`s.
-    retries: RetryCounter<(Revision, usize)>,
+    retries: HistoryReadRetryCounter<(Revision, usize)>,
     /// Fault injection: drops the event with this number.
     #[cfg(test)]
     pub lose: Option<usize>,
@@ -218,7 +223,7 @@ fn extend_range(needed: &mut BTreeMap<u32, Range<u32>>, watch: u32, sub: u32) {
 }
 
 /// The inputs for gathering a batch of watch events: the history to scan and the watches to match.
-pub(super) struct GatherContext<'a, H> {
+pub(super) struct EventCollectionInputs<'a, H> {
     pub set: &'a WatchSet,
     pub watches: &'a Slab<Watch>,
     pub view: &'a View,
@@ -230,12 +235,12 @@ pub(super) struct GatherContext<'a, H> {
     pub steps: &'a mut u64,
 }
 
-impl Batch {
+impl WatchEventBatch {
     /// An empty batch that starts at main revision `first`.
-    pub fn new(first: i64, bounds: BatchLimits) -> Batch {
-        Batch {
+    pub fn new(first: i64, bounds: EventBatchLimits) -> WatchEventBatch {
+        WatchEventBatch {
             bounds,
-            stage: BatchStage::Gathering,
+            stage: EventBatchStage::Gathering,
             first,
             until: first - 1,
             next: Revision::new(first, 0),
@@ -253,13 +258,13 @@ impl Batch {
             parts: Vec::new(),
             sent: 0,
             shared: Bytes::new(),
-            retries: RetryCounter::default(),
+            retries: HistoryReadRetryCounter::default(),
             #[cfg(test)]
             lose: None,
         }
     }
 
-    pub fn stage(&self) -> BatchStage {
+    pub fn stage(&self) -> EventBatchStage {
         self.stage
     }
 
@@ -274,7 +279,7 @@ impl Batch {
 
     /// Whether the batch has not scanned any record yet.
     pub fn is_fresh(&self) -> bool {
-        self.stage == BatchStage::Gathering && self.next == Revision::new(self.first, 0)
+        self.stage == EventBatchStage::Gathering && self.next == Revision::new(self.first, 0)
     }
 
     /// The memory that the batch holds, in bytes.
@@ -283,8 +288,8 @@ impl Batch {
         self.bytes.capacity()
             + self.shared.len()
             + self.events.capacity() * size_of::<BatchedEvent>()
-            + self.matches.capacity() * size_of::<EventMatch>()
-            + self.sends.capacity() * size_of::<PlannedResponse>()
+            + self.matches.capacity() * size_of::<EventWatchMatch>()
+            + self.sends.capacity() * size_of::<PlannedWatchResponse>()
             + self.parts.capacity() * size_of::<Range<usize>>()
     }
 
@@ -299,7 +304,7 @@ impl Batch {
 
     /// Resets the batch to scan main revisions `first..=until` for the watches created before `serial_limit`.
     pub fn restart(&mut self, first: i64, until: i64, serial_limit: u64) {
-        self.stage = BatchStage::Gathering;
+        self.stage = EventBatchStage::Gathering;
         self.first = first;
         self.until = until;
         self.next = Revision::new(first, 0);
@@ -327,25 +332,28 @@ impl Batch {
     }
 
     /// Scans records until the batch is full, ending at a main revision boundary.
-    pub fn gather<H: History>(&mut self, search: &mut GatherContext<'_, H>) -> Result<BatchProgress, ReadFailure> {
-        while self.stage == BatchStage::Gathering {
+    pub fn gather<H: EventHistorySources>(
+        &mut self,
+        search: &mut EventCollectionInputs<'_, H>,
+    ) -> Result<EventBatchProgress, ReadFailure> {
+        while self.stage == EventBatchStage::Gathering {
             if self.next.main > self.until {
                 self.close(self.until + 1);
             } else if *search.work == 0 {
-                return Ok(BatchProgress::Paused);
+                return Ok(EventBatchProgress::Paused);
             } else if self.next.main >= search.view.window.first_main() {
                 self.gather_window(search);
             } else if let Some(missing) = self.gather_pages(search)? {
                 search.missing.extend(missing);
-                return Ok(BatchProgress::Blocked);
+                return Ok(EventBatchProgress::Blocked);
             }
         }
-        Ok(BatchProgress::Done)
+        Ok(EventBatchProgress::Done)
     }
 
-    fn gather_window<H: History>(&mut self, search: &mut GatherContext<'_, H>) {
+    fn gather_window<H: EventHistorySources>(&mut self, search: &mut EventCollectionInputs<'_, H>) {
         for record in search.view.window.scan(self.next) {
-            let change = Change::of_window(&record);
+            let change = KeyChangeEvent::of_window(&record);
             if self
                 .scan_record(&change, search.set, search.watches, search.work, search.steps)
                 .is_break()
@@ -357,13 +365,13 @@ impl Batch {
     }
 
     /// Gathers records from the page store. Returns the pages to load when some are missing.
-    fn gather_pages<H: History>(
+    fn gather_pages<H: EventHistorySources>(
         &mut self,
-        search: &mut GatherContext<'_, H>,
+        search: &mut EventCollectionInputs<'_, H>,
     ) -> Result<Option<Vec<PageAddress>>, ReadFailure> {
         let root = &search.view.pages;
         let window = search.view.window.first_main();
-        let mut scan = RecordScan::new(RecordId::new(self.next.main, self.next.sub));
+        let mut scan = KeyVersionScan::new(RecordId::new(self.next.main, self.next.sub));
         let mut reached_window = false;
         let budget = *search.work;
         // Most values belong to other resources than the watched ones, and need not be read or decompressed. A key that
@@ -379,14 +387,14 @@ impl Batch {
                 reached_window = true;
                 return ControlFlow::Break(());
             }
-            let change = Change::of_stored(&record);
+            let change = KeyChangeEvent::of_stored(&record);
             let flow = self.scan_record(&change, search.set, search.watches, search.work, search.steps);
             *search.work = (search.work).saturating_sub(record.value.len() / limits::WATCH_STORED_BYTES_PER_WORK);
             flow
         });
         match result {
-            Ok(ScanProgress::End) => reached_window = true,
-            Ok(ScanProgress::More) => {}
+            Ok(TreeScanProgress::End) => reached_window = true,
+            Ok(TreeScanProgress::More) => {}
             Err(ReadFailure::Missing(address)) => {
                 if let Some(corrupt) = search.history.corruption(&address) {
                     return Err(ReadFailure::Corrupt(corrupt));
@@ -396,7 +404,7 @@ impl Batch {
             }
             Err(failure) => return Err(failure),
         }
-        if reached_window && self.stage == BatchStage::Gathering {
+        if reached_window && self.stage == EventBatchStage::Gathering {
             self.next = self.next.max(Revision::new(window, 0));
         }
         Ok(None)
@@ -406,7 +414,7 @@ impl Batch {
     /// spent.
     fn scan_record(
         &mut self,
-        change: &Change<'_>,
+        change: &KeyChangeEvent<'_>,
         set: &WatchSet,
         watches: &Slab<Watch>,
         work: &mut usize,
@@ -493,17 +501,17 @@ impl Batch {
     /// Stops adding events to the batch; it ends before main revision `next`.
     fn close(&mut self, next: i64) {
         self.next = Revision::new(next, 0);
-        self.stage = BatchStage::Completing;
+        self.stage = EventBatchStage::Completing;
     }
 
     /// Records a match for every watch that wants the change. Returns the number of search steps, as a cost.
-    fn find(&mut self, change: &Change<'_>, set: &WatchSet, watches: &Slab<Watch>) -> usize {
+    fn find(&mut self, change: &KeyChangeEvent<'_>, set: &WatchSet, watches: &Slab<Watch>) -> usize {
         let event = self.events.len() as u32;
         let matches = &mut self.matches;
         set.find(change.key, |number| {
             let watch = &watches[number as usize];
             if watch.wants(change.revision.main, change.tombstone) {
-                matches.push(EventMatch {
+                matches.push(EventWatchMatch {
                     watch: number,
                     event,
                     with_previous: watch.options.prev_kv,
@@ -513,7 +521,7 @@ impl Batch {
     }
 
     /// Encodes the change as an event for the watches that matched it, which start at index `matched`.
-    fn add_event(&mut self, change: &Change<'_>, matched: usize) {
+    fn add_event(&mut self, change: &KeyChangeEvent<'_>, matched: usize) {
         #[cfg(test)]
         if let Some(left) = &mut self.lose {
             if *left == 0 {
@@ -525,14 +533,14 @@ impl Batch {
         }
         let start = self.bytes.len();
         let length = match &change.body {
-            EventBody::Encoded(bytes) => bytes.len(),
-            EventBody::Fields(fields) => fields.encoded_length(),
+            EventKeyValue::Encoded(bytes) => bytes.len(),
+            EventKeyValue::Fields(fields) => fields.encoded_length(),
         };
         put_event_head(&mut self.bytes, change.tombstone, length, None);
         let kv = self.bytes.len()..self.bytes.len() + length;
         match &change.body {
-            EventBody::Encoded(bytes) => self.bytes.extend_from_slice(bytes),
-            EventBody::Fields(fields) => fields.encode(&mut self.bytes),
+            EventKeyValue::Encoded(bytes) => self.bytes.extend_from_slice(bytes),
+            EventKeyValue::Fields(fields) => fields.encode(&mut self.bytes),
         }
         let wants_previous = self.matches[matched..].iter().any(|found| found.with_previous);
         if wants_previous && !change.is_creation() {
@@ -552,9 +560,9 @@ impl Batch {
     /// Builds the messages. With `header_revision`, each watch gets one message with that header revision; otherwise
     /// one message per main revision, with that revision in its header.
     pub fn assemble(&mut self, header_revision: Option<i64>) {
-        assert!(self.stage == BatchStage::Completing && self.pending.is_empty());
+        assert!(self.stage == EventBatchStage::Completing && self.pending.is_empty());
         let events = &self.events;
-        let main = |found: &EventMatch| events[found.event as usize].main;
+        let main = |found: &EventWatchMatch| events[found.event as usize].main;
         for run in self
             .matches
             .chunk_by_mut(|one, other| header_revision.is_some() || main(one) == main(other))
@@ -565,7 +573,7 @@ impl Batch {
                 self.parts
                     .extend(of_watch.iter().map(|found| events[found.event as usize].part(found)));
                 let (first, last) = (main(&of_watch[0]), main(&of_watch[of_watch.len() - 1]));
-                self.sends.push(PlannedResponse {
+                self.sends.push(PlannedWatchResponse {
                     watch: of_watch[0].watch,
                     first,
                     last,
@@ -576,7 +584,7 @@ impl Batch {
             }
         }
         let oversized = self.oversized.take().into_iter().flatten();
-        self.sends.extend(oversized.map(|(watch, subs)| PlannedResponse {
+        self.sends.extend(oversized.map(|(watch, subs)| PlannedWatchResponse {
             watch,
             first: self.until,
             last: self.until,
@@ -585,11 +593,11 @@ impl Batch {
             parts: 0..0,
         }));
         self.shared = std::mem::take(&mut self.bytes).freeze();
-        self.stage = BatchStage::Sending;
+        self.stage = EventBatchStage::Sending;
     }
 
     /// Returns the next message and marks it as sent.
-    pub fn next_send(&mut self) -> Option<PlannedResponse> {
+    pub fn next_send(&mut self) -> Option<PlannedWatchResponse> {
         let send = self.sends.get(self.sent)?.clone();
         self.sent += 1;
         Some(send)
@@ -603,8 +611,8 @@ impl Batch {
     /// Events that are matched but not yet sent, counted per watch.
     pub fn unsent(&self) -> usize {
         match self.stage {
-            BatchStage::Gathering | BatchStage::Completing => self.matches.len(),
-            BatchStage::Sending => {
+            EventBatchStage::Gathering | EventBatchStage::Completing => self.matches.len(),
+            EventBatchStage::Sending => {
                 let sent = self
                     .sends
                     .get(self.sent)
@@ -615,7 +623,7 @@ impl Batch {
     }
 
     /// The encoded events of a message, as ranges of `bytes`.
-    pub fn parts(&self, send: &PlannedResponse) -> &[Range<usize>] {
+    pub fn parts(&self, send: &PlannedWatchResponse) -> &[Range<usize>] {
         &self.parts[send.parts.clone()]
     }
 

@@ -2,8 +2,8 @@
 
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::mvcc::window::RecordRef;
-use crate::pages::RecordView;
+use crate::mvcc::window::CachedEventRef;
+use crate::pages::BorrowedKeyVersion;
 
 /// Where to find the key's previous record, which is an event's `prev_kv`.
 #[derive(Clone, Copy)]
@@ -14,24 +14,24 @@ pub(super) enum PrevKvLocation {
 }
 
 /// A put or delete from the history, to be matched against watches.
-pub(super) struct Change<'a> {
+pub(super) struct KeyChangeEvent<'a> {
     pub revision: Revision,
     pub tombstone: bool,
     pub key: &'a [u8],
     pub previous: PrevKvLocation,
-    pub body: EventBody<'a>,
+    pub body: EventKeyValue<'a>,
 }
 
-pub(super) enum EventBody<'a> {
+pub(super) enum EventKeyValue<'a> {
     /// The event's `KeyValue`, already encoded as protobuf.
     Encoded(&'a [u8]),
     Fields(KeyValueView<'a>),
 }
 
-impl<'a> Change<'a> {
+impl<'a> KeyChangeEvent<'a> {
     #[inline]
-    pub fn of_window(record: &RecordRef<'a>) -> Change<'a> {
-        Change {
+    pub fn of_window(record: &CachedEventRef<'a>) -> KeyChangeEvent<'a> {
+        KeyChangeEvent {
             revision: record.revision,
             tombstone: record.tombstone,
             key: record.key(),
@@ -40,26 +40,26 @@ impl<'a> Change<'a> {
                 Some(previous) if previous.main < record.revision.main => PrevKvLocation::At(previous),
                 _ => PrevKvLocation::InIndex,
             },
-            body: EventBody::Encoded(record.event()),
+            body: EventKeyValue::Encoded(record.event()),
         }
     }
 
     #[inline]
-    pub fn of_stored(record: &RecordView<'a>) -> Change<'a> {
-        Change {
+    pub fn of_stored(record: &BorrowedKeyVersion<'a>) -> KeyChangeEvent<'a> {
+        KeyChangeEvent {
             revision: Revision::new(record.id.main, record.id.sub),
             tombstone: record.tombstone,
             key: record.key,
             previous: PrevKvLocation::InIndex,
-            body: EventBody::Fields(KeyValueView::of_event(record)),
+            body: EventKeyValue::Fields(KeyValueView::of_event(record)),
         }
     }
 
     /// Whether the change creates its key, and so has no previous record.
     pub fn is_creation(&self) -> bool {
         let created = match &self.body {
-            EventBody::Encoded(bytes) => KeyValueView::decode(bytes).map_or(0, |fields| fields.create_revision),
-            EventBody::Fields(fields) => fields.create_revision,
+            EventKeyValue::Encoded(bytes) => KeyValueView::decode(bytes).map_or(0, |fields| fields.create_revision),
+            EventKeyValue::Fields(fields) => fields.create_revision,
         };
         !self.tombstone && created == self.revision.main
     }

@@ -7,13 +7,13 @@ pub(super) mod lagging;
 mod outbox;
 mod progress;
 
-use super::WatchSink;
-use super::batch::{Batch, BatchLimits};
-use super::key_filter::{KeyFilter, KeyFilterTracker};
-use super::message::{Message, ResponseHead};
-use super::set::{KeySpan, WatchSet};
-use super::slice_budget::CatchUpBudget;
-use super::watch::{CreateRequest, SYNCED, Stream, StreamId, Watch, WatchState, span};
+use super::WatchResponseSink;
+use super::batch::{EventBatchLimits, WatchEventBatch};
+use super::key_filter::{PrefixFilterUpdater, WatchedPrefixFilter};
+use super::message::{Message, WatchResponsePrefix};
+use super::set::{WatchSet, WatchedKeyRange};
+use super::slice_budget::UnsyncedWatchBudget;
+use super::watch::{CreateRequest, SYNCED, StreamId, Watch, WatchDeliveryState, WatchStreamState, span};
 use crate::limits::{WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS, WATCH_SLICE_WAIT};
 use crate::mvcc::view::View;
 use bytes::Bytes;
@@ -32,7 +32,7 @@ const NO_MEMORY: &str = "etcdserver: too many requests: the keys of watches exce
 
 /// The fixed configuration of a watch hub.
 #[derive(Clone, Copy, Debug)]
-pub struct HubConfig {
+pub struct WatchDispatcherConfig {
     /// The cluster ID for response headers.
     pub cluster_id: u64,
     /// The member ID for response headers.
@@ -49,7 +49,7 @@ pub struct HubConfig {
 
 /// Counters of one serve core's watch delivery, for metrics and cost tests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
+pub struct WatchDeliveryStats {
     /// History records scanned for watch events.
     pub records: u64,
     /// Steps taken to find the watches that match changed keys.
@@ -65,7 +65,7 @@ pub struct Counters {
 }
 
 /// Watches that are at the same position in the history, and so share one scan.
-pub(super) struct WatchGroup {
+pub(super) struct SameRevisionWatches {
     /// The group's cursor: all its watches have been sent the main revisions below this.
     pub next: i64,
     pub set: WatchSet,
@@ -75,9 +75,9 @@ pub(super) struct WatchGroup {
     pub backlog: backlog::Backlog,
 }
 
-impl WatchGroup {
-    fn new(next: i64, set: WatchSet) -> WatchGroup {
-        WatchGroup {
+impl SameRevisionWatches {
+    fn new(next: i64, set: WatchSet) -> SameRevisionWatches {
+        SameRevisionWatches {
             next,
             set,
             backlog_until: None,
@@ -87,25 +87,25 @@ impl WatchGroup {
 }
 
 /// The watches of one serve core.
-pub struct Hub {
-    pub(super) config: HubConfig,
-    pub(super) bounds: BatchLimits,
+pub struct WatchDispatcher {
+    pub(super) config: WatchDispatcherConfig,
+    pub(super) bounds: EventBatchLimits,
     random: u64,
-    pub(super) streams: HashMap<StreamId, Stream>,
+    pub(super) streams: HashMap<StreamId, WatchStreamState>,
     pub(super) watches: Slab<Watch>,
     pub(super) next_serial: u64,
     /// The watch groups: `SYNCED`, which is never removed, and the groups of unsynced watches.
-    pub(super) groups: Slab<WatchGroup>,
-    pub(super) synced: Batch,
+    pub(super) groups: Slab<SameRevisionWatches>,
+    pub(super) synced: WatchEventBatch,
     /// Groups of unsynced watches that wait to catch up, ordered by their next revision.
     pub(super) waiting: BTreeSet<(i64, usize)>,
     /// The group of unsynced watches that is catching up now, with its batch of events.
-    pub(super) catching_up: Option<(usize, Batch)>,
+    pub(super) catching_up: Option<(usize, WatchEventBatch)>,
     /// An event batch kept to reuse its allocations.
-    pub(super) spare: Option<Batch>,
+    pub(super) spare: Option<WatchEventBatch>,
     /// The next revision of the watch group processed last. The group after it is processed next (round robin).
     pub(super) last_cursor: i64,
-    pub(super) slice_budget: CatchUpBudget,
+    pub(super) slice_budget: UnsyncedWatchBudget,
     pub(super) ticks: BTreeSet<(Duration, StreamId)>,
     pub(super) progress_requested: BTreeSet<StreamId>,
     /// Streams that have progress notifications due.
@@ -115,10 +115,10 @@ pub struct Hub {
     runnable: VecDeque<StreamId>,
     /// Each stream that is being sent an oversized revision from the history, with that revision.
     transferred: BTreeSet<(i64, StreamId)>,
-    /// Sum of `KeySpan::charged_bytes` of all watches.
+    /// Sum of `WatchedKeyRange::charged_bytes` of all watches.
     key_bytes: usize,
-    key_filter: KeyFilterTracker,
-    pub(super) counters: Counters,
+    key_filter: PrefixFilterUpdater,
+    pub(super) counters: WatchDeliveryStats,
     /// The number of watches that are not canceled.
     active: usize,
     /// The number of active watches that are unsynced.
@@ -126,18 +126,22 @@ pub struct Hub {
     head: Vec<u8>,
 }
 
-impl Hub {
+impl WatchDispatcher {
     /// A watch hub without streams, synced to the store at `revision`.
-    pub fn new(config: HubConfig, revision: i64) -> Hub {
-        Hub::with_bounds(config, revision, BatchLimits::LIMITS)
+    pub fn new(config: WatchDispatcherConfig, revision: i64) -> WatchDispatcher {
+        WatchDispatcher::with_bounds(config, revision, EventBatchLimits::LIMITS)
     }
 
-    pub(super) fn with_bounds(config: HubConfig, revision: i64, bounds: BatchLimits) -> Hub {
+    pub(super) fn with_bounds(
+        config: WatchDispatcherConfig,
+        revision: i64,
+        bounds: EventBatchLimits,
+    ) -> WatchDispatcher {
         let mut groups = Slab::new();
-        let synced = groups.insert(WatchGroup::new(revision + 1, WatchSet::new()));
+        let synced = groups.insert(SameRevisionWatches::new(revision + 1, WatchSet::new()));
         assert_eq!(synced, SYNCED);
-        Hub {
-            config: HubConfig {
+        WatchDispatcher {
+            config: WatchDispatcherConfig {
                 progress_interval: config.progress_interval.max(WATCH_PROGRESS_INTERVAL_MIN),
                 ..config
             },
@@ -147,12 +151,12 @@ impl Hub {
             watches: Slab::new(),
             next_serial: 0,
             groups,
-            synced: Batch::new(revision + 1, bounds),
+            synced: WatchEventBatch::new(revision + 1, bounds),
             waiting: BTreeSet::new(),
             catching_up: None,
             spare: None,
             last_cursor: 0,
-            slice_budget: CatchUpBudget::default(),
+            slice_budget: UnsyncedWatchBudget::default(),
             ticks: BTreeSet::new(),
             progress_requested: BTreeSet::new(),
             notifications_due: BTreeSet::new(),
@@ -160,8 +164,8 @@ impl Hub {
             runnable: VecDeque::new(),
             transferred: BTreeSet::new(),
             key_bytes: 0,
-            key_filter: KeyFilterTracker::default(),
-            counters: Counters::default(),
+            key_filter: PrefixFilterUpdater::default(),
+            counters: WatchDeliveryStats::default(),
             active: 0,
             unsynced: 0,
             head: Vec::new(),
@@ -172,7 +176,7 @@ impl Hub {
     /// the more is sent to unsynced watches per call.
     pub fn record_other_work(&mut self, calls: usize, waited: Duration) {
         match self.unsynced {
-            0 => self.slice_budget = CatchUpBudget::default(),
+            0 => self.slice_budget = UnsyncedWatchBudget::default(),
             _ => self
                 .slice_budget
                 .count(calls.max(waited.div_duration_f32(WATCH_SLICE_WAIT) as usize)),
@@ -180,7 +184,7 @@ impl Hub {
     }
 
     /// The watch hub's counters, cumulative since its creation.
-    pub fn counters(&self) -> Counters {
+    pub fn counters(&self) -> WatchDeliveryStats {
         self.counters
     }
 
@@ -193,7 +197,7 @@ impl Hub {
     #[cfg(test)]
     pub(super) fn count_sizes(&self) -> (usize, usize, usize) {
         let states = self.watches.iter().map(|(_, watch)| watch.state);
-        let active = states.filter(|state| *state != WatchState::Canceled).count();
+        let active = states.filter(|state| *state != WatchDeliveryState::Canceled).count();
         let unsynced = self.streams.values().map(|stream| stream.unsynced.len()).sum();
         (self.streams.len(), active, unsynced)
     }
@@ -206,11 +210,11 @@ impl Hub {
 
     /// A superset of the watched keys. A store view that changes none of them needs no `advance`, unless the watch hub
     /// [needs every view](Hub::needs_every_view).
-    pub fn key_filter(&self) -> &KeyFilter {
+    pub fn key_filter(&self) -> &WatchedPrefixFilter {
         self.key_filter.filter()
     }
 
-    /// Returns whether [`Hub::key_filter`] has changed since the last call.
+    /// Returns whether [`WatchDispatcher::key_filter`] has changed since the last call.
     pub fn refresh_key_filter(&mut self) -> bool {
         (self.key_filter).refresh(self.watches.iter().map(|(_, watch)| &watch.span))
     }
@@ -233,10 +237,10 @@ impl Hub {
         let tenth = u64::try_from(self.config.progress_interval.as_nanos() / 10).unwrap_or(u64::MAX);
         let jitter = self.next_random() % tenth.max(1);
         let interval = self.config.progress_interval + Duration::from_nanos(jitter);
-        let stream = Stream {
+        let stream = WatchStreamState {
             interval,
             first_tick: now + interval,
-            ..Stream::default()
+            ..WatchStreamState::default()
         };
         assert!(self.streams.insert(id, stream).is_none(), "stream {id} is open already");
     }
@@ -271,24 +275,24 @@ impl Hub {
         request: CreateRequest<'_>,
         view: &View,
         now: Duration,
-        sink: &mut impl WatchSink,
+        sink: &mut impl WatchResponseSink,
     ) {
         if !self.streams.contains_key(&id) {
             return;
         }
         let created = match self.register(id, &request, view, now) {
-            Ok(watch_id) => ResponseHead {
+            Ok(watch_id) => WatchResponsePrefix {
                 watch_id,
-                ..ResponseHead::default()
+                ..WatchResponsePrefix::default()
             },
-            Err(cancel_reason) => ResponseHead {
+            Err(cancel_reason) => WatchResponsePrefix {
                 watch_id: NO_WATCH,
                 canceled: true,
                 cancel_reason,
-                ..ResponseHead::default()
+                ..WatchResponsePrefix::default()
             },
         };
-        let created = ResponseHead {
+        let created = WatchResponsePrefix {
             created: true,
             revision: view.revision,
             ..created
@@ -337,7 +341,7 @@ impl Hub {
                 start.max(view.revision + 1)
             },
             serial: self.next_serial,
-            state: WatchState::Canceled,
+            state: WatchDeliveryState::Canceled,
             quiet: true,
         }) as u32;
         self.next_serial += 1;
@@ -370,7 +374,7 @@ impl Hub {
     }
 
     /// Handles a `WatchCancelRequest`. An unknown id gets no response.
-    pub fn cancel(&mut self, id: StreamId, watch_id: i64, view: &View, sink: &mut impl WatchSink) {
+    pub fn cancel(&mut self, id: StreamId, watch_id: i64, view: &View, sink: &mut impl WatchResponseSink) {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
@@ -381,11 +385,11 @@ impl Hub {
         stream.notifications_due.remove(&number);
         stream.future.remove(&(self.watches[number as usize].start, number));
         self.remove(number);
-        let canceled = ResponseHead {
+        let canceled = WatchResponsePrefix {
             watch_id,
             canceled: true,
             revision: view.revision,
-            ..ResponseHead::default()
+            ..WatchResponsePrefix::default()
         };
         self.send(id, canceled, view, sink);
     }
@@ -422,8 +426,8 @@ impl Hub {
     pub(super) fn join(&mut self, number: u32, group: usize) {
         let watch = &mut self.watches[number as usize];
         self.groups[group].set.insert(number, &watch.span);
-        self.active += usize::from(watch.state == WatchState::Canceled);
-        watch.state = WatchState::Group(group);
+        self.active += usize::from(watch.state == WatchDeliveryState::Canceled);
+        watch.state = WatchDeliveryState::Group(group);
         if let Some(stream) = self.streams.get_mut(&watch.stream) {
             if group == SYNCED {
                 self.unsynced -= usize::from(stream.unsynced.remove(&number));
@@ -440,7 +444,7 @@ impl Hub {
         let group = match known {
             Some((_, group)) => *group,
             None => {
-                let group = self.groups.insert(WatchGroup::new(next, WatchSet::new()));
+                let group = self.groups.insert(SameRevisionWatches::new(next, WatchSet::new()));
                 self.waiting.insert((next, group));
                 group
             }
@@ -455,9 +459,9 @@ impl Hub {
             self.unsynced -= usize::from(stream.unsynced.remove(&number));
             stream.parked.remove(&number);
         }
-        let state = std::mem::replace(&mut watch.state, WatchState::Canceled);
-        self.active -= usize::from(state != WatchState::Canceled);
-        if let WatchState::Group(id) = state {
+        let state = std::mem::replace(&mut watch.state, WatchDeliveryState::Canceled);
+        self.active -= usize::from(state != WatchDeliveryState::Canceled);
+        if let WatchDeliveryState::Group(id) = state {
             let group = &mut self.groups[id];
             group.set.remove(number, &watch.span);
             // The group that is catching up is not in `waiting`; it is removed when its event batch is done.
@@ -471,7 +475,7 @@ impl Hub {
     pub(super) fn park(&mut self, number: u32, first: i64) {
         self.leave(number);
         let watch = &mut self.watches[number as usize];
-        watch.state = WatchState::Parked;
+        watch.state = WatchDeliveryState::Parked;
         watch.next = watch.next.max(first);
         self.active += 1;
         let stream = self.streams.get_mut(&watch.stream).expect("a watch has a stream");
@@ -486,7 +490,7 @@ impl Hub {
         compact_revision: i64,
         cancel_reason: &str,
         view: &View,
-        sink: &mut impl WatchSink,
+        sink: &mut impl WatchResponseSink,
     ) {
         self.leave(number);
         let watch = &self.watches[number as usize];
@@ -494,12 +498,12 @@ impl Hub {
         if let Some(stream) = self.streams.get_mut(&stream) {
             stream.future.remove(&(start, number));
         }
-        let canceled = ResponseHead {
+        let canceled = WatchResponsePrefix {
             watch_id,
             canceled: true,
             compact_revision,
             cancel_reason,
-            ..ResponseHead::default()
+            ..WatchResponsePrefix::default()
         };
         self.send(stream, canceled, view, sink);
     }
@@ -509,16 +513,16 @@ impl Hub {
         &mut self,
         reason: impl Fn(StreamId, &[u8], &[u8]) -> Option<String>,
         view: &View,
-        sink: &mut impl WatchSink,
+        sink: &mut impl WatchResponseSink,
     ) {
         let active = self
             .watches
             .iter()
-            .filter(|(_, watch)| watch.state != WatchState::Canceled);
+            .filter(|(_, watch)| watch.state != WatchDeliveryState::Canceled);
         let ended = active.filter_map(|(number, watch)| {
             let reason = match &watch.span {
-                KeySpan::Key(key) => reason(watch.stream, key, b""),
-                KeySpan::Range(start, end) => reason(watch.stream, start, end.as_deref().unwrap_or(b"\0")),
+                WatchedKeyRange::Key(key) => reason(watch.stream, key, b""),
+                WatchedKeyRange::Range(start, end) => reason(watch.stream, start, end.as_deref().unwrap_or(b"\0")),
             };
             reason.map(|reason| (number as u32, reason))
         });
@@ -534,13 +538,13 @@ impl Hub {
         watch: Option<u32>,
         revision: i64,
         view: &View,
-        sink: &mut impl WatchSink,
+        sink: &mut impl WatchResponseSink,
     ) {
         let watch_id = watch.map_or(NO_WATCH, |number| self.watches[number as usize].id);
-        let progress = ResponseHead {
+        let progress = WatchResponsePrefix {
             watch_id,
             revision,
-            ..ResponseHead::default()
+            ..WatchResponsePrefix::default()
         };
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.progress_floor = stream.progress_floor.max(revision);
@@ -549,7 +553,13 @@ impl Hub {
     }
 
     /// Sends a message without events.
-    fn send(&mut self, stream: StreamId, head: ResponseHead<'_>, view: &View, sink: &mut impl WatchSink) {
+    fn send(
+        &mut self,
+        stream: StreamId,
+        head: WatchResponsePrefix<'_>,
+        view: &View,
+        sink: &mut impl WatchResponseSink,
+    ) {
         self.send_events(stream, head, view, &Bytes::new(), &[], sink);
     }
 
@@ -557,11 +567,11 @@ impl Hub {
     pub(super) fn send_events(
         &mut self,
         stream: StreamId,
-        head: ResponseHead<'_>,
+        head: WatchResponsePrefix<'_>,
         view: &View,
         batch: &Bytes,
         events: &[std::ops::Range<usize>],
-        sink: &mut impl WatchSink,
+        sink: &mut impl WatchResponseSink,
     ) {
         self.head.clear();
         self.full_head(head, view).encode(&mut self.head);
@@ -580,8 +590,8 @@ impl Hub {
     }
 
     /// Fills in the response header fields that are the same in every watch response.
-    pub(super) fn full_head<'a>(&self, head: ResponseHead<'a>, view: &View) -> ResponseHead<'a> {
-        ResponseHead {
+    pub(super) fn full_head<'a>(&self, head: WatchResponsePrefix<'a>, view: &View) -> WatchResponsePrefix<'a> {
+        WatchResponsePrefix {
             cluster_id: self.config.cluster_id,
             member_id: self.config.member_id,
             raft_term: view.term,

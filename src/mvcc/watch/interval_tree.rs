@@ -14,7 +14,7 @@ pub(super) type IntervalEnd = Option<Arc<[u8]>>;
 type NodeId = u32;
 const NONE: NodeId = NodeId::MAX;
 
-struct Node {
+struct IntervalTreeNode {
     start: Arc<[u8]>,
     end: IntervalEnd,
     /// The largest interval end in this subtree.
@@ -28,7 +28,7 @@ struct Node {
 
 /// Finds the watches whose key range contains a key.
 pub(super) struct IntervalTree {
-    nodes: Vec<Node>,
+    nodes: Vec<IntervalTreeNode>,
     free: Vec<NodeId>,
     root: NodeId,
     random: u64,
@@ -105,11 +105,11 @@ impl IntervalTree {
         visited
     }
 
-    fn node(&self, id: NodeId) -> &Node {
+    fn node(&self, id: NodeId) -> &IntervalTreeNode {
         &self.nodes[id as usize]
     }
 
-    fn node_mut(&mut self, id: NodeId) -> &mut Node {
+    fn node_mut(&mut self, id: NodeId) -> &mut IntervalTreeNode {
         &mut self.nodes[id as usize]
     }
 
@@ -127,7 +127,7 @@ impl IntervalTree {
     }
 
     fn add_node(&mut self, start: &Arc<[u8]>, end: &IntervalEnd, watch: u32) -> NodeId {
-        let node = Node {
+        let node = IntervalTreeNode {
             start: start.clone(),
             end: end.clone(),
             furthest: end.clone(),

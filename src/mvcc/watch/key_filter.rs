@@ -1,16 +1,16 @@
 //! A small superset of the keys that one serve core watches. The log core uses it to leave serve cores asleep that a
 //! write does not concern.
 
-use super::set::KeySpan;
+use super::set::WatchedKeyRange;
 use crate::limits::{WATCH_FILTER_KEY_BYTES, WATCH_FILTER_RANGES};
 
 /// Sorted, disjoint ranges of key prefixes. A key matches if its first [`WATCH_FILTER_KEY_BYTES`] bytes lie in one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyFilter(Vec<PrefixRange>);
+pub struct WatchedPrefixFilter(Vec<KeyPrefixRange>);
 
 /// A range of key prefixes; both bounds are inclusive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct PrefixRange {
+struct KeyPrefixRange {
     first: Box<[u8]>,
     last: Box<[u8]>,
 }
@@ -19,7 +19,7 @@ fn truncated(key: &[u8]) -> &[u8] {
     &key[..key.len().min(WATCH_FILTER_KEY_BYTES)]
 }
 
-impl KeyFilter {
+impl WatchedPrefixFilter {
     /// Whether the filter matches no key.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -33,17 +33,17 @@ impl KeyFilter {
     }
 
     /// Extends the filter to the keys of `span`. Returns whether it changed.
-    pub(super) fn insert(&mut self, span: &KeySpan) -> bool {
+    pub(super) fn insert(&mut self, span: &WatchedKeyRange) -> bool {
         let (first, last) = match span {
-            KeySpan::Key(key) => (truncated(key), truncated(key)),
-            KeySpan::Range(start, Some(end)) => (truncated(start), truncated(end)),
-            KeySpan::Range(start, None) => (truncated(start), &[0xff; WATCH_FILTER_KEY_BYTES][..]),
+            WatchedKeyRange::Key(key) => (truncated(key), truncated(key)),
+            WatchedKeyRange::Range(start, Some(end)) => (truncated(start), truncated(end)),
+            WatchedKeyRange::Range(start, None) => (truncated(start), &[0xff; WATCH_FILTER_KEY_BYTES][..]),
         };
         let from = self.0.partition_point(|range| *range.last < *first);
         let until = self.0.partition_point(|range| *range.first <= *last).max(from);
         let merged = match &self.0[from..until] {
             [only] if *only.first <= *first && *last <= *only.last => return false,
-            overlapping => PrefixRange {
+            overlapping => KeyPrefixRange {
                 first: (overlapping.first().map_or(first, |range| first.min(&range.first))).into(),
                 last: (overlapping.last().map_or(last, |range| last.max(&range.last))).into(),
             },
@@ -67,21 +67,21 @@ impl KeyFilter {
     }
 }
 
-/// Keeps a [`KeyFilter`] up to date as watches are added and removed.
+/// Keeps a [`WatchedPrefixFilter`] up to date as watches are added and removed.
 #[derive(Default)]
-pub(super) struct KeyFilterTracker {
-    filter: KeyFilter,
+pub(super) struct PrefixFilterUpdater {
+    filter: WatchedPrefixFilter,
     /// The number of watches removed since the key filter was last rebuilt.
     removed: usize,
     has_changed: bool,
 }
 
-impl KeyFilterTracker {
-    pub fn filter(&self) -> &KeyFilter {
+impl PrefixFilterUpdater {
+    pub fn filter(&self) -> &WatchedPrefixFilter {
         &self.filter
     }
 
-    pub fn watch_added(&mut self, span: &KeySpan) {
+    pub fn watch_added(&mut self, span: &WatchedKeyRange) {
         self.has_changed |= self.filter.insert(span);
     }
 
@@ -91,7 +91,7 @@ impl KeyFilterTracker {
 
     /// Returns whether the filter has changed since the last call. Rebuilds it from the `remaining` watches once as
     /// many have been removed, which keeps the cost per removal constant.
-    pub fn refresh<'a>(&mut self, remaining: impl ExactSizeIterator<Item = &'a KeySpan>) -> bool {
+    pub fn refresh<'a>(&mut self, remaining: impl ExactSizeIterator<Item = &'a WatchedKeyRange>) -> bool {
         if self.removed >= remaining.len().max(1) {
             let before = std::mem::take(self);
             remaining.for_each(|span| self.watch_added(span));
@@ -106,8 +106,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn prefix(start: &str, end: &str) -> KeySpan {
-        KeySpan::Range(start.as_bytes().into(), Some(end.as_bytes().into()))
+    fn prefix(start: &str, end: &str) -> WatchedKeyRange {
+        WatchedKeyRange::Range(start.as_bytes().into(), Some(end.as_bytes().into()))
     }
 
     /// Keys that differ before, at and after the length to which the filter truncates keys.
@@ -118,14 +118,14 @@ mod tests {
             .prop_map(|(byte, padding, rest)| [vec![byte; padding], rest].concat())
     }
 
-    fn span() -> impl Strategy<Value = KeySpan> {
+    fn span() -> impl Strategy<Value = WatchedKeyRange> {
         prop_oneof![
-            60 => key().prop_map(|key| KeySpan::Key(key.into())),
+            60 => key().prop_map(|key| WatchedKeyRange::Key(key.into())),
             4 => (key(), key()).prop_map(|(start, rest)| {
                 let end = [&start[..], &rest[..]].concat();
-                KeySpan::Range(start.into(), Some(end.into()))
+                WatchedKeyRange::Range(start.into(), Some(end.into()))
             }),
-            1 => key().prop_map(|start| KeySpan::Range(start.into(), None)),
+            1 => key().prop_map(|start| WatchedKeyRange::Range(start.into(), None)),
         ]
     }
 
@@ -135,7 +135,7 @@ mod tests {
             spans in prop::collection::vec(span(), 0..200),
             keys in prop::collection::vec(key(), 200),
         ) {
-            let mut filter = KeyFilter::default();
+            let mut filter = WatchedPrefixFilter::default();
             for span in &spans {
                 let before = filter.clone();
                 let has_changed = filter.insert(span);
@@ -150,10 +150,12 @@ mod tests {
 
     #[test]
     fn many_single_keys_do_not_widen_the_filter_to_other_prefixes() {
-        let mut filter = KeyFilter::default();
+        let mut filter = WatchedPrefixFilter::default();
         filter.insert(&prefix("/registry/pods/", "/registry/pods0"));
         for number in 0..1000 {
-            filter.insert(&KeySpan::Key(format!("/registry/leases/{number}").as_bytes().into()));
+            filter.insert(&WatchedKeyRange::Key(
+                format!("/registry/leases/{number}").as_bytes().into(),
+            ));
         }
         assert!(filter.matches(b"/registry/pods/a") && filter.matches(b"/registry/leases/77"));
         assert!(!filter.matches(b"/registry/minions/a") && !filter.matches(b"/registry/secrets/a"));
@@ -162,7 +164,7 @@ mod tests {
     #[test]
     fn the_filter_shrinks_when_watches_are_removed() {
         let (kept, removed) = (prefix("a", "b"), prefix("x", "y"));
-        let mut tracker = KeyFilterTracker::default();
+        let mut tracker = PrefixFilterUpdater::default();
         [&kept, &removed].into_iter().for_each(|span| tracker.watch_added(span));
         assert!(tracker.refresh([&kept, &removed].into_iter()));
         assert!(!tracker.refresh([&kept, &removed].into_iter()));

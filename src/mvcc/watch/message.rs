@@ -6,7 +6,7 @@
 
 use crate::limits::{WATCH_SHARED_BYTES_MIN, WATCH_SHARED_FACTOR};
 use crate::proto::etcdserverpb::ResponseHeader;
-use crate::proto::wire::{HeaderField, put_varint, varint_length};
+use crate::proto::wire::{EncodedResponseHeader, put_varint, varint_length};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::ops::Range;
 
@@ -19,7 +19,7 @@ const DELETE: u8 = 1;
 
 /// The fields of a response that precede its events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct ResponseHead<'a> {
+pub(super) struct WatchResponsePrefix<'a> {
     pub cluster_id: u64,
     pub member_id: u64,
     pub revision: i64,
@@ -32,10 +32,10 @@ pub(super) struct ResponseHead<'a> {
     pub fragment: bool,
 }
 
-impl ResponseHead<'_> {
+impl WatchResponsePrefix<'_> {
     /// Appends the protobuf encoding of these fields to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.put_slice(&HeaderField::new(&ResponseHeader {
+        out.put_slice(&EncodedResponseHeader::new(&ResponseHeader {
             cluster_id: self.cluster_id,
             member_id: self.member_id,
             revision: self.revision,
@@ -199,7 +199,7 @@ mod tests {
             assert_eq!(batch[kv], put_bytes);
             events.push(start..batch.len());
         }
-        for (head, reason) in [(ResponseHead::default(), ""), (full_head(), "because")] {
+        for (head, reason) in [(WatchResponsePrefix::default(), ""), (full_head(), "because")] {
             let mut bytes = Vec::new();
             head.encode(&mut bytes);
             let batch = batch.clone().freeze();
@@ -224,8 +224,8 @@ mod tests {
         }
     }
 
-    fn full_head() -> ResponseHead<'static> {
-        ResponseHead {
+    fn full_head() -> WatchResponsePrefix<'static> {
+        WatchResponsePrefix {
             cluster_id: u64::MAX,
             member_id: 7,
             revision: 1 << 40,

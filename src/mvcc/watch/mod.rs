@@ -1,6 +1,6 @@
 //! Watch: the streams and watches of one serve core, as cursors over the history.
 //!
-//! A [`Hub`] takes requests and published views, and sends messages to a [`WatchSink`]. All synced watches share one
+//! A [`WatchDispatcher`] takes requests and published views, and sends messages to a [`WatchResponseSink`]. All synced watches share one
 //! cursor and one set indexed by key, so a change costs in proportion to the watches that match it. A watch that starts
 //! in the past, or whose stream is full, becomes unsynced and gets its own cursor; watches whose cursors meet are
 //! merged again. A slow stream costs only its cursors, never a queue. A revision that is too large to buffer is
@@ -24,10 +24,10 @@
 //!
 //! # Usage
 //!
-//! The hub does no I/O, has no clock and pins no view between calls. The owner calls [`Hub::advance`] with the newest
-//! view after requests, after each published view, when a stream becomes writable and when [`Hub::next_tick`] is due.
+//! The hub does no I/O, has no clock and pins no view between calls. The owner calls [`WatchDispatcher::advance`] with the newest
+//! view after requests, after each published view, when a stream becomes writable and when [`WatchDispatcher::next_tick`] is due.
 //! The result says which pages to load first and whether to call again immediately. Each call does a bounded amount of
-//! work; calling [`Hub::record_other_work`] first raises that bound on a busy core.
+//! work; calling [`WatchDispatcher::record_other_work`] first raises that bound on a busy core.
 
 mod batch;
 mod change;
@@ -49,14 +49,14 @@ use super::revision::Revision;
 use crate::pages::{Corrupt, PageAddress, PageCache, ReadFailure};
 use bytes::Bytes;
 pub use hub::lagging::WatchLag;
-pub use hub::{Counters, Hub, HubConfig};
-pub use key_filter::KeyFilter;
+pub use hub::{WatchDeliveryStats, WatchDispatcher, WatchDispatcherConfig};
+pub use key_filter::WatchedPrefixFilter;
 pub use message::Message;
 pub use watch::{CreateRequest, StreamId, WatchOptions};
 
 /// The destination of a watch hub's messages: the streams of a serve core.
-pub trait WatchSink {
-    /// Whether the stream can accept a message. After false, the owner calls [`Hub::writable`] once it can. A closed
+pub trait WatchResponseSink {
+    /// Whether the stream can accept a message. After false, the owner calls [`WatchDispatcher::writable`] once it can. A closed
     /// stream returns true and discards what it is sent.
     fn can_send(&self, stream: StreamId) -> bool;
 
@@ -88,7 +88,7 @@ pub trait WatchSink {
 }
 
 /// The page cache, index and compact revision, which watch delivery needs in addition to the store view.
-pub trait History {
+pub trait EventHistorySources {
     /// The page cache of the core.
     fn cache(&mut self) -> &mut PageCache;
 
@@ -99,7 +99,7 @@ pub trait History {
     fn compact_revision(&self) -> i64;
 
     /// The oldest main revision that can still be read. It is below the compact revision while the owner keeps a
-    /// compaction from removing the records at [`Hub::oldest_read_revision`].
+    /// compaction from removing the records at [`WatchDispatcher::oldest_read_revision`].
     fn retained_revision(&self) -> i64 {
         self.compact_revision()
     }
@@ -109,16 +109,16 @@ pub trait History {
 }
 
 /// Turns a "page not cached" failure into a corruption failure if the page is known to be corrupt.
-fn with_corruption(history: &impl History, failure: ReadFailure) -> ReadFailure {
+fn with_corruption(history: &impl EventHistorySources, failure: ReadFailure) -> ReadFailure {
     match failure {
         ReadFailure::Missing(address) => history.corruption(&address).map_or(failure, ReadFailure::Corrupt),
         failure => failure,
     }
 }
 
-/// The result of [`Hub::advance`].
+/// The result of [`WatchDispatcher::advance`].
 #[derive(Debug, Default)]
-pub struct AdvanceResult {
+pub struct EventDeliveryResult {
     /// Page store pages to load into the cache before the next call. There may be work without them as well.
     pub missing: Vec<PageAddress>,
     /// More watch events are ready to send; the caller yields and calls again.
@@ -126,7 +126,7 @@ pub struct AdvanceResult {
     /// Writes arrive faster than their watch events are delivered: the caller should apply backpressure to writes.
     pub is_overloaded: bool,
     /// Parts of the history that could not be read; the watches that needed them were canceled with this as the reason.
-    pub failures: Vec<HistoryFailure>,
+    pub failures: Vec<EventHistoryReadError>,
     /// Watch streams with a partly sent revision that cannot be finished. The caller resets and closes them; their
     /// clients resume after the last complete revision.
     pub aborted: Vec<StreamId>,
@@ -134,7 +134,7 @@ pub struct AdvanceResult {
 
 /// The reason why a part of the history cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub enum HistoryFailure {
+pub enum EventHistoryReadError {
     /// Reading a page failed.
     #[error(transparent)]
     Read(#[from] ReadFailure),

@@ -8,12 +8,12 @@ use crate::limits::WATCH_READ_AHEAD_RETRIES;
 
 /// Counts a reader's consecutive attempts at the same position.
 #[derive(Default)]
-pub(super) struct RetryCounter<P> {
+pub(super) struct HistoryReadRetryCounter<P> {
     position: P,
     count: u32,
 }
 
-impl<P: PartialEq> RetryCounter<P> {
+impl<P: PartialEq> HistoryReadRetryCounter<P> {
     /// Records an attempt at `position`, and returns whether the reader is thrashing.
     pub fn attempt(&mut self, position: P) -> bool {
         self.count = match position == self.position {

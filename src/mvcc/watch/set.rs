@@ -8,26 +8,26 @@ use std::sync::Arc;
 
 /// The keys that a watch covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum KeySpan {
+pub(super) enum WatchedKeyRange {
     /// One key.
     Key(Arc<[u8]>),
     /// A key range with an exclusive end.
     Range(Arc<[u8]>, IntervalEnd),
 }
 
-impl KeySpan {
+impl WatchedKeyRange {
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
-            KeySpan::Key(own) => **own == *key,
-            KeySpan::Range(start, end) => **start <= *key && end.as_deref().is_none_or(|end| key < end),
+            WatchedKeyRange::Key(own) => **own == *key,
+            WatchedKeyRange::Range(start, end) => **start <= *key && end.as_deref().is_none_or(|end| key < end),
         }
     }
 
     /// The bytes of the span's keys that count against the watch hub's memory budget.
     pub fn charged_bytes(&self) -> usize {
         let bytes = match self {
-            KeySpan::Key(key) => key.len(),
-            KeySpan::Range(start, end) => start.len() + end.as_deref().map_or(0, <[u8]>::len),
+            WatchedKeyRange::Key(key) => key.len(),
+            WatchedKeyRange::Range(start, end) => start.len() + end.as_deref().map_or(0, <[u8]>::len),
         };
         bytes.saturating_sub(WATCH_KEY_BYTES_FREE)
     }
@@ -55,21 +55,21 @@ impl WatchSet {
     }
 
     /// Adds a watch, which must not be in the set.
-    pub fn insert(&mut self, watch: u32, span: &KeySpan) {
+    pub fn insert(&mut self, watch: u32, span: &WatchedKeyRange) {
         assert!(self.members.insert(watch), "watch {watch} is in the set twice");
         match span {
-            KeySpan::Key(key) => {
+            WatchedKeyRange::Key(key) => {
                 self.keys.entry(key.clone()).or_default().insert(watch);
             }
-            KeySpan::Range(start, end) => self.ranges.insert(start, end, watch),
+            WatchedKeyRange::Range(start, end) => self.ranges.insert(start, end, watch),
         }
     }
 
     /// Removes a watch, which must be in the set.
-    pub fn remove(&mut self, watch: u32, span: &KeySpan) {
+    pub fn remove(&mut self, watch: u32, span: &WatchedKeyRange) {
         assert!(self.members.remove(&watch), "watch {watch} is not in the set");
         let removed = match span {
-            KeySpan::Key(key) => {
+            WatchedKeyRange::Key(key) => {
                 let watches = self.keys.get_mut(key);
                 let removed = watches.is_some_and(|watches| watches.remove(&watch));
                 if self.keys.get(key).is_some_and(|watches| watches.is_empty()) {
@@ -77,7 +77,7 @@ impl WatchSet {
                 }
                 removed
             }
-            KeySpan::Range(start, end) => self.ranges.remove(start, end, watch),
+            WatchedKeyRange::Range(start, end) => self.ranges.remove(start, end, watch),
         };
         assert!(removed, "watch {watch} is not indexed under its span");
     }
@@ -108,10 +108,10 @@ mod tests {
     fn finds_keys_and_ranges_until_they_are_removed() {
         let mut set = WatchSet::new();
         let spans = [
-            KeySpan::Key(b"b"[..].into()),
-            KeySpan::Key(b"b"[..].into()),
-            KeySpan::Range(b"a"[..].into(), Some(b"c"[..].into())),
-            KeySpan::Range(b"b"[..].into(), None),
+            WatchedKeyRange::Key(b"b"[..].into()),
+            WatchedKeyRange::Key(b"b"[..].into()),
+            WatchedKeyRange::Range(b"a"[..].into(), Some(b"c"[..].into())),
+            WatchedKeyRange::Range(b"b"[..].into(), None),
         ];
         for (watch, span) in spans.iter().enumerate() {
             set.insert(watch as u32, span);

@@ -8,14 +8,14 @@ use crate::limits::WATCH_SLICE_GROWTH_TURNS;
 
 /// Sizes the per-iteration budget of unsynced watches according to the core's other work.
 #[derive(Default)]
-pub(super) struct CatchUpBudget {
+pub(super) struct UnsyncedWatchBudget {
     /// The number of RPCs, revisions and messages that the core handled since the last loop iteration.
     other_work: usize,
     /// Consecutive loop iterations in which the core had no work besides unsynced watches.
     idle_iterations: usize,
 }
 
-impl CatchUpBudget {
+impl UnsyncedWatchBudget {
     /// Records that the core handled `other_work` more RPCs, revisions and messages.
     pub fn count(&mut self, other_work: usize) {
         self.other_work = self.other_work.saturating_add(other_work);

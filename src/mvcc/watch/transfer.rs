@@ -4,26 +4,28 @@
 //! encode it, a part at a time as the stream takes it. A watch with `fragment` gets several messages that way. Nothing
 //! is pinned between two steps, so each step checks that no compaction has removed what it read.
 
-use super::batch::BatchLimits;
-use super::change::{Change, EventBody, PrevKvLocation};
-use super::message::{ResponseHead, event_length, put_event};
-use super::retries::RetryCounter;
-use super::set::KeySpan;
+use super::batch::EventBatchLimits;
+use super::change::{EventKeyValue, KeyChangeEvent, PrevKvLocation};
+use super::message::{WatchResponsePrefix, event_length, put_event};
+use super::retries::HistoryReadRetryCounter;
+use super::set::WatchedKeyRange;
 use super::watch::{Watch, WatchOptions};
-use super::{History, HistoryFailure, with_corruption};
+use super::{EventHistoryReadError, EventHistorySources, with_corruption};
 use crate::limits::{WATCH_TRANSFER_BYTES_PER_WORK, WATCH_TRANSFER_PART_BYTES};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::pages::{LeafCursor, PageAddress, ReadFailure, RecordHead, RecordId, RecordScan, ScanProgress};
+use crate::pages::{
+    KeyVersionHeader, KeyVersionScan, LeafCursor, PageAddress, ReadFailure, RecordId, TreeScanProgress,
+};
 use bytes::{Bytes, BytesMut};
 use std::ops::{ControlFlow, Range};
 
 /// The state of streaming one watch's events of a revision that is too large to buffer.
-pub(super) struct RevisionStreamer {
-    span: KeySpan,
+pub(super) struct LargeRevisionStreamer {
+    span: WatchedKeyRange,
     options: WatchOptions,
-    head: ResponseHead<'static>,
+    head: WatchResponsePrefix<'static>,
     /// Length from which a message is fragmented.
     fragment_bytes: usize,
     main: i64,
@@ -32,13 +34,13 @@ pub(super) struct RevisionStreamer {
     with_previous: bool,
     /// Whether the client has been sent any part of the revision that is being streamed.
     has_begun: bool,
-    phase: StreamingPhase,
+    phase: EventStreamingPhase,
     /// Detects page cache thrashing: counts steps at the same first unsent and first unmeasured sub revision.
-    retries: RetryCounter<(u32, u32)>,
+    retries: HistoryReadRetryCounter<(u32, u32)>,
 }
 
-enum StreamingPhase {
-    Measuring(MeasuredEvents),
+enum EventStreamingPhase {
+    Measuring(EventCountAndSize),
     /// Sends the watch events before sub revision `end`; `unsent` bytes of their message are left.
     Sending {
         end: u32,
@@ -48,14 +50,14 @@ enum StreamingPhase {
 
 /// The number and encoded size of a message's events, up to the sub revision `end`.
 #[derive(Clone, Copy, Default)]
-struct MeasuredEvents {
+struct EventCountAndSize {
     end: u32,
     events: usize,
     bytes: usize,
 }
 
 /// The result of one step of streaming a large revision to a watch.
-pub(super) enum StreamingProgress {
+pub(super) enum EventStreamingProgress {
     /// The length of the watch response is still being computed; call `step` again.
     Measuring,
     /// Pages have to be loaded first.
@@ -67,23 +69,23 @@ pub(super) enum StreamingProgress {
 }
 
 /// Why streaming a large revision to a watch cannot continue.
-pub(super) enum StreamingError {
+pub(super) enum EventStreamingError {
     Compacted,
-    Unreadable(HistoryFailure),
+    Unreadable(EventHistoryReadError),
 }
 
 /// The data sources for one step of streaming a large revision, and the list that collects its missing pages.
-pub(super) struct StreamingContext<'a, H> {
+pub(super) struct EventStreamingSources<'a, H> {
     pub view: &'a View,
     pub history: &'a mut H,
-    pub bounds: BatchLimits,
+    pub bounds: EventBatchLimits,
     pub missing: &'a mut Vec<PageAddress>,
     /// The remaining work budget of the call.
     pub work: &'a mut usize,
 }
 
 /// The watch's events among a few consecutive records.
-struct StreamedEvents {
+struct StreamedEventChunk {
     events: Vec<WatchEvent>,
     /// The events' encoded `KeyValue`s.
     bytes: Vec<u8>,
@@ -99,27 +101,27 @@ struct WatchEvent {
     previous: Option<PrevKvLocation>,
 }
 
-impl RevisionStreamer {
+impl LargeRevisionStreamer {
     /// Starts streaming the events of `watch` among the sub revisions `subs` of `main`. As in etcd, they have no
     /// `prev_kv` if the revision before is compacted.
     pub fn new(
         watch: &Watch,
-        head: ResponseHead<'static>,
+        head: WatchResponsePrefix<'static>,
         fragment_bytes: usize,
         (main, subs): (i64, Range<u32>),
         compact_revision: i64,
-    ) -> RevisionStreamer {
-        RevisionStreamer {
+    ) -> LargeRevisionStreamer {
+        LargeRevisionStreamer {
             span: watch.span.clone(),
             options: watch.options,
             head,
             fragment_bytes,
             main,
-            phase: StreamingPhase::measuring(subs.start),
+            phase: EventStreamingPhase::measuring(subs.start),
             rest: subs,
             with_previous: watch.options.prev_kv && main > compact_revision,
             has_begun: false,
-            retries: RetryCounter::default(),
+            retries: HistoryReadRetryCounter::default(),
         }
     }
 
@@ -132,48 +134,49 @@ impl RevisionStreamer {
     }
 
     /// Measures or encodes a bounded number of events. The stream must be able to accept part of a message.
-    pub fn step<H: History>(
+    pub fn step<H: EventHistorySources>(
         &mut self,
-        source: &mut StreamingContext<'_, H>,
-    ) -> Result<StreamingProgress, StreamingError> {
-        let (StreamingPhase::Measuring(MeasuredEvents { end, .. }) | StreamingPhase::Sending { end, .. }) = self.phase;
+        source: &mut EventStreamingSources<'_, H>,
+    ) -> Result<EventStreamingProgress, EventStreamingError> {
+        let (EventStreamingPhase::Measuring(EventCountAndSize { end, .. }) | EventStreamingPhase::Sending { end, .. }) =
+            self.phase;
         source.bounds = source.bounds.reduced_if(self.retries.attempt((self.rest.start, end)));
         let step = match self.phase {
-            StreamingPhase::Measuring(measured) => self.measure(measured, source),
-            StreamingPhase::Sending { end, unsent } => self.encode(end, unsent, source),
+            EventStreamingPhase::Measuring(measured) => self.measure(measured, source),
+            EventStreamingPhase::Sending { end, unsent } => self.encode(end, unsent, source),
         };
         // Check for compaction after the read, because the index is pruned concurrently.
         let retained = source.history.retained_revision();
         let lacks_previous = self.with_previous && self.main <= retained;
         let lacks_events = self.main < retained.min(source.view.window.first_main());
         if lacks_events || (lacks_previous && self.has_begun) {
-            return Err(StreamingError::Compacted);
+            return Err(EventStreamingError::Compacted);
         }
         if lacks_previous {
             self.with_previous = false;
-            self.phase = StreamingPhase::measuring(self.rest.start);
-            return Ok(StreamingProgress::Measuring);
+            self.phase = EventStreamingPhase::measuring(self.rest.start);
+            return Ok(EventStreamingProgress::Measuring);
         }
-        self.has_begun |= matches!(step, Ok(StreamingProgress::Begin { .. }));
-        step.map_err(StreamingError::Unreadable)
+        self.has_begun |= matches!(step, Ok(EventStreamingProgress::Begin { .. }));
+        step.map_err(EventStreamingError::Unreadable)
     }
 
-    fn measure<H: History>(
+    fn measure<H: EventHistorySources>(
         &mut self,
-        mut so_far: MeasuredEvents,
-        source: &mut StreamingContext<'_, H>,
-    ) -> Result<StreamingProgress, HistoryFailure> {
+        mut so_far: EventCountAndSize,
+        source: &mut EventStreamingSources<'_, H>,
+    ) -> Result<EventStreamingProgress, EventHistoryReadError> {
         let Some(slice) = self.read(so_far.end..self.rest.end, source)? else {
-            return Ok(StreamingProgress::Blocked);
+            return Ok(EventStreamingProgress::Blocked);
         };
         let (whole_head, fragment_head) = (self.encode_head(false).len(), self.encode_head(true).len());
         for (at, event) in slice.events.iter().enumerate() {
             so_far.end = event.sub;
             let previous = match self.previous_length(event, &slice, source) {
-                Err(HistoryFailure::Read(ReadFailure::Missing(needed))) => {
-                    self.phase = StreamingPhase::Measuring(so_far);
-                    self.prefetch(&slice, at, needed, source, RevisionStreamer::previous_length);
-                    return Ok(StreamingProgress::Blocked);
+                Err(EventHistoryReadError::Read(ReadFailure::Missing(needed))) => {
+                    self.phase = EventStreamingPhase::Measuring(so_far);
+                    self.prefetch(&slice, at, needed, source, LargeRevisionStreamer::previous_length);
+                    return Ok(EventStreamingProgress::Blocked);
                 }
                 length => length?,
             };
@@ -189,11 +192,11 @@ impl RevisionStreamer {
         }
         so_far.end = slice.end;
         if so_far.end < self.rest.end {
-            self.phase = StreamingPhase::Measuring(so_far);
-            return Ok(StreamingProgress::Measuring);
+            self.phase = EventStreamingPhase::Measuring(so_far);
+            return Ok(EventStreamingProgress::Measuring);
         }
         if slice.events.last().is_none_or(|last| last.sub + 1 != self.rest.end) {
-            return Err(HistoryFailure::MissingRecord(Revision::new(
+            return Err(EventHistoryReadError::MissingRecord(Revision::new(
                 self.main,
                 self.rest.end - 1,
             )));
@@ -201,10 +204,10 @@ impl RevisionStreamer {
         Ok(self.begin(so_far))
     }
 
-    fn begin(&mut self, MeasuredEvents { end, events, bytes }: MeasuredEvents) -> StreamingProgress {
+    fn begin(&mut self, EventCountAndSize { end, events, bytes }: EventCountAndSize) -> EventStreamingProgress {
         let head = self.encode_head(end < self.rest.end);
-        self.phase = StreamingPhase::Sending { end, unsent: bytes };
-        StreamingProgress::Begin {
+        self.phase = EventStreamingPhase::Sending { end, unsent: bytes };
+        EventStreamingProgress::Begin {
             length: head.len() + bytes,
             events,
             head: head.into(),
@@ -213,18 +216,18 @@ impl RevisionStreamer {
 
     fn encode_head(&self, fragment: bool) -> Vec<u8> {
         let mut head = Vec::new();
-        ResponseHead { fragment, ..self.head }.encode(&mut head);
+        WatchResponsePrefix { fragment, ..self.head }.encode(&mut head);
         head
     }
 
-    fn encode<H: History>(
+    fn encode<H: EventHistorySources>(
         &mut self,
         end: u32,
         unsent: usize,
-        source: &mut StreamingContext<'_, H>,
-    ) -> Result<StreamingProgress, HistoryFailure> {
+        source: &mut EventStreamingSources<'_, H>,
+    ) -> Result<EventStreamingProgress, EventHistoryReadError> {
         let Some(slice) = self.read(self.rest.start..end, source)? else {
-            return Ok(StreamingProgress::Blocked);
+            return Ok(EventStreamingProgress::Blocked);
         };
         let (mut part, mut next) = (BytesMut::new(), slice.end);
         for (at, event) in slice.events.iter().enumerate() {
@@ -233,12 +236,12 @@ impl RevisionStreamer {
                 break;
             }
             let previous = match self.previous(event, &slice, source) {
-                Err(HistoryFailure::Read(ReadFailure::Missing(needed))) if at == 0 => {
+                Err(EventHistoryReadError::Read(ReadFailure::Missing(needed))) if at == 0 => {
                     self.rest.start = event.sub;
-                    self.prefetch(&slice, at, needed, source, RevisionStreamer::previous);
-                    return Ok(StreamingProgress::Blocked);
+                    self.prefetch(&slice, at, needed, source, LargeRevisionStreamer::previous);
+                    return Ok(EventStreamingProgress::Blocked);
                 }
-                Err(HistoryFailure::Read(ReadFailure::Missing(_))) => {
+                Err(EventHistoryReadError::Read(ReadFailure::Missing(_))) => {
                     next = event.sub;
                     break;
                 }
@@ -250,28 +253,31 @@ impl RevisionStreamer {
         source.spend(part.len() / WATCH_TRANSFER_BYTES_PER_WORK);
         // Sending more or fewer bytes than the announced message length would break gRPC framing.
         let unsent = unsent.checked_sub(part.len()).filter(|left| *left == 0 || next < end);
-        let unsent = unsent.ok_or(HistoryFailure::MissingRecord(Revision::new(self.main, self.rest.start)))?;
+        let unsent = unsent.ok_or(EventHistoryReadError::MissingRecord(Revision::new(
+            self.main,
+            self.rest.start,
+        )))?;
         (self.rest.start, self.phase) = match unsent {
-            0 => (end, StreamingPhase::measuring(end)),
-            _ => (next, StreamingPhase::Sending { end, unsent }),
+            0 => (end, EventStreamingPhase::measuring(end)),
+            _ => (next, EventStreamingPhase::Sending { end, unsent }),
         };
-        Ok(StreamingProgress::Part(part.freeze()))
+        Ok(EventStreamingProgress::Part(part.freeze()))
     }
 
     /// Reads the watch's events among the first few sub revisions of `subs`. `None` if pages must be loaded first.
-    fn read<H: History>(
+    fn read<H: EventHistorySources>(
         &self,
         subs: Range<u32>,
-        source: &mut StreamingContext<'_, H>,
-    ) -> Result<Option<StreamedEvents>, ReadFailure> {
+        source: &mut EventStreamingSources<'_, H>,
+    ) -> Result<Option<StreamedEventChunk>, ReadFailure> {
         let (view, records_max) = (source.view, source.bounds.transfer_records);
-        let mut slice = StreamedEvents {
+        let mut slice = StreamedEventChunk {
             events: Vec::new(),
             bytes: Vec::new(),
             end: subs.start,
         };
         let mut is_over = false;
-        let mut visit = |change: Change<'_>| {
+        let mut visit = |change: KeyChangeEvent<'_>| {
             is_over = change.revision >= Revision::new(self.main, subs.end);
             if is_over || slice.bytes.len() >= WATCH_TRANSFER_PART_BYTES {
                 return ControlFlow::Break(());
@@ -281,14 +287,14 @@ impl RevisionStreamer {
         };
         if self.main >= view.window.first_main() {
             let records = view.window.scan(Revision::new(self.main, subs.start));
-            let _ = (records.take(records_max)).try_for_each(|record| visit(Change::of_window(&record)));
+            let _ = (records.take(records_max)).try_for_each(|record| visit(KeyChangeEvent::of_window(&record)));
             is_over |= slice.end == subs.start;
         } else {
-            let mut scan = RecordScan::new(RecordId::new(self.main, subs.start));
-            let visit = |record: crate::pages::RecordView<'_>| visit(Change::of_stored(&record));
+            let mut scan = KeyVersionScan::new(RecordId::new(self.main, subs.start));
+            let visit = |record: crate::pages::BorrowedKeyVersion<'_>| visit(KeyChangeEvent::of_stored(&record));
             let scanned = scan.step(&view.pages, source.history.cache(), records_max, visit);
             match scanned.map_err(|failure| with_corruption(source.history, failure)) {
-                Ok(scanned) => is_over |= scanned == ScanProgress::End,
+                Ok(scanned) => is_over |= scanned == TreeScanProgress::End,
                 Err(ReadFailure::Missing(needed)) if slice.end == subs.start => {
                     let pages = source.bounds.pages_of_scan(&scan, view, source.history, needed);
                     source.missing.extend(pages);
@@ -305,15 +311,15 @@ impl RevisionStreamer {
         Ok(Some(slice))
     }
 
-    fn add(&self, change: &Change<'_>, slice: &mut StreamedEvents) {
+    fn add(&self, change: &KeyChangeEvent<'_>, slice: &mut StreamedEventChunk) {
         slice.end = change.revision.sub + 1;
         if self.options.filters(change.tombstone) || !self.span.contains(change.key) {
             return;
         }
         let start = slice.bytes.len();
         match &change.body {
-            EventBody::Encoded(bytes) => slice.bytes.extend_from_slice(bytes),
-            EventBody::Fields(fields) => fields.encode(&mut slice.bytes),
+            EventKeyValue::Encoded(bytes) => slice.bytes.extend_from_slice(bytes),
+            EventKeyValue::Fields(fields) => fields.encode(&mut slice.bytes),
         }
         slice.events.push(WatchEvent {
             sub: change.revision.sub,
@@ -324,7 +330,12 @@ impl RevisionStreamer {
     }
 
     /// The revision of an event's `prev_kv`.
-    fn locate(&self, event: &WatchEvent, slice: &StreamedEvents, history: &impl History) -> Option<Revision> {
+    fn locate(
+        &self,
+        event: &WatchEvent,
+        slice: &StreamedEventChunk,
+        history: &impl EventHistorySources,
+    ) -> Option<Revision> {
         match event.previous? {
             PrevKvLocation::At(revision) => Some(revision),
             PrevKvLocation::InIndex => {
@@ -335,12 +346,12 @@ impl RevisionStreamer {
     }
 
     /// The encoded length of an event's `prev_kv`, without reading its value.
-    fn previous_length<H: History>(
+    fn previous_length<H: EventHistorySources>(
         &self,
         event: &WatchEvent,
-        slice: &StreamedEvents,
-        source: &mut StreamingContext<'_, H>,
-    ) -> Result<Option<usize>, HistoryFailure> {
+        slice: &StreamedEventChunk,
+        source: &mut EventStreamingSources<'_, H>,
+    ) -> Result<Option<usize>, EventHistoryReadError> {
         let Some(revision) = self.locate(event, slice, source.history) else {
             return Ok(None);
         };
@@ -348,19 +359,19 @@ impl RevisionStreamer {
             return Ok(Some(bytes.len()));
         }
         let id = RecordId::new(revision.main, revision.sub);
-        let of = |head: RecordHead<'_>| KeyValueView::of_head(&head).encoded_length_with(head.value_length);
+        let of = |head: KeyVersionHeader<'_>| KeyValueView::of_head(&head).encoded_length_with(head.value_length);
         let length = LeafCursor::default().head(&source.view.pages, source.history.cache(), id, of);
         let length = length.map_err(|failure| with_corruption(source.history, failure))?;
-        length.ok_or(HistoryFailure::MissingRecord(revision)).map(Some)
+        length.ok_or(EventHistoryReadError::MissingRecord(revision)).map(Some)
     }
 
     /// An event's `prev_kv`, encoded.
-    fn previous<H: History>(
+    fn previous<H: EventHistorySources>(
         &self,
         event: &WatchEvent,
-        slice: &StreamedEvents,
-        source: &mut StreamingContext<'_, H>,
-    ) -> Result<Option<Vec<u8>>, HistoryFailure> {
+        slice: &StreamedEventChunk,
+        source: &mut EventStreamingSources<'_, H>,
+    ) -> Result<Option<Vec<u8>>, EventHistoryReadError> {
         let Some(revision) = self.locate(event, slice, source.history) else {
             return Ok(None);
         };
@@ -370,7 +381,7 @@ impl RevisionStreamer {
         let id = RecordId::new(revision.main, revision.sub);
         let record = source.view.pages.record(source.history.cache(), id);
         let record = record.map_err(|failure| with_corruption(source.history, failure))?;
-        let record = record.ok_or(HistoryFailure::MissingRecord(revision))?;
+        let record = record.ok_or(EventHistoryReadError::MissingRecord(revision))?;
         let fields = KeyValueView::of_event(&record.view());
         let mut bytes = Vec::with_capacity(fields.encoded_length());
         fields.encode(&mut bytes);
@@ -378,16 +389,21 @@ impl RevisionStreamer {
     }
 
     /// Requests the page that event `at` needs, and reads ahead the uncached pages of the following events.
-    fn prefetch<H: History, T>(
+    fn prefetch<H: EventHistorySources, T>(
         &self,
-        slice: &StreamedEvents,
+        slice: &StreamedEventChunk,
         at: usize,
         needed: PageAddress,
-        source: &mut StreamingContext<'_, H>,
-        read: impl Fn(&Self, &WatchEvent, &StreamedEvents, &mut StreamingContext<'_, H>) -> Result<T, HistoryFailure>,
+        source: &mut EventStreamingSources<'_, H>,
+        read: impl Fn(
+            &Self,
+            &WatchEvent,
+            &StreamedEventChunk,
+            &mut EventStreamingSources<'_, H>,
+        ) -> Result<T, EventHistoryReadError>,
     ) {
         for event in slice.events[at + 1..].iter().take(source.bounds.missing_pages) {
-            if let Err(HistoryFailure::Read(ReadFailure::Missing(ahead))) = read(self, event, slice, source)
+            if let Err(EventHistoryReadError::Read(ReadFailure::Missing(ahead))) = read(self, event, slice, source)
                 && ahead != needed
                 && !source.missing.contains(&ahead)
             {
@@ -402,16 +418,16 @@ impl RevisionStreamer {
     }
 }
 
-impl StreamingPhase {
-    fn measuring(from: u32) -> StreamingPhase {
-        StreamingPhase::Measuring(MeasuredEvents {
+impl EventStreamingPhase {
+    fn measuring(from: u32) -> EventStreamingPhase {
+        EventStreamingPhase::Measuring(EventCountAndSize {
             end: from,
-            ..MeasuredEvents::default()
+            ..EventCountAndSize::default()
         })
     }
 }
 
-impl<H> StreamingContext<'_, H> {
+impl<H> EventStreamingSources<'_, H> {
     fn spend(&mut self, work: usize) {
         *self.work = self.work.saturating_sub(work);
     }

@@ -1,6 +1,6 @@
 //! A watch hub's per-watch and per-stream state.
 
-use super::set::KeySpan;
+use super::set::WatchedKeyRange;
 use crate::proto::interval::RangeEnd;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,7 +54,7 @@ pub(super) const SYNCED: usize = 0;
 pub(super) struct Watch {
     pub stream: StreamId,
     pub id: i64,
-    pub span: KeySpan,
+    pub span: WatchedKeyRange,
     pub options: WatchOptions,
     /// `start_revision` of the request.
     pub start: i64,
@@ -62,14 +62,14 @@ pub(super) struct Watch {
     pub next: i64,
     /// The watch's creation number, which increases with every watch that the watch hub creates.
     pub serial: u64,
-    pub state: WatchState,
+    pub state: WatchDeliveryState,
     /// Whether the watch is due a progress notification at the next timer tick: it got no event since the last tick.
     pub quiet: bool,
 }
 
 /// A watch's delivery state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WatchState {
+pub(super) enum WatchDeliveryState {
     /// The watch is in the watch group with this index, and shares that group's position in the history.
     Group(usize),
     /// The watch waits for its stream to become writable; `next` is its cursor.
@@ -86,7 +86,7 @@ impl Watch {
 }
 
 #[derive(Default)]
-pub(super) struct Stream {
+pub(super) struct WatchStreamState {
     /// All watches by id, including those that the server canceled.
     pub watches: BTreeMap<i64, u32>,
     /// The ID at which the search for a free watch ID resumes.
@@ -115,7 +115,7 @@ pub(super) struct Stream {
     pub tick: Option<Duration>,
 }
 
-impl Stream {
+impl WatchStreamState {
     /// Picks the next free watch id, as etcd does.
     pub fn choose_id(&mut self) -> i64 {
         while self.watches.contains_key(&self.next_id) {
@@ -153,7 +153,7 @@ impl Stream {
 }
 
 /// The key or key range of a watch request, or etcd's reason to reject the request.
-pub(super) fn span(key: &[u8], range_end: &[u8]) -> Result<KeySpan, &'static str> {
+pub(super) fn span(key: &[u8], range_end: &[u8]) -> Result<WatchedKeyRange, &'static str> {
     let key = if key.is_empty() { b"\0" } else { key };
     let end = RangeEnd::from_request(range_end);
     if end.is_empty(key) {
@@ -161,9 +161,9 @@ pub(super) fn span(key: &[u8], range_end: &[u8]) -> Result<KeySpan, &'static str
     }
     let start: Arc<[u8]> = key.into();
     Ok(match end {
-        RangeEnd::Single => KeySpan::Key(start),
-        RangeEnd::Before(end) => KeySpan::Range(start, Some(end.into())),
-        RangeEnd::Unbounded => KeySpan::Range(start, None),
+        RangeEnd::Single => WatchedKeyRange::Key(start),
+        RangeEnd::Before(end) => WatchedKeyRange::Range(start, Some(end.into())),
+        RangeEnd::Unbounded => WatchedKeyRange::Range(start, None),
     })
 }
 
@@ -173,21 +173,21 @@ mod tests {
 
     #[test]
     fn reads_spans_as_etcd_does() {
-        assert_eq!(span(b"", b""), Ok(KeySpan::Key(b"\0"[..].into())));
-        assert_eq!(span(b"a", b"\0"), Ok(KeySpan::Range(b"a"[..].into(), None)));
+        assert_eq!(span(b"", b""), Ok(WatchedKeyRange::Key(b"\0"[..].into())));
+        assert_eq!(span(b"a", b"\0"), Ok(WatchedKeyRange::Range(b"a"[..].into(), None)));
         assert_eq!(
             span(b"a", b"b"),
-            Ok(KeySpan::Range(b"a"[..].into(), Some(b"b"[..].into())))
+            Ok(WatchedKeyRange::Range(b"a"[..].into(), Some(b"b"[..].into())))
         );
         assert!(span(b"b", b"b").is_err() && span(b"b", b"a").is_err());
     }
 
     #[test]
     fn ticks_are_evenly_spaced() {
-        let stream = Stream {
+        let stream = WatchStreamState {
             interval: Duration::from_secs(10),
             first_tick: Duration::from_secs(13),
-            ..Stream::default()
+            ..WatchStreamState::default()
         };
         for (now, tick) in [(0, 13), (12, 13), (13, 23), (22, 23), (23, 33), (100, 103)] {
             assert_eq!(

@@ -4,21 +4,21 @@
 //! A head is 48 bytes; a record is found by binary search over the heads. Both parts are append-only, so a block is
 //! read while its last records are being written.
 
-use super::RecordRef;
-use crate::mvcc::index::append::{AppendOnlyBlock, AppendWriter};
+use super::CachedEventRef;
+use crate::mvcc::index::append::{AppendOnlyBlock, AppendOnlyBlockWriter};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-/// The size of an encoded record header (`EventHead`), in bytes.
+/// The size of an encoded record header (`CachedEventHeader`), in bytes.
 pub(super) const HEAD_BYTES: usize = 48;
 const TOMBSTONE: u8 = 1;
 
 /// The fixed-size header of a record in a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct EventHead {
+struct CachedEventHeader {
     revision: Revision,
     /// The revision of the key's previous record; `ZERO` for none.
     previous: Revision,
@@ -32,7 +32,7 @@ struct EventHead {
     key_length: u32,
 }
 
-impl EventHead {
+impl CachedEventHeader {
     fn encode(&self, out: &mut [u8]) {
         out[0..8].copy_from_slice(&self.revision.main.to_le_bytes());
         out[8..16].copy_from_slice(&self.previous.main.to_le_bytes());
@@ -50,10 +50,10 @@ impl EventHead {
         out[40] = if self.tombstone { TOMBSTONE } else { 0 };
     }
 
-    fn decode(bytes: &[u8]) -> EventHead {
+    fn decode(bytes: &[u8]) -> CachedEventHeader {
         let long = |at: usize| i64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         let word = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
-        EventHead {
+        CachedEventHeader {
             revision: Revision::new(long(0), word(16)),
             previous: Revision::new(long(8), word(20)),
             tombstone: bytes[40] == TOMBSTONE,
@@ -84,26 +84,26 @@ fn widen(heads: &[u8], from: usize, count: usize, revision: Revision) -> (usize,
 }
 
 /// The readers' side of a block of the in-memory event window.
-pub struct Block {
+pub struct RecentEventBlock {
     /// Revision of the first record.
     pub first: Revision,
     heads: Arc<AppendOnlyBlock>,
     bytes: Arc<AppendOnlyBlock>,
 }
 
-impl Block {
+impl RecentEventBlock {
     /// Records in the block that are readable now.
     pub fn count(&self) -> usize {
         self.heads.filled().len() / HEAD_BYTES
     }
 
     /// The record at index `at`.
-    pub fn record(&self, at: usize) -> RecordRef<'_> {
+    pub fn record(&self, at: usize) -> CachedEventRef<'_> {
         let heads = self.heads.filled();
-        let head = EventHead::decode(&heads[at * HEAD_BYTES..(at + 1) * HEAD_BYTES]);
+        let head = CachedEventHeader::decode(&heads[at * HEAD_BYTES..(at + 1) * HEAD_BYTES]);
         let (start, length) = (head.start as usize, head.length as usize);
         let event = &self.bytes.filled()[start..start + length];
-        RecordRef {
+        CachedEventRef {
             revision: head.revision,
             previous: (head.previous != Revision::ZERO).then_some(head.previous),
             tombstone: head.tombstone,
@@ -148,11 +148,11 @@ impl Block {
         if revision_of(head, 0) != revision {
             return None;
         }
-        let EventHead { start, length, .. } = EventHead::decode(head);
+        let CachedEventHeader { start, length, .. } = CachedEventHeader::decode(head);
         Some(&self.bytes.filled()[start as usize..][..length as usize])
     }
 
-    /// The record header that [`Block::position`] probes first, for prefetching.
+    /// The record header that [`RecentEventBlock::position`] probes first, for prefetching.
     pub fn probable(&self, revision: Revision) -> Option<&[u8]> {
         let heads = self.heads.filled();
         let distance = revision.main.saturating_sub(self.first.main);
@@ -162,7 +162,7 @@ impl Block {
 
     /// The bytes of all records that are readable now, without a copy.
     pub fn shared(&self) -> Bytes {
-        Bytes::from_owner(FilledBlock(self.bytes.clone()))
+        Bytes::from_owner(EventBlockBytes(self.bytes.clone()))
     }
 
     /// The memory that holds the records' bytes.
@@ -176,26 +176,26 @@ impl Block {
     }
 }
 
-struct FilledBlock(Arc<AppendOnlyBlock>);
+struct EventBlockBytes(Arc<AppendOnlyBlock>);
 
-impl AsRef<[u8]> for FilledBlock {
+impl AsRef<[u8]> for EventBlockBytes {
     fn as_ref(&self) -> &[u8] {
         self.0.filled()
     }
 }
 
 /// The writer's side of the newest block.
-pub struct BlockWriter {
-    heads: AppendWriter,
-    bytes: AppendWriter,
+pub struct EventBlockWriter {
+    heads: AppendOnlyBlockWriter,
+    bytes: AppendOnlyBlockWriter,
 }
 
-impl BlockWriter {
+impl EventBlockWriter {
     /// An empty block in `bytes`, with a table of record headers sized for records of `average` length.
-    pub fn new(bytes: AppendWriter, average: usize) -> BlockWriter {
+    pub fn new(bytes: AppendOnlyBlockWriter, average: usize) -> EventBlockWriter {
         let records = (bytes.free() / average.max(16)).max(1) + 1;
-        let heads = AppendWriter::new(records * HEAD_BYTES);
-        BlockWriter { heads, bytes }
+        let heads = AppendOnlyBlockWriter::new(records * HEAD_BYTES);
+        EventBlockWriter { heads, bytes }
     }
 
     /// Whether a record of `length` bytes fits.
@@ -204,8 +204,8 @@ impl BlockWriter {
     }
 
     /// The readers' side of this block, whose first record has revision `first`.
-    pub fn block(&self, first: Revision) -> Block {
-        Block {
+    pub fn block(&self, first: Revision) -> RecentEventBlock {
+        RecentEventBlock {
             first,
             heads: self.heads.block().clone(),
             bytes: self.bytes.block().clone(),
@@ -228,7 +228,7 @@ impl BlockWriter {
         let stored_length = if tombstone { key_alone.encoded_length() } else { length };
         let start = self.bytes.length();
         self.bytes.append(length, |mut out| view.encode(&mut out));
-        let head = EventHead {
+        let head = CachedEventHeader {
             revision,
             previous: previous.unwrap_or(Revision::ZERO),
             tombstone,

@@ -1,6 +1,6 @@
 //! The event window: the newest part of the history, in memory, in revision order, already encoded.
 //!
-//! A chain of append-only blocks with one writer and any number of readers. A [`WindowView`] exposes the records up to
+//! A chain of append-only blocks with one writer and any number of readers. A [`RecentEventsSnapshot`] exposes the records up to
 //! one revision and keeps their blocks alive; creating one increments a reference count, and reading takes no lock. The
 //! window serves watches (a scan from a cursor), reads and `prev_kv` (a lookup by revision), and the next checkpoint (a
 //! scan of the records not yet in the page store). Whole blocks are dropped from the old end, and only once the page
@@ -11,14 +11,14 @@
 
 mod block;
 
-use super::index::append::{AppendOnlyBlock, AppendWriter};
+use super::index::append::{AppendOnlyBlock, AppendOnlyBlockWriter};
 use super::record::KeyValueView;
 use super::revision::Revision;
 use crate::limits::pages::INLINE_VALUE_MAX_BYTES;
 use crate::limits::{WINDOW_BLOCK_BYTES, WINDOW_BLOCK_RECORDS_MIN, WINDOW_RECORD_BYTES_MIN, WINDOW_SPARE_PART};
 use crate::pages::prefetch::prefetch_all;
 use crate::proto::wire::varint_length;
-use block::{Block, BlockWriter};
+use block::{EventBlockWriter, RecentEventBlock};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ const BLOCK_STEPS: usize = 3;
 
 /// One change, borrowed from the in-memory event window.
 #[derive(Clone, Copy, Debug)]
-pub struct RecordRef<'a> {
+pub struct CachedEventRef<'a> {
     /// The revision of the change.
     pub revision: Revision,
     /// The revision of the key's record that this change replaced; `None` for a creation.
@@ -43,7 +43,7 @@ pub struct RecordRef<'a> {
     key_length: usize,
 }
 
-impl<'a> RecordRef<'a> {
+impl<'a> CachedEventRef<'a> {
     /// The encoded `KeyValue` for an event or a response.
     pub fn event(&self) -> &'a [u8] {
         self.event
@@ -73,16 +73,16 @@ impl<'a> RecordRef<'a> {
 
 /// An immutable view of the in-memory event window, up to one revision.
 #[derive(Clone)]
-pub struct WindowView {
+pub struct RecentEventsSnapshot {
     /// Each block with its first revision, so that the block search does not dereference any block.
-    blocks: Arc<Vec<(Revision, Arc<Block>)>>,
+    blocks: Arc<Vec<(Revision, Arc<RecentEventBlock>)>>,
     /// The revision of the newest visible record; `ZERO` if there is none.
     last: Revision,
     /// The oldest main revision whose records are all in the in-memory event window.
     first_main: i64,
 }
 
-impl WindowView {
+impl RecentEventsSnapshot {
     /// The oldest main revision whose records are all in the event window, as are all newer records. If the window is
     /// empty, the main revision that will be written next.
     pub fn first_main(&self) -> i64 {
@@ -90,9 +90,9 @@ impl WindowView {
     }
 
     /// The part of this window snapshot from main revision `main` on, which does not keep older blocks alive.
-    pub fn since(&self, main: i64) -> WindowView {
+    pub fn since(&self, main: i64) -> RecentEventsSnapshot {
         let first = self.block_of(Revision::new(main, 0));
-        WindowView {
+        RecentEventsSnapshot {
             blocks: Arc::new(self.blocks[first..].to_vec()),
             last: self.last,
             first_main: self.first_main.max(main),
@@ -105,7 +105,7 @@ impl WindowView {
     }
 
     /// The record at exactly this revision.
-    pub fn get(&self, revision: Revision) -> Option<RecordRef<'_>> {
+    pub fn get(&self, revision: Revision) -> Option<CachedEventRef<'_>> {
         if revision.main < self.first_main {
             return None;
         }
@@ -113,7 +113,7 @@ impl WindowView {
         (record.revision == revision).then_some(record)
     }
 
-    /// A faster equivalent of [`WindowView::get`] followed by [`RecordRef::event`].
+    /// A faster equivalent of [`RecentEventsSnapshot::get`] followed by [`CachedEventRef::event`].
     pub fn event(&self, revision: Revision) -> Option<&[u8]> {
         if revision.main < self.first_main || revision > self.last {
             return None;
@@ -144,15 +144,19 @@ impl WindowView {
     }
 
     /// Maps each record from `from` on. `make` also gets the bytes of the record's block, for zero-copy slices.
-    pub fn map_from<T>(self, from: Revision, make: impl Fn(RecordRef<'_>, &Bytes) -> T) -> impl Iterator<Item = T> {
-        let WindowScan {
+    pub fn map_from<T>(
+        self,
+        from: Revision,
+        make: impl Fn(CachedEventRef<'_>, &Bytes) -> T,
+    ) -> impl Iterator<Item = T> {
+        let RecentEventIterator {
             mut block,
             mut position,
             ..
         } = self.scan(from);
         let mut shared = None;
         std::iter::from_fn(move || {
-            let mut scan = WindowScan {
+            let mut scan = RecentEventIterator {
                 view: &self,
                 block,
                 position,
@@ -170,10 +174,10 @@ impl WindowView {
     }
 
     /// Records from `from` on, in revision order.
-    pub fn scan(&self, from: Revision) -> WindowScan<'_> {
+    pub fn scan(&self, from: Revision) -> RecentEventIterator<'_> {
         let block = self.block_of(from);
         let position = self.blocks.get(block).map_or(0, |(_, block)| block.position(from));
-        WindowScan {
+        RecentEventIterator {
             view: self,
             block,
             position,
@@ -205,11 +209,11 @@ impl WindowView {
     }
 }
 
-impl std::fmt::Debug for WindowView {
+impl std::fmt::Debug for RecentEventsSnapshot {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             formatter,
-            "WindowView({}..={:?}, {} blocks)",
+            "RecentEventsSnapshot({}..={:?}, {} blocks)",
             self.first_main,
             self.last,
             self.blocks.len()
@@ -217,17 +221,17 @@ impl std::fmt::Debug for WindowView {
     }
 }
 
-/// An iterator over the records of a [`WindowView`], in revision order.
-pub struct WindowScan<'a> {
-    view: &'a WindowView,
+/// An iterator over the records of a [`RecentEventsSnapshot`], in revision order.
+pub struct RecentEventIterator<'a> {
+    view: &'a RecentEventsSnapshot,
     block: usize,
     position: usize,
 }
 
-impl<'a> Iterator for WindowScan<'a> {
-    type Item = RecordRef<'a>;
+impl<'a> Iterator for RecentEventIterator<'a> {
+    type Item = CachedEventRef<'a>;
 
-    fn next(&mut self) -> Option<RecordRef<'a>> {
+    fn next(&mut self) -> Option<CachedEventRef<'a>> {
         loop {
             let (_, block) = self.view.blocks.get(self.block)?;
             if self.position < block.count() {
@@ -246,9 +250,9 @@ impl<'a> Iterator for WindowScan<'a> {
 }
 
 /// The single writer of the in-memory event window.
-pub struct WindowWriter {
-    blocks: Arc<Vec<(Revision, Arc<Block>)>>,
-    newest: Option<BlockWriter>,
+pub struct RecentEventsWriter {
+    blocks: Arc<Vec<(Revision, Arc<RecentEventBlock>)>>,
+    newest: Option<EventBlockWriter>,
     last: Revision,
     first_main: i64,
     bytes: usize,
@@ -262,10 +266,10 @@ pub struct WindowWriter {
     average: usize,
 }
 
-impl WindowWriter {
+impl RecentEventsWriter {
     /// An empty in-memory event window that starts after main revision `revision`.
-    pub fn new(revision: i64) -> WindowWriter {
-        WindowWriter {
+    pub fn new(revision: i64) -> RecentEventsWriter {
+        RecentEventsWriter {
             blocks: Arc::new(Vec::new()),
             newest: None,
             last: Revision::ZERO,
@@ -308,8 +312,8 @@ impl WindowWriter {
         // The average record length lags: after large values, blocks sized by it alone would hold few small records.
         let expected = (self.average / 2).min(WINDOW_BLOCK_BYTES / WINDOW_BLOCK_RECORDS_MIN);
         let memory = self.take_spare(length);
-        let memory = memory.unwrap_or_else(|| AppendWriter::new(length.max(WINDOW_BLOCK_BYTES)));
-        let writer = BlockWriter::new(memory, expected);
+        let memory = memory.unwrap_or_else(|| AppendOnlyBlockWriter::new(length.max(WINDOW_BLOCK_BYTES)));
+        let writer = EventBlockWriter::new(memory, expected);
         let block = Arc::new(writer.block(first));
         self.bytes += block.capacity();
         Arc::make_mut(&mut self.blocks).push((first, block));
@@ -317,9 +321,9 @@ impl WindowWriter {
     }
 
     /// Reuses the oldest dropped block's memory, if a record of `length` bytes fits and no reader still holds it.
-    fn take_spare(&mut self, length: usize) -> Option<AppendWriter> {
+    fn take_spare(&mut self, length: usize) -> Option<AppendOnlyBlockWriter> {
         let spare = self.spare.pop_front_if(|spare| length <= spare.capacity())?;
-        AppendWriter::reuse(spare)
+        AppendOnlyBlockWriter::reuse(spare)
             .map_err(|held| self.spare.push_front(held))
             .ok()
     }
@@ -330,8 +334,8 @@ impl WindowWriter {
     }
 
     /// A view of the in-memory event window with all records appended so far.
-    pub fn view(&self) -> WindowView {
-        WindowView {
+    pub fn view(&self) -> RecentEventsSnapshot {
+        RecentEventsSnapshot {
             blocks: self.blocks.clone(),
             last: self.last,
             first_main: self.first_main,

@@ -15,8 +15,8 @@ fn fields<'a>(key: &'a [u8], value: &'a [u8], main: i64) -> KeyValueView<'a> {
     }
 }
 
-fn filled(records: i64) -> WindowWriter {
-    let mut window = WindowWriter::new(1);
+fn filled(records: i64) -> RecentEventsWriter {
+    let mut window = RecentEventsWriter::new(1);
     let value = vec![b'v'; 10_000];
     for main in 2..2 + records {
         for sub in 0..3 {
@@ -55,7 +55,7 @@ fn view_hides_later_appends() {
 
 #[test]
 fn a_tombstone_is_stored_as_its_key() {
-    let mut window = WindowWriter::new(1);
+    let mut window = RecentEventsWriter::new(1);
     let event = KeyValueView {
         key: b"gone",
         mod_revision: 2,
@@ -95,30 +95,30 @@ fn trim_drops_only_checkpointed_blocks() {
     assert_eq!(window.view().first_main(), view.first_main());
 }
 
-fn mains(view: &WindowView, from: Revision) -> Vec<(i64, u32)> {
+fn mains(view: &RecentEventsSnapshot, from: Revision) -> Vec<(i64, u32)> {
     view.scan(from)
         .map(|record| (record.revision.main, record.revision.sub))
         .collect()
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum EventCacheAction {
     Write { records: u32, bytes: usize },
     Trim { keep: usize, behind: i64 },
     View,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = EventCacheAction> {
     prop_oneof![
-        6 => (1u32..5, 0usize..400_000).prop_map(|(records, bytes)| Step::Write { records, bytes }),
-        1 => (0usize..4 << 20, 0i64..20).prop_map(|(keep, behind)| Step::Trim { keep, behind }),
-        1 => Just(Step::View),
+        6 => (1u32..5, 0usize..400_000).prop_map(|(records, bytes)| EventCacheAction::Write { records, bytes }),
+        1 => (0usize..4 << 20, 0i64..20).prop_map(|(keep, behind)| EventCacheAction::Trim { keep, behind }),
+        1 => Just(EventCacheAction::View),
     ]
 }
 
 type Model = BTreeMap<(i64, u32), usize>;
 
-fn assert_equal(view: &WindowView, model: &Model, first_main: i64) {
+fn assert_equal(view: &RecentEventsSnapshot, model: &Model, first_main: i64) {
     assert_eq!(view.first_main(), first_main);
     for from in [(0, 0), (first_main, 0), (first_main + 1, 1), (first_main + 3, 0)] {
         let from = from.max((first_main, 0));
@@ -142,26 +142,26 @@ proptest! {
 
     #[test]
     fn matches_a_sorted_map(steps in prop::collection::vec(step(), 1..40)) {
-        let mut writer = WindowWriter::new(1);
+        let mut writer = RecentEventsWriter::new(1);
         let mut model = Model::new();
         let mut views = Vec::new();
         let mut main = 1;
         for step in steps {
             match step {
-                Step::Write { records, bytes } => {
+                EventCacheAction::Write { records, bytes } => {
                     main += 1;
                     for sub in 0..records {
                         writer.append(Revision::new(main, sub), None, false, &fields(b"key", &vec![3; bytes], main));
                         model.insert((main, sub), bytes);
                     }
                 }
-                Step::Trim { keep, behind } => {
+                EventCacheAction::Trim { keep, behind } => {
                     let before = writer.view().first_main();
                     writer.trim(main - behind, keep);
                     let trimmed = writer.view().first_main() > before;
                     prop_assert!(!trimmed || writer.view().first_main() <= main - behind + 1);
                 }
-                Step::View => views.push((writer.view(), model.clone(), writer.view().first_main())),
+                EventCacheAction::View => views.push((writer.view(), model.clone(), writer.view().first_main())),
             }
             assert_equal(&writer.view(), &model, writer.view().first_main());
         }
@@ -174,7 +174,7 @@ proptest! {
 /// Readers verify every view while the writer appends and trims.
 #[test]
 fn stress_views_with_a_concurrent_writer() {
-    let (sender, receiver) = std::sync::mpsc::channel::<WindowView>();
+    let (sender, receiver) = std::sync::mpsc::channel::<RecentEventsSnapshot>();
     std::thread::scope(|scope| {
         scope.spawn(move || {
             for view in receiver {
@@ -190,7 +190,7 @@ fn stress_views_with_a_concurrent_writer() {
                 assert_eq!(expected, last.main + 1);
             }
         });
-        let mut writer = WindowWriter::new(1);
+        let mut writer = RecentEventsWriter::new(1);
         for main in 2..1_500i64 {
             let value = vec![main as u8; (main as usize * 7919) % 6_000];
             writer.append(Revision::new(main, 0), None, false, &fields(b"key", &value, main));

@@ -5,35 +5,35 @@ use crate::grpc::CallId;
 use crate::http::{self, http1::ResponseError};
 use crate::limits;
 use crate::net::connection::Connection;
-use crate::net::ids::{Call, Exchange, ParentRequest, RequestId};
-use crate::net::plain::PlainRequests;
-use crate::net::protocol::{Http1State, Protocol, ResponseState};
+use crate::net::ids::{Call, HttpExchangeId, OriginatingClientRequest, RequestId};
+use crate::net::plain::NonGrpcHttp2Requests;
+use crate::net::protocol::{ConnectionProtocol, Http1ResponseState, Http1State};
 use crate::reactor::serve::Notify;
 use bytes::Bytes;
 use std::rc::Rc;
 
 /// The destination of the response to a pending request.
-enum ResponseTarget<'a> {
+enum HttpResponseDestination<'a> {
     /// An HTTP/1.1 connection.
     Http1(&'a mut Http1State),
     /// A stream of an HTTP/2 connection.
-    Stream(&'a mut PlainRequests, &'a mut http::Connection, CallId),
+    Stream(&'a mut NonGrpcHttp2Requests, &'a mut http::Connection, CallId),
 }
 
 impl Net {
     /// Sends a complete response.
     pub fn respond(
         &mut self,
-        exchange: Exchange,
+        exchange: HttpExchangeId,
         status: u16,
         fields: &[(&str, &str)],
         body: &[u8],
     ) -> Result<(), ResponseError> {
         match self.response_target(exchange)? {
-            ResponseTarget::Stream(plain, http, id) => plain.respond(http, id, status, fields, body),
-            ResponseTarget::Http1(http1) => {
+            HttpResponseDestination::Stream(plain, http, id) => plain.respond(http, id, status, fields, body),
+            HttpResponseDestination::Http1(http1) => {
                 http1.connection.respond(status, fields, body)?;
-                http1.response = ResponseState::None;
+                http1.response = Http1ResponseState::None;
                 Ok(())
             }
         }
@@ -42,33 +42,33 @@ impl Net {
     /// Starts a response with a streamed body.
     pub fn start_response(
         &mut self,
-        exchange: Exchange,
+        exchange: HttpExchangeId,
         status: u16,
         fields: &[(&str, &str)],
     ) -> Result<(), ResponseError> {
         match self.response_target(exchange)? {
-            ResponseTarget::Stream(plain, http, id) => plain.start(http, id, status, fields),
-            ResponseTarget::Http1(http1) => {
+            HttpResponseDestination::Stream(plain, http, id) => plain.start(http, id, status, fields),
+            HttpResponseDestination::Http1(http1) => {
                 http1.connection.start_response(status, fields)?;
-                http1.response = ResponseState::Streaming;
+                http1.response = Http1ResponseState::Streaming;
                 Ok(())
             }
         }
     }
 
     /// Sends a part of a streamed body. For backpressure, wait for [`Self::response_drained`] afterwards.
-    pub fn send_response_part(&mut self, exchange: Exchange, part: &[u8]) -> Result<(), ResponseError> {
+    pub fn send_response_part(&mut self, exchange: HttpExchangeId, part: &[u8]) -> Result<(), ResponseError> {
         match self.response_target(exchange)? {
-            ResponseTarget::Stream(plain, http, id) => plain.send_part(http, id, part),
-            ResponseTarget::Http1(http1) => http1.connection.send_part(part),
+            HttpResponseDestination::Stream(plain, http, id) => plain.send_part(http, id, part),
+            HttpResponseDestination::Http1(http1) => http1.connection.send_part(part),
         }
     }
 
     /// Sends the next body parts as one HTTP/1.1 chunk of `length` bytes. HTTP/2 has no chunks.
-    pub fn begin_response_chunk(&mut self, exchange: Exchange, length: usize) -> Result<(), ResponseError> {
+    pub fn begin_response_chunk(&mut self, exchange: HttpExchangeId, length: usize) -> Result<(), ResponseError> {
         match self.response_target(exchange)? {
-            ResponseTarget::Stream(..) => Ok(()),
-            ResponseTarget::Http1(http1) => http1.connection.begin_chunk(length),
+            HttpResponseDestination::Stream(..) => Ok(()),
+            HttpResponseDestination::Http1(http1) => http1.connection.begin_chunk(length),
         }
     }
 
@@ -76,59 +76,61 @@ impl Net {
     /// returned handle is notified when [`Self::take_received`] has data or an error.
     pub fn switch_protocols(
         &mut self,
-        exchange: Exchange,
+        exchange: HttpExchangeId,
         fields: &[(&str, &str)],
     ) -> Result<Rc<Notify>, ResponseError> {
-        let ResponseTarget::Http1(http1) = self.response_target(exchange)? else {
+        let HttpResponseDestination::Http1(http1) = self.response_target(exchange)? else {
             return Err(ResponseError::Begun);
         };
         http1.connection.switch_protocols(fields)?;
-        http1.response = ResponseState::Streaming;
+        http1.response = Http1ResponseState::Streaming;
         Ok(http1.upgrade_input.insert(Rc::new(Notify::new())).clone())
     }
 
     /// Takes the bytes received after an upgrade; fails if the peer has disconnected. `unfinished` is the number of
     /// earlier bytes that the caller still buffers, which count as a partial request.
-    pub fn take_received(&mut self, exchange: Exchange, unfinished: usize) -> Result<Bytes, ResponseError> {
+    pub fn take_received(&mut self, exchange: HttpExchangeId, unfinished: usize) -> Result<Bytes, ResponseError> {
         match self.response_target(exchange)? {
-            ResponseTarget::Http1(http1) => {
+            HttpResponseDestination::Http1(http1) => {
                 http1.unfinished = unfinished;
                 Ok(http1.connection.take_received())
             }
-            ResponseTarget::Stream(..) => Err(ResponseError::NotStreaming),
+            HttpResponseDestination::Stream(..) => Err(ResponseError::NotStreaming),
         }
     }
 
     /// Ends a streamed response.
-    pub fn finish_response(&mut self, exchange: Exchange) -> Result<(), ResponseError> {
+    pub fn finish_response(&mut self, exchange: HttpExchangeId) -> Result<(), ResponseError> {
         match self.response_target(exchange)? {
-            ResponseTarget::Stream(plain, http, id) => plain.finish(http, id),
-            ResponseTarget::Http1(http1) => {
+            HttpResponseDestination::Stream(plain, http, id) => plain.finish(http, id),
+            HttpResponseDestination::Http1(http1) => {
                 http1.connection.finish_response()?;
-                http1.response = ResponseState::None;
+                http1.response = Http1ResponseState::None;
                 Ok(())
             }
         }
     }
 
     /// Aborts a started response, so that the client sees it truncated.
-    pub fn abort_response(&mut self, exchange: Exchange) {
+    pub fn abort_response(&mut self, exchange: HttpExchangeId) {
         match self.response_target(exchange) {
-            Ok(ResponseTarget::Stream(plain, http, id)) => plain.abort(http, id),
-            Ok(ResponseTarget::Http1(http1)) => {
+            Ok(HttpResponseDestination::Stream(plain, http, id)) => plain.abort(http, id),
+            Ok(HttpResponseDestination::Http1(http1)) => {
                 http1.connection.abort();
-                http1.response = ResponseState::None;
+                http1.response = Http1ResponseState::None;
             }
             Err(_) => {}
         }
     }
 
     /// If too much of a streamed response is unsent, returns a handle that is notified when the output has drained.
-    pub fn response_drained(&mut self, exchange: Exchange) -> Option<Rc<Notify>> {
+    pub fn response_drained(&mut self, exchange: HttpExchangeId) -> Option<Rc<Notify>> {
         let slot = self.find(exchange.connection)?;
         let connection = &mut self.connections[slot];
         let has_capacity = match (&mut connection.protocol, exchange.request) {
-            (Protocol::Grpc(grpc), RequestId::Stream(id)) => !grpc.http().is_open(id) || grpc.capacity(id) > 0,
+            (ConnectionProtocol::Grpc(grpc), RequestId::Stream(id)) => {
+                !grpc.http().is_open(id) || grpc.capacity(id) > 0
+            }
             _ => connection.memory_usage().responses < limits::HTTP_OUTPUT_BYTES,
         };
         if has_capacity {
@@ -141,18 +143,18 @@ impl Net {
 
     /// Whether the client whose request caused an in-process call is still waiting. As in Go's server, an HTTP/1.1
     /// client that has half-closed counts as gone, although a response that is ready soon still reaches it.
-    pub(in crate::net) fn is_awaited(&self, parent: &ParentRequest) -> bool {
+    pub(in crate::net) fn is_awaited(&self, parent: &OriginatingClientRequest) -> bool {
         let exchange = match parent {
-            ParentRequest::Call(call, _) => return self.is_open(*call),
-            ParentRequest::Exchange(exchange) => *exchange,
+            OriginatingClientRequest::Call(call, _) => return self.is_open(*call),
+            OriginatingClientRequest::Exchange(exchange) => *exchange,
         };
         let Some(slot) = self.find(exchange.connection) else {
             return false;
         };
         let connection = &self.connections[slot];
         match (&connection.protocol, exchange.request) {
-            (Protocol::Http1(http1), RequestId::Number(number)) => {
-                http1.number == number && http1.response != ResponseState::None && !http1.input_ended
+            (ConnectionProtocol::Http1(http1), RequestId::Number(number)) => {
+                http1.number == number && http1.response != Http1ResponseState::None && !http1.input_ended
             }
             (_, RequestId::Stream(id)) => connection.plain.has(id).is_ok(),
             _ => false,
@@ -165,17 +167,19 @@ impl Net {
     }
 
     /// Looks up the destination for a pending request, and marks its connection dirty.
-    fn response_target(&mut self, exchange: Exchange) -> Result<ResponseTarget<'_>, ResponseError> {
+    fn response_target(&mut self, exchange: HttpExchangeId) -> Result<HttpResponseDestination<'_>, ResponseError> {
         let slot = self.find(exchange.connection).ok_or(ResponseError::NoRequest)?;
         self.mark(slot);
         let Connection { protocol, plain, .. } = &mut self.connections[slot];
         match (protocol, exchange.request) {
-            (Protocol::Http1(http1), RequestId::Number(number))
-                if http1.number == number && http1.response != ResponseState::None =>
+            (ConnectionProtocol::Http1(http1), RequestId::Number(number))
+                if http1.number == number && http1.response != Http1ResponseState::None =>
             {
-                Ok(ResponseTarget::Http1(http1))
+                Ok(HttpResponseDestination::Http1(http1))
             }
-            (Protocol::Grpc(grpc), RequestId::Stream(id)) => Ok(ResponseTarget::Stream(plain, grpc.http(), id)),
+            (ConnectionProtocol::Grpc(grpc), RequestId::Stream(id)) => {
+                Ok(HttpResponseDestination::Stream(plain, grpc.http(), id))
+            }
             _ => Err(ResponseError::NoRequest),
         }
     }

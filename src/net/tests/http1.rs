@@ -1,10 +1,10 @@
 //! HTTP/1.1 on the gRPC port.
 
 use super::*;
-use crate::net::{Listener, Protocols};
+use crate::net::{AcceptedProtocols, ListenerSettings};
 
 /// Serves a connection that the handler took ownership of: responds with the request body's length, then closes.
-pub async fn count_body(stream: Stream, mut connection: http::http1::Connection) {
+pub async fn count_body(stream: SocketStream, mut connection: http::http1::Connection) {
     // Allow larger bodies than the driver would buffer for the request handler.
     connection.set_max_body(1 << 20);
     let mut length = 0;
@@ -23,7 +23,7 @@ pub async fn count_body(stream: Stream, mut connection: http::http1::Connection)
 }
 
 /// Sends `request`, optionally half-closes, and reads until EOF.
-fn exchange(server: &Server, request: &str, half_close: bool) -> String {
+fn exchange(server: &EchoServer, request: &str, half_close: bool) -> String {
     let mut socket = TcpStream::connect(server.address).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.write_all(request.as_bytes()).unwrap();
@@ -37,7 +37,7 @@ fn exchange(server: &Server, request: &str, half_close: bool) -> String {
 
 #[test]
 fn http1_requests_are_served_on_the_grpc_port() {
-    let server = Server::start(options());
+    let server = EchoServer::start(options());
     let close = "Connection: close\r\n\r\n";
     let response = exchange(
         &server,
@@ -67,7 +67,7 @@ fn http1_requests_are_served_on_the_grpc_port() {
 
 #[test]
 fn handler_is_notified_when_http1_connection_closes() {
-    let server = Server::start(options());
+    let server = EchoServer::start(options());
     let mut socket = TcpStream::connect(server.address).unwrap();
     socket.write_all(b"GET /never HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
     let began = Instant::now();
@@ -78,26 +78,26 @@ fn handler_is_notified_when_http1_connection_closes() {
     drop(socket);
 }
 
-fn listeners(protocols: Protocols) -> Arc<[Listener]> {
-    Arc::new([Listener {
+fn listeners(protocols: AcceptedProtocols) -> Arc<[ListenerSettings]> {
+    Arc::new([ListenerSettings {
         protocols,
-        ..Listener::default()
+        ..ListenerSettings::default()
     }])
 }
 
 #[test]
 fn single_protocol_listener_rejects_the_other_protocol() {
     let speaking = |protocols| {
-        Server::start(Options {
+        EchoServer::start(ConnectionOptions {
             listeners: listeners(protocols),
             ..options()
         })
     };
-    let grpc = speaking(Protocols::Grpc);
+    let grpc = speaking(AcceptedProtocols::Grpc);
     assert_eq!(exchange(&grpc, "GET /echo HTTP/1.1\r\nHost: x\r\n\r\n", false), "");
     with_client(&grpc, |client| async move { drop(client) });
     grpc.stop();
-    let http1 = speaking(Protocols::Http1);
+    let http1 = speaking(AcceptedProtocols::Http1);
     let preface = exchange(&http1, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", true);
     assert!(preface.starts_with("HTTP/1.1 505"), "{preface}");
     let response = exchange(&http1, "GET /nothing HTTP/1.1\r\nHost: x\r\n\r\n", true);
@@ -107,8 +107,8 @@ fn single_protocol_listener_rejects_the_other_protocol() {
 
 #[test]
 fn handler_can_take_over_a_connection() {
-    let server = Server::start(Options {
-        listeners: listeners(Protocols::Http1),
+    let server = EchoServer::start(ConnectionOptions {
+        listeners: listeners(AcceptedProtocols::Http1),
         ..options()
     });
     let body = "x".repeat(100_000);

@@ -2,14 +2,18 @@
 
 use super::*;
 use crate::http::HeaderList;
-use crate::net::{LocalCall, LocalClient, LocalEvent, ParentRequest};
+use crate::net::{InProcessGrpcCall, InProcessGrpcClient, InProcessResponsePart, OriginatingClientRequest};
 
 /// The number of bytes consumed from an endless response.
 const CONSUMED_BYTES: usize = 4 << 20;
 
 /// Makes unary and streaming calls, and responds with the messages received.
-pub async fn converse(connections: Connections<Echo>, exchange: Exchange) {
-    let client = LocalClient::new(connections.clone(), ParentRequest::Exchange(exchange), Vec::new());
+pub async fn converse(connections: Connections<EchoHandler>, exchange: HttpExchangeId) {
+    let client = InProcessGrpcClient::new(
+        connections.clone(),
+        OriginatingClientRequest::Exchange(exchange),
+        Vec::new(),
+    );
     let received: String = client.unary(("echo", "Later"), &"unary".to_string()).await.unwrap();
     let mut received = vec![received];
     let mut stream = client.stream::<String>(("echo", "Unary")).unwrap();
@@ -23,10 +27,16 @@ pub async fn converse(connections: Connections<Echo>, exchange: Exchange) {
 }
 
 /// Calls `path` with `message`, and responds with the status code, the lengths of the messages and their bytes.
-pub async fn forward(connections: Connections<Echo>, exchange: Exchange, path: String, message: Vec<u8>) {
+pub async fn forward(connections: Connections<EchoHandler>, exchange: HttpExchangeId, path: String, message: Vec<u8>) {
     let headers = HeaderList::of([(":path", path.as_bytes())]);
     let timeout = (path == "/echo/Silent" && !message.is_empty()).then_some(Duration::from_millis(100));
-    let mut call = LocalCall::begin(&connections, ParentRequest::Exchange(exchange), &headers, timeout).unwrap();
+    let mut call = InProcessGrpcCall::begin(
+        &connections,
+        OriginatingClientRequest::Exchange(exchange),
+        &headers,
+        timeout,
+    )
+    .unwrap();
     call.send(message.into(), true).await;
     if path == "/echo/Endless" {
         // Leave the call's responses unread for a while.
@@ -35,9 +45,9 @@ pub async fn forward(connections: Connections<Echo>, exchange: Exchange, path: S
     let (mut lengths, mut bytes) = (Vec::new(), Vec::new());
     let code = loop {
         match call.next().await {
-            LocalEvent::Message(length) => lengths.push(length.to_string()),
-            LocalEvent::Part(part) => bytes.extend_from_slice(&part),
-            LocalEvent::End(status) => break status.code.digits(),
+            InProcessResponsePart::Message(length) => lengths.push(length.to_string()),
+            InProcessResponsePart::Part(part) => bytes.extend_from_slice(&part),
+            InProcessResponsePart::End(status) => break status.code.digits(),
         }
         if bytes.len() >= CONSUMED_BYTES {
             bytes.clear();
@@ -51,7 +61,7 @@ pub async fn forward(connections: Connections<Echo>, exchange: Exchange, path: S
     let _ = connections.with(|_, net| net.respond(exchange, 200, &fields, &bytes));
 }
 
-fn call(server: &Server, path: &str, message: &str) -> TcpStream {
+fn call(server: &EchoServer, path: &str, message: &str) -> TcpStream {
     let mut socket = TcpStream::connect(server.address).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let length = message.len();
@@ -62,7 +72,7 @@ fn call(server: &Server, path: &str, message: &str) -> TcpStream {
     socket
 }
 
-fn response(server: &Server, path: &str, message: &str) -> String {
+fn response(server: &EchoServer, path: &str, message: &str) -> String {
     let mut response = String::new();
     call(server, path, message).read_to_string(&mut response).unwrap();
     response
@@ -78,7 +88,7 @@ fn wait_until(mut condition: impl FnMut() -> bool) {
 
 #[test]
 fn local_calls_return_responses_errors_and_timeouts() {
-    let server = Server::start(options());
+    let server = EchoServer::start(options());
     for path in ["/echo/Unary", "/echo/Later"] {
         let response = response(&server, path, "hello");
         assert!(response.contains("X-Code: 0\r\nX-Lengths: 5\r\n"), "{response}");
@@ -92,7 +102,7 @@ fn local_calls_return_responses_errors_and_timeouts() {
 
 #[test]
 fn local_client_supports_unary_and_bidirectional_calls() {
-    let server = Server::start(options());
+    let server = EchoServer::start(options());
     let response = response(&server, "/converse", "");
     assert!(
         response.ends_with("\r\n\r\nunary,one,,two,no such method"),
@@ -103,7 +113,7 @@ fn local_client_supports_unary_and_bidirectional_calls() {
 
 #[test]
 fn slow_local_caller_applies_backpressure() {
-    let server = Server::start(options());
+    let server = EchoServer::start(options());
     assert!(response(&server, "/echo/Endless", "").contains("X-Code: taken\r\n"));
     let collect_message = server.seen.endless_bytes.load(Ordering::Relaxed);
     assert!(
@@ -117,7 +127,7 @@ fn slow_local_caller_applies_backpressure() {
 
 #[test]
 fn local_call_is_cancelled_when_its_client_disconnects() {
-    let server = Server::start(options());
+    let server = EchoServer::start(options());
     let client = call(&server, "/echo/Silent", "");
     wait_until(|| server.seen.started.load(Ordering::Relaxed) == 1);
     assert_eq!(server.seen.cancelled.load(Ordering::Relaxed), 0);

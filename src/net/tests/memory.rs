@@ -3,8 +3,8 @@
 use super::*;
 
 /// Options with a stall timeout longer than any test.
-fn no_stall_timeout(response_bytes_max: usize, request_bytes_max: usize) -> Options {
-    Options {
+fn no_stall_timeout(response_bytes_max: usize, request_bytes_max: usize) -> ConnectionOptions {
+    ConnectionOptions {
         http: Arc::new(http::Config {
             stall: Duration::from_secs(600),
             ..http::Config::default()
@@ -21,7 +21,7 @@ const SLACK: usize = 1 << 20;
 #[test]
 fn stalled_clients_leave_half_of_response_memory_to_readers() {
     const SHARE: usize = 4 << 20;
-    let server = Server::start(no_stall_timeout(SHARE, 1 << 20));
+    let server = EchoServer::start(no_stall_timeout(SHARE, 1 << 20));
     let idle: Vec<_> = (0..40)
         .map(|_| {
             let mut socket = connect_raw(server.address, 0x7fff_ffff);
@@ -57,7 +57,7 @@ fn stalled_clients_leave_half_of_response_memory_to_readers() {
 #[test]
 fn stalled_clients_are_closed_when_response_memory_is_exhausted() {
     const SHARE: usize = 2 << 20;
-    let server = Server::start(no_stall_timeout(SHARE, 1 << 20));
+    let server = EchoServer::start(no_stall_timeout(SHARE, 1 << 20));
     let mut sockets: Vec<_> = (0..8)
         .map(|_| {
             let mut socket = connect_raw(server.address, 0);
@@ -103,7 +103,7 @@ fn stalled_clients_are_closed_when_response_memory_is_exhausted() {
 /// While memory lasts, a client may read large responses slowly and make other calls on the same connection.
 #[test]
 fn calls_concurrent_with_large_responses_are_not_refused() {
-    let server = Server::start(no_stall_timeout(64 << 20, 16 << 20));
+    let server = EchoServer::start(no_stall_timeout(64 << 20, 16 << 20));
     with_client(&server, |mut client| async move {
         let mut call = |message: Bytes| {
             let (response, mut body) = client.send_request(request("/echo/Unary"), false).unwrap();
@@ -131,7 +131,11 @@ fn calls_concurrent_with_large_responses_are_not_refused() {
 }
 
 /// Waits until the bytes of partial requests satisfy `is_wanted`, or until `has_happened`.
-async fn wait_for_request_bytes(server: &Server, is_wanted: impl Fn(usize) -> bool, has_happened: impl Fn() -> bool) {
+async fn wait_for_request_bytes(
+    server: &EchoServer,
+    is_wanted: impl Fn(usize) -> bool,
+    has_happened: impl Fn() -> bool,
+) {
     let began = Instant::now();
     while !is_wanted(server.seen.requests_held.load(Ordering::Relaxed)) && !has_happened() {
         let held = server.seen.requests_held.load(Ordering::Relaxed);
@@ -146,7 +150,7 @@ async fn wait_for_request_bytes(server: &Server, is_wanted: impl Fn(usize) -> bo
 #[test]
 fn partial_requests_share_one_limit_across_connections() {
     const SHARE: usize = 1 << 20;
-    let server = Server::start(no_stall_timeout(1 << 20, SHARE));
+    let server = EchoServer::start(no_stall_timeout(1 << 20, SHARE));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -186,7 +190,7 @@ fn partial_requests_share_one_limit_across_connections() {
 
 #[test]
 fn stalled_partial_requests_are_closed_under_memory_pressure() {
-    let server = Server::start(Options {
+    let server = EchoServer::start(ConnectionOptions {
         http: Arc::new(http::Config {
             stall: Duration::from_secs(2),
             ..http::Config::default()

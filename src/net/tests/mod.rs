@@ -1,12 +1,14 @@
 //! Connections over loopback against an echo service; the `h2` crate is the independent peer.
 
-use super::{Call, ClientInfo, Connections, Exchange, Handler, Net, Options};
+use super::{Call, ClientInfo, ConnectionOptions, Connections, HttpExchangeId, Net, RequestHandler};
 use crate::grpc::{self, Code, Request, Status};
 use crate::http;
 use crate::limits;
 use crate::reactor::Doorbell;
-use crate::reactor::accept::{AcceptedConnection, Acceptor, Placement, TargetCore};
-use crate::reactor::serve::{CoreOptions, DoorbellWaiter, ServeCore, Stream, run_blocking, sleep, spawn};
+use crate::reactor::accept::{AcceptedConnection, AcceptorThread, ConnectionPlacement, ConnectionTargetCore};
+use crate::reactor::serve::{
+    DoorbellWaiter, ReactorThreadOptions, ServeCore, SocketStream, run_blocking, sleep, spawn,
+};
 use crate::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use bytes::{Bytes, BytesMut};
 use std::io::{Read, Write};
@@ -22,7 +24,7 @@ const CHUNK: usize = 64 * 1024;
 
 /// Counters that the tests read from their own thread.
 #[derive(Default)]
-struct Counters {
+struct EchoServerCounters {
     started: AtomicUsize,
     cancelled: AtomicUsize,
     gone: AtomicUsize,
@@ -38,15 +40,15 @@ struct Counters {
 /// `/echo/Resume` is called.
 ///
 /// Over HTTP/1.1, `/call/echo/Unary` makes a local call of `/echo/Unary`.
-struct Echo {
-    connections: Option<Connections<Echo>>,
-    seen: Arc<Counters>,
+struct EchoHandler {
+    connections: Option<Connections<EchoHandler>>,
+    seen: Arc<EchoServerCounters>,
     later: Vec<(Call, Bytes)>,
     open: Vec<Call>,
-    exchanges: Vec<Exchange>,
+    exchanges: Vec<HttpExchangeId>,
 }
 
-impl Handler for Echo {
+impl RequestHandler for EchoHandler {
     type Head = String;
 
     fn head(&mut self, request: &Request<'_>, peer: &ClientInfo) -> String {
@@ -121,7 +123,7 @@ impl Handler for Echo {
         net.notify_writable(call);
     }
 
-    fn http_request(&mut self, net: &mut Net, exchange: Exchange, request: http::http1::Request, body: Vec<u8>) {
+    fn http_request(&mut self, net: &mut Net, exchange: HttpExchangeId, request: http::http1::Request, body: Vec<u8>) {
         match request.path() {
             "/echo" => net
                 .respond(exchange, 200, &[("X-Method", &request.method)], &body)
@@ -144,7 +146,7 @@ impl Handler for Echo {
         }
     }
 
-    fn http_gone(&mut self, net: &mut Net, exchange: Exchange) {
+    fn http_gone(&mut self, net: &mut Net, exchange: HttpExchangeId) {
         assert!(net.respond(exchange, 200, &[], b"").is_err());
         self.seen.gone.fetch_add(1, Ordering::Relaxed);
     }
@@ -153,7 +155,7 @@ impl Handler for Echo {
         listener == 0 && request.path() == "/take"
     }
 
-    fn take_over(&mut self, stream: Stream, connection: http::http1::Connection, request: http::http1::Request) {
+    fn take_over(&mut self, stream: SocketStream, connection: http::http1::Connection, request: http::http1::Request) {
         assert_eq!(request.path(), "/take");
         spawn(http1::count_body(stream, connection));
     }
@@ -184,15 +186,15 @@ impl Handler for Echo {
 }
 
 /// An echo server on one core.
-struct Server {
+struct EchoServer {
     address: SocketAddr,
-    seen: Arc<Counters>,
-    acceptor: Option<Acceptor>,
+    seen: Arc<EchoServerCounters>,
+    acceptor: Option<AcceptorThread>,
     core: Option<ServeCore>,
 }
 
-fn options() -> Options {
-    Options {
+fn options() -> ConnectionOptions {
+    ConnectionOptions {
         http: Arc::new(http::Config {
             stall: Duration::from_millis(700),
             ..http::Config::default()
@@ -209,23 +211,23 @@ fn options() -> Options {
     }
 }
 
-impl Server {
-    fn start(options: Options) -> Server {
+impl EchoServer {
+    fn start(options: ConnectionOptions) -> EchoServer {
         let listen = ListenAddress::from_host("127.0.0.1", 0).unwrap();
         let listener = ListenSocket::bind(&listen, ListenOptions::default()).unwrap();
         let ListenAddress::Tcp(address) = listener.local_address() else {
             panic!()
         };
         let (acceptor_doorbell, doorbell) = (Doorbell::new("accept").unwrap(), Doorbell::new("serve").unwrap());
-        let seen = Arc::new(Counters::default());
+        let seen = Arc::new(EchoServerCounters::default());
         let (pass, passed) = mpsc::channel();
         let (core_doorbell, core_seen) = (doorbell.clone(), seen.clone());
-        let core_options = CoreOptions {
+        let core_options = ReactorThreadOptions {
             name: "net-test".to_string(),
-            ..CoreOptions::default()
+            ..ReactorThreadOptions::default()
         };
         let core = ServeCore::start(core_options, move || async move {
-            let echo = Echo {
+            let echo = EchoHandler {
                 connections: None,
                 seen: core_seen,
                 later: Vec::new(),
@@ -239,15 +241,15 @@ impl Server {
             core.shutdown(Duration::from_secs(2)).await;
         })
         .unwrap();
-        let (target, receiver) = TargetCore::new(core.clock(), &doorbell, &acceptor_doorbell);
+        let (target, receiver) = ConnectionTargetCore::new(core.clock(), &doorbell, &acceptor_doorbell);
         pass.send(receiver).unwrap();
-        let acceptor = Acceptor::start(
-            vec![(listener, Placement::LeastLoaded)],
+        let acceptor = AcceptorThread::start(
+            vec![(listener, ConnectionPlacement::LeastLoaded)],
             vec![target],
             &acceptor_doorbell,
         )
         .unwrap();
-        Server {
+        EchoServer {
             address,
             seen,
             acceptor: Some(acceptor),
@@ -268,7 +270,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for EchoServer {
     fn drop(&mut self) {
         drop(self.acceptor.take());
         if let Some(core) = self.core.take() {
@@ -290,7 +292,7 @@ async fn handshake(
 }
 
 /// Runs `test` with a client of the `h2` crate that is connected to a server.
-fn with_client<F: Future<Output = ()>>(server: &Server, test: impl FnOnce(h2::client::SendRequest<Bytes>) -> F) {
+fn with_client<F: Future<Output = ()>>(server: &EchoServer, test: impl FnOnce(h2::client::SendRequest<Bytes>) -> F) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -349,8 +351,8 @@ async fn body(response: http_types::Response<h2::RecvStream>) -> (Vec<u8>, Strin
 
 #[test]
 fn paused_connection_is_not_read_until_resumed() {
-    let server = Server::start(options());
-    let Server { address, seen, .. } = &server;
+    let server = EchoServer::start(options());
+    let EchoServer { address, seen, .. } = &server;
     with_client(&server, |mut held| async move {
         let (response, _) = held.send_request(request("/echo/Pause"), true).unwrap();
         assert_eq!(read_response(response).await.1, "0");
@@ -371,7 +373,7 @@ fn paused_connection_is_not_read_until_resumed() {
 
 #[test]
 fn unary_calls_complete_immediately_or_at_turn_end() {
-    let server = Server::start(options());
+    let server = EchoServer::start(options());
     with_client(&server, |mut client| async move {
         for path in ["/echo/Unary", "/echo/Later"] {
             for size in [0, 5, 16_379, 500_000] {
@@ -394,7 +396,7 @@ fn unary_calls_complete_immediately_or_at_turn_end() {
 #[test]
 fn responses_of_a_turn_are_batched() {
     const CALLS: usize = 200;
-    let server = Server::start(options());
+    let server = EchoServer::start(options());
     with_client(&server, |mut client| async move {
         let mut responses = Vec::new();
         for _ in 0..CALLS {
@@ -413,7 +415,7 @@ fn responses_of_a_turn_are_batched() {
 
 #[test]
 fn call_is_cancelled_by_deadline_or_client_reset() {
-    let server = Server::start(options());
+    let server = EchoServer::start(options());
     with_client(&server, |mut client| async move {
         let mut late = request("/echo/Silent");
         late.headers_mut().insert("grpc-timeout", "100m".parse().unwrap());
@@ -460,7 +462,7 @@ fn request_frame(path: &str, stream: u8) -> Vec<u8> {
 /// A client that opens a stream and never reads uses bounded memory, and is dropped after the stall timeout.
 #[test]
 fn client_that_does_not_read_is_bounded_and_times_out() {
-    let server = Server::start(options());
+    let server = EchoServer::start(options());
     let mut socket = connect_raw(server.address, 0x7fff_ffff);
     let began = Instant::now();
     socket.write_all(&request_frame("/echo/Endless", 1)).unwrap();
@@ -484,7 +486,7 @@ fn client_that_does_not_read_is_bounded_and_times_out() {
 
 #[test]
 fn client_that_reads_receives_an_endless_stream() {
-    let server = Server::start(options());
+    let server = EchoServer::start(options());
     with_client(&server, |mut client| async move {
         let (response, _) = client.send_request(request("/echo/Endless"), false).unwrap();
         let mut body = response.await.unwrap().into_body();
@@ -501,7 +503,7 @@ fn client_that_reads_receives_an_endless_stream() {
 /// Shutdown sends GOAWAY, finishes endless calls with a status, and leaves nothing open.
 #[test]
 fn shutdown_is_announced_and_bounded() {
-    let server = Server::start(options());
+    let server = EchoServer::start(options());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -535,13 +537,13 @@ fn connection_without_preface_times_out() {
     let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     client.write_all(b"PR").unwrap();
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let core_options = CoreOptions {
+    let core_options = ReactorThreadOptions {
         name: "silent".to_string(),
-        ..CoreOptions::default()
+        ..ReactorThreadOptions::default()
     };
     let (count_sender, count_receiver) = mpsc::channel();
     let core = ServeCore::start(core_options, move || async move {
-        let echo = Echo {
+        let echo = EchoHandler {
             connections: None,
             seen: Arc::default(),
             later: Vec::new(),
@@ -572,7 +574,7 @@ fn connection_without_preface_times_out() {
 
 #[test]
 fn too_many_connections_are_closed() {
-    let server = Server::start(Options {
+    let server = EchoServer::start(ConnectionOptions {
         connections: 2,
         ..options()
     });

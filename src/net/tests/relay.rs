@@ -6,12 +6,12 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 /// Forwards each call to another thread.
-struct Relay {
+struct CrossThreadRelay {
     requests: mailbox::Sender<(Call, u8), 1>,
     responses: Rc<Cell<usize>>,
 }
 
-impl Handler for Relay {
+impl RequestHandler for CrossThreadRelay {
     type Head = ();
     fn head(&mut self, _: &Request<'_>, _: &ClientInfo) {}
     fn started(&mut self, _: &mut Net, _: Call, (): (), _: Option<Duration>) -> u64 {
@@ -76,14 +76,14 @@ fn responses_from_a_mailbox_reach_their_calls() {
     });
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let core_options = CoreOptions {
+    let core_options = ReactorThreadOptions {
         name: "relay".to_string(),
-        ..CoreOptions::default()
+        ..ReactorThreadOptions::default()
     };
     let core = ServeCore::start(core_options, move || async move {
         let count = Rc::new(Cell::new(0));
         let responses = count.clone();
-        let core = Connections::new(Relay { requests, responses }, options());
+        let core = Connections::new(CrossThreadRelay { requests, responses }, options());
         let socket = run_blocking(move || listener.accept().unwrap().0).await;
         let socket = socket.into();
         core.accept(AcceptedConnection { socket, listener: 0 });

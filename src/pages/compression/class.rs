@@ -5,7 +5,7 @@
 //! of the values.
 
 use super::dictionaries::{Dictionary, NO_DICTIONARY};
-use super::lz4::{Compressor, PreparedDictionary, ReferenceData};
+use super::lz4::{Compressor, Lz4DictionarySource, PreparedDictionary};
 use crate::limits::pages::{
     DICTIONARY_NAME_BYTES_MAX, DICTIONARY_TARGET_BYTES, INCOMPRESSIBLE_PROBE_INTERVAL, INCOMPRESSIBLE_RUN,
     TRIAL_GAIN_PERCENT, TRIAL_INTERVAL_MAX, TRIAL_INTERVAL_MIN, TRIAL_VALUES,
@@ -19,7 +19,7 @@ pub fn class_of(key: &[u8]) -> &[u8] {
     last_slash.map_or(&[], |at| &key[..=at])
 }
 
-struct DictionaryTrial {
+struct DictionaryEvaluation {
     candidate: PreparedDictionary,
     values: usize,
     /// Total compressed size of the trial's values with the current dictionary, and with the candidate.
@@ -28,9 +28,9 @@ struct DictionaryTrial {
 }
 
 /// The compression state of one key class: all keys with a prefix such as `/registry/pods/`.
-pub struct KeyClass {
+pub struct KeyPrefixCompression {
     dictionary: Option<(u32, PreparedDictionary)>,
-    trial: Option<DictionaryTrial>,
+    trial: Option<DictionaryEvaluation>,
     /// The number of values between two dictionary trials, and until the next trial.
     interval: usize,
     until_trial: usize,
@@ -39,11 +39,11 @@ pub struct KeyClass {
     pub last_used: u64,
 }
 
-impl KeyClass {
-    pub fn new(dictionary: Option<&Dictionary>) -> KeyClass {
+impl KeyPrefixCompression {
+    pub fn new(dictionary: Option<&Dictionary>) -> KeyPrefixCompression {
         // A dictionary loaded from the store has had its early, frequent trials, so further trials can be rare.
         let interval = dictionary.map_or(TRIAL_INTERVAL_MIN, |_| TRIAL_INTERVAL_MAX / 64);
-        let mut class = KeyClass {
+        let mut class = KeyPrefixCompression {
             dictionary: None,
             trial: None,
             interval,
@@ -62,10 +62,10 @@ impl KeyClass {
     }
 
     /// The id of this key prefix's compression dictionary, and the reference data to compress against.
-    pub fn base(&self) -> (u32, ReferenceData<'_>) {
+    pub fn base(&self) -> (u32, Lz4DictionarySource<'_>) {
         let prepared = self.dictionary.as_ref();
-        prepared.map_or((NO_DICTIONARY, ReferenceData::None), |(id, prepared)| {
-            (*id, ReferenceData::Prepared(prepared))
+        prepared.map_or((NO_DICTIONARY, Lz4DictionarySource::None), |(id, prepared)| {
+            (*id, Lz4DictionarySource::Prepared(prepared))
         })
     }
 
@@ -84,7 +84,7 @@ impl KeyClass {
             }
             return None;
         };
-        trial.candidate_bytes += compressor.measure(value, ReferenceData::Prepared(&trial.candidate));
+        trial.candidate_bytes += compressor.measure(value, Lz4DictionarySource::Prepared(&trial.candidate));
         trial.current_bytes += block_bytes;
         trial.values += 1;
         let trial = self.trial.take_if(|trial| trial.values >= TRIAL_VALUES)?;
@@ -99,7 +99,7 @@ impl KeyClass {
     fn begin_trial(&mut self, value: &[u8]) {
         let current = (self.dictionary.as_ref()).map_or(&[][..], |(_, prepared)| prepared.content());
         let kept = current.len().min(DICTIONARY_TARGET_BYTES.saturating_sub(value.len()));
-        self.trial = Some(DictionaryTrial {
+        self.trial = Some(DictionaryEvaluation {
             candidate: PreparedDictionary::new([&current[current.len() - kept..], value].concat().into()),
             values: 0,
             current_bytes: 0,

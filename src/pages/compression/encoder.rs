@@ -1,9 +1,9 @@
 //! Compresses each value against the dictionary of its key's family, or else of its class, and adopts new dictionaries.
 
-use super::class::{KeyClass, class_of};
+use super::class::{KeyPrefixCompression, class_of};
 use super::dictionaries::{Dictionaries, Dictionary, NO_DICTIONARY};
 use super::family::{CandidateDictionaries, family_of};
-use super::lz4::{Compressor, ReferenceData};
+use super::lz4::{Compressor, Lz4DictionarySource};
 use super::table::{NewDictionaries, encode_content};
 use crate::limits::pages::{CLASSES_MAX, DICTIONARY_BYTES_MAX, FAMILY_POOR_RUN, FAMILY_VALUE_BYTES_MIN, WRITE_BYTES};
 use bytes::{Bytes, BytesMut};
@@ -11,7 +11,7 @@ use hashbrown::HashMap;
 use std::sync::Arc;
 
 /// The stored form of a large value.
-pub struct EncodedValue {
+pub struct StoredLargeValue {
     /// CRC-32C of the original value.
     pub checksum: u32,
     /// The LZ4 block and the id of its dictionary. `None` if the value is stored uncompressed.
@@ -56,7 +56,7 @@ impl DictionaryRegistry {
         let name = name.into();
         let (dictionary, mut block) = (Dictionary { id, name, content }, Vec::new());
         if self.bytes + dictionary.bytes() > limit
-            || !compressor.compress(&dictionary.content, ReferenceData::None, &mut block)
+            || !compressor.compress(&dictionary.content, Lz4DictionarySource::None, &mut block)
         {
             return None;
         }
@@ -73,10 +73,10 @@ impl DictionaryRegistry {
 }
 
 /// Compresses values and trains the dictionaries.
-pub struct Encoder {
+pub struct ValueCompressor {
     compressor: Compressor,
     registry: DictionaryRegistry,
-    classes: HashMap<Box<[u8]>, KeyClass>,
+    classes: HashMap<Box<[u8]>, KeyPrefixCompression>,
     candidates: CandidateDictionaries,
     values: u64,
     block: Vec<u8>,
@@ -84,9 +84,9 @@ pub struct Encoder {
     arena: BytesMut,
 }
 
-impl Encoder {
+impl ValueCompressor {
     /// An encoder for a store whose newest commit has these dictionaries. It adopts no more than fit in `bytes_max`.
-    pub fn new(stored: &Dictionaries, bytes_max: usize) -> Encoder {
+    pub fn new(stored: &Dictionaries, bytes_max: usize) -> ValueCompressor {
         let sorted = stored.sorted();
         let mut registry = DictionaryRegistry {
             current: HashMap::new(),
@@ -98,7 +98,7 @@ impl Encoder {
         sorted
             .into_iter()
             .for_each(|dictionary| registry.select(dictionary.clone()));
-        Encoder {
+        ValueCompressor {
             compressor: Compressor::new(),
             registry,
             classes: HashMap::new(),
@@ -132,7 +132,7 @@ impl Encoder {
     }
 
     /// Encodes the value of a record with this key.
-    pub fn encode(&mut self, key: &[u8], value: &[u8]) -> EncodedValue {
+    pub fn encode(&mut self, key: &[u8], value: &[u8]) -> StoredLargeValue {
         let checksum = crc32c::crc32c(value);
         let compressed = self.compress(key, value).map(|dictionary| {
             if self.arena.capacity() < self.block.len() {
@@ -141,7 +141,7 @@ impl Encoder {
             self.arena.extend_from_slice(&self.block);
             (self.arena.split().freeze(), dictionary)
         });
-        EncodedValue { checksum, compressed }
+        StoredLargeValue { checksum, compressed }
     }
 
     /// Compresses into `block`, and returns the id of the dictionary. `None` if the value does not shrink enough.
@@ -167,7 +167,7 @@ impl Encoder {
     fn compress_in_family(&mut self, family: &[u8], value: &[u8]) -> Option<u32> {
         let current = self.registry.current.get_mut(family)?;
         let (id, sample_bytes) = (current.dictionary.id, current.dictionary.content.len());
-        let base = ReferenceData::Content(&current.dictionary.content);
+        let base = Lz4DictionarySource::Content(&current.dictionary.content);
         self.compressor.compress(value, base, &mut self.block).then_some(())?;
         if 3 * self.block.len() > value.len() {
             current.poor += 1;
@@ -209,7 +209,7 @@ impl Encoder {
         let mut block = Vec::new();
         (self
             .compressor
-            .compress(value, ReferenceData::Content(&content), &mut block))
+            .compress(value, Lz4DictionarySource::Content(&content), &mut block))
         .then_some(())?;
         let dictionary = self.registry.adopt(name, content, &mut self.compressor)?;
         self.block = block;
@@ -227,6 +227,6 @@ impl Encoder {
             }
         }
         let current = self.registry.current.get(name).map(|current| &current.dictionary);
-        self.classes.insert(name.into(), KeyClass::new(current));
+        self.classes.insert(name.into(), KeyPrefixCompression::new(current));
     }
 }

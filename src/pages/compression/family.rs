@@ -4,7 +4,7 @@
 //! would have saved about its own stored size, compared with the dictionary of its key class (resource type).
 
 use super::class::class_of;
-use super::lz4::{Compressor, ReferenceData};
+use super::lz4::{Compressor, Lz4DictionarySource};
 use crate::limits::pages::{DICTIONARY_NAME_BYTES_MAX, FAMILY_BACKOFF_MAX, FAMILY_CANDIDATES_MAX};
 use indexmap::IndexMap;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl CandidateDictionaries {
             candidate.skips -= 1;
             return None;
         }
-        let trial_bytes = compressor.measure(value, ReferenceData::Content(&candidate.value));
+        let trial_bytes = compressor.measure(value, Lz4DictionarySource::Content(&candidate.value));
         if 2 * trial_bytes > block_bytes {
             *candidate = CandidateDictionary::new(value, (2 * candidate.backoff + 1).min(FAMILY_BACKOFF_MAX));
             return None;

@@ -79,7 +79,7 @@ impl PreparedDictionary {
 
 /// The reference data that a block is compressed against.
 #[derive(Clone, Copy)]
-pub enum ReferenceData<'a> {
+pub enum Lz4DictionarySource<'a> {
     None,
     Prepared(&'a PreparedDictionary),
     /// A dictionary that is hashed for this block alone, which takes about 3 µs for 10 KB.
@@ -99,7 +99,7 @@ impl Compressor {
     }
 
     /// The length of `input` when compressed as an LZ4 block.
-    pub fn measure(&mut self, input: &[u8], base: ReferenceData<'_>) -> usize {
+    pub fn measure(&mut self, input: &[u8], base: Lz4DictionarySource<'_>) -> usize {
         let mut block = std::mem::take(&mut self.scratch);
         let is_valid = self.compress(input, base, &mut block);
         self.scratch = block;
@@ -107,7 +107,7 @@ impl Compressor {
     }
 
     /// Replaces the content of `output` by `input` as an LZ4 block. Returns false if `input` is too long for LZ4.
-    pub fn compress(&mut self, input: &[u8], base: ReferenceData<'_>, output: &mut Vec<u8>) -> bool {
+    pub fn compress(&mut self, input: &[u8], base: Lz4DictionarySource<'_>, output: &mut Vec<u8>) -> bool {
         output.clear();
         let Ok(length) = c_int::try_from(input.len()) else {
             return false;
@@ -124,9 +124,9 @@ impl Compressor {
         unsafe {
             LZ4_resetStream_fast(stream);
             match base {
-                ReferenceData::None => LZ4_attach_dictionary(stream, std::ptr::null()),
-                ReferenceData::Prepared(dictionary) => LZ4_attach_dictionary(stream, dictionary.table.0.as_ptr()),
-                ReferenceData::Content(content) => {
+                Lz4DictionarySource::None => LZ4_attach_dictionary(stream, std::ptr::null()),
+                Lz4DictionarySource::Prepared(dictionary) => LZ4_attach_dictionary(stream, dictionary.table.0.as_ptr()),
+                Lz4DictionarySource::Content(content) => {
                     let window = &content[content.len().saturating_sub(WINDOW_BYTES)..];
                     LZ4_loadDict(stream, window.as_ptr().cast(), window.len() as c_int);
                 }
@@ -178,9 +178,9 @@ mod tests {
             let (mut compressor, mut block) = (Compressor::new(), Vec::new());
             for (input, kind) in inputs {
                 let base = match kind {
-                    0 => ReferenceData::None,
-                    1 => ReferenceData::Prepared(&prepared),
-                    _ => ReferenceData::Content(&dictionary),
+                    0 => Lz4DictionarySource::None,
+                    1 => Lz4DictionarySource::Prepared(&prepared),
+                    _ => Lz4DictionarySource::Content(&dictionary),
                 };
                 prop_assert!(compressor.compress(&input, base, &mut block));
                 let dictionary = if kind > 0 { &dictionary[..] } else { &[] };
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn zeros_stay_within_the_expansion_bound() {
         let mut block = Vec::new();
-        assert!(Compressor::new().compress(&vec![0; 8 << 20], ReferenceData::None, &mut block));
+        assert!(Compressor::new().compress(&vec![0; 8 << 20], Lz4DictionarySource::None, &mut block));
         assert!(block.len() * EXPANSION_MAX >= 8 << 20);
     }
 }

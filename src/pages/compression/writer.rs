@@ -1,24 +1,24 @@
 //! Encodes the records of one checkpoint, with values that were compressed on another thread where there are any.
 
-use super::encoder::{EncodedValue, Encoder};
+use super::encoder::{StoredLargeValue, ValueCompressor};
 use super::table::{DictionaryTable, NewDictionaries, ReferenceChanges};
 use crate::limits::pages::INLINE_VALUE_MAX_BYTES;
 use crate::pages::changes::{Records, TreeUpdates};
-use crate::pages::record::{NewRecord, RecordId, ValueForm};
+use crate::pages::record::{KeyVersionToStore, RecordId, ValueStorageFormat};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
 /// Compression of the next checkpoint's values, to be run on any thread. It holds the store's only encoder, so its
 /// result must be passed to that checkpoint.
 pub struct CompressionJob {
-    pub(in crate::pages) encoder: Box<Encoder>,
+    pub(in crate::pages) encoder: Box<ValueCompressor>,
     pub(in crate::pages) records: Records,
 }
 
 /// The result of a [`CompressionJob`].
 pub struct CompressedValues {
-    encoder: Box<Encoder>,
-    values: VecDeque<(RecordId, EncodedValue)>,
+    encoder: Box<ValueCompressor>,
+    values: VecDeque<(RecordId, StoredLargeValue)>,
 }
 
 impl CompressionJob {
@@ -33,16 +33,16 @@ impl CompressionJob {
     }
 }
 
-fn is_large(record: &NewRecord) -> bool {
+fn is_large(record: &KeyVersionToStore) -> bool {
     record.value.len() > INLINE_VALUE_MAX_BYTES
 }
 
 /// The compression state of a running checkpoint.
-pub struct ValueWriter {
+pub struct CheckpointValueWriter {
     /// The value encoder; `None` while compression is off.
-    pub encoder: Option<Box<Encoder>>,
+    pub encoder: Option<Box<ValueCompressor>>,
     /// Values that are already compressed, in record order.
-    ready: VecDeque<(RecordId, EncodedValue)>,
+    ready: VecDeque<(RecordId, StoredLargeValue)>,
     references: ReferenceChanges,
     /// Whether a record in format 2 was written.
     pub has_encoded: bool,
@@ -52,13 +52,13 @@ pub struct ValueWriter {
     pub appended_bytes: usize,
 }
 
-impl ValueWriter {
-    pub fn new(encoder: Option<Box<Encoder>>, job: Option<CompressedValues>) -> ValueWriter {
+impl CheckpointValueWriter {
+    pub fn new(encoder: Option<Box<ValueCompressor>>, job: Option<CompressedValues>) -> CheckpointValueWriter {
         let (encoder, ready) = match job {
             Some(job) => (Some(job.encoder), job.values),
             None => (encoder, VecDeque::new()),
         };
-        ValueWriter {
+        CheckpointValueWriter {
             encoder,
             ready,
             references: ReferenceChanges::new(),
@@ -69,10 +69,10 @@ impl ValueWriter {
     }
 
     /// Encodes the inline part of a new record's leaf entry into `head`. Returns the bytes for overflow pages.
-    pub fn encode(&mut self, record: &NewRecord, head: &mut Vec<u8>) -> Option<Bytes> {
+    pub fn encode(&mut self, record: &KeyVersionToStore, head: &mut Vec<u8>) -> Option<Bytes> {
         self.appended_bytes += record.value.len();
         if !is_large(record) {
-            return record.encode(ValueForm::Plain, &record.value, head);
+            return record.encode(ValueStorageFormat::Plain, &record.value, head);
         }
         // The background compression job may have compressed records that the checkpoint omits.
         while self.ready.pop_front_if(|(id, _)| *id < record.id).is_some() {}
@@ -83,9 +83,9 @@ impl ValueWriter {
     }
 
     /// Like `encode`, for a large value that was not compressed in advance by a background job.
-    pub fn compress(&mut self, record: &NewRecord, head: &mut Vec<u8>) -> Option<Bytes> {
+    pub fn compress(&mut self, record: &KeyVersionToStore, head: &mut Vec<u8>) -> Option<Bytes> {
         let Some(encoder) = &mut self.encoder else {
-            return record.encode(ValueForm::Plain, &record.value, head);
+            return record.encode(ValueStorageFormat::Plain, &record.value, head);
         };
         self.compressed_bytes += record.value.len();
         let value = encoder.encode(&record.key, &record.value);
@@ -103,7 +103,7 @@ impl ValueWriter {
     }
 
     /// Updates `table` and the encoder after this checkpoint has committed, and returns the encoder.
-    pub fn committed(mut self, table: &mut DictionaryTable) -> Option<Box<Encoder>> {
+    pub fn committed(mut self, table: &mut DictionaryTable) -> Option<Box<ValueCompressor>> {
         let deleted = table.commit(&self.references, self.new_dictionaries());
         self.encoder.as_mut()?.committed(&table.dictionaries, deleted);
         self.encoder
@@ -116,13 +116,13 @@ impl ValueWriter {
             .map_or(&NONE, |encoder| encoder.new_dictionaries())
     }
 
-    fn write(&mut self, record: &NewRecord, value: EncodedValue, head: &mut Vec<u8>) -> Option<Bytes> {
+    fn write(&mut self, record: &KeyVersionToStore, value: StoredLargeValue, head: &mut Vec<u8>) -> Option<Bytes> {
         self.has_encoded = true;
         let checksum = value.checksum;
         let Some((block, dictionary)) = value.compressed else {
-            return record.encode(ValueForm::Checksummed { checksum }, &record.value, head);
+            return record.encode(ValueStorageFormat::Checksummed { checksum }, &record.value, head);
         };
         *self.references.entry(dictionary).or_default() += 1;
-        record.encode(ValueForm::Compressed { checksum, dictionary }, &block, head)
+        record.encode(ValueStorageFormat::Compressed { checksum, dictionary }, &block, head)
     }
 }

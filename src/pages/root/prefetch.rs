@@ -8,7 +8,7 @@ use crate::pages::node::Node;
 use crate::pages::page::{PageAddress, TreeId};
 use crate::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
 use crate::pages::record::RecordId;
-use crate::pages::resident::ResidentSet;
+use crate::pages::resident::SharedResidentPages;
 use crate::pages::root::Root;
 use crossbeam_epoch::{self as epoch, Guard};
 
@@ -22,9 +22,9 @@ const INNER_LINES: (usize, usize) = (10, 2);
 
 /// The leaf addresses of a batch of prefetched records, so that each descent from the root is done only once.
 #[derive(Default)]
-pub struct LeafHints([Option<(RecordId, PageAddress)>; PREFETCH_BATCH]);
+pub struct PrefetchedLeafHints([Option<(RecordId, PageAddress)>; PREFETCH_BATCH]);
 
-impl LeafHints {
+impl PrefetchedLeafHints {
     /// The leaf of a record, if the record was prefetched and the path to its leaf was cached.
     pub(in crate::pages) fn of(&self, id: RecordId) -> Option<&PageAddress> {
         let mut found = self.0.iter().flatten();
@@ -35,11 +35,11 @@ impl LeafHints {
 impl Root {
     /// Prefetches what reading the records `ids` (at most [`PREFETCH_BATCH`]) will touch, as far as the pages are
     /// cached. Pass the result to [`Root::record_in`].
-    pub fn prefetch(&self, cache: &mut PageCache, ids: &[RecordId]) -> LeafHints {
+    pub fn prefetch(&self, cache: &mut PageCache, ids: &[RecordId]) -> PrefetchedLeafHints {
         assert!(ids.len() <= PREFETCH_BATCH, "{} records together", ids.len());
         let tree = TreeId::Records as u8;
         let start = self.inner.trees[usize::from(tree)];
-        let mut found = LeafHints::default();
+        let mut found = PrefetchedLeafHints::default();
         let Some(root) = start.root else { return found };
         let (resident, guard) = (&*self.inner.resident, &epoch::pin());
         let paths = &mut found.0[..ids.len()];
@@ -66,7 +66,7 @@ impl Root {
 
 /// Prefetches the parts of one level's nodes that the searches will read.
 fn prefetch_nodes(
-    resident: &ResidentSet,
+    resident: &SharedResidentPages,
     cache: &PageCache,
     paths: &[Option<(RecordId, PageAddress)>],
     level: u8,
@@ -91,7 +91,7 @@ fn prefetch_nodes(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pages::tests::{Batch, Model, created, load, model::random_batch};
+    use crate::pages::tests::{CheckpointBatch, ExpectedStoreData, created, load, model::random_batch};
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
 
@@ -101,11 +101,11 @@ mod tests {
     fn stress_prefetch_does_not_change_lookups() {
         let mut rng = StdRng::seed_from_u64(3);
         let (mut disk, mut store) = created();
-        let mut model = Model::default();
+        let mut model = ExpectedStoreData::default();
         let mut root = Root::empty(Default::default());
         root.prefetch(&mut PageCache::new(0), &[RecordId::new(1, 0)]);
         for _ in 0..20 {
-            let batch: Batch = random_batch(&mut rng, &model, 200);
+            let batch: CheckpointBatch = random_batch(&mut rng, &model, 200);
             root = store.run(&mut disk, batch.cut()).unwrap().unwrap().root;
             model.apply(&batch);
             let mut cache = PageCache::new(256 << 10);

@@ -2,13 +2,13 @@
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, Operation};
-use crate::pages::cache::Block;
+use crate::pages::cache::VerifiedPageBytes;
 use crate::pages::compression::NO_DICTIONARY;
-use crate::pages::failure::StoreFailure;
+use crate::pages::failure::FatalStoreError;
 use crate::pages::node::{LeafEntry, Node};
 use crate::pages::page::{Corrupt, ExtentRef, FIRST_DATA_PAGE, NodeRef, PageAddress, TreeId};
 use crate::pages::record::{not_a_record, parse};
-use crate::pages::runs::PageRunSet;
+use crate::pages::runs::PageRangeSet;
 use crate::pages::store::{PageStore, read_outcome};
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub struct IntegrityReport {
 struct IntegrityChecker<'a> {
     disk: &'a mut dyn Disk,
     store: &'a PageStore,
-    seen: PageRunSet,
+    seen: PageRangeSet,
     report: IntegrityReport,
     /// The number of records that use each dictionary.
     references: BTreeMap<u32, u64>,
@@ -44,12 +44,12 @@ struct IntegrityChecker<'a> {
 impl PageStore {
     /// Reads and verifies every page of the newest commit. Call it between checkpoints, with nothing else in flight on
     /// the disk.
-    pub fn check(&self, disk: &mut dyn Disk) -> Result<IntegrityReport, StoreFailure> {
+    pub fn check(&self, disk: &mut dyn Disk) -> Result<IntegrityReport, FatalStoreError> {
         assert!(self.is_idle(), "a check runs between checkpoints");
         let mut walk = IntegrityChecker {
             disk,
             store: self,
-            seen: PageRunSet::default(),
+            seen: PageRangeSet::default(),
             report: IntegrityReport::default(),
             references: BTreeMap::new(),
             value: Vec::new(),
@@ -90,14 +90,14 @@ impl PageStore {
 }
 
 impl IntegrityChecker<'_> {
-    fn failure(&self, source: Corrupt) -> StoreFailure {
-        StoreFailure::Corrupt {
+    fn failure(&self, source: Corrupt) -> FatalStoreError {
+        FatalStoreError::Corrupt {
             path: self.store.path().to_path_buf(),
             source,
         }
     }
 
-    fn mark(&mut self, address: &PageAddress) -> Result<(), StoreFailure> {
+    fn mark(&mut self, address: &PageAddress) -> Result<(), FatalStoreError> {
         if address.number.saturating_add(address.pages) > self.store.space.file_pages {
             return Err(self.failure(address.corrupt("it is beyond the end of the file")));
         }
@@ -108,7 +108,7 @@ impl IntegrityChecker<'_> {
         Ok(())
     }
 
-    fn read(&mut self, address: &PageAddress) -> Result<Block, StoreFailure> {
+    fn read(&mut self, address: &PageAddress) -> Result<VerifiedPageBytes, FatalStoreError> {
         self.mark(address)?;
         let buffer = AlignedBuffer::zeroed(address.length());
         let operation = Operation::Read {
@@ -116,16 +116,16 @@ impl IntegrityChecker<'_> {
             offset: address.offset(),
             buffer,
         };
-        let outcome = self.disk.call(operation).map_err(|source| StoreFailure::Disk {
+        let outcome = self.disk.call(operation).map_err(|source| FatalStoreError::Disk {
             doing: "checking it",
             source,
         })?;
         let (buffer, length) = read_outcome(outcome);
-        Block::verified(address, &buffer[..length]).map_err(|corrupt| self.failure(corrupt))
+        VerifiedPageBytes::verified(address, &buffer[..length]).map_err(|corrupt| self.failure(corrupt))
     }
 
     /// A reference count that is too low would delete a dictionary that records still need.
-    fn check_references(&mut self) -> Result<(), StoreFailure> {
+    fn check_references(&mut self) -> Result<(), FatalStoreError> {
         let tree = self.store.root.inner.trees[TreeId::Dictionaries as usize];
         self.references.remove(&NO_DICTIONARY);
         self.report.dictionaries = self.references.len() as u64;
@@ -162,12 +162,12 @@ impl IntegrityChecker<'_> {
         node: &NodeRef,
         low: &[u8],
         upper: Option<&[u8]>,
-    ) -> Result<u32, StoreFailure> {
+    ) -> Result<u32, FatalStoreError> {
         let address = node.address(tree, level);
         let block = self.read(&address)?;
         self.report.nodes += 1;
         let (page, mut highest) = (Node::new(block.bytes()), node.page);
-        let mut extent: Option<(ExtentRef, Block)> = None;
+        let mut extent: Option<(ExtentRef, VerifiedPageBytes)> = None;
         for index in 0..page.count() {
             let key = if level == 0 {
                 let entry = page.leaf_entry(index);

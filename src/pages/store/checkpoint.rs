@@ -5,24 +5,24 @@
 //! is no rollback: a failure is fatal.
 
 use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Completion, Disk, DiskError, Operation, Outcome};
+use crate::io::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, Operation};
 use crate::limits::pages::{
     DELETE_PAGES, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, PAGE_BYTES, PUNCH_SKIP_BYTES,
     RECLAIM_UNIT_RUNS, RELOCATE_FREE_PERCENT, RELOCATE_PAGES, STEP_UNITS, WRITING_BYTES,
 };
 use crate::pages::cache::PageCache;
-use crate::pages::changes::{Changes, Records, TreeUpdates};
-use crate::pages::compression::{CompressedValues, DictionaryTable, ValueWriter};
-use crate::pages::failure::{AbortReason, CheckpointInputError, StoreFailure};
-use crate::pages::free::{FreeSpace, FreedByCommit, ReclaimCursor};
-use crate::pages::meta::{FORMAT_COMPRESSED, Meta};
-use crate::pages::migration::Migration;
-use crate::pages::output::{CheckpointOutput, QueuedWrite};
+use crate::pages::changes::{PendingTreeChanges, Records, TreeUpdates};
+use crate::pages::compression::{CheckpointValueWriter, CompressedValues, DictionaryTable};
+use crate::pages::failure::{CheckpointAbortReason, CheckpointInputError, FatalStoreError};
+use crate::pages::free::{FreeSpace, PageReclaimCursor, PagesFreedByCommit};
+use crate::pages::meta::{FORMAT_COMPRESSED, MetaPageContents};
+use crate::pages::migration::FileFormatMigration;
+use crate::pages::output::{CheckpointPageWriter, QueuedPageWrite};
 use crate::pages::page::{ExtentRef, PageAddress, TREE_COUNT, TreeId};
 use crate::pages::record::RecordId;
-use crate::pages::rewrite::{RewriteInterruption, Rewriter};
-use crate::pages::root::{Root, StateFields, TreeRef};
-use crate::pages::store::{InFlightIo, PageStore, StoreActivity, read_outcome};
+use crate::pages::rewrite::{BTreeRewriter, TreeRewriteInterruption};
+use crate::pages::root::{Root, StateMachineMetadata, TreeRef};
+use crate::pages::store::{InFlightDiskOperation, PageStore, StoreActivity, read_outcome};
 use std::collections::BTreeMap;
 
 /// The changes that a checkpoint stores, up to one raft index.
@@ -32,7 +32,7 @@ pub struct CheckpointInput {
     /// The result of [`PageStore::compression_job`], if one was taken. The checkpoint compresses all other values.
     pub compressed: Option<CompressedValues>,
     /// Stored records to rewrite in the compressed file format 2.
-    pub migration: Migration,
+    pub migration: FileFormatMigration,
     /// Records to delete, ascending; absent ones are ignored. They must come from compactions at or below the
     /// checkpoint's raft index. Deletes that exceed one checkpoint's budget are returned in the commit.
     pub deletes: Vec<RecordId>,
@@ -41,7 +41,7 @@ pub struct CheckpointInput {
     /// Changes to the metadata trees (leases, users, ...).
     pub trees: BTreeMap<TreeId, TreeUpdates>,
     /// The revisions, applied index and membership as of the checkpoint's raft index.
-    pub fields: StateFields,
+    pub fields: StateMachineMetadata,
     /// Whether the checkpoint may use the pages reserved for a full disk. Freed pages become usable two commits later,
     /// so after a compaction on a full disk it takes one or two urgent checkpoints, even empty ones, before normal ones
     /// succeed again.
@@ -57,11 +57,11 @@ pub struct CheckpointInput {
 
 impl CheckpointInput {
     /// A checkpoint that changes no tree, only `fields`: the revisions, applied index and membership.
-    pub fn new(fields: StateFields, now_ms: u64) -> CheckpointInput {
+    pub fn new(fields: StateMachineMetadata, now_ms: u64) -> CheckpointInput {
         CheckpointInput {
             records: Box::new(std::iter::empty()),
             compressed: None,
-            migration: Migration::default(),
+            migration: FileFormatMigration::default(),
             deletes: Vec::new(),
             deletes_all: false,
             trees: BTreeMap::new(),
@@ -99,7 +99,7 @@ impl CheckpointInput {
 
 /// A checkpoint that became durable.
 #[derive(Debug)]
-pub struct Commit {
+pub struct DurableCheckpoint {
     /// The new state of the file.
     pub root: Root,
     /// Record deletions that were not applied; the caller must pass them to the next checkpoint.
@@ -110,7 +110,7 @@ pub struct Commit {
 
 /// The result of [`PageStore::step`].
 #[derive(Debug)]
-pub enum Progress {
+pub enum CheckpointProgress {
     /// The store has no checkpoint or space management to run.
     Idle,
     /// The store can do more work immediately.
@@ -118,17 +118,17 @@ pub enum Progress {
     /// The store is waiting for a disk operation to complete.
     Waiting,
     /// The checkpoint is durable. A few steps of space management follow.
-    Committed(Commit),
+    Committed(DurableCheckpoint),
     /// The checkpoint was aborted; the store is unchanged.
-    Aborted(AbortReason),
+    Aborted(CheckpointAbortReason),
 }
 
 /// The phases of a checkpoint, in order.
-enum Phase {
+enum CheckpointPhase {
     /// The first checkpoint phase: freed pages that no commit references any more become reusable.
     Reclaim {
         live: Vec<u64>,
-        cursor: ReclaimCursor,
+        cursor: PageReclaimCursor,
     },
     Trees,
     FreeList,
@@ -149,12 +149,12 @@ enum Phase {
 
 /// A running checkpoint.
 pub(in crate::pages) struct Checkpoint {
-    out: CheckpointOutput,
-    phase: Phase,
+    out: CheckpointPageWriter,
+    phase: CheckpointPhase,
     trees: [TreeRef; TREE_COUNT],
-    rewriter: Rewriter,
+    rewriter: BTreeRewriter,
     updates: BTreeMap<TreeId, TreeUpdates>,
-    fields: StateFields,
+    fields: StateMachineMetadata,
     now_ms: u64,
     reclaims_only: bool,
     /// Pages that the checkpoint needs, whose reads are not yet submitted.
@@ -165,7 +165,7 @@ pub(in crate::pages) struct Checkpoint {
     needed: Option<PageAddress>,
     needed_bytes: Option<(AlignedBuffer, usize)>,
     remaining_deletes: Vec<RecordId>,
-    aborted: Option<AbortReason>,
+    aborted: Option<CheckpointAbortReason>,
     /// Pages whose write failed with ENOSPC.
     unbacked: Vec<(u32, u32)>,
     /// Whether the most recently submitted write makes the file system allocate blocks.
@@ -177,16 +177,21 @@ impl Checkpoint {
         &self.out.space
     }
 
-    fn abort(&mut self, reason: AbortReason) {
+    fn abort(&mut self, reason: CheckpointAbortReason) {
         self.aborted.get_or_insert(reason);
     }
 
-    fn read_completed(&mut self, address: PageAddress, result: Result<Outcome, DiskError>, cache: &mut PageCache) {
+    fn read_completed(
+        &mut self,
+        address: PageAddress,
+        result: Result<DiskOpOutcome, DiskError>,
+        cache: &mut PageCache,
+    ) {
         self.reads -= 1;
         match result.map(read_outcome) {
             Ok(read) if self.needed == Some(address) => self.needed_bytes = Some(read),
             Ok(read) => self.insert(address, read, cache),
-            Err(error) => self.abort(AbortReason::Read(error)),
+            Err(error) => self.abort(CheckpointAbortReason::Read(error)),
         }
         if self.reads == 0
             && self.wanted.is_empty()
@@ -198,13 +203,13 @@ impl Checkpoint {
 
     fn insert(&mut self, address: PageAddress, (buffer, length): (AlignedBuffer, usize), cache: &mut PageCache) {
         if let Err(corrupt) = cache.insert(&address, &buffer[..length]) {
-            self.abort(AbortReason::Corrupt(corrupt));
+            self.abort(CheckpointAbortReason::Corrupt(corrupt));
         }
     }
 
     /// The next write, if it may join the `in_flight` bytes. A write that allocates blocks goes alone: it takes the
     /// inode's lock exclusively, and kernel workers would burn a third of a CPU spinning on that lock.
-    fn next_write(&mut self, in_flight: usize) -> Option<QueuedWrite> {
+    fn next_write(&mut self, in_flight: usize) -> Option<QueuedPageWrite> {
         let allocates = self.out.next_allocates();
         if in_flight >= WRITING_BYTES || in_flight > 0 && (allocates || self.is_allocating) {
             return None;
@@ -227,33 +232,33 @@ impl Checkpoint {
                 }
                 match next_tree(&self.rewriter, &mut self.updates, &self.trees) {
                     Some(rewriter) => self.rewriter = rewriter,
-                    None => self.phase = Phase::FreeList,
+                    None => self.phase = CheckpointPhase::FreeList,
                 }
             }
-            Err(RewriteInterruption::Missing(addresses)) => {
+            Err(TreeRewriteInterruption::Missing(addresses)) => {
                 self.needed = addresses.first().copied();
                 self.wanted = addresses;
             }
-            Err(RewriteInterruption::LimitReached) => self.abort(AbortReason::Limit { limit_bytes }),
+            Err(TreeRewriteInterruption::LimitReached) => self.abort(CheckpointAbortReason::Limit { limit_bytes }),
         }
     }
 }
 
 /// The rewriter for the B+tree that a checkpoint writes after the one that `done` has finished.
 fn next_tree(
-    done: &Rewriter,
+    done: &BTreeRewriter,
     updates: &mut BTreeMap<TreeId, TreeUpdates>,
     trees: &[TreeRef; TREE_COUNT],
-) -> Option<Rewriter> {
+) -> Option<BTreeRewriter> {
     let tree = TreeId::ALL
         .into_iter()
         .chain([TreeId::Dictionaries])
         .nth(done.tree() as usize + 1)?;
     let updates = updates.remove(&tree).unwrap_or_default();
-    Some(Rewriter::new(
+    Some(BTreeRewriter::new(
         trees[tree as usize],
-        Changes::Tree { tree, updates },
-        Migration::default(),
+        PendingTreeChanges::Tree { tree, updates },
+        FileFormatMigration::default(),
         u32::MAX,
     ))
 }
@@ -266,14 +271,14 @@ impl PageStore {
 
     /// Whether a checkpoint is writing its meta page, which is the commit point.
     pub fn is_committing(&self) -> bool {
-        matches!(&self.activity, StoreActivity::Checkpoint(active) if matches!(active.phase, Phase::Meta { .. }))
+        matches!(&self.activity, StoreActivity::Checkpoint(active) if matches!(active.phase, CheckpointPhase::Meta { .. }))
     }
 
     /// Begins a checkpoint. The store must be idle.
     pub fn begin(&mut self, cut: CheckpointInput) -> Result<(), CheckpointInputError> {
         assert!(self.is_idle(), "one checkpoint at a time");
         cut.check()?;
-        let (live, cursor) = (self.live(), ReclaimCursor::default());
+        let (live, cursor) = (self.live(), PageReclaimCursor::default());
         // On a full disk, pages are moved only when nothing else needs the space.
         let below = if cut.urgent && (self.has_aborted || !cut.deletes.is_empty()) {
             None
@@ -289,20 +294,20 @@ impl PageStore {
         };
         (self.was_urgent, self.unplaced_pages) = (cut.urgent, 0);
         let journal = self.space.journal(cut.urgent, below);
-        let values = ValueWriter::new(self.encoder.take(), cut.compressed);
+        let values = CheckpointValueWriter::new(self.encoder.take(), cut.compressed);
         let (space, resident) = (std::mem::take(&mut self.space), self.root.inner.resident.clone());
-        let mut out = CheckpointOutput::new(self.next_generation, space, journal, values, resident);
+        let mut out = CheckpointPageWriter::new(self.next_generation, space, journal, values, resident);
         if let Some(below) = below {
             (out.relocate_from, out.relocate_budget) = (below, RELOCATE_PAGES);
         }
         self.next_generation += 1;
         let trees = self.root.inner.trees;
-        let changes = Changes::records(cut.deletes, cut.records);
+        let changes = PendingTreeChanges::records(cut.deletes, cut.records);
         self.activity = StoreActivity::Checkpoint(Box::new(Checkpoint {
             out,
-            phase: Phase::Reclaim { live, cursor },
+            phase: CheckpointPhase::Reclaim { live, cursor },
             trees,
-            rewriter: Rewriter::new(trees[TreeId::Records as usize], changes, cut.migration, delete_pages),
+            rewriter: BTreeRewriter::new(trees[TreeId::Records as usize], changes, cut.migration, delete_pages),
             updates: cut.trees,
             fields: cut.fields,
             now_ms: cut.now_ms,
@@ -348,19 +353,19 @@ impl PageStore {
     }
 
     /// Does a bounded amount of work and submits the resulting disk operations.
-    pub fn step(&mut self, disk: &mut dyn Disk) -> Result<Progress, StoreFailure> {
+    pub fn step(&mut self, disk: &mut dyn Disk) -> Result<CheckpointProgress, FatalStoreError> {
         if self.dead {
-            return Err(StoreFailure::Dead);
+            return Err(FatalStoreError::Dead);
         }
         match &self.activity {
-            StoreActivity::Idle => Ok(Progress::Idle),
+            StoreActivity::Idle => Ok(CheckpointProgress::Idle),
             StoreActivity::SpaceManagement(_) => Ok(self.step_space_return(disk)),
             StoreActivity::Checkpoint(checkpoint) if checkpoint.aborted.is_some() => Ok(self.step_abort()),
             StoreActivity::Checkpoint(_) => Ok(self.step_checkpoint(disk)),
         }
     }
 
-    fn step_checkpoint(&mut self, disk: &mut dyn Disk) -> Progress {
+    fn step_checkpoint(&mut self, disk: &mut dyn Disk) -> CheckpointProgress {
         self.work();
         self.submit_waiting(disk);
         let (idle, free) = (self.in_flight == 0, self.in_flight < self.slots.len());
@@ -368,31 +373,35 @@ impl PageStore {
             unreachable!("a checkpoint must be running");
         };
         if checkpoint.aborted.is_some() {
-            return Progress::Busy;
+            return CheckpointProgress::Busy;
         }
         match checkpoint.phase {
-            Phase::Reclaim { .. } => Progress::Busy,
-            Phase::Trees if checkpoint.reads > 0 || !checkpoint.wanted.is_empty() => Progress::Waiting,
-            Phase::Trees | Phase::FreeList if !free => Progress::Waiting,
-            Phase::Trees | Phase::FreeList
+            CheckpointPhase::Reclaim { .. } => CheckpointProgress::Busy,
+            CheckpointPhase::Trees if checkpoint.reads > 0 || !checkpoint.wanted.is_empty() => {
+                CheckpointProgress::Waiting
+            }
+            CheckpointPhase::Trees | CheckpointPhase::FreeList if !free => CheckpointProgress::Waiting,
+            CheckpointPhase::Trees | CheckpointPhase::FreeList
                 if self.in_flight_bytes + checkpoint.out.queued_bytes() >= IN_FLIGHT_BYTES =>
             {
-                Progress::Waiting
+                CheckpointProgress::Waiting
             }
-            Phase::Trees | Phase::FreeList => Progress::Busy,
-            Phase::Data { free_list } if idle && checkpoint.out.queued_bytes() == 0 => {
-                checkpoint.phase = Phase::Sync { free_list };
-                self.submit(disk, InFlightIo::Sync, Operation::Sync { file: self.file });
-                Progress::Waiting
+            CheckpointPhase::Trees | CheckpointPhase::FreeList => CheckpointProgress::Busy,
+            CheckpointPhase::Data { free_list } if idle && checkpoint.out.queued_bytes() == 0 => {
+                checkpoint.phase = CheckpointPhase::Sync { free_list };
+                self.submit(disk, InFlightDiskOperation::Sync, Operation::Sync { file: self.file });
+                CheckpointProgress::Waiting
             }
-            Phase::Sync { free_list } if idle => {
-                checkpoint.phase = Phase::Meta { free_list };
+            CheckpointPhase::Sync { free_list } if idle => {
+                checkpoint.phase = CheckpointPhase::Meta { free_list };
                 let operation = self.meta_write(free_list);
-                self.submit(disk, InFlightIo::Meta, operation);
-                Progress::Waiting
+                self.submit(disk, InFlightDiskOperation::Meta, operation);
+                CheckpointProgress::Waiting
             }
-            Phase::Durable { free_list } => self.commit(free_list),
-            Phase::Data { .. } | Phase::Sync { .. } | Phase::Meta { .. } => Progress::Waiting,
+            CheckpointPhase::Durable { free_list } => self.commit(free_list),
+            CheckpointPhase::Data { .. } | CheckpointPhase::Sync { .. } | CheckpointPhase::Meta { .. } => {
+                CheckpointProgress::Waiting
+            }
         }
     }
 
@@ -407,20 +416,20 @@ impl PageStore {
                 return;
             }
             match &mut checkpoint.phase {
-                Phase::Reclaim { live, cursor } => {
+                CheckpointPhase::Reclaim { live, cursor } => {
                     let space = &mut checkpoint.out.space;
                     if space.reclaim(cursor, self.older_generation, live, RECLAIM_UNIT_RUNS) {
-                        checkpoint.phase = Phase::Trees;
+                        checkpoint.phase = CheckpointPhase::Trees;
                     }
                 }
-                Phase::Trees if checkpoint.reads == 0 && checkpoint.wanted.is_empty() => {
+                CheckpointPhase::Trees if checkpoint.reads == 0 && checkpoint.wanted.is_empty() => {
                     checkpoint.unit(&mut self.cache, &self.dictionaries)
                 }
-                Phase::FreeList => {
+                CheckpointPhase::FreeList => {
                     let limit_bytes = u64::from(checkpoint.out.space.limit) * PAGE_BYTES as u64;
                     match checkpoint.out.free_list(self.free_list.map(|(extent, _)| extent)) {
-                        Ok(free_list) => checkpoint.phase = Phase::Data { free_list },
-                        Err(_) => checkpoint.abort(AbortReason::Limit { limit_bytes }),
+                        Ok(free_list) => checkpoint.phase = CheckpointPhase::Data { free_list },
+                        Err(_) => checkpoint.abort(CheckpointAbortReason::Limit { limit_bytes }),
                     }
                 }
                 _ => return,
@@ -445,7 +454,7 @@ impl PageStore {
                     offset: address.offset(),
                     buffer,
                 };
-                self.submit(disk, InFlightIo::Read { address }, operation);
+                self.submit(disk, InFlightDiskOperation::Read { address }, operation);
             } else if let Some(write) = checkpoint.next_write(self.in_flight_bytes) {
                 let bytes = write.buffer.len();
                 self.in_flight_bytes += bytes;
@@ -457,14 +466,14 @@ impl PageStore {
                     durable: false,
                 };
                 let page = (offset / PAGE_BYTES as u64) as u32;
-                self.submit(disk, InFlightIo::Write { page, bytes }, operation);
+                self.submit(disk, InFlightDiskOperation::Write { page, bytes }, operation);
             } else {
                 return;
             }
         }
     }
 
-    fn format_after(&self, out: &CheckpointOutput) -> u32 {
+    fn format_after(&self, out: &CheckpointPageWriter) -> u32 {
         if out.values.has_encoded {
             FORMAT_COMPRESSED
         } else {
@@ -476,7 +485,7 @@ impl PageStore {
         let StoreActivity::Checkpoint(checkpoint) = &self.activity else {
             unreachable!("a checkpoint must be running");
         };
-        let meta = Meta {
+        let meta = MetaPageContents {
             format: self.format_after(&checkpoint.out),
             generation: checkpoint.out.generation,
             trees: checkpoint.trees,
@@ -496,7 +505,7 @@ impl PageStore {
         }
     }
 
-    pub(in crate::pages) fn submit(&mut self, disk: &mut dyn Disk, what: InFlightIo, operation: Operation) {
+    pub(in crate::pages) fn submit(&mut self, disk: &mut dyn Disk, what: InFlightDiskOperation, operation: Operation) {
         let slot = self
             .slots
             .iter()
@@ -508,41 +517,43 @@ impl PageStore {
     }
 
     /// Handles the completion of one of the store's operations.
-    pub fn completed(&mut self, completion: Completion) -> Result<(), StoreFailure> {
+    pub fn completed(&mut self, completion: DiskCompletion) -> Result<(), FatalStoreError> {
         assert!(self.owns(completion.token), "not a token of the store");
         let slot = (completion.token - self.options.tokens.start) as usize;
         let what = self.slots[slot].take().expect("the operation was in flight");
         self.in_flight -= 1;
-        if let InFlightIo::Write { bytes, .. } = what {
+        if let InFlightDiskOperation::Write { bytes, .. } = what {
             self.in_flight_bytes -= bytes;
         }
         let doing = match (what, &mut self.activity) {
-            (InFlightIo::Space, _) => {
+            (InFlightDiskOperation::Space, _) => {
                 self.space_returned(completion.result);
                 return Ok(());
             }
-            (InFlightIo::Read { address }, StoreActivity::Checkpoint(checkpoint)) => {
+            (InFlightDiskOperation::Read { address }, StoreActivity::Checkpoint(checkpoint)) => {
                 checkpoint.read_completed(address, completion.result, &mut self.cache);
                 return Ok(());
             }
-            (InFlightIo::Write { page, bytes }, StoreActivity::Checkpoint(checkpoint)) => match completion.result {
-                Ok(_) => return Ok(()),
-                Err(error) if error.is_no_space() => {
-                    checkpoint.out.space.full = true;
-                    checkpoint.unbacked.push((page, (bytes / PAGE_BYTES) as u32));
-                    checkpoint.abort(AbortReason::DiskFull(error));
-                    return Ok(());
+            (InFlightDiskOperation::Write { page, bytes }, StoreActivity::Checkpoint(checkpoint)) => {
+                match completion.result {
+                    Ok(_) => return Ok(()),
+                    Err(error) if error.is_no_space() => {
+                        checkpoint.out.space.full = true;
+                        checkpoint.unbacked.push((page, (bytes / PAGE_BYTES) as u32));
+                        checkpoint.abort(CheckpointAbortReason::DiskFull(error));
+                        return Ok(());
+                    }
+                    Err(error) => ("writing pages", error),
                 }
-                Err(error) => ("writing pages", error),
-            },
-            (InFlightIo::Sync, StoreActivity::Checkpoint(_)) => match completion.result {
+            }
+            (InFlightDiskOperation::Sync, StoreActivity::Checkpoint(_)) => match completion.result {
                 Ok(_) => return Ok(()),
                 Err(error) => ("syncing pages", error),
             },
-            (InFlightIo::Meta, StoreActivity::Checkpoint(checkpoint)) => match completion.result {
-                Ok(Outcome::Written { .. }) => {
-                    if let Phase::Meta { free_list } = checkpoint.phase {
-                        checkpoint.phase = Phase::Durable { free_list };
+            (InFlightDiskOperation::Meta, StoreActivity::Checkpoint(checkpoint)) => match completion.result {
+                Ok(DiskOpOutcome::Written { .. }) => {
+                    if let CheckpointPhase::Meta { free_list } = checkpoint.phase {
+                        checkpoint.phase = CheckpointPhase::Durable { free_list };
                     }
                     return Ok(());
                 }
@@ -552,21 +563,21 @@ impl PageStore {
             (what, _) => unreachable!("{what:?} without a checkpoint"),
         };
         self.dead = true;
-        Err(StoreFailure::Disk {
+        Err(FatalStoreError::Disk {
             doing: doing.0,
             source: doing.1,
         })
     }
 
     /// Waits for operations in flight, then rolls the checkpoint back.
-    fn step_abort(&mut self) -> Progress {
+    fn step_abort(&mut self) -> CheckpointProgress {
         if self.in_flight > 0 {
-            return Progress::Waiting;
+            return CheckpointProgress::Waiting;
         }
         let StoreActivity::Checkpoint(checkpoint) = std::mem::replace(&mut self.activity, StoreActivity::Idle) else {
             unreachable!("a checkpoint must be running");
         };
-        let CheckpointOutput {
+        let CheckpointPageWriter {
             mut space,
             journal,
             values,
@@ -585,11 +596,11 @@ impl PageStore {
         self.has_aborted = true;
         self.update_sizes();
         self.begin_space_return(grown);
-        Progress::Aborted(checkpoint.aborted.expect("called when aborted"))
+        CheckpointProgress::Aborted(checkpoint.aborted.expect("called when aborted"))
     }
 
     /// Installs the new state once its meta page is durable.
-    fn commit(&mut self, free_list: (ExtentRef, u32)) -> Progress {
+    fn commit(&mut self, free_list: (ExtentRef, u32)) -> CheckpointProgress {
         let StoreActivity::Checkpoint(checkpoint) = std::mem::replace(&mut self.activity, StoreActivity::Idle) else {
             unreachable!("a checkpoint must be running");
         };
@@ -613,7 +624,7 @@ impl PageStore {
             .for_each(|freed| out.resident.remove(freed.start, freed.length));
         self.space = out.space;
         self.has_aborted = reclaims_only;
-        self.space.pending.push(FreedByCommit {
+        self.space.pending.push(PagesFreedByCommit {
             generation: out.generation,
             runs: out.freed,
         });
@@ -631,7 +642,7 @@ impl PageStore {
         self.update_sizes();
         self.begin_space_return(false);
         let written_bytes = (u64::from(out.pages_written) + 1) * PAGE_BYTES as u64;
-        Progress::Committed(Commit {
+        CheckpointProgress::Committed(DurableCheckpoint {
             root: self.root.clone(),
             remaining_deletes,
             written_bytes,

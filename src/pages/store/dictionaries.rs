@@ -5,12 +5,12 @@ use crate::io::disk::{Disk, FileId};
 use crate::limits::pages::{DICTIONARY_READ_BYTES, WRITER_CACHE_BYTES_MIN};
 use crate::pages::cache::PageCache;
 use crate::pages::compression::{Dictionaries, DictionaryTable};
-use crate::pages::failure::StoreFailure;
-use crate::pages::meta::Meta;
+use crate::pages::failure::FatalStoreError;
+use crate::pages::meta::MetaPageContents;
 use crate::pages::page::{Corrupt, ReadFailure, TreeId};
-use crate::pages::resident::ResidentSet;
+use crate::pages::resident::SharedResidentPages;
 use crate::pages::root::Root;
-use crate::pages::scan::{ScanProgress, TreeScan};
+use crate::pages::scan::{MetadataTreeScan, TreeScanProgress};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ pub(super) fn read(
     disk: &mut dyn Disk,
     file: FileId,
     path: &Path,
-    meta: &Meta,
-) -> Result<DictionaryTable, StoreFailure> {
+    meta: &MetaPageContents,
+) -> Result<DictionaryTable, FatalStoreError> {
     let mut dictionaries = DictionaryTable::default();
     let tree = meta.trees[TreeId::Dictionaries as usize];
     let Some(top) = tree.root else {
         return Ok(dictionaries);
     };
-    let corrupt = |source: Corrupt| StoreFailure::Corrupt {
+    let corrupt = |source: Corrupt| FatalStoreError::Corrupt {
         path: path.to_path_buf(),
         source,
     };
-    let (fields, resident) = (meta.fields.clone(), Arc::new(ResidentSet::new(0)));
+    let (fields, resident) = (meta.fields.clone(), Arc::new(SharedResidentPages::new(0)));
     let root = Root::new(
         meta.generation,
         meta.trees,
@@ -40,7 +40,7 @@ pub(super) fn read(
         resident,
     );
     let (mut scan, mut cache) = (
-        TreeScan::new(TreeId::Dictionaries, b""),
+        MetadataTreeScan::new(TreeId::Dictionaries, b""),
         PageCache::new(WRITER_CACHE_BYTES_MIN),
     );
     // Overflow pages that one checkpoint wrote are consecutive, so the last read serves most cache misses.
@@ -51,13 +51,13 @@ pub(super) fn read(
             None => ControlFlow::Break(()),
         };
         match scan.step(&root, &mut cache, usize::MAX, load) {
-            Ok(ScanProgress::End) if dictionaries.is_complete() => return Ok(dictionaries),
+            Ok(TreeScanProgress::End) if dictionaries.is_complete() => return Ok(dictionaries),
             Err(ReadFailure::Missing(address)) => {
                 let offset = address.offset();
                 if offset < start || offset + address.length() as u64 > start + filled as u64 {
                     let read = disk.read(file, offset, address.length().max(DICTIONARY_READ_BYTES));
                     let doing = "reading its compression dictionaries";
-                    (buffer, filled) = read.map_err(|source| StoreFailure::Disk { doing, source })?;
+                    (buffer, filled) = read.map_err(|source| FatalStoreError::Disk { doing, source })?;
                     start = offset;
                 }
                 (cache.insert(&address, &buffer[(offset - start) as usize..filled])).map_err(corrupt)?;

@@ -11,20 +11,20 @@
 //! * After a commit, everything beyond the reserve goes back to the file system, however scattered, since the WAL needs
 //!   space for its next segment.
 
-use crate::io::disk::{Disk, DiskError, Operation, Outcome};
+use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use crate::limits::pages::{
     HEADROOM_PAGES, PAGE_BYTES, PUNCH_MIN_PAGES, PUNCH_OPERATIONS, PUNCH_OPERATIONS_URGENT, PUNCH_PAGES,
     RECLAIM_UNIT_RUNS, SCATTERED_RUN_FACTOR, STEP_UNITS,
 };
 use crate::pages::failure::StoreFailure;
-use crate::pages::free::ReclaimCursor;
-use crate::pages::store::checkpoint::Progress;
-use crate::pages::store::{InFlightIo, PageStore, StoreActivity};
+use crate::pages::free::PageReclaimCursor;
+use crate::pages::store::checkpoint::CheckpointProgress;
+use crate::pages::store::{InFlightDiskOperation, PageStore, StoreActivity};
 use std::collections::VecDeque;
 
 /// One operation that releases or preallocates disk space of the page file.
 #[derive(Clone, Copy, Debug)]
-enum SpaceOperation {
+enum DiskSpaceOperation {
     /// Truncates the file to this many pages.
     Truncate {
         pages: u32,
@@ -53,9 +53,9 @@ enum SpaceOperation {
 /// The operations that release or preallocate disk space after a checkpoint.
 pub(in crate::pages) struct SpaceManagement {
     /// The commits that readers hold, and the progress of making freed pages reusable, which precedes all `steps`.
-    reclaim: Option<(Vec<u64>, ReclaimCursor)>,
-    steps: VecDeque<SpaceOperation>,
-    running: Option<SpaceOperation>,
+    reclaim: Option<(Vec<u64>, PageReclaimCursor)>,
+    steps: VecDeque<DiskSpaceOperation>,
+    running: Option<DiskSpaceOperation>,
 }
 
 impl PageStore {
@@ -63,11 +63,11 @@ impl PageStore {
     pub(in crate::pages) fn begin_space_return(&mut self, grown: bool) {
         let mut steps = VecDeque::new();
         if grown {
-            steps.push_back(SpaceOperation::Truncate {
+            steps.push_back(DiskSpaceOperation::Truncate {
                 pages: self.space.file_pages,
             });
         }
-        let reclaim = Some((self.live(), ReclaimCursor::default()));
+        let reclaim = Some((self.live(), PageReclaimCursor::default()));
         self.activity = StoreActivity::SpaceManagement(SpaceManagement {
             reclaim,
             steps,
@@ -103,7 +103,7 @@ impl PageStore {
         Ok(())
     }
 
-    fn continue_space_return(&mut self, steps: VecDeque<SpaceOperation>) {
+    fn continue_space_return(&mut self, steps: VecDeque<DiskSpaceOperation>) {
         self.activity = StoreActivity::SpaceManagement(SpaceManagement {
             reclaim: None,
             steps,
@@ -116,7 +116,7 @@ impl PageStore {
         (self.space.reserve + HEADROOM_PAGES).saturating_sub(self.space.backed_pages())
     }
 
-    fn plan(&mut self, steps: &mut VecDeque<SpaceOperation>) {
+    fn plan(&mut self, steps: &mut VecDeque<DiskSpaceOperation>) {
         if self.space.full || self.was_urgent {
             return self.plan_on_full_disk(self.space.file_pages, steps);
         }
@@ -129,13 +129,13 @@ impl PageStore {
 
     /// Tests which free pages below `end` have disk blocks, one range at a time: all of them for the retry of an
     /// aborted checkpoint, or else until the disk space reserve is complete. Then plans the remaining steps.
-    fn plan_on_full_disk(&mut self, end: u32, steps: &mut VecDeque<SpaceOperation>) {
+    fn plan_on_full_disk(&mut self, end: u32, steps: &mut VecDeque<DiskSpaceOperation>) {
         if (self.has_aborted || self.missing_pages() > 0)
             && let Some(pages) = self.space.unbacked.last_without(&self.space.punched, end)
         {
             let length = (pages.end - pages.start).min(PUNCH_MIN_PAGES);
             let start = pages.end - length;
-            return steps.push_back(SpaceOperation::Probe { start, length });
+            return steps.push_back(DiskSpaceOperation::Probe { start, length });
         }
         let before = steps.len();
         self.plan_consolidation(steps);
@@ -160,7 +160,7 @@ impl PageStore {
 
     /// Exchanges the disk blocks of short free runs for one long run at the end of the file, because a large value
     /// needs consecutive pages. Goes a piece at a time, so that another process can take at most one piece.
-    fn plan_consolidation(&self, steps: &mut VecDeque<SpaceOperation>) {
+    fn plan_consolidation(&self, steps: &mut VecDeque<DiskSpaceOperation>) {
         if self.unplaced_pages == 0 {
             return;
         }
@@ -171,24 +171,24 @@ impl PageStore {
             let end = start + run;
             while run < short && end != self.space.file_pages && start < end && budget > 0 {
                 let length = (end - start).min(PUNCH_MIN_PAGES - pages).min(budget);
-                steps.push_back(SpaceOperation::Punch { start, length });
+                steps.push_back(DiskSpaceOperation::Punch { start, length });
                 (start, pages, budget) = (start + length, pages + length, budget - length);
                 if pages == PUNCH_MIN_PAGES {
-                    steps.push_back(SpaceOperation::Allocate { pages });
+                    steps.push_back(DiskSpaceOperation::Allocate { pages });
                     pages = 0;
                 }
             }
         }
         if pages > 0 {
-            steps.push_back(SpaceOperation::Allocate { pages });
+            steps.push_back(DiskSpaceOperation::Allocate { pages });
         }
     }
 
     /// Returns all disk blocks beyond the complete reserve to the file system. The longest runs stay as the reserve.
-    fn plan_surplus_release(&self, steps: &mut VecDeque<SpaceOperation>) {
+    fn plan_surplus_release(&self, steps: &mut VecDeque<DiskSpaceOperation>) {
         let space = &self.space;
         // A failed allocation may have left blocks after the last page.
-        steps.push_back(SpaceOperation::Truncate {
+        steps.push_back(DiskSpaceOperation::Truncate {
             pages: space.file_pages,
         });
         let unprobed = |end| space.unbacked.last_without(&space.punched, end);
@@ -199,20 +199,20 @@ impl PageStore {
             surplus -= length;
             (length > 0).then_some(start + run - length..start + run)
         });
-        let punches = unprobed.chain(shortest).map(|pages| SpaceOperation::Punch {
+        let punches = unprobed.chain(shortest).map(|pages| DiskSpaceOperation::Punch {
             start: pages.start,
             length: pages.end - pages.start,
         });
         steps.extend(punches.take(PUNCH_OPERATIONS_URGENT));
     }
 
-    fn plan_allocation(&mut self, steps: &mut VecDeque<SpaceOperation>) {
+    fn plan_allocation(&mut self, steps: &mut VecDeque<DiskSpaceOperation>) {
         let (mut missing, before) = (self.missing_pages(), steps.len());
         let space = &mut self.space;
         for (start, length) in space.unbacked.iter().take(PUNCH_OPERATIONS) {
             let length = length.min(missing);
             if length > 0 {
-                steps.push_back(SpaceOperation::Preallocate { start, length });
+                steps.push_back(DiskSpaceOperation::Preallocate { start, length });
                 missing -= length;
             }
         }
@@ -220,13 +220,13 @@ impl PageStore {
         let pages = if steps.len() == before { missing.max(1) } else { missing };
         let pages = pages.min(space.limit.saturating_sub(space.file_pages));
         if pages > 0 {
-            steps.push_back(SpaceOperation::Allocate { pages });
+            steps.push_back(DiskSpaceOperation::Allocate { pages });
         }
         // Clear the disk-full flag if nothing is left to allocate: the file is at its limit and all pages have blocks.
         space.full &= steps.len() > before;
     }
 
-    fn plan_release(&mut self, steps: &mut VecDeque<SpaceOperation>) {
+    fn plan_release(&mut self, steps: &mut VecDeque<DiskSpaceOperation>) {
         let space = &mut self.space;
         let wanted = space.reserve + HEADROOM_PAGES;
         let spare = space.usable_pages().saturating_sub(wanted);
@@ -236,7 +236,7 @@ impl PageStore {
         {
             // Remove the pages from the free space now, so that none is allocated while the file is truncated.
             space.shorten(length.min(spare));
-            steps.push_back(SpaceOperation::Truncate {
+            steps.push_back(DiskSpaceOperation::Truncate {
                 pages: space.file_pages,
             });
         }
@@ -260,19 +260,19 @@ impl PageStore {
                 if length >= PUNCH_MIN_PAGES / 2 {
                     budget -= length;
                     backed -= with_blocks(length);
-                    steps.push_back(SpaceOperation::Punch { start, length });
+                    steps.push_back(DiskSpaceOperation::Punch { start, length });
                 }
                 end = start;
             }
         }
     }
 
-    pub(in crate::pages) fn step_space_return(&mut self, disk: &mut dyn Disk) -> Progress {
+    pub(in crate::pages) fn step_space_return(&mut self, disk: &mut dyn Disk) -> CheckpointProgress {
         let StoreActivity::SpaceManagement(work) = &mut self.activity else {
             unreachable!("space management must be running");
         };
         if work.running.is_some() {
-            return Progress::Waiting;
+            return CheckpointProgress::Waiting;
         }
         if let Some((live, cursor)) = &mut work.reclaim {
             if self
@@ -288,59 +288,59 @@ impl PageStore {
                 self.space.full &= !self.space_return_off;
                 self.continue_space_return(steps);
             }
-            return Progress::Busy;
+            return CheckpointProgress::Busy;
         }
         let Some(step) = work.steps.pop_front() else {
             self.activity = StoreActivity::Idle;
             self.update_sizes();
-            return Progress::Idle;
+            return CheckpointProgress::Idle;
         };
         work.running = Some(step);
         let (file, bytes) = (self.file, |pages: u32| u64::from(pages) * PAGE_BYTES as u64);
         let operation = match step {
-            SpaceOperation::Truncate { pages } => Operation::Truncate {
+            DiskSpaceOperation::Truncate { pages } => Operation::Truncate {
                 file,
                 length: bytes(pages),
             },
-            SpaceOperation::Preallocate { start, length } | SpaceOperation::Probe { start, length } => {
+            DiskSpaceOperation::Preallocate { start, length } | DiskSpaceOperation::Probe { start, length } => {
                 Operation::Allocate {
                     file,
                     offset: bytes(start),
                     length: bytes(length),
                 }
             }
-            SpaceOperation::Punch { start, length } => Operation::PunchHole {
+            DiskSpaceOperation::Punch { start, length } => Operation::PunchHole {
                 file,
                 offset: bytes(start),
                 length: bytes(length),
             },
-            SpaceOperation::Allocate { pages } => Operation::Allocate {
+            DiskSpaceOperation::Allocate { pages } => Operation::Allocate {
                 file,
                 offset: bytes(self.space.file_pages),
                 length: bytes(pages),
             },
         };
-        self.submit(disk, InFlightIo::Space, operation);
-        Progress::Waiting
+        self.submit(disk, InFlightDiskOperation::Space, operation);
+        CheckpointProgress::Waiting
     }
 
-    pub(in crate::pages) fn space_returned(&mut self, result: Result<Outcome, DiskError>) {
+    pub(in crate::pages) fn space_returned(&mut self, result: Result<DiskOpOutcome, DiskError>) {
         let StoreActivity::SpaceManagement(work) = &mut self.activity else {
             unreachable!("the operation belongs to this activity");
         };
         let step = work.running.take().expect("it was running");
         match (step, result) {
-            (SpaceOperation::Truncate { .. }, Ok(_)) => {}
-            (SpaceOperation::Punch { start, length }, Ok(_)) => {
+            (DiskSpaceOperation::Truncate { .. }, Ok(_)) => {}
+            (DiskSpaceOperation::Punch { start, length }, Ok(_)) => {
                 self.space.unbacked.unite(start..start + length);
                 self.space.punched.unite(start..start + length);
             }
-            (SpaceOperation::Preallocate { start, length }, Ok(_)) => {
+            (DiskSpaceOperation::Preallocate { start, length }, Ok(_)) => {
                 self.space.unbacked.subtract(start..start + length);
                 self.space.punched.subtract(start..start + length);
                 self.space.full = false;
             }
-            (SpaceOperation::Probe { start, length }, result)
+            (DiskSpaceOperation::Probe { start, length }, result)
                 if result.as_ref().err().is_none_or(DiskError::is_no_space) =>
             {
                 match result {
@@ -348,22 +348,24 @@ impl PageStore {
                     Err(_) => {
                         // Some of the pages may have blocks, which would otherwise be of no use to anyone.
                         self.space.punched.unite(start..start + length);
-                        work.steps.push_back(SpaceOperation::Punch { start, length });
+                        work.steps.push_back(DiskSpaceOperation::Punch { start, length });
                     }
                 }
                 let mut steps = std::mem::take(&mut work.steps);
                 self.plan_on_full_disk(start, &mut steps);
                 self.continue_space_return(steps);
             }
-            (SpaceOperation::Probe { .. }, Ok(_)) => unreachable!("matched above"),
-            (SpaceOperation::Allocate { pages }, Ok(_)) => {
+            (DiskSpaceOperation::Probe { .. }, Ok(_)) => unreachable!("matched above"),
+            (DiskSpaceOperation::Allocate { pages }, Ok(_)) => {
                 self.space.available.insert(self.space.file_pages, pages);
                 self.space.file_pages += pages;
                 self.space.full = false;
             }
             (_, Err(error)) if error.is_no_space() => {
                 // The operation may have taken partial effect. Punching a hole can need space too, for metadata.
-                if let SpaceOperation::Preallocate { start, length } | SpaceOperation::Punch { start, length } = step {
+                if let DiskSpaceOperation::Preallocate { start, length } | DiskSpaceOperation::Punch { start, length } =
+                    step
+                {
                     self.space.unbacked.unite(start..start + length);
                     self.space.punched.subtract(start..start + length);
                 }

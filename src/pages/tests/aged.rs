@@ -8,14 +8,20 @@ use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
 /// Runs rounds that each overwrite a fifth of the keys and delete the superseded records.
-fn age(disk: &mut MemoryDisk, store: &mut PageStore, keys: i64, rounds: i64, length: usize) -> (Model, Vec<u64>) {
-    let mut model = Model::default();
+fn age(
+    disk: &mut MemoryDisk,
+    store: &mut PageStore,
+    keys: i64,
+    rounds: i64,
+    length: usize,
+) -> (ExpectedStoreData, Vec<u64>) {
+    let mut model = ExpectedStoreData::default();
     let mut newest: Vec<RecordId> = Vec::new();
     let mut sizes = Vec::new();
     let mut rng = StdRng::seed_from_u64(3);
     let mut main = 1;
     for round in 0..rounds {
-        let mut batch = Batch::default();
+        let mut batch = CheckpointBatch::default();
         if round == 0 {
             for _ in 0..keys {
                 main += 1;
@@ -31,10 +37,10 @@ fn age(disk: &mut MemoryDisk, store: &mut PageStore, keys: i64, rounds: i64, len
             }
         }
         batch.deletes.sort();
-        batch.fields = StateFields {
+        batch.fields = StateMachineMetadata {
             revision: main,
             applied_index: round as u64,
-            ..StateFields::default()
+            ..StateMachineMetadata::default()
         };
         store.run(disk, batch.cut()).unwrap().unwrap();
         model.apply(&batch);
@@ -59,8 +65,8 @@ fn file_size_stabilizes_under_updates() {
 #[test]
 fn space_is_released_online() {
     let (mut disk, mut store) = created();
-    let mut model = Model::default();
-    let mut batch = Batch::default();
+    let mut model = ExpectedStoreData::default();
+    let mut batch = CheckpointBatch::default();
     for main in 2..20_000 {
         batch.records.push(record(
             main,
@@ -73,15 +79,15 @@ fn space_is_released_online() {
     let pinned = (store.root().clone(), model.clone());
     let full = store.size();
     // One record in twenty survives. The survivors are spread over the whole file, the last ones at its very end.
-    let batch = Batch {
+    let batch = CheckpointBatch {
         deletes: model.records.keys().copied().filter(|id| id.main % 20 != 0).collect(),
-        ..Batch::default()
+        ..CheckpointBatch::default()
     };
     store.run(&mut disk, batch.cut()).unwrap().unwrap();
     model.apply(&batch);
     let idle = |store: &mut PageStore, disk: &mut MemoryDisk, rounds: u64| {
         for _ in 0..rounds {
-            store.run(disk, Batch::default().cut()).unwrap().unwrap();
+            store.run(disk, CheckpointBatch::default().cut()).unwrap().unwrap();
         }
     };
     idle(&mut store, &mut disk, 10);
@@ -120,10 +126,10 @@ fn space_is_released_online() {
 fn assert_shrinks_to_used_size(options: Options, pages: u32) {
     let mut disk = MemoryDisk::new();
     let mut store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
-    let mut model = Model::default();
+    let mut model = ExpectedStoreData::default();
     let mut main = 1;
     while store.size() < u64::from(pages) * PAGE_BYTES as u64 {
-        let mut batch = Batch::default();
+        let mut batch = CheckpointBatch::default();
         for _ in 0..100 {
             main += 1;
             batch.records.push(record(main, &format!("key-{main}"), 3000));
@@ -131,15 +137,15 @@ fn assert_shrinks_to_used_size(options: Options, pages: u32) {
         store.run(&mut disk, batch.cut()).unwrap().unwrap();
         model.apply(&batch);
     }
-    let batch = Batch {
+    let batch = CheckpointBatch {
         deletes: model.records.keys().copied().filter(|id| id.main < main - 50).collect(),
-        ..Batch::default()
+        ..CheckpointBatch::default()
     };
     store.run(&mut disk, batch.cut()).unwrap().unwrap();
     model.apply(&batch);
     let mut sizes = Vec::new();
     for _ in 0..20 {
-        store.run(&mut disk, Batch::default().cut()).unwrap().unwrap();
+        store.run(&mut disk, CheckpointBatch::default().cut()).unwrap().unwrap();
         sizes.push(store.size());
     }
     assert_matches_model(&mut disk, &store, &model);
@@ -164,7 +170,7 @@ fn file_smaller_than_the_relocation_budget_shrinks_to_used_size() {
 #[test]
 fn expired_root_fails_reads_and_its_pages_are_reused() {
     let (mut disk, mut store) = created();
-    let mut batch = Batch::default();
+    let mut batch = CheckpointBatch::default();
     batch.records.extend((2..2000).map(|main| record(main, "key", 300)));
     store.run(&mut disk, batch.cut()).unwrap().unwrap();
     let held = store.root().clone();
@@ -174,13 +180,13 @@ fn expired_root_fails_reads_and_its_pages_are_reused() {
     })
     .unwrap()
     .unwrap();
-    let mut scan = RecordScan::new(RecordId::new(1500, 0));
+    let mut scan = KeyVersionScan::new(RecordId::new(1500, 0));
     let Err(ReadFailure::Missing(in_flight)) = scan.step(&held, &mut cache, 1, |_| ControlFlow::Continue(())) else {
         panic!("a page of the middle is not in the cache yet");
     };
-    let mut all = Batch {
+    let mut all = CheckpointBatch {
         deletes: batch.records.iter().map(|record| record.id).collect(),
-        ..Batch::default()
+        ..CheckpointBatch::default()
     };
     all.fields.applied_index = 1000;
     store.run(&mut disk, all.cut()).unwrap().unwrap();
@@ -193,7 +199,7 @@ fn expired_root_fails_reads_and_its_pages_are_reused() {
     store.expire(held.generation());
     assert!(held.is_expired() && store.pins(1700).is_empty());
     for main in 3..8 {
-        let mut more = Batch::default();
+        let mut more = CheckpointBatch::default();
         more.records
             .extend((0..1000).map(|at| record(main * 1000 + at, "key", 300)));
         store.run(&mut disk, more.cut()).unwrap().unwrap();
@@ -209,26 +215,26 @@ fn expired_root_fails_reads_and_its_pages_are_reused() {
 #[test]
 fn deletes_beyond_the_budget_are_returned() {
     let (mut disk, mut store) = created();
-    let mut batch = Batch::default();
+    let mut batch = CheckpointBatch::default();
     batch.records.extend((2..4000).map(|main| record(main, "key", 300)));
     store.run(&mut disk, batch.cut()).unwrap().unwrap();
-    let mut model = Model::default();
+    let mut model = ExpectedStoreData::default();
     model.apply(&batch);
     let mut deletes: Vec<RecordId> = model.records.keys().copied().filter(|id| id.main % 2 == 0).collect();
     let mut rounds = 0;
     while !deletes.is_empty() {
         // An urgent checkpoint with no reserved pages has the smallest page budget for deletes.
-        let batch = Batch {
+        let batch = CheckpointBatch {
             deletes: deletes.clone(),
             urgent: true,
-            ..Batch::default()
+            ..CheckpointBatch::default()
         };
         let left = store.run(&mut disk, batch.cut()).unwrap().unwrap().remaining_deletes;
         assert!(left.len() < deletes.len() && deletes.ends_with(&left));
         deletes.truncate(deletes.len() - left.len());
-        model.apply(&Batch {
+        model.apply(&CheckpointBatch {
             deletes,
-            ..Batch::default()
+            ..CheckpointBatch::default()
         });
         assert_matches_model(&mut disk, &store, &model);
         deletes = left;
@@ -243,23 +249,23 @@ fn startup_scan_reads_all_heads_in_order() {
     let mut with_overflow_keys = 0;
     for size in [0, 1, 30, 2500] {
         let (mut disk, mut store) = created();
-        let mut model = Model::default();
+        let mut model = ExpectedStoreData::default();
         for _ in 0..4 {
             let batch = random_batch(&mut rng, &model, size);
             store.run(&mut disk, batch.cut()).unwrap().unwrap();
             model.apply(&batch);
         }
-        let mut scan = BootScan::new(&store, &mut disk).unwrap();
+        let mut scan = StartupLeafScan::new(&store, &mut disk).unwrap();
         let mut found = Vec::new();
         while let Some(batch) = scan.next(&store, &mut disk).unwrap() {
             let fields =
-                |head: RecordHead<'_>| (head.id, head.key.to_vec(), head.version, head.lease, head.value_length);
+                |head: KeyVersionHeader<'_>| (head.id, head.key.to_vec(), head.version, head.lease, head.value_length);
             let mut of_batch = Vec::new();
-            if batch.heads(|head| of_batch.push(fields(head))).unwrap() == DecodeOutcome::OverflowKeys {
+            if batch.heads(|head| of_batch.push(fields(head))).unwrap() == LeafDecodeOutcome::OverflowKeys {
                 of_batch.clear();
-                let take = |head: RecordHead<'_>| {
+                let take = |head: KeyVersionHeader<'_>| {
                     of_batch.push(fields(head));
-                    Ok::<(), StoreFailure>(())
+                    Ok::<(), FatalStoreError>(())
                 };
                 scan.heads(&store, &mut disk, &batch, take).unwrap();
                 with_overflow_keys += 1;
@@ -285,7 +291,7 @@ fn startup_scan_reads_all_heads_in_order() {
 fn invalid_cuts_are_rejected() {
     let (mut disk, mut store) = created();
     let mut refused = |change: &dyn Fn(&mut CheckpointInput)| {
-        let mut cut = CheckpointInput::new(StateFields::default(), 0);
+        let mut cut = CheckpointInput::new(StateMachineMetadata::default(), 0);
         change(&mut cut);
         store.begin(cut).unwrap_err()
     };
@@ -304,7 +310,7 @@ fn invalid_cuts_are_rejected() {
     let error = refused(&|cut| cut.deletes = vec![RecordId::new(2, 0), RecordId::new(2, 0)]);
     assert_eq!(error, CheckpointInputError::Order);
     store
-        .run(&mut disk, CheckpointInput::new(StateFields::default(), 0))
+        .run(&mut disk, CheckpointInput::new(StateMachineMetadata::default(), 0))
         .unwrap()
         .unwrap();
 }
@@ -317,30 +323,30 @@ fn file_never_exceeds_its_size_limit() {
         ..options()
     };
     let mut store = PageStore::create(&mut disk, Path::new(PATH), limited).unwrap();
-    let mut model = Model::default();
+    let mut model = ExpectedStoreData::default();
     let mut rng = StdRng::seed_from_u64(5);
     let mut refused = 0;
     for _ in 0..40 {
         let main = model.fields.revision.max(1);
-        let mut batch = Batch::default();
+        let mut batch = CheckpointBatch::default();
         batch.records.extend((1..200).map(|at| record(main + at, "key", 400)));
         batch.fields.revision = main + 200;
         match store.run(&mut disk, batch.cut()).unwrap() {
             Ok(_) => model.apply(&batch),
-            Err(AbortReason::Limit { limit_bytes }) => {
+            Err(CheckpointAbortReason::Limit { limit_bytes }) => {
                 assert_eq!(limit_bytes, 1 << 20);
                 refused += 1;
                 let deletes = model.records.keys().copied().filter(|_| rng.random_bool(0.8)).collect();
-                let batch = Batch {
+                let batch = CheckpointBatch {
                     deletes,
                     urgent: true,
                     fields: model.fields.clone(),
-                    ..Batch::default()
+                    ..CheckpointBatch::default()
                 };
                 if let Ok(commit) = store.run(&mut disk, batch.cut()).unwrap() {
                     let left = commit.remaining_deletes;
                     let deletes = batch.deletes.iter().copied().filter(|id| !left.contains(id)).collect();
-                    model.apply(&Batch { deletes, ..batch });
+                    model.apply(&CheckpointBatch { deletes, ..batch });
                 }
             }
             Err(other) => panic!("{other}"),

@@ -29,50 +29,50 @@ pub(super) fn object(family: u64, seed: u64, length: usize) -> Bytes {
     value.into()
 }
 
-fn batch(mains: Range<i64>, class: &str, value: impl Fn(u64) -> Bytes) -> Batch {
-    let new = |main: i64| NewRecord {
+fn batch(mains: Range<i64>, class: &str, value: impl Fn(u64) -> Bytes) -> CheckpointBatch {
+    let new = |main: i64| KeyVersionToStore {
         value: value(main as u64),
         ..record(main, &format!("/registry/{class}/{main}"), 0)
     };
-    let fields = StateFields {
+    let fields = StateMachineMetadata {
         revision: mains.end - 1,
         applied_index: mains.end as u64,
-        ..StateFields::default()
+        ..StateMachineMetadata::default()
     };
-    Batch {
+    CheckpointBatch {
         records: mains.map(new).collect(),
         fields,
-        ..Batch::default()
+        ..CheckpointBatch::default()
     }
 }
 
-pub(in crate::pages) fn pods(mains: Range<i64>) -> Batch {
+pub(in crate::pages) fn pods(mains: Range<i64>) -> CheckpointBatch {
     batch(mains, "pods", |main| object(1, main, 10_000))
 }
 
-fn deleting(mains: impl Iterator<Item = i64>, model: &Model) -> Batch {
-    Batch {
+fn deleting(mains: impl Iterator<Item = i64>, model: &ExpectedStoreData) -> CheckpointBatch {
+    CheckpointBatch {
         deletes: mains.map(|main| RecordId::new(main, 0)).collect(),
         fields: model.fields.clone(),
-        ..Batch::default()
+        ..CheckpointBatch::default()
     }
 }
 
 struct CompressionFixture {
     disk: MemoryDisk,
     store: PageStore,
-    model: Model,
+    model: ExpectedStoreData,
 }
 
 impl CompressionFixture {
     fn new(options: Options) -> CompressionFixture {
         let mut disk = MemoryDisk::new();
         let store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
-        let model = Model::default();
+        let model = ExpectedStoreData::default();
         CompressionFixture { disk, store, model }
     }
 
-    fn commit(&mut self, batch: &Batch) -> IntegrityReport {
+    fn commit(&mut self, batch: &CheckpointBatch) -> IntegrityReport {
         self.store.run(&mut self.disk, batch.cut()).unwrap().unwrap();
         self.model.apply(batch);
         assert_matches_model(&mut self.disk, &self.store, &self.model);
@@ -85,11 +85,11 @@ impl CompressionFixture {
 }
 
 /// The large values that a startup would find still in the uncompressed file format 1.
-pub(super) fn unmigrated(disk: &mut dyn Disk, store: &PageStore) -> Migration {
-    let mut scan = BootScan::new(store, disk).unwrap();
+pub(super) fn unmigrated(disk: &mut dyn Disk, store: &PageStore) -> FileFormatMigration {
+    let mut scan = StartupLeafScan::new(store, disk).unwrap();
     while let Some(leaves) = scan.next(store, disk).unwrap() {
-        if leaves.heads(|_| {}).unwrap() == DecodeOutcome::OverflowKeys {
-            (scan.heads(store, disk, &leaves, |_| Ok::<(), StoreFailure>(()))).unwrap();
+        if leaves.heads(|_| {}).unwrap() == LeafDecodeOutcome::OverflowKeys {
+            (scan.heads(store, disk, &leaves, |_| Ok::<(), FatalStoreError>(()))).unwrap();
         }
         scan.recycle(leaves);
     }
@@ -123,7 +123,7 @@ fn a_dictionary_is_deleted_with_its_last_record_and_never_used_again() {
 }
 
 /// Ten pods each of `families` ReplicaSets, which have nothing in common.
-fn replicas(first: i64, families: i64) -> Batch {
+fn replicas(first: i64, families: i64) -> CheckpointBatch {
     let mut batch = batch(first..first + 10 * families, "pods", |_| Bytes::new());
     for (nth, record) in batch.records.iter_mut().enumerate() {
         record.key = format!("/registry/pods/shop/web{}-{nth}", nth / 10).into();
@@ -174,7 +174,7 @@ fn incompressible_values_are_stored_as_they_are_until_they_compress_again() {
 #[test]
 fn more_classes_than_the_encoder_tracks_stay_readable() {
     let mut setup = CompressionFixture::new(compressing());
-    let mut all = Batch::default();
+    let mut all = CheckpointBatch::default();
     for round in 0..2 * (CLASSES_MAX as i64 + 8) {
         let class = round as u64 % (CLASSES_MAX as u64 + 8);
         let mains = 2 + 22 * round..24 + 22 * round;
@@ -215,7 +215,7 @@ fn a_job_may_compress_records_that_the_cut_omits() {
 
 #[test]
 fn a_migration_survives_a_power_cut_at_every_operation() {
-    let (mut disk, mut model) = (FaultyDisk::new(7), Model::default());
+    let (mut disk, mut model) = (FaultyDisk::new(7), ExpectedStoreData::default());
     disk.set_delay_us(10..500);
     let mut store = PageStore::create(&mut disk, Path::new(PATH), options()).unwrap();
     let mut rng = StdRng::seed_from_u64(7);
@@ -274,7 +274,7 @@ fn a_corrupt_dictionary_fails_startup_and_names_the_page() {
     });
     let failure = PageStore::open(&mut disk, Path::new(PATH), compressing()).unwrap_err();
     assert!(
-        matches!(&failure, StoreFailure::Corrupt { source, .. } if source.page == page),
+        matches!(&failure, FatalStoreError::Corrupt { source, .. } if source.page == page),
         "{failure}"
     );
 }

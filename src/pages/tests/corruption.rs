@@ -4,10 +4,10 @@ use super::*;
 use std::collections::BTreeSet;
 
 /// A store whose file has every kind of page, and no stale pages.
-fn prepared() -> (MemoryDisk, Model) {
+fn prepared() -> (MemoryDisk, ExpectedStoreData) {
     let (mut disk, mut store) = created();
-    let mut model = Model::default();
-    let mut batch = Batch::default();
+    let mut model = ExpectedStoreData::default();
+    let mut batch = CheckpointBatch::default();
     for main in 2..700 {
         batch.records.push(record(
             main,
@@ -39,15 +39,20 @@ fn flip(disk: &mut MemoryDisk, offset: u64) {
 
 /// Opens and reads a file with a corrupt page. Returns the kind and number of the page reported, or `None` if the page
 /// is unused.
-fn find_corruption(disk: &mut MemoryDisk, page: u64, offset: u64, model: &Model) -> Option<(&'static str, u64)> {
+fn find_corruption(
+    disk: &mut MemoryDisk,
+    page: u64,
+    offset: u64,
+    model: &ExpectedStoreData,
+) -> Option<(&'static str, u64)> {
     let mut store = match PageStore::open(disk, Path::new(PATH), options()) {
-        Err(StoreFailure::Meta {
+        Err(FatalStoreError::Meta {
             page, offset: sector, ..
         }) => {
             assert_eq!(sector, offset / 512 * 512);
             return Some(("meta", page as u64));
         }
-        Err(StoreFailure::Corrupt { source, .. }) => return Some(("free list", u64::from(source.page))),
+        Err(FatalStoreError::Corrupt { source, .. }) => return Some(("free list", u64::from(source.page))),
         Err(other) => panic!("{other}"),
         Ok(store) => store,
     };
@@ -119,7 +124,7 @@ fn corrupt_page_aborts_only_checkpoints_that_read_it() {
     let root = store.root().clone();
     let mut cache = PageCache::new(1 << 20);
     let ahead = loop {
-        let ahead = RecordScan::new(RecordId::new(100, 0)).ahead(&root, &mut cache, 1, false);
+        let ahead = KeyVersionScan::new(RecordId::new(100, 0)).ahead(&root, &mut cache, 1, false);
         let (bytes, length) = disk.read(store.file(), ahead[0].offset(), ahead[0].length()).unwrap();
         root.insert(&mut cache, &ahead[0], &bytes[..length]).unwrap();
         if root.record(&mut cache, RecordId::new(101, 0)).is_ok() {
@@ -127,12 +132,12 @@ fn corrupt_page_aborts_only_checkpoints_that_read_it() {
         }
     };
     flip(&mut disk, ahead.offset() + 5000);
-    let mut batch = Batch {
+    let mut batch = CheckpointBatch {
         deletes: vec![RecordId::new(100, 0)],
-        ..Batch::default()
+        ..CheckpointBatch::default()
     };
     match store.run(&mut disk, batch.cut()).unwrap() {
-        Err(AbortReason::Corrupt(corrupt)) => assert_eq!(corrupt.offset, ahead.offset()),
+        Err(CheckpointAbortReason::Corrupt(corrupt)) => assert_eq!(corrupt.offset, ahead.offset()),
         other => panic!("{other:?}"),
     }
     batch.deletes = vec![RecordId::new(600, 0)];
@@ -154,8 +159,8 @@ fn truncated_file_is_rejected_with_its_length() {
         let mut disk = disk.clone();
         disk.volume_mut().contents_mut(inode).unwrap().truncate(length);
         match PageStore::open(&mut disk, Path::new(PATH), options()) {
-            Err(StoreFailure::Meta { .. }) => assert!(length < 16384),
-            Err(StoreFailure::Truncated {
+            Err(FatalStoreError::Meta { .. }) => assert!(length < 16384),
+            Err(FatalStoreError::Truncated {
                 length: found, needed, ..
             }) => assert!(found == length && needed > length),
             other => panic!("{length}: {other:?}"),

@@ -3,8 +3,8 @@
 use super::super::meta::{MetaPageState, inspect};
 use super::model::{random_batch, random_options};
 use super::*;
-use crate::io::disk::Completion;
-use crate::io::faulty::{Fault, FaultyDisk};
+use crate::io::disk::DiskCompletion;
+use crate::io::faulty::{DiskFaultRule, FaultyDisk};
 use crate::limits::pages::PAGE_BYTES;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -23,7 +23,7 @@ fn open(disk: &mut FaultyDisk) -> PageStore {
 }
 
 /// Opens the disk after a power cut and asserts that it matches one of the models exactly. Returns that model's index.
-pub(super) fn recovered(mut disk: FaultyDisk, models: &[&Model]) -> usize {
+pub(super) fn recovered(mut disk: FaultyDisk, models: &[&ExpectedStoreData]) -> usize {
     let store = open(&mut disk);
     let held = dump(&mut disk, &store, store.root()).unwrap();
     let found = models.iter().position(|model| **model == held);
@@ -36,9 +36,9 @@ pub(super) fn recovered(mut disk: FaultyDisk, models: &[&Model]) -> usize {
 fn drive(
     disk: &mut FaultyDisk,
     store: &mut PageStore,
-    batch: &Batch,
+    batch: &CheckpointBatch,
     inspect_disk: impl FnMut(&FaultyDisk, bool),
-) -> Result<Option<AbortReason>, StoreFailure> {
+) -> Result<Option<CheckpointAbortReason>, FatalStoreError> {
     drive_cut(disk, store, batch.cut(), inspect_disk)
 }
 
@@ -47,18 +47,18 @@ pub(super) fn drive_cut(
     store: &mut PageStore,
     cut: CheckpointInput,
     mut inspect_disk: impl FnMut(&FaultyDisk, bool),
-) -> Result<Option<AbortReason>, StoreFailure> {
+) -> Result<Option<CheckpointAbortReason>, FatalStoreError> {
     store.begin(cut).unwrap();
-    let mut completions: Vec<Completion> = Vec::new();
+    let mut completions: Vec<DiskCompletion> = Vec::new();
     let mut committed = false;
     let mut aborted = None;
     loop {
         match store.step(disk)? {
-            Progress::Idle => return Ok(aborted),
-            Progress::Busy => {}
-            Progress::Committed(_) => committed = true,
-            Progress::Aborted(reason) => aborted = Some(reason),
-            Progress::Waiting => {
+            CheckpointProgress::Idle => return Ok(aborted),
+            CheckpointProgress::Busy => {}
+            CheckpointProgress::Committed(_) => committed = true,
+            CheckpointProgress::Aborted(reason) => aborted = Some(reason),
+            CheckpointProgress::Waiting => {
                 inspect_disk(disk, committed);
                 disk.wait(&mut completions);
                 for completion in completions.drain(..) {
@@ -76,7 +76,7 @@ fn a_power_cut_at_any_moment_leaves_the_last_or_the_new_state() {
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut disk, _) = created(seed);
         let mut store = PageStore::open(&mut disk, Path::new(PATH), random_options(&mut rng)).unwrap();
-        let mut model = Model::default();
+        let mut model = ExpectedStoreData::default();
         for _ in 0..6 {
             let batch = random_batch(&mut rng, &model, 40);
             let mut next = model.clone();
@@ -139,7 +139,7 @@ fn the_older_of_the_two_metas_stays_readable_until_it_is_replaced() {
     for seed in 0..4 {
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut disk, mut store) = created(seed);
-        let mut models = std::collections::BTreeMap::from([(1, Model::default())]);
+        let mut models = std::collections::BTreeMap::from([(1, ExpectedStoreData::default())]);
         for _ in 0..8 {
             let model = models[&store.root().generation()].clone();
             let batch = random_batch(&mut rng, &model, 30);
@@ -178,12 +178,12 @@ fn rule_1_the_page_file_and_its_name_are_synced_before_anything_is_read() {
     let done: Vec<_> = disk.events().iter().map(|event| event.operation).collect();
     assert_eq!(done[..4], ["open", "sync", "sync directory", "read"], "{done:?}");
     assert!(disk.events().iter().all(|event| event.error.is_none()));
-    assert_matches_model(&mut disk, &store, &Model::default());
+    assert_matches_model(&mut disk, &store, &ExpectedStoreData::default());
 }
 
 /// Simulates a process that exits on a failed sync during open. The dropped data stays visible in the cache.
 fn fail_sync_during_open(disk: &mut FaultyDisk, seed: u64) {
-    disk.add_fault(Fault {
+    disk.add_fault(DiskFaultRule {
         operation: "sync",
         path: String::new(),
         skip: 0,
@@ -191,7 +191,7 @@ fn fail_sync_during_open(disk: &mut FaultyDisk, seed: u64) {
         errno: libc::EIO,
     });
     let died = PageStore::open(disk, Path::new(PATH), options());
-    assert!(matches!(died, Err(StoreFailure::Disk { .. })));
+    assert!(matches!(died, Err(FatalStoreError::Disk { .. })));
     disk.clear_faults();
     disk.kill(seed);
 }
@@ -202,7 +202,7 @@ fn open_rewrites_a_meta_page_dropped_by_a_failed_sync() {
     for seed in 0..4 {
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut disk, mut store) = created(seed);
-        let mut model = Model::default();
+        let mut model = ExpectedStoreData::default();
         for _ in 0..5 {
             let batch = random_batch(&mut rng, &model, 20);
             let mut next = model.clone();
@@ -240,7 +240,7 @@ fn open_rewrites_a_meta_page_dropped_by_a_failed_sync() {
 fn creation_is_atomic() {
     for seed in 0..60 {
         let mut disk = FaultyDisk::new(seed);
-        disk.add_fault(Fault {
+        disk.add_fault(DiskFaultRule {
             operation: "",
             path: String::new(),
             skip: seed % 8,
@@ -252,18 +252,18 @@ fn creation_is_atomic() {
         let mut disk = disk.after_power_cut(seed);
         disk.clear_faults();
         match PageStore::open(&mut disk, Path::new(PATH), options()) {
-            Ok(store) => assert_matches_model(&mut disk, &store, &Model::default()),
-            Err(StoreFailure::Disk { source, .. }) => assert!(source.is_not_found() && !acknowledged),
+            Ok(store) => assert_matches_model(&mut disk, &store, &ExpectedStoreData::default()),
+            Err(FatalStoreError::Disk { source, .. }) => assert!(source.is_not_found() && !acknowledged),
             Err(other) => panic!("{other}"),
         }
     }
 }
 
 /// A store with some commits, ready for one more checkpoint.
-fn prepared(seed: u64) -> (FaultyDisk, PageStore, Model, Batch) {
+fn prepared(seed: u64) -> (FaultyDisk, PageStore, ExpectedStoreData, CheckpointBatch) {
     let mut rng = StdRng::seed_from_u64(seed);
     let (mut disk, mut store) = created(seed);
-    let mut model = Model::default();
+    let mut model = ExpectedStoreData::default();
     for _ in 0..4 {
         let batch = random_batch(&mut rng, &model, 60);
         store.run(&mut disk, batch.cut()).unwrap().unwrap();
@@ -280,7 +280,7 @@ fn enospc_at_any_write_aborts_the_checkpoint_and_a_retry_succeeds() {
         let mut skip = 0;
         loop {
             let (mut disk, mut store, mut model, batch) = prepared(seed);
-            disk.add_fault(Fault {
+            disk.add_fault(DiskFaultRule {
                 operation: "write",
                 path: PATH.into(),
                 skip,
@@ -289,13 +289,13 @@ fn enospc_at_any_write_aborts_the_checkpoint_and_a_retry_succeeds() {
             });
             match drive(&mut disk, &mut store, &batch, |_, _| {}) {
                 Ok(None) => break,
-                Ok(Some(AbortReason::DiskFull(_))) => {}
+                Ok(Some(CheckpointAbortReason::DiskFull(_))) => {}
                 // The write of the meta page cannot be rolled back, so its failure is fatal.
-                Err(StoreFailure::Disk {
+                Err(FatalStoreError::Disk {
                     doing: "writing a meta page",
                     ..
                 }) => {
-                    assert!(matches!(store.step(&mut disk), Err(StoreFailure::Dead)));
+                    assert!(matches!(store.step(&mut disk), Err(FatalStoreError::Dead)));
                     skip += 1;
                     continue;
                 }
@@ -320,7 +320,7 @@ fn disk_errors_are_typed_and_never_retried() {
             let (mut disk, mut store, model, batch) = prepared(7);
             let mut next = model.clone();
             next.apply(&batch);
-            disk.add_fault(Fault {
+            disk.add_fault(DiskFaultRule {
                 operation,
                 path: PATH.into(),
                 skip,
@@ -336,13 +336,13 @@ fn disk_errors_are_typed_and_never_retried() {
                     );
                     break;
                 }
-                Ok(Some(AbortReason::Read(_))) => {
+                Ok(Some(CheckpointAbortReason::Read(_))) => {
                     assert_eq!(operation, "read");
                     assert_matches_model(&mut disk, &store, &model);
                 }
-                Err(StoreFailure::Disk { source, .. }) => {
+                Err(FatalStoreError::Disk { source, .. }) => {
                     assert_eq!(source.source.raw_os_error(), Some(libc::EIO));
-                    assert!(matches!(store.step(&mut disk), Err(StoreFailure::Dead)));
+                    assert!(matches!(store.step(&mut disk), Err(FatalStoreError::Dead)));
                 }
                 other => panic!("{operation}: {other:?}"),
             }
@@ -354,8 +354,13 @@ fn disk_errors_are_typed_and_never_retried() {
 }
 
 /// Commits the rejected batch from the disk space reserve, then frees space by compacting in batches.
-fn compact_urgently(disk: &mut FaultyDisk, store: &mut PageStore, model: &mut Model, refused: Batch) {
-    let mut urgent = Batch {
+fn compact_urgently(
+    disk: &mut FaultyDisk,
+    store: &mut PageStore,
+    model: &mut ExpectedStoreData,
+    refused: CheckpointBatch,
+) {
+    let mut urgent = CheckpointBatch {
         urgent: true,
         ..refused
     };
@@ -368,11 +373,11 @@ fn compact_urgently(disk: &mut FaultyDisk, store: &mut PageStore, model: &mut Mo
         if left.is_empty() {
             break;
         }
-        urgent = Batch {
+        urgent = CheckpointBatch {
             urgent: true,
             deletes: left,
             fields: model.fields.clone(),
-            ..Batch::default()
+            ..CheckpointBatch::default()
         };
     }
 }
@@ -386,15 +391,15 @@ fn on_a_full_disk_the_reserve_lets_a_compaction_through() {
         ..Options::new(0..64)
     };
     let mut store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
-    let mut model = Model::default();
+    let mut model = ExpectedStoreData::default();
     let mut main = 1;
-    let mut next_batch = |model: &Model, count: i64| {
-        let mut batch = Batch::default();
+    let mut next_batch = |model: &ExpectedStoreData, count: i64| {
+        let mut batch = CheckpointBatch::default();
         for _ in 0..count {
             main += 1;
             batch.records.push(record(main, &format!("key-{main}"), 700));
         }
-        batch.fields = StateFields {
+        batch.fields = StateMachineMetadata {
             revision: main,
             applied_index: model.fields.applied_index + 1,
             ..model.fields.clone()
@@ -410,7 +415,7 @@ fn on_a_full_disk_the_reserve_lets_a_compaction_through() {
         let batch = next_batch(&model, 500);
         match store.run(&mut disk, batch.cut()).unwrap() {
             Ok(_) => model.apply(&batch),
-            Err(AbortReason::DiskFull(_)) => break batch,
+            Err(CheckpointAbortReason::DiskFull(_)) => break batch,
             Err(other) => panic!("{other}"),
         }
         filled += 1;
@@ -421,10 +426,10 @@ fn on_a_full_disk_the_reserve_lets_a_compaction_through() {
     assert_matches_model(&mut disk, &store, &model);
     // Freed pages are usable two commits later; until then only urgent checkpoints succeed.
     for _ in 0..2 {
-        let nothing = Batch {
+        let nothing = CheckpointBatch {
             urgent: true,
             fields: model.fields.clone(),
-            ..Batch::default()
+            ..CheckpointBatch::default()
         };
         store.run(&mut disk, nothing.cut()).unwrap().unwrap();
     }
@@ -447,24 +452,24 @@ fn full_flag_clears_once_the_disk_has_space() {
             ..Options::new(0..64)
         };
         let mut store = PageStore::open(&mut disk, Path::new(PATH), options).unwrap();
-        let mut model = Model::default();
+        let mut model = ExpectedStoreData::default();
         for round in 0..6 {
-            let mut batch = Batch {
+            let mut batch = CheckpointBatch {
                 deletes: model.records.keys().copied().collect(),
-                ..Batch::default()
+                ..CheckpointBatch::default()
             };
             batch
                 .records
                 .extend((0..300).map(|at| record(2 + round * 300 + at, "key", 400)));
             if round == 3 {
-                disk.add_fault(Fault {
+                disk.add_fault(DiskFaultRule {
                     operation: "write",
                     path: PATH.into(),
                     skip: 1,
                     times: 1,
                     errno: libc::ENOSPC,
                 });
-                disk.add_fault(Fault {
+                disk.add_fault(DiskFaultRule {
                     operation: "allocate",
                     path: PATH.into(),
                     skip: 0,
@@ -472,7 +477,10 @@ fn full_flag_clears_once_the_disk_has_space() {
                     errno: libc::ENOSPC,
                 });
                 let refused = store.run(&mut disk, batch.cut()).unwrap();
-                assert!(matches!(refused, Err(AbortReason::DiskFull(_))), "{refused:?}");
+                assert!(
+                    matches!(refused, Err(CheckpointAbortReason::DiskFull(_))),
+                    "{refused:?}"
+                );
                 disk.clear_faults();
             }
             store.run(&mut disk, batch.cut()).unwrap().unwrap();
@@ -484,25 +492,25 @@ fn full_flag_clears_once_the_disk_has_space() {
 }
 
 /// A disk that ignores barriers, so a meta page can be durable before the data it references.
-struct WithoutBarriers<'a>(&'a mut FaultyDisk, Vec<Completion>);
+struct BarrierIgnoringDisk<'a>(&'a mut FaultyDisk, Vec<DiskCompletion>);
 
-impl Disk for WithoutBarriers<'_> {
+impl Disk for BarrierIgnoringDisk<'_> {
     fn submit(&mut self, token: u64, operation: crate::io::disk::Operation) {
         match operation {
             crate::io::disk::Operation::Sync { .. } => {
-                let result = Ok(crate::io::disk::Outcome::Done);
-                self.1.push(Completion { token, result });
+                let result = Ok(crate::io::disk::DiskOpOutcome::Done);
+                self.1.push(DiskCompletion { token, result });
             }
             other => self.0.submit(token, other),
         }
     }
 
-    fn poll(&mut self, completions: &mut Vec<Completion>) {
+    fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
         completions.append(&mut self.1);
         self.0.poll(completions);
     }
 
-    fn wait(&mut self, completions: &mut Vec<Completion>) {
+    fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         self.poll(completions);
         if completions.is_empty() {
             self.0.wait(completions);
@@ -518,7 +526,7 @@ fn breaks(sabotage: impl Fn(&mut FaultyDisk), barriers: bool) -> bool {
         let commit = if barriers {
             store.run(&mut disk, batch.cut())
         } else {
-            store.run(&mut WithoutBarriers(&mut disk, Vec::new()), batch.cut())
+            store.run(&mut BarrierIgnoringDisk(&mut disk, Vec::new()), batch.cut())
         };
         commit.unwrap().unwrap();
         model.apply(&batch);

@@ -20,23 +20,23 @@ pub(super) const PATH: &str = "/db.ringd";
 
 /// The expected content of the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Model {
-    pub records: BTreeMap<RecordId, NewRecord>,
+pub(super) struct ExpectedStoreData {
+    pub records: BTreeMap<RecordId, KeyVersionToStore>,
     pub trees: BTreeMap<(TreeId, Vec<u8>), Bytes>,
-    pub fields: StateFields,
+    pub fields: StateMachineMetadata,
 }
 
 /// The changes of one checkpoint, in a form that can be applied to a store and a model, and retried.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Batch {
-    pub records: Vec<NewRecord>,
+pub(super) struct CheckpointBatch {
+    pub records: Vec<KeyVersionToStore>,
     pub deletes: Vec<RecordId>,
     pub trees: Vec<(TreeId, Vec<u8>, Option<Bytes>)>,
-    pub fields: StateFields,
+    pub fields: StateMachineMetadata,
     pub urgent: bool,
 }
 
-impl Batch {
+impl CheckpointBatch {
     pub fn cut(&self) -> CheckpointInput {
         let mut cut = CheckpointInput::new(self.fields.clone(), self.fields.applied_index);
         cut.records = Box::new(self.records.clone().into_iter());
@@ -49,8 +49,8 @@ impl Batch {
     }
 }
 
-impl Model {
-    pub fn apply(&mut self, batch: &Batch) {
+impl ExpectedStoreData {
+    pub fn apply(&mut self, batch: &CheckpointBatch) {
         for id in &batch.deletes {
             self.records.remove(id);
         }
@@ -81,16 +81,16 @@ pub(super) fn created() -> (MemoryDisk, PageStore) {
     (disk, store)
 }
 
-pub(super) fn record(main: i64, key: &str, length: usize) -> NewRecord {
+pub(super) fn record(main: i64, key: &str, length: usize) -> KeyVersionToStore {
     let value: Vec<u8> = (0..length).map(|at| (at as i64 * 7 + main) as u8).collect();
     let key = Bytes::copy_from_slice(key.as_bytes());
-    NewRecord {
+    KeyVersionToStore {
         id: RecordId::new(main, 0),
         key,
         create_revision: main,
         version: 1,
         value: value.into(),
-        ..NewRecord::default()
+        ..KeyVersionToStore::default()
     }
 }
 
@@ -114,28 +114,28 @@ pub(super) fn load<T>(
 }
 
 /// Reads all records and tree entries of a commit, through a cache of a few pages.
-pub(super) fn dump(disk: &mut dyn Disk, store: &PageStore, root: &Root) -> Result<Model, ReadFailure> {
+pub(super) fn dump(disk: &mut dyn Disk, store: &PageStore, root: &Root) -> Result<ExpectedStoreData, ReadFailure> {
     let mut cache = PageCache::new(64 << 10);
-    let mut model = Model {
+    let mut model = ExpectedStoreData {
         fields: root.fields().clone(),
-        ..Model::default()
+        ..ExpectedStoreData::default()
     };
-    let mut scan = RecordScan::new(RecordId::ZERO);
+    let mut scan = KeyVersionScan::new(RecordId::ZERO);
     loop {
         let scanned = load(disk, store, root, &mut cache, |cache| {
             scan.step(root, cache, 7, |view| {
-                let record = NewRecord::from(view);
+                let record = KeyVersionToStore::from(view);
                 assert!(model.records.insert(view.id, record).is_none(), "visited once");
                 ControlFlow::Continue(())
             })
         })?;
-        if scanned == ScanProgress::End {
+        if scanned == TreeScanProgress::End {
             break;
         }
     }
     for tree in TreeId::ALL.into_iter().skip(1) {
-        let mut scan = TreeScan::new(tree, b"");
-        while ScanProgress::More
+        let mut scan = MetadataTreeScan::new(tree, b"");
+        while TreeScanProgress::More
             == load(disk, store, root, &mut cache, |cache| {
                 scan.step(root, cache, 5, |key, value| {
                     model.trees.insert((tree, key.to_vec()), Bytes::copy_from_slice(value));
@@ -147,7 +147,7 @@ pub(super) fn dump(disk: &mut dyn Disk, store: &PageStore, root: &Root) -> Resul
     Ok(model)
 }
 
-pub(super) fn assert_matches_model(disk: &mut dyn Disk, store: &PageStore, model: &Model) {
+pub(super) fn assert_matches_model(disk: &mut dyn Disk, store: &PageStore, model: &ExpectedStoreData) {
     let report = store.check(disk).unwrap();
     assert_eq!(report.records, model.records.len() as u64);
     assert_eq!(report.entries, model.trees.len() as u64);
@@ -161,9 +161,9 @@ pub(super) fn assert_matches_model(disk: &mut dyn Disk, store: &PageStore, model
 #[test]
 fn a_first_checkpoint_is_read_back_and_survives_reopening() {
     let (mut disk, mut store) = created();
-    let mut model = Model::default();
+    let mut model = ExpectedStoreData::default();
     assert_matches_model(&mut disk, &store, &model);
-    let mut batch = Batch::default();
+    let mut batch = CheckpointBatch::default();
     for main in 2..2000 {
         batch
             .records
@@ -171,17 +171,17 @@ fn a_first_checkpoint_is_read_back_and_survives_reopening() {
     }
     batch.records.push(record(2000, &"k".repeat(5000), 100_000));
     batch.records.push(record(2001, &"k".repeat(5000), 0));
-    batch.records.push(NewRecord {
+    batch.records.push(KeyVersionToStore {
         id: RecordId::new(2001, 1),
         tombstone: true,
         key: "gone".into(),
-        ..NewRecord::default()
+        ..KeyVersionToStore::default()
     });
     batch.trees.push((TreeId::Leases, b"lease".to_vec(), Some("60".into())));
     batch
         .trees
         .push((TreeId::Roles, b"role".to_vec(), Some(vec![7; 20_000].into())));
-    batch.fields = StateFields {
+    batch.fields = StateMachineMetadata {
         revision: 2001,
         compact_revision: 1,
         applied_index: 77,
@@ -209,7 +209,7 @@ fn a_first_checkpoint_is_read_back_and_survives_reopening() {
     .unwrap();
     assert_eq!(value.unwrap()[..], [7; 20_000]);
     let heads = &mut Vec::new();
-    let mut scan = RecordScan::new(RecordId::new(1990, 0));
+    let mut scan = KeyVersionScan::new(RecordId::new(1990, 0));
     load(&mut disk, &store, &root, &mut cache, |cache| {
         scan.step_heads(&root, cache, 100, |head| {
             heads.push((head.id, head.key.len(), head.value_length));

@@ -9,9 +9,9 @@ use rand::{Rng, SeedableRng};
 pub(in super::super) const LENGTHS: [usize; 8] = [0, 10, 300, 512, 513, 1500, 9000, 40_000];
 
 /// A random batch of changes: new records, deletes of a fraction of the old ones, and metadata tree updates.
-pub(in super::super) fn random_batch(rng: &mut StdRng, model: &Model, size: usize) -> Batch {
+pub(in super::super) fn random_batch(rng: &mut StdRng, model: &ExpectedStoreData, size: usize) -> CheckpointBatch {
     let mut main = model.fields.revision.max(1);
-    let mut batch = Batch::default();
+    let mut batch = CheckpointBatch::default();
     let style = rng.random_range(0..LENGTHS.len());
     for _ in 0..rng.random_range(0..=size) {
         main += rng.random_range(1..3);
@@ -56,7 +56,7 @@ pub(in super::super) fn random_batch(rng: &mut StdRng, model: &Model, size: usiz
     }
     let mut keys = std::collections::BTreeSet::new();
     batch.trees.retain(|(tree, key, _)| keys.insert((*tree, key.clone())));
-    batch.fields = StateFields {
+    batch.fields = StateMachineMetadata {
         revision: main,
         compact_revision: from.min(to),
         applied_index: model.fields.applied_index + 1,
@@ -81,8 +81,8 @@ fn run_seed(seed: u64, rounds: usize, size: usize) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut disk = MemoryDisk::new();
     let mut store = PageStore::create(&mut disk, Path::new(PATH), random_options(&mut rng)).unwrap();
-    let mut model = Model::default();
-    let mut pins: Vec<(Root, Model)> = Vec::new();
+    let mut model = ExpectedStoreData::default();
+    let mut pins: Vec<(Root, ExpectedStoreData)> = Vec::new();
     for _ in 0..rounds {
         let batch = random_batch(&mut rng, &model, size);
         let mut cut = batch.cut();

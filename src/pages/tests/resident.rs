@@ -26,7 +26,7 @@ fn in_memory(root: &Root, mains: impl Iterator<Item = i64>) -> Vec<i64> {
 }
 
 pub(super) fn preload(disk: &mut dyn Disk, store: &PageStore) -> usize {
-    let (mut preload, mut count) = (Preload::default(), 0);
+    let (mut preload, mut count) = (PagePreloadProgress::default(), 0);
     while let Some(reads) = preload.step(store.root()) {
         for read in reads {
             let (bytes, length) = disk.read(store.file(), read.offset(), read.length()).unwrap();
@@ -127,7 +127,7 @@ fn pages_that_requests_read_become_resident_only_during_the_preload() {
         })
         .unwrap();
     };
-    let mut preload = Preload::default();
+    let mut preload = PagePreloadProgress::default();
     preload.step(store.root()).unwrap();
     read(100);
     drop(preload);

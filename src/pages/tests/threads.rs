@@ -1,7 +1,7 @@
 //! Readers on other threads while checkpoints reuse pages: the commit that a reader holds never changes.
 
 use super::*;
-use crate::io::disk::{Completion, Operation};
+use crate::io::disk::{DiskCompletion, Operation};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -14,14 +14,14 @@ impl Disk for SharedDisk {
         self.1.push((token, operation));
     }
 
-    fn poll(&mut self, completions: &mut Vec<Completion>) {
+    fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
         for (token, operation) in self.1.drain(..) {
             let result = self.0.lock().unwrap().call(operation);
-            completions.push(Completion { token, result });
+            completions.push(DiskCompletion { token, result });
         }
     }
 
-    fn wait(&mut self, completions: &mut Vec<Completion>) {
+    fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         self.poll(completions);
     }
 }
@@ -29,7 +29,7 @@ impl Disk for SharedDisk {
 /// Reads a commit and returns the test round that wrote it. Each round replaces all records and puts its number in
 /// them.
 fn read_round(disk: &mut SharedDisk, store_file: crate::io::disk::FileId, root: &Root, cache: &mut PageCache) -> u64 {
-    let mut scan = RecordScan::new(RecordId::ZERO);
+    let mut scan = KeyVersionScan::new(RecordId::ZERO);
     let mut rounds = std::collections::BTreeSet::new();
     let mut count = 0;
     loop {
@@ -39,8 +39,8 @@ fn read_round(disk: &mut SharedDisk, store_file: crate::io::disk::FileId, root: 
             ControlFlow::Continue(())
         });
         match scanned {
-            Ok(ScanProgress::End) => break,
-            Ok(ScanProgress::More) => {}
+            Ok(TreeScanProgress::End) => break,
+            Ok(TreeScanProgress::More) => {}
             Err(ReadFailure::Missing(address)) => {
                 let (bytes, length) = disk.read(store_file, address.offset(), address.length()).unwrap();
                 root.insert(cache, &address, &bytes[..length]).unwrap();
@@ -82,7 +82,7 @@ fn held_roots_never_change_under_readers_on_other_threads() {
     let mut round = 0;
     while round < 40 || (reads.load(Ordering::Relaxed) < 40 && round < 4000) {
         round += 1;
-        let mut batch = Batch::default();
+        let mut batch = CheckpointBatch::default();
         for at in 0..300 {
             let mut new = record(1 + round * 300 + at, "key", 0);
             let mut value = (round as u64).to_le_bytes().to_vec();

@@ -32,16 +32,16 @@ impl Default for SnapshotCounters {
 
 impl SnapshotCounters {
     /// Counts a snapshot transfer as in flight until the guard is dropped.
-    pub fn begin(&self) -> InFlightGuard<'_> {
+    pub fn begin(&self) -> InFlightGaugeGuard<'_> {
         self.in_flight.add(1);
-        InFlightGuard(&self.in_flight)
+        InFlightGaugeGuard(&self.in_flight)
     }
 }
 
 /// Decrements the in-flight gauge when dropped.
-pub struct InFlightGuard<'a>(&'a Cell);
+pub struct InFlightGaugeGuard<'a>(&'a Cell);
 
-impl Drop for InFlightGuard<'_> {
+impl Drop for InFlightGaugeGuard<'_> {
     fn drop(&mut self) {
         self.0.subtract(1);
     }
@@ -84,22 +84,22 @@ impl Default for PeerCounters {
 
 /// Metrics for every peer seen since startup.
 #[derive(Debug)]
-pub struct Counters {
+pub struct TransportMetrics {
     peers: [OnceLock<(u64, PeerCounters)>; COUNTED_PEERS_MAX],
     /// The counters shared by all peers for which there is no free entry in `peers`.
     overflow: PeerCounters,
 }
 
-impl Default for Counters {
-    fn default() -> Counters {
-        Counters {
+impl Default for TransportMetrics {
+    fn default() -> TransportMetrics {
+        TransportMetrics {
             peers: [const { OnceLock::new() }; COUNTED_PEERS_MAX],
             overflow: PeerCounters::default(),
         }
     }
 }
 
-impl Counters {
+impl TransportMetrics {
     /// A peer's counters, allocated on first use and never freed.
     pub fn of(&self, id: u64) -> &PeerCounters {
         let mut slots = self.peers.iter();
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn peers_beyond_the_limit_share_overflow_counters() {
-        let counters = Counters::default();
+        let counters = TransportMetrics::default();
         for id in 1..=COUNTED_PEERS_MAX as u64 + 5 {
             counters.of(id).sent_bytes.add(id);
             counters.of(id).sent_bytes.add(id);

@@ -1,6 +1,6 @@
 //! The headers that identify a member in every peer request, and the compatibility check on them.
 
-use crate::tls::Security;
+use crate::tls::TlsContext;
 use std::fmt;
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
 
 /// This member's identity as presented to peers.
 #[derive(Clone, Debug, Default)]
-pub struct LocalMember {
+pub struct LocalMemberIdentity {
     pub member_id: u64,
     pub cluster_id: u64,
     /// The advertised peer URLs.
@@ -34,12 +34,12 @@ pub struct LocalMember {
     /// The etcd version that this member reports, as `major.minor.patch`.
     pub version: &'static str,
     /// The TLS configuration for peer URLs that require it.
-    pub security: Option<Arc<Security>>,
+    pub security: Option<Arc<TlsContext>>,
 }
 
 /// Why a peer's request is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CompatibilityError {
+pub enum PeerCompatibilityError {
     /// The peer's version is too old for this member, or the other way round.
     #[error("peer version is `{theirs}` and requires `{required}` or later; the local version is {ours}")]
     Version {
@@ -53,17 +53,17 @@ pub enum CompatibilityError {
     Cluster { theirs: String, ours: u64 },
 }
 
-impl CompatibilityError {
+impl PeerCompatibilityError {
     /// The body of the 412 response for this error.
     pub fn text(&self) -> &'static str {
         match self {
-            CompatibilityError::Version { .. } => INCOMPATIBLE_VERSION,
-            CompatibilityError::Cluster { .. } => CLUSTER_ID_MISMATCH,
+            PeerCompatibilityError::Version { .. } => INCOMPATIBLE_VERSION,
+            PeerCompatibilityError::Cluster { .. } => CLUSTER_ID_MISMATCH,
         }
     }
 }
 
-impl LocalMember {
+impl LocalMemberIdentity {
     /// The HTTP headers that identify this member in every peer request.
     pub fn fields(&self) -> Vec<(&'static str, String)> {
         vec![
@@ -76,7 +76,7 @@ impl LocalMember {
     }
 
     /// Checks a request's version and cluster ID headers. Versions are compared by major and minor only.
-    pub fn check_compatible<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> Result<(), CompatibilityError> {
+    pub fn check_compatible<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> Result<(), PeerCompatibilityError> {
         let header = |name| get(name).filter(|text| !text.is_empty());
         let theirs = header(field::VERSION).unwrap_or(DEFAULT_VERSION);
         let required = header(field::MIN_CLUSTER_VERSION).unwrap_or(DEFAULT_VERSION);
@@ -91,7 +91,7 @@ impl LocalMember {
             _ => false,
         };
         if !is_compatible {
-            return Err(CompatibilityError::Version {
+            return Err(PeerCompatibilityError::Version {
                 theirs: truncated(theirs),
                 required: truncated(required),
                 ours: self.version,
@@ -99,7 +99,7 @@ impl LocalMember {
         }
         let theirs = get(field::CLUSTER_ID).unwrap_or_default();
         if theirs != format!("{:x}", self.cluster_id) {
-            return Err(CompatibilityError::Cluster {
+            return Err(PeerCompatibilityError::Cluster {
                 theirs: truncated(theirs),
                 ours: self.cluster_id,
             });
@@ -153,8 +153,8 @@ pub fn truncated(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn check_compatible(fields: &[(&str, &str)]) -> Result<(), CompatibilityError> {
-        let local = LocalMember {
+    fn check_compatible(fields: &[(&str, &str)]) -> Result<(), PeerCompatibilityError> {
+        let local = LocalMemberIdentity {
             member_id: 1,
             cluster_id: 0xabc,
             peer_urls: vec!["http://a:1".into(), "http://b:2".into()],

@@ -14,5 +14,5 @@ pub mod outbox;
 pub mod validate;
 pub mod wire;
 
-pub use driver::{LocalFuture, Sink, SnapshotBody, SnapshotSource, Transport};
+pub use driver::{LocalFuture, PeerMessageSink, SnapshotBody, SnapshotSource, Transport};
 pub use driver::{PeerClient, PeerRequest, PeerResponse};

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 /// A channel over which messages are sent to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Channel {
+pub enum PeerChannelKind {
     /// rafthttp's msgapp stream, which carries only `MsgApp`.
     Append,
     /// rafthttp's message stream, which carries the other raft messages.
@@ -20,29 +20,29 @@ pub enum Channel {
     Pipeline,
 }
 
-impl Channel {
+impl PeerChannelKind {
     /// etcd's name for the channel in log lines.
     pub fn name(self) -> &'static str {
         match self {
-            Channel::Append => "stream MsgApp v2",
-            Channel::Message => "stream Message",
-            Channel::Pipeline => "pipeline",
+            PeerChannelKind::Append => "stream MsgApp v2",
+            PeerChannelKind::Message => "stream Message",
+            PeerChannelKind::Pipeline => "pipeline",
         }
     }
 }
 
 /// A queue bounded by message count and bytes.
 #[derive(Debug)]
-struct Queue {
+struct BoundedSendQueue {
     messages: VecDeque<(Message, usize)>,
     bytes: usize,
     messages_max: usize,
     bytes_max: usize,
 }
 
-impl Queue {
-    fn new(messages_max: usize, bytes_max: usize) -> Queue {
-        Queue {
+impl BoundedSendQueue {
+    fn new(messages_max: usize, bytes_max: usize) -> BoundedSendQueue {
+        BoundedSendQueue {
             messages: VecDeque::new(),
             bytes: 0,
             messages_max,
@@ -71,59 +71,59 @@ impl Queue {
 
 /// The send queues for one peer, one each for the msgapp stream, the message stream and the pipeline.
 #[derive(Debug)]
-pub struct Outbox {
-    queues: [Queue; 3],
+pub struct PeerSendQueues {
+    queues: [BoundedSendQueue; 3],
     open: [bool; 3],
 }
 
-impl Default for Outbox {
-    fn default() -> Outbox {
-        Outbox {
+impl Default for PeerSendQueues {
+    fn default() -> PeerSendQueues {
+        PeerSendQueues {
             queues: [
-                Queue::new(limits::STREAM_QUEUE_MESSAGES, limits::APPEND_QUEUE_BYTES),
-                Queue::new(limits::STREAM_QUEUE_MESSAGES, limits::MESSAGE_QUEUE_BYTES),
-                Queue::new(limits::PIPELINE_QUEUE_MESSAGES, limits::PIPELINE_QUEUE_BYTES),
+                BoundedSendQueue::new(limits::STREAM_QUEUE_MESSAGES, limits::APPEND_QUEUE_BYTES),
+                BoundedSendQueue::new(limits::STREAM_QUEUE_MESSAGES, limits::MESSAGE_QUEUE_BYTES),
+                BoundedSendQueue::new(limits::PIPELINE_QUEUE_MESSAGES, limits::PIPELINE_QUEUE_BYTES),
             ],
             open: [false, false, true],
         }
     }
 }
 
-impl Outbox {
+impl PeerSendQueues {
     /// The channel (a stream or the pipeline) that a message of this type would use now.
-    pub fn channel(&self, kind: MessageType) -> Channel {
-        if kind == MessageType::MsgAppend && self.open[Channel::Append as usize] {
-            Channel::Append
-        } else if self.open[Channel::Message as usize] {
-            Channel::Message
+    pub fn channel(&self, kind: MessageType) -> PeerChannelKind {
+        if kind == MessageType::MsgAppend && self.open[PeerChannelKind::Append as usize] {
+            PeerChannelKind::Append
+        } else if self.open[PeerChannelKind::Message as usize] {
+            PeerChannelKind::Message
         } else {
-            Channel::Pipeline
+            PeerChannelKind::Pipeline
         }
     }
 
     /// Queues a message and returns its channel. Returns `None` and drops the message if the queue is full.
-    pub fn push(&mut self, message: Message) -> Option<Channel> {
+    pub fn push(&mut self, message: Message) -> Option<PeerChannelKind> {
         let channel = self.channel(message.msg_type());
         self.queues[channel as usize].push(message).then_some(channel)
     }
 
     /// The next message queued for a stream or the pipeline, and its encoded length.
-    pub fn pop(&mut self, channel: Channel) -> Option<(Message, usize)> {
+    pub fn pop(&mut self, channel: PeerChannelKind) -> Option<(Message, usize)> {
         self.queues[channel as usize].pop()
     }
 
-    pub fn is_empty(&self, channel: Channel) -> bool {
+    pub fn is_empty(&self, channel: PeerChannelKind) -> bool {
         self.queues[channel as usize].messages.is_empty()
     }
 
     /// Marks a stream as open.
-    pub fn open(&mut self, channel: Channel) {
+    pub fn open(&mut self, channel: PeerChannelKind) {
         self.open[channel as usize] = true;
     }
 
     /// Marks a stream as closed and drops its queue. Returns the number of dropped messages.
-    pub fn close(&mut self, channel: Channel) -> usize {
-        self.open[channel as usize] = channel == Channel::Pipeline;
+    pub fn close(&mut self, channel: PeerChannelKind) -> usize {
+        self.open[channel as usize] = channel == PeerChannelKind::Pipeline;
         let queue = &mut self.queues[channel as usize];
         queue.bytes = 0;
         std::mem::take(&mut queue.messages).len()
@@ -213,38 +213,44 @@ mod tests {
     #[test]
     fn channel_depends_on_open_streams() {
         use MessageType::{MsgAppend, MsgHeartbeat};
-        let mut outbox = Outbox::default();
-        let channels = |outbox: &Outbox| (outbox.channel(MsgAppend), outbox.channel(MsgHeartbeat));
-        assert_eq!(channels(&outbox), (Channel::Pipeline, Channel::Pipeline));
-        outbox.open(Channel::Append);
-        assert_eq!(channels(&outbox), (Channel::Append, Channel::Pipeline));
-        outbox.open(Channel::Message);
-        assert_eq!(channels(&outbox), (Channel::Append, Channel::Message));
-        assert_eq!(outbox.push(message(MsgAppend, 1)), Some(Channel::Append));
-        assert_eq!(outbox.push(message(MsgHeartbeat, 0)), Some(Channel::Message));
-        assert_eq!(outbox.close(Channel::Append), 1);
-        assert_eq!(channels(&outbox), (Channel::Message, Channel::Message));
-        assert!(outbox.is_empty(Channel::Append) && !outbox.is_empty(Channel::Message));
-        outbox.close(Channel::Message);
-        outbox.close(Channel::Pipeline);
-        assert_eq!(channels(&outbox), (Channel::Pipeline, Channel::Pipeline));
+        let mut outbox = PeerSendQueues::default();
+        let channels = |outbox: &PeerSendQueues| (outbox.channel(MsgAppend), outbox.channel(MsgHeartbeat));
+        assert_eq!(
+            channels(&outbox),
+            (PeerChannelKind::Pipeline, PeerChannelKind::Pipeline)
+        );
+        outbox.open(PeerChannelKind::Append);
+        assert_eq!(channels(&outbox), (PeerChannelKind::Append, PeerChannelKind::Pipeline));
+        outbox.open(PeerChannelKind::Message);
+        assert_eq!(channels(&outbox), (PeerChannelKind::Append, PeerChannelKind::Message));
+        assert_eq!(outbox.push(message(MsgAppend, 1)), Some(PeerChannelKind::Append));
+        assert_eq!(outbox.push(message(MsgHeartbeat, 0)), Some(PeerChannelKind::Message));
+        assert_eq!(outbox.close(PeerChannelKind::Append), 1);
+        assert_eq!(channels(&outbox), (PeerChannelKind::Message, PeerChannelKind::Message));
+        assert!(outbox.is_empty(PeerChannelKind::Append) && !outbox.is_empty(PeerChannelKind::Message));
+        outbox.close(PeerChannelKind::Message);
+        outbox.close(PeerChannelKind::Pipeline);
+        assert_eq!(
+            channels(&outbox),
+            (PeerChannelKind::Pipeline, PeerChannelKind::Pipeline)
+        );
     }
 
     #[test]
     fn queues_are_bounded_by_messages_and_bytes() {
-        let mut outbox = Outbox::default();
+        let mut outbox = PeerSendQueues::default();
         for _ in 0..limits::PIPELINE_QUEUE_MESSAGES {
             outbox.push(message(MessageType::MsgHeartbeat, 0)).unwrap();
         }
         assert!(outbox.push(message(MessageType::MsgHeartbeat, 0)).is_none());
-        assert!(outbox.pop(Channel::Pipeline).is_some());
+        assert!(outbox.pop(PeerChannelKind::Pipeline).is_some());
         assert!(outbox.push(message(MessageType::MsgHeartbeat, 0)).is_some());
-        outbox.open(Channel::Append);
+        outbox.open(PeerChannelKind::Append);
         // A message larger than the byte limit is accepted by an empty queue.
         let long = || message(MessageType::MsgAppend, limits::APPEND_QUEUE_BYTES);
         outbox.push(long()).unwrap();
         assert!(outbox.push(message(MessageType::MsgAppend, 1)).is_none());
-        let (_, length) = outbox.pop(Channel::Append).unwrap();
+        let (_, length) = outbox.pop(PeerChannelKind::Append).unwrap();
         assert!(length > limits::APPEND_QUEUE_BYTES);
         outbox.push(message(MessageType::MsgAppend, 1)).unwrap();
         assert!(outbox.push(long()).is_none());

@@ -11,7 +11,7 @@ mod syntax;
 mod write;
 
 pub use read::{all_to_protobuf, to_protobuf};
-pub use write::{Writer, write_string};
+pub use write::{ProtoToJsonWriter, write_string};
 
 use base64::alphabet::{Alphabet, STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};

@@ -9,7 +9,7 @@ type ValueAndRest<'t> = (&'t [u8], &'t [u8]);
 
 /// Splits off the first JSON value. `None` if the input is only whitespace.
 pub(super) fn split_value(text: &[u8]) -> Result<Option<ValueAndRest<'_>>, ParseError> {
-    let mut scanner = Scanner { text, at: 0 };
+    let mut scanner = JsonSyntaxChecker { text, at: 0 };
     scanner.skip_blanks();
     let start = scanner.at;
     if start == text.len() {
@@ -21,14 +21,14 @@ pub(super) fn split_value(text: &[u8]) -> Result<Option<ValueAndRest<'_>>, Parse
 
 /// Whether `text` is a JSON number and nothing else.
 pub(super) fn is_number(text: &str) -> bool {
-    let mut scanner = Scanner {
+    let mut scanner = JsonSyntaxChecker {
         text: text.as_bytes(),
         at: 0,
     };
     scanner.number().is_ok() && scanner.at == text.len()
 }
 
-struct Scanner<'a> {
+struct JsonSyntaxChecker<'a> {
     text: &'a [u8],
     at: usize,
 }
@@ -40,7 +40,7 @@ enum ContainerKind {
     Array,
 }
 
-impl Scanner<'_> {
+impl JsonSyntaxChecker<'_> {
     fn value(&mut self) -> Result<(), ParseError> {
         let mut levels: Vec<ContainerKind> = Vec::new();
         loop {

@@ -1,6 +1,6 @@
 //! Compares the JSON mapping with that of `prost-reflect`, and the error messages with etcd's.
 
-use super::{Writer, all_to_protobuf, to_protobuf, write_string};
+use super::{ProtoToJsonWriter, all_to_protobuf, to_protobuf, write_string};
 use crate::limits::JSON_VALUES;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::schema::{HasSchema, Schema};
@@ -12,7 +12,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 
 fn written(schema: &'static Schema, wire: &[u8], part: usize) -> String {
     let mut out = String::new();
-    let mut writer = Writer::new(schema, &mut out);
+    let mut writer = ProtoToJsonWriter::new(schema, &mut out);
     wire.chunks(part).for_each(|part| writer.feed(part, &mut out));
     assert!(writer.end(&mut out));
     out

@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 /// A streaming transcoder for messages that the server itself encoded: fields in order, repeated values adjacent and no
 /// default values. It never buffers a whole message or bytes field, so a message may have any size.
-pub struct Writer {
+pub struct ProtoToJsonWriter {
     root: ObjectWriter,
     /// Nested messages that are not complete, outermost first, with the bytes that are left of each.
     nested: Vec<(ObjectWriter, usize)>,
@@ -17,10 +17,10 @@ pub struct Writer {
     rest: Vec<u8>,
 }
 
-impl Writer {
+impl ProtoToJsonWriter {
     /// Begins the JSON object for a message of this schema.
-    pub fn new(schema: &'static Schema, out: &mut String) -> Writer {
-        Writer {
+    pub fn new(schema: &'static Schema, out: &mut String) -> ProtoToJsonWriter {
+        ProtoToJsonWriter {
             root: ObjectWriter::begin(schema, out),
             nested: Vec::new(),
             bytes_left: 0,
@@ -124,7 +124,9 @@ impl ObjectWriter {
             };
             self.begin_value(number, info, out);
             match value {
-                Value::Bytes(packed) if !matches!(info.kind, Kind::String | Kind::Bytes | Kind::Message) => {
+                ProtobufWireValue::Bytes(packed)
+                    if !matches!(info.kind, Kind::String | Kind::Bytes | Kind::Message) =>
+                {
                     write_packed(info, packed, out);
                 }
                 value => write_value(field, info, &value, out),
@@ -167,21 +169,21 @@ impl ObjectWriter {
 }
 
 /// A protobuf field value in wire format.
-enum Value<'w> {
+enum ProtobufWireValue<'w> {
     Number(u64),
     Bytes(&'w [u8]),
 }
 
 /// The first field's number and value, and the remaining input. `None` if the field is incomplete.
-fn split_field(wire: &[u8]) -> Option<(u32, Value<'_>, &[u8])> {
+fn split_field(wire: &[u8]) -> Option<(u32, ProtobufWireValue<'_>, &[u8])> {
     let (key, rest) = split_varint(wire)?;
     let (number, rest) = split_varint(rest)?;
     let field = u32::try_from(key >> 3).ok()?;
     match key & 7 {
-        0 => Some((field, Value::Number(number), rest)),
+        0 => Some((field, ProtobufWireValue::Number(number), rest)),
         2 => {
             let (bytes, rest) = rest.split_at_checked(usize::try_from(number).ok()?)?;
-            Some((field, Value::Bytes(bytes), rest))
+            Some((field, ProtobufWireValue::Bytes(bytes), rest))
         }
         _ => None,
     }
@@ -216,12 +218,12 @@ fn write_packed(info: &FieldInfo, mut packed: &[u8], out: &mut String) {
     }
 }
 
-fn write_value(field: &Field, info: &FieldInfo, value: &Value<'_>, out: &mut String) {
+fn write_value(field: &Field, info: &FieldInfo, value: &ProtobufWireValue<'_>, out: &mut String) {
     match (value, info.kind) {
-        (Value::Number(number), _) => write_number(info, *number, out),
-        (Value::Bytes(text), Kind::String) => write_string(&String::from_utf8_lossy(text), out),
-        (Value::Bytes(bytes), Kind::Bytes) => write_base64(bytes, out),
-        (Value::Bytes(message), _) => {
+        (ProtobufWireValue::Number(number), _) => write_number(info, *number, out),
+        (ProtobufWireValue::Bytes(text), Kind::String) => write_string(&String::from_utf8_lossy(text), out),
+        (ProtobufWireValue::Bytes(bytes), Kind::Bytes) => write_base64(bytes, out),
+        (ProtobufWireValue::Bytes(message), _) => {
             let Some(child) = field.child() else {
                 return out.push_str("{}");
             };

@@ -11,7 +11,7 @@
 
 /// The completions of one io_uring submission of a disk operation.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct SubmissionAttempt {
+pub(super) struct IoUringSubmissionState {
     /// Completions still outstanding: two for a write with a linked sync.
     outstanding: u8,
     /// The result of the read, write or fallocate, if there is one.
@@ -25,7 +25,7 @@ pub(super) struct SubmissionAttempt {
 
 /// The next step for a disk operation after one io_uring submission has completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AttemptOutcome {
+pub(super) enum IoUringAttemptOutcome {
     /// This many bytes were transferred. If that is the full length, any requested sync has succeeded too.
     Moved(usize),
     /// Resubmit the disk operation. The errno is reported if the retries run out.
@@ -38,12 +38,12 @@ pub(super) enum AttemptOutcome {
     Failed(i32),
 }
 
-impl SubmissionAttempt {
-    pub(super) fn new(entries: usize) -> SubmissionAttempt {
-        SubmissionAttempt {
+impl IoUringSubmissionState {
+    pub(super) fn new(entries: usize) -> IoUringSubmissionState {
+        IoUringSubmissionState {
             outstanding: entries as u8,
             is_linked: entries > 1,
-            ..SubmissionAttempt::default()
+            ..IoUringSubmissionState::default()
         }
     }
 
@@ -61,26 +61,26 @@ impl SubmissionAttempt {
 
     /// Decides the disk operation's next step from its io_uring completions. `length` is the number of bytes that this
     /// submission should have read or written.
-    pub(super) fn next(&self, length: usize) -> AttemptOutcome {
+    pub(super) fn next(&self, length: usize) -> IoUringAttemptOutcome {
         let sync_errno = self.sync.filter(|result| *result < 0).map(|result| -result);
         if let Some(errno) = sync_errno.filter(|errno| !matches!(*errno, libc::ECANCELED | libc::EINTR)) {
-            return AttemptOutcome::Failed(errno);
+            return IoUringAttemptOutcome::Failed(errno);
         }
         let result = self.transfer.unwrap_or(0);
         let Ok(moved) = usize::try_from(result) else {
             return match -result {
-                libc::ECANCELED => AttemptOutcome::Cancelled,
-                errno @ (libc::EINTR | libc::EAGAIN) => AttemptOutcome::Retry(errno),
-                errno => AttemptOutcome::Failed(errno),
+                libc::ECANCELED => IoUringAttemptOutcome::Cancelled,
+                errno @ (libc::EINTR | libc::EAGAIN) => IoUringAttemptOutcome::Retry(errno),
+                errno => IoUringAttemptOutcome::Failed(errno),
             };
         };
         match sync_errno {
             // The rest of a short write is submitted with another fdatasync, which covers these bytes too.
-            _ if moved < length => AttemptOutcome::Moved(moved),
-            Some(libc::ECANCELED) => AttemptOutcome::Cancelled,
-            Some(errno) => AttemptOutcome::Retry(errno),
-            None if self.may_be_unlinked => AttemptOutcome::Unordered,
-            None => AttemptOutcome::Moved(moved),
+            _ if moved < length => IoUringAttemptOutcome::Moved(moved),
+            Some(libc::ECANCELED) => IoUringAttemptOutcome::Cancelled,
+            Some(errno) => IoUringAttemptOutcome::Retry(errno),
+            None if self.may_be_unlinked => IoUringAttemptOutcome::Unordered,
+            None => IoUringAttemptOutcome::Moved(moved),
         }
     }
 }
@@ -92,42 +92,45 @@ mod tests {
 
     const LENGTH: i32 = 8192;
 
-    fn linked(write: i32, sync: i32) -> SubmissionAttempt {
-        let mut attempt = SubmissionAttempt::new(2);
+    fn linked(write: i32, sync: i32) -> IoUringSubmissionState {
+        let mut attempt = IoUringSubmissionState::new(2);
         assert!(!attempt.note(false, write) && attempt.note(true, sync));
         attempt
     }
 
     #[test]
     fn full_write_completes_only_with_a_successful_sync() {
-        let next = |attempt: SubmissionAttempt| attempt.next(LENGTH as usize);
-        assert_eq!(next(linked(LENGTH, 0)), AttemptOutcome::Moved(LENGTH as usize));
+        let next = |attempt: IoUringSubmissionState| attempt.next(LENGTH as usize);
+        assert_eq!(next(linked(LENGTH, 0)), IoUringAttemptOutcome::Moved(LENGTH as usize));
         for errno in 1..200 {
             let expected = match errno {
-                ECANCELED => AttemptOutcome::Cancelled,
-                EINTR => AttemptOutcome::Retry(EINTR),
-                _ => AttemptOutcome::Failed(errno),
+                ECANCELED => IoUringAttemptOutcome::Cancelled,
+                EINTR => IoUringAttemptOutcome::Retry(EINTR),
+                _ => IoUringAttemptOutcome::Failed(errno),
             };
             assert_eq!(next(linked(LENGTH, -errno)), expected);
-            let mut alone = SubmissionAttempt::new(1);
+            let mut alone = IoUringSubmissionState::new(1);
             alone.note(true, -errno);
             assert_eq!(alone.next(0), expected);
         }
         let mut split = linked(LENGTH, 0);
         split.note_partial_submission();
-        assert_eq!(next(split), AttemptOutcome::Unordered);
+        assert_eq!(next(split), IoUringAttemptOutcome::Unordered);
     }
 
     #[test]
     fn short_or_failed_write_decides_over_its_cancelled_sync() {
         for (write, expected) in [
-            (4096, AttemptOutcome::Moved(4096)),
-            (-ENOSPC, AttemptOutcome::Failed(ENOSPC)),
-            (-EAGAIN, AttemptOutcome::Retry(EAGAIN)),
-            (-ECANCELED, AttemptOutcome::Cancelled),
+            (4096, IoUringAttemptOutcome::Moved(4096)),
+            (-ENOSPC, IoUringAttemptOutcome::Failed(ENOSPC)),
+            (-EAGAIN, IoUringAttemptOutcome::Retry(EAGAIN)),
+            (-ECANCELED, IoUringAttemptOutcome::Cancelled),
         ] {
             assert_eq!(linked(write, -ECANCELED).next(LENGTH as usize), expected);
-            assert_eq!(linked(write, -EIO).next(LENGTH as usize), AttemptOutcome::Failed(EIO));
+            assert_eq!(
+                linked(write, -EIO).next(LENGTH as usize),
+                IoUringAttemptOutcome::Failed(EIO)
+            );
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::DiskOptions;
 use super::files::{self, OpenFile};
 use crate::io::buffer::ALIGNMENT;
-use crate::io::disk::{Operation, Outcome};
+use crate::io::disk::{DiskOpOutcome, Operation};
 use crate::limits::DISK_CONTINUATIONS;
 use std::fs::{self, File};
 use std::io;
@@ -21,7 +21,7 @@ pub(super) struct DiskJob {
 /// The result of a blocking disk operation.
 pub(super) enum DiskJobOutput {
     /// The operation has completed.
-    Outcome(Outcome),
+    Outcome(DiskOpOutcome),
     /// A newly opened file and its length, to be added to the file table.
     Opened(OpenFile, u64),
 }
@@ -41,7 +41,7 @@ pub(super) fn execute(job: DiskJob, options: DiskOptions) -> io::Result<DiskJobO
         Operation::Close { .. } => {}
         Operation::Read { offset, mut buffer, .. } => {
             let length = read(file(), offset, &mut buffer)?;
-            return Ok(DiskJobOutput::Outcome(Outcome::Read { buffer, length }));
+            return Ok(DiskJobOutput::Outcome(DiskOpOutcome::Read { buffer, length }));
         }
         Operation::Write {
             offset,
@@ -50,7 +50,7 @@ pub(super) fn execute(job: DiskJob, options: DiskOptions) -> io::Result<DiskJobO
             ..
         } => {
             write(open(), offset, &buffer, durable && !options.no_fsync)?;
-            return Ok(DiskJobOutput::Outcome(Outcome::Written { buffer }));
+            return Ok(DiskJobOutput::Outcome(DiskOpOutcome::Written { buffer }));
         }
         Operation::Sync { .. } if options.no_fsync => {}
         Operation::Sync { .. } => file().sync_data()?,
@@ -62,9 +62,9 @@ pub(super) fn execute(job: DiskJob, options: DiskOptions) -> io::Result<DiskJobO
         Operation::CreateDirectory { path } => create_directory(&path)?,
         Operation::SyncDirectory { .. } if options.no_fsync => {}
         Operation::SyncDirectory { path } => File::open(path)?.sync_all()?,
-        Operation::List { path } => return Ok(DiskJobOutput::Outcome(Outcome::Listed { names: list(&path)? })),
+        Operation::List { path } => return Ok(DiskJobOutput::Outcome(DiskOpOutcome::Listed { names: list(&path)? })),
     }
-    Ok(DiskJobOutput::Outcome(Outcome::Done))
+    Ok(DiskJobOutput::Outcome(DiskOpOutcome::Done))
 }
 
 /// The fallocate mode that deallocates a range.

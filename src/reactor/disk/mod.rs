@@ -1,4 +1,4 @@
-//! The real disks behind `io::disk::Disk`: [`RingDisk`] on an io_uring ring, [`ThreadDisk`] on blocking threads.
+//! The real disks behind `io::disk::Disk`: [`IoUringDisk`] on an io_uring ring, [`ThreadPoolDisk`] on blocking threads.
 //!
 //! Both open files with O_DIRECT, and fall back to buffered I/O with one warning where it is unsupported. A durable
 //! write uses RWF_DSYNC, or is followed by an fdatasync where the file system may ignore that flag (`dsync`). A failed
@@ -17,8 +17,8 @@ mod workers;
 
 pub(super) use blocking::{IoProgress, after_read, read as read_at};
 pub(super) use files::{OpenFile, open};
-pub use ring_disk::{RingDisk, WriteMethod};
-pub use thread_disk::ThreadDisk;
+pub use ring_disk::{DurableWriteMethod, IoUringDisk};
+pub use thread_disk::ThreadPoolDisk;
 
 /// Options common to the io_uring disk and the thread-based disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use super::blocking::DiskJobOutput;
 use super::files::{FileTable, OpenFile};
-use crate::io::disk::{Completion, DiskError, FileId, Operation, Outcome};
+use crate::io::disk::{DiskCompletion, DiskError, DiskOpOutcome, FileId, Operation};
 use crate::reactor::stall;
 use std::fmt;
 use std::io;
@@ -11,16 +11,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// The file or path that an operation targets.
-pub(super) enum OperationTarget {
+pub(super) enum TargetFileOrPath {
     File(Arc<OpenFile>),
     Path(PathBuf),
 }
 
-impl OperationTarget {
+impl TargetFileOrPath {
     pub(super) fn path(&self) -> PathBuf {
         match self {
-            OperationTarget::File(file) => file.name(),
-            OperationTarget::Path(path) => path.clone(),
+            TargetFileOrPath::File(file) => file.name(),
+            TargetFileOrPath::Path(path) => path.clone(),
         }
     }
 }
@@ -29,7 +29,7 @@ impl OperationTarget {
 pub(super) struct PendingOperation {
     pub(super) token: u64,
     pub(super) name: &'static str,
-    pub(super) subject: OperationTarget,
+    pub(super) subject: TargetFileOrPath,
     /// For a close operation: the file ID to remove from the file table on completion.
     closes: Option<FileId>,
     pub(super) since: Instant,
@@ -48,8 +48,8 @@ impl PendingOperation {
                 _ => operation.name(),
             },
             subject: match file {
-                Some(file) => OperationTarget::File(file),
-                None => OperationTarget::Path(operation.path().unwrap_or(Path::new("")).to_path_buf()),
+                Some(file) => TargetFileOrPath::File(file),
+                None => TargetFileOrPath::Path(operation.path().unwrap_or(Path::new("")).to_path_buf()),
             },
             closes,
             since: Instant::now(),
@@ -65,20 +65,20 @@ impl PendingOperation {
     }
 
     /// Converts a helper thread's result to a completion, and updates the file table after an open or close.
-    pub(super) fn complete(&self, result: io::Result<DiskJobOutput>, files: &mut FileTable) -> Completion {
+    pub(super) fn complete(&self, result: io::Result<DiskJobOutput>, files: &mut FileTable) -> DiskCompletion {
         self.report_stall();
         if let Some(id) = self.closes {
             files.remove(id);
         }
         let result = match result {
             Ok(DiskJobOutput::Outcome(outcome)) => Ok(outcome),
-            Ok(DiskJobOutput::Opened(file, length)) => Ok(Outcome::Opened {
+            Ok(DiskJobOutput::Opened(file, length)) => Ok(DiskOpOutcome::Opened {
                 file: files.insert(file),
                 length,
             }),
             Err(source) => Err(self.error(source)),
         };
-        Completion {
+        DiskCompletion {
             token: self.token,
             result,
         }

@@ -5,13 +5,13 @@
 //! disk completions, helpers, mailboxes and a timeout.
 
 use super::DiskOptions;
-use super::attempt::{AttemptOutcome, SubmissionAttempt};
+use super::attempt::{IoUringAttemptOutcome, IoUringSubmissionState};
 use super::blocking::{self, DiskJob, IoProgress, PUNCH_HOLE};
 use super::files::{FileTable, OpenFile};
 use super::pending::PendingOperation;
-use super::workers::Workers;
+use super::workers::DiskWorkerThreads;
 use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Completion, Disk, FileId, Operation, Outcome};
+use crate::io::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, Operation};
 use crate::limits::{DISK_CONTINUATIONS, LOG_RING_ENTRIES};
 use crate::reactor::{Doorbell, ring};
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 /// How a write is made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WriteMethod {
+pub enum DurableWriteMethod {
     /// One io_uring write with RWF_DSYNC. Falls back to `LinkedSync` where the file system may ignore that flag.
     Dsync,
     /// A write and an fdatasync, submitted as linked io_uring entries.
@@ -39,39 +39,39 @@ pub enum WriteMethod {
 const DOORBELL: u64 = u64::MAX;
 
 /// The io_uring disk. Bound to the thread that created it.
-pub struct RingDisk {
+pub struct IoUringDisk {
     ring: IoUring,
     doorbell: Doorbell,
     doorbell_armed: bool,
     options: DiskOptions,
-    method: WriteMethod,
+    method: DurableWriteMethod,
     /// The kernel has cancelled an io_uring operation for lack of a worker thread. Such cancellations are slow, so from
     /// then on only reads go through io_uring.
     lacks_workers: bool,
     files: FileTable,
-    workers: Workers,
-    in_flight: Slab<InFlightOperation>,
+    workers: DiskWorkerThreads,
+    in_flight: Slab<InFlightDiskOperation>,
     /// Keys of operations that wait for space in the submission queue.
     backlog: VecDeque<usize>,
-    ready: VecDeque<Completion>,
+    ready: VecDeque<DiskCompletion>,
     _on_one_thread: PhantomData<Rc<()>>,
 }
 
-struct InFlightOperation {
+struct InFlightDiskOperation {
     pending: PendingOperation,
     /// The state of the operation in io_uring, or `None` while a helper thread runs it.
-    transfer: Option<RingOperation>,
-    attempt: SubmissionAttempt,
+    transfer: Option<IoUringFileOperation>,
+    attempt: IoUringSubmissionState,
     continuations: u32,
 }
 
-struct RingOperation {
+struct IoUringFileOperation {
     id: FileId,
     file: Arc<OpenFile>,
-    kind: RingOpKind,
+    kind: IoUringFileOpKind,
 }
 
-enum RingOpKind {
+enum IoUringFileOpKind {
     Read {
         offset: u64,
         buffer: AlignedBuffer,
@@ -91,12 +91,12 @@ enum RingOpKind {
     },
 }
 
-impl RingDisk {
+impl IoUringDisk {
     /// Creates a disk whose waits also end when `doorbell`, the calling thread's doorbell, rings.
-    pub fn new(options: DiskOptions, method: WriteMethod, doorbell: &Doorbell) -> io::Result<RingDisk> {
+    pub fn new(options: DiskOptions, method: DurableWriteMethod, doorbell: &Doorbell) -> io::Result<IoUringDisk> {
         let ring = ring::build(LOG_RING_ENTRIES)?;
         ring::confine_kernel_workers(&ring);
-        Ok(RingDisk {
+        Ok(IoUringDisk {
             ring,
             doorbell: doorbell.clone(),
             doorbell_armed: false,
@@ -104,7 +104,7 @@ impl RingDisk {
             method,
             lacks_workers: false,
             files: FileTable::default(),
-            workers: Workers::start(options, doorbell)?,
+            workers: DiskWorkerThreads::start(options, doorbell)?,
             in_flight: Slab::new(),
             backlog: VecDeque::new(),
             ready: VecDeque::new(),
@@ -159,7 +159,7 @@ impl RingDisk {
         match operation {
             Operation::Read { .. } => true,
             _ if self.lacks_workers => false,
-            Operation::Write { durable: true, .. } => self.method != WriteMethod::Thread,
+            Operation::Write { durable: true, .. } => self.method != DurableWriteMethod::Thread,
             Operation::Sync { .. } => !self.options.no_fsync,
             Operation::Write { .. } | Operation::Allocate { .. } | Operation::PunchHole { .. } => true,
             _ => false,
@@ -180,7 +180,7 @@ impl RingDisk {
             if unsafe { self.ring.submission().push_multiple(&entries) }.is_err() {
                 return;
             }
-            self.in_flight[key].attempt = SubmissionAttempt::new(entries.len());
+            self.in_flight[key].attempt = IoUringSubmissionState::new(entries.len());
             self.backlog.pop_front();
         }
     }
@@ -188,19 +188,19 @@ impl RingDisk {
     /// The submission entries for the remainder of an operation: one, or two linked ones.
     fn entries_of(&mut self, key: usize) -> Vec<squeue::Entry> {
         let (method, syncs) = (self.method, !self.options.no_fsync);
-        let Some(RingOperation { file, kind, .. }) = &mut self.in_flight[key].transfer else {
+        let Some(IoUringFileOperation { file, kind, .. }) = &mut self.in_flight[key].transfer else {
             unreachable!("the disk operation belongs to a helper thread, not io_uring")
         };
         let fd = types::Fd(file.file.as_raw_fd());
         let user_data = key as u64 * 2;
         let fdatasync = opcode::Fsync::new(fd).flags(types::FsyncFlags::DATASYNC).build();
         match kind {
-            RingOpKind::Read { offset, buffer, done } => {
+            IoUringFileOpKind::Read { offset, buffer, done } => {
                 let (position, rest) = (*offset + *done as u64, &mut buffer[*done..]);
                 let read = opcode::Read::new(fd, rest.as_mut_ptr(), length_of(rest)).offset(position);
                 vec![read.build().user_data(user_data)]
             }
-            RingOpKind::Write {
+            IoUringFileOpKind::Write {
                 offset,
                 buffer,
                 done,
@@ -209,15 +209,15 @@ impl RingDisk {
                 let (position, rest) = (*offset + *done as u64, &buffer[*done..]);
                 let durable = *durable && syncs;
                 let write = opcode::Write::new(fd, rest.as_ptr(), length_of(rest)).offset(position);
-                if durable && (method == WriteMethod::LinkedSync || !file.honours_dsync) {
+                if durable && (method == DurableWriteMethod::LinkedSync || !file.honours_dsync) {
                     let write = write.build().user_data(user_data).flags(squeue::Flags::IO_LINK);
                     return vec![write, fdatasync.user_data(user_data + 1)];
                 }
                 let flags = if durable { libc::RWF_DSYNC } else { 0 };
                 vec![write.rw_flags(flags).build().user_data(user_data)]
             }
-            RingOpKind::Sync => vec![fdatasync.user_data(user_data + 1)],
-            RingOpKind::Fallocate { mode, offset, length } => {
+            IoUringFileOpKind::Sync => vec![fdatasync.user_data(user_data + 1)],
+            IoUringFileOpKind::Fallocate { mode, offset, length } => {
                 let fallocate = opcode::Fallocate::new(fd, *length).offset(*offset).mode(*mode);
                 vec![fallocate.build().user_data(user_data)]
             }
@@ -250,17 +250,19 @@ impl RingDisk {
             unreachable!("the disk operation belongs to a helper thread, not io_uring")
         };
         let length = match &transfer.kind {
-            RingOpKind::Read { buffer, done, .. } | RingOpKind::Write { buffer, done, .. } => buffer.len() - done,
-            RingOpKind::Sync | RingOpKind::Fallocate { .. } => 0,
+            IoUringFileOpKind::Read { buffer, done, .. } | IoUringFileOpKind::Write { buffer, done, .. } => {
+                buffer.len() - done
+            }
+            IoUringFileOpKind::Sync | IoUringFileOpKind::Fallocate { .. } => 0,
         };
         let moved = match entry.attempt.next(length) {
-            AttemptOutcome::Moved(moved) => moved,
-            AttemptOutcome::Retry(_) if may_continue => return self.backlog.push_back(key),
-            AttemptOutcome::Retry(errno) | AttemptOutcome::Failed(errno) => {
+            IoUringAttemptOutcome::Moved(moved) => moved,
+            IoUringAttemptOutcome::Retry(_) if may_continue => return self.backlog.push_back(key),
+            IoUringAttemptOutcome::Retry(errno) | IoUringAttemptOutcome::Failed(errno) => {
                 return self.complete(key, |_| Err(io::Error::from_raw_os_error(errno)));
             }
-            AttemptOutcome::Unordered => return self.send_to_helper(key),
-            AttemptOutcome::Cancelled => {
+            IoUringAttemptOutcome::Unordered => return self.send_to_helper(key),
+            IoUringAttemptOutcome::Cancelled => {
                 if !std::mem::replace(&mut self.lacks_workers, true) {
                     tracing::warn!(
                         operation = %entry.pending,
@@ -272,14 +274,15 @@ impl RingDisk {
             }
         };
         let progress = match &transfer.kind {
-            RingOpKind::Read { buffer, done, .. } => blocking::after_read(*done, moved, buffer.len()),
-            RingOpKind::Write { buffer, done, .. } => blocking::after_write(*done, moved, buffer.len()),
-            RingOpKind::Sync | RingOpKind::Fallocate { .. } => IoProgress::Complete(0),
+            IoUringFileOpKind::Read { buffer, done, .. } => blocking::after_read(*done, moved, buffer.len()),
+            IoUringFileOpKind::Write { buffer, done, .. } => blocking::after_write(*done, moved, buffer.len()),
+            IoUringFileOpKind::Sync | IoUringFileOpKind::Fallocate { .. } => IoProgress::Complete(0),
         };
         match (progress, &mut transfer.kind) {
-            (IoProgress::Continue(reached), RingOpKind::Read { done, .. } | RingOpKind::Write { done, .. })
-                if may_continue =>
-            {
+            (
+                IoProgress::Continue(reached),
+                IoUringFileOpKind::Read { done, .. } | IoUringFileOpKind::Write { done, .. },
+            ) if may_continue => {
                 *done = reached;
                 self.backlog.push_back(key);
             }
@@ -290,20 +293,20 @@ impl RingDisk {
 
     /// Reruns the whole operation on a helper thread. Writing the same bytes again is harmless.
     fn send_to_helper(&mut self, key: usize) {
-        let Some(RingOperation { id, file, kind }) = self.in_flight[key].transfer.take() else {
+        let Some(IoUringFileOperation { id, file, kind }) = self.in_flight[key].transfer.take() else {
             unreachable!("the disk operation belongs to a helper thread, not io_uring")
         };
         let (operation, file) = (operation_of(id, kind), Some(file));
         self.workers.send(key, DiskJob { operation, file });
     }
 
-    fn complete(&mut self, key: usize, outcome: impl FnOnce(RingOpKind) -> io::Result<Outcome>) {
-        let InFlightOperation { pending, transfer, .. } = self.in_flight.remove(key);
+    fn complete(&mut self, key: usize, outcome: impl FnOnce(IoUringFileOpKind) -> io::Result<DiskOpOutcome>) {
+        let InFlightDiskOperation { pending, transfer, .. } = self.in_flight.remove(key);
         pending.report_stall();
         let Some(transfer) = transfer else {
             unreachable!("the disk operation belongs to a helper thread, not io_uring")
         };
-        self.ready.push_back(Completion {
+        self.ready.push_back(DiskCompletion {
             token: pending.token,
             result: outcome(transfer.kind).map_err(|source| pending.error(source)),
         });
@@ -322,18 +325,18 @@ fn length_of(part: &[u8]) -> u32 {
     u32::try_from(part.len()).unwrap_or(1 << 30)
 }
 
-fn outcome_of(kind: RingOpKind, length: usize) -> Outcome {
+fn outcome_of(kind: IoUringFileOpKind, length: usize) -> DiskOpOutcome {
     match kind {
-        RingOpKind::Read { buffer, .. } => Outcome::Read { buffer, length },
-        RingOpKind::Write { buffer, .. } => Outcome::Written { buffer },
-        RingOpKind::Sync | RingOpKind::Fallocate { .. } => Outcome::Done,
+        IoUringFileOpKind::Read { buffer, .. } => DiskOpOutcome::Read { buffer, length },
+        IoUringFileOpKind::Write { buffer, .. } => DiskOpOutcome::Written { buffer },
+        IoUringFileOpKind::Sync | IoUringFileOpKind::Fallocate { .. } => DiskOpOutcome::Done,
     }
 }
 
-fn operation_of(file: FileId, kind: RingOpKind) -> Operation {
+fn operation_of(file: FileId, kind: IoUringFileOpKind) -> Operation {
     match kind {
-        RingOpKind::Read { offset, buffer, .. } => Operation::Read { file, offset, buffer },
-        RingOpKind::Write {
+        IoUringFileOpKind::Read { offset, buffer, .. } => Operation::Read { file, offset, buffer },
+        IoUringFileOpKind::Write {
             offset,
             buffer,
             durable,
@@ -344,17 +347,17 @@ fn operation_of(file: FileId, kind: RingOpKind) -> Operation {
             buffer,
             durable,
         },
-        RingOpKind::Sync => Operation::Sync { file },
-        RingOpKind::Fallocate { mode, offset, length } => match mode {
+        IoUringFileOpKind::Sync => Operation::Sync { file },
+        IoUringFileOpKind::Fallocate { mode, offset, length } => match mode {
             PUNCH_HOLE => Operation::PunchHole { file, offset, length },
             _ => Operation::Allocate { file, offset, length },
         },
     }
 }
 
-fn kind_of(operation: Operation) -> RingOpKind {
+fn kind_of(operation: Operation) -> IoUringFileOpKind {
     match operation {
-        Operation::Read { offset, buffer, .. } => RingOpKind::Read {
+        Operation::Read { offset, buffer, .. } => IoUringFileOpKind::Read {
             offset,
             buffer,
             done: 0,
@@ -364,19 +367,19 @@ fn kind_of(operation: Operation) -> RingOpKind {
             buffer,
             durable,
             ..
-        } => RingOpKind::Write {
+        } => IoUringFileOpKind::Write {
             offset,
             buffer,
             done: 0,
             durable,
         },
-        Operation::Sync { .. } => RingOpKind::Sync,
-        Operation::Allocate { offset, length, .. } => RingOpKind::Fallocate {
+        Operation::Sync { .. } => IoUringFileOpKind::Sync,
+        Operation::Allocate { offset, length, .. } => IoUringFileOpKind::Fallocate {
             mode: 0,
             offset,
             length,
         },
-        Operation::PunchHole { offset, length, .. } => RingOpKind::Fallocate {
+        Operation::PunchHole { offset, length, .. } => IoUringFileOpKind::Fallocate {
             mode: PUNCH_HOLE,
             offset,
             length,
@@ -385,17 +388,17 @@ fn kind_of(operation: Operation) -> RingOpKind {
     }
 }
 
-impl Disk for RingDisk {
+impl Disk for IoUringDisk {
     /// A durable write is latency-critical and is submitted to the kernel immediately. Other operations are submitted
     /// by the next `poll`, `wait` or `park`.
     fn submit(&mut self, token: u64, operation: Operation) {
         let file = self.files.resolve(&operation);
         let pending = PendingOperation::new(token, &operation, file.clone());
         let urgent = matches!(operation, Operation::Write { durable: true, .. });
-        let mut entry = InFlightOperation {
+        let mut entry = InFlightDiskOperation {
             pending,
             transfer: None,
-            attempt: SubmissionAttempt::default(),
+            attempt: IoUringSubmissionState::default(),
             continuations: 0,
         };
         if !self.uses_ring(&operation) {
@@ -405,7 +408,7 @@ impl Disk for RingDisk {
         let (Some(id), Some(file)) = (operation.file(), file) else {
             unreachable!("ring operations have a file")
         };
-        entry.transfer = Some(RingOperation {
+        entry.transfer = Some(IoUringFileOperation {
             id,
             file,
             kind: kind_of(operation),
@@ -418,7 +421,7 @@ impl Disk for RingDisk {
         }
     }
 
-    fn poll(&mut self, completions: &mut Vec<Completion>) {
+    fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
         self.fill_submission_queue();
         if ring::needs_enter(&mut self.ring) {
             self.enter(None);
@@ -428,7 +431,7 @@ impl Disk for RingDisk {
         completions.extend(self.ready.drain(..));
     }
 
-    fn wait(&mut self, completions: &mut Vec<Completion>) {
+    fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         self.reap();
         self.collect_helpers();
         while self.ready.is_empty() && !self.in_flight.is_empty() {
@@ -438,7 +441,7 @@ impl Disk for RingDisk {
     }
 }
 
-impl Drop for RingDisk {
+impl Drop for IoUringDisk {
     /// Waits for all in-flight operations: the kernel owns their buffers until they complete.
     fn drop(&mut self) {
         while !self.in_flight.is_empty() {

@@ -1,8 +1,8 @@
 //! Runs every operation on real files, with each disk implementation.
 
-use super::{DiskOptions, RingDisk, ThreadDisk, WriteMethod};
+use super::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
-use crate::io::disk::{Completion, Disk, FileId, OpenMode, Operation, Outcome};
+use crate::io::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, OpenMode, Operation};
 use crate::reactor::Doorbell;
 use std::path::Path;
 use std::time::Duration;
@@ -18,17 +18,21 @@ fn on_each_disk(check: impl Fn(&mut dyn Disk, &Path)) {
         ..DiskOptions::default()
     };
     for options in [DiskOptions::default(), buffered, unsynced] {
-        for method in [WriteMethod::Dsync, WriteMethod::LinkedSync, WriteMethod::Thread] {
+        for method in [
+            DurableWriteMethod::Dsync,
+            DurableWriteMethod::LinkedSync,
+            DurableWriteMethod::Thread,
+        ] {
             let directory = tempfile::tempdir().unwrap();
             let doorbell = Doorbell::new("test").unwrap();
             check(
-                &mut RingDisk::new(options, method, &doorbell).unwrap(),
+                &mut IoUringDisk::new(options, method, &doorbell).unwrap(),
                 directory.path(),
             );
         }
         let directory = tempfile::tempdir().unwrap();
         let doorbell = Doorbell::new("test").unwrap();
-        check(&mut ThreadDisk::new(options, &doorbell).unwrap(), directory.path());
+        check(&mut ThreadPoolDisk::new(options, &doorbell).unwrap(), directory.path());
     }
 }
 
@@ -47,7 +51,7 @@ fn write(disk: &mut dyn Disk, file: FileId, offset: u64, buffer: AlignedBuffer, 
         buffer,
         durable,
     });
-    assert!(matches!(outcome, Ok(Outcome::Written { .. })), "{outcome:?}");
+    assert!(matches!(outcome, Ok(DiskOpOutcome::Written { .. })), "{outcome:?}");
 }
 
 #[test]
@@ -187,8 +191,8 @@ fn many_operations_in_flight() {
     const COUNT: u64 = 700;
     on_each_disk(|disk, directory| {
         let (file, _) = disk.open(&directory.join("many"), OpenMode::CreateNew).unwrap();
-        let mut completions: Vec<Completion> = Vec::new();
-        let collect = |disk: &mut dyn Disk, completions: &mut Vec<Completion>| {
+        let mut completions: Vec<DiskCompletion> = Vec::new();
+        let collect = |disk: &mut dyn Disk, completions: &mut Vec<DiskCompletion>| {
             let mut seen = vec![false; COUNT as usize];
             while seen.contains(&false) {
                 disk.wait(completions);
@@ -198,7 +202,7 @@ fn many_operations_in_flight() {
                         !std::mem::replace(&mut seen[token as usize], true),
                         "{token} completed twice"
                     );
-                    if let Outcome::Read { buffer, length } = completion.result.unwrap() {
+                    if let DiskOpOutcome::Read { buffer, length } = completion.result.unwrap() {
                         assert_eq!(length, ALIGNMENT);
                         assert_eq!(buffer[..], filled(ALIGNMENT, token as u8)[..], "block {token}");
                     }
@@ -234,7 +238,7 @@ fn dropping_a_ring_disk_waits_for_its_writes() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("dropped");
     let doorbell = Doorbell::new("test").unwrap();
-    let mut disk = RingDisk::new(DiskOptions::default(), WriteMethod::Dsync, &doorbell).unwrap();
+    let mut disk = IoUringDisk::new(DiskOptions::default(), DurableWriteMethod::Dsync, &doorbell).unwrap();
     let (file, _) = disk.open(&path, OpenMode::CreateNew).unwrap();
     for token in 0..300 {
         let (offset, buffer) = (token * ALIGNMENT as u64, filled(ALIGNMENT, 3));
@@ -256,7 +260,7 @@ fn dropping_a_ring_disk_waits_for_its_writes() {
 fn park_returns_on_doorbell_timeout_and_completion() {
     let directory = tempfile::tempdir().unwrap();
     let doorbell = Doorbell::new("test").unwrap();
-    let mut disk = RingDisk::new(DiskOptions::default(), WriteMethod::Dsync, &doorbell).unwrap();
+    let mut disk = IoUringDisk::new(DiskOptions::default(), DurableWriteMethod::Dsync, &doorbell).unwrap();
     let start = std::time::Instant::now();
     disk.park(Some(Duration::from_millis(20)), || false);
     assert!(start.elapsed() >= Duration::from_millis(20));

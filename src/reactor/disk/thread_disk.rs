@@ -5,34 +5,34 @@ use super::DiskOptions;
 use super::blocking::{DiskJob, DiskJobOutput};
 use super::files::FileTable;
 use super::pending::PendingOperation;
-use super::workers::Workers;
-use crate::io::disk::{Completion, Disk, Operation, Outcome};
+use super::workers::DiskWorkerThreads;
+use crate::io::disk::{Disk, DiskCompletion, DiskOpOutcome, Operation};
 use crate::reactor::Doorbell;
-use crate::reactor::readers::{CompletedRead, FileRead, ReaderPool};
+use crate::reactor::readers::{CompletedFileRead, FileReadRequest, FileReaderThreadPool};
 use slab::Slab;
 use std::collections::VecDeque;
 use std::io;
 use std::time::{Duration, Instant};
 
 /// A disk that runs blocking system calls on worker threads. Completions wake the owning thread.
-pub struct ThreadDisk {
+pub struct ThreadPoolDisk {
     files: FileTable,
-    workers: Workers,
+    workers: DiskWorkerThreads,
     /// Reads have their own threads, because startup has many reads in flight.
-    readers: ReaderPool,
+    readers: FileReaderThreadPool,
     in_flight: Slab<PendingOperation>,
     /// Completions collected from the threads but not yet returned to the caller.
-    ready: VecDeque<Completion>,
+    ready: VecDeque<DiskCompletion>,
     doorbell: Doorbell,
 }
 
-impl ThreadDisk {
+impl ThreadPoolDisk {
     /// Creates a disk whose completions ring `doorbell`, the owning thread's doorbell.
-    pub fn new(options: DiskOptions, doorbell: &Doorbell) -> io::Result<ThreadDisk> {
-        Ok(ThreadDisk {
+    pub fn new(options: DiskOptions, doorbell: &Doorbell) -> io::Result<ThreadPoolDisk> {
+        Ok(ThreadPoolDisk {
             files: FileTable::default(),
-            workers: Workers::start(options, doorbell)?,
-            readers: ReaderPool::new("disk", doorbell),
+            workers: DiskWorkerThreads::start(options, doorbell)?,
+            readers: FileReaderThreadPool::new("disk", doorbell),
             in_flight: Slab::new(),
             ready: VecDeque::new(),
             doorbell: doorbell.clone(),
@@ -68,16 +68,16 @@ impl ThreadDisk {
             let pending = self.in_flight.remove(key);
             self.ready.push_back(pending.complete(result, &mut self.files));
         }
-        while let Some(CompletedRead { key, read, result }) = self.readers.next_report() {
+        while let Some(CompletedFileRead { key, read, result }) = self.readers.next_report() {
             let pending = self.in_flight.remove(key);
             let buffer = read.buffer;
-            let result = result.map(|length| DiskJobOutput::Outcome(Outcome::Read { buffer, length }));
+            let result = result.map(|length| DiskJobOutput::Outcome(DiskOpOutcome::Read { buffer, length }));
             self.ready.push_back(pending.complete(result, &mut self.files));
         }
     }
 }
 
-impl Disk for ThreadDisk {
+impl Disk for ThreadPoolDisk {
     fn submit(&mut self, token: u64, operation: Operation) {
         let file = self.files.resolve(&operation);
         let key = self
@@ -86,7 +86,7 @@ impl Disk for ThreadDisk {
         match (operation, file) {
             (Operation::Read { offset, buffer, .. }, Some(file)) => {
                 let done = 0;
-                let read = FileRead {
+                let read = FileReadRequest {
                     file,
                     offset,
                     buffer,
@@ -98,12 +98,12 @@ impl Disk for ThreadDisk {
         }
     }
 
-    fn poll(&mut self, completions: &mut Vec<Completion>) {
+    fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
         self.collect();
         completions.extend(self.ready.drain(..));
     }
 
-    fn wait(&mut self, completions: &mut Vec<Completion>) {
+    fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         self.collect();
         while self.ready.is_empty() && !self.in_flight.is_empty() {
             self.park(None, || false);

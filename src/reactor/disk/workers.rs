@@ -34,15 +34,15 @@ fn lane_of(operation: &Operation) -> DiskWorkerKind {
 pub(super) type JobReport = (usize, io::Result<DiskJobOutput>);
 
 /// The worker threads. Dropping this waits for their queued jobs.
-pub(super) struct Workers {
+pub(super) struct DiskWorkerThreads {
     queues: [Option<mpsc::Sender<(usize, DiskJob)>>; LANES.len()],
     threads: Vec<thread::JoinHandle<()>>,
     reports: mpsc::Receiver<JobReport>,
 }
 
-impl Workers {
+impl DiskWorkerThreads {
     /// Starts the disk worker threads; `doorbell` wakes the owning thread after every completed operation.
-    pub(super) fn start(options: DiskOptions, doorbell: &Doorbell) -> io::Result<Workers> {
+    pub(super) fn start(options: DiskOptions, doorbell: &Doorbell) -> io::Result<DiskWorkerThreads> {
         let (report, reports) = mpsc::channel();
         let mut threads = Vec::with_capacity(LANES.len());
         let mut queues = [const { None }; LANES.len()];
@@ -61,7 +61,7 @@ impl Workers {
             })?);
             queues[lane as usize] = Some(queue);
         }
-        Ok(Workers {
+        Ok(DiskWorkerThreads {
             queues,
             threads,
             reports,
@@ -79,7 +79,7 @@ impl Workers {
     }
 }
 
-impl Drop for Workers {
+impl Drop for DiskWorkerThreads {
     fn drop(&mut self) {
         self.queues = [const { None }; LANES.len()];
         for thread in self.threads.drain(..) {

@@ -6,7 +6,7 @@ mod pool;
 use crate::config::urls::hosts_file::{self, HostsFile};
 use crate::config::urls::{NetAddress, Resolve, literal_addresses};
 use crate::limits::client::{DIAL_ADDRESSES_MAX, RESOLVE_PAUSE, RESOLVE_TIMEOUT};
-use pool::LookupPool;
+use pool::DnsLookupPool;
 use socket2::SockAddr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CStr;
@@ -19,11 +19,11 @@ use std::thread::{self, Thread};
 use std::time::Instant;
 
 /// DNS lookups of the host names in peer URLs and command-line flags.
-static DIAL_NAMES: LookupPool<String, Vec<SocketAddr>> = LookupPool::new(|host| forward(host));
+static DIAL_NAMES: DnsLookupPool<String, Vec<SocketAddr>> = DnsLookupPool::new(|host| forward(host));
 /// Lookups of the host names in certificates. They have a pool of their own, so that incoming connections cannot starve
 /// dials.
-static CERTIFICATE_NAMES: LookupPool<String, Vec<SocketAddr>> = LookupPool::new(|host| forward(host));
-static REVERSE: LookupPool<IpAddr, Vec<String>> = LookupPool::new(|address| reverse(*address));
+static CERTIFICATE_NAMES: DnsLookupPool<String, Vec<SocketAddr>> = DnsLookupPool::new(|host| forward(host));
+static REVERSE: DnsLookupPool<IpAddr, Vec<String>> = DnsLookupPool::new(|address| reverse(*address));
 
 /// Starts the DNS lookup of a host at once. The resulting addresses are in dialing order, and never empty.
 pub fn addresses(host: String, port: u16) -> impl Future<Output = io::Result<Vec<SocketAddr>>> {

@@ -17,48 +17,48 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 /// The in-flight DNS lookups of one kind, shared by callers with the same key.
-pub(super) struct LookupPool<K, V> {
+pub(super) struct DnsLookupPool<K, V> {
     look_up: fn(&K) -> io::Result<V>,
-    in_flight: Mutex<BTreeMap<K, InFlightLookups<V>>>,
+    in_flight: Mutex<BTreeMap<K, InFlightDnsLookups<V>>>,
 }
 
 /// The in-flight lookups of one name or address, and their waiters.
-struct InFlightLookups<V> {
+struct InFlightDnsLookups<V> {
     threads: usize,
     /// The start time of the newest DNS lookup, while it runs.
     newest: Option<Instant>,
-    waiters: Vec<Weak<Mutex<ResultSlot<V>>>>,
+    waiters: Vec<Weak<Mutex<DnsLookupResultSlot<V>>>>,
 }
 
-struct ResultSlot<V> {
+struct DnsLookupResultSlot<V> {
     result: Option<Result<V, String>>,
     waker: Option<Waker>,
 }
 
 /// A future for the result of a lookup. May be dropped at any time.
-pub(super) struct Lookup<V>(Arc<Mutex<ResultSlot<V>>>);
+pub(super) struct DnsLookupFuture<V>(Arc<Mutex<DnsLookupResultSlot<V>>>);
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl<K: Ord + Clone + Send, V: Clone + Send> LookupPool<K, V> {
-    pub const fn new(look_up: fn(&K) -> io::Result<V>) -> LookupPool<K, V> {
-        LookupPool {
+impl<K: Ord + Clone + Send, V: Clone + Send> DnsLookupPool<K, V> {
+    pub const fn new(look_up: fn(&K) -> io::Result<V>) -> DnsLookupPool<K, V> {
+        DnsLookupPool {
             look_up,
             in_flight: Mutex::new(BTreeMap::new()),
         }
     }
 
     /// Starts a lookup of `key`, or joins the in-flight lookups of the same key.
-    pub fn start(&'static self, key: K) -> Lookup<V> {
-        let slot = Arc::new(Mutex::new(ResultSlot {
+    pub fn start(&'static self, key: K) -> DnsLookupFuture<V> {
+        let slot = Arc::new(Mutex::new(DnsLookupResultSlot {
             result: None,
             waker: None,
         }));
         let mut in_flight = lock(&self.in_flight);
         let is_full = in_flight.values().map(|entry| entry.threads).sum::<usize>() >= LOOKUP_THREADS_MAX;
-        let entry = in_flight.entry(key.clone()).or_insert(InFlightLookups {
+        let entry = in_flight.entry(key.clone()).or_insert(InFlightDnsLookups {
             threads: 0,
             newest: None,
             waiters: Vec::new(),
@@ -78,7 +78,7 @@ impl<K: Ord + Clone + Send, V: Clone + Send> LookupPool<K, V> {
             in_flight.remove(&key);
             lock(&slot).result = Some(Err("too many name lookups are in flight".to_string()));
         }
-        Lookup(slot)
+        DnsLookupFuture(slot)
     }
 
     fn run(&self, key: &K, started: Instant) {
@@ -106,7 +106,7 @@ impl<K: Ord + Clone + Send, V: Clone + Send> LookupPool<K, V> {
     }
 }
 
-impl<V> Future for Lookup<V> {
+impl<V> Future for DnsLookupFuture<V> {
     type Output = io::Result<V>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<V>> {
@@ -128,7 +128,7 @@ mod tests {
 
     /// Test lookups of all keys but 0 block while this lock is held.
     static SILENT: RwLock<()> = RwLock::new(());
-    static POOL: LookupPool<usize, usize> = LookupPool::new(|key| {
+    static POOL: DnsLookupPool<usize, usize> = DnsLookupPool::new(|key| {
         if *key != 0 {
             drop(SILENT.read());
         }

@@ -12,7 +12,7 @@ use std::time::Instant;
 
 /// The keys of the runnable background tasks.
 #[derive(Default)]
-pub(super) struct BackgroundQueue {
+pub(super) struct BackgroundTaskQueue {
     started: VecDeque<usize>,
     new: VecDeque<usize>,
     /// When a task last started.
@@ -22,7 +22,7 @@ pub(super) struct BackgroundQueue {
     starts: u32,
 }
 
-impl BackgroundQueue {
+impl BackgroundTaskQueue {
     /// Adds a runnable task.
     pub fn push(&mut self, key: usize, has_started: bool) {
         match has_started {
@@ -71,7 +71,7 @@ mod tests {
     /// Simulates tasks of ten time slices each, arriving at `times` the rate that can be served. Returns how many of
     /// the thousand that can be served finish within `deadline`.
     fn finished_in_time(times: usize, deadline: Duration) -> usize {
-        let (start, mut background) = (Instant::now(), BackgroundQueue::default());
+        let (start, mut background) = (Instant::now(), BackgroundTaskQueue::default());
         // Each task's arrival time and remaining time slices.
         let mut tasks: Vec<(Instant, usize)> = Vec::new();
         let mut in_time = 0;
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn long_and_short_tasks_interleave() {
-        let (now, mut background) = (Instant::now(), BackgroundQueue::default());
+        let (now, mut background) = (Instant::now(), BackgroundTaskQueue::default());
         background.push(0, true);
         for key in 1..10 {
             background.push(key, false);
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn long_tasks_do_not_starve_new_ones() {
-        let (now, mut background) = (Instant::now(), BackgroundQueue::default());
+        let (now, mut background) = (Instant::now(), BackgroundTaskQueue::default());
         (0..2 * BACKGROUND_STARTED_MAX).for_each(|key| background.push(key, true));
         background.push(99, false);
         assert_eq!(background.pop(now), Some(99));

@@ -10,39 +10,39 @@ use std::thread;
 type Call = Box<dyn FnOnce() + Send>;
 
 /// A serve core's four helper threads, each spawned on first use. They exit with the core, after their queued calls.
-pub(super) struct HelperPool {
+pub(super) struct BlockingThreadPool {
     /// The helper thread for short blocking calls.
-    pub short: HelperThread,
+    pub short: BlockingWorkerThread,
     /// The helper thread for blocking calls that may take minutes.
-    pub long: HelperThread,
+    pub long: BlockingWorkerThread,
     /// The helper thread for TLS handshakes, each of which costs as much CPU as many requests.
-    pub handshakes: HelperThread,
+    pub handshakes: BlockingWorkerThread,
     /// The helper thread for password hashing, which takes about 100 ms of CPU.
-    pub heavy: HelperThread,
+    pub heavy: BlockingWorkerThread,
 }
 
 /// One helper thread and its queue.
-pub(super) struct HelperThread {
+pub(super) struct BlockingWorkerThread {
     name: String,
     calls: OnceCell<mpsc::Sender<Call>>,
     has_warned: Cell<bool>,
 }
 
-impl HelperPool {
+impl BlockingThreadPool {
     /// Creates the pool for the core named `core`.
-    pub fn new(core: &str) -> HelperPool {
-        HelperPool {
-            short: HelperThread::new(format!("{core}-blocking")),
-            long: HelperThread::new(format!("{core}-long")),
-            handshakes: HelperThread::new(format!("{core}-tls")),
-            heavy: HelperThread::new(format!("{core}-heavy")),
+    pub fn new(core: &str) -> BlockingThreadPool {
+        BlockingThreadPool {
+            short: BlockingWorkerThread::new(format!("{core}-blocking")),
+            long: BlockingWorkerThread::new(format!("{core}-long")),
+            handshakes: BlockingWorkerThread::new(format!("{core}-tls")),
+            heavy: BlockingWorkerThread::new(format!("{core}-heavy")),
         }
     }
 }
 
-impl HelperThread {
-    fn new(name: String) -> HelperThread {
-        HelperThread {
+impl BlockingWorkerThread {
+    fn new(name: String) -> BlockingWorkerThread {
+        BlockingWorkerThread {
             name,
             calls: OnceCell::new(),
             has_warned: Cell::new(false),

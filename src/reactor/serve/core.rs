@@ -1,11 +1,11 @@
 //! A serve core: one thread, pinned, with an executor.
 
-use super::executor::Executor;
+use super::executor::AsyncTaskExecutor;
 use crate::limits;
-use crate::reactor::activity::{CoreClock, ThreadActivity};
+use crate::reactor::activity::{ThreadActivity, ThreadCpuClock};
 use crate::reactor::roles::CpuSet;
 use crate::reactor::stall;
-use crate::reactor::start::{Driver, StartError};
+use crate::reactor::start::{Driver, ReactorStartError};
 use std::future::Future;
 use std::sync::mpsc;
 use std::thread;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 /// The thread name, CPU affinity and I/O driver of a serve core.
 #[derive(Clone, Debug, Default)]
-pub struct CoreOptions {
+pub struct ReactorThreadOptions {
     /// The thread's name. The OS shows at most 15 bytes.
     pub name: String,
     /// The CPUs for the thread and its kernel workers. `None` keeps the current affinity.
@@ -32,7 +32,7 @@ pub struct ServeCore {
 impl ServeCore {
     /// Spawns the thread and runs `main` as its first task. The core exits when that task does. Returns once the
     /// executor is running, or with an error if it could not be created.
-    pub fn start<M, F>(options: CoreOptions, main: M) -> Result<ServeCore, StartError>
+    pub fn start<M, F>(options: ReactorThreadOptions, main: M) -> Result<ServeCore, ReactorStartError>
     where
         M: FnOnce() -> F + Send + 'static,
         F: Future<Output = ()> + 'static,
@@ -45,7 +45,9 @@ impl ServeCore {
         match outcome.recv() {
             Ok(Ok(activity)) => Ok(ServeCore { name, activity, thread }),
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(StartError::Executor("its thread exited during startup".to_string())),
+            Err(_) => Err(ReactorStartError::Executor(
+                "its thread exited during startup".to_string(),
+            )),
         }
     }
 
@@ -55,7 +57,7 @@ impl ServeCore {
     }
 
     /// The clock of the core's CPU time, for `cpu_time` on another thread.
-    pub fn clock(&self) -> CoreClock {
+    pub fn clock(&self) -> ThreadCpuClock {
         self.activity.clock
     }
 
@@ -85,7 +87,7 @@ impl ServeCore {
     }
 }
 
-fn run<M, F>(options: CoreOptions, main: M, started: &mpsc::Sender<Result<ThreadActivity, StartError>>)
+fn run<M, F>(options: ReactorThreadOptions, main: M, started: &mpsc::Sender<Result<ThreadActivity, ReactorStartError>>)
 where
     M: FnOnce() -> F + 'static,
     F: Future<Output = ()> + 'static,
@@ -93,10 +95,10 @@ where
     if let Some(cpus) = &options.cpus {
         cpus.pin_this_thread();
     }
-    let executor = match Executor::new(options.driver, &options.name) {
+    let executor = match AsyncTaskExecutor::new(options.driver, &options.name) {
         Ok(executor) => executor,
         Err(error) => {
-            let _ = started.send(Err(StartError::Executor(error.to_string())));
+            let _ = started.send(Err(ReactorStartError::Executor(error.to_string())));
             return;
         }
     };

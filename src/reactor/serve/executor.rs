@@ -4,9 +4,9 @@
 //! requested. If nothing is runnable, the thread sleeps in that same system call. While it is awake it needs no
 //! wakeups: tasks that wait for a mailbox poll it in every iteration, and doorbells are armed only during a sleep.
 
-use super::blocking::HelperPool;
-use super::operations::Operations;
-use super::tasks::{RunQueue, Tasks};
+use super::blocking::BlockingThreadPool;
+use super::operations::IoOperationTable;
+use super::tasks::{AsyncTaskTable, TaskRunQueueKind};
 use super::timers::Timers;
 use crate::limits::{SERVE_BACKGROUND_SHARES, SERVE_ROUNDS};
 use crate::reactor::activity::ThreadActivity;
@@ -19,15 +19,15 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 thread_local! {
-    static EXECUTOR: RefCell<Option<Executor>> = const { RefCell::new(None) };
+    static EXECUTOR: RefCell<Option<AsyncTaskExecutor>> = const { RefCell::new(None) };
 }
 
 /// The state shared by the tasks of a core.
-pub(super) struct Executor {
-    pub tasks: Rc<Tasks>,
+pub(super) struct AsyncTaskExecutor {
+    pub tasks: Rc<AsyncTaskTable>,
     pub timers: Timers,
-    pub operations: Operations,
-    pub pool: HelperPool,
+    pub operations: IoOperationTable,
+    pub pool: BlockingThreadPool,
     pub activity: ThreadActivity,
     /// Tasks that poll their mailbox in every iteration.
     mailbox_waiters: RefCell<Vec<Waker>>,
@@ -38,26 +38,26 @@ pub(super) struct Executor {
 }
 
 /// Calls `act` with the current core's executor.
-pub(super) fn with<R>(act: impl FnOnce(&Executor) -> R) -> R {
+pub(super) fn with<R>(act: impl FnOnce(&AsyncTaskExecutor) -> R) -> R {
     try_with(act).expect("the calling thread is a serve core")
 }
 
 /// Like `with`, but returns `None` if the calling thread is not a serve core or is exiting.
-pub(super) fn try_with<R>(act: impl FnOnce(&Executor) -> R) -> Option<R> {
-    let executor = |slot: &RefCell<Option<Executor>>| slot.borrow().as_ref().map(act);
+pub(super) fn try_with<R>(act: impl FnOnce(&AsyncTaskExecutor) -> R) -> Option<R> {
+    let executor = |slot: &RefCell<Option<AsyncTaskExecutor>>| slot.borrow().as_ref().map(act);
     EXECUTOR.try_with(executor).ok().flatten()
 }
 
-impl Executor {
+impl AsyncTaskExecutor {
     /// An executor for the calling thread, called `name`.
-    pub fn new(driver: start::Driver, name: &str) -> io::Result<Executor> {
+    pub fn new(driver: start::Driver, name: &str) -> io::Result<AsyncTaskExecutor> {
         let doorbell = Doorbell::new(name)?;
-        let operations = Operations::new(driver, name, &doorbell)?;
-        Ok(Executor {
-            tasks: Tasks::new(doorbell),
+        let operations = IoOperationTable::new(driver, name, &doorbell)?;
+        Ok(AsyncTaskExecutor {
+            tasks: AsyncTaskTable::new(doorbell),
             timers: Timers::default(),
             operations,
-            pool: HelperPool::new(name),
+            pool: BlockingThreadPool::new(name),
             activity: ThreadActivity::of_this_thread(),
             mailbox_waiters: RefCell::default(),
             deferred: RefCell::default(),
@@ -69,7 +69,7 @@ impl Executor {
     pub fn run(self, main: impl Future<Output = ()> + 'static) {
         let ended = Rc::new(Cell::new(false));
         let end = ended.clone();
-        self.tasks.spawn(RunQueue::Foreground, async move {
+        self.tasks.spawn(TaskRunQueueKind::Foreground, async move {
             main.await;
             end.set(true);
         });
@@ -121,17 +121,17 @@ impl Executor {
 
     fn is_idle(&self) -> bool {
         self.tasks.collect();
-        self.tasks.due(RunQueue::Foreground) == 0
-            && self.tasks.due(RunQueue::Background) == 0
+        self.tasks.due(TaskRunQueueKind::Foreground) == 0
+            && self.tasks.due(TaskRunQueueKind::Background) == 0
             && self.deferred.borrow().is_empty()
     }
 
     /// Runs the runnable foreground tasks, those that they wake, and at most one time slice of a background task.
     fn run_due(&self) {
-        let background_waits = self.tasks.due(RunQueue::Background) > 0;
+        let background_waits = self.tasks.due(TaskRunQueueKind::Background) > 0;
         let began = background_waits.then(Instant::now);
         for _ in 0..SERVE_ROUNDS {
-            let due = self.tasks.due(RunQueue::Foreground);
+            let due = self.tasks.due(TaskRunQueueKind::Foreground);
             if due == 0 {
                 break;
             }
@@ -148,7 +148,7 @@ impl Executor {
         let share = began.elapsed() * SERVE_BACKGROUND_SHARES / 1000;
         let credit = (self.credit.get() + share).min(CREDIT_MAX);
         self.credit.set(credit);
-        let others_wait = self.tasks.due(RunQueue::Foreground) > 0 || !self.deferred.borrow().is_empty();
+        let others_wait = self.tasks.due(TaskRunQueueKind::Foreground) > 0 || !self.deferred.borrow().is_empty();
         if others_wait && credit.is_zero() {
             return;
         }

@@ -39,21 +39,21 @@ pub struct PageFileReader {
 
 /// A per-core semaphore with [`PAGE_READS_IN_FLIGHT`] permits.
 #[derive(Default)]
-struct Semaphore {
+struct FileReadSemaphore {
     taken: Cell<usize>,
     /// Reads that wait for a permit, oldest first.
-    queue: RefCell<VecDeque<Weak<Waiter>>>,
+    queue: RefCell<VecDeque<Weak<ReadPermitWaiter>>>,
 }
 
 /// A file read that waits for a semaphore permit. If it is cancelled after receiving one, the next waiter gets it.
 #[derive(Default)]
-struct Waiter {
-    permit: Cell<Option<Permit>>,
+struct ReadPermitWaiter {
+    permit: Cell<Option<FileReadPermit>>,
     granted: Notify,
 }
 
 thread_local! {
-    static READ_PERMITS: Rc<Semaphore> = Rc::default();
+    static READ_PERMITS: Rc<FileReadSemaphore> = Rc::default();
 }
 
 impl PageFileReader {
@@ -78,7 +78,7 @@ impl PageFileReader {
     /// only at end of file.
     pub async fn read(&self, offset: u64, length: usize) -> Result<(AlignedBuffer, usize), DiskError> {
         let began = Instant::now();
-        let _permit = Permit::acquire().await;
+        let _permit = FileReadPermit::acquire().await;
         let mut buffer = AlignedBuffer::zeroed(length);
         let mut done = 0;
         for _ in 0..DISK_CONTINUATIONS {
@@ -116,29 +116,29 @@ impl PageFileReader {
 }
 
 /// A permit for one in-flight read, released on drop.
-struct Permit(Rc<Semaphore>);
+struct FileReadPermit(Rc<FileReadSemaphore>);
 
-impl Permit {
-    async fn acquire() -> Permit {
+impl FileReadPermit {
+    async fn acquire() -> FileReadPermit {
         let semaphore = READ_PERMITS.with(Rc::clone);
         if semaphore.taken.get() < PAGE_READS_IN_FLIGHT {
             semaphore.taken.set(semaphore.taken.get() + 1);
-            return Permit(semaphore);
+            return FileReadPermit(semaphore);
         }
-        let waiter = Rc::<Waiter>::default();
+        let waiter = Rc::<ReadPermitWaiter>::default();
         semaphore.queue.borrow_mut().push_back(Rc::downgrade(&waiter));
         waiter.granted.notified().await;
         waiter.permit.take().expect("a waiter is woken with its permit")
     }
 }
 
-impl Drop for Permit {
+impl Drop for FileReadPermit {
     fn drop(&mut self) {
         let semaphore = &self.0;
         let mut queue = std::iter::from_fn(|| semaphore.queue.borrow_mut().pop_front());
         match queue.find_map(|waiter| waiter.upgrade()) {
             Some(next) => {
-                next.permit.set(Some(Permit(semaphore.clone())));
+                next.permit.set(Some(FileReadPermit(semaphore.clone())));
                 next.granted.notify();
             }
             None => semaphore.taken.set(semaphore.taken.get() - 1),
@@ -153,10 +153,10 @@ mod tests {
 
     #[test]
     fn permits_are_granted_in_order_and_survive_cancellation() {
-        let all_free = || std::iter::from_fn(|| Permit::acquire().now_or_never()).collect::<Vec<_>>();
+        let all_free = || std::iter::from_fn(|| FileReadPermit::acquire().now_or_never()).collect::<Vec<_>>();
         let mut taken = all_free();
         let [gone, woken, mut older, mut newer] = [(); 4].map(|()| {
-            let mut waiting = Box::pin(Permit::acquire());
+            let mut waiting = Box::pin(FileReadPermit::acquire());
             assert!(waiting.as_mut().now_or_never().is_none());
             waiting
         });

@@ -3,11 +3,11 @@
 //! A handshake costs as much CPU as many requests, so its computation runs on a helper thread.
 
 use super::peer_address;
-use super::session::Session;
-use super::stream::Stream;
+use super::session::TlsSession;
+use super::stream::SocketStream;
 use super::waits::{run_blocking, run_handshake};
 use crate::limits::tls::CRL_CHECK_INTERVAL;
-use crate::tls::{Acceptor, Revocations, Security, handshake_error, is_partial_hello, mask_invalid_sni};
+use crate::tls::{Acceptor, RevokedSerialNumbers, TlsContext, handshake_error, is_partial_hello, mask_invalid_sni};
 use bytes::{Buf, Bytes};
 use rustls::{CertificateError, Connection};
 use std::io::{self, ErrorKind};
@@ -15,14 +15,14 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 /// The result of one TLS handshake step: the bytes to send, the unconsumed input, and any error.
-struct HandshakeStep {
+struct TlsHandshakeStepResult {
     output: Vec<u8>,
     remaining: Bytes,
     result: Result<(), rustls::Error>,
 }
 
 /// Performs the server side of a TLS handshake.
-pub async fn accept_tls(stream: Stream, acceptor: &Arc<Acceptor>) -> io::Result<Stream> {
+pub async fn accept_tls(stream: SocketStream, acceptor: &Arc<Acceptor>) -> io::Result<SocketStream> {
     // Do no TLS work until the client has sent something.
     let (hello, is_masked) = receive_hello(&stream).await?;
     let accept = acceptor.clone();
@@ -45,7 +45,7 @@ pub async fn accept_tls(stream: Stream, acceptor: &Arc<Acceptor>) -> io::Result<
 }
 
 /// Receives the TLS record with the ClientHello, and masks an invalid SNI in it. Also returns whether it masked one.
-async fn receive_hello(stream: &Stream) -> io::Result<(Bytes, bool)> {
+async fn receive_hello(stream: &SocketStream) -> io::Result<(Bytes, bool)> {
     let mut input = Vec::new();
     // The maximum length of a TLS record bounds this loop.
     while input.is_empty() || is_partial_hello(&input) {
@@ -55,7 +55,7 @@ async fn receive_hello(stream: &Stream) -> io::Result<(Bytes, bool)> {
     Ok((input.into(), is_masked))
 }
 
-async fn receive_some(stream: &Stream) -> io::Result<Bytes> {
+async fn receive_some(stream: &SocketStream) -> io::Result<Bytes> {
     match stream.receive().await? {
         input if input.is_empty() => Err(ErrorKind::UnexpectedEof.into()),
         input => Ok(input),
@@ -63,7 +63,7 @@ async fn receive_some(stream: &Stream) -> io::Result<Bytes> {
 }
 
 /// Performs the client side of a TLS handshake with `host`.
-pub async fn connect_tls(stream: Stream, host: &str, security: &Arc<Security>) -> io::Result<Stream> {
+pub async fn connect_tls(stream: SocketStream, host: &str, security: &Arc<TlsContext>) -> io::Result<SocketStream> {
     let (security, host) = (security.clone(), host.to_string());
     let connection = run_handshake(move || security.connect(&host, &[])).await;
     handshake(
@@ -77,7 +77,11 @@ pub async fn connect_tls(stream: Stream, host: &str, security: &Arc<Security>) -
 
 /// Calls `on_change` whenever the CRL is reloaded, so that `owner` can close revoked connections. Runs until `owner` is
 /// dropped.
-pub async fn watch_revocations<T>(owner: Weak<T>, security: Arc<Security>, on_change: impl Fn(Rc<T>, &Revocations)) {
+pub async fn watch_revocations<T>(
+    owner: Weak<T>,
+    security: Arc<TlsContext>,
+    on_change: impl Fn(Rc<T>, &RevokedSerialNumbers),
+) {
     let mut known = Arc::default();
     loop {
         super::sleep(CRL_CHECK_INTERVAL).await;
@@ -92,11 +96,11 @@ pub async fn watch_revocations<T>(owner: Weak<T>, security: Arc<Security>, on_ch
 }
 
 async fn handshake(
-    stream: Stream,
+    stream: SocketStream,
     mut connection: Connection,
     mut input: Bytes,
     mut is_masked: bool,
-) -> io::Result<Stream> {
+) -> io::Result<SocketStream> {
     loop {
         let (back, step) = run_handshake(move || {
             let step = advance(&mut connection, input);
@@ -109,7 +113,7 @@ async fn handshake(
         step.result.map_err(|error| handshake_error(&error))?;
         written?;
         if !connection.is_handshaking() {
-            return Ok(stream.with_tls(Session::new(connection, step.remaining)));
+            return Ok(stream.with_tls(TlsSession::new(connection, step.remaining)));
         }
         input = match std::mem::take(&mut is_masked) {
             // After a HelloRetryRequest the client sends a second ClientHello.
@@ -120,7 +124,7 @@ async fn handshake(
 }
 
 /// Feeds received bytes to the handshake. Bytes after the handshake stay encrypted.
-fn advance(connection: &mut Connection, mut remaining: Bytes) -> HandshakeStep {
+fn advance(connection: &mut Connection, mut remaining: Bytes) -> TlsHandshakeStepResult {
     let mut result = Ok(());
     while result.is_ok() && connection.is_handshaking() && !remaining.is_empty() {
         let mut input = &remaining[..];
@@ -134,7 +138,7 @@ fn advance(connection: &mut Connection, mut remaining: Bytes) -> HandshakeStep {
     }
     let mut output = Vec::new();
     while connection.wants_write() && connection.write_tls(&mut output).is_ok() {}
-    HandshakeStep {
+    TlsHandshakeStepResult {
         output,
         remaining,
         result,

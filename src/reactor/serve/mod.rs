@@ -24,16 +24,16 @@ mod tasks;
 mod timers;
 mod waits;
 
-pub use self::core::{CoreOptions, ServeCore};
+pub use self::core::{ReactorThreadOptions, ServeCore};
 pub use self::doorbell_waiter::DoorbellWaiter;
 pub use self::either::{Either, either};
 pub use self::files::{PageFile, PageFileReader};
 pub use self::handshake::{accept_tls, connect_tls, watch_revocations};
 pub use self::notify::Notify;
-pub use self::stream::Stream;
+pub use self::stream::SocketStream;
 pub use self::waits::{run_blocking, run_heavy, run_long};
 
-use self::tasks::RunQueue;
+use self::tasks::TaskRunQueueKind;
 use self::waits::Sleep;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -50,7 +50,7 @@ pub fn spawn(task: impl Future<Output = ()> + 'static) {
 /// foreground tasks get their share of CPU time (see [`crate::limits::SERVE_BACKGROUND_SHARES`]) and wait for at most
 /// one or two time slices. Tasks spawned by a background task also run in the background.
 pub fn spawn_background(task: impl Future<Output = ()> + 'static) {
-    executor::with(|core| core.tasks.spawn(RunQueue::Background, task));
+    executor::with(|core| core.tasks.spawn(TaskRunQueueKind::Background, task));
 }
 
 /// Waits for at least `duration`.

@@ -1,10 +1,10 @@
 //! The in-flight I/O operations of a serve core's tasks.
 //!
-//! All operations go to the core's driver, which reports completions in [`Operations::enter`], once per loop iteration.
+//! All operations go to the core's driver, which reports completions in [`IoOperationTable::enter`], once per loop iteration.
 //! An operation's resources are owned by its entry here, or by a reader thread, until it completes, even if it was
 //! cancelled.
 
-use super::driver::{Cancellation, Driver, IoCompletion, IoRequest};
+use super::driver::{Driver, IoCancelResult, IoCompletion, IoRequest};
 use crate::reactor::{Doorbell, start};
 use slab::Slab;
 use std::cell::RefCell;
@@ -13,24 +13,24 @@ use std::task::Waker;
 use std::time::Duration;
 
 /// A serve core's I/O driver and its in-flight operations.
-pub(super) struct Operations {
+pub(super) struct IoOperationTable {
     driver: RefCell<Driver>,
-    in_flight: RefCell<Slab<InFlightOperation>>,
+    in_flight: RefCell<Slab<InFlightIoOperation>>,
 }
 
-struct InFlightOperation {
+struct InFlightIoOperation {
     work: IoRequest,
     waiter: Option<Waker>,
     result: Option<i32>,
     is_cancelled: bool,
 }
 
-impl Operations {
+impl IoOperationTable {
     /// Creates the driver for the calling thread, named `core`, which owns `doorbell`.
-    pub fn new(kind: start::Driver, core: &str, doorbell: &Doorbell) -> io::Result<Operations> {
+    pub fn new(kind: start::Driver, core: &str, doorbell: &Doorbell) -> io::Result<IoOperationTable> {
         let mut driver = Driver::new(kind, core, doorbell)?;
         driver.listen(doorbell)?;
-        Ok(Operations {
+        Ok(IoOperationTable {
             driver: RefCell::new(driver),
             in_flight: RefCell::default(),
         })
@@ -76,7 +76,7 @@ impl Operations {
 
     /// Submits an operation and returns its key. The caller must eventually pass the key to `cancel`, even on success.
     pub fn begin(&self, work: IoRequest) -> usize {
-        let key = self.in_flight.borrow_mut().insert(InFlightOperation {
+        let key = self.in_flight.borrow_mut().insert(InFlightIoOperation {
             work,
             waiter: None,
             result: None,
@@ -110,14 +110,14 @@ impl Operations {
             // The operation may have completed while the submission queue was drained.
             let Some(entry) = in_flight.get_mut(key) else { return };
             let outcome = match entry.result {
-                Some(_) => Cancellation::Done,
+                Some(_) => IoCancelResult::Done,
                 None => self.driver.borrow_mut().cancel(key, &entry.work),
             };
             (entry.waiter, entry.is_cancelled) = (None, true);
             match outcome {
-                Cancellation::Done => return drop(in_flight.remove(key)),
-                Cancellation::Pending => return,
-                Cancellation::QueueFull => {}
+                IoCancelResult::Done => return drop(in_flight.remove(key)),
+                IoCancelResult::Pending => return,
+                IoCancelResult::QueueFull => {}
             }
             drop(in_flight);
             self.enter(None);
@@ -125,10 +125,10 @@ impl Operations {
     }
 }
 
-impl Drop for Operations {
+impl Drop for IoOperationTable {
     /// Waits for in-flight operations if the kernel owns their buffers.
     fn drop(&mut self) {
-        let waiting = |(key, entry): (usize, &InFlightOperation)| (!entry.is_cancelled).then_some(key);
+        let waiting = |(key, entry): (usize, &InFlightIoOperation)| (!entry.is_cancelled).then_some(key);
         let keys: Vec<usize> = self.in_flight.borrow().iter().filter_map(waiting).collect();
         keys.into_iter().for_each(|key| self.cancel(key));
         while self.driver.borrow().borrows_buffers() && !self.in_flight.borrow().is_empty() {

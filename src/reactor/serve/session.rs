@@ -15,7 +15,7 @@ thread_local! {
 }
 
 /// The state of a connection after its TLS handshake.
-pub(super) struct Session {
+pub(super) struct TlsSession {
     connection: Connection,
     /// Ciphertext received with the end of the handshake. `None` once it, and any plaintext buffered by the handshake,
     /// has been read.
@@ -43,11 +43,11 @@ impl Write for SocketWriter<'_> {
     }
 }
 
-impl Session {
+impl TlsSession {
     /// Wraps a connection, with the bytes that were received after its handshake.
-    pub fn new(mut connection: Connection, early: Bytes) -> Session {
+    pub fn new(mut connection: Connection, early: Bytes) -> TlsSession {
         connection.set_buffer_limit(Some(CIPHERTEXT_BYTES_MAX));
-        Session {
+        TlsSession {
             connection,
             early: Some(early),
             encrypted: 0,

@@ -1,7 +1,7 @@
 //! A connected socket on a serve core, with or without TLS. One task may read while another writes.
 
 use super::race::first_ok;
-use super::session::Session;
+use super::session::TlsSession;
 use super::sockets::{peek_from, receive_from, send_to};
 use super::timeout;
 use super::waits::ready;
@@ -27,25 +27,25 @@ thread_local! {
 
 /// A connected stream socket (TCP or Unix). Clones are the same socket; it is closed when the last one is dropped.
 #[derive(Clone)]
-pub struct Stream {
+pub struct SocketStream {
     socket: Rc<OwnedFd>,
-    session: Option<Rc<RefCell<Session>>>,
+    session: Option<Rc<RefCell<TlsSession>>>,
 }
 
-impl Stream {
+impl SocketStream {
     /// Takes over a connected socket. TCP_NODELAY is set if it is a TCP socket.
-    pub fn from_socket(socket: OwnedFd) -> Stream {
+    pub fn from_socket(socket: OwnedFd) -> SocketStream {
         // Setting TCP_NODELAY fails on a Unix socket, which does not need it.
         let _ = SockRef::from(&socket).set_tcp_nodelay(true);
-        Stream {
+        SocketStream {
             socket: Rc::new(socket),
             session: None,
         }
     }
 
     /// Attaches the TLS session after a handshake.
-    pub(super) fn with_tls(self, session: Session) -> Stream {
-        Stream {
+    pub(super) fn with_tls(self, session: TlsSession) -> SocketStream {
+        SocketStream {
             session: Some(Rc::new(RefCell::new(session))),
             ..self
         }
@@ -62,17 +62,17 @@ impl Stream {
 
     /// Connects to the first address of `target` that accepts, waiting at most `bound` after name resolution. An
     /// unresponsive address does not delay the next one.
-    pub async fn connect(target: &NetAddress, bound: Duration) -> io::Result<Stream> {
+    pub async fn connect(target: &NetAddress, bound: Duration) -> io::Result<SocketStream> {
         let addresses = timeout(limits::client::LOOKUP_TIMEOUT, lookup::socket_addresses(target)).await;
         let addresses = addresses.ok_or_else(lookup::timed_out)??;
-        let attempts = addresses.iter().map(Stream::connect_to);
+        let attempts = addresses.iter().map(SocketStream::connect_to);
         let connected = first_ok(attempts, stagger(bound, addresses.len()), addresses.len());
         let connected = timeout(bound, connected).await.ok_or(io::ErrorKind::TimedOut)?;
         connected.map_err(|errors| errors.into_iter().next().unwrap_or(io::ErrorKind::NotFound.into()))
     }
 
-    async fn connect_to(address: &SockAddr) -> io::Result<Stream> {
-        let stream = Stream::from_socket(start_connect(address)?.into());
+    async fn connect_to(address: &SockAddr) -> io::Result<SocketStream> {
+        let stream = SocketStream::from_socket(start_connect(address)?.into());
         ready(&stream.socket, libc::POLLOUT).await?;
         match SockRef::from(&*stream.socket).take_error()? {
             Some(error) => Err(error),
@@ -138,7 +138,7 @@ impl Stream {
         self.try_write_vectored(&mut [IoSlice::new(bytes)])
     }
 
-    /// Like [`Stream::try_write`], for the concatenation of `parts`, which it may modify.
+    /// Like [`SocketStream::try_write`], for the concatenation of `parts`, which it may modify.
     pub fn try_write_vectored(&self, parts: &mut [IoSlice<'_>]) -> io::Result<usize> {
         match &self.session {
             None => send_to(&self.socket, parts),
@@ -169,7 +169,7 @@ impl Stream {
     }
 
     /// Whether `self` and `other` are the same socket.
-    pub fn is_same(&self, other: &Stream) -> bool {
+    pub fn is_same(&self, other: &SocketStream) -> bool {
         Rc::ptr_eq(&self.socket, &other.socket)
     }
 

@@ -4,7 +4,7 @@
 //! thread. On the task's own core they enqueue it directly; elsewhere they send its key to that core and ring its
 //! doorbell.
 
-use super::background::BackgroundQueue;
+use super::background::BackgroundTaskQueue;
 use crate::reactor::Doorbell;
 use slab::Slab;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -19,12 +19,12 @@ use std::time::Instant;
 
 thread_local! {
     /// The calling thread's tasks, if it is a serve core. Used for local wakeups.
-    static LOCAL_TASKS: OnceCell<Rc<Tasks>> = const { OnceCell::new() };
+    static LOCAL_TASKS: OnceCell<Rc<AsyncTaskTable>> = const { OnceCell::new() };
 }
 
 /// The run queue of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RunQueue {
+pub(super) enum TaskRunQueueKind {
     /// Short, latency-sensitive work.
     Foreground,
     /// Long-running work that yields between time slices.
@@ -32,18 +32,18 @@ pub(super) enum RunQueue {
 }
 
 /// All tasks of a core. Spawning, waking and polling take constant time.
-pub(super) struct Tasks {
-    all: RefCell<Slab<Task>>,
+pub(super) struct AsyncTaskTable {
+    all: RefCell<Slab<AsyncTask>>,
     foreground: RefCell<VecDeque<usize>>,
-    background: RefCell<BackgroundQueue>,
+    background: RefCell<BackgroundTaskQueue>,
     /// The run queue of the running task, which the tasks that it spawns inherit.
-    current: Cell<RunQueue>,
+    current: Cell<TaskRunQueueKind>,
     woken_elsewhere: mpsc::Receiver<usize>,
-    remote: Arc<RemoteWakeups>,
+    remote: Arc<CrossThreadWakeups>,
 }
 
-struct Task {
-    queue: RunQueue,
+struct AsyncTask {
+    queue: TaskRunQueueKind,
     has_started: bool,
     /// The task's future and waker; `None` while the task is polled.
     work: Option<TaskFuture>,
@@ -51,24 +51,24 @@ struct Task {
 
 struct TaskFuture {
     future: Pin<Box<dyn Future<Output = ()>>>,
-    is_due: Arc<WakeState>,
+    is_due: Arc<TaskWakerState>,
     waker: Waker,
 }
 
 /// The channel for wakeups from other threads.
-struct RemoteWakeups {
+struct CrossThreadWakeups {
     woken: mpsc::Sender<usize>,
     doorbell: Doorbell,
 }
 
 /// The state shared by a task's wakers. A finished task stays marked runnable, so that late wakeups do nothing.
-struct WakeState {
+struct TaskWakerState {
     key: usize,
     is_due: AtomicBool,
-    remote: Arc<RemoteWakeups>,
+    remote: Arc<CrossThreadWakeups>,
 }
 
-impl Wake for WakeState {
+impl Wake for TaskWakerState {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -89,17 +89,17 @@ impl Wake for WakeState {
     }
 }
 
-impl Tasks {
+impl AsyncTaskTable {
     /// Creates the calling core's empty task set. `doorbell` wakes the core.
-    pub fn new(doorbell: Doorbell) -> Rc<Tasks> {
+    pub fn new(doorbell: Doorbell) -> Rc<AsyncTaskTable> {
         let (woken, woken_elsewhere) = mpsc::channel();
-        let tasks = Rc::new(Tasks {
+        let tasks = Rc::new(AsyncTaskTable {
             all: RefCell::new(Slab::new()),
             foreground: RefCell::default(),
             background: RefCell::default(),
-            current: Cell::new(RunQueue::Foreground),
+            current: Cell::new(TaskRunQueueKind::Foreground),
             woken_elsewhere,
-            remote: Arc::new(RemoteWakeups { woken, doorbell }),
+            remote: Arc::new(CrossThreadWakeups { woken, doorbell }),
         });
         let is_first = LOCAL_TASKS.with(|local| local.set(tasks.clone()).is_ok());
         assert!(is_first, "a thread runs only one executor");
@@ -107,16 +107,16 @@ impl Tasks {
     }
 
     /// The run queue (foreground or background) of the running task.
-    pub fn current(&self) -> RunQueue {
+    pub fn current(&self) -> TaskRunQueueKind {
         self.current.get()
     }
 
     /// Adds a runnable task to `queue`.
-    pub fn spawn(&self, queue: RunQueue, future: impl Future<Output = ()> + 'static) {
+    pub fn spawn(&self, queue: TaskRunQueueKind, future: impl Future<Output = ()> + 'static) {
         let mut all = self.all.borrow_mut();
         let slot = all.vacant_entry();
         let key = slot.key();
-        let is_due = Arc::new(WakeState {
+        let is_due = Arc::new(TaskWakerState {
             key,
             is_due: AtomicBool::new(true),
             remote: self.remote.clone(),
@@ -126,7 +126,7 @@ impl Tasks {
             waker: Waker::from(is_due.clone()),
             is_due,
         };
-        slot.insert(Task {
+        slot.insert(AsyncTask {
             queue,
             has_started: false,
             work: Some(work),
@@ -136,10 +136,10 @@ impl Tasks {
     }
 
     /// The number of runnable tasks in `queue`.
-    pub fn due(&self, queue: RunQueue) -> usize {
+    pub fn due(&self, queue: TaskRunQueueKind) -> usize {
         match queue {
-            RunQueue::Foreground => self.foreground.borrow().len(),
-            RunQueue::Background => self.background.borrow().len(),
+            TaskRunQueueKind::Foreground => self.foreground.borrow().len(),
+            TaskRunQueueKind::Background => self.background.borrow().len(),
         }
     }
 
@@ -153,17 +153,19 @@ impl Tasks {
     /// Polls the foreground task that has been runnable the longest.
     pub fn run_next(&self) {
         let next = self.foreground.borrow_mut().pop_front();
-        next.into_iter().for_each(|key| self.run(RunQueue::Foreground, key));
+        next.into_iter()
+            .for_each(|key| self.run(TaskRunQueueKind::Foreground, key));
     }
 
     /// Polls one background task.
     pub fn run_background(&self, now: Instant) {
         let next = self.background.borrow_mut().pop(now);
-        next.into_iter().for_each(|key| self.run(RunQueue::Background, key));
+        next.into_iter()
+            .for_each(|key| self.run(TaskRunQueueKind::Background, key));
     }
 
-    fn run(&self, queue: RunQueue, key: usize) {
-        let begin = |task: &mut Task| {
+    fn run(&self, queue: TaskRunQueueKind, key: usize) {
+        let begin = |task: &mut AsyncTask| {
             task.has_started = true;
             task.work.take()
         };
@@ -187,7 +189,7 @@ impl Tasks {
         } else {
             self.all.borrow_mut()[key].work = Some(work);
         }
-        self.current.set(RunQueue::Foreground);
+        self.current.set(TaskRunQueueKind::Foreground);
     }
 
     /// Drops all tasks, including those spawned while dropping.
@@ -205,8 +207,8 @@ impl Tasks {
         let all = self.all.borrow();
         let Some(task) = all.get(key) else { return };
         match task.queue {
-            RunQueue::Foreground => self.foreground.borrow_mut().push_back(key),
-            RunQueue::Background => self.background.borrow_mut().push(key, task.has_started),
+            TaskRunQueueKind::Foreground => self.foreground.borrow_mut().push_back(key),
+            TaskRunQueueKind::Background => self.background.borrow_mut().push(key, task.has_started),
         }
     }
 }

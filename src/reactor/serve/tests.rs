@@ -3,7 +3,7 @@
 use super::*;
 use crate::config::values::NetAddress;
 use crate::io::buffer::ALIGNMENT;
-use crate::reactor::accept::{Acceptor, Placement, TargetCore};
+use crate::reactor::accept::{AcceptorThread, ConnectionPlacement, ConnectionTargetCore};
 use crate::reactor::mailbox::mailbox;
 use crate::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use crate::reactor::start::Driver;
@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 
 const BOUND: Duration = Duration::from_secs(20);
 
-fn options(driver: Driver, name: &str) -> CoreOptions {
-    CoreOptions {
+fn options(driver: Driver, name: &str) -> ReactorThreadOptions {
+    ReactorThreadOptions {
         name: name.to_string(),
         cpus: None,
         driver,
@@ -109,7 +109,7 @@ fn pending_tasks_are_dropped_when_the_core_exits(driver: Driver) {
     on_core(driver, move || async move {
         let (file, _) = PageFileReader::open(&path).await.unwrap();
         let (socket, _peer) = UnixStream::pair().unwrap();
-        let stream = Stream::from_socket(socket.into());
+        let stream = SocketStream::from_socket(socket.into());
         let (end, ended) = mpsc::channel::<()>();
         for number in 0..40 {
             let (file, stream, alive) = (file.clone(), stream.clone(), DropCountedValue(count.clone()));
@@ -138,7 +138,7 @@ fn more_waits_than_the_ring_has_entries(driver: Driver) {
     const WAITS: usize = 3 * crate::limits::SERVE_RING_ENTRIES as usize;
     on_core(driver, || async {
         let (socket, mut peer) = UnixStream::pair().unwrap();
-        let stream = Stream::from_socket(socket.into());
+        let stream = SocketStream::from_socket(socket.into());
         let waits = (0..WAITS).map(|_| timeout(Duration::from_millis(20), stream.receive()));
         assert!(join(waits).await.iter().all(Option::is_none));
         peer.write_all(b"still there").unwrap();
@@ -226,7 +226,7 @@ fn a_notification_is_kept_for_its_waiter(driver: Driver) {
 fn core_is_pinned_to_the_requested_cpus(driver: Driver) {
     let last = *CpuSet::of_this_thread().unwrap().cpus().last().unwrap();
     let (sender, receiver) = mpsc::channel();
-    let pinned = CoreOptions {
+    let pinned = ReactorThreadOptions {
         name: "pinned".to_string(),
         cpus: Some(CpuSet::of(&[last])),
         driver,
@@ -274,7 +274,10 @@ fn mailboxes_wake_a_core_and_are_woken(driver: Driver) {
 }
 
 /// Echo servers on `count` cores behind one acceptor, and the address they listen on.
-fn echo_cores(driver: Driver, count: usize) -> (Vec<ServeCore>, Acceptor, SocketAddr, Vec<mpsc::Receiver<usize>>) {
+fn echo_cores(
+    driver: Driver,
+    count: usize,
+) -> (Vec<ServeCore>, AcceptorThread, SocketAddr, Vec<mpsc::Receiver<usize>>) {
     let listen = ListenAddress::from_host("127.0.0.1", 0).unwrap();
     let listener = ListenSocket::bind(&listen, ListenOptions::default()).unwrap();
     let ListenAddress::Tcp(address) = listener.local_address() else {
@@ -295,7 +298,7 @@ fn echo_cores(driver: Driver, count: usize) -> (Vec<ServeCore>, Acceptor, Socket
                 match accepted.pop() {
                     Some(connection) => {
                         connections += 1;
-                        spawn(echo(Stream::from_socket(connection.socket)));
+                        spawn(echo(SocketStream::from_socket(connection.socket)));
                     }
                     None if accepted.is_closed() => break,
                     None => {
@@ -308,17 +311,22 @@ fn echo_cores(driver: Driver, count: usize) -> (Vec<ServeCore>, Acceptor, Socket
             count.send(connections).unwrap();
         })
         .unwrap();
-        let (target, receiver) = TargetCore::new(core.clock(), &doorbell, &acceptor_doorbell);
+        let (target, receiver) = ConnectionTargetCore::new(core.clock(), &doorbell, &acceptor_doorbell);
         pass.send(receiver).unwrap();
         targets.push(target);
         cores.push(core);
         counts.push(counted);
     }
-    let acceptor = Acceptor::start(vec![(listener, Placement::LeastLoaded)], targets, &acceptor_doorbell).unwrap();
+    let acceptor = AcceptorThread::start(
+        vec![(listener, ConnectionPlacement::LeastLoaded)],
+        targets,
+        &acceptor_doorbell,
+    )
+    .unwrap();
     (cores, acceptor, address, counts)
 }
 
-async fn echo(stream: Stream) {
+async fn echo(stream: SocketStream) {
     while let Ok(bytes) = stream.receive().await {
         if bytes.is_empty() || stream.write_all(&bytes).await.is_err() {
             return;
@@ -354,7 +362,9 @@ fn a_stream_reads_and_writes_at_the_same_time(driver: Driver) {
     on_core(driver, || async {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let (host, port) = ("127.0.0.1".to_string(), listener.local_addr().unwrap().port());
-        let stream = Stream::connect(&NetAddress::Tcp { host, port }, BOUND).await.unwrap();
+        let stream = SocketStream::connect(&NetAddress::Tcp { host, port }, BOUND)
+            .await
+            .unwrap();
         let (mut peer, _) = listener.accept().unwrap();
         assert_eq!(stream.peer_address(), Some(peer.local_addr().unwrap()));
         let chunk = vec![1u8; 64 * 1024];
@@ -460,7 +470,7 @@ fn next_turn_polls_sockets_without_sleeping(driver: Driver) {
     let received = on_core(driver, || async {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         ours.set_nonblocking(true).unwrap();
-        let (stream, received) = (Stream::from_socket(ours.into()), Rc::new(RefCell::new(None)));
+        let (stream, received) = (SocketStream::from_socket(ours.into()), Rc::new(RefCell::new(None)));
         let kept = received.clone();
         spawn(async move { drop(kept.replace(stream.receive().await.ok())) });
         // If each iteration slept until the next timer, this would take minutes.

@@ -1,11 +1,11 @@
 //! The futures that serve core tasks wait on: timers, socket readiness, file reads and blocking calls.
 
-use super::blocking::{HelperPool, HelperThread};
+use super::blocking::{BlockingThreadPool, BlockingWorkerThread};
 use super::driver::IoRequest;
 use super::executor;
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::reactor::disk::OpenFile;
-use crate::reactor::readers::FileRead;
+use crate::reactor::readers::FileReadRequest;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -54,18 +54,18 @@ impl Drop for Sleep {
 }
 
 /// An in-flight I/O operation. Dropping it cancels the operation.
-struct Operation {
+struct IoOperationFuture {
     key: usize,
 }
 
-impl Operation {
-    fn begin(work: IoRequest) -> Operation {
+impl IoOperationFuture {
+    fn begin(work: IoRequest) -> IoOperationFuture {
         let key = executor::with(|core| core.operations.begin(work));
-        Operation { key }
+        IoOperationFuture { key }
     }
 }
 
-impl Future for Operation {
+impl Future for IoOperationFuture {
     type Output = (i32, IoRequest);
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<(i32, IoRequest)> {
@@ -76,7 +76,7 @@ impl Future for Operation {
     }
 }
 
-impl Drop for Operation {
+impl Drop for IoOperationFuture {
     fn drop(&mut self) {
         // If the executor is gone, it has already cancelled all operations.
         executor::try_with(|core| core.operations.cancel(self.key));
@@ -87,7 +87,7 @@ impl Drop for Operation {
 /// returns. Fails if the socket cannot be polled.
 pub(super) async fn ready(socket: &Rc<OwnedFd>, events: libc::c_short) -> io::Result<()> {
     let socket = socket.clone();
-    match Operation::begin(IoRequest::Ready { socket, events }).await {
+    match IoOperationFuture::begin(IoRequest::Ready { socket, events }).await {
         (error, _) if error < 0 => Err(io::Error::from_raw_os_error(-error)),
         _ => Ok(()),
     }
@@ -100,13 +100,13 @@ pub(super) async fn read(file: Arc<OpenFile>, offset: u64, buffer: AlignedBuffer
         offset.is_multiple_of(ALIGNMENT as u64),
         "offset {offset} is not aligned"
     );
-    let read = FileRead {
+    let read = FileReadRequest {
         file,
         offset,
         buffer,
         done,
     };
-    match Operation::begin(IoRequest::Read(read)).await {
+    match IoOperationFuture::begin(IoRequest::Read(read)).await {
         (result, IoRequest::Read(read)) => (read.buffer, result),
         _ => unreachable!("a completed file read returns its buffer"),
     }
@@ -148,7 +148,7 @@ pub(super) async fn run_handshake<T: Send + 'static>(function: impl FnOnce() -> 
 
 async fn run<T: Send + 'static>(
     function: impl FnOnce() -> T + Send + 'static,
-    choose: fn(&HelperPool) -> &HelperThread,
+    choose: fn(&BlockingThreadPool) -> &BlockingWorkerThread,
 ) -> T {
     let (sender, outcome) = mpsc::channel();
     let mut call = Some((function, sender));

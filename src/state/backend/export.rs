@@ -10,20 +10,20 @@
 
 use super::names;
 use super::row::{ConfState, Row};
-use crate::bbolt::{FileLayout, MeasuringPass, WriteError, Writer};
+use crate::bbolt::{FileLayout, FileSizingPass, WriteError, Writer};
 use crate::io::corruption::REMEDY;
 use crate::limits::EXPORT_CHUNK_BYTES;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::{
-    PageAddress, PageCache, ReadFailure, RecordHead, RecordId, RecordScan, RecordView, Root, ScanProgress, TreeId,
-    TreeScan,
+    BorrowedKeyVersion, KeyVersionHeader, KeyVersionScan, MetadataTreeScan, PageAddress, PageCache, ReadFailure,
+    RecordId, Root, TreeId, TreeScanProgress,
 };
 use crate::state::members::parse_version;
 use std::ops::ControlFlow;
 
 #[derive(Debug, thiserror::Error)]
-pub enum ExportError {
+pub enum EtcdDbExportError {
     /// A page read failed. If the page is only missing from the cache, load it and retry the step; any other failure
     /// ends the export.
     #[error(transparent)]
@@ -41,7 +41,7 @@ pub enum ExportError {
 
 /// The result of one step of an export.
 #[derive(Debug, PartialEq, Eq)]
-pub enum ExportProgress {
+pub enum EtcdDbExportProgress {
     /// The first pass, which measures the file, is in progress.
     Measuring,
     /// The export's first pass is complete. Holds the database file's length in bytes.
@@ -56,8 +56,8 @@ pub enum ExportProgress {
 
 /// The export's current pass over the store (measuring or writing), which receives the bucket entries.
 #[derive(Debug)]
-enum ExportPass {
-    MeasuringPass(MeasuringPass),
+enum EtcdDbExportPass {
+    MeasuringPass(FileSizingPass),
     Measured(FileLayout),
     Write(Writer),
     Done,
@@ -66,10 +66,10 @@ enum ExportPass {
 
 /// An in-progress export of a page store root as an etcd database file.
 #[derive(Debug)]
-pub struct Export {
+pub struct EtcdDbExporter {
     root: Root,
-    pass: ExportPass,
-    position: ScanPosition,
+    pass: EtcdDbExportPass,
+    position: BucketScanPosition,
     length: Option<u64>,
     /// A buffer that is reused to encode each record.
     buffer: Vec<u8>,
@@ -77,33 +77,33 @@ pub struct Export {
 
 /// The scan position: a bucket and its remaining entries.
 #[derive(Debug)]
-struct ScanPosition {
+struct BucketScanPosition {
     bucket: usize,
     /// The bucket's remaining entries; `None` until the bucket is started.
-    rows: Option<BucketRows>,
+    rows: Option<UnexportedBucketRows>,
 }
 
 /// The entries of a bucket that are not exported yet.
 #[derive(Debug)]
-enum BucketRows {
+enum UnexportedBucketRows {
     /// A scan of a page store metadata tree. `Some(true)` selects only the removed-member markers, `Some(false)` only
     /// the other bucket entries.
-    Tree(TreeScan, Option<bool>),
-    Records(RecordScan),
+    Tree(MetadataTreeScan, Option<bool>),
+    Records(KeyVersionScan),
     None,
 }
 
 /// A key-value pair of a bucket.
 type KeyValuePair = (Vec<u8>, Vec<u8>);
 
-const START: ScanPosition = ScanPosition { bucket: 0, rows: None };
+const START: BucketScanPosition = BucketScanPosition { bucket: 0, rows: None };
 
-impl Export {
+impl EtcdDbExporter {
     /// Begins an export of the store as of this page store root.
-    pub fn new(root: Root) -> Export {
-        Export {
+    pub fn new(root: Root) -> EtcdDbExporter {
+        EtcdDbExporter {
             root,
-            pass: ExportPass::MeasuringPass(MeasuringPass::new()),
+            pass: EtcdDbExportPass::MeasuringPass(FileSizingPass::new()),
             position: START,
             length: None,
             buffer: Vec::new(),
@@ -121,44 +121,44 @@ impl Export {
 
     /// Processes up to `budget` records or bucket entries. The step can be retried after [`ReadFailure::Missing`];
     /// other errors are final.
-    pub fn step(&mut self, cache: &mut PageCache, budget: usize) -> Result<ExportProgress, ExportError> {
-        if let ExportPass::Measured(plan) = &self.pass {
-            (self.pass, self.position) = (ExportPass::Write(Writer::new(plan.clone())), START);
+    pub fn step(&mut self, cache: &mut PageCache, budget: usize) -> Result<EtcdDbExportProgress, EtcdDbExportError> {
+        if let EtcdDbExportPass::Measured(plan) = &self.pass {
+            (self.pass, self.position) = (EtcdDbExportPass::Write(Writer::new(plan.clone())), START);
         }
         match self.pass {
-            ExportPass::Done => return Ok(ExportProgress::End),
-            ExportPass::Failed => return Err(ExportError::Failed),
+            EtcdDbExportPass::Done => return Ok(EtcdDbExportProgress::End),
+            EtcdDbExportPass::Failed => return Err(EtcdDbExportError::Failed),
             _ => {}
         }
         if self.position.bucket < names::BUCKETS.len() {
             self.advance(cache, budget)?;
         }
         let is_end = self.position.bucket == names::BUCKETS.len();
-        match std::mem::replace(&mut self.pass, ExportPass::Failed) {
-            ExportPass::MeasuringPass(measure) if is_end => {
+        match std::mem::replace(&mut self.pass, EtcdDbExportPass::Failed) {
+            EtcdDbExportPass::MeasuringPass(measure) if is_end => {
                 let plan = measure.finish();
                 let length = plan.length();
                 self.length = Some(length);
-                self.pass = ExportPass::Measured(plan);
-                Ok(ExportProgress::Measured(length))
+                self.pass = EtcdDbExportPass::Measured(plan);
+                Ok(EtcdDbExportProgress::Measured(length))
             }
-            ExportPass::Write(writer) if is_end => {
+            EtcdDbExportPass::Write(writer) if is_end => {
                 let chunk = writer.finish()?;
-                self.pass = ExportPass::Done;
-                Ok(ExportProgress::Chunk(chunk))
+                self.pass = EtcdDbExportPass::Done;
+                Ok(EtcdDbExportProgress::Chunk(chunk))
             }
-            ExportPass::Write(mut writer) if writer.ready() >= EXPORT_CHUNK_BYTES => {
+            EtcdDbExportPass::Write(mut writer) if writer.ready() >= EXPORT_CHUNK_BYTES => {
                 let chunk = writer.take();
-                self.pass = ExportPass::Write(writer);
-                Ok(ExportProgress::Chunk(chunk))
+                self.pass = EtcdDbExportPass::Write(writer);
+                Ok(EtcdDbExportProgress::Chunk(chunk))
             }
             pass => {
-                let is_writing = matches!(pass, ExportPass::Write(_));
+                let is_writing = matches!(pass, EtcdDbExportPass::Write(_));
                 self.pass = pass;
                 Ok(if is_writing {
-                    ExportProgress::Writing
+                    EtcdDbExportProgress::Writing
                 } else {
-                    ExportProgress::Measuring
+                    EtcdDbExportProgress::Measuring
                 })
             }
         }
@@ -167,15 +167,18 @@ impl Export {
     /// Up to `count` uncached pages that the next steps will read, so that they can be loaded together.
     pub fn read_ahead_pages(&self, cache: &mut PageCache, count: usize) -> Vec<PageAddress> {
         match &self.position.rows {
-            Some(BucketRows::Records(scan)) => {
-                scan.ahead(&self.root, cache, count, matches!(self.pass, ExportPass::Write(_)))
-            }
+            Some(UnexportedBucketRows::Records(scan)) => scan.ahead(
+                &self.root,
+                cache,
+                count,
+                matches!(self.pass, EtcdDbExportPass::Write(_)),
+            ),
             _ => Vec::new(),
         }
     }
 
     /// Processes entries of the current bucket, and moves to the next bucket after its last entry.
-    fn advance(&mut self, cache: &mut PageCache, budget: usize) -> Result<(), ExportError> {
+    fn advance(&mut self, cache: &mut PageCache, budget: usize) -> Result<(), EtcdDbExportError> {
         let name = names::BUCKETS[self.position.bucket];
         let Some(rows) = &mut self.position.rows else {
             return self.begin(cache, name);
@@ -191,22 +194,26 @@ impl Export {
             }
         };
         let scanned = match rows {
-            BucketRows::None => ScanProgress::End,
-            BucketRows::Tree(scan, removed) => scan.step(root, cache, budget, |key, value| match removed {
-                Some(removed) if (value == names::REMOVED) != *removed => ControlFlow::Continue(()),
-                _ => flow(pass.put(key, value)),
-            })?,
-            BucketRows::Records(scan) if matches!(pass, ExportPass::MeasuringPass(_)) => {
+            UnexportedBucketRows::None => TreeScanProgress::End,
+            UnexportedBucketRows::Tree(scan, removed) => {
+                scan.step(root, cache, budget, |key, value| match removed {
+                    Some(removed) if (value == names::REMOVED) != *removed => ControlFlow::Continue(()),
+                    _ => flow(pass.put(key, value)),
+                })?
+            }
+            UnexportedBucketRows::Records(scan) if matches!(pass, EtcdDbExportPass::MeasuringPass(_)) => {
                 scan.step_heads(root, cache, budget, |head| flow(pass.measure(&head)))?
             }
-            BucketRows::Records(scan) => scan.step(root, cache, budget, |record| flow(pass.record(&record, buffer)))?,
+            UnexportedBucketRows::Records(scan) => {
+                scan.step(root, cache, budget, |record| flow(pass.record(&record, buffer)))?
+            }
         };
         if let Some(error) = failed {
-            self.pass = ExportPass::Failed;
+            self.pass = EtcdDbExportPass::Failed;
             return Err(error.into());
         }
-        if scanned == ScanProgress::End {
-            self.position = ScanPosition {
+        if scanned == TreeScanProgress::End {
+            self.position = BucketScanPosition {
                 bucket: self.position.bucket + 1,
                 rows: None,
             };
@@ -214,7 +221,7 @@ impl Export {
         Ok(())
     }
 
-    fn begin(&mut self, cache: &mut PageCache, name: &[u8]) -> Result<(), ExportError> {
+    fn begin(&mut self, cache: &mut PageCache, name: &[u8]) -> Result<(), EtcdDbExportError> {
         // Reading a bucket's fixed keys (such as those of `meta`) may hit an uncached page and be retried, so read them
         // all before writing any.
         let fixed = self.fixed_rows(cache, name)?;
@@ -222,22 +229,22 @@ impl Export {
         for (key, value) in fixed {
             self.pass.put(&key, &value)?;
         }
-        let tree = |tree, removed| BucketRows::Tree(TreeScan::new(tree, b""), removed);
+        let tree = |tree, removed| UnexportedBucketRows::Tree(MetadataTreeScan::new(tree, b""), removed);
         self.position.rows = Some(match name {
             names::ALARM => tree(TreeId::Alarms, None),
             names::AUTH_ROLES => tree(TreeId::Roles, None),
             names::AUTH_USERS => tree(TreeId::Users, None),
-            names::KEY => BucketRows::Records(RecordScan::new(RecordId::ZERO)),
+            names::KEY => UnexportedBucketRows::Records(KeyVersionScan::new(RecordId::ZERO)),
             names::LEASE => tree(TreeId::Leases, None),
             names::MEMBERS => tree(TreeId::Members, Some(false)),
             names::MEMBERS_REMOVED => tree(TreeId::Members, Some(true)),
-            _ => BucketRows::None,
+            _ => UnexportedBucketRows::None,
         });
         Ok(())
     }
 
     /// The sorted entries of a bucket that has a fixed set of keys, such as `meta`.
-    fn fixed_rows(&self, cache: &mut PageCache, name: &[u8]) -> Result<Vec<KeyValuePair>, ExportError> {
+    fn fixed_rows(&self, cache: &mut PageCache, name: &[u8]) -> Result<Vec<KeyValuePair>, EtcdDbExportError> {
         let stored: &[&[u8]] = match name {
             names::AUTH => &[names::AUTH_ENABLED, names::AUTH_REVISION],
             names::CLUSTER => &[names::CLUSTER_VERSION, names::DOWNGRADE],
@@ -264,7 +271,7 @@ impl Export {
             add(Row::ConsistentIndex(fields.applied_index));
             add(Row::Term(fields.term));
             if !fields.membership.is_empty() {
-                let conf_state = ConfState::decode(&fields.membership).map_err(ExportError::Membership)?;
+                let conf_state = ConfState::decode(&fields.membership).map_err(EtcdDbExportError::Membership)?;
                 add(Row::ConfState(conf_state));
             }
             let version = self.root.get(cache, TreeId::Meta, names::CLUSTER_VERSION)?;
@@ -281,32 +288,36 @@ fn storage_version(cluster: &[u8]) -> Option<Row> {
     ((major, minor) >= (3, 6)).then(|| Row::StorageVersion(format!("{major}.{minor}.0")))
 }
 
-impl ExportPass {
+impl EtcdDbExportPass {
     fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
         match self {
-            ExportPass::MeasuringPass(measure) => measure.bucket(name),
-            ExportPass::Write(writer) => writer.bucket(name),
-            ExportPass::Measured(_) | ExportPass::Done | ExportPass::Failed => unreachable!("no pass is active"),
+            EtcdDbExportPass::MeasuringPass(measure) => measure.bucket(name),
+            EtcdDbExportPass::Write(writer) => writer.bucket(name),
+            EtcdDbExportPass::Measured(_) | EtcdDbExportPass::Done | EtcdDbExportPass::Failed => {
+                unreachable!("no pass is active")
+            }
         }
     }
 
     /// Adds a bucket entry. Returns false once a chunk is full.
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<bool, WriteError> {
         match self {
-            ExportPass::MeasuringPass(measure) => measure.put(key, value.len()).map(|()| true),
-            ExportPass::Write(writer) => {
+            EtcdDbExportPass::MeasuringPass(measure) => measure.put(key, value.len()).map(|()| true),
+            EtcdDbExportPass::Write(writer) => {
                 writer.put(key, value)?;
                 Ok(writer.ready() < EXPORT_CHUNK_BYTES)
             }
-            ExportPass::Measured(_) | ExportPass::Done | ExportPass::Failed => unreachable!("no pass is active"),
+            EtcdDbExportPass::Measured(_) | EtcdDbExportPass::Done | EtcdDbExportPass::Failed => {
+                unreachable!("no pass is active")
+            }
         }
     }
 
-    fn measure(&mut self, head: &RecordHead<'_>) -> Result<bool, WriteError> {
-        let ExportPass::MeasuringPass(measure) = self else {
+    fn measure(&mut self, head: &KeyVersionHeader<'_>) -> Result<bool, WriteError> {
+        let EtcdDbExportPass::MeasuringPass(measure) = self else {
             unreachable!("only the first pass reads record heads")
         };
-        let value = KeyValueView::of_stored(&RecordView {
+        let value = KeyValueView::of_stored(&BorrowedKeyVersion {
             id: head.id,
             tombstone: head.tombstone,
             key: head.key,
@@ -321,7 +332,7 @@ impl ExportPass {
         Ok(true)
     }
 
-    fn record(&mut self, record: &RecordView<'_>, buffer: &mut Vec<u8>) -> Result<bool, WriteError> {
+    fn record(&mut self, record: &BorrowedKeyVersion<'_>, buffer: &mut Vec<u8>) -> Result<bool, WriteError> {
         buffer.clear();
         KeyValueView::of_stored(record).encode(buffer);
         let (key, length) = Revision::new(record.id.main, record.id.sub).to_bytes(record.tombstone);

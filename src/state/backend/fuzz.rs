@@ -1,6 +1,6 @@
 //! Fuzzer entry points: arbitrary bytes as a key-value pair of etcd's backend, or as a database file to import.
 
-use super::{Import, ImportProgress, Row, names};
+use super::{EtcdDbImportProgress, EtcdDbImporter, Row, names};
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, OpenMode, Operation};
 use crate::io::memory::MemoryDisk;
@@ -43,13 +43,13 @@ pub fn import(bytes: &[u8]) -> bool {
     if put(&mut disk).is_err() {
         return false;
     }
-    let Ok(mut import) = Import::new(&mut disk, database, pages, options()) else {
+    let Ok(mut import) = EtcdDbImporter::new(&mut disk, database, pages, options()) else {
         return false;
     };
     let imported = loop {
         match import.step(&mut disk) {
-            Ok(ImportProgress::More(_)) => {}
-            Ok(ImportProgress::Done(imported)) => break imported,
+            Ok(EtcdDbImportProgress::More(_)) => {}
+            Ok(EtcdDbImportProgress::Done(imported)) => break imported,
             Err(_) => {
                 import.abandon(&mut disk).expect("a disk in memory");
                 return false;

@@ -3,21 +3,21 @@
 //! The source is read in order and never modified. Every key-value pair is validated and written to the page store, in
 //! checkpoints of bounded size. Intermediate commits have applied index 0. The final commit has the real one and is
 //! written twice, so that both meta pages refer to the complete store. The page file has a temporary name. It is
-//! durable once [`ImportProgress::Done`] is returned, and the caller then renames it (safety rule 9).
+//! durable once [`EtcdDbImportProgress::Done`] is returned, and the caller then renames it (safety rule 9).
 //!
 //! Each step blocks while it reads and writes a batch, so this must not run in the log core's loop.
 
 use super::names;
 use super::row::{ConfState, Row};
-use crate::bbolt::{self, Bucket, Content, Cursor, DiskFile, ReadError};
+use crate::bbolt::{self, Bucket, Cursor, DiskFile, ReadError, ValueOrBucket};
 use crate::io::disk::{Disk, DiskError, OpenMode, Operation};
 use crate::limits::pages::{KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, VALUE_MAX_BYTES};
 use crate::limits::{IMPORT_BATCH_BYTES, IMPORT_SKIPPED_MAX, RESTORE_REVISION_MAX};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::{
-    AbortReason, CheckpointInput, NewRecord, Options, PageStore, RecordId, Records, StateFields, StoreFailure, TreeId,
-    TreeUpdates,
+    CheckpointAbortReason, CheckpointInput, FatalStoreError, KeyVersionToStore, Options, PageStore, RecordId, Records,
+    StateMachineMetadata, TreeId, TreeUpdates,
 };
 use crate::state::members::{Member, parse_version};
 use bytes::Bytes;
@@ -29,7 +29,7 @@ const MAX_STORAGE_VERSION: (u32, u32) = (3, 7);
 
 /// Why an import failed. The page file is then unusable; the database file is unchanged.
 #[derive(Debug, thiserror::Error)]
-pub enum ImportError {
+pub enum EtcdDbImportError {
     /// An I/O error on the etcd database file or the page file.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -38,14 +38,14 @@ pub enum ImportError {
     Read(#[from] ReadError),
     /// The page store failed.
     #[error(transparent)]
-    Store(#[from] StoreFailure),
+    Store(#[from] FatalStoreError),
     /// There is not enough space for the page file.
     #[error("failed to import {file}: {source}")]
     NoSpace {
         /// The database file.
         file: String,
         /// Why the checkpoint was aborted.
-        source: AbortReason,
+        source: CheckpointAbortReason,
     },
     /// The file is a bbolt database, but not etcd's.
     #[error("{file} is not an etcd database: it has no bucket {}", bucket.escape_ascii())]
@@ -75,18 +75,18 @@ pub enum ImportError {
 
 /// The result of one step of an import.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ImportProgress {
+pub enum EtcdDbImportProgress {
     /// The import continues. Holds the number of records imported so far.
     More(u64),
     /// The page file is complete and durable.
-    Done(ImportSummary),
+    Done(EtcdDbImportSummary),
 }
 
 /// A summary of a finished import.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ImportSummary {
+pub struct EtcdDbImportSummary {
     /// The fields of the page file's commit: revision, compact revision, applied index, term and membership.
-    pub fields: StateFields,
+    pub fields: StateMachineMetadata,
     /// The number of records imported from the `key` bucket.
     pub records: u64,
     /// The number of key-value pairs imported from buckets other than `key`.
@@ -96,36 +96,36 @@ pub struct ImportSummary {
 }
 
 /// An in-progress import of an etcd database file into a page file.
-pub struct Import {
+pub struct EtcdDbImporter {
     file: bbolt::File,
     source: DiskFile,
     /// The buckets not read yet.
     buckets: std::vec::IntoIter<(Vec<u8>, Bucket)>,
     /// The bucket that is being read.
     current: Option<(Vec<u8>, Cursor)>,
-    builder: StoreBuilder,
+    builder: PageFileBuilder,
 }
 
 /// Builds a page file from the key-value pairs of etcd's buckets, wherever they are read from.
-pub struct StoreBuilder {
+pub struct PageFileBuilder {
     /// The name of the imported file, for error messages.
     name: String,
     store: PageStore,
-    metadata: StoreMetadata,
-    batch: ImportBatch,
+    metadata: ImportedStoreMetadata,
+    batch: EtcdDbImportBatch,
 }
 
 /// Validates the pairs of the `key` bucket, in order.
 #[derive(Debug, Default)]
-pub struct RecordDecoder {
+pub struct KeyBucketDecoder {
     last: RecordId,
     records: u64,
 }
 
 /// Metadata collected from etcd's key-value pairs, and the import's options.
 #[derive(Debug, Default)]
-struct StoreMetadata {
-    decoder: RecordDecoder,
+struct ImportedStoreMetadata {
+    decoder: KeyBucketDecoder,
     index: u64,
     term: u64,
     membership: Bytes,
@@ -141,19 +141,24 @@ struct StoreMetadata {
 
 /// The imported records and metadata that are buffered until the next checkpoint writes them.
 #[derive(Default)]
-struct ImportBatch {
-    records: Vec<NewRecord>,
+struct EtcdDbImportBatch {
+    records: Vec<KeyVersionToStore>,
     trees: BTreeMap<TreeId, TreeUpdates>,
     bytes: usize,
 }
 
-impl Import {
+impl EtcdDbImporter {
     /// Opens a database file and creates an empty page file, replacing any existing one.
-    pub fn new(disk: &mut dyn Disk, database: &Path, pages: &Path, options: Options) -> Result<Import, ImportError> {
+    pub fn new(
+        disk: &mut dyn Disk,
+        database: &Path,
+        pages: &Path,
+        options: Options,
+    ) -> Result<EtcdDbImporter, EtcdDbImportError> {
         let (file, length) = disk.open(database, OpenMode::ReadOnly)?;
         let mut source = DiskFile::new(file, length);
-        match Import::open(disk, &mut source, database, pages, options) {
-            Ok((file, builder, buckets)) => Ok(Import {
+        match EtcdDbImporter::open(disk, &mut source, database, pages, options) {
+            Ok((file, builder, buckets)) => Ok(EtcdDbImporter {
                 file,
                 source,
                 buckets: buckets.into_iter(),
@@ -174,20 +179,20 @@ impl Import {
         database: &Path,
         pages: &Path,
         options: Options,
-    ) -> Result<(bbolt::File, StoreBuilder, Vec<(Vec<u8>, Bucket)>), ImportError> {
+    ) -> Result<(bbolt::File, PageFileBuilder, Vec<(Vec<u8>, Bucket)>), EtcdDbImportError> {
         let name = database.display().to_string();
         let file = bbolt::File::open(&mut source.on(disk), &name)?;
         let mut cursor = file.cursor(&file.root());
         let mut buckets = BTreeMap::new();
         while let Some(element) = cursor.next(&mut source.on(disk))? {
-            if let Content::Bucket(bucket) = element.content {
+            if let ValueOrBucket::Bucket(bucket) = element.content {
                 let known = names::BUCKETS.into_iter().find(|name| *name == element.key);
                 known.map(|name| buckets.insert(name, bucket));
             }
         }
         for bucket in [names::KEY, names::META] {
             if !buckets.contains_key(bucket) {
-                return Err(ImportError::NotEtcd { file: name, bucket });
+                return Err(EtcdDbImportError::NotEtcd { file: name, bucket });
             }
         }
         let mut buckets: Vec<_> = buckets
@@ -196,26 +201,26 @@ impl Import {
             .collect();
         // Read the `meta` bucket first, because it can reject the file early, and the large `key` bucket last.
         buckets.sort_by_key(|(name, _)| (name == names::KEY, name != names::META));
-        Ok((file, StoreBuilder::new(disk, database, pages, options)?, buckets))
+        Ok((file, PageFileBuilder::new(disk, database, pages, options)?, buckets))
     }
 
-    /// See [`StoreBuilder::bootstrap_cluster`].
-    pub fn bootstrap_cluster(&mut self, members: &[Member], bump: i64) -> Result<(), ImportError> {
+    /// See [`PageFileBuilder::bootstrap_cluster`].
+    pub fn bootstrap_cluster(&mut self, members: &[Member], bump: i64) -> Result<(), EtcdDbImportError> {
         self.builder.bootstrap_cluster(members, bump)
     }
 
-    /// Imports one batch. Must not be called again after [`ImportProgress::Done`] or an error.
-    pub fn step(&mut self, disk: &mut dyn Disk) -> Result<ImportProgress, ImportError> {
+    /// Imports one batch. Must not be called again after [`EtcdDbImportProgress::Done`] or an error.
+    pub fn step(&mut self, disk: &mut dyn Disk) -> Result<EtcdDbImportProgress, EtcdDbImportError> {
         while !self.builder.is_full() {
             if !self.read(disk)? {
                 let imported = self.builder.finish(disk)?;
                 let file = self.source.file();
                 disk.call(Operation::Close { file })?;
-                return Ok(ImportProgress::Done(imported));
+                return Ok(EtcdDbImportProgress::Done(imported));
             }
         }
         self.builder.flush(disk)?;
-        Ok(ImportProgress::More(self.builder.metadata.decoder.records))
+        Ok(EtcdDbImportProgress::More(self.builder.metadata.decoder.records))
     }
 
     /// Aborts the import: closes both files and removes the page file.
@@ -234,7 +239,7 @@ impl Import {
     }
 
     /// Imports the next key-value pair. Returns false at the end of the database file.
-    fn read(&mut self, disk: &mut dyn Disk) -> Result<bool, ImportError> {
+    fn read(&mut self, disk: &mut dyn Disk) -> Result<bool, EtcdDbImportError> {
         loop {
             let Some((bucket, cursor)) = &mut self.current else {
                 let Some((name, bucket)) = self.buckets.next() else {
@@ -249,8 +254,8 @@ impl Import {
             };
             let builder = &mut self.builder;
             let taken = match element.content {
-                Content::Bucket(_) => Err("a nested bucket"),
-                Content::Value(value) => builder.batch.take(&mut builder.metadata, bucket, element.key, value),
+                ValueOrBucket::Bucket(_) => Err("a nested bucket"),
+                ValueOrBucket::Value(value) => builder.batch.take(&mut builder.metadata, bucket, element.key, value),
             };
             taken.map_err(|reason| builder.bad_pair(bucket, element.key, reason))?;
             return Ok(true);
@@ -258,21 +263,21 @@ impl Import {
     }
 }
 
-impl StoreBuilder {
+impl PageFileBuilder {
     /// Creates an empty page file, replacing any existing one, into which the file `source` will be imported.
-    pub fn new(disk: &mut dyn Disk, source: &Path, pages: &Path, options: Options) -> Result<Self, ImportError> {
-        Ok(StoreBuilder {
+    pub fn new(disk: &mut dyn Disk, source: &Path, pages: &Path, options: Options) -> Result<Self, EtcdDbImportError> {
+        Ok(PageFileBuilder {
             name: source.display().to_string(),
             store: PageStore::create(disk, pages, options)?,
-            metadata: StoreMetadata::default(),
-            batch: ImportBatch::default(),
+            metadata: ImportedStoreMetadata::default(),
+            batch: EtcdDbImportBatch::default(),
         })
     }
 
     /// Makes this the store of a new cluster, like `etcdutl snapshot restore`. Call it before the first `put`.
     /// `members` replace the old members, and their configuration changes are the first log entries. If `bump` is
     /// positive, the revision is increased by it and everything before is marked compacted.
-    pub fn bootstrap_cluster(&mut self, members: &[Member], bump: i64) -> Result<(), ImportError> {
+    pub fn bootstrap_cluster(&mut self, members: &[Member], bump: i64) -> Result<(), EtcdDbImportError> {
         let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
         voters.sort_unstable();
         let conf_state = ConfState {
@@ -295,7 +300,7 @@ impl StoreBuilder {
         rows: impl Iterator<Item = Row>,
         (index, term): (u64, u64),
         membership: Bytes,
-    ) -> Result<(), ImportError> {
+    ) -> Result<(), EtcdDbImportError> {
         if membership.len() > MEMBERSHIP_MAX_BYTES {
             return Err(self.new_cluster_error("it has too many members"));
         }
@@ -305,26 +310,26 @@ impl StoreBuilder {
         Ok(())
     }
 
-    /// Writes all records in one checkpoint, as they arrive from a [`RecordDecoder`] that runs elsewhere. Pass that
-    /// decoder to [`StoreBuilder::end_records`] afterwards.
-    pub fn put_records(&mut self, disk: &mut dyn Disk, records: Records) -> Result<(), ImportError> {
+    /// Writes all records in one checkpoint, as they arrive from a [`KeyBucketDecoder`] that runs elsewhere. Pass that
+    /// decoder to [`PageFileBuilder::end_records`] afterwards.
+    pub fn put_records(&mut self, disk: &mut dyn Disk, records: Records) -> Result<(), EtcdDbImportError> {
         let mut cut = CheckpointInput::new(self.intermediate_fields(), 0);
         cut.records = records;
         self.run(disk, cut)
     }
 
-    /// Takes the last revision and the record count from the decoder of [`StoreBuilder::put_records`].
-    pub fn end_records(&mut self, decoder: RecordDecoder) {
+    /// Takes the last revision and the record count from the decoder of [`PageFileBuilder::put_records`].
+    pub fn end_records(&mut self, decoder: KeyBucketDecoder) {
         self.metadata.decoder = decoder;
     }
 
-    fn new_cluster_error(&self, reason: &'static str) -> ImportError {
+    fn new_cluster_error(&self, reason: &'static str) -> EtcdDbImportError {
         let file = self.name.clone();
-        ImportError::NewCluster { file, reason }
+        EtcdDbImportError::NewCluster { file, reason }
     }
 
     /// Applies `--bump-revision`, after all key-value pairs have been imported.
-    fn bump_revision(&mut self) -> Result<(), ImportError> {
+    fn bump_revision(&mut self) -> Result<(), EtcdDbImportError> {
         if self.metadata.bump > 0 {
             let revision = self.fields().revision.checked_add(self.metadata.bump);
             let revision = revision.filter(|revision| *revision <= RESTORE_REVISION_MAX);
@@ -336,7 +341,13 @@ impl StoreBuilder {
     }
 
     /// Adds a key-value pair of etcd's `bucket`. Pairs of the `key` bucket must come in revision order.
-    pub fn put(&mut self, disk: &mut dyn Disk, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), ImportError> {
+    pub fn put(
+        &mut self,
+        disk: &mut dyn Disk,
+        bucket: &[u8],
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), EtcdDbImportError> {
         let taken = self.batch.take(&mut self.metadata, bucket, key, value);
         taken.map_err(|reason| self.bad_pair(bucket, key, reason))?;
         if self.is_full() {
@@ -346,14 +357,14 @@ impl StoreBuilder {
     }
 
     /// Makes the imported store durable and closes the page file.
-    pub fn finish(&mut self, disk: &mut dyn Disk) -> Result<ImportSummary, ImportError> {
+    pub fn finish(&mut self, disk: &mut dyn Disk) -> Result<EtcdDbImportSummary, EtcdDbImportError> {
         self.bump_revision()?;
         self.commit(disk, self.fields())?;
         // Commit again, so that both meta pages refer to the complete store.
         self.commit(disk, self.fields())?;
         let file = self.store.file();
         disk.call(Operation::Close { file })?;
-        Ok(ImportSummary {
+        Ok(EtcdDbImportSummary {
             fields: self.fields(),
             records: self.metadata.decoder.records,
             rows: self.metadata.rows,
@@ -361,8 +372,8 @@ impl StoreBuilder {
         })
     }
 
-    fn bad_pair(&self, bucket: &[u8], key: &[u8], reason: &'static str) -> ImportError {
-        ImportError::Row {
+    fn bad_pair(&self, bucket: &[u8], key: &[u8], reason: &'static str) -> EtcdDbImportError {
+        EtcdDbImportError::Row {
             file: self.name.clone(),
             bucket: bucket.to_vec(),
             key: key.to_vec(),
@@ -374,22 +385,22 @@ impl StoreBuilder {
         self.batch.bytes >= IMPORT_BATCH_BYTES
     }
 
-    fn flush(&mut self, disk: &mut dyn Disk) -> Result<(), ImportError> {
+    fn flush(&mut self, disk: &mut dyn Disk) -> Result<(), EtcdDbImportError> {
         self.commit(disk, self.intermediate_fields())
     }
 
-    fn intermediate_fields(&self) -> StateFields {
-        StateFields {
+    fn intermediate_fields(&self) -> StateMachineMetadata {
+        StateMachineMetadata {
             revision: self.metadata.decoder.last.main,
             compact_revision: -1,
             ..Default::default()
         }
     }
 
-    fn fields(&self) -> StateFields {
+    fn fields(&self) -> StateMachineMetadata {
         let metadata = &self.metadata;
         let compact_revision = metadata.scheduled.max(metadata.finished).unwrap_or(-1);
-        StateFields {
+        StateMachineMetadata {
             revision: metadata.decoder.last.main.max(compact_revision).max(1),
             compact_revision,
             applied_index: metadata.index,
@@ -398,17 +409,17 @@ impl StoreBuilder {
         }
     }
 
-    fn commit(&mut self, disk: &mut dyn Disk, fields: StateFields) -> Result<(), ImportError> {
-        let ImportBatch { records, trees, .. } = std::mem::take(&mut self.batch);
+    fn commit(&mut self, disk: &mut dyn Disk, fields: StateMachineMetadata) -> Result<(), EtcdDbImportError> {
+        let EtcdDbImportBatch { records, trees, .. } = std::mem::take(&mut self.batch);
         let mut cut = CheckpointInput::new(fields, 0);
         cut.records = Box::new(records.into_iter());
         cut.trees = trees;
         self.run(disk, cut)
     }
 
-    fn run(&mut self, disk: &mut dyn Disk, cut: CheckpointInput) -> Result<(), ImportError> {
+    fn run(&mut self, disk: &mut dyn Disk, cut: CheckpointInput) -> Result<(), EtcdDbImportError> {
         let result = self.store.run(disk, cut)?;
-        let no_space = |source| ImportError::NoSpace {
+        let no_space = |source| EtcdDbImportError::NoSpace {
             file: self.name.clone(),
             source,
         };
@@ -416,7 +427,7 @@ impl StoreBuilder {
     }
 }
 
-impl ImportBatch {
+impl EtcdDbImportBatch {
     /// Adds a bucket entry that does not come from the source file.
     fn put(&mut self, tree: TreeId, row: &Row) {
         let (_, key, value) = row.encode();
@@ -426,14 +437,14 @@ impl ImportBatch {
     /// Validates a key-value pair of the imported file and adds it to the batch.
     fn take(
         &mut self,
-        metadata: &mut StoreMetadata,
+        metadata: &mut ImportedStoreMetadata,
         bucket: &[u8],
         key: &[u8],
         value: &[u8],
     ) -> Result<(), &'static str> {
         if bucket == names::KEY {
             if let Some(record) = metadata.decoder.decode(key, value)? {
-                self.bytes += record.key.len() + record.value.len() + size_of::<NewRecord>();
+                self.bytes += record.key.len() + record.value.len() + size_of::<KeyVersionToStore>();
                 self.records.push(record);
             }
             return Ok(());
@@ -456,7 +467,7 @@ impl ImportBatch {
     }
 }
 
-impl StoreMetadata {
+impl ImportedStoreMetadata {
     /// Records any store metadata in an imported key-value pair. Returns the page store tree that stores the pair, or
     /// `None` if no tree does.
     fn row(&mut self, row: Row) -> Result<Option<TreeId>, &'static str> {
@@ -511,9 +522,9 @@ impl StoreMetadata {
     }
 }
 
-impl RecordDecoder {
+impl KeyBucketDecoder {
     /// Decodes and validates a record, which must come after the previous one. `None` for a revision bump marker.
-    pub fn decode(&mut self, key: &[u8], value: &[u8]) -> Result<Option<NewRecord>, &'static str> {
+    pub fn decode(&mut self, key: &[u8], value: &[u8]) -> Result<Option<KeyVersionToStore>, &'static str> {
         let (revision, tombstone) = Revision::from_bytes(key).ok_or("a record whose key is not a revision")?;
         if !(1..=RESTORE_REVISION_MAX).contains(&revision.main) {
             return Err("a record with an out-of-range revision");
@@ -546,7 +557,7 @@ impl RecordDecoder {
             return Err("a record with inconsistent fields");
         }
         self.records += 1;
-        Ok(Some(NewRecord {
+        Ok(Some(KeyVersionToStore {
             id,
             tombstone,
             key: Bytes::copy_from_slice(fields.key),

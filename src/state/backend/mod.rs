@@ -1,7 +1,7 @@
 //! Conversion between the page store and etcd's backend database.
 //!
-//! [`names`] lists the buckets and keys, and [`Row`] is a decoded key-value pair. [`Export`] writes a root of the page
-//! store as a database file, and [`Import`] builds a page store from one. The `bbolt` module implements the file
+//! [`names`] lists the buckets and keys, and [`Row`] is a decoded key-value pair. [`EtcdDbExporter`] writes a root of the page
+//! store as a database file, and [`EtcdDbImporter`] builds a page store from one. The `bbolt` module implements the file
 //! format.
 //!
 //! The small trees of the page store hold etcd's own keys and values, which are copied byte for byte. The page store's
@@ -16,6 +16,8 @@ mod row;
 #[cfg(test)]
 mod tests;
 
-pub use export::{Export, ExportError, ExportProgress};
-pub use import::{Import, ImportError, ImportProgress, ImportSummary, RecordDecoder, StoreBuilder};
+pub use export::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter};
+pub use import::{
+    EtcdDbImportError, EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter, KeyBucketDecoder, PageFileBuilder,
+};
 pub use row::{ConfState, Row};

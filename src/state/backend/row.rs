@@ -4,7 +4,7 @@ use super::names;
 use crate::limits::RESTORE_REVISION_MAX;
 use crate::mvcc::revision::Revision;
 use crate::proto::{authpb, etcdserverpb::AlarmMember, leasepb};
-use crate::state::members::{Downgrade, Member, json, parse_version};
+use crate::state::members::{DowngradeInfo, Member, json, parse_version};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +48,7 @@ pub enum Row {
     /// The cluster version.
     ClusterVersion(String),
     /// The downgrade status.
-    Downgrade(Downgrade),
+    Downgrade(DowngradeInfo),
     /// The raft index of the last applied entry.
     ConsistentIndex(u64),
     /// The term of the last applied entry.

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 /// A min-heap of lease deadlines. Times are relative to the origin of the lessor's clock.
 #[derive(Debug, Default)]
-pub struct Deadlines {
+pub struct LeaseDeadlineHeap {
     heap: BinaryHeap<Reverse<(Duration, i64)>>,
     stale: usize,
 }
 
-impl Deadlines {
+impl LeaseDeadlineHeap {
     /// Adds a deadline for lease `id`.
     pub fn push(&mut self, at: Duration, id: i64) {
         self.heap.push(Reverse((at, id)));
@@ -53,7 +53,7 @@ impl Deadlines {
 
     /// Drops all deadlines.
     pub fn clear(&mut self) {
-        *self = Deadlines::default();
+        *self = LeaseDeadlineHeap::default();
     }
 
     /// The number of lease deadlines in the heap, including stale ones.

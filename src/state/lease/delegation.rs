@@ -13,7 +13,7 @@ use std::time::Duration;
 const NOT_DELEGATED: u64 = 0;
 
 #[derive(Debug)]
-struct SharedExpiry {
+struct SharedLeaseExpiry {
     /// The lease's expiry time, in nanoseconds of the lessor's clock.
     at_ns: AtomicU64,
     ttl_s: i64,
@@ -21,20 +21,20 @@ struct SharedExpiry {
 
 /// The lessor's handle to a lease expiry that the serve cores may renew. Dropping it stops their renewals.
 #[derive(Debug)]
-pub(super) struct RenewalDelegation(Arc<SharedExpiry>);
+pub(super) struct DelegatedLeaseExpiry(Arc<SharedLeaseExpiry>);
 
 /// A serve core's handle, which renews one lease until the lessor reclaims it.
 #[derive(Clone, Debug)]
-pub struct Renewer(Arc<SharedExpiry>);
+pub struct DelegatedRenewer(Arc<SharedLeaseExpiry>);
 
 fn nanoseconds(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-impl RenewalDelegation {
+impl DelegatedLeaseExpiry {
     /// Creates the shared expiry of a lease, initially not delegated.
-    pub fn new(ttl_s: i64) -> RenewalDelegation {
-        RenewalDelegation(Arc::new(SharedExpiry {
+    pub fn new(ttl_s: i64) -> DelegatedLeaseExpiry {
+        DelegatedLeaseExpiry(Arc::new(SharedLeaseExpiry {
             at_ns: AtomicU64::new(NOT_DELEGATED),
             ttl_s,
         }))
@@ -42,10 +42,10 @@ impl RenewalDelegation {
 
     /// Lets serve cores renew the lease, which now expires at `expiry`. If they already may, keeps the shared expiry,
     /// which may be later.
-    pub fn delegate(&self, expiry: Duration) -> Renewer {
+    pub fn delegate(&self, expiry: Duration) -> DelegatedRenewer {
         let at_ns = &self.0.at_ns;
         let _ = at_ns.compare_exchange(NOT_DELEGATED, nanoseconds(expiry), Ordering::AcqRel, Ordering::Acquire);
-        Renewer(self.0.clone())
+        DelegatedRenewer(self.0.clone())
     }
 
     /// The lease's expiry as the serve cores renew it, or `None` if renewal is not delegated to them.
@@ -58,13 +58,13 @@ impl RenewalDelegation {
         decode_expiry(self.0.at_ns.swap(NOT_DELEGATED, Ordering::AcqRel))
     }
 
-    /// See [`Renewer::renew`].
+    /// See [`DelegatedRenewer::renew`].
     pub fn renew(&self, now: Duration) -> Option<i64> {
         self.0.renew(now)
     }
 }
 
-impl Drop for RenewalDelegation {
+impl Drop for DelegatedLeaseExpiry {
     fn drop(&mut self) {
         self.reclaim();
     }
@@ -74,7 +74,7 @@ fn decode_expiry(at_ns: u64) -> Option<Duration> {
     (at_ns != NOT_DELEGATED).then(|| Duration::from_nanos(at_ns))
 }
 
-impl SharedExpiry {
+impl SharedLeaseExpiry {
     fn renew(&self, now: Duration) -> Option<i64> {
         let now_ns = nanoseconds(now);
         let ttl_ns = self.ttl_s.unsigned_abs().saturating_mul(1_000_000_000);
@@ -88,7 +88,7 @@ impl SharedExpiry {
     }
 }
 
-impl Renewer {
+impl DelegatedRenewer {
     /// Renews the lease from `now`, on the lessor's clock, and returns its TTL in seconds. `None` if the lease has
     /// expired or was reclaimed; the caller must then go to the lessor.
     pub fn renew(&self, now: Duration) -> Option<i64> {
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn renews_until_reclaimed_or_expired() {
-        let delegation = RenewalDelegation::new(10);
+        let delegation = DelegatedLeaseExpiry::new(10);
         assert_eq!((delegation.expiry(), delegation.renew(at(0))), (None, None));
         let renewer = delegation.delegate(at(10));
         assert_eq!(renewer.renew(at(9)), Some(10));
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn concurrent_reclaim_loses_no_successful_renewal() {
         const TTL_S: u64 = 10;
-        let delegation = RenewalDelegation::new(TTL_S as i64);
+        let delegation = DelegatedLeaseExpiry::new(TTL_S as i64);
         let newest = &AtomicU64::new(0);
         std::thread::scope(|scope| {
             let cores = [(); 2].map(|()| {

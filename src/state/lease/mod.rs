@@ -15,14 +15,14 @@ use crate::limits::{LEASE_REVOKE_RATE_PER_SECOND, LEASE_REVOKE_RETRY, LEASE_TIME
 use crate::proto::leasepb;
 use crate::state::error::StateError;
 use attached::AttachedKeys;
-use deadlines::Deadlines;
-use delegation::RenewalDelegation;
-pub use delegation::Renewer;
+use deadlines::LeaseDeadlineHeap;
+use delegation::DelegatedLeaseExpiry;
+pub use delegation::DelegatedRenewer;
 use indexmap::IndexMap;
 use prost::Message;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use takeover::LeaseTakeover;
+use takeover::NewLeaderLeaseRefresh;
 
 /// The longest time to live that can be granted, in seconds.
 pub const MAX_TTL_S: i64 = 9_000_000_000;
@@ -54,9 +54,9 @@ pub struct Lessor {
     /// Whether serve cores may renew leases.
     delegating: bool,
     /// Set from this member's election as leader until every lease that existed then has an expiry.
-    takeover: Option<LeaseTakeover>,
-    expiries: Deadlines,
-    checkpoints: Deadlines,
+    takeover: Option<NewLeaderLeaseRefresh>,
+    expiries: LeaseDeadlineHeap,
+    checkpoints: LeaseDeadlineHeap,
     /// Leases that the next page store checkpoint has to write or delete.
     changed: BTreeSet<i64>,
 }
@@ -69,7 +69,7 @@ struct Lease {
     /// The expiry time; `None` on followers. May be outdated while renewal is delegated; use [`Lease::expiry`].
     expiry: Option<Duration>,
     /// The expiry shared with the serve cores, created when they are first allowed to renew the lease.
-    delegation: Option<RenewalDelegation>,
+    delegation: Option<DelegatedLeaseExpiry>,
     /// The time of this lease's current entry in the heap of expiry deadlines (`Lessor::expiries`).
     wake_at: Option<Duration>,
     /// The time of this lease's current entry in the heap of lease checkpoint deadlines (`Lessor::checkpoints`).
@@ -79,7 +79,7 @@ struct Lease {
 
 /// The result of [`Lessor::renew`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Renewal {
+pub enum LeaseRenewalResult {
     /// The lease was renewed for its full time to live.
     Renewed {
         /// The lease's time to live.
@@ -124,7 +124,7 @@ impl Lease {
     fn expiry(&self) -> Option<Duration> {
         self.delegation
             .as_ref()
-            .and_then(RenewalDelegation::expiry)
+            .and_then(DelegatedLeaseExpiry::expiry)
             .or(self.expiry)
     }
 
@@ -133,7 +133,7 @@ impl Lease {
         self.expiry = self
             .delegation
             .as_ref()
-            .and_then(RenewalDelegation::reclaim)
+            .and_then(DelegatedLeaseExpiry::reclaim)
             .or(self.expiry);
     }
 
@@ -275,26 +275,26 @@ impl Lessor {
     }
 
     /// Renews a lease from `now` on.
-    pub fn renew(&mut self, id: i64, now: Duration) -> Renewal {
+    pub fn renew(&mut self, id: i64, now: Duration) -> LeaseRenewalResult {
         if !self.primary {
-            return Renewal::NotPrimary;
+            return LeaseRenewalResult::NotPrimary;
         }
         let Some(lease) = self.leases.get_mut(&id) else {
-            return Renewal::NotFound;
+            return LeaseRenewalResult::NotFound;
         };
         if let Some(ttl_s) = lease.delegation.as_ref().and_then(|delegation| delegation.renew(now)) {
-            return Renewal::Renewed { ttl_s };
+            return LeaseRenewalResult::Renewed { ttl_s };
         }
         lease.reclaim();
         if lease.expiry.is_some_and(|expiry| expiry <= now) {
-            return Renewal::AwaitRevoke;
+            return LeaseRenewalResult::AwaitRevoke;
         }
         if lease.remaining_ttl_s > 0 && self.config.checkpoint_interval.is_some() {
-            return Renewal::ClearCheckpoint;
+            return LeaseRenewalResult::ClearCheckpoint;
         }
         let ttl_s = lease.ttl_s;
         self.refresh(id, now);
-        Renewal::Renewed { ttl_s }
+        LeaseRenewalResult::Renewed { ttl_s }
     }
 
     /// Enables or disables renewal by the serve cores.
@@ -306,14 +306,14 @@ impl Lessor {
 
     /// Returns a handle with which a serve core can renew the lease, if delegation is enabled. Leases that use
     /// checkpoints are never delegated, because their remaining TTL has to go through the log.
-    pub fn delegate(&mut self, id: i64) -> Option<Renewer> {
+    pub fn delegate(&mut self, id: i64) -> Option<DelegatedRenewer> {
         if !self.delegating || self.config.checkpoint_interval.is_some() {
             return None;
         }
         let lease = self.leases.get_mut(&id).filter(|lease| lease.remaining_ttl_s == 0)?;
         let delegation = lease
             .delegation
-            .get_or_insert_with(|| RenewalDelegation::new(lease.ttl_s));
+            .get_or_insert_with(|| DelegatedLeaseExpiry::new(lease.ttl_s));
         Some(delegation.delegate(lease.expiry?))
     }
 
@@ -357,7 +357,7 @@ impl Lessor {
         self.primary = true;
         let count = self.leases.len();
         let spreads = count >= LEASE_REVOKE_RATE_PER_SECOND;
-        self.takeover = (count > 0).then(|| LeaseTakeover::new(now, extend, count, spreads));
+        self.takeover = (count > 0).then(|| NewLeaderLeaseRefresh::new(now, extend, count, spreads));
     }
 
     /// Assigns expiries to the next batch of leases after this member became leader.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The progress of assigning lease expiries after this member became leader.
 #[derive(Debug)]
-pub(super) struct LeaseTakeover {
+pub(super) struct NewLeaderLeaseRefresh {
     /// When leadership began.
     pub began: Duration,
     /// The extra time that every lease gets after a leader change.
@@ -19,11 +19,11 @@ pub(super) struct LeaseTakeover {
     seconds: Option<ExpiriesPerSecond>,
 }
 
-impl LeaseTakeover {
+impl NewLeaderLeaseRefresh {
     /// Starts a new leader's takeover of the leases. `spreads` limits the expiries per second, so that they do not
     /// exceed the revocation rate.
-    pub fn new(began: Duration, extend: Duration, leases: usize, spreads: bool) -> LeaseTakeover {
-        LeaseTakeover {
+    pub fn new(began: Duration, extend: Duration, leases: usize, spreads: bool) -> NewLeaderLeaseRefresh {
+        NewLeaderLeaseRefresh {
             began,
             extend,
             left: leases,

@@ -62,18 +62,18 @@ fn expiry_and_renewal() {
     lessor.grant(1, 10, at(0)).unwrap();
     lessor.grant(2, 20, at(0)).unwrap();
     assert_eq!(lessor.ids(), [1, 2]);
-    assert_eq!(lessor.renew(1, at(9)), Renewal::Renewed { ttl_s: 10 });
+    assert_eq!(lessor.renew(1, at(9)), LeaseRenewalResult::Renewed { ttl_s: 10 });
     assert_eq!(lessor.expired(at(10), 10), [0; 0]);
     assert_eq!(lessor.expired(at(18), 10), [0; 0]);
     assert_eq!(lessor.expired(at(19), 10), [1]);
-    assert_eq!(lessor.renew(1, at(19)), Renewal::AwaitRevoke);
+    assert_eq!(lessor.renew(1, at(19)), LeaseRenewalResult::AwaitRevoke);
     assert_eq!(lessor.expired(at(19), 10), [0; 0], "returned only once");
     assert_eq!(lessor.expired(at(22), 10), [2, 1], "and again after three seconds");
     lessor.revoke(1);
-    assert_eq!(lessor.renew(1, at(22)), Renewal::NotFound);
+    assert_eq!(lessor.renew(1, at(22)), LeaseRenewalResult::NotFound);
     assert_eq!(lessor.expired(at(100), 10), [2]);
     lessor.demote();
-    assert_eq!(lessor.renew(2, at(100)), Renewal::NotPrimary);
+    assert_eq!(lessor.renew(2, at(100)), LeaseRenewalResult::NotPrimary);
     assert_eq!(lessor.expired(at(1000), 10), [0; 0]);
     assert_eq!(lessor.next_expiry(), None);
 }
@@ -87,12 +87,12 @@ fn delegated_renewal_extends_only_unexpired_leases() {
     let renewer = lessor.delegate(1).unwrap();
     assert_eq!(renewer.renew(at(9)), Some(10));
     assert_eq!(lessor.time_to_live(1, false, at(9)).unwrap().remaining_s, Some(10));
-    assert_eq!(lessor.renew(1, at(8)), Renewal::Renewed { ttl_s: 10 });
+    assert_eq!(lessor.renew(1, at(8)), LeaseRenewalResult::Renewed { ttl_s: 10 });
     assert_eq!(lessor.expired(at(18), 10), [0; 0]);
     assert_eq!(lessor.next_expiry(), Some(at(19)));
     assert_eq!(lessor.expired(at(19), 10), [1]);
     assert_eq!(renewer.renew(at(18)), None, "not even with an earlier clock reading");
-    assert_eq!(lessor.renew(1, at(19)), Renewal::AwaitRevoke);
+    assert_eq!(lessor.renew(1, at(19)), LeaseRenewalResult::AwaitRevoke);
     assert_eq!(lessor.expired(at(22), 10), [1]);
 }
 
@@ -220,9 +220,9 @@ fn checkpoints_keep_the_remainder_across_leaders() {
     lessor.demote();
     lessor.promote(at(2000), Duration::ZERO);
     assert_eq!(lessor.time_to_live(1, false, at(2000)).unwrap().remaining_s, Some(400));
-    assert_eq!(lessor.renew(1, at(2001)), Renewal::ClearCheckpoint);
+    assert_eq!(lessor.renew(1, at(2001)), LeaseRenewalResult::ClearCheckpoint);
     lessor.checkpoint(1, 0, at(2001));
-    assert_eq!(lessor.renew(1, at(2001)), Renewal::Renewed { ttl_s: 1000 });
+    assert_eq!(lessor.renew(1, at(2001)), LeaseRenewalResult::Renewed { ttl_s: 1000 });
     assert_eq!(lessor.time_to_live(1, false, at(2001)).unwrap().remaining_s, Some(1000));
 }
 
@@ -295,7 +295,10 @@ fn a_million_leases_renew_and_expire_with_bounded_work() {
     }
     let entries = lessor.expiries.len();
     for id in 1..=1_000_000 {
-        assert_eq!(lessor.renew(id, at(30)), Renewal::Renewed { ttl_s: 60 + id % 60 });
+        assert_eq!(
+            lessor.renew(id, at(30)),
+            LeaseRenewalResult::Renewed { ttl_s: 60 + id % 60 }
+        );
     }
     assert_eq!(lessor.expiries.len(), entries);
     let (mut calls, mut expired) = (0, 0);

@@ -2,16 +2,16 @@
 
 use crate::limits::{APPLY_BYTES_PER_COST, APPLY_SLICE_COST};
 use crate::mvcc::revision::Revision;
-use crate::mvcc::window::WindowView;
+use crate::mvcc::window::RecentEventsSnapshot;
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
 use crate::state::State;
-use crate::state::compare::RangeCompares;
+use crate::state::compare::TxnRangeCompareEvaluator;
 use crate::state::error::StateError;
-use crate::state::outcome::{OperationOutcome, RangeOutcome, TxnOutcome};
+use crate::state::outcome::{RangeOutcome, TxnOperationOutcome, TxnOutcome};
 use crate::state::plan::TxnStep;
-use crate::state::range::RangeRun;
+use crate::state::range::RangeEvaluator;
 use crate::state::read::Records;
-use crate::state::run::{Deletion, WriteContext};
+use crate::state::run::{RunningDeleteRange, WriteRevisionTracker};
 use bytes::Bytes;
 use std::collections::HashMap;
 
@@ -20,21 +20,21 @@ pub(crate) enum PendingTxn {
     /// Nothing is written yet, and the checks may still reject the transaction.
     Compare {
         request: Box<TxnRequest>,
-        comparing: RangeCompares,
-        records: CompareRecords,
+        comparing: TxnRangeCompareEvaluator,
+        records: TxnCompareKeyValues,
     },
     /// The transaction passed all checks and can no longer fail; its operations are being executed.
     Execute(TxnExecution),
 }
 
 /// The records that a transaction's compares and checks need, held until its branches are chosen.
-pub(crate) struct CompareRecords {
-    pub window: WindowView,
+pub(crate) struct TxnCompareKeyValues {
+    pub window: RecentEventsSnapshot,
     /// The records that were fetched because they are not in the in-memory event window.
     pub fetched: HashMap<Revision, Bytes>,
 }
 
-impl Records for CompareRecords {
+impl Records for TxnCompareKeyValues {
     fn record(&self, revision: Revision) -> Option<&[u8]> {
         match self.window.get(revision) {
             Some(record) => Some(record.stored()),
@@ -54,20 +54,20 @@ pub(crate) struct TxnExecution {
     steps: std::vec::IntoIter<TxnStep>,
     /// The (nested) transactions that are not finished, outermost first.
     open: Vec<TxnOutcome>,
-    current: Option<RunningOperation>,
+    current: Option<RunningTxnOperation>,
 }
 
 /// A transaction's operation that is in progress across several apply calls.
-enum RunningOperation {
-    Deletion(Deletion),
-    Range(Box<RangeRun>),
+enum RunningTxnOperation {
+    Deletion(RunningDeleteRange),
+    Range(Box<RangeEvaluator>),
 }
 
 impl PendingTxn {
     /// Starts applying a transaction by evaluating its range compares.
-    pub fn compare(request: TxnRequest, records: CompareRecords) -> PendingTxn {
+    pub fn compare(request: TxnRequest, records: TxnCompareKeyValues) -> PendingTxn {
         let request = Box::new(request);
-        let comparing = RangeCompares::new(&request);
+        let comparing = TxnRangeCompareEvaluator::new(&request);
         PendingTxn::Compare {
             request,
             comparing,
@@ -88,7 +88,7 @@ impl PendingTxn {
 impl State {
     pub(crate) fn run_txn(
         &mut self,
-        writing: &mut WriteContext,
+        writing: &mut WriteRevisionTracker,
         run: &mut PendingTxn,
         budget: &mut usize,
     ) -> Option<Result<TxnOutcome, StateError>> {
@@ -117,28 +117,28 @@ impl State {
 
     fn run_steps(
         &mut self,
-        writing: &mut WriteContext,
+        writing: &mut WriteRevisionTracker,
         run: &mut TxnExecution,
         budget: &mut usize,
     ) -> Option<TxnOutcome> {
         loop {
             let outcome = match run.current.take() {
-                Some(RunningOperation::Deletion(mut deletion)) => {
+                Some(RunningTxnOperation::Deletion(mut deletion)) => {
                     let Some(outcome) = self.run_deletion(writing, &mut deletion, budget) else {
-                        run.current = Some(RunningOperation::Deletion(deletion));
+                        run.current = Some(RunningTxnOperation::Deletion(deletion));
                         return None;
                     };
-                    OperationOutcome::Delete(outcome)
+                    TxnOperationOutcome::Delete(outcome)
                 }
-                Some(RunningOperation::Range(mut range)) => {
+                Some(RunningTxnOperation::Range(mut range)) => {
                     while !range.step(self.keys()) {
                         *budget = budget.saturating_sub(APPLY_SLICE_COST);
                         if *budget == 0 {
-                            run.current = Some(RunningOperation::Range(range));
+                            run.current = Some(RunningTxnOperation::Range(range));
                             return None;
                         }
                     }
-                    OperationOutcome::Range(RangeOutcome::Evaluated(range))
+                    TxnOperationOutcome::Range(RangeOutcome::Evaluated(range))
                 }
                 None if *budget == 0 => return None,
                 None => {
@@ -164,7 +164,7 @@ impl State {
 
     fn run_step(
         &mut self,
-        writing: &mut WriteContext,
+        writing: &mut WriteRevisionTracker,
         step: TxnStep,
         open: &mut Vec<TxnOutcome>,
         budget: &mut usize,
@@ -187,30 +187,33 @@ impl State {
                         ..left
                     });
                 }
-                OperationOutcome::Txn(left)
+                TxnOperationOutcome::Txn(left)
             }
             TxnStep::Delete(request) => {
-                return TxnStepResult::Started(RunningOperation::Deletion(Deletion::new(&request, writing.revision())));
+                return TxnStepResult::Started(RunningTxnOperation::Deletion(RunningDeleteRange::new(
+                    &request,
+                    writing.revision(),
+                )));
             }
             TxnStep::Range { request, writes_follow } => match begin_range(writing, &request, writes_follow) {
-                Ok(outcome) => OperationOutcome::Range(outcome),
-                Err(run) => return TxnStepResult::Started(RunningOperation::Range(run)),
+                Ok(outcome) => TxnOperationOutcome::Range(outcome),
+                Err(run) => return TxnStepResult::Started(RunningTxnOperation::Range(run)),
             },
             TxnStep::Put { request, inherited } => {
                 let before = self.window.appended_bytes();
                 let outcome = self.run_put(writing, &request, inherited.as_ref());
                 let bytes = self.window.appended_bytes() - before;
                 *budget = budget.saturating_sub(bytes as usize / APPLY_BYTES_PER_COST);
-                OperationOutcome::Put(outcome)
+                TxnOperationOutcome::Put(outcome)
             }
-            TxnStep::Empty => OperationOutcome::Empty,
+            TxnStep::Empty => TxnOperationOutcome::Empty,
         })
     }
 }
 
 enum TxnStepResult {
-    Operation(OperationOutcome),
-    Started(RunningOperation),
+    Operation(TxnOperationOutcome),
+    Started(RunningTxnOperation),
     Entered,
     Left(TxnOutcome),
 }
@@ -218,10 +221,10 @@ enum TxnStepResult {
 /// A range request sees the state at its position in the transaction. Between two writes no main revision identifies
 /// that state, so such a range must be evaluated now; the started evaluation is returned as `Err`.
 fn begin_range(
-    writing: &WriteContext,
+    writing: &WriteRevisionTracker,
     request: &RangeRequest,
     writes_follow: bool,
-) -> Result<RangeOutcome, Box<RangeRun>> {
+) -> Result<RangeOutcome, Box<RangeEvaluator>> {
     if !writing.wants_response {
         return Ok(RangeOutcome::Skipped);
     }
@@ -234,5 +237,5 @@ fn begin_range(
     if at_main <= writing.begin || !writes_follow {
         return Ok(RangeOutcome::Deferred { revision, at_main });
     }
-    Err(Box::new(RangeRun::resolved(request, revision, at_main)))
+    Err(Box::new(RangeEvaluator::resolved(request, revision, at_main)))
 }

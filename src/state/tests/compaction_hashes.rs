@@ -4,10 +4,10 @@ use super::harness::Member;
 use crate::mvcc::compactions::KvHash;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::pages::{RecordHead, RecordId};
+use crate::pages::{KeyVersionHeader, RecordId};
 use crate::proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest};
 use crate::proto::mvccpb::KeyValue;
-use crate::state::compaction_hash::{CompactionHasher, HashSource, StoredBytes, StoredRecord};
+use crate::state::compaction_hash::{CompactionHashSource, CompactionHasher, KeyValueHashInput, KeyVersionToHash};
 use bytes::Bytes;
 use prost::Message;
 use rand::{Rng, SeedableRng};
@@ -31,12 +31,12 @@ fn key_of(stored: &Bytes) -> Bytes {
 }
 
 /// Passes every second record with a value to the hasher as a checksum only, like large values in the page file.
-fn stored_bytes(stored: &[u8], revision: Revision) -> StoredBytes<'_> {
+fn stored_bytes(stored: &[u8], revision: Revision) -> KeyValueHashInput<'_> {
     let fields = KeyValueView::decode(stored).unwrap();
     if fields.value.is_empty() || revision.main % 2 == 0 {
-        return StoredBytes::Bytes(stored);
+        return KeyValueHashInput::Bytes(stored);
     }
-    let head = RecordHead {
+    let head = KeyVersionHeader {
         stored_length: 0,
         id: RecordId::new(revision.main, revision.sub),
         tombstone: false,
@@ -47,16 +47,20 @@ fn stored_bytes(stored: &[u8], revision: Revision) -> StoredBytes<'_> {
         value_length: fields.value.len(),
         value_checksum: None,
     };
-    StoredBytes::of_head(&head, crc32c::crc32c(fields.value), &mut Vec::new())
+    KeyValueHashInput::of_head(&head, crc32c::crc32c(fields.value), &mut Vec::new())
 }
 
-impl HashSource for ReadCountingHashSource<'_> {
+impl CompactionHashSource for ReadCountingHashSource<'_> {
     type Error = Infallible;
 
-    async fn read(&self, from: Revision, visit: &mut dyn FnMut(&StoredRecord<'_>) -> bool) -> Result<(), Infallible> {
+    async fn read(
+        &self,
+        from: Revision,
+        visit: &mut dyn FnMut(&KeyVersionToHash<'_>) -> bool,
+    ) -> Result<(), Infallible> {
         for (revision, (tombstone, stored)) in self.member.history().range(from..) {
             self.read.set(self.read.get() + 1);
-            let record = StoredRecord {
+            let record = KeyVersionToHash {
                 revision: *revision,
                 tombstone: *tombstone,
                 key: &key_of(stored),

@@ -1,7 +1,7 @@
 //! A test member: the state, a page store built from maps, and response encoding like that of a serve core.
 
 use crate::mvcc::compactions::KvHash;
-use crate::mvcc::index::RestoreBatch;
+use crate::mvcc::index::IndexRebuildBatch;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
@@ -10,14 +10,14 @@ use crate::proto::etcdserverpb::{
     self as pb, InternalRaftRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request, response_op::Response,
 };
 use crate::proto::mvccpb::KeyValue;
-use crate::state::compare::RangeCompares;
+use crate::state::compare::TxnRangeCompareEvaluator;
 use crate::state::hash::KvHasher;
 use crate::state::lease::LessorConfig;
-use crate::state::outcome::{self, OperationOutcome, RangeOutcome, TxnOutcome};
+use crate::state::outcome::{self, RangeOutcome, TxnOperationOutcome, TxnOutcome};
 use crate::state::plan::{decide_compared, needed_by_txn};
-use crate::state::range::{Projection, RangeRun, ReadableRevisions};
-use crate::state::tests::model::EntryResponse;
-use crate::state::{CompactionProgress, Entry, Progress, State, StateError, StateRestorer};
+use crate::state::range::{RangeEvaluator, ReadableRevisions, ResponseFieldSelection};
+use crate::state::tests::model::ExpectedApplyResponse;
+use crate::state::{ApplyProgress, CommittedEntry, CompactionProgress, State, StateError, StateRestorer};
 use bytes::Bytes;
 use prost::Message;
 use std::cell::Cell;
@@ -64,7 +64,7 @@ impl Member {
         self.index += 1;
         let needs = self.state.required_records(request);
         let mut fetched = HashMap::new();
-        let entry = Entry {
+        let entry = CommittedEntry {
             index: self.index,
             term: 1,
             request,
@@ -74,7 +74,7 @@ impl Member {
         if !needs.is_empty() {
             // `needs` may list more records than apply uses, so try without them; if apply asks, it must ask for all.
             match self.state.apply(&entry, &fetched, self.budget) {
-                Progress::NeedsRecords(missing) => {
+                ApplyProgress::NeedsRecords(missing) => {
                     self.count(1);
                     assert_eq!(missing, needs);
                 }
@@ -98,39 +98,41 @@ impl Member {
         self.seen.set(seen);
     }
 
-    fn finish(&mut self, mut progress: Progress) -> outcome::Outcome {
+    fn finish(&mut self, mut progress: ApplyProgress) -> outcome::Outcome {
         loop {
             match progress {
-                Progress::Done(outcome) => {
+                ApplyProgress::Done(outcome) => {
                     self.view = self.state.publish(1, true, self.root.clone());
                     assert_eq!(outcome.revision, self.view.revision);
                     return outcome;
                 }
-                Progress::More => {
+                ApplyProgress::More => {
                     self.count(2);
                     progress = self.state.resume(self.budget);
                 }
-                Progress::NeedsRecords(needs) => panic!("{needs:?} were already provided"),
+                ApplyProgress::NeedsRecords(needs) => panic!("{needs:?} were already provided"),
             }
         }
     }
 
-    pub fn apply(&mut self, request: &InternalRaftRequest) -> Result<EntryResponse, StateError> {
+    pub fn apply(&mut self, request: &InternalRaftRequest) -> Result<ExpectedApplyResponse, StateError> {
         let outcome = self.apply_raw(request);
         Ok(match outcome.result? {
             outcome::ApplyResponse::Range(range) => {
-                EntryResponse::Range(self.render_range(request.range.as_ref().unwrap(), range))
+                ExpectedApplyResponse::Range(self.render_range(request.range.as_ref().unwrap(), range))
             }
-            outcome::ApplyResponse::Put(put) => EntryResponse::Put(self.render_put(&put)),
-            outcome::ApplyResponse::Delete(delete) => EntryResponse::Delete(self.render_delete(&delete)),
-            outcome::ApplyResponse::Txn(txn) => EntryResponse::Txn(self.render_txn(request.txn.as_ref().unwrap(), txn)),
-            _ => EntryResponse::Other,
+            outcome::ApplyResponse::Put(put) => ExpectedApplyResponse::Put(self.render_put(&put)),
+            outcome::ApplyResponse::Delete(delete) => ExpectedApplyResponse::Delete(self.render_delete(&delete)),
+            outcome::ApplyResponse::Txn(txn) => {
+                ExpectedApplyResponse::Txn(self.render_txn(request.txn.as_ref().unwrap(), txn))
+            }
+            _ => ExpectedApplyResponse::Other,
         })
     }
 
     /// Serves a range request from the published store view, bypassing the log.
     pub fn range(&self, request: &RangeRequest) -> Result<pb::RangeResponse, StateError> {
-        let run = RangeRun::new(request, self.readable())?;
+        let run = RangeEvaluator::new(request, self.readable())?;
         self.assert_streaming_matches(&run);
         Ok(self.run(run))
     }
@@ -140,7 +142,7 @@ impl Member {
         let pinned = self.state.index().pin();
         let needed = needed_by_txn(request, &pinned, self.view.revision);
         let fetched: HashMap<_, _> = needed.into_iter().map(|at| (at, self.stored(at))).collect();
-        let mut comparing = RangeCompares::new(request);
+        let mut comparing = TxnRangeCompareEvaluator::new(request);
         while !comparing.step(&pinned, self.view.revision, &fetched) {}
         let decided = decide_compared(request, &comparing, &pinned, self.readable(), &fetched)?;
         let ranges = decided
@@ -176,7 +178,7 @@ impl Member {
         KeyValue::decode(self.stored(at)).unwrap()
     }
 
-    fn run(&self, mut run: RangeRun) -> pb::RangeResponse {
+    fn run(&self, mut run: RangeEvaluator) -> pb::RangeResponse {
         while !run.step(&self.state.index().pin()) {}
         let values: Vec<_> = match run.needs_values() {
             true => run
@@ -188,12 +190,12 @@ impl Member {
         };
         let found = run.finish(|place| &values[place]);
         let kvs = found.rows.into_iter().map(|row| match found.projection {
-            Projection::Record => self.key_value(row.revision),
-            Projection::WithoutValue => KeyValue {
+            ResponseFieldSelection::Record => self.key_value(row.revision),
+            ResponseFieldSelection::WithoutValue => KeyValue {
                 value: Bytes::new(),
                 ..self.key_value(row.revision)
             },
-            Projection::FromIndex => KeyValue {
+            ResponseFieldSelection::FromIndex => KeyValue {
                 key: row.key.unwrap().into_vec().into(),
                 create_revision: row.create_revision,
                 mod_revision: row.revision.main,
@@ -211,7 +213,7 @@ impl Member {
 
     /// Streaming a range result in key order, a few key-values at a time, gives the same key-values, count and `more`
     /// as buffering it.
-    fn assert_streaming_matches(&self, run: &RangeRun) {
+    fn assert_streaming_matches(&self, run: &RangeEvaluator) {
         if !run.is_in_key_order() {
             return;
         }
@@ -231,7 +233,9 @@ impl Member {
 
     fn render_range(&self, request: &RangeRequest, range: RangeOutcome) -> pb::RangeResponse {
         match range {
-            RangeOutcome::Deferred { revision, at_main } => self.run(RangeRun::resolved(request, revision, at_main)),
+            RangeOutcome::Deferred { revision, at_main } => {
+                self.run(RangeEvaluator::resolved(request, revision, at_main))
+            }
             RangeOutcome::Evaluated(run) => {
                 self.count(0);
                 self.run(*run)
@@ -272,17 +276,19 @@ impl Member {
         }
     }
 
-    fn render_operation(&self, operation: &RequestOp, outcome: OperationOutcome) -> pb::ResponseOp {
+    fn render_operation(&self, operation: &RequestOp, outcome: TxnOperationOutcome) -> pb::ResponseOp {
         let response = match (operation.request.as_ref(), outcome) {
-            (Some(Request::RequestRange(request)), OperationOutcome::Range(range)) => {
+            (Some(Request::RequestRange(request)), TxnOperationOutcome::Range(range)) => {
                 Some(Response::ResponseRange(self.render_range(request, range)))
             }
-            (_, OperationOutcome::Put(put)) => Some(Response::ResponsePut(self.render_put(&put))),
-            (_, OperationOutcome::Delete(delete)) => Some(Response::ResponseDeleteRange(self.render_delete(&delete))),
-            (Some(Request::RequestTxn(request)), OperationOutcome::Txn(txn)) => {
+            (_, TxnOperationOutcome::Put(put)) => Some(Response::ResponsePut(self.render_put(&put))),
+            (_, TxnOperationOutcome::Delete(delete)) => {
+                Some(Response::ResponseDeleteRange(self.render_delete(&delete)))
+            }
+            (Some(Request::RequestTxn(request)), TxnOperationOutcome::Txn(txn)) => {
                 Some(Response::ResponseTxn(self.render_txn(request, txn)))
             }
-            (None, OperationOutcome::Empty) => None,
+            (None, TxnOperationOutcome::Empty) => None,
             (request, outcome) => panic!("{outcome:?} for {request:?}"),
         };
         pb::ResponseOp { response }
@@ -333,7 +339,7 @@ impl Member {
                 None => self.trees.remove(&(update.tree, update.key)),
             };
         }
-        let fields = crate::pages::StateFields {
+        let fields = crate::pages::StateMachineMetadata {
             revision: changes.revision,
             compact_revision: changes.compact_revision,
             applied_index: changes.applied_index,
@@ -349,7 +355,7 @@ impl Member {
         for ((tree, key), value) in &self.trees {
             restore.pair(*tree, key, value).unwrap();
         }
-        let mut batch = RestoreBatch::default();
+        let mut batch = IndexRebuildBatch::default();
         for (at, (tombstone, bytes)) in &self.records {
             let record = KeyValueView::decode(bytes).unwrap();
             batch.push(*at, &record, *tombstone).unwrap();

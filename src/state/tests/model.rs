@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A record of the history.
 #[derive(Clone, Debug)]
-pub struct Record {
+pub struct ModelKeyVersion {
     pub revision: Revision,
     pub tombstone: bool,
     pub kv: KeyValue,
@@ -22,7 +22,7 @@ pub struct Record {
 
 /// The response of an entry.
 #[derive(Clone, Debug, PartialEq)]
-pub enum EntryResponse {
+pub enum ExpectedApplyResponse {
     Range(pb::RangeResponse),
     Put(pb::PutResponse),
     Delete(pb::DeleteRangeResponse),
@@ -31,8 +31,8 @@ pub enum EntryResponse {
 }
 
 #[derive(Clone, Debug)]
-pub struct Model {
-    pub history: Vec<Record>,
+pub struct ReferenceKvStore {
+    pub history: Vec<ModelKeyVersion>,
     pub revision: i64,
     pub compact_revision: i64,
     /// The TTL of each lease, by ID.
@@ -48,9 +48,9 @@ fn header(revision: i64) -> Option<pb::ResponseHeader> {
     })
 }
 
-impl Model {
-    pub fn new() -> Model {
-        Model {
+impl ReferenceKvStore {
+    pub fn new() -> ReferenceKvStore {
+        ReferenceKvStore {
             history: Vec::new(),
             revision: 1,
             compact_revision: -1,
@@ -59,7 +59,7 @@ impl Model {
         }
     }
 
-    fn newest(&self, key: &[u8], at_main: i64) -> Option<&Record> {
+    fn newest(&self, key: &[u8], at_main: i64) -> Option<&ModelKeyVersion> {
         self.history
             .iter()
             .rfind(|record| record.kv.key == key && record.revision.main <= at_main)
@@ -180,7 +180,7 @@ impl Model {
                 request.lease
             },
         };
-        self.history.push(Record {
+        self.history.push(ModelKeyVersion {
             revision,
             tombstone: false,
             kv,
@@ -199,7 +199,7 @@ impl Model {
                 key: kv.key.clone(),
                 ..Default::default()
             };
-            self.history.push(Record {
+            self.history.push(ModelKeyVersion {
                 revision,
                 tombstone: true,
                 kv,
@@ -255,7 +255,7 @@ impl Model {
     fn execute(
         &mut self,
         request: &TxnRequest,
-        before: &Model,
+        before: &ReferenceKvStore,
         path: &mut impl Iterator<Item = bool>,
     ) -> pb::TxnResponse {
         let succeeded = path.next().unwrap();
@@ -291,26 +291,26 @@ impl Model {
         Ok(response)
     }
 
-    pub fn apply(&mut self, request: &InternalRaftRequest) -> Result<EntryResponse, StateError> {
+    pub fn apply(&mut self, request: &InternalRaftRequest) -> Result<ExpectedApplyResponse, StateError> {
         let answer = self.apply_one(request);
         self.revision = self.current();
         self.changes = 0;
         answer
     }
 
-    fn apply_one(&mut self, request: &InternalRaftRequest) -> Result<EntryResponse, StateError> {
+    fn apply_one(&mut self, request: &InternalRaftRequest) -> Result<ExpectedApplyResponse, StateError> {
         if let Some(range) = &request.range {
-            return self.range(range).map(EntryResponse::Range);
+            return self.range(range).map(ExpectedApplyResponse::Range);
         }
         if let Some(put) = &request.put {
             let kept = self.check_put(put)?;
-            return Ok(EntryResponse::Put(self.put(put, kept)));
+            return Ok(ExpectedApplyResponse::Put(self.put(put, kept)));
         }
         if let Some(delete) = &request.delete_range {
-            return Ok(EntryResponse::Delete(self.delete(delete)));
+            return Ok(ExpectedApplyResponse::Delete(self.delete(delete)));
         }
         if let Some(txn) = &request.txn {
-            return self.txn(txn).map(EntryResponse::Txn);
+            return self.txn(txn).map(ExpectedApplyResponse::Txn);
         }
         if let Some(compaction) = &request.compaction {
             if compaction.revision <= self.compact_revision {
@@ -336,7 +336,7 @@ impl Model {
                 });
             }
         }
-        Ok(EntryResponse::Other)
+        Ok(ExpectedApplyResponse::Other)
     }
 
     /// The keys of a lease, in order.
@@ -391,7 +391,8 @@ impl Model {
         };
         let (mut keep, stored) = (live(requested), self.stored());
         // A key that the requested revision deleted is not kept, even if that revision put it again.
-        let deleted = |record: &Record| record.tombstone && record.revision.main == requested && requested > compact;
+        let deleted =
+            |record: &ModelKeyVersion| record.tombstone && record.revision.main == requested && requested > compact;
         let deleted: BTreeSet<&Bytes> = self
             .history
             .iter()
@@ -407,7 +408,7 @@ impl Model {
         }
         let mut bytes = b"key".to_vec();
         for record in self.history.iter().filter(|record| stored.contains(&record.revision)) {
-            let Record {
+            let ModelKeyVersion {
                 revision,
                 tombstone,
                 kv,

@@ -1,7 +1,7 @@
 //! Sends random requests to the state and the model, and compares responses, history and hashes.
 
 use super::harness::Member;
-use super::model::Model;
+use super::model::ReferenceKvStore;
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{
     self as pb, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -16,13 +16,13 @@ use std::collections::BTreeSet;
 
 const KEYS: [&str; 7] = ["a", "ab", "b", "c", "d", "\0", "z\u{7f}"];
 
-struct Generator {
+struct RequestGenerator {
     random: ChaCha8Rng,
     revision: i64,
     compact_revision: i64,
 }
 
-impl Generator {
+impl RequestGenerator {
     fn chance(&mut self, percent: u32) -> bool {
         self.random.random_ratio(percent, 100)
     }
@@ -241,9 +241,9 @@ impl Generator {
 }
 
 struct MemberAndModel {
-    generator: Generator,
+    generator: RequestGenerator,
     member: Member,
-    model: Model,
+    model: ReferenceKvStore,
     /// Entries since the last checkpoint.
     log: Vec<InternalRaftRequest>,
 }
@@ -251,7 +251,7 @@ struct MemberAndModel {
 impl MemberAndModel {
     fn new(seed: u64) -> MemberAndModel {
         let random = ChaCha8Rng::seed_from_u64(seed);
-        let generator = Generator {
+        let generator = RequestGenerator {
             random,
             revision: 1,
             compact_revision: -1,
@@ -259,7 +259,7 @@ impl MemberAndModel {
         MemberAndModel {
             generator,
             member: Member::new(),
-            model: Model::new(),
+            model: ReferenceKvStore::new(),
             log: Vec::new(),
         }
     }

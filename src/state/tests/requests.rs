@@ -1,7 +1,7 @@
 //! Request builders, and shortcuts that apply one request to a test member.
 
 use super::harness::Member;
-use super::model::EntryResponse;
+use super::model::ExpectedApplyResponse;
 use crate::proto::etcdserverpb::{
     self as pb, AlarmMember, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
     request_op::Request, response_op::Response,
@@ -58,7 +58,7 @@ impl Member {
             put: Some(put),
             ..Default::default()
         })? {
-            EntryResponse::Put(response) => Ok(response),
+            ExpectedApplyResponse::Put(response) => Ok(response),
             answer => panic!("{answer:?}"),
         }
     }
@@ -68,7 +68,7 @@ impl Member {
             delete_range: Some(delete),
             ..Default::default()
         }) {
-            Ok(EntryResponse::Delete(response)) => response,
+            Ok(ExpectedApplyResponse::Delete(response)) => response,
             answer => panic!("{answer:?}"),
         }
     }
@@ -78,7 +78,7 @@ impl Member {
             txn: Some(txn),
             ..Default::default()
         })? {
-            EntryResponse::Txn(response) => Ok(response),
+            ExpectedApplyResponse::Txn(response) => Ok(response),
             answer => panic!("{answer:?}"),
         }
     }

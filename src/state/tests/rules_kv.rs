@@ -10,8 +10,8 @@ use crate::proto::etcdserverpb::{
 };
 use crate::state::outcome;
 use crate::state::plan::needed_by_txn;
-use crate::state::read::NoRecords;
-use crate::state::{Entry, Progress, StateError};
+use crate::state::read::NoPrefetchedValues;
+use crate::state::{ApplyProgress, CommittedEntry, StateError};
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -466,25 +466,25 @@ fn large_deletions_yield() {
         delete_range: Some(delete("key", "kez")),
         ..Default::default()
     };
-    let entry = Entry {
+    let entry = CommittedEntry {
         index: member.index + 1,
         term: 1,
         request: &request,
         wants_response: true,
         now: Duration::ZERO,
     };
-    let mut progress = member.state.apply(&entry, &NoRecords, 1500);
+    let mut progress = member.state.apply(&entry, &NoPrefetchedValues, 1500);
     let mut calls = 1;
     let done = loop {
         match progress {
-            Progress::More => {
+            ApplyProgress::More => {
                 assert_eq!(member.range(&range("key", "kez")).unwrap().count, 5000);
                 assert!(member.state.window().view().last().sub < 1500 * calls);
                 progress = member.state.resume(1500);
                 calls += 1;
             }
-            Progress::Done(outcome) => break outcome,
-            Progress::NeedsRecords(_) => panic!(),
+            ApplyProgress::Done(outcome) => break outcome,
+            ApplyProgress::NeedsRecords(_) => panic!(),
         }
     };
     assert!(calls >= 4);
@@ -508,15 +508,15 @@ fn apply_requests_records_missing_from_the_window() {
         ..Default::default()
     };
     assert_eq!(member.state.required_records(&request), [Revision::new(2, 0)]);
-    let entry = Entry {
+    let entry = CommittedEntry {
         index: member.index + 1,
         term: 1,
         request: &request,
         wants_response: true,
         now: Duration::ZERO,
     };
-    let progress = member.state.apply(&entry, &NoRecords, 100);
-    assert_eq!(progress, Progress::NeedsRecords(vec![Revision::new(2, 0)]));
+    let progress = member.state.apply(&entry, &NoPrefetchedValues, 100);
+    assert_eq!(progress, ApplyProgress::NeedsRecords(vec![Revision::new(2, 0)]));
     assert_eq!(member.state.applied_index(), member.index, "nothing happened");
     assert!(member.apply(&request).is_ok());
     assert_eq!(member.value("a").unwrap(), "1");

@@ -2,13 +2,13 @@
 
 use super::harness::Member;
 use super::requests::*;
-use crate::mvcc::index::RestoreBatch;
+use crate::mvcc::index::IndexRebuildBatch;
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{
     AlarmMember, InternalRaftRequest, PutRequest, RangeRequest, TxnRequest, request_op::Request,
 };
 use crate::proto::membershippb;
-use crate::state::lease::Renewal;
+use crate::state::lease::LeaseRenewalResult;
 use crate::state::members::Member as ClusterMember;
 use crate::state::outcome;
 use crate::state::{CompactionProgress, RestoreError, StateError, StateRestorer};
@@ -242,7 +242,10 @@ fn leases_expire_by_the_leaders_clock_and_the_log() {
     member.now = Duration::from_secs(11);
     assert_eq!(member.value("a").unwrap(), "", "apply never expires anything");
     assert_eq!(member.state.lessor_mut().expired(member.now, 500), [1]);
-    assert_eq!(member.state.lessor_mut().renew(1, member.now), Renewal::AwaitRevoke);
+    assert_eq!(
+        member.state.lessor_mut().renew(1, member.now),
+        LeaseRenewalResult::AwaitRevoke
+    );
     member.restart();
     assert_eq!(
         member.state.lessor_mut().expired(member.now, 500),
@@ -376,7 +379,7 @@ fn restore_rejects_corrupt_stores() {
         ..Default::default()
     };
     let batch = |revision, tombstone| {
-        let mut batch = RestoreBatch::default();
+        let mut batch = IndexRebuildBatch::default();
         batch.push(revision, &record, tombstone).unwrap();
         batch.sort();
         batch

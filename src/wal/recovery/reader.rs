@@ -8,7 +8,7 @@ use crate::io::buffer::{ALIGNMENT, AlignedBuffer, is_zero};
 use crate::io::disk::{Disk, FileId, OpenMode};
 use crate::limits::{WAL_READ_BYTES, WAL_SEGMENT_READ_BYTES_MAX};
 use crate::wal::record::RecordKind;
-use crate::wal::segment::{FramePosition, ScanResult, Scanner, SegmentName, SegmentWindow};
+use crate::wal::segment::{FramePosition, SegmentByteChunk, SegmentName, SegmentScanResult, SegmentScanner};
 use crate::wal::{Error, Options};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -56,8 +56,8 @@ impl Segment {
     }
 
     /// The part of the segment that is in memory.
-    pub fn window(&self) -> SegmentWindow<'_> {
-        SegmentWindow {
+    pub fn window(&self) -> SegmentByteChunk<'_> {
+        SegmentByteChunk {
             base: self.base,
             bytes: &self.bytes,
             file_length: self.length,
@@ -96,8 +96,8 @@ impl Segment {
         disk: &mut D,
         previous_crc: Option<u32>,
         mut visit: impl FnMut(FramePosition, RecordKind, &[u8]) -> Result<(), Error>,
-    ) -> Result<ScanResult, Error> {
-        let mut scanner = Scanner::new(self.name.sequence, previous_crc);
+    ) -> Result<SegmentScanResult, Error> {
+        let mut scanner = SegmentScanner::new(self.name.sequence, previous_crc);
         while !scanner.records(self.window(), &mut visit)? {
             self.slide(disk, scanner.last_mark().unwrap_or(0))?;
         }
@@ -110,7 +110,7 @@ impl Segment {
             if !is_zero(piece) || !is_zero(&rest) {
                 let base = offset - rest.len() as u64;
                 rest.extend_from_slice(piece);
-                scanner.remainder(SegmentWindow {
+                scanner.remainder(SegmentByteChunk {
                     base,
                     bytes: &rest,
                     file_length: self.length,

@@ -13,7 +13,7 @@ use crate::io::disk::{Disk, FileId, OpenMode, Operation};
 use crate::limits::{WAL_PIECE_BYTES, WAL_TORN_BYTES_MAX};
 use crate::wal::frame::{claimed_length, is_torn};
 use crate::wal::recovery::{Segment, allocate, corrupt, rename, sync};
-use crate::wal::segment::{ScanResult, SegmentWindow};
+use crate::wal::segment::{SegmentByteChunk, SegmentScanResult};
 use crate::wal::{Error, Options};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -35,7 +35,11 @@ pub struct TailRepair {
 }
 
 /// The torn tail of the last segment, if any. Fails if the corruption is not a torn write.
-pub fn torn_tail(segment: &Segment, scanned: &ScanResult, options: &Options) -> Result<Option<TailRepair>, Error> {
+pub fn torn_tail(
+    segment: &Segment,
+    scanned: &SegmentScanResult,
+    options: &Options,
+) -> Result<Option<TailRepair>, Error> {
     let Some(corruption) = &scanned.corruption else {
         return Ok(None);
     };
@@ -57,7 +61,7 @@ pub fn torn_tail(segment: &Segment, scanned: &ScanResult, options: &Options) -> 
 }
 
 /// Whether the frame at `offset` claims more than the file holds.
-fn is_torn_at_end(window: SegmentWindow<'_>, offset: u64) -> bool {
+fn is_torn_at_end(window: SegmentByteChunk<'_>, offset: u64) -> bool {
     let position = (offset - window.base) as usize;
     let length = claimed_length(window.bytes, position);
     length.is_none_or(|length| offset + length > window.file_length) || is_torn(window.bytes, position)
@@ -68,7 +72,7 @@ pub fn rewrite_tail<D: Disk + ?Sized>(
     disk: &mut D,
     directory: &Path,
     segment: &mut Segment,
-    scanned: &ScanResult,
+    scanned: &SegmentScanResult,
     repair: Option<&TailRepair>,
     options: &Options,
 ) -> Result<(), Error> {

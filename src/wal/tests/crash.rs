@@ -5,7 +5,7 @@ use crate::wal::record::{ConfState, Snapshot};
 
 /// An appended record.
 #[derive(Clone, Debug, PartialEq)]
-enum Record {
+enum AppendedWalRecord {
     Entry(Entry),
     State(HardState),
     Snapshot(Snapshot),
@@ -13,21 +13,21 @@ enum Record {
 
 /// The expected contents of a WAL after some records.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Model {
+struct ExpectedWalState {
     entries: Vec<Entry>,
     hard_state: HardState,
     snapshots: Vec<Snapshot>,
 }
 
-impl Model {
-    fn take(&mut self, record: &Record) {
+impl ExpectedWalState {
+    fn take(&mut self, record: &AppendedWalRecord) {
         match record {
-            Record::Entry(entry) => {
+            AppendedWalRecord::Entry(entry) => {
                 self.entries.truncate(entry.index as usize - 1);
                 self.entries.push(entry.clone());
             }
-            Record::State(state) => self.hard_state = *state,
-            Record::Snapshot(snapshot) => self.snapshots.push(snapshot.clone()),
+            AppendedWalRecord::State(state) => self.hard_state = *state,
+            AppendedWalRecord::Snapshot(snapshot) => self.snapshots.push(snapshot.clone()),
         }
     }
 
@@ -52,14 +52,14 @@ impl Model {
 
 /// A test run that records what was appended and what was acknowledged.
 struct CrashTestRun {
-    harness: Harness,
-    random: Random,
-    records: Vec<Record>,
+    harness: WalWriterFixture,
+    random: SeededRng,
+    records: Vec<AppendedWalRecord>,
     /// For each sync ticket, in issue order, how many records are durable once it completes.
     tickets: Vec<usize>,
     /// Records known to be durable.
     acknowledged: usize,
-    model: Model,
+    model: ExpectedWalState,
     applied: u64,
     options: Options,
 }
@@ -69,12 +69,12 @@ impl CrashTestRun {
         let mut disk = FaultyDisk::new(seed);
         disk.set_delay_us(1..400);
         CrashTestRun {
-            harness: Harness::new(disk, options.clone()),
-            random: Random::new(seed),
+            harness: WalWriterFixture::new(disk, options.clone()),
+            random: SeededRng::new(seed),
             records: Vec::new(),
             tickets: vec![0],
             acknowledged: 0,
-            model: Model::default(),
+            model: ExpectedWalState::default(),
             applied: 0,
             options,
         }
@@ -99,7 +99,7 @@ impl CrashTestRun {
             };
             entries.push(entry(term.max(1), index, length as usize));
         }
-        records.extend(entries.iter().cloned().map(Record::Entry));
+        records.extend(entries.iter().cloned().map(AppendedWalRecord::Entry));
         let mut hard_state = None;
         if !entries.is_empty() || self.random.coin() {
             let last = entries.last().map_or(last, |entry| entry.index);
@@ -109,7 +109,7 @@ impl CrashTestRun {
                 commit: commit + self.random.below(last - commit + 1),
             };
             hard_state = Some(state);
-            records.push(Record::State(state));
+            records.push(AppendedWalRecord::State(state));
         }
         let ticket = self.harness.writer.append(entries.iter().cloned(), hard_state.as_ref());
         self.note(ticket, records);
@@ -136,11 +136,11 @@ impl CrashTestRun {
             conf_state,
         };
         let ticket = self.harness.writer.save_snapshot(&snapshot);
-        self.note(ticket, vec![Record::Snapshot(snapshot)]);
+        self.note(ticket, vec![AppendedWalRecord::Snapshot(snapshot)]);
         self.harness.writer.release_to(index, u64::MAX);
     }
 
-    fn note(&mut self, ticket: SyncTicket, records: Vec<Record>) {
+    fn note(&mut self, ticket: AppendDurabilityTicket, records: Vec<AppendedWalRecord>) {
         for record in records {
             self.model.take(&record);
             self.records.push(record);
@@ -148,8 +148,8 @@ impl CrashTestRun {
         self.tickets.resize(ticket.0 as usize + 1, self.records.len());
     }
 
-    fn durable_model(&self) -> Model {
-        let mut model = Model::default();
+    fn durable_model(&self) -> ExpectedWalState {
+        let mut model = ExpectedWalState::default();
         self.records[..self.acknowledged]
             .iter()
             .for_each(|record| model.take(record));
@@ -197,7 +197,7 @@ impl CrashTestRun {
                 // Crash during recovery too.
                 disk.set_delay_us(1..10);
                 let mut again = disk.clone();
-                again.add_fault(crate::io::faulty::Fault {
+                again.add_fault(crate::io::faulty::DiskFaultRule {
                     operation: "",
                     path: String::new(),
                     skip: self.random.below(40),
@@ -232,7 +232,7 @@ impl CrashTestRun {
             disk.kill(self.random.bits());
         }
         let (recovered, survived) = self.recover(&mut disk)?;
-        self.harness = Harness {
+        self.harness = WalWriterFixture {
             disk,
             writer: recovered.writer,
         };

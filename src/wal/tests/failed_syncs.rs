@@ -3,15 +3,15 @@
 use super::*;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{OpenMode, Operation};
-use crate::io::faulty::Fault;
-use crate::wal::frame::{FRAME_HEADER, FrameWriter, MarkKey};
+use crate::io::faulty::DiskFaultRule;
+use crate::wal::frame::{BatchMarkerSecret, FRAME_HEADER, FrameWriter};
 use crate::wal::record::RecordKind;
 use crate::wal::segment::{SegmentName, write_head};
 
 /// Fails a recovery at the segment sync after `skip` successful ones. Only the process dies, so the dropped bytes stay
 /// readable in the page cache.
 fn fail_recovery_sync(disk: &mut FaultyDisk, options: &Options, skip: u64, seed: u64) {
-    disk.add_fault(Fault {
+    disk.add_fault(DiskFaultRule {
         operation: "sync",
         path: ".wal".into(),
         skip,
@@ -34,7 +34,7 @@ fn append_and_recover(
 ) -> (Vec<Entry>, Result<RecoveredWal, Error>) {
     let mut expected = recovered.entries;
     let next = expected.len() as u64 + 1;
-    let mut harness = Harness {
+    let mut harness = WalWriterFixture {
         writer: recovered.writer,
         disk,
     };
@@ -55,7 +55,7 @@ fn rule_1_bytes_dropped_by_a_failed_sync_are_rewritten_before_the_next_append() 
         };
         let mut survived = 0;
         for seed in 0..60 {
-            let mut harness = Harness::new(FaultyDisk::new(seed), options.clone());
+            let mut harness = WalWriterFixture::new(FaultyDisk::new(seed), options.clone());
             harness.put(1, 1, 3000);
             harness.flush();
             harness.put(1, 2, 6000);
@@ -83,7 +83,7 @@ fn rule_1_unsynced_truncation_is_repeated() {
     };
     let mut cuts = 0;
     for seed in 0..12 {
-        let mut harness = Harness::new(FaultyDisk::new(seed), options.clone());
+        let mut harness = WalWriterFixture::new(FaultyDisk::new(seed), options.clone());
         harness.put(1, 1, 3000);
         harness.flush();
         harness.put(1, 2, LARGE);
@@ -111,11 +111,18 @@ fn rule_1_unsynced_truncation_is_repeated() {
 #[test]
 fn rule_1_etcd_segment_is_rewritten_entirely() {
     for seed in 0..20 {
-        let mut harness = Harness::new(FaultyDisk::new(seed), options());
+        let mut harness = WalWriterFixture::new(FaultyDisk::new(seed), options());
         let name = SegmentName::default();
         let path = harness.segment_path(0);
         let mut bytes = vec![0; SEGMENT as usize];
-        let (head, crc) = write_head(&mut bytes, name, 0, &METADATA, &HardState::default(), MarkKey(1));
+        let (head, crc) = write_head(
+            &mut bytes,
+            name,
+            0,
+            &METADATA,
+            &HardState::default(),
+            BatchMarkerSecret(1),
+        );
         // The segment header without the format record, followed by unsynced entries.
         let format = head - FRAME_HEADER - 24;
         bytes[format..].fill(0);
@@ -143,7 +150,7 @@ fn rule_1_etcd_segment_is_rewritten_entirely() {
         fail_recovery_sync(&mut harness.disk, &options(), 0, seed);
         let recovered = reopen(&mut harness.disk, 0).unwrap();
         assert_eq!((recovered.entries.len(), recovered.repair), (8, None));
-        let mut harness = Harness {
+        let mut harness = WalWriterFixture {
             writer: recovered.writer,
             disk: harness.disk,
         };
@@ -159,7 +166,7 @@ fn rule_1_etcd_segment_is_rewritten_entirely() {
 fn rule_2_torn_tail_is_zeroed_again_after_a_failed_sync() {
     let mut cut = 0;
     for seed in 0..60 {
-        let mut harness = Harness::new(FaultyDisk::new(seed), options());
+        let mut harness = WalWriterFixture::new(FaultyDisk::new(seed), options());
         harness.put(1, 1, 3000);
         harness.flush();
         harness.put(1, 2, 9000);
@@ -194,7 +201,7 @@ fn padded_wal_recovers_on_a_full_disk_without_a_copy() {
     };
     let mut torn = 0;
     for seed in 0..20 {
-        let mut harness = Harness::new(FaultyDisk::new(seed), options.clone());
+        let mut harness = WalWriterFixture::new(FaultyDisk::new(seed), options.clone());
         harness.put(1, 1, 3000);
         harness.flush();
         harness.put(1, 2, 9000);

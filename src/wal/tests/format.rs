@@ -24,7 +24,7 @@ const ETCD_STATE: [u8; 24] = [
     0x01, 0x10, 0x07, 0x18, 0x00,
 ];
 
-fn segment_bytes(harness: &Harness, position: usize) -> Vec<u8> {
+fn segment_bytes(harness: &WalWriterFixture, position: usize) -> Vec<u8> {
     let volume = harness.disk.volume();
     let inode = volume.resolve(&harness.segment_path(position)).unwrap();
     volume.contents(inode).unwrap().to_vec()
@@ -32,7 +32,7 @@ fn segment_bytes(harness: &Harness, position: usize) -> Vec<u8> {
 
 #[test]
 fn bytes_match_etcd_apart_from_format_record_and_marks() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     let data: Vec<u8> = (0..97u8).map(|place| b'&' + place).collect();
     let entry = Entry {
         kind: 1,
@@ -74,7 +74,7 @@ fn bytes_match_etcd_apart_from_format_record_and_marks() {
 
 #[test]
 fn new_wal_is_empty_and_records_its_owner() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     assert_eq!(harness.disk.list(Path::new("/")).unwrap(), ["wal"]);
     harness.disk.power_cut(3);
     let recovered = reopen(&mut harness.disk, 0).unwrap();
@@ -100,7 +100,7 @@ fn creating_is_atomic_with_and_without_the_directory() {
                     .unwrap();
                 disk.call(Operation::SyncDirectory { path: "/".into() }).unwrap();
             }
-            let fault = crate::io::faulty::Fault {
+            let fault = crate::io::faulty::DiskFaultRule {
                 operation: "",
                 path: String::new(),
                 skip,
@@ -125,7 +125,7 @@ fn creating_is_atomic_with_and_without_the_directory() {
 
 #[test]
 fn an_entry_may_be_longer_than_a_batch_and_than_a_segment() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     let lengths = [100, 20_000, 70_000, 3_000_000, 5];
     for (index, length) in (1..).zip(lengths) {
         harness.put(1, index, length);
@@ -140,7 +140,7 @@ fn an_entry_may_be_longer_than_a_batch_and_than_a_segment() {
 
 #[test]
 fn segments_are_named_by_the_index_that_follows_and_open_with_the_hard_state() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     for index in 1..=40 {
         harness
             .writer
@@ -174,7 +174,7 @@ fn segments_are_named_by_the_index_that_follows_and_open_with_the_hard_state() {
 
 #[test]
 fn entry_at_an_old_index_truncates_the_log() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     for index in 1..=9 {
         harness.put(1, index, 10);
     }
@@ -195,7 +195,7 @@ fn entry_at_an_old_index_truncates_the_log() {
 
 #[test]
 fn installed_snapshot_replaces_earlier_entries() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     for index in 1..=5 {
         harness.put(1, index, 10);
     }
@@ -217,7 +217,7 @@ fn installed_snapshot_replaces_earlier_entries() {
         "the snapshot is not known to be committed"
     );
 
-    let mut harness = Harness {
+    let mut harness = WalWriterFixture {
         writer: uncommitted.writer,
         disk: harness.disk,
     };
@@ -230,7 +230,7 @@ fn installed_snapshot_replaces_earlier_entries() {
     );
     assert_eq!(installed.snapshots.last(), Some(&snapshot));
 
-    let mut harness = Harness {
+    let mut harness = WalWriterFixture {
         writer: installed.writer,
         disk: harness.disk,
     };
@@ -242,7 +242,7 @@ fn installed_snapshot_replaces_earlier_entries() {
 
 #[test]
 fn appends_queue_only_while_a_batch_is_in_flight() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     harness.settle();
     harness.disk.set_delay_us(100..101);
     harness.disk.clear_events();
@@ -284,10 +284,10 @@ fn a_batch_is_bounded_and_an_append_is_durable_when_all_of_it_is() {
         segment_bytes: 64 << 20,
         ..options()
     };
-    let mut harness = Harness::new(FaultyDisk::new(1), options);
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options);
     let entries: Vec<Entry> = (1..=30).map(|index| entry(1, index, 100_000)).collect();
     let ticket = harness.writer.append(entries.iter().cloned(), None);
-    let mut through = SyncTicket(0);
+    let mut through = AppendDurabilityTicket(0);
     let mut batches = 0;
     while !harness.writer.is_idle() {
         for persisted in harness.step().unwrap() {
@@ -314,7 +314,7 @@ proptest! {
     ) {
         static SEGMENT: std::sync::OnceLock<Vec<u8>> = std::sync::OnceLock::new();
         let segment = SEGMENT.get_or_init(|| {
-            let mut harness = Harness::new(FaultyDisk::new(1), options());
+            let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
             for index in 1..=20 {
                 harness.writer.append([entry(1, index, 100)], Some(&state(1, index)));
                 harness.flush();
@@ -331,7 +331,7 @@ proptest! {
 }
 
 /// All entries from `low` on, read back from the WAL.
-fn read_back(harness: &mut Harness, low: u64) -> Vec<Entry> {
+fn read_back(harness: &mut WalWriterFixture, low: u64) -> Vec<Entry> {
     let mut entries: Vec<Entry> = Vec::new();
     while let Some(mut reading) = harness.writer.read_back(low + entries.len() as u64, u64::MAX) {
         let before = entries.len();
@@ -352,9 +352,9 @@ fn read_back_skips_replaced_entries() {
         segment_bytes: 256 << 10,
         ..options()
     };
-    let mut harness = Harness::new(FaultyDisk::new(1), options.clone());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options.clone());
     let mut model: Vec<Entry> = Vec::new();
-    let mut random = Random::new(9);
+    let mut random = SeededRng::new(9);
     for round in 1..400 {
         let first = match random.below(5) {
             0 => 1 + model.len() as u64 - random.below(model.len() as u64 / 4 + 1),
@@ -377,7 +377,7 @@ fn read_back_skips_replaced_entries() {
     }
     assert!(harness.writer.segments().len() > 10);
     let recovered = recover(&mut harness.disk, Path::new(DIRECTORY), options, 0, 0).unwrap();
-    let mut harness = Harness {
+    let mut harness = WalWriterFixture {
         writer: recovered.writer,
         disk: harness.disk,
     };
@@ -422,7 +422,7 @@ fn truncated_last_segment_is_refused_at_any_length() {
             pad_batches,
             ..options()
         };
-        let mut harness = Harness::new(FaultyDisk::new(1), options.clone());
+        let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options.clone());
         for index in 1..=3 {
             harness.put(1, index, 3000);
             harness.flush();

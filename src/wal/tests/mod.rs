@@ -8,11 +8,12 @@ mod space;
 mod tracker;
 
 use super::{
-    Entry, Error, HardState, Metadata, Options, PersistedBatch, RecoveredWal, SyncTicket, Writer, create, recover,
+    AppendDurabilityTicket, Entry, Error, HardState, Metadata, Options, PersistedBatch, RecoveredWal, Writer, create,
+    recover,
 };
-use crate::io::disk::{Completion, Disk};
+use crate::io::disk::{Disk, DiskCompletion};
 use crate::io::faulty::FaultyDisk;
-use crate::io::medium::Random;
+use crate::io::medium::SeededRng;
 use bytes::Bytes;
 use std::path::Path;
 use std::time::Duration;
@@ -32,16 +33,16 @@ fn options() -> Options {
 }
 
 /// A writer on a faulty disk.
-struct Harness {
+struct WalWriterFixture {
     disk: FaultyDisk,
     writer: Writer,
 }
 
-impl Harness {
-    fn new(disk: FaultyDisk, options: Options) -> Harness {
+impl WalWriterFixture {
+    fn new(disk: FaultyDisk, options: Options) -> WalWriterFixture {
         let mut disk = disk;
         let writer = create(&mut disk, Path::new(DIRECTORY), METADATA, options).unwrap();
-        Harness { disk, writer }
+        WalWriterFixture { disk, writer }
     }
 
     fn submit(&mut self) {
@@ -52,14 +53,14 @@ impl Harness {
     /// Submits the writer's due operations and waits for the next completion.
     fn step(&mut self) -> Result<Vec<PersistedBatch>, Error> {
         self.submit();
-        let mut completions: Vec<Completion> = Vec::new();
+        let mut completions: Vec<DiskCompletion> = Vec::new();
         if self.disk.in_flight() == 0 {
             let deadline = self.writer.deadline().map_or(0, |deadline| deadline.as_micros() as u64);
             self.disk.set_now(deadline.max(self.disk.now() + 1));
         }
         self.disk.wait(&mut completions);
         let mut persisted = Vec::new();
-        for Completion { token, result } in completions {
+        for DiskCompletion { token, result } in completions {
             assert!(self.writer.owns(token));
             persisted.extend(self.writer.completed(token, result)?);
         }
@@ -67,7 +68,7 @@ impl Harness {
     }
 
     /// Runs the writer until all appended records are durable.
-    fn flush(&mut self) -> SyncTicket {
+    fn flush(&mut self) -> AppendDurabilityTicket {
         for _ in 0..10_000 {
             if self.writer.is_idle() {
                 return self.writer.durable();
@@ -88,7 +89,7 @@ impl Harness {
         assert!(self.writer.is_idle());
     }
 
-    fn put(&mut self, term: u64, index: u64, length: usize) -> SyncTicket {
+    fn put(&mut self, term: u64, index: u64, length: usize) -> AppendDurabilityTicket {
         self.writer.append([entry(term, index, length)], None)
     }
 
@@ -105,7 +106,7 @@ impl Harness {
 
 /// An entry whose payload is determined by term and index, without zeros.
 fn entry(term: u64, index: u64, length: usize) -> Entry {
-    let mut random = Random::new(term << 32 | index);
+    let mut random = SeededRng::new(term << 32 | index);
     let data: Vec<u8> = (0..length).map(|_| random.bits() as u8 | 1).collect();
     Entry {
         kind: 0,

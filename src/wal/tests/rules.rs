@@ -2,15 +2,15 @@
 
 use super::*;
 use crate::io::disk::Operation;
-use crate::io::faulty::{Event, Fault};
-use crate::io::volume::Contents;
-use crate::wal::frame::MarkKey;
+use crate::io::faulty::{CompletedDiskOp, DiskFaultRule};
+use crate::io::volume::SparseFileContents;
+use crate::wal::frame::BatchMarkerSecret;
 use crate::wal::record::Metadata;
 use crate::wal::segment::{SegmentName, write_head};
 
 /// Writes three WAL batches of one entry each. Returns the offset where each begins, and where the last ends.
-fn three_batches(length: usize) -> (Harness, [u64; 4]) {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+fn three_batches(length: usize) -> (WalWriterFixture, [u64; 4]) {
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     let mut ends = [end(&harness); 4];
     for (place, index) in (1..=3).enumerate() {
         harness.put(1, index, length);
@@ -21,21 +21,21 @@ fn three_batches(length: usize) -> (Harness, [u64; 4]) {
 }
 
 /// The end offset of the last segment's records.
-fn end(harness: &Harness) -> u64 {
+fn end(harness: &WalWriterFixture) -> u64 {
     let bytes = contents(&harness.disk, &last_path(harness)).to_vec();
     let last = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
     last.next_multiple_of(8) as u64
 }
 
-fn last_path(harness: &Harness) -> std::path::PathBuf {
+fn last_path(harness: &WalWriterFixture) -> std::path::PathBuf {
     harness.segment_path(harness.writer.segments().len() - 1)
 }
 
-fn contents<'a>(disk: &'a FaultyDisk, path: &Path) -> &'a Contents {
+fn contents<'a>(disk: &'a FaultyDisk, path: &Path) -> &'a SparseFileContents {
     disk.volume().contents(disk.volume().resolve(path).unwrap()).unwrap()
 }
 
-fn flip(contents: &mut Contents, offset: u64) {
+fn flip(contents: &mut SparseFileContents, offset: u64) {
     let mut byte = [0];
     contents.read(offset, &mut byte);
     contents.write(offset, &[byte[0] ^ 1]);
@@ -49,7 +49,7 @@ fn refusal(disk: &mut FaultyDisk) -> (std::path::PathBuf, u64, String) {
     }
 }
 
-fn position(events: &[Event], from: usize, wanted: impl Fn(&Event) -> bool) -> usize {
+fn position(events: &[CompletedDiskOp], from: usize, wanted: impl Fn(&CompletedDiskOp) -> bool) -> usize {
     from + events[from..]
         .iter()
         .position(wanted)
@@ -65,7 +65,7 @@ fn rule_1_cached_data_is_synced_before_recovery_returns_it() {
         };
         let mut lost = 0;
         for seed in 0..100 {
-            let mut harness = Harness::new(FaultyDisk::new(seed), super::options());
+            let mut harness = WalWriterFixture::new(FaultyDisk::new(seed), super::options());
             harness.put(1, 1, 3000);
             harness.submit();
             harness.disk.kill(seed);
@@ -82,7 +82,7 @@ fn rule_1_cached_data_is_synced_before_recovery_returns_it() {
 
 #[test]
 fn rule_1_cached_segment_name_is_synced_before_writes_are_acknowledged() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     harness.disk.set_delay_us(1..50);
     let mut index = 0;
     while !harness
@@ -100,7 +100,7 @@ fn rule_1_cached_segment_name_is_synced_before_writes_are_acknowledged() {
     let recovered = reopen(&mut harness.disk, 0).unwrap();
     assert_eq!(recovered.writer.segments().len(), 2, "the name is there");
     let last = recovered.writer.last_index();
-    let mut harness = Harness {
+    let mut harness = WalWriterFixture {
         writer: recovered.writer,
         disk: harness.disk,
     };
@@ -117,7 +117,7 @@ fn rule_2_corruption_before_a_mark_fails_startup_with_file_and_offset() {
     let (harness, starts) = three_batches(2000);
     for batch in 0..2 {
         // A flipped bit, and a sector of zeros as a torn write would leave it.
-        let changes: [fn(&mut Contents, u64); 2] = [
+        let changes: [fn(&mut SparseFileContents, u64); 2] = [
             |contents, start| flip(contents, start + 1000),
             |contents, start| contents.write((start + 1000) / 512 * 512, &[0; 512]),
         ];
@@ -186,7 +186,7 @@ fn rule_2_torn_tail_is_zeroed_and_synced_before_the_first_append() {
         "zeros, and durable"
     );
 
-    let mut harness = Harness {
+    let mut harness = WalWriterFixture {
         writer: recovered.writer,
         disk: harness.disk,
     };
@@ -231,7 +231,7 @@ fn rule_2_client_data_never_looks_like_a_mark() {
 
 #[test]
 fn rule_3_the_tail_block_is_rewritten_with_an_identical_prefix() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     let mut before = contents(&harness.disk, &last_path(&harness)).to_vec();
     for index in 1..40 {
         let end = end(&harness) as usize;
@@ -250,7 +250,7 @@ fn after_a_shorn_block(pad_batches: bool) -> Result<RecoveredWal, Error> {
         pad_batches,
         ..options()
     };
-    let mut harness = Harness::new(FaultyDisk::new(1), options.clone());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options.clone());
     harness.put(1, 1, 100);
     harness.flush();
     let path = last_path(&harness);
@@ -282,19 +282,19 @@ fn rule_3_a_medium_that_shears_blocks_needs_padded_batches() {
 
 #[test]
 fn rule_4_segment_is_preallocated_and_durably_renamed_before_its_first_batch() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     harness.disk.clear_events();
     for index in 1..=12 {
         harness.put(1, index, 3000);
         harness.flush();
     }
     assert_eq!(harness.writer.segments().len(), 2);
-    let events: Vec<Event> = harness.disk.events().iter().cloned().collect();
+    let events: Vec<CompletedDiskOp> = harness.disk.events().iter().cloned().collect();
     let temporary = Path::new(DIRECTORY).join("0.tmp");
     let (old, new) = (harness.segment_path(0), harness.segment_path(1));
     let on = |path: &Path, operation: &'static str| {
         let path = path.to_path_buf();
-        move |event: &Event| event.path == path && event.operation == operation
+        move |event: &CompletedDiskOp| event.path == path && event.operation == operation
     };
     let opened = position(&events, 0, on(&temporary, "open"));
     let allocated = position(&events, opened, on(&temporary, "allocate"));
@@ -345,7 +345,7 @@ fn rule_4_an_empty_segment_after_the_last_is_dropped_and_its_number_used_again()
                 .unwrap_err()
                 .is_not_found()
         );
-        let mut harness = Harness {
+        let mut harness = WalWriterFixture {
             writer: recovered.writer,
             disk: harness.disk,
         };
@@ -357,7 +357,7 @@ fn rule_4_an_empty_segment_after_the_last_is_dropped_and_its_number_used_again()
 
 #[test]
 fn missing_foreign_or_unchained_segment_fails_startup() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     (1..=60).for_each(|index| {
         harness.put(1, index, 2000);
         harness.flush();
@@ -392,7 +392,14 @@ fn missing_foreign_or_unchained_segment_fails_startup() {
         let scanned = crate::wal::segment::scan(&bytes, 0, None, |_, _, _| Ok::<_, Error>(()));
         scanned.unwrap().crc
     };
-    write_head(&mut head, names[1], crc, &other, &HardState::default(), MarkKey(1));
+    write_head(
+        &mut head,
+        names[1],
+        crc,
+        &other,
+        &HardState::default(),
+        BatchMarkerSecret(1),
+    );
     foreign.tamper(&second, |contents| contents.write(0, &head));
     let (path, _, reason) = refusal(&mut foreign);
     assert_eq!(path, second);
@@ -408,7 +415,7 @@ fn missing_foreign_or_unchained_segment_fails_startup() {
         crc ^ 1,
         &METADATA,
         &HardState::default(),
-        MarkKey(1),
+        BatchMarkerSecret(1),
     );
     unchained.tamper(&second, |contents| contents.write(0, &head));
     let reason = refusal(&mut unchained).2;
@@ -420,7 +427,7 @@ fn missing_foreign_or_unchained_segment_fails_startup() {
 
 #[test]
 fn corruption_in_an_earlier_segment_fails_startup() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     for index in 1..=20 {
         harness.put(1, index, 2500);
         harness.flush();
@@ -448,9 +455,9 @@ fn failed_operation_is_fatal_and_never_retried() {
         ("write", "0000000000000001", libc::EIO),
     ];
     for (operation, path, errno) in cases {
-        let mut harness = Harness::new(FaultyDisk::new(1), options());
+        let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
         harness.disk.set_delay_us(1..50);
-        harness.disk.add_fault(Fault {
+        harness.disk.add_fault(DiskFaultRule {
             operation,
             path: path.into(),
             skip: 0,
@@ -493,7 +500,7 @@ fn temporary_files_are_removed_at_recovery() {
     harness.disk.kill(1);
     let recovered = reopen(&mut harness.disk, 0).unwrap();
     assert_eq!(harness.disk.list(Path::new(DIRECTORY)).unwrap().len(), 1);
-    let mut harness = Harness {
+    let mut harness = WalWriterFixture {
         writer: recovered.writer,
         disk: harness.disk,
     };

@@ -1,12 +1,12 @@
 //! Disk space: running out of it, preallocation, and purging segments.
 
 use super::*;
-use crate::io::faulty::{Event, Fault};
+use crate::io::faulty::{CompletedDiskOp, DiskFaultRule};
 use crate::wal::segment::SegmentName;
 
 #[test]
 fn failed_preallocation_is_reported_and_retried_until_space_returns() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     harness.disk.set_capacity(Some(SEGMENT + 8192));
     harness.step().unwrap();
     while !harness.writer.no_space() {
@@ -35,16 +35,16 @@ fn failed_preallocation_is_reported_and_retried_until_space_returns() {
 
 #[test]
 fn full_disk_during_zeroing_is_not_fatal() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     harness.disk.clear_events();
-    harness.disk.add_fault(Fault {
+    harness.disk.add_fault(DiskFaultRule {
         operation: "write",
         path: "0.tmp".into(),
         skip: 0,
         times: 2,
         errno: libc::ENOSPC,
     });
-    harness.disk.add_fault(Fault {
+    harness.disk.add_fault(DiskFaultRule {
         operation: "open",
         path: "0.tmp".into(),
         skip: 0,
@@ -56,7 +56,7 @@ fn full_disk_during_zeroing_is_not_fatal() {
         harness.flush();
     }
     assert!(!harness.writer.no_space());
-    let errors: Vec<&Event> = harness
+    let errors: Vec<&CompletedDiskOp> = harness
         .disk
         .events()
         .iter()
@@ -68,7 +68,7 @@ fn full_disk_during_zeroing_is_not_fatal() {
 
 #[test]
 fn rule_5_only_released_segments_beyond_max_wals_are_purged() {
-    let mut harness = Harness::new(
+    let mut harness = WalWriterFixture::new(
         FaultyDisk::new(1),
         Options {
             max_wals: 2,
@@ -103,7 +103,7 @@ fn rule_5_only_released_segments_beyond_max_wals_are_purged() {
 
 #[test]
 fn segments_are_removed_one_by_one_so_that_no_gap_can_arise() {
-    let mut harness = Harness::new(
+    let mut harness = WalWriterFixture::new(
         FaultyDisk::new(1),
         Options {
             max_wals: 1,
@@ -139,7 +139,7 @@ fn segments_are_removed_one_by_one_so_that_no_gap_can_arise() {
 
 #[test]
 fn full_disk_purges_released_segments_despite_max_wals() {
-    let mut harness = Harness::new(
+    let mut harness = WalWriterFixture::new(
         FaultyDisk::new(1),
         Options {
             max_wals: 0,
@@ -168,7 +168,7 @@ fn segments_for_followers_are_kept_until_the_disk_is_full() {
         max_wals: 1,
         ..options()
     };
-    let mut harness = Harness::new(FaultyDisk::new(1), options);
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options);
     (1..=40).for_each(|index| {
         harness.put(1, index, 3000);
         harness.flush();
@@ -190,7 +190,7 @@ fn segments_for_followers_are_kept_until_the_disk_is_full() {
 
 #[test]
 fn a_fast_log_is_trimmed_as_fast_as_it_grows() {
-    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     for index in 1..=400 {
         harness.put(1, index, 3000);
         harness.flush();
@@ -203,12 +203,12 @@ fn a_fast_log_is_trimmed_as_fast_as_it_grows() {
 
 /// Fills three segments with batches of `length` bytes, checking recovery from power loss on the way. Returns the bytes
 /// zeroed by preallocation per byte of WAL.
-fn preallocation_zeros_ratio(length: usize, fault: Option<Fault>) -> f64 {
+fn preallocation_zeros_ratio(length: usize, fault: Option<DiskFaultRule>) -> f64 {
     let options = Options {
         segment_bytes: 4 << 20,
         ..options()
     };
-    let mut harness = Harness::new(FaultyDisk::new(1), options.clone());
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options.clone());
     fault.into_iter().for_each(|fault| harness.disk.add_fault(fault));
     harness.disk.clear_events();
     let count = 3 * options.segment_bytes / length as u64;
@@ -228,7 +228,7 @@ fn preallocation_zeros_ratio(length: usize, fault: Option<Fault>) -> f64 {
 
 #[test]
 fn rule_4_large_batches_skip_zeroing_if_fallocate_is_supported() {
-    let unsupported = Fault {
+    let unsupported = DiskFaultRule {
         operation: "allocate",
         path: ".tmp".into(),
         skip: 0,

@@ -2,38 +2,38 @@
 
 use super::*;
 use crate::io::disk::Operation;
-use crate::io::faulty::Fault;
-use crate::wal::{Tracker, TrackerError};
+use crate::io::faulty::DiskFaultRule;
+use crate::wal::{IncompleteWalError, NewestSegmentFile};
 
 const SNAP: &str = "/snap";
 
-fn check(disk: &mut FaultyDisk) -> Result<Tracker, TrackerError> {
-    Tracker::open(disk, Path::new(SNAP), Path::new(DIRECTORY))
+fn check(disk: &mut FaultyDisk) -> Result<NewestSegmentFile, IncompleteWalError> {
+    NewestSegmentFile::open(disk, Path::new(SNAP), Path::new(DIRECTORY))
 }
 
-fn untracked(seed: u64) -> Harness {
+fn untracked(seed: u64) -> WalWriterFixture {
     let mut disk = FaultyDisk::new(seed);
     disk.call(Operation::CreateDirectory { path: SNAP.into() }).unwrap();
     disk.set_delay_us(1..400);
-    Harness::new(disk, options())
+    WalWriterFixture::new(disk, options())
 }
 
-fn tracked(seed: u64) -> Harness {
+fn tracked(seed: u64) -> WalWriterFixture {
     let mut harness = untracked(seed);
     harness.writer.track(check(&mut harness.disk).unwrap());
     harness
 }
 
 /// Restarts the WAL as the server does, with the check for lost segments.
-fn restart(mut disk: FaultyDisk) -> Harness {
+fn restart(mut disk: FaultyDisk) -> WalWriterFixture {
     let tracker = check(&mut disk).unwrap();
     disk.call(Operation::SyncDirectory { path: SNAP.into() }).unwrap();
     let mut writer = reopen(&mut disk, 0).unwrap().writer;
     writer.track(tracker);
-    Harness { disk, writer }
+    WalWriterFixture { disk, writer }
 }
 
-fn fill(harness: &mut Harness, segments: usize) {
+fn fill(harness: &mut WalWriterFixture, segments: usize) {
     while harness.writer.segments().len() < segments {
         harness.put(1, harness.writer.last_index() + 1, 5000);
         harness.flush();
@@ -41,7 +41,7 @@ fn fill(harness: &mut Harness, segments: usize) {
 }
 
 /// The error of a startup after a power cut and the loss of the last `count` segments.
-fn without_last(harness: &Harness, count: usize) -> Option<TrackerError> {
+fn without_last(harness: &WalWriterFixture, count: usize) -> Option<IncompleteWalError> {
     let mut disk = harness.disk.after_power_cut(1);
     for position in (0..harness.writer.segments().len()).rev().take(count) {
         let path = harness.segment_path(position);
@@ -53,7 +53,7 @@ fn without_last(harness: &Harness, count: usize) -> Option<TrackerError> {
 #[test]
 fn crash_at_any_step_is_accepted_and_loss_of_an_acknowledged_batch_is_not() {
     for seed in 0..10 {
-        let (mut harness, mut random) = (tracked(seed), Random::new(seed));
+        let (mut harness, mut random) = (tracked(seed), SeededRng::new(seed));
         while harness.writer.segments().len() < 5 {
             if harness.writer.is_idle() {
                 harness.put(1, harness.writer.last_index() + 1, 5000);
@@ -79,9 +79,15 @@ fn any_number_of_lost_last_segments_is_refused() {
     assert!(without_last(&harness, 0).is_none());
     for count in [1, 2] {
         let error = without_last(&harness, count);
-        assert!(matches!(error, Some(TrackerError::SegmentMissing { .. })), "{error:?}");
+        assert!(
+            matches!(error, Some(IncompleteWalError::SegmentMissing { .. })),
+            "{error:?}"
+        );
     }
-    assert!(matches!(without_last(&harness, 3), Some(TrackerError::NoWal { .. })));
+    assert!(matches!(
+        without_last(&harness, 3),
+        Some(IncompleteWalError::NoWal { .. })
+    ));
 }
 
 #[test]
@@ -96,7 +102,10 @@ fn last_segment_truncated_or_zeroed_within_its_head_is_refused() {
                 contents.truncate(length);
             });
             let error = check(&mut disk).unwrap_err();
-            assert!(matches!(error, TrackerError::HeadCorrupt { .. }), "{kept}: {error}");
+            assert!(
+                matches!(error, IncompleteWalError::HeadCorrupt { .. }),
+                "{kept}: {error}"
+            );
         }
     }
 }
@@ -118,7 +127,7 @@ fn wal_written_without_the_tracker_opens_and_is_tracked_again() {
         fill(&mut harness, 2);
         let mut disk = harness.disk.after_power_cut(1);
         let writer = reopen(&mut disk, 0).unwrap().writer;
-        let mut old_release = Harness { disk, writer };
+        let mut old_release = WalWriterFixture { disk, writer };
         fill(&mut old_release, 4);
         let mut harness = restart(old_release.disk.after_power_cut(2));
         harness.settle();
@@ -130,7 +139,7 @@ fn wal_written_without_the_tracker_opens_and_is_tracked_again() {
 fn full_data_disk_or_removed_tracker_file_does_not_stop_the_wal() {
     let mut harness = tracked(1);
     fill(&mut harness, 2);
-    harness.disk.add_fault(Fault {
+    harness.disk.add_fault(DiskFaultRule {
         operation: "rename",
         path: "last-wal".to_string(),
         skip: 0,

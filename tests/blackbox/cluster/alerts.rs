@@ -10,14 +10,14 @@ use ringd::proto::etcdserverpb as pb;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use self::rules::{Scrape, firing};
+use self::rules::{MetricsScrape, firing};
 use crate::support::{
     block_on,
     cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd,
     grpc::{Channel, Status},
-    pass_through::PassThrough,
-    proxy::Proxies,
+    pass_through::PassThroughFuseMount,
+    proxy::PeerTrafficProxies,
     server::{Program, Server},
 };
 
@@ -31,9 +31,9 @@ const PROBE_WAIT: Duration = Duration::from_millis(4500);
 async fn expect(members: &[Server], expected: &[&str], cause: impl AsyncFn()) {
     let deadline = Instant::now() + CLUSTER_TIMEOUT;
     loop {
-        let before = Scrape::all(members);
+        let before = MetricsScrape::all(members);
         cause().await;
-        let fired = firing(&before, &Scrape::all(members));
+        let fired = firing(&before, &MetricsScrape::all(members));
         if fired == expected {
             return;
         }
@@ -83,7 +83,9 @@ fn leader_changes_and_member_loss_fire_alerts() {
         })
         .await;
         expect(&cluster.members, &[], async || sleep(PROBE_WAIT).await).await;
-        Scrape::all(&cluster.members).iter().for_each(dashboards::expect_series);
+        MetricsScrape::all(&cluster.members)
+            .iter()
+            .for_each(dashboards::expect_series);
         let changes = async || {
             for member in [0, 1, 2, 0, 1, 2] {
                 cluster.transfer_leadership(member).await;
@@ -114,7 +116,7 @@ fn leader_changes_and_member_loss_fire_alerts() {
 #[test]
 fn slow_network_fires_alerts() {
     let mut cluster = Cluster::unstarted(&[Program::subject(); 2], &FLAGS);
-    let proxies = Proxies::between(&mut cluster);
+    let proxies = PeerTrafficProxies::between(&mut cluster);
     proxies.delay(Duration::from_millis(120));
     cluster.bootstrap();
     proxies.register_processes(&cluster);
@@ -146,7 +148,9 @@ async fn force_checkpoint(server: &Server) {
 
 #[test]
 fn slow_disk_fires_alerts() {
-    let Some(files) = PassThrough::mount() else { return };
+    let Some(files) = PassThroughFuseMount::mount() else {
+        return;
+    };
     let flags = [&FLAGS[..], &["--cores=1", "--memory-budget=64MiB"]].concat();
     let members = [Server::start_in(files.path(), Program::subject(), &flags)];
     block_on(async {
@@ -197,8 +201,8 @@ async fn put_hundred(channel: &Channel, number: usize) -> Result<pb::TxnResponse
 }
 
 /// The firing alerts, except the one that a loaded machine can cause by itself.
-fn firing_except_slow_requests(before: &[Scrape], members: &[Server]) -> Vec<&'static str> {
-    let mut fired = firing(before, &Scrape::all(members));
+fn firing_except_slow_requests(before: &[MetricsScrape], members: &[Server]) -> Vec<&'static str> {
+    let mut fired = firing(before, &MetricsScrape::all(members));
     fired.retain(|name| *name != "etcdGRPCRequestsSlow");
     fired
 }
@@ -227,7 +231,7 @@ fn exhausted_quota_fires_alerts() {
             sleep(Duration::from_millis(500)).await;
         };
         expect(&members, &[], read).await;
-        let before = Scrape::all(&members);
+        let before = MetricsScrape::all(&members);
         let mut number = 0;
         while put_hundred(&channel, number).await.is_ok() {
             number += 1;
@@ -259,7 +263,7 @@ fn fragmented_database_fires_alert() {
                 let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
             }
         }
-        let before = Scrape::all(&members);
+        let before = MetricsScrape::all(&members);
         assert_eq!(firing_except_slow_requests(&before, &members), [""; 0]);
         delete_all(&channel, "gone/").await;
         // The next checkpoint counts the deleted data as free space in the page file; later checkpoints reclaim it.

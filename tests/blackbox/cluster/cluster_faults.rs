@@ -15,7 +15,7 @@ mod replacement;
 mod standby;
 mod workload;
 
-use self::faults::Fault;
+use self::faults::LeaderFault;
 use crate::support::{number_from_environment, server::Program};
 
 /// The variable that sets how often each fault is injected.
@@ -23,12 +23,19 @@ const TIMES: &str = "RINGD_FAULTS";
 
 #[test]
 fn leader_kill_or_pause_keeps_guarantees() {
-    faults::run(&[Fault::Killed, Fault::Paused], number_from_environment(TIMES, 1));
+    faults::run(
+        &[LeaderFault::Killed, LeaderFault::Paused],
+        number_from_environment(TIMES, 1),
+    );
 }
 
 #[test]
 fn leader_partition_keeps_guarantees() {
-    let cuts = [Fault::Partitioned, Fault::OutgoingDropped, Fault::IncomingDropped];
+    let cuts = [
+        LeaderFault::Partitioned,
+        LeaderFault::OutgoingDropped,
+        LeaderFault::IncomingDropped,
+    ];
     faults::run(&cuts, number_from_environment(TIMES, 1));
 }
 

@@ -2,7 +2,7 @@
 
 use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
 use crate::support::conversion::{
-    LAZY_COMMITS, RootSession, describe, expect_keys, expect_same, export, kill_under_load, populate, ringctl,
+    LAZY_COMMITS, RootUserConnection, describe, expect_keys, expect_same, export, kill_under_load, populate, ringctl,
 };
 use crate::support::exited::ProcessOutput;
 use crate::support::grpc::Channel;
@@ -65,7 +65,7 @@ fn expect_rejoins(cluster: &mut Cluster, member: usize, other: usize, keys: &[St
     cluster.members[member].spawn().expect("the member starts");
     // Entries that were in flight at the kill may still be committed.
     block_on(wait_until("the members agree on the revision", async || {
-        let sessions = [member, other].map(|member| RootSession::open(&cluster.members[member]));
+        let sessions = [member, other].map(|member| RootUserConnection::open(&cluster.members[member]));
         let [first, second] = sessions;
         first.await.describe().await[0] == second.await.describe().await[0]
     }));
@@ -80,7 +80,7 @@ fn expect_rejoins(cluster: &mut Cluster, member: usize, other: usize, keys: &[St
 async fn append_uncommitted_entry(cluster: &Cluster) -> Option<(usize, pb::StatusResponse)> {
     let mut found = None;
     for (number, member) in cluster.members.iter().enumerate() {
-        let root = RootSession::open(member).await;
+        let root = RootUserConnection::open(member).await;
         let status: pb::StatusResponse = root.call(etcd::STATUS, &pb::StatusRequest {}).await;
         if status.header.is_some_and(|own| own.member_id == status.leader) {
             found = Some((number, root, status));
@@ -120,14 +120,14 @@ fn check_member_converts_both_ways(program: Program) {
         // This membership change is in the raft log, but every member rejects it.
         assert!(!root.add_learner(&cluster.members[1].peer_url()).await);
         assert!(root.add_learner(&learner.peer_url()).await);
-        let raise_alarm = async |root: &RootSession| root.set_alarm(AlarmAction::Activate).await;
+        let raise_alarm = async |root: &RootUserConnection| root.set_alarm(AlarmAction::Activate).await;
         kill_under_load(&mut cluster.members[2], "/etcd", raise_alarm).await
     });
     cluster.members[2].set_program(Program::Ringd);
     expect_rejoins(&mut cluster, 2, 1, &keys);
 
     keys.extend(block_on(async {
-        let root = RootSession::open(&cluster.members[2]).await;
+        let root = RootUserConnection::open(&cluster.members[2]).await;
         root.set_alarm(AlarmAction::Deactivate).await;
         kill_under_load(&mut cluster.members[2], "/ringd", async |_| {}).await
     }));

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringd::io::disk::{Completion, Disk};
+use ringd::io::disk::{Disk, DiskCompletion};
 use ringd::proto::etcdserverpb as pb;
 use ringd::reactor::Doorbell;
-use ringd::reactor::disk::{DiskOptions, ThreadDisk};
+use ringd::reactor::disk::{DiskOptions, ThreadPoolDisk};
 use ringd::wal::{self, Entry, HardState};
 
 use crate::support::{
@@ -24,7 +24,7 @@ use crate::support::{
 /// Appends a committed entry to the WAL of a stopped ringd member.
 fn append(log: &Path, index: u64, term: u64, request: &pb::InternalRaftRequest) {
     let doorbell = Doorbell::new("test").expect("a doorbell");
-    let mut disk = ThreadDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
+    let mut disk = ThreadPoolDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
     let options = wal::Options::new(1, 0..wal::TOKENS);
     let recovered = wal::recover(&mut disk, log, options, index - 1, 0).expect("a log");
     let (mut writer, state) = (recovered.writer, recovered.hard_state);
@@ -41,7 +41,7 @@ fn append(log: &Path, index: u64, term: u64, request: &pb::InternalRaftRequest) 
     while !writer.is_idle() {
         writer.submit(&mut disk, Duration::ZERO);
         disk.wait(&mut completions);
-        for Completion { token, result } in completions.drain(..) {
+        for DiskCompletion { token, result } in completions.drain(..) {
             writer.completed(token, result).expect("a write");
         }
     }

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, thread, time::Duration};
 use crate::names::resolver::{DnsAnswer, with_resolver};
 use crate::support::{
     block_on,
-    cli::Cli,
+    cli::CliProgram,
     cluster::{Cluster, CommandOutput},
     server::{Program, Server},
 };
@@ -31,14 +31,14 @@ const LEADER: &[usize] = &[0];
 const FOLLOWER: &[usize] = &[1];
 
 /// A cluster, and the names that replace its IDs in the compared output.
-struct MaskedCluster {
+struct ClusterWithIdAliases {
     cluster: Cluster,
-    cli: Cli,
+    cli: CliProgram,
     ids: BTreeMap<String, String>,
 }
 
-impl MaskedCluster {
-    fn start((cli, program): (Cli, Program)) -> Self {
+impl ClusterWithIdAliases {
+    fn start((cli, program): (CliProgram, Program)) -> Self {
         let cluster = Cluster::of_three(program);
         let mut ids = BTreeMap::new();
         block_on(async {
@@ -215,8 +215,9 @@ const STEPS: &[(&[usize], &[&str])] = &[
 
 #[test]
 fn etcdctl_and_ringctl_output_matches_etcd() {
-    let mut reference = MaskedCluster::start((Cli::Etcdctl, Program::Reference));
-    let mut subjects = [Cli::Etcdctl, Cli::Ringctl].map(|cli| MaskedCluster::start((cli, Program::subject())));
+    let mut reference = ClusterWithIdAliases::start((CliProgram::Etcdctl, Program::Reference));
+    let mut subjects =
+        [CliProgram::Etcdctl, CliProgram::Ringctl].map(|cli| ClusterWithIdAliases::start((cli, Program::subject())));
     thread::sleep(CONNECTED);
     let mut differences = Vec::new();
     for (members, arguments) in STEPS {
@@ -244,7 +245,7 @@ fn ringctl_discovers_endpoints_like_etcdctl() {
         resolver.set("_etcd-client-blue._tcp.other.test", service);
         resolver.set("member.example.test", DnsAnswer::Addresses(&["127.0.0.1"]));
         // The network namespace is empty, so nothing listens at the fallback endpoint.
-        let run = |cli: Cli, line: &str| {
+        let run = |cli: CliProgram, line: &str| {
             let mut command = cli.command();
             command.args(["--endpoints=127.0.0.1:1", "--command-timeout=60s"]);
             let output = command.args(line.split(' ')).output().expect("the client runs");
@@ -269,7 +270,7 @@ fn ringctl_discovers_endpoints_like_etcdctl() {
                 "ignoring discovered insecure endpoint \"http://member.example.test.:",
             ),
         ] {
-            for cli in [Cli::Etcdctl, Cli::Ringctl] {
+            for cli in [CliProgram::Etcdctl, CliProgram::Ringctl] {
                 let (status, text) = run(cli, line);
                 assert!(
                     status == Some(code) && text.starts_with(expected),

@@ -23,7 +23,7 @@ const CLIENTS: usize = 4;
 
 /// State shared by the clients.
 #[derive(Default)]
-struct ClientState {
+struct SharedWorkloadState {
     /// Number of acknowledged writes.
     acknowledged: Cell<u64>,
     /// The acknowledged revision of each key.
@@ -32,7 +32,7 @@ struct ClientState {
 }
 
 /// Writes keys through one member, and reads each back immediately through another.
-async fn write(load: Rc<ClientState>, addresses: Vec<String>, number: usize) {
+async fn write(load: Rc<SharedWorkloadState>, addresses: Vec<String>, number: usize) {
     let client = |at: usize| FailoverClient::new(addresses.clone(), at);
     let (mut writer, mut reader) = (client(number), client(number + 1));
     let mut last_revision = 0;
@@ -64,10 +64,10 @@ async fn write(load: Rc<ClientState>, addresses: Vec<String>, number: usize) {
 }
 
 /// Disturbs a cluster under load, then checks that every member has every acknowledged write.
-fn under_load(disturb: impl AsyncFnOnce(&mut Cluster, &ClientState)) {
+fn under_load(disturb: impl AsyncFnOnce(&mut Cluster, &SharedWorkloadState)) {
     let mut cluster = Cluster::of_three(Program::subject());
     block_on(tokio::task::LocalSet::new().run_until(async move {
-        let load = Rc::new(ClientState::default());
+        let load = Rc::new(SharedWorkloadState::default());
         let clients = (0..CLIENTS).map(|number| {
             let writing = write(load.clone(), cluster.addresses(), number);
             tokio::task::spawn_local(writing)
@@ -99,7 +99,7 @@ fn under_load(disturb: impl AsyncFnOnce(&mut Cluster, &ClientState)) {
 }
 
 /// Waits until `writes` more writes are acknowledged.
-async fn progress(load: &ClientState, writes: u64) -> Duration {
+async fn progress(load: &SharedWorkloadState, writes: u64) -> Duration {
     let began = tokio::time::Instant::now();
     let wanted = load.acknowledged.get() + writes;
     while load.acknowledged.get() < wanted {

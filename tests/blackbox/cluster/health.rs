@@ -7,7 +7,7 @@ use crate::support::{
     block_on,
     cluster::Cluster,
     http,
-    proxy::Proxies,
+    proxy::PeerTrafficProxies,
     server::{Program, Server},
 };
 
@@ -15,7 +15,7 @@ use crate::support::{
 #[test]
 fn member_is_healthy_only_after_it_has_published() {
     let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
-    let proxies = Proxies::between(&mut cluster);
+    let proxies = PeerTrafficProxies::between(&mut cluster);
     proxies.delay(std::time::Duration::from_millis(30));
     cluster.bootstrap();
     proxies.register_processes(&cluster);

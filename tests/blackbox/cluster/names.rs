@@ -9,7 +9,7 @@ use rcgen::KeyPair;
 
 use self::resolver::{DnsAnswer, with_resolver};
 use crate::support::{
-    certificates::{Authority, Identity, TlsFiles, as_args},
+    certificates::{CertificateAndKey, CertificateAuthority, TlsFiles, as_args},
     cluster::{CLUSTER_TIMEOUT, Cluster},
     http::status_with_tls,
     server::{Program, Server},
@@ -54,7 +54,7 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-fn certify(authority: &Authority, hosts: &[&str]) -> Identity {
+fn certify(authority: &CertificateAuthority, hosts: &[&str]) -> CertificateAndKey {
     authority.certify_key("member", hosts, KeyPair::generate().expect("a key"))
 }
 
@@ -101,7 +101,7 @@ fn hanging_lookups_of_a_dead_member_do_not_block_other_peers() {
     with_resolver(|resolver| {
         let hosts = ["three.test", "one.test", "two.test"];
         hosts.iter().for_each(|host| resolver.set(host, LOOPBACK));
-        let authority = Authority::new("peers");
+        let authority = CertificateAuthority::new("peers");
         let files = TlsFiles::of(&authority, &certify(&authority, &hosts));
         let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &as_args(&files.for_peers()));
         let urls = [
@@ -129,7 +129,7 @@ fn hanging_lookups_of_a_dead_member_do_not_block_other_peers() {
 #[test]
 fn peer_certificate_may_match_any_name_of_its_address() {
     with_resolver(|resolver| {
-        let authority = Authority::new("peers");
+        let authority = CertificateAuthority::new("peers");
         let files = TlsFiles::of(&authority, &authority.certify("member"));
         let server = Server::subject(&as_args(&files.for_peers()));
         let is_accepted = |host: &str| {

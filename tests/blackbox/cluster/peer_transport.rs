@@ -4,8 +4,8 @@ mod hostile;
 mod member;
 mod mixed;
 
-use self::member::{Command, Member, MemberConfig};
-use crate::support::server::ports::Port;
+use self::member::{Member, MemberConfig, TestMemberCommand};
+use crate::support::server::ports::ReservedPort;
 use std::net::TcpListener;
 use std::time::Duration;
 
@@ -65,11 +65,11 @@ fn members_elect_a_leader_and_replicate() {
         // Small entries, entries larger than any buffer, and one that a follower forwards.
         let wanted: Vec<Vec<u8>> = (0..50u8).map(|number| vec![number; 1 + usize::from(number)]).collect();
         for data in &wanted {
-            lead.send(Command::Propose(data.clone()));
+            lead.send(TestMemberCommand::Propose(data.clone()));
         }
         let long: Vec<Vec<u8>> = (0..6).map(|number| vec![number; 700_000]).collect();
         for data in &long {
-            lead.send(Command::Propose(data.clone()));
+            lead.send(TestMemberCommand::Propose(data.clone()));
         }
         wait_until_applied(&members, &wanted);
         wait_until_applied(&members, &long);
@@ -77,7 +77,7 @@ fn members_elect_a_leader_and_replicate() {
             .iter()
             .find(|member| !member.state().is_leader)
             .expect("a follower");
-        follower.send(Command::Propose(b"passed on".to_vec()));
+        follower.send(TestMemberCommand::Propose(b"passed on".to_vec()));
         wait_until_applied(&members, &[b"passed on".to_vec()]);
         let counted = lead.counters.of(follower.setup.id);
         assert!(counted.sent_bytes.get() > 4_200_000, "{counted:?}");
@@ -91,7 +91,7 @@ fn members_elect_a_leader_and_replicate() {
 
 #[test]
 fn late_member_catches_up() {
-    let late_port = Port::reserve();
+    let late_port = ReservedPort::reserve();
     let late_address = format!("127.0.0.1:{}", late_port.number());
     let (listeners, mut urls): (Vec<_>, Vec<_>) = (0..2).map(|_| listener()).unzip();
     urls.push(format!("http://{late_address}"));
@@ -106,7 +106,7 @@ fn late_member_catches_up() {
     lead.wait("for leadership", |state| state.is_leader);
     let wanted: Vec<Vec<u8>> = (0..20u8).map(|number| vec![number; 300_000]).collect();
     for data in &wanted {
-        lead.send(Command::Propose(data.clone()));
+        lead.send(TestMemberCommand::Propose(data.clone()));
     }
     wait_until_applied(&members, &wanted);
     // The leader keeps sending to the absent member.
@@ -132,9 +132,9 @@ fn leadership_is_transferred() {
         .find(|member| member.setup.id != lead.setup.id)
         .expect("another");
     other.wait("for active peers", |state| state.active == 2);
-    lead.send(Command::Transfer(other.setup.id));
+    lead.send(TestMemberCommand::Transfer(other.setup.id));
     other.wait("for leadership", |state| state.is_leader);
-    other.send(Command::Propose(b"after".to_vec()));
+    other.send(TestMemberCommand::Propose(b"after".to_vec()));
     wait_until_applied(&members, &[b"after".to_vec()]);
 }
 
@@ -149,7 +149,7 @@ fn snapshots_arrive_intact() {
         .expect("another");
     let bytes = 5_000_000;
     let to = other.setup.id;
-    lead.send(Command::Snapshot { to, bytes });
+    lead.send(TestMemberCommand::Snapshot { to, bytes });
     let received = other.wait("for the snapshot", |state| !state.snapshots_received.is_empty());
     assert_eq!(received.snapshots_received, [bytes as u64]);
     let sent = lead.wait("for the result", |state| !state.snapshots_sent.is_empty());
@@ -162,7 +162,7 @@ fn snapshots_arrive_intact() {
     // The snapshot did not delay heartbeats.
     assert!(other.state().leader == lead.setup.id && other.state().term == lead.state().term);
     // Sending a snapshot to an unknown member fails.
-    lead.send(Command::Snapshot { to: 0x77, bytes });
+    lead.send(TestMemberCommand::Snapshot { to: 0x77, bytes });
     let sent = lead.wait("for the other result", |state| state.snapshots_sent.len() == 2);
     assert_eq!(sent.snapshots_sent[1], (0x77, false));
 }
@@ -181,7 +181,7 @@ fn peers_are_removed_and_added_again() {
     let all = lead.setup.members.clone();
     let rest: Vec<_> = all.iter().filter(|(id, _)| *id != gone.setup.id).cloned().collect();
     for member in members.iter().filter(|member| member.setup.id != gone.setup.id) {
-        member.send(Command::SetMembers(rest.clone(), vec![gone.setup.id]));
+        member.send(TestMemberCommand::SetMembers(rest.clone(), vec![gone.setup.id]));
         member.wait("for one peer less", |state| state.active == 1);
     }
     // The removed member learns of its removal when it dials, once from each peer.
@@ -190,6 +190,6 @@ fn peers_are_removed_and_added_again() {
     let mut removed_by = gone.state().removed_by;
     removed_by.sort_unstable();
     assert!(removed_by.iter().eq(rest.iter().map(|(id, _)| id)), "{removed_by:?}");
-    lead.send(Command::SetMembers(all, vec![]));
+    lead.send(TestMemberCommand::SetMembers(all, vec![]));
     lead.wait("for it to be back", |state| state.active == 2);
 }

@@ -10,7 +10,7 @@ use crate::support::{
     grpc::Channel,
     http,
     server::{Program, Server},
-    users::{self, Client},
+    users::{self, AuthTokenClient},
 };
 use crate::versions::LOOSE;
 
@@ -50,7 +50,7 @@ fn with_learner(voters: &[Program]) -> (Cluster, u64) {
 fn call<R: prost::Message + Default>(
     cluster: &Cluster,
     member: usize,
-    (client, method): (&Client, &str),
+    (client, method): (&AuthTokenClient, &str),
     request: &impl prost::Message,
 ) -> Result<R, String> {
     block_on(async {
@@ -67,7 +67,7 @@ fn call<R: prost::Message + Default>(
 fn token(cluster: &Cluster, member: usize, name: &str) -> String {
     let (name, password) = (name.to_string(), name.to_string());
     let request = pb::AuthenticateRequest { name, password };
-    let response = call(cluster, member, (&Client::default(), AUTHENTICATE), &request);
+    let response = call(cluster, member, (&AuthTokenClient::default(), AUTHENTICATE), &request);
     response
         .map(|response: pb::AuthenticateResponse| response.token)
         .expect("a token")
@@ -75,7 +75,7 @@ fn token(cluster: &Cluster, member: usize, name: &str) -> String {
 
 fn has_learner(cluster: &Cluster, root: &str) -> bool {
     let request = pb::MemberListRequest { linearizable: true };
-    let listed = call(cluster, 0, (&Client::with(root), MEMBER_LIST), &request);
+    let listed = call(cluster, 0, (&AuthTokenClient::with(root), MEMBER_LIST), &request);
     let listed: pb::MemberListResponse = listed.expect("a list");
     listed.members.iter().any(|member| member.is_learner)
 }
@@ -111,7 +111,8 @@ fn follower_forwards_the_token(leader: Program, follower: Program) {
     let root = token(&cluster, 1, "root");
     eventually("the learner is promoted", || {
         let request = pb::MemberPromoteRequest { id };
-        match call::<pb::MemberPromoteResponse>(&cluster, 1, (&Client::with(&root), MEMBER_PROMOTE), &request) {
+        match call::<pb::MemberPromoteResponse>(&cluster, 1, (&AuthTokenClient::with(&root), MEMBER_PROMOTE), &request)
+        {
             Ok(_) => true,
             Err(message) if message.contains("in sync with leader") => false,
             Err(message) => panic!("{message}"),

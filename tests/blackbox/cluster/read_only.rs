@@ -15,7 +15,7 @@ use crate::support::{
     grpc::Channel,
     http,
     server::Program,
-    users::{self, Client},
+    users::{self, AuthTokenClient},
 };
 
 const NOT_FOR_LEARNERS: &str = "etcdserver: rpc not supported for learner";
@@ -112,8 +112,8 @@ async fn assert_permissions_apply(cluster: &Cluster) {
     ] {
         assert_eq!(root.call_raw(&voter, method, request.into()).await.status.message, "");
     }
-    let ann = Client::login(&replica, "ann", "ann").await.expect("a login");
-    let anonymous = Client::default();
+    let ann = AuthTokenClient::login(&replica, "ann", "ann").await.expect("a login");
+    let anonymous = AuthTokenClient::default();
     for (client, method, request, error) in [
         (&ann, etcd::RANGE, get("a").encode_to_vec(), ""),
         (

@@ -20,7 +20,7 @@ use crate::support::{
     failover::FailoverClient,
     grpc::{Channel, Stream},
     http::peer_request,
-    proxy::Proxies,
+    proxy::PeerTrafficProxies,
     server::Program,
 };
 
@@ -117,13 +117,13 @@ fn lagging_ringd_restores_an_etcd_snapshot() {
 }
 
 /// A prefix watch on one stream of one connection. It does not require a leader, or the partition would cancel it.
-struct Watcher {
+struct PrefixWatcher {
     stream: Stream,
     keys: Vec<String>,
     revision: i64,
 }
 
-impl Watcher {
+impl PrefixWatcher {
     async fn new(channel: &Channel) -> Self {
         let mut watcher = Self {
             stream: channel.stream(WATCH, &[]).await.expect("a stream"),
@@ -226,7 +226,7 @@ async fn write_watched(
 #[test]
 fn watches_continue_across_a_snapshot() {
     let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &FLAGS);
-    let proxies = Proxies::between(&mut cluster);
+    let proxies = PeerTrafficProxies::between(&mut cluster);
     cluster.bootstrap();
     proxies.register_processes(&cluster);
     cluster.wait();
@@ -235,7 +235,7 @@ fn watches_continue_across_a_snapshot() {
         let channel = Channel::connect(&cluster.members[2].address())
             .await
             .expect("it serves");
-        let mut watcher = Watcher::new(&channel).await;
+        let mut watcher = PrefixWatcher::new(&channel).await;
         let present = cluster.addresses()[..2].to_vec();
         let mut client = FailoverClient::new(present, 0);
         write(&mut client, "before").await;

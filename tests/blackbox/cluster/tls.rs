@@ -5,7 +5,7 @@ use ringd::proto::etcdserverpb as pb;
 use crate::names::{set_peer_urls, spawn_all};
 use crate::support::{
     block_on,
-    certificates::{Authority, TlsFiles, as_args},
+    certificates::{CertificateAuthority, TlsFiles, as_args},
     cluster::Cluster,
     etcd::{LEASE_TIME_TO_LIVE, MEMBER_UPDATE},
     grpc::Channel,
@@ -25,7 +25,7 @@ fn write_everywhere(cluster: &Cluster, keys: &mut Vec<String>) {
 
 #[test]
 fn members_with_certificates_replace_each_other() {
-    let authority = Authority::new("peers");
+    let authority = CertificateAuthority::new("peers");
     let files = TlsFiles::of(&authority, &authority.certify("member"));
     let flags = files.for_peers();
     let flags = as_args(&flags);
@@ -49,7 +49,7 @@ fn members_with_certificates_replace_each_other() {
 
     let (another, stranger) = (
         authority.certify("another"),
-        Authority::new("strangers").certify("member"),
+        CertificateAuthority::new("strangers").certify("member"),
     );
     for member in &cluster.members {
         let is_accepted = |identity| {
@@ -68,7 +68,7 @@ fn members_with_certificates_replace_each_other() {
 
 #[test]
 fn members_move_from_http_to_https_one_by_one() {
-    let authority = Authority::new("peers");
+    let authority = CertificateAuthority::new("peers");
     let files = TlsFiles::of(&authority, &authority.certify("member"));
     let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &as_args(&files.for_peers()));
     set_peer_urls(&mut cluster, &[("http://127.0.0.1:PORT", "http://127.0.0.1:PORT"); 3]);

@@ -15,7 +15,7 @@ use crate::support::{
     etcd,
     grpc::{Channel, Status},
     server::Program,
-    users::{self, Client},
+    users::{self, AuthTokenClient},
 };
 
 const UNAVAILABLE: i32 = 14;
@@ -29,7 +29,7 @@ async fn channels(cluster: &Cluster) -> Vec<Channel> {
 }
 
 /// Adds a user whose password is its name, with read and write access to the keys that start with its name.
-async fn add(root: &Client, channel: &Channel, name: &str) {
+async fn add(root: &AuthTokenClient, channel: &Channel, name: &str) {
     let role = pb::AuthRoleAddRequest { name: name.into() };
     let end = String::from_utf8(etcd::prefix_end(name.as_bytes())).expect("text");
     let permit = users::permit(name, Type::Readwrite, name, &end);
@@ -48,7 +48,7 @@ async fn add(root: &Client, channel: &Channel, name: &str) {
 
 /// Checks that every member rejects anonymous calls of every kind, and for that reason rather than a missing leader.
 async fn expect_anonymous_rejected(cluster: &Cluster) {
-    let anonymous = Client::default();
+    let anonymous = AuthTokenClient::default();
     for (member, channel) in cluster.members.iter().zip(channels(cluster).await) {
         for (method, request) in [
             (etcd::RANGE, etcd::get("ann/1").encode_to_vec()),
@@ -79,7 +79,9 @@ async fn expect_same(cluster: &Cluster, root: &str) {
     loop {
         let mut hashes = Vec::new();
         for channel in channels(cluster).await {
-            let root = Client::login(&channel, root, root).await.expect("root logs in");
+            let root = AuthTokenClient::login(&channel, root, root)
+                .await
+                .expect("root logs in");
             let hash: Result<pb::HashKvResponse, Status> = root
                 .call(&channel, etcd::HASH_KV, &pb::HashKvRequest { revision: 0 })
                 .await;
@@ -101,7 +103,10 @@ async fn load(cluster: &Cluster, seed: u64, count: usize) {
     for name in ["ann", "bob", "root"] {
         for channel in &channels {
             // A token is valid on every member, whichever member issued it.
-            clients.push((name, Client::login(channel, name, name).await.expect("a token")));
+            clients.push((
+                name,
+                AuthTokenClient::login(channel, name, name).await.expect("a token"),
+            ));
         }
     }
     for _ in 0..count {
@@ -157,7 +162,7 @@ fn mixed_cluster_enforces_the_same_permissions_everywhere() {
         expect_anonymous_rejected(&cluster).await;
         for leader in [0, 1] {
             // An expired lease's keys are deleted whether ringd or etcd leads and proposes the revocation.
-            let ann = Client::login(&first, "ann", "ann").await.expect("a token");
+            let ann = AuthTokenClient::login(&first, "ann", "ann").await.expect("a token");
             let lease = pb::LeaseGrantRequest { ttl: 2, id: 7 };
             let granted: Result<pb::LeaseGrantResponse, Status> = ann.call(&first, etcd::LEASE_GRANT, &lease).await;
             granted.expect("a lease");
@@ -227,7 +232,7 @@ async fn expect_permissions(cluster: &Cluster, member: usize) {
     let channel = Channel::connect(&cluster.members[member].address())
         .await
         .expect("a connection");
-    let ann = Client::login(&channel, "ann", "ann").await.expect("a token");
+    let ann = AuthTokenClient::login(&channel, "ann", "ann").await.expect("a token");
     let get = |key: &str| pb::RangeRequest {
         serializable: true,
         ..etcd::get(key)

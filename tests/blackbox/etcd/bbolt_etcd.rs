@@ -2,7 +2,7 @@
 //! `tests/blackbox/bbolt-tool` is the Go helper that wraps bbolt; it is built on first use.
 
 use crate::support::go;
-use ringd::bbolt::{Bucket, Content, File, MeasuringPass, Writer};
+use ringd::bbolt::{Bucket, File, FileSizingPass, ValueOrBucket, Writer};
 use std::fmt::Write;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -32,7 +32,7 @@ fn describe(path: &Path) -> String {
     let mut text = String::new();
     let mut cursor = file.cursor(&file.root());
     while let Some(element) = cursor.next(&mut source).unwrap() {
-        let Content::Bucket(bucket) = element.content else {
+        let ValueOrBucket::Bucket(bucket) = element.content else {
             panic!("a value outside of a bucket")
         };
         let name = element.key.to_vec();
@@ -52,8 +52,8 @@ fn describe_bucket(file: &File, path: &[u8], bucket: &Bucket, source: &mut std::
         count += 1;
         add(element.key);
         match element.content {
-            Content::Value(value) => add(value),
-            Content::Bucket(inner) => {
+            ValueOrBucket::Value(value) => add(value),
+            ValueOrBucket::Bucket(inner) => {
                 add(&[]);
                 let path = [path, b"/", element.key].concat();
                 describe_bucket(file, &path, &inner, source, text);
@@ -71,7 +71,7 @@ type BucketShape<'a> = (&'a str, u32, usize, Range<usize>);
 fn write_file(path: &Path, buckets: &[BucketShape]) {
     let key = |at: u32, length: usize| [&at.to_be_bytes()[..], &vec![b'k'; length - 4]].concat();
     let value = |at: u32, lengths: &Range<usize>| vec![at as u8; lengths.start + at as usize * 7919 % lengths.len()];
-    let mut measure = MeasuringPass::new();
+    let mut measure = FileSizingPass::new();
     for (name, count, key_length, lengths) in buckets {
         measure.bucket(name.as_bytes()).unwrap();
         for at in 0..*count {

@@ -13,7 +13,7 @@ use std::{
 
 use ringd::{
     config::{Config, parse},
-    tls::Security,
+    tls::TlsContext,
 };
 use rustls::{
     ClientConnection, Connection, ServerConfig, ServerConnection,
@@ -145,7 +145,7 @@ fn client_certificate_verification_matches_etcd() {
 }
 
 /// The TLS configuration that a ringd member uses to connect to its peers.
-fn security(directory: &Path) -> Arc<Security> {
+fn security(directory: &Path) -> Arc<TlsContext> {
     let file = |flag: &str, name: &str| format!("--peer-{flag}={}", directory.join(name).display());
     let flags = [
         "--listen-peer-urls=https://127.0.0.1:1".to_string(),
@@ -155,10 +155,10 @@ fn security(directory: &Path) -> Arc<Security> {
         file("key-file", "server.pem"),
         file("trusted-ca-file", "trusted.pem"),
     ];
-    let Ok(parse::Request::Start(raw)) = parse::read(flags, []) else {
+    let Ok(parse::CommandLineAction::Start(raw)) = parse::read(flags, []) else {
         panic!("these flags start a member");
     };
-    Security::open(&Config::from_raw(raw).expect("settings").peer_tls).expect("files")
+    TlsContext::open(&Config::from_raw(raw).expect("settings").peer_tls).expect("files")
 }
 
 /// A server connection that presents the case's chain. Fails if rustls does not support the key.

@@ -24,7 +24,7 @@ const COMPACTION_TIMEOUT: Duration = Duration::from_secs(60);
 const COMPACTIONS: usize = 13;
 
 /// The program under test and etcd, which receive the same requests.
-struct ServerPair {
+struct ComparedServers {
     servers: [Server; 2],
     channels: Vec<Channel>,
     newest: i64,
@@ -32,10 +32,10 @@ struct ServerPair {
     compacted: Vec<i64>,
 }
 
-impl ServerPair {
-    async fn start(subject: Program) -> ServerPair {
+impl ComparedServers {
+    async fn start(subject: Program) -> ComparedServers {
         let programs = [subject, Program::Reference];
-        let mut pair = ServerPair {
+        let mut pair = ComparedServers {
             servers: programs.map(|program| Server::start(program, &["--unsafe-no-fsync"])),
             channels: Vec::new(),
             newest: 1,
@@ -147,7 +147,7 @@ impl ServerPair {
 fn compactions(seed: u64, keys: u32, bytes: usize) {
     block_on(async {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         for nth in 0..COMPACTIONS {
             for _ in 0..random.random_range(1..40) {
                 pair.change(&mut random, keys, bytes).await;
@@ -182,7 +182,7 @@ fn hashes_match_etcd_with_large_values() {
 fn hashes_match_etcd_after_back_to_back_compactions() {
     block_on(async {
         let mut random = ChaCha8Rng::seed_from_u64(4);
-        let mut pair = ServerPair::start(Program::Ringd).await;
+        let mut pair = ComparedServers::start(Program::Ringd).await;
         for round in 0..3 {
             for _ in 0..150 {
                 pair.change(&mut random, 50, 3000).await;
@@ -217,7 +217,7 @@ fn hashes_match_etcd_after_back_to_back_compactions() {
 fn hashes_match_etcd_after_restarts() {
     block_on(async {
         let mut random = ChaCha8Rng::seed_from_u64(3);
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         for kills in [false, true, false] {
             for _ in 0..2 {
                 for _ in 0..40 {
@@ -247,7 +247,7 @@ fn hashes_match_etcd_after_restarts() {
 #[test]
 fn hashes_match_etcd_on_an_empty_store() {
     block_on(async {
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         pair.compare("of an empty store").await;
         pair.compact(0, true).await;
         pair.compare("compacted at 0").await;

@@ -15,7 +15,7 @@ mod requests;
 pub mod responses;
 mod watch_stream;
 
-use self::pair::{Difference, ServerPair};
+use self::pair::{ComparedServers, ResponseMismatch};
 use crate::support::{block_on, four_serve_cores, server::Program};
 
 /// Default number of requests in a random run.
@@ -25,7 +25,7 @@ const VERSION_SEED: u64 = 6;
 const VERSION_COUNT: u64 = 1500;
 const FIXED_SEED: u64 = 1;
 
-fn expect_same<T>(result: Result<T, Difference>) {
+fn expect_same<T>(result: Result<T, ResponseMismatch>) {
     if let Err(difference) = result {
         panic!("{difference}");
     }
@@ -59,7 +59,7 @@ fn compare_random(runs: &[(u64, u64)], flags: &[&str], connections: usize) {
     block_on(async {
         for &(seed, count) in runs {
             println!("RINGD_DIFFERENTIAL={seed}:{count}");
-            let mut pair = ServerPair::start_with(Program::subject(), flags, connections).await;
+            let mut pair = ComparedServers::start_with(Program::subject(), flags, connections).await;
             expect_same(pair.run_random(seed, count).await);
             println!("seed {seed}: {count} requests, all responses match");
             pair.tally()
@@ -73,7 +73,7 @@ fn compare_random(runs: &[(u64, u64)], flags: &[&str], connections: usize) {
 #[test]
 fn version_3_5_1_differs_as_listed() {
     block_on(async {
-        let mut pair = ServerPair::start(Program::Etcd351).await;
+        let mut pair = ComparedServers::start(Program::Etcd351).await;
         expect_same(pair.run_random(VERSION_SEED, VERSION_COUNT).await);
         let used = pair
             .tally()

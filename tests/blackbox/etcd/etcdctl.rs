@@ -19,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::support::cli::Cli;
+use crate::support::cli::CliProgram;
 use crate::support::server::{Program, Server};
 
 /// Timeout for a watch to print the expected output on a loaded machine.
@@ -52,21 +52,21 @@ struct CommandOutput {
 
 /// One command-line client (etcdctl or ringctl) and the server that it runs against.
 struct EtcdctlRunner {
-    cli: Cli,
+    cli: CliProgram,
     server: Server,
     lease: String,
 }
 
 impl EtcdctlRunner {
     /// `cli` against the program under test, and the etcdctl that it must match against etcd.
-    fn pair(cli: Cli) -> [Self; 2] {
+    fn pair(cli: CliProgram) -> [Self; 2] {
         [
             Self::new(cli, Program::subject()),
             Self::new(cli.reference(), Program::Reference),
         ]
     }
 
-    fn new(cli: Cli, program: Program) -> Self {
+    fn new(cli: CliProgram, program: Program) -> Self {
         let server = Server::start(
             program,
             &[
@@ -293,7 +293,7 @@ const TRANSACTIONS: &[&str] = &[
     "\nput d 1\nput d 2\n\n\n\n",
 ];
 
-fn compare_version(cli: Cli) {
+fn compare_version(cli: CliProgram) {
     let [mut subject, mut reference] = EtcdctlRunner::pair(cli);
     let mut both = |arguments: &[&str], input: &str| {
         let (ours, theirs) = (subject.run(arguments, input), reference.run(arguments, input));
@@ -317,21 +317,21 @@ fn compare_version(cli: Cli) {
 
 #[test]
 fn etcdctl_3_7_output_matches() {
-    compare_version(Cli::Etcdctl);
+    compare_version(CliProgram::Etcdctl);
 }
 
 #[test]
 fn etcdctl_3_5_1_output_matches() {
-    compare_version(Cli::Etcdctl351);
+    compare_version(CliProgram::Etcdctl351);
 }
 
 #[test]
 fn ringctl_output_matches() {
-    compare_version(Cli::Ringctl);
+    compare_version(CliProgram::Ringctl);
 }
 
 /// Compares watches from past revisions, of prefixes, with previous values and with progress notifications.
-fn compare_watches(cli: Cli) {
+fn compare_watches(cli: CliProgram) {
     let [mut subject, mut reference] = EtcdctlRunner::pair(cli);
     for arguments in FILL {
         assert_eq!(subject.run(arguments, ""), reference.run(arguments, ""));
@@ -381,17 +381,17 @@ fn events_of(printed: &str) -> Vec<serde_json::Value> {
 
 #[test]
 fn etcdctl_3_7_watch_output_matches() {
-    compare_watches(Cli::Etcdctl);
+    compare_watches(CliProgram::Etcdctl);
 }
 
 #[test]
 fn etcdctl_3_5_1_watch_output_matches() {
-    compare_watches(Cli::Etcdctl351);
+    compare_watches(CliProgram::Etcdctl351);
 }
 
 #[test]
 fn ringctl_watch_output_matches() {
-    compare_watches(Cli::Ringctl);
+    compare_watches(CliProgram::Ringctl);
 }
 
 const ROOT: &str = "--user=root:secret";
@@ -476,7 +476,7 @@ const REMOVE_USERS: &[&[&str]] = &[
 ];
 
 /// Compares user and role commands and permission checks, including locks and elections.
-fn compare_users(cli: Cli) {
+fn compare_users(cli: CliProgram) {
     let mut sides = EtcdctlRunner::pair(cli);
     let run = |sides: &mut [EtcdctlRunner; 2], arguments: &[&str]| {
         let typed = arguments.contains(&"--interactive=false");
@@ -509,15 +509,15 @@ fn compare_users(cli: Cli) {
 
 #[test]
 fn etcdctl_3_7_auth_output_matches() {
-    compare_users(Cli::Etcdctl);
+    compare_users(CliProgram::Etcdctl);
 }
 
 #[test]
 fn etcdctl_3_5_1_auth_output_matches() {
-    compare_users(Cli::Etcdctl351);
+    compare_users(CliProgram::Etcdctl351);
 }
 
 #[test]
 fn ringctl_auth_output_matches() {
-    compare_users(Cli::Ringctl);
+    compare_users(CliProgram::Ringctl);
 }

@@ -20,7 +20,7 @@ use crate::support::{
     etcd,
     grpc::{Channel, Reply},
     server::Program,
-    users::{self, Client},
+    users::{self, AuthTokenClient},
 };
 
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
@@ -46,19 +46,19 @@ fn call(method: &'static str, request: &(impl Message + Debug)) -> Call {
 }
 
 /// A cluster and the transcript of its responses.
-struct CallRecorder {
+struct RpcTranscriptRecorder {
     cluster: Cluster,
     channels: Vec<Channel>,
     /// Ids and addresses, each with its placeholder.
     names: Vec<(String, String)>,
     transcript: Vec<String>,
     /// The credentials that requests are sent with.
-    client: Client,
+    client: AuthTokenClient,
     /// The methods that succeeded.
     succeeded: BTreeSet<&'static str>,
 }
 
-impl CallRecorder {
+impl RpcTranscriptRecorder {
     /// Starts a cluster of one program, with member 0 as the leader.
     async fn start(program: Program, members: usize) -> Self {
         // Otherwise a membership change must wait until the members have been connected for five seconds.
@@ -71,7 +71,7 @@ impl CallRecorder {
             channels: Vec::new(),
             names: Vec::new(),
             transcript: Vec::new(),
-            client: Client::default(),
+            client: AuthTokenClient::default(),
             succeeded: BTreeSet::new(),
             cluster,
         };
@@ -236,7 +236,7 @@ fn normalize_version(method: &str, reply: &mut Reply) {
 }
 
 /// KV and lease calls, both valid and rejected.
-async fn store(recorder: &mut CallRecorder, member: usize) {
+async fn store(recorder: &mut RpcTranscriptRecorder, member: usize) {
     let lease = 100 + member as i64;
     let grant = pb::LeaseGrantRequest { id: lease, ttl: 9000 };
     let revoke = pb::LeaseRevokeRequest { id: lease };
@@ -280,7 +280,7 @@ async fn store(recorder: &mut CallRecorder, member: usize) {
 }
 
 /// Status, member list, alarm, hash, defragment and health calls.
-async fn maintenance(recorder: &mut CallRecorder, member: usize) {
+async fn maintenance(recorder: &mut RpcTranscriptRecorder, member: usize) {
     use AlarmAction::{Activate, Deactivate, Get};
     let alarm = |action: AlarmAction| {
         let alarm = pb::AlarmRequest {
@@ -313,7 +313,7 @@ async fn maintenance(recorder: &mut CallRecorder, member: usize) {
 }
 
 /// Validates, enables and cancels downgrades in various orders, with valid and invalid versions.
-async fn downgrades(recorder: &mut CallRecorder, member: usize) {
+async fn downgrades(recorder: &mut RpcTranscriptRecorder, member: usize) {
     const VALIDATE: i32 = DowngradeAction::Validate as i32;
     const ENABLE: i32 = DowngradeAction::Enable as i32;
     const CANCEL: i32 = DowngradeAction::Cancel as i32;
@@ -343,7 +343,7 @@ async fn downgrades(recorder: &mut CallRecorder, member: usize) {
 
 /// Adds, updates and removes a learner that is never started. An update with invalid URLs is not sent, because it makes
 /// etcd's other members panic.
-async fn members(recorder: &mut CallRecorder, member: usize) {
+async fn members(recorder: &mut RpcTranscriptRecorder, member: usize) {
     // Member ids are derived from the URLs and the current second, so each round uses different URLs.
     let unused_url = |index: usize| format!("http://127.0.0.1:{}", 1 + 10 * member + index);
     let own = format!("http://{}", recorder.cluster.members[0].peer_address());
@@ -394,7 +394,7 @@ async fn members(recorder: &mut CallRecorder, member: usize) {
 }
 
 /// Adds a learner and promotes it through a follower.
-async fn promotion(program: Program, recorder: &mut CallRecorder) {
+async fn promotion(program: Program, recorder: &mut RpcTranscriptRecorder) {
     let new = recorder.cluster.prepare(program, "four");
     let server = &recorder.cluster.members[new];
     let (url, clients) = (format!("http://{}", server.peer_address()), server.address());
@@ -477,7 +477,7 @@ fn auth_calls() -> Vec<Call> {
 }
 
 /// User and role calls, followed by enabling and disabling authentication.
-async fn users(recorder: &mut CallRecorder, member: usize) {
+async fn users(recorder: &mut RpcTranscriptRecorder, member: usize) {
     let status = call(etcd::AUTH_STATUS, &pb::AuthStatusRequest {});
     let enable = call(etcd::AUTH_ENABLE, &pb::AuthEnableRequest {});
     recorder
@@ -495,16 +495,16 @@ async fn users(recorder: &mut CallRecorder, member: usize) {
     let token = recorder.send(member, login("root")).await;
     let token: pb::AuthenticateResponse = token.message().expect("a token");
     recorder.normalize_last(&token.token, "a token");
-    recorder.client = Client::with(&token.token);
+    recorder.client = AuthTokenClient::with(&token.token);
     let disable = call(etcd::AUTH_DISABLE, &pb::AuthDisableRequest {});
     let delete = call(etcd::USER_DELETE, &pb::AuthUserDeleteRequest { name: "root".into() });
     recorder.send_all(member, [enable, delete.clone(), disable]).await;
-    recorder.client = Client::default();
+    recorder.client = AuthTokenClient::default();
     recorder.send_all(member, [delete, status]).await;
 }
 
 /// MoveLeader on a follower, then on the leader: to unknown members, to itself, and to another member.
-async fn leaders(recorder: &mut CallRecorder) {
+async fn leaders(recorder: &mut RpcTranscriptRecorder) {
     let to = |target_id| call(etcd::MOVE_LEADER, &pb::MoveLeaderRequest { target_id });
     let last = recorder.channels.len() - 1;
     let (leader, follower) = (recorder.id(0), recorder.id(last));
@@ -516,7 +516,7 @@ async fn leaders(recorder: &mut CallRecorder) {
 
 /// Runs all calls on a new cluster. Returns the transcript and the methods that succeeded.
 async fn run_all_calls(program: Program, count: usize) -> (Vec<String>, BTreeSet<&'static str>) {
-    let mut recorder = CallRecorder::start(program, count).await;
+    let mut recorder = RpcTranscriptRecorder::start(program, count).await;
     // Call the followers first, then the leader.
     for member in (0..count).rev() {
         // The previous round's canceled downgrade may have lowered the cluster version for a few seconds.

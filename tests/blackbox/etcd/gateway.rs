@@ -2,7 +2,7 @@
 //! sizes and log positions.
 
 use crate::support::{
-    certificates::{Authority, TlsFiles, as_args},
+    certificates::{CertificateAuthority, TlsFiles, as_args},
     http::{HttpResponse, exchange_until, request, send_raw, status_with_tls},
     server::{Program, Server, tool},
 };
@@ -22,12 +22,12 @@ const MEMBER_SPECIFIC_FIELDS: [&str; 9] = [
 ];
 
 /// The program under test and etcd, which receive the same requests.
-struct ServerPair {
+struct ComparedServers {
     subject: Server,
     reference: Server,
 }
 
-impl ServerPair {
+impl ComparedServers {
     fn start(arguments: &[&str]) -> Self {
         Self {
             subject: Server::start(Program::subject(), arguments),
@@ -80,7 +80,7 @@ pub(super) fn normalize_text(body: &str, server: &Server) -> String {
 
 #[test]
 fn json_responses_match_etcd() {
-    let pair = ServerPair::start(&[]);
+    let pair = ComparedServers::start(&[]);
     let txn = r#"{"compare":[{"key":"Zm9v","target":"VERSION","version":"0"}],
         "success":[{"request_put":{"key":"Zm9v","value":"YQ=="}}],
         "failure":[{"requestRange":{"key":"Zm9v"}},
@@ -223,7 +223,7 @@ const JSON_BODIES: &[&str] = &[
 
 #[test]
 fn json_parsing_matches_etcd() {
-    let pair = ServerPair::start(&[]);
+    let pair = ComparedServers::start(&[]);
     pair.post("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
     for text in JSON_BODIES {
         pair.post("/v3/kv/range", text);
@@ -239,7 +239,7 @@ fn json_parsing_matches_etcd() {
 
 #[test]
 fn methods_paths_and_headers_match_etcd() {
-    let pair = ServerPair::start(&[]);
+    let pair = ComparedServers::start(&[]);
     for method in ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"] {
         pair.send(method, "/v3/kv/range", "", "");
         pair.send(method, "/v3/kv/nothing", "", "");
@@ -279,7 +279,7 @@ fn methods_paths_and_headers_match_etcd() {
 
 #[test]
 fn disabled_gateway_returns_404() {
-    let pair = ServerPair::start(&["--enable-grpc-gateway=false"]);
+    let pair = ComparedServers::start(&["--enable-grpc-gateway=false"]);
     for path in ["/v3", "/v3/", "/v3/kv/range", "/v3beta/kv/range"] {
         assert_eq!(pair.post(path, "{}").status, 404);
     }
@@ -288,7 +288,7 @@ fn disabled_gateway_returns_404() {
 /// The response needs several writes, and one record is larger than any chunk.
 #[test]
 fn large_responses_match_etcd() {
-    let pair = ServerPair::start(&[]);
+    let pair = ComparedServers::start(&[]);
     let value = |length: usize| "QUJD".repeat(length / 3);
     for key in 0..20 {
         let value = value(if key == 7 { 1_400_000 } else { 20_000 });
@@ -309,7 +309,7 @@ fn large_responses_match_etcd() {
 /// Includes CVE-2018-1098 and CVE-2018-1099: requests for a host that is not whitelisted.
 #[test]
 fn cors_and_host_whitelist_match_etcd() {
-    let pair = ServerPair::start(&["--cors=http://a:1,https://b:2", "--host-whitelist=x,::1,127.0.0.1"]);
+    let pair = ComparedServers::start(&["--cors=http://a:1,https://b:2", "--host-whitelist=x,::1,127.0.0.1"]);
     let mut allowed = Vec::new();
     for origin in ["http://a:1", "https://b:2", "http://a", "http://a:12", "*", "null", ""] {
         let field = format!("Origin: {origin}\r\n");
@@ -356,7 +356,7 @@ fn cors_and_host_whitelist_match_etcd() {
 /// DNS rebinding is not possible over TLS: the certificate would not match the host name.
 #[test]
 fn host_whitelist_does_not_apply_over_tls() {
-    let authority = Authority::new("authority");
+    let authority = CertificateAuthority::new("authority");
     let certificate = authority.certify("friend");
     let files = TlsFiles::of(&authority, &certificate);
     let hosts = vec!["--host-whitelist=x".to_string()];
@@ -386,7 +386,7 @@ fn lines(server: &Server, path: &str, body: &str, count: usize) -> Vec<String> {
 /// Each message of a stream is one line, sent as soon as it is available.
 #[test]
 fn streaming_responses_match_etcd() {
-    let pair = ServerPair::start(&[]);
+    let pair = ComparedServers::start(&[]);
     for (key, value) in [("YQ==", "MQ=="), ("YQ==", "Mg=="), ("Yg==", "Mw==")] {
         pair.post("/v3/kv/put", &format!(r#"{{"key":"{key}","value":"{value}"}}"#));
     }

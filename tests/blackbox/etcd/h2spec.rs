@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ringd::http::{Config, Connection, Event, Field};
+use ringd::http::{Config, Connection, Event, HeaderField};
 
 /// Cases that may fail, each with the reason.
 const EXCEPTIONS: [(&str, &str); 0] = [];
@@ -124,7 +124,7 @@ fn respond(connection: &mut Connection, event: Event) {
         }
         _ => return,
     };
-    let fields = [Field::repeated("content-type", b"text/plain")];
+    let fields = [HeaderField::repeated("content-type", b"text/plain")];
     connection.respond(stream, 200, &fields, false).expect("a response");
     connection
         .send_data(stream, Bytes::from_static(b"ringd answers"), true)

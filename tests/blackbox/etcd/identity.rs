@@ -14,10 +14,10 @@ use tungstenite::client::IntoClientRequest;
 
 use crate::support::{
     block_on,
-    certificates::{Authority, TlsFiles, as_args},
+    certificates::{CertificateAuthority, TlsFiles, as_args},
     etcd,
     grpc::Channel,
-    server::{Program, Server, ports::Port},
+    server::{Program, Server, ports::ReservedPort},
 };
 
 const KEY: &str = r#"{"key":"aw=="}"#;
@@ -126,19 +126,19 @@ fn outcome(text: &str) -> &'static str {
     }
 }
 
-trait Socket: Read + Write {}
-impl<S: Read + Write> Socket for S {}
+trait ReadWriteStream: Read + Write {}
+impl<S: Read + Write> ReadWriteStream for S {}
 
 /// A member with authentication on, which serves clients with TLS on one port and without on another.
-struct AuthServer {
+struct AuthEnabledServer {
     server: Server,
-    plain: Port,
+    plain: ReservedPort,
     tokens: [(&'static str, String); 3],
 }
 
-impl AuthServer {
-    async fn start(program: Program, files: &TlsFiles) -> AuthServer {
-        let (mut server, plain) = (Server::prepare(program, &[]), Port::reserve());
+impl AuthEnabledServer {
+    async fn start(program: Program, files: &TlsFiles) -> AuthEnabledServer {
+        let (mut server, plain) = (Server::prepare(program, &[]), ReservedPort::reserve());
         let mut flags = files.for_clients();
         let urls = format!("https://{},http://127.0.0.1:{}", server.address(), plain.number());
         flags.extend([format!("--listen-client-urls={urls}"), "--bcrypt-cost=4".into()]);
@@ -146,7 +146,7 @@ impl AuthServer {
         server.set_arguments(&as_args(&flags));
         server.restart();
         let tokens = ["root", "ann", "expired"].map(|user| (user, "expired.1".to_string()));
-        let mut side = AuthServer { server, plain, tokens };
+        let mut side = AuthEnabledServer { server, plain, tokens };
         let channel = side.channel(None).await;
         for (method, request) in [
             (Method::UserAdd, r#"{"name":"root","password":"root"}"#),
@@ -198,7 +198,7 @@ impl AuthServer {
         channel.expect("a connection")
     }
 
-    fn socket(&self, tls: Option<&Arc<ClientConfig>>) -> Box<dyn Socket> {
+    fn socket(&self, tls: Option<&Arc<ClientConfig>>) -> Box<dyn ReadWriteStream> {
         let socket = TcpStream::connect(self.address(tls)).expect("a connection");
         socket.set_nodelay(true).expect("an option");
         socket
@@ -284,12 +284,12 @@ fn every_method_on_every_protocol_identifies_callers_as_etcd_does() {
             "{method:?} is not tested"
         );
     }
-    let authority = Authority::new("clients");
+    let authority = CertificateAuthority::new("clients");
     let files = TlsFiles::of(&authority, &authority.certify("member"));
     let mut differences = Vec::new();
     block_on(async {
-        let mut ours = AuthServer::start(Program::Ringd, &files).await;
-        let mut etcd = AuthServer::start(Program::Reference, &files).await;
+        let mut ours = AuthEnabledServer::start(Program::Ringd, &files).await;
+        let mut etcd = AuthEnabledServer::start(Program::Reference, &files).await;
         for (name, user) in CALLERS {
             let tls = name.map(|name| authority.client(Some(&authority.certify(name))));
             let tls = tls.as_ref();
@@ -326,12 +326,12 @@ fn every_method_on_every_protocol_identifies_callers_as_etcd_does() {
 /// A grpc-gateway in front of the member presents its own certificate for all of its clients.
 #[test]
 fn certificate_of_a_grpc_gateway_is_not_a_user() {
-    let authority = Authority::new("clients");
+    let authority = CertificateAuthority::new("clients");
     let files = TlsFiles::of(&authority, &authority.certify("member"));
     let tls = authority.client(Some(&authority.certify("root")));
     block_on(async {
         for program in [Program::Reference, Program::Ringd] {
-            let side = AuthServer::start(program, &files).await;
+            let side = AuthEnabledServer::start(program, &files).await;
             let channel = side.channel(Some(&tls)).await;
             for (method, request) in [(Method::Range, KEY), (Method::Leader, ELECTION)] {
                 assert_eq!(grpc(&channel, method, request, &[]).await, ADMITTED);

@@ -12,7 +12,7 @@ use ringd::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRes
 
 use crate::support::{
     block_on,
-    cli::Cli,
+    cli::CliProgram,
     etcd,
     grpc::Channel,
     server::{Program, Server},
@@ -27,7 +27,7 @@ const QUIET_PERIOD: Duration = Duration::from_millis(300);
 struct EtcdctlProcess(Child);
 
 impl EtcdctlProcess {
-    fn start(cli: Cli, server: &Server, arguments: &[&str]) -> EtcdctlProcess {
+    fn start(cli: CliProgram, server: &Server, arguments: &[&str]) -> EtcdctlProcess {
         let mut command = cli.command();
         command.arg(format!("--endpoints={}", server.address())).args(arguments);
         let quiet = command
@@ -76,7 +76,7 @@ fn lock(name: &'static str) -> LockRequest {
 }
 
 /// The Lock service waits for a lock held through the client library, and vice versa.
-async fn locks_exclude_each_other(cli: Cli, program: Program) {
+async fn locks_exclude_each_other(cli: CliProgram, program: Program) {
     let server = Server::start(program, &["--unsafe-no-fsync"]);
     let channel = Channel::connect(&server.address()).await.expect("a connection");
     let mut first = EtcdctlProcess::start(cli, &server, &["lock", "job"]);
@@ -104,7 +104,7 @@ async fn locks_exclude_each_other(cli: Cli, program: Program) {
 #[test]
 fn library_and_service_locks_exclude_each_other() {
     block_on(async {
-        for cli in [Cli::Etcdctl, Cli::Ringctl] {
+        for cli in [CliProgram::Etcdctl, CliProgram::Ringctl] {
             locks_exclude_each_other(cli, Program::subject()).await;
             locks_exclude_each_other(cli, Program::Reference).await;
         }
@@ -199,7 +199,7 @@ fn abandoned_lock_call_leaves_no_key_with_auth() {
 }
 
 /// Records what an observer sees of three candidates, one of which is etcdctl.
-async fn observed(cli: Cli, program: Program) -> Vec<String> {
+async fn observed(cli: CliProgram, program: Program) -> Vec<String> {
     let server = Server::start(program, &["--unsafe-no-fsync"]);
     let channel = Channel::connect(&server.address()).await.expect("a connection");
     let name = || "post".into();
@@ -245,8 +245,8 @@ async fn observed(cli: Cli, program: Program) -> Vec<String> {
 #[test]
 fn observed_leaders_match_etcd() {
     block_on(async {
-        let theirs = observed(Cli::Etcdctl, Program::Reference).await;
-        for cli in [Cli::Etcdctl, Cli::Ringctl] {
+        let theirs = observed(CliProgram::Etcdctl, Program::Reference).await;
+        for cli in [CliProgram::Etcdctl, CliProgram::Ringctl] {
             assert_eq!(observed(cli, Program::subject()).await, theirs, "{cli:?}");
         }
     });

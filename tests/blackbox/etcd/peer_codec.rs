@@ -5,7 +5,7 @@ use crate::support::go;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
 use ringd::peers::transport::codec::{
-    AppendDecoder, AppendEncoder, MessageDecoder, StreamItem, encode_heartbeat, encode_message,
+    MessageDecoder, MsgAppStreamDecoder, MsgAppStreamEncoder, PeerStreamMessage, encode_heartbeat, encode_message,
 };
 use ringd::peers::transport::wire::{self, ConfChange, ConfChangeKind};
 use std::fmt::Write as _;
@@ -126,7 +126,7 @@ fn entry(term: u64, index: u64) -> Entry {
     }
 }
 
-fn read(stream: Vec<u8>) -> Vec<StreamItem> {
+fn read(stream: Vec<u8>) -> Vec<PeerStreamMessage> {
     let mut decoder = MessageDecoder::default();
     decoder.receive(stream.into());
     std::iter::from_fn(|| decoder.next_item().expect("a stream of messages")).collect()
@@ -156,7 +156,7 @@ fn we_read_etcds_messages_as_etcd_does() {
     let mut known = 0;
     for (item, line) in items.iter().zip(theirs.lines()) {
         match item {
-            StreamItem::Message(message) => {
+            PeerStreamMessage::Message(message) => {
                 let mut line = line.to_string();
                 // ringd decodes `commit` only for the message types that use it.
                 if !["MsgApp ", "MsgHeartbeat ", "MsgSnap "]
@@ -169,8 +169,8 @@ fn we_read_etcds_messages_as_etcd_does() {
                 assert_eq!(describe(message), line);
                 known += 1;
             }
-            StreamItem::Heartbeat => panic!("unexpected link heartbeat: every generated message has a sender"),
-            StreamItem::Unknown(_) => assert!(
+            PeerStreamMessage::Heartbeat => panic!("unexpected link heartbeat: every generated message has a sender"),
+            PeerStreamMessage::Unknown(_) => assert!(
                 [
                     "MsgHup",
                     "MsgBeat",
@@ -226,7 +226,7 @@ fn appends() -> Vec<Message> {
 
 #[test]
 fn etcd_reads_our_appends_and_writes_the_same() {
-    let (mut encoder, mut stream, mut texts) = (AppendEncoder::default(), Vec::new(), String::new());
+    let (mut encoder, mut stream, mut texts) = (MsgAppStreamEncoder::default(), Vec::new(), String::new());
     for message in appends() {
         encoder.encode(&message, &mut stream).unwrap();
         encoder.heartbeat(&mut stream);
@@ -243,12 +243,12 @@ fn etcd_reads_our_appends_and_writes_the_same() {
     );
     let again = etcd("msgapp", &stream);
     assert!(again == stream, "etcd's encoding differs");
-    let mut decoder = AppendDecoder::new(1, 2);
+    let mut decoder = MsgAppStreamDecoder::new(1, 2);
     decoder.receive(Bytes::from(again));
     let items = std::iter::from_fn(|| decoder.next_item().expect("a stream of appends"));
     let read: Vec<_> = items
         .filter_map(|item| match item {
-            StreamItem::Message(message) => Some(*message),
+            PeerStreamMessage::Message(message) => Some(*message),
             _ => None,
         })
         .collect();

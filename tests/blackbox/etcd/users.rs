@@ -15,7 +15,7 @@ use crate::support::{
     block_on, etcd,
     grpc::{Channel, Reply},
     server::{Program, Server},
-    users::{self, Client},
+    users::{self, AuthTokenClient},
 };
 
 const COUNT: u64 = 2500;
@@ -26,18 +26,18 @@ const ENDS: [&str; 8] = ["", "", "\0", "b", "c", "d", "a", "e"];
 const UNAUTHENTICATED: i32 = 16;
 
 /// A server, and a logged-in client for each user.
-struct ServerSession {
+struct ServerWithUserClients {
     _server: Server,
     channel: Channel,
-    clients: BTreeMap<&'static str, Client>,
+    clients: BTreeMap<&'static str, AuthTokenClient>,
 }
 
-impl ServerSession {
-    async fn start(program: Program) -> ServerSession {
+impl ServerWithUserClients {
+    async fn start(program: Program) -> ServerWithUserClients {
         let server = Server::start(program, &["--unsafe-no-fsync", "--bcrypt-cost=4"]);
         let channel = Channel::connect(&server.address()).await.expect("a connection");
         let root = users::enable(&channel).await;
-        ServerSession {
+        ServerWithUserClients {
             _server: server,
             channel,
             clients: BTreeMap::from([("root", root)]),
@@ -45,7 +45,7 @@ impl ServerSession {
     }
 
     async fn send(&self, user: &str, method: &str, request: Bytes) -> Reply {
-        let anonymous = Client::default();
+        let anonymous = AuthTokenClient::default();
         let client = self.clients.get(user).unwrap_or(&anonymous);
         let mut reply = client.call_raw(&self.channel, method, request).await;
         responses::normalize_go_text(&mut reply.status);
@@ -53,9 +53,9 @@ impl ServerSession {
     }
 }
 
-struct Generator(ChaCha8Rng);
+struct AuthRequestGenerator(ChaCha8Rng);
 
-impl Generator {
+impl AuthRequestGenerator {
     fn pick<T: Copy>(&mut self, from: &[T]) -> T {
         *from.choose(&mut self.0).expect("something")
     }
@@ -100,7 +100,7 @@ impl Generator {
     }
 
     fn txn(&mut self, depth: u32) -> pb::TxnRequest {
-        let branch = |generator: &mut Generator| -> Vec<pb::RequestOp> {
+        let branch = |generator: &mut AuthRequestGenerator| -> Vec<pb::RequestOp> {
             let count = generator.0.random_range(0..3);
             let operation = |_| match generator.0.random_range(0..if depth > 0 { 5 } else { 4 }) {
                 0 => Request::RequestPut(generator.put()),
@@ -228,10 +228,10 @@ impl Generator {
 }
 
 /// Logs a user in on both servers, which must both succeed or both fail. The password is the user name.
-async fn login(sides: &mut [ServerSession; 2], name: &'static str) {
+async fn login(sides: &mut [ServerWithUserClients; 2], name: &'static str) {
     let mut tokens = Vec::new();
     for side in &*sides {
-        tokens.push(Client::login(&side.channel, name, name).await);
+        tokens.push(AuthTokenClient::login(&side.channel, name, name).await);
     }
     let codes: Vec<i32> = tokens
         .iter()
@@ -250,10 +250,10 @@ async fn login(sides: &mut [ServerSession; 2], name: &'static str) {
 async fn run(seed: u64, count: u64) -> BTreeMap<String, u64> {
     println!("RINGD_USERS={seed}:{count}");
     let mut sides = [
-        ServerSession::start(Program::subject()).await,
-        ServerSession::start(Program::Reference).await,
+        ServerWithUserClients::start(Program::subject()).await,
+        ServerWithUserClients::start(Program::Reference).await,
     ];
-    let mut generator = Generator(ChaCha8Rng::seed_from_u64(seed));
+    let mut generator = AuthRequestGenerator(ChaCha8Rng::seed_from_u64(seed));
     let mut tally = BTreeMap::new();
     for number in 0..count {
         let manages = generator.0.random_ratio(1, 4);

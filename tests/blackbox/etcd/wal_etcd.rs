@@ -4,10 +4,10 @@
 use crate::support::go;
 use bytes::Bytes;
 use ringd::io::buffer::AlignedBuffer;
-use ringd::io::disk::{Completion, Disk, OpenMode, Operation};
+use ringd::io::disk::{Disk, DiskCompletion, OpenMode, Operation};
 use ringd::io::memory::MemoryDisk;
 use ringd::reactor::Doorbell;
-use ringd::reactor::disk::{DiskOptions, RingDisk, ThreadDisk, WriteMethod};
+use ringd::reactor::disk::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
 use ringd::wal::{self, ConfState, Entry, HardState, Metadata, Options, RecoveredWal, Snapshot, Writer};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -128,7 +128,7 @@ fn flush<D: Disk>(disk: &mut D, writer: &mut Writer) {
     while !writer.is_idle() {
         writer.submit(disk, Duration::ZERO);
         disk.wait(&mut completions);
-        for Completion { token, result } in completions.drain(..) {
+        for DiskCompletion { token, result } in completions.drain(..) {
             writer.completed(token, result).unwrap();
         }
     }
@@ -307,7 +307,7 @@ fn on_a_real_disk<D: Disk>(mut disk: impl FnMut() -> D) {
     while writer.in_flight() > 0 {
         let mut completions = Vec::new();
         first.wait(&mut completions);
-        for Completion { token, result } in completions {
+        for DiskCompletion { token, result } in completions {
             writer.completed(token, result).unwrap();
         }
     }
@@ -330,11 +330,11 @@ fn on_a_real_disk<D: Disk>(mut disk: impl FnMut() -> D) {
 #[test]
 fn wal_round_trips_on_the_thread_disk() {
     let doorbell = Doorbell::new("test").unwrap();
-    on_a_real_disk(|| ThreadDisk::new(DiskOptions::default(), &doorbell).unwrap());
+    on_a_real_disk(|| ThreadPoolDisk::new(DiskOptions::default(), &doorbell).unwrap());
 }
 
 #[test]
 fn wal_round_trips_on_io_uring() {
     let doorbell = Doorbell::new("test").unwrap();
-    on_a_real_disk(|| RingDisk::new(DiskOptions::default(), WriteMethod::Dsync, &doorbell).unwrap());
+    on_a_real_disk(|| IoUringDisk::new(DiskOptions::default(), DurableWriteMethod::Dsync, &doorbell).unwrap());
 }

@@ -9,7 +9,7 @@
 mod bodies;
 mod client;
 use self::client::{
-    Action, case, data, expect_same, open, open_on, plus, read, read_with, silent, valid, with, without,
+    ClientScriptStep, case, data, expect_same, open, open_on, plus, read, read_with, silent, valid, with, without,
 };
 use crate::support::{etcd, frames, grpc};
 
@@ -239,7 +239,7 @@ fn encodings() {
 /// Pings more often than `--grpc-keepalive-min-time` allows.
 #[test]
 fn too_many_pings() {
-    let ping = || Action::Bytes(frames::frame(frames::PING, 0, 0, &[7; 8]));
+    let ping = || ClientScriptStep::Bytes(frames::frame(frames::PING, 0, 0, &[7; 8]));
     let mut cases = Vec::new();
     for count in 1..6 {
         let pings = (0..count).map(|_| ping());

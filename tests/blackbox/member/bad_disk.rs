@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::support::grpc::{Channel, Status};
-use crate::support::mount::Mount;
+use crate::support::mount::MountedFileSystem;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, incompressible};
 use ringd::proto::etcdserverpb as pb;
@@ -106,7 +106,9 @@ async fn assert_reads_and_renewals_work(channel: &Channel, accepted: usize) {
 
 #[test]
 fn full_disk_rejects_writes_until_space_is_freed() {
-    let Some(mount) = Mount::tmpfs(SMALL_BYTES) else { return };
+    let Some(mount) = MountedFileSystem::tmpfs(SMALL_BYTES) else {
+        return;
+    };
     block_on(async {
         let mut server = Server::start_in(&mount.path(), Program::Ringd, &[]);
         let channel = Channel::connect(&server.address()).await.expect("a connection");
@@ -210,7 +212,9 @@ async fn start_with_keys_on_disk(parent: &Path, arguments: &[&str]) -> (Server, 
 
 #[test]
 fn unreadable_page_fails_only_its_request() {
-    let Some(mount) = Mount::ext4(256 << 20) else { return };
+    let Some(mount) = MountedFileSystem::ext4(256 << 20) else {
+        return;
+    };
     let log = tempfile::tempdir().expect("a directory for the WAL");
     block_on(async {
         let flag = format!("--wal-dir={}", log.path().join("wal").display());
@@ -323,7 +327,9 @@ fn failed_wal_write_is_fatal_and_logs_the_file() {
 
 #[test]
 fn a_file_system_without_direct_io_is_used_with_one_warning() {
-    let Some(mount) = Mount::ramfs() else { return };
+    let Some(mount) = MountedFileSystem::ramfs() else {
+        return;
+    };
     block_on(async {
         let mut server = Server::start_in(&mount.path(), Program::Ringd, &[]);
         let channel = Channel::connect(&server.address()).await.expect("a connection");

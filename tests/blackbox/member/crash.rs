@@ -40,7 +40,7 @@ const KEPT_REVISIONS: i64 = 200;
 
 /// The possible states of a key: the last acknowledged one, and later writes without a response.
 #[derive(Clone, Debug, Default)]
-struct ExpectedKey {
+struct PossibleKeyStates {
     acknowledged: Option<Vec<u8>>,
     /// The revision of the acknowledged write.
     revision: i64,
@@ -49,8 +49,8 @@ struct ExpectedKey {
 
 /// The expected state, shared by all writers.
 #[derive(Debug, Default)]
-struct ExpectedState {
-    keys: BTreeMap<String, ExpectedKey>,
+struct ExpectedStoreState {
+    keys: BTreeMap<String, PossibleKeyStates>,
     /// For each lease id, whether the lease must exist: its grant was acknowledged and no revoke was sent.
     leases: BTreeMap<i64, bool>,
     /// The highest revision in any response.
@@ -61,7 +61,7 @@ struct ExpectedState {
     acknowledged: u64,
 }
 
-impl ExpectedState {
+impl ExpectedStoreState {
     fn record_response(&mut self, header: &Option<pb::ResponseHeader>) -> i64 {
         let revision = header.as_ref().expect("a header").revision;
         self.revision = self.revision.max(revision);
@@ -71,7 +71,7 @@ impl ExpectedState {
 }
 
 /// Sends one connection's share of the load. Returns when the server is killed.
-async fn write(address: String, writer: usize, mut random: ChaCha8Rng, ledger: Rc<RefCell<ExpectedState>>) {
+async fn write(address: String, writer: usize, mut random: ChaCha8Rng, ledger: Rc<RefCell<ExpectedStoreState>>) {
     let Ok(channel) = Channel::connect(&address).await else {
         return;
     };
@@ -95,7 +95,7 @@ async fn write(address: String, writer: usize, mut random: ChaCha8Rng, ledger: R
     }
 }
 
-fn send(ledger: &Rc<RefCell<ExpectedState>>, key: &str, value: Option<Vec<u8>>) {
+fn send(ledger: &Rc<RefCell<ExpectedStoreState>>, key: &str, value: Option<Vec<u8>>) {
     ledger
         .borrow_mut()
         .keys
@@ -106,7 +106,7 @@ fn send(ledger: &Rc<RefCell<ExpectedState>>, key: &str, value: Option<Vec<u8>>) 
 }
 
 fn acknowledge(
-    ledger: &Rc<RefCell<ExpectedState>>,
+    ledger: &Rc<RefCell<ExpectedStoreState>>,
     key: &str,
     value: Option<Vec<u8>>,
     header: &Option<pb::ResponseHeader>,
@@ -114,21 +114,26 @@ fn acknowledge(
     let mut ledger = ledger.borrow_mut();
     let revision = ledger.record_response(header);
     let expected = ledger.keys.get_mut(key).expect("it was sent");
-    *expected = ExpectedKey {
+    *expected = PossibleKeyStates {
         acknowledged: value,
         revision,
         unanswered: Vec::new(),
     };
 }
 
-async fn put(channel: &Channel, ledger: &Rc<RefCell<ExpectedState>>, key: &str, value: Vec<u8>) -> Result<(), Status> {
+async fn put(
+    channel: &Channel,
+    ledger: &Rc<RefCell<ExpectedStoreState>>,
+    key: &str,
+    value: Vec<u8>,
+) -> Result<(), Status> {
     send(ledger, key, Some(value.clone()));
     let response: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(key, &value)).await?;
     acknowledge(ledger, key, Some(value), &response.header);
     Ok(())
 }
 
-async fn delete(channel: &Channel, ledger: &Rc<RefCell<ExpectedState>>, key: &str) -> Result<(), Status> {
+async fn delete(channel: &Channel, ledger: &Rc<RefCell<ExpectedStoreState>>, key: &str) -> Result<(), Status> {
     send(ledger, key, None);
     let response: pb::DeleteRangeResponse = channel.call(etcd::DELETE_RANGE, &etcd::delete(key)).await?;
     acknowledge(ledger, key, None, &response.header);
@@ -138,7 +143,7 @@ async fn delete(channel: &Channel, ledger: &Rc<RefCell<ExpectedState>>, key: &st
 /// Writes two keys in one revision: after a crash both are present or neither.
 async fn txn(
     channel: &Channel,
-    ledger: &Rc<RefCell<ExpectedState>>,
+    ledger: &Rc<RefCell<ExpectedStoreState>>,
     writer: usize,
     key: &str,
     value: Vec<u8>,
@@ -157,7 +162,7 @@ async fn txn(
     Ok(())
 }
 
-async fn grant(channel: &Channel, ledger: &Rc<RefCell<ExpectedState>>, id: i64) -> Result<(), Status> {
+async fn grant(channel: &Channel, ledger: &Rc<RefCell<ExpectedStoreState>>, id: i64) -> Result<(), Status> {
     let request = pb::LeaseGrantRequest { ttl: LEASE_TTL, id };
     let response: pb::LeaseGrantResponse = channel.call(etcd::LEASE_GRANT, &request).await?;
     let mut ledger = ledger.borrow_mut();
@@ -167,7 +172,7 @@ async fn grant(channel: &Channel, ledger: &Rc<RefCell<ExpectedState>>, id: i64) 
 }
 
 /// Revokes a lease that no other writer picks.
-async fn revoke(channel: &Channel, ledger: &Rc<RefCell<ExpectedState>>, writer: usize) -> Result<(), Status> {
+async fn revoke(channel: &Channel, ledger: &Rc<RefCell<ExpectedStoreState>>, writer: usize) -> Result<(), Status> {
     let mine = |id: i64| id as usize % WRITERS == writer;
     let id = ledger
         .borrow()
@@ -184,7 +189,7 @@ async fn revoke(channel: &Channel, ledger: &Rc<RefCell<ExpectedState>>, writer: 
     Ok(())
 }
 
-async fn compact(channel: &Channel, ledger: &Rc<RefCell<ExpectedState>>) -> Result<(), Status> {
+async fn compact(channel: &Channel, ledger: &Rc<RefCell<ExpectedStoreState>>) -> Result<(), Status> {
     let revision = ledger.borrow().revision - KEPT_REVISIONS;
     if revision <= ledger.borrow().compaction_sent {
         return Ok(());
@@ -208,7 +213,7 @@ async fn compact(channel: &Channel, ledger: &Rc<RefCell<ExpectedState>>) -> Resu
 }
 
 /// Compares the restarted server with the expected state, and records the outcome of writes that had no response.
-async fn check(channel: &Channel, ledger: &mut ExpectedState) {
+async fn check(channel: &Channel, ledger: &mut ExpectedStoreState) {
     let everything = pb::RangeRequest {
         range_end: "\0".into(),
         ..etcd::get("\0")
@@ -243,7 +248,7 @@ async fn check(channel: &Channel, ledger: &mut ExpectedState) {
             (0, false) => revision,
             (at, _) => at,
         };
-        *expected = ExpectedKey {
+        *expected = PossibleKeyStates {
             acknowledged: value,
             revision: at,
             unanswered: Vec::new(),
@@ -260,7 +265,7 @@ async fn check(channel: &Channel, ledger: &mut ExpectedState) {
 
 /// Checks that txns are atomic: for each writer's `twin` key, the other key that the same txn wrote exists too, unless
 /// it was overwritten.
-fn check_twins(ledger: &ExpectedState) {
+fn check_twins(ledger: &ExpectedStoreState) {
     for (key, twin) in ledger.keys.iter().filter(|(key, _)| key.ends_with("/twin")) {
         let Some(value) = &twin.acknowledged else { continue };
         let prefix = key.trim_end_matches("twin");
@@ -282,7 +287,7 @@ fn check_twins(ledger: &ExpectedState) {
 }
 
 /// Compacted revisions stay compacted, and the compaction's own revision can be read.
-async fn check_compaction(channel: &Channel, ledger: &ExpectedState) {
+async fn check_compaction(channel: &Channel, ledger: &ExpectedStoreState) {
     if ledger.compacted == 0 {
         return;
     }
@@ -308,7 +313,7 @@ async fn check_compaction(channel: &Channel, ledger: &ExpectedState) {
     }
 }
 
-async fn check_leases(channel: &Channel, ledger: &mut ExpectedState) {
+async fn check_leases(channel: &Channel, ledger: &mut ExpectedStoreState) {
     let response: pb::LeaseLeasesResponse = channel
         .call(etcd::LEASE_LEASES, &pb::LeaseLeasesRequest {})
         .await
@@ -347,7 +352,7 @@ fn kill_repeatedly(mut server: Server) {
     let seed = number_from_environment("RINGD_CRASH_SEED", u64::from(now.subsec_nanos()));
     println!("RINGD_CRASH_SEED={seed} RINGD_CRASH_ROUNDS={rounds}");
     let mut random = ChaCha8Rng::seed_from_u64(seed);
-    let ledger = Rc::new(RefCell::new(ExpectedState {
+    let ledger = Rc::new(RefCell::new(ExpectedStoreState {
         revision: 1,
         ..Default::default()
     }));

@@ -5,7 +5,7 @@ use crate::support;
 use crate::support::etcd;
 use crate::support::exited::ProcessOutput;
 use crate::support::grpc::Channel;
-use crate::support::mount::Mount;
+use crate::support::mount::MountedFileSystem;
 use crate::support::server::{Program, Server};
 use ringd::proto::etcdserverpb as pb;
 use std::collections::BTreeMap;
@@ -222,7 +222,9 @@ fn directory_accessible_to_other_users_causes_a_warning() {
 /// The data directory is read-only, as under systemd's `ProtectSystem=strict`.
 #[test]
 fn read_only_directory_is_refused_with_the_remedy() {
-    let Some(mount) = Mount::tmpfs(1 << 20) else { return };
+    let Some(mount) = MountedFileSystem::tmpfs(1 << 20) else {
+        return;
+    };
     let mut remount = std::process::Command::new("mount");
     remount.args(["-o", "remount,ro"]).arg(mount.path());
     assert!(remount.status().expect("mount runs").success());

@@ -2,7 +2,7 @@
 //! readiness checks, which still succeed.
 
 use crate::support::grpc::Channel;
-use crate::support::mount::Mount;
+use crate::support::mount::MountedFileSystem;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd};
 use ringd::proto::etcdserverpb as pb;
@@ -36,7 +36,9 @@ async fn put_until(channel: &Channel, is_refused: bool) {
 
 #[test]
 fn full_disk_is_logged_once_and_shown_in_readyz_and_metrics() {
-    let Some(mount) = Mount::tmpfs(DISK_BYTES) else { return };
+    let Some(mount) = MountedFileSystem::tmpfs(DISK_BYTES) else {
+        return;
+    };
     // Only the WAL is on this disk, so that the server can still write its log.
     let wal = mount.path().join("wal");
     // Leave space for one WAL segment only: with several, the member would remove the oldest and resume by itself.

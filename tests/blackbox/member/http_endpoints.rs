@@ -4,7 +4,7 @@ use crate::support;
 use crate::support::etcd;
 use crate::support::grpc::Channel;
 use crate::support::http::{HttpResponse, exchange, request};
-use crate::support::server::{Program, Server, ports::Port};
+use crate::support::server::{Program, Server, ports::ReservedPort};
 use ringd::proto::etcdserverpb as pb;
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
@@ -98,15 +98,15 @@ fn alarms_fail_the_health_checks() {
 /// A server with three kinds of listeners. `Server` cannot start it, because its client port does not serve HTTP.
 struct MultiListenerServer {
     child: Child,
-    ports: [Port; 3],
+    ports: [ReservedPort; 3],
     _directory: tempfile::TempDir,
 }
 
 impl MultiListenerServer {
     fn start() -> MultiListenerServer {
         let directory = tempfile::tempdir().expect("a directory");
-        let ports = [(); 3].map(|()| Port::reserve());
-        let [client, http, metrics] = ports.each_ref().map(Port::number);
+        let ports = [(); 3].map(|()| ReservedPort::reserve());
+        let [client, http, metrics] = ports.each_ref().map(ReservedPort::number);
         let child = Command::new(Program::Ringd.path())
             .arg("--data-dir")
             .arg(directory.path().join("data"))

@@ -3,7 +3,7 @@
 
 use crate::support::block_on;
 use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
-use crate::support::confined::{self, IoUring};
+use crate::support::confined::{self, IoUringSeccompMode};
 use crate::support::etcd::{PUT, RANGE, WATCH, create_watch, get, put};
 use crate::support::grpc::{Channel, Status};
 use crate::support::server::{Program, Server};
@@ -66,7 +66,7 @@ async fn write_until_killed(server: &mut Server) -> Vec<usize> {
 
 #[test]
 fn acknowledged_writes_survive_a_kill_without_io_uring() {
-    confined::confine(IoUring::Fails(libc::EPERM), || {
+    confined::confine(IoUringSeccompMode::Fails(libc::EPERM), || {
         let mut server = Server::start(Program::Ringd, &[AUTO_DRIVER]);
         let log = server.log();
         assert_eq!(log.matches(FALLBACK_MESSAGE).count(), 1, "{log}");
@@ -90,7 +90,7 @@ fn acknowledged_writes_survive_a_kill_without_io_uring() {
 
 #[test]
 fn cluster_without_io_uring_survives_the_loss_of_its_leader() {
-    confined::confine(IoUring::Fails(libc::ENOSYS), || {
+    confined::confine(IoUringSeccompMode::Fails(libc::ENOSYS), || {
         let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[AUTO_DRIVER]);
         cluster.bootstrap();
         cluster.wait();
@@ -138,7 +138,7 @@ fn cluster_without_io_uring_survives_the_loss_of_its_leader() {
 /// With `--io-driver=epoll`, a seccomp filter that kills on `io_uring_setup` is never triggered.
 #[test]
 fn epoll_driver_never_calls_io_uring() {
-    confined::confine(IoUring::Kills, || {
+    confined::confine(IoUringSeccompMode::Kills, || {
         let mut server = Server::start(Program::Ringd, &["--io-driver=epoll"]);
         block_on(async {
             let channel = connect(&server.address()).await;

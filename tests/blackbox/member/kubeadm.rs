@@ -13,11 +13,11 @@ use rcgen::{KeyPair, PKCS_RSA_SHA256};
 use tempfile::TempDir;
 
 use crate::support::{
-    certificates::{Authority, Identity, unwrap_pkcs8},
+    certificates::{CertificateAndKey, CertificateAuthority, unwrap_pkcs8},
     cluster::CLUSTER_TIMEOUT,
-    confined::{IoUring, confine},
+    confined::{IoUringSeccompMode, confine},
     http::{HttpResponse, request},
-    server::{Program, bound_to_this_thread, ports::Port, tool},
+    server::{Program, bound_to_this_thread, ports::ReservedPort, tool},
 };
 
 /// The name and the address of the node.
@@ -34,11 +34,11 @@ const FLAGS_3_6: [&str; 2] = [
 ];
 
 /// The files that kubeadm writes on a node, and the node's reserved ports.
-struct Node {
+struct KubeadmNodeFiles {
     directory: TempDir,
-    clients: Port,
-    peers: Port,
-    metrics: Port,
+    clients: ReservedPort,
+    peers: ReservedPort,
+    metrics: ReservedPort,
 }
 
 /// The running pod. It is killed when it is dropped.
@@ -55,15 +55,15 @@ fn rsa_key() -> KeyPair {
     KeyPair::generate_for(&PKCS_RSA_SHA256).expect("a key")
 }
 
-impl Node {
+impl KubeadmNodeFiles {
     fn new() -> Self {
         let node = Self {
             directory: tempfile::tempdir().expect("a temporary directory"),
-            clients: Port::reserve(),
-            peers: Port::reserve(),
-            metrics: Port::reserve(),
+            clients: ReservedPort::reserve(),
+            peers: ReservedPort::reserve(),
+            metrics: ReservedPort::reserve(),
         };
-        let authority = Authority::with_key("etcd-ca", rsa_key());
+        let authority = CertificateAuthority::with_key("etcd-ca", rsa_key());
         std::fs::write(node.path("ca.crt"), authority.pem()).expect("a file is written");
         let sans = [NODE, "localhost", ADDRESS, "127.0.0.1", "::1"];
         node.write("server", &authority.certify_key(NODE, &sans, rsa_key()));
@@ -73,7 +73,7 @@ impl Node {
         node
     }
 
-    fn write(&self, name: &str, identity: &Identity) {
+    fn write(&self, name: &str, identity: &CertificateAndKey) {
         let key = pem::encode(&pem::Pem::new("RSA PRIVATE KEY", unwrap_pkcs8(&identity.key)));
         std::fs::write(self.path(&format!("{name}.crt")), identity.certificate.pem()).expect("a file is written");
         std::fs::write(self.path(&format!("{name}.key")), key).expect("a file is written");
@@ -168,8 +168,8 @@ impl Node {
 
 #[test]
 fn kubeadm_static_pod_serves() {
-    confine(IoUring::Fails(libc::EPERM), || {
-        let node = Node::new();
+    confine(IoUringSeccompMode::Fails(libc::EPERM), || {
+        let node = KubeadmNodeFiles::new();
         // etcd 3.7 itself rejects the flags for 3.5.
         let before = if Program::subject() == Program::Ringd {
             FLAGS_3_5

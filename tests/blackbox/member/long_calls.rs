@@ -10,28 +10,28 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{
     block_on,
-    certificates::{Authority, TlsFiles, as_args},
+    certificates::{CertificateAuthority, TlsFiles, as_args},
     etcd,
     grpc::{Channel, Status, Stream},
     server::{Program, Server},
-    users::{self, Client},
+    users::{self, AuthTokenClient},
 };
 
 /// A token TTL that is long enough for the calls between a login and the expiry on a loaded machine.
 const TOKEN_TTL_S: u64 = 3;
 
-async fn ok(client: &Client, channel: &Channel, method: &str, request: &impl Message) {
+async fn ok(client: &AuthTokenClient, channel: &Channel, method: &str, request: &impl Message) {
     let reply = client.call_raw(channel, method, request.encode_to_vec().into()).await;
     assert_eq!(reply.status, Status::ok(), "{method}");
 }
 
-async fn login(channel: &Channel, name: &str) -> Client {
-    Client::login(channel, name, name).await.expect("a token")
+async fn login(channel: &Channel, name: &str) -> AuthTokenClient {
+    AuthTokenClient::login(channel, name, name).await.expect("a token")
 }
 
 /// Adds users who may read and write the keys from `a` to `m`, while authentication is off.
 async fn add_users(channel: &Channel, names: &[&str]) {
-    let anonymous = Client::default();
+    let anonymous = AuthTokenClient::default();
     ok(
         &anonymous,
         channel,
@@ -63,7 +63,7 @@ async fn create_watch(stream: &mut Stream, key: &'static str) -> pb::WatchRespon
     next(stream).await.expect("a response")
 }
 
-async fn begin(client: &Client, channel: &Channel, method: &str, request: &impl Message) -> Stream {
+async fn begin(client: &AuthTokenClient, channel: &Channel, method: &str, request: &impl Message) -> Stream {
     let mut stream = client.stream(channel, method).await.expect("a stream");
     stream
         .send(request)
@@ -88,7 +88,7 @@ fn with_short_tokens(test: impl AsyncFn(&Channel)) {
     })));
 }
 
-async fn wait_for_expiry(client: &Client, channel: &Channel) {
+async fn wait_for_expiry(client: &AuthTokenClient, channel: &Channel) {
     sleep(Duration::from_secs(TOKEN_TTL_S + 2)).await;
     let refused = client
         .call::<pb::RangeResponse>(channel, etcd::RANGE, &etcd::get("a"))
@@ -125,7 +125,7 @@ fn watch_survives_a_later_create_with_an_expired_token() {
 
 #[test]
 fn auth_enable_keeps_the_watches_that_a_certificate_permits() {
-    let authority = Authority::new("clients");
+    let authority = CertificateAuthority::new("clients");
     let files = TlsFiles::of(&authority, &authority.certify("member"));
     let server = Server::start(
         Program::Ringd,

@@ -2,7 +2,7 @@
 //! connection.
 
 use crate::support::grpc::Channel;
-use crate::support::pass_through::PassThrough;
+use crate::support::pass_through::PassThroughFuseMount;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd};
 use ringd::proto::etcdserverpb as pb;
@@ -72,7 +72,9 @@ async fn check_other_requests(flooded: &Channel, other: &Channel) {
 
 #[test]
 fn slow_wal_sheds_only_excess_writes() {
-    let Some(files) = PassThrough::mount() else { return };
+    let Some(files) = PassThroughFuseMount::mount() else {
+        return;
+    };
     let server = Server::start_in(files.path(), Program::Ringd, &[]);
     block_on(async {
         let flooded = Channel::connect(&server.address()).await.expect("a connection");

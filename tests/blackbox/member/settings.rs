@@ -2,7 +2,7 @@
 //! variables, a systemd unit. The tests wait for ringd's sd_notify readiness message.
 
 use crate::support::exited::ProcessOutput;
-use crate::support::server::ports::Port;
+use crate::support::server::ports::ReservedPort;
 use crate::support::server::{Program, bound_to_this_thread};
 use rcgen::{KeyPair, PKCS_RSA_SHA256};
 use std::ffi::{OsStr, OsString};
@@ -19,25 +19,25 @@ use tempfile::TempDir;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A working directory, and the notification socket of a fake service manager.
-struct Sandbox {
+struct ServiceTestEnv {
     directory: TempDir,
     manager: UnixDatagram,
 }
 
 /// A running ringd. Dropping it kills the process.
 struct RunningServer<'a> {
-    sandbox: &'a Sandbox,
+    sandbox: &'a ServiceTestEnv,
     child: Child,
 }
 
-impl Sandbox {
-    fn new() -> Sandbox {
+impl ServiceTestEnv {
+    fn new() -> ServiceTestEnv {
         let directory = tempfile::tempdir().expect("a directory");
         let manager = UnixDatagram::bind(directory.path().join("notify")).expect("a socket");
         manager
             .set_read_timeout(Some(Duration::from_millis(100)))
             .expect("a timeout");
-        Sandbox { directory, manager }
+        ServiceTestEnv { directory, manager }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -115,7 +115,7 @@ fn get(mut stream: impl Read + Write, path: &str) -> String {
     response
 }
 
-fn is_healthy(port: &Port) -> bool {
+fn is_healthy(port: &ReservedPort) -> bool {
     let stream = std::net::TcpStream::connect(("127.0.0.1", port.number())).expect("it listens");
     get(stream, "/health").contains(r#"{"health":"true""#)
 }
@@ -123,7 +123,7 @@ fn is_healthy(port: &Port) -> bool {
 /// The keys and values of etcd's `etcd.conf.yml.sample`, except for the addresses.
 #[test]
 fn starts_with_the_sample_config_of_etcd() {
-    let (sandbox, client, peer) = (Sandbox::new(), Port::reserve(), Port::reserve());
+    let (sandbox, client, peer) = (ServiceTestEnv::new(), ReservedPort::reserve(), ReservedPort::reserve());
     let (client_url, peer_url) = (local_url(&client), local_url(&peer));
     let text = format!(
         "# Human-readable name for this member.\nname: 'default'\ndata-dir:\nwal-dir:\nsnapshot-count: 10000\n\
@@ -154,14 +154,19 @@ fn starts_with_the_sample_config_of_etcd() {
     running.stop();
 }
 
-fn local_url(port: &Port) -> String {
+fn local_url(port: &ReservedPort) -> String {
     format!("http://127.0.0.1:{}", port.number())
 }
 
 /// The command of `/etc/kubernetes/manifests/etcd.yaml`, without its certificates.
 #[test]
 fn starts_with_the_flags_of_kubeadm() {
-    let (sandbox, client, peer, metrics) = (Sandbox::new(), Port::reserve(), Port::reserve(), Port::reserve());
+    let (sandbox, client, peer, metrics) = (
+        ServiceTestEnv::new(),
+        ReservedPort::reserve(),
+        ReservedPort::reserve(),
+        ReservedPort::reserve(),
+    );
     let (client_url, peer_url) = (local_url(&client), local_url(&peer));
     let mut command = sandbox.command();
     command.args([
@@ -186,7 +191,7 @@ fn starts_with_the_flags_of_kubeadm() {
 /// The variables of Bitnami's image and chart, plus some that Kubernetes and a user's shell add.
 #[test]
 fn starts_with_the_variables_of_bitnami() {
-    let (sandbox, client, peer) = (Sandbox::new(), Port::reserve(), Port::reserve());
+    let (sandbox, client, peer) = (ServiceTestEnv::new(), ReservedPort::reserve(), ReservedPort::reserve());
     let (client_url, peer_url) = (local_url(&client), local_url(&peer));
     let (key, key_file) = (KeyPair::generate_for(&PKCS_RSA_SHA256), sandbox.path("jwt-token.pem"));
     std::fs::write(&key_file, key.expect("a key").serialize_pem()).expect("the key's file");
@@ -223,7 +228,7 @@ fn starts_with_the_variables_of_bitnami() {
 
 #[test]
 fn setting_with_invalid_utf_8_is_named() {
-    let sandbox = Sandbox::new();
+    let sandbox = ServiceTestEnv::new();
     let mut command = sandbox.command();
     command.env("ETCD_NAME", OsString::from_vec(b"M\xfcller".to_vec()));
     ProcessOutput::of(command).expect(2, &[r#"ETCD_NAME: "M\xFCller" is not UTF-8"#]);
@@ -235,7 +240,7 @@ fn setting_with_invalid_utf_8_is_named() {
 /// Unix sockets for clients and peers, a single-component relative WAL directory, and an abstract notification socket.
 #[test]
 fn starts_with_unix_sockets_and_relative_paths() {
-    let sandbox = Sandbox::new();
+    let sandbox = ServiceTestEnv::new();
     let name = format!("ringd-test-{}", sandbox.directory.path().display());
     let address = SocketAddr::from_abstract_name(&name).expect("an address");
     let manager = UnixDatagram::bind_addr(&address).expect("a socket");
@@ -283,9 +288,9 @@ fn has_segments(directory: &Path) -> bool {
 /// Two initial members that reach each other over Unix sockets.
 #[test]
 fn peers_connect_over_unix_sockets() {
-    let (sandbox, other) = (Sandbox::new(), Sandbox::new());
+    let (sandbox, other) = (ServiceTestEnv::new(), ServiceTestEnv::new());
     let members = ["a", "b"].map(|name| format!("{name}=unix://{}", sandbox.path(&format!("{name}.peer")).display()));
-    let command = |own_sandbox: &Sandbox, number: usize| {
+    let command = |own_sandbox: &ServiceTestEnv, number: usize| {
         let (name, peer_url) = members[number].split_once('=').expect("a name");
         let client_url = format!("unix://{}", sandbox.path(&format!("{name}.client")).display());
         let mut command = own_sandbox.command();

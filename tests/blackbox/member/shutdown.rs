@@ -8,7 +8,7 @@ use crate::support::server::{Program, Server};
 use ringd::pages::{self, PageStore};
 use ringd::proto::etcdserverpb as pb;
 use ringd::reactor::Doorbell;
-use ringd::reactor::disk::{DiskOptions, ThreadDisk};
+use ringd::reactor::disk::{DiskOptions, ThreadPoolDisk};
 use std::cell::Cell;
 use std::net::TcpStream;
 use std::rc::Rc;
@@ -56,7 +56,7 @@ async fn await_refusal(server: &Server) {
 /// The revision that the page file holds.
 fn stored_revision(server: &Server) -> i64 {
     let doorbell = Doorbell::new("test").expect("a doorbell");
-    let mut disk = ThreadDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
+    let mut disk = ThreadPoolDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
     let path = server.data_directory().join("member/snap/db.ringd");
     let options = pages::Options::new(0..ringd::limits::pages::OPERATIONS as u64);
     let store = PageStore::open(&mut disk, &path, options).expect("a valid page file");

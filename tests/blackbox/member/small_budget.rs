@@ -1,8 +1,8 @@
 //! Checkpoints, startup and recovery from a full disk with small memory budgets, and how a stall is reported.
 
 use crate::support::grpc::{Channel, Status};
-use crate::support::mount::Mount;
-use crate::support::pass_through::PassThrough;
+use crate::support::mount::MountedFileSystem;
+use crate::support::pass_through::PassThroughFuseMount;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, incompressible};
 use ringd::proto::etcdserverpb as pb;
@@ -123,7 +123,9 @@ fn startup_takes_no_more_memory_than_serving_did() {
 fn mass_deletion_and_compaction_recover_a_restarted_member_from_a_full_disk() {
     const DISK_BYTES: u64 = 512 << 20;
     const KEYS: usize = 42_000;
-    let Some(mount) = Mount::tmpfs(DISK_BYTES) else { return };
+    let Some(mount) = MountedFileSystem::tmpfs(DISK_BYTES) else {
+        return;
+    };
     let mut server = Server::start_in(&mount.path(), Program::Ringd, &["--memory-budget=160MiB"]);
     let padding = "k".repeat(500);
     let prefix = |number: usize| if number.is_multiple_of(10) { "kept" } else { "gone" };
@@ -220,7 +222,9 @@ fn an_index_beyond_its_share_is_named_at_startup_and_in_the_status() {
 
 #[test]
 fn writes_that_wait_for_a_minute_fail_readyz_until_they_complete() {
-    let Some(files) = PassThrough::mount() else { return };
+    let Some(files) = PassThroughFuseMount::mount() else {
+        return;
+    };
     let wal = format!("--wal-dir={}", files.path().join("wal").display());
     let server = Server::start(Program::Ringd, &[&wal, "--wal-writer=threads"]);
     let get = |path| server.http_body(path).expect("a response");

@@ -62,13 +62,13 @@ const WAL_STEP: f64 = 64e6;
 const DESCRIPTORS_STEP: f64 = 4.0;
 
 /// State shared by the tasks of the soak test.
-struct SoakState {
+struct SharedSoakTestState {
     /// The highest revision in any response.
     revision: Cell<i64>,
     is_over: Cell<bool>,
 }
 
-async fn write(address: String, seed: u64, run: Rc<SoakState>) {
+async fn write(address: String, seed: u64, run: Rc<SharedSoakTestState>) {
     let channel = Channel::connect(&address).await.expect("a connection");
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let pause = Duration::from_secs(1) / WRITES_PER_SECOND as u32;
@@ -132,7 +132,7 @@ async fn lease(channel: &Channel) -> i64 {
         .id
 }
 
-async fn compact(address: String, interval: Duration, run: Rc<SoakState>) -> u32 {
+async fn compact(address: String, interval: Duration, run: Rc<SharedSoakTestState>) -> u32 {
     let channel = Channel::connect(&address).await.expect("a connection");
     let mut compactions = 0;
     loop {
@@ -153,7 +153,7 @@ async fn compact(address: String, interval: Duration, run: Rc<SoakState>) -> u32
 }
 
 /// Opens and closes streams and connections, which must leak neither descriptors nor memory.
-async fn churn_connections(address: String, run: Rc<SoakState>) {
+async fn churn_connections(address: String, run: Rc<SharedSoakTestState>) {
     while !run.is_over.get() {
         let channel = Channel::connect(&address).await.expect("a connection");
         let mut watches: Vec<Stream> = Vec::new();
@@ -182,7 +182,12 @@ async fn churn_connections(address: String, run: Rc<SoakState>) {
 }
 
 /// Samples the server's resource usage for `length`, or longer until enough is written.
-async fn sample(server: &Server, length: Duration, interval: Duration, run: &SoakState) -> Vec<ResourceUsage> {
+async fn sample(
+    server: &Server,
+    length: Duration,
+    interval: Duration,
+    run: &SharedSoakTestState,
+) -> Vec<ResourceUsage> {
     let (began, mut samples) = (Instant::now(), Vec::new());
     loop {
         sleep(interval / SAMPLES_PER_COMPACTION).await;
@@ -279,7 +284,7 @@ fn resource_usage_levels_off() {
     let server = Server::subject_of_fixed_size(BUDGET, arguments);
     let address = server.address();
     let samples = block_on(LocalSet::new().run_until(async {
-        let run = Rc::new(SoakState {
+        let run = Rc::new(SharedSoakTestState {
             revision: Cell::new(1),
             is_over: Cell::new(false),
         });

@@ -11,7 +11,7 @@ use ringd::proto::{
 };
 use tokio::time::Instant;
 
-use self::collector::Collector;
+use self::collector::MockTraceCollector;
 use crate::support::{
     block_on, etcd,
     grpc::Channel,
@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const PARENT: &str = "b7ad6b7169203331";
 
-fn start(program: Program, collector: &Collector, sampling_rate: u32) -> Server {
+fn start(program: Program, collector: &MockTraceCollector, sampling_rate: u32) -> Server {
     let flags = [
         "--enable-distributed-tracing".to_string(),
         format!("--distributed-tracing-address={}", collector.address()),
@@ -41,7 +41,7 @@ async fn put(channel: &Channel, metadata: &[(&str, &str)]) {
 }
 
 /// The spans of gRPC calls, without etcd's internal child spans.
-fn spans(collector: &Collector) -> Vec<Span> {
+fn spans(collector: &MockTraceCollector) -> Vec<Span> {
     let scopes = collector.received().into_iter().flat_map(|spans| spans.scope_spans);
     let of_calls = scopes.filter(|spans| {
         let scope = spans.scope.as_ref().expect("a scope");
@@ -62,7 +62,7 @@ fn format_attribute(attribute: KeyValue) -> String {
 /// The sorted spans of calls with and without a sampled parent, without times and the server's port; and the resource
 /// attributes.
 fn exported_by(program: Program) -> (Vec<(Span, Vec<String>)>, BTreeSet<String>) {
-    let collector = Collector::start();
+    let collector = MockTraceCollector::start();
     let mut server = start(program, &collector, 0);
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
@@ -114,7 +114,7 @@ fn spans_match_etcd() {
 }
 
 /// Waits for at least `count` spans, and returns them.
-fn wait_for(collector: &Collector, count: usize) -> Vec<Span> {
+fn wait_for(collector: &MockTraceCollector, count: usize) -> Vec<Span> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let spans = spans(collector);
@@ -130,7 +130,7 @@ fn wait_for(collector: &Collector, count: usize) -> Vec<Span> {
 #[test]
 fn unreachable_collector_only_drops_spans() {
     const CALLS: usize = 500;
-    let collector = Collector::unreachable();
+    let collector = MockTraceCollector::unreachable();
     let server = start(Program::Ringd, &collector, 1_000_000);
     let put_all = || {
         block_on(async {

@@ -1,7 +1,7 @@
 //! Acknowledged writes are synced, even on a file system that ignores RWF_DSYNC.
 
 use crate::support::grpc::Channel;
-use crate::support::pass_through::PassThrough;
+use crate::support::pass_through::PassThroughFuseMount;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd};
 use ringd::proto::etcdserverpb as pb;
@@ -9,7 +9,9 @@ use ringd::proto::etcdserverpb as pb;
 const PUTS: usize = 50;
 
 fn acknowledged_writes_are_synced(writer: &str) {
-    let Some(files) = PassThrough::mount() else { return };
+    let Some(files) = PassThroughFuseMount::mount() else {
+        return;
+    };
     let mut server = Server::start_in(files.path(), Program::Ringd, &[&format!("--wal-writer={writer}")]);
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");

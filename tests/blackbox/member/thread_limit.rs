@@ -2,7 +2,7 @@
 //! synced before they are acknowledged, and the member keeps running.
 
 use crate::support::grpc::Channel;
-use crate::support::pass_through::PassThrough;
+use crate::support::pass_through::PassThroughFuseMount;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, incompressible, skipped, users};
 use ringd::proto::etcdserverpb as pb;
@@ -140,7 +140,7 @@ fn cancelled_linked_sync_is_noticed() {
 
 #[test]
 fn writes_are_synced_when_the_kernel_cancels_them() {
-    let Some(files) = PassThrough::mount_for_all_users() else {
+    let Some(files) = PassThroughFuseMount::mount_for_all_users() else {
         return;
     };
     puts_succeed(files.path(), || {

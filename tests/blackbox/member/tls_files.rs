@@ -7,7 +7,7 @@ use pem::Pem;
 use rcgen::{CertificateRevocationList, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PKCS_RSA_SHA256};
 
 use crate::support::{
-    certificates::{Authority, Identity, LOOPBACK_SANS, TlsFiles, as_args, unwrap_pkcs8},
+    certificates::{CertificateAndKey, CertificateAuthority, LOOPBACK_SANS, TlsFiles, as_args, unwrap_pkcs8},
     exited::ProcessOutput,
     http::status_with_tls,
     server::{Program, Server, tool},
@@ -59,7 +59,7 @@ struct EncodedTlsFiles {
 }
 
 /// A server's TLS files in four combinations of encodings.
-fn forms(authority: &Authority, revoked: &CertificateRevocationList) -> [EncodedTlsFiles; 4] {
+fn forms(authority: &CertificateAuthority, revoked: &CertificateRevocationList) -> [EncodedTlsFiles; 4] {
     let intermediate = authority.authority("intermediate");
     let keys = [
         KeyPair::generate_for(&PKCS_RSA_SHA256).expect("a key"),
@@ -69,7 +69,7 @@ fn forms(authority: &Authority, revoked: &CertificateRevocationList) -> [Encoded
     ];
     let [rsa, curve, other, last] = keys.map(|key| intermediate.certify_key("server", &LOOPBACK_SANS, key));
     // The intermediate CA is in the server's certificate file, before or after the leaf.
-    let chain = |identity: &Identity| identity.certificate.pem() + &intermediate.pem();
+    let chain = |identity: &CertificateAndKey| identity.certificate.pem() + &intermediate.pem();
     let list = revoked.pem().expect("a CRL in PEM");
     [
         EncodedTlsFiles {
@@ -97,7 +97,7 @@ fn forms(authority: &Authority, revoked: &CertificateRevocationList) -> [Encoded
             what: "text before each block, the intermediate CA first, an unrelated trusted CA",
             certificate: (described(&intermediate.pem()) + &described(&last.certificate.pem())).into(),
             key: described(&last.key.serialize_pem()).into(),
-            trusted: (described(&Authority::new("stranger").pem()) + &described(&authority.pem())).into(),
+            trusted: (described(&CertificateAuthority::new("stranger").pem()) + &described(&authority.pem())).into(),
             revoked: described(&list).into(),
         },
     ]
@@ -105,7 +105,7 @@ fn forms(authority: &Authority, revoked: &CertificateRevocationList) -> [Encoded
 
 #[test]
 fn every_file_encoding_is_accepted() {
-    let authority = Authority::new("authority");
+    let authority = CertificateAuthority::new("authority");
     let (valid, revoked) = (authority.certify("valid"), authority.certify("revoked"));
     for form in forms(&authority, &authority.revoke([&revoked])) {
         let files = TlsFiles::of(&authority, &valid);
@@ -124,7 +124,7 @@ fn every_file_encoding_is_accepted() {
 
 #[test]
 fn key_and_ca_are_read_by_content_whatever_their_pem_label() {
-    let authority = Authority::new("authority");
+    let authority = CertificateAuthority::new("authority");
     let client = authority.client(Some(&authority.certify("client")));
     let keys = [&PKCS_RSA_SHA256, &PKCS_ECDSA_P256_SHA256, &PKCS_ED25519];
     let [rsa, ec, ed25519] =
@@ -152,7 +152,7 @@ fn key_and_ca_are_read_by_content_whatever_their_pem_label() {
 /// etcd.
 #[test]
 fn combined_key_and_certificate_without_sans_serves() {
-    let authority = Authority::new("authority");
+    let authority = CertificateAuthority::new("authority");
     let nameless = authority.certify_key("server", &[], ec_key());
     let files = TlsFiles::of(&authority, &nameless);
     let both = nameless.key.serialize_pem() + &nameless.certificate.pem();
@@ -177,7 +177,7 @@ fn combined_key_and_certificate_without_sans_serves() {
 
 #[test]
 fn unusable_file_is_named_at_startup() {
-    let authority = Authority::new("authority");
+    let authority = CertificateAuthority::new("authority");
     let (own, other) = (authority.certify("server"), authority.certify("other"));
     let files = TlsFiles::of(&authority, &own);
     let encrypted = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";

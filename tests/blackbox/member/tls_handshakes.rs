@@ -16,7 +16,7 @@ use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore, Strea
 
 use crate::support::{
     block_on,
-    certificates::{Authority, TlsFiles, as_args},
+    certificates::{CertificateAuthority, TlsFiles, as_args},
     etcd,
     grpc::Channel,
     http,
@@ -58,7 +58,7 @@ impl CertificateChain {
     }
 
     /// A client that presents the chain, and has a session cache of its own.
-    fn client(&self, servers: &Authority, version: &'static SupportedProtocolVersion) -> Arc<ClientConfig> {
+    fn client(&self, servers: &CertificateAuthority, version: &'static SupportedProtocolVersion) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         let root = pem::parse(servers.pem()).expect("PEM").into_contents();
         roots.add(root.into()).expect("a CA");
@@ -115,7 +115,7 @@ fn served(address: &str, client: &Arc<ClientConfig>) -> io::Result<HandshakeKind
 
 #[test]
 fn session_is_not_resumed_after_any_certificate_of_its_chain_has_expired() {
-    let authority = Authority::new("servers");
+    let authority = CertificateAuthority::new("servers");
     let members = [0, 1, 2].map(|position| {
         let files = TlsFiles::of(&authority, &authority.certify("member"));
         let server = Server::start(
@@ -158,7 +158,7 @@ fn session_is_not_resumed_after_any_certificate_of_its_chain_has_expired() {
 
 #[test]
 fn certificate_that_is_revoked_during_its_handshake_is_rejected() {
-    let authority = Authority::new("authority");
+    let authority = CertificateAuthority::new("authority");
     let (files, revoked) = (
         TlsFiles::of(&authority, &authority.certify("member")),
         authority.certify("client"),
@@ -184,7 +184,7 @@ fn certificate_that_is_revoked_during_its_handshake_is_rejected() {
 
 #[test]
 fn common_name_in_any_string_type_is_a_user() {
-    let authority = Authority::new("servers");
+    let authority = CertificateAuthority::new("servers");
     let chains = [
         DnValue::Utf8String("root".into()),
         DnValue::PrintableString("root".try_into().expect("a string")),
@@ -217,7 +217,7 @@ fn common_name_in_any_string_type_is_a_user() {
 
 #[test]
 fn one_port_serves_http_and_https() {
-    let authority = Authority::new("authority");
+    let authority = CertificateAuthority::new("authority");
     let files = TlsFiles::of(&authority, &authority.certify("member"));
     let mut server = Server::prepare(Program::subject(), &[]);
     let address = server.address();
@@ -256,7 +256,7 @@ fn one_port_serves_http_and_https() {
 
 #[test]
 fn rejections_are_logged_once_with_their_reason_and_closed_connections_not_at_all() {
-    let authority = Authority::new("authority");
+    let authority = CertificateAuthority::new("authority");
     let files = TlsFiles::of(&authority, &authority.certify("member"));
     let flags = [
         files.for_clients(),
@@ -267,7 +267,7 @@ fn rejections_are_logged_once_with_their_reason_and_closed_connections_not_at_al
     let server = Server::start(Program::Ringd, &as_args(&flags));
     let (clients, peers) = (server.address(), server.peer_address());
     let intruder = authority.client(Some(&authority.certify("intruder")));
-    let untrusted = authority.client(Some(&Authority::new("untrusted").certify("member")));
+    let untrusted = authority.client(Some(&CertificateAuthority::new("untrusted").certify("member")));
     let began = Instant::now();
     for _ in 0..10 {
         drop(TcpStream::connect(&clients).expect("a connection"));

@@ -18,12 +18,12 @@ use tokio::{
 
 use crate::support::{
     block_on,
-    certificates::{Authority, Identity},
+    certificates::{CertificateAndKey, CertificateAuthority},
     etcd::{PUT, RANGE, WATCH, create_watch, get, put},
     grpc::{Channel, Status, Stream},
     http::status_with_tls,
     number_from_environment,
-    server::{Program, Server, ports::Port},
+    server::{Program, Server, ports::ReservedPort},
 };
 
 /// Time limit for the server to act on changed files, which it polls every two seconds.
@@ -77,15 +77,15 @@ impl MountedSecret {
 
 /// The CAs and revoked certificates from which a server's files are made.
 struct Pki {
-    authority: Authority,
+    authority: CertificateAuthority,
     /// A second CA, which is trusted only in some rounds.
-    second_ca: Authority,
-    revoked: Vec<Identity>,
+    second_ca: CertificateAuthority,
+    revoked: Vec<CertificateAndKey>,
 }
 
 impl Pki {
     /// The files of a server that presents `own`.
-    fn files(&self, own: &Identity, trusts_second_ca: bool) -> Vec<(&'static str, Vec<u8>)> {
+    fn files(&self, own: &CertificateAndKey, trusts_second_ca: bool) -> Vec<(&'static str, Vec<u8>)> {
         let second_ca = if trusts_second_ca {
             self.second_ca.pem()
         } else {
@@ -100,7 +100,7 @@ impl Pki {
     }
 
     /// A client that has a certificate issued by `by`, and trusts the server.
-    fn client(&self, by: &Authority) -> (Identity, Arc<ClientConfig>) {
+    fn client(&self, by: &CertificateAuthority) -> (CertificateAndKey, Arc<ClientConfig>) {
         let identity = by.certify("client");
         let client = self.authority.client(Some(&identity));
         (identity, client)
@@ -261,8 +261,8 @@ async fn rotate(secret: &mut MountedSecret, pki: &mut Pki, server: &Server, roun
 #[test]
 fn rotation_affects_only_revoked_and_untrusted_clients() {
     let mut pki = Pki {
-        authority: Authority::new("authority"),
-        second_ca: Authority::new("second_ca"),
+        authority: CertificateAuthority::new("authority"),
+        second_ca: CertificateAuthority::new("second_ca"),
         revoked: Vec::new(),
     };
     let mut secret = MountedSecret::mount(&pki.files(&pki.authority.certify("server"), false));
@@ -280,15 +280,15 @@ fn rotation_affects_only_revoked_and_untrusted_clients() {
 #[test]
 fn revoked_clients_are_rejected_on_every_port() {
     let mut pki = Pki {
-        authority: Authority::new("authority"),
-        second_ca: Authority::new("second_ca"),
+        authority: CertificateAuthority::new("authority"),
+        second_ca: CertificateAuthority::new("second_ca"),
         revoked: Vec::new(),
     };
     let (identity, revoked) = pki.client(&pki.authority);
     let (_, valid) = pki.client(&pki.authority);
     pki.revoked.push(identity);
     let secret = MountedSecret::mount(&pki.files(&pki.authority.certify("server"), false));
-    let port = Port::reserve();
+    let port = ReservedPort::reserve();
     let http = format!("127.0.0.1:{}", port.number());
     let server = start(&secret, &[format!("--listen-client-http-urls=https://{http}")]);
     block_on(async {
@@ -313,8 +313,8 @@ async fn expect_idle_close(address: String, sent: &'static [u8]) {
 #[test]
 fn failed_reload_keeps_the_previous_files() {
     let pki = Pki {
-        authority: Authority::new("authority"),
-        second_ca: Authority::new("second_ca"),
+        authority: CertificateAuthority::new("authority"),
+        second_ca: CertificateAuthority::new("second_ca"),
         revoked: Vec::new(),
     };
     let (first, second) = (pki.authority.certify("server"), pki.authority.certify("server"));
@@ -322,7 +322,7 @@ fn failed_reload_keeps_the_previous_files() {
     let mut secret = MountedSecret::mount(&good);
     let server = start(&secret, &[]);
     let (_, client) = pki.client(&pki.authority);
-    let is_presented = |identity: &Identity| {
+    let is_presented = |identity: &CertificateAndKey| {
         let (presented, _) = handshake(&server.address(), &client).expect("a handshake");
         presented == identity.certificate.der().to_vec()
     };

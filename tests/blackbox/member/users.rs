@@ -10,19 +10,19 @@ use tokio::time::{Instant, sleep};
 
 use crate::support::{
     block_on,
-    certificates::{Authority, TlsFiles, as_args},
+    certificates::{CertificateAuthority, TlsFiles, as_args},
     etcd,
     grpc::{Channel, Status},
     http::response_with_tls,
     server::{Program, Server},
-    users::{self, Client},
+    users::{self, AuthTokenClient},
 };
 
 const DENIED: &str = "etcdserver: permission denied";
 const UNKNOWN: &str = "etcdserver: user name is empty";
 
 /// Starts a member with `root`, and with `ann`, who may read `a` and write `a` to `c`.
-async fn start_with_auth(flags: &[&str]) -> (Server, Channel, Client, Client) {
+async fn start_with_auth(flags: &[&str]) -> (Server, Channel, AuthTokenClient, AuthTokenClient) {
     let server = Server::start(Program::Ringd, &[&["--bcrypt-cost=4"], flags].concat());
     let channel = Channel::connect(&server.address()).await.expect("a connection");
     let root = users::enable(&channel).await;
@@ -41,11 +41,13 @@ async fn start_with_auth(flags: &[&str]) -> (Server, Channel, Client, Client) {
             .await
     };
     made.await.expect("a user");
-    let ann = Client::login(&channel, "ann", "secret-of-ann").await.expect("a token");
+    let ann = AuthTokenClient::login(&channel, "ann", "secret-of-ann")
+        .await
+        .expect("a token");
     (server, channel, root, ann)
 }
 
-async fn refusal(client: &Client, channel: &Channel, method: &str, request: &impl Message) -> String {
+async fn refusal(client: &AuthTokenClient, channel: &Channel, method: &str, request: &impl Message) -> String {
     let reply = client.call_raw(channel, method, request.encode_to_vec().into()).await;
     assert!(reply.messages.is_empty(), "{method} succeeded: {reply:?}");
     reply.status.message
@@ -53,7 +55,7 @@ async fn refusal(client: &Client, channel: &Channel, method: &str, request: &imp
 
 /// Creates a watch. Returns its first response and the stream.
 async fn watch(
-    client: &Client,
+    client: &AuthTokenClient,
     channel: &Channel,
     key: &str,
     range_end: &str,
@@ -74,7 +76,7 @@ async fn watch(
 fn etcd_auth_advisories_do_not_reproduce() {
     block_on(async {
         let (_server, channel, _, ann) = start_with_auth(&[]).await;
-        let anonymous = Client::default();
+        let anonymous = AuthTokenClient::default();
         // GHSA-xg4h-6gfc-h4m8: permission to read one key, and an open-ended watch from that key.
         let (response, _) = watch(&ann, &channel, "a", "\0").await;
         assert!(
@@ -186,7 +188,10 @@ fn failed_logins_all_get_the_same_error() {
             ("cert", ""),
             ("a\nb\u{1b}[31m", "x"),
         ] {
-            let refused = Client::login(&channel, name, password).await.err().expect("a refusal");
+            let refused = AuthTokenClient::login(&channel, name, password)
+                .await
+                .err()
+                .expect("a refusal");
             assert_eq!((refused.code, refused.message.as_str()), (3, text), "{name:?}");
         }
         assert!(server.log().contains("invalid authentication was requested") && !server.log().contains('\u{1b}'));
@@ -250,10 +255,12 @@ fn users_survive_a_kill() {
                     "{status:?}"
                 ),
             }
-            let ann = Client::login(&channel, "ann", "secret-of-ann").await.expect("a token");
+            let ann = AuthTokenClient::login(&channel, "ann", "secret-of-ann")
+                .await
+                .expect("a token");
             assert_eq!(refusal(&ann, &channel, etcd::RANGE, &etcd::get("b")).await, DENIED);
             assert_eq!(
-                refusal(&Client::default(), &channel, etcd::RANGE, &etcd::get("a")).await,
+                refusal(&AuthTokenClient::default(), &channel, etcd::RANGE, &etcd::get("a")).await,
                 UNKNOWN
             );
         }
@@ -289,7 +296,7 @@ fn jwt_is_invalidated_by_a_new_key_or_password() {
             .expect("another password");
         let old = refusal(&ann, &channel, etcd::RANGE, &get).await;
         assert_eq!(old, "etcdserver: revision of auth store is old");
-        let ann = Client::login(&channel, "ann", "new").await.expect("a token");
+        let ann = AuthTokenClient::login(&channel, "ann", "new").await.expect("a token");
         ann.call::<pb::RangeResponse>(&channel, etcd::RANGE, &get)
             .await
             .expect("a read");
@@ -306,7 +313,7 @@ fn jwt_is_invalidated_by_a_new_key_or_password() {
 #[test]
 fn certificate_common_name_identifies_the_user() {
     block_on(async {
-        let authority = Authority::new("clients");
+        let authority = CertificateAuthority::new("clients");
         let files = TlsFiles::of(&authority, &authority.certify("member"));
         let flags = files.for_clients();
         let server = Server::start(Program::Ringd, &[&as_args(&flags)[..], &["--bcrypt-cost=4"]].concat());
@@ -318,7 +325,7 @@ fn certificate_common_name_identifies_the_user() {
         };
         let (root, ann, stranger) = (connect("root").await, connect("ann").await, connect("stranger").await);
         users::enable(&root).await;
-        let anonymous = Client::default();
+        let anonymous = AuthTokenClient::default();
         anonymous
             .call::<pb::PutResponse>(&root, etcd::PUT, &etcd::put("a", "1"))
             .await
@@ -357,7 +364,7 @@ fn certificate_common_name_identifies_the_user() {
         let login: pb::AuthenticateResponse = ann.call(etcd::AUTHENTICATE, &login).await.expect("a token");
         let found = json(&format!("Authorization: {}\r\n", login.token));
         assert!(found.contains(r#""count":"1""#), "{found}");
-        let root = Client::with(&login.token);
+        let root = AuthTokenClient::with(&login.token);
         root.call::<pb::RangeResponse>(&ann, etcd::RANGE, &etcd::get("a"))
             .await
             .expect("a read");

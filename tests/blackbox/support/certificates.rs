@@ -22,14 +22,14 @@ use tempfile::TempDir;
 pub const LOOPBACK_SANS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// A certificate authority.
-pub struct Authority {
+pub struct CertificateAuthority {
     params: CertificateParams,
     key: KeyPair,
     certificate: Certificate,
 }
 
 /// A certificate with its key.
-pub struct Identity {
+pub struct CertificateAndKey {
     pub certificate: Certificate,
     pub key: KeyPair,
     serial: SerialNumber,
@@ -41,7 +41,7 @@ fn named(name: &str) -> DistinguishedName {
     full
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// A root CA like kubeadm's, whose key usage lacks cRLSign.
     pub fn new(name: &str) -> Self {
         Self::with_key(name, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key"))
@@ -58,7 +58,7 @@ impl Authority {
         Self::signed_by(Some(self), name, key)
     }
 
-    fn signed_by(issuer: Option<&Authority>, name: &str, key: KeyPair) -> Self {
+    fn signed_by(issuer: Option<&CertificateAuthority>, name: &str, key: KeyPair) -> Self {
         let mut params = CertificateParams::default();
         params.distinguished_name = named(name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -88,13 +88,13 @@ impl Authority {
     }
 
     /// Issues a certificate for localhost, valid for both server and client authentication.
-    pub fn certify(&self, name: &str) -> Identity {
+    pub fn certify(&self, name: &str) -> CertificateAndKey {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
         self.certify_key(name, &LOOPBACK_SANS, key)
     }
 
     /// Issues a certificate for a key with these SANs. Without SANs it is valid for client authentication only.
-    pub fn certify_key(&self, name: &str, sans: &[&str], key: KeyPair) -> Identity {
+    pub fn certify_key(&self, name: &str, sans: &[&str], key: KeyPair) -> CertificateAndKey {
         let sans: Vec<String> = sans.iter().map(|place| place.to_string()).collect();
         let mut params = CertificateParams::new(sans).expect("addresses and names");
         let serial = SerialNumber::from_slice(&rand::random::<u64>().to_be_bytes());
@@ -106,7 +106,7 @@ impl Authority {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         let certificate = params.signed_by(&key, &self.issuer()).expect("a certificate");
-        Identity {
+        CertificateAndKey {
             certificate,
             key,
             serial,
@@ -114,9 +114,9 @@ impl Authority {
     }
 
     /// A CRL that revokes these certificates, signed although the CA's key usage lacks cRLSign.
-    pub fn revoke<'a>(&self, revoked: impl IntoIterator<Item = &'a Identity>) -> CertificateRevocationList {
+    pub fn revoke<'a>(&self, revoked: impl IntoIterator<Item = &'a CertificateAndKey>) -> CertificateRevocationList {
         let begin = date_time_ymd(2020, 1, 1);
-        let entry = |identity: &Identity| RevokedCertParams {
+        let entry = |identity: &CertificateAndKey| RevokedCertParams {
             serial_number: identity.serial.clone(),
             revocation_time: begin,
             reason_code: None,
@@ -137,7 +137,7 @@ impl Authority {
     }
 
     /// A client configuration that trusts this CA and presents `identity`.
-    pub fn client(&self, identity: Option<&Identity>) -> Arc<ClientConfig> {
+    pub fn client(&self, identity: Option<&CertificateAndKey>) -> Arc<ClientConfig> {
         let mut trusted = RootCertStore::empty();
         trusted.add(self.certificate.der().clone()).expect("a CA");
         let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
@@ -190,7 +190,7 @@ pub struct TlsFiles {
 
 impl TlsFiles {
     /// Writes the files of a member that presents `identity` to clients and peers, and trusts `authority`.
-    pub fn of(authority: &Authority, identity: &Identity) -> Self {
+    pub fn of(authority: &CertificateAuthority, identity: &CertificateAndKey) -> Self {
         let files = Self {
             directory: tempfile::tempdir().expect("a temporary directory"),
         };

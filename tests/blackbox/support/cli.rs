@@ -8,7 +8,7 @@ use super::server::tool;
 pub const RINGCTL: &str = env!("CARGO_BIN_EXE_ringctl-under-test");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cli {
+pub enum CliProgram {
     /// etcdctl 3.7.4.
     Etcdctl,
     Etcdctl351,
@@ -16,13 +16,13 @@ pub enum Cli {
     Ringctl,
 }
 
-impl Cli {
+impl CliProgram {
     /// A command whose environment has only `PATH`. The caller passes the endpoints of its own server.
     pub fn command(self) -> Command {
         let mut command = match self {
-            Cli::Etcdctl => Command::new(tool("reference/etcdctl")),
-            Cli::Etcdctl351 => Command::new(tool("etcd-3.5.1/etcdctl")),
-            Cli::Ringctl => Command::new(RINGCTL),
+            CliProgram::Etcdctl => Command::new(tool("reference/etcdctl")),
+            CliProgram::Etcdctl351 => Command::new(tool("etcd-3.5.1/etcdctl")),
+            CliProgram::Ringctl => Command::new(RINGCTL),
         };
         command.arg0("etcdctl").env_clear();
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
@@ -30,7 +30,11 @@ impl Cli {
     }
 
     /// The etcdctl whose output this client must match.
-    pub fn reference(self) -> Cli {
-        if self == Cli::Ringctl { Cli::Etcdctl } else { self }
+    pub fn reference(self) -> CliProgram {
+        if self == CliProgram::Ringctl {
+            CliProgram::Etcdctl
+        } else {
+            self
+        }
     }
 }

@@ -10,7 +10,7 @@ use std::{
 use ringd::proto::etcdserverpb as pb;
 
 use super::{
-    cli::Cli,
+    cli::CliProgram,
     etcd::{MOVE_LEADER, STATUS},
     grpc::{Channel, Status},
     server::{InitialCluster, Program, Server},
@@ -138,11 +138,11 @@ impl Cluster {
 
     /// Runs etcdctl 3.7.4 against these members, or against all if the list is empty.
     pub fn etcdctl(&self, members: &[usize], arguments: &[&str]) -> CommandOutput {
-        self.run_cli(Cli::Etcdctl, members, arguments)
+        self.run_cli(CliProgram::Etcdctl, members, arguments)
     }
 
     /// Runs a command-line client against these members, or against all if the list is empty.
-    pub fn run_cli(&self, cli: Cli, members: &[usize], arguments: &[&str]) -> CommandOutput {
+    pub fn run_cli(&self, cli: CliProgram, members: &[usize], arguments: &[&str]) -> CommandOutput {
         let all: Vec<usize> = (0..self.members.len()).collect();
         let chosen = if members.is_empty() { &all } else { members };
         let endpoints: Vec<String> = chosen.iter().map(|member| self.members[*member].address()).collect();

@@ -8,18 +8,18 @@ const CAP_IPC_LOCK: libc::c_int = 14;
 
 /// What a seccomp filter does about `io_uring_setup`.
 #[derive(Clone, Copy, Debug)]
-pub enum IoUring {
+pub enum IoUringSeccompMode {
     /// `io_uring_setup` fails with this error number, as in containers.
     Fails(i32),
     /// `io_uring_setup` kills the process.
     Kills,
 }
 
-impl IoUring {
+impl IoUringSeccompMode {
     fn action(self) -> u32 {
         match self {
-            IoUring::Fails(errno) => libc::SECCOMP_RET_ERRNO | errno as u32,
-            IoUring::Kills => libc::SECCOMP_RET_KILL_PROCESS,
+            IoUringSeccompMode::Fails(errno) => libc::SECCOMP_RET_ERRNO | errno as u32,
+            IoUringSeccompMode::Kills => libc::SECCOMP_RET_KILL_PROCESS,
         }
     }
 }
@@ -28,12 +28,17 @@ impl IoUring {
 pub fn without_io_uring(command: &mut Command, errno: i32) {
     // SAFETY: the closure runs in the child between fork and exec and makes two system calls on memory of its own.
     unsafe {
-        command.pre_exec(move || filter(libc::SYS_io_uring_setup as u32, IoUring::Fails(errno).action()));
+        command.pre_exec(move || {
+            filter(
+                libc::SYS_io_uring_setup as u32,
+                IoUringSeccompMode::Fails(errno).action(),
+            )
+        });
     }
 }
 
 /// Runs `test` on a thread with a seccomp filter for `io_uring_setup`. Processes started there inherit the filter.
-pub fn confine(io_uring: IoUring, test: impl FnOnce() + Send + 'static) {
+pub fn confine(io_uring: IoUringSeccompMode, test: impl FnOnce() + Send + 'static) {
     let confined = thread::spawn(move || {
         filter(libc::SYS_io_uring_setup as u32, io_uring.action()).expect("a filter for this thread");
         test();

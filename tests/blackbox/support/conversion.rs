@@ -3,7 +3,7 @@
 use super::exited::ProcessOutput;
 use super::grpc::Channel;
 use super::server::{Program, Server};
-use super::users::{self, Client};
+use super::users::{self, AuthTokenClient};
 use super::{block_on, etcd, incompressible};
 use prost::Message;
 use ringd::proto::authpb::permission::Type;
@@ -58,20 +58,20 @@ pub fn copy_over(from: &Path, to: &Path) {
 }
 
 /// A connection as root.
-pub struct RootSession {
+pub struct RootUserConnection {
     pub channel: Channel,
-    client: Client,
+    client: AuthTokenClient,
 }
 
-impl RootSession {
+impl RootUserConnection {
     /// Waits until the server accepts the login. Unlike a health check, that works while an alarm is raised.
-    pub async fn open(server: &Server) -> RootSession {
+    pub async fn open(server: &Server) -> RootUserConnection {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let attempt = async {
                 let channel = Channel::connect(&server.address()).await.ok()?;
-                let client = Client::login(&channel, "root", "root").await.ok()?;
-                Some(RootSession { channel, client })
+                let client = AuthTokenClient::login(&channel, "root", "root").await.ok()?;
+                Some(RootUserConnection { channel, client })
             };
             if let Ok(Some(session)) = tokio::time::timeout(Duration::from_secs(10), attempt).await {
                 return session;
@@ -149,9 +149,9 @@ impl RootSession {
     }
 }
 
-/// [`RootSession::describe`] on a new session.
+/// [`RootUserConnection::describe`] on a new session.
 pub fn describe(server: &Server) -> Vec<String> {
-    block_on(async { RootSession::open(server).await.describe().await })
+    block_on(async { RootUserConnection::open(server).await.describe().await })
 }
 
 /// Asserts that two descriptions are equal, and shows only the first difference.
@@ -163,9 +163,9 @@ pub fn expect_same(found: &[String], wanted: &[String]) {
 }
 
 /// Enables authentication, and writes a history with a lease, large values, deletions and a compaction.
-pub async fn populate(server: &Server) -> RootSession {
+pub async fn populate(server: &Server) -> RootUserConnection {
     users::enable(&Channel::connect(&server.address()).await.expect("a connection")).await;
-    let root = RootSession::open(server).await;
+    let root = RootUserConnection::open(server).await;
     let role = pb::AuthRoleAddRequest { name: "reader".into() };
     root.call::<()>(etcd::ROLE_ADD, &role).await;
     let permit = users::permit("reader", Type::Read, "/", "0");
@@ -173,7 +173,7 @@ pub async fn populate(server: &Server) -> RootSession {
     root.call::<()>(etcd::USER_ADD, &users::user("ann", "ann")).await;
     root.call::<()>(etcd::USER_GRANT_ROLE, &users::grant("ann", "reader"))
         .await;
-    let root = RootSession::open(server).await;
+    let root = RootUserConnection::open(server).await;
     let grant = pb::LeaseGrantRequest {
         ttl: 100_000,
         id: LEASE,
@@ -201,10 +201,12 @@ pub async fn populate(server: &Server) -> RootSession {
 pub async fn kill_under_load(
     server: &mut Server,
     prefix: &str,
-    before_kill: impl AsyncFnOnce(&RootSession),
+    before_kill: impl AsyncFnOnce(&RootUserConnection),
 ) -> Vec<String> {
-    let root = RootSession::open(server).await;
-    let reader = Client::login(&root.channel, "ann", "ann").await.expect("a login");
+    let root = RootUserConnection::open(server).await;
+    let reader = AuthTokenClient::login(&root.channel, "ann", "ann")
+        .await
+        .expect("a login");
     let acknowledged = Mutex::new(Vec::new());
     let count = || acknowledged.lock().expect("not poisoned").len();
     let write = async |writer: usize| {

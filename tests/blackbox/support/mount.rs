@@ -6,13 +6,13 @@ use std::process::Command;
 use tempfile::TempDir;
 
 /// A mounted file system. Dropping it unmounts and deletes it.
-pub struct Mount {
+pub struct MountedFileSystem {
     directory: TempDir,
     /// The image file of an ext4 file system.
     image: Option<PathBuf>,
 }
 
-impl Mount {
+impl MountedFileSystem {
     /// A tmpfs of this size. Reports a skip and returns `None` if this process may not mount.
     pub fn tmpfs(bytes: u64) -> Option<Self> {
         Self::in_memory("tmpfs", &format!("size={bytes}"))
@@ -71,7 +71,7 @@ impl Mount {
     }
 }
 
-impl Drop for Mount {
+impl Drop for MountedFileSystem {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("--lazy").arg(self.path()).status();
     }

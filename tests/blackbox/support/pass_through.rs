@@ -22,7 +22,7 @@ use tempfile::TempDir;
 const CACHE_TTL: Duration = Duration::from_secs(60);
 
 /// A mounted pass-through file system. Dropping it unmounts it.
-pub struct PassThrough {
+pub struct PassThroughFuseMount {
     // Dropped in this order: the mount, then the directories.
     _session: fuser::BackgroundSession,
     mounted: TempDir,
@@ -40,27 +40,27 @@ struct InodeTable {
     opened: u64,
 }
 
-impl PassThrough {
+impl PassThroughFuseMount {
     /// Reports a skip and returns `None` if this process may not mount.
-    pub fn mount() -> Option<PassThrough> {
+    pub fn mount() -> Option<PassThroughFuseMount> {
         Self::mount_with(&fuser::Config::default())
     }
 
     /// As `mount`, for a server that runs as another user.
-    pub fn mount_for_all_users() -> Option<PassThrough> {
+    pub fn mount_for_all_users() -> Option<PassThroughFuseMount> {
         let mut config = fuser::Config::default();
         config.acl = fuser::SessionACL::All;
         Self::mount_with(&config)
     }
 
-    fn mount_with(config: &fuser::Config) -> Option<PassThrough> {
+    fn mount_with(config: &fuser::Config) -> Option<PassThroughFuseMount> {
         let directory = || tempfile::tempdir().expect("a temporary directory");
         let (mounted, backing) = (directory(), directory());
         let table = Arc::new(Mutex::new(InodeTable::default()));
         lock(&table).paths.insert(INodeNo::ROOT, backing.path().to_path_buf());
         let files = FuseHandler { table: table.clone() };
         match fuser::spawn_mount(files, mounted.path(), config) {
-            Ok(session) => Some(PassThrough {
+            Ok(session) => Some(PassThroughFuseMount {
                 _session: session,
                 mounted,
                 _backing: backing,

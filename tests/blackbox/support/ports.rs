@@ -22,12 +22,12 @@ const DEFAULT_EPHEMERAL: RangeInclusive<u16> = 32_768..=60_999;
 const STRIDE: u32 = 64;
 
 /// A port that stays reserved until it is dropped.
-pub struct Port {
+pub struct ReservedPort {
     number: u16,
     _reservation: net::UnixListener,
 }
 
-impl Port {
+impl ReservedPort {
     /// Reserves a port that has no listener and that no other test has reserved.
     pub fn reserve() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);

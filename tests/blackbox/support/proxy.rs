@@ -35,13 +35,13 @@ const PIECE: usize = 64 * 1024;
 type CutMatrix = Vec<Vec<bool>>;
 
 /// A proxy in front of every member of a cluster. They run until the test process exits.
-pub struct Proxies {
+pub struct PeerTrafficProxies {
     cuts: watch::Sender<CutMatrix>,
     processes: Arc<[AtomicU32]>,
     delay_ms: Arc<AtomicU64>,
 }
 
-impl Proxies {
+impl PeerTrafficProxies {
     /// Routes the peer traffic of a cluster through proxies. Call this before it is bootstrapped.
     pub fn between(cluster: &mut Cluster) -> Self {
         let count = cluster.members.len();
@@ -51,7 +51,7 @@ impl Proxies {
         for (to, member) in cluster.members.iter_mut().enumerate() {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
             member.advertise_peers_at(listener.local_addr().expect("an address"));
-            let proxy = Proxy {
+            let proxy = PeerTrafficProxy {
                 to,
                 member: member.peer_address(),
                 cuts: cuts.clone(),
@@ -93,7 +93,7 @@ impl Proxies {
 }
 
 /// The proxy in front of one member.
-struct Proxy {
+struct PeerTrafficProxy {
     to: usize,
     member: String,
     cuts: watch::Sender<CutMatrix>,
@@ -101,7 +101,7 @@ struct Proxy {
     delay_ms: Arc<AtomicU64>,
 }
 
-impl Proxy {
+impl PeerTrafficProxy {
     fn run(self, listener: TcpListener) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a runtime for a proxy").block_on(async {
@@ -116,10 +116,10 @@ impl Proxy {
         });
     }
 
-    fn link(&self, from: usize, to: usize) -> Link {
+    fn link(&self, from: usize, to: usize) -> DirectedPeerLink {
         let cuts = self.cuts.subscribe();
         let delay_ms = self.delay_ms.clone();
-        Link {
+        DirectedPeerLink {
             from,
             to,
             cuts,
@@ -167,14 +167,14 @@ fn hexadecimal(address: SocketAddrV4) -> String {
 }
 
 /// One direction of the traffic between two members.
-struct Link {
+struct DirectedPeerLink {
     from: usize,
     to: usize,
     cuts: watch::Receiver<CutMatrix>,
     delay_ms: Arc<AtomicU64>,
 }
 
-impl Link {
+impl DirectedPeerLink {
     /// Waits while the link is cut.
     async fn open(&mut self) -> Result<()> {
         let (from, to) = (self.from, self.to);
@@ -201,7 +201,12 @@ impl Link {
 }
 
 /// Forwards a connection until it is closed or fails.
-async fn forward(stream: TcpStream, member: String, mut outbound: Link, mut inbound: Link) -> Result<()> {
+async fn forward(
+    stream: TcpStream,
+    member: String,
+    mut outbound: DirectedPeerLink,
+    mut inbound: DirectedPeerLink,
+) -> Result<()> {
     outbound.open().await?;
     let other = TcpStream::connect(member).await?;
     stream.set_nodelay(true)?;

@@ -20,7 +20,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ports::Port;
+use ports::ReservedPort;
 use tempfile::TempDir;
 
 /// Time limit from spawn to the first healthy response, including crash recovery.
@@ -112,9 +112,9 @@ pub struct Server {
     /// Flags that come last, and so replace the usual ones.
     overrides: Vec<String>,
     directory: TempDir,
-    client_port: Port,
-    peer_port: Port,
-    metrics_port: Port,
+    client_port: ReservedPort,
+    peer_port: ReservedPort,
+    metrics_port: ReservedPort,
     /// The advertised peer address, if it differs from the listen address.
     peers_at: Option<SocketAddr>,
     initial_cluster: Option<InitialCluster>,
@@ -148,9 +148,9 @@ impl Server {
                 .prefix("ringd-test-")
                 .tempdir_in(parent)
                 .expect("a temporary directory"),
-            client_port: Port::reserve(),
-            peer_port: Port::reserve(),
-            metrics_port: Port::reserve(),
+            client_port: ReservedPort::reserve(),
+            peer_port: ReservedPort::reserve(),
+            metrics_port: ReservedPort::reserve(),
             peers_at: None,
             initial_cluster: None,
             child: None,

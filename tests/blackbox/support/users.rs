@@ -37,23 +37,23 @@ pub fn permit(role: &str, kind: Type, key: &str, range_end: &str) -> pb::AuthRol
 
 /// A caller with an auth token, or an anonymous one.
 #[derive(Clone, Default)]
-pub struct Client {
+pub struct AuthTokenClient {
     token: Option<String>,
 }
 
-impl Client {
+impl AuthTokenClient {
     /// Logs in, and returns a client with the user's token.
-    pub async fn login(channel: &Channel, name: &str, password: &str) -> Result<Client, Status> {
+    pub async fn login(channel: &Channel, name: &str, password: &str) -> Result<AuthTokenClient, Status> {
         let (name, password) = (name.into(), password.into());
         let request = pb::AuthenticateRequest { name, password };
         let response: pb::AuthenticateResponse = channel.call(etcd::AUTHENTICATE, &request).await?;
-        Ok(Client::with(&response.token))
+        Ok(AuthTokenClient::with(&response.token))
     }
 
     /// A caller with this token.
-    pub fn with(token: &str) -> Client {
+    pub fn with(token: &str) -> AuthTokenClient {
         let token = Some(token.into());
-        Client { token }
+        AuthTokenClient { token }
     }
 
     /// Makes a call and returns the raw response.
@@ -82,8 +82,8 @@ impl Client {
 }
 
 /// Adds `root` with the password `root`, and enables authentication.
-pub async fn enable(channel: &Channel) -> Client {
-    let anonymous = Client::default();
+pub async fn enable(channel: &Channel) -> AuthTokenClient {
+    let anonymous = AuthTokenClient::default();
     let made = async {
         anonymous
             .call::<pb::AuthUserAddResponse>(channel, etcd::USER_ADD, &user("root", "root"))
@@ -94,7 +94,7 @@ pub async fn enable(channel: &Channel) -> Client {
         anonymous
             .call::<pb::AuthEnableResponse>(channel, etcd::AUTH_ENABLE, &pb::AuthEnableRequest {})
             .await?;
-        Client::login(channel, "root", "root").await
+        AuthTokenClient::login(channel, "root", "root").await
     };
     made.await.expect("authentication is on")
 }

@@ -3,9 +3,9 @@
 //! notifications must neither overtake events nor go backwards.
 
 use super::load::WorkloadProfile;
-use super::model::{Model, Record};
+use super::model::{ModelKeyVersion, ReferenceKvStore};
 use prost::Message;
-use ringd::io::medium::Random;
+use ringd::io::medium::SeededRng;
 use ringd::mvcc::watch::{CreateRequest, StreamId, WatchOptions};
 use ringd::proto::etcdserverpb::WatchResponse;
 use ringd::proto::interval::RangeEnd;
@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 /// The state that a watch response is checked against.
 #[derive(Clone, Copy)]
-pub struct ExpectedState<'a> {
-    pub model: &'a Model,
+pub struct ExpectedWatchState<'a> {
+    pub model: &'a ReferenceKvStore,
     /// The compact revision that the log core has published to the serve cores.
     pub compact_revision: i64,
 }
@@ -50,7 +50,7 @@ impl fmt::Debug for ClientWatch {
 
 impl ClientWatch {
     /// A random watch on one key, a range or all keys, starting at the current, a past or a future revision.
-    pub fn draw(random: &mut Random, profile: &WorkloadProfile, model: &Model) -> ClientWatch {
+    pub fn draw(random: &mut SeededRng, profile: &WorkloadProfile, model: &ReferenceKvStore) -> ClientWatch {
         let key = |at: u64| format!("key{at:04}").into_bytes();
         let at = random.below(profile.keys);
         let (key, range_end) = match random.below(4) {
@@ -96,7 +96,7 @@ impl ClientWatch {
     }
 
     /// The events that the watch must receive next.
-    fn due<'a>(&'a self, model: &'a Model) -> impl Iterator<Item = &'a Arc<Record>> {
+    fn due<'a>(&'a self, model: &'a ReferenceKvStore) -> impl Iterator<Item = &'a Arc<ModelKeyVersion>> {
         let end = RangeEnd::from_request(&self.range_end);
         let options = self.options;
         let wanted = self.seen.map_or(&[][..], |seen| model.events_after(seen));
@@ -110,7 +110,12 @@ impl ClientWatch {
         })
     }
 
-    fn check_event(&self, state: ExpectedState<'_>, event: &Event, record: &Record) -> Result<(), String> {
+    fn check_event(
+        &self,
+        state: ExpectedWatchState<'_>,
+        event: &Event,
+        record: &ModelKeyVersion,
+    ) -> Result<(), String> {
         let main = record.revision.main;
         let expected = KeyValue {
             mod_revision: main,
@@ -134,7 +139,7 @@ impl ClientWatch {
     }
 
     /// Checks the events of a complete response.
-    fn on_events(&mut self, state: ExpectedState<'_>, events: &[Event]) -> Result<(), String> {
+    fn on_events(&mut self, state: ExpectedWatchState<'_>, events: &[Event]) -> Result<(), String> {
         let mut due = self.due(state.model);
         let mut last = 0;
         for event in events {
@@ -150,7 +155,7 @@ impl ClientWatch {
         Ok(())
     }
 
-    fn on_progress(&mut self, state: ExpectedState<'_>, revision: i64) -> Result<(), String> {
+    fn on_progress(&mut self, state: ExpectedWatchState<'_>, revision: i64) -> Result<(), String> {
         if let Some(record) = self.due(state.model).next()
             && record.revision.main <= revision
         {
@@ -164,7 +169,7 @@ impl ClientWatch {
     }
 
     /// The watch's next revision was compacted, so it resumes at the compact revision.
-    fn on_compaction(&mut self, state: ExpectedState<'_>, compact_revision: i64) -> Result<(), String> {
+    fn on_compaction(&mut self, state: ExpectedWatchState<'_>, compact_revision: i64) -> Result<(), String> {
         let next = self.seen.map_or(i64::MAX, |seen| seen + 1);
         if next >= compact_revision || compact_revision > state.compact_revision {
             return Err(format!(
@@ -177,7 +182,7 @@ impl ClientWatch {
 }
 
 /// A record as the API returns it, except that a tombstone lacks its mod revision.
-fn key_value(record: &Record) -> KeyValue {
+fn key_value(record: &ModelKeyVersion) -> KeyValue {
     KeyValue::decode(&record.stored()[..]).expect("the model encodes it")
 }
 
@@ -192,7 +197,7 @@ pub enum WatchClientAction {
 }
 
 /// A client with one stream.
-pub struct Client {
+pub struct SimWatchClient {
     /// The client's watch stream, which changes on every reconnect.
     pub stream: StreamId,
     /// Responses that the client has not read yet.
@@ -209,10 +214,10 @@ pub struct Client {
     floor: i64,
 }
 
-impl Client {
+impl SimWatchClient {
     /// Creates a client without watches.
-    pub fn new(capacity: usize) -> Client {
-        Client {
+    pub fn new(capacity: usize) -> SimWatchClient {
+        SimWatchClient {
             stream: 0,
             inbox: VecDeque::new(),
             capacity,
@@ -239,7 +244,11 @@ impl Client {
     }
 
     /// Checks the next watch response against the model.
-    pub fn receive(&mut self, state: ExpectedState<'_>, response: WatchResponse) -> Result<WatchClientAction, String> {
+    pub fn receive(
+        &mut self,
+        state: ExpectedWatchState<'_>,
+        response: WatchResponse,
+    ) -> Result<WatchClientAction, String> {
         let revision = response.header.as_ref().map_or(-1, |header| header.revision);
         if revision > state.model.revision() {
             return Err(format!("got revision {revision}, which does not exist"));
@@ -291,7 +300,11 @@ impl Client {
         Ok(WatchClientAction::Nothing)
     }
 
-    fn on_canceled(&mut self, state: ExpectedState<'_>, response: &WatchResponse) -> Result<WatchClientAction, String> {
+    fn on_canceled(
+        &mut self,
+        state: ExpectedWatchState<'_>,
+        response: &WatchResponse,
+    ) -> Result<WatchClientAction, String> {
         let id = response.watch_id;
         if response.compact_revision > 0 {
             let mut watch = self.watches.remove(&id).ok_or("a watch was canceled twice")?;
@@ -312,7 +325,7 @@ impl Client {
         Ok(WatchClientAction::Nothing)
     }
 
-    fn on_progress(&mut self, state: ExpectedState<'_>, revision: i64) -> Result<WatchClientAction, String> {
+    fn on_progress(&mut self, state: ExpectedWatchState<'_>, revision: i64) -> Result<WatchClientAction, String> {
         if revision < self.floor {
             return Err(format!("got progress {revision} after {}", self.floor));
         }
@@ -331,7 +344,7 @@ impl Client {
     }
 
     /// Checks that no watch is missing an event. Call this only when no response is pending.
-    pub fn check_complete(&self, model: &Model) -> Result<(), String> {
+    pub fn check_complete(&self, model: &ReferenceKvStore) -> Result<(), String> {
         if !self.creating.is_empty() {
             return Err("a watch was never created".to_string());
         }

@@ -4,7 +4,7 @@
 //! reproduces the seed. For a suite with the prefix `X`, the environment variable `X_SEEDS` selects a number of seeds
 //! or a range `from..to`, `X_SEED` selects one seed, and `X_ALL` continues after a failure.
 
-use super::report::Failure;
+use super::report::SimulationFailure;
 use std::env;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,7 +28,7 @@ pub struct DefaultSeeds {
 
 /// A simulation test and its seed selection.
 #[derive(Clone, Copy, Debug)]
-pub struct Suite {
+pub struct SimulationSuite {
     /// The prefix of the suite's environment variables.
     pub env_prefix: &'static str,
     /// The `cargo test` arguments that run the suite, for the reproduction command.
@@ -38,19 +38,19 @@ pub struct Suite {
 
 /// The reports of the seeds that passed.
 #[derive(Debug)]
-pub struct SuiteResults<R> {
+pub struct PassedSeedReports<R> {
     pub reports: Vec<R>,
     elapsed: Duration,
     is_single: bool,
 }
 
-/// Runs a seed, converting a panic into a [`Failure`].
-pub fn run_caught<R>(seed: u64, run: impl FnOnce(u64) -> Result<R, Failure>) -> Result<R, Failure> {
+/// Runs a seed, converting a panic into a [`SimulationFailure`].
+pub fn run_caught<R>(seed: u64, run: impl FnOnce(u64) -> Result<R, SimulationFailure>) -> Result<R, SimulationFailure> {
     catch_unwind(AssertUnwindSafe(|| run(seed))).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| text.to_string()));
         let reason = format!("panic: {}", text.unwrap_or_default());
-        Err(Failure { seed, reason })
+        Err(SimulationFailure { seed, reason })
     })
 }
 
@@ -59,7 +59,7 @@ fn number(text: &str) -> u64 {
     parsed.unwrap_or_else(|_| panic!("invalid seed: {text}"))
 }
 
-impl Suite {
+impl SimulationSuite {
     fn variable(&self, suffix: &str) -> Option<String> {
         env::var(format!("{}_{suffix}", self.env_prefix)).ok()
     }
@@ -83,13 +83,13 @@ impl Suite {
     }
 
     /// Runs the selected seeds. If one fails, panics with a command that reproduces it.
-    pub fn run<R: Send>(&self, run: impl Fn(u64) -> Result<R, Failure> + Sync) -> SuiteResults<R> {
+    pub fn run<R: Send>(&self, run: impl Fn(u64) -> Result<R, SimulationFailure> + Sync) -> PassedSeedReports<R> {
         let (seeds, is_time_limited) = self.seeds();
         let started = Instant::now();
         let next = AtomicUsize::new(0);
         let should_stop = AtomicBool::new(false);
         let keep_going = self.variable("ALL").is_some();
-        let done: Mutex<(Vec<R>, Vec<Failure>)> = Mutex::new((Vec::new(), Vec::new()));
+        let done: Mutex<(Vec<R>, Vec<SimulationFailure>)> = Mutex::new((Vec::new(), Vec::new()));
         let work = || {
             loop {
                 let position = next.fetch_add(1, Ordering::Relaxed);
@@ -117,7 +117,7 @@ impl Suite {
         let threads = thread::available_parallelism().map_or(1, |count| count.get());
         thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
         let (reports, failures) = done.into_inner().expect("the lock is not poisoned");
-        if let Some(Failure { seed, reason }) = failures.first() {
+        if let Some(SimulationFailure { seed, reason }) = failures.first() {
             panic!(
                 "{} of {} seeds failed; seed {seed}: {reason}\nreproduce with: {}_SEED={seed} cargo test {}",
                 failures.len(),
@@ -126,7 +126,7 @@ impl Suite {
                 self.test
             );
         }
-        SuiteResults {
+        PassedSeedReports {
             reports,
             elapsed: started.elapsed(),
             is_single: seeds.len() == 1,
@@ -137,7 +137,7 @@ impl Suite {
 /// A label, and a function that reads the corresponding counter from a report.
 pub type ReportCounter<R> = (&'static str, fn(&R) -> u64);
 
-impl<R> SuiteResults<R> {
+impl<R> PassedSeedReports<R> {
     /// Prints the totals. Panics if an event never occurred, because the suite then no longer covers it.
     pub fn summarize(&self, counts: &[ReportCounter<R>]) {
         let sums: Vec<(&str, u64)> = counts
@@ -156,7 +156,12 @@ impl<R> SuiteResults<R> {
 }
 
 /// Runs seeds with an injected bug until one fails with a reason that contains any of `expected`. Panics if none does.
-pub fn assert_detected<R>(label: &str, seeds: Range<u64>, expected: &[&str], run: impl Fn(u64) -> Result<R, Failure>) {
+pub fn assert_detected<R>(
+    label: &str,
+    seeds: Range<u64>,
+    expected: &[&str],
+    run: impl Fn(u64) -> Result<R, SimulationFailure>,
+) {
     let count = seeds.end - seeds.start;
     for seed in seeds {
         if let Err(failure) = run_caught(seed, &run) {

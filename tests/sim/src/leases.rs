@@ -15,22 +15,22 @@ const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The interval in which a lease's TTL runs out.
 #[derive(Clone, Copy, Debug)]
-struct ExpiryBounds {
+struct LeaseExpiryBounds {
     not_before: Duration,
     not_after: Duration,
 }
 
 /// The earliest and latest expiry time of each lease with a short TTL.
 #[derive(Debug, Default)]
-pub struct LeaseTimes {
-    leases: BTreeMap<i64, ExpiryBounds>,
+pub struct ExpectedLeaseExpiries {
+    leases: BTreeMap<i64, LeaseExpiryBounds>,
 }
 
-impl LeaseTimes {
+impl ExpectedLeaseExpiries {
     /// Records a lease grant or renewal, requested at `sent` and acknowledged at `acknowledged`.
     pub fn begin(&mut self, id: i64, sent: Duration, acknowledged: Duration) {
         if SHORT_LEASES.contains(&id) {
-            let bounds = ExpiryBounds {
+            let bounds = LeaseExpiryBounds {
                 not_before: sent + TTL,
                 not_after: acknowledged + TTL,
             };
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn early_and_late_expiry_are_detected() {
         let at = Duration::from_secs;
-        let mut times = LeaseTimes::default();
+        let mut times = ExpectedLeaseExpiries::default();
         times.begin(SHORT_LEASES.start, at(10), at(12));
         assert!(!times.is_expiry_near(at(20)) && times.is_expiry_near(at(60)));
         assert_eq!(
@@ -134,7 +134,7 @@ mod tests {
             );
         }
         times.begin(SHORT_LEASES.start, at(50), at(50));
-        let mut early = LeaseTimes {
+        let mut early = ExpectedLeaseExpiries {
             leases: times.leases.clone(),
         };
         assert!(early.expired(SHORT_LEASES.start, at(109)).is_err());

@@ -1,8 +1,8 @@
 //! The workload: random requests and their encoding as log entries.
 
-use super::model::{Condition, Model, Op, Put};
+use super::model::{Op, Put, ReferenceKvStore, TxnCompareCondition};
 use prost::Message;
-use ringd::io::medium::Random;
+use ringd::io::medium::SeededRng;
 use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd::proto::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest,
@@ -54,7 +54,7 @@ const TXN_OPERATIONS_MAX: u64 = 128;
 
 /// Returns at least `length` incompressible bytes.
 fn noise(seed: u64, length: usize) -> Vec<u8> {
-    let mut random = Random::new(seed);
+    let mut random = SeededRng::new(seed);
     let mut bytes = Vec::with_capacity(length + 8);
     while bytes.len() < length {
         bytes.extend_from_slice(&random.bits().to_le_bytes());
@@ -63,7 +63,7 @@ fn noise(seed: u64, length: usize) -> Vec<u8> {
 }
 
 impl WorkloadProfile {
-    pub fn draw(random: &mut Random) -> WorkloadProfile {
+    pub fn draw(random: &mut SeededRng) -> WorkloadProfile {
         let keys = [4, 30, 300][random.below(3) as usize];
         let value_bytes_max = [40, 40, 700, 3_000, 20_000][random.below(5) as usize];
         let compactions = [0, 1, 5][random.below(3) as usize];
@@ -76,7 +76,7 @@ impl WorkloadProfile {
     }
 
     /// A random request that suits a store in roughly the model's state.
-    pub fn draw_op(&self, random: &mut Random, model: &Model) -> Op {
+    pub fn draw_op(&self, random: &mut SeededRng, model: &ReferenceKvStore) -> Op {
         let Some(bulk) = self.bulk else {
             return self.draw_simple_op(random, model);
         };
@@ -106,7 +106,7 @@ impl WorkloadProfile {
 
     /// A transaction that puts consecutive keys, or every second key. The latter leaves pages that hold several values
     /// half used.
-    fn sweep(&self, random: &mut Random, bulk: LargeRequestMix) -> Op {
+    fn sweep(&self, random: &mut SeededRng, bulk: LargeRequestMix) -> Op {
         let first = random.below(self.keys.min(4 * TXN_OPERATIONS_MAX)) / TXN_OPERATIONS_MAX * TXN_OPERATIONS_MAX;
         let keys = (first..self.keys).step_by(1 + random.below(2) as usize);
         let mut bytes = 0;
@@ -122,7 +122,7 @@ impl WorkloadProfile {
         Op::unconditional(fitting.map(Op::Put).collect())
     }
 
-    fn draw_simple_op(&self, random: &mut Random, model: &Model) -> Op {
+    fn draw_simple_op(&self, random: &mut SeededRng, model: &ReferenceKvStore) -> Op {
         if model.is_full() && random.below(4) > 0 {
             return self.quota_recovery_op(random, model);
         }
@@ -156,7 +156,7 @@ impl WorkloadProfile {
     }
 
     /// A step of an operator's recovery from a full quota.
-    fn quota_recovery_op(&self, random: &mut Random, model: &Model) -> Op {
+    fn quota_recovery_op(&self, random: &mut SeededRng, model: &ReferenceKvStore) -> Op {
         match random.below(8) {
             0..4 => Op::Delete {
                 key: self.key(random),
@@ -172,7 +172,7 @@ impl WorkloadProfile {
         }
     }
 
-    fn key(&self, random: &mut Random) -> String {
+    fn key(&self, random: &mut SeededRng) -> String {
         self.key_at(random.below(self.keys))
     }
 
@@ -185,7 +185,7 @@ impl WorkloadProfile {
         key
     }
 
-    fn value(&self, random: &mut Random) -> Vec<u8> {
+    fn value(&self, random: &mut SeededRng) -> Vec<u8> {
         let least = self.bulk.map_or(0, |bulk| bulk.value_bytes_min);
         let length = (least + random.below(self.value_bytes_max - least)) as usize;
         let seed = random.bits();
@@ -199,7 +199,7 @@ impl WorkloadProfile {
         value
     }
 
-    fn put(&self, random: &mut Random, leased: bool) -> Put {
+    fn put(&self, random: &mut SeededRng, leased: bool) -> Put {
         let (key, value) = (self.key(random), self.value(random));
         let lease = match random.below(8) {
             0 if leased => short_lease(random),
@@ -210,7 +210,7 @@ impl WorkloadProfile {
     }
 
     /// A get at the current revision, or at an older one that is readable unless a compaction comes first.
-    fn get(&self, random: &mut Random, lowest: i64, newest: i64) -> Op {
+    fn get(&self, random: &mut SeededRng, lowest: i64, newest: i64) -> Op {
         let at = random.below(self.keys);
         let end = random.coin().then(|| format!("key{:04}", at + random.below(20)));
         let revision = match random.below(3) {
@@ -221,7 +221,7 @@ impl WorkloadProfile {
         Op::Get { key, end, revision }
     }
 
-    fn delete(&self, random: &mut Random) -> Op {
+    fn delete(&self, random: &mut SeededRng) -> Op {
         let at = random.below(self.keys);
         let end = (random.below(3) == 0).then(|| format!("key{:04}", at + random.below(6)));
         let key = self.key_at(at);
@@ -229,16 +229,16 @@ impl WorkloadProfile {
     }
 
     /// A transaction whose branches write each key at most once, as the API requires.
-    fn txn(&self, random: &mut Random, model: &Model) -> Op {
+    fn txn(&self, random: &mut SeededRng, model: &ReferenceKvStore) -> Op {
         let key = self.key(random);
         let newest = model
             .newest_at(model.revision())
             .get(key.as_str())
             .map(|record| (*record).clone());
         let condition = match newest {
-            Some(record) if random.coin() => Condition::Value(record.value.clone()),
-            Some(record) => Condition::Version(record.version),
-            None => Condition::Version(random.below(2) as i64),
+            Some(record) if random.coin() => TxnCompareCondition::Value(record.value.clone()),
+            Some(record) => TxnCompareCondition::Version(record.version),
+            None => TxnCompareCondition::Version(random.below(2) as i64),
         };
         let (lowest, newest) = (model.compact_revision().max(0), model.revision());
         let mut branch = || {
@@ -279,7 +279,7 @@ impl WorkloadProfile {
     }
 }
 
-fn short_lease(random: &mut Random) -> i64 {
+fn short_lease(random: &mut SeededRng) -> i64 {
     let ids = SHORT_LEASES;
     ids.start + random.below((ids.end - ids.start) as u64) as i64
 }
@@ -366,10 +366,12 @@ fn operation(op: &Op) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-fn comparison(key: &str, condition: &Condition) -> Compare {
+fn comparison(key: &str, condition: &TxnCompareCondition) -> Compare {
     let (target, target_union) = match condition {
-        Condition::Version(version) => (compare::CompareTarget::Version, compare::TargetUnion::Version(*version)),
-        Condition::Value(value) => (
+        TxnCompareCondition::Version(version) => {
+            (compare::CompareTarget::Version, compare::TargetUnion::Version(*version))
+        }
+        TxnCompareCondition::Value(value) => (
             compare::CompareTarget::Value,
             compare::TargetUnion::Value(value.clone().into()),
         ),

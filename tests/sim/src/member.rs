@@ -1,13 +1,13 @@
 //! The simulated member's configuration.
 
 use ringd::consensus::replica::{Identity, ReplicaOptions};
-use ringd::io::medium::Random;
+use ringd::io::medium::SeededRng;
 use ringd::limits;
 use ringd::log_core::boot::BootOptions;
 use ringd::log_core::boot::directory::PAGE_FILE;
 use ringd::log_core::core::Options;
 use ringd::log_core::memory::MemoryLimits;
-use ringd::mvcc::readers::Readers;
+use ringd::mvcc::readers::ActiveReadRevisions;
 use ringd::state::lease::LessorConfig;
 use ringd::state::members::Member;
 use ringd::{pages, wal};
@@ -34,7 +34,7 @@ pub fn page_options() -> pages::Options {
 /// A random configuration with files small enough that a short run exercises segment rotation, purging and the quota.
 ///
 /// As in production, a WAL segment is always larger than a batch.
-pub fn draw(random: &mut Random, value_bytes_max: u64) -> BootOptions {
+pub fn draw(random: &mut SeededRng, value_bytes_max: u64) -> BootOptions {
     let segment_bytes = match value_bytes_max {
         ..100 => 64 << 10,
         100..4000 => 1 << 20,
@@ -103,6 +103,6 @@ pub fn draw(random: &mut Random, value_bytes_max: u64) -> BootOptions {
         initial_members: vec![member],
         initial_tick_advance: 0,
         cluster_version: "3.7.0".into(),
-        readers: Readers::new(1),
+        readers: ActiveReadRevisions::new(1),
     }
 }

@@ -11,7 +11,7 @@ const BLOCK_BYTES_MAX: usize = 4 * WINDOW_BLOCK_BYTES;
 
 /// Checks one member's memory use against its budget, across restarts.
 #[derive(Clone, Copy, Debug)]
-pub struct MemoryChecker {
+pub struct MemoryBudgetChecker {
     budget: MemoryBudget,
     request_bytes: usize,
     /// The log core's peak memory use while the member served, in bytes.
@@ -19,10 +19,10 @@ pub struct MemoryChecker {
     index_peak: usize,
 }
 
-impl MemoryChecker {
+impl MemoryBudgetChecker {
     /// Creates a checker for a member with this budget, whose requests have at most `request_bytes`.
-    pub fn new(budget: MemoryBudget, request_bytes: usize) -> MemoryChecker {
-        MemoryChecker {
+    pub fn new(budget: MemoryBudget, request_bytes: usize) -> MemoryBudgetChecker {
+        MemoryBudgetChecker {
             budget,
             request_bytes,
             serving_peak: 0,

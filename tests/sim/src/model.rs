@@ -20,7 +20,7 @@ pub enum Op {
     /// Compares, then runs one of two lists of puts, deletes and gets.
     Txn {
         key: String,
-        condition: Condition,
+        condition: TxnCompareCondition,
         then: Vec<Op>,
         otherwise: Vec<Op>,
     },
@@ -47,7 +47,7 @@ impl Op {
     pub fn unconditional(then: Vec<Op>) -> Op {
         Op::Txn {
             key: "absent".to_string(),
-            condition: Condition::Version(0),
+            condition: TxnCompareCondition::Version(0),
             then,
             otherwise: Vec::new(),
         }
@@ -80,7 +80,7 @@ impl fmt::Debug for Put {
 
 /// A transaction's comparison on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Condition {
+pub enum TxnCompareCondition {
     /// The key has this version; 0 if it does not exist.
     Version(i64),
     /// The key exists and has this value.
@@ -89,7 +89,7 @@ pub enum Condition {
 
 /// One version of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct ModelKeyVersion {
     pub revision: Revision,
     pub key: String,
     pub value: Vec<u8>,
@@ -103,7 +103,7 @@ pub struct Record {
     pub tombstone: bool,
 }
 
-impl Record {
+impl ModelKeyVersion {
     /// The record as etcd stores it in the `key` bucket.
     pub fn stored(&self) -> Vec<u8> {
         let key = self.key.clone().into_bytes().into();
@@ -128,7 +128,7 @@ impl Record {
 
 /// The expected response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Response {
+pub struct ExpectedResponse {
     /// The store's revision after the request.
     pub revision: i64,
     /// Whether the request succeeded.
@@ -143,11 +143,11 @@ pub struct Response {
 
 /// The reference model of the store.
 #[derive(Clone, Debug)]
-pub struct Model {
-    history: Vec<Arc<Record>>,
+pub struct ReferenceKvStore {
+    history: Vec<Arc<ModelKeyVersion>>,
     /// All versions of each key.
-    versions: BTreeMap<String, Vec<Arc<Record>>>,
-    live: BTreeMap<String, Arc<Record>>,
+    versions: BTreeMap<String, Vec<Arc<ModelKeyVersion>>>,
+    live: BTreeMap<String, Arc<ModelKeyVersion>>,
     leases: BTreeMap<i64, BTreeSet<String>>,
     revision: i64,
     compact_revision: i64,
@@ -156,9 +156,9 @@ pub struct Model {
     bytes: u64,
 }
 
-impl Default for Model {
-    fn default() -> Model {
-        Model {
+impl Default for ReferenceKvStore {
+    fn default() -> ReferenceKvStore {
+        ReferenceKvStore {
             history: Vec::new(),
             versions: BTreeMap::new(),
             live: BTreeMap::new(),
@@ -171,7 +171,7 @@ impl Default for Model {
     }
 }
 
-impl Model {
+impl ReferenceKvStore {
     /// The newest revision.
     pub fn revision(&self) -> i64 {
         self.revision
@@ -203,7 +203,7 @@ impl Model {
     }
 
     /// All records ever written, in revision order.
-    pub fn history(&self) -> &[Arc<Record>] {
+    pub fn history(&self) -> &[Arc<ModelKeyVersion>] {
         &self.history
     }
 
@@ -213,13 +213,13 @@ impl Model {
     }
 
     /// The record of a revision.
-    pub fn record(&self, revision: Revision) -> Option<&Arc<Record>> {
+    pub fn record(&self, revision: Revision) -> Option<&Arc<ModelKeyVersion>> {
         let at = self.history.partition_point(|record| record.revision < revision);
         self.history.get(at).filter(|record| record.revision == revision)
     }
 
     /// The record that a key had at a main revision, if it was alive.
-    pub fn alive_at(&self, key: &str, main: i64) -> Option<&Arc<Record>> {
+    pub fn alive_at(&self, key: &str, main: i64) -> Option<&Arc<ModelKeyVersion>> {
         let versions = self.versions.get(key)?;
         let count = versions.partition_point(|record| record.revision.main <= main);
         versions[..count].last().filter(|record| !record.tombstone)
@@ -239,13 +239,13 @@ impl Model {
     }
 
     /// The records after main revision `after`.
-    pub fn events_after(&self, after: i64) -> &[Arc<Record>] {
+    pub fn events_after(&self, after: i64) -> &[Arc<ModelKeyVersion>] {
         let at = self.history.partition_point(|record| record.revision.main <= after);
         &self.history[at..]
     }
 
     /// The newest record of every key as of a main revision, tombstones included.
-    pub fn newest_at(&self, main: i64) -> BTreeMap<&str, &Arc<Record>> {
+    pub fn newest_at(&self, main: i64) -> BTreeMap<&str, &Arc<ModelKeyVersion>> {
         let until = self.history.iter().take_while(|record| record.revision.main <= main);
         until.map(|record| (record.key.as_str(), record)).collect()
     }
@@ -275,7 +275,7 @@ impl Model {
     }
 
     /// Applies a request.
-    pub fn apply(&mut self, op: &Op) -> Response {
+    pub fn apply(&mut self, op: &Op) -> ExpectedResponse {
         let main = self.revision + 1;
         let (mut sub, mut found) = (0, Vec::new());
         let (is_ok, detail, previous) = match op {
@@ -323,7 +323,7 @@ impl Model {
         if sub > 0 {
             self.revision = main;
         }
-        Response {
+        ExpectedResponse {
             revision: self.revision,
             is_ok,
             detail,
@@ -351,11 +351,11 @@ impl Model {
         }
     }
 
-    fn holds(&self, key: &str, condition: &Condition) -> bool {
+    fn holds(&self, key: &str, condition: &TxnCompareCondition) -> bool {
         let record = self.live.get(key);
         match condition {
-            Condition::Version(version) => record.map_or(0, |record| record.version) == *version,
-            Condition::Value(value) => record.is_some_and(|record| record.value == *value),
+            TxnCompareCondition::Version(version) => record.map_or(0, |record| record.version) == *version,
+            TxnCompareCondition::Value(value) => record.is_some_and(|record| record.value == *value),
         }
     }
 
@@ -384,7 +384,7 @@ impl Model {
         if let Some(keys) = self.leases.get_mut(&put.lease) {
             keys.insert(put.key.clone());
         }
-        let record = Arc::new(Record {
+        let record = Arc::new(ModelKeyVersion {
             revision,
             key: put.key.clone(),
             value: put.value.clone(),
@@ -397,7 +397,7 @@ impl Model {
         self.append(record);
     }
 
-    fn append(&mut self, record: Arc<Record>) {
+    fn append(&mut self, record: Arc<ModelKeyVersion>) {
         self.bytes += (record.key.len() + record.value.len()) as u64;
         self.versions
             .entry(record.key.clone())
@@ -423,7 +423,7 @@ impl Model {
         for key in &keys {
             let before = self.live.remove(key);
             self.detach(before.as_deref());
-            self.append(Arc::new(Record {
+            self.append(Arc::new(ModelKeyVersion {
                 revision: Revision::new(main, *sub),
                 key: key.clone(),
                 value: Vec::new(),
@@ -437,7 +437,7 @@ impl Model {
         keys.len() as i64
     }
 
-    fn detach(&mut self, record: Option<&Record>) {
+    fn detach(&mut self, record: Option<&ModelKeyVersion>) {
         let Some(record) = record else { return };
         if let Some(keys) = self.leases.get_mut(&record.lease) {
             keys.remove(&record.key);
@@ -459,7 +459,7 @@ mod tests {
 
     #[test]
     fn revisions_versions_and_leases_follow_etcds_rules() {
-        let mut model = Model::default();
+        let mut model = ReferenceKvStore::default();
         assert!(!model.apply(&put("a", 9)).is_ok, "no such lease");
         model.apply(&Op::Grant { id: 9, ttl_s: 60 });
         assert_eq!(model.apply(&put("a", 9)).revision, 2);

@@ -1,18 +1,18 @@
 //! Reads a member's entire state and compares it with the model.
 
 use super::member::page_file;
-use super::model::{Model, Record};
+use super::model::{ModelKeyVersion, ReferenceKvStore};
 use bytes::Bytes;
 use ringd::io::faulty::FaultyDisk;
-use ringd::io::medium::Random;
+use ringd::io::medium::SeededRng;
 use ringd::limits::LOG_CORE_CACHE_BYTES;
 use ringd::log_core::core::LogCore;
 use ringd::log_core::stored_bytes;
-use ringd::mvcc::index::KeyMeta;
+use ringd::mvcc::index::KeyVersionMetadata;
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
 use ringd::mvcc::view::View;
-use ringd::pages::{PageAddress, PageCache, ReadFailure, RecordId, RecordScan, Root, ScanProgress};
+use ringd::pages::{KeyVersionScan, PageAddress, PageCache, ReadFailure, RecordId, Root, TreeScanProgress};
 use ringd::proto::etcdserverpb::AlarmType;
 use ringd::state::hash::KvHasher;
 use ringd::state::range::ReadableRevisions;
@@ -37,16 +37,16 @@ pub fn load_page(disk: &FaultyDisk, root: &Root, cache: &mut PageCache, address:
 }
 
 /// Reads the records of a store view from the in-memory event window and the page file.
-pub struct RecordReader<'a> {
+pub struct KeyVersionReader<'a> {
     disk: &'a FaultyDisk,
     cache: PageCache,
 }
 
-impl<'a> RecordReader<'a> {
+impl<'a> KeyVersionReader<'a> {
     /// Creates a reader that accesses the page file on `disk` directly, bypassing the disk's queue of operations.
-    pub fn new(disk: &'a FaultyDisk) -> RecordReader<'a> {
+    pub fn new(disk: &'a FaultyDisk) -> KeyVersionReader<'a> {
         let cache = PageCache::new(LOG_CORE_CACHE_BYTES);
-        RecordReader { disk, cache }
+        KeyVersionReader { disk, cache }
     }
 
     /// Retries a read, loading missing pages, until it succeeds or fails otherwise.
@@ -93,7 +93,7 @@ impl<'a> RecordReader<'a> {
         let held = view.pages.fields().revision;
         if after < held {
             let main = after.max(0) + 1;
-            let mut scan = RecordScan::new(RecordId { main, sub: 0 });
+            let mut scan = KeyVersionScan::new(RecordId { main, sub: 0 });
             while self.pages(&view.pages, |cache| {
                 scan.step(&view.pages, cache, 1000, |record| {
                     let mut bytes = Vec::new();
@@ -102,7 +102,7 @@ impl<'a> RecordReader<'a> {
                     found.push((revision, record.tombstone, Bytes::from(bytes)));
                     ControlFlow::Continue(())
                 })
-            })? != ScanProgress::End
+            })? != TreeScanProgress::End
             {}
         }
         let later = view.window.scan(Revision::new(after.max(held) + 1, 0));
@@ -115,7 +115,7 @@ impl<'a> RecordReader<'a> {
 }
 
 /// A member's entire state at one moment.
-pub struct ObservedState {
+pub struct ObservedMemberState {
     readable: ReadableRevisions,
     records: Vec<StoredRecord>,
     leases: BTreeMap<i64, Vec<String>>,
@@ -123,10 +123,10 @@ pub struct ObservedState {
     alarms: BTreeSet<u64>,
 }
 
-impl ObservedState {
-    pub fn of(core: &LogCore, disk: &FaultyDisk) -> Result<ObservedState, String> {
+impl ObservedMemberState {
+    pub fn of(core: &LogCore, disk: &FaultyDisk) -> Result<ObservedMemberState, String> {
         let view = published(core);
-        let records = RecordReader::new(disk).records_after(&view, 0)?;
+        let records = KeyVersionReader::new(disk).records_after(&view, 0)?;
         let lessor = core.state().lessor();
         let keys_of = |id: i64| {
             let lease = lessor.time_to_live(id, true, std::time::Duration::ZERO);
@@ -141,7 +141,7 @@ impl ObservedState {
             compact_revision: view.compact_revision,
         };
         let alarms = core.state().alarms().list(AlarmType::Nospace as i32);
-        Ok(ObservedState {
+        Ok(ObservedMemberState {
             readable,
             records,
             leases,
@@ -155,7 +155,7 @@ impl ObservedState {
     }
 
     /// Describes the first difference from the model, if there is one.
-    pub fn differs(&self, model: &Model) -> Option<String> {
+    pub fn differs(&self, model: &ReferenceKvStore) -> Option<String> {
         let wanted = ReadableRevisions {
             revision: model.revision(),
             compact_revision: model.compact_revision(),
@@ -199,10 +199,10 @@ pub fn key_of(stored: &[u8]) -> Option<String> {
 
 /// All records above the compact revision must exist, and so must older ones that are visible at it. Records that
 /// compaction removes may still exist.
-fn differing_record(records: &[StoredRecord], model: &Model) -> Option<String> {
+fn differing_record(records: &[StoredRecord], model: &ReferenceKvStore) -> Option<String> {
     let compact_revision = model.compact_revision();
     let kept = model.newest_at(compact_revision);
-    let is_required = |record: &Record| {
+    let is_required = |record: &ModelKeyVersion| {
         record.revision.main > compact_revision
             || kept
                 .get(record.key.as_str())
@@ -243,8 +243,8 @@ pub fn check_view(
     core: &LogCore,
     view: &View,
     disk: &FaultyDisk,
-    model: &Model,
-    random: &mut Random,
+    model: &ReferenceKvStore,
+    random: &mut SeededRng,
 ) -> Result<(), String> {
     if view.revision != model.revision() {
         return Err(format!(
@@ -253,7 +253,7 @@ pub fn check_view(
             model.revision()
         ));
     }
-    let mut reader = RecordReader::new(disk);
+    let mut reader = KeyVersionReader::new(disk);
     let lowest = model.compact_revision().max(1);
     let older = lowest + random.below((model.revision() - lowest + 1) as u64) as i64;
     for main in [model.revision(), older, lowest] {
@@ -269,12 +269,12 @@ pub fn check_view(
 fn check_keys(
     core: &LogCore,
     view: &View,
-    reader: &mut RecordReader<'_>,
-    model: &Model,
+    reader: &mut KeyVersionReader<'_>,
+    model: &ReferenceKvStore,
     main: i64,
 ) -> Result<(), String> {
     let index = core.state().index();
-    let mut rows: Vec<(String, KeyMeta)> = Vec::new();
+    let mut rows: Vec<(String, KeyVersionMetadata)> = Vec::new();
     for_each(&index.pin(), b"\0", b"\0", main, |key, meta| {
         rows.push((String::from_utf8_lossy(key).into_owned(), meta));
         ControlFlow::Continue(())
@@ -305,16 +305,22 @@ fn check_keys(
 
 /// Compares the HashKV of a possibly lagging member with the model at the member's revision. Skipped unless both have
 /// the same compact revision, because the hash depends on it.
-pub fn check_lagging_member(core: &LogCore, disk: &FaultyDisk, model: &Model) -> Result<(), String> {
+pub fn check_lagging_member(core: &LogCore, disk: &FaultyDisk, model: &ReferenceKvStore) -> Result<(), String> {
     let view = published(core);
     if view.compact_revision != model.compact_revision() || view.revision > model.revision() {
         return Ok(());
     }
-    let records = RecordReader::new(disk).records_after(&view, 0)?;
+    let records = KeyVersionReader::new(disk).records_after(&view, 0)?;
     check_hash(core, &view, &records, model, view.revision)
 }
 
-fn check_hash(core: &LogCore, view: &View, records: &[StoredRecord], model: &Model, main: i64) -> Result<(), String> {
+fn check_hash(
+    core: &LogCore,
+    view: &View,
+    records: &[StoredRecord],
+    model: &ReferenceKvStore,
+    main: i64,
+) -> Result<(), String> {
     let readable = ReadableRevisions {
         revision: view.revision,
         compact_revision: view.compact_revision,

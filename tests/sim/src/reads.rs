@@ -2,16 +2,16 @@
 //! that a serve core reads over several loop iterations. Both must return the state at their revision.
 
 use super::load::range_request;
-use super::model::Model;
+use super::model::ReferenceKvStore;
 use super::observe::published;
-use super::report::Canary;
-use ringd::io::medium::Random;
+use super::report::InjectedBug;
+use ringd::io::medium::SeededRng;
 use ringd::log_core::core::LogCore;
-use ringd::mvcc::readers::{Readers, RevisionHold};
+use ringd::mvcc::readers::{ActiveReadRevisions, CompactionGuard};
 use ringd::mvcc::revision::Revision;
 use ringd::proto::etcdserverpb::RangeRequest;
-use ringd::state::outcome::{ApplyResponse, OperationOutcome, Outcome, RangeOutcome};
-use ringd::state::range::RangeRun;
+use ringd::state::outcome::{ApplyResponse, Outcome, RangeOutcome, TxnOperationOutcome};
+use ringd::state::range::RangeEvaluator;
 
 /// The maximum number of concurrent range reads that span several loop iterations.
 const REGISTERED_MAX: usize = 3;
@@ -20,31 +20,31 @@ const TURNS_PER_STEP: u64 = 12;
 
 /// How a read protects its revision from compaction.
 enum RevisionPin {
-    RevisionHold(#[expect(dead_code, reason = "held for its destructor")] RevisionHold),
+    RevisionHold(#[expect(dead_code, reason = "held for its destructor")] CompactionGuard),
     Registered,
     Nothing,
 }
 
 /// A range read in progress, and its expected result.
-struct PendingRead {
-    run: RangeRun,
+struct PendingRangeRead {
+    run: RangeEvaluator,
     expected: Vec<Revision>,
     pin: RevisionPin,
 }
 
 /// The serve core's reads in progress.
-pub struct SlowReads {
-    canary: Canary,
-    random: Random,
-    readers: Readers,
-    reads: Vec<PendingRead>,
+pub struct InProgressRangeReads {
+    canary: InjectedBug,
+    random: SeededRng,
+    readers: ActiveReadRevisions,
+    reads: Vec<PendingRangeRead>,
 }
 
-impl SlowReads {
-    pub fn new(canary: Canary, seed: u64, readers: Readers) -> SlowReads {
-        SlowReads {
+impl InProgressRangeReads {
+    pub fn new(canary: InjectedBug, seed: u64, readers: ActiveReadRevisions) -> InProgressRangeReads {
+        InProgressRangeReads {
             canary,
-            random: Random::new(seed),
+            random: SeededRng::new(seed),
             readers,
             reads: Vec::new(),
         }
@@ -62,32 +62,32 @@ impl SlowReads {
         outcome: &Outcome,
         found: &[Vec<Revision>],
         requests: &[RangeRequest],
-        hold: Option<RevisionHold>,
+        hold: Option<CompactionGuard>,
     ) {
         let Ok(ApplyResponse::Txn(txn)) = &outcome.result else {
             return;
         };
         let ranges = txn.operations.iter().filter_map(|operation| match operation {
-            OperationOutcome::Range(range) => Some(range),
+            TxnOperationOutcome::Range(range) => Some(range),
             _ => None,
         });
         for ((range, expected), request) in ranges.zip(found).zip(requests) {
             let run = match range {
-                RangeOutcome::Deferred { revision, at_main } => RangeRun::resolved(request, *revision, *at_main),
+                RangeOutcome::Deferred { revision, at_main } => RangeEvaluator::resolved(request, *revision, *at_main),
                 RangeOutcome::Evaluated(run) => (**run).clone(),
-                RangeOutcome::Skipped => RangeRun::resolved(request, 0, 0),
+                RangeOutcome::Skipped => RangeEvaluator::resolved(request, 0, 0),
             };
             let pin = match &hold {
-                Some(hold) if self.canary != Canary::DroppedHold => RevisionPin::RevisionHold(hold.clone()),
+                Some(hold) if self.canary != InjectedBug::DroppedHold => RevisionPin::RevisionHold(hold.clone()),
                 _ => RevisionPin::Nothing,
             };
             let expected = expected.clone();
-            self.reads.push(PendingRead { run, expected, pin });
+            self.reads.push(PendingRangeRead { run, expected, pin });
         }
     }
 
     /// Starts a read of all keys at a random uncompacted revision.
-    pub fn begin(&mut self, core: &LogCore, model: &Model) {
+    pub fn begin(&mut self, core: &LogCore, model: &ReferenceKvStore) {
         let registered = self
             .reads
             .iter()
@@ -98,13 +98,13 @@ impl SlowReads {
         let view = published(core);
         let lowest = view.compact_revision.max(1);
         let at_main = lowest + self.random.below((view.revision - lowest + 1) as u64) as i64;
-        let run = RangeRun::resolved(&range_request("key", Some("key9"), at_main), view.revision, at_main);
+        let run = RangeEvaluator::resolved(&range_request("key", Some("key9"), at_main), view.revision, at_main);
         let expected = model.range("key", Some("key9"), at_main);
         let pin = match self.canary {
-            Canary::UnregisteredRead => RevisionPin::Nothing,
+            InjectedBug::UnregisteredRead => RevisionPin::Nothing,
             _ => RevisionPin::Registered,
         };
-        self.reads.push(PendingRead { run, expected, pin });
+        self.reads.push(PendingRangeRead { run, expected, pin });
         self.publish();
     }
 

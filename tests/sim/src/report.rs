@@ -2,7 +2,7 @@
 
 /// A deliberately injected bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Canary {
+pub enum InjectedBug {
     /// No bug is injected: the simulation must succeed.
     None,
     /// Injected bug: the disk acknowledges syncs without performing them.
@@ -39,14 +39,14 @@ pub enum Canary {
 
 /// A failed simulation run.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub struct SimulationFailure {
     pub seed: u64,
     pub reason: String,
 }
 
 /// Statistics of a successful single-member simulation run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct SimulationRunStats {
     /// Successful startups.
     pub starts: u64,
     pub interrupted_starts: u64,

@@ -5,27 +5,27 @@ mod liveness;
 pub(super) mod serve;
 pub(super) mod settle;
 
-use super::leases::LeaseTimes;
+use super::leases::ExpectedLeaseExpiries;
 use super::load::{SHORT_LEASES, WorkloadProfile};
 use super::member::{draw, page_file, page_options};
-use super::memory::MemoryChecker;
-use super::model::{Model, Op};
-use super::observe::{ObservedState, check_view, published};
-use super::reads::SlowReads;
-use super::report::{Canary, Failure, Report};
+use super::memory::MemoryBudgetChecker;
+use super::model::{Op, ReferenceKvStore};
+use super::observe::{ObservedMemberState, check_view, published};
+use super::reads::InProgressRangeReads;
+use super::report::{InjectedBug, SimulationFailure, SimulationRunStats};
 use super::startup::SimulatedClock;
 use super::storage::PageStoreDriver;
-use super::swarm::SwarmConfig;
-use super::watchers::Watchers;
-use ringd::io::faulty::{Fault, FaultyDisk};
-use ringd::io::medium::Random;
+use super::swarm::SeedDerivedConfig;
+use super::watchers::SimulatedWatchers;
+use ringd::io::faulty::{DiskFaultRule, FaultyDisk};
+use ringd::io::medium::SeededRng;
 use ringd::log_core::boot::{BootOptions, start};
 use ringd::log_core::core::LogCore;
 use ringd::log_core::memory::MemoryLimits;
 use ringd::mvcc::view::View;
 use ringd::pages::PageStore;
-use ringd::state::lease::Renewer;
-use serve::{InFlightRequest, PendingRenewal, revoked_next};
+use ringd::state::lease::DelegatedRenewer;
+use serve::{InFlightRequest, PendingLeaseRenewal, revoked_next};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -43,26 +43,26 @@ pub(super) enum MemberStatus {
     Failed,
 }
 
-pub(super) struct Run {
-    pub canary: Canary,
-    pub random: Random,
+pub(super) struct SimulationRun {
+    pub canary: InjectedBug,
+    pub random: SeededRng,
     pub boot: BootOptions,
     pub profile: WorkloadProfile,
     pub disk: FaultyDisk,
-    pub model: Model,
+    pub model: ReferenceKvStore,
     pub in_flight: VecDeque<InFlightRequest>,
-    pub renewing: Vec<PendingRenewal>,
+    pub renewing: Vec<PendingLeaseRenewal>,
     /// Handles that renew leases without the log core.
-    pub renewers: BTreeMap<i64, Renewer>,
+    pub renewers: BTreeMap<i64, DelegatedRenewer>,
     /// Leases whose renewal reported them as not found in this loop iteration.
     pub not_renewed: Vec<i64>,
     pub next_token: u64,
-    pub leases: LeaseTimes,
+    pub leases: ExpectedLeaseExpiries,
     /// Leases that the member may have revoked, unobserved, before it last stopped.
     near_expiry: Vec<i64>,
-    pub watchers: Watchers,
+    pub watchers: SimulatedWatchers,
     pub storage: PageStoreDriver,
-    pub reads: SlowReads,
+    pub reads: InProgressRangeReads,
     /// An earlier view of the store, for the injected bug `StaleRead`.
     pub earlier: Option<View>,
     /// Whether an injected bug that occurs only once has occurred.
@@ -70,58 +70,62 @@ pub(super) struct Run {
     /// Whether possibly fatal I/O errors were injected.
     pub errors_injected: bool,
     /// The configuration and its memory checker, if the seed selects the configuration (a swarm run).
-    pub swarm: Option<(SwarmConfig, MemoryChecker)>,
+    pub swarm: Option<(SeedDerivedConfig, MemoryBudgetChecker)>,
     /// Whether the disk stays full across restarts.
     pub is_disk_stuck_full: bool,
-    pub report: Report,
+    pub report: SimulationRunStats,
 }
 
 /// Runs a seed with small values and files.
-pub fn run(seed: u64, canary: Canary) -> Result<Report, Failure> {
+pub fn run(seed: u64, canary: InjectedBug) -> Result<SimulationRunStats, SimulationFailure> {
     run_with(seed, canary, None)
 }
 
 /// Runs a seed that also selects the configuration.
-pub fn run_swarm(seed: u64, canary: Canary) -> Result<Report, Failure> {
-    let swarm = SwarmConfig::draw(seed, SWARM_BYTES_MAX);
-    run_with(seed, canary, Some(swarm)).map_err(|failure| Failure {
+pub fn run_swarm(seed: u64, canary: InjectedBug) -> Result<SimulationRunStats, SimulationFailure> {
+    let swarm = SeedDerivedConfig::draw(seed, SWARM_BYTES_MAX);
+    run_with(seed, canary, Some(swarm)).map_err(|failure| SimulationFailure {
         reason: format!("{}\n{swarm:?}", failure.reason),
         ..failure
     })
 }
 
-fn run_with(seed: u64, canary: Canary, swarm: Option<SwarmConfig>) -> Result<Report, Failure> {
-    let mut random = Random::new(seed);
+fn run_with(
+    seed: u64,
+    canary: InjectedBug,
+    swarm: Option<SeedDerivedConfig>,
+) -> Result<SimulationRunStats, SimulationFailure> {
+    let mut random = SeededRng::new(seed);
     let profile = swarm.map_or_else(|| WorkloadProfile::draw(&mut random), |swarm| swarm.profile);
     let mut boot = draw(&mut random, profile.value_bytes_max);
     if let Some(swarm) = &swarm {
         swarm.configure(&mut boot);
     }
-    if !matches!(canary, Canary::None | Canary::QuotaIgnored) {
+    if !matches!(canary, InjectedBug::None | InjectedBug::QuotaIgnored) {
         boot.options.quota_bytes = None;
     }
-    if canary == Canary::BudgetIgnored {
+    if canary == InjectedBug::BudgetIgnored {
         boot.options.memory = MemoryLimits::default();
     }
     let disk = FaultyDisk::new(random.bits());
-    let mut watchers = Watchers::new(canary, random.bits(), profile);
+    let mut watchers = SimulatedWatchers::new(canary, random.bits(), profile);
     if let Some(swarm) = &swarm {
         watchers.set_cache_bytes(swarm.budget.page_caches / swarm.serve_cores);
     }
-    let reads = SlowReads::new(canary, random.bits(), boot.readers.clone());
-    let mut run = Run {
+    let reads = InProgressRangeReads::new(canary, random.bits(), boot.readers.clone());
+    let mut run = SimulationRun {
         canary,
         random,
         boot,
         profile,
         disk,
-        model: Model::default(),
+        model: ReferenceKvStore::default(),
         in_flight: VecDeque::new(),
         renewing: Vec::new(),
         renewers: BTreeMap::new(),
         not_renewed: Vec::new(),
         next_token: 0,
-        leases: LeaseTimes::default(),
+        leases: ExpectedLeaseExpiries::default(),
         near_expiry: Vec::new(),
         watchers,
         storage: PageStoreDriver::new(seed, swarm.map(|swarm| swarm.budget.resident_pages)),
@@ -131,11 +135,11 @@ fn run_with(seed: u64, canary: Canary, swarm: Option<SwarmConfig>) -> Result<Rep
         errors_injected: false,
         swarm: swarm.map(|swarm| (swarm, swarm.memory_checker())),
         is_disk_stuck_full: false,
-        report: Report::default(),
+        report: SimulationRunStats::default(),
     };
-    run.disk.set_syncs_lie(canary == Canary::SyncsLie);
-    run.disk.set_barriers_lie(canary == Canary::MetaBeforeData);
-    run.run_lifetimes().map_err(|reason| Failure {
+    run.disk.set_syncs_lie(canary == InjectedBug::SyncsLie);
+    run.disk.set_barriers_lie(canary == InjectedBug::MetaBeforeData);
+    run.run_lifetimes().map_err(|reason| SimulationFailure {
         seed,
         reason: format!("lifetime {}, {} us: {reason}", run.report.starts, run.disk.now()),
     })?;
@@ -145,7 +149,7 @@ fn run_with(seed: u64, canary: Canary, swarm: Option<SwarmConfig>) -> Result<Rep
     Ok(run.report)
 }
 
-impl Run {
+impl SimulationRun {
     fn run_lifetimes(&mut self) -> Result<(), String> {
         for _ in 0..3 + self.random.below(4) {
             let core = self.start()?;
@@ -182,11 +186,11 @@ impl Run {
     fn start(&mut self) -> Result<LogCore, String> {
         self.heal_disk();
         self.storage.configure(&mut self.boot);
-        while self.canary == Canary::None && self.one_in(4) {
+        while self.canary == InjectedBug::None && self.one_in(4) {
             // No read faults: in the checkpoint after startup, one would raise a permanent CORRUPT alarm.
             let operations = ["write", "sync", "sync directory", "rename", "open"];
             let operation = operations[self.random.below(operations.len() as u64) as usize];
-            self.disk.add_fault(Fault {
+            self.disk.add_fault(DiskFaultRule {
                 operation,
                 path: String::new(),
                 skip: self.random.below(8),
@@ -209,7 +213,7 @@ impl Run {
             return Err(format!("lease {id} was renewed after its lessor was dropped"));
         }
         // The injected early lease revocation may have been lost in the crash, so inject it again.
-        self.canary_fired &= self.canary != Canary::EarlyExpiry;
+        self.canary_fired &= self.canary != InjectedBug::EarlyExpiry;
         self.reads.forget();
         let now = self.now();
         let mut core = start(&mut self.disk, self.boot.clone(), SimulatedClock::at(now))
@@ -265,8 +269,8 @@ impl Run {
     /// Determines which of the requests in flight at the crash were applied. They must be a prefix in log order that
     /// includes everything acknowledged or observed.
     fn reconcile(&mut self, core: &LogCore) -> Result<(), String> {
-        let mut observed = ObservedState::of(core, &self.disk)?;
-        if self.canary == Canary::DroppedRecord {
+        let mut observed = ObservedMemberState::of(core, &self.disk)?;
+        if self.canary == InjectedBug::DroppedRecord {
             observed.drop_newest();
         }
         let mut first = None;
@@ -285,7 +289,7 @@ impl Run {
     }
 
     /// A lease revocation that the member itself logged before the crash, after all client requests.
-    fn next_expiry(&self, observed: &ObservedState) -> Option<Op> {
+    fn next_expiry(&self, observed: &ObservedMemberState) -> Option<Op> {
         let gone = self.near_expiry.iter().copied();
         let gone = gone.filter(|id| self.model.leases().contains_key(id) && !observed.has_lease(*id));
         let gone: Vec<i64> = gone.collect();
@@ -295,7 +299,7 @@ impl Run {
 
     /// Compares all readable state with the model. No request may be in flight.
     pub fn check(&mut self, core: &LogCore) -> Result<(), String> {
-        let observed = ObservedState::of(core, &self.disk)?;
+        let observed = ObservedMemberState::of(core, &self.disk)?;
         if let Some(difference) = observed.differs(&self.model) {
             return Err(difference);
         }
@@ -376,7 +380,7 @@ impl Run {
             let chosen = self.random.below(delays.len() as u64) as usize;
             self.disk.set_delay_us(delays[chosen].clone());
         }
-        if self.canary != Canary::None {
+        if self.canary != InjectedBug::None {
             return;
         }
         if self.boot.options.quota_bytes.is_some() && self.swarm.is_none() {
@@ -391,7 +395,7 @@ impl Run {
         if !self.errors_injected && self.one_in(300) {
             self.errors_injected = true;
             let operation = ["write", "sync"][self.random.below(2) as usize];
-            self.disk.add_fault(Fault {
+            self.disk.add_fault(DiskFaultRule {
                 operation,
                 path: ["wal", "db", ""][self.random.below(3) as usize].to_string(),
                 skip: self.random.below(5),
@@ -404,7 +408,7 @@ impl Run {
     /// Whether the member is about to revoke a lease itself. Nothing else is proposed meanwhile, so that the log order
     /// is known.
     pub fn is_expiring(&self) -> bool {
-        let is_revoking = self.canary == Canary::EarlyExpiry && self.canary_fired;
+        let is_revoking = self.canary == InjectedBug::EarlyExpiry && self.canary_fired;
         is_revoking || self.leases.is_expiry_near(self.now())
     }
 }

@@ -4,7 +4,7 @@
 //! interrupt. Odd seeds keep page format 1 and keep no pages resident in memory, so that every read goes to the disk
 //! and every value takes its full size.
 
-use ringd::io::medium::Random;
+use ringd::io::medium::SeededRng;
 use ringd::log_core::boot::BootOptions;
 use ringd::log_core::core::LogCore;
 
@@ -13,7 +13,7 @@ const RESIDENT_BYTES: usize = 256 << 10;
 
 /// Varies the page store's options between restarts, and runs its compression jobs.
 pub struct PageStoreDriver {
-    random: Random,
+    random: SeededRng,
     is_plain: bool,
     resident_bytes: usize,
 }
@@ -22,7 +22,7 @@ impl PageStoreDriver {
     /// Creates the driver for a run whose memory budget, if it has one, has `resident_bytes` for the resident set.
     pub fn new(seed: u64, resident_bytes: Option<usize>) -> PageStoreDriver {
         PageStoreDriver {
-            random: Random::new(seed.rotate_left(32)),
+            random: SeededRng::new(seed.rotate_left(32)),
             is_plain: seed % 2 == 1,
             resident_bytes: resident_bytes.unwrap_or(RESIDENT_BYTES),
         }

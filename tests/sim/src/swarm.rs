@@ -1,8 +1,8 @@
 //! Swarm testing: each seed selects its own configuration and workload, which covers combinations that nobody planned.
 
 use super::load::{LargeRequestMix, WorkloadProfile};
-use super::memory::MemoryChecker;
-use ringd::io::medium::Random;
+use super::memory::MemoryBudgetChecker;
+use ringd::io::medium::SeededRng;
 use ringd::limits::pages::{
     CHUNK_PAGES, EXTENT_PACK_BYTES, EXTENT_TARGET_BYTES, INLINE_VALUE_MAX_BYTES, KEY_MAX_BYTES, PAGE_BYTES,
 };
@@ -31,7 +31,7 @@ const VALUE_CLASSES: [u64; 9] = [
 
 /// The member configuration and workload that one seed selects.
 #[derive(Clone, Copy, Debug)]
-pub struct SwarmConfig {
+pub struct SeedDerivedConfig {
     /// The memory budget. The smallest one simulated is below the server's minimum, so a few MB reach its limits.
     pub budget: MemoryBudget,
     pub profile: WorkloadProfile,
@@ -45,14 +45,14 @@ pub struct SwarmConfig {
     pub serve_cores: usize,
 }
 
-fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
+fn pick<T: Copy>(random: &mut SeededRng, choices: &[T]) -> T {
     choices[random.below(choices.len() as u64) as usize]
 }
 
-impl SwarmConfig {
+impl SeedDerivedConfig {
     /// A seed's configuration. The run writes at most about `bytes_max`.
-    pub fn draw(seed: u64, bytes_max: u64) -> SwarmConfig {
-        let random = &mut Random::new(!seed);
+    pub fn draw(seed: u64, bytes_max: u64) -> SeedDerivedConfig {
+        let random = &mut SeededRng::new(!seed);
         let min = MEMORY_BUDGET_MIN;
         let total = pick(random, &[min / 8, min / 8, min, min, min, 2 * min, 4 * min, 12 << 30]);
         let request_bytes = if total < min { 256 * KIB } else { REQUEST_BYTES };
@@ -88,7 +88,7 @@ impl SwarmConfig {
         };
         let least = (bytes_max / 4).max(8 * request_bytes);
         let quota_bytes = (random.below(4) == 0).then(|| least + random.below(least));
-        SwarmConfig {
+        SeedDerivedConfig {
             budget: MemoryBudget::shares(total, request_bytes as usize, quota_bytes),
             profile,
             quota_bytes,
@@ -99,8 +99,8 @@ impl SwarmConfig {
     }
 
     /// A seed's configuration, changed so that a few dozen keys fill the index's share of the memory budget.
-    pub fn with_small_index(seed: u64) -> SwarmConfig {
-        let mut config = SwarmConfig::draw(seed, MIB);
+    pub fn with_small_index(seed: u64) -> SeedDerivedConfig {
+        let mut config = SeedDerivedConfig::draw(seed, MIB);
         config.budget.log_core.index_max = 64 * KIB as usize;
         config.profile.keys = 300;
         config.profile.value_bytes_max = 64;
@@ -111,9 +111,9 @@ impl SwarmConfig {
         config
     }
 
-    pub(super) fn memory_checker(&self) -> MemoryChecker {
+    pub(super) fn memory_checker(&self) -> MemoryBudgetChecker {
         let request_bytes = self.profile.bulk.map_or(REQUEST_BYTES, |bulk| bulk.request_bytes);
-        MemoryChecker::new(self.budget, request_bytes as usize)
+        MemoryBudgetChecker::new(self.budget, request_bytes as usize)
     }
 
     /// Configures a member as the server would, but with WAL segments of a few requests.

@@ -1,22 +1,24 @@
 //! The simulated serve core's watches: the production watch hub, which delivers events to watches, with clients that
 //! are slow, reconnect, and resume their watches after every restart of the member.
 
-use super::client::{Client, ClientWatch, ExpectedState, WatchClientAction};
+use super::client::{ClientWatch, ExpectedWatchState, SimWatchClient, WatchClientAction};
 use super::load::WorkloadProfile;
 use super::member::{CLUSTER_ID, MEMBER_ID};
-use super::model::Model;
+use super::model::ReferenceKvStore;
 use super::observe::{load_page, published};
-use super::report::Canary;
+use super::report::InjectedBug;
 use bytes::Bytes;
 use prost::Message as _;
 use ringd::io::faulty::FaultyDisk;
-use ringd::io::medium::Random;
+use ringd::io::medium::SeededRng;
 use ringd::limits::LOG_CORE_CACHE_BYTES;
 use ringd::log_core::core::LogCore;
-use ringd::mvcc::index::Index;
+use ringd::mvcc::index::SharedKeyIndex;
 use ringd::mvcc::revision::Revision;
 use ringd::mvcc::view::View;
-use ringd::mvcc::watch::{History, Hub, HubConfig, Message, StreamId, WatchSink};
+use ringd::mvcc::watch::{
+    EventHistorySources, Message, StreamId, WatchDispatcher, WatchDispatcherConfig, WatchResponseSink,
+};
 use ringd::pages::{Corrupt, PageAddress, PageCache};
 use ringd::proto::etcdserverpb::WatchResponse;
 use std::cell::Cell;
@@ -35,10 +37,10 @@ const DRAIN_ROUNDS: u32 = 10_000;
 /// The watch hub's access to the page cache and the index.
 struct WatchHistoryReader<'a> {
     cache: &'a mut PageCache,
-    index: &'a Index<View>,
+    index: &'a SharedKeyIndex<View>,
 }
 
-impl History for WatchHistoryReader<'_> {
+impl EventHistorySources for WatchHistoryReader<'_> {
     fn cache(&mut self) -> &mut PageCache {
         self.cache
     }
@@ -61,15 +63,15 @@ impl History for WatchHistoryReader<'_> {
 type PartialResponses = BTreeMap<StreamId, (usize, Vec<u8>)>;
 
 /// Delivers watch responses to the simulated clients.
-struct ClientSink<'a> {
-    clients: &'a mut [Client],
+struct WatchClientSink<'a> {
+    clients: &'a mut [SimWatchClient],
     partial: &'a mut PartialResponses,
-    canary: Canary,
+    canary: InjectedBug,
     /// Whether an injected bug that occurs only once has occurred.
     canary_fired: &'a Cell<bool>,
 }
 
-impl WatchSink for ClientSink<'_> {
+impl WatchResponseSink for WatchClientSink<'_> {
     fn can_send(&self, stream: StreamId) -> bool {
         let client = self.clients.iter().find(|client| client.stream == stream);
         client.is_none_or(|client| client.inbox.len() < client.capacity)
@@ -95,7 +97,7 @@ impl WatchSink for ClientSink<'_> {
     }
 }
 
-impl ClientSink<'_> {
+impl WatchClientSink<'_> {
     fn deliver(&mut self, stream: StreamId, bytes: &[u8]) {
         assert!(!self.partial.contains_key(&stream), "a message is sent inside another");
         let mut response = WatchResponse::decode(bytes).expect("the hub encodes a WatchResponse");
@@ -109,13 +111,13 @@ impl ClientSink<'_> {
     fn inject_canary(&self, response: &mut WatchResponse) {
         let is_progress = response.events.is_empty() && !response.created && !response.canceled;
         match self.canary {
-            Canary::DroppedEvent if response.events.len() > 1 && !self.canary_fired.replace(true) => {
+            InjectedBug::DroppedEvent if response.events.len() > 1 && !self.canary_fired.replace(true) => {
                 response.events.remove(0);
             }
-            Canary::RepeatedEvent if !response.events.is_empty() && !self.canary_fired.replace(true) => {
+            InjectedBug::RepeatedEvent if !response.events.is_empty() && !self.canary_fired.replace(true) => {
                 response.events.push(response.events[0].clone());
             }
-            Canary::EarlyProgress if is_progress => {
+            InjectedBug::EarlyProgress if is_progress => {
                 response.header.get_or_insert_default().revision += 1;
             }
             _ => {}
@@ -124,18 +126,18 @@ impl ClientSink<'_> {
 }
 
 /// The serve core's watch hub and its clients. The clients survive restarts.
-pub struct Watchers {
-    canary: Canary,
+pub struct SimulatedWatchers {
+    canary: InjectedBug,
     canary_fired: Cell<bool>,
-    random: Random,
+    random: SeededRng,
     profile: WorkloadProfile,
-    hub: Hub,
+    hub: WatchDispatcher,
     cache: PageCache,
     /// Pages that unsynced watches are waiting for, and the store view that the pages belong to.
     loading: Option<(View, Vec<PageAddress>)>,
     /// The remaining loop iterations in which watch delivery is stalled.
     stalled: u64,
-    clients: Vec<Client>,
+    clients: Vec<SimWatchClient>,
     partial: PartialResponses,
     next_stream: StreamId,
     /// The number of watch responses received.
@@ -146,8 +148,8 @@ pub struct Watchers {
     pub progresses: u64,
 }
 
-fn new_hub(random: &mut Random, revision: i64) -> Hub {
-    let config = HubConfig {
+fn new_hub(random: &mut SeededRng, revision: i64) -> WatchDispatcher {
+    let config = WatchDispatcherConfig {
         cluster_id: CLUSTER_ID,
         member_id: MEMBER_ID,
         fragment_bytes: FRAGMENT_BYTES,
@@ -155,15 +157,15 @@ fn new_hub(random: &mut Random, revision: i64) -> Hub {
         seed: random.bits(),
         key_bytes_max: usize::MAX,
     };
-    Hub::new(config, revision)
+    WatchDispatcher::new(config, revision)
 }
 
-impl Watchers {
+impl SimulatedWatchers {
     /// Creates clients without watches.
-    pub fn new(canary: Canary, seed: u64, profile: WorkloadProfile) -> Watchers {
-        let mut random = Random::new(seed);
-        let clients = (0..CLIENTS).map(|_| Client::new(1 + random.below(30) as usize));
-        Watchers {
+    pub fn new(canary: InjectedBug, seed: u64, profile: WorkloadProfile) -> SimulatedWatchers {
+        let mut random = SeededRng::new(seed);
+        let clients = (0..CLIENTS).map(|_| SimWatchClient::new(1 + random.below(30) as usize));
+        SimulatedWatchers {
             canary,
             canary_fired: Cell::new(false),
             clients: clients.collect(),
@@ -220,7 +222,7 @@ impl Watchers {
         &mut self,
         core: &LogCore,
         now: Duration,
-        other: &mut Watchers,
+        other: &mut SimulatedWatchers,
         other_core: &LogCore,
         other_now: Duration,
     ) {
@@ -234,7 +236,7 @@ impl Watchers {
 
     fn create_watch(&mut self, at: usize, mut watch: ClientWatch, view: &View, now: Duration) {
         let stream = self.clients[at].stream;
-        let mut sink = ClientSink {
+        let mut sink = WatchClientSink {
             clients: &mut self.clients,
             partial: &mut self.partial,
             canary: self.canary,
@@ -248,7 +250,7 @@ impl Watchers {
         let client = &mut self.clients[at];
         client.canceling.push(id);
         let stream = client.stream;
-        let mut sink = ClientSink {
+        let mut sink = WatchClientSink {
             clients: &mut self.clients,
             partial: &mut self.partial,
             canary: self.canary,
@@ -258,7 +260,13 @@ impl Watchers {
     }
 
     /// Simulates one loop iteration of the serve core's watches, and of the clients that read them.
-    pub fn turn(&mut self, core: &LogCore, disk: &FaultyDisk, model: &Model, now: Duration) -> Result<(), String> {
+    pub fn turn(
+        &mut self,
+        core: &LogCore,
+        disk: &FaultyDisk,
+        model: &ReferenceKvStore,
+        now: Duration,
+    ) -> Result<(), String> {
         let view = published(core);
         if self.random.below(6) == 0 {
             self.act(model, &view, now);
@@ -280,7 +288,7 @@ impl Watchers {
     }
 
     /// Lets a random client send a request. As in the server, a stream under backpressure is not read.
-    fn act(&mut self, model: &Model, view: &View, now: Duration) {
+    fn act(&mut self, model: &ReferenceKvStore, view: &View, now: Duration) {
         let at = self.random.below(CLIENTS as u64) as usize;
         let client = &self.clients[at];
         if client.inbox.len() >= client.capacity || self.hub.is_busy(client.stream) {
@@ -308,7 +316,14 @@ impl Watchers {
     }
 
     /// Lets a client read up to `count` responses.
-    fn consume(&mut self, at: usize, count: u64, model: &Model, view: &View, now: Duration) -> Result<(), String> {
+    fn consume(
+        &mut self,
+        at: usize,
+        count: u64,
+        model: &ReferenceKvStore,
+        view: &View,
+        now: Duration,
+    ) -> Result<(), String> {
         let client = &self.clients[at];
         let was_full = client.inbox.len() >= client.capacity;
         for _ in 0..count {
@@ -317,7 +332,7 @@ impl Watchers {
                 break;
             };
             self.messages += 1;
-            let state = ExpectedState {
+            let state = ExpectedWatchState {
                 model,
                 compact_revision: view.compact_revision,
             };
@@ -355,7 +370,7 @@ impl Watchers {
             cache: &mut self.cache,
             index: core.state().index(),
         };
-        let mut sink = ClientSink {
+        let mut sink = WatchClientSink {
             clients: &mut self.clients,
             partial: &mut self.partial,
             canary: self.canary,
@@ -380,7 +395,13 @@ impl Watchers {
 
     /// Delivers all pending responses, then checks that no watch is missing an event and that progress reaches the
     /// newest revision.
-    pub fn drain(&mut self, core: &LogCore, disk: &FaultyDisk, model: &Model, now: Duration) -> Result<(), String> {
+    pub fn drain(
+        &mut self,
+        core: &LogCore,
+        disk: &FaultyDisk,
+        model: &ReferenceKvStore,
+        now: Duration,
+    ) -> Result<(), String> {
         self.stalled = 0;
         self.run_until_idle(core, disk, model, now)?;
         let view = published(core);
@@ -411,7 +432,7 @@ impl Watchers {
         &mut self,
         core: &LogCore,
         disk: &FaultyDisk,
-        model: &Model,
+        model: &ReferenceKvStore,
         now: Duration,
     ) -> Result<(), String> {
         let mut idle_rounds = 0;
@@ -423,7 +444,7 @@ impl Watchers {
             if !has_more && is_empty {
                 return Ok(());
             }
-            let has_events = |client: &Client| client.inbox.iter().any(|response| !response.events.is_empty());
+            let has_events = |client: &SimWatchClient| client.inbox.iter().any(|response| !response.events.is_empty());
             idle_rounds = if self.clients.iter().any(has_events) {
                 0
             } else {

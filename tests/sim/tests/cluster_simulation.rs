@@ -4,12 +4,14 @@
 //! By default this runs as many seeds as fit into a short time. `RINGD_CLUSTER_SEEDS` selects a number of seeds or a
 //! range `from..to`, `RINGD_CLUSTER_SEED` selects one, and `RINGD_CLUSTER_ALL` continues after a failure.
 
-use ringd::log_core::Safeguard;
-use ringd_sim::cluster::{Canary, Failure, Report, run, run_swarm, run_with_autopilot, run_with_small_index};
-use ringd_sim::driver::{self, DefaultSeeds, Suite};
+use ringd::log_core::MembershipSafetyRule;
+use ringd_sim::cluster::{
+    ClusterRunStats, InjectedClusterBug, SimulationFailure, run, run_swarm, run_with_autopilot, run_with_small_index,
+};
+use ringd_sim::driver::{self, DefaultSeeds, SimulationSuite};
 use std::time::Duration;
 
-const SUITE: Suite = Suite {
+const SUITE: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_CLUSTER",
     test: "--test cluster_simulation -- --exact cluster_invariants_hold",
     default_seeds: DefaultSeeds {
@@ -20,7 +22,7 @@ const SUITE: Suite = Suite {
         first: &[137, 53],
     },
 };
-const SWARM: Suite = Suite {
+const SWARM: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_CLUSTER",
     test: "--test cluster_simulation in_any_configuration",
     default_seeds: DefaultSeeds {
@@ -30,7 +32,7 @@ const SWARM: Suite = Suite {
         first: &[],
     },
 };
-const SMALL_INDEX: Suite = Suite {
+const SMALL_INDEX: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_CLUSTER",
     test: "--test cluster_simulation hold_with_a_full_index",
     default_seeds: DefaultSeeds {
@@ -41,7 +43,7 @@ const SMALL_INDEX: Suite = Suite {
         first: &[4, 8, 12],
     },
 };
-const AUTOPILOT: Suite = Suite {
+const AUTOPILOT: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_CLUSTER",
     test: "--test cluster_simulation with_the_autopilot",
     default_seeds: DefaultSeeds {
@@ -54,13 +56,13 @@ const AUTOPILOT: Suite = Suite {
 /// Every injected bug must be detected within this many seeds.
 const CANARY_SEEDS: u64 = 60;
 
-fn run_caught(seed: u64, canary: Canary) -> Result<Report, Failure> {
+fn run_caught(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
     driver::run_caught(seed, |seed| run(seed, canary))
 }
 
 #[test]
 fn cluster_invariants_hold() {
-    SUITE.run(|seed| run(seed, Canary::None)).summarize(&[
+    SUITE.run(|seed| run(seed, InjectedClusterBug::None)).summarize(&[
         ("entries", |report| report.entries),
         ("writes acknowledged", |report| report.acknowledged),
         ("requests dropped", |report| report.dropped),
@@ -113,7 +115,7 @@ fn cluster_invariants_hold_in_any_configuration() {
 #[test]
 fn cluster_invariants_hold_with_a_full_index() {
     SMALL_INDEX
-        .run(|seed| run_with_small_index(seed, Canary::None))
+        .run(|seed| run_with_small_index(seed, InjectedClusterBug::None))
         .summarize(&[
             ("writes acknowledged", |report| report.acknowledged),
             ("requests rejected for lack of space", |report| report.refused),
@@ -125,7 +127,7 @@ fn cluster_invariants_hold_with_a_full_index() {
 #[test]
 fn cluster_invariants_hold_with_the_autopilot() {
     AUTOPILOT
-        .run(|seed| run_with_autopilot(seed, Canary::None))
+        .run(|seed| run_with_autopilot(seed, InjectedClusterBug::None))
         .summarize(&[
             ("writes acknowledged", |report| report.acknowledged),
             ("crashes", |report| report.crashes),
@@ -150,7 +152,7 @@ fn cluster_invariants_hold_with_the_autopilot() {
 #[test]
 fn regression_seeds_pass() {
     for seed in [12472] {
-        if let Err(failure) = run_caught(seed, Canary::None) {
+        if let Err(failure) = run_caught(seed, InjectedClusterBug::None) {
             panic!("seed {seed} failed: {}", failure.reason);
         }
     }
@@ -179,15 +181,16 @@ fn entry_that_startup_releases_from_memory_is_checked() {
 #[test]
 fn seed_is_deterministic() {
     for seed in [3, 8] {
-        let first = run_caught(seed, Canary::None).unwrap_or_else(|failure| panic!("seed {seed}: {}", failure.reason));
-        let again = run_caught(seed, Canary::None).expect("it succeeded before");
+        let first = run_caught(seed, InjectedClusterBug::None)
+            .unwrap_or_else(|failure| panic!("seed {seed}: {}", failure.reason));
+        let again = run_caught(seed, InjectedClusterBug::None).expect("it succeeded before");
         assert_eq!(again, first, "seed {seed}");
     }
 }
 
 /// Runs seeds until the injected bug causes a failure whose reason contains any of `expected`. `from` is a seed that
 /// detected it before.
-fn assert_detected_as(canary: Canary, from: u64, expected: &[&str]) {
+fn assert_detected_as(canary: InjectedClusterBug, from: u64, expected: &[&str]) {
     let seeds = from..from + CANARY_SEEDS;
     driver::assert_detected(&format!("{canary:?}"), seeds, expected, |seed| run(seed, canary));
 }
@@ -195,7 +198,7 @@ fn assert_detected_as(canary: Canary, from: u64, expected: &[&str]) {
 #[test]
 fn sending_before_persisting_is_detected() {
     assert_detected_as(
-        Canary::SendBeforePersist,
+        InjectedClusterBug::SendBeforePersist,
         1,
         &["not linearizable", "both lead", "was applied"],
     );
@@ -203,28 +206,28 @@ fn sending_before_persisting_is_detected() {
 
 #[test]
 fn lying_syncs_are_detected() {
-    assert_detected_as(Canary::SyncsLie, 1, &[""]);
+    assert_detected_as(InjectedClusterBug::SyncsLie, 1, &[""]);
 }
 
 #[test]
 fn stale_read_is_detected() {
-    assert_detected_as(Canary::StaleRead, 1, &["not linearizable"]);
+    assert_detected_as(InjectedClusterBug::StaleRead, 1, &["not linearizable"]);
 }
 
 #[test]
 fn dropped_event_is_detected() {
-    assert_detected_as(Canary::DroppedEvent, 1, &["watch client"]);
+    assert_detected_as(InjectedClusterBug::DroppedEvent, 1, &["watch client"]);
 }
 
 #[test]
 fn response_before_commit_is_detected() {
-    assert_detected_as(Canary::AnswerBeforeCommit, 1, &["not linearizable"]);
+    assert_detected_as(InjectedClusterBug::AnswerBeforeCommit, 1, &["not linearizable"]);
 }
 
 #[test]
 fn expiry_without_confirmed_leadership_is_detected() {
     assert_detected_as(
-        Canary::UnconfirmedExpiry,
+        InjectedClusterBug::UnconfirmedExpiry,
         25,
         &["a member revoked lease", "was renewed but expired"],
     );
@@ -232,63 +235,87 @@ fn expiry_without_confirmed_leadership_is_detected() {
 
 #[test]
 fn corrupted_snapshot_value_is_detected() {
-    assert_detected_as(Canary::AlteredSnapshot, 4, &["HashKV", "not linearizable"]);
+    assert_detected_as(InjectedClusterBug::AlteredSnapshot, 4, &["HashKV", "not linearizable"]);
 }
 
 #[test]
 fn alarm_before_the_index_is_full_is_detected() {
-    let run = |seed| run_with_small_index(seed, Canary::EarlyAlarm);
+    let run = |seed| run_with_small_index(seed, InjectedClusterBug::EarlyAlarm);
     driver::assert_detected("EarlyAlarm", 1..1 + CANARY_SEEDS, &["raised NOSPACE although"], run);
 }
 
 #[test]
 fn disarming_with_a_full_index_is_detected() {
-    let run = |seed| run_with_small_index(seed, Canary::EarlyDisarm);
+    let run = |seed| run_with_small_index(seed, InjectedClusterBug::EarlyDisarm);
     driver::assert_detected("EarlyDisarm", 1..1 + CANARY_SEEDS, &["disarmed NOSPACE although"], run);
 }
 
 /// As `assert_detected_as`, in simulations with automatic membership changes.
-fn assert_detected_with_autopilot(canary: Canary, from: u64, expected: &[&str]) {
+fn assert_detected_with_autopilot(canary: InjectedClusterBug, from: u64, expected: &[&str]) {
     let run = |seed| run_with_autopilot(seed, canary);
     driver::assert_detected(&format!("{canary:?}"), from..from + CANARY_SEEDS, expected, run);
 }
 
 #[test]
 fn promotion_of_a_lagging_learner_is_detected() {
-    assert_detected_with_autopilot(Canary::Without(Safeguard::Lag), 4, &["the learner lags"]);
+    assert_detected_with_autopilot(
+        InjectedClusterBug::Without(MembershipSafetyRule::Lag),
+        4,
+        &["the learner lags"],
+    );
 }
 
 #[test]
 fn automatic_change_without_a_quorum_is_detected() {
-    assert_detected_with_autopilot(Canary::Without(Safeguard::Quorum), 3, &["there is no quorum"]);
+    assert_detected_with_autopilot(
+        InjectedClusterBug::Without(MembershipSafetyRule::Quorum),
+        3,
+        &["there is no quorum"],
+    );
 }
 
 #[test]
 fn promotion_of_a_learner_with_a_role_is_detected() {
-    assert_detected_with_autopilot(Canary::Without(Safeguard::Role), 1, &["the learner has a role"]);
+    assert_detected_with_autopilot(
+        InjectedClusterBug::Without(MembershipSafetyRule::Role),
+        1,
+        &["the learner has a role"],
+    );
 }
 
 #[test]
 fn replacement_before_the_delay_is_detected() {
-    assert_detected_with_autopilot(Canary::Without(Safeguard::Delay), 1, &["within the standby's delay"]);
+    assert_detected_with_autopilot(
+        InjectedClusterBug::Without(MembershipSafetyRule::Delay),
+        1,
+        &["within the standby's delay"],
+    );
 }
 
 #[test]
 fn promotion_before_removal_is_detected() {
-    assert_detected_with_autopilot(Canary::Without(Safeguard::Order), 1, &["lowers the fault tolerance"]);
+    assert_detected_with_autopilot(
+        InjectedClusterBug::Without(MembershipSafetyRule::Order),
+        1,
+        &["lowers the fault tolerance"],
+    );
 }
 
 #[test]
 fn action_before_the_stable_time_is_detected() {
-    assert_detected_with_autopilot(Canary::Without(Safeguard::Stability), 2, &["for the stable time"]);
+    assert_detected_with_autopilot(
+        InjectedClusterBug::Without(MembershipSafetyRule::Stability),
+        2,
+        &["for the stable time"],
+    );
 }
 
 #[test]
 fn stale_read_on_a_replica_is_detected() {
-    assert_detected_with_autopilot(Canary::StaleReplicaRead, 1, &["not linearizable"]);
+    assert_detected_with_autopilot(InjectedClusterBug::StaleReplicaRead, 1, &["not linearizable"]);
 }
 
 #[test]
 fn member_added_as_a_voter_is_detected() {
-    assert_detected_with_autopilot(Canary::VoterFirst, 1, &["added as a voter"]);
+    assert_detected_with_autopilot(InjectedClusterBug::VoterFirst, 1, &["added as a voter"]);
 }

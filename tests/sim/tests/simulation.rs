@@ -4,13 +4,13 @@
 //! By default this runs as many seeds as fit into a short time. `RINGD_SIM_SEEDS` selects a number of seeds or a range
 //! `from..to`, and `RINGD_SIM_SEED` selects one.
 
-use ringd_sim::driver::{self, DefaultSeeds, Suite};
-use ringd_sim::{Canary, Failure, Report, run, run_swarm};
+use ringd_sim::driver::{self, DefaultSeeds, SimulationSuite};
+use ringd_sim::{InjectedBug, SimulationFailure, SimulationRunStats, run, run_swarm};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-const SUITE: Suite = Suite {
+const SUITE: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_SIM",
     test: "--test simulation small_files",
     default_seeds: DefaultSeeds {
@@ -21,7 +21,7 @@ const SUITE: Suite = Suite {
         first: &[36, 63, 71],
     },
 };
-const SWARM: Suite = Suite {
+const SWARM: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_SIM",
     test: "--test simulation in_any_configuration",
     default_seeds: DefaultSeeds {
@@ -35,13 +35,13 @@ const SWARM: Suite = Suite {
 /// Every injected bug must be detected within this many seeds.
 const CANARY_SEEDS: u64 = 60;
 
-fn run_caught(seed: u64, canary: Canary) -> Result<Report, Failure> {
+fn run_caught(seed: u64, canary: InjectedBug) -> Result<SimulationRunStats, SimulationFailure> {
     driver::run_caught(seed, |seed| run(seed, canary))
 }
 
 #[test]
 fn nothing_acknowledged_is_lost_with_small_files() {
-    SUITE.run(|seed| run(seed, Canary::None)).summarize(&[
+    SUITE.run(|seed| run(seed, InjectedBug::None)).summarize(&[
         ("startups", |report| report.starts),
         ("interrupted startups", |report| report.interrupted_starts),
         ("power cuts", |report| report.power_cuts),
@@ -62,7 +62,7 @@ fn nothing_acknowledged_is_lost_with_small_files() {
 
 #[test]
 fn nothing_acknowledged_is_lost_in_any_configuration() {
-    SWARM.run(|seed| run_swarm(seed, Canary::None)).summarize(&[
+    SWARM.run(|seed| run_swarm(seed, InjectedBug::None)).summarize(&[
         ("startups", |report| report.starts),
         ("requests acknowledged", |report| report.acknowledged),
         ("NOSPACE alarms", |report| report.alarms),
@@ -83,7 +83,7 @@ fn nothing_acknowledged_is_lost_in_any_configuration() {
 #[test]
 fn regression_seeds_pass() {
     for seed in [112, 322, 568, 584, 968, 1033, 1116, 1259, 1315, 1562] {
-        if let Err(failure) = run_caught(seed, Canary::None) {
+        if let Err(failure) = run_caught(seed, InjectedBug::None) {
             panic!("seed {seed} failed: {}", failure.reason);
         }
     }
@@ -92,9 +92,9 @@ fn regression_seeds_pass() {
 #[test]
 fn seed_is_deterministic() {
     for seed in [3, 17, 2026] {
-        let first = run_caught(seed, Canary::None).expect("the seed succeeds");
+        let first = run_caught(seed, InjectedBug::None).expect("the seed succeeds");
         assert_eq!(
-            run_caught(seed, Canary::None).expect("the seed succeeds"),
+            run_caught(seed, InjectedBug::None).expect("the seed succeeds"),
             first,
             "seed {seed}"
         );
@@ -116,100 +116,100 @@ fn seed_is_deterministic_under_concurrent_epoch_guards() {
                 thread::sleep(Duration::from_millis(3));
             }
         });
-        let concurrent = SEEDS.map(|seed| run_caught(seed, Canary::None));
+        let concurrent = SEEDS.map(|seed| run_caught(seed, InjectedBug::None));
         done.store(true, Ordering::Relaxed);
         concurrent
     });
     for (seed, concurrent) in SEEDS.into_iter().zip(concurrent) {
-        let alone = run_caught(seed, Canary::None).expect("the seed succeeds");
+        let alone = run_caught(seed, InjectedBug::None).expect("the seed succeeds");
         assert_eq!(concurrent.expect("the seed succeeds"), alone, "seed {seed}");
     }
 }
 
 /// Runs seeds until the injected bug causes a failure whose reason contains `expected`.
-fn assert_detected_as(canary: Canary, expected: &str) {
+fn assert_detected_as(canary: InjectedBug, expected: &str) {
     let seeds = 1..CANARY_SEEDS + 1;
     driver::assert_detected(&format!("{canary:?}"), seeds, &[expected], |seed| run(seed, canary));
 }
 
 /// Runs seeds until the injected bug causes any failure.
-fn assert_detected(canary: Canary) {
+fn assert_detected(canary: InjectedBug) {
     assert_detected_as(canary, "");
 }
 
 #[test]
 fn lying_syncs_are_detected() {
-    assert_detected(Canary::SyncsLie);
+    assert_detected(InjectedBug::SyncsLie);
 }
 
 #[test]
 fn response_before_persistence_is_detected() {
-    assert_detected(Canary::AnswerBeforePersist);
+    assert_detected(InjectedBug::AnswerBeforePersist);
 }
 
 #[test]
 fn meta_page_before_its_data_is_detected() {
-    assert_detected(Canary::MetaBeforeData);
+    assert_detected(InjectedBug::MetaBeforeData);
 }
 
 #[test]
 fn dropped_event_is_detected() {
-    assert_detected_as(Canary::DroppedEvent, "watch client");
+    assert_detected_as(InjectedBug::DroppedEvent, "watch client");
 }
 
 #[test]
 fn repeated_event_is_detected() {
-    assert_detected_as(Canary::RepeatedEvent, "watch client");
+    assert_detected_as(InjectedBug::RepeatedEvent, "watch client");
 }
 
 #[test]
 fn progress_ahead_of_events_is_detected() {
-    assert_detected_as(Canary::EarlyProgress, "watch client");
+    assert_detected_as(InjectedBug::EarlyProgress, "watch client");
 }
 
 #[test]
 fn early_lease_expiry_is_detected() {
-    assert_detected_as(Canary::EarlyExpiry, " early");
+    assert_detected_as(InjectedBug::EarlyExpiry, " early");
 }
 
 #[test]
 fn missing_lease_expiry_is_detected() {
-    assert_detected_as(Canary::LateExpiry, "outlived its TTL");
+    assert_detected_as(InjectedBug::LateExpiry, "outlived its TTL");
 }
 
 #[test]
 fn write_above_the_quota_is_detected() {
-    assert_detected_as(Canary::QuotaIgnored, "the quota was exhausted");
+    assert_detected_as(InjectedBug::QuotaIgnored, "the quota was exhausted");
 }
 
 #[test]
 fn response_without_a_compaction_hold_is_detected() {
-    assert_detected_as(Canary::DroppedHold, "a slow read");
+    assert_detected_as(InjectedBug::DroppedHold, "a slow read");
 }
 
 #[test]
 fn unregistered_read_is_detected() {
-    assert_detected_as(Canary::UnregisteredRead, "a slow read");
+    assert_detected_as(InjectedBug::UnregisteredRead, "a slow read");
 }
 
 #[test]
 fn dropped_record_is_detected() {
-    assert_detected(Canary::DroppedRecord);
+    assert_detected(InjectedBug::DroppedRecord);
 }
 
 #[test]
 fn stale_read_is_detected() {
-    assert_detected(Canary::StaleRead);
+    assert_detected(InjectedBug::StaleRead);
 }
 
 #[test]
 fn a_checkpoint_that_hangs_fails_the_liveness_check() {
-    let run = |seed| run_swarm(seed, Canary::CheckpointHangs);
+    let run = |seed| run_swarm(seed, InjectedBug::CheckpointHangs);
     driver::assert_detected("CheckpointHangs", 1..CANARY_SEEDS, &["liveness: "], run);
 }
 
 #[test]
 fn an_ignored_budget_fails_the_memory_check() {
-    let run = |seed| run_swarm(seed, Canary::BudgetIgnored);
+    let run = |seed| run_swarm(seed, InjectedBug::BudgetIgnored);
     driver::assert_detected("BudgetIgnored", 1..CANARY_SEEDS, &["memory: "], run);
 }

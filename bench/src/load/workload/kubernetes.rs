@@ -1,13 +1,13 @@
 //! Workloads that imitate Kubernetes nodes and pods.
 
-use super::{CallAccounting, FreeSlot, Workload, since_epoch};
-use crate::load::reply::Reply;
-use crate::load::template::{Call, KEYS_MAX, Template};
+use super::{CallCountingMode, FreeCallSlot, Workload, since_epoch};
+use crate::load::reply::ParsedResponse;
+use crate::load::template::{Call, KEYS_MAX, RequestTemplate};
 
 /// Nodes that renew their Lease objects round-robin with a compare-and-swap Txn, as kubelets do. The objects are
 /// created first.
-pub struct Heartbeats {
-    templates: [Template; 2],
+pub struct NodeHeartbeatWorkload {
+    templates: [RequestTemplate; 2],
     /// Each node's `mod_revision`; 0 before its object is created and while an update is in flight.
     revisions: Vec<i64>,
     sent: u64,
@@ -15,10 +15,13 @@ pub struct Heartbeats {
     turn: usize,
 }
 
-impl Heartbeats {
+impl NodeHeartbeatWorkload {
     pub fn new(nodes: u64, value_bytes: usize) -> Self {
         Self {
-            templates: [Template::put(value_bytes), Template::put_if_unchanged(value_bytes)],
+            templates: [
+                RequestTemplate::put(value_bytes),
+                RequestTemplate::put_if_unchanged(value_bytes),
+            ],
             revisions: vec![0; nodes as usize],
             sent: 0,
             created: 0,
@@ -27,12 +30,12 @@ impl Heartbeats {
     }
 }
 
-impl Workload for Heartbeats {
-    fn templates(&self) -> &[Template] {
+impl Workload for NodeHeartbeatWorkload {
+    fn templates(&self) -> &[RequestTemplate] {
         &self.templates
     }
 
-    fn next(&mut self, _turn: FreeSlot) -> Option<Call> {
+    fn next(&mut self, _turn: FreeCallSlot) -> Option<Call> {
         let nodes = self.revisions.len();
         if self.sent < nodes as u64 {
             self.sent += 1;
@@ -55,10 +58,10 @@ impl Workload for Heartbeats {
         })
     }
 
-    fn done(&mut self, _slot: usize, call: &Call, reply: &Reply) -> CallAccounting {
+    fn done(&mut self, _slot: usize, call: &Call, reply: &ParsedResponse) -> CallCountingMode {
         self.revisions[call.key as usize] = reply.revision;
         self.created += u64::from(self.created < self.sent);
-        CallAccounting::Call
+        CallCountingMode::Call
     }
 
     fn is_prepared(&self) -> bool {
@@ -69,7 +72,7 @@ impl Workload for Heartbeats {
 /// Each concurrent caller handles one pod at a time: it creates the pod, updates it `UPDATES` times and deletes
 /// it, each by a Txn on its `mod_revision`, with gets in between.
 pub struct PodChurn {
-    templates: [Template; 3],
+    templates: [RequestTemplate; 3],
     pods: Vec<Pod>,
     /// The number of the first pod's key.
     first: u64,
@@ -95,9 +98,9 @@ impl PodChurn {
     pub fn new(slots: usize, value_bytes: usize) -> Self {
         Self {
             templates: [
-                Template::put_if_unchanged(value_bytes),
-                Template::delete_if_unchanged(),
-                Template::get(false, value_bytes),
+                RequestTemplate::put_if_unchanged(value_bytes),
+                RequestTemplate::delete_if_unchanged(),
+                RequestTemplate::get(false, value_bytes),
             ],
             pods: vec![Pod::default(); slots],
             first: PODS_FROM + since_epoch().as_secs() % 4000 * 100_000,
@@ -116,11 +119,11 @@ impl PodChurn {
 }
 
 impl Workload for PodChurn {
-    fn templates(&self) -> &[Template] {
+    fn templates(&self) -> &[RequestTemplate] {
         &self.templates
     }
 
-    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
+    fn next(&mut self, turn: FreeCallSlot) -> Option<Call> {
         let slot = turn.slot;
         let pod = self.pods[slot];
         let number = pod.cycle * self.pods.len() as u64 + slot as u64;
@@ -132,7 +135,7 @@ impl Workload for PodChurn {
         })
     }
 
-    fn done(&mut self, slot: usize, call: &Call, reply: &Reply) -> CallAccounting {
+    fn done(&mut self, slot: usize, call: &Call, reply: &ParsedResponse) -> CallCountingMode {
         let pod = &mut self.pods[slot];
         match call.template {
             DELETE => {
@@ -148,7 +151,7 @@ impl Workload for PodChurn {
                 }
             }
         }
-        CallAccounting::Call
+        CallCountingMode::Call
     }
 }
 
@@ -184,7 +187,7 @@ mod tests {
 
     #[test]
     fn heartbeat_compares_the_previous_revision() {
-        let mut beats = Heartbeats::new(2, 64);
+        let mut beats = NodeHeartbeatWorkload::new(2, 64);
         let first = beats.next(turn(0, 0)).unwrap();
         let second = beats.next(turn(1, 0)).unwrap();
         assert_eq!((first.number, second.number), (0, 0));

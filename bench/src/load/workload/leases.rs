@@ -1,38 +1,38 @@
 //! Workloads in which leases are granted, renewed, used and revoked, or left to expire.
 
-use super::{CallAccounting, FreeSlot, Workload, since_epoch};
-use crate::load::reply::Reply;
-use crate::load::template::{Call, KEYS_MAX, LEASE_TTL, Template};
+use super::{CallCountingMode, FreeCallSlot, Workload, since_epoch};
+use crate::load::reply::ParsedResponse;
+use crate::load::template::{Call, KEYS_MAX, LEASE_TTL, RequestTemplate};
 use std::collections::VecDeque;
 use std::sync::OnceLock;
 use std::time::Instant;
 
 /// A workload in which each concurrent caller repeatedly grants a lease, attaches a key and revokes the lease.
-pub struct LeaseCycles {
-    templates: [Template; 3],
+pub struct GrantRevokeWorkload {
+    templates: [RequestTemplate; 3],
     /// Per concurrent caller: the lease ID and the next step (grant, put or revoke).
     slots: Vec<(i64, usize)>,
 }
 
-impl LeaseCycles {
+impl GrantRevokeWorkload {
     pub fn new(slots: usize, value_bytes: usize) -> Self {
         Self {
             templates: [
-                Template::lease_grant(LEASE_TTL),
-                Template::put_with_lease(value_bytes),
-                Template::lease_revoke(true),
+                RequestTemplate::lease_grant(LEASE_TTL),
+                RequestTemplate::put_with_lease(value_bytes),
+                RequestTemplate::lease_revoke(true),
             ],
             slots: (0..slots).map(|slot| (lease_id(slot as u64), 0)).collect(),
         }
     }
 }
 
-impl Workload for LeaseCycles {
-    fn templates(&self) -> &[Template] {
+impl Workload for GrantRevokeWorkload {
+    fn templates(&self) -> &[RequestTemplate] {
         &self.templates
     }
 
-    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
+    fn next(&mut self, turn: FreeCallSlot) -> Option<Call> {
         let slot = turn.slot;
         let (number, template) = self.slots[slot];
         Some(Call {
@@ -43,20 +43,20 @@ impl Workload for LeaseCycles {
         })
     }
 
-    fn done(&mut self, slot: usize, _call: &Call, _reply: &Reply) -> CallAccounting {
+    fn done(&mut self, slot: usize, _call: &Call, _reply: &ParsedResponse) -> CallCountingMode {
         let slots = self.slots.len() as i64;
         let (number, step) = &mut self.slots[slot];
         *step = (*step + 1) % 3;
         if *step == 0 {
             *number += slots;
         }
-        CallAccounting::Call
+        CallCountingMode::Call
     }
 }
 
 /// Grants leases with distinct IDs. With `renewed`, the grants are setup and the renewals are measured.
 pub struct LeaseWorkload {
-    templates: Vec<Template>,
+    templates: Vec<RequestTemplate>,
     leases: u64,
     granted: u64,
     acknowledged: u64,
@@ -66,7 +66,10 @@ impl LeaseWorkload {
     /// A workload that renews `leases` leases in random order.
     pub fn renewed(leases: u64) -> Self {
         Self {
-            templates: vec![Template::lease_grant(LEASE_TTL), Template::lease_keep_alive()],
+            templates: vec![
+                RequestTemplate::lease_grant(LEASE_TTL),
+                RequestTemplate::lease_keep_alive(),
+            ],
             leases,
             granted: 0,
             acknowledged: 0,
@@ -76,7 +79,7 @@ impl LeaseWorkload {
     /// A workload that grants new leases indefinitely.
     pub fn granted() -> Self {
         Self {
-            templates: vec![Template::lease_grant(LEASE_TTL)],
+            templates: vec![RequestTemplate::lease_grant(LEASE_TTL)],
             leases: u64::MAX,
             granted: 0,
             acknowledged: 0,
@@ -85,11 +88,11 @@ impl LeaseWorkload {
 }
 
 impl Workload for LeaseWorkload {
-    fn templates(&self) -> &[Template] {
+    fn templates(&self) -> &[RequestTemplate] {
         &self.templates
     }
 
-    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
+    fn next(&mut self, turn: FreeCallSlot) -> Option<Call> {
         if self.granted < self.leases {
             self.granted += 1;
             return Some(Call {
@@ -104,9 +107,9 @@ impl Workload for LeaseWorkload {
         })
     }
 
-    fn done(&mut self, _slot: usize, call: &Call, _reply: &Reply) -> CallAccounting {
+    fn done(&mut self, _slot: usize, call: &Call, _reply: &ParsedResponse) -> CallCountingMode {
         self.acknowledged += u64::from(call.template == 0);
-        CallAccounting::Call
+        CallCountingMode::Call
     }
 
     fn is_prepared(&self) -> bool {
@@ -116,7 +119,7 @@ impl Workload for LeaseWorkload {
 
 /// Many leases with the minimum TTL, left to expire. A grant and its put count as one operation.
 pub struct LeaseFlood {
-    templates: [Template; 2],
+    templates: [RequestTemplate; 2],
     leases: u64,
     granted: u64,
     /// For each concurrent caller, the time at which its current lease grant was scheduled to be sent.
@@ -129,13 +132,16 @@ const FLOOD_TTL: i64 = 2;
 /// The first key of `LeaseFlood`, in a range that no other workload uses.
 const FLOOD_FROM: u64 = KEYS_MAX / 4;
 const FLOOD_KEYS: u64 = KEYS_MAX / 8;
-/// The first key of `LeaseCycles`.
+/// The first key of `GrantRevokeWorkload`.
 const CYCLES_FROM: u64 = FLOOD_FROM + FLOOD_KEYS;
 
 impl LeaseFlood {
     pub fn new(slots: usize, leases: u64, value_bytes: usize) -> Self {
         Self {
-            templates: [Template::lease_grant(FLOOD_TTL), Template::put_with_lease(value_bytes)],
+            templates: [
+                RequestTemplate::lease_grant(FLOOD_TTL),
+                RequestTemplate::put_with_lease(value_bytes),
+            ],
             leases,
             granted: 0,
             began: vec![Instant::now(); slots],
@@ -145,11 +151,11 @@ impl LeaseFlood {
 }
 
 impl Workload for LeaseFlood {
-    fn templates(&self) -> &[Template] {
+    fn templates(&self) -> &[RequestTemplate] {
         &self.templates
     }
 
-    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
+    fn next(&mut self, turn: FreeCallSlot) -> Option<Call> {
         if self.granted == self.leases {
             return None;
         }
@@ -162,12 +168,12 @@ impl Workload for LeaseFlood {
         })
     }
 
-    fn done(&mut self, slot: usize, call: &Call, _reply: &Reply) -> CallAccounting {
+    fn done(&mut self, slot: usize, call: &Call, _reply: &ParsedResponse) -> CallCountingMode {
         if call.template == 1 {
-            return CallAccounting::Since(self.began[slot]);
+            return CallCountingMode::Since(self.began[slot]);
         }
         self.queue.push_back((slot, Call { template: 1, ..*call }));
-        CallAccounting::Step
+        CallCountingMode::Step
     }
 
     fn next_follow_up(&mut self) -> Option<(usize, Call)> {
@@ -193,7 +199,7 @@ mod tests {
 
     #[test]
     fn a_lease_is_granted_used_and_revoked() {
-        let mut cycles = LeaseCycles::new(3, 64);
+        let mut cycles = GrantRevokeWorkload::new(3, 64);
         let calls: Vec<_> = (0..4)
             .map(|_| {
                 let call = cycles.next(turn(2, 0)).unwrap();
@@ -226,10 +232,10 @@ mod tests {
         let due = turn(1, 0);
         let grant = flood.next(due).unwrap();
         assert!(flood.next(turn(0, 0)).is_none());
-        assert_eq!(flood.done(1, &grant, &reply(0)), CallAccounting::Step);
+        assert_eq!(flood.done(1, &grant, &reply(0)), CallCountingMode::Step);
         let (slot, put) = flood.next_follow_up().unwrap();
         assert_eq!((slot, put.template, put.number), (1, 1, grant.number));
-        assert_eq!(flood.done(1, &put, &reply(0)), CallAccounting::Since(due.due));
+        assert_eq!(flood.done(1, &put, &reply(0)), CallCountingMode::Since(due.due));
         assert_eq!(flood.expiry_revisions(), 1);
     }
 }

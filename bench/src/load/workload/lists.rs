@@ -1,25 +1,25 @@
 //! List workloads: single calls, paginated lists, and the list-then-watch of a restarted apiserver.
 
-use super::{CallAccounting, FreeSlot, Workload};
-use crate::load::reply::Reply;
-use crate::load::template::{Call, ListOptions, Template};
+use super::{CallCountingMode, FreeCallSlot, Workload};
+use crate::load::reply::ParsedResponse;
+use crate::load::template::{Call, ListOptions, RequestTemplate};
 use std::collections::VecDeque;
 use std::time::Instant;
 
 /// Repeatedly lists all keys, or a randomly chosen partition of them.
 pub struct ListWorkload {
-    pub templates: Vec<Template>,
+    pub templates: Vec<RequestTemplate>,
     pub keys: u64,
     /// Keys per listed partition of the key space; 0 to list all keys.
     pub part: u64,
 }
 
 impl Workload for ListWorkload {
-    fn templates(&self) -> &[Template] {
+    fn templates(&self) -> &[RequestTemplate] {
         &self.templates
     }
 
-    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
+    fn next(&mut self, turn: FreeCallSlot) -> Option<Call> {
         let parts = self.keys.checked_div(self.part).unwrap_or(1).max(1);
         let key = turn.random % parts * self.part;
         Some(Call {
@@ -34,20 +34,20 @@ impl Workload for ListWorkload {
 /// of its first page and, if `watch` is set, then watches from the next revision. A group's list counts as one
 /// operation, which completes when all of its callers have. A watch stays open until its caller starts again.
 pub struct RelistWorkload {
-    templates: Vec<Template>,
+    templates: Vec<RequestTemplate>,
     /// Concurrent callers that share one list of all keys; `part` is the number of keys per caller.
     slots: usize,
     part: u64,
     page: u64,
     watch: bool,
-    groups: Vec<SlotGroup>,
+    groups: Vec<RelistRound>,
     /// Per concurrent caller, the revision of the first page of its list.
     revisions: Vec<i64>,
     queue: VecDeque<(usize, Call)>,
 }
 
 #[derive(Clone, Copy)]
-struct SlotGroup {
+struct RelistRound {
     began: Instant,
     /// The number of concurrent callers in the group that have not finished listing their keys.
     left: usize,
@@ -70,16 +70,16 @@ impl RelistWorkload {
         };
         Self {
             templates: vec![
-                Template::list(list, page),
-                Template::list(list, (part - 1) % page + 1),
-                Template::watch(),
+                RequestTemplate::list(list, page),
+                RequestTemplate::list(list, (part - 1) % page + 1),
+                RequestTemplate::watch(),
             ],
             slots,
             part,
             page,
             watch,
             groups: vec![
-                SlotGroup {
+                RelistRound {
                     began: Instant::now(),
                     left: 0
                 };
@@ -109,16 +109,16 @@ impl RelistWorkload {
 }
 
 impl Workload for RelistWorkload {
-    fn templates(&self) -> &[Template] {
+    fn templates(&self) -> &[RequestTemplate] {
         &self.templates
     }
 
-    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
+    fn next(&mut self, turn: FreeCallSlot) -> Option<Call> {
         let group = turn.slot / self.slots;
         if self.groups[group].left > 0 {
             return None;
         }
-        self.groups[group] = SlotGroup {
+        self.groups[group] = RelistRound {
             began: turn.due,
             left: self.slots,
         };
@@ -129,7 +129,7 @@ impl Workload for RelistWorkload {
         Some(self.first_page(turn.slot))
     }
 
-    fn done(&mut self, slot: usize, call: &Call, reply: &Reply) -> CallAccounting {
+    fn done(&mut self, slot: usize, call: &Call, reply: &ParsedResponse) -> CallCountingMode {
         if self.revisions[slot] == 0 {
             self.revisions[slot] = reply.revision;
         }
@@ -146,13 +146,13 @@ impl Workload for RelistWorkload {
         };
         if let Some(call) = next {
             self.queue.push_back((slot, call));
-            return CallAccounting::Step;
+            return CallCountingMode::Step;
         }
         let group = &mut self.groups[slot / self.slots];
         group.left -= 1;
         match group.left {
-            0 => CallAccounting::Since(group.began),
-            _ => CallAccounting::Step,
+            0 => CallCountingMode::Since(group.began),
+            _ => CallCountingMode::Step,
         }
     }
 
@@ -198,8 +198,8 @@ mod tests {
             (2, WATCH, 0, 73),
         ];
         assert_eq!(seen, expected);
-        assert_eq!(ends.pop(), Some(CallAccounting::Since(due.due)));
-        assert!(ends.iter().all(|counts| *counts == CallAccounting::Step));
+        assert_eq!(ends.pop(), Some(CallCountingMode::Since(due.due)));
+        assert!(ends.iter().all(|counts| *counts == CallCountingMode::Step));
         assert_eq!(relist.next(turn(3, 0)).unwrap().number, 0);
     }
 
@@ -208,6 +208,6 @@ mod tests {
         let mut relist = RelistWorkload::new(1, 1, 10, ListOptions::default(), false);
         let call = relist.next(turn(0, 0)).unwrap();
         assert_eq!((call.template, call.key, call.end), (LAST_PAGE, 0, 10));
-        assert!(matches!(relist.done(0, &call, &reply(5)), CallAccounting::Since(_)));
+        assert!(matches!(relist.done(0, &call, &reply(5)), CallCountingMode::Since(_)));
     }
 }

@@ -9,19 +9,19 @@ mod lists;
 mod points;
 mod stm;
 
-pub use kubernetes::{Heartbeats, PodChurn};
-pub use leases::{LeaseCycles, LeaseFlood, LeaseWorkload};
+pub use kubernetes::{NodeHeartbeatWorkload, PodChurn};
+pub use leases::{GrantRevokeWorkload, LeaseFlood, LeaseWorkload};
 pub use lists::{ListWorkload, RelistWorkload};
-pub use points::{Compactions, FillWorkload, MixedWorkload};
-pub use stm::Stm;
+pub use points::{CompactionWorkload, FillWorkload, SingleKeyWorkload};
+pub use stm::StmWorkload;
 
-use super::reply::Reply;
-use super::template::{Call, Template};
+use super::reply::ParsedResponse;
+use super::template::{Call, RequestTemplate};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// A call slot (the capacity for one in-flight call on a connection) that is free to start a call.
 #[derive(Clone, Copy, Debug)]
-pub struct FreeSlot {
+pub struct FreeCallSlot {
     pub slot: usize,
     /// A uniformly distributed random number.
     pub random: u64,
@@ -33,7 +33,7 @@ pub struct FreeSlot {
 
 /// How a successful call counts in the results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CallAccounting {
+pub enum CallCountingMode {
     /// The gRPC call counts as one operation in the benchmark's results.
     Call,
     /// The call is an intermediate step of an operation, and is not counted.
@@ -45,14 +45,14 @@ pub enum CallAccounting {
 /// Generates the calls of a benchmark scenario.
 pub trait Workload: Send {
     /// The request templates, indexed by `Call::template`.
-    fn templates(&self) -> &[Template];
+    fn templates(&self) -> &[RequestTemplate];
 
     /// The next call for a free call slot; `None` after the last call, or while other calls must complete first.
-    fn next(&mut self, turn: FreeSlot) -> Option<Call>;
+    fn next(&mut self, turn: FreeCallSlot) -> Option<Call>;
 
     /// Updates the workload's state after a successful call.
-    fn done(&mut self, _slot: usize, _call: &Call, _reply: &Reply) -> CallAccounting {
-        CallAccounting::Call
+    fn done(&mut self, _slot: usize, _call: &Call, _reply: &ParsedResponse) -> CallCountingMode {
+        CallCountingMode::Call
     }
 
     /// A call that continues an operation, and its slot. Polled after `next` and `done` until it returns `None`.
@@ -84,8 +84,8 @@ fn since_epoch() -> Duration {
 mod tests {
     use super::*;
 
-    pub fn turn(slot: usize, random: u64) -> FreeSlot {
-        FreeSlot {
+    pub fn turn(slot: usize, random: u64) -> FreeCallSlot {
+        FreeCallSlot {
             slot,
             random,
             due: Instant::now(),
@@ -93,10 +93,10 @@ mod tests {
         }
     }
 
-    pub fn reply(revision: i64) -> Reply {
-        Reply {
+    pub fn reply(revision: i64) -> ParsedResponse {
+        ParsedResponse {
             revision,
-            ..Reply::default()
+            ..ParsedResponse::default()
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Single-key workloads, in random or sequential order, and compactions.
 
-use super::{FreeSlot, Workload};
-use crate::load::template::{Call, Template};
+use super::{FreeCallSlot, Workload};
+use crate::load::template::{Call, RequestTemplate};
 
 /// A workload of single-key calls that mixes up to two request templates.
-pub struct MixedWorkload {
-    pub templates: Vec<Template>,
+pub struct SingleKeyWorkload {
+    pub templates: Vec<RequestTemplate>,
     pub keys: u64,
     /// The percentage of calls that use the second template.
     pub second_share: u64,
@@ -13,12 +13,12 @@ pub struct MixedWorkload {
     pub next: Option<u64>,
 }
 
-impl Workload for MixedWorkload {
-    fn templates(&self) -> &[Template] {
+impl Workload for SingleKeyWorkload {
+    fn templates(&self) -> &[RequestTemplate] {
         &self.templates
     }
 
-    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
+    fn next(&mut self, turn: FreeCallSlot) -> Option<Call> {
         let second = self.second_share > 0 && (turn.random >> 32) % 100 < self.second_share;
         let key = match &mut self.next {
             Some(next) => std::mem::replace(next, (*next + 1) % self.keys),
@@ -34,17 +34,17 @@ impl Workload for MixedWorkload {
 
 /// A workload that makes one call for every key, in key order.
 pub struct FillWorkload {
-    pub templates: Vec<Template>,
+    pub templates: Vec<RequestTemplate>,
     pub keys: u64,
     pub next: u64,
 }
 
 impl Workload for FillWorkload {
-    fn templates(&self) -> &[Template] {
+    fn templates(&self) -> &[RequestTemplate] {
         &self.templates
     }
 
-    fn next(&mut self, _turn: FreeSlot) -> Option<Call> {
+    fn next(&mut self, _turn: FreeCallSlot) -> Option<Call> {
         let key = self.next;
         self.next += 1;
         (key < self.keys).then_some(Call { key, ..Call::default() })
@@ -52,29 +52,29 @@ impl Workload for FillWorkload {
 }
 
 /// Compacts to `retained` revisions before the latest. Sends a count request instead while there is nothing to compact.
-pub struct Compactions {
-    templates: [Template; 2],
+pub struct CompactionWorkload {
+    templates: [RequestTemplate; 2],
     retained: i64,
     /// The revision of the most recent compaction.
     last: i64,
 }
 
-impl Compactions {
+impl CompactionWorkload {
     pub fn new(retained: i64) -> Self {
         Self {
-            templates: [Template::compact(), Template::count()],
+            templates: [RequestTemplate::compact(), RequestTemplate::count()],
             retained,
             last: 0,
         }
     }
 }
 
-impl Workload for Compactions {
-    fn templates(&self) -> &[Template] {
+impl Workload for CompactionWorkload {
+    fn templates(&self) -> &[RequestTemplate] {
         &self.templates
     }
 
-    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
+    fn next(&mut self, turn: FreeCallSlot) -> Option<Call> {
         let revision = turn.newest - self.retained;
         let advances = revision > self.last;
         self.last = self.last.max(revision);
@@ -93,8 +93,8 @@ mod tests {
 
     #[test]
     fn sequential_keys_wrap_around() {
-        let mut mix = MixedWorkload {
-            templates: vec![Template::put(8)],
+        let mut mix = SingleKeyWorkload {
+            templates: vec![RequestTemplate::put(8)],
             keys: 2,
             second_share: 0,
             next: Some(0),
@@ -105,9 +105,9 @@ mod tests {
 
     #[test]
     fn compacts_only_when_the_revision_advances() {
-        let mut compactions = Compactions::new(100);
+        let mut compactions = CompactionWorkload::new(100);
         let mut at = |newest| {
-            let call = compactions.next(FreeSlot { newest, ..turn(0, 0) }).unwrap();
+            let call = compactions.next(FreeCallSlot { newest, ..turn(0, 0) }).unwrap();
             (call.template, call.number)
         };
         assert_eq!([at(50), at(150), at(150), at(151)], [(1, 0), (0, 50), (1, 50), (0, 51)]);

@@ -1,27 +1,27 @@
 //! Software transactions like etcd's `concurrency.STM` with repeatable-read isolation: keys are read one by one, then a
 //! Txn writes if none of them has changed. On a conflict the transaction is retried.
 
-use super::{CallAccounting, FreeSlot, Workload};
-use crate::load::reply::Reply;
-use crate::load::template::{Call, NUMBERS_PER_CALL, Template};
+use super::{CallCountingMode, FreeCallSlot, Workload};
+use crate::load::reply::ParsedResponse;
+use crate::load::template::{Call, NUMBERS_PER_CALL, RequestTemplate};
 use std::collections::VecDeque;
 use std::time::Instant;
 
 const GET: usize = 0;
 const COMMIT: usize = 1;
 
-pub struct Stm {
-    templates: [Template; 2],
+pub struct StmWorkload {
+    templates: [RequestTemplate; 2],
     keys: u64,
     keys_per_txn: usize,
-    slots: Vec<Txn>,
+    slots: Vec<StmTransaction>,
     queue: VecDeque<(usize, Call)>,
     conflicts: u64,
 }
 
 /// The software transaction that one concurrent caller is running.
 #[derive(Clone, Copy)]
-struct Txn {
+struct StmTransaction {
     began: Instant,
     /// The first of the transaction's consecutive keys.
     key: u64,
@@ -29,11 +29,11 @@ struct Txn {
     revisions: [i64; NUMBERS_PER_CALL],
 }
 
-impl Stm {
+impl StmWorkload {
     /// Each transaction reads `keys_per_txn` keys and writes `write_percent` percent of them.
     pub fn new(slots: usize, keys: u64, keys_per_txn: usize, write_percent: usize, value_bytes: usize) -> Self {
         assert!((1..=NUMBERS_PER_CALL).contains(&keys_per_txn) && keys_per_txn as u64 <= keys);
-        let txn = Txn {
+        let txn = StmTransaction {
             began: Instant::now(),
             key: 0,
             read: 0,
@@ -43,8 +43,8 @@ impl Stm {
         Self {
             // Expect no minimum response size: the key may not exist.
             templates: [
-                Template::get(false, 1),
-                Template::stm_commit(keys_per_txn, writes, value_bytes),
+                RequestTemplate::get(false, 1),
+                RequestTemplate::stm_commit(keys_per_txn, writes, value_bytes),
             ],
             keys,
             keys_per_txn,
@@ -75,13 +75,13 @@ impl Stm {
     }
 }
 
-impl Workload for Stm {
-    fn templates(&self) -> &[Template] {
+impl Workload for StmWorkload {
+    fn templates(&self) -> &[RequestTemplate] {
         &self.templates
     }
 
-    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
-        self.slots[turn.slot] = Txn {
+    fn next(&mut self, turn: FreeCallSlot) -> Option<Call> {
+        self.slots[turn.slot] = StmTransaction {
             began: turn.due,
             key: turn.random % (self.keys - self.keys_per_txn as u64 + 1),
             read: 0,
@@ -90,11 +90,11 @@ impl Workload for Stm {
         Some(self.step(turn.slot))
     }
 
-    fn done(&mut self, slot: usize, call: &Call, reply: &Reply) -> CallAccounting {
+    fn done(&mut self, slot: usize, call: &Call, reply: &ParsedResponse) -> CallCountingMode {
         let txn = &mut self.slots[slot];
         if call.template == COMMIT {
             if reply.second == 1 {
-                return CallAccounting::Since(txn.began);
+                return CallCountingMode::Since(txn.began);
             }
             self.conflicts += 1;
             txn.read = 0;
@@ -103,7 +103,7 @@ impl Workload for Stm {
             txn.read += 1;
         }
         self.queue.push_back((slot, self.step(slot)));
-        CallAccounting::Step
+        CallCountingMode::Step
     }
 
     fn next_follow_up(&mut self) -> Option<(usize, Call)> {
@@ -122,25 +122,25 @@ mod tests {
 
     #[test]
     fn conflict_retries_from_the_first_read() {
-        let mut stm = Stm::new(1, 100, 2, 50, 8);
+        let mut stm = StmWorkload::new(1, 100, 2, 50, 8);
         let due = turn(0, 42);
         let mut call = stm.next(due).unwrap();
-        let mut step = |stm: &mut Stm, mod_revision, second| {
-            let reply = Reply {
+        let mut step = |stm: &mut StmWorkload, mod_revision, second| {
+            let reply = ParsedResponse {
                 mod_revision,
                 second,
-                ..Reply::default()
+                ..ParsedResponse::default()
             };
             let counts = stm.done(0, &call, &reply);
             call = stm.next_follow_up().map_or(call, |(_, call)| call);
             (counts, call.template, call.key, call.number, call.others[0])
         };
-        assert_eq!(step(&mut stm, 7, 0), (CallAccounting::Step, GET, 43, 0, 0));
-        assert_eq!(step(&mut stm, 8, 0), (CallAccounting::Step, COMMIT, 42, 7, 8));
-        assert_eq!(step(&mut stm, 0, 0), (CallAccounting::Step, GET, 42, 0, 0));
-        assert_eq!(step(&mut stm, 9, 0), (CallAccounting::Step, GET, 43, 0, 0));
-        assert_eq!(step(&mut stm, 8, 0), (CallAccounting::Step, COMMIT, 42, 9, 8));
-        assert_eq!(step(&mut stm, 0, 1).0, CallAccounting::Since(due.due));
+        assert_eq!(step(&mut stm, 7, 0), (CallCountingMode::Step, GET, 43, 0, 0));
+        assert_eq!(step(&mut stm, 8, 0), (CallCountingMode::Step, COMMIT, 42, 7, 8));
+        assert_eq!(step(&mut stm, 0, 0), (CallCountingMode::Step, GET, 42, 0, 0));
+        assert_eq!(step(&mut stm, 9, 0), (CallCountingMode::Step, GET, 43, 0, 0));
+        assert_eq!(step(&mut stm, 8, 0), (CallCountingMode::Step, COMMIT, 42, 9, 8));
+        assert_eq!(step(&mut stm, 0, 1).0, CallCountingMode::Since(due.due));
         assert_eq!(stm.extra_metric(), Some(("conflicts", 1)));
     }
 }

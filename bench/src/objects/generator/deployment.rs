@@ -1,7 +1,7 @@
 //! The parts of a pod that all replicas of a Deployment share, encoded once.
 
 use crate::noise::SeededRng;
-use crate::objects::encode::Encode;
+use crate::objects::encode::ProtobufEncode;
 
 pub const WORDS: [&str; 64] = [
     "archive", "atlas", "audit", "badge", "ballot", "beacon", "booking", "broker", "budget", "bundle", "cargo",
@@ -66,12 +66,12 @@ pub fn managed(names: &[&str]) -> String {
 
 /// A protobuf message and the managedFields JSON that describes it, built together.
 #[derive(Default)]
-struct DescribedMessage {
+struct ProtoWithManagedFields {
     encoded: Vec<u8>,
     fields: String,
 }
 
-impl DescribedMessage {
+impl ProtoWithManagedFields {
     fn len(&self) -> usize {
         self.encoded.len() + self.fields.len()
     }
@@ -89,7 +89,7 @@ impl Deployment {
         let tag = format!("{}.{}-{}", noise.below(9), noise.below(40), text(noise.hex::<7>()));
         let repository = format!("images.example.org/{namespace}/{app}");
         let mut containers = vec![container(noise, &app, &repository, &tag)];
-        let mut sidecar = DescribedMessage::default();
+        let mut sidecar = ProtoWithManagedFields::default();
         if bytes >= SIDECAR_FROM_BYTES {
             // The sidecar has the same image in every Deployment, as when a service mesh injects it.
             let mesh = container(
@@ -128,7 +128,7 @@ impl Deployment {
     }
 }
 
-fn metadata(noise: &mut SeededRng, app: &str, namespace: &str, hash: &str) -> DescribedMessage {
+fn metadata(noise: &mut SeededRng, app: &str, namespace: &str, hash: &str) -> ProtoWithManagedFields {
     let mut encoded = Vec::new();
     let labels = [
         ("app.kubernetes.io/name", app),
@@ -152,10 +152,10 @@ fn metadata(noise: &mut SeededRng, app: &str, namespace: &str, hash: &str) -> De
         managed(&["example.org/settings-digest"]),
         managed(&labels.map(|(name, _)| name)),
     );
-    DescribedMessage { encoded, fields }
+    ProtoWithManagedFields { encoded, fields }
 }
 
-fn pod_settings(app: &str) -> DescribedMessage {
+fn pod_settings(app: &str) -> ProtoWithManagedFields {
     let mut encoded = Vec::new();
     encoded.pair(1, "settings", app);
     encoded.bytes(3, "Always");
@@ -174,7 +174,7 @@ fn pod_settings(app: &str) -> DescribedMessage {
         r#""f:dnsPolicy":{{}},"f:restartPolicy":{{}},"f:schedulerName":{{}},"f:securityContext":{}"#,
         managed(&["fsGroup", "runAsNonRoot", "runAsUser"])
     );
-    DescribedMessage { encoded, fields }
+    ProtoWithManagedFields { encoded, fields }
 }
 
 fn container(noise: &mut SeededRng, name: &str, repository: &str, tag: &str) -> Container {
@@ -196,8 +196,13 @@ fn container(noise: &mut SeededRng, name: &str, repository: &str, tag: &str) -> 
 }
 
 /// A container's spec, with environment variables added until it takes `bytes`.
-fn container_spec(noise: &mut SeededRng, container: &Container, probes: &[&str], bytes: usize) -> DescribedMessage {
-    let mut spec = DescribedMessage::default();
+fn container_spec(
+    noise: &mut SeededRng,
+    container: &Container,
+    probes: &[&str],
+    bytes: usize,
+) -> ProtoWithManagedFields {
+    let mut spec = ProtoWithManagedFields::default();
     spec.encoded.bytes(1, &container.name);
     spec.encoded.bytes(2, &container.image);
     spec.encoded.bytes(4, format!("--listen=:{}", 3000 + noise.below(6000)));
@@ -218,10 +223,10 @@ fn container_spec(noise: &mut SeededRng, container: &Container, probes: &[&str],
     spec.fields += "}},";
     let mut encoded = Vec::new();
     encoded.bytes(2, &spec.encoded);
-    DescribedMessage { encoded, ..spec }
+    ProtoWithManagedFields { encoded, ..spec }
 }
 
-fn variable(noise: &mut SeededRng, spec: &mut DescribedMessage) {
+fn variable(noise: &mut SeededRng, spec: &mut ProtoWithManagedFields) {
     let (word, other) = (noise.pick(&WORDS), noise.pick(&WORDS));
     let (suffix, value) = match noise.below(8) {
         0 | 1 => {

@@ -1,8 +1,8 @@
 //! The Event objects that kubelets record about pods. Each is written once, on a lease.
 
-use super::{EPOCH_SECONDS, EVENTS_PREFIX, Generator, Pod, PodStage, node};
+use super::{EPOCH_SECONDS, EVENTS_PREFIX, KubeObjectGenerator, Pod, PodLifecycleStage, node};
 use crate::noise::SeededRng;
-use crate::objects::encode::Encode;
+use crate::objects::encode::ProtobufEncode;
 
 const EVENT_FIELDS: &str = concat!(
     r#"{"f:count":{},"f:firstTimestamp":{},"f:involvedObject":{},"f:lastTimestamp":{},"f:message":{},"f:reason":{},"#,
@@ -25,7 +25,7 @@ fn name(pod: &Pod, id: u64, out: &mut Vec<u8>) {
     );
 }
 
-impl Generator {
+impl KubeObjectGenerator {
     /// Appends the key of an Event about a pod. Distinct values of `id` give distinct keys.
     pub fn event_key(&self, pod: u64, id: u64, out: &mut Vec<u8>) {
         let pod = self.pod(pod, 0);
@@ -51,14 +51,14 @@ impl Generator {
             out.message(2, |out| {
                 out.pair(1, "Pod", &pod.deployment.namespace);
                 out.message(3, |out| pod.name(out));
-                out.bytes(4, pod.noise(PodStage::Created, 0).uuid());
+                out.bytes(4, pod.noise(PodLifecycleStage::Created, 0).uuid());
                 out.pair(7, "spec.containers", &pod.deployment.containers[0].name);
             });
             out.bytes(3, reason);
             out.pair(4, message, &pod.deployment.containers[0].image);
             out.message(5, |out| node::name(noise.below(100_000), out));
-            pod.time(6, PodStage::Starting, out);
-            pod.time(7, PodStage::Running, out);
+            pod.time(6, PodLifecycleStage::Starting, out);
+            pod.time(7, PodLifecycleStage::Running, out);
             out.bytes(9, "Normal");
             out.pair(14, "kubelet", "Update");
         });

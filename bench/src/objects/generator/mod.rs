@@ -11,7 +11,7 @@ mod node;
 #[cfg(test)]
 mod tests;
 
-use super::encode::Encode;
+use super::encode::ProtobufEncode;
 use crate::noise::SeededRng;
 use deployment::{Container, Deployment, managed, name_suffix, suffix_number};
 use node::NodeTemplates;
@@ -51,7 +51,7 @@ const EVICTION_MESSAGE: &str = "Evicted by the autoscaler: utilization stayed be
     being drained. Replacement capacity exists in zone B; SIGTERM was delivered with a grace period of 30 seconds.";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum PodStage {
+enum PodLifecycleStage {
     Created,
     Scheduled,
     Starting,
@@ -62,18 +62,18 @@ enum PodStage {
     Terminated,
 }
 
-const STAGES: [PodStage; 8] = [
-    PodStage::Created,
-    PodStage::Scheduled,
-    PodStage::Starting,
-    PodStage::Running,
-    PodStage::Ready,
-    PodStage::Annotated,
-    PodStage::Restarted,
-    PodStage::Terminated,
+const STAGES: [PodLifecycleStage; 8] = [
+    PodLifecycleStage::Created,
+    PodLifecycleStage::Scheduled,
+    PodLifecycleStage::Starting,
+    PodLifecycleStage::Running,
+    PodLifecycleStage::Ready,
+    PodLifecycleStage::Annotated,
+    PodLifecycleStage::Restarted,
+    PodLifecycleStage::Terminated,
 ];
 
-pub struct Generator {
+pub struct KubeObjectGenerator {
     seed: u64,
     incompressible: bool,
     deployments: Vec<Deployment>,
@@ -88,12 +88,12 @@ struct Pod<'a> {
     name_suffix: [u8; 5],
     /// Identifies this incarnation of the pod, which is recreated under the same name.
     incarnation: u64,
-    stage: PodStage,
+    stage: PodLifecycleStage,
 }
 
-impl Generator {
+impl KubeObjectGenerator {
     /// Creates a generator for the objects `0..objects`. An object's content does not depend on how many there are.
-    pub fn new(seed: u64, objects: u64, mean_bytes: usize, incompressible: bool) -> Generator {
+    pub fn new(seed: u64, objects: u64, mean_bytes: usize, incompressible: bool) -> KubeObjectGenerator {
         let conditions = CONDITIONS.map(|name| {
             let leaves = managed(&["lastProbeTime", "lastTransitionTime", "status", "type"]);
             format!(r#""k:{{\"type\":\"{name}\"}}":{leaves}"#)
@@ -105,7 +105,7 @@ impl Generator {
             Deployment::new(noise, bytes)
         };
         let count = objects.div_ceil(REPLICAS * CONCURRENT_ROLLOUTS) * CONCURRENT_ROLLOUTS;
-        Generator {
+        KubeObjectGenerator {
             seed,
             incompressible,
             deployments: (0..count).map(deployment).collect(),
@@ -162,12 +162,12 @@ impl Generator {
 
 impl Pod<'_> {
     /// The random generator for the fields that this incarnation of the pod gets at the lifecycle stage `stage`.
-    fn noise(&self, stage: PodStage, index: u64) -> SeededRng {
+    fn noise(&self, stage: PodLifecycleStage, index: u64) -> SeededRng {
         SeededRng::of(&[self.incarnation ^ (stage as u64) << 8 ^ index])
     }
 
     /// Appends the time at which this incarnation of the pod reached the lifecycle stage `stage`.
-    fn time(&self, field: u64, stage: PodStage, out: &mut Vec<u8>) {
+    fn time(&self, field: u64, stage: PodLifecycleStage, out: &mut Vec<u8>) {
         let seconds = EPOCH_SECONDS + self.incarnation % 3600 + 200 * stage as u64;
         out.message(field, |out| out.number(1, seconds));
     }
@@ -181,22 +181,26 @@ impl Pod<'_> {
         out.message(1, |out| self.name(out));
         out.bytes(2, &self.deployment.pod_prefix);
         out.bytes(3, &self.deployment.namespace);
-        out.bytes(5, self.noise(PodStage::Created, 0).uuid());
-        self.time(8, PodStage::Created, out);
-        if self.stage == PodStage::Terminated {
-            self.time(9, PodStage::Terminated, out);
+        out.bytes(5, self.noise(PodLifecycleStage::Created, 0).uuid());
+        self.time(8, PodLifecycleStage::Created, out);
+        if self.stage == PodLifecycleStage::Terminated {
+            self.time(9, PodLifecycleStage::Terminated, out);
         }
-        if self.stage >= PodStage::Starting {
+        if self.stage >= PodLifecycleStage::Starting {
             out.pair(12, "policy.example.org/report", POLICY_REPORT);
         }
-        if self.stage >= PodStage::Running {
+        if self.stage >= PodLifecycleStage::Running {
             out.pair(12, "network.example.net/status", NETWORK_STATUS);
         }
-        if self.stage >= PodStage::Annotated {
-            out.pair(12, "example.org/trace", self.noise(PodStage::Annotated, 0).hex::<32>());
+        if self.stage >= PodLifecycleStage::Annotated {
+            out.pair(
+                12,
+                "example.org/trace",
+                self.noise(PodLifecycleStage::Annotated, 0).hex::<32>(),
+            );
         }
         out.extend_from_slice(&self.deployment.metadata);
-        if self.stage >= PodStage::Starting {
+        if self.stage >= PodLifecycleStage::Starting {
             out.large(17, kubelet_fields.len(), |out| {
                 out.pair(1, "kubelet", "Update");
                 self.time(4, self.stage, out);
@@ -208,32 +212,37 @@ impl Pod<'_> {
     fn spec(&self, out: &mut Vec<u8>) {
         out.pair(1, "api-access", name_suffix::<5>(self.incarnation));
         out.extend_from_slice(&self.deployment.spec);
-        if self.stage >= PodStage::Scheduled {
+        if self.stage >= PodLifecycleStage::Scheduled {
             out.message(10, |out| {
                 out.extend_from_slice(b"worker-");
-                decimal(self.noise(PodStage::Scheduled, 0).below(300), out);
+                decimal(self.noise(PodLifecycleStage::Scheduled, 0).below(300), out);
             });
         }
     }
 
     fn status(&self, out: &mut Vec<u8>) {
         let phase = match self.stage {
-            PodStage::Created | PodStage::Scheduled | PodStage::Starting => "Pending",
-            PodStage::Terminated => "Succeeded",
+            PodLifecycleStage::Created | PodLifecycleStage::Scheduled | PodLifecycleStage::Starting => "Pending",
+            PodLifecycleStage::Terminated => "Succeeded",
             _ => "Running",
         };
         out.bytes(1, phase);
-        if self.stage >= PodStage::Scheduled {
-            self.condition("PodScheduled", PodStage::Scheduled, out);
+        if self.stage >= PodLifecycleStage::Scheduled {
+            self.condition("PodScheduled", PodLifecycleStage::Scheduled, out);
         }
-        if self.stage >= PodStage::Starting {
-            let since = [PodStage::Running, PodStage::Starting, PodStage::Ready, PodStage::Ready];
+        if self.stage >= PodLifecycleStage::Starting {
+            let since = [
+                PodLifecycleStage::Running,
+                PodLifecycleStage::Starting,
+                PodLifecycleStage::Ready,
+                PodLifecycleStage::Ready,
+            ];
             for (name, since) in CONDITIONS.into_iter().zip(since) {
                 self.condition(name, since, out);
             }
-            self.address(5, PodStage::Scheduled, out);
-            if self.stage >= PodStage::Running {
-                self.address(6, PodStage::Running, out);
+            self.address(5, PodLifecycleStage::Scheduled, out);
+            if self.stage >= PodLifecycleStage::Running {
+                self.address(6, PodLifecycleStage::Running, out);
             }
             out.large(10, 300, |out| self.init_status(out));
             for (index, container) in (1..).zip(&self.deployment.containers) {
@@ -241,20 +250,22 @@ impl Pod<'_> {
             }
         }
         match self.stage {
-            PodStage::Scheduled => out.bytes(3, SCHEDULER_MESSAGE),
-            PodStage::Terminated => out.bytes(3, EVICTION_MESSAGE),
+            PodLifecycleStage::Scheduled => out.bytes(3, SCHEDULER_MESSAGE),
+            PodLifecycleStage::Terminated => out.bytes(3, EVICTION_MESSAGE),
             _ => {}
         }
         out.bytes(9, "Burstable");
     }
 
     /// Appends a condition that holds from `since` until the pod terminates.
-    fn condition(&self, name: &str, since: PodStage, out: &mut Vec<u8>) {
+    fn condition(&self, name: &str, since: PodLifecycleStage, out: &mut Vec<u8>) {
         out.message(2, |out| {
             out.bytes(1, name);
             let (status, changed, reason) = match self.stage {
-                stage if stage < since => ("False", PodStage::Starting, "ContainersNotReady"),
-                PodStage::Terminated if since >= PodStage::Running => ("False", PodStage::Terminated, "PodCompleted"),
+                stage if stage < since => ("False", PodLifecycleStage::Starting, "ContainersNotReady"),
+                PodLifecycleStage::Terminated if since >= PodLifecycleStage::Running => {
+                    ("False", PodLifecycleStage::Terminated, "PodCompleted")
+                }
                 _ => ("True", since, ""),
             };
             out.bytes(2, status);
@@ -263,7 +274,7 @@ impl Pod<'_> {
         });
     }
 
-    fn address(&self, field: u64, assigned: PodStage, out: &mut Vec<u8>) {
+    fn address(&self, field: u64, assigned: PodLifecycleStage, out: &mut Vec<u8>) {
         let mut noise = self.noise(assigned, 0);
         out.message(field, |out| {
             out.extend_from_slice(b"10.96");
@@ -277,7 +288,7 @@ impl Pod<'_> {
     fn init_status(&self, out: &mut Vec<u8>) {
         out.bytes(1, "prepare-volumes");
         out.bytes(6, "quay.example.net/platform/toolbox:stable");
-        if self.stage >= PodStage::Running {
+        if self.stage >= PodLifecycleStage::Running {
             out.pair(2, "Completed", "");
             out.bytes(7, SeededRng::of(&[0]).hex::<64>());
         }
@@ -290,22 +301,22 @@ impl Pod<'_> {
                 out.extend_from_slice(&self.noise(started, index).hex::<64>());
             });
         };
-        let restarted = self.stage >= PodStage::Restarted && index == 1;
+        let restarted = self.stage >= PodLifecycleStage::Restarted && index == 1;
         let started = if restarted {
-            PodStage::Restarted
+            PodLifecycleStage::Restarted
         } else {
-            PodStage::Running
+            PodLifecycleStage::Running
         };
         out.bytes(1, &container.name);
         match self.stage {
-            PodStage::Starting => out.pair(2, "ContainerCreating", ""),
-            PodStage::Terminated => out.message(2, |out| {
+            PodLifecycleStage::Starting => out.pair(2, "ContainerCreating", ""),
+            PodLifecycleStage::Terminated => out.message(2, |out| {
                 out.bytes(3, "Completed");
                 out.bytes(
                     4,
                     "received signal 15; flushed queues, closed 12 idle connections, exiting with status 0",
                 );
-                self.time(6, PodStage::Terminated, out);
+                self.time(6, PodLifecycleStage::Terminated, out);
                 id(7, started, out);
             }),
             _ => self.time(2, started, out),
@@ -313,16 +324,16 @@ impl Pod<'_> {
         if restarted {
             out.message(3, |out| {
                 out.bytes(3, "Error");
-                id(7, PodStage::Running, out);
+                id(7, PodLifecycleStage::Running, out);
             });
         }
         out.number(
             4,
-            u64::from((PodStage::Ready..PodStage::Terminated).contains(&self.stage)),
+            u64::from((PodLifecycleStage::Ready..PodLifecycleStage::Terminated).contains(&self.stage)),
         );
         out.number(5, u64::from(restarted));
         out.bytes(6, &container.image);
-        if self.stage >= PodStage::Running {
+        if self.stage >= PodLifecycleStage::Running {
             out.bytes(7, &container.image_id);
             id(8, started, out);
         }

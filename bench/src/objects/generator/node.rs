@@ -2,9 +2,9 @@
 //! conditions' times. Neither allocates, because a million nodes renew 100 000 Leases a second.
 
 use super::deployment::{WORDS, managed, text};
-use super::{EPOCH_SECONDS, Generator, LEASES_PREFIX, NODES_PREFIX, decimal};
+use super::{EPOCH_SECONDS, KubeObjectGenerator, LEASES_PREFIX, NODES_PREFIX, decimal};
 use crate::noise::SeededRng;
-use crate::objects::encode::Encode;
+use crate::objects::encode::ProtobufEncode;
 
 /// The nodes of a pool share their labels and hardware.
 const POOLS: u64 = 16;
@@ -147,7 +147,7 @@ pub fn node_number(suffix: &[u8; 8]) -> Option<u64> {
     str::from_utf8(digits).ok()?.parse().ok()
 }
 
-impl Generator {
+impl KubeObjectGenerator {
     /// Appends the key of a node's Lease object.
     pub fn lease_key(&self, node: u64, out: &mut Vec<u8>) {
         out.extend_from_slice(LEASES_PREFIX);

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 const RECORDED_MEAN_BYTES: usize = 8725;
 const OBJECTS: u64 = 9600;
 
-fn value(generator: &Generator, object: u64, version: u64) -> Vec<u8> {
+fn value(generator: &KubeObjectGenerator, object: u64, version: u64) -> Vec<u8> {
     let mut value = Vec::new();
     generator.value(object, version, &mut value);
     value
@@ -36,16 +36,16 @@ fn ratios(pairs: &[(Vec<u8>, Vec<u8>)]) -> [f64; 2] {
     })
 }
 
-fn singly(generator: &Generator) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn singly(generator: &KubeObjectGenerator) -> Vec<(Vec<u8>, Vec<u8>)> {
     sample().map(|object| (value(generator, object, 0), vec![])).collect()
 }
 
-fn updates(generator: &Generator) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn updates(generator: &KubeObjectGenerator) -> Vec<(Vec<u8>, Vec<u8>)> {
     let pair = |object| (value(generator, object, 4), value(generator, object, 3));
     sample().map(pair).collect()
 }
 
-fn batches(generator: &Generator, objects: Vec<u64>) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn batches(generator: &KubeObjectGenerator, objects: Vec<u64>) -> Vec<(Vec<u8>, Vec<u8>)> {
     let batch = |objects: &[u64]| objects.iter().flat_map(|object| value(generator, *object, 0)).collect();
     objects.chunks(64).map(|objects| (batch(objects), vec![])).collect()
 }
@@ -65,7 +65,7 @@ fn assert_close(figures: &[(&str, f64, f64)]) {
 
 #[test]
 fn sizes_match_the_recorded_pods() {
-    let generator = Generator::new(1, OBJECTS, RECORDED_MEAN_BYTES, false);
+    let generator = KubeObjectGenerator::new(1, OBJECTS, RECORDED_MEAN_BYTES, false);
     let mut sizes: Vec<_> = singly(&generator).iter().map(|(value, _)| value.len()).collect();
     sizes.sort_unstable();
     let at = |percent: usize| sizes[(sizes.len() - 1) * percent / 100] as f64;
@@ -80,7 +80,7 @@ fn sizes_match_the_recorded_pods() {
 #[test]
 fn mean_size_is_the_requested_one() {
     for mean in [*MEAN_BYTES.start(), 6000, 10_000, 20_000, 50_000] {
-        let values = singly(&Generator::new(1, OBJECTS, mean, false));
+        let values = singly(&KubeObjectGenerator::new(1, OBJECTS, mean, false));
         let found = values.iter().map(|(value, _)| value.len()).sum::<usize>() / values.len();
         println!("mean {found} for {mean}");
         assert!(found.abs_diff(mean) < mean / 33, "{found}, not {mean}");
@@ -90,7 +90,7 @@ fn mean_size_is_the_requested_one() {
 #[test]
 fn compression_ratios_match_the_recorded_pods() {
     for mean in [RECORDED_MEAN_BYTES, 10_000] {
-        let generator = Generator::new(1, OBJECTS, mean, false);
+        let generator = KubeObjectGenerator::new(1, OBJECTS, mean, false);
         let (single, updates) = (ratios(&singly(&generator)), updates(&generator));
         let mut patches: Vec<_> = updates.iter().map(|(value, base)| zstd_bytes(value, base)).collect();
         patches.sort_unstable();
@@ -115,7 +115,7 @@ fn compression_ratios_match_the_recorded_pods() {
 
 #[test]
 fn incompressible_values_share_nothing() {
-    let generator = Generator::new(1, OBJECTS, 10_000, true);
+    let generator = KubeObjectGenerator::new(1, OBJECTS, 10_000, true);
     for pairs in [updates(&generator), batches(&generator, (0..128).collect())] {
         assert!(ratios(&pairs).iter().all(|ratio| *ratio < 1.01));
     }
@@ -123,7 +123,7 @@ fn incompressible_values_share_nothing() {
 
 #[test]
 fn values_depend_on_seed_object_and_version_only() {
-    let generate = |seed, objects, version| value(&Generator::new(seed, objects, 10_000, false), 5, version);
+    let generate = |seed, objects, version| value(&KubeObjectGenerator::new(seed, objects, 10_000, false), 5, version);
     assert_eq!(generate(1, 10, 3), generate(1, 1000, 3));
     assert_ne!(generate(1, 10, 3), generate(2, 10, 3));
     let versions: HashSet<_> = (0..40).map(|version| generate(1, 10, version)).collect();
@@ -132,7 +132,7 @@ fn values_depend_on_seed_object_and_version_only() {
 
 #[test]
 fn keys_are_distinct() {
-    let generator = Generator::new(1, OBJECTS, 5000, false);
+    let generator = KubeObjectGenerator::new(1, OBJECTS, 5000, false);
     let key = |object| {
         let mut key = Vec::new();
         generator.key(object, &mut key);
@@ -143,13 +143,13 @@ fn keys_are_distinct() {
 
 #[test]
 fn nodes_leases_and_events_resemble_recorded_ones() {
-    let generator = Generator::new(1, OBJECTS, RECORDED_MEAN_BYTES, false);
+    let generator = KubeObjectGenerator::new(1, OBJECTS, RECORDED_MEAN_BYTES, false);
     let mut figures = Vec::new();
-    type Encoder = fn(&Generator, u64, u64, &mut Vec<u8>);
+    type Encoder = fn(&KubeObjectGenerator, u64, u64, &mut Vec<u8>);
     let kinds: [(&str, Encoder, [f64; 3]); 3] = [
-        ("node", Generator::node_value, [10_088.0, 2.3, 1.7]),
-        ("lease", Generator::lease_value, [475.0, 1.3, 1.2]),
-        ("event", Generator::event_value, [652.0, 1.4, 1.3]),
+        ("node", KubeObjectGenerator::node_value, [10_088.0, 2.3, 1.7]),
+        ("lease", KubeObjectGenerator::lease_value, [475.0, 1.3, 1.2]),
+        ("event", KubeObjectGenerator::event_value, [652.0, 1.4, 1.3]),
     ];
     for (name, encode, [recorded_bytes, recorded_zstd, recorded_lz4]) in kinds {
         let mut values = vec![(Vec::new(), Vec::new()); 100];
@@ -169,7 +169,7 @@ fn nodes_leases_and_events_resemble_recorded_ones() {
 
 #[test]
 fn object_numbers_are_recovered_from_keys() {
-    let generator = Generator::new(1, OBJECTS, RECORDED_MEAN_BYTES, false);
+    let generator = KubeObjectGenerator::new(1, OBJECTS, RECORDED_MEAN_BYTES, false);
     let mut key = Vec::new();
     for object in sample().chain([0]) {
         generator.key(object, &mut key);

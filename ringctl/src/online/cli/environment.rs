@@ -13,7 +13,7 @@ const SECRET_FLAGS: [&str; 2] = ["password", "auth-jwt-token"];
 
 /// Problems with the `ETCDCTL_*` environment variables. They are reported only by commands that connect.
 #[derive(Default)]
-pub struct EnvironmentReport {
+pub struct EnvVarProblems {
     unrecognized: Vec<String>,
     /// Variables with an invalid value, and the parse errors.
     invalid: Vec<(String, String)>,
@@ -29,8 +29,8 @@ fn variable_name(flag: &Arg) -> String {
 }
 
 /// Sets flags from the environment.
-pub fn apply<'a>(path: &CommandPath<'a>, scanned: &mut ScannedArgs<'a>) -> EnvironmentReport {
-    let mut report = EnvironmentReport::default();
+pub fn apply<'a>(path: &CommandPath<'a>, scanned: &mut ScannedArgs<'a>) -> EnvVarProblems {
+    let mut report = EnvVarProblems::default();
     for (name, value) in std::env::vars_os() {
         let name = name.display().to_string();
         if !name.starts_with(PREFIX) || OTHER_VARIABLES.contains(&name.as_str()) {
@@ -77,7 +77,7 @@ fn setting(flag: &Arg, scanned: &ScannedArgs) -> String {
     format!("{}={value}", variable_name(flag))
 }
 
-impl EnvironmentReport {
+impl EnvVarProblems {
     /// Logs the problems with environment variables, and fails if a variable conflicts with a flag.
     pub fn print(&self, is_debug: bool) -> Result {
         for name in &self.unrecognized {

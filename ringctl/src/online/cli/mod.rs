@@ -6,16 +6,16 @@ mod help;
 mod syntax;
 
 pub use globals::GlobalFlags;
-pub use syntax::{Operands, find_subcommand};
+pub use syntax::{PositionalArgs, find_subcommand};
 
 use super::commands::Command;
-use super::commands::extension::Extension;
+use super::commands::extension::RingdOnlyCommand;
 use super::failure::{Failure, Result, exit};
 use super::{go, terminal};
 use crate::program::Program;
 use clap::{CommandFactory, FromArgMatches, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use environment::EnvironmentReport;
+use environment::EnvVarProblems;
 use ringd_client::Bytes;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -33,16 +33,16 @@ struct CommandLine {
 }
 
 /// The input of a command, apart from its own flags.
-pub struct Invocation {
+pub struct CommandContext {
     pub program: Program,
     pub globals: GlobalFlags,
-    pub operands: Operands,
+    pub operands: PositionalArgs,
     /// `--command-timeout`, if a flag or an environment variable sets it.
     pub explicit_timeout: Option<Duration>,
-    environment: EnvironmentReport,
+    environment: EnvVarProblems,
 }
 
-impl Invocation {
+impl CommandContext {
     pub fn report_environment(&self) -> Result {
         self.environment.print(self.globals.debug)
     }
@@ -65,7 +65,7 @@ pub fn command_tree() -> clap::Command {
 /// The online commands that etcdctl has.
 pub fn etcdctl_command_tree() -> clap::Command {
     let all = command_tree();
-    let commands = (all.get_subcommands()).filter(|command| !Extension::has_subcommand(command.get_name()));
+    let commands = (all.get_subcommands()).filter(|command| !RingdOnlyCommand::has_subcommand(command.get_name()));
     clap::Command::new("etcdctl")
         .about(all.get_about().cloned().unwrap_or_default())
         .disable_help_subcommand(true)
@@ -74,7 +74,7 @@ pub fn etcdctl_command_tree() -> clap::Command {
 }
 
 /// Parses a command line. Returns `None` if it needed no cluster, as for help, and is complete.
-pub fn parse(program: Program, mut arguments: Vec<OsString>) -> Result<Option<(Command, Invocation)>> {
+pub fn parse(program: Program, mut arguments: Vec<OsString>) -> Result<Option<(Command, CommandContext)>> {
     let root = program.command_tree();
     let path = CommandPath::resolve(&root, &mut arguments);
     if let Some(position) = path.first_operand(&arguments).filter(|_| path.is_root()) {
@@ -96,7 +96,7 @@ pub fn parse(program: Program, mut arguments: Vec<OsString>) -> Result<Option<(C
             let environment = environment::apply(&path, &mut scanned);
             let line: CommandLine = convert(path.matches(&scanned)).map_err(Failure::error)?;
             let has_timeout = !scanned.values("command-timeout").is_empty();
-            let invocation = Invocation {
+            let invocation = CommandContext {
                 program,
                 explicit_timeout: has_timeout.then_some(line.globals.command_timeout),
                 globals: line.globals,
@@ -110,7 +110,7 @@ pub fn parse(program: Program, mut arguments: Vec<OsString>) -> Result<Option<(C
 }
 
 /// Parses the words of a line that `txn` or `watch` read from standard input.
-pub fn parse_line<T: clap::Parser>(words: &[Bytes]) -> Result<(T, Operands), String> {
+pub fn parse_line<T: clap::Parser>(words: &[Bytes]) -> Result<(T, PositionalArgs), String> {
     let root = T::command();
     let mut arguments = to_arguments(words);
     let path = CommandPath::resolve(&root, &mut arguments);

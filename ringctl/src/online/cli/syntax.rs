@@ -2,7 +2,7 @@
 //!
 //! clap declares the commands and converts the flag values, but its own syntax and errors differ from etcdctl's.
 
-use crate::online::commands::extension::Extension;
+use crate::online::commands::extension::RingdOnlyCommand;
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
 use clap::{Arg, ArgAction, ArgMatches, Command, Subcommand};
@@ -20,7 +20,7 @@ pub struct CommandPath<'a> {
 
 /// The arguments that are neither flags nor command names.
 #[derive(Default)]
-pub struct Operands {
+pub struct PositionalArgs {
     pub values: Vec<Bytes>,
     /// The number of operands before `--`, if that is present.
     pub separator: Option<usize>,
@@ -31,7 +31,7 @@ pub struct Operands {
 pub struct ScannedArgs<'a> {
     /// The flags that are set, with their validated values.
     flags: Vec<(&'a Arg, OsString)>,
-    pub operands: Operands,
+    pub operands: PositionalArgs,
     pub wants_help: bool,
 }
 
@@ -71,9 +71,9 @@ impl FlagType {
     }
 }
 
-/// The subcommand with this name or unique prefix. An [`Extension`] has no abbreviation.
+/// The subcommand with this name or unique prefix. An [`RingdOnlyCommand`] has no abbreviation.
 pub fn find_subcommand<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Command> {
-    let abbreviated = (command.get_subcommands()).filter(|next| !Extension::has_subcommand(next.get_name()));
+    let abbreviated = (command.get_subcommands()).filter(|next| !RingdOnlyCommand::has_subcommand(next.get_name()));
     let mut candidates = abbreviated.filter(|next| next.get_name().as_bytes().starts_with(word.as_bytes()));
     let unique = candidates.next().filter(|_| candidates.next().is_none());
     command.find_subcommand(word).or(unique)
@@ -262,10 +262,10 @@ fn invalid_value(flag: &str, value: &OsStr, cause: &str) -> String {
     )
 }
 
-impl Operands {
+impl PositionalArgs {
     /// The operands as text, for commands that take no keys.
     pub fn texts(&self) -> Result<Vec<String>> {
-        self.values.iter().map(|value| Operands::text(value)).collect()
+        self.values.iter().map(|value| PositionalArgs::text(value)).collect()
     }
 
     /// Exactly `N` text operands. Fails with `message` if their number differs.

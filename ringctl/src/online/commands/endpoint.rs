@@ -1,6 +1,6 @@
 //! The commands that address each member separately: `endpoint` and `defrag`.
 
-use crate::online::cli::Invocation;
+use crate::online::cli::CommandContext;
 use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::print::{EndpointHash, EndpointHealth, EndpointStatus, Printer};
@@ -42,7 +42,7 @@ pub struct Defrag {
 }
 
 impl Endpoint {
-    pub async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
         let (connector, printer) = invocation.connector()?;
         let endpoints = select_endpoints(&connector, self.cluster).await?;
         match self.report {
@@ -54,7 +54,7 @@ impl Endpoint {
 }
 
 impl Defrag {
-    pub async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
         let (connector, _) = invocation.connector()?;
         let mut result = Ok(());
         for endpoint in select_endpoints(&connector, self.cluster).await? {

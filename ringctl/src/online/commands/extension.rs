@@ -2,18 +2,18 @@
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
 use super::{backup, revert, top, usage};
-use crate::online::cli::Invocation;
+use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
 use crate::online::print::{Format, Printer};
 use ringd_client::{Code, Error};
 
 #[derive(clap::Subcommand)]
-pub enum Extension {
+pub enum RingdOnlyCommand {
     /// Shows what fills the database, by key prefix
     ///
     /// Reads a running member, or with --data-dir or --file a stopped member or a backup.
     #[command(override_usage = "[prefix]")]
-    Usage(usage::Usage),
+    Usage(usage::PrefixUsageArgs),
     /// Shows the request load on the members, by key prefix, method and client
     Top(top::Top),
     /// Keeps a continuous backup, and restores from it to any point in time
@@ -26,19 +26,19 @@ pub enum Extension {
     Revert(revert::Revert),
 }
 
-impl Extension {
-    pub async fn run(&self, invocation: &Invocation) -> Result {
+impl RingdOnlyCommand {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
         match self {
-            Extension::Usage(command) => command.run(invocation).await,
-            Extension::Top(command) => command.run(invocation).await,
-            Extension::Backup(command) => command.run(invocation).await,
-            Extension::Revert(command) => command.run(invocation).await,
+            RingdOnlyCommand::Usage(command) => command.run(invocation).await,
+            RingdOnlyCommand::Top(command) => command.run(invocation).await,
+            RingdOnlyCommand::Backup(command) => command.run(invocation).await,
+            RingdOnlyCommand::Revert(command) => command.run(invocation).await,
         }
     }
 }
 
 /// Whether `--write-out` selects JSON rather than text.
-pub fn is_json(invocation: &Invocation) -> Result<bool> {
+pub fn is_json(invocation: &CommandContext) -> Result<bool> {
     let name = &invocation.globals.write_out;
     match Printer::new(name, false)?.format {
         Format::Json => Ok(true),

@@ -22,7 +22,7 @@ mod user;
 mod watch;
 mod words;
 
-use super::cli::Invocation;
+use super::cli::CommandContext;
 use super::failure::{DEADLINE_EXCEEDED, Failure, Result};
 use std::time::Duration;
 
@@ -101,11 +101,11 @@ pub enum Command {
     #[command(subcommand)]
     Downgrade(maintenance::Downgrade),
     #[command(flatten)]
-    Extension(extension::Extension),
+    Extension(extension::RingdOnlyCommand),
 }
 
 impl Command {
-    pub async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
         match self {
             Command::Get(command) => command.run(invocation).await,
             Command::Put(command) => command.run(invocation).await,

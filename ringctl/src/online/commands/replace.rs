@@ -5,9 +5,9 @@
 //! the old member's URLs, and its name may already belong to the successor.
 
 use super::member::startup_settings;
-use crate::online::cli::Invocation;
+use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
-use crate::online::roles::Roles;
+use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
 use ringd::config::urls::strict_url;
 use ringd_client::proto::{Member, MemberAddResponse, StatusResponse};
@@ -21,25 +21,25 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a step of `member replace` did not complete.
-enum StepError {
+enum ReplacementStepError {
     /// A gRPC call to the cluster failed; the failure may be transient.
     Call(Error),
     Fatal(Failure),
 }
 
-impl From<Error> for StepError {
-    fn from(error: Error) -> StepError {
-        StepError::Call(error)
+impl From<Error> for ReplacementStepError {
+    fn from(error: Error) -> ReplacementStepError {
+        ReplacementStepError::Call(error)
     }
 }
 
-impl From<Failure> for StepError {
-    fn from(failure: Failure) -> StepError {
-        StepError::Fatal(failure)
+impl From<Failure> for ReplacementStepError {
+    fn from(failure: Failure) -> ReplacementStepError {
+        ReplacementStepError::Fatal(failure)
     }
 }
 
-fn refusal<T>(message: String) -> Result<T, StepError> {
+fn refusal<T>(message: String) -> Result<T, ReplacementStepError> {
     Err(Failure::error(message).into())
 }
 
@@ -70,7 +70,7 @@ struct MemberReplacement {
     target_index: Option<u64>,
 }
 
-pub async fn run(invocation: &Invocation, peer_urls: &str) -> Result {
+pub async fn run(invocation: &CommandContext, peer_urls: &str) -> Result {
     let operands = invocation.operands.texts()?;
     let Some(old) = operands.first() else {
         return Err(Failure::bad_arguments("member ID is not provided"));
@@ -96,15 +96,17 @@ pub async fn run(invocation: &Invocation, peer_urls: &str) -> Result {
         match replacement.step().await {
             Ok(true) => return Ok(()),
             Ok(false) => succeeded_at = Instant::now(),
-            Err(StepError::Call(error)) if is_transient(&error) && succeeded_at.elapsed() < RETRY_TIMEOUT => {
+            Err(ReplacementStepError::Call(error))
+                if is_transient(&error) && succeeded_at.elapsed() < RETRY_TIMEOUT =>
+            {
                 replacement.report(format!("Retrying: {error}"))?;
             }
-            Err(StepError::Call(error)) => {
+            Err(ReplacementStepError::Call(error)) => {
                 return Err(Failure::error(format!(
                     "{error}; run the same command again to continue"
                 )));
             }
-            Err(StepError::Fatal(failure)) => return Err(failure),
+            Err(ReplacementStepError::Fatal(failure)) => return Err(failure),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -126,9 +128,9 @@ async fn incomplete_command(client: &Client, old: &str) -> Failure {
 
 impl MemberReplacement {
     /// Takes the next step of the member replacement. Returns true once the new member is a voter.
-    async fn step(&mut self) -> Result<bool, StepError> {
+    async fn step(&mut self) -> Result<bool, ReplacementStepError> {
         let members = self.client.cluster().members().await?.members;
-        let roles = Roles::fetch(&self.client).await;
+        let roles = MemberRaftRoles::fetch(&self.client).await;
         let old_id = self.old_id;
         if let Some(old) = members.iter().find(|member| member.id == old_id) {
             self.has_seen_old = true;
@@ -140,7 +142,7 @@ impl MemberReplacement {
             return Ok(false);
         }
         // A lagging member still lists the old ID instead of reporting it removed. etcd reports no removed members.
-        let is_unknown = |Roles(roles): &Roles| {
+        let is_unknown = |MemberRaftRoles(roles): &MemberRaftRoles| {
             !roles.removed.contains(&old_id) && roles.members.iter().all(|member| member.id != old_id)
         };
         if roles.as_ref().is_some_and(is_unknown) {
@@ -167,7 +169,7 @@ impl MemberReplacement {
         Ok(false)
     }
 
-    async fn add_learner(&mut self, members: &[Member]) -> Result<(), StepError> {
+    async fn add_learner(&mut self, members: &[Member]) -> Result<(), ReplacementStepError> {
         if !self.has_seen_old {
             let (old_id, voters) = (self.old_id, members.iter().filter(|member| !member.is_learner).count());
             self.report(format!(
@@ -196,7 +198,7 @@ impl MemberReplacement {
     }
 
     /// Refuses to remove the old member if the command could not reach the cluster afterwards.
-    async fn check_endpoints(&self) -> Result<(), StepError> {
+    async fn check_endpoints(&self) -> Result<(), ReplacementStepError> {
         let mut result = refusal(format!(
             "--endpoints names only member {:x}, which is to be removed; add another member's client URL",
             self.old_id
@@ -221,7 +223,12 @@ impl MemberReplacement {
     }
 
     /// Refuses to remove the old member if its successor could not be added afterwards.
-    fn check_removal(&self, old: &Member, members: &[Member], roles: Option<&Roles>) -> Result<(), StepError> {
+    fn check_removal(
+        &self,
+        old: &Member,
+        members: &[Member],
+        roles: Option<&MemberRaftRoles>,
+    ) -> Result<(), ReplacementStepError> {
         let id = old.id;
         if old.is_learner {
             return refusal(format!(
@@ -238,7 +245,7 @@ impl MemberReplacement {
         if let Some(other) = others.find(|member| self.has_new_url(member) || member.name == self.name) {
             return refusal(format!("member {:x} already has the new name or peer URL", other.id));
         }
-        match roles.map(|Roles(roles)| roles.max_learners) {
+        match roles.map(|MemberRaftRoles(roles)| roles.max_learners) {
             Some(most) if learners as u64 >= most => refusal(format!(
                 "the cluster has {learners} of at most {most} learners; raise --max-learners, or promote or remove one"
             )),
@@ -278,7 +285,7 @@ impl MemberReplacement {
         ))
     }
 
-    async fn promote_if_caught_up(&mut self, new: &Member) -> Result<(), StepError> {
+    async fn promote_if_caught_up(&mut self, new: &Member) -> Result<(), ReplacementStepError> {
         if new.name.is_empty() {
             return Ok(self.report(format!("Waiting for member {:x} to start and catch up", new.id))?);
         }

@@ -1,7 +1,7 @@
 //! `revert`: puts a prefix back to an earlier state, after showing the changes.
 
 use super::backup::{RestorePointFlags, print_warnings};
-use crate::online::cli::Invocation;
+use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
 use crate::online::{go, terminal};
 use ringd_backup::restore::{RestoreOutcome, RestorePoint};
@@ -36,7 +36,7 @@ pub struct Revert {
 }
 
 impl Revert {
-    pub async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
         let [] = invocation
             .operands
             .exactly("revert takes no arguments; pass the keys with --prefix")?;

@@ -1,7 +1,7 @@
 //! The `role` commands.
 
 use super::kv::{ZERO_KEY, prefix_range};
-use crate::online::cli::{Invocation, Operands};
+use crate::online::cli::{CommandContext, PositionalArgs};
 use crate::online::failure::{Failure, Result};
 use crate::online::print::{HeaderOnlyOutput, RolePermissions};
 use ringd_client::Bytes;
@@ -43,7 +43,7 @@ pub struct RangeFlags {
 }
 
 impl Role {
-    pub async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
         let operands = &invocation.operands;
         match self {
             Role::Add => {
@@ -77,12 +77,12 @@ impl Role {
     }
 }
 
-async fn grant(invocation: &Invocation, flags: &RangeFlags) -> Result {
+async fn grant(invocation: &CommandContext, flags: &RangeFlags) -> Result {
     let [role, access, key, rest @ ..] = &invocation.operands.values[..] else {
         let message = "role grant command requires role name, permission type, and key [endkey] as its argument";
         return Err(Failure::bad_arguments(message));
     };
-    let (name, access) = (Operands::text(role)?, Operands::text(access)?);
+    let (name, access) = (PositionalArgs::text(role)?, PositionalArgs::text(access)?);
     let perm_type = Type::from_str_name(&access.to_uppercase());
     let perm_type = perm_type.ok_or_else(|| Failure::bad_arguments(format!("invalid permission type: {access}")))?;
     let (key, range_end) = flags.range(key, rest.first()).map_err(Failure::bad_arguments)?;
@@ -97,7 +97,7 @@ async fn grant(invocation: &Invocation, flags: &RangeFlags) -> Result {
     printer.print(&HeaderOnlyOutput::new(response.header, message))
 }
 
-async fn revoke(invocation: &Invocation, flags: &RangeFlags) -> Result {
+async fn revoke(invocation: &CommandContext, flags: &RangeFlags) -> Result {
     let [role, given_key, rest @ ..] = &invocation.operands.values[..] else {
         let message = "role revoke-permission command requires role name and key [endkey] as its argument";
         return Err(Failure::bad_arguments(message));
@@ -109,7 +109,7 @@ async fn revoke(invocation: &Invocation, flags: &RangeFlags) -> Result {
         end => [b"range [", &given_key[..], b", ", end, b")"].concat(),
     };
     let message = [b"Permission of ", &subject[..], b" is revoked from role ", role].concat();
-    let role = Operands::text(role)?;
+    let role = PositionalArgs::text(role)?;
     let (client, printer) = invocation.connect_without_default_timeout().await?;
     let response = client
         .call(AuthRoleRevokePermissionRequest { role, key, range_end })

@@ -1,7 +1,7 @@
 //! `txn`: reads a transaction from standard input.
 
 use super::{kv, words};
-use crate::online::cli::{Invocation, parse_line};
+use crate::online::cli::{CommandContext, parse_line};
 use crate::online::failure::{Failure, Result};
 use crate::online::{go, terminal};
 use ringd_client::proto::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -17,14 +17,14 @@ pub struct Txn {
 
 /// A request in the success or failure section of `txn`'s input.
 #[derive(clap::Parser)]
-enum Operation {
+enum TxnOperation {
     Get(kv::Get),
     Put(kv::Put),
     Del(kv::Del),
 }
 
 impl Txn {
-    pub async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
         let [] = invocation.operands.exactly("txn command does not accept argument")?;
         let (client, printer) = invocation.connect_without_default_timeout().await?;
         let mut request = TxnRequest::default();
@@ -68,9 +68,9 @@ async fn parse_operation(line: &[u8]) -> Result<RequestOp> {
     let parsed = parse_line(&words).map_err(|_| Failure::invalid_input(format!("invalid txn request: {text}")));
     let (operation, operands) = parsed?;
     let request = match operation {
-        Operation::Get(get) => Request::RequestRange(get.request(&operands.values)?),
-        Operation::Put(put) => Request::RequestPut(put.request(&operands.values, || None)?),
-        Operation::Del(del) => Request::RequestDeleteRange(del.request(&operands.values).await?),
+        TxnOperation::Get(get) => Request::RequestRange(get.request(&operands.values)?),
+        TxnOperation::Put(put) => Request::RequestPut(put.request(&operands.values, || None)?),
+        TxnOperation::Del(del) => Request::RequestDeleteRange(del.request(&operands.values).await?),
     };
     Ok(RequestOp { request: Some(request) })
 }

@@ -3,11 +3,11 @@
 use super::extension::{call_failure, is_json};
 use crate::columns::align;
 use crate::offline::usage as files;
-use crate::online::cli::Invocation;
+use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
 use crate::online::terminal;
 use crate::table::size;
-use ringd::mvcc::usage::UsageTally;
+use ringd::mvcc::usage::KeyspaceUsageTotals;
 use ringd::proto::keys::printable;
 use ringd::proto::ringdpb::{KeyUsage, PrefixUsage, UsageRequest, UsageResponse};
 use ringd_client::{Bytes, Method};
@@ -21,7 +21,7 @@ use std::time::Duration;
 const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(clap::Args)]
-pub struct Usage {
+pub struct PrefixUsageArgs {
     /// Levels of the tree below the prefix
     #[arg(long, default_value = "2")]
     depth: u64,
@@ -42,8 +42,8 @@ pub struct Usage {
     quota_backend_bytes: i64,
 }
 
-impl Usage {
-    pub async fn run(&self, invocation: &Invocation) -> Result {
+impl PrefixUsageArgs {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
         let is_json = is_json(invocation)?;
         let prefix = match &invocation.operands.values[..] {
             [] => Bytes::new(),
@@ -56,7 +56,7 @@ impl Usage {
             separator: self.separator.clone().into(),
             key_limit: self.limit.try_into().unwrap_or(u32::MAX),
         };
-        let tally = UsageTally::new(&request).map_err(|error| Failure::bad_arguments(error.to_string()))?;
+        let tally = KeyspaceUsageTotals::new(&request).map_err(|error| Failure::bad_arguments(error.to_string()))?;
         let response = match (&self.data_dir, &self.file) {
             (None, None) => query(invocation, &request).await?,
             (Some(path), None) | (None, Some(path)) => self.read(path, tally, invocation)?,
@@ -73,7 +73,7 @@ impl Usage {
         })
     }
 
-    fn read(&self, path: &Path, tally: UsageTally, invocation: &Invocation) -> Result<UsageResponse> {
+    fn read(&self, path: &Path, tally: KeyspaceUsageTotals, invocation: &CommandContext) -> Result<UsageResponse> {
         let file = match path.is_dir() {
             true => files::database_of(path),
             false => Ok(path.to_path_buf()),
@@ -88,7 +88,7 @@ impl Usage {
     }
 }
 
-async fn query(invocation: &Invocation, request: &UsageRequest) -> Result<UsageResponse> {
+async fn query(invocation: &CommandContext, request: &UsageRequest) -> Result<UsageResponse> {
     let (client, _) = invocation.connect().await?;
     let method = || Method::read("/ringdpb.Diagnostics/Usage").local();
     let failure = |error| call_failure(error, "save a backup with `snapshot save` and read it with --file");

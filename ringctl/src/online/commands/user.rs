@@ -1,6 +1,6 @@
 //! The `user` commands.
 
-use crate::online::cli::Invocation;
+use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
 use crate::online::print::{HeaderOnlyOutput, RolePermissions, UserRoles};
 use crate::online::terminal;
@@ -14,7 +14,7 @@ use ringd_client::proto::{
 pub enum User {
     /// Adds a user
     #[command(override_usage = "<name or name:password>")]
-    Add(Add),
+    Add(UserAddArgs),
     /// Deletes a user
     #[command(override_usage = "<name>")]
     Delete,
@@ -39,7 +39,7 @@ pub enum User {
 }
 
 #[derive(clap::Args)]
-pub struct Add {
+pub struct UserAddArgs {
     #[command(flatten)]
     input: PasswordInput,
     /// The password of the new user
@@ -58,7 +58,7 @@ pub struct PasswordInput {
 }
 
 impl User {
-    pub async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
         let operands = &invocation.operands;
         match self {
             User::Add(add) => add.run(invocation).await,
@@ -108,8 +108,8 @@ impl User {
     }
 }
 
-impl Add {
-    async fn run(&self, invocation: &Invocation) -> Result {
+impl UserAddArgs {
+    async fn run(&self, invocation: &CommandContext) -> Result {
         let [operand] = (invocation.operands).exactly("user add command requires user name as its argument")?;
         let (name, password) = match operand.split_once(':') {
             _ if self.no_password => (operand.as_str(), String::new()),
@@ -151,7 +151,7 @@ impl PasswordInput {
     }
 }
 
-async fn get(invocation: &Invocation, is_detailed: bool) -> Result {
+async fn get(invocation: &CommandContext, is_detailed: bool) -> Result {
     let [user] = (invocation.operands).exactly("user get command requires user name as its argument")?;
     let (client, printer) = invocation.connect_without_default_timeout().await?;
     let response = client.call(AuthUserGetRequest { name: user.clone() }).await?;

@@ -1,7 +1,7 @@
 //! `watch`: prints the events of a key range, and optionally runs a command for each.
 
 use super::{kv, words};
-use crate::online::cli::{Invocation, Operands, parse_line};
+use crate::online::cli::{CommandContext, PositionalArgs, parse_line};
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::print::Printer;
 use crate::online::{exec, go, terminal};
@@ -33,14 +33,14 @@ pub struct Watch {
 }
 
 /// Prints the responses of one watch.
-struct EventSink {
+struct WatchEventPrinter {
     printer: Printer,
     /// The command to run for each event, with its arguments; may be empty.
     command: Vec<Bytes>,
 }
 
 impl Watch {
-    pub async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
         let default_range = range_from_environment()?;
         if self.interactive {
             let (client, printer) = invocation.connect_without_timeout().await?;
@@ -51,7 +51,7 @@ impl Watch {
         let (client, printer) = invocation.connect_without_timeout().await?;
         let watcher = client.with_require_leader(true).watch(request).await;
         let (_no_requests, progress_requests) = watch::channel(());
-        EventSink { printer, command }
+        WatchEventPrinter { printer, command }
             .follow(watcher, progress_requests)
             .await?;
         Err(Failure::new(exit::INTERRUPTED, "watch is canceled by the server"))
@@ -88,7 +88,7 @@ fn range_from_environment() -> Result<Vec<Bytes>> {
 }
 
 /// Separates the key range from the command after `--`.
-fn split_operands(operands: &Operands, default_range: &[Bytes]) -> Result<(Vec<Bytes>, Vec<Bytes>)> {
+fn split_operands(operands: &PositionalArgs, default_range: &[Bytes]) -> Result<(Vec<Bytes>, Vec<Bytes>)> {
     let (range, command) = (operands.values).split_at(operands.separator.unwrap_or(operands.values.len()));
     let problem = match (range, default_range) {
         _ if operands.separator.is_some() && command.is_empty() => " (found separator --, but no commands)",
@@ -118,7 +118,9 @@ async fn run_interactively(client: &Client, printer: Printer, default_range: &[B
                 match flags.request(&range) {
                     Ok(request) => {
                         let watcher = client.watch(request).await;
-                        watches.spawn(EventSink { printer, command }.follow(watcher, progress_requests.subscribe()));
+                        watches.spawn(
+                            WatchEventPrinter { printer, command }.follow(watcher, progress_requests.subscribe()),
+                        );
                     }
                     Err(problem) => stderr_line!("Invalid command {text} ({problem})"),
                 }
@@ -141,7 +143,7 @@ async fn next_line(watches: &mut JoinSet<Result>) -> Result<Vec<u8>> {
     }
 }
 
-impl EventSink {
+impl WatchEventPrinter {
     /// Prints responses until the watch is canceled.
     async fn follow(self, watcher: Result<Watcher, Error>, mut progress_requests: watch::Receiver<()>) -> Result {
         let mut watcher = match watcher {

@@ -1,8 +1,8 @@
 //! The output of the `auth`, `user` and `role` commands that return more than a header.
 
 use super::Output;
-use super::json::{Json, Object};
-use super::text::Text;
+use super::json::{Json, JsonObjectBuilder};
+use super::text::TextOutputBuffer;
 use crate::online::go;
 use prost::Message;
 use ringd_client::prefix_end;
@@ -24,14 +24,14 @@ pub struct UserRoles<'a> {
 
 impl Json for Permission {
     fn to_json(&self) -> String {
-        (Object::new().optional("permType", &self.perm_type))
+        (JsonObjectBuilder::new().optional("permType", &self.perm_type))
             .optional("key", &self.key)
             .optional("range_end", &self.range_end)
             .finish()
     }
 }
 
-fn permission_line(text: &mut Text, Permission { key, range_end, .. }: &Permission) {
+fn permission_line(text: &mut TextOutputBuffer, Permission { key, range_end, .. }: &Permission) {
     match &range_end[..] {
         b"" => text.push("\t").push(key),
         b"\0" => text.push("\t[").push(key).push(", <open ended>"),
@@ -44,7 +44,7 @@ fn permission_line(text: &mut Text, Permission { key, range_end, .. }: &Permissi
 }
 
 impl Output for RolePermissions<'_> {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         text.line(format!("Role {}", self.role));
         let permissions = &self.response.perm;
         for (title, access) in [("KV Read:", Type::Read), ("KV Write:", Type::Write)] {
@@ -58,10 +58,10 @@ impl Output for RolePermissions<'_> {
     }
 
     fn json(&self, _: bool) -> String {
-        (Object::with_header(&self.response.header).optional("perm", &self.response.perm)).finish()
+        (JsonObjectBuilder::with_header(&self.response.header).optional("perm", &self.response.perm)).finish()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         text.header(&self.response.header);
         for permission in &self.response.perm {
             // etcdctl prints two spaces before this value.
@@ -78,15 +78,15 @@ impl Output for RolePermissions<'_> {
 }
 
 impl Output for AuthRoleListResponse {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         self.roles.iter().for_each(|role| text.line(role));
     }
 
     fn json(&self, _: bool) -> String {
-        (Object::with_header(&self.header).optional("roles", &self.roles)).finish()
+        (JsonObjectBuilder::with_header(&self.header).optional("roles", &self.roles)).finish()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         text.header(&self.header);
         let roles: String = self.roles.iter().map(|role| format!(" {}", go::quote(role))).collect();
         text.line(format!("\"Roles\" :{roles}"));
@@ -99,13 +99,13 @@ impl Output for AuthRoleListResponse {
 }
 
 impl Output for UserRoles<'_> {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         let roles: String = self.response.roles.iter().map(|role| format!(" {role}")).collect();
         text.line(format!("User: {}\nRoles:{roles}", self.user));
     }
 
     fn json(&self, _: bool) -> String {
-        (Object::with_header(&self.response.header).optional("roles", &self.response.roles)).finish()
+        (JsonObjectBuilder::with_header(&self.response.header).optional("roles", &self.response.roles)).finish()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -114,12 +114,12 @@ impl Output for UserRoles<'_> {
 }
 
 impl Output for AuthUserListResponse {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         self.users.iter().for_each(|user| text.line(user));
     }
 
     fn json(&self, _: bool) -> String {
-        (Object::with_header(&self.header).optional("users", &self.users)).finish()
+        (JsonObjectBuilder::with_header(&self.header).optional("users", &self.users)).finish()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -128,13 +128,13 @@ impl Output for AuthUserListResponse {
 }
 
 impl Output for AuthStatusResponse {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         text.line(format!("Authentication Status: {}", self.enabled));
         text.line(format!("AuthRevision: {}", self.auth_revision));
     }
 
     fn json(&self, _: bool) -> String {
-        (Object::with_header(&self.header).optional("enabled", &self.enabled))
+        (JsonObjectBuilder::with_header(&self.header).optional("enabled", &self.enabled))
             .optional("authRevision", &self.auth_revision)
             .finish()
     }

@@ -15,33 +15,33 @@ pub trait Json {
 }
 
 #[derive(Clone, Default)]
-pub struct Object(String);
+pub struct JsonObjectBuilder(String);
 
-impl Object {
-    pub fn new() -> Object {
-        Object::default()
+impl JsonObjectBuilder {
+    pub fn new() -> JsonObjectBuilder {
+        JsonObjectBuilder::default()
     }
 
-    pub fn with_header(header: &Option<ResponseHeader>) -> Object {
-        Object::new().optional("header", header)
+    pub fn with_header(header: &Option<ResponseHeader>) -> JsonObjectBuilder {
+        JsonObjectBuilder::new().optional("header", header)
     }
 
     /// A JSON object whose first fields are those of the response header.
-    pub fn extending(header: &ResponseHeader) -> Object {
-        (Object::new().optional("cluster_id", &header.cluster_id))
+    pub fn extending(header: &ResponseHeader) -> JsonObjectBuilder {
+        (JsonObjectBuilder::new().optional("cluster_id", &header.cluster_id))
             .optional("member_id", &header.member_id)
             .optional("revision", &header.revision)
             .optional("raft_term", &header.raft_term)
     }
 
-    pub fn field(mut self, name: &str, value: &(impl Json + ?Sized)) -> Object {
+    pub fn field(mut self, name: &str, value: &(impl Json + ?Sized)) -> JsonObjectBuilder {
         let separator = if self.0.is_empty() { "" } else { "," };
         self.0.extend([separator, "\"", name, "\":", &value.to_json()]);
         self
     }
 
     /// A field with `omitempty`.
-    pub fn optional(self, name: &str, value: &(impl Json + ?Sized)) -> Object {
+    pub fn optional(self, name: &str, value: &(impl Json + ?Sized)) -> JsonObjectBuilder {
         if value.is_zero() { self } else { self.field(name, value) }
     }
 
@@ -51,9 +51,9 @@ impl Object {
 }
 
 /// A slice that is `[]` when it is empty.
-pub struct Array<T>(pub Vec<T>);
+pub struct JsonArray<T>(pub Vec<T>);
 
-impl<T: Json> Json for Array<T> {
+impl<T: Json> Json for JsonArray<T> {
     fn to_json(&self) -> String {
         if self.0.is_empty() {
             "[]".to_string()
@@ -63,7 +63,7 @@ impl<T: Json> Json for Array<T> {
     }
 }
 
-impl Json for Object {
+impl Json for JsonObjectBuilder {
     fn to_json(&self) -> String {
         self.finish()
     }
@@ -71,7 +71,7 @@ impl Json for Object {
 
 impl Json for ResponseHeader {
     fn to_json(&self) -> String {
-        Object::extending(self).finish()
+        JsonObjectBuilder::extending(self).finish()
     }
 }
 

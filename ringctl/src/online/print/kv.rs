@@ -1,8 +1,8 @@
 //! The output of `get`, `put`, `del`, `txn` and `watch`.
 
 use super::Output;
-use super::json::{Json, Object};
-use super::text::Text;
+use super::json::{Json, JsonObjectBuilder};
+use super::text::TextOutputBuffer;
 use prost::Message;
 use ringd_client::proto::response_op::Response;
 use ringd_client::proto::{
@@ -11,7 +11,7 @@ use ringd_client::proto::{
 
 impl Json for KeyValue {
     fn to_json(&self) -> String {
-        (Object::new().optional("key", &self.key))
+        (JsonObjectBuilder::new().optional("key", &self.key))
             .optional("create_revision", &self.create_revision)
             .optional("mod_revision", &self.mod_revision)
             .optional("version", &self.version)
@@ -23,7 +23,7 @@ impl Json for KeyValue {
 
 impl Json for Event {
     fn to_json(&self) -> String {
-        (Object::new().optional("type", &self.r#type))
+        (JsonObjectBuilder::new().optional("type", &self.r#type))
             .optional("kv", &self.kv)
             .optional("prev_kv", &self.prev_kv)
             .finish()
@@ -37,18 +37,18 @@ impl Json for dyn Output + '_ {
 }
 
 impl Output for RangeResponse {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         self.kvs.iter().for_each(|kv| text.key_value(kv));
     }
 
     fn json(&self, _: bool) -> String {
-        (Object::with_header(&self.header).optional("kvs", &self.kvs))
+        (JsonObjectBuilder::with_header(&self.header).optional("kvs", &self.kvs))
             .optional("more", &self.more)
             .optional("count", &self.count)
             .finish()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         text.header(&self.header);
         self.kvs.iter().for_each(|kv| text.key_value_fields("", kv));
         text.field("More", self.more);
@@ -62,16 +62,16 @@ impl Output for RangeResponse {
 }
 
 impl Output for PutResponse {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         text.line("OK");
         self.prev_kv.iter().for_each(|kv| text.key_value(kv));
     }
 
     fn json(&self, _: bool) -> String {
-        (Object::with_header(&self.header).optional("prev_kv", &self.prev_kv)).finish()
+        (JsonObjectBuilder::with_header(&self.header).optional("prev_kv", &self.prev_kv)).finish()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         text.header(&self.header);
         self.prev_kv.iter().for_each(|kv| text.key_value_fields("Prev", kv));
         Some(())
@@ -83,18 +83,18 @@ impl Output for PutResponse {
 }
 
 impl Output for DeleteRangeResponse {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         text.line(self.deleted.to_string());
         self.prev_kvs.iter().for_each(|kv| text.key_value(kv));
     }
 
     fn json(&self, _: bool) -> String {
-        (Object::with_header(&self.header).optional("deleted", &self.deleted))
+        (JsonObjectBuilder::with_header(&self.header).optional("deleted", &self.deleted))
             .optional("prev_kvs", &self.prev_kvs)
             .finish()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         text.header(&self.header);
         text.field("Deleted", self.deleted);
         self.prev_kvs.iter().for_each(|kv| text.key_value_fields("Prev", kv));
@@ -118,7 +118,7 @@ fn operations(txn: &TxnResponse) -> impl Iterator<Item = (&'static str, &dyn Out
 }
 
 impl Output for TxnResponse {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         text.line(if self.succeeded { "SUCCESS" } else { "FAILURE" });
         for (_, response) in operations(self) {
             text.line("");
@@ -127,14 +127,16 @@ impl Output for TxnResponse {
     }
 
     fn json(&self, _: bool) -> String {
-        let responses = operations(self).map(|(name, response)| Object::new().field(name, response));
-        let responses: Vec<Object> = responses.map(|inner| Object::new().field("Response", &inner)).collect();
-        (Object::with_header(&self.header).optional("succeeded", &self.succeeded))
+        let responses = operations(self).map(|(name, response)| JsonObjectBuilder::new().field(name, response));
+        let responses: Vec<JsonObjectBuilder> = responses
+            .map(|inner| JsonObjectBuilder::new().field("Response", &inner))
+            .collect();
+        (JsonObjectBuilder::with_header(&self.header).optional("succeeded", &self.succeeded))
             .optional("responses", &responses)
             .finish()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         text.header(&self.header);
         text.field("Succeeded", self.succeeded);
         operations(self).try_for_each(|(_, response)| response.fields(text))
@@ -146,7 +148,7 @@ impl Output for TxnResponse {
 }
 
 impl Output for WatchResponse {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         for event in &self.events {
             text.line(event.r#type().as_str_name());
             event.prev_kv.iter().chain(&event.kv).for_each(|kv| text.key_value(kv));
@@ -154,7 +156,7 @@ impl Output for WatchResponse {
     }
 
     fn json(&self, _: bool) -> String {
-        (Object::new().field("Header", &self.header.unwrap_or_default()))
+        (JsonObjectBuilder::new().field("Header", &self.header.unwrap_or_default()))
             .field("Events", &self.events)
             .field("CompactRevision", &self.compact_revision)
             .field("Canceled", &self.canceled)
@@ -163,7 +165,7 @@ impl Output for WatchResponse {
             .finish()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         text.header(&self.header);
         for event in &self.events {
             text.field("Type", event.r#type().as_str_name());

@@ -4,8 +4,8 @@
 //! and the `protobuf` format is only the header.
 
 use super::Output;
-use super::json::{Array, Object};
-use super::text::Text;
+use super::json::{JsonArray, JsonObjectBuilder};
+use super::text::TextOutputBuffer;
 use crate::online::go::lease_id;
 use prost::Message;
 use ringd_client::proto::{
@@ -17,15 +17,15 @@ pub struct LeaseDetails {
     pub lists_keys: bool,
 }
 
-fn object(header: Option<ResponseHeader>) -> Object {
-    Object::extending(&header.unwrap_or_default())
+fn object(header: Option<ResponseHeader>) -> JsonObjectBuilder {
+    JsonObjectBuilder::extending(&header.unwrap_or_default())
 }
 
 fn encode(header: Option<ResponseHeader>) -> Option<Vec<u8>> {
     Some(header.unwrap_or_default().encode_to_vec())
 }
 
-fn lease_fields(text: &mut Text, header: &Option<ResponseHeader>, id: i64, ttl: i64) -> Option<()> {
+fn lease_fields(text: &mut TextOutputBuffer, header: &Option<ResponseHeader>, id: i64, ttl: i64) -> Option<()> {
     text.header(header);
     text.lease_field("ID", id);
     text.field("TTL", ttl);
@@ -33,7 +33,7 @@ fn lease_fields(text: &mut Text, header: &Option<ResponseHeader>, id: i64, ttl: 
 }
 
 impl Output for LeaseGrantResponse {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         text.line(format!("lease {} granted with TTL({}s)", lease_id(self.id), self.ttl));
     }
 
@@ -42,7 +42,7 @@ impl Output for LeaseGrantResponse {
         lease.field("Error", &self.error).finish()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         lease_fields(text, &self.header, self.id, self.ttl)
     }
 
@@ -52,7 +52,7 @@ impl Output for LeaseGrantResponse {
 }
 
 impl Output for LeaseKeepAliveResponse {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         text.line(format!("lease {} keepalived with TTL({})", lease_id(self.id), self.ttl));
     }
 
@@ -60,7 +60,7 @@ impl Output for LeaseKeepAliveResponse {
         (object(self.header).field("ID", &self.id).field("TTL", &self.ttl)).finish()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         lease_fields(text, &self.header, self.id, self.ttl)
     }
 
@@ -70,7 +70,7 @@ impl Output for LeaseKeepAliveResponse {
 }
 
 impl Output for LeaseDetails {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         let lease = &self.response;
         text.push(format!("lease {} ", lease_id(lease.id)));
         if lease.granted_ttl == 0 && lease.ttl == -1 {
@@ -94,7 +94,7 @@ impl Output for LeaseDetails {
             .finish()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         let lease = &self.response;
         lease_fields(text, &lease.header, lease.id, lease.ttl)?;
         text.field("GrantedTTL", lease.granted_ttl);
@@ -108,17 +108,22 @@ impl Output for LeaseDetails {
 }
 
 impl Output for LeaseLeasesResponse {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         text.line(format!("found {} leases", self.leases.len()));
         self.leases.iter().for_each(|lease| text.line(lease_id(lease.id)));
     }
 
     fn json(&self, _: bool) -> String {
-        let leases = self.leases.iter().map(|lease| Object::new().field("id", &lease.id));
-        object(self.header).field("leases", &Array(leases.collect())).finish()
+        let leases = self
+            .leases
+            .iter()
+            .map(|lease| JsonObjectBuilder::new().field("id", &lease.id));
+        object(self.header)
+            .field("leases", &JsonArray(leases.collect()))
+            .finish()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         text.header(&self.header);
         self.leases.iter().for_each(|lease| text.lease_field("ID", lease.id));
         Some(())

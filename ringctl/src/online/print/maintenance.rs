@@ -1,8 +1,8 @@
 //! The output of the `endpoint`, `alarm` and `downgrade` commands.
 
 use super::Output;
-use super::json::{Json, Object};
-use super::text::Text;
+use super::json::{Json, JsonObjectBuilder};
+use super::text::TextOutputBuffer;
 use crate::online::go;
 use crate::table::{Table, size};
 use prost::Message;
@@ -34,7 +34,7 @@ pub struct DowngradeResult {
 
 impl Json for EndpointHealth {
     fn to_json(&self) -> String {
-        (Object::new().field("endpoint", &self.endpoint))
+        (JsonObjectBuilder::new().field("endpoint", &self.endpoint))
             .field("health", &self.error.is_empty())
             .field("took", &self.took)
             .optional("error", &self.error)
@@ -43,7 +43,7 @@ impl Json for EndpointHealth {
 }
 
 impl Output for Vec<EndpointHealth> {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         for EndpointHealth { endpoint, took, error } in self {
             match error.is_empty() {
                 true => text.line(format!(
@@ -58,7 +58,7 @@ impl Output for Vec<EndpointHealth> {
         self.to_json()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         for health in self {
             text.quoted_field("Endpoint", &health.endpoint);
             text.field("Health", health.error.is_empty());
@@ -138,9 +138,10 @@ impl Json for EndpointStatus {
     fn to_json(&self) -> String {
         let status = &self.response;
         let downgrade = status.downgrade_info.as_ref().map(|downgrade| {
-            (Object::new().optional("enabled", &downgrade.enabled)).optional("targetVersion", &downgrade.target_version)
+            (JsonObjectBuilder::new().optional("enabled", &downgrade.enabled))
+                .optional("targetVersion", &downgrade.target_version)
         });
-        let status = (Object::with_header(&status.header).optional("version", &status.version))
+        let status = (JsonObjectBuilder::with_header(&status.header).optional("version", &status.version))
             .optional("dbSize", &status.db_size)
             .optional("leader", &status.leader)
             .optional("raftIndex", &status.raft_index)
@@ -152,12 +153,15 @@ impl Json for EndpointStatus {
             .optional("storageVersion", &status.storage_version)
             .optional("dbSizeQuota", &status.db_size_quota)
             .optional("downgradeInfo", &downgrade);
-        (Object::new().field("Endpoint", &self.endpoint).field("Status", &status)).finish()
+        (JsonObjectBuilder::new()
+            .field("Endpoint", &self.endpoint)
+            .field("Status", &status))
+        .finish()
     }
 }
 
 impl Output for Vec<EndpointStatus> {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         self.iter().for_each(|status| text.line(status.row().join(", ")));
     }
 
@@ -165,7 +169,7 @@ impl Output for Vec<EndpointStatus> {
         self.to_json()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         for EndpointStatus { endpoint, response } in self {
             let downgrade = response.downgrade_info.clone().unwrap_or_default();
             text.header(&response.header);
@@ -204,15 +208,18 @@ impl EndpointHash {
 
 impl Json for EndpointHash {
     fn to_json(&self) -> String {
-        let hash = (Object::with_header(&self.response.header).optional("hash", &self.response.hash))
+        let hash = (JsonObjectBuilder::with_header(&self.response.header).optional("hash", &self.response.hash))
             .optional("compact_revision", &self.response.compact_revision)
             .optional("hash_revision", &self.response.hash_revision);
-        (Object::new().field("Endpoint", &self.endpoint).field("HashKV", &hash)).finish()
+        (JsonObjectBuilder::new()
+            .field("Endpoint", &self.endpoint)
+            .field("HashKV", &hash))
+        .finish()
     }
 }
 
 impl Output for Vec<EndpointHash> {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         self.iter().for_each(|hash| text.line(hash.row().join(", ")));
     }
 
@@ -220,7 +227,7 @@ impl Output for Vec<EndpointHash> {
         self.to_json()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         for EndpointHash { endpoint, response } in self {
             text.header(&response.header);
             text.quoted_field("Endpoint", endpoint);
@@ -241,14 +248,14 @@ impl Output for Vec<EndpointHash> {
 
 impl Json for AlarmMember {
     fn to_json(&self) -> String {
-        (Object::new().optional("memberID", &self.member_id))
+        (JsonObjectBuilder::new().optional("memberID", &self.member_id))
             .optional("alarm", &self.alarm)
             .finish()
     }
 }
 
 impl Output for AlarmResponse {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         for alarm in &self.alarms {
             // Print each alarm in the protobuf text format, which omits zero values.
             let member = (alarm.member_id != 0).then(|| format!("memberID:{}", alarm.member_id));
@@ -258,10 +265,10 @@ impl Output for AlarmResponse {
     }
 
     fn json(&self, _: bool) -> String {
-        (Object::with_header(&self.header).optional("alarms", &self.alarms)).finish()
+        (JsonObjectBuilder::with_header(&self.header).optional("alarms", &self.alarms)).finish()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         text.header(&self.header);
         for alarm in &self.alarms {
             text.id_field("MemberID", alarm.member_id);
@@ -277,13 +284,13 @@ impl Output for AlarmResponse {
 }
 
 impl Output for DowngradeResult {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         let version = &self.response.version;
         text.line(format!("Downgrade {} success, cluster version {version}", self.action));
     }
 
     fn json(&self, _: bool) -> String {
-        (Object::with_header(&self.response.header).optional("version", &self.response.version)).finish()
+        (JsonObjectBuilder::with_header(&self.response.header).optional("version", &self.response.version)).finish()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {

@@ -1,9 +1,9 @@
 //! The output of the `member` commands.
 
 use super::Output;
-use super::json::{Array, Object};
-use super::text::Text;
-use crate::online::roles::Roles;
+use super::json::{JsonArray, JsonObjectBuilder};
+use super::text::TextOutputBuffer;
+use crate::online::roles::MemberRaftRoles;
 use crate::table::Table;
 use prost::Message;
 use ringd_client::proto::{Member, MemberAddResponse, MemberListResponse, ResponseHeader};
@@ -11,7 +11,7 @@ use ringd_client::proto::{Member, MemberAddResponse, MemberListResponse, Respons
 /// The result of `member list`. Without ringd's member roles, the output equals etcdctl's.
 pub struct MemberList {
     pub list: MemberListResponse,
-    pub roles: Option<Roles>,
+    pub roles: Option<MemberRaftRoles>,
 }
 
 /// The result of `member remove`, `update` or `promote`. Their responses have the fields of a member list.
@@ -22,10 +22,10 @@ pub struct MembershipChange {
     pub list: MemberListResponse,
 }
 
-fn member_json(member: &Member, is_hex: bool) -> Object {
+fn member_json(member: &Member, is_hex: bool) -> JsonObjectBuilder {
     let object = match is_hex {
-        true => Object::new().field("ID", &format!("{:x}", member.id)),
-        false => Object::new().optional("ID", &member.id),
+        true => JsonObjectBuilder::new().field("ID", &format!("{:x}", member.id)),
+        false => JsonObjectBuilder::new().optional("ID", &member.id),
     };
     (object.optional("name", &member.name))
         .optional("peerURLs", &member.peer_ur_ls)
@@ -37,7 +37,7 @@ fn members_json(
     header: &Option<ResponseHeader>,
     added: &Option<Member>,
     members: &[Member],
-    roles: Option<&Roles>,
+    roles: Option<&MemberRaftRoles>,
     is_hex: bool,
 ) -> String {
     let added = added.as_ref().map(|member| member_json(member, is_hex));
@@ -46,19 +46,21 @@ fn members_json(
         Some(roles) => (member_json(member, is_hex).field("role", roles.name(member.id)))
             .optional("leaderPriority", &roles.leader_priority(member.id)),
     };
-    let members: Vec<Object> = members.iter().map(with_role).collect();
+    let members: Vec<JsonObjectBuilder> = members.iter().map(with_role).collect();
     if !is_hex {
-        let object = Object::with_header(header).optional("member", &added);
+        let object = JsonObjectBuilder::with_header(header).optional("member", &added);
         return object.optional("members", &members).finish();
     }
     let header = header.map(|header| {
-        (Object::new().field("cluster_id", &format!("{:x}", header.cluster_id)))
+        (JsonObjectBuilder::new().field("cluster_id", &format!("{:x}", header.cluster_id)))
             .field("member_id", &format!("{:x}", header.member_id))
             .optional("revision", &header.revision)
             .optional("raft_term", &header.raft_term)
     });
-    let object = Object::new().field("header", &header).optional("member", &added);
-    object.field("members", &Array(members)).finish()
+    let object = JsonObjectBuilder::new()
+        .field("header", &header)
+        .optional("member", &added);
+    object.field("members", &JsonArray(members)).finish()
 }
 
 fn change_line(id: u64, action: &str, header: Option<ResponseHeader>) -> String {
@@ -66,7 +68,7 @@ fn change_line(id: u64, action: &str, header: Option<ResponseHeader>) -> String 
     format!("Member {id:16x} {action} cluster {cluster:16x}")
 }
 
-fn row(member: &Member, roles: Option<&Roles>) -> Vec<String> {
+fn row(member: &Member, roles: Option<&MemberRaftRoles>) -> Vec<String> {
     let mut row = vec![
         format!("{:x}", member.id),
         if member.name.is_empty() { "unstarted" } else { "started" }.to_string(),
@@ -91,7 +93,7 @@ impl MemberList {
 }
 
 impl Output for MemberList {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         self.rows().for_each(|row| text.line(row.join(", ")));
     }
 
@@ -105,7 +107,7 @@ impl Output for MemberList {
         )
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         text.header(&self.list.header);
         for member in &self.list.members {
             text.id_field("ID", member.id);
@@ -137,7 +139,7 @@ impl Output for MemberList {
 }
 
 impl Output for MemberAddResponse {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         let member = self.member.clone().unwrap_or_default();
         let action = if member.is_learner {
             "added as learner to"
@@ -157,7 +159,7 @@ impl Output for MemberAddResponse {
 }
 
 impl Output for MembershipChange {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         text.line(change_line(self.id, self.action, self.list.header));
     }
 

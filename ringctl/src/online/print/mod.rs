@@ -18,10 +18,10 @@ pub use member::{MemberList, MembershipChange};
 use super::failure::{Failure, Result};
 use super::terminal;
 use crate::table::Table;
-use json::Object;
+use json::JsonObjectBuilder;
 use prost::Message;
 use ringd_client::proto::{LeaseRevokeResponse, ResponseHeader};
-use text::Text;
+use text::TextOutputBuffer;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -42,11 +42,11 @@ const FORMATS: [(&str, Format); 5] = [
 
 /// The result of a command. A method returns `None` if the result does not have that format.
 pub trait Output {
-    fn simple(&self, text: &mut Text);
+    fn simple(&self, text: &mut TextOutputBuffer);
 
     fn json(&self, is_hex: bool) -> String;
 
-    fn fields(&self, _text: &mut Text) -> Option<()> {
+    fn fields(&self, _text: &mut TextOutputBuffer) -> Option<()> {
         None
     }
 
@@ -79,7 +79,7 @@ impl Printer {
     }
 
     pub fn print(&self, output: &(impl Output + ?Sized)) -> Result {
-        let mut text = Text::new(self.is_hex, self.is_value_only);
+        let mut text = TextOutputBuffer::new(self.is_hex, self.is_value_only);
         let bytes = match self.format {
             Format::Simple => {
                 output.simple(&mut text);
@@ -121,15 +121,15 @@ impl HeaderOnlyOutput {
 }
 
 impl Output for HeaderOnlyOutput {
-    fn simple(&self, text: &mut Text) {
+    fn simple(&self, text: &mut TextOutputBuffer) {
         text.line(&self.message);
     }
 
     fn json(&self, _: bool) -> String {
-        Object::with_header(&self.header).finish()
+        JsonObjectBuilder::with_header(&self.header).finish()
     }
 
-    fn fields(&self, text: &mut Text) -> Option<()> {
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
         self.has_fields.then(|| text.header(&self.header))
     }
 

@@ -4,15 +4,15 @@ use crate::online::go;
 use ringd_client::proto::{KeyValue, ResponseHeader};
 use std::fmt::Display;
 
-pub struct Text {
+pub struct TextOutputBuffer {
     bytes: Vec<u8>,
     is_hex: bool,
     is_value_only: bool,
 }
 
-impl Text {
-    pub fn new(is_hex: bool, is_value_only: bool) -> Text {
-        Text {
+impl TextOutputBuffer {
+    pub fn new(is_hex: bool, is_value_only: bool) -> TextOutputBuffer {
+        TextOutputBuffer {
             bytes: Vec::new(),
             is_hex,
             is_value_only,
@@ -23,7 +23,7 @@ impl Text {
         self.bytes
     }
 
-    pub fn push(&mut self, bytes: impl AsRef<[u8]>) -> &mut Text {
+    pub fn push(&mut self, bytes: impl AsRef<[u8]>) -> &mut TextOutputBuffer {
         self.bytes.extend_from_slice(bytes.as_ref());
         self
     }

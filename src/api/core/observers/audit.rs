@@ -4,7 +4,7 @@
 //! apply or of the handler. Records go to the writer thread through a mailbox, and are dropped if that is full.
 
 use super::audit_record::{
-    AuditFields, AuditRecord, AuditValue, TxnWrites, administrative_fields, key_range, keyed_request, text,
+    AuditFields, AuditLogFieldValue, AuditRecord, TxnWrites, administrative_fields, key_range, keyed_request, text,
 };
 use crate::api::core::calls::{CallState, RequestState};
 use crate::api::core::request_prefix::first_range;
@@ -106,7 +106,7 @@ impl Auditor {
                 return;
             }
             fields = key_range(&key, &range_end);
-            fields.extend((lease != 0).then_some(("lease", AuditValue::Id(lease as u64))));
+            fields.extend((lease != 0).then_some(("lease", AuditLogFieldValue::Id(lease as u64))));
         } else {
             fields = administrative_fields(state.method, message).unwrap_or_default();
         }
@@ -133,11 +133,13 @@ impl Auditor {
         };
         let fields = &mut pending.record.fields;
         fields.retain(|(name, _)| *name != "revision");
-        fields.push(("revision", AuditValue::Number(outcome.revision)));
+        fields.push(("revision", AuditLogFieldValue::Number(outcome.revision)));
         match response {
-            ApplyResponse::Delete(delete) => fields.push(("deleted", AuditValue::Number(delete.deleted))),
-            ApplyResponse::LeaseGrant { id, .. } => fields.push(("lease", AuditValue::Id(*id as u64))),
-            ApplyResponse::LeaseRevoke { deleted, .. } => fields.push(("deleted", AuditValue::Number(*deleted as i64))),
+            ApplyResponse::Delete(delete) => fields.push(("deleted", AuditLogFieldValue::Number(delete.deleted))),
+            ApplyResponse::LeaseGrant { id, .. } => fields.push(("lease", AuditLogFieldValue::Id(*id as u64))),
+            ApplyResponse::LeaseRevoke { deleted, .. } => {
+                fields.push(("deleted", AuditLogFieldValue::Number(*deleted as i64)))
+            }
             ApplyResponse::Txn(outcome) => {
                 if let Some(txn) = pending.txn.take() {
                     let writes = TxnWrites::of(&txn, Some(outcome), &|key, end| self.filter.passes(key, end));
@@ -145,7 +147,7 @@ impl Auditor {
                         self.pending.remove(&call);
                         return;
                     }
-                    fields.push(("succeeded", AuditValue::Flag(outcome.succeeded)));
+                    fields.push(("succeeded", AuditLogFieldValue::Flag(outcome.succeeded)));
                     writes.append_to(fields);
                 }
             }
@@ -176,7 +178,7 @@ impl Auditor {
     ) {
         if let Some(pending) = self.pending.get_mut(&call) {
             // Fill in the user name, which is missing if the request arrived before this member applied the login.
-            if let (Some(state), AuditValue::Text(_, 0)) = (state, &pending.record.user) {
+            if let (Some(state), AuditLogFieldValue::Text(_, 0)) = (state, &pending.record.user) {
                 pending.record.user = text(state.known_user());
             }
             let is_cancellation = pending.canceled_at.is_some() && state.is_some();
@@ -215,7 +217,7 @@ impl Auditor {
 
     /// Writes a call's audit record, unless the call only lists alarms or writes no key that passes the prefix filter.
     fn finish(&mut self, PendingAuditRecord { mut record, txn, .. }: PendingAuditRecord, error: Option<&Status>) {
-        let mut is_omitted = matches!(record.fields.first(), Some(("action", AuditValue::Word("GET"))));
+        let mut is_omitted = matches!(record.fields.first(), Some(("action", AuditLogFieldValue::Word("GET"))));
         if let Some(txn) = txn {
             let writes = TxnWrites::of(&txn, None, &|key, end| self.filter.passes(key, end));
             is_omitted = writes.is_empty();

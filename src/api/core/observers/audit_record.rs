@@ -17,7 +17,7 @@ use crate::proto::keys::{printable, truncated};
 use crate::proto::schema::HasSchema;
 use crate::proto::{v3electionpb as election, v3lockpb as lock};
 use crate::state::depth::decode;
-use crate::state::outcome::{OperationOutcome, TxnOutcome};
+use crate::state::outcome::{TxnOperationOutcome, TxnOutcome};
 use bytes::Bytes;
 use prost::Message;
 use std::fmt::Write;
@@ -26,7 +26,7 @@ use std::time::Duration;
 
 /// A value in an audit line. Escaping is left to the writer thread.
 #[derive(Debug)]
-pub(super) enum AuditValue {
+pub(super) enum AuditLogFieldValue {
     Number(i64),
     Flag(bool),
     /// A lease or member ID, in hexadecimal as etcdctl prints it.
@@ -37,11 +37,11 @@ pub(super) enum AuditValue {
     Objects(Vec<AuditFields>),
 }
 
-pub(super) type AuditFields = Vec<(&'static str, AuditValue)>;
+pub(super) type AuditFields = Vec<(&'static str, AuditLogFieldValue)>;
 
-pub(super) fn text(bytes: impl AsRef<[u8]>) -> AuditValue {
+pub(super) fn text(bytes: impl AsRef<[u8]>) -> AuditLogFieldValue {
     let bytes = bytes.as_ref();
-    AuditValue::Text(truncated(bytes, AUDIT_TEXT_BYTES_MAX).into(), bytes.len())
+    AuditLogFieldValue::Text(truncated(bytes, AUDIT_TEXT_BYTES_MAX).into(), bytes.len())
 }
 
 pub(super) fn key_range(key: &[u8], range_end: &[u8]) -> AuditFields {
@@ -55,7 +55,7 @@ pub(super) fn key_range(key: &[u8], range_end: &[u8]) -> AuditFields {
 pub struct AuditRecord {
     /// When the call's result was known, as time since the Unix epoch.
     pub(super) time: Duration,
-    pub(super) user: AuditValue,
+    pub(super) user: AuditLogFieldValue,
     pub(super) address: Option<SocketAddr>,
     pub(super) method: Method,
     pub(super) fields: AuditFields,
@@ -89,32 +89,32 @@ impl AuditRecord {
 
 fn fields_bytes(fields: &AuditFields) -> usize {
     let values = fields.iter().map(|(_, value)| value_bytes(value));
-    size_of::<AuditFields>() + fields.capacity() * size_of::<(&str, AuditValue)>() + values.sum::<usize>()
+    size_of::<AuditFields>() + fields.capacity() * size_of::<(&str, AuditLogFieldValue)>() + values.sum::<usize>()
 }
 
-fn value_bytes(value: &AuditValue) -> usize {
+fn value_bytes(value: &AuditLogFieldValue) -> usize {
     match value {
-        AuditValue::Text(start, _) => start.len(),
-        AuditValue::Objects(objects) => objects.iter().map(fields_bytes).sum(),
+        AuditLogFieldValue::Text(start, _) => start.len(),
+        AuditLogFieldValue::Objects(objects) => objects.iter().map(fields_bytes).sum(),
         _ => 0,
     }
 }
 
-fn write_field(out: &mut String, name: &str, value: &AuditValue) {
+fn write_field(out: &mut String, name: &str, value: &AuditLogFieldValue) {
     let _ = write!(out, "\"{name}\":");
     let _ = match value {
-        AuditValue::Number(number) => write!(out, "{number}"),
-        AuditValue::Flag(flag) => write!(out, "{flag}"),
-        AuditValue::Id(id) => write!(out, "\"{id:x}\""),
-        AuditValue::Word(word) => write!(out, "\"{word}\""),
-        AuditValue::Text(start, length) => {
+        AuditLogFieldValue::Number(number) => write!(out, "{number}"),
+        AuditLogFieldValue::Flag(flag) => write!(out, "{flag}"),
+        AuditLogFieldValue::Id(id) => write!(out, "\"{id:x}\""),
+        AuditLogFieldValue::Word(word) => write!(out, "\"{word}\""),
+        AuditLogFieldValue::Text(start, length) => {
             write_string(&printable(start), out);
             match *length > start.len() {
                 true => write!(out, ",\"{name}_length\":{length}"),
                 false => Ok(()),
             }
         }
-        AuditValue::Objects(objects) => {
+        AuditLogFieldValue::Objects(objects) => {
             out.push('[');
             for (position, fields) in objects.iter().enumerate() {
                 out.push_str(if position == 0 { "{" } else { ",{" });
@@ -161,7 +161,7 @@ pub(super) fn keyed_request(method: Method, message: &Bytes) -> Option<(Bytes, B
 
 /// The arguments of an administrative request; `None` if it has none, or is malformed.
 pub(super) fn administrative_fields(method: Method, message: &Bytes) -> Option<AuditFields> {
-    use AuditValue::{Flag, Id, Number, Word};
+    use AuditLogFieldValue::{Flag, Id, Number, Word};
     Some(match method {
         Method::Compact => {
             let revision = decoded::<pb::CompactionRequest>(message)?.revision;
@@ -226,7 +226,7 @@ fn auth_fields(method: Method, message: &Bytes) -> Option<AuditFields> {
             let grant: pb::AuthRoleGrantPermissionRequest = decoded(message)?;
             let permission = grant.perm.unwrap_or_default();
             let kind = PermissionType::try_from(permission.perm_type).map_or("UNKNOWN", |kind| kind.as_str_name());
-            let mut fields = vec![role(grant.name), ("permission", AuditValue::Word(kind))];
+            let mut fields = vec![role(grant.name), ("permission", AuditLogFieldValue::Word(kind))];
             fields.extend(key_range(&permission.key, &permission.range_end));
             fields
         }
@@ -267,7 +267,7 @@ impl TxnWrites {
             let (call, key, range_end) = match (&operation.request, outcome) {
                 (Some(Request::RequestPut(put)), _) => ("Put", &put.key, &[][..]),
                 (Some(Request::RequestDeleteRange(delete)), _) => ("DeleteRange", &delete.key, &delete.range_end[..]),
-                (Some(Request::RequestTxn(nested)), Some(OperationOutcome::Txn(outcome))) => {
+                (Some(Request::RequestTxn(nested)), Some(TxnOperationOutcome::Txn(outcome))) => {
                     self.add(nested, Some(outcome), passes);
                     continue;
                 }
@@ -284,10 +284,10 @@ impl TxnWrites {
                 self.omitted += 1;
                 continue;
             }
-            let mut fields = vec![("call", AuditValue::Word(call))];
+            let mut fields = vec![("call", AuditLogFieldValue::Word(call))];
             fields.extend(key_range(key, range_end));
-            if let Some(OperationOutcome::Delete(delete)) = outcome {
-                fields.push(("deleted", AuditValue::Number(delete.deleted)));
+            if let Some(TxnOperationOutcome::Delete(delete)) = outcome {
+                fields.push(("deleted", AuditLogFieldValue::Number(delete.deleted)));
             }
             self.listed.push(fields);
         }
@@ -298,7 +298,7 @@ impl TxnWrites {
     }
 
     pub fn append_to(self, fields: &mut AuditFields) {
-        fields.push(("operations", AuditValue::Objects(self.listed)));
-        fields.extend((self.omitted > 0).then_some(("operations_omitted", AuditValue::Number(self.omitted))));
+        fields.push(("operations", AuditLogFieldValue::Objects(self.listed)));
+        fields.extend((self.omitted > 0).then_some(("operations_omitted", AuditLogFieldValue::Number(self.omitted))));
     }
 }

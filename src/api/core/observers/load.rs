@@ -1,6 +1,6 @@
 //! Load accounting: calls, bytes and latency by method, prefix and client.
 //!
-//! A `Load` call sends a [`MeasurementRequest`] to every serve core. Each core then fills tables of its own for the
+//! A `Load` call sends a [`LoadMeasurementRequest`] to every serve core. Each core then fills tables of its own for the
 //! requested time, and returns them. So cores share nothing while they count, and count nothing while no measurement
 //! runs. The per-prefix metrics are fed from the same samples, permanently.
 
@@ -10,7 +10,7 @@ use crate::api::method::Method;
 use crate::limits::diagnostics::{
     LOAD_MEASUREMENTS_MAX, LOAD_ROWS_MAX, UNSAMPLED_BYTES, UNSAMPLED_LATENCY, USER_NAME_BYTES_MAX,
 };
-use crate::metrics::{CorePrefixMetrics, HeavyHitters, PREFIX_METHODS, Weighted};
+use crate::metrics::{HeavyHitters, PREFIX_METHODS, PerCoreKeyPrefixMetrics, WeightedTableRow};
 use crate::proto::keys::{prefixes, truncated};
 use crate::proto::ringdpb::{LaggingWatch, LoadRow};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// The totals in one row of a load measurement; see [`LoadRow`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct LoadTotals {
+pub(super) struct CallLoadTotals {
     pub calls: u64,
     pub errors: u64,
     pub received_bytes: u64,
@@ -31,8 +31,8 @@ pub(super) struct LoadTotals {
     pub latency_max_us: u64,
 }
 
-impl LoadTotals {
-    fn add(&mut self, other: &LoadTotals) {
+impl CallLoadTotals {
+    fn add(&mut self, other: &CallLoadTotals) {
         self.calls += other.calls;
         self.errors += other.errors;
         self.received_bytes += other.received_bytes;
@@ -58,7 +58,7 @@ impl LoadTotals {
     }
 }
 
-impl Weighted for LoadTotals {
+impl WeightedTableRow for CallLoadTotals {
     /// The load of this row as one number: a call counts as much as 1 KiB of traffic.
     fn weight(&self) -> u64 {
         (self.calls << 10) + self.received_bytes + self.sent_bytes
@@ -66,18 +66,18 @@ impl Weighted for LoadTotals {
 }
 
 /// A sampled call, with its load totals already multiplied by the number of calls that it stands for.
-pub(super) struct CallSample<'a> {
+pub(super) struct SampledGrpcCall<'a> {
     method: Method,
     /// The first key in the request.
     key: Option<&'a [u8]>,
     address: Option<SocketAddr>,
     user: &'a [u8],
-    totals: LoadTotals,
+    totals: CallLoadTotals,
 }
 
-impl<'a> CallSample<'a> {
-    pub fn new(state: &'a CallState, key: Option<&'a [u8]>, totals: LoadTotals) -> CallSample<'a> {
-        CallSample {
+impl<'a> SampledGrpcCall<'a> {
+    pub fn new(state: &'a CallState, key: Option<&'a [u8]>, totals: CallLoadTotals) -> SampledGrpcCall<'a> {
+        SampledGrpcCall {
             method: state.method,
             key,
             address: state.address,
@@ -89,28 +89,28 @@ impl<'a> CallSample<'a> {
 
 /// Load totals by method, prefix or client. Evicted rows are summed in `other`, so that the table's total stays exact.
 #[derive(Debug)]
-pub struct LoadTable {
-    rows: HeavyHitters<LoadTotals>,
-    other: LoadTotals,
+pub struct CallTotalsTable {
+    rows: HeavyHitters<CallLoadTotals>,
+    other: CallLoadTotals,
 }
 
-impl Default for LoadTable {
-    fn default() -> LoadTable {
-        LoadTable {
+impl Default for CallTotalsTable {
+    fn default() -> CallTotalsTable {
+        CallTotalsTable {
             rows: HeavyHitters::new(LOAD_ROWS_MAX),
-            other: LoadTotals::default(),
+            other: CallLoadTotals::default(),
         }
     }
 }
 
-impl LoadTable {
-    fn add(&mut self, name: &[u8], totals: &LoadTotals) {
+impl CallTotalsTable {
+    fn add(&mut self, name: &[u8], totals: &CallLoadTotals) {
         self.rows.reserve(1, |evicted| self.other.add(&evicted));
         self.rows.row(name).add(totals);
     }
 
     /// Adds another serve core's load table to this one.
-    pub fn merge(&mut self, table: &LoadTable) {
+    pub fn merge(&mut self, table: &CallTotalsTable) {
         table.rows.iter().for_each(|(name, totals)| self.add(name, totals));
         self.other.add(&table.other);
     }
@@ -129,7 +129,7 @@ impl LoadTable {
     }
 
     fn with_other(&self, rows: impl Iterator<Item = LoadRow>) -> Vec<LoadRow> {
-        let other = (self.other != LoadTotals::default()).then(|| self.other.row(b"", b"", true));
+        let other = (self.other != CallLoadTotals::default()).then(|| self.other.row(b"", b"", true));
         rows.chain(other).collect()
     }
 }
@@ -162,23 +162,23 @@ fn decode_client(name: &[u8]) -> Option<(String, &[u8])> {
 
 /// The result of a load measurement on one serve core.
 #[derive(Debug, Default)]
-pub struct CoreLoad {
+pub struct PerCoreCallLoad {
     /// Totals by method name.
-    pub methods: LoadTable,
+    pub methods: CallTotalsTable,
     /// Totals by the prefix of a call's first key.
-    pub prefixes: LoadTable,
+    pub prefixes: CallTotalsTable,
     /// Totals by address and user.
-    pub clients: LoadTable,
+    pub clients: CallTotalsTable,
     /// The watches that were furthest behind at the end of the load measurement.
     pub lagging_watches: Vec<LaggingWatch>,
 }
 
 /// Where a serve core puts the result of a load measurement: `None` if it already runs too many measurements.
-pub type LoadReport = OnceLock<Option<CoreLoad>>;
+pub type LoadReport = OnceLock<Option<PerCoreCallLoad>>;
 
 /// Asks a serve core to measure its load.
 #[derive(Debug)]
-pub struct MeasurementRequest {
+pub struct LoadMeasurementRequest {
     /// How long to measure.
     pub duration: Duration,
     /// The number of key path levels that make up a prefix.
@@ -192,16 +192,16 @@ pub struct MeasurementRequest {
 /// The load accounting of one serve core.
 #[derive(Default)]
 pub(in crate::api::core) struct LoadAccounting {
-    requests: Option<Receiver<MeasurementRequest>>,
-    measurements: Vec<(MeasurementRequest, CoreLoad)>,
-    metrics: Option<CorePrefixMetrics>,
+    requests: Option<Receiver<LoadMeasurementRequest>>,
+    measurements: Vec<(LoadMeasurementRequest, PerCoreCallLoad)>,
+    metrics: Option<PerCoreKeyPrefixMetrics>,
     sampler: CallSampler,
     /// A reused buffer for the client name of each sampled call.
     client: Vec<u8>,
 }
 
 impl LoadAccounting {
-    pub fn connect(&mut self, requests: Receiver<MeasurementRequest>, metrics: Option<CorePrefixMetrics>) {
+    pub fn connect(&mut self, requests: Receiver<LoadMeasurementRequest>, metrics: Option<PerCoreKeyPrefixMetrics>) {
         (self.requests, self.metrics) = (Some(requests), metrics);
     }
 
@@ -218,14 +218,14 @@ impl LoadAccounting {
     }
 
     /// The next request for a load measurement, if any.
-    pub fn next_request(&mut self) -> Option<MeasurementRequest> {
+    pub fn next_request(&mut self) -> Option<LoadMeasurementRequest> {
         self.requests.as_ref()?.try_recv().ok()
     }
 
     /// Starts a load measurement, or reports that too many are running. Returns whether it has started.
-    pub fn start(&mut self, request: MeasurementRequest) -> bool {
+    pub fn start(&mut self, request: LoadMeasurementRequest) -> bool {
         if self.measurements.len() < LOAD_MEASUREMENTS_MAX {
-            self.measurements.push((request, CoreLoad::default()));
+            self.measurements.push((request, PerCoreCallLoad::default()));
             return true;
         }
         if let Some(report) = request.report.upgrade() {
@@ -235,7 +235,7 @@ impl LoadAccounting {
     }
 
     /// Ends the load measurement whose result goes to `report`.
-    pub fn finish(&mut self, report: &Weak<LoadReport>) -> Option<CoreLoad> {
+    pub fn finish(&mut self, report: &Weak<LoadReport>) -> Option<PerCoreCallLoad> {
         let mut requests = self.measurements.iter().map(|(request, _)| request);
         let position = requests.position(|request| request.report.ptr_eq(report))?;
         Some(self.measurements.swap_remove(position).1)
@@ -255,14 +255,14 @@ impl LoadAccounting {
 
     /// Counts the bytes that a watch stream has sent.
     pub fn record_watch_bytes(&mut self, state: &CallState, sent_bytes: u64) {
-        let totals = LoadTotals {
+        let totals = CallLoadTotals {
             sent_bytes,
-            ..LoadTotals::default()
+            ..CallLoadTotals::default()
         };
-        self.record(&CallSample::new(state, None, totals));
+        self.record(&SampledGrpcCall::new(state, None, totals));
     }
 
-    pub(super) fn record(&mut self, sample: &CallSample<'_>) {
+    pub(super) fn record(&mut self, sample: &SampledGrpcCall<'_>) {
         let (method, totals) = (sample.method.name(), &sample.totals);
         if let (Some(metrics), Some(key)) = (&mut self.metrics, sample.key)
             && let Some(position) = PREFIX_METHODS.iter().position(|name| *name == method)

@@ -17,7 +17,7 @@ use crate::grpc::Status;
 use crate::state::outcome::Outcome;
 use audit::Auditor;
 use bytes::Bytes;
-use load::{CallSample, LoadAccounting, LoadTotals};
+use load::{CallLoadTotals, LoadAccounting, SampledGrpcCall};
 use request_stats::RequestStats;
 use std::time::Duration;
 
@@ -69,12 +69,12 @@ impl CallObservers {
         if state.method.streams_requests()
             && let Some(weight) = self.load.sample(state.method, message.len(), Duration::ZERO)
         {
-            let totals = LoadTotals {
+            let totals = CallLoadTotals {
                 calls: weight,
                 received_bytes: weight * message.len() as u64,
-                ..LoadTotals::default()
+                ..CallLoadTotals::default()
             };
-            self.load.record(&CallSample::new(state, None, totals));
+            self.load.record(&SampledGrpcCall::new(state, None, totals));
         }
     }
 
@@ -121,19 +121,19 @@ impl CallObservers {
     ) {
         let Some(state) = calls.get(caller) else { return };
         let has_failed = result.is_err_and(|status| *status != Status::OK);
-        let mut totals = LoadTotals {
+        let mut totals = CallLoadTotals {
             calls: weight,
             errors: weight * u64::from(has_failed),
             received_bytes: weight * state.request_length as u64,
             sent_bytes: weight * result.unwrap_or(0).max(state.response_length) as u64,
-            ..LoadTotals::default()
+            ..CallLoadTotals::default()
         };
         if has_latency(state.method) {
             totals.latency_max_us = state.times.took(now).as_micros() as u64;
             (totals.timed_calls, totals.latency_sum_us) = (weight, weight * totals.latency_max_us);
         }
         let key = keyed_request(calls, caller).and_then(|(start, _)| first_key(state.method, start));
-        self.load.record(&CallSample::new(state, key, totals));
+        self.load.record(&SampledGrpcCall::new(state, key, totals));
     }
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// The sampling rate of one method.
 #[derive(Clone, Copy)]
-struct MethodRate {
+struct MethodSamplingRate {
     /// The number of calls that the next sample stands for.
     weight: u64,
     /// The number of samples in this period, and the sum of their weights.
@@ -22,9 +22,9 @@ struct MethodRate {
     estimated_calls: u64,
 }
 
-impl MethodRate {
-    fn new(weight: u64) -> MethodRate {
-        MethodRate {
+impl MethodSamplingRate {
+    fn new(weight: u64) -> MethodSamplingRate {
+        MethodSamplingRate {
             weight,
             samples: 0,
             estimated_calls: 0,
@@ -35,7 +35,7 @@ impl MethodRate {
 pub(super) struct CallSampler {
     /// The number of calls to skip before the next sample, by method.
     skips: [u32; Method::ALL.len()],
-    rates: [MethodRate; Method::ALL.len()],
+    rates: [MethodSamplingRate; Method::ALL.len()],
     period_start: Duration,
     /// The state of a xorshift generator; never 0.
     random: u64,
@@ -45,7 +45,7 @@ impl Default for CallSampler {
     fn default() -> CallSampler {
         CallSampler {
             skips: [0; Method::ALL.len()],
-            rates: [MethodRate::new(1); Method::ALL.len()],
+            rates: [MethodSamplingRate::new(1); Method::ALL.len()],
             period_start: Duration::ZERO,
             random: rand::random::<u64>() | 1,
         }
@@ -100,7 +100,7 @@ impl CallSampler {
         for method in 0..Method::ALL.len() {
             // With the same load again, this weight is doubled once and gives twice `SAMPLES_PER_RATE` samples.
             let weight = self.rates[method].estimated_calls / u64::from(3 * SAMPLES_PER_RATE);
-            self.rates[method] = MethodRate::new(weight.max(1));
+            self.rates[method] = MethodSamplingRate::new(weight.max(1));
             self.draw_skips(method);
         }
     }

@@ -1,6 +1,6 @@
 //! The JSON gateway: `POST /v3/…`, compatible with etcd's grpc-gateway.
 //!
-//! A request becomes a [local call](crate::net::LocalCall), whose [response](responder) is converted to JSON as it
+//! A request becomes a [local call](crate::net::InProcessGrpcCall), whose [response](responder) is converted to JSON as it
 //! arrives.
 
 mod responder;
@@ -14,11 +14,11 @@ use crate::api::method::Method;
 use crate::grpc::{Code, Status, parse_timeout};
 use crate::http::http1::Request;
 use crate::limits::GRPC_OVERHEAD_BYTES;
-use crate::net::{Exchange, LocalClient, Net, ParentRequest};
+use crate::net::{HttpExchangeId, InProcessGrpcClient, Net, OriginatingClientRequest};
 use crate::proto::json::{self, write_string};
 use crate::proto::schema::{self, Schema};
 use crate::reactor::serve;
-use responder::Responder;
+use responder::HttpResponseWriter;
 use std::time::Duration;
 
 /// The gateway's path prefix, and its deprecated alias.
@@ -31,7 +31,7 @@ const JSON: &str = "application/json";
 pub(super) fn handle(
     core: &mut ApiCore,
     net: &mut Net,
-    (exchange, allowed_origin): (Exchange, AllowedOrigin),
+    (exchange, allowed_origin): (HttpExchangeId, AllowedOrigin),
     request: &Request,
     path: &str,
     body: &[u8],
@@ -43,9 +43,13 @@ pub(super) fn handle(
     let connections = core.connections().ok_or_else(error::stopped);
     match parsed.and_then(|parsed| Ok((parsed, connections?))) {
         Ok((parsed, connections)) => serve::spawn(async move {
-            let client = LocalClient::new(connections.clone(), ParentRequest::Exchange(exchange), parsed.metadata);
+            let client = InProcessGrpcClient::new(
+                connections.clone(),
+                OriginatingClientRequest::Exchange(exchange),
+                parsed.metadata,
+            );
             let mut responder =
-                Responder::new(connections, exchange, allowed_origin, parsed.method.streams_responses());
+                HttpResponseWriter::new(connections, exchange, allowed_origin, parsed.method.streams_responses());
             let result = match client.begin(parsed.method.path(), parsed.timeout) {
                 Ok(call) => responder.forward(call, parsed.messages, parsed.response).await,
                 Err(status) => Err(status.into()),

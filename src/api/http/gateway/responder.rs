@@ -8,12 +8,12 @@
 use super::{JSON, error_response, http_status, ok_response, status_json};
 use crate::api::core::ApiCore;
 use crate::api::http::response::{AllowedOrigin, Response, respond, start};
-use crate::api::read::memory::{MemoryGrant, ReserveResult};
+use crate::api::read::memory::{MemoryReserveResult, ReadMemoryReservation};
 use crate::grpc::{Code, Status};
 use crate::http::http1::ResponseError;
 use crate::limits::{API_MEMORY_POLL, API_PART_BYTES, JSON_BUFFER_WAIT};
-use crate::net::{Connections, Exchange, LocalCall, LocalEvent};
-use crate::proto::json::Writer;
+use crate::net::{Connections, HttpExchangeId, InProcessGrpcCall, InProcessResponsePart};
+use crate::proto::json::ProtoToJsonWriter;
 use crate::proto::schema::Schema;
 use crate::reactor::serve;
 use bytes::Bytes;
@@ -56,11 +56,11 @@ pub(super) trait JsonSink {
     /// Converts the next response message of `call` to JSON and writes it. The message is `left` bytes long.
     async fn write(
         &mut self,
-        call: &mut LocalCall<ApiCore>,
+        call: &mut InProcessGrpcCall<ApiCore>,
         schema: &'static Schema,
         mut left: usize,
     ) -> Result<(), StreamError> {
-        let mut writer = Writer::new(schema, self.out());
+        let mut writer = ProtoToJsonWriter::new(schema, self.out());
         let mut is_partly_sent = false;
         while left > 0 {
             let part = match next_part(call).await {
@@ -93,9 +93,9 @@ pub(super) trait JsonSink {
 }
 
 /// An HTTP response in progress.
-pub(super) struct Responder {
+pub(super) struct HttpResponseWriter {
     connections: Connections<ApiCore>,
-    exchange: Exchange,
+    exchange: HttpExchangeId,
     allowed_origin: AllowedOrigin,
     is_stream: bool,
     /// JSON text that has not been sent yet.
@@ -103,14 +103,14 @@ pub(super) struct Responder {
     has_started: bool,
 }
 
-impl Responder {
+impl HttpResponseWriter {
     pub fn new(
         connections: Connections<ApiCore>,
-        exchange: Exchange,
+        exchange: HttpExchangeId,
         allowed_origin: AllowedOrigin,
         is_stream: bool,
-    ) -> Responder {
-        Responder {
+    ) -> HttpResponseWriter {
+        HttpResponseWriter {
             connections,
             exchange,
             allowed_origin,
@@ -124,7 +124,7 @@ impl Responder {
     /// response is left for `end`.
     pub async fn forward(
         &mut self,
-        mut call: LocalCall<ApiCore>,
+        mut call: InProcessGrpcCall<ApiCore>,
         messages: Vec<Vec<u8>>,
         schema: &'static Schema,
     ) -> Result<(), StreamError> {
@@ -144,11 +144,13 @@ impl Responder {
                 continue;
             };
             match event {
-                LocalEvent::Message(length) if self.is_stream => self.send_line(&mut call, schema, length).await?,
-                LocalEvent::Message(length) => self.write(&mut call, schema, length).await?,
-                LocalEvent::Part(_) => return Err(truncated().into()),
-                LocalEvent::End(status) if status == Status::OK => return Ok(()),
-                LocalEvent::End(status) => return Err(status.into()),
+                InProcessResponsePart::Message(length) if self.is_stream => {
+                    self.send_line(&mut call, schema, length).await?
+                }
+                InProcessResponsePart::Message(length) => self.write(&mut call, schema, length).await?,
+                InProcessResponsePart::Part(_) => return Err(truncated().into()),
+                InProcessResponsePart::End(status) if status == Status::OK => return Ok(()),
+                InProcessResponsePart::End(status) => return Err(status.into()),
             }
         }
     }
@@ -156,7 +158,7 @@ impl Responder {
     /// Sends a message of a gRPC stream as one line of JSON.
     async fn send_line(
         &mut self,
-        call: &mut LocalCall<ApiCore>,
+        call: &mut InProcessGrpcCall<ApiCore>,
         schema: &'static Schema,
         length: usize,
     ) -> Result<(), StreamError> {
@@ -230,7 +232,7 @@ impl Responder {
     }
 }
 
-impl JsonSink for Responder {
+impl JsonSink for HttpResponseWriter {
     fn out(&mut self) -> &mut String {
         &mut self.out
     }
@@ -252,7 +254,7 @@ async fn write_line(
     mut take: impl AsyncFnMut(&str) -> Result<(), StreamError>,
 ) -> Result<(), StreamError> {
     let mut text = String::from(LINE_START);
-    let mut writer = Writer::new(schema, &mut text);
+    let mut writer = ProtoToJsonWriter::new(schema, &mut text);
     for (number, piece) in message.chunks(API_PART_BYTES).enumerate() {
         if number > 0 {
             take(&text).await?;
@@ -268,27 +270,27 @@ async fn write_line(
 }
 
 /// Waits a bounded time for memory to buffer a message. Returns whether it was reserved.
-async fn reserve(grant: &mut MemoryGrant, bytes: usize) -> bool {
+async fn reserve(grant: &mut ReadMemoryReservation, bytes: usize) -> bool {
     let deadline = Instant::now() + JSON_BUFFER_WAIT;
     loop {
         match grant.grow(bytes) {
-            ReserveResult::Busy if Instant::now() < deadline => serve::sleep(API_MEMORY_POLL).await,
-            grown => return grown == ReserveResult::Granted,
+            MemoryReserveResult::Busy if Instant::now() < deadline => serve::sleep(API_MEMORY_POLL).await,
+            grown => return grown == MemoryReserveResult::Granted,
         }
     }
 }
 
 /// The next part of the gRPC response message that is being received.
-async fn next_part(call: &mut LocalCall<ApiCore>) -> Result<Bytes, Status> {
+async fn next_part(call: &mut InProcessGrpcCall<ApiCore>) -> Result<Bytes, Status> {
     match call.next().await {
-        LocalEvent::Part(part) => Ok(part),
-        LocalEvent::End(status) if status != Status::OK => Err(status),
-        LocalEvent::End(_) | LocalEvent::Message(_) => Err(truncated()),
+        InProcessResponsePart::Part(part) => Ok(part),
+        InProcessResponsePart::End(status) if status != Status::OK => Err(status),
+        InProcessResponsePart::End(_) | InProcessResponsePart::Message(_) => Err(truncated()),
     }
 }
 
 /// Waits until the client has read enough of the response.
-pub(super) async fn drained(connections: &Connections<ApiCore>, exchange: Exchange) {
+pub(super) async fn drained(connections: &Connections<ApiCore>, exchange: HttpExchangeId) {
     while let Some(drained) = connections.with(|_, net| net.response_drained(exchange)) {
         drained.notified().await;
     }

@@ -9,7 +9,10 @@ use crate::api::http::response::{AllowedOrigin, Response, respond};
 use crate::api::method::Method;
 use crate::grpc::Status;
 use crate::http::http1::Request;
-use crate::net::{Connections, Exchange, LocalCall, LocalClient, LocalEvent, Net, ParentRequest};
+use crate::net::{
+    Connections, HttpExchangeId, InProcessGrpcCall, InProcessGrpcClient, InProcessResponsePart, Net,
+    OriginatingClientRequest,
+};
 use crate::proto::schema::Schema;
 use crate::reactor::serve::{self, Notify};
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -38,7 +41,7 @@ pub(super) fn is_upgrade(request: &Request) -> bool {
 pub(super) fn handle(
     core: &mut ApiCore,
     net: &mut Net,
-    (exchange, allowed_origin): (Exchange, AllowedOrigin),
+    (exchange, allowed_origin): (HttpExchangeId, AllowedOrigin),
     request: &Request,
     path: &str,
 ) {
@@ -92,7 +95,7 @@ pub(super) fn handle(
     serve::spawn(async move {
         let mut socket = UpgradedConnection::new(connections.clone(), exchange, readable, message_max);
         socket.is_stream = is_stream;
-        let client = LocalClient::new(connections, ParentRequest::Exchange(exchange), metadata);
+        let client = InProcessGrpcClient::new(connections, OriginatingClientRequest::Exchange(exchange), metadata);
         let begun = begun.and_then(|(method, schemas)| Ok((client.begin(method.path(), None)?, method, schemas)));
         let result = match begun {
             Ok((call, method, schemas)) => socket.serve(call, method, schemas).await,
@@ -118,7 +121,7 @@ fn listed<'r>(request: &'r Request, name: &str) -> impl Iterator<Item = &'r [u8]
 /// An HTTP connection that was upgraded to WebSocket.
 struct UpgradedConnection {
     connections: Connections<ApiCore>,
-    exchange: Exchange,
+    exchange: HttpExchangeId,
     /// Notified when bytes arrive or the client disconnects.
     readable: Rc<Notify>,
     context: WebSocketContext,
@@ -161,7 +164,12 @@ impl Write for SocketBuffers {
 }
 
 impl UpgradedConnection {
-    fn new(connections: Connections<ApiCore>, exchange: Exchange, readable: Rc<Notify>, message_max: usize) -> Self {
+    fn new(
+        connections: Connections<ApiCore>,
+        exchange: HttpExchangeId,
+        readable: Rc<Notify>,
+        message_max: usize,
+    ) -> Self {
         let config = WebSocketConfig::default()
             .read_buffer_size(BUFFER_BYTES)
             .write_buffer_size(0)
@@ -183,7 +191,7 @@ impl UpgradedConnection {
     /// Relays messages between the WebSocket and the call until either closes.
     async fn serve(
         &mut self,
-        mut call: LocalCall<ApiCore>,
+        mut call: InProcessGrpcCall<ApiCore>,
         method: Method,
         (request_schema, response): (&'static Schema, &'static Schema),
     ) -> Result<(), StreamError> {
@@ -194,10 +202,10 @@ impl UpgradedConnection {
             let event = call.try_next();
             let is_idle = event.is_none();
             match event {
-                Some(LocalEvent::Message(length)) => self.send_message(&mut call, response, length).await?,
-                Some(LocalEvent::End(status)) if status == Status::OK => return Ok(()),
-                Some(LocalEvent::End(status)) => return Err(status.into()),
-                Some(LocalEvent::Part(_)) | None => {}
+                Some(InProcessResponsePart::Message(length)) => self.send_message(&mut call, response, length).await?,
+                Some(InProcessResponsePart::End(status)) if status == Status::OK => return Ok(()),
+                Some(InProcessResponsePart::End(status)) => return Err(status.into()),
+                Some(InProcessResponsePart::Part(_)) | None => {}
             }
             while let Some(message) = waiting.front() {
                 if !call.try_send(message, method.is_unary()) {
@@ -231,7 +239,7 @@ impl UpgradedConnection {
     }
 
     /// Sends the only request of a server-streaming call.
-    async fn send_last(&self, call: &mut LocalCall<ApiCore>, waiting: &mut VecDeque<Bytes>) {
+    async fn send_last(&self, call: &mut InProcessGrpcCall<ApiCore>, waiting: &mut VecDeque<Bytes>) {
         for message in waiting.drain(..) {
             call.send(message, false).await;
         }
@@ -270,7 +278,7 @@ impl UpgradedConnection {
     /// Sends one response message.
     async fn send_message(
         &mut self,
-        call: &mut LocalCall<ApiCore>,
+        call: &mut InProcessGrpcCall<ApiCore>,
         schema: &'static Schema,
         length: usize,
     ) -> Result<(), StreamError> {

@@ -1,15 +1,15 @@
 //! The metrics of `--metrics-prefixes` and `--audit-log`. They are exported only if those flags are set.
 
-use crate::api::core::Settings;
+use crate::api::core::ApiServerSettings;
 use crate::metrics::Kind::Counter;
-use crate::metrics::{Cell, MetricsText, PrefixCounters, PrefixMetrics};
+use crate::metrics::{Cell, KeyPrefixCounters, KeyPrefixMetrics, MetricsText};
 use crate::proto::keys::printable;
 use std::sync::atomic::Ordering;
 
 /// The value of the metric label `prefix` for all keys whose prefix has no series of its own.
 const OTHER: &str = "(other)";
 
-pub(super) fn put(text: &mut MetricsText, settings: &Settings) {
+pub(super) fn put(text: &mut MetricsText, settings: &ApiServerSettings) {
     if let Some(metrics) = &settings.prefix_metrics {
         put_prefixes(text, metrics);
     }
@@ -27,8 +27,8 @@ pub(super) fn put(text: &mut MetricsText, settings: &Settings) {
     }
 }
 
-fn put_prefixes(text: &mut MetricsText, metrics: &PrefixMetrics) {
-    let mut family = |name, help, counter: fn(&PrefixCounters) -> &Cell, per_unit: f64| {
+fn put_prefixes(text: &mut MetricsText, metrics: &KeyPrefixMetrics) {
+    let mut family = |name, help, counter: fn(&KeyPrefixCounters) -> &Cell, per_unit: f64| {
         text.family(name, Counter, help);
         for (prefix, method, sum) in metrics.sums(counter) {
             let prefix = prefix.map_or(OTHER.to_string(), printable);

@@ -18,7 +18,7 @@ use crate::api::core::ApiCore;
 use crate::api::method::Method;
 use crate::config::feature_gates::FeatureGates;
 use crate::log_core::mailbox::messages::Status;
-use crate::metrics::Kind::{Counter, Gauge, Histogram};
+use crate::metrics::MetricType::{Counter, Gauge, Histogram};
 use crate::metrics::{self, CoreMetrics, MetricsText, Registry, SharedHistogram};
 use crate::proto::etcdserverpb::AlarmType;
 use crate::proto::interval::RangeEnd;
@@ -317,7 +317,7 @@ fn put_operations(text: &mut MetricsText, status: &Status, registry: &Registry) 
     }
 }
 
-fn put_numbers(text: &mut MetricsText, numbers: &[(&'static str, metrics::Kind, &str, f64)]) {
+fn put_numbers(text: &mut MetricsText, numbers: &[(&'static str, metrics::MetricType, &str, f64)]) {
     for (name, kind, help, value) in numbers {
         text.single(name, *kind, help, *value);
     }

@@ -1,14 +1,14 @@
 //! Per-peer network metrics. A single-node cluster has none.
 
-use crate::metrics::Kind::{self, Counter, Gauge, Histogram};
+use crate::metrics::MetricType::{self, Counter, Gauge, Histogram};
 use crate::metrics::{Cell, MetricsText, SharedHistogram};
-use crate::peers::transport::counters::{Counters, PeerCounters, SnapshotCounters};
+use crate::peers::transport::counters::{PeerCounters, SnapshotCounters, TransportMetrics};
 
 /// Selects one counter of a peer.
 type CounterSelector = fn(&PeerCounters) -> &Cell;
 
 /// A snapshot metric: name and help text, kind, and selector.
-type SnapshotMetric = (NameAndHelp, Kind, fn(&SnapshotCounters) -> &Cell);
+type SnapshotMetric = (NameAndHelp, MetricType, fn(&SnapshotCounters) -> &Cell);
 
 /// The labels that hold the peer's id.
 const TO: &str = "To";
@@ -98,7 +98,7 @@ const DIRECTIONS: [SnapshotMetrics; 2] = [
 ];
 
 /// Writes all peer metrics. `local` is this member's id.
-pub(super) fn put(text: &mut MetricsText, local: u64, counters: &Counters) {
+pub(super) fn put(text: &mut MetricsText, local: u64, counters: &TransportMetrics) {
     let local = format!("{local:x}");
     let peers: Vec<_> = counters.iter().map(|(id, peer)| (format!("{id:x}"), peer)).collect();
     text.family(
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    fn page(counters: &Counters) -> String {
+    fn page(counters: &TransportMetrics) -> String {
         let mut text = MetricsText::default();
         put(&mut text, 0xa, counters);
         text.finish()
@@ -179,12 +179,12 @@ mod tests {
 
     #[test]
     fn single_node_has_no_peer_series() {
-        assert_eq!(page(&Counters::default()), "");
+        assert_eq!(page(&TransportMetrics::default()), "");
     }
 
     #[test]
     fn every_peer_has_its_own_series() {
-        let counters = Counters::default();
+        let counters = TransportMetrics::default();
         counters.of(0xb).sent_bytes.add(7);
         counters.of(0xb).active.set(1);
         counters.of(0xc).received_failures.add(2);

@@ -1,9 +1,9 @@
 //! etcd metrics that ringd does not measure. They are exported as 0, so that existing dashboards and alerts find them.
 
-use crate::metrics::Kind::{self, Counter, Gauge, Histogram};
+use crate::metrics::MetricType::{self, Counter, Gauge, Histogram};
 use crate::metrics::{Buckets, MetricsText, exponential};
 
-const NUMBERS: &[(&str, Kind, &str, f64)] = &[
+const NUMBERS: &[(&str, MetricType, &str, f64)] = &[
     (
         "etcd_debugging_store_expires_total",
         Counter,

@@ -3,7 +3,7 @@
 use crate::api::core::ApiCore;
 use crate::log_core::mailbox::messages::Status;
 use crate::log_core::memory::MemoryUse;
-use crate::metrics::Kind::{self, Counter, Gauge, Histogram};
+use crate::metrics::MetricType::{self, Counter, Gauge, Histogram};
 use crate::metrics::{CoreMetrics, MetricsText};
 use crate::pages::CacheUsage;
 use crate::reactor::activity::{MailboxGauge, ThreadStats};
@@ -67,7 +67,7 @@ fn put_cores(text: &mut MetricsText, activities: &ThreadStats) {
 type MailboxSelector = fn(&MailboxGauge) -> u64;
 
 fn put_mailboxes(text: &mut MetricsText, mailboxes: &[MailboxGauge]) {
-    let families: [(&str, Kind, &str, MailboxSelector); 2] = [
+    let families: [(&str, MetricType, &str, MailboxSelector); 2] = [
         (
             "ringd_mailbox_messages",
             Gauge,

@@ -2,7 +2,7 @@
 //! release that reserved no space for tombstones.
 
 use super::*;
-use crate::io::faulty::{Fault, FaultyDisk};
+use crate::io::faulty::{DiskFaultRule, FaultyDisk};
 use crate::limits::overload::APPLY_STALL;
 
 const KEYS: usize = 4000;
@@ -32,8 +32,8 @@ fn delete(key: String, range_end: &str) -> InternalRaftRequest {
     }
 }
 
-fn page_file_fault(errno: i32) -> Fault {
-    Fault {
+fn page_file_fault(errno: i32) -> DiskFaultRule {
+    DiskFaultRule {
         operation: "write",
         path: "db.ringd".to_string(),
         skip: 0,
@@ -42,8 +42,8 @@ fn page_file_fault(errno: i32) -> Fault {
     }
 }
 
-fn stored() -> Harness<FaultyDisk> {
-    let mut harness = Harness::start(FaultyDisk::new(1), tight());
+fn stored() -> RaftLoopHarness<FaultyDisk> {
+    let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), tight());
     for number in 0..KEYS {
         harness.put(&key(number), b"value");
     }
@@ -62,7 +62,10 @@ fn deletions_and_a_compaction_are_applied_while_checkpoints_lack_space() {
     let accepted = (0..KEYS).take_while(|number| harness.request(delete(key(*number), ""), 0).is_ok());
     let accepted = accepted.count();
     assert!((200..500).contains(&accepted), "{accepted} deletions were accepted");
-    assert_eq!(harness.request(delete(key(0), ""), 0).err(), Some(DropReason::NoSpace));
+    assert_eq!(
+        harness.request(delete(key(0), ""), 0).err(),
+        Some(RequestDropReason::NoSpace)
+    );
     harness.compact().unwrap().result.unwrap();
 }
 
@@ -95,7 +98,7 @@ fn tombstones_that_exceed_the_reserve_are_omitted_after_a_restart_and_a_compacti
 #[test]
 fn a_checkpoint_that_keeps_failing_is_a_stall_once_writes_have_waited_a_minute() {
     let mut harness = stored().restart(tight());
-    harness.disk.add_fault(Fault {
+    harness.disk.add_fault(DiskFaultRule {
         operation: "read",
         ..page_file_fault(libc::EIO)
     });
@@ -125,7 +128,7 @@ fn a_checkpoint_that_keeps_failing_is_a_stall_once_writes_have_waited_a_minute()
 
 #[test]
 fn a_store_of_nothing_but_tombstones_accepts_the_put_that_a_compaction_needs() {
-    let small_put = |harness: &mut Harness<FaultyDisk>| {
+    let small_put = |harness: &mut RaftLoopHarness<FaultyDisk>| {
         let put = Some(PutRequest {
             key: "small".into(),
             ..Default::default()

@@ -2,12 +2,12 @@
 
 use super::rules::{PAGE_FILE, frugal, put_all, tear_meta};
 use super::*;
-use crate::io::faulty::{Fault, FaultyDisk};
+use crate::io::faulty::{DiskFaultRule, FaultyDisk};
 use crate::logged::logged;
 
 #[test]
 fn fallback_from_a_torn_meta_page_is_logged() {
-    let mut harness = Harness::start(FaultyDisk::new(6), frugal());
+    let mut harness = RaftLoopHarness::start(FaultyDisk::new(6), frugal());
     put_all(&mut harness, 0..100);
     let logs = [0, 1].map(|slot| {
         logged(|| {
@@ -26,7 +26,7 @@ fn fallback_from_a_torn_meta_page_is_logged() {
 fn file_system_without_hole_punching_is_logged_once() {
     let mut disk = FaultyDisk::new(7);
     for operation in ["allocate", "punch hole", "truncate"] {
-        disk.add_fault(Fault {
+        disk.add_fault(DiskFaultRule {
             operation,
             path: PAGE_FILE.to_string(),
             skip: 0,
@@ -34,6 +34,6 @@ fn file_system_without_hole_punching_is_logged_once() {
             errno: libc::EOPNOTSUPP,
         });
     }
-    let log = logged(|| put_all(&mut Harness::start(disk, frugal()), 0..300));
+    let log = logged(|| put_all(&mut RaftLoopHarness::start(disk, frugal()), 0..300));
     assert_eq!(log.matches("disabling space release").count(), 1, "{log}");
 }

@@ -1,7 +1,7 @@
 //! The log core stays within its memory limits.
 
 use super::*;
-use crate::io::disk::{Completion, Operation};
+use crate::io::disk::{DiskCompletion, Operation};
 use crate::limits::{APPLY_SLICE_BYTES, CHECKPOINT_INTERVAL, LOADER_READS};
 use std::collections::HashSet;
 
@@ -16,7 +16,7 @@ fn put(key: &str, value: usize) -> InternalRaftRequest {
     }
 }
 
-fn propose(harness: &mut Harness, token: u64, request: &InternalRaftRequest, quota_bytes: usize) {
+fn propose(harness: &mut RaftLoopHarness, token: u64, request: &InternalRaftRequest, quota_bytes: usize) {
     let payload = request.encode_to_vec().into();
     let request = Request::Propose {
         token,
@@ -39,7 +39,7 @@ fn applied(replies: &[Reply]) -> usize {
 fn apply_waits_when_too_much_is_not_stored() {
     let mut boot = boot();
     (boot.options.memory.checkpoint_at, boot.options.memory.unstored_max) = (1 << 30, 10_000);
-    let mut harness = Harness::new(boot);
+    let mut harness = RaftLoopHarness::new(boot);
     for token in 1..=9 {
         propose(&mut harness, token, &put(&format!("key {token}"), 4000), 1);
     }
@@ -69,7 +69,7 @@ fn apply_waits_when_too_much_is_not_stored() {
 fn a_commit_is_as_slow_as_its_last_write() {
     let turn = Duration::from_millis(10);
     for slow in [false, true] {
-        let mut harness = Harness::new(boot());
+        let mut harness = RaftLoopHarness::new(boot());
         for key in 0..300 {
             harness.put(&format!("key {key}"), &[b'v'; 100_000]);
         }
@@ -96,9 +96,9 @@ fn a_commit_is_as_slow_as_its_last_write() {
 /// An early checkpoint happens once per request.
 #[test]
 fn requested_checkpoint_stores_changes_early() {
-    let mut harness = Harness::new(boot());
+    let mut harness = RaftLoopHarness::new(boot());
     harness.settle();
-    let stored = |harness: &Harness| harness.core.pages().root().fields().revision;
+    let stored = |harness: &RaftLoopHarness| harness.core.pages().root().fields().revision;
     harness.put("key", b"value");
     harness.settle();
     assert_eq!(stored(&harness), 0);
@@ -146,7 +146,7 @@ fn ignore_value_puts_count_their_record_size() {
         (memory.checkpoint_at, memory.unstored_max) = (checkpoint_at, 10_000);
         boot
     };
-    let mut harness = Harness::new(small(1 << 30));
+    let mut harness = RaftLoopHarness::new(small(1 << 30));
     harness.put("key", &[b'v'; VALUE]);
     harness.now += CHECKPOINT_INTERVAL;
     harness.settle();
@@ -173,14 +173,14 @@ fn ignore_value_puts_count_their_record_size() {
 fn transaction_of_ignore_value_puts_is_applied_in_slices() {
     const VALUE: usize = 1 << 20;
     const KEYS: usize = 24;
-    let mut harness = Harness::new(boot());
+    let mut harness = RaftLoopHarness::new(boot());
     let key = |number: usize| format!("key{number:02}");
     for number in 0..KEYS {
         harness.apply(put(&key(number), VALUE));
     }
     harness.now += CHECKPOINT_INTERVAL;
     harness.settle();
-    let appended = |harness: &Harness| harness.core.state().window().appended_bytes();
+    let appended = |harness: &RaftLoopHarness| harness.core.state().window().appended_bytes();
     let begun = appended(&harness);
     let request = keep_all((0..KEYS).map(key));
     assert!(request.encoded_len() < 1000);
@@ -211,7 +211,7 @@ fn transaction_of_ignore_value_puts_is_applied_in_slices() {
 #[test]
 fn ignore_value_puts_are_batched_by_record_size() {
     const VALUE: usize = 1 << 20;
-    let mut harness = Harness::new(boot());
+    let mut harness = RaftLoopHarness::new(boot());
     harness.put("key", &vec![b'v'; VALUE]);
     harness.now += CHECKPOINT_INTERVAL;
     harness.settle();
@@ -245,14 +245,14 @@ fn ignore_value_puts_are_batched_by_record_size() {
 fn ignore_value_puts_count_toward_the_quota() {
     let mut boot = boot();
     boot.options.quota_bytes = Some(8 << 20);
-    let mut harness = Harness::new(boot);
+    let mut harness = RaftLoopHarness::new(boot);
     harness.put("key", &vec![b'v'; 1 << 20]);
     let mut taken = 0;
     let refused = |reply: &Reply| {
         matches!(
             reply,
             Reply::Dropped {
-                reason: DropReason::NoSpace,
+                reason: RequestDropReason::NoSpace,
                 ..
             }
         )
@@ -275,7 +275,7 @@ fn ignore_value_puts_count_toward_the_quota() {
 fn an_index_that_fills_its_share_refuses_what_adds_to_it() {
     let mut boot = boot();
     boot.options.memory.index_max = 30_000;
-    let mut harness = Harness::new(boot);
+    let mut harness = RaftLoopHarness::new(boot);
     let mut added = 0;
     let refused = loop {
         propose(
@@ -296,7 +296,7 @@ fn an_index_that_fills_its_share_refuses_what_adds_to_it() {
         matches!(
             reply,
             Reply::Dropped {
-                reason: DropReason::NoSpace,
+                reason: RequestDropReason::NoSpace,
                 ..
             }
         )
@@ -319,7 +319,7 @@ fn an_index_that_fills_its_share_refuses_what_adds_to_it() {
 fn pending_proposals_are_bounded_but_one_is_always_accepted() {
     let mut boot = boot();
     boot.options.memory.pending_max = 1000;
-    let mut harness = Harness::new(boot);
+    let mut harness = RaftLoopHarness::new(boot);
     for token in 1..=3 {
         propose(
             &mut harness,
@@ -333,7 +333,7 @@ fn pending_proposals_are_bounded_but_one_is_always_accepted() {
         matches!(
             reply,
             Reply::Dropped {
-                reason: DropReason::TooManyRequests,
+                reason: RequestDropReason::TooManyRequests,
                 ..
             }
         )
@@ -350,7 +350,7 @@ fn a_compare_of_all_values_holds_none_of_them() {
     const VALUE: usize = 100_000;
     let mut boot = boot();
     boot.options.memory.window = 1;
-    let mut harness = Harness::new(boot);
+    let mut harness = RaftLoopHarness::new(boot);
     for key in 0..KEYS {
         harness.apply(put(&format!("key{key:03}"), VALUE));
     }
@@ -411,13 +411,13 @@ fn a_compare_of_all_values_holds_none_of_them() {
 
 /// A disk that counts the reads submitted between two polls.
 #[derive(Default)]
-struct ReadCounter {
+struct ReadCountingDisk {
     disk: MemoryDisk,
     batch: usize,
     most: usize,
 }
 
-impl Disk for ReadCounter {
+impl Disk for ReadCountingDisk {
     fn submit(&mut self, token: u64, operation: Operation) {
         if matches!(operation, Operation::Read { .. }) {
             self.batch += 1;
@@ -426,12 +426,12 @@ impl Disk for ReadCounter {
         self.disk.submit(token, operation);
     }
 
-    fn poll(&mut self, completions: &mut Vec<Completion>) {
+    fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
         self.batch = 0;
         self.disk.poll(completions);
     }
 
-    fn wait(&mut self, completions: &mut Vec<Completion>) {
+    fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         self.batch = 0;
         self.disk.wait(completions);
     }
@@ -446,7 +446,7 @@ fn records_for_a_compare_are_read_in_batches() {
     for (cache, batch) in [(8 << 20, LOADER_READS as usize..=LOADER_READS as usize), (1, 1..=1)] {
         let mut boot = boot();
         (boot.options.memory.window, boot.options.memory.cache) = (1, cache);
-        let mut harness = Harness::start(ReadCounter::default(), boot);
+        let mut harness = RaftLoopHarness::start(ReadCountingDisk::default(), boot);
         for key in 0..KEYS {
             harness.apply(put(&format!("key{key:03}"), VALUE));
         }

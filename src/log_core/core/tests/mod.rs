@@ -16,9 +16,9 @@ use crate::consensus::replica::{Identity, ReplicaOptions};
 use crate::io::disk::{Disk, Operation};
 use crate::io::memory::MemoryDisk;
 use crate::log_core::boot::{BootOptions, start};
-use crate::log_core::mailbox::messages::{DropReason, Reply, Request};
+use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use crate::log_core::memory::MemoryLimits;
-use crate::mvcc::readers::Readers;
+use crate::mvcc::readers::ActiveReadRevisions;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest, RequestOp,
@@ -88,7 +88,7 @@ fn boot() -> BootOptions {
         member: member(7),
         initial_tick_advance: 0,
         cluster_version: "3.7.0".into(),
-        readers: Readers::new(1),
+        readers: ActiveReadRevisions::new(1),
     }
 }
 
@@ -102,7 +102,7 @@ fn member(id: u64) -> Member {
 }
 
 /// A log core, its disk and its clock.
-struct Harness<D = MemoryDisk> {
+struct RaftLoopHarness<D = MemoryDisk> {
     core: LogCore,
     disk: D,
     now: Duration,
@@ -111,16 +111,16 @@ struct Harness<D = MemoryDisk> {
     is_stalled: bool,
 }
 
-impl Harness {
-    fn new(boot: BootOptions) -> Harness {
-        Harness::start(MemoryDisk::new(), boot)
+impl RaftLoopHarness {
+    fn new(boot: BootOptions) -> RaftLoopHarness {
+        RaftLoopHarness::start(MemoryDisk::new(), boot)
     }
 }
 
-impl<D: Disk> Harness<D> {
-    fn start(mut disk: D, boot: BootOptions) -> Harness<D> {
+impl<D: Disk> RaftLoopHarness<D> {
+    fn start(mut disk: D, boot: BootOptions) -> RaftLoopHarness<D> {
         let core = start(&mut disk, boot, || Duration::ZERO).unwrap();
-        Harness {
+        RaftLoopHarness {
             core,
             disk,
             now: Duration::ZERO,
@@ -129,8 +129,8 @@ impl<D: Disk> Harness<D> {
         }
     }
 
-    fn restart(self, boot: BootOptions) -> Harness<D> {
-        Harness::start(self.disk, boot)
+    fn restart(self, boot: BootOptions) -> RaftLoopHarness<D> {
+        RaftLoopHarness::start(self.disk, boot)
     }
 
     /// Runs the loop until it is idle, without advancing time. Returns the replies.
@@ -209,7 +209,7 @@ impl<D: Disk> Harness<D> {
 
 #[test]
 fn puts_are_applied_published_and_survive_a_restart() {
-    let mut harness = Harness::new(boot());
+    let mut harness = RaftLoopHarness::new(boot());
     assert_eq!(harness.put("a", b"1"), 2);
     assert_eq!(harness.put("b", b"2"), 3);
     assert_eq!(harness.put("a", b"3"), 4);
@@ -225,7 +225,7 @@ fn puts_are_applied_published_and_survive_a_restart() {
 /// value that is only in the page store.
 #[test]
 fn checkpointed_state_survives_a_restart() {
-    let mut harness = Harness::new(boot());
+    let mut harness = RaftLoopHarness::new(boot());
     let value = vec![b'v'; 100_000];
     for round in 0..600 {
         harness.put(&format!("key{}", round % 50), &value);
@@ -273,7 +273,7 @@ fn checkpointed_state_survives_a_restart() {
 
 #[test]
 fn compaction_removes_history_from_window_and_page_store() {
-    let mut harness = Harness::new(boot());
+    let mut harness = RaftLoopHarness::new(boot());
     for round in 0..200 {
         harness.put(&format!("key{}", round % 10), b"value");
     }
@@ -307,7 +307,7 @@ fn compaction_removes_history_from_window_and_page_store() {
 /// A checkpoint that becomes durable while an entry is partly applied must not publish half of that entry.
 #[test]
 fn checkpoint_commits_during_a_large_entry() {
-    let mut harness = Harness::new(boot());
+    let mut harness = RaftLoopHarness::new(boot());
     for transaction in 0..100 {
         let puts = (0..100).map(|key| RequestOp {
             request: Some(request_op::Request::RequestPut(PutRequest {
@@ -380,7 +380,7 @@ fn checkpoint_commits_during_a_large_entry() {
 fn a_full_quota_raises_nospace_and_refuses_writes() {
     let mut boot = boot();
     boot.options.quota_bytes = Some(1);
-    let mut harness = Harness::new(boot);
+    let mut harness = RaftLoopHarness::new(boot);
     let put = PutRequest {
         key: "k".into(),
         ..Default::default()
@@ -407,7 +407,7 @@ fn a_full_quota_raises_nospace_and_refuses_writes() {
             reply,
             Reply::Dropped {
                 token: 1,
-                reason: DropReason::NoSpace
+                reason: RequestDropReason::NoSpace
             }
         )
     };
@@ -471,7 +471,7 @@ fn overwrite(disk: &mut impl Disk, file: crate::io::disk::FileId, bytes: &[u8]) 
 #[test]
 fn guard_file_is_written_and_etcd_directories_are_untouched() {
     let guard = "/data/member/snap/db";
-    let mut harness = Harness::new(boot());
+    let mut harness = RaftLoopHarness::new(boot());
     harness.put("a", b"1");
     assert!(
         files(&harness.disk)
@@ -484,7 +484,7 @@ fn guard_file_is_written_and_etcd_directories_are_untouched() {
     let mut harness = harness.restart(boot());
     assert!(files(&harness.disk).iter().any(|(name, _)| name == guard));
     harness.settle();
-    let Harness { core, mut disk, .. } = harness;
+    let RaftLoopHarness { core, mut disk, .. } = harness;
     drop(core);
     for path in ["/data/member/snap/db.ringd", guard] {
         if path == guard {
@@ -510,12 +510,12 @@ fn guard_file_is_written_and_etcd_directories_are_untouched() {
 fn leader_runs_auto_compaction() {
     let mut options = boot();
     options.options.auto_compaction = AutoCompaction::Revision(2);
-    let mut harness = Harness::new(options);
+    let mut harness = RaftLoopHarness::new(options);
     harness.settle();
     for value in 0..10u8 {
         harness.put("a", &[value]);
     }
-    let compacted = |harness: &Harness| harness.core.state().readable().compact_revision;
+    let compacted = |harness: &RaftLoopHarness| harness.core.state().readable().compact_revision;
     assert_eq!(compacted(&harness), -1);
     harness.now = Duration::from_secs(301);
     harness.settle();

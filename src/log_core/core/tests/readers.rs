@@ -1,25 +1,25 @@
 //! Compaction concurrent with reads of the revisions that it would remove.
 
 use super::*;
-use crate::mvcc::readers::RevisionHold;
+use crate::mvcc::readers::CompactionGuard;
 use crate::proto::etcdserverpb::RangeRequest;
-use crate::state::outcome::{OperationOutcome, RangeOutcome};
+use crate::state::outcome::{RangeOutcome, TxnOperationOutcome};
 
 /// How many versions of the one key each test has: main revisions 2 to 11.
 const VERSIONS: i64 = 10;
 
 /// A log core with several versions of one key, and its reader registry.
-fn harness_with_history() -> (Harness, Readers) {
+fn harness_with_history() -> (RaftLoopHarness, ActiveReadRevisions) {
     let boot = boot();
     let readers = boot.readers.clone();
-    let mut harness = Harness::new(boot);
+    let mut harness = RaftLoopHarness::new(boot);
     for version in 0..VERSIONS {
         assert_eq!(harness.put("key", b"value"), 2 + version);
     }
     (harness, readers)
 }
 
-impl Harness {
+impl RaftLoopHarness {
     /// Proposes a request without waiting for the reply.
     fn propose(&mut self, request: &InternalRaftRequest) -> u64 {
         self.next_token += 1;
@@ -90,7 +90,7 @@ fn range_in_txn(revision: i64) -> InternalRaftRequest {
 }
 
 /// A reply's hold against compaction, and the revision at which the reply's range will be read.
-fn late_range(replies: Vec<Reply>, wanted: u64) -> (Option<RevisionHold>, i64) {
+fn late_range(replies: Vec<Reply>, wanted: u64) -> (Option<CompactionGuard>, i64) {
     let answer = replies.into_iter().find_map(|reply| match reply {
         Reply::Applied {
             token, outcome, hold, ..
@@ -101,7 +101,7 @@ fn late_range(replies: Vec<Reply>, wanted: u64) -> (Option<RevisionHold>, i64) {
     let Ok(ApplyResponse::Txn(txn)) = outcome.result else {
         panic!("{outcome:?}")
     };
-    let OperationOutcome::Range(RangeOutcome::Deferred { at_main, .. }) = txn.operations[0] else {
+    let TxnOperationOutcome::Range(RangeOutcome::Deferred { at_main, .. }) = txn.operations[0] else {
         panic!("{txn:?}")
     };
     (hold, at_main)

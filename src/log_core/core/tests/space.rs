@@ -2,9 +2,9 @@
 //! automatically. Also covers unreadable pages.
 
 use super::*;
-use crate::io::faulty::{Fault, FaultyDisk};
+use crate::io::faulty::{DiskFaultRule, FaultyDisk};
 use crate::limits::CHECKPOINT_INTERVAL;
-use crate::peers::messages::FromPeers;
+use crate::peers::messages::TransportEvent;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmRequest, AlarmType};
 use std::path::Path;
@@ -27,8 +27,12 @@ fn small() -> BootOptions {
     boot
 }
 
-impl Harness<FaultyDisk> {
-    pub(super) fn request(&mut self, request: InternalRaftRequest, quota_bytes: usize) -> Result<Outcome, DropReason> {
+impl RaftLoopHarness<FaultyDisk> {
+    pub(super) fn request(
+        &mut self,
+        request: InternalRaftRequest,
+        quota_bytes: usize,
+    ) -> Result<Outcome, RequestDropReason> {
         self.next_token += 1;
         let (wanted, payload) = (self.next_token, request.encode_to_vec().into());
         let propose = Request::Propose {
@@ -46,7 +50,7 @@ impl Harness<FaultyDisk> {
         replied.expect("a reply")
     }
 
-    fn try_put(&mut self, key: usize) -> Result<Outcome, DropReason> {
+    fn try_put(&mut self, key: usize) -> Result<Outcome, RequestDropReason> {
         let put = PutRequest {
             key: format!("key {key:06}").into(),
             value: vec![key as u8; VALUE_BYTES].into(),
@@ -65,7 +69,7 @@ impl Harness<FaultyDisk> {
             self.pass(Duration::from_millis(20));
             match self.try_put(key) {
                 Ok(outcome) => outcome.result.is_err(),
-                Err(reason) => reason == DropReason::NoSpace,
+                Err(reason) => reason == RequestDropReason::NoSpace,
             }
         });
         refused.expect("the disk gets full")
@@ -134,7 +138,7 @@ impl Harness<FaultyDisk> {
         );
     }
 
-    pub(super) fn compact(&mut self) -> Result<Outcome, DropReason> {
+    pub(super) fn compact(&mut self) -> Result<Outcome, RequestDropReason> {
         let compaction = Some(CompactionRequest {
             revision: self.core.state().readable().revision,
             physical: false,
@@ -160,7 +164,7 @@ impl Harness<FaultyDisk> {
 
 /// Fills the disk, checks that everything but writes still works, and frees space by deleting and compacting. Returns
 /// the first refused key and the reported shortage.
-fn fill_and_recover(harness: &mut Harness<FaultyDisk>) -> (usize, String) {
+fn fill_and_recover(harness: &mut RaftLoopHarness<FaultyDisk>) -> (usize, String) {
     let grant = LeaseGrantRequest { ttl: 100, id: 5 };
     harness.apply(InternalRaftRequest {
         lease_grant: Some(grant),
@@ -172,7 +176,7 @@ fn fill_and_recover(harness: &mut Harness<FaultyDisk>) -> (usize, String) {
         harness.pass(Duration::from_secs(5));
         assert_eq!(
             harness.try_put(KEYS).err(),
-            Some(DropReason::NoSpace),
+            Some(RequestDropReason::NoSpace),
             "the disk is still full"
         );
         assert!(harness.renew(5), "leases are kept alive");
@@ -204,7 +208,7 @@ fn fill_and_recover(harness: &mut Harness<FaultyDisk>) -> (usize, String) {
 fn full_disk_refuses_writes_until_a_compaction_frees_space() {
     let mut disk = FaultyDisk::new(1);
     disk.set_capacity(None);
-    let mut harness = Harness::start(disk, small());
+    let mut harness = RaftLoopHarness::start(disk, small());
     // Let both WAL segments and the page file's reserve be allocated.
     harness.pass(Duration::from_secs(100));
     harness.pass(Duration::from_secs(100));
@@ -215,7 +219,7 @@ fn full_disk_refuses_writes_until_a_compaction_frees_space() {
     // Space freed by other processes is detected too.
     let again = harness.fill(KEYS / 2);
     harness.pass(Duration::from_secs(30));
-    assert_eq!(harness.try_put(KEYS).err(), Some(DropReason::NoSpace));
+    assert_eq!(harness.try_put(KEYS).err(), Some(RequestDropReason::NoSpace));
     harness.disk.set_capacity(None);
     harness.await_space(KEYS);
     let revision = harness.core.state().readable().revision;
@@ -235,7 +239,7 @@ fn full_disk_refuses_writes_until_a_compaction_frees_space() {
 fn page_file_at_its_limit_refuses_writes_until_a_compaction_frees_space() {
     let mut boot = small();
     boot.pages.limit_bytes = 8 << 20;
-    let mut harness = Harness::start(FaultyDisk::new(2), boot);
+    let mut harness = RaftLoopHarness::start(FaultyDisk::new(2), boot);
     let (_, shortage) = fill_and_recover(&mut harness);
     assert!(
         shortage.contains("the database file has reached its limit"),
@@ -245,10 +249,10 @@ fn page_file_at_its_limit_refuses_writes_until_a_compaction_frees_space() {
 }
 
 /// Exhausts the quota, which raises the alarm.
-fn full_by_quota() -> (Harness<FaultyDisk>, usize) {
+fn full_by_quota() -> (RaftLoopHarness<FaultyDisk>, usize) {
     let mut boot = small();
     boot.options.quota_bytes = Some(QUOTA_BYTES);
-    let mut harness = Harness::start(FaultyDisk::new(4), boot);
+    let mut harness = RaftLoopHarness::start(FaultyDisk::new(4), boot);
     let full_at = harness.fill(0);
     let bytes = (full_at * VALUE_BYTES) as u64;
     assert!(
@@ -309,7 +313,7 @@ fn nospace_is_disarmed_when_space_is_available_again() {
     }
     let mut boot = small();
     boot.options.quota_bytes = Some(QUOTA_BYTES);
-    let mut harness = Harness::start(FaultyDisk::new(4), boot);
+    let mut harness = RaftLoopHarness::start(FaultyDisk::new(4), boot);
     let by_hand = crate::log_core::storage::space::alarm(AlarmType::Nospace, 7);
     harness
         .request(by_hand, 0)
@@ -343,7 +347,7 @@ fn quota_full_of_pinned_pages_causes_few_checkpoints() {
     harness.disarm();
     let made = harness.checkpoints_in(LONG);
     assert!((1..=20).contains(&made), "{made} checkpoints");
-    assert_eq!(harness.try_put(KEYS).err(), Some(DropReason::NoSpace));
+    assert_eq!(harness.try_put(KEYS).err(), Some(RequestDropReason::NoSpace));
     assert_eq!(harness.alarms(), [AlarmType::Nospace as i32]);
     drop(held);
     harness.pass(LONG);
@@ -352,8 +356,8 @@ fn quota_full_of_pinned_pages_causes_few_checkpoints() {
 }
 
 /// Keys that are only in the page store, with history to compact.
-fn stored() -> Harness<FaultyDisk> {
-    let mut harness = Harness::start(FaultyDisk::new(3), small());
+fn stored() -> RaftLoopHarness<FaultyDisk> {
+    let mut harness = RaftLoopHarness::start(FaultyDisk::new(3), small());
     for key in 0..400 {
         harness.try_put(key % 100).expect("there is space");
     }
@@ -366,7 +370,7 @@ fn stored() -> Harness<FaultyDisk> {
 #[test]
 fn compaction_retries_a_failed_read_without_an_alarm() {
     let mut harness = stored();
-    harness.disk.add_fault(Fault {
+    harness.disk.add_fault(DiskFaultRule {
         operation: "read",
         path: PAGE_FILE.to_string(),
         skip: 0,
@@ -396,12 +400,12 @@ fn compaction_of_a_corrupt_page_raises_the_alarm_and_is_not_fatal() {
 }
 
 /// A member whose WAL keeps some segments for lagging followers.
-fn with_spare_segments() -> Harness<FaultyDisk> {
+fn with_spare_segments() -> RaftLoopHarness<FaultyDisk> {
     const KEPT: usize = 4;
     let mut boot = small();
     (boot.replica.wal.segment_bytes, boot.replica.wal.max_wals) = (256 << 10, KEPT);
     boot.options.memory.checkpoint_at = 64 << 20;
-    let mut harness = Harness::start(FaultyDisk::new(1), boot);
+    let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), boot);
     for key in 0..800 {
         harness.pass(Duration::from_millis(20));
         harness.try_put(key).unwrap();
@@ -441,7 +445,7 @@ fn full_disk_purges_segments_retained_for_followers() {
 fn incoming_snapshot_purges_spare_wal_segments() {
     let mut harness = with_spare_segments();
     let before = harness.disk.volume().allocated();
-    harness.core.handle_peer(FromPeers::SnapshotStarted, harness.now);
+    harness.core.handle_peer(TransportEvent::SnapshotStarted, harness.now);
     harness.settle();
     assert!(harness.core.replica.wal().segments().len() <= 2);
     assert!(harness.disk.volume().allocated() + (400 << 10) < before);

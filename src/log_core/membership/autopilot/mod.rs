@@ -1,7 +1,7 @@
 //! Automatic membership changes and leader preference: the leader promotes learners, replaces unreachable voters by
 //! standbys, and hands leadership to the voter with the highest priority (safety rules 27 and 28).
 //!
-//! [`Autopilot::poll`] runs once per raft tick, and only while some member has turned on a membership flag:
+//! [`AutoMembershipManager::poll`] runs once per raft tick, and only while some member has turned on a membership flag:
 //!
 //! 1. `observations` records which members respond and keep up. Its timers restart with each leader.
 //! 2. `plan` derives at most one action from the observations, the applied membership and the members' `profiles`.
@@ -17,55 +17,57 @@ mod plan;
 mod profiles;
 mod setbacks;
 
-pub use plan::{AutopilotAction, Safeguard};
+pub use plan::{AutoMembershipAction, MembershipSafetyRule};
 
 use crate::config::membership::MembershipConfig;
 use crate::consensus::node::Node;
-use crate::log_core::mailbox::profile::{AutopilotActionCounts, MemberProfile, MemberRole, MembershipStatus};
+use crate::log_core::mailbox::profile::{
+    AutoMembershipActionCounts, AutoMembershipFlags, MemberRole, MembershipStatus,
+};
 use crate::log_core::options::Options;
 use crate::log_core::replication::read_index::ReadIndexRounds;
 use crate::state::members::Members;
 use notices::LoggedMembershipNotices;
-use observations::PeerObservations;
-use plan::AutopilotPlanner;
-use profiles::MemberProfiles;
+use observations::PeerHealthTracker;
+use plan::MembershipChangePlanner;
+use profiles::MembershipFlagsByMember;
 use raft::eraftpb::Message;
 use setbacks::LeadershipBackoff;
 use std::time::Duration;
 
 /// The state machine that decides on automatic membership changes and leadership transfers.
-pub struct Autopilot {
+pub struct AutoMembershipManager {
     config: MembershipConfig,
     election_timeout: Duration,
     learners_max: usize,
-    profiles: MemberProfiles,
+    profiles: MembershipFlagsByMember,
     /// The leader's observations of its peers; present only on an established leader, while a membership flag is in
     /// use.
-    observations: Option<PeerObservations>,
+    observations: Option<PeerHealthTracker>,
     /// The planned membership change or leadership transfer that waits for the quorum's confirmation, and when it was
     /// first planned.
-    intent: Option<(AutopilotAction, Duration)>,
+    intent: Option<(AutoMembershipAction, Duration)>,
     setbacks: LeadershipBackoff,
     notices: LoggedMembershipNotices,
-    counts: AutopilotActionCounts,
-    last_action: Option<AutopilotAction>,
+    counts: AutoMembershipActionCounts,
+    last_action: Option<AutoMembershipAction>,
     /// The safety rule to skip: an injected bug for canary tests.
-    disabled: Option<Safeguard>,
+    disabled: Option<MembershipSafetyRule>,
 }
 
-impl Autopilot {
+impl AutoMembershipManager {
     /// Creates the autopilot of a member that does not know its peers' automatic-membership flags yet.
-    pub fn new(options: &Options, member_id: u64) -> Autopilot {
-        Autopilot {
+    pub fn new(options: &Options, member_id: u64) -> AutoMembershipManager {
+        AutoMembershipManager {
             config: options.membership,
             election_timeout: options.election_timeout,
             learners_max: options.learners_max,
-            profiles: MemberProfiles::new(MemberProfile::new(member_id, &options.membership)),
+            profiles: MembershipFlagsByMember::new(AutoMembershipFlags::new(member_id, &options.membership)),
             observations: None,
             intent: None,
             setbacks: LeadershipBackoff::default(),
             notices: LoggedMembershipNotices::default(),
-            counts: AutopilotActionCounts::default(),
+            counts: AutoMembershipActionCounts::default(),
             last_action: None,
             disabled: None,
         }
@@ -77,7 +79,7 @@ impl Autopilot {
     }
 
     /// This member's automatic-membership flags, as reported to its peers.
-    pub fn own_profile(&self) -> MemberProfile {
+    pub fn own_profile(&self) -> AutoMembershipFlags {
         self.profiles.own
     }
 
@@ -88,7 +90,7 @@ impl Autopilot {
     }
 
     /// Records the automatic-membership flags that a peer has just reported.
-    pub(in crate::log_core) fn on_profile(&mut self, profile: MemberProfile, members: &Members, now: Duration) {
+    pub(in crate::log_core) fn on_profile(&mut self, profile: AutoMembershipFlags, members: &Members, now: Duration) {
         self.profiles.insert(profile, members, now);
     }
 
@@ -120,7 +122,7 @@ impl Autopilot {
         may_act: bool,
         reads: &mut ReadIndexRounds,
         now: Duration,
-    ) -> Option<AutopilotAction> {
+    ) -> Option<AutoMembershipAction> {
         let previous = self.intent.take();
         self.profiles.retain(members);
         if !self.is_in_use() {
@@ -133,7 +135,7 @@ impl Autopilot {
             self.notices.log_limitations(members, &self.profiles, None);
             return None;
         };
-        let planner = AutopilotPlanner {
+        let planner = MembershipChangePlanner {
             config: &self.config,
             members,
             profiles: &self.profiles,
@@ -155,7 +157,7 @@ impl Autopilot {
             if !is_confirmed && !node.is_sole_voter() {
                 reads.request_round();
             }
-            is_confirmed || self.disabled == Some(Safeguard::Quorum)
+            is_confirmed || self.disabled == Some(MembershipSafetyRule::Quorum)
         });
         if let Some(action) = confirmed {
             planner.log(action);
@@ -166,27 +168,27 @@ impl Autopilot {
     }
 
     /// Takes the leader's observations of its peers and brings them up to date. `None` unless `may_act`.
-    fn observe(&mut self, node: &Node, members: &Members, may_act: bool, now: Duration) -> Option<PeerObservations> {
+    fn observe(&mut self, node: &Node, members: &Members, may_act: bool, now: Duration) -> Option<PeerHealthTracker> {
         let current = self.observations.take().filter(|old| old.is_current(node, now));
         if !may_act {
             return None;
         }
-        let mut observations = current.unwrap_or_else(|| PeerObservations::new(node, self.election_timeout, now));
-        let max_lag = Some(self.config.max_lag).filter(|_| self.disabled != Some(Safeguard::Lag));
+        let mut observations = current.unwrap_or_else(|| PeerHealthTracker::new(node, self.election_timeout, now));
+        let max_lag = Some(self.config.max_lag).filter(|_| self.disabled != Some(MembershipSafetyRule::Lag));
         observations.sample(node, members, max_lag, now);
-        if !observations.has_quorum(members, now) && self.disabled != Some(Safeguard::Quorum) {
+        if !observations.has_quorum(members, now) && self.disabled != Some(MembershipSafetyRule::Quorum) {
             observations.restart_silence(now);
         }
         Some(observations)
     }
 
-    fn record(&mut self, action: AutopilotAction) {
+    fn record(&mut self, action: AutoMembershipAction) {
         (self.intent, self.last_action) = (None, Some(action));
         match action {
-            AutopilotAction::PromoteLearner { .. } => self.counts.learner_promotions += 1,
-            AutopilotAction::RemoveVoter { .. } => self.counts.voter_removals += 1,
-            AutopilotAction::PromoteStandby { .. } => self.counts.standby_promotions += 1,
-            AutopilotAction::TransferLeadership { to } => {
+            AutoMembershipAction::PromoteLearner { .. } => self.counts.learner_promotions += 1,
+            AutoMembershipAction::RemoveVoter { .. } => self.counts.voter_removals += 1,
+            AutoMembershipAction::PromoteStandby { .. } => self.counts.standby_promotions += 1,
+            AutoMembershipAction::TransferLeadership { to } => {
                 self.counts.leader_transfers += 1;
                 self.setbacks.begin_transfer(to);
             }
@@ -205,12 +207,12 @@ impl Autopilot {
     }
 
     /// The automatic membership change or leadership transfer that was started since the last call, for simulations.
-    pub fn take_last_action(&mut self) -> Option<AutopilotAction> {
+    pub fn take_last_action(&mut self) -> Option<AutoMembershipAction> {
         self.last_action.take()
     }
 
     /// Injects a bug for canary tests: this safeguard is skipped.
-    pub fn disable_safeguard(&mut self, safeguard: Safeguard) {
+    pub fn disable_safeguard(&mut self, safeguard: MembershipSafetyRule) {
         self.disabled = Some(safeguard);
     }
 }

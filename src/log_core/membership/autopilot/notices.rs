@@ -1,7 +1,7 @@
 //! Logs the members' roles, and the conditions that limit automatic membership changes, each when it first occurs.
 
 use super::plan::AutopilotObstacle;
-use super::profiles::MemberProfiles;
+use super::profiles::MembershipFlagsByMember;
 use crate::config::membership::LearnerRole;
 use crate::log_core::mailbox::profile::MemberRole;
 use crate::state::members::Members;
@@ -16,7 +16,7 @@ pub(super) struct LoggedMembershipNotices {
 }
 
 impl LoggedMembershipNotices {
-    pub fn log_roles(&mut self, members: &Members, profiles: &MemberProfiles) {
+    pub fn log_roles(&mut self, members: &Members, profiles: &MembershipFlagsByMember) {
         self.roles.retain(|id, _| members.get(*id).is_some());
         for member in members.iter() {
             let Some(profile) = profiles.get(member.id) else {
@@ -40,7 +40,7 @@ impl LoggedMembershipNotices {
     pub fn log_limitations(
         &mut self,
         members: &Members,
-        profiles: &MemberProfiles,
+        profiles: &MembershipFlagsByMember,
         obstacle: Option<AutopilotObstacle>,
     ) {
         let current = || limitations(members, profiles).chain(obstacle);
@@ -54,7 +54,7 @@ impl LoggedMembershipNotices {
 
 /// The limitations of membership features that come from members running etcd or having mismatched flags, each with a
 /// member that causes it.
-fn limitations(members: &Members, profiles: &MemberProfiles) -> impl Iterator<Item = AutopilotObstacle> {
+fn limitations(members: &Members, profiles: &MembershipFlagsByMember) -> impl Iterator<Item = AutopilotObstacle> {
     let own = profiles.own;
     let etcd = profiles.etcd_voter(members);
     let has_role = |role| members.iter().any(|member| profiles.role(member) == role);

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// The leader's record of one peer's responsiveness and replication lag.
-struct PeerObservation {
+struct PeerHealthAndLag {
     /// When the peer last responded to an append or a heartbeat.
     responded_at: Option<Duration>,
     /// Since when the peer has not responded while the leader had a quorum.
@@ -19,7 +19,7 @@ struct PeerObservation {
 }
 
 /// The leader's observations of its peers during one uninterrupted period of leadership.
-pub(super) struct PeerObservations {
+pub(super) struct PeerHealthTracker {
     own: u64,
     term: u64,
     /// A peer is responsive for this long after each response.
@@ -28,12 +28,12 @@ pub(super) struct PeerObservations {
     /// The commit index at each tick within the lag limit and at the tick before, oldest first. Its length is bounded
     /// by `limits::MEMBER_LAG_MAX`.
     commits: VecDeque<(Duration, u64)>,
-    peers: BTreeMap<u64, PeerObservation>,
+    peers: BTreeMap<u64, PeerHealthAndLag>,
 }
 
-impl PeerObservations {
-    pub fn new(node: &Node, election_timeout: Duration, now: Duration) -> PeerObservations {
-        PeerObservations {
+impl PeerHealthTracker {
+    pub fn new(node: &Node, election_timeout: Duration, now: Duration) -> PeerHealthTracker {
+        PeerHealthTracker {
             own: node.id(),
             term: node.term(),
             election_timeout,
@@ -84,7 +84,7 @@ impl PeerObservations {
         for id in members.iter().map(|member| member.id).filter(|id| *id != node.id()) {
             let has_entries = node.progress(id).is_some_and(|(matched, _)| matched >= required);
             let is_caught_up = has_entries && self.is_responsive(id, now);
-            let peer = self.peers.entry(id).or_insert(PeerObservation {
+            let peer = self.peers.entry(id).or_insert(PeerHealthAndLag {
                 responded_at: None,
                 silent_since: now,
                 caught_up_since: None,

@@ -5,19 +5,19 @@
 //! further failure that the cluster tolerated before it. In the other order, three voters with one down would become
 //! four that need all three live ones, so that losing the standby would lose the quorum.
 
-use super::observations::PeerObservations;
-use super::profiles::MemberProfiles;
+use super::observations::PeerHealthTracker;
+use super::profiles::MembershipFlagsByMember;
 use super::setbacks::LeadershipBackoff;
 use crate::config::membership::{LearnerRole, MembershipConfig};
 use crate::consensus::node::quorum;
-use crate::log_core::mailbox::profile::MemberProfile;
+use crate::log_core::mailbox::profile::AutoMembershipFlags;
 use crate::state::members::{Member, Members};
 use std::time::Duration;
 
 /// A membership change or leadership transfer that the leader makes automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields are member IDs")]
-pub enum AutopilotAction {
+pub enum AutoMembershipAction {
     /// Promote a learner that has no `--learner-role`.
     PromoteLearner { learner: u64 },
     /// The first step of replacing a voter: remove the unreachable voter, and record the vacancy on the standby.
@@ -28,13 +28,14 @@ pub enum AutopilotAction {
     TransferLeadership { to: u64 },
 }
 
-impl AutopilotAction {
+impl AutoMembershipAction {
     /// The member that the membership change or leadership transfer relies on: the learner, standby or transferee.
     pub fn subject(self) -> u64 {
         match self {
-            AutopilotAction::PromoteLearner { learner } => learner,
-            AutopilotAction::RemoveVoter { standby, .. } | AutopilotAction::PromoteStandby { standby, .. } => standby,
-            AutopilotAction::TransferLeadership { to } => to,
+            AutoMembershipAction::PromoteLearner { learner } => learner,
+            AutoMembershipAction::RemoveVoter { standby, .. }
+            | AutoMembershipAction::PromoteStandby { standby, .. } => standby,
+            AutoMembershipAction::TransferLeadership { to } => to,
         }
     }
 }
@@ -42,7 +43,7 @@ impl AutopilotAction {
 /// A safety rule of automatic membership changes that canary tests disable, to show that the simulation detects its
 /// absence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Safeguard {
+pub enum MembershipSafetyRule {
     /// A lagging member is neither promoted nor made the leader.
     Lag,
     /// No automatic membership change is made without a confirmed quorum.
@@ -66,27 +67,27 @@ const NO_STANDBY_IS_READY: &str = "postponing the replacement of an unreachable 
 /// A peer that is caught up with the log, and has reported its automatic-membership flags since it caught up.
 #[derive(Clone, Copy)]
 struct CaughtUpPeer<'a> {
-    profile: &'a MemberProfile,
+    profile: &'a AutoMembershipFlags,
     caught_up_since: Duration,
 }
 
 /// The inputs from which the leader selects the next automatic membership change or leadership transfer.
-pub(super) struct AutopilotPlanner<'a> {
+pub(super) struct MembershipChangePlanner<'a> {
     pub config: &'a MembershipConfig,
     pub members: &'a Members,
-    pub profiles: &'a MemberProfiles,
-    pub observations: &'a PeerObservations,
+    pub profiles: &'a MembershipFlagsByMember,
+    pub observations: &'a PeerHealthTracker,
     pub setbacks: &'a LeadershipBackoff,
-    pub disabled: Option<Safeguard>,
+    pub disabled: Option<MembershipSafetyRule>,
     pub now: Duration,
 }
 
-impl AutopilotPlanner<'_> {
+impl MembershipChangePlanner<'_> {
     /// The most urgent membership change or leadership transfer that is possible, and the obstacle to a more urgent
     /// one.
-    pub fn plan(&self) -> (Option<AutopilotAction>, Option<AutopilotObstacle>) {
+    pub fn plan(&self) -> (Option<AutoMembershipAction>, Option<AutopilotObstacle>) {
         let mut obstacle = None;
-        let mut possible = |result: Result<Option<AutopilotAction>, AutopilotObstacle>| {
+        let mut possible = |result: Result<Option<AutoMembershipAction>, AutopilotObstacle>| {
             result.unwrap_or_else(|found| {
                 obstacle.get_or_insert(found);
                 None
@@ -110,7 +111,7 @@ impl AutopilotPlanner<'_> {
     }
 
     fn learners(&self, role: Option<LearnerRole>) -> impl Iterator<Item = CaughtUpPeer<'_>> {
-        let ignores_roles = role.is_none() && self.disabled == Some(Safeguard::Role);
+        let ignores_roles = role.is_none() && self.disabled == Some(MembershipSafetyRule::Role);
         let learners = self.members.iter().filter(|member| member.is_learner);
         let candidates = learners.filter_map(|member| self.candidate(member));
         candidates.filter(move |candidate| candidate.profile.learner_role == role || ignores_roles)
@@ -118,7 +119,7 @@ impl AutopilotPlanner<'_> {
 
     fn stable_time(&self) -> Duration {
         match self.disabled {
-            Some(Safeguard::Stability) => Duration::ZERO,
+            Some(MembershipSafetyRule::Stability) => Duration::ZERO,
             _ => self.config.stable_time,
         }
     }
@@ -128,7 +129,7 @@ impl AutopilotPlanner<'_> {
     }
 
     /// The next step in replacing an unreachable voter by a standby.
-    fn replacement(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
+    fn replacement(&self) -> Result<Option<AutoMembershipAction>, AutopilotObstacle> {
         let standbys = || self.learners(Some(LearnerRole::Standby));
         if let Some(voter) = self.members.iter().find_map(|member| member.replaces) {
             // Any standby may fill the vacancy, since the chosen one may have failed. It need not be stable again for a
@@ -137,14 +138,15 @@ impl AutopilotPlanner<'_> {
                 return Err((NO_STANDBY_IS_READY, voter));
             };
             let standby = standby.profile.id;
-            return self.unless_quorum_suffers(AutopilotAction::PromoteStandby { standby, voter });
+            return self.unless_quorum_suffers(AutoMembershipAction::PromoteStandby { standby, voter });
         }
         let silences = self.members.voters().map(|voter| (self.silent_for(voter.id), voter.id));
         let Some((silence, voter)) = silences.max().filter(|_| self.has_only_ringd_voters()) else {
             return Ok(None);
         };
-        let is_due = |standby: &MemberProfile| {
-            silence >= Duration::from_millis(standby.standby_delay_ms) || self.disabled == Some(Safeguard::Delay)
+        let is_due = |standby: &AutoMembershipFlags| {
+            silence >= Duration::from_millis(standby.standby_delay_ms)
+                || self.disabled == Some(MembershipSafetyRule::Delay)
         };
         if self.observations.is_responsive(voter, self.now) {
             return Ok(None);
@@ -153,8 +155,8 @@ impl AutopilotPlanner<'_> {
             Some(standby) => {
                 let standby = standby.profile.id;
                 Ok(Some(match self.disabled {
-                    Some(Safeguard::Order) => AutopilotAction::PromoteStandby { standby, voter },
-                    _ => AutopilotAction::RemoveVoter { voter, standby },
+                    Some(MembershipSafetyRule::Order) => AutoMembershipAction::PromoteStandby { standby, voter },
+                    _ => AutoMembershipAction::RemoveVoter { voter, standby },
                 }))
             }
             None => {
@@ -168,10 +170,10 @@ impl AutopilotPlanner<'_> {
         }
     }
 
-    fn promotion(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
+    fn promotion(&self) -> Result<Option<AutoMembershipAction>, AutopilotObstacle> {
         let ready = self.learners(None).find(|learner| self.is_stable(learner));
         match ready.filter(|_| self.config.promotes_learners) {
-            Some(learner) => self.unless_quorum_suffers(AutopilotAction::PromoteLearner {
+            Some(learner) => self.unless_quorum_suffers(AutoMembershipAction::PromoteLearner {
                 learner: learner.profile.id,
             }),
             None => Ok(None),
@@ -179,7 +181,10 @@ impl AutopilotPlanner<'_> {
     }
 
     /// Allows a promotion unless it raises the quorum while a voter is down.
-    fn unless_quorum_suffers(&self, promotion: AutopilotAction) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
+    fn unless_quorum_suffers(
+        &self,
+        promotion: AutoMembershipAction,
+    ) -> Result<Option<AutoMembershipAction>, AutopilotObstacle> {
         let count = self.members.voters().count();
         let is_responsive = |voter: &Member| self.observations.is_responsive(voter.id, self.now);
         match quorum(count + 1) == quorum(count) || self.members.voters().all(is_responsive) {
@@ -190,7 +195,7 @@ impl AutopilotPlanner<'_> {
 
     /// The leadership transfer to a higher-priority voter, if one is due. Waits for the best candidate rather than
     /// passing leadership through a worse one that is eligible earlier.
-    fn transfer(&self) -> Option<AutopilotAction> {
+    fn transfer(&self) -> Option<AutoMembershipAction> {
         let candidates = self.members.voters().filter_map(|voter| self.candidate(voter));
         let better = candidates.filter(|CaughtUpPeer { profile, .. }| {
             profile.leader_priority > self.config.leader_priority && !profile.declines_leadership
@@ -207,7 +212,7 @@ impl AutopilotPlanner<'_> {
             },
         );
         let (_, is_eligible, to) = ranked.max()?;
-        (is_eligible && self.has_only_ringd_voters()).then_some(AutopilotAction::TransferLeadership { to })
+        (is_eligible && self.has_only_ringd_voters()).then_some(AutoMembershipAction::TransferLeadership { to })
     }
 
     /// Whether no voter runs etcd. An etcd leader would neither finish replacing a voter nor hand leadership back.
@@ -220,20 +225,20 @@ impl AutopilotPlanner<'_> {
     }
 
     /// Logs an automatic membership change or leadership transfer that is about to be made, with its reason.
-    pub fn log(&self, action: AutopilotAction) {
+    pub fn log(&self, action: AutoMembershipAction) {
         let subject = action.subject();
         let member = format!("{subject:x}");
         let name = self.members.get(subject).map_or("", |member| &member.name);
         let since = self.observations.caught_up_since(subject).unwrap_or(self.now);
         let caught_up_for = format!("{:.1?}", self.now.saturating_sub(since));
         match action {
-            AutopilotAction::PromoteLearner { .. } => tracing::info!(
+            AutoMembershipAction::PromoteLearner { .. } => tracing::info!(
                 member,
                 name,
                 "caught-up-for" = caught_up_for,
                 "promoting learner automatically: it has stayed caught up"
             ),
-            AutopilotAction::RemoveVoter { voter, .. } => tracing::warn!(
+            AutoMembershipAction::RemoveVoter { voter, .. } => tracing::warn!(
                 member = format!("{voter:x}"),
                 name = self.members.get(voter).map_or("", |voter| &voter.name),
                 "unreachable-for" = format!("{:.1?}", self.silent_for(voter)),
@@ -241,13 +246,13 @@ impl AutopilotPlanner<'_> {
                 "removing voter automatically: it is unreachable, and a standby learner (--learner-role=standby) \
                  has caught up to replace it"
             ),
-            AutopilotAction::PromoteStandby { voter, .. } => tracing::warn!(
+            AutoMembershipAction::PromoteStandby { voter, .. } => tracing::warn!(
                 member,
                 name,
                 replaces = format!("{voter:x}"),
                 "promoting standby learner (--learner-role=standby) automatically: it replaces a removed voter"
             ),
-            AutopilotAction::TransferLeadership { to } => tracing::info!(
+            AutoMembershipAction::TransferLeadership { to } => tracing::info!(
                 to = member,
                 name,
                 priority = self.profiles.get(to).map_or(0, |profile| profile.leader_priority),

@@ -1,24 +1,24 @@
 //! The last known automatic-membership flags (the profile) of each member.
 
-use crate::log_core::mailbox::profile::{MemberProfile, MemberRole};
+use crate::log_core::mailbox::profile::{AutoMembershipFlags, MemberRole};
 use crate::state::members::{Member, Members};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// This member's automatic-membership flags, and those that its peers have reported.
-pub(super) struct MemberProfiles {
-    pub own: MemberProfile,
+pub(super) struct MembershipFlagsByMember {
+    pub own: AutoMembershipFlags,
     /// Each peer's automatic-membership flags and when they arrived. Only current members have an entry.
-    peers: BTreeMap<u64, (MemberProfile, Duration)>,
+    peers: BTreeMap<u64, (AutoMembershipFlags, Duration)>,
 }
 
-impl MemberProfiles {
-    pub fn new(own: MemberProfile) -> MemberProfiles {
+impl MembershipFlagsByMember {
+    pub fn new(own: AutoMembershipFlags) -> MembershipFlagsByMember {
         let peers = BTreeMap::new();
-        MemberProfiles { own, peers }
+        MembershipFlagsByMember { own, peers }
     }
 
-    pub fn insert(&mut self, profile: MemberProfile, members: &Members, now: Duration) {
+    pub fn insert(&mut self, profile: AutoMembershipFlags, members: &Members, now: Duration) {
         if profile.id != self.own.id && members.get(profile.id).is_some() {
             self.peers.insert(profile.id, (profile, now));
         }
@@ -29,23 +29,23 @@ impl MemberProfiles {
         self.peers.retain(|id, _| members.get(*id).is_some());
     }
 
-    pub fn peers(&self) -> impl Iterator<Item = &MemberProfile> {
+    pub fn peers(&self) -> impl Iterator<Item = &AutoMembershipFlags> {
         self.peers.values().map(|(profile, _)| profile)
     }
 
     /// Whether any member is known to have turned on a membership flag, such as `--learner-role`.
     pub fn has_flags(&self) -> bool {
-        self.own.has_flags() || self.peers().any(MemberProfile::has_flags)
+        self.own.has_flags() || self.peers().any(AutoMembershipFlags::has_flags)
     }
 
     /// The last known automatic-membership flags of member `id`, however old.
-    pub fn get(&self, id: u64) -> Option<&MemberProfile> {
+    pub fn get(&self, id: u64) -> Option<&AutoMembershipFlags> {
         let peer = self.peers.get(&id).map(|(profile, _)| profile);
         peer.or((id == self.own.id).then_some(&self.own))
     }
 
     /// A peer's automatic-membership flags, if they were reported at or after `since`.
-    pub fn reported_since(&self, id: u64, since: Duration) -> Option<&MemberProfile> {
+    pub fn reported_since(&self, id: u64, since: Duration) -> Option<&AutoMembershipFlags> {
         let (profile, at) = self.peers.get(&id)?;
         (*at >= since).then_some(profile)
     }
@@ -55,7 +55,7 @@ impl MemberProfiles {
     }
 
     /// The ID of a voter whose automatic-membership flags are known and satisfy `predicate`.
-    pub fn find_voter(&self, members: &Members, predicate: impl Fn(&MemberProfile) -> bool) -> Option<u64> {
+    pub fn find_voter(&self, members: &Members, predicate: impl Fn(&AutoMembershipFlags) -> bool) -> Option<u64> {
         let mut voters = members.voters().map(|voter| voter.id);
         voters.find(|id| self.get(*id).is_some_and(&predicate))
     }

@@ -3,10 +3,10 @@
 //! A lookup among a million keys has about a dozen dependent cache misses. Lookups that advance in lockstep overlap
 //! theirs, because each step prefetches what the next step of every lookup will read.
 
-use crate::mvcc::index::KeyMeta;
+use crate::mvcc::index::KeyVersionMetadata;
 use crate::mvcc::index::entry::Entry;
-use crate::mvcc::index::node::{Node, NodeKind, SEARCHED_BYTES};
-use crate::mvcc::index::read::Root;
+use crate::mvcc::index::node::{IndexTreeNode, NodeKind, SEARCHED_BYTES};
+use crate::mvcc::index::read::IndexTreeRoot;
 use crate::pages::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_all};
 use std::ptr::from_ref;
 
@@ -15,15 +15,15 @@ const NODE_LINES: usize = (48 + SEARCHED_BYTES).div_ceil(LINE_BYTES);
 /// Cache lines to prefetch for an index entry or a revision list; most of them are no larger.
 const ALLOCATION_LINES: usize = 2;
 
-impl<'t> Root<'t> {
-    /// [`Root::get`] of each of `keys`, at most [`PREFETCH_BATCH`].
-    pub fn get_all(self, keys: &[&[u8]], at_main: i64) -> [Option<KeyMeta>; PREFETCH_BATCH] {
+impl<'t> IndexTreeRoot<'t> {
+    /// [`IndexTreeRoot::get`] of each of `keys`, at most [`PREFETCH_BATCH`].
+    pub fn get_all(self, keys: &[&[u8]], at_main: i64) -> [Option<KeyVersionMetadata>; PREFETCH_BATCH] {
         // SAFETY: an entry of a pinned root is valid while the root is.
         self.entries(keys)
             .map(|entry| unsafe { entry?.revisions() }.meta_at(at_main))
     }
 
-    /// [`Root::entry`] of each of `keys`, at most [`PREFETCH_BATCH`]. Also prefetches their lists.
+    /// [`IndexTreeRoot::entry`] of each of `keys`, at most [`PREFETCH_BATCH`]. Also prefetches their lists.
     pub fn entries(self, keys: &[&[u8]]) -> [Option<Entry>; PREFETCH_BATCH] {
         let nodes = self.leaves(keys);
         let leaves = nodes.iter().zip(keys).map(|(node, key)| match &node.kind {
@@ -48,7 +48,7 @@ impl<'t> Root<'t> {
     }
 
     /// The leaf in which each key is or would be.
-    fn leaves(self, keys: &[&[u8]]) -> [&'t Node; PREFETCH_BATCH] {
+    fn leaves(self, keys: &[&[u8]]) -> [&'t IndexTreeNode; PREFETCH_BATCH] {
         assert!(
             keys.len() <= PREFETCH_BATCH,
             "batch of {} lookups is too large",
@@ -71,7 +71,7 @@ impl<'t> Root<'t> {
 #[cfg(test)]
 mod tests {
     use super::PREFETCH_BATCH;
-    use crate::mvcc::index::{IndexWriter, NEWEST, Tree};
+    use crate::mvcc::index::{IndexWriter, KeyIndexTree, NEWEST};
     use crate::mvcc::revision::Revision;
 
     /// Scattered keys, in groups of three whose common prefix is longer than a node's eight-byte key fragment.
@@ -82,7 +82,7 @@ mod tests {
     /// Covers keys that are live, deleted, not yet written, or never written.
     #[test]
     fn stress_batched_lookups_match_single_lookups() {
-        let mut writer = IndexWriter::new(Tree::new(), ());
+        let mut writer = IndexWriter::new(KeyIndexTree::new(), ());
         let index = writer.index().clone();
         assert_eq!(index.pin().get_all(&[b"none"], NEWEST), [None; PREFETCH_BATCH]);
         let mut main = 1;

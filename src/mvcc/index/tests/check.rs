@@ -1,15 +1,21 @@
 //! Checks a tree's invariants, and compares its reads with the model.
 
-use super::model::Model;
-use crate::mvcc::index::node::{INNER_CHILDREN, Node, NodeKind};
-use crate::mvcc::index::{IndexWriter, KeyMeta, KeyReader, Tree};
+use super::model::ReferenceKeyIndex;
+use crate::mvcc::index::node::{INNER_CHILDREN, IndexTreeNode, NodeKind};
+use crate::mvcc::index::{IndexWriter, KeyIndexReader, KeyIndexTree, KeyVersionMetadata};
 use crate::proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 
 /// Reads a whole key range by repeating bounded index reads, each from the previous one's resume key.
-pub trait Reader: KeyReader {
+pub trait IndexRangeReader: KeyIndexReader {
     /// Reads a whole key range, at most `limit` keys per index read.
-    fn range_all(&self, start: &[u8], end: RangeEnd<'_>, at_main: i64, limit: usize) -> Vec<(Vec<u8>, KeyMeta)> {
+    fn range_all(
+        &self,
+        start: &[u8],
+        end: RangeEnd<'_>,
+        at_main: i64,
+        limit: usize,
+    ) -> Vec<(Vec<u8>, KeyVersionMetadata)> {
         let mut found = Vec::new();
         let mut next = Some(start.to_vec());
         while let Some(start) = next {
@@ -38,10 +44,10 @@ pub trait Reader: KeyReader {
     }
 }
 
-impl<K: KeyReader> Reader for K {}
+impl<K: KeyIndexReader> IndexRangeReader for K {}
 
 /// Compares every kind of read at one revision. `bounds` are the keys at which ranges start and end.
-pub fn same_at(reader: &dyn Reader, model: &Model, at_main: i64, bounds: &[Vec<u8>]) {
+pub fn same_at(reader: &dyn IndexRangeReader, model: &ReferenceKeyIndex, at_main: i64, bounds: &[Vec<u8>]) {
     for key in model.keys().iter().chain(bounds) {
         assert_eq!(
             reader.get(key, at_main),
@@ -67,8 +73,8 @@ pub fn same_at(reader: &dyn Reader, model: &Model, at_main: i64, bounds: &[Vec<u
 }
 
 /// Checks the tree's structure and counters.
-pub fn check_invariants(tree: &Tree) {
-    let mut totals = TreeTotals::default();
+pub fn check_invariants(tree: &KeyIndexTree) {
+    let mut totals = IndexSizeTotals::default();
     // SAFETY: the root of a borrowed tree.
     node(
         unsafe { &*tree.root },
@@ -84,7 +90,7 @@ pub fn check_invariants(tree: &Tree) {
 }
 
 #[derive(Default)]
-struct TreeTotals {
+struct IndexSizeTotals {
     keys: usize,
     live_key_bytes: usize,
     revisions: usize,
@@ -96,8 +102,14 @@ fn cost(size: usize) -> usize {
 }
 
 /// Checks the subtree of a node, whose keys must lie in `low..high`, and returns its depth.
-fn node(node_: &Node, low: Option<&[u8]>, high: Option<&[u8]>, last_main: i64, totals: &mut TreeTotals) -> usize {
-    totals.bytes += size_of::<Node>();
+fn node(
+    node_: &IndexTreeNode,
+    low: Option<&[u8]>,
+    high: Option<&[u8]>,
+    last_main: i64,
+    totals: &mut IndexSizeTotals,
+) -> usize {
+    totals.bytes += size_of::<IndexTreeNode>();
     assert!(node_.changed() <= last_main);
     match &node_.kind {
         NodeKind::Leaf(leaf) => {

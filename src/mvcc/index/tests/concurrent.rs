@@ -1,7 +1,7 @@
 //! One writer and concurrent readers: every pinned state must be one state of the planned history, and stay unchanged.
 
-use super::check::{Reader, check_invariants};
-use crate::mvcc::index::{Index, IndexWriter, KeyMeta, NEWEST, Tree};
+use super::check::{IndexRangeReader, check_invariants};
+use crate::mvcc::index::{IndexWriter, KeyIndexTree, KeyVersionMetadata, NEWEST, SharedKeyIndex};
 use crate::mvcc::revision::Revision;
 use crate::proto::interval::RangeEnd;
 use rand::prelude::*;
@@ -14,16 +14,16 @@ const KEYS: usize = 600;
 const READERS: usize = 3;
 
 /// The value published with each index state: the readable revisions. Also counts its live instances.
-struct View {
+struct CountedRevisions {
     main: i64,
     compact_main: i64,
     alive: Arc<AtomicUsize>,
 }
 
-impl View {
-    fn new(main: i64, compact_main: i64, alive: &Arc<AtomicUsize>) -> View {
+impl CountedRevisions {
+    fn new(main: i64, compact_main: i64, alive: &Arc<AtomicUsize>) -> CountedRevisions {
         alive.fetch_add(1, Ordering::Relaxed);
-        View {
+        CountedRevisions {
             main,
             compact_main,
             alive: Arc::clone(alive),
@@ -31,18 +31,18 @@ impl View {
     }
 }
 
-impl Drop for View {
+impl Drop for CountedRevisions {
     fn drop(&mut self) {
         self.alive.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// A precomputed history, so that readers can check every state without synchronizing with the writer.
-struct PlannedHistory {
+struct PrecomputedKeyHistory {
     /// Per main revision the changes: key, and the version or `None` for a deletion.
-    changes: Vec<Vec<(usize, Option<KeyMeta>)>>,
+    changes: Vec<Vec<(usize, Option<KeyVersionMetadata>)>>,
     /// Per key its revisions in order.
-    histories: Vec<Vec<(i64, Option<KeyMeta>)>>,
+    histories: Vec<Vec<(i64, Option<KeyVersionMetadata>)>>,
     /// Live keys per main revision.
     counts: Vec<u64>,
 }
@@ -51,11 +51,11 @@ fn key(number: usize) -> Vec<u8> {
     format!("/registry/{}/namespace-{}/{number:04}", number % 3, number % 11).into_bytes()
 }
 
-impl PlannedHistory {
-    fn new(seed: u64, mains: usize) -> PlannedHistory {
+impl PrecomputedKeyHistory {
+    fn new(seed: u64, mains: usize) -> PrecomputedKeyHistory {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let mut live: Vec<Option<KeyMeta>> = vec![None; KEYS];
-        let mut plan = PlannedHistory {
+        let mut live: Vec<Option<KeyVersionMetadata>> = vec![None; KEYS];
+        let mut plan = PrecomputedKeyHistory {
             changes: vec![Vec::new(); 2],
             histories: vec![Vec::new(); KEYS],
             counts: vec![0; 2],
@@ -65,12 +65,12 @@ impl PlannedHistory {
             // One key is written all the time, so that its list grows while it is read.
             numbers.retain(|number| *number != 0);
             numbers.push(0);
-            let mut changes: Vec<(usize, Option<KeyMeta>)> = Vec::new();
+            let mut changes: Vec<(usize, Option<KeyVersionMetadata>)> = Vec::new();
             for number in numbers {
                 let revision = Revision::new(main, changes.len() as u32);
                 let before = live[number];
                 let deletes = before.is_some() && random.random_ratio(2, 5) && number != 0;
-                live[number] = (!deletes).then(|| KeyMeta {
+                live[number] = (!deletes).then(|| KeyVersionMetadata {
                     revision,
                     create_revision: before.map_or(main, |meta| meta.create_revision),
                     version: before.map_or(0, |meta| meta.version) + 1,
@@ -85,7 +85,7 @@ impl PlannedHistory {
         plan
     }
 
-    fn get(&self, number: usize, at_main: i64) -> Option<KeyMeta> {
+    fn get(&self, number: usize, at_main: i64) -> Option<KeyVersionMetadata> {
         let history = &self.histories[number];
         history[..history.partition_point(|(main, _)| *main <= at_main)]
             .last()?
@@ -93,7 +93,12 @@ impl PlannedHistory {
     }
 }
 
-fn write(plan: &PlannedHistory, writer: &mut IndexWriter<View>, alive: &Arc<AtomicUsize>, random: &mut ChaCha8Rng) {
+fn write(
+    plan: &PrecomputedKeyHistory,
+    writer: &mut IndexWriter<CountedRevisions>,
+    alive: &Arc<AtomicUsize>,
+    random: &mut ChaCha8Rng,
+) {
     let mut compact_main = 0;
     let mut removed = Vec::new();
     for (main, changes) in plan.changes.iter().enumerate().skip(2) {
@@ -106,14 +111,14 @@ fn write(plan: &PlannedHistory, writer: &mut IndexWriter<View>, alive: &Arc<Atom
             }
         }
         if random.random_ratio(1, 3) {
-            writer.publish(View::new(main, compact_main, alive));
+            writer.publish(CountedRevisions::new(main, compact_main, alive));
         }
         if main % 150 == 0 {
             compact_main = main - random.random_range(1..100);
             // Publish the compact revision before pruning, and spread the pruning over several publications.
             for number in 0..KEYS {
                 if number % 100 == 0 {
-                    writer.publish(View::new(main, compact_main, alive));
+                    writer.publish(CountedRevisions::new(main, compact_main, alive));
                 }
                 writer.prune(&key(number), compact_main, &mut removed);
             }
@@ -121,13 +126,18 @@ fn write(plan: &PlannedHistory, writer: &mut IndexWriter<View>, alive: &Arc<Atom
         }
     }
     let last = plan.changes.len() as i64 - 1;
-    writer.publish(View::new(last, compact_main, alive));
+    writer.publish(CountedRevisions::new(last, compact_main, alive));
 }
 
 /// Checks one pinned state at one revision, in one of several ways.
-fn check_read(plan: &PlannedHistory, index: &Index<View>, random: &mut ChaCha8Rng, seen: &mut i64) {
+fn check_read(
+    plan: &PrecomputedKeyHistory,
+    index: &SharedKeyIndex<CountedRevisions>,
+    random: &mut ChaCha8Rng,
+    seen: &mut i64,
+) {
     let pinned = index.pin();
-    let View { main, compact_main, .. } = *pinned.view();
+    let CountedRevisions { main, compact_main, .. } = *pinned.view();
     assert!(main >= *seen, "the view went back from {seen} to {main}");
     *seen = main;
     let newest = random.random_ratio(1, 3);
@@ -161,7 +171,7 @@ fn check_read(plan: &PlannedHistory, index: &Index<View>, random: &mut ChaCha8Rn
         }
         _ => {
             let (start, end) = (key(random.random_range(0..KEYS)), key(random.random_range(0..KEYS)));
-            let mut expected: BTreeMap<Vec<u8>, KeyMeta> = BTreeMap::new();
+            let mut expected: BTreeMap<Vec<u8>, KeyVersionMetadata> = BTreeMap::new();
             for number in 0..KEYS {
                 let key = key(number);
                 if let Some(meta) = plan.get(number, at_main).filter(|_| start <= key && key < end) {
@@ -179,9 +189,9 @@ fn check_read(plan: &PlannedHistory, index: &Index<View>, random: &mut ChaCha8Rn
 }
 
 fn stress(seed: u64, mains: usize) {
-    let plan = PlannedHistory::new(seed, mains);
+    let plan = PrecomputedKeyHistory::new(seed, mains);
     let alive = Arc::new(AtomicUsize::new(0));
-    let mut writer = IndexWriter::new(Tree::new(), View::new(1, 0, &alive));
+    let mut writer = IndexWriter::new(KeyIndexTree::new(), CountedRevisions::new(1, 0, &alive));
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for reader in 0..READERS {
@@ -226,15 +236,15 @@ fn eventually(mut done: impl FnMut() -> bool) {
 #[test]
 fn writer_frees_views_and_replaced_trees_incrementally() {
     let alive = Arc::new(AtomicUsize::new(0));
-    let mut tree = Tree::new();
+    let mut tree = KeyIndexTree::new();
     for number in 0..120_000 {
         tree.put(&key(number), Revision::new(2, number as u32), 0);
     }
-    let mut writer = IndexWriter::new(tree, View::new(2, 0, &alive));
+    let mut writer = IndexWriter::new(tree, CountedRevisions::new(2, 0, &alive));
     let index = Arc::clone(writer.index());
     let pinned = index.pin();
-    writer.replace(Tree::new());
-    writer.publish(View::new(2, 0, &alive));
+    writer.replace(KeyIndexTree::new());
+    writer.publish(CountedRevisions::new(2, 0, &alive));
     for _ in 0..1000 {
         assert!(!writer.collect(), "nothing is freed while it is pinned");
     }
@@ -262,7 +272,7 @@ fn readers_see_planned_states_only() {
 
 #[test]
 fn slices_in_new_pins_show_one_revision() {
-    let mut writer = IndexWriter::new(Tree::new(), 1);
+    let mut writer = IndexWriter::new(KeyIndexTree::new(), 1);
     for number in 0..2000 {
         writer.put(&key(number), Revision::new(2, number as u32), 0);
     }

@@ -1,41 +1,46 @@
 //! A reference model of the index: a plain list of all records.
 
-use crate::mvcc::index::{KeyMeta, RestoreBatch, Tree};
+use crate::mvcc::index::{IndexRebuildBatch, KeyIndexTree, KeyVersionMetadata};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::proto::interval::RangeEnd;
 
 /// One record of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct ModelKeyVersion {
     pub key: Vec<u8>,
     /// The version, or `None` for a tombstone.
-    pub meta: Option<KeyMeta>,
+    pub meta: Option<KeyVersionMetadata>,
     pub revision: Revision,
 }
 
 /// All records, in the order of their revisions.
 #[derive(Clone, Default)]
-pub struct Model {
-    pub records: Vec<Record>,
+pub struct ReferenceKeyIndex {
+    pub records: Vec<ModelKeyVersion>,
 }
 
-impl Model {
-    pub fn of_key<'a>(&'a self, key: &'a [u8]) -> impl DoubleEndedIterator<Item = &'a Record> {
+impl ReferenceKeyIndex {
+    pub fn of_key<'a>(&'a self, key: &'a [u8]) -> impl DoubleEndedIterator<Item = &'a ModelKeyVersion> {
         self.records.iter().filter(move |record| record.key == key)
     }
 
-    pub fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta> {
+    pub fn get(&self, key: &[u8], at_main: i64) -> Option<KeyVersionMetadata> {
         self.of_key(key).rfind(|record| record.revision.main <= at_main)?.meta
     }
 
-    pub fn get_before(&self, key: &[u8], revision: Revision) -> Option<KeyMeta> {
+    pub fn get_before(&self, key: &[u8], revision: Revision) -> Option<KeyVersionMetadata> {
         self.of_key(key).rfind(|record| record.revision < revision)?.meta
     }
 
-    pub fn put(&mut self, key: &[u8], revision: Revision, lease: i64) -> (Option<KeyMeta>, KeyMeta) {
+    pub fn put(
+        &mut self,
+        key: &[u8],
+        revision: Revision,
+        lease: i64,
+    ) -> (Option<KeyVersionMetadata>, KeyVersionMetadata) {
         let previous = self.get(key, i64::MAX);
-        let meta = KeyMeta {
+        let meta = KeyVersionMetadata {
             revision,
             create_revision: previous.map_or(revision.main, |meta| meta.create_revision),
             version: previous.map_or(0, |meta| meta.version) + 1,
@@ -45,15 +50,15 @@ impl Model {
         (previous, meta)
     }
 
-    pub fn delete(&mut self, key: &[u8], revision: Revision) -> Option<KeyMeta> {
+    pub fn delete(&mut self, key: &[u8], revision: Revision) -> Option<KeyVersionMetadata> {
         let previous = self.get(key, i64::MAX)?;
         self.push(key, revision, None);
         Some(previous)
     }
 
-    fn push(&mut self, key: &[u8], revision: Revision, meta: Option<KeyMeta>) {
+    fn push(&mut self, key: &[u8], revision: Revision, meta: Option<KeyVersionMetadata>) {
         let key = key.to_vec();
-        self.records.push(Record { key, meta, revision });
+        self.records.push(ModelKeyVersion { key, meta, revision });
     }
 
     pub fn keys(&self) -> Vec<Vec<u8>> {
@@ -63,7 +68,7 @@ impl Model {
         keys
     }
 
-    pub fn range(&self, start: &[u8], end: RangeEnd<'_>, at_main: i64) -> Vec<(Vec<u8>, KeyMeta)> {
+    pub fn range(&self, start: &[u8], end: RangeEnd<'_>, at_main: i64) -> Vec<(Vec<u8>, KeyVersionMetadata)> {
         let keys = self.keys().into_iter().filter(|key| end.contains(start, key));
         keys.filter_map(|key| self.get(&key, at_main).map(|meta| (key, meta)))
             .collect()
@@ -123,9 +128,9 @@ impl Model {
     }
 
     /// A tree rebuilt from the records, as at startup.
-    pub fn restored(&self) -> Tree {
-        let mut tree = Tree::new();
-        let mut batch = RestoreBatch::default();
+    pub fn restored(&self) -> KeyIndexTree {
+        let mut tree = KeyIndexTree::new();
+        let mut batch = IndexRebuildBatch::default();
         for records in self.records.chunks(1 + self.records.len() / 3) {
             batch.clear();
             for record in records {
@@ -139,7 +144,7 @@ impl Model {
     }
 }
 
-impl Record {
+impl ModelKeyVersion {
     pub fn view(&self) -> (KeyValueView<'_>, bool) {
         let mut view = KeyValueView {
             key: &self.key,

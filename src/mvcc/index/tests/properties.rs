@@ -1,8 +1,8 @@
 //! Property tests: on random histories the index matches the model.
 
-use super::check::{Reader, check_invariants, published_equals_own, same_at};
-use super::model::Model;
-use crate::mvcc::index::{IndexWriter, NEWEST, Put, Tree};
+use super::check::{IndexRangeReader, check_invariants, published_equals_own, same_at};
+use super::model::ReferenceKeyIndex;
+use crate::mvcc::index::{IndexPutResult, IndexWriter, KeyIndexTree, NEWEST};
 use crate::mvcc::revision::Revision;
 use crate::proto::interval::RangeEnd;
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ use rand_chacha::ChaCha8Rng;
 use std::sync::Arc;
 
 #[derive(Clone, Debug)]
-enum Step {
+enum IndexTestAction {
     Put(usize, i64),
     Delete(usize),
     /// Prefetches a few keys, starting at the key with this number.
@@ -45,17 +45,17 @@ fn key(number: usize) -> Vec<u8> {
     key
 }
 
-fn steps(keys: usize, length: usize) -> impl Strategy<Value = Vec<Step>> {
+fn steps(keys: usize, length: usize) -> impl Strategy<Value = Vec<IndexTestAction>> {
     let step = prop_oneof![
-        12 => (0..keys, prop_oneof![3 => Just(0), 1 => 1..4i64]).prop_map(|(key, lease)| Step::Put(key, lease)),
-        6 => (0..keys).prop_map(Step::Delete),
-        4 => (0..keys).prop_map(Step::Prefetch),
-        10 => Just(Step::NextMain),
-        5 => Just(Step::Publish),
-        1 => (0.0..=1.0).prop_map(Step::Compact),
-        2 => (0..keys, 0.0..=1.0).prop_map(|(key, share)| Step::CompactKey(key, share)),
-        1 => Just(Step::Restart),
-        1 => Just(Step::Pin),
+        12 => (0..keys, prop_oneof![3 => Just(0), 1 => 1..4i64]).prop_map(|(key, lease)| IndexTestAction::Put(key, lease)),
+        6 => (0..keys).prop_map(IndexTestAction::Delete),
+        4 => (0..keys).prop_map(IndexTestAction::Prefetch),
+        10 => Just(IndexTestAction::NextMain),
+        5 => Just(IndexTestAction::Publish),
+        1 => (0.0..=1.0).prop_map(IndexTestAction::Compact),
+        2 => (0..keys, 0.0..=1.0).prop_map(|(key, share)| IndexTestAction::CompactKey(key, share)),
+        1 => Just(IndexTestAction::Restart),
+        1 => Just(IndexTestAction::Pin),
     ];
     prop::collection::vec(step, 1..length)
 }
@@ -63,7 +63,7 @@ fn steps(keys: usize, length: usize) -> impl Strategy<Value = Vec<Step>> {
 /// An index and the reference model, which receive the same changes.
 struct IndexAndModel {
     writer: IndexWriter<i64>,
-    model: Model,
+    model: ReferenceKeyIndex,
     revision: Revision,
     /// The lowest main revision that may be read: the highest that any key was compacted at.
     pruned_main: i64,
@@ -72,8 +72,8 @@ struct IndexAndModel {
 impl IndexAndModel {
     fn new() -> IndexAndModel {
         IndexAndModel {
-            writer: IndexWriter::new(Tree::new(), 0),
-            model: Model::default(),
+            writer: IndexWriter::new(KeyIndexTree::new(), 0),
+            model: ReferenceKeyIndex::default(),
             revision: Revision::new(2, 0),
             pruned_main: 0,
         }
@@ -81,7 +81,10 @@ impl IndexAndModel {
 
     fn put(&mut self, key: &[u8], lease: i64) {
         let (previous, current) = self.model.put(key, self.revision, lease);
-        assert_eq!(self.writer.put(key, self.revision, lease), Put { previous, current });
+        assert_eq!(
+            self.writer.put(key, self.revision, lease),
+            IndexPutResult { previous, current }
+        );
         self.revision.sub += 1;
     }
 
@@ -131,7 +134,7 @@ impl IndexAndModel {
 
 /// Whether the key was deleted and written again in one main revision. No etcd transaction does that, and etcd's
 /// compaction rule, which the model follows, would keep the tombstone and lose the newer record.
-fn rewritten_in_one_main(model: &Model, key: &[u8], main: i64) -> bool {
+fn rewritten_in_one_main(model: &ReferenceKeyIndex, key: &[u8], main: i64) -> bool {
     let deleted = model
         .of_key(key)
         .any(|record| record.revision.main == main && record.meta.is_none());
@@ -139,26 +142,26 @@ fn rewritten_in_one_main(model: &Model, key: &[u8], main: i64) -> bool {
 }
 
 /// Runs the steps. A state pinned along the way is checked after all later steps.
-fn walk(pair: &mut IndexAndModel, steps: &[Step]) {
+fn walk(pair: &mut IndexAndModel, steps: &[IndexTestAction]) {
     for (number, step) in steps.iter().enumerate() {
         match *step {
-            Step::Put(number, lease) => {
+            IndexTestAction::Put(number, lease) => {
                 if !rewritten_in_one_main(&pair.model, &key(number), pair.revision.main) {
                     pair.put(&key(number), lease);
                 }
             }
-            Step::Delete(number) => pair.delete(&key(number)),
-            Step::Prefetch(first) => {
+            IndexTestAction::Delete(number) => pair.delete(&key(number)),
+            IndexTestAction::Prefetch(first) => {
                 let keys: Vec<Vec<u8>> = (first..first + 8).map(key).collect();
                 pair.writer
                     .prefetch(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
             }
-            Step::NextMain => pair.next_main(),
-            Step::Publish => pair.publish(),
-            Step::Compact(share) => pair.compact(pair.compaction(share)),
-            Step::CompactKey(number, share) => pair.prune(&key(number), pair.compaction(share)),
-            Step::Restart => pair.restart(),
-            Step::Pin => {
+            IndexTestAction::NextMain => pair.next_main(),
+            IndexTestAction::Publish => pair.publish(),
+            IndexTestAction::Compact(share) => pair.compact(pair.compaction(share)),
+            IndexTestAction::CompactKey(number, share) => pair.prune(&key(number), pair.compaction(share)),
+            IndexTestAction::Restart => pair.restart(),
+            IndexTestAction::Pin => {
                 pair.publish();
                 let (index, model, pruned_main) =
                     (Arc::clone(pair.writer.index()), pair.model.clone(), pair.pruned_main);
@@ -181,7 +184,7 @@ fn bounds() -> Vec<Vec<u8>> {
         .collect()
 }
 
-fn run(steps: Vec<Step>) {
+fn run(steps: Vec<IndexTestAction>) {
     let mut pair = IndexAndModel::new();
     walk(&mut pair, &steps);
     let bounds = bounds();
@@ -223,7 +226,7 @@ proptest! {
 #[test]
 fn grows_and_shrinks() {
     let mut random = ChaCha8Rng::seed_from_u64(7);
-    let mut writer = IndexWriter::new(Tree::new(), 0);
+    let mut writer = IndexWriter::new(KeyIndexTree::new(), 0);
     let mut keys: Vec<Vec<u8>> = (0..20_000u32)
         .map(|number| {
             format!(

@@ -1,10 +1,10 @@
 //! Example-based tests, one for each rule.
 
-use super::check::{Reader, check_invariants};
-use super::model::Model;
+use super::check::{IndexRangeReader, check_invariants};
+use super::model::ReferenceKeyIndex;
 use crate::mvcc::index::entry::Entry;
 use crate::mvcc::index::node::NodeKeys;
-use crate::mvcc::index::{IndexWriter, KeyMeta, NEWEST, RestoreBatch, RestoreError, Tree};
+use crate::mvcc::index::{IndexRebuildBatch, IndexWriter, KeyIndexTree, KeyVersionMetadata, NEWEST, RestoreError};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::proto::interval::RangeEnd;
@@ -15,8 +15,8 @@ fn at(main: i64, sub: u32) -> Revision {
 }
 
 /// A tree with one key's history: put at 2, put at 3, delete at 4, put at 5, delete at 6.
-fn two_generations() -> Tree {
-    let mut tree = Tree::new();
+fn two_generations() -> KeyIndexTree {
+    let mut tree = KeyIndexTree::new();
     tree.put(b"k", at(2, 0), 0);
     tree.put(b"k", at(3, 0), 7);
     tree.delete(b"k", at(4, 0));
@@ -29,7 +29,7 @@ fn two_generations() -> Tree {
 fn versions_and_creations_follow_generations() {
     let tree = two_generations();
     let meta = |main, create_revision, version, lease| {
-        Some(KeyMeta {
+        Some(KeyVersionMetadata {
             revision: at(main, 0),
             create_revision,
             version,
@@ -98,7 +98,7 @@ fn tombstone_at_compact_revision_is_removed_by_next_compaction() {
 
 #[test]
 fn version_survives_compaction_of_generation_start() {
-    let mut tree = Tree::new();
+    let mut tree = KeyIndexTree::new();
     for main in 2..12 {
         tree.put(b"k", at(main, 0), i64::from(main == 4));
     }
@@ -115,7 +115,7 @@ fn version_survives_compaction_of_generation_start() {
 
 #[test]
 fn deleting_a_missing_key_changes_nothing() {
-    let mut tree = Tree::new();
+    let mut tree = KeyIndexTree::new();
     assert_eq!(tree.delete(b"k", at(2, 0)), None);
     assert_eq!((tree.keys(), tree.last_revision()), (0, Revision::ZERO));
     tree.put(b"k", at(2, 0), 0);
@@ -127,14 +127,14 @@ fn deleting_a_missing_key_changes_nothing() {
 #[test]
 #[should_panic(expected = "is out of order")]
 fn out_of_order_change_panics() {
-    let mut tree = Tree::new();
+    let mut tree = KeyIndexTree::new();
     tree.put(b"a", at(3, 1), 0);
     tree.put(b"b", at(3, 1), 0);
 }
 
 #[test]
 fn put_returns_previous_and_current_lease() {
-    let mut tree = Tree::new();
+    let mut tree = KeyIndexTree::new();
     tree.put(b"k", at(2, 0), 4);
     let put = tree.put(b"k", at(3, 0), 5);
     assert_eq!((put.previous.unwrap().lease, put.current.lease), (4, 5));
@@ -145,8 +145,13 @@ fn put_returns_previous_and_current_lease() {
 
 #[test]
 fn restore_rejects_corrupt_records() {
-    fn restore(tree: &mut Tree, revision: Revision, view: &KeyValueView<'_>, gone: bool) -> Result<(), RestoreError> {
-        let mut batch = RestoreBatch::default();
+    fn restore(
+        tree: &mut KeyIndexTree,
+        revision: Revision,
+        view: &KeyValueView<'_>,
+        gone: bool,
+    ) -> Result<(), RestoreError> {
+        let mut batch = IndexRebuildBatch::default();
         batch.push(revision, view, gone)?;
         batch.sort();
         tree.restore(&batch, 0, &mut Vec::new())
@@ -157,7 +162,7 @@ fn restore_rejects_corrupt_records() {
         version,
         ..Default::default()
     };
-    let mut tree = Tree::new();
+    let mut tree = KeyIndexTree::new();
     for (create_revision, version) in [(0, 1), (6, 1), (5, 0), (4, 1), (-1, 3)] {
         let found = (create_revision, version);
         let result = restore(&mut tree, at(5, 0), &record(create_revision, version), false);
@@ -197,7 +202,7 @@ fn restore_rejects_corrupt_records() {
         })
     );
     restore(&mut tree, at(7, 0), &record(7, 1), false).unwrap();
-    let mut batch = RestoreBatch::default();
+    let mut batch = IndexRebuildBatch::default();
     batch.push(at(9, 1), &record(9, 1), false).unwrap();
     let result = batch.push(at(9, 1), &record(9, 2), false);
     let (revision, last) = (at(9, 1), at(9, 1));
@@ -208,8 +213,8 @@ fn restore_rejects_corrupt_records() {
 
 #[test]
 fn enormous_keys_work() {
-    let mut model = Model::default();
-    let mut tree = Tree::new();
+    let mut model = ReferenceKeyIndex::default();
+    let mut tree = KeyIndexTree::new();
     for number in 0..100u8 {
         let mut key = vec![b'x'; 1_500_000];
         key.push(number);
@@ -229,7 +234,7 @@ fn enormous_keys_work() {
 
 #[test]
 fn a_pin_sees_neither_later_changes_nor_prunings() {
-    let mut writer = IndexWriter::new(Tree::new(), 1);
+    let mut writer = IndexWriter::new(KeyIndexTree::new(), 1);
     writer.put(b"a", at(2, 0), 0);
     writer.put(b"b", at(2, 1), 0);
     assert_eq!(writer.index().pin().get(b"a", NEWEST), None, "not published yet");
@@ -260,7 +265,7 @@ fn readers_outlive_the_writer_and_a_replacement() {
     let mut writer = IndexWriter::new(two_generations(), 6);
     let index = Arc::clone(writer.index());
     let old = index.pin();
-    let mut tree = Tree::new();
+    let mut tree = KeyIndexTree::new();
     tree.put(b"new", at(2, 0), 0);
     writer.replace(tree);
     assert_eq!(*index.pin().view(), 6);
@@ -289,7 +294,7 @@ fn restore_skips_compacted_records_that_are_still_stored() {
         key: b"gone",
         ..Default::default()
     };
-    let mut batch = RestoreBatch::default();
+    let mut batch = IndexRebuildBatch::default();
     // Compaction removed version 3 of key `a` but not version 2, and the first versions of key `gone`.
     batch.push(at(3, 0), &record(b"a", 2, 2), false).unwrap();
     batch.push(at(5, 0), &record(b"a", 2, 4), false).unwrap();
@@ -298,7 +303,7 @@ fn restore_skips_compacted_records_that_are_still_stored() {
     batch.push(at(8, 0), &record(b"kept", 8, 1), false).unwrap();
     batch.push(at(9, 0), &record(b"a", 2, 5), false).unwrap();
     batch.sort();
-    let mut tree = Tree::new();
+    let mut tree = KeyIndexTree::new();
     let mut removed = Vec::new();
     tree.restore(&batch, 8, &mut removed).unwrap();
     removed.sort_unstable();
@@ -309,7 +314,7 @@ fn restore_skips_compacted_records_that_are_still_stored() {
     assert_eq!((meta.revision, meta.create_revision, meta.version), (at(5, 0), 2, 4));
     assert_eq!(tree.get(b"a", NEWEST).unwrap().version, 5);
     // Without a compaction, a gap in a key's versions is an error.
-    let result = Tree::new().restore(&batch, 2, &mut Vec::new());
+    let result = KeyIndexTree::new().restore(&batch, 2, &mut Vec::new());
     assert!(
         matches!(result, Err(RestoreError::VersionMismatch { .. })),
         "{result:?}"
@@ -328,7 +333,7 @@ fn a_node_that_has_lost_its_last_long_key_can_be_searched() {
     // SAFETY: no node refers to the separator any more.
     unsafe { separator.free() };
 
-    let mut tree = Tree::new();
+    let mut tree = KeyIndexTree::new();
     tree.put(&key, at(2, 0), 0);
     tree.delete(&key, at(3, 0));
     tree.prune(&key, 4, &mut Vec::new());
@@ -339,9 +344,9 @@ fn a_node_that_has_lost_its_last_long_key_can_be_searched() {
 /// Enough keys for several levels, ordered so that batches hit old and new leaves, both full and not.
 #[test]
 fn restored_tree_equals_tree_built_by_writes() {
-    let mut written = Tree::new();
-    let mut restored = Tree::new();
-    let mut batch = RestoreBatch::default();
+    let mut written = KeyIndexTree::new();
+    let mut restored = KeyIndexTree::new();
+    let mut batch = IndexRebuildBatch::default();
     for main in 2..20_000 {
         let number = if main % 3 == 0 { main } else { main * 7919 % 10_007 };
         let key = format!("key/{number:06}");
@@ -361,9 +366,9 @@ fn restored_tree_equals_tree_built_by_writes() {
             batch.clear();
             check_invariants(&restored);
             for at_main in [main, main / 2] {
-                let all = |tree: &Tree| tree.range_all(b"", RangeEnd::Unbounded, at_main, usize::MAX);
+                let all = |tree: &KeyIndexTree| tree.range_all(b"", RangeEnd::Unbounded, at_main, usize::MAX);
                 assert_eq!(all(&restored), all(&written));
-                let count = |tree: &Tree| tree.count_all(b"", RangeEnd::Unbounded, at_main);
+                let count = |tree: &KeyIndexTree| tree.count_all(b"", RangeEnd::Unbounded, at_main);
                 assert_eq!(count(&restored), count(&written));
             }
         }

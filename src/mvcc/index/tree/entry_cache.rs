@@ -9,11 +9,11 @@ use std::hash::BuildHasher;
 const SLOTS: usize = 8 * PREFETCH_BATCH;
 
 /// A direct-mapped cache of leaf entries, by key hash. The tree removes an entry from it before retiring the entry.
-pub(super) struct EntryCache(Box<[Option<(u64, Entry)>; SLOTS]>);
+pub(super) struct IndexEntryCache(Box<[Option<(u64, Entry)>; SLOTS]>);
 
-impl EntryCache {
-    pub fn new() -> EntryCache {
-        EntryCache(Box::new([None; SLOTS]))
+impl IndexEntryCache {
+    pub fn new() -> IndexEntryCache {
+        IndexEntryCache(Box::new([None; SLOTS]))
     }
 
     /// Caches the entry of `key`, evicting any other in its slot.

@@ -4,15 +4,15 @@
 //! updates the counts of its ancestors only when it moves on to the next leaf.
 
 use super::super::entry::Entry;
-use super::super::list::GenerationOrigin;
-use super::super::node::{Leaf, Node, NodeKind};
-use super::super::restore::RestoreBatch;
-use super::super::{KeyMeta, RestoreError};
-use super::Tree;
+use super::super::list::CompactedKeyOrigin;
+use super::super::node::{IndexTreeNode, LeafTreeNode, NodeKind};
+use super::super::restore::IndexRebuildBatch;
+use super::super::{KeyVersionMetadata, RestoreError};
+use super::KeyIndexTree;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 
-impl Tree {
+impl KeyIndexTree {
     /// Restores a sorted batch. Batches must come in revision order; the older records of a key may be missing. Version
     /// and create revision come from the records and are checked against the key's earlier records. After an error the
     /// tree is unusable.
@@ -24,7 +24,7 @@ impl Tree {
     /// When the tree was published before.
     pub fn restore(
         &mut self,
-        batch: &RestoreBatch,
+        batch: &IndexRebuildBatch,
         compact_main: i64,
         removed: &mut Vec<(Revision, bool)>,
     ) -> Result<(), RestoreError> {
@@ -36,7 +36,7 @@ impl Tree {
             let (revision, last) = (first, self.last);
             return Err(RestoreError::OutOfOrder { revision, last });
         }
-        let mut loader = BatchLoader {
+        let mut loader = IndexBatchLoader {
             tree: self,
             cursor: None,
         };
@@ -57,26 +57,26 @@ impl Tree {
 }
 
 /// Loads one batch into an unpublished tree.
-struct BatchLoader<'t> {
-    tree: &'t mut Tree,
-    cursor: Option<LeafCursor>,
+struct IndexBatchLoader<'t> {
+    tree: &'t mut KeyIndexTree,
+    cursor: Option<LeafInsertCursor>,
 }
 
 /// The index leaf into which restored records are currently inserted.
 #[derive(Clone, Copy)]
-struct LeafCursor {
-    leaf: *mut Leaf,
+struct LeafInsertCursor {
+    leaf: *mut LeafTreeNode,
     /// The first key of the next leaf; `None` in the last one. Keys ascend, so no lower bound is needed.
     end: Option<Entry>,
     /// Whether the live-key counts in the leaf's ancestors are up to date.
     counted: bool,
 }
 
-impl BatchLoader<'_> {
+impl IndexBatchLoader<'_> {
     /// The leaf that `key` belongs in.
-    fn leaf(&mut self, key: &[u8]) -> &mut Leaf {
+    fn leaf(&mut self, key: &[u8]) -> &mut LeafTreeNode {
         // SAFETY: only changes to inner nodes free separators, and the cursor is cleared before those.
-        let is_here = |cursor: &LeafCursor| cursor.end.is_none_or(|end| key < unsafe { end.key() });
+        let is_here = |cursor: &LeafInsertCursor| cursor.end.is_none_or(|end| key < unsafe { end.key() });
         let cursor = match self.cursor.filter(is_here) {
             Some(cursor) => cursor,
             None => {
@@ -89,8 +89,8 @@ impl BatchLoader<'_> {
     }
 
     /// The leaf that `key` belongs in, to be changed: marks its ancestors' live-key counts as outdated.
-    fn changed_leaf(&mut self, key: &[u8], main: i64) -> &mut Leaf {
-        let leaf: *mut Leaf = self.leaf(key);
+    fn changed_leaf(&mut self, key: &[u8], main: i64) -> &mut LeafTreeNode {
+        let leaf: *mut LeafTreeNode = self.leaf(key);
         if let Some(cursor) = &mut self.cursor {
             cursor.counted = false;
         }
@@ -162,7 +162,7 @@ impl BatchLoader<'_> {
             (Err(at), _) | (_, Err(at)) => {
                 let origin = match tombstone {
                     true => None,
-                    false => GenerationOrigin::of(record.create_revision, record.version, revision.main),
+                    false => CompactedKeyOrigin::of(record.create_revision, record.version, revision.main),
                 };
                 let entry = self.tree.new_entry(record.key, revision, tombstone, origin, lease);
                 if self.leaf(record.key).keys.is_full() {
@@ -179,7 +179,7 @@ impl BatchLoader<'_> {
 }
 
 /// The leaf below `node` that `key` belongs in.
-fn seek_leaf(mut node: *mut Node, key: &[u8]) -> LeafCursor {
+fn seek_leaf(mut node: *mut IndexTreeNode, key: &[u8]) -> LeafInsertCursor {
     let mut end = None;
     loop {
         // SAFETY: the tree is unpublished and mutably borrowed.
@@ -190,7 +190,7 @@ fn seek_leaf(mut node: *mut Node, key: &[u8]) -> LeafCursor {
                 node = inner.children[at];
             }
             NodeKind::Leaf(leaf) => {
-                return LeafCursor {
+                return LeafInsertCursor {
                     leaf,
                     end,
                     counted: true,
@@ -201,7 +201,7 @@ fn seek_leaf(mut node: *mut Node, key: &[u8]) -> LeafCursor {
 }
 
 /// Recomputes the cached live-key counts on the path from `node` to `key`.
-fn recount(node: *mut Node, key: &[u8]) {
+fn recount(node: *mut IndexTreeNode, key: &[u8]) {
     // SAFETY: the tree is unpublished and mutably borrowed.
     if let NodeKind::Inner(inner) = unsafe { &mut (*node).kind } {
         let at = inner.child_for(key);
@@ -216,7 +216,7 @@ fn check_record(
     revision: Revision,
     record: &KeyValueView<'_>,
     known: bool,
-    previous: Option<KeyMeta>,
+    previous: Option<KeyVersionMetadata>,
 ) -> Result<(), RestoreError> {
     let found = (record.create_revision, record.version);
     if !known {

@@ -1,17 +1,17 @@
 //! The second stage of building a batch of watch events: fetches the previous records for `prev_kv`.
 
-use super::{Batch, BatchProgress};
+use super::{EventBatchProgress, WatchEventBatch};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::view::View;
 use crate::mvcc::watch::change::PrevKvLocation;
 use crate::mvcc::watch::message::{put_event_head, put_previous_head};
-use crate::mvcc::watch::{History, HistoryFailure, with_corruption};
+use crate::mvcc::watch::{EventHistoryReadError, EventHistorySources, with_corruption};
 use crate::pages::prefetch::PREFETCH_BATCH;
 use crate::pages::{PageAddress, ReadFailure, RecordId};
 use bytes::BytesMut;
 
 /// Prefetches the page store leaves of the first pending previous records, so that their CPU cache misses overlap.
-fn prefetch(pending: &[(u32, PrevKvLocation)], view: &View, history: &mut impl History) {
+fn prefetch(pending: &[(u32, PrevKvLocation)], view: &View, history: &mut impl EventHistorySources) {
     let (mut ids, mut count) = ([RecordId::ZERO; PREFETCH_BATCH], 0);
     for (_, location) in pending.iter().take(PREFETCH_BATCH) {
         if let PrevKvLocation::At(revision) = location
@@ -26,15 +26,15 @@ fn prefetch(pending: &[(u32, PrevKvLocation)], view: &View, history: &mut impl H
     }
 }
 
-impl Batch {
+impl WatchEventBatch {
     /// Fetches the pending previous records. Each failure lists the watches that cannot be served.
-    pub fn complete<H: History>(
+    pub fn complete<H: EventHistorySources>(
         &mut self,
         view: &View,
         history: &mut H,
         missing: &mut Vec<PageAddress>,
-        failures: &mut Vec<(HistoryFailure, Vec<u32>)>,
-    ) -> BatchProgress {
+        failures: &mut Vec<(EventHistoryReadError, Vec<u32>)>,
+    ) -> EventBatchProgress {
         let is_thrashing = self.retries.attempt((self.next, self.pending.len()));
         let bounds = self.bounds.reduced_if(is_thrashing);
         prefetch(&self.pending, view, history);
@@ -44,7 +44,7 @@ impl Batch {
         {
             match self.fetch_previous(event as usize, previous, view, history) {
                 Ok(()) => {}
-                Err(HistoryFailure::Read(ReadFailure::Missing(address))) => {
+                Err(EventHistoryReadError::Read(ReadFailure::Missing(address))) => {
                     let is_needed_now = self.pending.is_empty();
                     self.pending.push((event, previous));
                     if missing.contains(&address) {
@@ -55,7 +55,7 @@ impl Batch {
                     }
                     missing.push(address);
                 }
-                Err(HistoryFailure::Read(ReadFailure::Expired { .. })) => self.pending.push((event, previous)),
+                Err(EventHistoryReadError::Read(ReadFailure::Expired { .. })) => self.pending.push((event, previous)),
                 Err(failure) => {
                     let wanted = self
                         .matches
@@ -67,10 +67,10 @@ impl Batch {
         }
         self.pending.extend(pending);
         let Some((event, _)) = self.pending.first() else {
-            return BatchProgress::Done;
+            return EventBatchProgress::Done;
         };
         if self.bytes.len() - self.dead_bytes <= self.bounds.oversized_bytes {
-            return BatchProgress::Blocked;
+            return EventBatchProgress::Blocked;
         }
         // Keep only the revisions whose `prev_kv`s are all fetched, but at least the batch's first revision.
         let next = self.events[*event as usize].main.max(self.events[0].main + 1);
@@ -79,18 +79,18 @@ impl Batch {
             return self.complete(view, history, missing, failures);
         }
         self.make_oversized(self.matches.len());
-        BatchProgress::Done
+        EventBatchProgress::Done
     }
 
     /// Encodes the event again with its previous record. etcd omits `prev_kv` exactly when the revision before the
     /// event is below the compact revision.
-    fn fetch_previous<H: History>(
+    fn fetch_previous<H: EventHistorySources>(
         &mut self,
         event: usize,
         previous: PrevKvLocation,
         view: &View,
         history: &mut H,
-    ) -> Result<(), HistoryFailure> {
+    ) -> Result<(), EventHistoryReadError> {
         let before = self.events[event].main - 1;
         // A store view holds every record that its own compact revision guarantees, so no newer compact revision is
         // needed here.
@@ -123,7 +123,7 @@ impl Batch {
         if before < history.compact_revision() {
             return Ok(());
         }
-        let record = record.ok_or(HistoryFailure::MissingRecord(revision))?;
+        let record = record.ok_or(EventHistoryReadError::MissingRecord(revision))?;
         let record = record.view();
         if !record.tombstone {
             let fields = KeyValueView::of_event(&record);

@@ -2,27 +2,27 @@
 
 use crate::limits::WATCH_CONCURRENT_LOADS_CACHE_BYTES;
 use crate::mvcc::view::View;
-use crate::mvcc::watch::batch::{Batch, BatchProgress, BatchStage, GatherContext};
-use crate::mvcc::watch::hub::{Hub, WatchGroup};
-use crate::mvcc::watch::message::{Message, ResponseHead};
+use crate::mvcc::watch::batch::{EventBatchProgress, EventBatchStage, EventCollectionInputs, WatchEventBatch};
+use crate::mvcc::watch::hub::{SameRevisionWatches, WatchDispatcher};
+use crate::mvcc::watch::message::{Message, WatchResponsePrefix};
 use crate::mvcc::watch::set::WatchSet;
-use crate::mvcc::watch::watch::{SYNCED, StreamId, WatchState};
-use crate::mvcc::watch::{AdvanceResult, History, HistoryFailure, WatchSink};
+use crate::mvcc::watch::watch::{SYNCED, StreamId, WatchDeliveryState};
+use crate::mvcc::watch::{EventDeliveryResult, EventHistoryReadError, EventHistorySources, WatchResponseSink};
 use crate::pages::ReadFailure;
 use std::ops::Range;
 use std::time::Duration;
 
 /// The arguments and the result of one round of watch event delivery (`advance`).
-pub(super) struct AdvanceContext<'a, H, S> {
+pub(super) struct EventDeliveryContext<'a, H, S> {
     pub view: &'a View,
     pub history: &'a mut H,
     pub sink: &'a mut S,
-    pub outcome: AdvanceResult,
+    pub outcome: EventDeliveryResult,
     /// Bytes of events that may still be sent.
     bytes_left: usize,
 }
 
-impl<H: History, S> AdvanceContext<'_, H, S> {
+impl<H: EventHistorySources, S> EventDeliveryContext<'_, H, S> {
     /// The newest compact revision known.
     pub fn compact_revision(&self) -> i64 {
         self.view.compact_revision.max(self.history.compact_revision())
@@ -40,20 +40,20 @@ impl<H: History, S> AdvanceContext<'_, H, S> {
     }
 }
 
-impl Hub {
+impl WatchDispatcher {
     /// Does a bounded amount of event delivery. Each call's store view must be at least as new as the previous one.
-    pub fn advance<H: History, S: WatchSink>(
+    pub fn advance<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         view: &View,
         history: &mut H,
         sink: &mut S,
         now: Duration,
-    ) -> AdvanceResult {
-        let mut context = AdvanceContext {
+    ) -> EventDeliveryResult {
+        let mut context = EventDeliveryContext {
             view,
             history,
             sink,
-            outcome: AdvanceResult::default(),
+            outcome: EventDeliveryResult::default(),
             bytes_left: usize::MAX,
         };
         let (sent, messages) = (self.synced_revision(), self.counters.messages);
@@ -70,14 +70,18 @@ impl Hub {
     }
 
     /// Sends new events to the synced watches. Returns whether they have reached the store view's revision.
-    fn advance_synced<H: History, S: WatchSink>(&mut self, context: &mut AdvanceContext<'_, H, S>) -> bool {
+    fn advance_synced<H: EventHistorySources, S: WatchResponseSink>(
+        &mut self,
+        context: &mut EventDeliveryContext<'_, H, S>,
+    ) -> bool {
         let revision = context.view.revision;
         let mut work = self.bounds.work;
-        let mut batch = std::mem::replace(&mut self.synced, Batch::new(0, self.bounds));
+        let mut batch = std::mem::replace(&mut self.synced, WatchEventBatch::new(0, self.bounds));
         let is_idle = loop {
             // Discard a batch gathered before the in-memory event window was reset: the page store may lack its
             // compacted records.
-            let is_overtaken = batch.stage() != BatchStage::Sending && batch.first() < context.view.window.first_main();
+            let is_overtaken =
+                batch.stage() != EventBatchStage::Sending && batch.first() < context.view.window.first_main();
             if batch.is_fresh() || is_overtaken {
                 if batch.first() > revision {
                     break true;
@@ -93,15 +97,15 @@ impl Hub {
                 break true;
             }
             match self.process_batch(SYNCED, &mut batch, &mut work, context) {
-                BatchProgress::Done => {
+                EventBatchProgress::Done => {
                     self.groups[SYNCED].next = batch.end();
                     batch.restart(batch.end(), revision, self.next_serial);
                 }
-                BatchProgress::Paused => {
+                EventBatchProgress::Paused => {
                     context.outcome.more = true;
                     break false;
                 }
-                BatchProgress::Blocked => break false,
+                EventBatchProgress::Blocked => break false,
             }
         };
         self.synced = batch;
@@ -113,10 +117,10 @@ impl Hub {
     fn unsync_all(&mut self) {
         let next = self.groups[SYNCED].next;
         let set = std::mem::replace(&mut self.groups[SYNCED].set, WatchSet::new());
-        let group = self.groups.insert(WatchGroup::new(next, set));
+        let group = self.groups.insert(SameRevisionWatches::new(next, set));
         for number in self.groups[group].set.members() {
             let watch = &mut self.watches[*number as usize];
-            watch.state = WatchState::Group(group);
+            watch.state = WatchDeliveryState::Group(group);
             if let Some(stream) = self.streams.get_mut(&watch.stream) {
                 self.unsynced += usize::from(stream.unsynced.insert(*number));
             }
@@ -129,7 +133,11 @@ impl Hub {
     }
 
     /// Lets the groups of unsynced watches catch up, one group at a time.
-    fn catch_up<H: History, S: WatchSink>(&mut self, is_idle: bool, context: &mut AdvanceContext<'_, H, S>) {
+    fn catch_up<H: EventHistorySources, S: WatchResponseSink>(
+        &mut self,
+        is_idle: bool,
+        context: &mut EventDeliveryContext<'_, H, S>,
+    ) {
         let mut work = self.bounds.work;
         if is_idle {
             self.sync_caught_up(context);
@@ -141,24 +149,24 @@ impl Hub {
                 .or_else(|| self.next_to_catch_up(&mut work, context));
             let Some((group, mut batch)) = current else { return };
             let progress = if self.groups[group].set.members().is_empty() {
-                BatchProgress::Done
+                EventBatchProgress::Done
             } else {
                 self.process_batch(group, &mut batch, &mut work, context)
             };
             match progress {
-                BatchProgress::Done => {
+                EventBatchProgress::Done => {
                     self.requeue(group, batch.end(), &mut work);
                     self.spare = Some(batch);
                     if is_idle {
                         self.sync_caught_up(context);
                     }
                 }
-                BatchProgress::Paused => {
+                EventBatchProgress::Paused => {
                     self.catching_up = Some((group, batch));
                     context.outcome.more = true;
                     return;
                 }
-                BatchProgress::Blocked => {
+                EventBatchProgress::Blocked => {
                     self.catching_up = Some((group, batch));
                     return;
                 }
@@ -167,11 +175,11 @@ impl Hub {
     }
 
     /// Picks the next group of unsynced watches (round robin), and cancels its watches whose history is compacted.
-    fn next_to_catch_up<H: History, S: WatchSink>(
+    fn next_to_catch_up<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         work: &mut usize,
-        context: &mut AdvanceContext<'_, H, S>,
-    ) -> Option<(usize, Batch)> {
+        context: &mut EventDeliveryContext<'_, H, S>,
+    ) -> Option<(usize, WatchEventBatch)> {
         loop {
             let end = (context.view.revision + 1, 0);
             let after_last = (self.last_cursor + 1, 0);
@@ -194,17 +202,20 @@ impl Hub {
                 Some((other, _)) => context.view.revision.min(other - 1),
                 None => context.view.revision,
             };
-            let mut batch = self.spare.take().unwrap_or_else(|| Batch::new(next, self.bounds));
+            let mut batch = self
+                .spare
+                .take()
+                .unwrap_or_else(|| WatchEventBatch::new(next, self.bounds));
             batch.restart(next, until, self.next_serial);
             return Some((group, batch));
         }
     }
 
     /// Cancels the watches of a group that would have to read below the compact revision. Returns the group's cursor.
-    fn cancel_compacted<H: History, S: WatchSink>(
+    fn cancel_compacted<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         group: usize,
-        context: &mut AdvanceContext<'_, H, S>,
+        context: &mut EventDeliveryContext<'_, H, S>,
     ) -> i64 {
         let compact = context.compact_revision();
         let next = self.groups[group].next;
@@ -254,7 +265,7 @@ impl Hub {
     }
 
     /// Moves watches that have caught up into the synced group, which must have reached the store view's revision.
-    fn sync_caught_up<H, S>(&mut self, context: &mut AdvanceContext<'_, H, S>) {
+    fn sync_caught_up<H, S>(&mut self, context: &mut EventDeliveryContext<'_, H, S>) {
         let next = self.groups[SYNCED].next;
         let mut moves = self.bounds.moves;
         while let Some((_, group)) = self.waiting.range((next, 0)..=(next, usize::MAX)).next().copied() {
@@ -282,40 +293,40 @@ impl Hub {
     }
 
     /// Gathers a batch of events for a watch group, fetches their `prev_kv`s, and sends them.
-    fn process_batch<H: History, S: WatchSink>(
+    fn process_batch<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         group: usize,
-        batch: &mut Batch,
+        batch: &mut WatchEventBatch,
         work: &mut usize,
-        context: &mut AdvanceContext<'_, H, S>,
-    ) -> BatchProgress {
+        context: &mut EventDeliveryContext<'_, H, S>,
+    ) -> EventBatchProgress {
         loop {
             let progress = match batch.stage() {
-                BatchStage::Gathering => self.gather(group, batch, work, context),
-                BatchStage::Completing => self.complete(group, batch, context),
-                BatchStage::Sending => {
+                EventBatchStage::Gathering => self.gather(group, batch, work, context),
+                EventBatchStage::Completing => self.complete(group, batch, context),
+                EventBatchStage::Sending => {
                     let progress = self.send_batch(group, batch, work, context);
-                    if matches!(progress, BatchProgress::Done) {
-                        return BatchProgress::Done;
+                    if matches!(progress, EventBatchProgress::Done) {
+                        return EventBatchProgress::Done;
                     }
                     progress
                 }
             };
-            if !matches!(progress, BatchProgress::Done) {
+            if !matches!(progress, EventBatchProgress::Done) {
                 return progress;
             }
         }
     }
 
-    fn gather<H: History, S: WatchSink>(
+    fn gather<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         group: usize,
-        batch: &mut Batch,
+        batch: &mut WatchEventBatch,
         work: &mut usize,
-        context: &mut AdvanceContext<'_, H, S>,
-    ) -> BatchProgress {
+        context: &mut EventDeliveryContext<'_, H, S>,
+    ) -> EventBatchProgress {
         let before = batch.records();
-        let result = batch.gather(&mut GatherContext {
+        let result = batch.gather(&mut EventCollectionInputs {
             set: &self.groups[group].set,
             watches: &self.watches,
             view: context.view,
@@ -329,18 +340,18 @@ impl Hub {
             Ok(progress) => progress,
             Err(failure) => {
                 let members = self.groups[group].set.members().iter().copied().collect();
-                self.fail(HistoryFailure::Read(failure), members, context);
-                BatchProgress::Blocked
+                self.fail(EventHistoryReadError::Read(failure), members, context);
+                EventBatchProgress::Blocked
             }
         }
     }
 
-    fn complete<H: History, S: WatchSink>(
+    fn complete<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         group: usize,
-        batch: &mut Batch,
-        context: &mut AdvanceContext<'_, H, S>,
-    ) -> BatchProgress {
+        batch: &mut WatchEventBatch,
+        context: &mut EventDeliveryContext<'_, H, S>,
+    ) -> EventBatchProgress {
         let mut failures = Vec::new();
         let progress = batch.complete(
             context.view,
@@ -355,37 +366,37 @@ impl Hub {
                 .collect();
             self.fail(failure, watches, context);
         }
-        if !matches!(progress, BatchProgress::Done) {
+        if !matches!(progress, EventBatchProgress::Done) {
             return progress;
         }
         if group == SYNCED {
             batch.assemble(None);
-            return BatchProgress::Done;
+            return EventBatchProgress::Done;
         }
         if batch.first() < context.compact_revision() {
             // A concurrent compaction may have removed records that the event batch needed, so discard the batch.
             let next = self.cancel_compacted(group, context);
             batch.restart(next, next - 1, self.next_serial);
-            return BatchProgress::Done;
+            return EventBatchProgress::Done;
         }
         batch.assemble(Some(context.view.revision));
-        BatchProgress::Done
+        EventBatchProgress::Done
     }
 
-    fn is_member(&self, number: u32, group: usize, batch: &Batch) -> bool {
+    fn is_member(&self, number: u32, group: usize, batch: &WatchEventBatch) -> bool {
         let watch = self.watches.get(number as usize);
-        watch.is_some_and(|watch| watch.state == WatchState::Group(group) && batch.includes(watch.serial))
+        watch.is_some_and(|watch| watch.state == WatchDeliveryState::Group(group) && batch.includes(watch.serial))
     }
 
     /// Cancels watches whose history cannot be read, unless a retry will work: a page is uncached or the view expired.
-    fn fail<H: History, S: WatchSink>(
+    fn fail<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
-        failure: HistoryFailure,
+        failure: EventHistoryReadError,
         watches: Vec<u32>,
-        context: &mut AdvanceContext<'_, H, S>,
+        context: &mut EventDeliveryContext<'_, H, S>,
     ) {
         context.outcome.more = true;
-        if let HistoryFailure::Read(ReadFailure::Expired { .. } | ReadFailure::Missing(_)) = failure {
+        if let EventHistoryReadError::Read(ReadFailure::Expired { .. } | ReadFailure::Missing(_)) = failure {
             return;
         }
         let reason = failure.to_string();
@@ -395,19 +406,19 @@ impl Hub {
         context.outcome.failures.push(failure);
     }
 
-    fn send_batch<H: History, S: WatchSink>(
+    fn send_batch<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         group: usize,
-        batch: &mut Batch,
+        batch: &mut WatchEventBatch,
         work: &mut usize,
-        context: &mut AdvanceContext<'_, H, S>,
-    ) -> BatchProgress {
+        context: &mut EventDeliveryContext<'_, H, S>,
+    ) -> EventBatchProgress {
         let is_backlog = self.groups[group]
             .backlog_until
             .is_some_and(|last| batch.first() <= last);
         while *work > 0 && (!is_backlog || context.bytes_left > 0 || batch.unsent() == 0) {
             let Some(send) = batch.next_send() else {
-                return BatchProgress::Done;
+                return EventBatchProgress::Done;
             };
             *work -= 1;
             if !self.is_member(send.watch, group, batch) {
@@ -416,7 +427,7 @@ impl Hub {
             let stream = self.watches[send.watch as usize].stream;
             if context.sink.is_flushing(stream) && !self.is_busy(stream) {
                 batch.retry_send();
-                return BatchProgress::Paused;
+                return EventBatchProgress::Paused;
             }
             let is_writable = match send.oversized {
                 None => self.can_send(stream, context.sink),
@@ -429,10 +440,10 @@ impl Hub {
             let watch = &mut self.watches[send.watch as usize];
             watch.next = send.last + 1;
             watch.quiet = false;
-            let head = ResponseHead {
+            let head = WatchResponsePrefix {
                 watch_id: watch.id,
                 revision: send.revision,
-                ..ResponseHead::default()
+                ..WatchResponsePrefix::default()
             };
             let fragment = watch.options.fragment;
             if let Some(stream) = self.streams.get_mut(&stream) {
@@ -446,22 +457,22 @@ impl Hub {
             context.bytes_left = context.bytes_left.saturating_sub(events.iter().map(Range::len).sum());
             self.send_fragmented(stream, head, fragment, batch, events, context);
         }
-        BatchProgress::Paused
+        EventBatchProgress::Paused
     }
 
     /// Sends events as one message, or as fragments if they are too long and the watch allows it. As in etcd, each
     /// fragment is as long as possible and has at least one event.
-    fn send_fragmented<H, S: WatchSink>(
+    fn send_fragmented<H, S: WatchResponseSink>(
         &mut self,
         stream: StreamId,
-        head: ResponseHead<'_>,
+        head: WatchResponsePrefix<'_>,
         fragment: bool,
-        batch: &Batch,
+        batch: &WatchEventBatch,
         events: &[Range<usize>],
-        context: &mut AdvanceContext<'_, H, S>,
+        context: &mut EventDeliveryContext<'_, H, S>,
     ) {
         let (bytes, view) = (batch.bytes(), context.view);
-        let length = |head: ResponseHead<'_>, events: &[Range<usize>]| {
+        let length = |head: WatchResponsePrefix<'_>, events: &[Range<usize>]| {
             let mut encoded = Vec::new();
             self.full_head(head, view).encode(&mut encoded);
             let message = Message {
@@ -475,7 +486,7 @@ impl Hub {
         if !fragment || events.len() < 2 || length(head, events) < limit {
             return self.send_events(stream, head, view, bytes, events, context.sink);
         }
-        let piece_head = ResponseHead { fragment: true, ..head };
+        let piece_head = WatchResponsePrefix { fragment: true, ..head };
         let head_length = length(piece_head, &[]);
         let mut rest = events;
         while !rest.is_empty() {
@@ -486,7 +497,7 @@ impl Hub {
             });
             let (piece, remaining) = rest.split_at(1 + more.count());
             rest = remaining;
-            let head = ResponseHead {
+            let head = WatchResponsePrefix {
                 fragment: !rest.is_empty(),
                 ..head
             };

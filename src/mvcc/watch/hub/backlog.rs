@@ -4,7 +4,7 @@
 //! it resumes, it starts a new group with its lag as the baseline. So a slow client never triggers backpressure, and
 //! neither does a replay of old history that gains on the writes.
 
-use super::Hub;
+use super::WatchDispatcher;
 use crate::limits::{
     WATCH_BACKLOG_GROUPS, WATCH_BACKLOG_STUCK, WATCH_BACKLOG_SYNCED, WATCH_BACKLOG_TIME, WATCH_BACKLOG_UNSYNCED,
 };
@@ -37,7 +37,7 @@ impl Backlog {
     }
 }
 
-impl Hub {
+impl WatchDispatcher {
     /// Whether writes arrive faster than this watch hub delivers their events, with the store at `revision`.
     pub(super) fn is_overloaded(&mut self, revision: i64, now: Duration) -> bool {
         let synced = &mut self.groups[SYNCED];

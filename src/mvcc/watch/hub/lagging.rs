@@ -1,8 +1,8 @@
 //! Lists the watches that are furthest behind, for `ringctl top`.
 
-use super::Hub;
-use crate::mvcc::watch::set::KeySpan;
-use crate::mvcc::watch::watch::{StreamId, WatchState};
+use super::WatchDispatcher;
+use crate::mvcc::watch::set::WatchedKeyRange;
+use crate::mvcc::watch::watch::{StreamId, WatchDeliveryState};
 use std::cmp::Reverse;
 
 /// How far one unsynced watch is behind the store revision.
@@ -18,7 +18,7 @@ pub struct WatchLag<'a> {
     pub is_blocked: bool,
 }
 
-impl Hub {
+impl WatchDispatcher {
     /// The `limit` watches that are furthest behind `revision`, in no particular order.
     pub fn lagging(&self, revision: i64, limit: usize) -> Vec<WatchLag<'_>> {
         let unsynced = self.streams.values().flat_map(|stream| &stream.unsynced);
@@ -31,16 +31,16 @@ impl Hub {
         };
         for watch in unsynced.map(|number| &self.watches[*number as usize]) {
             let next = match watch.state {
-                WatchState::Group(group) => watch.next.max(self.groups[group].next),
-                WatchState::Parked | WatchState::Canceled => watch.next,
+                WatchDeliveryState::Group(group) => watch.next.max(self.groups[group].next),
+                WatchDeliveryState::Parked | WatchDeliveryState::Canceled => watch.next,
             };
-            let (KeySpan::Key(key) | KeySpan::Range(key, _)) = &watch.span;
+            let (WatchedKeyRange::Key(key) | WatchedKeyRange::Range(key, _)) = &watch.span;
             if next <= revision {
                 lagging.push(WatchLag {
                     stream: watch.stream,
                     key,
                     revisions: revision + 1 - next,
-                    is_blocked: watch.state == WatchState::Parked,
+                    is_blocked: watch.state == WatchDeliveryState::Parked,
                 });
             }
             if lagging.len() > 2 * limit {

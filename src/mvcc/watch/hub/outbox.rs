@@ -4,12 +4,14 @@
 //! behind that revision: the same revision for the stream's other watches, and responses that must be sent regardless
 //! of backpressure. An entry is a position in the history or a short response, never events.
 
-use super::Hub;
-use super::advance::AdvanceContext;
-use crate::mvcc::watch::message::{Message, ResponseHead};
-use crate::mvcc::watch::transfer::{RevisionStreamer, StreamingContext, StreamingError, StreamingProgress};
-use crate::mvcc::watch::watch::{StreamId, WatchState};
-use crate::mvcc::watch::{History, HistoryFailure, WatchSink};
+use super::WatchDispatcher;
+use super::advance::EventDeliveryContext;
+use crate::mvcc::watch::message::{Message, WatchResponsePrefix};
+use crate::mvcc::watch::transfer::{
+    EventStreamingError, EventStreamingProgress, EventStreamingSources, LargeRevisionStreamer,
+};
+use crate::mvcc::watch::watch::{StreamId, WatchDeliveryState};
+use crate::mvcc::watch::{EventHistoryReadError, EventHistorySources, WatchResponseSink};
 use crate::pages::ReadFailure;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -19,31 +21,31 @@ use std::ops::Range;
 pub(in crate::mvcc::watch) struct Outbox {
     /// The main revision that is too large to buffer and is being streamed.
     main: i64,
-    queue: VecDeque<OutboxEntry>,
+    queue: VecDeque<QueuedWatchOutput>,
     /// The progress of streaming the events of the first queue entry.
-    transfer: Option<RevisionStreamer>,
-    state: OutboxState,
+    transfer: Option<LargeRevisionStreamer>,
+    state: WatchOutboxState,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum OutboxState {
+enum WatchOutboxState {
     /// The outbox is in the watch hub's round-robin queue.
     Runnable,
-    /// The stream is full; the outbox waits for [`Hub::writable`].
+    /// The stream is full; the outbox waits for [`WatchDispatcher::writable`].
     Blocked,
-    /// A partly sent message could not be finished; the stream waits for [`Hub::close`].
+    /// A partly sent message could not be finished; the stream waits for [`WatchDispatcher::close`].
     Aborted,
 }
 
-enum OutboxEntry {
+enum QueuedWatchOutput {
     /// An encoded response without events.
     Response(Box<[u8]>),
-    Events(DeferredEvents),
+    Events(DeferredWatchEvents),
 }
 
 /// One watch's events of a revision too large to buffer, queued for streaming from the history.
 #[derive(Clone)]
-struct DeferredEvents {
+struct DeferredWatchEvents {
     watch: u32,
     serial: u64,
     /// The revision of the message's header.
@@ -52,7 +54,7 @@ struct DeferredEvents {
 }
 
 /// Why sending a watch stream's queued output stopped.
-enum DrainResult {
+enum OutboxFlushResult {
     Drained,
     StreamFull,
     BudgetSpent,
@@ -60,25 +62,25 @@ enum DrainResult {
     Aborted,
 }
 
-impl Hub {
+impl WatchDispatcher {
     /// Whether the stream is being sent a revision too large to buffer. Its requests must not be read meanwhile.
     pub fn is_busy(&self, id: StreamId) -> bool {
         !self.outboxes.is_empty() && self.outboxes.contains_key(&id)
     }
 
     /// The oldest main revision that is being streamed from the history. The caller should keep compactions from
-    /// removing it for a while, see [`History::retained_revision`].
+    /// removing it for a while, see [`EventHistorySources::retained_revision`].
     pub fn oldest_read_revision(&self) -> Option<i64> {
         self.transferred.first().map(|(main, _)| main - 1)
     }
 
     /// Whether a message can be sent on the stream now.
-    pub(super) fn can_send(&self, id: StreamId, sink: &impl WatchSink) -> bool {
+    pub(super) fn can_send(&self, id: StreamId, sink: &impl WatchResponseSink) -> bool {
         !self.is_busy(id) && sink.can_send(id)
     }
 
     /// Whether events of revision `main`, which is too large to buffer, can be queued for the stream.
-    pub(super) fn can_defer(&self, id: StreamId, main: i64, sink: &impl WatchSink) -> bool {
+    pub(super) fn can_defer(&self, id: StreamId, main: i64, sink: &impl WatchResponseSink) -> bool {
         match self.outboxes.get(&id) {
             Some(outbox) => outbox.main == main,
             None => sink.can_send(id),
@@ -95,10 +97,10 @@ impl Hub {
                 main,
                 queue: VecDeque::new(),
                 transfer: None,
-                state: OutboxState::Runnable,
+                state: WatchOutboxState::Runnable,
             }
         });
-        outbox.queue.push_back(OutboxEntry::Events(DeferredEvents {
+        outbox.queue.push_back(QueuedWatchOutput::Events(DeferredWatchEvents {
             watch: number,
             serial: watch.serial,
             revision,
@@ -111,15 +113,17 @@ impl Hub {
         let Some(outbox) = self.outboxes.get_mut(&id) else {
             return false;
         };
-        outbox.queue.push_back(OutboxEntry::Response(self.head[..].into()));
+        outbox
+            .queue
+            .push_back(QueuedWatchOutput::Response(self.head[..].into()));
         true
     }
 
     pub(super) fn wake_outbox(&mut self, id: StreamId) {
         if let Some(outbox) = self.outboxes.get_mut(&id)
-            && outbox.state == OutboxState::Blocked
+            && outbox.state == WatchOutboxState::Blocked
         {
-            outbox.state = OutboxState::Runnable;
+            outbox.state = WatchOutboxState::Runnable;
             self.runnable.push_back(id);
         }
     }
@@ -127,7 +131,7 @@ impl Hub {
     pub(super) fn remove_outbox(&mut self, id: StreamId) {
         if let Some(outbox) = self.outboxes.remove(&id) {
             self.transferred.remove(&(outbox.main, id));
-            if outbox.state == OutboxState::Runnable {
+            if outbox.state == WatchOutboxState::Runnable {
                 self.runnable.retain(|other| *other != id);
             }
         }
@@ -135,53 +139,56 @@ impl Hub {
 
     /// Sends the streams' queued output round robin. A stream that needs pages stays first, so that other streams do
     /// not evict those pages.
-    pub(super) fn drain_outboxes<H: History, S: WatchSink>(&mut self, context: &mut AdvanceContext<'_, H, S>) {
+    pub(super) fn drain_outboxes<H: EventHistorySources, S: WatchResponseSink>(
+        &mut self,
+        context: &mut EventDeliveryContext<'_, H, S>,
+    ) {
         let mut work = self.bounds.work;
         while let Some(id) = self.runnable.pop_front() {
             // Take the stream's queue out of the map while draining it, so that messages are sent, not queued again.
             let mut outbox = self.outboxes.remove(&id).expect("runnable streams have outboxes");
             let result = self.drain(id, &mut outbox, &mut work, context);
             match result {
-                DrainResult::Drained => {
+                OutboxFlushResult::Drained => {
                     self.transferred.remove(&(outbox.main, id));
                     self.writable(id);
                     context.sink.resume(id);
                     context.outcome.more = true;
                     continue;
                 }
-                DrainResult::StreamFull => outbox.state = OutboxState::Blocked,
-                DrainResult::BudgetSpent => {
+                OutboxFlushResult::StreamFull => outbox.state = WatchOutboxState::Blocked,
+                OutboxFlushResult::BudgetSpent => {
                     self.runnable.push_back(id);
                     context.outcome.more = true;
                 }
-                DrainResult::NeedsPages => self.runnable.push_front(id),
-                DrainResult::Aborted => {
+                OutboxFlushResult::NeedsPages => self.runnable.push_front(id),
+                OutboxFlushResult::Aborted => {
                     self.transferred.remove(&(outbox.main, id));
-                    (outbox.state, outbox.transfer) = (OutboxState::Aborted, None);
+                    (outbox.state, outbox.transfer) = (WatchOutboxState::Aborted, None);
                     context.outcome.aborted.push(id);
                 }
             }
             self.outboxes.insert(id, outbox);
-            if matches!(result, DrainResult::BudgetSpent | DrainResult::NeedsPages) {
+            if matches!(result, OutboxFlushResult::BudgetSpent | OutboxFlushResult::NeedsPages) {
                 return;
             }
         }
     }
 
-    fn drain<H: History, S: WatchSink>(
+    fn drain<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         id: StreamId,
         outbox: &mut Outbox,
         work: &mut usize,
-        context: &mut AdvanceContext<'_, H, S>,
-    ) -> DrainResult {
+        context: &mut EventDeliveryContext<'_, H, S>,
+    ) -> OutboxFlushResult {
         while let Some(entry) = outbox.queue.front() {
             if *work == 0 {
-                return DrainResult::BudgetSpent;
+                return OutboxFlushResult::BudgetSpent;
             }
             *work -= 1;
             match entry {
-                OutboxEntry::Response(head) => {
+                QueuedWatchOutput::Response(head) => {
                     let message = Message {
                         head,
                         batch: &Bytes::new(),
@@ -189,7 +196,7 @@ impl Hub {
                     };
                     context.sink.send(id, message);
                 }
-                OutboxEntry::Events(deferred) => {
+                QueuedWatchOutput::Events(deferred) => {
                     let deferred = deferred.clone();
                     if let Some(result) = self.transfer(id, outbox, &deferred, work, context) {
                         return result;
@@ -199,29 +206,30 @@ impl Hub {
             }
             outbox.queue.pop_front();
         }
-        DrainResult::Drained
+        OutboxFlushResult::Drained
     }
 
     /// Continues streaming the events of the first queue entry. `None` when that entry is finished.
-    fn transfer<H: History, S: WatchSink>(
+    fn transfer<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         id: StreamId,
         outbox: &mut Outbox,
-        deferred: &DeferredEvents,
+        deferred: &DeferredWatchEvents,
         work: &mut usize,
-        context: &mut AdvanceContext<'_, H, S>,
-    ) -> Option<DrainResult> {
-        if !outbox.transfer.as_ref().is_some_and(RevisionStreamer::has_begun) {
+        context: &mut EventDeliveryContext<'_, H, S>,
+    ) -> Option<OutboxFlushResult> {
+        if !outbox.transfer.as_ref().is_some_and(LargeRevisionStreamer::has_begun) {
             let watch = self.watches.get(deferred.watch as usize);
-            let watch = watch.filter(|watch| watch.serial == deferred.serial && watch.state != WatchState::Canceled)?;
+            let watch =
+                watch.filter(|watch| watch.serial == deferred.serial && watch.state != WatchDeliveryState::Canceled)?;
             outbox.transfer.get_or_insert_with(|| {
-                let head = ResponseHead {
+                let head = WatchResponsePrefix {
                     watch_id: watch.id,
                     revision: deferred.revision,
-                    ..ResponseHead::default()
+                    ..WatchResponsePrefix::default()
                 };
                 let (head, events) = (self.full_head(head, context.view), (outbox.main, deferred.subs.clone()));
-                RevisionStreamer::new(
+                LargeRevisionStreamer::new(
                     watch,
                     head,
                     self.config.fragment_bytes,
@@ -233,9 +241,9 @@ impl Hub {
         let transfer = outbox.transfer.as_mut()?;
         while !transfer.is_done() {
             if !context.sink.can_send(id) {
-                return Some(DrainResult::StreamFull);
+                return Some(OutboxFlushResult::StreamFull);
             }
-            let step = transfer.step(&mut StreamingContext {
+            let step = transfer.step(&mut EventStreamingSources {
                 view: context.view,
                 history: context.history,
                 bounds: self.bounds,
@@ -243,48 +251,48 @@ impl Hub {
                 work,
             });
             match step {
-                Ok(StreamingProgress::Measuring) => {}
-                Ok(StreamingProgress::Blocked) => return Some(DrainResult::NeedsPages),
-                Ok(StreamingProgress::Begin { length, events, head }) => {
+                Ok(EventStreamingProgress::Measuring) => {}
+                Ok(EventStreamingProgress::Blocked) => return Some(OutboxFlushResult::NeedsPages),
+                Ok(EventStreamingProgress::Begin { length, events, head }) => {
                     self.counters.messages += 1;
                     self.counters.event_messages += 1;
                     self.counters.events += events as u64;
                     context.sink.begin(id, length);
                     context.sink.send_part(id, head);
                 }
-                Ok(StreamingProgress::Part(part)) if part.is_empty() => {}
-                Ok(StreamingProgress::Part(part)) => context.sink.send_part(id, part),
+                Ok(EventStreamingProgress::Part(part)) if part.is_empty() => {}
+                Ok(EventStreamingProgress::Part(part)) => context.sink.send_part(id, part),
                 // The page store root has expired; retry with the next store view, which has a newer root.
-                Err(StreamingError::Unreadable(HistoryFailure::Read(ReadFailure::Expired { .. }))) => {
-                    return Some(DrainResult::BudgetSpent);
+                Err(EventStreamingError::Unreadable(EventHistoryReadError::Read(ReadFailure::Expired { .. }))) => {
+                    return Some(OutboxFlushResult::BudgetSpent);
                 }
                 Err(reason) => return self.interrupt(deferred.watch, transfer.has_begun(), reason, context),
             }
             if *work == 0 && !transfer.is_done() {
-                return Some(DrainResult::BudgetSpent);
+                return Some(OutboxFlushResult::BudgetSpent);
             }
         }
         None
     }
 
     /// Cancels the watch, or aborts its stream if the client has a part of the revision already.
-    fn interrupt<H: History, S: WatchSink>(
+    fn interrupt<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         watch: u32,
         has_begun: bool,
-        reason: StreamingError,
-        context: &mut AdvanceContext<'_, H, S>,
-    ) -> Option<DrainResult> {
+        reason: EventStreamingError,
+        context: &mut EventDeliveryContext<'_, H, S>,
+    ) -> Option<OutboxFlushResult> {
         let (compact_revision, text) = match reason {
-            StreamingError::Compacted => (context.compact_revision(), String::new()),
-            StreamingError::Unreadable(failure) => {
+            EventStreamingError::Compacted => (context.compact_revision(), String::new()),
+            EventStreamingError::Unreadable(failure) => {
                 let text = failure.to_string();
                 context.outcome.failures.push(failure);
                 (0, text)
             }
         };
         if has_begun {
-            return Some(DrainResult::Aborted);
+            return Some(OutboxFlushResult::Aborted);
         }
         self.cancel_for(watch, compact_revision, &text, context.view, context.sink);
         None

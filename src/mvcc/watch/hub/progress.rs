@@ -1,14 +1,18 @@
 //! Progress: periodic notifications, and the responses to progress requests.
 
-use super::Hub;
-use super::advance::AdvanceContext;
-use crate::mvcc::watch::WatchSink;
-use crate::mvcc::watch::watch::{SYNCED, StreamId, WatchState};
+use super::WatchDispatcher;
+use super::advance::EventDeliveryContext;
+use crate::mvcc::watch::WatchResponseSink;
+use crate::mvcc::watch::watch::{SYNCED, StreamId, WatchDeliveryState};
 use std::time::Duration;
 
-impl Hub {
+impl WatchDispatcher {
     /// Sends periodic progress notifications on the streams whose timer has expired.
-    pub(super) fn tick<H, S: WatchSink>(&mut self, now: Duration, context: &mut AdvanceContext<'_, H, S>) {
+    pub(super) fn tick<H, S: WatchResponseSink>(
+        &mut self,
+        now: Duration,
+        context: &mut EventDeliveryContext<'_, H, S>,
+    ) {
         while let Some((due, id)) = self.ticks.first().copied().filter(|(due, _)| *due <= now) {
             self.ticks.remove(&(due, id));
             let stream = self.streams.get_mut(&id).expect("ticks are of open streams");
@@ -28,14 +32,14 @@ impl Hub {
         }
     }
 
-    /// Sends a stream's due progress notifications. If the stream is full, the rest wait for [`Hub::writable`].
-    fn notify<H, S: WatchSink>(&mut self, id: StreamId, context: &mut AdvanceContext<'_, H, S>) {
+    /// Sends a stream's due progress notifications. If the stream is full, the rest wait for [`WatchDispatcher::writable`].
+    fn notify<H, S: WatchResponseSink>(&mut self, id: StreamId, context: &mut EventDeliveryContext<'_, H, S>) {
         let sent = self.synced_revision();
         while let Some(number) = self.streams[&id].notifications_due.first().copied() {
             let watch = &self.watches[number as usize];
             // Skip a watch that started or got an event after the synced revision: its progress would go backwards.
             let is_reached = watch.start <= sent && watch.next <= sent + 1;
-            if watch.quiet && is_reached && watch.state == WatchState::Group(SYNCED) {
+            if watch.quiet && is_reached && watch.state == WatchDeliveryState::Group(SYNCED) {
                 if !self.can_send_progress(id, context.sink) {
                     return;
                 }
@@ -50,12 +54,15 @@ impl Hub {
         }
     }
 
-    fn can_send_progress(&self, id: StreamId, sink: &impl WatchSink) -> bool {
+    fn can_send_progress(&self, id: StreamId, sink: &impl WatchResponseSink) -> bool {
         !self.is_busy(id) && sink.can_send_progress(id)
     }
 
     /// Responds to pending progress requests.
-    pub(super) fn respond_to_progress_requests<H, S: WatchSink>(&mut self, context: &mut AdvanceContext<'_, H, S>) {
+    pub(super) fn respond_to_progress_requests<H, S: WatchResponseSink>(
+        &mut self,
+        context: &mut EventDeliveryContext<'_, H, S>,
+    ) {
         let synced = self.synced_revision();
         for id in self.progress_requested.clone() {
             let stream = self
@@ -103,14 +110,14 @@ impl Hub {
     fn sent_to_all(&self, id: StreamId) -> Option<i64> {
         let stream = self.streams.get(&id)?;
         let mut watches = stream.watches.values().map(|number| &self.watches[*number as usize]);
-        if !watches.any(|watch| watch.state != WatchState::Canceled) {
+        if !watches.any(|watch| watch.state != WatchDeliveryState::Canceled) {
             return None;
         }
         let unsynced = stream.unsynced.iter().map(|number| {
             let watch = &self.watches[*number as usize];
             match watch.state {
-                WatchState::Group(group) => self.groups[group].next.max(watch.next) - 1,
-                WatchState::Parked | WatchState::Canceled => watch.next - 1,
+                WatchDeliveryState::Group(group) => self.groups[group].next.max(watch.next) - 1,
+                WatchDeliveryState::Parked | WatchDeliveryState::Canceled => watch.next - 1,
             }
         });
         Some(unsynced.fold(self.synced_revision(), i64::min))

@@ -1,16 +1,16 @@
 //! Backpressure: the watch hub reports overload when the server falls behind, and never because a client does.
 
-use super::setup::{HubFixture, T0, from, key, mains};
+use super::setup::{T0, WatchDispatcherFixture, from, key, mains};
 use super::*;
 use crate::limits::WATCH_BACKLOG_TIME;
 
 /// Writes `count` revisions, then advances the watch hub once, at the time of `turn`, with an empty stream.
-fn turn(setup: &mut HubFixture, turn: u32, count: usize) -> (AdvanceResult, Vec<i64>) {
+fn turn(setup: &mut WatchDispatcherFixture, turn: u32, count: usize) -> (EventDeliveryResult, Vec<i64>) {
     for _ in 0..count {
         setup.world.write(&[put("k", "v")]);
     }
     let view = setup.world.view();
-    let mut reader = Reader {
+    let mut reader = TestHistoryReader {
         cache: &mut setup.world.cache,
         history: &setup.world.history,
         compact_revision: -1,
@@ -22,7 +22,7 @@ fn turn(setup: &mut HubFixture, turn: u32, count: usize) -> (AdvanceResult, Vec<
 
 #[test]
 fn a_stream_that_waits_for_a_flush_stays_synced_and_causes_backpressure() {
-    let mut setup = HubFixture::new();
+    let mut setup = WatchDispatcherFixture::new();
     setup.create(key("k"));
     setup.sink.capacity.insert(1, 10);
     setup.sink.flushing.push(1);
@@ -41,7 +41,7 @@ fn a_stream_that_waits_for_a_flush_stays_synced_and_causes_backpressure() {
 
 #[test]
 fn a_slow_client_causes_no_backpressure() {
-    let mut setup = HubFixture::new();
+    let mut setup = WatchDispatcherFixture::new();
     setup.create(key("k"));
     for number in 0..20 {
         setup.sink.capacity.insert(1, usize::from(number % 2 == 0));
@@ -55,9 +55,9 @@ fn a_slow_client_causes_no_backpressure() {
 fn a_replay_causes_backpressure_only_while_it_loses_ground() {
     let mut hub = small_hub(1);
     hub.open(1, T0);
-    let mut setup = HubFixture {
+    let mut setup = WatchDispatcherFixture {
         hub,
-        ..HubFixture::new()
+        ..WatchDispatcherFixture::new()
     };
     turn(&mut setup, 0, 2000);
     setup.create(from("k", 2));
@@ -70,7 +70,7 @@ fn a_replay_causes_backpressure_only_while_it_loses_ground() {
 
 #[test]
 fn a_group_that_is_stuck_stops_causing_backpressure() {
-    let mut setup = HubFixture::new();
+    let mut setup = WatchDispatcherFixture::new();
     turn(&mut setup, 0, 10);
     // The pages that the watch needs are never loaded.
     setup.world.checkpoint(3);

@@ -50,7 +50,7 @@ impl ClientWatch {
     }
 
     /// The events that the watch must receive next.
-    fn due<'a>(&'a self, history: &'a [NewRecord]) -> impl Iterator<Item = &'a NewRecord> {
+    fn due<'a>(&'a self, history: &'a [KeyVersionToStore]) -> impl Iterator<Item = &'a KeyVersionToStore> {
         let from = self.start().max(self.seen + 1);
         let start = history.partition_point(|record| record.id.main < from);
         let end = RangeEnd::from_request(&self.spec.range_end);
@@ -65,8 +65,8 @@ impl ClientWatch {
         })
     }
 
-    fn check_event(&self, world: &TestStore, event: &mvccpb::Event, record: &NewRecord) -> Result<(), String> {
-        let encoded = |record: &NewRecord| {
+    fn check_event(&self, world: &TestStore, event: &mvccpb::Event, record: &KeyVersionToStore) -> Result<(), String> {
+        let encoded = |record: &KeyVersionToStore| {
             let mut bytes = Vec::new();
             fields(record).encode(&mut bytes);
             mvccpb::KeyValue::decode(&bytes[..]).unwrap()
@@ -125,7 +125,7 @@ impl ClientWatch {
 
 /// Models the clients of all streams and checks the messages that they receive.
 #[derive(Default)]
-pub struct Checker {
+pub struct WatchOutputChecker {
     spec: BTreeMap<StreamId, VecDeque<WatchSpec>>,
     pub watches: BTreeMap<(StreamId, i64), ClientWatch>,
     /// For each stream, the revision of its newest progress response, notification or event.
@@ -137,7 +137,7 @@ pub struct Checker {
     pub fragments: usize,
 }
 
-impl Checker {
+impl WatchOutputChecker {
     pub fn expect_created(&mut self, stream: StreamId, spec: WatchSpec) {
         self.spec.entry(stream).or_default().push_back(spec);
     }

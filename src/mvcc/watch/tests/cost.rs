@@ -10,8 +10,8 @@ fn now() -> Duration {
 #[test]
 fn change_cost_depends_on_matching_watches_only() {
     let mut world = TestStore::new();
-    let mut hub = Hub::new(CONFIG, 1);
-    let mut sink = Sink::default();
+    let mut hub = WatchDispatcher::new(CONFIG, 1);
+    let mut sink = MockWatchStreams::default();
     let view = world.view();
     for stream in 0..100 {
         hub.open(stream, now());
@@ -58,8 +58,8 @@ fn unsynced_watches_share_scans() {
     for number in 0..500 {
         world.write(&[put(&format!("k{}", number % 10), "x")]);
     }
-    let mut hub = Hub::new(CONFIG, world.revision);
-    let mut sink = Sink::default();
+    let mut hub = WatchDispatcher::new(CONFIG, world.revision);
+    let mut sink = MockWatchStreams::default();
     hub.open(1, now());
     let view = world.view();
     for number in 0..1000 {
@@ -87,8 +87,8 @@ fn unsynced_watches_share_scans() {
 #[test]
 fn a_stalled_stream_costs_cursors_only() {
     let mut world = TestStore::new();
-    let mut hub = Hub::new(CONFIG, 1);
-    let mut sink = Sink::default();
+    let mut hub = WatchDispatcher::new(CONFIG, 1);
+    let mut sink = MockWatchStreams::default();
     let view = world.view();
     for stream in 0..10 {
         hub.open(stream, now());
@@ -163,7 +163,7 @@ fn advance_does_bounded_work() {
     }
     world.checkpoint(10);
     let mut hub = small_hub(world.revision);
-    let mut sink = Sink::default();
+    let mut sink = MockWatchStreams::default();
     hub.open(1, now());
     let view = world.view();
     let request = CreateRequest {
@@ -200,8 +200,8 @@ fn a_message_holds_a_thousand_revisions() {
     for _ in 0..2500 {
         world.write(&[put("k", "x")]);
     }
-    let mut hub = Hub::new(CONFIG, world.revision);
-    let mut sink = Sink::default();
+    let mut hub = WatchDispatcher::new(CONFIG, world.revision);
+    let mut sink = MockWatchStreams::default();
     hub.open(1, now());
     let request = CreateRequest {
         key: b"k",
@@ -225,8 +225,8 @@ fn a_message_holds_a_thousand_revisions() {
 #[test]
 fn first_watch_does_not_scan_earlier_revisions() {
     let mut world = TestStore::new();
-    let mut hub = Hub::new(CONFIG, 1);
-    let mut sink = Sink::default();
+    let mut hub = WatchDispatcher::new(CONFIG, 1);
+    let mut sink = MockWatchStreams::default();
     hub.open(1, now());
     for first_main in [2, 201] {
         for _ in 0..100 {
@@ -256,7 +256,10 @@ fn unsynced_slice_budget_grows_with_other_work() {
     let mut world = TestStore::new();
     // Four of these events fill one catch-up chunk (`WATCH_SLICE_BYTES`).
     world.write(&[put("k", &"x".repeat(crate::limits::WATCH_SLICE_BYTES / 4))]);
-    let (mut hub, mut sink) = (Hub::new(CONFIG, world.revision), Sink::default());
+    let (mut hub, mut sink) = (
+        WatchDispatcher::new(CONFIG, world.revision),
+        MockWatchStreams::default(),
+    );
     hub.open(1, now());
     for _ in 0..200 {
         hub.create(1, setup::from("k", 2), &world.view(), now(), &mut sink);
@@ -285,7 +288,10 @@ fn unsynced_slice_budget_grows_with_other_work() {
 fn watch_syncs_when_its_last_message_fills_the_slice() {
     let mut world = TestStore::new();
     world.write(&[put("k", &"x".repeat(crate::limits::WATCH_SLICE_BYTES))]);
-    let (mut hub, mut sink) = (Hub::new(CONFIG, world.revision), Sink::default());
+    let (mut hub, mut sink) = (
+        WatchDispatcher::new(CONFIG, world.revision),
+        MockWatchStreams::default(),
+    );
     hub.open(1, now());
     hub.create(1, setup::from("k", 2), &world.view(), now(), &mut sink);
     assert!(!world.step(&mut hub, &mut sink, now()));
@@ -297,7 +303,10 @@ fn watches_sync_while_their_key_is_written() {
     let mut world = TestStore::new();
     let value = "x".repeat(crate::limits::WATCH_SLICE_BYTES / 4);
     world.write(&[put("k", &value)]);
-    let (mut hub, mut sink) = (Hub::new(CONFIG, world.revision), Sink::default());
+    let (mut hub, mut sink) = (
+        WatchDispatcher::new(CONFIG, world.revision),
+        MockWatchStreams::default(),
+    );
     hub.open(1, now());
     for _ in 0..40 {
         hub.create(1, setup::from("k", 2), &world.view(), now(), &mut sink);

@@ -9,14 +9,14 @@ mod random;
 mod rules;
 mod setup;
 
-use super::batch::BatchLimits;
+use super::batch::EventBatchLimits;
 use super::*;
 use crate::io::disk::Disk;
 use crate::io::memory::MemoryDisk;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::view::View;
-use crate::mvcc::window::WindowWriter;
-use crate::pages::{CheckpointInput, NewRecord, Options, PageStore, RecordId, StateFields};
+use crate::mvcc::window::RecentEventsWriter;
+use crate::pages::{CheckpointInput, KeyVersionToStore, Options, PageStore, RecordId, StateMachineMetadata};
 use crate::proto::etcdserverpb::WatchResponse;
 use bytes::Bytes;
 use prost::Message as _;
@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use std::time::Duration;
 
-const CONFIG: HubConfig = HubConfig {
+const CONFIG: WatchDispatcherConfig = WatchDispatcherConfig {
     cluster_id: 11,
     member_id: 12,
     fragment_bytes: 300,
@@ -35,24 +35,24 @@ const CONFIG: HubConfig = HubConfig {
 
 /// A change of one key in a transaction.
 #[derive(Clone, Debug)]
-enum Operation {
+enum TestKeyChange {
     Put(Vec<u8>, Vec<u8>),
     Delete(Vec<u8>),
 }
 
-fn put(key: &str, value: &str) -> Operation {
-    Operation::Put(key.into(), value.into())
+fn put(key: &str, value: &str) -> TestKeyChange {
+    TestKeyChange::Put(key.into(), value.into())
 }
 
-fn delete(key: &str) -> Operation {
-    Operation::Delete(key.into())
+fn delete(key: &str) -> TestKeyChange {
+    TestKeyChange::Delete(key.into())
 }
 
 /// A test store: an in-memory event window, a page store, and a reference list of all records.
 struct TestStore {
     /// Every record ever written.
-    history: Vec<NewRecord>,
-    window: WindowWriter,
+    history: Vec<KeyVersionToStore>,
+    window: RecentEventsWriter,
     disk: MemoryDisk,
     pages: PageStore,
     cache: PageCache,
@@ -61,14 +61,14 @@ struct TestStore {
 }
 
 /// The watch hub's data sources, borrowed from the test fixture.
-struct Reader<'a> {
+struct TestHistoryReader<'a> {
     cache: &'a mut PageCache,
-    history: &'a [NewRecord],
+    history: &'a [KeyVersionToStore],
     compact_revision: i64,
     corrupt: &'a [PageAddress],
 }
 
-impl History for Reader<'_> {
+impl EventHistorySources for TestHistoryReader<'_> {
     fn cache(&mut self) -> &mut PageCache {
         self.cache
     }
@@ -87,7 +87,7 @@ impl History for Reader<'_> {
 }
 
 /// The live version of a key at a revision.
-fn newest<'a>(history: &'a [NewRecord], key: &[u8], main: i64) -> Option<&'a NewRecord> {
+fn newest<'a>(history: &'a [KeyVersionToStore], key: &[u8], main: i64) -> Option<&'a KeyVersionToStore> {
     let end = history.partition_point(|record| record.id.main <= main);
     let found = history[..end].iter().rev().find(|record| record.key == key)?;
     (!found.tombstone).then_some(found)
@@ -103,7 +103,7 @@ impl TestStore {
         let pages = PageStore::create(&mut disk, Path::new("/db"), options).unwrap();
         TestStore {
             history: Vec::new(),
-            window: WindowWriter::new(1),
+            window: RecentEventsWriter::new(1),
             disk,
             pages,
             cache: PageCache::new(0),
@@ -126,24 +126,24 @@ impl TestStore {
     }
 
     /// Applies a transaction. Deletions of absent keys are skipped, as in etcd.
-    fn write(&mut self, operations: &[Operation]) -> i64 {
+    fn write(&mut self, operations: &[TestKeyChange]) -> i64 {
         let main = self.revision + 1;
         let mut sub = 0;
         for operation in operations {
             let key = match operation {
-                Operation::Put(key, _) | Operation::Delete(key) => key,
+                TestKeyChange::Put(key, _) | TestKeyChange::Delete(key) => key,
             };
             let previous = newest(&self.history, key, main - 1).cloned();
-            let mut record = NewRecord {
+            let mut record = KeyVersionToStore {
                 id: RecordId::new(main, sub),
                 tombstone: true,
                 key: key.clone().into(),
-                ..NewRecord::default()
+                ..KeyVersionToStore::default()
             };
             match (operation, &previous) {
-                (Operation::Delete(_), None) => continue,
-                (Operation::Delete(_), Some(_)) => {}
-                (Operation::Put(_, value), previous) => {
+                (TestKeyChange::Delete(_), None) => continue,
+                (TestKeyChange::Delete(_), Some(_)) => {}
+                (TestKeyChange::Put(_, value), previous) => {
                     record.tombstone = false;
                     record.create_revision = previous.as_ref().map_or(main, |record| record.create_revision);
                     record.version = previous.as_ref().map_or(1, |record| record.version + 1);
@@ -167,16 +167,16 @@ impl TestStore {
 
     /// Writes the new records that compaction keeps to the page store; events in memory then start at `first_main`.
     fn checkpoint(&mut self, first_main: i64) {
-        let fields = StateFields {
+        let fields = StateMachineMetadata {
             revision: self.revision,
             compact_revision: self.compact_revision,
-            ..StateFields::default()
+            ..StateMachineMetadata::default()
         };
         let stored = self.pages.root().fields().clone();
         let mut cut = CheckpointInput::new(fields, 0);
         let start = self.history.partition_point(|record| record.id.main <= stored.revision);
         let compact = self.compact_revision;
-        let kept = |record: &NewRecord| {
+        let kept = |record: &KeyVersionToStore| {
             record.id.main >= compact
                 || newest(&self.history, &record.key, compact).is_some_and(|newest| newest.id == record.id)
         };
@@ -188,7 +188,7 @@ impl TestStore {
                 .collect::<Vec<_>>()
                 .into_iter(),
         );
-        let was_kept = |record: &&NewRecord| {
+        let was_kept = |record: &&KeyVersionToStore| {
             let compact = stored.compact_revision;
             record.id.main >= compact
                 || newest(&self.history, &record.key, compact).is_some_and(|newest| newest.id == record.id)
@@ -199,7 +199,7 @@ impl TestStore {
             .map(|record| record.id)
             .collect();
         self.pages.run(&mut self.disk, cut).unwrap().unwrap();
-        self.window = WindowWriter::new(first_main - 1);
+        self.window = RecentEventsWriter::new(first_main - 1);
         for record in self.history.iter().filter(|record| record.id.main >= first_main) {
             let previous = newest(&self.history, &record.key, record.id.main - 1);
             append(&mut self.window, record, previous.map(|record| record.id));
@@ -220,9 +220,9 @@ impl TestStore {
     }
 
     /// Calls `advance` once and loads the missing pages.
-    fn step(&mut self, hub: &mut Hub, sink: &mut Sink, now: Duration) -> bool {
+    fn step(&mut self, hub: &mut WatchDispatcher, sink: &mut MockWatchStreams, now: Duration) -> bool {
         let view = self.view();
-        let mut reader = Reader {
+        let mut reader = TestHistoryReader {
             cache: &mut self.cache,
             history: &self.history,
             compact_revision: self.compact_revision,
@@ -236,7 +236,7 @@ impl TestStore {
     }
 
     /// Calls `advance` until the watch hub has no work left.
-    fn settle(&mut self, hub: &mut Hub, sink: &mut Sink, now: Duration) {
+    fn settle(&mut self, hub: &mut WatchDispatcher, sink: &mut MockWatchStreams, now: Duration) {
         for _ in 0..100_000 {
             if !self.step(hub, sink, now) {
                 return;
@@ -246,14 +246,14 @@ impl TestStore {
     }
 }
 
-fn append(window: &mut WindowWriter, record: &NewRecord, previous: Option<RecordId>) {
+fn append(window: &mut RecentEventsWriter, record: &KeyVersionToStore, previous: Option<RecordId>) {
     let previous = previous.map(|id| Revision::new(id.main, id.sub));
     let revision = Revision::new(record.id.main, record.id.sub);
     let fields = fields(record);
     window.append(revision, previous, record.tombstone, &fields);
 }
 
-fn fields(record: &NewRecord) -> KeyValueView<'_> {
+fn fields(record: &KeyVersionToStore) -> KeyValueView<'_> {
     KeyValueView {
         key: &record.key,
         create_revision: record.create_revision,
@@ -266,7 +266,7 @@ fn fields(record: &NewRecord) -> KeyValueView<'_> {
 
 /// Mock watch streams that each buffer a limited number of messages.
 #[derive(Default)]
-struct Sink {
+struct MockWatchStreams {
     capacity: BTreeMap<StreamId, usize>,
     queues: BTreeMap<StreamId, VecDeque<WatchResponse>>,
     /// Messages being sent in parts: the total length, and the bytes so far.
@@ -278,14 +278,14 @@ struct Sink {
     aborted: Vec<StreamId>,
 }
 
-impl Sink {
+impl MockWatchStreams {
     /// Takes the responses sent to a stream since the last call.
     fn take(&mut self, stream: StreamId) -> Vec<WatchResponse> {
         self.queues.entry(stream).or_default().drain(..).collect()
     }
 }
 
-impl WatchSink for Sink {
+impl WatchResponseSink for MockWatchStreams {
     fn can_send(&self, stream: StreamId) -> bool {
         let used = self.queues.get(&stream).map_or(0, VecDeque::len);
         let stalls = self.stalling.contains(&stream) && self.partial.contains_key(&stream);
@@ -323,8 +323,8 @@ impl WatchSink for Sink {
 }
 
 /// A watch hub with batch limits that even a short history exceeds.
-fn small_hub(revision: i64) -> Hub {
-    let bounds = BatchLimits {
+fn small_hub(revision: i64) -> WatchDispatcher {
+    let bounds = EventBatchLimits {
         records: 7,
         events: 9,
         bytes: 500,
@@ -338,15 +338,15 @@ fn small_hub(revision: i64) -> Hub {
         slice_bytes: 100,
         moves: 2,
     };
-    Hub::with_bounds(CONFIG, revision, bounds)
+    WatchDispatcher::with_bounds(CONFIG, revision, bounds)
 }
 
 /// Like `small_hub`, but most revisions that change several keys are too large to buffer and are streamed.
-fn streaming_hub(revision: i64) -> Hub {
-    let bounds = BatchLimits {
+fn streaming_hub(revision: i64) -> WatchDispatcher {
+    let bounds = EventBatchLimits {
         oversized_bytes: 70,
         oversized_events: 4,
         ..small_hub(revision).bounds
     };
-    Hub::with_bounds(CONFIG, revision, bounds)
+    WatchDispatcher::with_bounds(CONFIG, revision, bounds)
 }

@@ -1,6 +1,6 @@
 //! Randomized watch tests: streams, stalls, compactions and resumptions, checked against the watch guarantees.
 
-use super::checker::{Checker, WatchSpec};
+use super::checker::{WatchOutputChecker, WatchSpec};
 use super::*;
 use crate::mvcc::watch::watch::SYNCED;
 use proptest::prelude::*;
@@ -13,8 +13,8 @@ const STREAMS: u64 = 3;
 const FAST: StreamId = 0;
 
 #[derive(Clone, Debug)]
-enum Step {
-    Write(Vec<Operation>),
+enum WatchTestAction {
+    Write(Vec<TestKeyChange>),
     /// Writes many keys in one transaction.
     WriteMany(usize),
     Create {
@@ -56,7 +56,7 @@ const SPANS: &[(&str, &str)] = &[
     ("", ""),
 ];
 
-fn operation() -> impl Strategy<Value = Operation> {
+fn operation() -> impl Strategy<Value = TestKeyChange> {
     let key = prop::sample::select(vec!["a", "b", "c", "d", "e", "m1"]);
     (key, any::<bool>(), 0usize..60).prop_map(|(key, is_put, length)| match is_put {
         true => put(key, &"v".repeat(length)),
@@ -77,13 +77,13 @@ fn options() -> impl Strategy<Value = WatchOptions> {
     )
 }
 
-fn write() -> impl Strategy<Value = Step> {
-    prop::collection::vec(operation(), 1..4).prop_map(Step::Write)
+fn write() -> impl Strategy<Value = WatchTestAction> {
+    prop::collection::vec(operation(), 1..4).prop_map(WatchTestAction::Write)
 }
 
-fn create(behind: std::ops::Range<i64>) -> impl Strategy<Value = Step> {
+fn create(behind: std::ops::Range<i64>) -> impl Strategy<Value = WatchTestAction> {
     let create = (0..STREAMS, any::<Index>(), behind, options());
-    create.prop_map(|(stream, span, behind, options)| Step::Create {
+    create.prop_map(|(stream, span, behind, options)| WatchTestAction::Create {
         stream,
         span,
         behind,
@@ -91,70 +91,70 @@ fn create(behind: std::ops::Range<i64>) -> impl Strategy<Value = Step> {
     })
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = WatchTestAction> {
     let stream = 0..STREAMS;
     prop_oneof![
         12 => write(),
-        1 => (5usize..40).prop_map(Step::WriteMany),
+        1 => (5usize..40).prop_map(WatchTestAction::WriteMany),
         6 => create(-3..30),
-        1 => (stream.clone(), any::<Index>()).prop_map(|(stream, which)| Step::Cancel(stream, which)),
-        2 => (stream.clone(), any::<Index>()).prop_map(|(stream, which)| Step::Resume(stream, which)),
-        1 => stream.clone().prop_map(Step::Reopen),
-        6 => (stream.clone(), 1usize..8).prop_map(|(stream, count)| Step::Read(stream, count)),
-        3 => (1..STREAMS, 0usize..5).prop_map(|(stream, capacity)| Step::SetCapacity(stream, capacity)),
-        1 => (0i64..20).prop_map(Step::Compact),
-        2 => (0i64..20).prop_map(Step::Checkpoint),
-        1 => Just(Step::ResetWindow),
-        12 => Just(Step::Advance),
-        3 => Just(Step::Settle),
-        3 => stream.prop_map(Step::RequestProgress),
-        1 => (1u64..1000).prop_map(Step::Wait),
+        1 => (stream.clone(), any::<Index>()).prop_map(|(stream, which)| WatchTestAction::Cancel(stream, which)),
+        2 => (stream.clone(), any::<Index>()).prop_map(|(stream, which)| WatchTestAction::Resume(stream, which)),
+        1 => stream.clone().prop_map(WatchTestAction::Reopen),
+        6 => (stream.clone(), 1usize..8).prop_map(|(stream, count)| WatchTestAction::Read(stream, count)),
+        3 => (1..STREAMS, 0usize..5).prop_map(|(stream, capacity)| WatchTestAction::SetCapacity(stream, capacity)),
+        1 => (0i64..20).prop_map(WatchTestAction::Compact),
+        2 => (0i64..20).prop_map(WatchTestAction::Checkpoint),
+        1 => Just(WatchTestAction::ResetWindow),
+        12 => Just(WatchTestAction::Advance),
+        3 => Just(WatchTestAction::Settle),
+        3 => stream.prop_map(WatchTestAction::RequestProgress),
+        1 => (1u64..1000).prop_map(WatchTestAction::Wait),
     ]
 }
 
-fn step_with_stalls() -> impl Strategy<Value = Step> {
+fn step_with_stalls() -> impl Strategy<Value = WatchTestAction> {
     prop_oneof![
         12 => step(),
-        1 => (1..STREAMS, any::<bool>()).prop_map(|(stream, stalls)| Step::Stall(stream, stalls)),
+        1 => (1..STREAMS, any::<bool>()).prop_map(|(stream, stalls)| WatchTestAction::Stall(stream, stalls)),
     ]
 }
 
 /// Steps that request progress often, while watches start, fall behind and are canceled.
-fn progress_step() -> impl Strategy<Value = Step> {
+fn progress_step() -> impl Strategy<Value = WatchTestAction> {
     let stream = 0..STREAMS;
     prop_oneof![
         12 => write(),
-        2 => (5usize..40).prop_map(Step::WriteMany),
+        2 => (5usize..40).prop_map(WatchTestAction::WriteMany),
         6 => create(-4..8),
-        2 => (stream.clone(), any::<Index>()).prop_map(|(stream, which)| Step::Cancel(stream, which)),
-        1 => stream.clone().prop_map(Step::Reopen),
-        3 => (1..STREAMS, 0usize..5).prop_map(|(stream, capacity)| Step::SetCapacity(stream, capacity)),
-        4 => (stream.clone(), 1usize..8).prop_map(|(stream, count)| Step::Read(stream, count)),
-        1 => (0i64..8).prop_map(Step::Checkpoint),
-        24 => Just(Step::Advance),
-        1 => Just(Step::Settle),
-        12 => stream.prop_map(Step::RequestProgress),
-        2 => (300u64..1000).prop_map(Step::Wait),
+        2 => (stream.clone(), any::<Index>()).prop_map(|(stream, which)| WatchTestAction::Cancel(stream, which)),
+        1 => stream.clone().prop_map(WatchTestAction::Reopen),
+        3 => (1..STREAMS, 0usize..5).prop_map(|(stream, capacity)| WatchTestAction::SetCapacity(stream, capacity)),
+        4 => (stream.clone(), 1usize..8).prop_map(|(stream, count)| WatchTestAction::Read(stream, count)),
+        1 => (0i64..8).prop_map(WatchTestAction::Checkpoint),
+        24 => Just(WatchTestAction::Advance),
+        1 => Just(WatchTestAction::Settle),
+        12 => stream.prop_map(WatchTestAction::RequestProgress),
+        2 => (300u64..1000).prop_map(WatchTestAction::Wait),
     ]
 }
 
 /// The state of one randomized test: a store, a watch hub and its clients.
 struct RandomWatchTest {
     world: TestStore,
-    hub: Hub,
-    sink: Sink,
-    checker: Checker,
+    hub: WatchDispatcher,
+    sink: MockWatchStreams,
+    checker: WatchOutputChecker,
     now: Duration,
     window_was_reset: bool,
 }
 
 impl RandomWatchTest {
-    fn new(hub: Hub) -> RandomWatchTest {
+    fn new(hub: WatchDispatcher) -> RandomWatchTest {
         let mut run = RandomWatchTest {
             world: TestStore::new(),
             hub,
-            sink: Sink::default(),
-            checker: Checker::default(),
+            sink: MockWatchStreams::default(),
+            checker: WatchOutputChecker::default(),
             now: Duration::ZERO,
             window_was_reset: false,
         };
@@ -205,17 +205,17 @@ impl RandomWatchTest {
         self.world.write(&keys);
     }
 
-    fn perform(&mut self, step: &Step) -> Result<(), String> {
+    fn perform(&mut self, step: &WatchTestAction) -> Result<(), String> {
         match step {
-            Step::Write(operations) => {
+            WatchTestAction::Write(operations) => {
                 let mut keys = std::collections::BTreeSet::new();
                 let once = operations.iter().filter(|operation| match operation {
-                    Operation::Put(key, _) | Operation::Delete(key) => keys.insert(key.clone()),
+                    TestKeyChange::Put(key, _) | TestKeyChange::Delete(key) => keys.insert(key.clone()),
                 });
                 self.world.write(&once.cloned().collect::<Vec<_>>());
             }
-            Step::WriteMany(count) => self.write_many(*count),
-            Step::Create {
+            WatchTestAction::WriteMany(count) => self.write_many(*count),
+            WatchTestAction::Create {
                 stream,
                 span,
                 behind,
@@ -229,44 +229,44 @@ impl RandomWatchTest {
                 };
                 self.create(*stream, key.as_bytes(), range_end.as_bytes(), start, *options);
             }
-            Step::Cancel(stream, which) => {
+            WatchTestAction::Cancel(stream, which) => {
                 if let Some(id) = self.pick(*stream, which) {
                     self.hub.cancel(*stream, id, &self.world.view(), &mut self.sink);
                 }
             }
-            Step::Resume(stream, which) => self.resume(*stream, which),
-            Step::Reopen(stream) => self.reopen(*stream),
-            Step::Stall(stream, stalls) => {
+            WatchTestAction::Resume(stream, which) => self.resume(*stream, which),
+            WatchTestAction::Reopen(stream) => self.reopen(*stream),
+            WatchTestAction::Stall(stream, stalls) => {
                 self.sink.stalling.retain(|other| other != stream);
                 self.sink.stalling.extend(stalls.then_some(*stream));
                 self.hub.writable(*stream);
             }
-            Step::Read(stream, count) => self.read(*stream, *count)?,
-            Step::SetCapacity(stream, capacity) => {
+            WatchTestAction::Read(stream, count) => self.read(*stream, *count)?,
+            WatchTestAction::SetCapacity(stream, capacity) => {
                 self.sink.capacity.insert(*stream, *capacity);
                 self.hub.writable(*stream);
             }
-            Step::Compact(behind) => {
+            WatchTestAction::Compact(behind) => {
                 let revision = self.world.revision - behind;
                 if revision > self.world.compact_revision {
                     self.world.compact(revision);
                 }
             }
-            Step::Checkpoint(behind) => {
+            WatchTestAction::Checkpoint(behind) => {
                 let synced = self.hub.groups[SYNCED].next;
                 self.world
                     .checkpoint((self.world.revision + 1 - behind).clamp(2, synced.max(2)));
             }
-            Step::ResetWindow => {
+            WatchTestAction::ResetWindow => {
                 self.window_was_reset = true;
                 self.world.checkpoint(self.world.revision + 1);
             }
-            Step::Advance => {
+            WatchTestAction::Advance => {
                 self.world.step(&mut self.hub, &mut self.sink, self.now);
             }
-            Step::Settle => self.world.settle(&mut self.hub, &mut self.sink, self.now),
-            Step::RequestProgress(stream) => self.hub.request_progress(*stream),
-            Step::Wait(seconds) => self.now += Duration::from_secs(*seconds),
+            WatchTestAction::Settle => self.world.settle(&mut self.hub, &mut self.sink, self.now),
+            WatchTestAction::RequestProgress(stream) => self.hub.request_progress(*stream),
+            WatchTestAction::Wait(seconds) => self.now += Duration::from_secs(*seconds),
         }
         Ok(())
     }
@@ -343,7 +343,7 @@ impl RandomWatchTest {
         Ok(())
     }
 
-    fn run(&mut self, steps: &[Step]) -> Result<(), String> {
+    fn run(&mut self, steps: &[WatchTestAction]) -> Result<(), String> {
         for step in steps {
             self.perform(step)?;
             self.reopen_aborted()?;
@@ -390,9 +390,9 @@ proptest! {
 }
 
 /// Runs `count` deterministic random tests. Returns the coverage counters and the first violated guarantee.
-fn fixed_runs(count: usize, prepare: impl Fn(&mut RandomWatchTest)) -> (Checker, Option<String>) {
+fn fixed_runs(count: usize, prepare: impl Fn(&mut RandomWatchTest)) -> (WatchOutputChecker, Option<String>) {
     let mut runner = TestRunner::deterministic();
-    let mut total = Checker::default();
+    let mut total = WatchOutputChecker::default();
     for _ in 0..count {
         let steps = prop::collection::vec(step(), 160)
             .new_tree(&mut runner)
@@ -427,7 +427,7 @@ fn checker_detects_one_dropped_event() {
         let (_, violation) = fixed_runs(8, |run| run.hub.synced.lose = Some(number));
         assert!(violation.is_some(), "synced, event {number}");
         let (_, violation) = fixed_runs(8, |run| {
-            let mut batch = super::super::batch::Batch::new(0, run.hub.bounds);
+            let mut batch = super::super::batch::WatchEventBatch::new(0, run.hub.bounds);
             batch.lose = Some(number);
             run.hub.spare = Some(batch);
         });

@@ -5,20 +5,20 @@ use super::*;
 pub const T0: Duration = Duration::ZERO;
 
 /// A test store, a watch hub with one stream (number 1), and the hub's sink.
-pub struct HubFixture {
+pub struct WatchDispatcherFixture {
     pub world: TestStore,
-    pub hub: Hub,
-    pub sink: Sink,
+    pub hub: WatchDispatcher,
+    pub sink: MockWatchStreams,
 }
 
-impl HubFixture {
-    pub fn new() -> HubFixture {
-        let mut hub = Hub::new(CONFIG, 1);
+impl WatchDispatcherFixture {
+    pub fn new() -> WatchDispatcherFixture {
+        let mut hub = WatchDispatcher::new(CONFIG, 1);
         hub.open(1, T0);
-        HubFixture {
+        WatchDispatcherFixture {
             world: TestStore::new(),
             hub,
-            sink: Sink::default(),
+            sink: MockWatchStreams::default(),
         }
     }
 

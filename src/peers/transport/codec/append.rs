@@ -11,7 +11,7 @@
 
 use super::input::InputBuffer;
 use super::message::bounded;
-use super::{CodecError, StreamItem};
+use super::{CodecError, PeerStreamMessage};
 use crate::limits::transport::{MESSAGE_BYTES_MAX, MESSAGE_ENTRIES_MAX};
 use crate::peers::transport::wire::{self, EncodeError};
 use bytes::Bytes;
@@ -40,11 +40,11 @@ impl LastAppendPosition {
 
 /// Encodes one msgapp stream. It is stateful, so each stream needs a new encoder.
 #[derive(Debug, Default)]
-pub struct AppendEncoder {
+pub struct MsgAppStreamEncoder {
     end: LastAppendPosition,
 }
 
-impl AppendEncoder {
+impl MsgAppStreamEncoder {
     /// Encodes a `MsgApp` at the end of `out`.
     pub fn encode(&mut self, message: &Message, out: &mut Vec<u8>) -> Result<(), EncodeError> {
         assert_eq!(
@@ -84,9 +84,9 @@ impl AppendEncoder {
 
 /// Decodes one msgapp stream. It is stateful, so each stream needs a new decoder.
 #[derive(Debug)]
-pub struct AppendDecoder {
+pub struct MsgAppStreamDecoder {
     input: InputBuffer,
-    state: DecoderState,
+    state: MsgAppDecoderState,
     end: LastAppendPosition,
     local: u64,
     remote: u64,
@@ -94,18 +94,21 @@ pub struct AppendDecoder {
 
 /// The part of a msgapp stream that the decoder expects next.
 #[derive(Debug)]
-enum DecoderState {
+enum MsgAppDecoderState {
     /// An item's type byte.
     Type,
     /// The number of entries in a `MsgApp`.
     Count,
     /// The length prefix of the next raft entry, with `left` entries to go; if `left` is 0, the commit index instead.
-    Length { left: usize, append: Box<PartialAppend> },
+    Length {
+        left: usize,
+        append: Box<PartiallyDecodedMsgApp>,
+    },
     /// The bytes of a raft entry.
     Entry {
         left: usize,
         length: usize,
-        append: Box<PartialAppend>,
+        append: Box<PartiallyDecodedMsgApp>,
     },
     /// The length prefix of a fully encoded raft message.
     MessageLength,
@@ -115,18 +118,18 @@ enum DecoderState {
 
 /// A partially decoded `MsgApp`.
 #[derive(Debug)]
-struct PartialAppend {
+struct PartiallyDecodedMsgApp {
     message: Message,
     /// Total size of the `MsgApp`'s entries, in bytes.
     bytes: usize,
 }
 
-impl AppendDecoder {
+impl MsgAppStreamDecoder {
     /// Creates a decoder for the msgapp stream from member `remote` to member `local`.
-    pub fn new(local: u64, remote: u64) -> AppendDecoder {
-        AppendDecoder {
+    pub fn new(local: u64, remote: u64) -> MsgAppStreamDecoder {
+        MsgAppStreamDecoder {
             input: InputBuffer::default(),
-            state: DecoderState::Type,
+            state: MsgAppDecoderState::Type,
             end: LastAppendPosition::default(),
             local,
             remote,
@@ -139,49 +142,51 @@ impl AppendDecoder {
     }
 
     /// The next message or heartbeat, or `None` if more input is needed. The decoder is unusable after an error.
-    pub fn next_item(&mut self) -> Result<Option<StreamItem>, CodecError> {
+    pub fn next_item(&mut self) -> Result<Option<PeerStreamMessage>, CodecError> {
         loop {
-            match std::mem::replace(&mut self.state, DecoderState::Type) {
-                DecoderState::Type => match self.input.byte() {
+            match std::mem::replace(&mut self.state, MsgAppDecoderState::Type) {
+                MsgAppDecoderState::Type => match self.input.byte() {
                     None => return Ok(None),
-                    Some(HEARTBEAT) => return Ok(Some(StreamItem::Heartbeat)),
-                    Some(ENTRIES) => self.state = DecoderState::Count,
-                    Some(APPEND) => self.state = DecoderState::MessageLength,
+                    Some(HEARTBEAT) => return Ok(Some(PeerStreamMessage::Heartbeat)),
+                    Some(ENTRIES) => self.state = MsgAppDecoderState::Count,
+                    Some(APPEND) => self.state = MsgAppDecoderState::MessageLength,
                     Some(other) => return Err(CodecError::ItemType(other)),
                 },
-                DecoderState::Count => match self.input.number() {
-                    None => return self.wait(DecoderState::Count),
+                MsgAppDecoderState::Count => match self.input.number() {
+                    None => return self.wait(MsgAppDecoderState::Count),
                     Some(count) => self.state = self.begin(count)?,
                 },
-                DecoderState::Length { left: 0, append } => match self.input.number() {
-                    None => return self.wait(DecoderState::Length { left: 0, append }),
+                MsgAppDecoderState::Length { left: 0, append } => match self.input.number() {
+                    None => return self.wait(MsgAppDecoderState::Length { left: 0, append }),
                     Some(commit) => return Ok(Some(self.finish(append, commit))),
                 },
-                DecoderState::Length { left, append } => match self.input.number() {
-                    None => return self.wait(DecoderState::Length { left, append }),
+                MsgAppDecoderState::Length { left, append } => match self.input.number() {
+                    None => return self.wait(MsgAppDecoderState::Length { left, append }),
                     Some(length) => {
                         let length = bounded("entry", length, MESSAGE_BYTES_MAX - append.bytes)?;
-                        self.state = DecoderState::Entry { left, length, append };
+                        self.state = MsgAppDecoderState::Entry { left, length, append };
                     }
                 },
-                DecoderState::Entry {
+                MsgAppDecoderState::Entry {
                     left,
                     length,
                     mut append,
                 } => match self.input.piece(length) {
-                    None => return self.wait(DecoderState::Entry { left, length, append }),
+                    None => return self.wait(MsgAppDecoderState::Entry { left, length, append }),
                     Some(bytes) => {
                         append.bytes += bytes.len();
                         append.message.entries.push(wire::decode_entry(bytes)?);
-                        self.state = DecoderState::Length { left: left - 1, append };
+                        self.state = MsgAppDecoderState::Length { left: left - 1, append };
                     }
                 },
-                DecoderState::MessageLength => match self.input.number() {
-                    None => return self.wait(DecoderState::MessageLength),
-                    Some(length) => self.state = DecoderState::Message(bounded("message", length, MESSAGE_BYTES_MAX)?),
+                MsgAppDecoderState::MessageLength => match self.input.number() {
+                    None => return self.wait(MsgAppDecoderState::MessageLength),
+                    Some(length) => {
+                        self.state = MsgAppDecoderState::Message(bounded("message", length, MESSAGE_BYTES_MAX)?)
+                    }
                 },
-                DecoderState::Message(length) => match self.input.piece(length) {
-                    None => return self.wait(DecoderState::Message(length)),
+                MsgAppDecoderState::Message(length) => match self.input.piece(length) {
+                    None => return self.wait(MsgAppDecoderState::Message(length)),
                     Some(bytes) => return Ok(Some(self.decode_full_message(bytes)?)),
                 },
             }
@@ -190,15 +195,15 @@ impl AppendDecoder {
 
     /// Whether the decoder is between messages, where the stream may end.
     pub fn is_at_boundary(&self) -> bool {
-        matches!(self.state, DecoderState::Type)
+        matches!(self.state, MsgAppDecoderState::Type)
     }
 
-    fn wait(&mut self, state: DecoderState) -> Result<Option<StreamItem>, CodecError> {
+    fn wait(&mut self, state: MsgAppDecoderState) -> Result<Option<PeerStreamMessage>, CodecError> {
         self.state = state;
         Ok(None)
     }
 
-    fn begin(&self, count: u64) -> Result<DecoderState, CodecError> {
+    fn begin(&self, count: u64) -> Result<MsgAppDecoderState, CodecError> {
         let max = MESSAGE_ENTRIES_MAX;
         let within = usize::try_from(count).ok().filter(|within| *within <= max);
         let left = within.ok_or(CodecError::TooMany { count, max })?;
@@ -211,24 +216,24 @@ impl AppendDecoder {
             ..Message::default()
         };
         message.set_msg_type(MessageType::MsgAppend);
-        let append = Box::new(PartialAppend { message, bytes: 0 });
-        Ok(DecoderState::Length { left, append })
+        let append = Box::new(PartiallyDecodedMsgApp { message, bytes: 0 });
+        Ok(MsgAppDecoderState::Length { left, append })
     }
 
-    fn finish(&mut self, append: Box<PartialAppend>, commit: u64) -> StreamItem {
-        let PartialAppend { mut message, .. } = *append;
+    fn finish(&mut self, append: Box<PartiallyDecodedMsgApp>, commit: u64) -> PeerStreamMessage {
+        let PartiallyDecodedMsgApp { mut message, .. } = *append;
         message.commit = commit;
         // The index comes from the peer; validation rejects one that overflows.
         self.end.index = self.end.index.wrapping_add(message.entries.len() as u64);
-        StreamItem::Message(Box::new(message))
+        PeerStreamMessage::Message(Box::new(message))
     }
 
-    fn decode_full_message(&mut self, bytes: Bytes) -> Result<StreamItem, CodecError> {
+    fn decode_full_message(&mut self, bytes: Bytes) -> Result<PeerStreamMessage, CodecError> {
         let message = wire::decode(bytes)?;
         if message.msg_type() != MessageType::MsgAppend {
             return Err(CodecError::NotAppend(wire::name(message.msg_type())));
         }
         self.end = LastAppendPosition::of(&message);
-        Ok(StreamItem::Message(Box::new(message)))
+        Ok(PeerStreamMessage::Message(Box::new(message)))
     }
 }

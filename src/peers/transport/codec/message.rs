@@ -1,7 +1,7 @@
 //! The encoder and decoder of rafthttp's message stream: length-prefixed raft messages.
 
 use super::input::InputBuffer;
-use super::{CodecError, StreamItem};
+use super::{CodecError, PeerStreamMessage};
 use crate::limits::transport::MESSAGE_BYTES_MAX;
 use crate::peers::transport::wire::{self, EncodeError, WireError};
 use bytes::Bytes;
@@ -57,14 +57,14 @@ impl MessageDecoder {
     }
 
     /// The next message or heartbeat, or `None` if more input is needed. The decoder is unusable after an error.
-    pub fn next_item(&mut self) -> Result<Option<StreamItem>, CodecError> {
+    pub fn next_item(&mut self) -> Result<Option<PeerStreamMessage>, CodecError> {
         let Some(bytes) = self.next_bytes()? else {
             return Ok(None);
         };
         Ok(Some(match wire::decode(bytes) {
-            Ok(message) if is_heartbeat(&message) => StreamItem::Heartbeat,
-            Ok(message) => StreamItem::Message(Box::new(message)),
-            Err(WireError::MessageType(number)) => StreamItem::Unknown(number),
+            Ok(message) if is_heartbeat(&message) => PeerStreamMessage::Heartbeat,
+            Ok(message) => PeerStreamMessage::Message(Box::new(message)),
+            Err(WireError::MessageType(number)) => PeerStreamMessage::Unknown(number),
             Err(error) => return Err(error.into()),
         }))
     }

@@ -2,7 +2,7 @@
 //!
 //! There are two kinds of streams. On a *message* stream each message is prefixed with its length as a big-endian u64,
 //! and a link heartbeat is a `MsgHeartbeat` without sender or recipient. A *msgapp* stream carries only appends and
-//! omits what the receiver already knows ([`AppendEncoder`]). The references are etcd 3.7's `rafthttp/msg_codec.go` and
+//! omits what the receiver already knows ([`MsgAppStreamEncoder`]). The references are etcd 3.7's `rafthttp/msg_codec.go` and
 //! `rafthttp/msgappv2_codec.go`.
 //!
 //! Decoders accept input in arbitrary pieces. They do not trust declared lengths: memory is allocated as bytes arrive,
@@ -15,7 +15,7 @@ mod message;
 #[cfg(test)]
 mod tests;
 
-pub use append::{AppendDecoder, AppendEncoder};
+pub use append::{MsgAppStreamDecoder, MsgAppStreamEncoder};
 pub use message::{MessageDecoder, encode_heartbeat, encode_message};
 
 use super::wire::WireError;
@@ -23,7 +23,7 @@ use raft::eraftpb::Message;
 
 /// A raft message or link heartbeat decoded from a peer stream.
 #[derive(Clone, Debug, PartialEq)]
-pub enum StreamItem {
+pub enum PeerStreamMessage {
     /// A link heartbeat, which keeps the connection alive.
     Heartbeat,
     /// A message for raft.

@@ -32,8 +32,8 @@ fn entry(term: u64, index: u64) -> Entry {
     }
 }
 
-fn read_appends(stream: &[u8], lengths: &[usize]) -> Result<Vec<StreamItem>, CodecError> {
-    let mut decoder = AppendDecoder::new(1, 2);
+fn read_appends(stream: &[u8], lengths: &[usize]) -> Result<Vec<PeerStreamMessage>, CodecError> {
+    let mut decoder = MsgAppStreamDecoder::new(1, 2);
     let mut items = Vec::new();
     for piece in pieces(stream, lengths) {
         decoder.receive(piece);
@@ -45,7 +45,7 @@ fn read_appends(stream: &[u8], lengths: &[usize]) -> Result<Vec<StreamItem>, Cod
     Ok(items)
 }
 
-fn read_messages(stream: &[u8], lengths: &[usize]) -> Result<Vec<StreamItem>, CodecError> {
+fn read_messages(stream: &[u8], lengths: &[usize]) -> Result<Vec<PeerStreamMessage>, CodecError> {
     let mut decoder = MessageDecoder::default();
     let mut items = Vec::new();
     for piece in pieces(stream, lengths) {
@@ -68,7 +68,7 @@ fn contiguous_appends_use_the_compact_encoding() {
         append(4, 4, 5, vec![]),
         append(4, 4, 5, vec![]),
     ];
-    let (mut encoder, mut stream, mut starts) = (AppendEncoder::default(), Vec::new(), Vec::new());
+    let (mut encoder, mut stream, mut starts) = (MsgAppStreamEncoder::default(), Vec::new(), Vec::new());
     for message in &messages {
         starts.push(stream.len());
         encoder.encode(message, &mut stream).unwrap();
@@ -77,9 +77,12 @@ fn contiguous_appends_use_the_compact_encoding() {
     let kinds: Vec<u8> = starts.iter().map(|start| stream[*start]).collect();
     assert_eq!(kinds, [2, 1, 1, 2, 2, 1]);
     let items = read_appends(&stream, &[1]).unwrap();
-    let expected = messages
-        .into_iter()
-        .flat_map(|message| [StreamItem::Message(Box::new(message)), StreamItem::Heartbeat]);
+    let expected = messages.into_iter().flat_map(|message| {
+        [
+            PeerStreamMessage::Message(Box::new(message)),
+            PeerStreamMessage::Heartbeat,
+        ]
+    });
     assert_eq!(items, expected.collect::<Vec<_>>());
 }
 
@@ -87,12 +90,12 @@ fn contiguous_appends_use_the_compact_encoding() {
 fn link_heartbeats_are_encoded_as_in_etcd() {
     assert_eq!(
         read_appends(&[0, 0], &[1]).unwrap(),
-        [StreamItem::Heartbeat, StreamItem::Heartbeat]
+        [PeerStreamMessage::Heartbeat, PeerStreamMessage::Heartbeat]
     );
     let mut stream = Vec::new();
     encode_heartbeat(&mut stream);
     assert_eq!(stream, [0, 0, 0, 0, 0, 0, 0, 2, 8, 8]);
-    assert_eq!(read_messages(&stream, &[3]).unwrap(), [StreamItem::Heartbeat]);
+    assert_eq!(read_messages(&stream, &[3]).unwrap(), [PeerStreamMessage::Heartbeat]);
 }
 
 #[test]
@@ -100,7 +103,7 @@ fn unknown_message_types_are_skipped() {
     let stream = [0, 0, 0, 0, 0, 0, 0, 2, 8, 40, 0, 0, 0, 0, 0, 0, 0, 2, 8, 8];
     assert_eq!(
         read_messages(&stream, &[20]).unwrap(),
-        [StreamItem::Unknown(40), StreamItem::Heartbeat]
+        [PeerStreamMessage::Unknown(40), PeerStreamMessage::Heartbeat]
     );
 }
 
@@ -160,8 +163,8 @@ proptest! {
         let expected: Vec<_> = messages
             .into_iter()
             .map(|message| match message.msg_type() {
-                MessageType::MsgHeartbeat if message.from == 0 && message.to == 0 => StreamItem::Heartbeat,
-                _ => StreamItem::Message(Box::new(message)),
+                MessageType::MsgHeartbeat if message.from == 0 && message.to == 0 => PeerStreamMessage::Heartbeat,
+                _ => PeerStreamMessage::Message(Box::new(message)),
             })
             .collect();
         prop_assert_eq!(items, expected);
@@ -174,7 +177,7 @@ proptest! {
         lengths in vec(1..300usize, 1..6),
     ) {
         let (mut term, mut log_term, mut index) = (1, 1, 5);
-        let (mut encoder, mut stream, mut expected) = (AppendEncoder::default(), Vec::new(), Vec::new());
+        let (mut encoder, mut stream, mut expected) = (MsgAppStreamEncoder::default(), Vec::new(), Vec::new());
         for (jump, count, back) in steps {
             match jump {
                 0 => term += 1,
@@ -186,14 +189,14 @@ proptest! {
             encoder.encode(&message, &mut stream).unwrap();
             index += count as u64;
             log_term = if count > 0 { term } else { log_term };
-            expected.push(StreamItem::Message(Box::new(message)));
+            expected.push(PeerStreamMessage::Message(Box::new(message)));
         }
         prop_assert_eq!(read_appends(&stream, &lengths).unwrap(), expected);
     }
 
     #[test]
     fn random_input_does_not_panic(bytes in vec(prop_oneof![3 => Just(0u8), 2 => 1..9u8, 1 => any::<u8>()], 0..300)) {
-        let mut appends = AppendDecoder::new(1, 2);
+        let mut appends = MsgAppStreamDecoder::new(1, 2);
         appends.receive(bytes.clone().into());
         while let Ok(Some(_)) = appends.next_item() {}
         let mut messages = MessageDecoder::default();

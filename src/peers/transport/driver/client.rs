@@ -5,7 +5,7 @@
 use super::connections::ConnectionRegistry;
 use super::dial::{DialError, OutgoingConnection};
 use crate::limits::transport as limits;
-use crate::peers::transport::identity::LocalMember;
+use crate::peers::transport::identity::LocalMemberIdentity;
 use crate::reactor::serve::{self, Notify};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -40,26 +40,26 @@ pub struct PeerClient {
 }
 
 struct PeerClientState {
-    local: LocalMember,
+    local: LocalMemberIdentity,
     open: Rc<ConnectionRegistry>,
     /// Idle connections with their URLs, most recently used last.
     idle: RefCell<Vec<(String, OutgoingConnection)>>,
     in_flight: Cell<usize>,
-    waiting: RefCell<VecDeque<Rc<PermitWaiter>>>,
+    waiting: RefCell<VecDeque<Rc<QueuedPeerRequest>>>,
 }
 
 /// A peer request that waits because the limit of requests in flight is reached.
 #[derive(Default)]
-struct PermitWaiter {
+struct QueuedPeerRequest {
     /// Set when this waiter was given a semaphore permit and has not claimed it yet.
     granted: Cell<bool>,
     wake: Notify,
 }
 
 /// A semaphore permit for one peer request in flight. Dropping it passes the permit to the next waiter.
-struct Permit<'a>(&'a PeerClientState);
+struct PeerRequestPermit<'a>(&'a PeerClientState);
 
-impl Drop for Permit<'_> {
+impl Drop for PeerRequestPermit<'_> {
     fn drop(&mut self) {
         while let Some(next) = self.0.waiting.borrow_mut().pop_front() {
             // Hand the permit to the next waiter, unless it was cancelled: then the queue holds its only reference.
@@ -73,22 +73,22 @@ impl Drop for Permit<'_> {
 }
 
 /// Passes a semaphore permit to the next waiter if this waiter is cancelled before claiming it.
-struct WaitGuard<'a> {
+struct PermitWaitGuard<'a> {
     shared: &'a PeerClientState,
-    waiter: Rc<PermitWaiter>,
+    waiter: Rc<QueuedPeerRequest>,
 }
 
-impl Drop for WaitGuard<'_> {
+impl Drop for PermitWaitGuard<'_> {
     fn drop(&mut self) {
         if self.waiter.granted.take() {
-            drop(Permit(self.shared));
+            drop(PeerRequestPermit(self.shared));
         }
     }
 }
 
 impl PeerClient {
     /// Creates a client for the calling serve core.
-    pub fn new(local: LocalMember) -> PeerClient {
+    pub fn new(local: LocalMemberIdentity) -> PeerClient {
         PeerClient {
             shared: Rc::new(PeerClientState {
                 local,
@@ -117,18 +117,18 @@ impl PeerClient {
         self.shared.open.close();
     }
 
-    async fn acquire(&self) -> Permit<'_> {
+    async fn acquire(&self) -> PeerRequestPermit<'_> {
         let shared = &*self.shared;
         if shared.in_flight.get() < limits::PEER_CLIENT_CONNECTIONS {
             shared.in_flight.set(shared.in_flight.get() + 1);
-            return Permit(shared);
+            return PeerRequestPermit(shared);
         }
-        let waiter = Rc::new(PermitWaiter::default());
+        let waiter = Rc::new(QueuedPeerRequest::default());
         shared.waiting.borrow_mut().push_back(waiter.clone());
-        let guard = WaitGuard { shared, waiter };
+        let guard = PermitWaitGuard { shared, waiter };
         guard.waiter.wake.notified().await;
         guard.waiter.granted.set(false);
-        Permit(shared)
+        PeerRequestPermit(shared)
     }
 
     async fn send_with_retry(&self, request: &PeerRequest<'_>) -> Result<PeerResponse, DialError> {

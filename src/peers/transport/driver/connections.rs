@@ -1,7 +1,7 @@
 //! A registry of open connections, so that they can be closed from outside the tasks that use them.
 
-use crate::reactor::serve::Stream;
-use crate::tls::Revocations;
+use crate::reactor::serve::SocketStream;
+use crate::tls::RevokedSerialNumbers;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::Shutdown;
@@ -11,7 +11,7 @@ use std::rc::Rc;
 #[derive(Default)]
 pub(super) struct ConnectionRegistry {
     /// The open connections, keyed by sequence number so that the oldest comes first.
-    open: RefCell<BTreeMap<u64, Stream>>,
+    open: RefCell<BTreeMap<u64, SocketStream>>,
     next: Cell<u64>,
     closed: Cell<bool>,
 }
@@ -37,7 +37,7 @@ impl Drop for ConnectionGuard {
 
 impl ConnectionRegistry {
     /// Registers a connection. `None` once the registry is closed.
-    pub fn register(self: &Rc<Self>, stream: &Stream) -> Option<ConnectionGuard> {
+    pub fn register(self: &Rc<Self>, stream: &SocketStream) -> Option<ConnectionGuard> {
         if self.closed.get() {
             return None;
         }
@@ -71,7 +71,7 @@ impl ConnectionRegistry {
     }
 
     /// Closes the connections whose certificates were revoked.
-    pub fn close_revoked(&self, revocations: &Revocations) {
+    pub fn close_revoked(&self, revocations: &RevokedSerialNumbers) {
         let open = self.open.borrow();
         let revoked = open
             .values()

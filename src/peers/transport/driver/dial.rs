@@ -5,8 +5,8 @@ use super::wait;
 use crate::config::values::{NetAddress, uses_tls};
 use crate::http::http1::client::{ClientError, ResponseEvent, ResponseHead, ResponseParser};
 use crate::limits::transport as limits;
-use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, LocalMember, truncated};
-use crate::reactor::serve::{self, Stream};
+use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, LocalMemberIdentity, truncated};
+use crate::reactor::serve::{self, SocketStream};
 use bytes::Bytes;
 use std::io;
 use std::rc::Rc;
@@ -47,7 +47,7 @@ impl DialError {
 
 /// A connection to a peer that carries one request at a time.
 pub(super) struct OutgoingConnection {
-    stream: Stream,
+    stream: SocketStream,
     responses: ResponseParser,
     authority: String,
     /// How long a write may make no progress.
@@ -56,8 +56,8 @@ pub(super) struct OutgoingConnection {
 }
 
 /// Connects to a peer, with TLS if the URL requires it.
-async fn connect_stream(url: &str, place: &NetAddress, local: &LocalMember) -> io::Result<Stream> {
-    let stream = Stream::connect(place, limits::DIAL_TIMEOUT).await?;
+async fn connect_stream(url: &str, place: &NetAddress, local: &LocalMemberIdentity) -> io::Result<SocketStream> {
+    let stream = SocketStream::connect(place, limits::DIAL_TIMEOUT).await?;
     if !uses_tls(url) {
         return Ok(stream);
     }
@@ -70,7 +70,7 @@ impl OutgoingConnection {
     /// Connects to a peer's URL. Response bodies are limited to `body_max` bytes.
     pub async fn connect(
         url: &str,
-        local: &LocalMember,
+        local: &LocalMemberIdentity,
         connections: &Rc<ConnectionRegistry>,
         body_max: u64,
     ) -> Result<OutgoingConnection, DialError> {
@@ -100,7 +100,7 @@ impl OutgoingConnection {
     pub async fn send_head(
         &mut self,
         request_line: &str,
-        local: &LocalMember,
+        local: &LocalMemberIdentity,
         more: &[(&str, String)],
     ) -> Result<(), DialError> {
         let mut head = format!("{request_line} HTTP/1.1\r\nHost: {}\r\n", self.authority);

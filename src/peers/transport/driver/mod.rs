@@ -2,7 +2,7 @@
 //!
 //! All tasks run on the core that created the [`Transport`]. Each peer has two streams that it dialed and this member
 //! writes, two that this member dialed and reads, pipeline requests while streams are missing, and a prober. Valid
-//! incoming messages go to the [`Sink`]. Messages that cannot be sent are dropped, and the peer is reported to raft as
+//! incoming messages go to the [`PeerMessageSink`]. Messages that cannot be sent are dropped, and the peer is reported to raft as
 //! unreachable. Waits for a peer time out after `limits::transport::CONNECTION_IO_TIMEOUT`, except during snapshots.
 
 mod client;
@@ -25,14 +25,14 @@ pub use served::SnapshotBody;
 
 use self::connections::ConnectionRegistry;
 use self::peer::Peer;
-use super::counters::Counters;
-use super::identity::LocalMember;
-use super::outbox::{Channel, split_append};
+use super::counters::TransportMetrics;
+use super::identity::LocalMemberIdentity;
+use super::outbox::{PeerChannelKind, split_append};
 use super::wire;
 use crate::config::values::NetAddress;
 use crate::http::http1::{Connection, Request};
 use crate::limits::transport as limits;
-use crate::reactor::serve::{self as core, Stream};
+use crate::reactor::serve::{self as core, SocketStream};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 use std::cell::{Cell, RefCell};
@@ -50,7 +50,7 @@ pub type LocalFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// Receives incoming messages and delivery reports. The methods run on the transport's core and must not block. They
 /// may call back into the transport.
-pub trait Sink {
+pub trait PeerMessageSink {
     /// Delivers a message that passed [`validate::stateless`](super::validate::stateless). Returns false if it was
     /// dropped.
     fn step(&self, message: Message) -> bool;
@@ -77,9 +77,9 @@ pub trait SnapshotSource {
 
 /// State shared by the transport's tasks.
 struct TransportState {
-    local: LocalMember,
-    sink: Rc<dyn Sink>,
-    counters: Arc<Counters>,
+    local: LocalMemberIdentity,
+    sink: Rc<dyn PeerMessageSink>,
+    counters: Arc<TransportMetrics>,
     members: RefCell<BTreeMap<u64, Rc<Peer>>>,
     /// Senders that are not yet known as members but can be sent messages (etcd's "remotes").
     remotes: RefCell<BTreeMap<u64, Rc<Peer>>>,
@@ -208,7 +208,11 @@ pub struct Transport {
 
 impl Transport {
     /// Creates a transport without peers on the calling serve core. `counters` may be read from any core.
-    pub fn new(local: LocalMember, sink: Rc<dyn Sink>, counters: Arc<Counters>) -> Transport {
+    pub fn new(
+        local: LocalMemberIdentity,
+        sink: Rc<dyn PeerMessageSink>,
+        counters: Arc<TransportMetrics>,
+    ) -> Transport {
         let transport = Transport {
             inner: Rc::new(TransportState {
                 local,
@@ -250,7 +254,7 @@ impl Transport {
                 continue;
             }
             for part in split_append(message) {
-                if peer.queue(part) == Some(Channel::Pipeline) {
+                if peer.queue(part) == Some(PeerChannelKind::Pipeline) {
                     pipeline::wake(&peer);
                 }
             }
@@ -311,8 +315,8 @@ impl Transport {
                     );
                     let peer = Peer::new(inner, id, urls);
                     inner.members.borrow_mut().insert(id, peer.clone());
-                    core::spawn(read::run(peer.clone(), Channel::Append));
-                    core::spawn(read::run(peer.clone(), Channel::Message));
+                    core::spawn(read::run(peer.clone(), PeerChannelKind::Append));
+                    core::spawn(read::run(peer.clone(), PeerChannelKind::Message));
                     core::spawn(probe::run(peer));
                 }
             }
@@ -333,12 +337,12 @@ impl Transport {
     }
 
     /// Serves a connection on which the head of the first request has already been read.
-    pub fn serve(&self, stream: Stream, connection: Connection, request: Request) {
+    pub fn serve(&self, stream: SocketStream, connection: Connection, request: Request) {
         core::spawn(serve::run(self.inner.clone(), stream, connection, Some(request)));
     }
 
     /// Serves a new connection. Paths outside `/raft` get a 404.
-    pub fn accept(&self, stream: Stream) {
+    pub fn accept(&self, stream: SocketStream) {
         let connection = Connection::new(limits::MESSAGE_BYTES_MAX as u64, Duration::ZERO);
         core::spawn(serve::run(self.inner.clone(), stream, connection, None));
     }

@@ -6,7 +6,7 @@ use super::dial::DialError;
 use super::picker::UrlPicker;
 use crate::limits::transport as limits;
 use crate::peers::transport::counters::PeerCounters;
-use crate::peers::transport::outbox::{Channel, Outbox};
+use crate::peers::transport::outbox::{PeerChannelKind, PeerSendQueues};
 use crate::peers::transport::wire;
 use crate::reactor::serve::Notify;
 use raft::eraftpb::Message;
@@ -23,7 +23,7 @@ pub(super) struct Peer {
     pub id: u64,
     pub inner: Rc<TransportState>,
     pub urls: RefCell<UrlPicker>,
-    pub outbox: RefCell<Outbox>,
+    pub outbox: RefCell<PeerSendQueues>,
     /// For the msgapp stream and the message stream, notified when a message is queued.
     wake: [RefCell<Rc<Notify>>; 2],
     /// For each stream type, the sequence number of the current stream. A newer stream replaces an older one.
@@ -66,11 +66,11 @@ impl Peer {
     }
 
     /// Queues a message and returns the channel chosen. Wakes a stream writer; the caller must wake pipeline workers.
-    pub fn queue(&self, message: Message) -> Option<Channel> {
+    pub fn queue(&self, message: Message) -> Option<PeerChannelKind> {
         let kind = message.msg_type();
         let pushed = self.outbox.borrow_mut().push(message);
         match pushed {
-            Some(Channel::Pipeline) => {}
+            Some(PeerChannelKind::Pipeline) => {}
             Some(channel) => self.wake[channel as usize].borrow().notify(),
             None => {
                 self.counters().sent_failures.add(1);
@@ -88,7 +88,7 @@ impl Peer {
     }
 
     /// The next message queued for a stream or the pipeline, and its encoded length.
-    pub fn pop(&self, channel: Channel) -> Option<(Message, usize)> {
+    pub fn pop(&self, channel: PeerChannelKind) -> Option<(Message, usize)> {
         let popped = self.outbox.borrow_mut().pop(channel);
         if popped.is_none() {
             self.dropping.set(false);
@@ -97,7 +97,7 @@ impl Peer {
     }
 
     /// Returns the notifier for a newly opened stream, and wakes the previous stream's writer so that it exits.
-    pub fn take_wake(&self, channel: Channel) -> Rc<Notify> {
+    pub fn take_wake(&self, channel: PeerChannelKind) -> Rc<Notify> {
         let wake = Rc::new(Notify::new());
         let before = self.wake[channel as usize].replace(wake.clone());
         before.notify();
@@ -185,7 +185,11 @@ impl Peer {
             self.inner.sink.connected(self.id, false);
         }
         self.counters().active.set(0);
-        for channel in [Channel::Append, Channel::Message, Channel::Pipeline] {
+        for channel in [
+            PeerChannelKind::Append,
+            PeerChannelKind::Message,
+            PeerChannelKind::Pipeline,
+        ] {
             self.outbox.borrow_mut().close(channel);
         }
         self.wake.iter().for_each(|wake| wake.borrow().notify());

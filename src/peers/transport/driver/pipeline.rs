@@ -3,7 +3,7 @@
 use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use crate::limits::transport as limits;
-use crate::peers::transport::outbox::Channel;
+use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::wire;
 use crate::reactor::serve;
 use raft::eraftpb::Message;
@@ -20,7 +20,7 @@ pub(super) fn wake(peer: &Rc<Peer>) {
 /// Sends queued messages and exits when the queue is empty.
 async fn work(peer: Rc<Peer>) {
     let mut idle = None;
-    while let Some((message, length)) = peer.pop(Channel::Pipeline) {
+    while let Some((message, length)) = peer.pop(PeerChannelKind::Pipeline) {
         let url = peer.urls.borrow().pick();
         let posted = match &url {
             Ok(url) => post(&peer, url, &mut idle, &message).await,
@@ -38,7 +38,7 @@ async fn work(peer: Rc<Peer>) {
                     peer.urls.borrow_mut().failed(&url);
                 }
                 peer.counters().sent_failures.add(1);
-                peer.dial_failed(Channel::Pipeline.name(), "write", &error);
+                peer.dial_failed(PeerChannelKind::Pipeline.name(), "write", &error);
                 peer.unreachable();
                 if matches!(error, DialError::Removed) {
                     peer.inner.report_removed(peer.id);

@@ -3,9 +3,9 @@
 use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use crate::limits::transport as limits;
-use crate::peers::transport::codec::{AppendDecoder, CodecError, MessageDecoder, StreamItem};
+use crate::peers::transport::codec::{CodecError, MessageDecoder, MsgAppStreamDecoder, PeerStreamMessage};
 use crate::peers::transport::identity::{Version, field};
-use crate::peers::transport::outbox::Channel;
+use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::{validate, wire};
 use crate::reactor::serve;
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 /// Keeps one incoming raft message stream from the peer open until the peer is stopped.
-pub(super) async fn run(peer: Rc<Peer>, channel: Channel) {
+pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind) {
     while !peer.is_stopped() {
         let started = Instant::now();
         match open(&peer, channel).await {
@@ -45,7 +45,7 @@ pub(super) async fn run(peer: Rc<Peer>, channel: Channel) {
     }
 }
 
-async fn open(peer: &Peer, channel: Channel) -> Result<OutgoingConnection, DialError> {
+async fn open(peer: &Peer, channel: PeerChannelKind) -> Result<OutgoingConnection, DialError> {
     let url = peer.urls.borrow().pick()?;
     let opened = open_at(peer, channel, &url).await;
     if opened.is_err() {
@@ -54,10 +54,10 @@ async fn open(peer: &Peer, channel: Channel) -> Result<OutgoingConnection, DialE
     opened
 }
 
-async fn open_at(peer: &Peer, channel: Channel, url: &str) -> Result<OutgoingConnection, DialError> {
+async fn open_at(peer: &Peer, channel: PeerChannelKind, url: &str) -> Result<OutgoingConnection, DialError> {
     let mut exchange = OutgoingConnection::connect(url, &peer.inner.local, &peer.connections, u64::MAX).await?;
     let local = &peer.inner.local;
-    let kind = if channel == Channel::Append {
+    let kind = if channel == PeerChannelKind::Append {
         "msgapp"
     } else {
         "message"
@@ -77,37 +77,37 @@ async fn open_at(peer: &Peer, channel: Channel, url: &str) -> Result<OutgoingCon
 }
 
 /// A decoder for either a message stream or a msgapp stream.
-enum Decoder {
-    Append(AppendDecoder),
+enum PeerStreamDecoder {
+    Append(MsgAppStreamDecoder),
     Message(MessageDecoder),
 }
 
-impl Decoder {
+impl PeerStreamDecoder {
     fn receive(&mut self, bytes: Bytes) {
         match self {
-            Decoder::Append(decoder) => decoder.receive(bytes),
-            Decoder::Message(decoder) => decoder.receive(bytes),
+            PeerStreamDecoder::Append(decoder) => decoder.receive(bytes),
+            PeerStreamDecoder::Message(decoder) => decoder.receive(bytes),
         }
     }
 
-    fn next_item(&mut self) -> Result<Option<StreamItem>, CodecError> {
+    fn next_item(&mut self) -> Result<Option<PeerStreamMessage>, CodecError> {
         match self {
-            Decoder::Append(decoder) => decoder.next_item(),
-            Decoder::Message(decoder) => decoder.next_item(),
+            PeerStreamDecoder::Append(decoder) => decoder.next_item(),
+            PeerStreamDecoder::Message(decoder) => decoder.next_item(),
         }
     }
 
     fn is_at_boundary(&self) -> bool {
         match self {
-            Decoder::Append(decoder) => decoder.is_at_boundary(),
-            Decoder::Message(decoder) => decoder.is_at_boundary(),
+            PeerStreamDecoder::Append(decoder) => decoder.is_at_boundary(),
+            PeerStreamDecoder::Message(decoder) => decoder.is_at_boundary(),
         }
     }
 }
 
 /// Why reading a stream failed.
 #[derive(Debug, thiserror::Error)]
-enum ReadError {
+enum PeerStreamReadError {
     #[error("{0}")]
     Dial(#[from] DialError),
     #[error("{0}")]
@@ -116,20 +116,24 @@ enum ReadError {
     Truncated,
 }
 
-async fn decode(peer: &Peer, channel: Channel, exchange: &mut OutgoingConnection) -> Result<(), ReadError> {
-    let mut decoder = if channel == Channel::Append {
-        Decoder::Append(AppendDecoder::new(peer.inner.local.member_id, peer.id))
+async fn decode(
+    peer: &Peer,
+    channel: PeerChannelKind,
+    exchange: &mut OutgoingConnection,
+) -> Result<(), PeerStreamReadError> {
+    let mut decoder = if channel == PeerChannelKind::Append {
+        PeerStreamDecoder::Append(MsgAppStreamDecoder::new(peer.inner.local.member_id, peer.id))
     } else {
-        Decoder::Message(MessageDecoder::default())
+        PeerStreamDecoder::Message(MessageDecoder::default())
     };
     while let Some(bytes) = exchange.body().await? {
         peer.counters().received_bytes.add(bytes.len() as u64);
         decoder.receive(bytes);
         while let Some(item) = decoder.next_item()? {
             match item {
-                StreamItem::Heartbeat => {}
-                StreamItem::Message(message) => deliver(peer, *message),
-                StreamItem::Unknown(number) => {
+                PeerStreamMessage::Heartbeat => {}
+                PeerStreamMessage::Message(message) => deliver(peer, *message),
+                PeerStreamMessage::Unknown(number) => {
                     let reason = wire::WireError::MessageType(number);
                     drop_message(peer, &reason);
                 }
@@ -142,7 +146,7 @@ async fn decode(peer: &Peer, channel: Channel, exchange: &mut OutgoingConnection
     if decoder.is_at_boundary() {
         Ok(())
     } else {
-        Err(ReadError::Truncated)
+        Err(PeerStreamReadError::Truncated)
     }
 }
 

@@ -2,15 +2,15 @@
 
 use super::clock;
 use super::connections::ConnectionGuard;
-use super::served::{IncomingConnection, Response, SnapshotBody};
+use super::served::{IncomingConnection, ShortHttpResponse, SnapshotBody};
 use super::{TransportState, write};
 use crate::http::http1::{Connection, Request};
 use crate::limits::transport as limits;
-use crate::peers::transport::codec::{MessageDecoder, StreamItem};
-use crate::peers::transport::identity::{CompatibilityError, field, parse_id, truncated};
-use crate::peers::transport::outbox::Channel;
+use crate::peers::transport::codec::{MessageDecoder, PeerStreamMessage};
+use crate::peers::transport::identity::{PeerCompatibilityError, field, parse_id, truncated};
+use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::{validate, wire};
-use crate::reactor::serve::Stream;
+use crate::reactor::serve::SocketStream;
 use raft::eraftpb::{Message, MessageType};
 use std::cell::Cell;
 use std::io;
@@ -23,7 +23,12 @@ pub(super) fn is_raft_path(path: &str) -> bool {
 }
 
 /// Serves a connection, starting with `request` if its head has already been read.
-pub(super) async fn run(inner: Rc<TransportState>, stream: Stream, connection: Connection, request: Option<Request>) {
+pub(super) async fn run(
+    inner: Rc<TransportState>,
+    stream: SocketStream,
+    connection: Connection,
+    request: Option<Request>,
+) {
     // At the limit, close the oldest incoming connection. It is unlikely to be a member's: members need few
     // connections, and their raft streams are tracked per peer instead.
     if inner.served.evict_oldest(limits::SERVED_CONNECTIONS_MAX) {
@@ -66,26 +71,26 @@ async fn route(
         "/raft/probing" => probing(served).await,
         "/raft/snapshot" => snapshot(inner, served, request).await,
         path if path.starts_with("/raft/stream/") => stream(inner, served, request, registration).await,
-        _ => finish(served, Response::error(404, "404 page not found")).await,
+        _ => finish(served, ShortHttpResponse::error(404, "404 page not found")).await,
     }
 }
 
-async fn finish(mut served: IncomingConnection, response: Response) -> Option<IncomingConnection> {
+async fn finish(mut served: IncomingConnection, response: ShortHttpResponse) -> Option<IncomingConnection> {
     served.respond(response).await.ok()?;
     (!served.connection.is_closed()).then_some(served)
 }
 
 async fn probing(served: IncomingConnection) -> Option<IncomingConnection> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let response = Response {
+    let response = ShortHttpResponse {
         body: format!("{{\"OK\":true,\"Now\":\"{}\"}}\n", clock::format(now)),
-        ..Response::empty(200).with("Content-Type", "text/plain; charset=utf-8")
+        ..ShortHttpResponse::empty(200).with("Content-Type", "text/plain; charset=utf-8")
     };
     finish(served, response).await
 }
 
-fn not_allowed(allowed: &str) -> Response {
-    Response::error(405, "Method Not Allowed").with("Allow", allowed)
+fn not_allowed(allowed: &str) -> ShortHttpResponse {
+    ShortHttpResponse::error(405, "Method Not Allowed").with("Allow", allowed)
 }
 
 /// A request header's value.
@@ -101,7 +106,7 @@ fn sender(request: &Request) -> String {
 
 /// The checks shared by pipeline and snapshot requests: method, version and cluster ID. Adds an unknown sender as a
 /// remote.
-fn admit(inner: &Rc<TransportState>, request: &Request) -> Result<(), Response> {
+fn admit(inner: &Rc<TransportState>, request: &Request) -> Result<(), ShortHttpResponse> {
     if request.method != "POST" {
         return Err(not_allowed("POST"));
     }
@@ -112,31 +117,31 @@ fn admit(inner: &Rc<TransportState>, request: &Request) -> Result<(), Response> 
     Ok(())
 }
 
-fn check_compatible(inner: &TransportState, request: &Request) -> Result<(), Response> {
+fn check_compatible(inner: &TransportState, request: &Request) -> Result<(), ShortHttpResponse> {
     inner
         .local
         .check_compatible(|name| header(request, name))
         .map_err(|incompatible| {
             let event = match incompatible {
-                CompatibilityError::Version { .. } => "failed version compatibility check",
-                CompatibilityError::Cluster { .. } => "request cluster ID mismatch",
+                PeerCompatibilityError::Version { .. } => "failed version compatibility check",
+                PeerCompatibilityError::Cluster { .. } => "request cluster ID mismatch",
             };
             inner.warn(&sender(request), event, &incompatible);
-            Response::error(412, incompatible.text())
+            ShortHttpResponse::error(412, incompatible.text())
         })
 }
 
-fn with_cluster_id(inner: &TransportState, response: Response) -> Response {
+fn with_cluster_id(inner: &TransportState, response: ShortHttpResponse) -> ShortHttpResponse {
     response.with(field::CLUSTER_ID, format!("{:x}", inner.local.cluster_id))
 }
 
 /// Accounts for the memory of one request body until dropped.
-struct BodyReservation<'a> {
+struct BodyMemoryReservation<'a> {
     all: &'a Cell<usize>,
     own: usize,
 }
 
-impl BodyReservation<'_> {
+impl BodyMemoryReservation<'_> {
     /// Reserves `bytes` more, and returns whether all peer request bodies together are still within their memory limit.
     fn reserve(&mut self, bytes: usize) -> bool {
         self.own += bytes;
@@ -145,7 +150,7 @@ impl BodyReservation<'_> {
     }
 }
 
-impl Drop for BodyReservation<'_> {
+impl Drop for BodyMemoryReservation<'_> {
     fn drop(&mut self) {
         self.all.set(self.all.get() - self.own);
     }
@@ -165,7 +170,7 @@ async fn pipeline(
         return finish(served, response).await;
     }
     served.connection.set_max_body(limits::MESSAGE_BYTES_MAX as u64);
-    let mut bytes = BodyReservation {
+    let mut bytes = BodyMemoryReservation {
         all: &inner.body_bytes,
         own: 0,
     };
@@ -179,14 +184,14 @@ async fn pipeline(
                     "failed to read Raft message",
                     &"memory limit for incoming raft messages exceeded",
                 );
-                let response = Response::error(503, "memory limit for incoming raft messages exceeded");
+                let response = ShortHttpResponse::error(503, "memory limit for incoming raft messages exceeded");
                 served.respond(with_cluster_id(inner, response)).await.ok()?;
                 return None;
             }
             Ok(None) => break,
             Err(error) => {
                 inner.warn(&sender(request), "failed to read Raft message", &error);
-                let response = Response::error(400, "error reading raft message");
+                let response = ShortHttpResponse::error(400, "error reading raft message");
                 served.respond(with_cluster_id(inner, response)).await.ok()?;
                 return None;
             }
@@ -197,7 +202,7 @@ async fn pipeline(
         Ok(message) => message,
         Err(error) => {
             inner.warn(&sender(request), "failed to unmarshal Raft message", &error);
-            let response = Response::error(400, "error unmarshalling raft message");
+            let response = ShortHttpResponse::error(400, "error unmarshalling raft message");
             return finish(served, with_cluster_id(inner, response)).await;
         }
     };
@@ -209,8 +214,8 @@ async fn pipeline(
 }
 
 /// Validates a message and passes it to raft.
-fn process(inner: &TransportState, request: &Request, message: Message) -> Response {
-    let refuse = |response: Response, reason: &dyn std::fmt::Display| {
+fn process(inner: &TransportState, request: &Request, message: Message) -> ShortHttpResponse {
+    let refuse = |response: ShortHttpResponse, reason: &dyn std::fmt::Display| {
         inner.warn(&sender(request), "failed to process Raft message", reason);
         response
     };
@@ -219,14 +224,14 @@ fn process(inner: &TransportState, request: &Request, message: Message) -> Respo
     }
     if !inner.sink.step(message) {
         return refuse(
-            Response::error(500, "error processing raft message"),
+            ShortHttpResponse::error(500, "error processing raft message"),
             &"receiving buffer is full",
         );
     }
-    Response::empty(204)
+    ShortHttpResponse::empty(204)
 }
 
-fn validate_message(inner: &TransportState, request: &Request, message: &Message) -> Result<(), Response> {
+fn validate_message(inner: &TransportState, request: &Request, message: &Message) -> Result<(), ShortHttpResponse> {
     let from = header(request, field::FROM).and_then(parse_id);
     let checked = if inner.is_removed(message.from) {
         Err(validate::InvalidMessage::Removed(message.from))
@@ -237,7 +242,7 @@ fn validate_message(inner: &TransportState, request: &Request, message: &Message
     inner.counters.of(message.from).received_failures.add(1);
     inner.warn(&sender(request), "failed to process Raft message", &refusal);
     // Like etcd, return 500 for every rejected raft message, although etcd's code intends 403 for some.
-    Err(Response::error(500, "error processing raft message"))
+    Err(ShortHttpResponse::error(500, "error processing raft message"))
 }
 
 async fn stream(
@@ -266,17 +271,20 @@ async fn stream(
     None
 }
 
-fn admit_stream(inner: &Rc<TransportState>, request: &Request) -> Result<(Channel, Rc<super::peer::Peer>), Response> {
+fn admit_stream(
+    inner: &Rc<TransportState>,
+    request: &Request,
+) -> Result<(PeerChannelKind, Rc<super::peer::Peer>), ShortHttpResponse> {
     check_compatible(inner, request)?;
     let (kind, from) = request.path().rsplit_once('/').unwrap_or_default();
     let channel = match kind {
-        "/raft/stream/msgapp" => Channel::Append,
-        "/raft/stream/message" => Channel::Message,
-        _ => return Err(Response::error(404, "invalid path")),
+        "/raft/stream/msgapp" => PeerChannelKind::Append,
+        "/raft/stream/message" => PeerChannelKind::Message,
+        _ => return Err(ShortHttpResponse::error(404, "invalid path")),
     };
     let refuse = |status, text: &str, event: &str| {
         inner.warn(&truncated(from), event, &text);
-        Err(Response::error(status, text))
+        Err(ShortHttpResponse::error(status, text))
     };
     let Some(id) = parse_id(from) else {
         return refuse(404, "invalid from", "failed to parse path into ID");
@@ -295,7 +303,7 @@ fn admit_stream(inner: &Rc<TransportState>, request: &Request) -> Result<(Channe
     let to = header(request, field::RAFT_TO).unwrap_or_default();
     if to != format!("{:x}", inner.local.member_id) {
         log_id_mismatch(inner, id, &truncated(to));
-        return Err(Response::error(412, "to field mismatch"));
+        return Err(ShortHttpResponse::error(412, "to field mismatch"));
     }
     Ok((channel, peer))
 }
@@ -332,7 +340,7 @@ async fn snapshot(
     let (message, rest) = match read_snapshot_message(inner, &mut served).await {
         Ok(Some(read)) => read,
         Ok(None) => {
-            let response = Response::error(400, "wrong raft message type");
+            let response = ShortHttpResponse::error(400, "wrong raft message type");
             served.respond(with_cluster_id(inner, response)).await.ok()?;
             return None;
         }
@@ -340,7 +348,7 @@ async fn snapshot(
             let text = format!("failed to decode raft message ({error})");
             inner.warn(&sender(request), "failed to decode Raft message", &text);
             served
-                .respond(with_cluster_id(inner, Response::error(400, &text)))
+                .respond(with_cluster_id(inner, ShortHttpResponse::error(400, &text)))
                 .await
                 .ok()?;
             return None;
@@ -370,12 +378,12 @@ async fn snapshot(
             bytes.add(length);
             counters.succeeded.add(1);
             counters.times.observe(started.elapsed(), 1);
-            Response::empty(204)
+            ShortHttpResponse::empty(204)
         }
         Err(error) => {
             counters.failed.add(1);
             inner.warn(&from, "failed to save incoming database snapshot", &error);
-            Response::error(500, &format!("failed to save KV snapshot ({error})"))
+            ShortHttpResponse::error(500, &format!("failed to save KV snapshot ({error})"))
         }
     };
     served.respond(with_cluster_id(inner, response)).await.ok()?;
@@ -387,7 +395,7 @@ async fn read_snapshot_message(
     inner: &TransportState,
     served: &mut IncomingConnection,
 ) -> io::Result<Option<(Message, bytes::Bytes)>> {
-    let mut bytes = BodyReservation {
+    let mut bytes = BodyMemoryReservation {
         all: &inner.body_bytes,
         own: 0,
     };
@@ -398,7 +406,7 @@ async fn read_snapshot_message(
         }
         decoder.receive(part);
         match decoder.next_item().map_err(io::Error::other)? {
-            Some(StreamItem::Message(message)) if message.msg_type() == MessageType::MsgSnapshot => {
+            Some(PeerStreamMessage::Message(message)) if message.msg_type() == MessageType::MsgSnapshot => {
                 return Ok(Some((*message, decoder.into_rest())));
             }
             Some(_) => return Ok(None),

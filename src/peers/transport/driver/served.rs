@@ -3,7 +3,7 @@
 use super::wait;
 use crate::http::http1::{Connection, Event, Request};
 use crate::limits::transport as limits;
-use crate::reactor::serve::Stream;
+use crate::reactor::serve::SocketStream;
 use bytes::Bytes;
 use std::cell::Cell;
 use std::io;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 /// An incoming connection and its HTTP/1.1 state.
 pub(super) struct IncomingConnection {
-    pub stream: Stream,
+    pub stream: SocketStream,
     pub connection: Connection,
     clock: Instant,
     /// How long a read or write may make no progress.
@@ -20,21 +20,21 @@ pub(super) struct IncomingConnection {
 }
 
 /// A response with a short body.
-pub(super) struct Response {
+pub(super) struct ShortHttpResponse {
     pub status: u16,
     pub fields: Vec<(&'static str, String)>,
     pub body: String,
 }
 
-impl Response {
-    pub fn empty(status: u16) -> Response {
+impl ShortHttpResponse {
+    pub fn empty(status: u16) -> ShortHttpResponse {
         let (fields, body) = (Vec::new(), String::new());
-        Response { status, fields, body }
+        ShortHttpResponse { status, fields, body }
     }
 
     /// Plain text as Go's `http.Error` sends it.
-    pub fn error(status: u16, text: &str) -> Response {
-        Response {
+    pub fn error(status: u16, text: &str) -> ShortHttpResponse {
+        ShortHttpResponse {
             status,
             fields: vec![
                 ("Content-Type", "text/plain; charset=utf-8".to_string()),
@@ -44,14 +44,14 @@ impl Response {
         }
     }
 
-    pub fn with(mut self, name: &'static str, value: impl ToString) -> Response {
+    pub fn with(mut self, name: &'static str, value: impl ToString) -> ShortHttpResponse {
         self.fields.push((name, value.to_string()));
         self
     }
 }
 
 impl IncomingConnection {
-    pub fn new(stream: Stream, connection: Connection) -> IncomingConnection {
+    pub fn new(stream: SocketStream, connection: Connection) -> IncomingConnection {
         let clock = Instant::now();
         IncomingConnection {
             stream,
@@ -99,7 +99,7 @@ impl IncomingConnection {
     }
 
     /// Sends the response. The rest of the request body is not read.
-    pub async fn respond(&mut self, response: Response) -> io::Result<()> {
+    pub async fn respond(&mut self, response: ShortHttpResponse) -> io::Result<()> {
         let fields: Vec<_> = response
             .fields
             .iter()

@@ -3,8 +3,8 @@
 use super::peer::Peer;
 use super::served::IncomingConnection;
 use crate::limits::transport as limits;
-use crate::peers::transport::codec::{AppendEncoder, encode_heartbeat, encode_message};
-use crate::peers::transport::outbox::Channel;
+use crate::peers::transport::codec::{MsgAppStreamEncoder, encode_heartbeat, encode_message};
+use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::wire::EncodeError;
 use crate::reactor::serve::{self, Either, Notify};
 use raft::eraftpb::Message;
@@ -12,29 +12,29 @@ use std::io;
 use std::rc::Rc;
 
 /// An encoder for either a message stream or a msgapp stream.
-enum Encoder {
-    Append(AppendEncoder),
+enum PeerStreamEncoder {
+    Append(MsgAppStreamEncoder),
     Message,
 }
 
-impl Encoder {
+impl PeerStreamEncoder {
     fn encode(&mut self, message: &Message, out: &mut Vec<u8>) -> Result<(), EncodeError> {
         match self {
-            Encoder::Append(encoder) => encoder.encode(message, out),
-            Encoder::Message => encode_message(message, out),
+            PeerStreamEncoder::Append(encoder) => encoder.encode(message, out),
+            PeerStreamEncoder::Message => encode_message(message, out),
         }
     }
 
     fn heartbeat(&self, out: &mut Vec<u8>) {
         match self {
-            Encoder::Append(encoder) => encoder.heartbeat(out),
-            Encoder::Message => encode_heartbeat(out),
+            PeerStreamEncoder::Append(encoder) => encoder.heartbeat(out),
+            PeerStreamEncoder::Message => encode_heartbeat(out),
         }
     }
 }
 
 /// Writes the peer's messages to a stream whose response has started, until it breaks or is replaced.
-pub(super) async fn run(peer: Rc<Peer>, channel: Channel, mut served: IncomingConnection) {
+pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind, mut served: IncomingConnection) {
     let Some(_registration) = peer.connections.register(&served.stream) else {
         return;
     };
@@ -75,14 +75,14 @@ pub(super) async fn run(peer: Rc<Peer>, channel: Channel, mut served: IncomingCo
 /// Writes queued messages to the stream. Returns `Ok` when the peer closes the stream or a newer stream replaces it.
 async fn write_messages(
     peer: &Peer,
-    channel: Channel,
+    channel: PeerChannelKind,
     number: u64,
     wake: &Notify,
     served: &mut IncomingConnection,
 ) -> io::Result<()> {
     let mut encoder = match channel {
-        Channel::Append => Encoder::Append(AppendEncoder::default()),
-        _ => Encoder::Message,
+        PeerChannelKind::Append => PeerStreamEncoder::Append(MsgAppStreamEncoder::default()),
+        _ => PeerStreamEncoder::Message,
     };
     let mut out = Vec::new();
     while peer.stream_number[channel as usize].get() == number && !peer.is_stopped() {

@@ -5,7 +5,7 @@ pub(super) mod member;
 
 use self::generator::MessageGenerator;
 use self::member::InMemoryMember;
-use super::codec::{AppendDecoder, AppendEncoder, MessageDecoder, StreamItem, encode_message};
+use super::codec::{MessageDecoder, MsgAppStreamDecoder, MsgAppStreamEncoder, PeerStreamMessage, encode_message};
 use super::{validate, wire};
 use bytes::Bytes;
 use raft::eraftpb::Message;
@@ -29,7 +29,7 @@ pub fn streams(input: &[u8]) {
         }
         assert_eq!(message_stream(&written, 64), messages);
     } else {
-        let (mut encoder, mut written) = (AppendEncoder::default(), Vec::new());
+        let (mut encoder, mut written) = (MsgAppStreamEncoder::default(), Vec::new());
         let counts = |message: &&Message| message.index < u64::MAX / 2;
         let messages: Vec<_> = messages.iter().take_while(counts).cloned().collect();
         for message in &messages {
@@ -57,7 +57,7 @@ fn message_stream(stream: &[u8], length: usize) -> Vec<Message> {
         decoder.receive(Bytes::copy_from_slice(piece));
         loop {
             match decoder.next_item() {
-                Ok(Some(StreamItem::Message(message))) => messages.push(*message),
+                Ok(Some(PeerStreamMessage::Message(message))) => messages.push(*message),
                 Ok(Some(_)) => {}
                 Ok(None) => break,
                 Err(_) => return messages,
@@ -68,12 +68,12 @@ fn message_stream(stream: &[u8], length: usize) -> Vec<Message> {
 }
 
 fn append_stream(stream: &[u8], length: usize) -> Vec<Message> {
-    let (mut decoder, mut messages) = (AppendDecoder::new(1, 2), Vec::new());
+    let (mut decoder, mut messages) = (MsgAppStreamDecoder::new(1, 2), Vec::new());
     for piece in stream.chunks(length) {
         decoder.receive(Bytes::copy_from_slice(piece));
         loop {
             match decoder.next_item() {
-                Ok(Some(StreamItem::Message(message))) => messages.push(*message),
+                Ok(Some(PeerStreamMessage::Message(message))) => messages.push(*message),
                 Ok(Some(_)) => {}
                 Ok(None) => break,
                 Err(_) => return messages,

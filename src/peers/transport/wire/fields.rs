@@ -10,24 +10,24 @@ const FIXED_32: u64 = 5;
 
 /// A protobuf field's value.
 #[derive(Debug)]
-pub(super) enum FieldValue {
+pub(super) enum ProtobufFieldValue {
     Number(u64),
     Bytes(Bytes),
     /// A fixed-width value of 32 or 64 bits. No raftpb field has this wire type.
     Fixed,
 }
 
-impl FieldValue {
+impl ProtobufFieldValue {
     pub fn number(self, field: &'static str) -> Result<u64, WireError> {
         match self {
-            FieldValue::Number(number) => Ok(number),
+            ProtobufFieldValue::Number(number) => Ok(number),
             _ => Err(WireError::FieldType(field)),
         }
     }
 
     pub fn bytes(self, field: &'static str) -> Result<Bytes, WireError> {
         match self {
-            FieldValue::Bytes(bytes) => Ok(bytes),
+            ProtobufFieldValue::Bytes(bytes) => Ok(bytes),
             _ => Err(WireError::FieldType(field)),
         }
     }
@@ -35,12 +35,12 @@ impl FieldValue {
     /// Appends one element of a repeated field to `list`, or all if they are packed. Fails if `list` exceeds `max`.
     pub fn numbers(self, field: &'static str, list: &mut Vec<u64>, max: usize) -> Result<(), WireError> {
         let mut packed = match self {
-            FieldValue::Number(number) => {
+            ProtobufFieldValue::Number(number) => {
                 list.push(number);
                 Bytes::new()
             }
-            FieldValue::Bytes(packed) => packed,
-            FieldValue::Fixed => return Err(WireError::FieldType(field)),
+            ProtobufFieldValue::Bytes(packed) => packed,
+            ProtobufFieldValue::Fixed => return Err(WireError::FieldType(field)),
         };
         while !packed.is_empty() && list.len() <= max {
             list.push(read_varint(&mut packed)?);
@@ -53,11 +53,11 @@ impl FieldValue {
 }
 
 /// Iterates over a message's fields in wire order.
-pub(super) struct FieldReader(pub Bytes);
+pub(super) struct ProtobufFieldReader(pub Bytes);
 
-impl FieldReader {
+impl ProtobufFieldReader {
     /// The next field's number and value; `None` at the end.
-    pub fn next(&mut self) -> Result<Option<(u64, FieldValue)>, WireError> {
+    pub fn next(&mut self) -> Result<Option<(u64, ProtobufFieldValue)>, WireError> {
         if self.0.is_empty() {
             return Ok(None);
         }
@@ -67,12 +67,12 @@ impl FieldReader {
             return Err(WireError::Malformed("field number out of range"));
         }
         let value = match key & 7 {
-            VARINT => FieldValue::Number(read_varint(&mut self.0)?),
+            VARINT => ProtobufFieldValue::Number(read_varint(&mut self.0)?),
             LENGTH_DELIMITED => {
                 let length = read_varint(&mut self.0)?;
                 let within = usize::try_from(length).ok().filter(|length| *length <= self.0.len());
                 let length = within.ok_or(WireError::Malformed("field is longer than its message"))?;
-                FieldValue::Bytes(self.0.split_to(length))
+                ProtobufFieldValue::Bytes(self.0.split_to(length))
             }
             FIXED_64 => self.skip(8)?,
             FIXED_32 => self.skip(4)?,
@@ -81,12 +81,12 @@ impl FieldReader {
         Ok(Some((number, value)))
     }
 
-    fn skip(&mut self, length: usize) -> Result<FieldValue, WireError> {
+    fn skip(&mut self, length: usize) -> Result<ProtobufFieldValue, WireError> {
         if self.0.len() < length {
             return Err(WireError::Malformed("field is longer than its message"));
         }
         self.0.advance(length);
-        Ok(FieldValue::Fixed)
+        Ok(ProtobufFieldValue::Fixed)
     }
 }
 
@@ -106,7 +106,7 @@ fn read_varint(bytes: &mut Bytes) -> Result<u64, WireError> {
 }
 
 /// A buffer or byte counter for protobuf output. Both get the same calls, so computed lengths match the output.
-pub(super) trait EncodeTarget {
+pub(super) trait ProtobufOutput {
     fn number(&mut self, number: u64);
     fn raw(&mut self, bytes: &[u8]);
 
@@ -138,7 +138,7 @@ pub(super) trait EncodeTarget {
     }
 }
 
-impl EncodeTarget for Vec<u8> {
+impl ProtobufOutput for Vec<u8> {
     fn number(&mut self, mut number: u64) {
         while number >= 0x80 {
             self.push(number as u8 | 0x80);
@@ -154,9 +154,9 @@ impl EncodeTarget for Vec<u8> {
 
 /// Counts the bytes that would be written.
 #[derive(Default)]
-pub(super) struct LengthCounter(pub usize);
+pub(super) struct EncodedLengthCounter(pub usize);
 
-impl EncodeTarget for LengthCounter {
+impl ProtobufOutput for EncodedLengthCounter {
     fn number(&mut self, number: u64) {
         self.0 += (64 - (number | 1).leading_zeros() as usize).div_ceil(7);
     }

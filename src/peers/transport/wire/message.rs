@@ -4,7 +4,7 @@
 //! index, and other fields only if they are nonzero. etcd 3.7 writes only the fields that are set, older versions also
 //! write zeros, and all versions read both forms.
 
-use super::fields::{EncodeTarget, FieldReader, FieldValue, LengthCounter};
+use super::fields::{EncodedLengthCounter, ProtobufFieldReader, ProtobufFieldValue, ProtobufOutput};
 use super::{EncodeError, WireError};
 use crate::limits::transport as limits;
 use bytes::Bytes;
@@ -99,13 +99,13 @@ pub fn entry_length(entry: &Entry) -> usize {
     measure(|length| put_entry(length, entry))
 }
 
-fn measure(write: impl FnOnce(&mut LengthCounter)) -> usize {
-    let mut length = LengthCounter::default();
+fn measure(write: impl FnOnce(&mut EncodedLengthCounter)) -> usize {
+    let mut length = EncodedLengthCounter::default();
     write(&mut length);
     length.0
 }
 
-fn put_message(out: &mut impl EncodeTarget, message: &Message) {
+fn put_message(out: &mut impl ProtobufOutput, message: &Message) {
     out.field(1, message.msg_type as u64);
     out.nonzero(2, message.to);
     out.nonzero(3, message.from);
@@ -126,14 +126,14 @@ fn put_message(out: &mut impl EncodeTarget, message: &Message) {
     out.bytes(12, &message.context);
 }
 
-fn put_entry(out: &mut impl EncodeTarget, entry: &Entry) {
+fn put_entry(out: &mut impl ProtobufOutput, entry: &Entry) {
     out.field(1, entry.entry_type as u64);
     out.field(2, entry.term);
     out.field(3, entry.index);
     out.bytes(4, &entry.data);
 }
 
-fn put_snapshot(out: &mut impl EncodeTarget, snapshot: &Snapshot) {
+fn put_snapshot(out: &mut impl ProtobufOutput, snapshot: &Snapshot) {
     out.bytes(1, &snapshot.data);
     if let Some(metadata) = &snapshot.metadata {
         out.head(2, measure(|length| put_metadata(length, metadata)));
@@ -141,7 +141,7 @@ fn put_snapshot(out: &mut impl EncodeTarget, snapshot: &Snapshot) {
     }
 }
 
-fn put_metadata(out: &mut impl EncodeTarget, metadata: &SnapshotMetadata) {
+fn put_metadata(out: &mut impl ProtobufOutput, metadata: &SnapshotMetadata) {
     if let Some(state) = &metadata.conf_state {
         out.head(1, measure(|length| put_conf_state(length, state)));
         put_conf_state(out, state);
@@ -150,7 +150,7 @@ fn put_metadata(out: &mut impl EncodeTarget, metadata: &SnapshotMetadata) {
     out.field(3, metadata.term);
 }
 
-fn put_conf_state(out: &mut impl EncodeTarget, state: &ConfState) {
+fn put_conf_state(out: &mut impl ProtobufOutput, state: &ConfState) {
     let lists = [
         &state.voters,
         &state.learners,
@@ -166,7 +166,7 @@ fn put_conf_state(out: &mut impl EncodeTarget, state: &ConfState) {
 /// Decodes a raft message. Its payloads share memory with `bytes`.
 pub fn decode(bytes: Bytes) -> Result<Message, WireError> {
     let mut message = Message::default();
-    let mut fields = FieldReader(bytes);
+    let mut fields = ProtobufFieldReader(bytes);
     let mut number = 0;
     while let Some((field, value)) = fields.next()? {
         match field {
@@ -207,7 +207,7 @@ pub fn decode(bytes: Bytes) -> Result<Message, WireError> {
 /// Decodes a raft entry. Its payload shares memory with `bytes`.
 pub fn decode_entry(bytes: Bytes) -> Result<Entry, WireError> {
     let mut entry = Entry::default();
-    let mut fields = FieldReader(bytes);
+    let mut fields = ProtobufFieldReader(bytes);
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => {
@@ -229,7 +229,7 @@ pub fn decode_entry(bytes: Bytes) -> Result<Entry, WireError> {
 
 /// Decodes a snapshot field into `snapshot`. Protobuf merges repeated occurrences of an embedded message.
 fn merge_snapshot(snapshot: &mut Snapshot, bytes: Bytes) -> Result<(), WireError> {
-    let mut fields = FieldReader(bytes);
+    let mut fields = ProtobufFieldReader(bytes);
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => snapshot.data = value.bytes("data")?,
@@ -244,7 +244,7 @@ fn merge_snapshot(snapshot: &mut Snapshot, bytes: Bytes) -> Result<(), WireError
 }
 
 fn merge_metadata(metadata: &mut SnapshotMetadata, bytes: Bytes) -> Result<(), WireError> {
-    let mut fields = FieldReader(bytes);
+    let mut fields = ProtobufFieldReader(bytes);
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => {
@@ -261,7 +261,7 @@ fn merge_metadata(metadata: &mut SnapshotMetadata, bytes: Bytes) -> Result<(), W
 
 fn merge_conf_state(state: &mut ConfState, bytes: Bytes) -> Result<(), WireError> {
     let max = limits::CONFIGURATION_MEMBERS_MAX;
-    let mut fields = FieldReader(bytes);
+    let mut fields = ProtobufFieldReader(bytes);
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => value.numbers("voters", &mut state.voters, max)?,
@@ -275,7 +275,7 @@ fn merge_conf_state(state: &mut ConfState, bytes: Bytes) -> Result<(), WireError
     Ok(())
 }
 
-fn bounded(field: &'static str, value: FieldValue, max: usize) -> Result<Bytes, WireError> {
+fn bounded(field: &'static str, value: ProtobufFieldValue, max: usize) -> Result<Bytes, WireError> {
     let bytes = value.bytes(field)?;
     let length = bytes.len();
     if length > max {

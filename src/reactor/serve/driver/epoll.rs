@@ -4,10 +4,10 @@
 //! cancelled wait thus needs no system call, and the kernel removes a socket when it is closed. Its descriptor may then
 //! be reused, so the state of a descriptor is valid only while it has a waiter, which keeps the socket open.
 
-use super::{Cancellation, IoCompletion, IoRequest};
+use super::{IoCancelResult, IoCompletion, IoRequest};
 use crate::limits::SERVE_EVENTS;
 use crate::reactor::Doorbell;
-use crate::reactor::readers::{CompletedRead, ReaderPool};
+use crate::reactor::readers::{CompletedFileRead, FileReaderThreadPool};
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
@@ -23,8 +23,8 @@ pub(in crate::reactor::serve) struct Epoll {
     /// The buffer for `epoll_wait`.
     events: Vec<libc::epoll_event>,
     /// The pending readiness waits of each socket, indexed by descriptor.
-    sockets: Vec<SocketWaits>,
-    readers: ReaderPool,
+    sockets: Vec<SocketReadinessWaits>,
+    readers: FileReaderThreadPool,
     doorbells: Vec<Doorbell>,
     /// Socket readiness waits that `epoll_ctl` rejected, with the errno.
     refused: Vec<(usize, i32)>,
@@ -32,7 +32,7 @@ pub(in crate::reactor::serve) struct Epoll {
 
 /// The pending readiness waits on one socket.
 #[derive(Default)]
-struct SocketWaits {
+struct SocketReadinessWaits {
     waiting: Vec<ReadinessWait>,
     /// The events registered with the kernel. Valid only while there are waiters.
     armed: u32,
@@ -56,7 +56,7 @@ impl Epoll {
             set: unsafe { OwnedFd::from_raw_fd(set) },
             events: Vec::with_capacity(SERVE_EVENTS),
             sockets: Vec::new(),
-            readers: ReaderPool::new(core, doorbell),
+            readers: FileReaderThreadPool::new(core, doorbell),
             doorbells: Vec::new(),
             refused: Vec::new(),
         })
@@ -92,7 +92,7 @@ impl Epoll {
     fn wait_for(&mut self, socket: RawFd, key: usize, events: u32) {
         let number = socket as usize;
         if number >= self.sockets.len() {
-            self.sockets.resize_with(number + 1, SocketWaits::default);
+            self.sockets.resize_with(number + 1, SocketReadinessWaits::default);
         }
         let waits = &mut self.sockets[number];
         if waits.waiting.is_empty() {
@@ -122,7 +122,7 @@ impl Epoll {
         }
     }
 
-    pub fn cancel(&mut self, key: usize, work: &IoRequest) -> Cancellation {
+    pub fn cancel(&mut self, key: usize, work: &IoRequest) -> IoCancelResult {
         let is_done = match work {
             IoRequest::Ready { socket, .. } => {
                 let waiting = &mut self.sockets[socket.as_raw_fd() as usize].waiting;
@@ -132,8 +132,8 @@ impl Epoll {
             _ => self.readers.cancel(key),
         };
         match is_done {
-            true => Cancellation::Done,
-            false => Cancellation::Pending,
+            true => IoCancelResult::Done,
+            false => IoCancelResult::Pending,
         }
     }
 
@@ -200,7 +200,7 @@ impl Epoll {
                 returned: None,
             });
         }
-        while let Some(CompletedRead { key, read, result }) = self.readers.next_report() {
+        while let Some(CompletedFileRead { key, read, result }) = self.readers.next_report() {
             has_completions = true;
             done(IoCompletion {
                 key,

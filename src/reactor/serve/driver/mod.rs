@@ -6,7 +6,7 @@ mod ring;
 use self::epoll::Epoll;
 use self::ring::Ring;
 use crate::limits::SERVE_RING_ENTRIES;
-use crate::reactor::readers::FileRead;
+use crate::reactor::readers::FileReadRequest;
 use crate::reactor::{Doorbell, start};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -18,7 +18,7 @@ pub(super) enum IoRequest {
     /// Waits until the socket is ready for one of the events, or has an error.
     Ready { socket: Rc<OwnedFd>, events: libc::c_short },
     /// One read of a file, which may be short.
-    Read(FileRead),
+    Read(FileReadRequest),
     /// The operation's resources were moved to a reader thread or returned to the caller.
     Moved,
 }
@@ -34,7 +34,7 @@ pub(super) struct IoCompletion {
 
 /// The result of cancelling an operation.
 #[derive(PartialEq, Eq)]
-pub(super) enum Cancellation {
+pub(super) enum IoCancelResult {
     /// The operation is cancelled, and no completion follows.
     Done,
     /// The cancellation is in progress, and the operation's completion follows soon.
@@ -103,7 +103,7 @@ impl Driver {
     }
 
     /// Cancels an in-flight operation.
-    pub fn cancel(&mut self, key: usize, work: &IoRequest) -> Cancellation {
+    pub fn cancel(&mut self, key: usize, work: &IoRequest) -> IoCancelResult {
         match self {
             Driver::Ring(ring) => ring.cancel(key),
             Driver::Epoll(epoll) => epoll.cancel(key, work),

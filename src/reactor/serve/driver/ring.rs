@@ -1,7 +1,7 @@
 //! The io_uring driver. All operations of a loop iteration are submitted in one system call, in which the core also
 //! sleeps.
 
-use super::{Cancellation, IoCompletion, IoRequest};
+use super::{IoCancelResult, IoCompletion, IoRequest};
 use crate::limits::SERVE_RING_ENTRIES;
 use crate::reactor::{Doorbell, ring};
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
@@ -88,12 +88,12 @@ impl Ring {
         unsafe { push(&mut self.ring, &entry.user_data(key as u64)) }
     }
 
-    pub fn cancel(&mut self, key: usize) -> Cancellation {
+    pub fn cancel(&mut self, key: usize) -> IoCancelResult {
         let cancel = opcode::AsyncCancel::new(key as u64).build().user_data(IGNORED);
         // SAFETY: the entry holds no pointers.
         match unsafe { push(&mut self.ring, &cancel) } {
-            true => Cancellation::Pending,
-            false => Cancellation::QueueFull,
+            true => IoCancelResult::Pending,
+            false => IoCancelResult::QueueFull,
         }
     }
 

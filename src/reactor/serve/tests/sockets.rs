@@ -3,9 +3,9 @@
 use super::*;
 use crate::reactor::start;
 
-fn pair() -> (Stream, UnixStream) {
+fn pair() -> (SocketStream, UnixStream) {
     let (socket, peer) = UnixStream::pair().unwrap();
-    (Stream::from_socket(socket.into()), peer)
+    (SocketStream::from_socket(socket.into()), peer)
 }
 
 /// Spawns a task and returns the slot that receives its output.

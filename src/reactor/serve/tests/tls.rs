@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::config::{Config, parse};
-use crate::tls::{Acceptor, Security};
+use crate::tls::{Acceptor, TlsContext};
 
 /// A self-signed certificate, which peers accept without verification.
-fn security() -> (tempfile::TempDir, Arc<Security>) {
+fn security() -> (tempfile::TempDir, Arc<TlsContext>) {
     let directory = tempfile::tempdir().unwrap();
     let flags = [
         "--listen-peer-urls=https://127.0.0.1:1",
@@ -13,13 +13,13 @@ fn security() -> (tempfile::TempDir, Arc<Security>) {
         &format!("--data-dir={}", directory.path().display()),
     ];
     let config = match parse::read(flags, []) {
-        Ok(parse::Request::Start(raw)) => Config::from_raw(raw).unwrap(),
+        Ok(parse::CommandLineAction::Start(raw)) => Config::from_raw(raw).unwrap(),
         other => panic!("{other:?}"),
     };
-    (directory, Security::open(&config.peer_tls).unwrap())
+    (directory, TlsContext::open(&config.peer_tls).unwrap())
 }
 
-fn acceptor(security: &Arc<Security>) -> Arc<Acceptor> {
+fn acceptor(security: &Arc<TlsContext>) -> Arc<Acceptor> {
     Arc::new(Acceptor {
         security: security.clone(),
         protocols: &[],
@@ -35,7 +35,9 @@ pub(super) fn data_sent_with_the_handshake_is_received(driver: Driver) {
         let acceptor = acceptor(&security);
         let (mut client, server) = UnixStream::pair().unwrap();
         let received = spawn_with_result(async move {
-            let stream = accept_tls(Stream::from_socket(server.into()), &acceptor).await.unwrap();
+            let stream = accept_tls(SocketStream::from_socket(server.into()), &acceptor)
+                .await
+                .unwrap();
             stream.receive().await.unwrap()
         });
         let speak = move || {
@@ -64,7 +66,10 @@ pub(super) fn tls_transfers_all_data_in_both_directions(driver: Driver) {
         let (_directory, security) = security();
         let acceptor = acceptor(&security);
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let (ours, theirs) = (Stream::from_socket(ours.into()), Stream::from_socket(theirs.into()));
+        let (ours, theirs) = (
+            SocketStream::from_socket(ours.into()),
+            SocketStream::from_socket(theirs.into()),
+        );
         let accepted = spawn_with_result(async move { accept_tls(theirs, &acceptor).await.unwrap() });
         let ours = connect_tls(ours, "127.0.0.1", &security).await.unwrap();
         assert_eq!(ours.certificates().len(), 1);

@@ -5,17 +5,17 @@ mod rejected;
 mod round_trip;
 
 use super::*;
-use crate::bbolt::{Content, File, MeasuringPass, Writer};
+use crate::bbolt::{File, FileSizingPass, ValueOrBucket, Writer};
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, OpenMode, Operation};
 use crate::io::memory::MemoryDisk;
 use crate::pages::{
-    self, CheckpointInput, NewRecord, PageCache, PageStore, ReadFailure, RecordId, RecordScan, Root, ScanProgress,
-    StateFields, TreeId, TreeScan, TreeUpdates,
+    self, CheckpointInput, KeyVersionScan, KeyVersionToStore, MetadataTreeScan, PageCache, PageStore, ReadFailure,
+    RecordId, Root, StateMachineMetadata, TreeId, TreeScanProgress, TreeUpdates,
 };
 use crate::proto::etcdserverpb::AlarmMember;
 use crate::proto::leasepb::Lease;
-use crate::state::members::{Downgrade, Member};
+use crate::state::members::{DowngradeInfo, Member};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -35,9 +35,9 @@ fn options() -> pages::Options {
 /// A page store with these records and bucket entries.
 fn store(
     disk: &mut MemoryDisk,
-    records: Vec<NewRecord>,
+    records: Vec<KeyVersionToStore>,
     rows: &[(TreeId, Vec<u8>, Vec<u8>)],
-    fields: StateFields,
+    fields: StateMachineMetadata,
 ) -> PageStore {
     let mut store = PageStore::create(disk, Path::new(STORE), options()).unwrap();
     let mut cut = CheckpointInput::new(fields, 0);
@@ -69,23 +69,23 @@ fn loading<T, E>(
 }
 
 /// The database file of the store's root.
-fn exported(disk: &mut MemoryDisk, store: &PageStore, budget: usize) -> Result<Vec<u8>, ExportError> {
+fn exported(disk: &mut MemoryDisk, store: &PageStore, budget: usize) -> Result<Vec<u8>, EtcdDbExportError> {
     let mut cache = PageCache::new(64 << 10);
-    let mut export = Export::new(store.root().clone());
+    let mut export = EtcdDbExporter::new(store.root().clone());
     let mut file = Vec::new();
     loop {
-        let missing = |error: &ExportError| match error {
-            ExportError::Page(ReadFailure::Missing(address)) => Some(*address),
+        let missing = |error: &EtcdDbExportError| match error {
+            EtcdDbExportError::Page(ReadFailure::Missing(address)) => Some(*address),
             _ => None,
         };
         let step = loading(disk, store, &mut cache, |cache| export.step(cache, budget), missing)?;
         match step {
-            ExportProgress::Measuring | ExportProgress::Writing => {
+            EtcdDbExportProgress::Measuring | EtcdDbExportProgress::Writing => {
                 assert!(file.is_empty() || export.length().is_some())
             }
-            ExportProgress::Measured(length) => assert_eq!(export.length(), Some(length)),
-            ExportProgress::Chunk(mut chunk) => file.append(&mut chunk),
-            ExportProgress::End => {
+            EtcdDbExportProgress::Measured(length) => assert_eq!(export.length(), Some(length)),
+            EtcdDbExportProgress::Chunk(mut chunk) => file.append(&mut chunk),
+            EtcdDbExportProgress::End => {
                 assert_eq!(Some(file.len() as u64), export.length());
                 return Ok(file);
             }
@@ -94,7 +94,7 @@ fn exported(disk: &mut MemoryDisk, store: &PageStore, budget: usize) -> Result<V
 }
 
 /// The contents of a page store root, as strings (records, then the other trees' pairs), and its commit fields.
-fn everything(disk: &mut MemoryDisk, store: &PageStore) -> (Vec<String>, StateFields) {
+fn everything(disk: &mut MemoryDisk, store: &PageStore) -> (Vec<String>, StateMachineMetadata) {
     let root: &Root = store.root();
     let mut cache = PageCache::new(64 << 10);
     let missing = |error: &ReadFailure| match error {
@@ -102,7 +102,7 @@ fn everything(disk: &mut MemoryDisk, store: &PageStore) -> (Vec<String>, StateFi
         _ => None,
     };
     let mut found = Vec::new();
-    let mut scan = RecordScan::new(RecordId::ZERO);
+    let mut scan = KeyVersionScan::new(RecordId::ZERO);
     while loading(
         disk,
         store,
@@ -116,10 +116,10 @@ fn everything(disk: &mut MemoryDisk, store: &PageStore) -> (Vec<String>, StateFi
         missing,
     )
     .unwrap()
-        == ScanProgress::More
+        == TreeScanProgress::More
     {}
     for tree in TreeId::ALL.into_iter().filter(|tree| *tree != TreeId::Records) {
-        let mut scan = TreeScan::new(tree, b"");
+        let mut scan = MetadataTreeScan::new(tree, b"");
         while loading(
             disk,
             store,
@@ -133,7 +133,7 @@ fn everything(disk: &mut MemoryDisk, store: &PageStore) -> (Vec<String>, StateFi
             missing,
         )
         .unwrap()
-            == ScanProgress::More
+            == TreeScanProgress::More
         {}
     }
     (found, root.fields().clone())
@@ -155,12 +155,12 @@ fn put_file(disk: &mut MemoryDisk, path: &str, bytes: &[u8]) {
 }
 
 /// Imports the database file.
-fn imported(disk: &mut MemoryDisk) -> Result<ImportSummary, ImportError> {
-    let mut import = Import::new(disk, Path::new(DATABASE), Path::new(IMPORTED), options())?;
+fn imported(disk: &mut MemoryDisk) -> Result<EtcdDbImportSummary, EtcdDbImportError> {
+    let mut import = EtcdDbImporter::new(disk, Path::new(DATABASE), Path::new(IMPORTED), options())?;
     loop {
         match import.step(disk) {
-            Ok(ImportProgress::More(_)) => {}
-            Ok(ImportProgress::Done(imported)) => return Ok(imported),
+            Ok(EtcdDbImportProgress::More(_)) => {}
+            Ok(EtcdDbImportProgress::Done(imported)) => return Ok(imported),
             Err(error) => {
                 import.abandon(disk).unwrap();
                 return Err(error);
@@ -171,7 +171,7 @@ fn imported(disk: &mut MemoryDisk) -> Result<ImportSummary, ImportError> {
 
 /// A database file with these contents.
 fn database(contents: &Contents) -> Vec<u8> {
-    let mut measure = MeasuringPass::new();
+    let mut measure = FileSizingPass::new();
     for (name, bucket) in contents {
         measure.bucket(name).unwrap();
         bucket
@@ -193,13 +193,13 @@ fn contents(mut bytes: &[u8]) -> Contents {
     let mut contents = Contents::new();
     let mut buckets = file.cursor(&file.root());
     while let Some(element) = buckets.next(&mut bytes).unwrap() {
-        let Content::Bucket(bucket) = element.content else {
+        let ValueOrBucket::Bucket(bucket) = element.content else {
             panic!("a value outside of a bucket")
         };
         let pairs = contents.entry(element.key.to_vec()).or_default();
         let mut cursor = file.cursor(&bucket);
         while let Some(element) = cursor.next(&mut bytes).unwrap() {
-            let Content::Value(value) = element.content else {
+            let ValueOrBucket::Value(value) = element.content else {
                 panic!("a bucket inside of a bucket")
             };
             pairs.insert(element.key.to_vec(), value.to_vec());

@@ -13,7 +13,7 @@ fn key(main: i64, tombstone: bool) -> Vec<u8> {
 }
 
 /// Imports a database that holds only this key-value pair.
-fn import_with(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(ImportSummary, StateFields), String> {
+fn import_with(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(EtcdDbImportSummary, StateMachineMetadata), String> {
     let mut contents: Contents = names::BUCKETS.map(|name| (name.to_vec(), BTreeMap::new())).into();
     contents
         .entry(bucket.to_vec())
@@ -130,8 +130,11 @@ fn non_etcd_files_are_rejected() {
     assert_eq!(message, "/snapshot.db is not an etcd database: it has no bucket meta");
     let mut disk = MemoryDisk::new();
     put_file(&mut disk, DATABASE, b"text");
-    assert!(matches!(imported(&mut disk), Err(ImportError::Read(_))));
-    assert!(matches!(imported(&mut MemoryDisk::new()), Err(ImportError::Disk(_))));
+    assert!(matches!(imported(&mut disk), Err(EtcdDbImportError::Read(_))));
+    assert!(matches!(
+        imported(&mut MemoryDisk::new()),
+        Err(EtcdDbImportError::Disk(_))
+    ));
 }
 
 #[test]
@@ -178,7 +181,7 @@ fn rows_round_trip() {
         }),
         Row::RemovedMember(0xa),
         Row::FinishedCompaction(5),
-        Row::Downgrade(Downgrade::default()),
+        Row::Downgrade(DowngradeInfo::default()),
     ] {
         let (bucket, key, value) = row.encode();
         assert_eq!(Row::decode(bucket, &key, &value), Ok(Some(row)));

@@ -5,8 +5,8 @@ use crate::proto::authpb;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-fn fields() -> StateFields {
-    StateFields {
+fn fields() -> StateMachineMetadata {
+    StateMachineMetadata {
         revision: 9,
         compact_revision: 4,
         applied_index: 17,
@@ -85,7 +85,7 @@ fn rows() -> Vec<(TreeId, Vec<u8>, Vec<u8>)> {
         (TreeId::Meta, Row::ClusterVersion("3.7.4".into())),
         (
             TreeId::Meta,
-            Row::Downgrade(Downgrade {
+            Row::Downgrade(DowngradeInfo {
                 target_version: "3.6.0".into(),
                 enabled: true,
             }),
@@ -101,8 +101,8 @@ fn rows() -> Vec<(TreeId, Vec<u8>, Vec<u8>)> {
     rows.into_iter().chain(auth_rows()).map(encode).collect()
 }
 
-fn live(main: i64, sub: u32, key: &[u8], value: Vec<u8>) -> NewRecord {
-    NewRecord {
+fn live(main: i64, sub: u32, key: &[u8], value: Vec<u8>) -> KeyVersionToStore {
+    KeyVersionToStore {
         id: RecordId::new(main, sub),
         key: Bytes::copy_from_slice(key),
         create_revision: main,
@@ -112,8 +112,8 @@ fn live(main: i64, sub: u32, key: &[u8], value: Vec<u8>) -> NewRecord {
     }
 }
 
-fn tombstone(main: i64, sub: u32, key: &[u8]) -> NewRecord {
-    NewRecord {
+fn tombstone(main: i64, sub: u32, key: &[u8]) -> KeyVersionToStore {
+    KeyVersionToStore {
         id: RecordId::new(main, sub),
         tombstone: true,
         key: Bytes::copy_from_slice(key),
@@ -177,7 +177,7 @@ fn export_writes_etcd_buckets() {
     assert_eq!(found, wanted);
 }
 
-fn records() -> impl Strategy<Value = Vec<NewRecord>> {
+fn records() -> impl Strategy<Value = Vec<KeyVersionToStore>> {
     let value = prop_oneof![
         8 => 0..200usize,
         3 => 400..5_000usize,
@@ -209,7 +209,7 @@ fn records() -> impl Strategy<Value = Vec<NewRecord>> {
             let key = vec![b'a' + key_length as u8 % 26; key_length];
             match is_tombstone {
                 true => tombstone(main, sub, &key),
-                false => NewRecord {
+                false => KeyVersionToStore {
                     lease,
                     ..live(main, sub, &key, vec![value_length as u8; value_length])
                 },
@@ -231,7 +231,7 @@ proptest! {
         if !rows_wanted {
             // Keep the auth revision, which every export has and the import therefore restores.
             rows.retain(|(_, key, _)| key == names::AUTH_REVISION);
-            commit = StateFields { compact_revision: -1, revision: commit.revision, ..Default::default() };
+            commit = StateMachineMetadata { compact_revision: -1, revision: commit.revision, ..Default::default() };
             commit.revision = records.last().map_or(1, |record| record.id.main);
         }
         let count = records.len() as u64;
@@ -259,7 +259,7 @@ fn a_large_file_is_imported_in_batches() {
     let records: Vec<_> = (2..502)
         .map(|main| live(main, 0, b"key", vec![main as u8; 100_000]))
         .collect();
-    let commit = StateFields {
+    let commit = StateMachineMetadata {
         revision: 501,
         compact_revision: -1,
         ..Default::default()
@@ -268,12 +268,12 @@ fn a_large_file_is_imported_in_batches() {
     let store = store(&mut disk, records, &[(TreeId::Meta, key, value)], commit);
     let file = exported(&mut disk, &store, 10).unwrap();
     put_file(&mut disk, DATABASE, &file);
-    let mut import = Import::new(&mut disk, Path::new(DATABASE), Path::new(IMPORTED), options()).unwrap();
+    let mut import = EtcdDbImporter::new(&mut disk, Path::new(DATABASE), Path::new(IMPORTED), options()).unwrap();
     let mut steps = 0;
     let imported = loop {
         match import.step(&mut disk).unwrap() {
-            ImportProgress::More(records) => assert!((1..=500).contains(&records)),
-            ImportProgress::Done(imported) => break imported,
+            EtcdDbImportProgress::More(records) => assert!((1..=500).contains(&records)),
+            EtcdDbImportProgress::Done(imported) => break imported,
         }
         steps += 1;
         // The checkpoints of an unfinished import have applied index 0.

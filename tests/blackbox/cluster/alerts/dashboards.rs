@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use super::rules::{Labels, Scrape};
+use super::rules::{Labels, MetricsScrape};
 
 /// ringd's own dashboard.
 const OWN_DASHBOARD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/grafana-ringd.json");
@@ -39,13 +39,13 @@ const TARGET_LABELS: [&str; 3] = ["job", "instance", "cluster"];
 
 /// The series that an expression reads.
 #[derive(Debug, PartialEq)]
-struct Selector<'a> {
+struct PromqlSelector<'a> {
     name: &'a str,
     /// Each label with its allowed values.
     matchers: Vec<(&'a str, Vec<&'a str>)>,
 }
 
-impl<'a> Selector<'a> {
+impl<'a> PromqlSelector<'a> {
     /// `matchers` is the text between the braces. Only equality and alternatives (`a|b`) are supported.
     fn new(name: &'a str, matchers: &'a str) -> Self {
         let matchers = matchers.split_terminator(',').map(|matcher| {
@@ -68,7 +68,7 @@ impl<'a> Selector<'a> {
 
 /// The selectors of an expression, and the labels that it groups by. A word counts as a series name if it contains an
 /// underscore and no parenthesis follows.
-fn parse(expression: &str) -> (Vec<Selector<'_>>, Vec<&str>) {
+fn parse(expression: &str) -> (Vec<PromqlSelector<'_>>, Vec<&str>) {
     let is_word_char = |c: char| c.is_alphanumeric() || c == '_';
     let (mut selectors, mut groups, mut rest) = (Vec::new(), Vec::new(), expression);
     while let Some(start) = rest.find(|c| is_word_char(c) || c == '[') {
@@ -87,7 +87,7 @@ fn parse(expression: &str) -> (Vec<Selector<'_>>, Vec<&str>) {
         } else if word.contains('_') && !rest.starts_with('(') {
             let list = rest.strip_prefix('{').and_then(|list| list.split_once('}'));
             let (matchers, after) = list.unwrap_or(("", rest));
-            selectors.push(Selector::new(word, matchers));
+            selectors.push(PromqlSelector::new(word, matchers));
             rest = after;
         }
     }
@@ -95,11 +95,11 @@ fn parse(expression: &str) -> (Vec<Selector<'_>>, Vec<&str>) {
 }
 
 /// The selectors of an expression that match no series in `scrape`. The series must also have the labels `shown`.
-fn missing(scrape: &Scrape, expression: &str, shown: &[&str]) -> Vec<String> {
+fn missing(scrape: &MetricsScrape, expression: &str, shown: &[&str]) -> Vec<String> {
     let (selectors, groups) = parse(expression);
     assert!(!selectors.is_empty(), "{expression} reads nothing");
     let labels: Vec<&str> = groups.iter().chain(shown).copied().collect();
-    let is_found = |selector: &Selector| {
+    let is_found = |selector: &PromqlSelector| {
         let mut series = scrape.named(selector.name).map(|(series, _)| series);
         series.any(|series| selector.matches(series) && labels.iter().all(|label| series.contains_key(*label)))
     };
@@ -114,7 +114,7 @@ fn shown(legend: &str) -> Vec<&str> {
 }
 
 /// Expects every panel to find its series on a member that has peers and has served some requests.
-pub fn expect_series(scrape: &Scrape) {
+pub fn expect_series(scrape: &MetricsScrape) {
     let of_etcd = ETCD_EXPRESSIONS
         .iter()
         .flat_map(|expression| missing(scrape, expression, &[]));
@@ -139,15 +139,15 @@ pub fn expect_series(scrape: &Scrape) {
 fn expressions_are_parsed() {
     let expression =
         r#"histogram_quantile(0.9, sum by (instance, le) (rate(a_bucket{job=~"$job",x=~"1|2"}[5m]))) / b_c"#;
-    let a = Selector::new("a_bucket", r#"x=~"1|2""#);
+    let a = PromqlSelector::new("a_bucket", r#"x=~"1|2""#);
     assert_eq!(a.matchers, [("x", vec!["1", "2"])]);
-    assert_eq!(parse(expression), (vec![a, Selector::new("b_c", "")], vec!["le"]));
+    assert_eq!(parse(expression), (vec![a, PromqlSelector::new("b_c", "")], vec!["le"]));
     assert_eq!(shown("{{instance}} of {{core}}"), ["core"]);
 }
 
 #[test]
 fn missing_series_are_detected() {
-    let scrape = Scrape::of_page("a_total{x=\"1\"} 5\n");
+    let scrape = MetricsScrape::of_page("a_total{x=\"1\"} 5\n");
     let found = |expression| missing(&scrape, expression, &[]).is_empty();
     assert!(found("a_total") && found(r#"sum by (x) (rate(a_total{x="1"}[5m]))"#));
     assert!(!found("b_total") && !found("sum by (y) (a_total)"));

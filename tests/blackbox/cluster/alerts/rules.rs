@@ -24,12 +24,12 @@ const GROWTH_S: f64 = 4.0 * 3600.0;
 pub type Labels = BTreeMap<String, String>;
 
 /// One scrape of a member. `series` is `None` if the member was down.
-pub struct Scrape {
+pub struct MetricsScrape {
     at: Instant,
     series: Option<BTreeMap<(String, Labels), f64>>,
 }
 
-impl Scrape {
+impl MetricsScrape {
     /// Scrapes every member.
     pub fn all(members: &[Server]) -> Vec<Self> {
         members.iter().map(Self::of).collect()
@@ -79,12 +79,12 @@ fn sample(line: &str) -> Option<((String, Labels), f64)> {
 }
 
 /// Two successive scrapes of one member.
-struct MemberScrapes<'a> {
-    before: &'a Scrape,
-    after: &'a Scrape,
+struct MemberMetricsScrapes<'a> {
+    before: &'a MetricsScrape,
+    after: &'a MetricsScrape,
 }
 
-impl MemberScrapes<'_> {
+impl MemberMetricsScrapes<'_> {
     fn seconds(&self) -> f64 {
         (self.after.at - self.before.at).as_secs_f64()
     }
@@ -126,14 +126,14 @@ fn quantile(q: f64, mut buckets: Vec<(f64, f64)>) -> Option<f64> {
 }
 
 /// Two successive scrapes of every member of a cluster.
-struct ClusterScrapes<'a>(Vec<MemberScrapes<'a>>);
+struct ClusterMetricsScrapes<'a>(Vec<MemberMetricsScrapes<'a>>);
 
-impl ClusterScrapes<'_> {
+impl ClusterMetricsScrapes<'_> {
     fn up(&self) -> usize {
         self.0.iter().filter(|window| window.after.series.is_some()).count()
     }
 
-    fn any(&self, holds: impl Fn(&MemberScrapes) -> Option<bool>) -> bool {
+    fn any(&self, holds: impl Fn(&MemberMetricsScrapes) -> Option<bool>) -> bool {
         self.0.iter().any(|window| holds(window) == Some(true))
     }
 
@@ -149,7 +149,7 @@ const QUOTA: &str = "etcd_server_quota_backend_bytes";
 const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 
 /// An alert's name, with its threshold if two alerts share the name, and its condition.
-type Rule = (&'static str, fn(&ClusterScrapes) -> bool);
+type Rule = (&'static str, fn(&ClusterMetricsScrapes) -> bool);
 
 /// The alert rules, in etcd's order.
 const RULES: [Rule; 16] = [
@@ -204,27 +204,31 @@ const RULES: [Rule; 16] = [
 ];
 
 /// The names of the alerts that fire between two scrapes.
-pub fn firing(before: &[Scrape], after: &[Scrape]) -> Vec<&'static str> {
+pub fn firing(before: &[MetricsScrape], after: &[MetricsScrape]) -> Vec<&'static str> {
     let windows = before.iter().zip(after);
-    let members = ClusterScrapes(windows.map(|(before, after)| MemberScrapes { before, after }).collect());
+    let members = ClusterMetricsScrapes(
+        windows
+            .map(|(before, after)| MemberMetricsScrapes { before, after })
+            .collect(),
+    );
     let fire = RULES.iter().filter(|(_, holds)| holds(&members));
     fire.map(|(name, _)| *name).collect()
 }
 
-fn peers_fail(window: &MemberScrapes) -> Option<bool> {
+fn peers_fail(window: &MemberMetricsScrapes) -> Option<bool> {
     let mut peers = window.rates("etcd_network_peer_sent_failures_total");
     Some(peers.any(|(_, rate)| rate > 0.01))
 }
 
 /// The increase of the highest leader change count. One member's count may lag behind the others'.
-fn leader_changes(members: &ClusterScrapes) -> f64 {
-    let seen = |scrape: &Scrape| scrape.gauge("etcd_server_leader_changes_seen_total").unwrap_or(0.0);
+fn leader_changes(members: &ClusterMetricsScrapes) -> f64 {
+    let seen = |scrape: &MetricsScrape| scrape.gauge("etcd_server_leader_changes_seen_total").unwrap_or(0.0);
     let before = members.0.iter().map(|window| seen(window.before)).fold(0.0, f64::max);
     members.0.iter().map(|window| seen(window.after)).fold(0.0, f64::max) - before
 }
 
 /// The highest percentage of failed calls of any method.
-fn failed_calls(window: &MemberScrapes) -> f64 {
+fn failed_calls(window: &MemberMetricsScrapes) -> f64 {
     let mut methods: BTreeMap<(&str, &str), [f64; 2]> = BTreeMap::new();
     for (labels, rate) in window.rates("grpc_server_handled_total") {
         let sums = methods

@@ -19,7 +19,7 @@ fn flipped(bytes: &[u8]) -> Vec<u8> {
 #[test]
 fn damaged_segment_is_named_with_the_last_restorable_moment() {
     let server = Server::subject(&[]);
-    let mut backup = Backup::of(&server, &[]);
+    let mut backup = BackupFixture::of(&server, &[]);
     for value in ["2", "3", "4"] {
         backup.wait_for_revision(put(&server, "key", value));
     }
@@ -75,7 +75,7 @@ fn damaged_segment_is_named_with_the_last_restorable_moment() {
 #[test]
 fn damaged_full_backup_is_replaced_by_an_older_one() {
     let server = Server::subject(&[]);
-    let mut backup = Backup::of(&server, &["--full-interval=500ms"]);
+    let mut backup = BackupFixture::of(&server, &["--full-interval=500ms"]);
     let revision = put(&server, "key", "value");
     backup.wait_for_metric("full_backups_total", 2.0);
     backup.wait_for_revision(revision);

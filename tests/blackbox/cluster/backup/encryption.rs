@@ -17,7 +17,7 @@ fn encrypted_backup_resumes_without_the_private_key_and_restores_only_with_it() 
     // The value is incompressible, so without encryption it would appear literally in the backup.
     let secret = incompressible(0, 64);
     put(&server, "in the full backup", &secret);
-    let mut backup = Backup::of(&server, &["--recipient", RECIPIENT]);
+    let mut backup = BackupFixture::of(&server, &["--recipient", RECIPIENT]);
     backup.kill();
     let last = put(&server, "in a segment", &secret);
     let keys = backup.path("keys");
@@ -55,7 +55,7 @@ fn encrypted_backup_resumes_without_the_private_key_and_restores_only_with_it() 
 /// of revisions) is encrypted. The hashes are those that the cluster, an etcd 3.7.4, reported.
 #[test]
 fn stored_sample_of_version_1_restores() {
-    let mut backup = Backup::new();
+    let mut backup = BackupFixture::new();
     backup.url = format!("{SAMPLE}/target");
     let identity = format!("--identity={SAMPLE}/identity.txt");
     assert_succeeds(backup.run("verify", &[&identity]));

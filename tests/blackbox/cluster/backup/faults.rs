@@ -1,6 +1,6 @@
 //! Restores equal the cluster's history, although the backup process and the leader were killed under load.
 
-use super::harness::{Backup, assert_same_history, assert_succeeds, put};
+use super::harness::{BackupFixture, assert_same_history, assert_succeeds, put};
 use crate::support::cluster::Cluster;
 use crate::support::server::Program;
 use crate::support::{block_on, incompressible, number_from_environment};
@@ -63,7 +63,7 @@ fn restores_equal_the_cluster_after_kills_of_the_backup_and_the_leader() {
         cluster.addresses().join(","),
         ["--full-interval=10s", "--flush-interval=300ms"],
     );
-    let mut backup = Backup::new();
+    let mut backup = BackupFixture::new();
     backup.start(&endpoints, &flags);
     backup.wait_for_revision(1);
     let is_stopped = Arc::new(AtomicBool::new(false));

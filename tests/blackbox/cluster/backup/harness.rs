@@ -1,7 +1,7 @@
 //! A backup process, ringctl's commands on its target, and a blocking client.
 
 use crate::support::cluster::CommandOutput;
-use crate::support::server::ports::Port;
+use crate::support::server::ports::ReservedPort;
 use crate::support::server::{Program, Server, bound_to_this_thread, tool};
 use crate::support::{block_on, http};
 use ringd_client::proto::{HashKvRequest, KeyValue, LeaseGrantRequest, PutRequest, RangeRequest};
@@ -60,30 +60,30 @@ pub fn assert_succeeds(output: CommandOutput) -> CommandOutput {
 }
 
 /// A backup target (directory or bucket), and the backup process that writes to it.
-pub struct Backup {
+pub struct BackupFixture {
     pub url: String,
     pub environment: Vec<(&'static str, String)>,
     pub scratch: TempDir,
-    metrics_port: Port,
+    metrics_port: ReservedPort,
     process: Option<Child>,
 }
 
-impl Backup {
+impl BackupFixture {
     /// Creates a directory as the backup target, without starting a backup process.
-    pub fn new() -> Backup {
+    pub fn new() -> BackupFixture {
         let scratch = tempfile::tempdir().unwrap();
-        Backup {
+        BackupFixture {
             url: scratch.path().join("target").display().to_string(),
             environment: Vec::new(),
             scratch,
-            metrics_port: Port::reserve(),
+            metrics_port: ReservedPort::reserve(),
             process: None,
         }
     }
 
     /// Starts a backup of `server` to a directory, and waits for its first full backup.
-    pub fn of(server: &Server, flags: &[&str]) -> Backup {
-        let mut backup = Backup::new();
+    pub fn of(server: &Server, flags: &[&str]) -> BackupFixture {
+        let mut backup = BackupFixture::new();
         backup.start(&server.address(), flags);
         backup.wait_for_revision(1);
         backup
@@ -240,7 +240,7 @@ impl Backup {
     }
 }
 
-impl Drop for Backup {
+impl Drop for BackupFixture {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {

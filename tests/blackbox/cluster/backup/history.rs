@@ -22,7 +22,7 @@ fn backups_of_ringd_and_each_etcd_restore_compactions_and_hashes() {
             put(&server, key, "before the full backup");
         }
         compact(&server, 3);
-        let backup = Backup::of(&server, &[]);
+        let backup = BackupFixture::of(&server, &[]);
         put(&server, "a", "");
         call(&server, DeleteRangeRequest::key("b"));
         let tombstones = call(&server, DeleteRangeRequest::prefix("gone/")).revision();
@@ -58,7 +58,7 @@ fn backups_of_ringd_and_each_etcd_restore_compactions_and_hashes() {
 fn revision_larger_than_a_watch_response_is_stored_whole() {
     for source in [Program::Ringd, Program::Reference] {
         let server = Server::start(source, &["--max-request-bytes=16384"]);
-        let backup = Backup::of(&server, &[]);
+        let backup = BackupFixture::of(&server, &[]);
         for index in 0..80 {
             put(
                 &server,
@@ -87,7 +87,7 @@ fn leases_are_restored_as_they_were_at_the_moment() {
     let server = Server::subject(&[]);
     grant(&server, 1, 1001);
     grant(&server, 2, 1002);
-    let mut backup = Backup::of(&server, &[]);
+    let mut backup = BackupFixture::of(&server, &[]);
     grant(&server, 3, 1003);
     grant(&server, 4, 1004);
     let attached = put_leased(&server, "leased", "", 3);
@@ -130,7 +130,7 @@ fn change_of_users_causes_a_full_backup() {
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
         control(&server, line);
     }
-    let mut backup = Backup::new();
+    let mut backup = BackupFixture::new();
     server.stop();
     backup.start(&server.address(), &["--user=root:wrong"]);
     // The first failure must not hide a later one that needs the operator.
@@ -156,7 +156,7 @@ fn change_of_users_causes_a_full_backup() {
 fn restore_by_time_never_includes_a_later_write() {
     let server = Server::subject(&[]);
     let too_early = now();
-    let mut backup = Backup::of(&server, &[]);
+    let mut backup = BackupFixture::of(&server, &[]);
     backup.wait_for_revision(put(&server, "key", "good"));
     let idle = backup.wait_for_now();
     backup.wait_for_revision(put(&server, "key", "bad"));

@@ -159,7 +159,7 @@ fn revert_from_the_backup_of_another_cluster_warns() {
         Server::subject(&[]),
         Server::subject(&["--initial-cluster-token=other"]),
     );
-    let backup = Backup::of(&server, &[]);
+    let backup = BackupFixture::of(&server, &[]);
     let flags = ["--from", &backup.url, "--to-revision=1"];
     assert_eq!(assert_succeeds(revert(&server, &flags)).error, "");
     let warning = assert_succeeds(revert(&other, &flags)).error;
@@ -170,7 +170,7 @@ fn revert_from_the_backup_of_another_cluster_warns() {
 fn compacted_state_is_reverted_from_a_backup_by_time() {
     let server = Server::subject(&[]);
     put(&server, "/app/in the full backup", "1");
-    let backup = Backup::of(&server, &[]);
+    let backup = BackupFixture::of(&server, &[]);
     for index in 0..120 {
         put(&server, &format!("/app/{index}"), index.to_string());
     }

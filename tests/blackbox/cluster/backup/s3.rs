@@ -79,7 +79,7 @@ fn back_up_and_restore(program: PathBuf) {
     for index in 0..18 {
         put(&server, &format!("large/{index}"), incompressible(index, 1 << 20));
     }
-    let mut backup = Backup::new();
+    let mut backup = BackupFixture::new();
     backup.url = "s3://backups/cluster one/".to_string();
     backup.environment = vec![
         ("AWS_ACCESS_KEY_ID", "test-key".to_string()),

@@ -10,7 +10,7 @@ use std::path::Path;
 #[test]
 fn unavailable_target_is_retried_with_a_bounded_queue() {
     let server = Server::subject(&[]);
-    let backup = Backup::of(&server, &[]);
+    let backup = BackupFixture::of(&server, &[]);
     fs::rename(&backup.url, backup.path("away")).unwrap();
     backup.wait_for_metric("target_errors_total", 1.0);
     assert_eq!(backup.metric("target_up"), 0.0);
@@ -39,8 +39,8 @@ fn unavailable_target_is_retried_with_a_bounded_queue() {
 #[test]
 fn second_process_takes_over_and_the_first_exits() {
     let server = Server::subject(&[]);
-    let mut first = Backup::of(&server, &[]);
-    let mut second = Backup::new();
+    let mut first = BackupFixture::of(&server, &[]);
+    let mut second = BackupFixture::new();
     second.url = first.url.clone();
     second.start(&server.address(), &[]);
     wait_for("the takeover", || {
@@ -57,7 +57,7 @@ fn second_process_takes_over_and_the_first_exits() {
 #[test]
 fn retention_removes_old_objects_and_keeps_every_moment_within_it() {
     let server = Server::subject(&[]);
-    let mut backup = Backup::of(&server, &["--recipient", super::encryption::RECIPIENT]);
+    let mut backup = BackupFixture::of(&server, &["--recipient", super::encryption::RECIPIENT]);
     backup.stop();
     let foreign = Path::new(&backup.url).join("notes.txt");
     fs::write(&foreign, "not an object").unwrap();
@@ -94,9 +94,9 @@ fn fill(directory: &Path) {
 }
 
 /// A backup with two full backups of 1 MB on `mount`. Its process is stopped.
-fn backup_with_two_fulls(server: &Server, mount: &Mount) -> Backup {
+fn backup_with_two_fulls(server: &Server, mount: &Mount) -> BackupFixture {
     put(server, "large", incompressible(1, 1 << 20));
-    let mut backup = Backup::new();
+    let mut backup = BackupFixture::new();
     backup.url = mount.path().display().to_string();
     backup.start(&server.address(), &["--full-interval=1s"]);
     backup.wait_for_metric("full_backups_total", 2.0);
@@ -134,7 +134,7 @@ fn retention_continues_while_a_full_backup_waits_for_space() {
 
 #[test]
 fn invalid_settings_are_named() {
-    let backup = Backup::new();
+    let backup = BackupFixture::new();
     let run = |flags: &[&str]| backup.run("run", &[&["--endpoints=unix:///nonexistent/socket"], flags].concat());
     assert_fails(run(&["--retention=week"]), &["invalid --retention"]);
     assert_fails(run(&["--flush-interval=0s"]), &["invalid --flush-interval"]);

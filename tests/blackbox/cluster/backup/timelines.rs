@@ -7,7 +7,7 @@ use ringd_client::proto::CompactionRequest;
 #[test]
 fn compaction_that_overtakes_the_backup_leaves_a_reported_gap() {
     let server = Server::subject(&[]);
-    let mut backup = Backup::of(&server, &[]);
+    let mut backup = BackupFixture::of(&server, &[]);
     backup.wait_for_revision(put(&server, "key", "2"));
     backup.stop();
     let [_, revision, last] = ["3", "4", "5"].map(|value| put(&server, "key", value));
@@ -33,7 +33,7 @@ fn compaction_that_overtakes_the_backup_leaves_a_reported_gap() {
 #[test]
 fn restored_cluster_with_the_same_id_and_a_higher_revision_gets_its_own_timeline() {
     let mut server = Server::subject(&[]);
-    let mut backup = Backup::of(&server, &[]);
+    let mut backup = BackupFixture::of(&server, &[]);
     let [_, last] = ["common", "old"].map(|value| put(&server, "key", value));
     backup.wait_for_revision(last);
     backup.stop();
@@ -76,7 +76,7 @@ fn different_cluster_gets_its_own_timeline() {
         Server::subject(&[]),
         Server::subject(&["--initial-cluster-token=other"]),
     );
-    let mut backup = Backup::of(&first, &[]);
+    let mut backup = BackupFixture::of(&first, &[]);
     backup.stop();
     let revision = put(&second, "key", "other");
     backup.start(&second.address(), &[]);

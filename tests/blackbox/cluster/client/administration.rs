@@ -52,8 +52,8 @@ fn membership_and_maintenance_calls_reach_their_methods() {
 }
 
 async fn membership(client: &Client) {
-    use crate::support::server::ports::Port;
-    let (cluster, ports) = (client.cluster(), [Port::reserve(), Port::reserve()]);
+    use crate::support::server::ports::ReservedPort;
+    let (cluster, ports) = (client.cluster(), [ReservedPort::reserve(), ReservedPort::reserve()]);
     let [first, second] = ports
         .each_ref()
         .map(|port| format!("http://127.0.0.1:{}", port.number()));

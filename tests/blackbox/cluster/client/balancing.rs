@@ -1,6 +1,6 @@
 //! The choice of endpoints: round-robin, health, endpoint changes, learners and clusters without a leader.
 
-use super::{relay::Relay, *};
+use super::{relay::TruncatingProxy, *};
 use crate::support::cluster::Cluster;
 use ringd_client::proto::*;
 use ringd_client::{Code, Error};
@@ -78,7 +78,7 @@ async fn without_quorum(cluster: &mut Cluster, client: &Client) {
 fn a_removed_endpoint_finishes_its_calls_and_then_closes() {
     let server = start(Program::Ringd, &[]);
     block_on(async {
-        let relay = Relay::to(server.address()).await;
+        let relay = TruncatingProxy::to(server.address()).await;
         let client = builder([&relay.address]).connect().await.unwrap();
         let mut watcher = client.watch("key").await.unwrap();
         let session = client.session(Duration::from_secs(600)).await.unwrap();

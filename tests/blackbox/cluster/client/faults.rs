@@ -4,7 +4,7 @@
 //! carries a unique ID, by which the history is compared with the result that its writer was given.
 
 use super::{balancing::wait_for_round_robin, *};
-use crate::support::{cluster::Cluster, number_from_environment, proxy::Proxies};
+use crate::support::{cluster::Cluster, number_from_environment, proxy::PeerTrafficProxies};
 use futures::future::join_all;
 use ringd_client::Error;
 use ringd_client::proto::*;
@@ -33,14 +33,14 @@ fn etcd_3_5_faults_repeat_no_write_and_lose_no_revision() {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Fault {
+enum MemberFault {
     Kill,
     Pause,
     Partition,
 }
 
 #[derive(Default)]
-struct Workload {
+struct TxnWorkloadState {
     /// The result of each transaction by its ID, as the revision of a successful one.
     results: RefCell<BTreeMap<u64, ringd_client::Result<i64>>>,
     next_id: Cell<u64>,
@@ -49,7 +49,7 @@ struct Workload {
     is_stopped: Cell<bool>,
 }
 
-impl Workload {
+impl TxnWorkloadState {
     async fn write(&self, client: Client) {
         while !self.is_stopped.get() {
             let id = self.next_id.replace(self.next_id.get() + 1);
@@ -94,7 +94,7 @@ impl Workload {
 }
 
 /// A watcher, and the transaction IDs that it has seen.
-struct Observer {
+struct TxnIdWatcher {
     watcher: Watcher,
     first_revision: i64,
     history: Vec<u64>,
@@ -102,7 +102,7 @@ struct Observer {
     member: u64,
 }
 
-impl Observer {
+impl TxnIdWatcher {
     async fn start(client: &Client, first_revision: i64) -> Self {
         let watcher = client
             .watch(WatchCreateRequest::prefix("").with_start_revision(first_revision))
@@ -137,20 +137,20 @@ impl Observer {
 
 fn run(program: Program) {
     let mut cluster = Cluster::unstarted(&[program; 3], &["--grpc-keepalive-min-time=100ms"]);
-    let proxies = Proxies::between(&mut cluster);
+    let proxies = PeerTrafficProxies::between(&mut cluster);
     cluster.bootstrap();
     proxies.register_processes(&cluster);
     cluster.wait();
     block_on(async {
         let client = builder(cluster.addresses()).connect().await.unwrap();
-        let (workload, mut observer) = (Workload::default(), Observer::start(&client, 2).await);
+        let (workload, mut observer) = (TxnWorkloadState::default(), TxnIdWatcher::start(&client, 2).await);
         let writers = join_all((0..3).map(|_| workload.write(client.with_timeout(Duration::from_secs(3)))));
         let faults = async {
             for round in 0..number_from_environment("RINGD_FAULTS", 1) as usize {
                 for (fault, offset) in [
-                    (Fault::Kill, 0),
-                    (Fault::Pause, 1 - round % 2),
-                    (Fault::Partition, round % 2),
+                    (MemberFault::Kill, 0),
+                    (MemberFault::Pause, 1 - round % 2),
+                    (MemberFault::Partition, round % 2),
                 ] {
                     let victim = (cluster.leader().await + offset) % 3;
                     inject(&mut cluster, &proxies, &workload, fault, victim).await;
@@ -173,7 +173,13 @@ fn run(program: Program) {
 }
 
 /// Injects a fault, and heals it only after writes, watches and renewals have all moved past it.
-async fn inject(cluster: &mut Cluster, proxies: &Proxies, workload: &Workload, fault: Fault, victim: usize) {
+async fn inject(
+    cluster: &mut Cluster,
+    proxies: &PeerTrafficProxies,
+    workload: &TxnWorkloadState,
+    fault: MemberFault,
+    victim: usize,
+) {
     eprintln!("{fault:?} of member {victim}");
     // These clients make no other calls, so their watches and renewals have to notice the fault by themselves.
     let quiet = builder(cluster.addresses()).keep_alive(Duration::from_secs(1), Duration::from_secs(2));
@@ -183,7 +189,7 @@ async fn inject(cluster: &mut Cluster, proxies: &Proxies, workload: &Workload, f
     let (mut observers, mut members) = (Vec::new(), BTreeSet::new());
     let start = workload.advance().await;
     wait_until("a watch on every member", async || {
-        let mut observer = Observer::start(&watching, start).await;
+        let mut observer = TxnIdWatcher::start(&watching, start).await;
         observer.follow_to(start).await;
         observers.extend(members.insert(observer.member).then_some(observer));
         members.len() == 3
@@ -193,9 +199,9 @@ async fn inject(cluster: &mut Cluster, proxies: &Proxies, workload: &Workload, f
     let mut renewals = renewing.keep_alive(lease).await.unwrap();
 
     match fault {
-        Fault::Kill => cluster.members[victim].kill(),
-        Fault::Pause => cluster.members[victim].signal("STOP"),
-        Fault::Partition => (0..3).for_each(|other| {
+        MemberFault::Kill => cluster.members[victim].kill(),
+        MemberFault::Pause => cluster.members[victim].signal("STOP"),
+        MemberFault::Partition => (0..3).for_each(|other| {
             proxies.cut(victim, other);
             proxies.cut(other, victim);
         }),
@@ -203,18 +209,18 @@ async fn inject(cluster: &mut Cluster, proxies: &Proxies, workload: &Workload, f
     let revision = workload.advance().await;
     join_all(observers.iter_mut().map(|observer| observer.follow_to(revision))).await;
     // Renewals go round-robin, so three more after the first (sent before the fault) reach every member.
-    for _ in 0..if fault == Fault::Partition { 4 } else { 1 } {
+    for _ in 0..if fault == MemberFault::Partition { 4 } else { 1 } {
         let renewal = in_time("a renewal", renewals.next()).await.unwrap();
         renewal.unwrap_or_else(|error| panic!("after {:?}: {error}", kept_since.elapsed()));
     }
 
     match fault {
-        Fault::Kill => {
+        MemberFault::Kill => {
             cluster.members[victim].spawn().unwrap();
             proxies.register_processes(cluster);
         }
-        Fault::Pause => cluster.members[victim].signal("CONT"),
-        Fault::Partition => proxies.heal(),
+        MemberFault::Pause => cluster.members[victim].signal("CONT"),
+        MemberFault::Partition => proxies.heal(),
     }
     connect(&cluster.members[victim]).await.get("counter").await.unwrap();
     let revision = workload.advance().await;

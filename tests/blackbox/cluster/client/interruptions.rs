@@ -1,6 +1,6 @@
 //! Connections and streams that break at a chosen point.
 
-use super::{keys::fill, relay::Relay, *};
+use super::{keys::fill, relay::TruncatingProxy, *};
 use crate::support::incompressible;
 use futures::TryStreamExt;
 use ringd_client::Error;
@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 #[test]
 fn broken_connections_repeat_no_write_and_split_no_revision() {
     on_every_program(&["--max-request-bytes=200000"], async |direct, server| {
-        let relay = Relay::to(server.address()).await;
+        let relay = TruncatingProxy::to(server.address()).await;
         let client = builder([&relay.address]).connect().await.unwrap();
 
         direct.put("written", incompressible(0, 50_000)).await.unwrap();
@@ -63,7 +63,7 @@ fn broken_connections_repeat_no_write_and_split_no_revision() {
 
 /// How the scripted server reacts to a request.
 #[derive(Clone, Copy, Debug)]
-enum ServerReaction {
+enum ScriptedServerReaction {
     Succeed,
     RefuseStream,
     ResetStream,
@@ -85,7 +85,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Serves one HTTP/2 connection. Empty requests are health probes; each other request takes the script's last reaction.
-async fn serve_script(mut socket: TcpStream, script: Arc<Mutex<Vec<ServerReaction>>>) -> std::io::Result<()> {
+async fn serve_script(mut socket: TcpStream, script: Arc<Mutex<Vec<ScriptedServerReaction>>>) -> std::io::Result<()> {
     let [data, headers, reset, settings, go_away] = [0, 1, 3, 4, 7];
     socket.read_exact(&mut [0; 24]).await?;
     socket
@@ -99,13 +99,13 @@ async fn serve_script(mut socket: TcpStream, script: Arc<Mutex<Vec<ServerReactio
             continue;
         }
         let reaction = if length == 5 {
-            ServerReaction::Succeed
+            ScriptedServerReaction::Succeed
         } else {
             script.lock().unwrap().pop().unwrap()
         };
         let leave = |last: u32| frame(go_away, 0, 0, &[last.to_be_bytes(), [0; 4]].concat());
         let bytes = match reaction {
-            ServerReaction::Succeed => {
+            ScriptedServerReaction::Succeed => {
                 let trailers = frame(headers, 5, stream, b"\x00\x0bgrpc-status\x010");
                 [
                     frame(headers, 4, stream, &[0x88]),
@@ -114,14 +114,17 @@ async fn serve_script(mut socket: TcpStream, script: Arc<Mutex<Vec<ServerReactio
                 ]
                 .concat()
             }
-            ServerReaction::RefuseStream => frame(reset, 0, stream, &7u32.to_be_bytes()),
-            ServerReaction::ResetStream => frame(reset, 0, stream, &0u32.to_be_bytes()),
-            ServerReaction::GoAwayBefore => leave(stream - 2),
-            ServerReaction::GoAwayAfter => leave(stream),
-            ServerReaction::Close => Vec::new(),
+            ScriptedServerReaction::RefuseStream => frame(reset, 0, stream, &7u32.to_be_bytes()),
+            ScriptedServerReaction::ResetStream => frame(reset, 0, stream, &0u32.to_be_bytes()),
+            ScriptedServerReaction::GoAwayBefore => leave(stream - 2),
+            ScriptedServerReaction::GoAwayAfter => leave(stream),
+            ScriptedServerReaction::Close => Vec::new(),
         };
         socket.write_all(&bytes).await?;
-        if matches!(reaction, ServerReaction::GoAwayAfter | ServerReaction::Close) {
+        if matches!(
+            reaction,
+            ScriptedServerReaction::GoAwayAfter | ScriptedServerReaction::Close
+        ) {
             socket.shutdown().await?;
         }
     }
@@ -129,7 +132,7 @@ async fn serve_script(mut socket: TcpStream, script: Arc<Mutex<Vec<ServerReactio
 
 #[test]
 fn a_write_is_resent_only_if_http2_proves_that_it_was_ignored() {
-    use ServerReaction::*;
+    use ScriptedServerReaction::*;
     for (reaction, is_resent) in [
         (RefuseStream, true),
         (GoAwayBefore, true),

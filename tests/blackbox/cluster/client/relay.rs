@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-pub struct Relay {
+pub struct TruncatingProxy {
     pub address: String,
     /// The response bytes that are still forwarded before the relay closes the connection.
     budget: AtomicUsize,
@@ -13,7 +13,7 @@ pub struct Relay {
     open: AtomicUsize,
 }
 
-impl Relay {
+impl TruncatingProxy {
     /// Starts a relay to `server`, which runs until the runtime is dropped.
     pub async fn to(server: String) -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -1,7 +1,7 @@
 //! TLS, mutual TLS, Unix sockets and configuration errors.
 
 use super::*;
-use crate::support::certificates::{Authority, TlsFiles, as_args};
+use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use ringd_client::{Error, TlsOptions};
 
 /// Waits until the error of a call names `cause`, which takes as long as the first dial.
@@ -19,7 +19,7 @@ async fn assert_refused(builder: ClientBuilder, cause: &str) {
 
 #[test]
 fn mutual_tls_verifies_both_sides() {
-    let authority = Authority::new("ca");
+    let authority = CertificateAuthority::new("ca");
     let files = TlsFiles::of(&authority, &authority.certify("server"));
     let user = authority.certify("user");
     // PEM text as an editor on Windows saves it.
@@ -36,7 +36,7 @@ fn mutual_tls_verifies_both_sides() {
             }
             assert_refused(with(trusting.clone().server_name("other")), "not valid for name").await;
             assert_refused(
-                with(identity.clone().ca_pem(Authority::new("other").pem())),
+                with(identity.clone().ca_pem(CertificateAuthority::new("other").pem())),
                 "UnknownIssuer",
             )
             .await;
@@ -102,7 +102,7 @@ fn a_self_signed_ca_certificate_is_accepted_only_if_trusted_valid_and_for_the_na
 
 #[test]
 fn invalid_options_are_reported_before_any_connection() {
-    let identity = Authority::new("ca").certify("user");
+    let identity = CertificateAuthority::new("ca").certify("user");
     let other_key = rcgen::KeyPair::generate().unwrap().serialize_pem();
     let base = || builder(["unix:///nonexistent/socket"]);
     let with_key = |key: &str| {

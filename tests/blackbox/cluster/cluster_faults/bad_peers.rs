@@ -13,12 +13,12 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::workload::Workload;
+use super::workload::ClusterWithClients;
 use crate::support::{
     block_on,
     cluster::{CLUSTER_TIMEOUT, Cluster},
     http::peer_request,
-    proxy::Proxies,
+    proxy::PeerTrafficProxies,
     server::Program,
 };
 
@@ -33,13 +33,13 @@ const RESIDENT_MAX: u64 = 400 << 20;
 
 pub fn run() {
     let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
-    let proxies = Proxies::between(&mut cluster);
+    let proxies = PeerTrafficProxies::between(&mut cluster);
     cluster.bootstrap();
     proxies.register_processes(&cluster);
     cluster.wait();
     block_on(LocalSet::new().run_until(async {
         let leader = cluster.leader().await;
-        let mut workload = Workload::new(cluster, &[0, 1, 2]);
+        let mut workload = ClusterWithClients::new(cluster, &[0, 1, 2]);
         workload.wait_for_write(&[0, 1, 2]).await;
         send_invalid_requests(&mut workload).await;
         fall_silent(&mut workload, &proxies, leader).await;
@@ -48,7 +48,7 @@ pub fn run() {
 }
 
 /// Sends all invalid requests to all members concurrently.
-async fn send_invalid_requests(workload: &mut Workload) {
+async fn send_invalid_requests(workload: &mut ClusterWithClients) {
     let addresses: Vec<String> = workload
         .cluster
         .members
@@ -90,7 +90,7 @@ async fn send_invalid_requests(workload: &mut Workload) {
 }
 
 /// The total number of file descriptors that the members have open.
-fn descriptors(workload: &Workload) -> u64 {
+fn descriptors(workload: &ClusterWithClients) -> u64 {
     let members = workload.cluster.members.iter();
     members.map(|member| member.usage().descriptors).sum()
 }
@@ -133,10 +133,10 @@ fn invalid_requests() -> Vec<Vec<u8>> {
 }
 
 /// Drops the traffic from one follower to the other, then restores it.
-async fn fall_silent(workload: &mut Workload, proxies: &Proxies, leader: usize) {
+async fn fall_silent(workload: &mut ClusterWithClients, proxies: &PeerTrafficProxies, leader: usize) {
     let (silent, receiver) = ((leader + 1) % 3, (leader + 2) % 3);
     let name = format!("{:x}", workload.cluster.id(silent).await);
-    let lines = |workload: &Workload, name: &str| {
+    let lines = |workload: &ClusterWithClients, name: &str| {
         let log = workload.cluster.members[receiver].log();
         let about = |line: &&str| line.contains(&format!("\"peer-id\":\"{name}\"")) && line.contains("read timed out");
         log.lines().filter(about).count()

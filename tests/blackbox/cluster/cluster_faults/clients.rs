@@ -10,7 +10,7 @@ use std::{
 use ringd::proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::history::{History, Record, Request, Response};
+use super::history::{OperationHistory, Request, Response, RevisionChanges};
 use crate::support::{
     etcd::{
         LEASE_GRANT, LEASE_KEEP_ALIVE, PUT, RANGE, TXN, WATCH, create_watch, get_prefix, mod_revision_is, operation,
@@ -41,8 +41,8 @@ const EXPIRING_PAUSE: Duration = Duration::from_secs(1);
 
 /// State shared by the clients.
 #[derive(Default)]
-pub struct ClientState {
-    pub history: History,
+pub struct SharedWorkloadState {
+    pub history: OperationHistory,
     pub stop: Cell<bool>,
     /// Lengthens the pause between the requests of writers and readers, for long tests.
     pub extra_pause: Cell<Duration>,
@@ -52,13 +52,13 @@ pub struct ClientState {
     /// When the deletion of a lease's key was first seen.
     pub gone: RefCell<BTreeMap<String, Instant>>,
     /// Leases by their key.
-    pub leases: RefCell<BTreeMap<String, Lease>>,
+    pub leases: RefCell<BTreeMap<String, ObservedLease>>,
     /// Number of watches created.
     pub watches: Cell<u64>,
 }
 
 /// The clients' knowledge of a lease.
-pub struct Lease {
+pub struct ObservedLease {
     pub ttl: Duration,
     /// Whether the put of the lease's key was acknowledged.
     pub has_key: bool,
@@ -69,7 +69,7 @@ pub struct Lease {
     pub lost: Option<Instant>,
 }
 
-impl ClientState {
+impl SharedWorkloadState {
     fn number(&self) -> u64 {
         self.numbers.set(self.numbers.get() + 1);
         self.numbers.get()
@@ -136,7 +136,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Sends plain puts and compare-and-swap transactions, through changing members.
-pub async fn write(load: Rc<ClientState>, addresses: Vec<String>, at: usize) {
+pub async fn write(load: Rc<SharedWorkloadState>, addresses: Vec<String>, at: usize) {
     let mut client = FailoverClient::new(addresses, at);
     while !load.stop.get() {
         let key = format!("key/{}", rand::random_range(0..KEYS));
@@ -152,7 +152,7 @@ pub async fn write(load: Rc<ClientState>, addresses: Vec<String>, at: usize) {
 }
 
 /// Reads repeatedly through one of the members at `addresses`.
-pub async fn read(load: Rc<ClientState>, addresses: Vec<String>) {
+pub async fn read(load: Rc<SharedWorkloadState>, addresses: Vec<String>) {
     let mut client = FailoverClient::new(addresses, 0);
     while !load.stop.get() {
         load.read(&mut client, READ_PATIENCE).await;
@@ -161,7 +161,7 @@ pub async fn read(load: Rc<ClientState>, addresses: Vec<String>) {
 }
 
 /// Keeps a lease with one key alive, and grants a new one whenever it is lost.
-pub async fn renew_leases(load: Rc<ClientState>, addresses: Vec<String>, at: usize) {
+pub async fn renew_leases(load: Rc<SharedWorkloadState>, addresses: Vec<String>, at: usize) {
     let mut client = FailoverClient::new(addresses, at);
     while !load.stop.get() {
         let Some((id, key)) = grant(&load, &mut client, "kept", RENEWED_TTL).await else {
@@ -192,7 +192,7 @@ pub async fn renew_leases(load: Rc<ClientState>, addresses: Vec<String>, at: usi
 }
 
 /// Grants leases that are never renewed.
-pub async fn let_leases_expire(load: Rc<ClientState>, addresses: Vec<String>) {
+pub async fn let_leases_expire(load: Rc<SharedWorkloadState>, addresses: Vec<String>) {
     let mut client = FailoverClient::new(addresses, 0);
     while !load.stop.get() {
         grant(&load, &mut client, "expiring", EXPIRING_TTL).await;
@@ -201,7 +201,12 @@ pub async fn let_leases_expire(load: Rc<ClientState>, addresses: Vec<String>) {
 }
 
 /// Grants a lease and attaches a key. Returns the lease ID and the key.
-async fn grant(load: &ClientState, client: &mut FailoverClient, kind: &str, ttl: Duration) -> Option<(i64, String)> {
+async fn grant(
+    load: &SharedWorkloadState,
+    client: &mut FailoverClient,
+    kind: &str,
+    ttl: Duration,
+) -> Option<(i64, String)> {
     let id = load.number() as i64;
     let since = Instant::now();
     let request = pb::LeaseGrantRequest {
@@ -217,7 +222,7 @@ async fn grant(load: &ClientState, client: &mut FailoverClient, kind: &str, ttl:
         return None;
     }
     let key = format!("{kind}/{id}");
-    let lease = Lease {
+    let lease = ObservedLease {
         ttl,
         has_key: false,
         since,
@@ -243,17 +248,17 @@ async fn renew(client: &mut FailoverClient, stream: &mut Option<Stream>, id: i64
 }
 
 /// A watch of all keys from the first revision, which resumes after the last event seen whenever it fails.
-pub struct Watcher {
-    load: Rc<ClientState>,
+pub struct ResumingWatcher {
+    load: Rc<SharedWorkloadState>,
     client: FailoverClient,
     /// Whether the watcher requires a leader and may fail over to another member.
     roams: bool,
-    pub records: Vec<Record>,
+    pub records: Vec<RevisionChanges>,
 }
 
-impl Watcher {
+impl ResumingWatcher {
     /// Creates a watcher. With several addresses, it leaves members that are silent or have no leader.
-    pub fn new(load: Rc<ClientState>, addresses: Vec<String>) -> Self {
+    pub fn new(load: Rc<SharedWorkloadState>, addresses: Vec<String>) -> Self {
         Self {
             load,
             roams: addresses.len() > 1,
@@ -266,8 +271,8 @@ impl Watcher {
         1 + self.records.len() as i64
     }
 
-    /// Watches up to the revision `ClientState::until`, and returns the events seen.
-    pub async fn watch(mut self) -> Vec<Record> {
+    /// Watches up to the revision `SharedWorkloadState::until`, and returns the events seen.
+    pub async fn watch(mut self) -> Vec<RevisionChanges> {
         while !self.is_done() {
             self.load.watches.set(self.load.watches.get() + 1);
             if self.watch_once().await.is_err() {
@@ -326,6 +331,6 @@ impl Watcher {
                 .or_insert_with(Instant::now);
         }
         let value = text(&row.value);
-        self.records.push(Record { key, value });
+        self.records.push(RevisionChanges { key, value });
     }
 }

@@ -7,15 +7,15 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::workload::Workload;
-use crate::support::{block_on, cluster::Cluster, proxy::Proxies, server::Program};
+use super::workload::ClusterWithClients;
+use crate::support::{block_on, cluster::Cluster, proxy::PeerTrafficProxies, server::Program};
 
 /// The maximum of the random delays before a fault, and between the recovery of writes and the end of the fault.
 const DELAY_MAX_MS: u64 = 1500;
 
 /// A fault of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
+pub enum LeaderFault {
     /// The leader gets SIGKILL, and is restarted later.
     Killed,
     /// The leader gets SIGSTOP, and SIGCONT later.
@@ -32,9 +32,9 @@ pub enum Fault {
 #[derive(Default)]
 struct RecoveryTimes {
     /// The time from the fault until the first write sent after it is acknowledged.
-    outages: BTreeMap<Fault, Vec<Duration>>,
+    outages: BTreeMap<LeaderFault, Vec<Duration>>,
     /// The time from the end of the fault until the former leader acknowledges a write.
-    returns: BTreeMap<Fault, Vec<Duration>>,
+    returns: BTreeMap<LeaderFault, Vec<Duration>>,
 }
 
 impl RecoveryTimes {
@@ -60,21 +60,21 @@ impl RecoveryTimes {
 
 /// A cluster of three whose members reach each other through proxies.
 struct FaultInjector {
-    workload: Workload,
-    proxies: Proxies,
+    workload: ClusterWithClients,
+    proxies: PeerTrafficProxies,
     times: RecoveryTimes,
 }
 
 /// Injects each fault `times` times, then checks the clients' history.
-pub fn run(faults: &[Fault], times: u64) {
+pub fn run(faults: &[LeaderFault], times: u64) {
     let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &[]);
-    let proxies = Proxies::between(&mut cluster);
+    let proxies = PeerTrafficProxies::between(&mut cluster);
     cluster.bootstrap();
     proxies.register_processes(&cluster);
     cluster.wait();
     block_on(LocalSet::new().run_until(async {
         let mut run = FaultInjector {
-            workload: Workload::new(cluster, &[0, 1, 2]),
+            workload: ClusterWithClients::new(cluster, &[0, 1, 2]),
             proxies,
             times: RecoveryTimes::default(),
         };
@@ -91,7 +91,7 @@ pub fn run(faults: &[Fault], times: u64) {
 
 impl FaultInjector {
     /// Injects and heals one fault, and waits until the former leader accepts writes again.
-    async fn run_fault(&mut self, fault: Fault) {
+    async fn run_fault(&mut self, fault: LeaderFault) {
         let leader = self.workload.cluster.leader().await;
         random_delay().await;
         let others: Vec<usize> = (0..3).filter(|member| *member != leader).collect();
@@ -107,16 +107,16 @@ impl FaultInjector {
         self.workload.check_clients().await;
     }
 
-    fn inject(&mut self, fault: Fault, leader: usize, others: &[usize]) {
+    fn inject(&mut self, fault: LeaderFault, leader: usize, others: &[usize]) {
         match fault {
-            Fault::Killed => self.workload.cluster.members[leader].kill(),
-            Fault::Paused => self.workload.cluster.members[leader].signal("STOP"),
-            Fault::Partitioned | Fault::OutgoingDropped | Fault::IncomingDropped => {
+            LeaderFault::Killed => self.workload.cluster.members[leader].kill(),
+            LeaderFault::Paused => self.workload.cluster.members[leader].signal("STOP"),
+            LeaderFault::Partitioned | LeaderFault::OutgoingDropped | LeaderFault::IncomingDropped => {
                 for other in others {
-                    if fault != Fault::IncomingDropped {
+                    if fault != LeaderFault::IncomingDropped {
                         self.proxies.cut(leader, *other);
                     }
-                    if fault != Fault::OutgoingDropped {
+                    if fault != LeaderFault::OutgoingDropped {
                         self.proxies.cut(*other, leader);
                     }
                 }
@@ -124,16 +124,18 @@ impl FaultInjector {
         }
     }
 
-    fn heal(&mut self, fault: Fault, leader: usize) {
+    fn heal(&mut self, fault: LeaderFault, leader: usize) {
         match fault {
-            Fault::Killed => {
+            LeaderFault::Killed => {
                 self.workload.cluster.members[leader]
                     .spawn()
                     .expect("the member restarts");
                 self.proxies.register_processes(&self.workload.cluster);
             }
-            Fault::Paused => self.workload.cluster.members[leader].signal("CONT"),
-            Fault::Partitioned | Fault::OutgoingDropped | Fault::IncomingDropped => self.proxies.heal(),
+            LeaderFault::Paused => self.workload.cluster.members[leader].signal("CONT"),
+            LeaderFault::Partitioned | LeaderFault::OutgoingDropped | LeaderFault::IncomingDropped => {
+                self.proxies.heal()
+            }
         }
     }
 }

@@ -13,7 +13,7 @@ use std::{
 
 /// One revision of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct RevisionChanges {
     pub key: String,
     /// The value written; empty for a deletion.
     pub value: String,
@@ -43,7 +43,7 @@ pub enum Response {
 }
 
 #[derive(Clone, Debug)]
-struct Operation {
+struct RecordedOperation {
     request: Request,
     /// The highest revision in any response received before this request was sent.
     floor: i64,
@@ -53,14 +53,14 @@ struct Operation {
 
 /// All operations of all clients.
 #[derive(Default)]
-pub struct History {
-    operations: RefCell<Vec<Operation>>,
+pub struct OperationHistory {
+    operations: RefCell<Vec<RecordedOperation>>,
     highest: Cell<i64>,
 }
 
 /// Counts of the operations in a checked client history.
 #[derive(Debug, Default)]
-pub struct Summary {
+pub struct OperationCounts {
     pub acknowledged: u64,
     pub refused: u64,
     pub reads: u64,
@@ -68,11 +68,11 @@ pub struct Summary {
     pub unknown: (u64, u64),
 }
 
-impl History {
+impl OperationHistory {
     /// Records that a request is sent now. Returns the number to pass to `complete`.
     pub fn invoke(&self, request: Request) -> usize {
         let mut operations = self.operations.borrow_mut();
-        operations.push(Operation {
+        operations.push(RecordedOperation {
             request,
             floor: self.highest.get(),
             response: None,
@@ -87,9 +87,9 @@ impl History {
     }
 
     /// Checks all operations against the store's history, whose first record has revision 2.
-    pub fn check(&self, records: &[Record]) -> Result<Summary, String> {
-        let store = IndexedHistory::new(records)?;
-        let mut summary = Summary::default();
+    pub fn check(&self, records: &[RevisionChanges]) -> Result<OperationCounts, String> {
+        let store = IndexedRevisionHistory::new(records)?;
+        let mut summary = OperationCounts::default();
         for operation in self.operations.borrow().iter() {
             let point = store
                 .point(operation)
@@ -124,14 +124,14 @@ struct LinearizationPoint {
 }
 
 /// The store's history, indexed by value and by key.
-struct IndexedHistory<'a> {
-    records: &'a [Record],
+struct IndexedRevisionHistory<'a> {
+    records: &'a [RevisionChanges],
     values: BTreeMap<&'a str, i64>,
     keys: BTreeMap<&'a str, Vec<i64>>,
 }
 
-impl<'a> IndexedHistory<'a> {
-    fn new(records: &'a [Record]) -> Result<Self, String> {
+impl<'a> IndexedRevisionHistory<'a> {
+    fn new(records: &'a [RevisionChanges]) -> Result<Self, String> {
         let (mut values, mut keys) = (BTreeMap::new(), BTreeMap::<&str, Vec<i64>>::new());
         for (record, revision) in records.iter().zip(2..) {
             keys.entry(&record.key).or_default().push(revision);
@@ -145,7 +145,7 @@ impl<'a> IndexedHistory<'a> {
         Ok(Self { records, values, keys })
     }
 
-    fn record(&self, revision: i64) -> Option<&Record> {
+    fn record(&self, revision: i64) -> Option<&RevisionChanges> {
         let at = usize::try_from(revision - 2).ok()?;
         self.records.get(at)
     }
@@ -162,7 +162,7 @@ impl<'a> IndexedHistory<'a> {
     }
 
     /// The linearization point of an operation; `None` if it had neither a response nor an effect.
-    fn point(&self, operation: &Operation) -> Result<Option<LinearizationPoint>, String> {
+    fn point(&self, operation: &RecordedOperation) -> Result<Option<LinearizationPoint>, String> {
         let (revision, response) = match (&operation.request, &operation.response) {
             (Request::Write { value, .. }, None) => {
                 let revision = self.values.get(&**value);
@@ -231,8 +231,8 @@ mod tests {
         Response::Found(vec![("a".to_string(), revision)])
     }
 
-    fn store(values: &[&str]) -> Vec<Record> {
-        let record = |value: &&str| Record {
+    fn store(values: &[&str]) -> Vec<RevisionChanges> {
+        let record = |value: &&str| RevisionChanges {
             key: "a".to_string(),
             value: value.to_string(),
         };
@@ -240,8 +240,8 @@ mod tests {
     }
 
     /// A history of sequential operations.
-    fn history(operations: &[(Request, Option<(i64, Response)>)]) -> History {
-        let history = History::default();
+    fn history(operations: &[(Request, Option<(i64, Response)>)]) -> OperationHistory {
+        let history = OperationHistory::default();
         for (request, response) in operations {
             let number = history.invoke(request.clone());
             if let Some((revision, response)) = response {

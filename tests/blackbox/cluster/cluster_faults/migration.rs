@@ -9,7 +9,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::clients::{ClientState, Watcher, read, write};
+use super::clients::{ResumingWatcher, SharedWorkloadState, read, write};
 use crate::manual;
 use crate::support::{
     block_on,
@@ -58,7 +58,7 @@ pub fn run(etcd: Program, version: &'static str) {
 }
 
 async fn drive_clients(signals: &Path, version: &str, has_script_ended: impl Fn() -> bool) {
-    let load = Rc::new(ClientState::default());
+    let load = Rc::new(SharedWorkloadState::default());
     load.extra_pause.set(Duration::from_millis(25));
     let began = Instant::now();
     let all = ADDRESSES.map(String::from).to_vec();
@@ -72,10 +72,12 @@ async fn drive_clients(signals: &Path, version: &str, has_script_ended: impl Fn(
         println!("{heading}: done after {:?}", began.elapsed());
         if number == 0 {
             clients.extend((0..2).map(|at| spawn_local(write(load.clone(), all.clone(), at))));
-            watchers.push(spawn_local(Watcher::new(load.clone(), all.clone()).watch()));
+            watchers.push(spawn_local(ResumingWatcher::new(load.clone(), all.clone()).watch()));
             for address in &all {
                 clients.push(spawn_local(read(load.clone(), vec![address.clone()])));
-                watchers.push(spawn_local(Watcher::new(load.clone(), vec![address.clone()]).watch()));
+                watchers.push(spawn_local(
+                    ResumingWatcher::new(load.clone(), vec![address.clone()]).watch(),
+                ));
             }
         }
         if number == 1 {
@@ -106,7 +108,7 @@ async fn drive_clients(signals: &Path, version: &str, has_script_ended: impl Fn(
 }
 
 /// Checks that every member accepts a write, runs the expected server, and reaches this cluster version.
-async fn check_members(load: &ClientState, runs_ringd: bool, version: &str) {
+async fn check_members(load: &SharedWorkloadState, runs_ringd: bool, version: &str) {
     let deadline = Instant::now() + CLUSTER_TIMEOUT;
     let expected = format!(r#""etcdcluster":"{version}""#);
     for address in ADDRESSES {
@@ -125,7 +127,7 @@ async fn check_members(load: &ClientState, runs_ringd: bool, version: &str) {
 }
 
 /// Checks that all members have the same history up to the current revision, and returns that revision.
-async fn compare_hashes(load: &ClientState) -> i64 {
+async fn compare_hashes(load: &SharedWorkloadState) -> i64 {
     let mut clients = ADDRESSES.map(|address| FailoverClient::new(vec![address.to_string()], 0));
     // A final write orders the clients' unanswered writes before the revision that is hashed.
     while !load.write(&mut clients[0], "probe".into(), 0, CLUSTER_TIMEOUT).await {}

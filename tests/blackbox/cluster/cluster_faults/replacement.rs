@@ -9,7 +9,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::workload::Workload;
+use super::workload::ClusterWithClients;
 use crate::support::{
     block_on,
     cluster::{CLUSTER_TIMEOUT, Cluster},
@@ -30,7 +30,7 @@ pub fn run() {
     let mut cluster = Cluster::of_three(program);
     let new: Vec<usize> = (0..3).map(|_| cluster.reserve(program)).collect();
     block_on(LocalSet::new().run_until(async {
-        let mut workload = Workload::new(cluster, &[]);
+        let mut workload = ClusterWithClients::new(cluster, &[]);
         workload.wait_for_write(&[0, 1, 2]).await;
         let mut current = vec![0, 1, 2];
         for new in new {
@@ -47,7 +47,7 @@ pub fn run() {
 }
 
 /// Adds `new` as a learner, starts and promotes it, and removes `old`, which must then exit.
-async fn replace(workload: &mut Workload, old: usize, new: usize, others: &[usize]) {
+async fn replace(workload: &mut ClusterWithClients, old: usize, new: usize, others: &[usize]) {
     let members = [&[old], others].concat();
     let id = workload.cluster.id(old).await;
     let addresses = members.iter().map(|member| workload.cluster.members[*member].address());

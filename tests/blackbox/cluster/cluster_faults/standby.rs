@@ -7,7 +7,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::workload::Workload;
+use super::workload::ClusterWithClients;
 use crate::autopilot::{add_member, roles, start};
 use crate::support::{
     block_on,
@@ -37,7 +37,7 @@ pub fn run() {
     let flags = ["--learner-role=standby", "--standby-delay=4s"];
     let id = add_member(&mut cluster, "standby", &flags, true);
     block_on(LocalSet::new().run_until(async {
-        let mut workload = Workload::new(cluster, &[]);
+        let mut workload = ClusterWithClients::new(cluster, &[]);
         workload.wait_for_write(&[0, 1, 2]).await;
         let (first, second) = (2, 0);
         workload.cluster.transfer_leadership(first).await;

@@ -9,8 +9,8 @@ use tokio::{
 };
 
 use super::{
-    clients::{ClientState, Watcher, let_leases_expire, read, renew_leases, write},
-    history::Record,
+    clients::{ResumingWatcher, SharedWorkloadState, let_leases_expire, read, renew_leases, write},
+    history::RevisionChanges,
 };
 use crate::support::{
     cluster::{CLUSTER_TIMEOUT, Cluster},
@@ -22,14 +22,14 @@ use crate::support::{
 const PROBE_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A cluster and its clients.
-pub struct Workload {
+pub struct ClusterWithClients {
     pub cluster: Cluster,
-    load: Rc<ClientState>,
+    load: Rc<SharedWorkloadState>,
     clients: Vec<JoinHandle<()>>,
-    watchers: Vec<JoinHandle<Vec<Record>>>,
+    watchers: Vec<JoinHandle<Vec<RevisionChanges>>>,
 }
 
-impl Workload {
+impl ClusterWithClients {
     /// Starts the load on a running cluster. The clients use all members, including those not started yet. Each member
     /// in `fixed` also gets clients of its own.
     pub fn new(cluster: Cluster, fixed: &[usize]) -> Self {
@@ -53,7 +53,7 @@ impl Workload {
         workload.clients.push(spawn_local(read(load.clone(), all.clone())));
         workload
             .watchers
-            .push(spawn_local(Watcher::new(load.clone(), all).watch()));
+            .push(spawn_local(ResumingWatcher::new(load.clone(), all).watch()));
         fixed.iter().for_each(|member| workload.pin_clients_to(*member));
         workload
     }
@@ -61,7 +61,7 @@ impl Workload {
     /// Adds a reader and a watcher that use only this member.
     pub fn pin_clients_to(&mut self, member: usize) {
         let address = vec![self.cluster.members[member].address()];
-        let watcher = Watcher::new(self.load.clone(), address.clone());
+        let watcher = ResumingWatcher::new(self.load.clone(), address.clone());
         self.clients.push(spawn_local(read(self.load.clone(), address)));
         self.watchers.push(spawn_local(watcher.watch()));
     }

@@ -33,7 +33,7 @@ pub enum DnsAnswer {
 }
 
 /// The mock name server's zone, and the hosts file.
-pub struct Resolver {
+pub struct MockDnsZone {
     zone: Mutex<BTreeMap<String, DnsAnswer>>,
     queried: Mutex<Vec<String>>,
     etc: tempfile::TempDir,
@@ -42,9 +42,9 @@ pub struct Resolver {
 
 /// Runs `test` in a network namespace where every process resolves names only through the mock name server and hosts
 /// file.
-pub fn with_resolver(test: impl FnOnce(&Resolver) + Send + 'static) {
+pub fn with_resolver(test: impl FnOnce(&MockDnsZone) + Send + 'static) {
     in_network_namespace(move || {
-        let resolver = Arc::new(Resolver {
+        let resolver = Arc::new(MockDnsZone {
             zone: Mutex::default(),
             queried: Mutex::default(),
             etc: tempfile::tempdir().expect("a temporary directory"),
@@ -70,7 +70,7 @@ fn mount(source: &CStr, target: &CStr, flags: libc::c_ulong) -> io::Result<()> {
     }
 }
 
-impl Resolver {
+impl MockDnsZone {
     fn mount_files(&self) -> io::Result<()> {
         // SAFETY: the call takes numbers only.
         if unsafe { libc::unshare(libc::CLONE_NEWNS) } != 0 {

@@ -1,6 +1,6 @@
 //! Unknown peers and protocol violations: each gets the right status, or its connection is closed.
 
-use super::member::{Command, Member, MemberConfig};
+use super::member::{Member, MemberConfig, TestMemberCommand};
 use super::{TICK, listener};
 use crate::support::http::{HttpResponse, exchange, send_raw};
 use raft::eraftpb::{Message, MessageType};
@@ -448,7 +448,7 @@ fn removal_is_reported_once() {
         std::thread::sleep(Duration::from_millis(5));
     }
     assert_eq!(member.state().removed_by.len(), 1);
-    member.send(Command::Propose(Vec::new()));
+    member.send(TestMemberCommand::Propose(Vec::new()));
 }
 
 /// Unknown peers that announce their URLs evict each other, so their memory use is bounded.

@@ -3,12 +3,12 @@
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState, Message, MessageType};
 use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole};
-use ringd::peers::transport::counters::Counters;
-use ringd::peers::transport::identity::LocalMember;
+use ringd::peers::transport::counters::TransportMetrics;
+use ringd::peers::transport::identity::LocalMemberIdentity;
 use ringd::peers::transport::validate::{RaftState, against_raft_state};
 use ringd::peers::transport::wire;
-use ringd::peers::transport::{LocalFuture, Sink, SnapshotBody, SnapshotSource, Transport};
-use ringd::reactor::serve::{self, CoreOptions, ServeCore, Stream};
+use ringd::peers::transport::{LocalFuture, PeerMessageSink, SnapshotBody, SnapshotSource, Transport};
+use ringd::reactor::serve::{self, ReactorThreadOptions, ServeCore, SocketStream};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
@@ -29,7 +29,7 @@ pub struct MemberConfig {
 }
 
 /// A command to a running member.
-pub enum Command {
+pub enum TestMemberCommand {
     Propose(Vec<u8>),
     /// Transfers leadership to the member with this ID.
     Transfer(u64),
@@ -66,9 +66,9 @@ pub struct MemberState {
 /// A running member.
 pub struct Member {
     pub setup: MemberConfig,
-    pub counters: Arc<Counters>,
+    pub counters: Arc<TransportMetrics>,
     core: Option<ServeCore>,
-    commands: mpsc::Sender<Command>,
+    commands: mpsc::Sender<TestMemberCommand>,
     state: Arc<Mutex<MemberState>>,
 }
 
@@ -77,11 +77,11 @@ impl Member {
     pub fn start(setup: MemberConfig, listener: TcpListener) -> Member {
         let (commands, receiver) = mpsc::channel();
         let state = Arc::new(Mutex::new(MemberState::default()));
-        let counters = Arc::new(Counters::default());
+        let counters = Arc::new(TransportMetrics::default());
         let (own, shown, counted) = (setup.clone(), state.clone(), counters.clone());
-        let options = CoreOptions {
+        let options = ReactorThreadOptions {
             name: format!("member-{:x}", setup.id),
-            ..CoreOptions::default()
+            ..ReactorThreadOptions::default()
         };
         let core = ServeCore::start(options, move || async move {
             listener.set_nonblocking(true).expect("a listener that does not block");
@@ -100,7 +100,7 @@ impl Member {
         self.state.lock().unwrap().clone()
     }
 
-    pub fn send(&self, command: Command) {
+    pub fn send(&self, command: TestMemberCommand) {
         self.commands.send(command).expect("a running member");
     }
 
@@ -129,7 +129,7 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        let _ = self.commands.send(Command::Stop);
+        let _ = self.commands.send(TestMemberCommand::Stop);
         if let Some(core) = self.core.take() {
             let ended = core.join(Duration::from_secs(20));
             assert!(ended || std::thread::panicking(), "the member did not end");
@@ -139,7 +139,7 @@ impl Drop for Member {
 
 /// Messages and reports from the transport.
 #[derive(Default)]
-struct Inbox {
+struct TransportInbox {
     messages: RefCell<VecDeque<Message>>,
     reports: RefCell<Vec<TransportReport>>,
 }
@@ -152,9 +152,9 @@ enum TransportReport {
     SnapshotReceived(u64),
 }
 
-struct InboxSink(Rc<Inbox>);
+struct TransportInboxSink(Rc<TransportInbox>);
 
-impl Sink for InboxSink {
+impl PeerMessageSink for TransportInboxSink {
     fn step(&self, message: Message) -> bool {
         self.0.messages.borrow_mut().push_back(message);
         true
@@ -206,14 +206,14 @@ impl SnapshotSource for MockSnapshot {
 }
 
 /// Raft and its log, with synchronous writes.
-struct Replica {
+struct TestRaftNode {
     raw: RawNode<MemStorage>,
     removed: Vec<u64>,
 }
 
-impl Replica {
+impl TestRaftNode {
     /// Creates the log that an etcd cluster bootstraps with: one committed entry of term 1 per member, ordered by ID.
-    fn new(setup: &MemberConfig) -> Replica {
+    fn new(setup: &MemberConfig) -> TestRaftNode {
         let mut ids: Vec<u64> = setup.members.iter().map(|(id, _)| *id).collect();
         ids.sort_unstable();
         let storage = MemStorage::new_with_conf_state((ids.clone(), vec![]));
@@ -254,7 +254,7 @@ impl Replica {
             ..Config::default()
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        Replica {
+        TestRaftNode {
             raw: RawNode::new(&config, storage, &logger).expect("a valid configuration"),
             removed: setup.removed.clone(),
         }
@@ -302,7 +302,7 @@ impl Replica {
     }
 }
 
-impl RaftState for Replica {
+impl RaftState for TestRaftNode {
     fn id(&self) -> u64 {
         self.raw.raft.id
     }
@@ -345,45 +345,45 @@ fn with_lists(members: &[(u64, String)]) -> Vec<(u64, Vec<String>)> {
     members.iter().map(|(id, url)| (*id, vec![url.clone()])).collect()
 }
 
-fn local(setup: &MemberConfig) -> LocalMember {
+fn local(setup: &MemberConfig) -> LocalMemberIdentity {
     let own = setup.members.iter().find(|(id, _)| *id == setup.id);
-    LocalMember {
+    LocalMemberIdentity {
         member_id: setup.id,
         cluster_id: setup.cluster_id,
         peer_urls: own.map(|(_, url)| url.clone()).into_iter().collect(),
         version: "3.7.4",
-        ..LocalMember::default()
+        ..LocalMemberIdentity::default()
     }
 }
 
 async fn run(
     setup: MemberConfig,
     listener: TcpListener,
-    commands: mpsc::Receiver<Command>,
+    commands: mpsc::Receiver<TestMemberCommand>,
     state: Arc<Mutex<MemberState>>,
-    counters: Arc<Counters>,
+    counters: Arc<TransportMetrics>,
 ) {
-    let inbox = Rc::new(Inbox::default());
-    let transport = Transport::new(local(&setup), Rc::new(InboxSink(inbox.clone())), counters);
+    let inbox = Rc::new(TransportInbox::default());
+    let transport = Transport::new(local(&setup), Rc::new(TransportInboxSink(inbox.clone())), counters);
     transport.set_members(with_lists(&setup.members), setup.removed.clone());
-    let mut replica = Replica::new(&setup);
+    let mut replica = TestRaftNode::new(&setup);
     let mut next_tick = Instant::now() + setup.tick;
     loop {
         while let Ok((socket, _)) = listener.accept() {
-            transport.accept(Stream::from_socket(socket.into()));
+            transport.accept(SocketStream::from_socket(socket.into()));
         }
         while let Ok(command) = commands.try_recv() {
             match command {
-                Command::Stop => return transport.stop(),
-                Command::Propose(data) => {
+                TestMemberCommand::Stop => return transport.stop(),
+                TestMemberCommand::Propose(data) => {
                     let _ = replica.raw.propose(Vec::new(), data);
                 }
-                Command::Transfer(to) => replica.raw.transfer_leader(to),
-                Command::SetMembers(members, removed) => {
+                TestMemberCommand::Transfer(to) => replica.raw.transfer_leader(to),
+                TestMemberCommand::SetMembers(members, removed) => {
                     replica.removed = removed.clone();
                     transport.set_members(with_lists(&members), removed);
                 }
-                Command::Snapshot { to, bytes } => {
+                TestMemberCommand::Snapshot { to, bytes } => {
                     transport.send_snapshot(snapshot(&replica, to), Box::new(MockSnapshot(bytes)));
                 }
             }
@@ -420,7 +420,7 @@ async fn run(
     }
 }
 
-fn take_reports(inbox: &Inbox, replica: &mut Replica, state: &Mutex<MemberState>) {
+fn take_reports(inbox: &TransportInbox, replica: &mut TestRaftNode, state: &Mutex<MemberState>) {
     let mut state = state.lock().unwrap();
     for report in inbox.reports.borrow_mut().drain(..) {
         match report {
@@ -436,7 +436,7 @@ fn take_reports(inbox: &Inbox, replica: &mut Replica, state: &Mutex<MemberState>
     }
 }
 
-fn snapshot(replica: &Replica, to: u64) -> Message {
+fn snapshot(replica: &TestRaftNode, to: u64) -> Message {
     let mut message = Message {
         to,
         from: replica.id(),

@@ -1,13 +1,13 @@
 //! Clusters of a real etcd and a bare raft-rs node on ringd's transport: either can lead, and entries replicate.
 
 use super::hostile::request;
-use super::member::{Command, Member, MemberConfig};
+use super::member::{Member, MemberConfig, TestMemberCommand};
 use super::{TICK, listener};
 use crate::support;
 use crate::support::etcd::{get, put};
 use crate::support::grpc::Channel;
 use crate::support::http::send_raw;
-use crate::support::server::ports::Port;
+use crate::support::server::ports::ReservedPort;
 use crate::support::server::{Program, Server};
 use ringd::proto::etcdserverpb as pb;
 use sha1::{Digest, Sha1};
@@ -28,18 +28,18 @@ fn member_id(url: &str) -> u64 {
 }
 
 /// A two-member cluster of etcd and the bare raft-rs node.
-struct MixedCluster {
+struct EtcdAndRaftRsCluster {
     etcd: Child,
     etcd_id: u64,
     client: String,
     ours: Member,
-    _ports: Vec<Port>,
+    _ports: Vec<ReservedPort>,
     _directory: tempfile::TempDir,
 }
 
-impl MixedCluster {
-    fn start(program: Program) -> MixedCluster {
-        let ports: Vec<_> = (0..3).map(|_| Port::reserve()).collect();
+impl EtcdAndRaftRsCluster {
+    fn start(program: Program) -> EtcdAndRaftRsCluster {
+        let ports: Vec<_> = (0..3).map(|_| ReservedPort::reserve()).collect();
         let [etcd_peer, client, own_peer] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", ports[at].number()));
         let [etcd_url, own_url] = [&etcd_peer, &own_peer].map(|address| format!("http://{address}"));
         let ids = [&etcd_url, &own_url].map(|url| member_id(url));
@@ -74,7 +74,7 @@ impl MixedCluster {
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a second handle"))
             .stderr(log);
-        MixedCluster {
+        EtcdAndRaftRsCluster {
             etcd: command.spawn().expect("etcd starts"),
             etcd_id: ids[0],
             client,
@@ -147,13 +147,13 @@ impl MixedCluster {
         let until = Instant::now() + PATIENCE;
         while self.ours.state().leader != self.etcd_id {
             assert!(Instant::now() < until, "etcd did not become leader\n{}", self.log());
-            self.ours.send(Command::Transfer(self.etcd_id));
+            self.ours.send(TestMemberCommand::Transfer(self.etcd_id));
             std::thread::sleep(Duration::from_millis(200));
         }
     }
 }
 
-impl Drop for MixedCluster {
+impl Drop for EtcdAndRaftRsCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.log());
@@ -164,7 +164,7 @@ impl Drop for MixedCluster {
 }
 
 fn works_with(program: Program) {
-    let mixed = MixedCluster::start(program);
+    let mixed = EtcdAndRaftRsCluster::start(program);
     mixed.ours.wait("for a leader", |state| state.leader != 0);
     mixed.replicates("first");
     mixed.transfer_leadership_to_ours();

@@ -3,7 +3,7 @@
 use prost::Message;
 use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction, request_op::Request};
 
-use super::{expect_same, pair::ServerPair};
+use super::{expect_same, pair::ComparedServers};
 use crate::support::{
     block_on, etcd,
     grpc::Channel,
@@ -14,7 +14,7 @@ const NO_ALARM: i32 = pb::AlarmType::None as i32;
 const NO_SPACE: i32 = pb::AlarmType::Nospace as i32;
 const CORRUPT: i32 = pb::AlarmType::Corrupt as i32;
 
-async fn alarm(pair: &mut ServerPair, action: AlarmAction, member_id: u64, alarm: i32) {
+async fn alarm(pair: &mut ComparedServers, action: AlarmAction, member_id: u64, alarm: i32) {
     let request = pb::AlarmRequest {
         action: action as i32,
         member_id,
@@ -30,7 +30,7 @@ fn txn(success: Vec<Request>) -> pb::TxnRequest {
     }
 }
 
-async fn send_each_request_kind(pair: &mut ServerPair) {
+async fn send_each_request_kind(pair: &mut ComparedServers) {
     expect_same(pair.check(etcd::PUT, &etcd::put("k", "v")).await);
     expect_same(pair.check(etcd::PUT, &etcd::put("", "v")).await);
     expect_same(pair.check(etcd::RANGE, &etcd::get("k")).await);
@@ -85,7 +85,7 @@ async fn send_each_request_kind(pair: &mut ServerPair) {
 #[test]
 fn manually_raised_alarms_match_etcd() {
     block_on(async {
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         for (member_id, kind) in [
             (0, NO_SPACE),
             (7, NO_SPACE),

@@ -10,18 +10,21 @@ use std::{
 };
 
 use ringd::{
-    bbolt::{Content, File},
+    bbolt::{File, ValueOrBucket},
     io::disk::Disk,
     pages::{self, PageCache, PageStore, ReadFailure},
     proto::etcdserverpb as pb,
     reactor::{
         Doorbell,
-        disk::{DiskOptions, ThreadDisk},
+        disk::{DiskOptions, ThreadPoolDisk},
     },
-    state::backend::{Export, ExportError, ExportProgress, Import, ImportProgress, ImportSummary, Row, names},
+    state::backend::{
+        EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter, EtcdDbImportProgress, EtcdDbImportSummary,
+        EtcdDbImporter, Row, names,
+    },
 };
 
-use super::{expect_same, pair::ServerPair};
+use super::{expect_same, pair::ComparedServers};
 use crate::support::{
     block_on, etcd,
     grpc::Channel,
@@ -36,17 +39,17 @@ fn options() -> pages::Options {
 }
 
 /// Exports a page file to a bbolt database, with a small cache and in small steps.
-fn export(disk: &mut ThreadDisk, pages: &Path, to: &Path) {
+fn export(disk: &mut ThreadPoolDisk, pages: &Path, to: &Path) {
     let store = PageStore::open(disk, pages, options()).expect("a page file");
     let mut cache = PageCache::new(1 << 20);
-    let mut export = Export::new(store.root().clone());
+    let mut export = EtcdDbExporter::new(store.root().clone());
     let mut file = Vec::new();
     loop {
         match export.step(&mut cache, 100) {
-            Ok(ExportProgress::Chunk(mut chunk)) => file.append(&mut chunk),
-            Ok(ExportProgress::End) => break,
+            Ok(EtcdDbExportProgress::Chunk(mut chunk)) => file.append(&mut chunk),
+            Ok(EtcdDbExportProgress::End) => break,
             Ok(_) => {}
-            Err(ExportError::Page(ReadFailure::Missing(first))) => {
+            Err(EtcdDbExportError::Page(ReadFailure::Missing(first))) => {
                 let ahead = export.read_ahead_pages(&mut cache, 8);
                 for address in [first].into_iter().chain(ahead) {
                     let (buffer, length) = disk
@@ -66,12 +69,12 @@ fn export(disk: &mut ThreadDisk, pages: &Path, to: &Path) {
 }
 
 /// Imports an etcd database into a page file.
-fn import(disk: &mut ThreadDisk, database: &Path, pages: &Path) -> ImportSummary {
-    let mut import = Import::new(disk, database, pages, options()).unwrap_or_else(|error| panic!("{error}"));
+fn import(disk: &mut ThreadPoolDisk, database: &Path, pages: &Path) -> EtcdDbImportSummary {
+    let mut import = EtcdDbImporter::new(disk, database, pages, options()).unwrap_or_else(|error| panic!("{error}"));
     loop {
         match import.step(disk).unwrap_or_else(|error| panic!("{error}")) {
-            ImportProgress::More(_) => {}
-            ImportProgress::Done(imported) => return imported,
+            EtcdDbImportProgress::More(_) => {}
+            EtcdDbImportProgress::Done(imported) => return imported,
         }
     }
 }
@@ -82,7 +85,7 @@ fn contents(path: &Path) -> DatabaseContents {
     let mut contents = DatabaseContents::new();
     let mut buckets = file.cursor(&file.root());
     while let Some(element) = buckets.next(&mut source).expect("a valid file") {
-        let Content::Bucket(bucket) = element.content else {
+        let ValueOrBucket::Bucket(bucket) = element.content else {
             panic!("a value outside of a bucket")
         };
         let pairs = contents
@@ -90,7 +93,7 @@ fn contents(path: &Path) -> DatabaseContents {
             .or_default();
         let mut cursor = file.cursor(&bucket);
         while let Some(element) = cursor.next(&mut source).expect("a valid file") {
-            let Content::Value(value) = element.content else {
+            let ValueOrBucket::Value(value) = element.content else {
                 panic!("a bucket inside of a bucket")
             };
             pairs.insert(element.key.to_vec(), value.to_vec());
@@ -152,9 +155,9 @@ fn exported_and_imported_stores_match_etcd() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let at = |name: &str| directory.path().join(name);
     let doorbell = Doorbell::new("test").expect("a doorbell");
-    let mut disk = ThreadDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
+    let mut disk = ThreadPoolDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
     let (mut pair, revisions, expected) = block_on(async {
-        let mut pair = ServerPair::start(Program::Ringd).await;
+        let mut pair = ComparedServers::start(Program::Ringd).await;
         expect_same(pair.run_random(11, 2_000).await);
         let newest = expect_revision(&pair).await;
         let revisions = [newest, newest - 1, newest - 20, newest / 2, 2];
@@ -213,7 +216,7 @@ fn exported_and_imported_stores_match_etcd() {
     expect_same_contents(&contents(&at("again.db")), &contents(&database(theirs)));
 }
 
-async fn expect_revision(pair: &ServerPair) -> i64 {
+async fn expect_revision(pair: &ComparedServers) -> i64 {
     let [subject, _] = pair.servers();
     let channel = Channel::connect(&subject.address()).await.expect("a connection");
     let range: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("x")).await.expect("a read");
@@ -296,7 +299,7 @@ fn kinds(contents: &DatabaseContents) -> Vec<String> {
 fn etcd_databases_decode_and_round_trip() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let doorbell = Doorbell::new("test").expect("a doorbell");
-    let mut disk = ThreadDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
+    let mut disk = ThreadPoolDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
     for program in [Program::Etcd351, Program::Reference] {
         let at = |name: &str| directory.path().join(format!("{program:?}.{name}"));
         let mut server = Server::start(program, &["--unsafe-no-fsync"]);

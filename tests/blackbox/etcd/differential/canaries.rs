@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::pair::{ServerPair, TamperFn};
+use super::pair::{ComparedServers, TamperFn};
 use crate::support::{block_on, etcd, grpc::Reply, server::Program};
 
 /// Number of requests in a self-test of the differential comparison; the response to one of them is altered.
@@ -11,7 +11,7 @@ const SEED: u64 = 5;
 
 fn assert_detected(name: &str, change: TamperFn) {
     block_on(async {
-        let mut pair = ServerPair::start(Program::Reference).await;
+        let mut pair = ComparedServers::start(Program::Reference).await;
         pair.tamper(change);
         let difference = pair.run_random(SEED, COUNT).await.err();
         let text = difference.unwrap_or_else(|| panic!("{name}: not detected")).to_string();
@@ -83,7 +83,7 @@ fn changed_hash_is_detected() {
 #[test]
 fn lost_event_is_detected() {
     block_on(async {
-        let mut pair = ServerPair::start(Program::Reference).await;
+        let mut pair = ComparedServers::start(Program::Reference).await;
         pair.lose_an_event();
         let difference = pair
             .run_random(SEED, COUNT)

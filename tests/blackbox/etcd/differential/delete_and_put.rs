@@ -2,7 +2,7 @@
 
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 
-use super::{expect_same, pair::ServerPair};
+use super::{expect_same, pair::ComparedServers};
 use crate::support::{block_on, etcd, server::Program};
 
 /// For HashKV at a revision that deletes all keys, etcd hashes every record that the last compaction left. It does the
@@ -11,7 +11,7 @@ use crate::support::{block_on, etcd, server::Program};
 fn hashes_match_etcd_when_a_txn_deletes_all_keys_and_recreates_some() {
     for put in [&[][..], &["a"], &["c"], &["a", "c"]] {
         block_on(async {
-            let mut pair = ServerPair::start(Program::subject()).await;
+            let mut pair = ComparedServers::start(Program::subject()).await;
             for key in ["a", "b"] {
                 expect_same(pair.check(etcd::PUT, &etcd::put(key, "old")).await);
             }

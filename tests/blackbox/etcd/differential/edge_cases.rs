@@ -8,9 +8,9 @@ use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 
 use super::{
     expect_same,
-    pair::ServerPair,
+    pair::ComparedServers,
     requests::{REQUEST_LIMIT, nested_txn},
-    watch_stream::{WatchItem, WatchStream},
+    watch_stream::{ReceivedWatchItem, WatchStream},
 };
 use crate::support::{
     block_on, etcd,
@@ -48,7 +48,7 @@ fn nested_bytes(depth: usize) -> Bytes {
 #[test]
 fn nested_transactions() {
     block_on(async {
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         for depth in [1, 2, 48, 49, 50, 51, 52, 99, 100, 101, 127, 128, 129, 200] {
             let innermost = pb::TxnRequest {
                 success: vec![put_operation(format!("depth{depth}"))],
@@ -73,7 +73,7 @@ fn nested_transactions() {
 #[test]
 fn wide_transactions() {
     block_on(async {
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         for (outer, inner) in [
             (127, 0),
             (128, 0),
@@ -128,7 +128,7 @@ fn wide_transactions() {
 #[test]
 fn txn_may_put_a_key_inside_its_from_key_delete() {
     block_on(async {
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         for key in ["a", "b", "c"] {
             expect_same(pair.check(etcd::PUT, &etcd::put(key, "old")).await);
         }
@@ -240,7 +240,7 @@ async fn read_key_state(channel: &Channel) -> (pb::RangeResponse, Vec<Bytes>, u3
 #[test]
 fn oversized_requests() {
     block_on(async {
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         for size in [
             REQUEST_LIMIT - ENVELOPE * 2,
             REQUEST_LIMIT - ENVELOPE,
@@ -320,7 +320,7 @@ fn malformed_requests() {
         ("a fixed number in place of a flag", b"\x0a\x01k\x2512345678"),
     ];
     block_on(async {
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         for (name, message) in messages {
             for method in [
                 etcd::PUT,
@@ -359,7 +359,7 @@ fn malformed_frames() {
         ("two messages", two.freeze()),
     ];
     block_on(async {
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         for (name, frame) in frames {
             if let Err(difference) = pair.check_framed(etcd::PUT, frame).await {
                 panic!("{name}: {difference}");
@@ -372,7 +372,7 @@ fn malformed_frames() {
 #[test]
 fn lease_expiry_matches_etcd() {
     block_on(async {
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         for (id, ttl) in [(12, 0), (13, -1), (14, i64::MIN), (15, 200), (0, 500)] {
             expect_same(pair.check(etcd::LEASE_GRANT, &pb::LeaseGrantRequest { id, ttl }).await);
         }
@@ -425,7 +425,7 @@ fn lease_expiry_matches_etcd() {
 #[test]
 fn hashes_after_compaction() {
     block_on(async {
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         for round in 0..5 {
             for key in ["a", "b", "c", "d"] {
                 expect_same(pair.check(etcd::PUT, &etcd::put(key, format!("{key}{round}"))).await);
@@ -465,7 +465,7 @@ fn hashes_after_compaction() {
 #[test]
 fn fragmented_watches() {
     block_on(async {
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         for stream in pair.streams() {
             for (watch_id, fragment) in [(1, false), (2, true)] {
                 let request = pb::WatchCreateRequest {
@@ -516,7 +516,7 @@ fn fragmented_watches() {
 #[test]
 fn progress_waits_for_a_watch_from_the_future() {
     block_on(async {
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         expect_same(pair.check(etcd::PUT, &etcd::put("k", "2")).await);
         let request = etcd::create_watch(pb::WatchCreateRequest {
             key: "k".into(),
@@ -537,7 +537,9 @@ fn progress_waits_for_a_watch_from_the_future() {
         for stream in pair.streams() {
             stream.wait_for_progress(4).await.expect("progress");
             let seen = stream.take_seen();
-            assert!(matches!(&seen[&1][..], [WatchItem::Event(event)] if event.kv.as_ref().unwrap().mod_revision == 4));
+            assert!(
+                matches!(&seen[&1][..], [ReceivedWatchItem::Event(event)] if event.kv.as_ref().unwrap().mod_revision == 4)
+            );
         }
     });
 }
@@ -545,7 +547,7 @@ fn progress_waits_for_a_watch_from_the_future() {
 /// A watch from a compacted revision is canceled with the compact revision; one from the far future waits.
 #[test]
 fn watches_from_compacted_and_future_revisions() {
-    async fn odd(stream: &mut WatchStream, newest: i64) -> Result<Vec<WatchItem>, String> {
+    async fn odd(stream: &mut WatchStream, newest: i64) -> Result<Vec<ReceivedWatchItem>, String> {
         let watch = |watch_id, start_revision| {
             etcd::create_watch(pb::WatchCreateRequest {
                 key: "k".into(),
@@ -569,7 +571,7 @@ fn watches_from_compacted_and_future_revisions() {
     /// The store's revision after five puts and a delete.
     const NEWEST: i64 = 7;
     block_on(async {
-        let mut pair = ServerPair::start(Program::subject()).await;
+        let mut pair = ComparedServers::start(Program::subject()).await;
         for number in 0..5 {
             expect_same(pair.check(etcd::PUT, &etcd::put("k", format!("{number}"))).await);
         }
@@ -591,7 +593,7 @@ fn watches_from_compacted_and_future_revisions() {
         );
         assert_eq!(ours, theirs);
         assert!(
-            ours.contains(&WatchItem::Canceled(5, String::new())),
+            ours.contains(&ReceivedWatchItem::Canceled(5, String::new())),
             "no watch ended by compaction: {ours:?}"
         );
     });

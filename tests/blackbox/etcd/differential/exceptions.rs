@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use prost::Message;
 use ringd::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 
-use super::requests::Step;
+use super::requests::GeneratedAction;
 use super::responses::{each_range, normalize_all_ties};
 use crate::support::{etcd, grpc::Reply, server::Program};
 
 /// One known difference from etcd 3.7.4.
-struct Exception {
+struct KnownEtcdDifference {
     /// A description of the change in etcd's or ringd's behaviour that causes this difference from etcd 3.7.4.
     change: &'static str,
     /// Takes the method, the request and both replies, and rewrites the tested server's reply to what 3.7.4 would
@@ -22,36 +22,36 @@ struct Exception {
 }
 
 /// The differences of etcd 3.5.1, found by running it against 3.7.4.
-const SINCE_3_5_1: &[Exception] = &[
-    Exception {
+const SINCE_3_5_1: &[KnownEtcdDifference] = &[
+    KnownEtcdDifference {
         change: "3.7 adds KV.RangeStream",
         explain: range_stream,
     },
-    Exception {
+    KnownEtcdDifference {
         change: "3.6 adds hash_revision to the HashKV response",
         explain: hash_revision,
     },
-    Exception {
+    KnownEtcdDifference {
         change: "3.6 answers HashKV of a compacted revision with the hash made by that compaction",
         explain: compaction_hash,
     },
-    Exception {
+    KnownEtcdDifference {
         change: "3.7 checks a txn's operations one by one, so that another error may come first",
         explain: txn_error,
     },
-    Exception {
+    KnownEtcdDifference {
         change: "grpc-go 1.46 answers a malformed method name with Unimplemented",
         explain: malformed_method,
     },
-    Exception {
+    KnownEtcdDifference {
         change: "3.6 adds storageVersion, dbSizeQuota and downgradeInfo to Status",
         explain: status_fields,
     },
-    Exception {
+    KnownEtcdDifference {
         change: "3.7 answers keys_only from the index, without the lease",
         explain: keys_only_lease,
     },
-    Exception {
+    KnownEtcdDifference {
         change: "3.7's Go version keeps ties in key order when it sorts few rows",
         explain: tie_order,
     },
@@ -61,18 +61,18 @@ const SINCE_3_5_1: &[Exception] = &[
 ///
 /// For a RangeStream with a sort target but no sort order, etcd sorts each page separately and continues after the
 /// page's last key in sorted order, so it skips or repeats key-values. ringd sorts the whole range.
-const OWN_EXCEPTIONS: &[Exception] = &[Exception {
+const OWN_EXCEPTIONS: &[KnownEtcdDifference] = &[KnownEtcdDifference {
     change: "RangeStream with a sort target loses no rows between pages",
     explain: sorted_stream,
 }];
 
 /// The known differences from etcd 3.7.4 that apply to the program under test.
-pub struct Exceptions {
+pub struct KnownEtcdDifferences {
     subject: Program,
-    list: &'static [Exception],
+    list: &'static [KnownEtcdDifference],
 }
 
-impl Exceptions {
+impl KnownEtcdDifferences {
     /// Returns the known differences of `subject` from etcd 3.7.4.
     pub fn of(subject: Program) -> Self {
         let list = match subject {
@@ -108,17 +108,17 @@ impl Exceptions {
     }
 
     /// True for a step that would make the two etcd versions' states diverge. `newest` is the current revision.
-    pub fn avoids(&self, step: &Step, newest: i64) -> bool {
+    pub fn avoids(&self, step: &GeneratedAction, newest: i64) -> bool {
         let compatible = match step {
-            Step::Call { method, request } => is_decoded_identically(method, request),
+            GeneratedAction::Call { method, request } => is_decoded_identically(method, request),
             // Older grpc-go words the error for a truncated prefix differently, and the body may request any sort.
-            Step::Framed { method, .. } => {
+            GeneratedAction::Framed { method, .. } => {
                 let known = [etcd::RANGE, etcd::RANGE_STREAM, etcd::LEASE_LEASES, etcd::STATUS];
                 !known.contains(&method.as_str())
             }
             // Since 3.6.6 etcd rejects a negative start revision. Since 3.6.2 it no longer sends old events to a watch
             // that starts in the future. In older versions a watch with id -1 gets no events.
-            Step::Watch {
+            GeneratedAction::Watch {
                 request:
                     pb::WatchRequest {
                         request_union: Some(RequestUnion::CreateRequest(watch)),

@@ -13,7 +13,7 @@ use ringd::{
     state::depth,
 };
 
-use super::requests::{Generator, Step};
+use super::requests::{GeneratedAction, RequestGenerator};
 use crate::support::{etcd, grpc};
 
 /// The minimum lease TTL: a lease that expired during a test would make the responses timing-dependent.
@@ -24,14 +24,14 @@ pub fn decode<M: Message + Default + HasSchema>(request: &[u8]) -> Option<M> {
     depth::decode(Bytes::copy_from_slice(request)).ok()
 }
 
-impl Generator {
+impl RequestGenerator {
     /// A request with truncated, changed or added bytes.
-    pub(super) fn malformed(&mut self) -> Step {
+    pub(super) fn malformed(&mut self) -> GeneratedAction {
         loop {
             let (method, mut request) = self.valid_request();
             self.corrupt(&mut request);
             if !is_dangerous(method, &request, &self.double_write_revisions) {
-                return Step::Call {
+                return GeneratedAction::Call {
                     method,
                     request: request.into(),
                 };
@@ -50,7 +50,7 @@ impl Generator {
             11 => (etcd::COMPACT, self.compaction().encode_to_vec()),
             12 => (etcd::HASH_KV, self.hash_kv().encode_to_vec()),
             _ => match self.lease() {
-                Step::Call { method, request } => (method, request.to_vec()),
+                GeneratedAction::Call { method, request } => (method, request.to_vec()),
                 _ => (etcd::STATUS, Vec::new()),
             },
         }
@@ -76,7 +76,7 @@ impl Generator {
     }
 
     /// A call with an unknown method path or a malformed gRPC frame.
-    pub(super) fn unknown(&mut self) -> Step {
+    pub(super) fn unknown(&mut self) -> GeneratedAction {
         let method = self.pick(&[
             "/etcdserverpb.KV/Nothing",
             "/etcdserverpb.Nothing/Range",
@@ -91,7 +91,7 @@ impl Generator {
             etcd::LEASE_LEASES,
             etcd::STATUS,
         ]);
-        Step::Framed {
+        GeneratedAction::Framed {
             method: method.into(),
             body: self.malformed_body(),
         }

@@ -13,9 +13,9 @@ use rand_chacha::ChaCha8Rng;
 use ringd::proto::etcdserverpb as pb;
 
 use super::{
-    exceptions::Exceptions,
+    exceptions::KnownEtcdDifferences,
     malformed,
-    requests::{self, Generator, STREAMS, Step},
+    requests::{self, GeneratedAction, RequestGenerator, STREAMS},
     responses,
     watch_stream::WatchStream,
 };
@@ -45,16 +45,16 @@ const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REPORT_LENGTH: usize = 6000;
 
 /// A failure report: the request, both responses, and the command to reproduce it.
-pub struct Difference(String);
+pub struct ResponseMismatch(String);
 
-impl fmt::Display for Difference {
+impl fmt::Display for ResponseMismatch {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.0)
     }
 }
 
 /// One server and its long-lived streams.
-struct ServerSession {
+struct ServerWithStreams {
     server: Server,
     channel: Channel,
     /// All connections; `channel` rotates through them.
@@ -63,7 +63,7 @@ struct ServerSession {
     watch_streams: Vec<WatchStream>,
 }
 
-impl ServerSession {
+impl ServerWithStreams {
     async fn start(program: Program, flags: &[&str], connections: usize) -> Result<Self, String> {
         let server = Server::start(program, &[&["--unsafe-no-fsync"], flags].concat());
         let (address, mut channels) = (server.address(), VecDeque::new());
@@ -188,10 +188,10 @@ fn sentinel_watch() -> pb::WatchRequest {
 pub type TamperFn = fn(&str, &mut Reply) -> bool;
 
 /// The program under test (the subject) and etcd 3.7.4 (the reference).
-pub struct ServerPair {
-    subject: ServerSession,
-    reference: ServerSession,
-    exceptions: Exceptions,
+pub struct ComparedServers {
+    subject: ServerWithStreams,
+    reference: ServerWithStreams,
+    exceptions: KnownEtcdDifferences,
     /// Number of requests sent.
     number: u64,
     seed: Option<(u64, u64)>,
@@ -201,7 +201,7 @@ pub struct ServerPair {
     tally: BTreeMap<String, u64>,
 }
 
-impl ServerPair {
+impl ComparedServers {
     /// Starts both servers.
     pub async fn start(subject: Program) -> Self {
         Self::start_with(subject, &[], 1).await
@@ -217,9 +217,9 @@ impl ServerPair {
 
     async fn try_start(subject: Program, flags: &[&str], connections: usize) -> Result<Self, String> {
         Ok(Self {
-            subject: ServerSession::start(subject, flags, connections).await?,
-            reference: ServerSession::start(Program::Reference, &[], 1).await?,
-            exceptions: Exceptions::of(subject),
+            subject: ServerWithStreams::start(subject, flags, connections).await?,
+            reference: ServerWithStreams::start(Program::Reference, &[], 1).await?,
+            exceptions: KnownEtcdDifferences::of(subject),
             number: 0,
             seed: None,
             tampering: None,
@@ -249,9 +249,9 @@ impl ServerPair {
     }
 
     /// Sends `count` random requests, stopping at the first difference.
-    pub async fn run_random(&mut self, seed: u64, count: u64) -> Result<(), Difference> {
+    pub async fn run_random(&mut self, seed: u64, count: u64) -> Result<(), ResponseMismatch> {
         self.seed = Some((seed, count));
-        let mut generator = Generator::new(ChaCha8Rng::seed_from_u64(seed));
+        let mut generator = RequestGenerator::new(ChaCha8Rng::seed_from_u64(seed));
         while self.number < count {
             let step = generator.step();
             if self.exceptions.avoids(&step, generator.revision) {
@@ -259,23 +259,23 @@ impl ServerPair {
             }
             self.run(&step, &mut generator).await?;
         }
-        self.run(&Step::CompareWatches, &mut generator).await
+        self.run(&GeneratedAction::CompareWatches, &mut generator).await
     }
 
     /// Sends one given request to both servers, and compares the responses.
-    pub async fn check(&mut self, method: &'static str, request: &impl Message) -> Result<Reply, Difference> {
+    pub async fn check(&mut self, method: &'static str, request: &impl Message) -> Result<Reply, ResponseMismatch> {
         self.call(&requests::call(method, request), method, request.encode_to_vec().into())
             .await
     }
 
     /// Sends `body` as is, without adding gRPC framing.
-    pub async fn check_framed(&mut self, method: &str, body: Bytes) -> Result<Reply, Difference> {
+    pub async fn check_framed(&mut self, method: &str, body: Bytes) -> Result<Reply, ResponseMismatch> {
         self.number += 1;
         let (subject, reference) = tokio::join!(
             self.subject.channel.framed(method, body.clone(), &[]),
             self.reference.channel.framed(method, body.clone(), &[])
         );
-        let step = Step::Framed {
+        let step = GeneratedAction::Framed {
             method: method.into(),
             body: body.clone(),
         };
@@ -284,9 +284,9 @@ impl ServerPair {
     }
 
     /// Sends raw request bytes to a method.
-    pub async fn check_bytes(&mut self, method: &'static str, request: Bytes) -> Result<Reply, Difference> {
+    pub async fn check_bytes(&mut self, method: &'static str, request: Bytes) -> Result<Reply, ResponseMismatch> {
         self.call(
-            &Step::Call {
+            &GeneratedAction::Call {
                 method,
                 request: request.clone(),
             },
@@ -323,10 +323,10 @@ impl ServerPair {
         both.0.and(both.1).unwrap_or_else(|problem| panic!("{problem}"));
     }
 
-    async fn run(&mut self, step: &Step, generator: &mut Generator) -> Result<(), Difference> {
+    async fn run(&mut self, step: &GeneratedAction, generator: &mut RequestGenerator) -> Result<(), ResponseMismatch> {
         self.subject.next_connection();
         match step {
-            Step::Call { method, request } => {
+            GeneratedAction::Call { method, request } => {
                 if *method == etcd::COMPACT {
                     // Compacting while a watch is still unsynced would make the outcome timing-dependent.
                     self.compare_watches(generator).await?;
@@ -340,10 +340,10 @@ impl ServerPair {
                     );
                 }
             }
-            Step::Framed { method, body } => {
+            GeneratedAction::Framed { method, body } => {
                 self.check_framed(method, body.clone()).await?;
             }
-            Step::KeepAlive(request) => {
+            GeneratedAction::KeepAlive(request) => {
                 self.number += 1;
                 let (subject, reference) =
                     tokio::join!(self.subject.keep_alive(request), self.reference.keep_alive(request));
@@ -355,24 +355,24 @@ impl ServerPair {
                     reference,
                 )?;
             }
-            Step::Watch { stream, request } => self.create_watch(step, *stream, request, generator).await?,
-            Step::CancelWatch { stream, watch_id } => {
+            GeneratedAction::Watch { stream, request } => self.create_watch(step, *stream, request, generator).await?,
+            GeneratedAction::CancelWatch { stream, watch_id } => {
                 self.compare_watches(generator).await?;
                 let ours = self.subject.watch_streams[*stream].cancel(*watch_id).await;
                 let theirs = self.reference.watch_streams[*stream].cancel(*watch_id).await;
                 ours.and(theirs).map_err(|problem| self.difference(problem, step))?;
             }
-            Step::NoResponse { stream, request } => {
+            GeneratedAction::NoResponse { stream, request } => {
                 let ours = self.subject.watch_streams[*stream].send(request);
                 let theirs = self.reference.watch_streams[*stream].send(request);
                 ours.and(theirs).map_err(|problem| self.difference(problem, step))?;
             }
-            Step::CompareWatches => self.compare_watches(generator).await?,
+            GeneratedAction::CompareWatches => self.compare_watches(generator).await?,
         }
         Ok(())
     }
 
-    async fn call(&mut self, step: &Step, method: &str, request: Bytes) -> Result<Reply, Difference> {
+    async fn call(&mut self, step: &GeneratedAction, method: &str, request: Bytes) -> Result<Reply, ResponseMismatch> {
         self.number += 1;
         let (subject, reference) = tokio::join!(
             self.subject.channel.unary(method, request.clone(), &[]),
@@ -384,12 +384,12 @@ impl ServerPair {
     /// Compares both servers' replies, and returns that of the reference etcd.
     fn compare(
         &mut self,
-        step: &Step,
+        step: &GeneratedAction,
         method: &str,
         request: &[u8],
         mut subject: Reply,
         mut reference: Reply,
-    ) -> Result<Reply, Difference> {
+    ) -> Result<Reply, ResponseMismatch> {
         for reply in [&mut subject, &mut reference] {
             responses::normalize_go_text(&mut reply.status);
         }
@@ -415,11 +415,11 @@ impl ServerPair {
 
     async fn create_watch(
         &mut self,
-        step: &Step,
+        step: &GeneratedAction,
         stream: usize,
         request: &pb::WatchRequest,
-        generator: &mut Generator,
-    ) -> Result<(), Difference> {
+        generator: &mut RequestGenerator,
+    ) -> Result<(), ResponseMismatch> {
         self.number += 1;
         let ours = self.subject.watch_streams[stream].create(request).await;
         let theirs = self.reference.watch_streams[stream].create(request).await;
@@ -456,14 +456,14 @@ impl ServerPair {
 
     /// Puts the sentinel key until every watch has started, waits until all watches are synced, and compares what they
     /// received.
-    async fn compare_watches(&mut self, generator: &mut Generator) -> Result<(), Difference> {
+    async fn compare_watches(&mut self, generator: &mut RequestGenerator) -> Result<(), ResponseMismatch> {
         for _ in 0..SENTINEL_PUTS {
             let request = etcd::put(SENTINEL, "x");
             let response = self.check(etcd::PUT, &request).await?;
             track_revision(generator, etcd::PUT, b"", &response);
         }
         let revision = generator.revision;
-        let step = Step::CompareWatches;
+        let step = GeneratedAction::CompareWatches;
         let (ours, theirs) = tokio::join!(
             self.subject.wait_for_watches(revision),
             self.reference.wait_for_watches(revision)
@@ -492,7 +492,7 @@ impl ServerPair {
             for (id, seen) in &reference {
                 if seen
                     .iter()
-                    .any(|seen| matches!(seen, super::watch_stream::WatchItem::Canceled(..)))
+                    .any(|seen| matches!(seen, super::watch_stream::ReceivedWatchItem::Canceled(..)))
                 {
                     generator.watches[stream].retain(|watch| watch != id);
                 }
@@ -501,7 +501,7 @@ impl ServerPair {
         Ok(())
     }
 
-    fn difference(&self, problem: impl fmt::Display, step: &Step) -> Difference {
+    fn difference(&self, problem: impl fmt::Display, step: &GeneratedAction) -> ResponseMismatch {
         let step = shortened(&requests::describe(step));
         let again = self.seed.map_or_else(String::new, |(seed, count)| {
             format!(
@@ -509,7 +509,7 @@ impl ServerPair {
                  cargo test --package ringd-blackbox --test etcd random"
             )
         });
-        Difference(format!("request {}: {problem}\n  request: {step}{again}", self.number))
+        ResponseMismatch(format!("request {}: {problem}\n  request: {step}{again}", self.number))
     }
 }
 
@@ -527,7 +527,7 @@ fn shortened(text: &str) -> String {
 }
 
 /// Updates the request generator's knowledge of the store's revision from a response.
-fn track_revision(generator: &mut Generator, method: &str, request: &[u8], response: &Reply) {
+fn track_revision(generator: &mut RequestGenerator, method: &str, request: &[u8], response: &Reply) {
     let Some(message) = response.messages.last() else {
         return;
     };

@@ -16,7 +16,7 @@ const LONGEST_DECODED: usize = 4000;
 
 /// One action to perform on both servers.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub enum GeneratedAction {
     /// A call with one request message. The method determines how the responses are compared.
     Call { method: &'static str, request: Bytes },
     /// A call whose framed body is sent as it is.
@@ -47,7 +47,7 @@ const DEPTHS: [usize; 11] = [1, 2, 3, 48, 49, 50, 51, 52, 127, 128, 129];
 const LEASES: [i64; 8] = [1, 2, 3, 77, 0x7fff_ffff_ffff_ffff, -5, 1_000_000_007, 4];
 
 /// Generates requests, tracking the state that earlier ones produced.
-pub struct Generator {
+pub struct RequestGenerator {
     pub(super) random: ChaCha8Rng,
     /// The store's revision, from the last header.
     pub revision: i64,
@@ -60,7 +60,7 @@ pub struct Generator {
     pub watches: [Vec<i64>; STREAMS],
 }
 
-impl Generator {
+impl RequestGenerator {
     /// Creates a generator that assumes an empty store.
     pub fn new(random: ChaCha8Rng) -> Self {
         Self {
@@ -73,7 +73,7 @@ impl Generator {
     }
 
     /// Generates the next random step.
-    pub fn step(&mut self) -> Step {
+    pub fn step(&mut self) -> GeneratedAction {
         match self.random.random_range(0..1000) {
             0..260 => call(etcd::PUT, &self.put()),
             260..420 => call(etcd::RANGE, &self.range()),
@@ -84,7 +84,7 @@ impl Generator {
             728..800 => self.lease(),
             800..850 => self.watch(),
             850..860 => self.cancel_watch(),
-            860..868 => Step::CompareWatches,
+            860..868 => GeneratedAction::CompareWatches,
             868..900 => call(etcd::HASH_KV, &self.hash_kv()),
             900..905 => call(etcd::STATUS, &pb::StatusRequest {}),
             905..910 => call(etcd::HASH, &pb::HashRequest {}),
@@ -103,7 +103,7 @@ impl Generator {
                 },
             ),
             920..925 => self.unknown(),
-            925..930 => Step::NoResponse {
+            925..930 => GeneratedAction::NoResponse {
                 stream: self.below(STREAMS),
                 request: pb::WatchRequest { request_union: None },
             },
@@ -469,7 +469,7 @@ impl Generator {
         }
     }
 
-    pub(super) fn lease(&mut self) -> Step {
+    pub(super) fn lease(&mut self) -> GeneratedAction {
         let id = self.pick(&LEASES);
         match self.below(12) {
             0..4 => {
@@ -484,16 +484,16 @@ impl Generator {
                 &pb::LeaseTimeToLiveRequest { id, keys: self.coin() },
             ),
             9 => call(etcd::LEASE_LEASES, &pb::LeaseLeasesRequest {}),
-            _ => Step::KeepAlive(pb::LeaseKeepAliveRequest {
+            _ => GeneratedAction::KeepAlive(pb::LeaseKeepAliveRequest {
                 id: if self.one_in(6) { self.pick(&[0, i64::MIN]) } else { id },
             }),
         }
     }
 
-    fn watch(&mut self) -> Step {
+    fn watch(&mut self) -> GeneratedAction {
         let stream = self.below(STREAMS);
         if self.watches[stream].len() >= WATCHES_PER_STREAM {
-            return Step::CancelWatch {
+            return GeneratedAction::CancelWatch {
                 stream,
                 watch_id: self.watches[stream].remove(0),
             };
@@ -522,22 +522,22 @@ impl Generator {
             fragment: self.one_in(4),
             progress_notify: self.one_in(4),
         };
-        Step::Watch {
+        GeneratedAction::Watch {
             stream,
             request: etcd::create_watch(request),
         }
     }
 
-    fn cancel_watch(&mut self) -> Step {
+    fn cancel_watch(&mut self) -> GeneratedAction {
         let stream = self.below(STREAMS);
         if self.watches[stream].is_empty() || self.one_in(4) {
-            return Step::NoResponse {
+            return GeneratedAction::NoResponse {
                 stream,
                 request: etcd::cancel_watch(999),
             };
         }
         let index = self.below(self.watches[stream].len());
-        Step::CancelWatch {
+        GeneratedAction::CancelWatch {
             stream,
             watch_id: self.watches[stream].remove(index),
         }
@@ -545,8 +545,8 @@ impl Generator {
 }
 
 /// A call with a request message.
-pub fn call(method: &'static str, request: &impl Message) -> Step {
-    Step::Call {
+pub fn call(method: &'static str, request: &impl Message) -> GeneratedAction {
+    GeneratedAction::Call {
         method,
         request: request.encode_to_vec().into(),
     }
@@ -561,11 +561,11 @@ pub fn nested_txn(depth: usize, innermost: pb::TxnRequest) -> pb::TxnRequest {
 }
 
 /// Formats a step for a failure report.
-pub fn describe(step: &Step) -> String {
+pub fn describe(step: &GeneratedAction) -> String {
     fn decode_to_string<R: Message + Default + std::fmt::Debug>(request: &Bytes) -> String {
         R::decode(request.clone()).map_or_else(|error| format!("{error}: {request:02x?}"), |it| format!("{it:?}"))
     }
-    let Step::Call { method, request } = step else {
+    let GeneratedAction::Call { method, request } = step else {
         return format!("{step:?}");
     };
     let text = match *method {

@@ -115,13 +115,13 @@ fn compare_auth(method: &str, subject: &Reply, reference: &Reply) -> Result<(), 
 }
 
 /// A response that begins with the common header.
-pub trait HasHeader: Message + Default + PartialEq {
+pub trait HasResponseHeader: Message + Default + PartialEq {
     fn header(&mut self) -> &mut Option<pb::ResponseHeader>;
 }
 
 macro_rules! impl_has_header {
     ($($message:ident),*) => {
-        $(impl HasHeader for pb::$message {
+        $(impl HasResponseHeader for pb::$message {
             fn header(&mut self) -> &mut Option<pb::ResponseHeader> {
                 &mut self.header
             }
@@ -166,7 +166,7 @@ impl_has_header!(
 );
 
 /// Decodes a message, rejects non-canonical encodings, and masks the raft term.
-pub fn read<R: HasHeader>(message: &[u8]) -> Result<R, String> {
+pub fn read<R: HasResponseHeader>(message: &[u8]) -> Result<R, String> {
     let mut response = R::decode(message).map_err(|error| format!("failed to decode a response: {error}"))?;
     if response.encode_to_vec() != message {
         return Err("a response is not in the canonical encoding".into());
@@ -177,7 +177,7 @@ pub fn read<R: HasHeader>(message: &[u8]) -> Result<R, String> {
     Ok(response)
 }
 
-fn same<R: HasHeader>(subject: &Reply, reference: &Reply, normalize: impl Fn(&mut R)) -> Result<(), String> {
+fn same<R: HasResponseHeader>(subject: &Reply, reference: &Reply, normalize: impl Fn(&mut R)) -> Result<(), String> {
     if subject.messages.len() != reference.messages.len() {
         return Err("the message counts differ".into());
     }

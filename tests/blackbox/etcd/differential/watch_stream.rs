@@ -24,7 +24,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(30);
 
 /// An item that a watch received, and that the same watch on the other server must receive too.
 #[derive(Clone, Debug, PartialEq)]
-pub enum WatchItem {
+pub enum ReceivedWatchItem {
     /// A put or delete event.
     Event(mvccpb::Event),
     /// Cancellation of the watch, with the compact revision and the reason.
@@ -35,7 +35,7 @@ pub enum WatchItem {
 pub struct WatchStream {
     stream: Stream,
     created: VecDeque<pb::WatchResponse>,
-    seen: BTreeMap<i64, Vec<WatchItem>>,
+    seen: BTreeMap<i64, Vec<ReceivedWatchItem>>,
     positions: BTreeMap<i64, i64>,
     fragments: BTreeMap<i64, bool>,
     progress: i64,
@@ -100,7 +100,7 @@ impl WatchStream {
         while !self
             .seen
             .get(&watch_id)
-            .is_some_and(|seen| matches!(seen.last(), Some(WatchItem::Canceled(..))))
+            .is_some_and(|seen| matches!(seen.last(), Some(ReceivedWatchItem::Canceled(..))))
         {
             self.receive(deadline).await?;
         }
@@ -156,7 +156,7 @@ impl WatchStream {
     }
 
     /// The items that each watch received since the last call.
-    pub fn take_seen(&mut self) -> BTreeMap<i64, Vec<WatchItem>> {
+    pub fn take_seen(&mut self) -> BTreeMap<i64, Vec<ReceivedWatchItem>> {
         std::mem::take(&mut self.seen)
     }
 
@@ -178,7 +178,7 @@ impl WatchStream {
             self.covered_by_progress.remove(&id);
             self.created.push_back(response);
         } else if response.canceled {
-            let seen = WatchItem::Canceled(response.compact_revision, response.cancel_reason);
+            let seen = ReceivedWatchItem::Canceled(response.compact_revision, response.cancel_reason);
             self.seen.entry(id).or_default().push(seen);
             if response.compact_revision != 0 {
                 // The server keeps the id, and reports no progress, until the client cancels too.
@@ -241,7 +241,7 @@ impl WatchStream {
         self.seen
             .entry(id)
             .or_default()
-            .extend(response.events.into_iter().map(WatchItem::Event));
+            .extend(response.events.into_iter().map(ReceivedWatchItem::Event));
         Ok(())
     }
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use super::comparison::prepare;
-use crate::support::cli::{Cli, RINGCTL};
+use crate::support::cli::{CliProgram, RINGCTL};
 use crate::support::server::{Server, tool};
 
 fn stdout(command: &mut Command) -> String {
@@ -40,7 +40,7 @@ fn collect(program: &dyn Fn() -> Command, path: &[&str], entries: &mut BTreeSet<
 #[test]
 fn ringctl_has_all_commands_and_flags_of_etcdctl() {
     let mut expected = BTreeSet::new();
-    collect(&|| Cli::Etcdctl.command(), &[], &mut expected);
+    collect(&|| CliProgram::Etcdctl.command(), &[], &mut expected);
     for entry in [
         "role grant-permission --from-key ",
         "options -w, --write-out string \"simple\")",
@@ -48,7 +48,7 @@ fn ringctl_has_all_commands_and_flags_of_etcdctl() {
         assert!(expected.contains(entry), "{entry} is not in {expected:#?}");
     }
     let mut found = BTreeSet::new();
-    collect(&|| Cli::Ringctl.command(), &[], &mut found);
+    collect(&|| CliProgram::Ringctl.command(), &[], &mut found);
     let missing: Vec<&String> = expected.difference(&found).collect();
     assert!(missing.is_empty(), "{missing:#?}");
     // Under its own name, ringctl must route each of these commands to the same code.

@@ -10,21 +10,21 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::{CommandOutput, TIMEOUT_FLAGS, WATCH_TIMEOUT, mask_after};
-use crate::support::cli::Cli;
+use crate::support::cli::CliProgram;
 use crate::support::server::Server;
 
-pub const CLIS: [Cli; 2] = [Cli::Ringctl, Cli::Etcdctl];
+pub const CLIS: [CliProgram; 2] = [CliProgram::Ringctl, CliProgram::Etcdctl];
 pub const SERVER_FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=4"];
 
 /// A running etcdctl or ringctl process. It is killed on drop.
-pub struct Process {
+pub struct RunningCliProcess {
     child: Child,
     directory: tempfile::TempDir,
 }
 
 /// Builds a command from a line. Words are separated by spaces; `~` stands for a space, `''` for an empty word and `%`
 /// for the byte 0xff. Leading words of the form `NAME=value` are environment variables.
-pub fn command(cli: Cli, endpoint: &str, line: &str) -> Command {
+pub fn command(cli: CliProgram, endpoint: &str, line: &str) -> Command {
     let mut command = cli.command();
     let mut words = line.split(' ').peekable();
     while let Some(variable) = words.next_if(|word| word.starts_with("ETCD")) {
@@ -46,15 +46,15 @@ pub fn command(cli: Cli, endpoint: &str, line: &str) -> Command {
     command
 }
 
-pub fn run(cli: Cli, endpoint: &str, line: &str, input: &str) -> CommandOutput {
-    let mut process = Process::start(command(cli, endpoint, line));
+pub fn run(cli: CliProgram, endpoint: &str, line: &str, input: &str) -> CommandOutput {
+    let mut process = RunningCliProcess::start(command(cli, endpoint, line));
     process.send(input);
     process.finish()
 }
 
 /// Runs a command that must succeed with etcdctl, and returns its output.
 pub fn prepare(server: &Server, line: &str) -> String {
-    let output = run(Cli::Etcdctl, &server.address(), line, "");
+    let output = run(CliProgram::Etcdctl, &server.address(), line, "");
     assert_eq!(output.code, Some(0), "{line}: {output:?}");
     output.out
 }
@@ -67,13 +67,13 @@ pub fn wait_until(description: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-impl Process {
-    pub fn start(mut command: Command) -> Process {
+impl RunningCliProcess {
+    pub fn start(mut command: Command) -> RunningCliProcess {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let file = |name| File::create(directory.path().join(name)).expect("a file");
         command.stdin(Stdio::piped()).stdout(file("out")).stderr(file("error"));
         let child = command.current_dir(&directory).spawn().expect("the client starts");
-        Process { child, directory }
+        RunningCliProcess { child, directory }
     }
 
     pub fn send(&mut self, input: &str) {
@@ -115,7 +115,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for RunningCliProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -1,8 +1,8 @@
 //! Command-line syntax, environment variables, standard input, and the errors and exit codes of all of them.
 
 use super::comparison::{CliComparison, run};
-use crate::support::cli::Cli;
-use crate::support::server::{Server, ports::Port};
+use crate::support::cli::CliProgram;
+use crate::support::server::{Server, ports::ReservedPort};
 
 /// Groups of command lines, separated by ` | `.
 const SYNTAX: &[&str] = &[
@@ -134,14 +134,14 @@ fn standard_input_is_read_alike() {
 #[test]
 fn unreachable_endpoint_errors_match() {
     let mut comparison = CliComparison::start(&[]);
-    let closed = Port::reserve();
+    let closed = ReservedPort::reserve();
     let endpoint = format!("127.0.0.1:{}", closed.number());
     let lines = "put a 1 | lease grant 5 | member list | endpoint status -w table | endpoint status -w json | \
                  endpoint hashkv | endpoint health | endpoint status --cluster | snapshot save f | get a --stream | \
                  get a --user a:b | endpoint health --user a:b -w json | endpoint status --user a:b";
     for line in lines.split(" | ") {
         let line = format!("{line} --command-timeout 50ms --dial-timeout 50ms");
-        let outputs = [Cli::Ringctl, Cli::Etcdctl].map(|cli| run(cli, &endpoint, &line, ""));
+        let outputs = [CliProgram::Ringctl, CliProgram::Etcdctl].map(|cli| run(cli, &endpoint, &line, ""));
         assert_ne!(comparison.compare(&line, outputs).code, Some(0), "{line}");
     }
 }
@@ -150,7 +150,7 @@ fn unreachable_endpoint_errors_match() {
 #[test]
 fn ringctl_compares_leases_and_rejects_unknown_operators() {
     let server = Server::subject(&[]);
-    let ringctl = |line: &str, input: &str| run(Cli::Ringctl, &server.address(), line, input);
+    let ringctl = |line: &str, input: &str| run(CliProgram::Ringctl, &server.address(), line, input);
     let granted = ringctl("lease grant 900", "").out;
     let lease = granted.split(' ').nth(1).expect("a lease ID");
     ringctl(&format!("put a 1 --lease {lease}"), "");

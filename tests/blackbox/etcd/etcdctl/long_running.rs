@@ -3,16 +3,20 @@
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use super::comparison::{CLIS, CliComparison, Process, SERVER_FLAGS, command, prepare, run, wait_until};
+use super::comparison::{CLIS, CliComparison, RunningCliProcess, SERVER_FLAGS, command, prepare, run, wait_until};
 use super::{CommandOutput, mask_after};
-use crate::support::cli::Cli;
+use crate::support::cli::CliProgram;
 use crate::support::server::{Server, tool};
 
 /// Runs a scenario with each client on its own server, and compares the outputs. Lease IDs in keys are masked.
-fn compare(comparison: &mut CliComparison, line: &str, scenario: impl Fn(&mut Process, &Server)) -> CommandOutput {
+fn compare(
+    comparison: &mut CliComparison,
+    line: &str,
+    scenario: impl Fn(&mut RunningCliProcess, &Server),
+) -> CommandOutput {
     let outputs = [0, 1].map(|side| {
         let server = &comparison.servers[side];
-        let mut process = Process::start(command(CLIS[side], &server.address(), line));
+        let mut process = RunningCliProcess::start(command(CLIS[side], &server.address(), line));
         scenario(&mut process, server);
         let output = process.finish();
         CommandOutput {
@@ -73,7 +77,7 @@ fn lock_and_election_lifecycles_match() {
     });
     assert_eq!(expired.error, "Error: session expired\n");
     let holders = (comparison.servers.each_ref())
-        .map(|server| Process::start(command(Cli::Etcdctl, &server.address(), "elect name first")));
+        .map(|server| RunningCliProcess::start(command(CliProgram::Etcdctl, &server.address(), "elect name first")));
     holders.iter().for_each(|holder| holder.wait_for_output("first\n"));
     for line in ["lock name", "elect name second"] {
         let interrupted = compare(&mut comparison, line, |waiter, server| {
@@ -97,12 +101,12 @@ fn keep_alive_renews_until_the_lease_is_revoked() {
     let lease = granted.split(' ').nth(1).expect("a lease ID");
     let renewed = format!("lease {lease} keepalived with TTL(9)\n");
     let line = format!("lease keep-alive {lease}");
-    let processes = CLIS.map(|cli| Process::start(command(cli, &server.address(), &line)));
+    let processes = CLIS.map(|cli| RunningCliProcess::start(command(cli, &server.address(), &line)));
     processes
         .iter()
         .for_each(|process| process.wait_for_output(&renewed.repeat(2)));
     prepare(&server, &format!("lease revoke {lease}"));
-    for output in processes.map(Process::finish) {
+    for output in processes.map(RunningCliProcess::finish) {
         assert_eq!(
             output.out.replace(&renewed, ""),
             format!("lease {lease} expired or revoked.\n")
@@ -121,7 +125,7 @@ fn make_mirror_writes_the_same_history() {
     let mirror = |flags: &str| {
         [0, 1].map(|side| {
             let line = format!("make-mirror {} {flags}", comparison.servers[side].address());
-            Process::start(command(CLIS[side], &source.address(), &line))
+            RunningCliProcess::start(command(CLIS[side], &source.address(), &line))
         })
     };
     let wait =
@@ -129,7 +133,10 @@ fn make_mirror_writes_the_same_history() {
     let renaming = mirror("--prefix in/ --dest-prefix copy/ --max-txn-ops 2");
     wait("copy/", 2);
     let transaction = "\ndel in/a\nput in/c 1\nput in/d 1\nput in/e 1\nput other 1\n\n\n";
-    assert_eq!(run(Cli::Etcdctl, &source.address(), "txn", transaction).code, Some(0));
+    assert_eq!(
+        run(CliProgram::Etcdctl, &source.address(), "txn", transaction).code,
+        Some(0)
+    );
     wait("copy/", 4);
     drop(renaming);
     for (flags, prefix, count) in [("--rev 5", "other", 1), ("--prefix in/ --no-dest-prefix", "e", 1)] {
@@ -139,7 +146,7 @@ fn make_mirror_writes_the_same_history() {
     let [ours, theirs] = (comparison.servers.each_ref()).map(|server| prepare(server, "get '' --prefix -w fields"));
     assert_eq!(ours, theirs);
     prepare(&source, "compaction 5");
-    let [ours, theirs] = mirror("--rev 3").map(Process::finish);
+    let [ours, theirs] = mirror("--rev 3").map(RunningCliProcess::finish);
     assert!(
         ours == theirs && ours.error.contains("compacted"),
         "{ours:?} {theirs:?}"
@@ -193,7 +200,11 @@ fn checks_write_report_and_clean_up() {
     assert!(ours.out.contains("Compacted with revision 10003\n"), "{ours:?}");
 
     // SIGINT ends the one-minute run early. The verdicts depend on the machine's load, so only their form is checked.
-    let perf = Process::start(command(Cli::Ringctl, &server.address(), "check perf --prefix perf/"));
+    let perf = RunningCliProcess::start(command(
+        CliProgram::Ringctl,
+        &server.address(),
+        "check perf --prefix perf/",
+    ));
     wait_until("the load starts", || {
         !prepare(&server, "get perf/ --prefix --limit 1").is_empty()
     });

@@ -4,17 +4,17 @@ use std::process::Command;
 
 use ringd::proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 
-use super::comparison::{CLIS, CliComparison, Process, SERVER_FLAGS, prepare, run};
-use crate::support::certificates::{Authority, TlsFiles, as_args};
-use crate::support::cli::{Cli, RINGCTL};
+use super::comparison::{CLIS, CliComparison, RunningCliProcess, SERVER_FLAGS, prepare, run};
+use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
+use crate::support::cli::{CliProgram, RINGCTL};
 use crate::support::server::Server;
 use crate::support::{block_on, etcd, grpc::Channel};
 
 #[test]
 fn tls_flags_match() {
-    let authority = Authority::new("ca");
+    let authority = CertificateAuthority::new("ca");
     let files = TlsFiles::of(&authority, &authority.certify("member"));
-    files.write("other.crt", Authority::new("other").pem());
+    files.write("other.crt", CertificateAuthority::new("other").pem());
     let mut comparison = CliComparison::start(&as_args(&files.for_clients()));
     let path = |name: &str| files.path(name).display().to_string();
     let identity = format!("--cert {} --key {}", path("server.crt"), path("server.key"));
@@ -82,7 +82,7 @@ fn password_is_not_echoed_on_a_terminal() {
         &line,
         "/dev/null",
     ]);
-    let mut terminal = Process::start(script);
+    let mut terminal = RunningCliProcess::start(script);
     for prompt in ["Password of ann: ", "confirmation: "] {
         terminal.wait_for_output(prompt);
         terminal.send("hidden\n");
@@ -123,7 +123,7 @@ fn given_token_authenticates_and_debug_hides_secrets() {
         &format!("--auth-jwt-token {token}"),
     ] {
         let output = run(
-            Cli::Ringctl,
+            CliProgram::Ringctl,
             &server.address(),
             &format!("user list --debug {flags}"),
             "",

@@ -7,11 +7,11 @@ use ringd::proto::v3electionpb::{
 };
 use ringd::proto::v3lockpb::{LockRequest, UnlockRequest};
 
-use super::{CallRecorder, call};
+use super::{RpcTranscriptRecorder, call};
 use crate::support::etcd;
 
 /// Sends lock and election calls, with and without a valid lease.
-pub async fn locks_and_elections(recorder: &mut CallRecorder, member: usize) {
+pub async fn locks_and_elections(recorder: &mut RpcTranscriptRecorder, member: usize) {
     let lease = 200 + member as i64;
     let name = Bytes::from("name");
     let lock = |lease| {

@@ -4,8 +4,8 @@ use prost::Message;
 use ringd::proto::etcdserverpb as pb;
 
 use super::client::{
-    Action, Case, case, data, expect_same, open, open_on, perform_on_both, plus, read, silent, silent_after_end, valid,
-    with,
+    ClientScriptStep, WireTestScript, case, data, expect_same, open, open_on, perform_on_both, plus, read, silent,
+    silent_after_end, valid, with,
 };
 use crate::support::{etcd, frames, grpc};
 
@@ -43,7 +43,7 @@ const TRAILING: [(&str, &[u8]); 6] = [
     ("an empty message", &[0, 0, 0, 0, 0]),
 ];
 
-fn sent(name: String, path: &str, body: Vec<u8>, end: bool) -> Case {
+fn sent(name: String, path: &str, body: Vec<u8>, end: bool) -> WireTestScript {
     let actions = vec![open(valid(path)), data(body, end)];
     if end && path != etcd::WATCH {
         case(name, actions)
@@ -121,7 +121,7 @@ fn unusual_frame_orders() {
     let late = vec![
         open(valid(etcd::PUT)),
         data(put.clone(), false),
-        Action::AwaitResponse(1),
+        ClientScriptStep::AwaitResponse(1),
         data(put.clone(), false),
     ];
     let not_grpc = with(valid(etcd::RANGE), "content-type", "x/y");
@@ -162,14 +162,14 @@ fn unusual_frame_orders() {
 }
 
 /// Calls that are reset, each followed by another call on the same connection.
-fn resets() -> Vec<Case> {
+fn resets() -> Vec<WireTestScript> {
     let mut cases = Vec::new();
     for path in [etcd::RANGE, etcd::RANGE_STREAM, etcd::WATCH, etcd::LEASE_KEEP_ALIVE] {
-        let cancel = || Action::Bytes(frames::frame(frames::RST_STREAM, 0, 1, &[0, 0, 0, 8]));
+        let cancel = || ClientScriptStep::Bytes(frames::frame(frames::RST_STREAM, 0, 1, &[0, 0, 0, 8]));
         let another = || {
             [
                 open_on(3, valid(etcd::RANGE), false),
-                Action::Data {
+                ClientScriptStep::Data {
                     stream: 3,
                     bytes: read(),
                     end: true,

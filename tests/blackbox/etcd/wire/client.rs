@@ -22,7 +22,7 @@ const LONG_SILENCE: Duration = Duration::from_secs(10);
 
 /// One step of a client's script.
 #[derive(Clone)]
-pub enum Action {
+pub enum ClientScriptStep {
     Headers {
         stream: u32,
         fields: Vec<(Vec<u8>, Vec<u8>)>,
@@ -40,7 +40,7 @@ pub enum Action {
 
 /// When the client stops reading.
 #[derive(Clone, Copy, PartialEq)]
-pub enum StopCondition {
+pub enum ReadStopCondition {
     /// Stop reading when the last opened stream ends.
     End,
     /// Stop reading after the silence period (`SILENCE`).
@@ -50,36 +50,36 @@ pub enum StopCondition {
 }
 
 /// A named script, and when to stop reading.
-pub struct Case {
+pub struct WireTestScript {
     name: String,
-    actions: Vec<Action>,
-    until: StopCondition,
+    actions: Vec<ClientScriptStep>,
+    until: ReadStopCondition,
 }
 
 /// A test case that reads frames until its last call ends.
-pub fn case(name: impl Into<String>, actions: Vec<Action>) -> Case {
-    Case {
+pub fn case(name: impl Into<String>, actions: Vec<ClientScriptStep>) -> WireTestScript {
+    WireTestScript {
         name: name.into(),
         actions,
-        until: StopCondition::End,
+        until: ReadStopCondition::End,
     }
 }
 
 /// A test case that reads frames for the silence period (`SILENCE`).
-pub fn silent(name: impl Into<String>, actions: Vec<Action>) -> Case {
-    Case {
+pub fn silent(name: impl Into<String>, actions: Vec<ClientScriptStep>) -> WireTestScript {
+    WireTestScript {
         name: name.into(),
         actions,
-        until: StopCondition::Silence,
+        until: ReadStopCondition::Silence,
     }
 }
 
 /// A test case that reads frames until its last call ends, and then for the silence period (`SILENCE`).
-pub fn silent_after_end(name: impl Into<String>, actions: Vec<Action>) -> Case {
-    Case {
+pub fn silent_after_end(name: impl Into<String>, actions: Vec<ClientScriptStep>) -> WireTestScript {
+    WireTestScript {
         name: name.into(),
         actions,
-        until: StopCondition::SilenceAfterEnd,
+        until: ReadStopCondition::SilenceAfterEnd,
     }
 }
 
@@ -121,22 +121,22 @@ pub fn plus(mut fields: Fields, name: &'static str, value: impl Into<Vec<u8>>) -
 }
 
 /// Starts a call on `stream`.
-pub fn open_on(stream: u32, fields: Fields, end: bool) -> Action {
+pub fn open_on(stream: u32, fields: Fields, end: bool) -> ClientScriptStep {
     let fields = fields
         .into_iter()
         .map(|(name, value)| (name.as_bytes().to_vec(), value))
         .collect();
-    Action::Headers { stream, fields, end }
+    ClientScriptStep::Headers { stream, fields, end }
 }
 
 /// Starts a call on stream 1.
-pub fn open(fields: Fields) -> Action {
+pub fn open(fields: Fields) -> ClientScriptStep {
     open_on(1, fields, false)
 }
 
 /// A DATA frame on stream 1.
-pub fn data(bytes: impl Into<Vec<u8>>, end: bool) -> Action {
-    Action::Data {
+pub fn data(bytes: impl Into<Vec<u8>>, end: bool) -> ClientScriptStep {
+    ClientScriptStep::Data {
         stream: 1,
         bytes: bytes.into(),
         end,
@@ -160,12 +160,12 @@ fn describe_data(payload: &[u8]) -> String {
 }
 
 /// A valid Range request with the given header list.
-pub fn read_with(name: impl Into<String>, fields: Fields) -> Case {
+pub fn read_with(name: impl Into<String>, fields: Fields) -> WireTestScript {
     case(name, vec![open(fields), data(read(), true)])
 }
 
 /// Runs a case and returns one line per observed event.
-fn perform(server: &Server, case: &Case, silence: Duration) -> Vec<String> {
+fn perform(server: &Server, case: &WireTestScript, silence: Duration) -> Vec<String> {
     let mut listener = FrameRecorder {
         raw: RawConnection::connect(&server.address()).expect("a connection"),
         seen: Vec::new(),
@@ -175,15 +175,15 @@ fn perform(server: &Server, case: &Case, silence: Duration) -> Vec<String> {
         let raw = &mut listener.raw;
         // A write error means that the server closed the connection, which the reads below record.
         let _ = match action {
-            Action::Headers { stream, fields, end } => {
+            ClientScriptStep::Headers { stream, fields, end } => {
                 last_stream = *stream;
                 let fields: Vec<(&[u8], &[u8])> = fields.iter().map(|(name, value)| (&name[..], &value[..])).collect();
                 raw.headers(*stream, &fields, *end)
             }
-            Action::Data { stream, bytes, end } => raw.data(*stream, bytes, *end),
-            Action::Bytes(bytes) => raw.send(bytes),
-            Action::AwaitResponse(stream) => {
-                listener.listen(StopCondition::SilenceAfterEnd, silence, *stream);
+            ClientScriptStep::Data { stream, bytes, end } => raw.data(*stream, bytes, *end),
+            ClientScriptStep::Bytes(bytes) => raw.send(bytes),
+            ClientScriptStep::AwaitResponse(stream) => {
+                listener.listen(ReadStopCondition::SilenceAfterEnd, silence, *stream);
                 Ok(())
             }
         };
@@ -199,14 +199,16 @@ struct FrameRecorder {
 }
 
 impl FrameRecorder {
-    fn listen(&mut self, until: StopCondition, silence: Duration, stream: u32) {
+    fn listen(&mut self, until: ReadStopCondition, silence: Duration, stream: u32) {
         let in_silence = |listener: &mut Self| listener.until_end(Instant::now() + silence, None);
         match until {
-            StopCondition::Silence => drop(in_silence(self)),
-            StopCondition::End | StopCondition::SilenceAfterEnd => {
+            ReadStopCondition::Silence => drop(in_silence(self)),
+            ReadStopCondition::End | ReadStopCondition::SilenceAfterEnd => {
                 match self.until_end(Instant::now() + RESPONSE_TIMEOUT, Some(stream)) {
                     ReadStopReason::TimedOut => self.seen.push("timed out before the call ended".into()),
-                    ReadStopReason::StreamEnded if until == StopCondition::SilenceAfterEnd => drop(in_silence(self)),
+                    ReadStopReason::StreamEnded if until == ReadStopCondition::SilenceAfterEnd => {
+                        drop(in_silence(self))
+                    }
                     ReadStopReason::StreamEnded | ReadStopReason::ConnectionClosed => {}
                 }
             }
@@ -289,13 +291,13 @@ fn normalize_spaces((_, value): &mut (String, String)) {
 }
 
 /// Runs every case on both servers. Returns its name, and the events of the server under test and of etcd.
-pub fn perform_on_both(arguments: &[&str], cases: Vec<Case>) -> Vec<(String, Vec<String>, Vec<String>)> {
+pub fn perform_on_both(arguments: &[&str], cases: Vec<WireTestScript>) -> Vec<(String, Vec<String>, Vec<String>)> {
     let subject = Server::subject(arguments);
     let reference = Server::reference(arguments);
-    let both = |case: Case| {
+    let both = |case: WireTestScript| {
         let both = |silence| (perform(&subject, &case, silence), perform(&reference, &case, silence));
         let (mut ours, mut theirs) = both(SILENCE);
-        if ours != theirs && case.until == StopCondition::Silence {
+        if ours != theirs && case.until == ReadStopCondition::Silence {
             (ours, theirs) = both(LONG_SILENCE);
         }
         (case.name, ours, theirs)
@@ -304,7 +306,7 @@ pub fn perform_on_both(arguments: &[&str], cases: Vec<Case>) -> Vec<(String, Vec
 }
 
 /// Runs every case on both servers and reports all differences at once.
-pub fn expect_same(arguments: &[&str], cases: Vec<Case>) {
+pub fn expect_same(arguments: &[&str], cases: Vec<WireTestScript>) {
     let mut differences = String::new();
     for (name, ours, theirs) in perform_on_both(arguments, cases) {
         if ours != theirs {

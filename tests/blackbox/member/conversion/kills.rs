@@ -10,7 +10,7 @@ use crate::support::exited::ProcessOutput;
 use crate::support::server::{Program, Server};
 use crate::support::{number_from_environment, skipped};
 use rand::{Rng, SeedableRng};
-use ringd::conversion::{Directories, ImportExportRecovery, imported_from, recover};
+use ringd::conversion::{ImportExportRecovery, SnapAndWalDirs, imported_from, recover};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
@@ -65,7 +65,7 @@ fn kill_when(mut command: Command, mut is_time: impl FnMut() -> bool) -> io::Res
 /// Starts an import or export, whichever the directory needs, and kills it after this many changes to file names.
 fn kill_conversion(
     server: &Server,
-    directories: &Directories,
+    directories: &SnapAndWalDirs,
     changes: usize,
     random: &mut impl Rng,
 ) -> io::Result<bool> {
@@ -102,7 +102,7 @@ fn killed_conversions_leave_a_directory_that_starts_with_every_write() {
         Program::Reference,
         &["--heartbeat-interval=10", "--election-timeout=100"],
     );
-    let directories = Directories::new(&server.data_directory(), &member_path(&server, "wal"));
+    let directories = SnapAndWalDirs::new(&server.data_directory(), &member_path(&server, "wal"));
     let (mut keys, mut states) = (20, BTreeMap::new());
     while states.values().sum::<u64>() < kills {
         match kill_conversion(&server, &directories, random.random_range(1..CHANGES_MAX), random) {
@@ -161,13 +161,13 @@ fn stored_plan_and_import_record_are_read() {
         fs::copy(samples.join(name), snap.join("converting").join(name)).expect("a sample");
     }
     fs::write(snap.join("db"), "ringd data directory\n").expect("a guard");
-    let wrong = recover(&Directories::new(data.path(), &wal)).expect_err("the WAL directory is missing");
+    let wrong = recover(&SnapAndWalDirs::new(data.path(), &wal)).expect_err("the WAL directory is missing");
     assert!(wrong.to_string().contains("/var/lib/etcd/member/wal"), "{wrong}");
     fs::create_dir_all(wal.join("converting")).expect("a directory");
     fs::write(wal.join(FIRST_SEGMENT), "old").expect("a segment");
     fs::write(wal.join("converting").join(FIRST_SEGMENT), "new").expect("a segment");
     assert_eq!(
-        recover(&Directories::new(data.path(), &wal)).ok(),
+        recover(&SnapAndWalDirs::new(data.path(), &wal)).ok(),
         Some(ImportExportRecovery::Completed)
     );
     let read = |directory: &Path| fs::read_to_string(directory.join(FIRST_SEGMENT)).expect("a segment");

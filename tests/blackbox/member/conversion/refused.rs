@@ -5,10 +5,10 @@ use crate::data_directory::contents;
 use crate::ringctl::text;
 use crate::support::conversion::{copy_over, ringctl};
 use crate::support::exited::ProcessOutput;
-use crate::support::mount::Mount;
+use crate::support::mount::MountedFileSystem;
 use crate::support::server::{InitialCluster, Program, Server, tool};
 use crate::support::{http, incompressible};
-use ringd::conversion::{self, ConfiguredMember, ConversionError, Directories, ImportOptions};
+use ringd::conversion::{self, ConfiguredMember, ConversionError, EtcdImportOptions, SnapAndWalDirs};
 use ringd::pages::CompressionOptions;
 use std::ffi::OsStr;
 use std::fs;
@@ -154,8 +154,8 @@ fn running_servers_keep_their_directory() {
 #[test]
 fn import_gives_way_when_it_is_stopped_or_etcd_runs_meanwhile() {
     let mut server = killed_etcd(Program::Reference, &[]);
-    let directories = Directories::new(&server.data_directory(), &member_path(&server, "wal"));
-    let options = ImportOptions {
+    let directories = SnapAndWalDirs::new(&server.data_directory(), &member_path(&server, "wal"));
+    let options = EtcdImportOptions {
         compression: CompressionOptions::enabled(true),
         lock_timeout: Duration::ZERO,
         member: None,
@@ -183,7 +183,9 @@ fn import_gives_way_when_it_is_stopped_or_etcd_runs_meanwhile() {
 
 #[test]
 fn too_little_disk_space_is_refused_before_anything_is_written() {
-    let Some(mount) = Mount::tmpfs(500_000_000) else { return };
+    let Some(mount) = MountedFileSystem::tmpfs(500_000_000) else {
+        return;
+    };
     let mut server = Server::start_in(&mount.path(), Program::Reference, &[]);
     put_keys(&server, 0..5, 100);
     server.stop();
@@ -236,7 +238,7 @@ fn wal_of_another_member_is_refused() {
 
     // The import must accept a data directory whose stored member name differs from the configured one.
     let peer_urls = [own.peer_url()];
-    let options = ImportOptions {
+    let options = EtcdImportOptions {
         compression: CompressionOptions::enabled(true),
         lock_timeout: Duration::ZERO,
         member: Some(ConfiguredMember {
@@ -244,7 +246,7 @@ fn wal_of_another_member_is_refused() {
             peer_urls: &peer_urls,
         }),
     };
-    let directories = Directories::new(&own.data_directory(), &member_path(&own, "wal"));
+    let directories = SnapAndWalDirs::new(&own.data_directory(), &member_path(&own, "wal"));
     conversion::import(&directories, options, &mut |_, _| ControlFlow::Continue(())).expect("an import");
 }
 

@@ -4,7 +4,7 @@ use super::{FIRST_SEGMENT, count_keys, killed_etcd, member_path, put_keys, resta
 use crate::data_directory::contents;
 use crate::ringctl::{save, text};
 use crate::support::conversion::{
-    LAZY_COMMITS, RootSession, copy_over, describe, expect_keys, expect_same, export, kill_under_load, populate,
+    LAZY_COMMITS, RootUserConnection, copy_over, describe, expect_keys, expect_same, export, kill_under_load, populate,
     ringctl, version_of,
 };
 use crate::support::exited::ProcessOutput;
@@ -54,7 +54,7 @@ fn check_round_trip(program: Program) {
     assert_eq!(origin.expect("a version").short(), version_of(program));
 
     keys.extend(block_on(async {
-        RootSession::open(&server)
+        RootUserConnection::open(&server)
             .await
             .set_alarm(AlarmAction::Deactivate)
             .await;

@@ -4,7 +4,7 @@ use super::{enable_auth, eventually, metric, printed, row, run};
 use crate::support::exited::ProcessOutput;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::users::Client;
+use crate::support::users::AuthTokenClient;
 use crate::support::{block_on, etcd, http};
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 use ringd::proto::{v3electionpb as election, v3lockpb as lock};
@@ -110,7 +110,7 @@ fn gateway_locks_and_elections_are_recorded() {
         let pb::AuthenticateResponse { token, .. } = login.expect("a login");
         // The key is "/ann/j".
         post(&server, "kv/put", &token, r#"{"key": "L2Fubi9q", "value": "c2VjcmV0"}"#);
-        let (ann, lease) = (Client::with(&token), 0x1f);
+        let (ann, lease) = (AuthTokenClient::with(&token), 0x1f);
         let grant = pb::LeaseGrantRequest { id: lease, ttl: 600 };
         let _: pb::LeaseGrantResponse = ann.call(&channel, etcd::LEASE_GRANT, &grant).await.expect("a lease");
         let request = lock::LockRequest {

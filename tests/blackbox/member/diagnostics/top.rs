@@ -4,7 +4,7 @@ use super::{RINGCTL, command, enable_auth, eventually, json, metric, printed, ro
 use crate::support::cluster::Cluster;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server, bound_to_this_thread};
-use crate::support::users::Client;
+use crate::support::users::AuthTokenClient;
 use crate::support::{block_on, etcd};
 use futures::future::join_all;
 use ringd::limits::diagnostics::{LOAD_MEASUREMENTS_MAX, LOAD_ROWS_MAX, METRICS_PREFIXES_MAX};
@@ -46,7 +46,9 @@ fn calls_of_all_cores_are_attributed_to_prefix_method_and_user() {
     let report = block_on(async {
         let connect = async || Channel::connect(&server.address()).await.expect("a connection");
         let (first, second) = (connect().await, connect().await);
-        let ann = Client::login(&first, "ann", "ann-secret").await.expect("a login");
+        let ann = AuthTokenClient::login(&first, "ann", "ann-secret")
+            .await
+            .expect("a login");
         let work = async || {
             let put = etcd::put("/ann/\x1b/k", [b'v'; 1000]);
             let _: pb::PutResponse = ann.call(&first, etcd::PUT, &put).await.expect("a put");

@@ -1,7 +1,7 @@
 //! The progress of long operations, which is shown only on a terminal.
 
 use super::{backup, command, printed, text};
-use crate::support::pass_through::PassThrough;
+use crate::support::pass_through::PassThroughFuseMount;
 use crate::support::server::Program;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -26,7 +26,9 @@ fn terminal_output(arguments: &[&str]) -> String {
 
 #[test]
 fn progress_bar_is_shown_only_for_long_work_on_a_terminal() {
-    let Some(files) = PassThrough::mount() else { return };
+    let Some(files) = PassThroughFuseMount::mount() else {
+        return;
+    };
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (backup, _) = backup(Program::Ringd, directory.path());
     let data = |name| files.path().join(name);

@@ -15,12 +15,12 @@ use socket2::{Domain, Socket, Type};
 use crate::support::block_on;
 
 /// A collector that stores the spans it receives. Until it listens, connections are refused.
-pub struct Collector {
+pub struct MockTraceCollector {
     socket: Socket,
     received: Arc<Mutex<Vec<ResourceSpans>>>,
 }
 
-impl Collector {
+impl MockTraceCollector {
     /// Binds a port without listening yet.
     pub fn unreachable() -> Self {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");

@@ -1,11 +1,11 @@
 //! Checks each automatic membership change and leadership transfer against the messages that members really sent and
 //! received, without using the leader's own observations.
 
-use super::roles::{MAX_LAG, MemberFlagsPlan, STABLE_TIME};
+use super::roles::{AutoMembershipFlagPlan, MAX_LAG, STABLE_TIME};
 use raft::eraftpb::{Message, MessageType};
 use ringd::config::membership::LearnerRole;
 use ringd::consensus::node::quorum;
-use ringd::log_core::AutopilotAction;
+use ringd::log_core::AutoMembershipAction;
 use ringd::state::members::Members;
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 const ELECTION_US: u64 = 1_120_000;
 
 /// A leader at the moment of an automatic membership change or leadership transfer.
-pub struct ActingLeader<'a> {
+pub struct LeaderAtMemberChange<'a> {
     pub id: u64,
     pub term: u64,
     /// The reading of the leader's clock, in microseconds.
@@ -23,7 +23,7 @@ pub struct ActingLeader<'a> {
 
 /// The message history that automatic membership changes and leadership transfers are checked against.
 #[derive(Default)]
-pub struct AutopilotAudit {
+pub struct AutoMembershipChecker {
     /// The simulation's true (drift-free) time at which the last raft response was sent, by (sender, receiver).
     sent_us: BTreeMap<(u64, u64), u64>,
     /// By (sender, receiver, term), the receiver's clock reading when the last raft response arrived.
@@ -45,7 +45,7 @@ fn ensure(holds: bool, violation: &str) -> Result<(), String> {
     holds.then_some(()).ok_or_else(|| violation.to_string())
 }
 
-impl AutopilotAudit {
+impl AutoMembershipChecker {
     pub fn on_send(&mut self, message: &Message, now_us: u64) {
         if is_response(message) {
             self.sent_us.insert((message.from, message.to), now_us);
@@ -64,7 +64,7 @@ impl AutopilotAudit {
     }
 
     /// Records a loop iteration of a member that considers itself the leader.
-    pub fn on_leader_turn(&mut self, leader: &ActingLeader<'_>, applied: u64, now_us: u64) {
+    pub fn on_leader_turn(&mut self, leader: &LeaderAtMemberChange<'_>, applied: u64, now_us: u64) {
         self.elected_us.entry(leader.term).or_insert(leader.clock_us);
         if self.applied.last_key_value().is_none_or(|(_, last)| *last < applied) {
             self.applied.insert(now_us, applied);
@@ -74,9 +74,9 @@ impl AutopilotAudit {
     /// Fails if `leader` must not make this automatic membership change or leadership transfer now.
     pub fn check(
         &self,
-        action: AutopilotAction,
-        leader: &ActingLeader<'_>,
-        roles: &MemberFlagsPlan,
+        action: AutoMembershipAction,
+        leader: &LeaderAtMemberChange<'_>,
+        roles: &AutoMembershipFlagPlan,
         now_us: u64,
     ) -> Result<(), String> {
         let voters: Vec<u64> = leader.members.voters().map(|voter| voter.id).collect();
@@ -92,14 +92,14 @@ impl AutopilotAudit {
         let required = self.applied.range(..=long_ago_us).next_back();
         let acknowledged = self.acknowledged.get(&action.subject());
         let lags = match action {
-            AutopilotAction::PromoteLearner { .. } => "the learner lags",
+            AutoMembershipAction::PromoteLearner { .. } => "the learner lags",
             _ => "the member lags",
         };
         ensure(acknowledged >= required.map(|(_, index)| index), lags)?;
 
         let led_us = leader.clock_us - self.elected_us[&leader.term];
         let is_settled =
-            led_us >= STABLE_TIME.as_micros() as u64 || matches!(action, AutopilotAction::PromoteStandby { .. });
+            led_us >= STABLE_TIME.as_micros() as u64 || matches!(action, AutoMembershipAction::PromoteStandby { .. });
         ensure(is_settled, "the leader has not watched the member for the stable time")?;
 
         let silent_us = |id: u64| {
@@ -108,7 +108,7 @@ impl AutopilotAudit {
         };
         if matches!(
             action,
-            AutopilotAction::PromoteLearner { .. } | AutopilotAction::PromoteStandby { .. }
+            AutoMembershipAction::PromoteLearner { .. } | AutoMembershipAction::PromoteStandby { .. }
         ) {
             // Allow two election timeouts of silence: a voter's response may wait in the inbox of a paused leader.
             let is_up = |id: &u64| *id == leader.id || silent_us(*id) <= 2 * ELECTION_US;
@@ -118,22 +118,22 @@ impl AutopilotAudit {
         let (own, subject) = (roles.flags(leader.id), roles.flags(action.subject()));
         let is_standby = subject.learner_role == Some(LearnerRole::Standby);
         match action {
-            AutopilotAction::PromoteLearner { .. } => {
+            AutoMembershipAction::PromoteLearner { .. } => {
                 ensure(own.promotes_learners, "the leader lacks the flag")?;
                 ensure(subject.learner_role.is_none(), "the learner has a role")
             }
-            AutopilotAction::RemoveVoter { voter, .. } => {
+            AutoMembershipAction::RemoveVoter { voter, .. } => {
                 ensure(is_standby, "the member is not a standby")?;
                 let is_first = leader.members.iter().all(|member| member.replaces.is_none());
                 ensure(is_first, "another replacement is in progress")?;
                 let is_due = silent_us(voter) >= subject.standby_delay.as_micros() as u64;
                 ensure(is_due, "the voter has responded within the standby's delay")
             }
-            AutopilotAction::PromoteStandby { voter, .. } => {
+            AutoMembershipAction::PromoteStandby { voter, .. } => {
                 ensure(is_standby, "the member is not a standby")?;
                 ensure(leader.members.is_removed(voter), "the voter was not removed first")
             }
-            AutopilotAction::TransferLeadership { .. } => ensure(
+            AutoMembershipAction::TransferLeadership { .. } => ensure(
                 subject.leader_priority > own.leader_priority,
                 "the priority is not higher",
             ),

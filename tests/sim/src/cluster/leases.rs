@@ -27,7 +27,7 @@ struct Lease {
 
 /// A lease revocation proposed by a member.
 #[derive(Debug)]
-struct ProposedExpiry {
+struct ProposedLeaseRevocation {
     proposed: Clocks,
     ttl_s: i64,
     /// The sequence number of the expired lease's grant.
@@ -36,9 +36,9 @@ struct ProposedExpiry {
 
 /// The grant, renewal and revocation times of all leases.
 #[derive(Debug, Default)]
-pub struct LeaseTimes {
+pub struct LeaseLifecycleTimes {
     leases: BTreeMap<i64, Lease>,
-    expiries: BTreeMap<i64, ProposedExpiry>,
+    expiries: BTreeMap<i64, ProposedLeaseRevocation>,
     grants: u64,
     /// When members proposed lease revocations, by request ID.
     proposed: BTreeMap<u64, Clocks>,
@@ -46,7 +46,7 @@ pub struct LeaseTimes {
     pub renewed: u64,
 }
 
-impl LeaseTimes {
+impl LeaseLifecycleTimes {
     /// Records a lease grant that was requested at `requested`.
     pub fn granted(&mut self, id: i64, ttl_s: i64, requested: Clocks) {
         self.grants += 1;
@@ -111,7 +111,7 @@ impl LeaseTimes {
                 lease.ttl_s, lease.since
             ));
         }
-        let expiry = ProposedExpiry {
+        let expiry = ProposedLeaseRevocation {
             proposed,
             ttl_s: lease.ttl_s,
             grant: lease.grant,
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn expiry_before_the_ttl_on_every_clock_is_detected() {
-        let mut times = LeaseTimes::default();
+        let mut times = LeaseLifecycleTimes::default();
         times.granted(5, 10, clocks(0));
         times.renewed(5, 1, &clocks(4)).unwrap();
         times.proposed(77, clocks(13));

@@ -4,7 +4,7 @@
 //! entry at that index. The recorded requests run through the model, which yields their expected responses.
 
 use super::alarms::index_growth_max;
-use crate::model::{Model, Op, Response};
+use crate::model::{ExpectedResponse, Op, ReferenceKvStore};
 use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::Entry;
@@ -42,12 +42,12 @@ pub struct AppliedLog {
     entries: Vec<AppliedEntry>,
     /// Client requests by ID.
     requests: BTreeMap<u64, Op>,
-    answers: BTreeMap<u64, Response>,
+    answers: BTreeMap<u64, ExpectedResponse>,
     /// The IDs of the requests that a NOSPACE alarm rejects.
     over_quota: BTreeSet<u64>,
     /// Newly applied alarm requests, with their IDs.
     alarm_requests: Vec<(u64, AlarmRequest)>,
-    model: Model,
+    model: ReferenceKvStore,
 }
 
 /// The id in a request's header.
@@ -62,7 +62,7 @@ impl AppliedLog {
     }
 
     /// The model state after the last applied entry.
-    pub fn model(&self) -> &Model {
+    pub fn model(&self) -> &ReferenceKvStore {
         &self.model
     }
 
@@ -72,7 +72,7 @@ impl AppliedLog {
     }
 
     /// A request's expected response; `None` until some member has applied it.
-    pub fn answer(&self, id: u64) -> Option<&Response> {
+    pub fn answer(&self, id: u64) -> Option<&ExpectedResponse> {
         self.answers.get(&id)
     }
 

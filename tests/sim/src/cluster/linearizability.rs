@@ -5,7 +5,7 @@
 //! keys live in that state. The final history is itself an observation that every order must agree with. A request with
 //! an unknown outcome may have taken effect at any time after its invocation, or never.
 
-use crate::model::{Condition, Model, Op, Put, Record};
+use crate::model::{ModelKeyVersion, Op, Put, ReferenceKvStore, TxnCompareCondition};
 use std::collections::HashSet;
 
 /// The search fails after this many steps.
@@ -44,7 +44,7 @@ pub enum OperationOutput {
 
 /// One operation in the history. Times are sequence numbers of a global event order.
 #[derive(Clone, Debug)]
-pub struct Operation {
+pub struct RecordedOperation {
     pub input: OperationInput,
     /// The time of invocation.
     pub called: u64,
@@ -53,13 +53,13 @@ pub struct Operation {
 }
 
 /// Checks that the history of `operations` is linearizable.
-pub fn check(operations: &[Operation], model: &Model) -> Result<(), String> {
+pub fn check(operations: &[RecordedOperation], model: &ReferenceKvStore) -> Result<(), String> {
     LinearizationSearch::new(operations, model).run()
 }
 
 /// A node in the doubly linked list of calls and returns. Unlinked nodes keep their links for backtracking.
 #[derive(Clone, Copy)]
-struct HistoryEvent {
+struct CallOrReturnEvent {
     operation: usize,
     is_call: bool,
     previous: usize,
@@ -67,10 +67,10 @@ struct HistoryEvent {
 }
 
 struct LinearizationSearch<'a> {
-    operations: &'a [Operation],
-    model: &'a Model,
+    operations: &'a [RecordedOperation],
+    model: &'a ReferenceKvStore,
     /// The linked list of calls and returns. The first and last elements are sentinels.
-    events: Vec<HistoryEvent>,
+    events: Vec<CallOrReturnEvent>,
     /// For each operation, the indexes of its call and return events.
     positions: Vec<(usize, Option<usize>)>,
     /// A bitset of the linearized operations.
@@ -84,7 +84,7 @@ struct LinearizationSearch<'a> {
 }
 
 impl<'a> LinearizationSearch<'a> {
-    fn new(operations: &'a [Operation], model: &'a Model) -> LinearizationSearch<'a> {
+    fn new(operations: &'a [RecordedOperation], model: &'a ReferenceKvStore) -> LinearizationSearch<'a> {
         let mut moments = Vec::new();
         for (number, operation) in operations.iter().enumerate() {
             moments.push((operation.called, number, true));
@@ -93,7 +93,7 @@ impl<'a> LinearizationSearch<'a> {
         moments.sort_unstable();
         let end = (u64::MAX, usize::MAX, false);
         let events = [end].into_iter().chain(moments).chain([end]).enumerate();
-        let events = events.map(|(position, (_, operation, is_call))| HistoryEvent {
+        let events = events.map(|(position, (_, operation, is_call))| CallOrReturnEvent {
             operation,
             is_call,
             previous: position.saturating_sub(1),
@@ -181,7 +181,7 @@ impl<'a> LinearizationSearch<'a> {
         self.revision = revision;
         let (call, returned) = self.positions[operation];
         for position in [Some(call), returned].into_iter().flatten() {
-            let HistoryEvent { previous, next, .. } = self.events[position];
+            let CallOrReturnEvent { previous, next, .. } = self.events[position];
             self.events[previous].next = next;
             self.events[next].previous = previous;
         }
@@ -193,7 +193,7 @@ impl<'a> LinearizationSearch<'a> {
         self.revision = revision;
         let (call, returned) = self.positions[operation];
         for position in [returned, Some(call)].into_iter().flatten() {
-            let HistoryEvent { previous, next, .. } = self.events[position];
+            let CallOrReturnEvent { previous, next, .. } = self.events[position];
             self.events[previous].next = position;
             self.events[next].previous = position;
         }
@@ -201,7 +201,7 @@ impl<'a> LinearizationSearch<'a> {
 
     /// The store's revision after an operation, if the operation can be linearized next.
     fn fits(&self, operation: usize) -> Option<i64> {
-        let Operation { input, returned, .. } = &self.operations[operation];
+        let RecordedOperation { input, returned, .. } = &self.operations[operation];
         match (input, returned.as_ref().map(|(_, output)| output)) {
             (OperationInput::Read { key, end }, Some(OperationOutput::Found { revision, rows })) => {
                 (*revision == self.revision && *rows == self.alive(key, end.as_deref())).then_some(self.revision)
@@ -243,9 +243,9 @@ impl<'a> LinearizationSearch<'a> {
 
     /// A request's writes in the current state, and its result: the number of deleted keys, or 1 for a transaction
     /// whose condition holds.
-    fn effect<'o>(&self, op: &'o Op) -> (Vec<WriteEffect<'o>>, i64) {
+    fn effect<'o>(&self, op: &'o Op) -> (Vec<ExpectedKeyWrite<'o>>, i64) {
         match op {
-            Op::Put(put) => (vec![WriteEffect::Put(put)], 0),
+            Op::Put(put) => (vec![ExpectedKeyWrite::Put(put)], 0),
             Op::Delete { key, end } => {
                 let deletions = self.deletions(key, end.as_deref());
                 let count = deletions.len() as i64;
@@ -259,8 +259,8 @@ impl<'a> LinearizationSearch<'a> {
             } => {
                 let record = self.model.alive_at(key, self.revision);
                 let holds = match condition {
-                    Condition::Version(version) => record.map_or(0, |record| record.version) == *version,
-                    Condition::Value(value) => record.is_some_and(|record| record.value == *value),
+                    TxnCompareCondition::Version(version) => record.map_or(0, |record| record.version) == *version,
+                    TxnCompareCondition::Value(value) => record.is_some_and(|record| record.value == *value),
                 };
                 // A branch writes each key at most once, so its operations are independent.
                 let branch = if holds { then } else { otherwise };
@@ -272,7 +272,9 @@ impl<'a> LinearizationSearch<'a> {
                 let records = keys.filter_map(|revision| self.model.record(revision));
                 let leased = records.filter(|record| record.lease == *id);
                 (
-                    leased.map(|record| WriteEffect::Delete(record.key.clone())).collect(),
+                    leased
+                        .map(|record| ExpectedKeyWrite::Delete(record.key.clone()))
+                        .collect(),
                     0,
                 )
             }
@@ -280,26 +282,28 @@ impl<'a> LinearizationSearch<'a> {
         }
     }
 
-    fn deletions<'o>(&self, key: &str, end: Option<&str>) -> Vec<WriteEffect<'o>> {
+    fn deletions<'o>(&self, key: &str, end: Option<&str>) -> Vec<ExpectedKeyWrite<'o>> {
         let found = self.model.range(key, end, self.revision).into_iter();
         let records = found.filter_map(|revision| self.model.record(revision));
-        records.map(|record| WriteEffect::Delete(record.key.clone())).collect()
+        records
+            .map(|record| ExpectedKeyWrite::Delete(record.key.clone()))
+            .collect()
     }
 }
 
 /// One record that a request writes.
-enum WriteEffect<'o> {
+enum ExpectedKeyWrite<'o> {
     Put(&'o Put),
     Delete(String),
 }
 
-impl WriteEffect<'_> {
-    fn is(&self, record: &Record) -> bool {
+impl ExpectedKeyWrite<'_> {
+    fn is(&self, record: &ModelKeyVersion) -> bool {
         match self {
-            WriteEffect::Put(put) => {
+            ExpectedKeyWrite::Put(put) => {
                 !record.tombstone && record.key == put.key && record.value == put.value && record.lease == put.lease
             }
-            WriteEffect::Delete(key) => record.tombstone && record.key == *key,
+            ExpectedKeyWrite::Delete(key) => record.tombstone && record.key == *key,
         }
     }
 }
@@ -316,30 +320,30 @@ mod tests {
         })
     }
 
-    fn wrote(value: &str, called: u64, returned: u64, revision: i64) -> Operation {
+    fn wrote(value: &str, called: u64, returned: u64, revision: i64) -> RecordedOperation {
         let output = OperationOutput::Written {
             revision,
             is_ok: true,
             detail: 0,
         };
-        Operation {
+        RecordedOperation {
             input: OperationInput::Write(put(value)),
             called,
             returned: Some((returned, output)),
         }
     }
 
-    fn unknown(value: &str, called: u64) -> Operation {
-        Operation {
+    fn unknown(value: &str, called: u64) -> RecordedOperation {
+        RecordedOperation {
             input: OperationInput::Write(put(value)),
             called,
             returned: None,
         }
     }
 
-    fn read(called: u64, returned: u64, revision: i64) -> Operation {
+    fn read(called: u64, returned: u64, revision: i64) -> RecordedOperation {
         let rows = if revision > 1 { vec![revision] } else { Vec::new() };
-        Operation {
+        RecordedOperation {
             input: OperationInput::Read {
                 key: "a".into(),
                 end: None,
@@ -350,8 +354,8 @@ mod tests {
     }
 
     /// A model in which the values were put in order.
-    fn model(values: &[&str]) -> Model {
-        let mut model = Model::default();
+    fn model(values: &[&str]) -> ReferenceKvStore {
+        let mut model = ReferenceKvStore::default();
         for value in values {
             model.apply(&put(value));
         }

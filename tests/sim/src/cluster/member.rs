@@ -1,27 +1,27 @@
 //! One member of a simulated cluster: the production log core with its own disk, clock and watches.
 
 use super::clock::Clock;
-use super::roles::{LEARNERS_MAX, MemberFlagsPlan};
+use super::roles::{AutoMembershipFlagPlan, LEARNERS_MAX};
 use crate::load::WorkloadProfile;
 use crate::member::{CLUSTER_ID, draw};
-use crate::memory::MemoryChecker;
-use crate::reads::SlowReads;
+use crate::memory::MemoryBudgetChecker;
+use crate::reads::InProgressRangeReads;
 use crate::report;
 use crate::startup::SimulatedClock;
-use crate::swarm::SwarmConfig;
-use crate::watchers::Watchers;
+use crate::swarm::SeedDerivedConfig;
+use crate::watchers::SimulatedWatchers;
 use raft::eraftpb::{Entry, Message};
 use ringd::consensus::replica::Identity;
 use ringd::io::disk::Disk;
-use ringd::io::faulty::{Fault, FaultyDisk};
-use ringd::io::medium::Random;
+use ringd::io::faulty::{DiskFaultRule, FaultyDisk};
+use ringd::io::medium::SeededRng;
 use ringd::log_core::boot::{BootError, BootOptions, start};
-use ringd::log_core::core::{Fatal, LogCore};
+use ringd::log_core::core::{FatalError, LogCore};
 use ringd::log_core::mailbox::messages::{Reply, Request};
-use ringd::mvcc::readers::Readers;
+use ringd::mvcc::readers::ActiveReadRevisions;
 use ringd::pages::Root;
-use ringd::peers::messages::{FromPeers, SnapshotDecision, ToPeers};
-use ringd::state::lease::Renewer;
+use ringd::peers::messages::{SnapshotInstallDecision, TransportCommand, TransportEvent};
+use ringd::state::lease::DelegatedRenewer;
 use ringd::state::members::Member as MemberRecord;
 use ringd::wal::offline::SegmentReader;
 use ringd::wal::{Payload, SegmentName};
@@ -46,13 +46,13 @@ pub struct Member {
     /// The member is paused until this true time.
     pub paused_us: u64,
     /// Unprocessed transport events.
-    pub inbox: Vec<FromPeers>,
+    pub inbox: Vec<TransportEvent>,
     /// Unprocessed client requests.
     pub requests: Vec<Request>,
     /// Handles with which serve cores renew leases.
-    pub renewers: BTreeMap<i64, Renewer>,
-    pub watchers: Watchers,
-    pub reads: SlowReads,
+    pub renewers: BTreeMap<i64, DelegatedRenewer>,
+    pub watchers: SimulatedWatchers,
+    pub reads: InProgressRangeReads,
     /// The highest applied index observed since the member's last startup.
     pub applied: u64,
     /// The highest log index scanned for lease revocations while this member is the leader.
@@ -66,21 +66,21 @@ pub struct Member {
     /// Whether a snapshot is being received. Only one is received at a time.
     pub is_receiving: bool,
     /// The log core's decision on whether to install the received snapshot.
-    pub decision: Option<Result<SnapshotDecision, String>>,
+    pub decision: Option<Result<SnapshotInstallDecision, String>>,
     /// Whether a fault was injected into this member's disk.
     pub is_disk_failing: bool,
     /// The memory checker, present only if the seed also selects the configuration (a swarm run).
-    pub memory: Option<MemoryChecker>,
+    pub memory: Option<MemoryBudgetChecker>,
 }
 
 /// The output of one loop iteration of a member's log core.
-pub struct TurnOutput {
+pub struct LoopIterationOutput {
     pub replies: Vec<Reply>,
     pub messages: Vec<Message>,
     /// Snapshots to send.
     pub snapshots: Vec<(Message, Root)>,
     /// The fatal condition that stopped the log core, if any.
-    pub end: Option<Fatal>,
+    pub end: Option<FatalError>,
 }
 
 /// A disk fault that interrupts a startup.
@@ -120,16 +120,16 @@ pub struct ClusterConfig {
     pub strict_reconfiguration: bool,
     pub pre_vote: bool,
     /// The bug that is injected to test the watch checks.
-    pub watch_canary: report::Canary,
+    pub watch_canary: report::InjectedBug,
     /// The configuration that the seed selects in a swarm run. It overrides `catchup_entries` and the other sizes.
-    pub swarm: Option<SwarmConfig>,
+    pub swarm: Option<SeedDerivedConfig>,
     /// The members' flags for automatic membership changes, if this simulation run uses them.
-    pub roles: Option<MemberFlagsPlan>,
+    pub roles: Option<AutoMembershipFlagPlan>,
 }
 
 impl Member {
     /// Creates a member that has never run. `founders` are the initial members, or empty for a member that joins later.
-    pub fn new(id: u64, founders: &[u64], plan: &ClusterConfig, random: &mut Random) -> Member {
+    pub fn new(id: u64, founders: &[u64], plan: &ClusterConfig, random: &mut SeededRng) -> Member {
         let mut boot = draw(random, plan.profile.value_bytes_max);
         boot.replica.identity = Some(Identity {
             cluster_id: CLUSTER_ID,
@@ -137,7 +137,7 @@ impl Member {
         });
         boot.member = member_record(id);
         boot.initial_members = founders.iter().copied().map(member_record).collect();
-        boot.readers = Readers::new(1);
+        boot.readers = ActiveReadRevisions::new(1);
         boot.replica.pre_vote = plan.pre_vote;
         boot.replica.catchup_entries = plan.catchup_entries;
         if plan.has_small_segments {
@@ -170,8 +170,8 @@ impl Member {
             inbox: Vec::new(),
             requests: Vec::new(),
             renewers: BTreeMap::new(),
-            reads: SlowReads::new(report::Canary::None, random.bits(), readers),
-            watchers: Watchers::new(plan.watch_canary, random.bits(), plan.profile),
+            reads: InProgressRangeReads::new(report::InjectedBug::None, random.bits(), readers),
+            watchers: SimulatedWatchers::new(plan.watch_canary, random.bits(), plan.profile),
             applied: 0,
             scanned: 0,
             revision: 0,
@@ -180,7 +180,7 @@ impl Member {
             is_receiving: false,
             decision: None,
             is_disk_failing: false,
-            memory: plan.swarm.as_ref().map(SwarmConfig::memory_checker),
+            memory: plan.swarm.as_ref().map(SeedDerivedConfig::memory_checker),
         }
     }
 
@@ -215,7 +215,7 @@ impl Member {
         let handoff = self.core.take().expect("the member is up").into_handoff();
         self.disk.close_cleanly();
         // Startup deletes any other snapshot received meanwhile.
-        self.inbox.retain(|event| !matches!(event, FromPeers::Snapshot(_)));
+        self.inbox.retain(|event| !matches!(event, TransportEvent::Snapshot(_)));
         (self.is_receiving, self.decision) = (false, None);
         self.lifetimes += 1;
         self.disk.set_now(true_us);
@@ -244,7 +244,7 @@ impl Member {
 
     /// Starts the member with a disk fault, and crashes it during or right after startup.
     pub fn start_interrupted(&mut self, true_us: u64, interruption: &StartupFault) {
-        self.disk.add_fault(Fault {
+        self.disk.add_fault(DiskFaultRule {
             operation: interruption.operation,
             path: String::new(),
             skip: interruption.skip,
@@ -315,7 +315,7 @@ impl Member {
     }
 
     /// One loop iteration of the log core, in the same order as in the server.
-    pub fn turn(&mut self, true_us: u64) -> TurnOutput {
+    pub fn turn(&mut self, true_us: u64) -> LoopIterationOutput {
         let now = self.now(true_us);
         self.disk.set_now(true_us);
         let core = self.core.as_mut().expect("the member is up");
@@ -340,23 +340,23 @@ impl Member {
         let (mut messages, mut snapshots) = (Vec::new(), Vec::new());
         for command in core.take_to_peers() {
             match command {
-                ToPeers::Messages(some) => messages.extend(some),
-                ToPeers::Snapshot { message, root } => snapshots.push((*message, root)),
-                ToPeers::SnapshotDecided(decision) => self.decision = Some(decision),
-                ToPeers::Members { .. } => {}
+                TransportCommand::Messages(some) => messages.extend(some),
+                TransportCommand::Snapshot { message, root } => snapshots.push((*message, root)),
+                TransportCommand::SnapshotDecided(decision) => self.decision = Some(decision),
+                TransportCommand::Members { .. } => {}
             }
         }
         if end.is_some() {
             // The log core has stopped: drop its last output, but keep the replies if it stopped to install a snapshot.
             (messages, snapshots) = Default::default();
-            replies.retain(|_| matches!(end, Some(Fatal::Installed)));
+            replies.retain(|_| matches!(end, Some(FatalError::Installed)));
         }
         let deadline = self
             .clock
             .true_time_at(self.started_us + core.deadline().as_micros() as u64);
         let next = self.disk.next_due().unwrap_or(deadline).min(deadline);
         self.wake_us = if busy { true_us + 20 } else { next.max(true_us + 20) };
-        TurnOutput {
+        LoopIterationOutput {
             replies,
             messages,
             snapshots,

@@ -8,7 +8,7 @@
 //! The checks are: all members apply the same entry at each index (`ledger`), every response matches the model, the
 //! client history is linearizable (`linearizability`), watches are correct on every member, leases do not expire early
 //! (`leases`), members raise and disarm NOSPACE at the right index sizes (`alarms`), each term has at most one leader,
-//! and all members end with the same state. A [`Canary`] injects a deliberate bug to show that the checks detect it.
+//! and all members end with the same state. A [`InjectedClusterBug`] injects a deliberate bug to show that the checks detect it.
 //!
 //! Runs with the autopilot also give the members automatic-membership flags (`roles`), and check each of its actions
 //! (`audit`).
@@ -24,14 +24,14 @@ mod network;
 mod roles;
 mod world;
 
-pub use super::report::Failure;
-use ringd::log_core::Safeguard;
+pub use super::report::SimulationFailure;
+use ringd::log_core::MembershipSafetyRule;
 use world::SimulatedCluster;
 pub use world::{run, run_swarm, run_with_autopilot, run_with_small_index};
 
 /// A deliberately injected bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Canary {
+pub enum InjectedClusterBug {
     /// No bug is injected: the simulation must succeed.
     None,
     /// Injected bug: raft messages are sent before the state that they depend on is persisted.
@@ -49,7 +49,7 @@ pub enum Canary {
     /// Injected bug: one byte of a value is flipped in each part of a snapshot in transit.
     AlteredSnapshot,
     /// Injected bug: automatic membership changes skip one of their safety rules.
-    Without(Safeguard),
+    Without(MembershipSafetyRule),
     /// Injected bug: linearizable reads skip ReadIndex on read-only replicas.
     StaleReplicaRead,
     /// Injected bug: `--add-members-as-learners` has no effect.
@@ -62,7 +62,7 @@ pub enum Canary {
 
 /// Statistics of a successful cluster simulation run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct ClusterRunStats {
     /// The size of the initial cluster.
     pub initial_members: u64,
     /// Entries applied.

@@ -4,7 +4,7 @@
 //! Like the real transport, it never duplicates a forwarded proposal.
 
 use raft::eraftpb::{Message, MessageType};
-use ringd::io::medium::Random;
+use ringd::io::medium::SeededRng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -32,7 +32,7 @@ impl NetworkConditions {
         }
     }
 
-    pub fn draw(random: &mut Random) -> NetworkConditions {
+    pub fn draw(random: &mut SeededRng) -> NetworkConditions {
         let delays = [50..400, 100..5_000, 5_000..40_000, 1_000..150_000];
         NetworkConditions {
             delay_us: delays[random.below(4) as usize].clone(),
@@ -49,7 +49,7 @@ pub struct Network {
     cut: BTreeSet<(u64, u64)>,
     /// Messages in flight, keyed by arrival time and a random tiebreaker.
     in_flight: BTreeMap<(u64, u64), Message>,
-    random: Random,
+    random: SeededRng,
     /// The number of raft messages that the simulated network lost.
     pub lost: u64,
     /// The number of raft messages that the simulated network delivered.
@@ -63,7 +63,7 @@ impl Network {
             conditions: NetworkConditions::healthy(),
             cut: BTreeSet::new(),
             in_flight: BTreeMap::new(),
-            random: Random::new(seed),
+            random: SeededRng::new(seed),
             lost: 0,
             arrived: 0,
         }

@@ -2,7 +2,7 @@
 //! nothing from the simulation's random stream.
 
 use ringd::config::membership::{LearnerRole, MembershipConfig};
-use ringd::io::medium::Random;
+use ringd::io::medium::SeededRng;
 use std::time::Duration;
 
 /// `--member-max-lag` of every member.
@@ -14,7 +14,7 @@ pub const LEARNERS_MAX: usize = 3;
 
 /// Assigns the flags for automatic membership changes to the simulated members.
 #[derive(Clone, Copy, Debug)]
-pub struct MemberFlagsPlan {
+pub struct AutoMembershipFlagPlan {
     pub seed: u64,
     /// The number of initial members, which have no learner role.
     pub initial_members: u64,
@@ -23,11 +23,11 @@ pub struct MemberFlagsPlan {
     pub drops_learner_first: bool,
 }
 
-impl MemberFlagsPlan {
+impl AutoMembershipFlagPlan {
     /// The automatic-membership flags of member `id`. For a third of the seeds, half of the members have none but their
     /// role.
     pub fn flags(&self, id: u64) -> MembershipConfig {
-        let mut random = Random::new(self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (id << 32));
+        let mut random = SeededRng::new(self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (id << 32));
         let roles = [
             Some(LearnerRole::Standby),
             Some(LearnerRole::Standby),

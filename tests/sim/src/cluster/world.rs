@@ -9,27 +9,27 @@ pub(super) mod snapshots;
 mod space;
 
 use super::alarms::{AlarmAudit, alarm_request};
-use super::audit::AutopilotAudit;
-use super::leases::{Clocks, LeaseTimes};
+use super::audit::AutoMembershipChecker;
+use super::leases::{Clocks, LeaseLifecycleTimes};
 use super::ledger::{AppliedLog, LeaseEvent, request_id};
-use super::linearizability::Operation;
+use super::linearizability::RecordedOperation;
 use super::member::{ClusterConfig, Member, StartupFault};
 use super::network::Network;
-use super::roles::MemberFlagsPlan;
-use super::{Canary, Failure, Report};
+use super::roles::AutoMembershipFlagPlan;
+use super::{ClusterRunStats, InjectedClusterBug, SimulationFailure};
 use crate::load::WorkloadProfile;
 use crate::model::Op;
 use crate::observe::check_lagging_member;
 use crate::report;
-use crate::swarm::SwarmConfig;
+use crate::swarm::SeedDerivedConfig;
 use clients::Client;
-use nemesis::Nemesis;
+use nemesis::FaultSchedule;
 use prost::Message as _;
 use raft::eraftpb::Entry;
-use ringd::io::medium::Random;
-use ringd::log_core::core::Fatal;
+use ringd::io::medium::SeededRng;
+use ringd::log_core::core::FatalError;
 use ringd::log_core::mailbox::messages::MemberChange;
-use ringd::peers::messages::FromPeers;
+use ringd::peers::messages::TransportEvent;
 use ringd::proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use snapshots::SnapshotTransfer;
 use space::SpaceSample;
@@ -42,8 +42,8 @@ const TURNS_PER_WATCH_TURN: u64 = 4;
 const SWARM_BYTES_MAX: u64 = 16 << 20;
 
 pub struct SimulatedCluster {
-    pub(super) canary: Canary,
-    pub(super) random: Random,
+    pub(super) canary: InjectedClusterBug,
+    pub(super) random: SeededRng,
     pub(super) plan: ClusterConfig,
     /// The simulation's true time, from which the members' clocks drift, in microseconds.
     pub(super) now_us: u64,
@@ -51,24 +51,24 @@ pub struct SimulatedCluster {
     pub(super) network: Network,
     /// Snapshot transfers in progress.
     pub(super) transfers: Vec<SnapshotTransfer>,
-    pub(super) nemesis: Nemesis,
+    pub(super) nemesis: FaultSchedule,
     pub(super) clients: Vec<Client>,
     /// Clients pause for less than this between two requests.
     pub(super) pause_us: u64,
     /// Whether clients send new requests.
     pub(super) is_load_running: bool,
     pub(super) ledger: AppliedLog,
-    pub(super) history: Vec<Operation>,
+    pub(super) history: Vec<RecordedOperation>,
     pub(super) moments: u64,
     pub(super) tokens: u64,
-    pub(super) leases: LeaseTimes,
+    pub(super) leases: LeaseLifecycleTimes,
     /// The clock readings when each lease grant was requested, by request ID.
     pub(super) grant_times: BTreeMap<u64, Clocks>,
     /// Pending membership changes, by the token that matches a reply to its request.
     pub(super) pending_changes: BTreeMap<u64, MemberChange>,
     /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
-    pub(super) audit: AutopilotAudit,
+    pub(super) audit: AutoMembershipChecker,
     /// The term of the last automatic removal of each voter.
     pub(super) removal_terms: BTreeMap<u64, u64>,
     alarms: AlarmAudit,
@@ -76,38 +76,41 @@ pub struct SimulatedCluster {
     alarm_proposals: Vec<(u64, AlarmRequest)>,
     /// Whether clients also disarm the alarms that members must disarm by themselves.
     disarms_all_alarms: bool,
-    pub(super) report: Report,
+    pub(super) report: ClusterRunStats,
 }
 
 /// Runs a seed with small values and files.
-pub fn run(seed: u64, canary: Canary) -> Result<Report, Failure> {
+pub fn run(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
     run_world(seed, SimulatedCluster::new(seed, canary, None, false))
 }
 
 /// Runs a seed that also selects the memory budget and request sizes.
-pub fn run_swarm(seed: u64) -> Result<Report, Failure> {
-    let swarm = SwarmConfig::draw(seed, SWARM_BYTES_MAX);
-    run_world(seed, SimulatedCluster::new(seed, Canary::None, Some(swarm), false))
+pub fn run_swarm(seed: u64) -> Result<ClusterRunStats, SimulationFailure> {
+    let swarm = SeedDerivedConfig::draw(seed, SWARM_BYTES_MAX);
+    run_world(
+        seed,
+        SimulatedCluster::new(seed, InjectedClusterBug::None, Some(swarm), false),
+    )
 }
 
 /// Runs a seed in which the key index keeps filling its share of the memory budget.
-pub fn run_with_small_index(seed: u64, canary: Canary) -> Result<Report, Failure> {
-    let swarm = SwarmConfig::with_small_index(seed);
+pub fn run_with_small_index(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
+    let swarm = SeedDerivedConfig::with_small_index(seed);
     run_world(seed, SimulatedCluster::new(seed, canary, Some(swarm), false))
 }
 
 /// Runs a seed in which members have the flags for automatic membership changes.
-pub fn run_with_autopilot(seed: u64, canary: Canary) -> Result<Report, Failure> {
+pub fn run_with_autopilot(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
     let mut world = SimulatedCluster::new(seed, canary, None, true);
     world.nemesis.make_time_for_the_autopilot();
     world.pause_us = world.pause_us.max(400_000);
     run_world(seed, world)
 }
 
-fn run_world(seed: u64, mut world: SimulatedCluster) -> Result<Report, Failure> {
+fn run_world(seed: u64, mut world: SimulatedCluster) -> Result<ClusterRunStats, SimulationFailure> {
     let result = world.run();
     let seconds = world.now_us as f64 / 1e6;
-    result.map_err(|reason| Failure {
+    result.map_err(|reason| SimulationFailure {
         seed,
         reason: format!("at {seconds:.6} s: {reason}"),
     })?;
@@ -123,14 +126,19 @@ fn run_world(seed: u64, mut world: SimulatedCluster) -> Result<Report, Failure> 
 }
 
 impl SimulatedCluster {
-    fn new(seed: u64, canary: Canary, swarm: Option<SwarmConfig>, has_autopilot: bool) -> SimulatedCluster {
-        let mut random = Random::new(seed);
+    fn new(
+        seed: u64,
+        canary: InjectedClusterBug,
+        swarm: Option<SeedDerivedConfig>,
+        has_autopilot: bool,
+    ) -> SimulatedCluster {
+        let mut random = SeededRng::new(seed);
         let mut profile = WorkloadProfile::draw(&mut random);
         profile.keys = profile.keys.min(30);
         profile.value_bytes_max = profile.value_bytes_max.min(3_000);
         let watch_canary = match canary {
-            Canary::DroppedEvent => report::Canary::DroppedEvent,
-            _ => report::Canary::None,
+            InjectedClusterBug::DroppedEvent => report::InjectedBug::DroppedEvent,
+            _ => report::InjectedBug::None,
         };
         let mut plan = ClusterConfig {
             profile: swarm.map_or(profile, |swarm| swarm.profile),
@@ -146,10 +154,10 @@ impl SimulatedCluster {
         let drawn = if random.below(3) == 0 { 5 } else { 3 };
         // Some runs start as a single-node cluster that others join.
         let count = if seed % 8 == 5 { 1 } else { drawn };
-        plan.roles = has_autopilot.then_some(MemberFlagsPlan {
+        plan.roles = has_autopilot.then_some(AutoMembershipFlagPlan {
             seed,
             initial_members: count,
-            drops_learner_first: canary == Canary::VoterFirst,
+            drops_learner_first: canary == InjectedClusterBug::VoterFirst,
         });
         let founders: Vec<u64> = (1..=count).collect();
         let members = founders
@@ -161,7 +169,7 @@ impl SimulatedCluster {
             canary,
             network: Network::new(random.bits()),
             transfers: Vec::new(),
-            nemesis: Nemesis::draw(&mut random, canary, count == 1),
+            nemesis: FaultSchedule::draw(&mut random, canary, count == 1),
             clients: (0..CLIENTS).map(|at| Client::new(1 + at % count)).collect(),
             pause_us: pauses_us[random.below(3) as usize],
             random,
@@ -173,18 +181,18 @@ impl SimulatedCluster {
             history: Vec::new(),
             moments: 0,
             tokens: 0,
-            leases: LeaseTimes::default(),
+            leases: LeaseLifecycleTimes::default(),
             grant_times: BTreeMap::new(),
             leaders: BTreeMap::new(),
             pending_changes: BTreeMap::new(),
-            audit: AutopilotAudit::default(),
+            audit: AutoMembershipChecker::default(),
             removal_terms: BTreeMap::new(),
             alarms: AlarmAudit::new(swarm.map_or(usize::MAX, |swarm| swarm.budget.log_core.index_max)),
             alarm_proposals: Vec::new(),
             disarms_all_alarms: seed % 4 == 3,
-            report: Report {
+            report: ClusterRunStats {
                 initial_members: count,
-                ..Report::default()
+                ..ClusterRunStats::default()
             },
         }
     }
@@ -233,7 +241,7 @@ impl SimulatedCluster {
 
     /// Starts a member, sometimes after interrupted startups.
     pub(super) fn start(&mut self, id: u64) -> Result<(), String> {
-        while self.canary == Canary::None && self.one_in(5) {
+        while self.canary == InjectedClusterBug::None && self.one_in(5) {
             let interruption = self.draw_interruption();
             self.report.interrupted_starts += 1;
             let member = self.members.get_mut(&id).expect("the member exists");
@@ -252,11 +260,11 @@ impl SimulatedCluster {
             }
             Err(error) => return Err(format!("member {id} failed to start: {error}")),
         }
-        let early = self.canary == Canary::SendBeforePersist;
-        member.disk.set_syncs_lie(self.canary == Canary::SyncsLie);
+        let early = self.canary == InjectedClusterBug::SendBeforePersist;
+        member.disk.set_syncs_lie(self.canary == InjectedClusterBug::SyncsLie);
         let core = member.core.as_mut().expect("the member is up");
         core.node().set_sends_early(early);
-        if let Canary::Without(safeguard) = self.canary {
+        if let InjectedClusterBug::Without(safeguard) = self.canary {
             core.autopilot().disable_safeguard(safeguard);
         }
         if early && id > 1 {
@@ -331,13 +339,13 @@ impl SimulatedCluster {
         if core.state().members().is_removed(from) {
             // The transport rejects removed members, which tells the sender of its removal.
             if let Some(sender) = self.members.get_mut(&from).filter(|member| member.core.is_some()) {
-                sender.inbox.push(FromPeers::Removed { by: to });
+                sender.inbox.push(TransportEvent::Removed { by: to });
                 sender.wake(now_us);
             }
             return;
         }
         self.audit.on_receive(&message, member.clock.at(now_us));
-        member.inbox.push(FromPeers::Message(Box::new(message)));
+        member.inbox.push(TransportEvent::Message(Box::new(message)));
         member.wake(now_us);
     }
 
@@ -372,7 +380,7 @@ impl SimulatedCluster {
             self.audit.on_send(&message, self.now_us);
             if !self.network.send(message, self.now_us) {
                 let member = self.members.get_mut(&id).expect("the member exists");
-                member.inbox.push(FromPeers::Unreachable(to));
+                member.inbox.push(TransportEvent::Unreachable(to));
             }
         }
         self.expire_without_quorum(id);
@@ -380,17 +388,17 @@ impl SimulatedCluster {
     }
 
     /// Handles a log core that has stopped.
-    fn handle_exit(&mut self, id: u64, end: Fatal) -> Result<(), String> {
+    fn handle_exit(&mut self, id: u64, end: FatalError) -> Result<(), String> {
         let member = self.members.get_mut(&id).expect("the member exists");
         match end {
-            Fatal::Removed => {
+            FatalError::Removed => {
                 member.core = None;
                 member.is_gone = true;
                 Ok(())
             }
-            Fatal::Installed => {
+            FatalError::Installed => {
                 self.report.installed += 1;
-                if self.canary == Canary::None && self.one_in(2) {
+                if self.canary == InjectedClusterBug::None && self.one_in(2) {
                     return self.resume_after_install(id);
                 }
                 // Simulate a process that exits before it switches to the installed snapshot.

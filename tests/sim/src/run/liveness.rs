@@ -3,7 +3,7 @@
 //! startup.)
 
 use crate::model::{Op, Put};
-use crate::run::Run;
+use crate::run::SimulationRun;
 use crate::run::serve::{NO_WAITER, is_full};
 use ringd::limits::pages::{EXTENT_TARGET_BYTES, HEADROOM_PAGES, PAGE_BYTES};
 use ringd::log_core::core::LogCore;
@@ -18,7 +18,7 @@ const FILL_PUTS_MAX: u64 = 100;
 /// Enough keys to fill a leaf page of the B-tree.
 const FRAGMENTED_KEYS: usize = 256;
 
-impl Run {
+impl SimulationRun {
     /// Checks that a full compaction completes, and that checkpoints then store the state and delete the removed
     /// records.
     pub(crate) fn check_background_jobs(&mut self, core: &mut LogCore) -> Result<(), String> {

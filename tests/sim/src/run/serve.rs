@@ -2,21 +2,21 @@
 
 use crate::load::{SHORT_LEASES, SHORT_TTL_S, range_request, request};
 use crate::member::MEMBER_ID;
-use crate::model::{Op, Response};
-use crate::observe::{RecordReader, check_view, published};
-use crate::report::Canary;
-use crate::run::{MemberStatus, Run};
+use crate::model::{ExpectedResponse, Op};
+use crate::observe::{KeyVersionReader, check_view, published};
+use crate::report::InjectedBug;
+use crate::run::{MemberStatus, SimulationRun};
 use bytes::Bytes;
 use prost::Message;
 use ringd::io::disk::Disk;
 use ringd::log_core::core::LogCore;
-use ringd::log_core::mailbox::messages::{DropReason, Reply, Request};
-use ringd::mvcc::readers::RevisionHold;
+use ringd::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
+use ringd::mvcc::readers::CompactionGuard;
 use ringd::mvcc::view::View;
 use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd::proto::etcdserverpb::{AlarmType, InternalRaftRequest, LeaseRevokeRequest, RangeRequest};
 use ringd::state::StateError;
-use ringd::state::lease::Renewer;
+use ringd::state::lease::DelegatedRenewer;
 use ringd::state::outcome::{self, Outcome};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(crate) struct InFlightRequest {
     token: u64,
     pub(crate) op: Op,
     /// The expected response, once the request is known to be applied.
-    pub(crate) answer: Option<Response>,
+    pub(crate) answer: Option<ExpectedResponse>,
     sent_at: Duration,
     /// Whether the quota was exhausted when the request was sent.
     is_above_quota: bool,
@@ -38,7 +38,7 @@ pub(crate) struct InFlightRequest {
 }
 
 /// A lease renewal in flight.
-pub(crate) struct PendingRenewal {
+pub(crate) struct PendingLeaseRenewal {
     token: u64,
     id: i64,
     sent_at: Duration,
@@ -51,17 +51,17 @@ pub(crate) fn is_full(core: &LogCore) -> bool {
 
 /// Infers which of the `gone` leases was revoked next, given that the next record is for `key`: the lease that owned
 /// the key, or else one without keys.
-pub(crate) fn revoked_next(model: &crate::model::Model, gone: &[i64], key: Option<&str>) -> Option<i64> {
+pub(crate) fn revoked_next(model: &crate::model::ReferenceKvStore, gone: &[i64], key: Option<&str>) -> Option<i64> {
     let keys = |id: &i64| model.leases().get(id);
     let owner = key.and_then(|key| gone.iter().find(|id| keys(id).is_some_and(|keys| keys.contains(key))));
     let keyless = || gone.iter().find(|id| keys(id).is_some_and(|keys| keys.is_empty()));
     owner.or_else(keyless).or_else(|| gone.first()).copied()
 }
 
-impl Run {
+impl SimulationRun {
     pub(crate) fn submit(&mut self, core: &mut LogCore) {
         let mut op = self.profile.draw_op(&mut self.random, &self.model);
-        if self.canary == Canary::AnswerBeforePersist && matches!(op, Op::Grant { .. }) {
+        if self.canary == InjectedBug::AnswerBeforePersist && matches!(op, Op::Grant { .. }) {
             // The injected bug must be detected by a lost write, not by a lease that appears too early.
             op = Op::Revoke { id: 1 };
         }
@@ -72,11 +72,11 @@ impl Run {
         self.next_token += 1;
         let token = self.next_token;
         let payload = Bytes::from(request(&op).encode_to_vec());
-        let counts = op.uses_quota() && self.canary != Canary::QuotaIgnored;
+        let counts = op.uses_quota() && self.canary != InjectedBug::QuotaIgnored;
         let quota_bytes = if counts { payload.len() } else { 0 };
         let quota = self.boot.options.quota_bytes;
         let now = self.now();
-        let answer = (self.canary == Canary::AnswerBeforePersist).then(|| self.model.apply(&op));
+        let answer = (self.canary == InjectedBug::AnswerBeforePersist).then(|| self.model.apply(&op));
         let is_above_quota = op.uses_quota() && quota.is_some_and(|quota| core.pages().size() >= quota);
         let (id, pending) = (token, core.pending());
         let request = Request::Propose {
@@ -121,7 +121,7 @@ impl Run {
     pub(crate) fn renew(&mut self, core: &mut LogCore) -> Result<(), String> {
         let known: Vec<i64> = SHORT_LEASES.filter(|id| self.model.leases().contains_key(id)).collect();
         let now = self.now();
-        if self.canary == Canary::LateExpiry && self.leases.is_expiry_near(now) {
+        if self.canary == InjectedBug::LateExpiry && self.leases.is_expiry_near(now) {
             for id in known {
                 core.handle(0, Request::Renew { token: NO_WAITER, id }, now);
             }
@@ -132,7 +132,7 @@ impl Run {
             return Ok(());
         }
         let id = known[self.random.below(known.len() as u64) as usize];
-        if self.canary == Canary::EarlyExpiry && !self.canary_fired && self.in_flight.is_empty() {
+        if self.canary == InjectedBug::EarlyExpiry && !self.canary_fired && self.in_flight.is_empty() {
             self.canary_fired = true;
             let lease_revoke = Some(LeaseRevokeRequest { id });
             let request = InternalRaftRequest {
@@ -147,7 +147,7 @@ impl Run {
         if token.is_multiple_of(2) && self.renew_on_serve_core(core, id)? {
             return Ok(());
         }
-        self.renewing.push(PendingRenewal {
+        self.renewing.push(PendingLeaseRenewal {
             token,
             id,
             sent_at: now,
@@ -196,7 +196,7 @@ impl Run {
         self.serve(core)?;
         let mut completions = Vec::new();
         self.disk.poll(&mut completions);
-        if self.canary == Canary::CheckpointHangs {
+        if self.canary == InjectedBug::CheckpointHangs {
             completions.retain(|completion| !core.pages().owns(completion.token));
         }
         if completions.is_empty() && !busy {
@@ -214,7 +214,7 @@ impl Run {
 
     /// Simulates the serve core's watches and range reads.
     fn serve(&mut self, core: &LogCore) -> Result<(), String> {
-        if self.canary == Canary::AnswerBeforePersist {
+        if self.canary == InjectedBug::AnswerBeforePersist {
             // With the injected bug `AnswerBeforePersist` the model is ahead of the visible state.
             return Ok(());
         }
@@ -261,14 +261,14 @@ impl Run {
     }
 
     /// Handles a rejection. For the first request over the quota, the member proposes the NOSPACE alarm in its place.
-    fn dropped(&mut self, token: u64, reason: DropReason) -> Result<(), String> {
+    fn dropped(&mut self, token: u64, reason: RequestDropReason) -> Result<(), String> {
         self.report.refused += 1;
         let at = self.in_flight.iter().position(|flight| flight.token == token);
         let Some(at) = at.filter(|at| self.in_flight[*at].answer.is_none()) else {
             return Err(format!("request {token} was dropped after it was applied"));
         };
         let flight = &mut self.in_flight[at];
-        if reason == DropReason::NoSpace && flight.raises_alarm {
+        if reason == RequestDropReason::NoSpace && flight.raises_alarm {
             flight.op = Op::Alarm { member: MEMBER_ID };
             flight.token = NO_WAITER;
             self.report.alarms += 1;
@@ -278,10 +278,10 @@ impl Run {
         Ok(())
     }
 
-    fn renewed(&mut self, token: u64, ttl_s: Option<i64>, renewer: Option<Renewer>) -> Result<(), String> {
+    fn renewed(&mut self, token: u64, ttl_s: Option<i64>, renewer: Option<DelegatedRenewer>) -> Result<(), String> {
         let at = self.renewing.iter().position(|renewing| renewing.token == token);
         let at = at.ok_or_else(|| format!("response to unknown renewal {token}"))?;
-        let PendingRenewal { id, sent_at, .. } = self.renewing.swap_remove(at);
+        let PendingLeaseRenewal { id, sent_at, .. } = self.renewing.swap_remove(at);
         self.renewers.extend(renewer.map(|renewer| (id, renewer)));
         match ttl_s {
             Some(0) => self.not_renewed.push(id),
@@ -302,7 +302,7 @@ impl Run {
         token: u64,
         outcome: &Outcome,
         view: &View,
-        hold: Option<RevisionHold>,
+        hold: Option<CompactionGuard>,
     ) -> Result<(), String> {
         let Some(at) = self.in_flight.iter().position(|flight| flight.token == token) else {
             return Err(format!("response to unknown request {token}"));
@@ -352,10 +352,10 @@ impl Run {
     }
 
     /// Checks that the record replaced by a put is readable in the store view that comes with the response.
-    fn check_previous(&self, actual: &Response, view: &View) -> Result<(), String> {
+    fn check_previous(&self, actual: &ExpectedResponse, view: &View) -> Result<(), String> {
         let readable = actual.previous.filter(|previous| view.compact_revision < previous.main);
         if let Some(previous) = readable {
-            let stored = RecordReader::new(&self.disk).record(view, previous)?;
+            let stored = KeyVersionReader::new(&self.disk).record(view, previous)?;
             let expected = self.model.record(previous).map(|record| record.stored());
             if expected.as_deref() != Some(&stored[..]) {
                 return Err(format!("the previous record {previous:?} is not what was put"));
@@ -377,7 +377,7 @@ impl Run {
             if gone.is_empty() {
                 break;
             }
-            let records = RecordReader::new(&self.disk).records_after(&published(core), self.model.revision())?;
+            let records = KeyVersionReader::new(&self.disk).records_after(&published(core), self.model.revision())?;
             let key = records
                 .first()
                 .and_then(|(_, _, stored)| crate::observe::key_of(stored));
@@ -403,10 +403,10 @@ impl Run {
     fn read(&mut self, core: &LogCore) -> Result<(), String> {
         let newest = published(core);
         let view = match &self.earlier {
-            Some(earlier) if self.canary == Canary::StaleRead => earlier.clone(),
+            Some(earlier) if self.canary == InjectedBug::StaleRead => earlier.clone(),
             _ => newest.clone(),
         };
-        if self.canary == Canary::StaleRead && (newest.revision > 1) {
+        if self.canary == InjectedBug::StaleRead && (newest.revision > 1) {
             self.earlier = Some(newest);
         }
         let waiting = self
@@ -441,7 +441,7 @@ pub(crate) fn gets(op: &Op, succeeded: bool) -> Vec<RangeRequest> {
 }
 
 /// The parts of an outcome that the model predicts. Range results are checked later.
-pub(crate) fn response_of(outcome: &Outcome, expected: &Response) -> Response {
+pub(crate) fn response_of(outcome: &Outcome, expected: &ExpectedResponse) -> ExpectedResponse {
     let (mut detail, mut previous) = (0, None);
     match &outcome.result {
         Ok(outcome::ApplyResponse::Put(put)) => previous = put.previous,
@@ -449,7 +449,7 @@ pub(crate) fn response_of(outcome: &Outcome, expected: &Response) -> Response {
         Ok(outcome::ApplyResponse::Txn(txn)) => detail = i64::from(txn.succeeded),
         _ => {}
     }
-    Response {
+    ExpectedResponse {
         revision: outcome.revision,
         is_ok: outcome.result.is_ok(),
         detail,

@@ -4,9 +4,9 @@
 use crate::load::LONG_TTL_S;
 use crate::member::MEMBER_ID;
 use crate::model::Op;
-use crate::report::Canary;
+use crate::report::InjectedBug;
 use crate::run::serve::is_full;
-use crate::run::{MemberStatus, Run};
+use crate::run::{MemberStatus, SimulationRun};
 use ringd::log_core::core::LogCore;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const TURNS_PER_SECOND: u32 = 100;
 /// Time after which a checkpoint is due.
 const CHECKPOINT_DUE: Duration = Duration::from_secs(31);
 
-impl Run {
+impl SimulationRun {
     /// Lets all pending work complete on a healthy disk, then checks the state.
     pub(crate) fn settle(&mut self, core: &mut LogCore) -> Result<(), String> {
         self.disk.set_capacity(None);
@@ -37,7 +37,7 @@ impl Run {
         }
         self.recover_from_full_quota(core)?;
         self.await_writes_resumed(core, WRITES_RESUME_TIMEOUT)?;
-        if self.canary != Canary::AnswerBeforePersist {
+        if self.canary != InjectedBug::AnswerBeforePersist {
             let now = self.now();
             self.watchers.drain(core, &self.disk, &self.model, now)?;
         }
@@ -76,7 +76,7 @@ impl Run {
             if self.now() < until {
                 self.disk.set_now(until.as_micros() as u64);
             }
-            if self.canary == Canary::LateExpiry {
+            if self.canary == InjectedBug::LateExpiry {
                 self.renew(core)?;
             }
             self.turn(core)?;

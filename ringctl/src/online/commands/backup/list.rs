@@ -1,14 +1,14 @@
 //! `backup list` and `backup verify`.
 
 use super::{IdentityFlags, TargetFlags};
-use crate::online::cli::Invocation;
+use crate::online::cli::CommandContext;
 use crate::online::commands::extension;
 use crate::online::failure::{Failure, Result, exit};
 use crate::online::terminal;
 use crate::progress::Progress;
 use crate::table::{self, Table};
-use ringd_backup::Identities;
-use ringd_backup::catalog::{self, PointInTime, Timeline};
+use ringd_backup::DecryptionKeys;
+use ringd_backup::catalog::{self, BackupTimeline, PointInTime};
 use serde_json::json;
 
 #[derive(clap::Args)]
@@ -18,7 +18,7 @@ pub struct List {
 }
 
 #[derive(clap::Args)]
-pub struct Verify {
+pub struct BackupVerifyArgs {
     #[command(flatten)]
     identities: IdentityFlags,
     #[command(flatten)]
@@ -26,18 +26,18 @@ pub struct Verify {
 }
 
 impl List {
-    pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
+    pub async fn run(&self, invocation: &CommandContext, url: &str) -> Result {
         let is_json = extension::is_json(invocation)?;
         report(&catalog::load(&self.target.open(url)?).await?, is_json)
     }
 }
 
-impl Verify {
-    pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
+impl BackupVerifyArgs {
+    pub async fn run(&self, invocation: &CommandContext, url: &str) -> Result {
         let is_json = extension::is_json(invocation)?;
-        let (target, identities) = (self.target.open(url)?, Identities::load(&self.identities.identity)?);
+        let (target, identities) = (self.target.open(url)?, DecryptionKeys::load(&self.identities.identity)?);
         let mut timelines = catalog::load(&target).await?;
-        let mut progress = Progress::of("verifying", timelines.iter().map(Timeline::size).sum());
+        let mut progress = Progress::of("verifying", timelines.iter().map(BackupTimeline::size).sum());
         for timeline in &mut timelines {
             ringd_backup::verify::verify(&target, timeline, &identities, |bytes| progress.advance(bytes)).await?;
         }
@@ -51,13 +51,13 @@ impl Verify {
 }
 
 /// Prints the restorable ranges. Fails if a backup object is missing or damaged, or if nothing can be restored.
-fn report(timelines: &[Timeline], is_json: bool) -> Result {
+fn report(timelines: &[BackupTimeline], is_json: bool) -> Result {
     terminal::write(if is_json {
         to_json(timelines)
     } else {
         to_table(timelines)
     })?;
-    let mut problems: Vec<String> = timelines.iter().flat_map(Timeline::problems).collect();
+    let mut problems: Vec<String> = timelines.iter().flat_map(BackupTimeline::problems).collect();
     if timelines.iter().all(|timeline| timeline.spans().is_empty()) {
         problems.push("nothing can be restored: there is no usable full backup".to_string());
     }
@@ -70,7 +70,7 @@ fn report(timelines: &[Timeline], is_json: bool) -> Result {
     }
 }
 
-fn to_table(timelines: &[Timeline]) -> String {
+fn to_table(timelines: &[BackupTimeline]) -> String {
     let mut rows = Vec::new();
     for timeline in timelines {
         for (index, span) in timeline.spans().iter().enumerate() {
@@ -92,9 +92,9 @@ fn to_table(timelines: &[Timeline]) -> String {
     Table { headings, rows }.render()
 }
 
-fn to_json(timelines: &[Timeline]) -> String {
+fn to_json(timelines: &[BackupTimeline]) -> String {
     let moment = |moment: PointInTime| json!({"revision": moment.revision, "time": moment.time.to_string()});
-    let timeline = |timeline: &Timeline| {
+    let timeline = |timeline: &BackupTimeline| {
         let ranges = timeline.spans().into_iter().map(
             |span| json!({"first": moment(span.first), "last": moment(span.last), "full_backups": span.full_backups}),
         );

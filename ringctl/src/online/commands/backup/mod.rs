@@ -4,10 +4,10 @@ mod list;
 mod restore;
 mod run;
 
-use crate::online::cli::Invocation;
+use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
-use ringd_backup::restore::{RestoreOutcome, RestorePoint, Source};
-use ringd_backup::{Identities, S3Options, Target, Timestamp};
+use ringd_backup::restore::{RestoreOutcome, RestorePoint, SourceBackup};
+use ringd_backup::{BackupLocation, DecryptionKeys, S3Options, Timestamp};
 use std::path::PathBuf;
 
 #[derive(clap::Subcommand)]
@@ -17,13 +17,13 @@ pub enum Backup {
     /// The URL is a directory or s3://BUCKET/PREFIX. The command runs until it is stopped, and retries if the cluster
     /// or the target fails.
     #[command(override_usage = "<URL>")]
-    Run(run::Run),
+    Run(run::BackupRunArgs),
     /// Lists the revisions and times that can be restored
     #[command(override_usage = "<URL>")]
     List(list::List),
     /// Reads the whole backup, and lists the revisions and times that can be restored
     #[command(override_usage = "<URL>")]
-    Verify(list::Verify),
+    Verify(list::BackupVerifyArgs),
     /// Writes the state at a backed-up revision or time as a file for `snapshot restore`
     ///
     /// Without --to-revision or --to-time, writes the latest state. The cluster is not contacted.
@@ -32,7 +32,7 @@ pub enum Backup {
 }
 
 impl Backup {
-    pub async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
         let [url] = (invocation.operands).exactly("expected one URL: a directory or s3://BUCKET/PREFIX")?;
         match self {
             Backup::Run(command) => command.run(invocation, &url).await,
@@ -79,12 +79,12 @@ pub struct RestorePointFlags {
 }
 
 impl TargetFlags {
-    fn open(&self, url: &str) -> Result<Target> {
+    fn open(&self, url: &str) -> Result<BackupLocation> {
         let options = S3Options {
             endpoint: self.s3_endpoint.clone(),
             platform_credentials: self.s3_platform_credentials,
         };
-        Ok(Target::open(url, &options)?)
+        Ok(BackupLocation::open(url, &options)?)
     }
 }
 
@@ -102,10 +102,10 @@ impl RestorePointFlags {
         .map_err(Failure::bad_arguments)
     }
 
-    pub fn source(&self, url: &str) -> Result<Source> {
-        Ok(Source {
+    pub fn source(&self, url: &str) -> Result<SourceBackup> {
+        Ok(SourceBackup {
             target: self.target.open(url)?,
-            identities: Identities::load(&self.identities.identity)?,
+            identities: DecryptionKeys::load(&self.identities.identity)?,
             timeline: self.timeline.clone(),
         })
     }

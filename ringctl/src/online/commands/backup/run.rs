@@ -1,10 +1,10 @@
 //! `backup run`.
 
 use super::TargetFlags;
-use crate::online::cli::Invocation;
+use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
 use crate::online::terminal::StopSignals;
-use ringd_backup::Recipients;
+use ringd_backup::EncryptionPublicKeys;
 use ringd_backup::run::Options;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tracing_subscriber::filter::LevelFilter;
 
 #[derive(clap::Args)]
-pub struct Run {
+pub struct BackupRunArgs {
     /// How long each point in time stays restorable; 0 keeps everything
     #[arg(long, default_value = "7d")]
     retention: String,
@@ -38,15 +38,15 @@ pub struct Run {
     target: TargetFlags,
 }
 
-impl Run {
-    pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
+impl BackupRunArgs {
+    pub async fn run(&self, invocation: &CommandContext, url: &str) -> Result {
         // The database copy defaults to /var/tmp rather than /tmp, which is often in memory.
         let temporary = || std::env::var_os("TMPDIR").map_or("/var/tmp".into(), PathBuf::from);
         let options = Options {
             flush_interval: interval("flush-interval", &self.flush_interval)?,
             full_interval: interval("full-interval", &self.full_interval)?,
             retention: Some(duration("retention", &self.retention)?).filter(|retention| !retention.is_zero()),
-            recipients: Recipients::load(&self.recipient, &self.recipients_file)?,
+            recipients: EncryptionPublicKeys::load(&self.recipient, &self.recipients_file)?,
             spool_directory: self.spool_dir.clone().unwrap_or_else(temporary),
             metrics_address: self.listen_metrics,
         };

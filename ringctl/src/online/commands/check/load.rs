@@ -17,7 +17,7 @@ use tokio::time::Instant;
 const CATCH_UP_MAX: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy)]
-pub enum LoadLimit {
+pub enum WriteLoadLimit {
     /// `rate` writes per second.
     Timed { rate: u32, duration: Duration },
     /// This many writes, as fast as possible.
@@ -28,19 +28,19 @@ pub struct WriteLoad<'a> {
     prefix: &'a str,
     key_bytes: usize,
     value: Bytes,
-    extent: LoadLimit,
+    extent: WriteLoadLimit,
     random: RandomState,
     started: Instant,
     issued: Cell<u64>,
     /// When the next write of a fixed-rate load is due.
     due: Cell<Instant>,
-    statistics: RefCell<Statistics>,
+    statistics: RefCell<WriteLoadStats>,
     progress: RefCell<Progress>,
 }
 
 /// The results of a write load. Latencies are in seconds, and cover the successful writes.
 #[derive(Default)]
-pub struct Statistics {
+pub struct WriteLoadStats {
     successes: u64,
     sum: f64,
     sum_of_squares: f64,
@@ -51,7 +51,7 @@ pub struct Statistics {
     pub is_interrupted: bool,
 }
 
-impl Statistics {
+impl WriteLoadStats {
     pub fn throughput(&self) -> f64 {
         self.successes as f64 / self.elapsed.as_secs_f64()
     }
@@ -66,10 +66,10 @@ impl Statistics {
 }
 
 impl<'a> WriteLoad<'a> {
-    pub fn new(prefix: &'a str, (key_bytes, value_bytes): (usize, usize), extent: LoadLimit) -> WriteLoad<'a> {
+    pub fn new(prefix: &'a str, (key_bytes, value_bytes): (usize, usize), extent: WriteLoadLimit) -> WriteLoad<'a> {
         let total = match extent {
-            LoadLimit::Timed { duration, .. } => duration.as_secs(),
-            LoadLimit::Counted(writes) => writes,
+            WriteLoadLimit::Timed { duration, .. } => duration.as_secs(),
+            WriteLoadLimit::Counted(writes) => writes,
         };
         WriteLoad {
             prefix,
@@ -86,7 +86,7 @@ impl<'a> WriteLoad<'a> {
     }
 
     /// Runs the write load. After a signal, waits for the writes in flight, so that the cleanup deletes every key.
-    pub async fn run(self, clients: &[Client], signals: &mut StopSignals) -> Statistics {
+    pub async fn run(self, clients: &[Client], signals: &mut StopSignals) -> WriteLoadStats {
         {
             let mut writers = std::pin::pin!(join_all(clients.iter().map(|client| self.write_all(client))));
             tokio::select! {
@@ -100,7 +100,7 @@ impl<'a> WriteLoad<'a> {
                 }
             }
         }
-        Statistics {
+        WriteLoadStats {
             elapsed: self.started.elapsed(),
             ..self.statistics.into_inner()
         }
@@ -131,9 +131,9 @@ impl<'a> WriteLoad<'a> {
         }
         let number = self.issued.replace(self.issued.get() + 1);
         let position = match self.extent {
-            LoadLimit::Counted(writes) if number >= writes => return None,
-            LoadLimit::Counted(_) => number,
-            LoadLimit::Timed { rate, duration } => {
+            WriteLoadLimit::Counted(writes) if number >= writes => return None,
+            WriteLoadLimit::Counted(_) => number,
+            WriteLoadLimit::Timed { rate, duration } => {
                 let due = self.due.get().max(Instant::now() - CATCH_UP_MAX);
                 if due >= self.started + duration {
                     return None;

@@ -4,12 +4,12 @@ mod load;
 mod memory;
 
 use super::kv::prefix_range;
-use crate::online::cli::Invocation;
+use crate::online::cli::CommandContext;
 use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::go;
 use crate::online::terminal::{StopSignals, write_line};
-use load::{LoadLimit, Statistics, WriteLoad};
+use load::{WriteLoad, WriteLoadLimit, WriteLoadStats};
 use ringd_client::Client;
 use ringd_client::proto::{CompactionRequest, DefragmentRequest, DeleteRangeRequest, RangeRequest};
 use std::time::Duration;
@@ -24,7 +24,7 @@ const DEVIATION_MAX: f64 = 0.1;
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A workload size that `check perf` and `check datascale` accept as `--load`.
-struct Workload {
+struct WorkloadSize {
     names: [&'static str; 2],
     clients: usize,
     /// Writes per second of `check perf`.
@@ -33,11 +33,11 @@ struct Workload {
     keys: u64,
 }
 
-const WORKLOADS: [Workload; 4] = [
-    Workload::new(["s", "small"], 50, 150, 10_000),
-    Workload::new(["m", "medium"], 200, 1000, 100_000),
-    Workload::new(["l", "large"], 500, 8000, 1_000_000),
-    Workload::new(["xl", "xLarge"], 1000, 15_000, 3_000_000),
+const WORKLOADS: [WorkloadSize; 4] = [
+    WorkloadSize::new(["s", "small"], 50, 150, 10_000),
+    WorkloadSize::new(["m", "medium"], 200, 1000, 100_000),
+    WorkloadSize::new(["l", "large"], 500, 8000, 1_000_000),
+    WorkloadSize::new(["xl", "xLarge"], 1000, 15_000, 3_000_000),
 ];
 
 #[derive(clap::Subcommand)]
@@ -74,17 +74,17 @@ pub struct CheckFlags {
 }
 
 /// A `check perf` or `check datascale` command whose clients are connected.
-struct ConnectedCheck<'a> {
+struct PerfCheckRunner<'a> {
     connector: Connector,
     clients: Vec<Client>,
-    workload: &'static Workload,
+    workload: &'static WorkloadSize,
     prefix: &'a str,
     flags: &'a CheckFlags,
 }
 
-impl Workload {
-    const fn new(names: [&'static str; 2], clients: usize, rate: u32, keys: u64) -> Workload {
-        Workload {
+impl WorkloadSize {
+    const fn new(names: [&'static str; 2], clients: usize, rate: u32, keys: u64) -> WorkloadSize {
+        WorkloadSize {
             names,
             clients,
             rate,
@@ -94,7 +94,7 @@ impl Workload {
 }
 
 impl Check {
-    pub async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
         let (Check::Perf { prefix, flags } | Check::Datascale { prefix, flags }) = self;
         let workload = WORKLOADS.iter().find(|workload| workload.names.contains(&&*flags.load));
         let workload = workload.ok_or_else(|| Failure::bad_feature(format!("unknown load option {}", flags.load)))?;
@@ -117,7 +117,7 @@ impl Check {
                 go::quote(prefix)
             )));
         }
-        let run = ConnectedCheck {
+        let run = PerfCheckRunner {
             connector,
             clients,
             workload,
@@ -131,10 +131,10 @@ impl Check {
     }
 }
 
-impl ConnectedCheck<'_> {
+impl PerfCheckRunner<'_> {
     async fn perf(&self) -> Result {
         let (rate, duration) = (self.workload.rate, PERF_DURATION);
-        let load = WriteLoad::new(self.prefix, (256, 1024), LoadLimit::Timed { rate, duration });
+        let load = WriteLoad::new(self.prefix, (256, 1024), WriteLoadLimit::Timed { rate, duration });
         let statistics = load.run(&self.clients, &mut StopSignals::install()?).await;
         let deleted = self.delete_keys().await.map_err(describe);
         if let Err(error) = &deleted {
@@ -169,12 +169,12 @@ impl ConnectedCheck<'_> {
 
     async fn datascale(&self) -> Result {
         let before = self.resident_bytes("before").await?;
-        let Workload { keys, clients, .. } = *self.workload;
+        let WorkloadSize { keys, clients, .. } = *self.workload;
         write_line(format!(
             "Start data scale check for work load [{keys} key-value pairs, 1024 bytes per key-value, {clients} \
              concurrent clients]."
         ))?;
-        let load = WriteLoad::new(self.prefix, (512, 512), LoadLimit::Counted(keys));
+        let load = WriteLoad::new(self.prefix, (512, 512), WriteLoadLimit::Counted(keys));
         let statistics = load.run(&self.clients, &mut StopSignals::install()?).await;
         let after = self.resident_bytes("after").await;
         self.reclaim_space(Some(self.delete_keys().await?)).await?;
@@ -225,7 +225,7 @@ impl ConnectedCheck<'_> {
 }
 
 /// Prints the errors of the write load, and returns whether there were any.
-fn print_errors(statistics: &Statistics) -> Result<bool> {
+fn print_errors(statistics: &WriteLoadStats) -> Result<bool> {
     if !statistics.errors.is_empty() {
         write_line("FAIL: too many errors")?;
     }

@@ -6,7 +6,7 @@ mod screen;
 
 use super::endpoint::select_endpoints;
 use super::extension::{call_failure, is_json};
-use crate::online::cli::Invocation;
+use crate::online::cli::CommandContext;
 use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result};
 use crate::online::{go, terminal};
@@ -45,17 +45,17 @@ pub struct Top {
 }
 
 impl Top {
-    pub async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
         invocation.operands.exactly::<0>("top takes no arguments")?;
         let (is_json, request) = (is_json(invocation)?, self.request()?);
         let order = SortOrder::ALL.into_iter().find(|order| order.name() == self.sort);
         let order = order.ok_or_else(|| Failure::bad_arguments("--sort must be calls, bytes or latency"))?;
         let (connector, _) = invocation.connector()?;
         let endpoints = select_endpoints(&connector, self.cluster).await?;
-        let members = MeasuredMembers(
+        let members = MonitoredMembers(
             endpoints
                 .iter()
-                .map(|endpoint| Member::new(&connector, endpoint))
+                .map(|endpoint| MonitoredMember::new(&connector, endpoint))
                 .collect(),
         );
         if !self.once && !is_json && stdin().is_terminal() && stdout().is_terminal() {
@@ -90,22 +90,22 @@ impl Top {
 }
 
 /// An endpoint that `top` measures. It is connected by the first measurement that reaches it.
-struct Member {
+struct MonitoredMember {
     endpoint: String,
     connector: Connector,
     client: OnceCell<Client>,
 }
 
-impl Member {
-    fn new(connector: &Connector, endpoint: &str) -> Arc<Member> {
-        Arc::new(Member {
+impl MonitoredMember {
+    fn new(connector: &Connector, endpoint: &str) -> Arc<MonitoredMember> {
+        Arc::new(MonitoredMember {
             endpoint: endpoint.to_string(),
             connector: connector.to(endpoint),
             client: OnceCell::new(),
         })
     }
 
-    async fn measure(self: Arc<Member>, request: LoadRequest) -> Result<LoadResponse> {
+    async fn measure(self: Arc<MonitoredMember>, request: LoadRequest) -> Result<LoadResponse> {
         let client = self.client.get_or_try_init(|| self.connector.connect()).await?;
         let timeout = Duration::from_millis(request.duration_ms.into()) + self.connector.globals.command_timeout;
         let (client, method) = (
@@ -123,12 +123,12 @@ impl Member {
     }
 }
 
-struct MeasuredMembers(Vec<Arc<Member>>);
+struct MonitoredMembers(Vec<Arc<MonitoredMember>>);
 
-impl MeasuredMembers {
+impl MonitoredMembers {
     /// Measures the request load of all members concurrently.
     async fn measure(&self, request: LoadRequest) -> LoadReport {
-        let spawn = |member: &Arc<Member>| tokio::spawn(member.clone().measure(request));
+        let spawn = |member: &Arc<MonitoredMember>| tokio::spawn(member.clone().measure(request));
         let tasks: Vec<_> = self.0.iter().map(spawn).collect();
         let mut report = LoadReport::new(request);
         for (member, task) in self.0.iter().zip(tasks) {

@@ -1,6 +1,6 @@
 //! The full-screen, continuously updated display of `top`.
 
-use super::MeasuredMembers;
+use super::MonitoredMembers;
 use super::report::{LoadReport, SortOrder, TextTable};
 use crate::columns::align;
 use crate::online::failure::{Failure, Result, exit};
@@ -31,7 +31,7 @@ struct Screen {
 }
 
 /// Shows measurements until the user quits. Fails if no member responds to the first one.
-pub async fn run(members: &MeasuredMembers, request: LoadRequest, order: SortOrder) -> Result {
+pub async fn run(members: &MonitoredMembers, request: LoadRequest, order: SortOrder) -> Result {
     let mut screen = Screen {
         report: None,
         request,
@@ -66,7 +66,7 @@ impl Screen {
     async fn show(
         &mut self,
         terminal: &mut DefaultTerminal,
-        members: &MeasuredMembers,
+        members: &MonitoredMembers,
         mut signals: StopSignals,
     ) -> Result {
         let mut events = terminal_events();

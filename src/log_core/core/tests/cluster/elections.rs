@@ -41,18 +41,18 @@ fn next_member_by_id_is_elected_as_soon_as_others_may_vote() {
 fn first_election_is_early_once_two_peers_are_connected() {
     let mut boot = boot_of(1, &[1, 2, 3]);
     boot.initial_tick_advance = ELECTION - 1;
-    let mut harness = Harness::new(boot);
-    let asks_for_votes = |harness: &mut Harness, ticks: usize| {
+    let mut harness = RaftLoopHarness::new(boot);
+    let asks_for_votes = |harness: &mut RaftLoopHarness, ticks: usize| {
         (0..ticks).any(|_| {
             harness.now += TICK;
             harness.settle();
             let mut commands = harness.core.take_to_peers();
-            commands.any(|command| matches!(command, ToPeers::Messages(_)))
+            commands.any(|command| matches!(command, TransportCommand::Messages(_)))
         })
     };
     for id in [2, 3] {
         assert!(!asks_for_votes(&mut harness, 3), "{id} is not connected yet");
-        let event = FromPeers::Connected { id, is_connected: true };
+        let event = TransportEvent::Connected { id, is_connected: true };
         harness.core.handle_peer(event, harness.now);
     }
     assert!(asks_for_votes(&mut harness, 3), "6 + 9 ticks exceed the timeout");
@@ -115,7 +115,7 @@ fn a_follower_over_its_unapplied_limit_accepts_the_entry_that_commits_its_log() 
     cluster.put(leader, "committed");
     cluster.tick();
     for harness in cluster.up.values_mut() {
-        harness.core.incoming = crate::log_core::replication::incoming::IncomingMessages::new(TICK, 1);
+        harness.core.incoming = crate::log_core::replication::incoming::RaftMessageValidator::new(TICK, 1);
     }
     cluster.lost.push(MessageType::MsgAppendResponse);
     cluster.begin_put(leader, "uncommitted");

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::limits::LOG_LOST_HEARTBEATS;
-use crate::log_core::core::Fatal;
+use crate::log_core::core::FatalError;
 
 /// A cluster in which follower 3 has lost its disk.
 fn cluster_with_wiped_member() -> (Cluster, u64) {
@@ -24,7 +24,7 @@ fn heartbeat(cluster: &mut Cluster, leader: u64) -> RaftMessage {
     harness.now += TICK;
     harness.settle();
     let messages = harness.core.take_to_peers().filter_map(|order| match order {
-        ToPeers::Messages(messages) => Some(messages),
+        TransportCommand::Messages(messages) => Some(messages),
         _ => None,
     });
     let is_wanted = |message: &RaftMessage| message.get_msg_type() == MessageType::MsgHeartbeat && message.to == 3;
@@ -32,16 +32,16 @@ fn heartbeat(cluster: &mut Cluster, leader: u64) -> RaftMessage {
 }
 
 /// Delivers a message to member 3 after `wait`.
-fn deliver(cluster: &mut Cluster, message: RaftMessage, wait: Duration) -> Result<(), Fatal> {
+fn deliver(cluster: &mut Cluster, message: RaftMessage, wait: Duration) -> Result<(), FatalError> {
     let harness = cluster.up.get_mut(&3).unwrap();
     harness.now += wait;
-    let message = FromPeers::Message(Box::new(message));
+    let message = TransportEvent::Message(Box::new(message));
     harness.core.handle_peer(message, harness.now);
     harness.core.turn(&mut harness.disk, harness.now).map(|_| ())
 }
 
 /// Delivers `message` once more than the detection threshold.
-pub(super) fn deliver_streak(cluster: &mut Cluster, message: &RaftMessage) -> Result<(), Fatal> {
+pub(super) fn deliver_streak(cluster: &mut Cluster, message: &RaftMessage) -> Result<(), FatalError> {
     (0..=LOG_LOST_HEARTBEATS).try_for_each(|_| deliver(cluster, message.clone(), TICK))
 }
 
@@ -72,7 +72,7 @@ fn member_with_a_lost_log_exits_on_the_leaders_heartbeats() {
     let last = heartbeat(&mut cluster, leader);
     let committed = last.commit;
     let end = deliver(&mut cluster, last, TICK).unwrap_err();
-    assert!(matches!(end, Fatal::LogLost(_)), "{end:?}");
+    assert!(matches!(end, FatalError::LogLost(_)), "{end:?}");
     let expected = format!("the last index is 0, but leader {leader:x} reports entry {committed} as acknowledged");
     assert!(end.to_string().contains(&expected), "{end}");
 }
@@ -99,7 +99,7 @@ fn appends_beyond_the_log_do_not_hide_that_it_was_lost() {
         "it follows the leader by now"
     );
     let end = deliver(&mut cluster, real, TICK).unwrap_err();
-    assert!(matches!(end, Fatal::LogLost(_)), "{end:?}");
+    assert!(matches!(end, FatalError::LogLost(_)), "{end:?}");
 }
 
 /// A leader elected after a member lost its log has no record of that member's earlier acknowledgements.
@@ -180,5 +180,5 @@ fn only_the_leader_of_this_term_or_of_a_later_one_is_believed() {
         deliver(&mut cluster, from_leader.clone(), TICK).unwrap();
     }
     let end = deliver(&mut cluster, from_later_term, TICK).unwrap_err();
-    assert!(matches!(end, Fatal::LogLost(_)), "{end:?}");
+    assert!(matches!(end, FatalError::LogLost(_)), "{end:?}");
 }

@@ -20,18 +20,18 @@ fn learner_is_added_and_promoted_and_a_voter_removed() {
     let follower = if leader == 1 { 2 } else { 1 };
     assert_eq!(
         cluster.change(leader, add(4)),
-        Err(MemberError::Unhealthy),
+        Err(MemberChangeError::Unhealthy),
         "no peer is connected yet"
     );
     cluster.connect_all();
     let members = cluster.change(follower, add(4)).unwrap();
     assert_eq!(members.len(), 4);
     assert!(members.iter().any(|member| member.id == 4 && member.is_learner));
-    assert_eq!(cluster.change(leader, add(5)), Err(MemberError::TooManyLearners));
-    assert_eq!(cluster.change(leader, add(4)), Err(MemberError::IdExists));
+    assert_eq!(cluster.change(leader, add(5)), Err(MemberChangeError::TooManyLearners));
+    assert_eq!(cluster.change(leader, add(4)), Err(MemberChangeError::IdExists));
     assert_eq!(
         cluster.change(leader, MemberChange::Promote(4)),
-        Err(MemberError::LearnerNotReady)
+        Err(MemberChangeError::LearnerNotReady)
     );
     cluster.start(4);
     cluster.wait("the learner has caught up", |cluster| {
@@ -39,13 +39,13 @@ fn learner_is_added_and_promoted_and_a_voter_removed() {
     });
     assert_eq!(
         cluster.change(follower, MemberChange::Promote(4)),
-        Err(MemberError::NotLeader)
+        Err(MemberChangeError::NotLeader)
     );
     let members = cluster.change(leader, MemberChange::Promote(4)).unwrap();
     assert!(members.iter().all(|member| !member.is_learner));
     assert_eq!(
         cluster.change(leader, MemberChange::Promote(4)),
-        Err(MemberError::NotLearner)
+        Err(MemberChangeError::NotLearner)
     );
     remove(&mut cluster, leader, follower);
     // The membership changes survive a restart.
@@ -68,11 +68,11 @@ fn remove(cluster: &mut Cluster, leader: u64, follower: u64) {
     assert_eq!(members.len(), 3);
     assert_eq!(
         cluster.change(leader, MemberChange::Remove(follower)),
-        Err(MemberError::NotFound)
+        Err(MemberChangeError::NotFound)
     );
     assert_eq!(
         cluster.change(leader, add(follower)),
-        Err(MemberError::NotFound),
+        Err(MemberChangeError::NotFound),
         "an ID is never reused"
     );
     cluster.stop(follower);
@@ -91,7 +91,7 @@ fn members_with_different_max_learners_agree() {
     cluster.elect();
     cluster.connect_all();
     cluster.change(3, add(4)).unwrap();
-    assert_eq!(cluster.change(1, add(5)), Err(MemberError::TooManyLearners));
+    assert_eq!(cluster.change(1, add(5)), Err(MemberChangeError::TooManyLearners));
     cluster.change(3, add(5)).unwrap();
     // Member 3 restarts with `--max-learners=1` and replays the membership change.
     cluster.stop(3);
@@ -117,12 +117,12 @@ fn changes_that_endanger_the_quorum_are_refused() {
         })
     };
     cluster.connect(leader, lost, false);
-    assert_eq!(cluster.change(leader, voter()), Err(MemberError::Unhealthy));
-    assert_eq!(cluster.change(leader, add(4)), Err(MemberError::Unhealthy));
+    assert_eq!(cluster.change(leader, voter()), Err(MemberChangeError::Unhealthy));
+    assert_eq!(cluster.change(leader, add(4)), Err(MemberChangeError::Unhealthy));
     cluster.connect(leader, lost, true);
     assert_eq!(
         cluster.change(leader, MemberChange::Remove(lost)),
-        Err(MemberError::Unhealthy),
+        Err(MemberChangeError::Unhealthy),
         "it is a part of the quorum again"
     );
     cluster.connect(leader, lost, false);
@@ -145,8 +145,8 @@ fn change_of_member_0_is_not_found_and_blocks_nothing() {
         };
         for change in [MemberChange::Remove(0), update, MemberChange::Promote(0)] {
             let expected = match change {
-                MemberChange::Promote(_) if wanted != leader => MemberError::NotLeader,
-                _ => MemberError::NotFound,
+                MemberChange::Promote(_) if wanted != leader => MemberChangeError::NotLeader,
+                _ => MemberChangeError::NotFound,
             };
             assert_eq!(cluster.change(wanted, change.clone()), Err(expected), "{change:?}");
         }
@@ -187,8 +187,11 @@ fn only_reachable_members_count_toward_the_quorum() {
         _ => (1, 2),
     };
     let mut change = |change| cluster.change_with_reachable(leader, change, Some(vec![reachable]));
-    assert_eq!(change(MemberChange::Remove(reachable)), Err(MemberError::Unhealthy));
-    assert_eq!(change(add(4)), Err(MemberError::Unhealthy));
+    assert_eq!(
+        change(MemberChange::Remove(reachable)),
+        Err(MemberChangeError::Unhealthy)
+    );
+    assert_eq!(change(add(4)), Err(MemberChangeError::Unhealthy));
     assert_eq!(change(MemberChange::Remove(unreachable)).map(|left| left.len()), Ok(2));
 }
 
@@ -209,7 +212,9 @@ fn removed_member_exits() {
     harness.now += Duration::from_secs(60);
     harness.core.turn(&mut harness.disk, harness.now).unwrap();
     // The removed member would form a quorum with either of the others until one of them confirms the removal.
-    harness.core.handle_peer(FromPeers::Removed { by: leader }, harness.now);
+    harness
+        .core
+        .handle_peer(TransportEvent::Removed { by: leader }, harness.now);
     let error = harness.core.turn(&mut harness.disk, harness.now).unwrap_err();
     assert!(error.to_string().contains("removed from the cluster"), "{error}");
 }
@@ -217,8 +222,8 @@ fn removed_member_exits() {
 /// Two of the peers that a removed member knows may have been replaced while it was down.
 #[test]
 fn removed_member_exits_after_a_delay_if_one_peer_confirms() {
-    let mut harness = Harness::new(boot_of(4, &[1, 2, 3, 4]));
-    harness.core.handle_peer(FromPeers::Removed { by: 1 }, harness.now);
+    let mut harness = RaftLoopHarness::new(boot_of(4, &[1, 2, 3, 4]));
+    harness.core.handle_peer(TransportEvent::Removed { by: 1 }, harness.now);
     harness.now += Duration::from_secs(59);
     harness.core.turn(&mut harness.disk, harness.now).unwrap();
     harness.now += Duration::from_secs(1);

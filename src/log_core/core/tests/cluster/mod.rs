@@ -10,8 +10,8 @@ mod shutdown;
 mod snapshots;
 
 use super::*;
-use crate::log_core::mailbox::messages::{MemberChange, MemberError};
-use crate::peers::messages::{FromPeers, ToPeers};
+use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
+use crate::peers::messages::{TransportCommand, TransportEvent};
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -32,7 +32,7 @@ fn boot_of(id: u64, initial_members: &[u64]) -> BootOptions {
 
 /// Members by ID; a stopped member has only its disk.
 struct Cluster {
-    up: BTreeMap<u64, Harness>,
+    up: BTreeMap<u64, RaftLoopHarness>,
     down: BTreeMap<u64, MemoryDisk>,
     initial_members: Vec<u64>,
     /// The `--max-learners` of members started from now on.
@@ -81,7 +81,7 @@ impl Cluster {
         };
         let mut boot = boot_of(id, initial_members);
         boot.options.learners_max = self.learners_max;
-        let mut harness = Harness::start(disk, boot);
+        let mut harness = RaftLoopHarness::start(disk, boot);
         harness.now = now;
         // Lower IDs campaign sooner, so each election has one winner.
         harness.core.set_election_timeout(10 + (2 * id as usize).min(9));
@@ -90,11 +90,11 @@ impl Cluster {
 
     /// Replaces a log core that has installed a snapshot by its successor.
     fn restart_after_install(&mut self, id: u64) {
-        let Harness { core, disk, now, .. } = self.up.remove(&id).unwrap();
+        let RaftLoopHarness { core, disk, now, .. } = self.up.remove(&id).unwrap();
         let left = core.into_handoff();
         let mut boot = boot_of(id, &self.initial_members);
         boot.prepare_restart();
-        let mut harness = Harness::start(disk, boot);
+        let mut harness = RaftLoopHarness::start(disk, boot);
         harness.now = now;
         harness.core.inherit(left);
         self.up.insert(id, harness);
@@ -119,9 +119,9 @@ impl Cluster {
                     .extend(harness.settle().into_iter().map(|reply| (*id, reply)));
                 for order in harness.core.take_to_peers() {
                     match order {
-                        ToPeers::Messages(messages) => self.in_flight.extend(messages),
-                        ToPeers::Snapshot { message, root } => self.snapshots.push((*message, root)),
-                        ToPeers::SnapshotDecided(_) | ToPeers::Members { .. } => {}
+                        TransportCommand::Messages(messages) => self.in_flight.extend(messages),
+                        TransportCommand::Snapshot { message, root } => self.snapshots.push((*message, root)),
+                        TransportCommand::SnapshotDecided(_) | TransportCommand::Members { .. } => {}
                     }
                 }
             }
@@ -134,7 +134,7 @@ impl Cluster {
                     || self.lost.contains(&kind)
                     || self.lost_to == Some((message.to, kind));
                 if let Some(harness) = self.up.get_mut(&message.to).filter(|_| !is_lost) {
-                    let event = FromPeers::Message(Box::new(message));
+                    let event = TransportEvent::Message(Box::new(message));
                     harness.core.handle_peer(event, harness.now);
                 }
             }
@@ -235,7 +235,7 @@ impl Cluster {
         }
     }
 
-    fn change(&mut self, id: u64, change: MemberChange) -> Result<Vec<Member>, MemberError> {
+    fn change(&mut self, id: u64, change: MemberChange) -> Result<Vec<Member>, MemberChangeError> {
         self.change_with_reachable(id, change, None)
     }
 
@@ -245,7 +245,7 @@ impl Cluster {
         id: u64,
         change: MemberChange,
         reachable: Option<Vec<u64>>,
-    ) -> Result<Vec<Member>, MemberError> {
+    ) -> Result<Vec<Member>, MemberChangeError> {
         let token = self.request(id, |token| Request::ChangeMembers {
             token,
             id: token,
@@ -264,7 +264,7 @@ impl Cluster {
         let harness = self.up.get_mut(&own).unwrap();
         harness
             .core
-            .handle_peer(FromPeers::Connected { id, is_connected }, harness.now);
+            .handle_peer(TransportEvent::Connected { id, is_connected }, harness.now);
     }
 
     fn connect_all(&mut self) {

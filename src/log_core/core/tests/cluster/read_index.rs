@@ -71,7 +71,9 @@ fn read_index_completes_on_a_slow_network() {
                 return;
             }
             for order in harness.core.take_to_peers() {
-                let ToPeers::Messages(messages) = order else { continue };
+                let TransportCommand::Messages(messages) = order else {
+                    continue;
+                };
                 sent.extend(messages);
             }
         }
@@ -80,7 +82,7 @@ fn read_index_completes_on_a_slow_network() {
             let harness = cluster.up.get_mut(&message.to).unwrap();
             harness
                 .core
-                .handle_peer(FromPeers::Message(Box::new(message)), harness.now);
+                .handle_peer(TransportEvent::Message(Box::new(message)), harness.now);
         }
     }
     panic!("the read is not confirmed");
@@ -99,7 +101,9 @@ fn rule_15_a_late_or_repeated_confirmation_confirms_no_later_round() {
         for (id, harness) in &mut cluster.up {
             harness.settle();
             for order in harness.core.take_to_peers() {
-                let ToPeers::Messages(messages) = order else { continue };
+                let TransportCommand::Messages(messages) = order else {
+                    continue;
+                };
                 let (late, other): (Vec<_>, Vec<_>) = messages.into_iter().partition(|message| {
                     message.get_msg_type() == MessageType::MsgHeartbeatResponse && !message.context.is_empty()
                 });
@@ -112,7 +116,7 @@ fn rule_15_a_late_or_repeated_confirmation_confirms_no_later_round() {
             let harness = cluster.up.get_mut(&message.to).unwrap();
             harness
                 .core
-                .handle_peer(FromPeers::Message(Box::new(message)), harness.now);
+                .handle_peer(TransportEvent::Message(Box::new(message)), harness.now);
         }
     }
     assert_eq!(caught.len(), 2, "both followers confirm");
@@ -129,7 +133,7 @@ fn rule_15_a_late_or_repeated_confirmation_confirms_no_later_round() {
         let harness = cluster.up.get_mut(&leader).unwrap();
         harness
             .core
-            .handle_peer(FromPeers::Message(Box::new(message)), harness.now);
+            .handle_peer(TransportEvent::Message(Box::new(message)), harness.now);
         let replies = harness.settle();
         let is_readable = |reply: &Reply| matches!(reply, Reply::ReadIndexConfirmed { token } if *token != first);
         assert!(

@@ -76,7 +76,7 @@ fn partitioned_leader_acknowledges_nothing_and_its_proposals_are_replaced() {
         matches!(
             cluster.take_reply(lost),
             Some(Reply::Dropped {
-                reason: DropReason::NoLeader,
+                reason: RequestDropReason::NoLeader,
                 ..
             })
         )
@@ -139,10 +139,10 @@ fn forwarded_proposal_timeout_has_etcds_reason() {
         }
         panic!("no reply");
     };
-    assert_eq!(reason_within(&mut cluster, 75), DropReason::ConnectionLost);
+    assert_eq!(reason_within(&mut cluster, 75), RequestDropReason::ConnectionLost);
     cluster.connect_all();
-    assert_eq!(reason_within(&mut cluster, 75), DropReason::TimedOut);
-    assert_eq!(reason_within(&mut cluster, 30), DropReason::LeaderFailed);
+    assert_eq!(reason_within(&mut cluster, 75), RequestDropReason::TimedOut);
+    assert_eq!(reason_within(&mut cluster, 30), RequestDropReason::LeaderFailed);
 }
 
 /// Heartbeats continue while a leader's disk stalls, so the leader must detect the stall itself.

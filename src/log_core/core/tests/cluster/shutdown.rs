@@ -47,7 +47,7 @@ fn shutdown_without_a_quorum_fails_pending_proposals() {
         let dropped = matches!(
             reply,
             Some(Reply::Dropped {
-                reason: DropReason::Stopping,
+                reason: RequestDropReason::Stopping,
                 ..
             })
         );

@@ -1,14 +1,16 @@
 //! Snapshots between log cores, including crashes at each step of the installation.
 
 use super::*;
-use crate::consensus::position::Position;
+use crate::consensus::position::EntryIndexAndTerm;
 use crate::io::disk::OpenMode;
 use crate::limits::SNAPSHOT_CATCHUP_TIME;
-use crate::log_core::core::Fatal;
+use crate::log_core::core::FatalError;
 use crate::pages::{PageCache, ReadFailure, Root};
-use crate::peers::messages::{ReceivedSnapshot, SnapshotDecision, StagingResult};
+use crate::peers::messages::{ReceivedSnapshot, SnapshotInstallDecision, SnapshotStagingResult};
 use crate::peers::snapshot_receiver::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
-use crate::state::backend::{Export, ExportError, ExportProgress, Import, ImportProgress};
+use crate::state::backend::{
+    EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter, EtcdDbImportProgress, EtcdDbImporter,
+};
 use std::path::{Path, PathBuf};
 
 fn snap(name: &str) -> PathBuf {
@@ -16,16 +18,16 @@ fn snap(name: &str) -> PathBuf {
 }
 
 /// Exports the checkpoint `root` as an etcd database.
-fn export(leader: &mut Harness, root: Root) -> Vec<u8> {
+fn export(leader: &mut RaftLoopHarness, root: Root) -> Vec<u8> {
     let file = leader.core.pages().file();
-    let (mut export, mut cache) = (Export::new(root), PageCache::new(1 << 20));
+    let (mut export, mut cache) = (EtcdDbExporter::new(root), PageCache::new(1 << 20));
     let mut bytes = Vec::new();
     loop {
         match export.step(&mut cache, 100) {
-            Ok(ExportProgress::Chunk(chunk)) => bytes.extend(chunk),
-            Ok(ExportProgress::End) => return bytes,
+            Ok(EtcdDbExportProgress::Chunk(chunk)) => bytes.extend(chunk),
+            Ok(EtcdDbExportProgress::End) => return bytes,
             Ok(_) => {}
-            Err(ExportError::Page(ReadFailure::Missing(address))) => {
+            Err(EtcdDbExportError::Page(ReadFailure::Missing(address))) => {
                 let (buffer, length) = leader.disk.read(file, address.offset(), address.length()).unwrap();
                 export.root().insert(&mut cache, &address, &buffer[..length]).unwrap();
             }
@@ -35,14 +37,14 @@ fn export(leader: &mut Harness, root: Root) -> Vec<u8> {
 }
 
 /// Converts a database into a page file on a follower's disk, as its transport does.
-fn import(disk: &mut MemoryDisk, bytes: &[u8]) -> Position {
+fn import(disk: &mut MemoryDisk, bytes: &[u8]) -> EntryIndexAndTerm {
     let (file, _) = disk.open(&snap(SNAPSHOT_FILE), OpenMode::CreateNew).unwrap();
     overwrite(disk, file, bytes);
     let options = pages::Options::new(0..crate::limits::pages::OPERATIONS as u64);
-    let mut import = Import::new(disk, &snap(SNAPSHOT_FILE), &snap(RECEIVED_FILE), options).unwrap();
+    let mut import = EtcdDbImporter::new(disk, &snap(SNAPSHOT_FILE), &snap(RECEIVED_FILE), options).unwrap();
     loop {
-        if let ImportProgress::Done(imported) = import.step(disk).unwrap() {
-            return Position {
+        if let EtcdDbImportProgress::Done(imported) = import.step(disk).unwrap() {
+            return EntryIndexAndTerm {
                 index: imported.fields.applied_index,
                 term: imported.fields.term,
             };
@@ -106,7 +108,7 @@ fn entries_after_a_snapshot_are_retained_while_it_is_in_flight() {
         "the log keeps ten entries otherwise"
     );
     let harness = cluster.up.get_mut(&leader).unwrap();
-    let event = FromPeers::SnapshotSent { id: 3, received: true };
+    let event = TransportEvent::SnapshotSent { id: 3, received: true };
     harness.core.handle_peer(event, harness.now);
     assert!(
         !is_kept(&mut cluster, leader, next),
@@ -126,7 +128,7 @@ fn entries_after_a_snapshot_are_retained_while_the_member_catches_up() {
         cluster.put(leader, &format!("on its way {number}"));
     }
     let harness = cluster.up.get_mut(&leader).unwrap();
-    let event = FromPeers::SnapshotSent { id: 3, received: true };
+    let event = TransportEvent::SnapshotSent { id: 3, received: true };
     harness.core.handle_peer(event, harness.now);
     let mut reached = snapshot;
     let mut catch_up = |makes_progress: bool| {
@@ -151,7 +153,7 @@ fn entries_after_a_snapshot_are_retained_while_the_member_catches_up() {
                 answer.set_msg_type(MessageType::MsgAppendResponse);
                 harness
                     .core
-                    .handle_peer(FromPeers::Message(Box::new(answer)), harness.now);
+                    .handle_peer(TransportEvent::Message(Box::new(answer)), harness.now);
                 harness.settle();
             }
         }
@@ -178,9 +180,16 @@ fn install_snapshot(cluster: &mut Cluster, leader: u64) {
         message: Box::new(message),
         position,
     };
-    follower.core.handle_peer(FromPeers::Snapshot(received), follower.now);
+    follower
+        .core
+        .handle_peer(TransportEvent::Snapshot(received), follower.now);
     let taken: Vec<_> = follower.core.take_to_peers().collect();
-    let installs = |order: &ToPeers| matches!(order, ToPeers::SnapshotDecided(Ok(SnapshotDecision::Install)));
+    let installs = |order: &TransportCommand| {
+        matches!(
+            order,
+            TransportCommand::SnapshotDecided(Ok(SnapshotInstallDecision::Install))
+        )
+    };
     assert!(taken.iter().any(installs), "{taken:?}");
     // While it installs a snapshot, the log core ignores all raft messages, even evidence of a lost log.
     let forged = log_loss::forged(cluster, leader);
@@ -195,11 +204,12 @@ fn install_snapshot(cluster: &mut Cluster, leader: u64) {
         to: snap(INSTALLING_FILE),
     };
     follower.disk.call(renamed).unwrap();
-    follower
-        .core
-        .handle_peer(FromPeers::SnapshotStaged(StagingResult::Staged), follower.now);
+    follower.core.handle_peer(
+        TransportEvent::SnapshotStaged(SnapshotStagingResult::Staged),
+        follower.now,
+    );
     let end = follower.core.turn(&mut follower.disk, follower.now);
-    assert!(matches!(end, Err(Fatal::Installed)), "{end:?}");
+    assert!(matches!(end, Err(FatalError::Installed)), "{end:?}");
 }
 
 /// Requests pending during a snapshot installation are served from the new state, and the member keeps its leader.
@@ -218,7 +228,7 @@ fn pending_requests_complete_after_a_snapshot_is_installed() {
     let follower = cluster.up.get_mut(&3).unwrap();
     assert_eq!(follower.core.leader(), leader);
     assert!(follower.revision_of("key 29").is_some());
-    let sent = FromPeers::SnapshotSent { id: 3, received: true };
+    let sent = TransportEvent::SnapshotSent { id: 3, received: true };
     let harness = cluster.up.get_mut(&leader).unwrap();
     harness.core.handle_peer(sent, harness.now);
     for (wanted, is_write) in [(put, true), (read, false), (late, true)] {
@@ -257,7 +267,7 @@ fn member_that_lags_too_far_gets_a_snapshot() {
     let names = names.unwrap();
     let is_permanent = |name: &String| name == "db" || name == "db.ringd" || name.starts_with("last-wal-");
     assert!(names.iter().all(is_permanent), "{names:?}");
-    let sent = FromPeers::SnapshotSent { id: 3, received: true };
+    let sent = TransportEvent::SnapshotSent { id: 3, received: true };
     let harness = cluster.up.get_mut(&leader).unwrap();
     harness.core.handle_peer(sent, harness.now);
     cluster.wait("it has caught up", |cluster| {
@@ -312,7 +322,7 @@ fn rule_9_snapshot_install_is_atomic_and_startup_finishes_it() {
     crate::consensus::bootstrap::restart_from_snapshot(disk, &boot.wal_directory, &boot.replica, &state).unwrap();
     cluster.start(3);
     assert_eq!(applied(&cluster), position.index);
-    let lost = FromPeers::SnapshotSent { id: 3, received: false };
+    let lost = TransportEvent::SnapshotSent { id: 3, received: false };
     let harness = cluster.up.get_mut(&leader).unwrap();
     harness.core.handle_peer(lost, harness.now);
     let last = harness.core.state().applied_index();
@@ -323,7 +333,9 @@ fn rule_9_snapshot_install_is_atomic_and_startup_finishes_it() {
         message: Box::new(message),
         position,
     };
-    harness.core.handle_peer(FromPeers::Snapshot(received), harness.now);
+    harness
+        .core
+        .handle_peer(TransportEvent::Snapshot(received), harness.now);
     cluster.wait("it has caught up", |cluster| applied(cluster) >= last);
     cluster.tick();
     cluster.assert_equal();
@@ -347,11 +359,18 @@ fn stale_snapshot_is_discarded() {
     message.set_msg_type(MessageType::MsgSnapshot);
     let received = ReceivedSnapshot {
         message: Box::new(message),
-        position: Position { index, term: 2 },
+        position: EntryIndexAndTerm { index, term: 2 },
     };
-    harness.core.handle_peer(FromPeers::Snapshot(received), harness.now);
+    harness
+        .core
+        .handle_peer(TransportEvent::Snapshot(received), harness.now);
     let taken: Vec<_> = harness.core.take_to_peers().collect();
-    let known = |order: &ToPeers| matches!(order, ToPeers::SnapshotDecided(Ok(SnapshotDecision::AlreadyApplied)));
+    let known = |order: &TransportCommand| {
+        matches!(
+            order,
+            TransportCommand::SnapshotDecided(Ok(SnapshotInstallDecision::AlreadyApplied))
+        )
+    };
     assert!(taken.iter().any(known), "{taken:?}");
     cluster.put(leader, "b");
     cluster.tick();
@@ -385,11 +404,11 @@ impl Disk for RecordingDisk {
         self.disk.submit(token, operation);
     }
 
-    fn poll(&mut self, completions: &mut Vec<crate::io::disk::Completion>) {
+    fn poll(&mut self, completions: &mut Vec<crate::io::disk::DiskCompletion>) {
         self.disk.poll(completions);
     }
 
-    fn wait(&mut self, completions: &mut Vec<crate::io::disk::Completion>) {
+    fn wait(&mut self, completions: &mut Vec<crate::io::disk::DiskCompletion>) {
         self.disk.wait(completions);
     }
 }
@@ -423,26 +442,35 @@ fn failed_snapshot_rename_keeps_the_old_state_and_an_uncertain_one_is_fatal() {
     let bytes = export(cluster.up.get_mut(&leader).unwrap(), root);
     let follower = cluster.up.get_mut(&3).unwrap();
     let position = import(&mut follower.disk, &bytes);
-    let installs = |order: &ToPeers| matches!(order, ToPeers::SnapshotDecided(Ok(SnapshotDecision::Install)));
+    let installs = |order: &TransportCommand| {
+        matches!(
+            order,
+            TransportCommand::SnapshotDecided(Ok(SnapshotInstallDecision::Install))
+        )
+    };
     for _ in 0..2 {
         let received = ReceivedSnapshot {
             message: Box::new(message.clone()),
             position,
         };
-        follower.core.handle_peer(FromPeers::Snapshot(received), follower.now);
+        follower
+            .core
+            .handle_peer(TransportEvent::Snapshot(received), follower.now);
         let taken: Vec<_> = follower.core.take_to_peers().collect();
         assert!(taken.iter().any(installs), "{taken:?}");
-        let no = StagingResult::Failed("the disk is full".to_string());
-        follower.core.handle_peer(FromPeers::SnapshotStaged(no), follower.now);
+        let no = SnapshotStagingResult::Failed("the disk is full".to_string());
+        follower
+            .core
+            .handle_peer(TransportEvent::SnapshotStaged(no), follower.now);
         follower.core.turn(&mut follower.disk, follower.now).unwrap();
         follower.now += TICK;
     }
-    let unknown = StagingResult::Uncertain("the sync failed".to_string());
+    let unknown = SnapshotStagingResult::Uncertain("the sync failed".to_string());
     follower
         .core
-        .handle_peer(FromPeers::SnapshotStaged(unknown), follower.now);
+        .handle_peer(TransportEvent::SnapshotStaged(unknown), follower.now);
     let end = follower.core.turn(&mut follower.disk, follower.now);
-    assert!(matches!(end, Err(Fatal::HalfInstalled(_))), "{end:?}");
+    assert!(matches!(end, Err(FatalError::HalfInstalled(_))), "{end:?}");
 }
 
 /// Writes and checkpoints more entries than memory retains for lagging followers.
@@ -472,7 +500,7 @@ fn installed_late() -> (Cluster, u64) {
 
 fn resume_after_snapshot(cluster: &mut Cluster, leader: u64) {
     cluster.start(3);
-    let sent = FromPeers::SnapshotSent { id: 3, received: true };
+    let sent = TransportEvent::SnapshotSent { id: 3, received: true };
     let harness = cluster.up.get_mut(&leader).unwrap();
     harness.core.handle_peer(sent, harness.now);
 }

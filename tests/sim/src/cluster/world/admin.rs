@@ -2,7 +2,7 @@
 
 use crate::cluster::SimulatedCluster;
 use crate::cluster::member::{Member, member_record};
-use ringd::log_core::mailbox::messages::{MemberChange, MemberError, Reply, Request};
+use ringd::log_core::mailbox::messages::{MemberChange, MemberChangeError, Reply, Request};
 use ringd::state::members::Member as MemberRecord;
 
 const MEMBERS_MAX: usize = 6;
@@ -99,7 +99,7 @@ impl SimulatedCluster {
             ) if members.iter().any(|member| member.id == added.id && !member.is_learner) => {
                 return Err(format!("member {} was added as a voter", added.id));
             }
-            (Reply::Members { result, .. }, _) if *result == Err(MemberError::ReadOnlyReplica) => {
+            (Reply::Members { result, .. }, _) if *result == Err(MemberChangeError::ReadOnlyReplica) => {
                 self.report.replica_promotions_refused += 1
             }
             _ => {}

@@ -2,13 +2,13 @@
 //! adding learners, faults are aimed at the autopilot, and its actions are checked. Without the automatic-membership
 //! flags these functions return at once.
 
-use crate::cluster::audit::ActingLeader;
+use crate::cluster::audit::LeaderAtMemberChange;
 use crate::cluster::member::member_record;
 use crate::cluster::roles::LEARNERS_MAX;
-use crate::cluster::{Canary, SimulatedCluster};
+use crate::cluster::{InjectedClusterBug, SimulatedCluster};
 use ringd::config::membership::LearnerRole;
 use ringd::log_core::mailbox::messages::{MemberChange, Request};
-use ringd::log_core::{AutopilotAction, Safeguard};
+use ringd::log_core::{AutoMembershipAction, MembershipSafetyRule};
 use ringd::state::members::Member as MemberRecord;
 
 const MEMBERS_MAX: usize = 8;
@@ -82,8 +82,8 @@ impl SimulatedCluster {
         };
         let (learners, voters): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.is_learner);
         let fault = match self.canary {
-            Canary::Without(Safeguard::Quorum) => 0,
-            Canary::Without(Safeguard::Order) => 3,
+            InjectedClusterBug::Without(MembershipSafetyRule::Quorum) => 0,
+            InjectedClusterBug::Without(MembershipSafetyRule::Order) => 3,
             _ => self.random.below(5),
         };
         match fault {
@@ -139,7 +139,7 @@ impl SimulatedCluster {
             core.is_leader(),
             core.node().term(),
         );
-        let actor = ActingLeader {
+        let actor = LeaderAtMemberChange {
             id,
             term,
             clock_us: member.clock.at(self.now_us),
@@ -155,20 +155,20 @@ impl SimulatedCluster {
         let checked = self.audit.check(action, &actor, &roles, self.now_us);
         checked.map_err(|violation| format!("member {id} started {action:?}, but {violation}"))?;
         match action {
-            AutopilotAction::PromoteLearner { .. } => self.report.automatic_promotions += 1,
-            AutopilotAction::RemoveVoter { voter, .. } => {
+            AutoMembershipAction::PromoteLearner { .. } => self.report.automatic_promotions += 1,
+            AutoMembershipAction::RemoveVoter { voter, .. } => {
                 self.report.automatic_removals += 1;
                 self.removal_terms.insert(voter, term);
-                if self.canary == Canary::None && self.random.coin() {
+                if self.canary == InjectedClusterBug::None && self.random.coin() {
                     // The leader crashes in the middle of replacing a voter by a standby.
                     self.nemesis.doomed = Some(id);
                 }
             }
-            AutopilotAction::PromoteStandby { voter, .. } => {
+            AutoMembershipAction::PromoteStandby { voter, .. } => {
                 self.report.standby_promotions += 1;
                 self.report.inherited_replacements += u64::from(self.removal_terms.get(&voter) != Some(&term));
             }
-            AutopilotAction::TransferLeadership { .. } => self.report.automatic_transfers += 1,
+            AutoMembershipAction::TransferLeadership { .. } => self.report.automatic_transfers += 1,
         }
         Ok(())
     }

@@ -1,16 +1,16 @@
 //! Simulated clients. Each sends one request at a time to some member, with a timeout.
 
 use crate::cluster::leases::Clocks;
-use crate::cluster::linearizability::{Operation, OperationInput, OperationOutput};
-use crate::cluster::{Canary, SimulatedCluster};
+use crate::cluster::linearizability::{OperationInput, OperationOutput, RecordedOperation};
+use crate::cluster::{InjectedClusterBug, SimulatedCluster};
 use crate::load::{LONG_TTL_S, SHORT_LEASES, request};
 use crate::model::Op;
 use crate::observe::published;
 use crate::run::serve::{gets, response_of};
 use prost::Message as _;
 use ringd::log_core::core::LogCore;
-use ringd::log_core::mailbox::messages::{DropReason, Reply, Request};
-use ringd::mvcc::readers::RevisionHold;
+use ringd::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
+use ringd::mvcc::readers::CompactionGuard;
 use ringd::mvcc::revision::Revision;
 use ringd::proto::etcdserverpb::RequestHeader;
 use ringd::state::outcome::Outcome;
@@ -89,7 +89,7 @@ impl SimulatedCluster {
     /// Records a lease expiry in the history, as a revocation with an unknown outcome.
     pub(in crate::cluster) fn record_expiry(&mut self, id: i64) {
         let called = self.moment();
-        self.history.push(Operation {
+        self.history.push(RecordedOperation {
             input: OperationInput::Write(Op::Revoke { id }),
             called,
             returned: None,
@@ -193,14 +193,14 @@ impl SimulatedCluster {
             payload: request.encode_to_vec().into(),
             quota_bytes: quota::entry_bytes(&request),
         };
-        self.history.push(Operation {
+        self.history.push(RecordedOperation {
             input: OperationInput::Write(op.clone()),
             called,
             returned: None,
         });
         let number = self.history.len() - 1;
         // A put without a lease cannot fail.
-        if self.canary == Canary::AnswerBeforeCommit && matches!(&op, Op::Put(put) if put.lease == 0) {
+        if self.canary == InjectedClusterBug::AnswerBeforeCommit && matches!(&op, Op::Put(put) if put.lease == 0) {
             // The injected bug acknowledges the put as soon as it is sent.
             let returned = self.moment();
             self.history[number].returned = Some((returned, OperationOutput::Done));
@@ -221,13 +221,15 @@ impl SimulatedCluster {
             .coin()
             .then(|| format!("key{:04}", first + 1 + self.random.below(keys)));
         let key = self.plan.profile.key_at(first);
-        self.history.push(Operation {
+        self.history.push(RecordedOperation {
             input: OperationInput::Read { key, end },
             called,
             returned: None,
         });
         let number = self.history.len() - 1;
-        if self.canary == Canary::StaleRead || self.canary == Canary::StaleReplicaRead && self.is_replica(member) {
+        if self.canary == InjectedClusterBug::StaleRead
+            || self.canary == InjectedClusterBug::StaleReplicaRead && self.is_replica(member)
+        {
             // These injected bugs skip ReadIndex.
             return self.read_for(number, member);
         }
@@ -362,8 +364,8 @@ impl SimulatedCluster {
             (RequestKind::Operation(number), Reply::ReadIndexConfirmed { .. }) => self.read_for(number, member),
             (RequestKind::Operation(number), Reply::Dropped { reason, .. }) => {
                 self.report.dropped += 1;
-                self.report.refused += u64::from(reason == DropReason::NoSpace);
-                let is_refused = matches!(reason, DropReason::TooManyRequests | DropReason::NoSpace);
+                self.report.refused += u64::from(reason == RequestDropReason::NoSpace);
+                let is_refused = matches!(reason, RequestDropReason::TooManyRequests | RequestDropReason::NoSpace);
                 if is_refused && self.ledger.answer(token).is_some() {
                     return Err(format!("{:?} was rejected but took effect", self.history[number].input));
                 }
@@ -386,7 +388,7 @@ impl SimulatedCluster {
     }
 
     /// Queues a transaction's ranges, which are evaluated some time after apply.
-    fn run_ranges(&mut self, member: u64, token: u64, outcome: &Outcome, hold: Option<RevisionHold>) {
+    fn run_ranges(&mut self, member: u64, token: u64, outcome: &Outcome, hold: Option<CompactionGuard>) {
         if let (Some(op), Some(answer)) = (self.ledger.op(token), self.ledger.answer(token)) {
             let member = self.members.get_mut(&member).expect("the member has replied");
             member

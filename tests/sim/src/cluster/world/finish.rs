@@ -2,7 +2,7 @@
 
 use crate::cluster::{SimulatedCluster, linearizability};
 use crate::load::SHORT_LEASES;
-use crate::observe::{ObservedState, check_view, published};
+use crate::observe::{ObservedMemberState, check_view, published};
 
 /// A cluster without faults must have a leader and serve requests within this time, in microseconds.
 const RECOVERY_TIMEOUT_US: u64 = 20_000_000;
@@ -139,10 +139,11 @@ impl SimulatedCluster {
             let now = member.clock.at(self.now_us);
             let model = self.ledger.model();
             let view = published(core);
-            let checked = ObservedState::of(core, &member.disk).and_then(|observed| match observed.differs(model) {
-                Some(difference) => Err(difference),
-                None => check_view(core, &view, &member.disk, model, &mut self.random),
-            });
+            let checked =
+                ObservedMemberState::of(core, &member.disk).and_then(|observed| match observed.differs(model) {
+                    Some(difference) => Err(difference),
+                    None => check_view(core, &view, &member.disk, model, &mut self.random),
+                });
             let now = std::time::Duration::from_micros(now);
             let checked = checked.and_then(|()| member.watchers.drain(core, &member.disk, model, now));
             checked.map_err(|reason| format!("member {id} at the end of the run: {reason}"))?;

@@ -1,11 +1,11 @@
 //! The nemesis: injects faults and later heals them.
 
 use crate::cluster::network::NetworkConditions;
-use crate::cluster::{Canary, SimulatedCluster};
+use crate::cluster::{InjectedClusterBug, SimulatedCluster};
 use crate::load::SHORT_LEASES;
-use ringd::io::faulty::Fault;
-use ringd::io::medium::Random;
-use ringd::peers::messages::FromPeers;
+use ringd::io::faulty::DiskFaultRule;
+use ringd::io::medium::SeededRng;
+use ringd::peers::messages::TransportEvent;
 use ringd::proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ const OPERATIONS: [&str; 9] = [
 ];
 
 /// The fault schedule.
-pub struct Nemesis {
+pub struct FaultSchedule {
     /// No new faults are injected after this time.
     pub ends_us: u64,
     next_us: u64,
@@ -54,21 +54,21 @@ pub struct Nemesis {
     connected: BTreeMap<(u64, u64), bool>,
 }
 
-impl Nemesis {
+impl FaultSchedule {
     /// A random schedule of faults. A single-node cluster always gets membership changes, so that others join.
-    pub fn draw(random: &mut Random, canary: Canary, is_alone: bool) -> Nemesis {
+    pub fn draw(random: &mut SeededRng, canary: InjectedClusterBug, is_alone: bool) -> FaultSchedule {
         let intervals_us = [400_000, 1_500_000, 4_000_000];
-        Nemesis {
+        FaultSchedule {
             ends_us: QUIET_US + 5_000_000 + random.below(25_000_000),
             next_us: QUIET_US,
             connections_us: 0,
             interval_max_us: intervals_us[random.below(3) as usize],
             down: BTreeMap::new(),
             full: BTreeMap::new(),
-            bad_disks: random.coin() && canary == Canary::None,
+            bad_disks: random.coin() && canary == InjectedClusterBug::None,
             cut_until_us: 0,
             doomed: None,
-            clocks: random.below(3) == 0 && canary == Canary::None,
+            clocks: random.below(3) == 0 && canary == InjectedClusterBug::None,
             membership: random.coin() || is_alone,
             connected: BTreeMap::new(),
         }
@@ -184,7 +184,7 @@ impl SimulatedCluster {
     }
 
     fn crash_members(&mut self) {
-        let all = self.one_in(6) || self.canary == Canary::SendBeforePersist;
+        let all = self.one_in(6) || self.canary == InjectedClusterBug::SendBeforePersist;
         let Some(one) = self.pick_member() else { return };
         let ids: Vec<u64> = if all { self.up().collect() } else { vec![one] };
         ids.into_iter().for_each(|id| self.crash(id));
@@ -253,7 +253,7 @@ impl SimulatedCluster {
     /// Makes an upcoming operation on a member's WAL, page file or any file fail.
     fn break_a_disk(&mut self) {
         let Some(id) = self.pick_member() else { return };
-        let fault = Fault {
+        let fault = DiskFaultRule {
             operation: OPERATIONS[self.random.below(OPERATIONS.len() as u64) as usize],
             path: ["wal", "db", ""][self.random.below(3) as usize].to_string(),
             skip: self.random.below(5),
@@ -331,11 +331,11 @@ impl SimulatedCluster {
                 }
                 if is_removed {
                     // A removed member that sends nothing learns of its removal when its streams are rejected.
-                    member.inbox.push(FromPeers::Removed { by: *id });
+                    member.inbox.push(TransportEvent::Removed { by: *id });
                     member.wake(now_us);
                 }
                 if self.nemesis.connected.insert((*own, *id), is_connected) != Some(is_connected) {
-                    member.inbox.push(FromPeers::Connected { id: *id, is_connected });
+                    member.inbox.push(TransportEvent::Connected { id: *id, is_connected });
                     member.wake(now_us);
                 }
             }
@@ -345,7 +345,7 @@ impl SimulatedCluster {
     /// The `UnconfirmedExpiry` canary: a member revokes a lease at the deadline that it saw as leader, even if it no
     /// longer is.
     pub(in crate::cluster) fn expire_without_quorum(&mut self, id: u64) {
-        if self.canary != Canary::UnconfirmedExpiry {
+        if self.canary != InjectedClusterBug::UnconfirmedExpiry {
             return;
         }
         let member = self.members.get_mut(&id).expect("the member exists");

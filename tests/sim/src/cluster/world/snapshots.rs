@@ -2,17 +2,17 @@
 //! transfers and duplicates them. Either side may crash at any time, the receiver even between any two disk operations.
 
 use crate::cluster::member::Member;
-use crate::cluster::{Canary, SimulatedCluster};
+use crate::cluster::{InjectedClusterBug, SimulatedCluster};
 use crate::member::page_file;
 use crate::observe::load_page;
 use raft::eraftpb::Message;
 use ringd::io::faulty::FaultyDisk;
 use ringd::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_STEP_RECORDS};
 use ringd::pages::{PageCache, ReadFailure, Root};
-use ringd::peers::messages::{FromPeers, SnapshotDecision, StagingResult};
+use ringd::peers::messages::{SnapshotInstallDecision, SnapshotStagingResult, TransportEvent};
 use ringd::peers::snapshot_receiver::{self, SnapshotReceiver};
 use ringd::peers::transport::validate;
-use ringd::state::backend::{Export, ExportError, ExportProgress};
+use ringd::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter};
 use std::path::PathBuf;
 
 /// How often the log core's decision about a snapshot is polled, in microseconds.
@@ -39,7 +39,7 @@ pub struct SnapshotTransfer {
 
 enum SnapshotSourceBytes {
     /// The snapshot is exported from the sender's pages.
-    Pages(Box<(Export, PageCache)>),
+    Pages(Box<(EtcdDbExporter, PageCache)>),
     /// The recorded bytes of an earlier snapshot transfer.
     Copy(Vec<u8>),
 }
@@ -72,7 +72,7 @@ fn directory() -> PathBuf {
 impl SnapshotTransfer {
     /// Starts a snapshot transfer of the checkpoint that `root` describes.
     pub fn new(message: Message, root: Root, sender: u64, now_us: u64) -> SnapshotTransfer {
-        let body = (Export::new(root), PageCache::new(SNAPSHOT_CACHE_BYTES));
+        let body = (EtcdDbExporter::new(root), PageCache::new(SNAPSHOT_CACHE_BYTES));
         SnapshotTransfer {
             message,
             body: SnapshotSourceBytes::Pages(Box::new(body)),
@@ -114,10 +114,10 @@ impl SnapshotTransfer {
         let disk = disk.ok_or("the sender has no disk")?;
         loop {
             match export.step(cache, SNAPSHOT_STEP_RECORDS) {
-                Ok(ExportProgress::Chunk(chunk)) => return Ok(Some(chunk)),
-                Ok(ExportProgress::End) => return Ok(None),
+                Ok(EtcdDbExportProgress::Chunk(chunk)) => return Ok(Some(chunk)),
+                Ok(EtcdDbExportProgress::End) => return Ok(None),
                 Ok(_) => {}
-                Err(ExportError::Page(ReadFailure::Missing(address))) => {
+                Err(EtcdDbExportError::Page(ReadFailure::Missing(address))) => {
                     let root = export.root().clone();
                     load_page(disk, &root, cache, &address)?;
                 }
@@ -257,7 +257,7 @@ impl SimulatedCluster {
         let core = receiver.core.as_ref().expect("the member is up");
         if core.state().members().is_removed(from) {
             if let Some(sender) = self.members.get_mut(&from).filter(|member| member.core.is_some()) {
-                sender.inbox.push(FromPeers::Removed { by: to });
+                sender.inbox.push(TransportEvent::Removed { by: to });
             }
             return self.fails();
         }
@@ -296,7 +296,7 @@ impl SimulatedCluster {
                 Box::new(SnapshotSendState::Received(incoming)),
             ));
         };
-        if self.canary == Canary::AlteredSnapshot {
+        if self.canary == InjectedClusterBug::AlteredSnapshot {
             alter_value(&mut part);
         }
         if incoming.append(&mut receiver.disk.helper(u64::MAX), &part).is_err() {
@@ -353,7 +353,7 @@ impl SimulatedCluster {
             return self.fails();
         };
         receiver.decision = None;
-        receiver.inbox.push(FromPeers::Snapshot(received));
+        receiver.inbox.push(TransportEvent::Snapshot(received));
         receiver.wake(self.now_us);
         SnapshotStepResult::At(
             self.now_us + POLL_INTERVAL_US,
@@ -369,7 +369,7 @@ impl SimulatedCluster {
                 Box::new(SnapshotSendState::AwaitingDecision),
             );
         };
-        if decision == Ok(SnapshotDecision::Install) {
+        if decision == Ok(SnapshotInstallDecision::Install) {
             return SnapshotStepResult::At(self.after_latency(), Box::new(SnapshotSendState::Staging));
         }
         snapshot_receiver::discard(&mut receiver.disk.helper(u64::MAX), &directory());
@@ -393,11 +393,11 @@ impl SimulatedCluster {
             return self.fails();
         }
         receiver.is_receiving = false;
-        receiver.inbox.push(FromPeers::SnapshotStaged(staged.clone()));
+        receiver.inbox.push(TransportEvent::SnapshotStaged(staged.clone()));
         receiver.wake(self.now_us);
         SnapshotStepResult::At(
             self.after_latency(),
-            Box::new(SnapshotSendState::Responding(staged == StagingResult::Staged)),
+            Box::new(SnapshotSendState::Responding(staged == SnapshotStagingResult::Staged)),
         )
     }
 
@@ -409,7 +409,7 @@ impl SimulatedCluster {
             && let Some(sender) = self.members.get_mut(&from)
         {
             let received = received && arrives;
-            sender.inbox.push(FromPeers::SnapshotSent { id: to, received });
+            sender.inbox.push(TransportEvent::SnapshotSent { id: to, received });
             sender.wake(self.now_us);
         }
         SnapshotStepResult::Done
