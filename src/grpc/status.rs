@@ -58,7 +58,7 @@ impl Status {
         if length <= max {
             return Ok(());
         }
-        let text = format!("trying to send message larger than max ({length} vs. {max})");
+        let text = format!("grpc: trying to send message larger than max ({length} vs. {max})");
         Err(Status::new(Code::ResourceExhausted, text))
     }
 
@@ -221,7 +221,7 @@ mod tests {
         assert_eq!(status.code, Code::ResourceExhausted);
         assert_eq!(
             status.message,
-            "trying to send message larger than max (2147483648 vs. 2147483647)"
+            "grpc: trying to send message larger than max (2147483648 vs. 2147483647)"
         );
     }
     use proptest::prelude::*;

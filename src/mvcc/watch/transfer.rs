@@ -70,6 +70,8 @@ pub(super) enum EventStreamingProgress {
 
 /// Why streaming a large revision to a watch cannot continue.
 pub(super) enum EventStreamingError {
+    /// The events do not fit in one gRPC message.
+    TooLarge,
     Compacted,
     Unreadable(EventHistoryReadError),
 }

@@ -6,6 +6,7 @@
 
 use super::WatchDispatcher;
 use super::advance::EventDeliveryContext;
+use crate::limits::GRPC_SEND_BYTES_MAX;
 use crate::mvcc::watch::message::{Message, WatchResponsePrefix};
 use crate::mvcc::watch::transfer::{
     EventStreamingError, EventStreamingProgress, EventStreamingSources, LargeRevisionStreamer,
@@ -253,6 +254,9 @@ impl WatchDispatcher {
             match step {
                 Ok(EventStreamingProgress::Measuring) => {}
                 Ok(EventStreamingProgress::Blocked) => return Some(OutboxFlushResult::NeedsPages),
+                Ok(EventStreamingProgress::Begin { length, .. }) if length > GRPC_SEND_BYTES_MAX => {
+                    return self.interrupt(deferred.watch, false, EventStreamingError::TooLarge, context);
+                }
                 Ok(EventStreamingProgress::Begin { length, events, head }) => {
                     self.counters.messages += 1;
                     self.counters.event_messages += 1;
@@ -285,6 +289,7 @@ impl WatchDispatcher {
     ) -> Option<OutboxFlushResult> {
         let (compact_revision, text) = match reason {
             EventStreamingError::Compacted => (context.compact_revision(), String::new()),
+            EventStreamingError::TooLarge => (0, "the events of one revision exceed 2 GiB; set `fragment`".into()),
             EventStreamingError::Unreadable(failure) => {
                 let text = failure.to_string();
                 context.outcome.failures.push(failure);
