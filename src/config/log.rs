@@ -159,12 +159,12 @@ impl LogRotation {
 
 #[cfg(test)]
 mod tests {
-    use super::super::parse::{Request, read};
+    use super::super::parse::{CommandLineAction, read};
     use super::*;
 
     fn log(arguments: &[&str]) -> Result<LogConfig, String> {
         match read(arguments, []).unwrap() {
-            Request::Start(raw) => LogConfig::from_raw(&raw).map_err(|error| error.to_string()),
+            CommandLineAction::Start(raw) => LogConfig::from_raw(&raw).map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }

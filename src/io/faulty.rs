@@ -8,9 +8,9 @@
 //!   the process: written data remains, but unsynced data can still be lost by a later power cut. In-flight operations
 //!   take effect fully, partly or not at all, and never complete. [`FaultyDisk::after_power_cut`] works on a clone, to
 //!   explore many outcomes of one crash point.
-//! * **Faults** are rules ([`DiskFaultRule`]) and a capacity ([`FaultyDisk::set_capacity`]). A write that fails may have
-//!   written part of its bytes. After a failed sync the bytes it covered are gone for good, although reads still show
-//!   them and the next sync succeeds, as on Linux.
+//! * **Faults** are rules ([`DiskFaultRule`]) and a capacity ([`FaultyDisk::set_capacity`]). A write that fails may
+//!   have written part of its bytes. After a failed sync the bytes it covered are gone for good, although reads still
+//!   show them and the next sync succeeds, as on Linux.
 //! * **Records.** Completed operations are recorded ([`FaultyDisk::events`], the newest `EVENTS_MAX`);
 //!   [`FaultyDisk::violations`] lists writes and syncs of a file one of whose writes or syncs had failed before.
 

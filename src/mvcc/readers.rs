@@ -5,8 +5,8 @@
 //! high enough (safety rule 10). There is one word per core, written by that core and read by the log core.
 //!
 //! The response to a write is built from the index after apply, later and on another core. That core cannot register
-//! the read before the outcome arrives, so the log core attaches a [`CompactionGuard`], which protects the revision until
-//! it is dropped (safety rule 13).
+//! the read before the outcome arrives, so the log core attaches a [`CompactionGuard`], which protects the revision
+//! until it is dropped (safety rule 13).
 
 use super::compactions::CompactionHistory;
 use std::sync::Arc;
@@ -63,7 +63,8 @@ pub struct CompactionGuard {
 }
 
 impl CompactionGuard {
-    /// The revision protected from compaction. A long read registers it in [`ActiveReadRevisions`] and then drops `self`.
+    /// The revision protected from compaction. A long read registers it in [`ActiveReadRevisions`] and then drops
+    /// `self`.
     pub fn at_main(&self) -> i64 {
         self.at_main
     }

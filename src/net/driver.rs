@@ -472,8 +472,8 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         true
     }
 
-    /// Hands a connection to the handler if `RequestHandler::takes_over` claimed it. If earlier responses are still being
-    /// written, the connection is closed instead, and the peer retries.
+    /// Hands a connection to the handler if `RequestHandler::takes_over` claimed it. If earlier responses are still
+    /// being written, the connection is closed instead, and the peer retries.
     pub(super) fn hand_off(&mut self, slot: usize) {
         let Some(Connection {
             protocol: ConnectionProtocol::Http1(http1),

@@ -74,7 +74,8 @@ impl FileFormatMigration {
         FileFormatMigration { ranges, gap: 0 }
     }
 
-    /// Drops the record ranges that [`FileFormatMigration::head`] returned, once a checkpoint has rewritten them compressed.
+    /// Drops the record ranges that [`FileFormatMigration::head`] returned, once a checkpoint has rewritten them
+    /// compressed.
     pub fn advance(&mut self, head: &FileFormatMigration) {
         self.ranges.drain(..head.ranges.len());
     }

@@ -109,7 +109,8 @@ impl AcceptorThread {
         AcceptorThread::start_for_peers(listeners, targets, doorbell).inspect(AcceptorThread::open_to_clients)
     }
 
-    /// Like `start`, but accepts only peer connections ([`ConnectionPlacement::FirstCore`]) until [`Self::open_to_clients`].
+    /// Like `start`, but accepts only peer connections ([`ConnectionPlacement::FirstCore`]) until
+    /// [`Self::open_to_clients`].
     pub fn start_for_peers(
         listeners: Vec<(ListenSocket, ConnectionPlacement)>,
         targets: Vec<ConnectionTargetCore>,

@@ -107,8 +107,8 @@ enum WalEntryReadStep {
     Done,
 }
 
-/// An asynchronous read of raft entries from the WAL. Submit each [`AsyncWalEntryReader::operation`] with your own I/O request ID and
-/// pass the result to [`AsyncWalEntryReader::completed`], until that returns the entries.
+/// An asynchronous read of raft entries from the WAL. Submit each [`AsyncWalEntryReader::operation`] with your own I/O
+/// request ID and pass the result to [`AsyncWalEntryReader::completed`], until that returns the entries.
 pub struct AsyncWalEntryReader {
     path: PathBuf,
     start: FramePosition,

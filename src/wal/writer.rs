@@ -5,8 +5,8 @@
 //! that starts at the block in which the WAL ended and opens with a mark.
 //!
 //! When a batch does not fit, the writer rotates to the preallocated segment: it writes the head durably, renames the
-//! file, syncs the directory and updates the [`NewestSegmentFile`]. Only then is the batch written; by that time the whole
-//! previous segment is durable.
+//! file, syncs the directory and updates the [`NewestSegmentFile`]. Only then is the batch written; by that time the
+//! whole previous segment is durable.
 //!
 //! The caller routes completions by token to [`Writer::completed`], and calls `submit` after each one and at
 //! [`Writer::deadline`]. An error from `completed` is fatal: it is unknown what is durable, nothing is retried, and the

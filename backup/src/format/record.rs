@@ -22,7 +22,7 @@ pub enum BackupRecord {
 
 #[derive(Clone, PartialEq, Message)]
 struct BackupRecordEnvelope {
-    #[prost(oneof = "Record", tags = "1, 2, 3")]
+    #[prost(oneof = "BackupRecord", tags = "1, 2, 3")]
     record: Option<BackupRecord>,
 }
 

@@ -1,10 +1,10 @@
 //! `ringctl backup run`: follows a cluster and stores its history.
 //!
-//! Three tasks on one thread share a [`BackupUploadSession`], which backs up one timeline (an unbroken cluster history).
-//! The follower task turns watch events into backup segments, the uploader stores them, and the scheduler takes full
-//! backups and applies retention. A full backup therefore never delays the segments, and slow backup storage never
-//! stalls a gRPC stream from the cluster. When the cluster's history no longer continues the timeline, the session ends
-//! and the next one starts a new timeline.
+//! Three tasks on one thread share a [`BackupUploadSession`], which backs up one timeline (an unbroken cluster
+//! history). The follower task turns watch events into backup segments, the uploader stores them, and the scheduler
+//! takes full backups and applies retention. A full backup therefore never delays the segments, and slow backup storage
+//! never stalls a gRPC stream from the cluster. When the cluster's history no longer continues the timeline, the
+//! session ends and the next one starts a new timeline.
 
 mod follower;
 mod full;

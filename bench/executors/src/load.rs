@@ -4,7 +4,7 @@
 use crate::job::{self, ANSWER_BYTES, BLOCK_BYTES, FILE_BYTES, NOWHERE, REQUEST_BYTES};
 use clap::Args;
 use hdrhistogram::Histogram;
-use ringd::reactor::serve::{self, ReactorThreadOptions, Notify, ServeCore, SocketStream};
+use ringd::reactor::serve::{self, Notify, ReactorThreadOptions, ServeCore, SocketStream};
 use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
 use std::error::Error;

@@ -7,7 +7,7 @@ use ringd::io::buffer::AlignedBuffer;
 use ringd::io::disk::{Disk, OpenMode, Operation};
 use ringd::reactor::accept::{AcceptedReceiver, AcceptorThread, ConnectionPlacement, ConnectionTargetCore};
 use ringd::reactor::disk::DiskOptions;
-use ringd::reactor::log::{LogReactor, DiskBackend};
+use ringd::reactor::log::{DiskBackend, LogReactor};
 use ringd::reactor::mailbox::{Receiver, Sender, mailbox};
 use ringd::reactor::serve::{DoorbellWaiter, ReactorThreadOptions, ServeCore, SocketStream, spawn};
 use ringd::reactor::socket::{ListenAddress, ListenOptions};
@@ -54,7 +54,11 @@ pub fn serve(job: &Job) -> Result<(), Box<dyn Error>> {
     give_connections.send((accepted, accepted_bell))?;
     let listener = ListenSocket::bind(&ListenAddress::Tcp(job.listen), ListenOptions::default())?;
     let address = listener.local_address();
-    let _acceptor = AcceptorThread::start(vec![(listener, ConnectionPlacement::LeastLoaded)], vec![target], &acceptor_bell)?;
+    let _acceptor = AcceptorThread::start(
+        vec![(listener, ConnectionPlacement::LeastLoaded)],
+        vec![target],
+        &acceptor_bell,
+    )?;
     job::announce(address);
     run_log(&job.path(), &log_bell, write_receiver, done)
 }

@@ -36,11 +36,8 @@ struct WritePathSamples {
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
-    let directory = PathBuf::from(
-        arguments
-            .next()
-            .ok_or("usage: disk_latency DIRECTORY [WRITES] [BYTES] [CPU]")?,
-    );
+    let usage = "usage: disk_latency DIRECTORY [WRITES] [BYTES] [CPU]";
+    let directory = PathBuf::from(arguments.next().ok_or(usage)?);
     let writes: usize = arguments.next().map_or(Ok(1000), |text| text.parse())?;
     let bytes: usize = arguments.next().map_or(Ok(4096), |text| text.parse())?;
     let client_cpus = match arguments.next() {

@@ -4,8 +4,9 @@
 //! several parts are in five files: `dispatch` (events from connections), `respond` (completing calls), `submit`
 //! (requests to the log core), `context` (tasks) and `observe` (accounting and auditing).
 //!
-//! The services are functions over `ApiCore` outside this module, which reaches them only through [`RequestHandlers`]. Hot
-//! calls borrow the core directly and need no task. The others are `async` functions of a [`Context`] and a request.
+//! The services are functions over `ApiCore` outside this module, which reaches them only through [`RequestHandlers`].
+//! Hot calls borrow the core directly and need no task. The others are `async` functions of a [`Context`] and a
+//! request.
 
 mod admission;
 mod authn;

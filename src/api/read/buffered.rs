@@ -212,7 +212,8 @@ fn respond_to_write_within(
     });
 }
 
-/// Encodes the response to a write, or returns the missing page. [`PageCacheLookupResult::SlowPath`] if it is too large.
+/// Encodes the response to a write, or returns the missing page. [`PageCacheLookupResult::SlowPath`] if it is too
+/// large.
 fn encode_small_write(core: &ApiCore, write: &AppliedWrite, view: &View) -> Result<Bytes, PageCacheLookupResult> {
     let pinned = core.reads.index.pin();
     let rows = match (&write.answer, &write.payload) {
@@ -295,7 +296,8 @@ async fn encode_read_txn(
     Ok(encode(&response.expect("all records were fetched")))
 }
 
-/// Encodes the response to a small transaction, or returns the missing page. [`PageCacheLookupResult::SlowPath`] if it is large.
+/// Encodes the response to a small transaction, or returns the missing page. [`PageCacheLookupResult::SlowPath`] if it
+/// is large.
 fn read_small_txn(
     request: &TxnRequest,
     readable: ReadableRevisions,

@@ -19,7 +19,7 @@ use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::log_core::replication::leadership::Leadership;
 use crate::log_core::replication::proposals::Proposals;
 use crate::log_core::replication::read_index::ReadIndexRounds;
-use crate::log_core::storage::space::SpaceTracker;
+use crate::log_core::storage::space::StorageSpaceTracker;
 use std::time::Duration;
 
 /// The progress of a graceful shutdown.
@@ -56,7 +56,7 @@ pub struct PostSnapshotState {
     leases: Leases,
     replies: Replies,
     compaction: Compaction,
-    space: SpaceTracker,
+    space: StorageSpaceTracker,
     leadership: Leadership,
     autopilot: AutoMembershipManager,
     connected: ConnectedPeers,

@@ -109,7 +109,8 @@ rpcs! {
     /// Waits until the published store view is recent enough for a linearizable read.
     ReadIndex {} -> () { ReadIndexConfirmed {} => () }
     /// Changes the membership and returns the new member list.
-    ChangeMembers { id: u64, change: MemberChange, reachable: Option<Vec<u64>> } -> Result<Vec<Member>, MemberChangeError> {
+    ChangeMembers { id: u64, change: MemberChange, reachable: Option<Vec<u64>> }
+        -> Result<Vec<Member>, MemberChangeError> {
         Members { result } => result
     }
     /// Checkpoints everything applied, optionally shrinking the page file.

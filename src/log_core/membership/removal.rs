@@ -29,10 +29,10 @@ impl SelfRemovalTracker {
         self.reporters.insert(by);
     }
 
-    /// Fails with `FatalError::Removed` once clients have had time to get their responses and the cluster no longer needs
-    /// this member's vote: every quorum of the others includes a peer that has reported the removal. A member that was
-    /// down for long may be waiting for peers that were removed too, so it exits after a longer delay if any peer has
-    /// reported.
+    /// Fails with `FatalError::Removed` once clients have had time to get their responses and the cluster no longer
+    /// needs this member's vote: every quorum of the others includes a peer that has reported the removal. A member
+    /// that was down for long may be waiting for peers that were removed too, so it exits after a longer delay if any
+    /// peer has reported.
     pub fn check(&self, members: &Members, member_id: u64, now: Duration) -> Result<(), FatalError> {
         let Some(at) = self.at else {
             return Ok(());

@@ -23,9 +23,9 @@ pub struct AppendOnlyBlock {
     length: AtomicUsize,
 }
 
-// SAFETY: bytes at or above `length` are touched by the one `AppendOnlyBlockWriter` alone (it can't be cloned); bytes below it
-// are only read. The release store of `length` orders the writer's copies before any reader's acquire load that sees
-// it.
+// SAFETY: bytes at or above `length` are touched by the one `AppendOnlyBlockWriter` alone (it can't be cloned); bytes
+// below it are only read. The release store of `length` orders the writer's copies before any reader's acquire load
+// that sees it.
 unsafe impl Sync for AppendOnlyBlock {}
 
 /// The writing side of a block. There is one per block.

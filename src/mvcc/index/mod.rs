@@ -5,8 +5,9 @@
 //! A B+tree of entries; an entry is a key and an append-only list of its revisions, tombstones among them (see `list`).
 //! The writer appends to the list of a live key in place, and copies the path for a creation, a deletion or a pruning
 //! (see `tree`). Nothing of it is visible before [`IndexWriter::publish`], which puts a new root and the caller's view
-//! into a cell as one immutable object (see `cell`). A reader pins it with [`SharedKeyIndex::pin`], and ignores revisions in the
-//! lists that are newer than the root it holds. So a pinned state is exact and unchanging, prunings included.
+//! into a cell as one immutable object (see `cell`). A reader pins it with [`SharedKeyIndex::pin`], and ignores
+//! revisions in the lists that are newer than the root it holds. So a pinned state is exact and unchanging, prunings
+//! included.
 //!
 //! A [`PinnedIndex`] keeps the epoch from advancing, and so keeps memory from being freed: it must not live across a
 //! yield. A long read stops after a slice, keeps the key to resume from, and seeks again in a new pin at its own
@@ -24,10 +25,10 @@
 //!
 //! # Guarantees
 //!
-//! Revision, create revision, version and lease of a [`KeyVersionMetadata`] are exact at every revision that no pruning has
-//! passed. Compaction follows etcd's `keyIndex` (`server/storage/mvcc/key_index.go`, 3.7) for every history that etcd
-//! can produce; a key deleted and written again under one main revision, which etcd's transactions forbid, keeps its
-//! newest.
+//! Revision, create revision, version and lease of a [`KeyVersionMetadata`] are exact at every revision that no pruning
+//! has passed. Compaction follows etcd's `keyIndex` (`server/storage/mvcc/key_index.go`, 3.7) for every history that
+//! etcd can produce; a key deleted and written again under one main revision, which etcd's transactions forbid, keeps
+//! its newest.
 //!
 //! The index does not interpret views: `V` is any value that the store publishes together with the root.
 

@@ -5,9 +5,9 @@
 //! Counts and live bits describe the root that the node belongs to. `changed` is the revision since which they hold, so
 //! a read at that revision or later can use them instead of checking each key.
 //!
-//! **Pointer validity.** A `&IndexTreeNode` derives from a pinned root or from the writer's own root. Its entries and children
-//! are retired only after that root is replaced, so they are valid as long as the reference. Every `unsafe` below
-//! relies on this and on nothing else.
+//! **Pointer validity.** A `&IndexTreeNode` derives from a pinned root or from the writer's own root. Its entries and
+//! children are retired only after that root is replaced, so they are valid as long as the reference. Every `unsafe`
+//! below relies on this and on nothing else.
 //!
 //! A search compares data stored in the node itself: the common prefix of its keys and, for each key, a fragment of the
 //! next eight bytes. A descent therefore stalls on memory, which is most of its cost, once per node instead of once per

@@ -23,7 +23,7 @@ use super::watch::Watch;
 use crate::limits;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::pages::{KeyVersionScan, PageAddress, ReadFailure, RecordHead, RecordId, TreeScanProgress};
+use crate::pages::{KeyVersionHeader, KeyVersionScan, PageAddress, ReadFailure, RecordId, TreeScanProgress};
 use bytes::{Bytes, BytesMut};
 use slab::Slab;
 use std::collections::BTreeMap;
@@ -376,7 +376,7 @@ impl WatchEventBatch {
         let budget = *search.work;
         // Most values belong to other resources than the watched ones, and need not be read or decompressed. A key that
         // is too long for the leaf is empty here.
-        let needs_value = |head: &RecordHead<'_>| {
+        let needs_value = |head: &KeyVersionHeader<'_>| {
             head.value_length <= limits::pages::INLINE_VALUE_MAX_BYTES
                 || head.key.is_empty()
                 || search.set.covers(head.key)

@@ -1,10 +1,10 @@
 //! Watch: the streams and watches of one serve core, as cursors over the history.
 //!
-//! A [`WatchDispatcher`] takes requests and published views, and sends messages to a [`WatchResponseSink`]. All synced watches share one
-//! cursor and one set indexed by key, so a change costs in proportion to the watches that match it. A watch that starts
-//! in the past, or whose stream is full, becomes unsynced and gets its own cursor; watches whose cursors meet are
-//! merged again. A slow stream costs only its cursors, never a queue. A revision that is too large to buffer is
-//! streamed from the history in parts, as fast as the stream accepts them.
+//! A [`WatchDispatcher`] takes requests and published views, and sends messages to a [`WatchResponseSink`]. All synced
+//! watches share one cursor and one set indexed by key, so a change costs in proportion to the watches that match it. A
+//! watch that starts in the past, or whose stream is full, becomes unsynced and gets its own cursor; watches whose
+//! cursors meet are merged again. A slow stream costs only its cursors, never a queue. A revision that is too large to
+//! buffer is streamed from the history in parts, as fast as the stream accepts them.
 //!
 //! # Guarantees
 //!
@@ -24,10 +24,11 @@
 //!
 //! # Usage
 //!
-//! The hub does no I/O, has no clock and pins no view between calls. The owner calls [`WatchDispatcher::advance`] with the newest
-//! view after requests, after each published view, when a stream becomes writable and when [`WatchDispatcher::next_tick`] is due.
-//! The result says which pages to load first and whether to call again immediately. Each call does a bounded amount of
-//! work; calling [`WatchDispatcher::record_other_work`] first raises that bound on a busy core.
+//! The hub does no I/O, has no clock and pins no view between calls. The owner calls [`WatchDispatcher::advance`] with
+//! the newest view after requests, after each published view, when a stream becomes writable and when
+//! [`WatchDispatcher::next_tick`] is due. The result says which pages to load first and whether to call again
+//! immediately. Each call does a bounded amount of work; calling [`WatchDispatcher::record_other_work`] first raises
+//! that bound on a busy core.
 
 mod batch;
 mod change;
@@ -56,8 +57,8 @@ pub use watch::{CreateRequest, StreamId, WatchOptions};
 
 /// The destination of a watch hub's messages: the streams of a serve core.
 pub trait WatchResponseSink {
-    /// Whether the stream can accept a message. After false, the owner calls [`WatchDispatcher::writable`] once it can. A closed
-    /// stream returns true and discards what it is sent.
+    /// Whether the stream can accept a message. After false, the owner calls [`WatchDispatcher::writable`] once it can.
+    /// A closed stream returns true and discards what it is sent.
     fn can_send(&self, stream: StreamId) -> bool;
 
     /// Whether a stream has enough output that waits only for the serve core's next flush, not for its client. Event

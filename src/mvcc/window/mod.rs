@@ -1,10 +1,10 @@
 //! The event window: the newest part of the history, in memory, in revision order, already encoded.
 //!
-//! A chain of append-only blocks with one writer and any number of readers. A [`RecentEventsSnapshot`] exposes the records up to
-//! one revision and keeps their blocks alive; creating one increments a reference count, and reading takes no lock. The
-//! window serves watches (a scan from a cursor), reads and `prev_kv` (a lookup by revision), and the next checkpoint (a
-//! scan of the records not yet in the page store). Whole blocks are dropped from the old end, and only once the page
-//! store has their records (safety rule 12).
+//! A chain of append-only blocks with one writer and any number of readers. A [`RecentEventsSnapshot`] exposes the
+//! records up to one revision and keeps their blocks alive; creating one increments a reference count, and reading
+//! takes no lock. The window serves watches (a scan from a cursor), reads and `prev_kv` (a lookup by revision), and the
+//! next checkpoint (a scan of the records not yet in the page store). Whole blocks are dropped from the old end, and
+//! only once the page store has their records (safety rule 12).
 //!
 //! Each record takes 48 bytes plus its encoded `KeyValue`. A lookup is O(log blocks), plus O(log n) within the block,
 //! where n counts its records that share a main revision. Both usually take one step.

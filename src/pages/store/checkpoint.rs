@@ -271,7 +271,8 @@ impl PageStore {
 
     /// Whether a checkpoint is writing its meta page, which is the commit point.
     pub fn is_committing(&self) -> bool {
-        matches!(&self.activity, StoreActivity::Checkpoint(active) if matches!(active.phase, CheckpointPhase::Meta { .. }))
+        matches!(&self.activity, StoreActivity::Checkpoint(active)
+            if matches!(active.phase, CheckpointPhase::Meta { .. }))
     }
 
     /// Begins a checkpoint. The store must be idle.

@@ -16,7 +16,7 @@ use crate::limits::pages::{
     HEADROOM_PAGES, PAGE_BYTES, PUNCH_MIN_PAGES, PUNCH_OPERATIONS, PUNCH_OPERATIONS_URGENT, PUNCH_PAGES,
     RECLAIM_UNIT_RUNS, SCATTERED_RUN_FACTOR, STEP_UNITS,
 };
-use crate::pages::failure::StoreFailure;
+use crate::pages::failure::FatalStoreError;
 use crate::pages::free::PageReclaimCursor;
 use crate::pages::store::checkpoint::CheckpointProgress;
 use crate::pages::store::{InFlightDiskOperation, PageStore, StoreActivity};
@@ -78,7 +78,7 @@ impl PageStore {
     /// Finds out after a restart whether the disk is nearly full, and if so, how much of the reserve is left. Otherwise
     /// [`PageStore::has_space`] would be true after every restart, and each would let more writes into the reserve.
     /// Blocks; nothing else may be in flight on the disk.
-    pub fn verify_reserve(&mut self, disk: &mut dyn Disk) -> Result<(), StoreFailure> {
+    pub fn verify_reserve(&mut self, disk: &mut dyn Disk) -> Result<(), FatalStoreError> {
         assert!(self.is_idle(), "a running checkpoint owns the free space");
         let (file, end) = (self.file, u64::from(self.space.file_pages) * PAGE_BYTES as u64);
         // Half of the reserve for writes is what can be admitted before a checkpoint has to succeed.

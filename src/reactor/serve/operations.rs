@@ -1,8 +1,8 @@
 //! The in-flight I/O operations of a serve core's tasks.
 //!
-//! All operations go to the core's driver, which reports completions in [`IoOperationTable::enter`], once per loop iteration.
-//! An operation's resources are owned by its entry here, or by a reader thread, until it completes, even if it was
-//! cancelled.
+//! All operations go to the core's driver, which reports completions in [`IoOperationTable::enter`], once per loop
+//! iteration. An operation's resources are owned by its entry here, or by a reader thread, until it completes, even if
+//! it was cancelled.
 
 use super::driver::{Driver, IoCancelResult, IoCompletion, IoRequest};
 use crate::reactor::{Doorbell, start};

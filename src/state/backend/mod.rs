@@ -1,8 +1,8 @@
 //! Conversion between the page store and etcd's backend database.
 //!
-//! [`names`] lists the buckets and keys, and [`Row`] is a decoded key-value pair. [`EtcdDbExporter`] writes a root of the page
-//! store as a database file, and [`EtcdDbImporter`] builds a page store from one. The `bbolt` module implements the file
-//! format.
+//! [`names`] lists the buckets and keys, and [`Row`] is a decoded key-value pair. [`EtcdDbExporter`] writes a root of
+//! the page store as a database file, and [`EtcdDbImporter`] builds a page store from one. The `bbolt` module
+//! implements the file format.
 //!
 //! The small trees of the page store hold etcd's own keys and values, which are copied byte for byte. The page store's
 //! commit fields (applied index, term, membership) and its `Meta` tree are mapped to and from etcd's `auth`, `cluster`

@@ -3,8 +3,8 @@
 //! Runs the production WAL, page store, raft loop and state machine on [`ringd::io::faulty::FaultyDisk`] under a mixed
 //! workload. The faults are power cuts that drop, tear and reorder unsynced writes, process kills, slow and full disks,
 //! I/O errors, and interrupted startups. After every startup, and periodically in between, the member's state is
-//! compared with a naive [`model::ReferenceKvStore`] of the acknowledged and possibly applied requests. The seed determines the
-//! run exactly. A [`InjectedBug`] injects a deliberate bug to show that the checks detect it.
+//! compared with a naive [`model::ReferenceKvStore`] of the acknowledged and possibly applied requests. The seed
+//! determines the run exactly. A [`InjectedBug`] injects a deliberate bug to show that the checks detect it.
 //!
 //! [`run`] uses small values and files, so that each seed sees many faults. With [`run_swarm`] the seed also selects
 //! the configuration and the sizes, and the memory and liveness checkers run.

@@ -1,7 +1,7 @@
 //! The JSON gateway: `POST /v3/…`, compatible with etcd's grpc-gateway.
 //!
-//! A request becomes a [local call](crate::net::InProcessGrpcCall), whose [response](responder) is converted to JSON as it
-//! arrives.
+//! A request becomes a [local call](crate::net::InProcessGrpcCall), whose [response](responder) is converted to JSON as
+//! it arrives.
 
 mod responder;
 mod routes;

@@ -1,7 +1,7 @@
 //! The metrics of `--metrics-prefixes` and `--audit-log`. They are exported only if those flags are set.
 
 use crate::api::core::ApiServerSettings;
-use crate::metrics::Kind::Counter;
+use crate::metrics::MetricType::Counter;
 use crate::metrics::{Cell, KeyPrefixCounters, KeyPrefixMetrics, MetricsText};
 use crate::proto::keys::printable;
 use std::sync::atomic::Ordering;

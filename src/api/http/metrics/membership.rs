@@ -3,7 +3,7 @@
 
 use crate::log_core::mailbox::messages::Status;
 use crate::log_core::mailbox::profile::{AutoMembershipActionCounts, MemberRole};
-use crate::metrics::Kind::{Counter, Gauge};
+use crate::metrics::MetricType::{Counter, Gauge};
 use crate::metrics::MetricsText;
 use crate::state::members::Member;
 

@@ -1,7 +1,7 @@
 //! Process metrics, with the names of Prometheus' Go client.
 
 use super::put_numbers;
-use crate::metrics::Kind::{Counter, Gauge};
+use crate::metrics::MetricType::{Counter, Gauge};
 use crate::metrics::{MetricsText, ProcessStats, Registry};
 
 /// All series about the process and about scrapes.

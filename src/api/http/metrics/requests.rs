@@ -1,7 +1,7 @@
 //! Per-method request metrics: counts, status codes and latencies.
 
 use crate::api::method::Method;
-use crate::metrics::Kind::{Counter, Histogram};
+use crate::metrics::MetricType::{Counter, Histogram};
 use crate::metrics::{self, CODES, MergedLatencyHistogram, MethodMetrics, MetricsText, Registry, SharedHistogram};
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Watch metrics, and the bytes of all gRPC messages.
 
 use super::{HistogramSelector, put_times};
-use crate::metrics::Kind::{Counter, Gauge};
+use crate::metrics::MetricType::{Counter, Gauge};
 use crate::metrics::{MetricsText, Registry};
 
 /// All series about watches.

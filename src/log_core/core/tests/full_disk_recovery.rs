@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::io::faulty::FaultyDisk;
-use crate::io::medium::Random;
+use crate::io::medium::SeededRng;
 
 const MIB: usize = 1 << 20;
 /// The bytes of keys and values in the store before the disk fills up.
@@ -32,7 +32,7 @@ struct Layout {
 }
 
 struct FullDiskMember {
-    harness: Harness<FaultyDisk>,
+    harness: RaftLoopHarness<FaultyDisk>,
     /// The acknowledged keys that are never deleted.
     kept: Vec<String>,
     deleted: Vec<String>,
@@ -49,7 +49,7 @@ fn put_request(key: &str, value_bytes: usize) -> PutRequest {
 impl FullDiskMember {
     /// A member whose disk has `free_bytes` left, beyond its reserve and its next WAL segment.
     fn new(layout: Layout, free_bytes: usize) -> FullDiskMember {
-        let mut harness = Harness::start(FaultyDisk::new(1), options());
+        let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), options());
         let record_bytes = layout.key_bytes + layout.value_bytes;
         let key = |number: usize| {
             let is_kept = number % (layout.run + layout.gap) < layout.run;
@@ -284,7 +284,7 @@ fn compacted_records_are_deleted_while_newer_changes_do_not_fit() {
 fn a_member_recovers_with_any_layout_and_any_timing_of_crashes() {
     let seeds = std::env::var("RINGD_FULL_DISK_SEEDS").map_or(12, |seeds| seeds.parse().expect("a number"));
     for seed in 0..seeds {
-        let mut random = Random::new(seed);
+        let mut random = SeededRng::new(seed);
         let mut pick = |choices: &[usize]| choices[random.below(choices.len() as u64) as usize];
         let run = pick(&[1, 3, 20, 100]);
         let layout = Layout {

@@ -47,7 +47,8 @@ fn key(number: usize) -> Vec<u8> {
 
 fn steps(keys: usize, length: usize) -> impl Strategy<Value = Vec<IndexTestAction>> {
     let step = prop_oneof![
-        12 => (0..keys, prop_oneof![3 => Just(0), 1 => 1..4i64]).prop_map(|(key, lease)| IndexTestAction::Put(key, lease)),
+        12 => (0..keys, prop_oneof![3 => Just(0), 1 => 1..4i64])
+            .prop_map(|(key, lease)| IndexTestAction::Put(key, lease)),
         6 => (0..keys).prop_map(IndexTestAction::Delete),
         4 => (0..keys).prop_map(IndexTestAction::Prefetch),
         10 => Just(IndexTestAction::NextMain),

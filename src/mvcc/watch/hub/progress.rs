@@ -32,7 +32,8 @@ impl WatchDispatcher {
         }
     }
 
-    /// Sends a stream's due progress notifications. If the stream is full, the rest wait for [`WatchDispatcher::writable`].
+    /// Sends a stream's due progress notifications. If the stream is full, the rest wait for
+    /// [`WatchDispatcher::writable`].
     fn notify<H, S: WatchResponseSink>(&mut self, id: StreamId, context: &mut EventDeliveryContext<'_, H, S>) {
         let sent = self.synced_revision();
         while let Some(number) = self.streams[&id].notifications_due.first().copied() {

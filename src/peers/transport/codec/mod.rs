@@ -2,8 +2,8 @@
 //!
 //! There are two kinds of streams. On a *message* stream each message is prefixed with its length as a big-endian u64,
 //! and a link heartbeat is a `MsgHeartbeat` without sender or recipient. A *msgapp* stream carries only appends and
-//! omits what the receiver already knows ([`MsgAppStreamEncoder`]). The references are etcd 3.7's `rafthttp/msg_codec.go` and
-//! `rafthttp/msgappv2_codec.go`.
+//! omits what the receiver already knows ([`MsgAppStreamEncoder`]). The references are etcd 3.7's
+//! `rafthttp/msg_codec.go` and `rafthttp/msgappv2_codec.go`.
 //!
 //! Decoders accept input in arbitrary pieces. They do not trust declared lengths: memory is allocated as bytes arrive,
 //! up to the bounds in `limits::transport`. Each message gets its own allocation, so retaining an entry does not retain

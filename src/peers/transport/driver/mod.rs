@@ -2,8 +2,9 @@
 //!
 //! All tasks run on the core that created the [`Transport`]. Each peer has two streams that it dialed and this member
 //! writes, two that this member dialed and reads, pipeline requests while streams are missing, and a prober. Valid
-//! incoming messages go to the [`PeerMessageSink`]. Messages that cannot be sent are dropped, and the peer is reported to raft as
-//! unreachable. Waits for a peer time out after `limits::transport::CONNECTION_IO_TIMEOUT`, except during snapshots.
+//! incoming messages go to the [`PeerMessageSink`]. Messages that cannot be sent are dropped, and the peer is reported
+//! to raft as unreachable. Waits for a peer time out after `limits::transport::CONNECTION_IO_TIMEOUT`, except during
+//! snapshots.
 
 mod client;
 mod clock;

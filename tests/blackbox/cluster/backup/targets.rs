@@ -2,7 +2,7 @@
 
 use super::harness::*;
 use crate::support::incompressible;
-use crate::support::mount::Mount;
+use crate::support::mount::MountedFileSystem;
 use crate::support::server::{Program, Server};
 use std::fs;
 use std::path::Path;
@@ -94,7 +94,7 @@ fn fill(directory: &Path) {
 }
 
 /// A backup with two full backups of 1 MB on `mount`. Its process is stopped.
-fn backup_with_two_fulls(server: &Server, mount: &Mount) -> BackupFixture {
+fn backup_with_two_fulls(server: &Server, mount: &MountedFileSystem) -> BackupFixture {
     put(server, "large", incompressible(1, 1 << 20));
     let mut backup = BackupFixture::new();
     backup.url = mount.path().display().to_string();
@@ -106,7 +106,7 @@ fn backup_with_two_fulls(server: &Server, mount: &Mount) -> BackupFixture {
 
 #[test]
 fn restart_with_a_shorter_retention_frees_a_full_target() {
-    let Some(mount) = Mount::tmpfs(32 << 20) else { return };
+    let Some(mount) = MountedFileSystem::tmpfs(32 << 20) else { return };
     let server = Server::subject(&[]);
     let mut backup = backup_with_two_fulls(&server, &mount);
     fill(&mount.path());
@@ -119,7 +119,7 @@ fn restart_with_a_shorter_retention_frees_a_full_target() {
 
 #[test]
 fn retention_continues_while_a_full_backup_waits_for_space() {
-    let Some(mount) = Mount::tmpfs(32 << 20) else { return };
+    let Some(mount) = MountedFileSystem::tmpfs(32 << 20) else { return };
     let server = Server::subject(&[]);
     let mut backup = backup_with_two_fulls(&server, &mount);
     let first = backup.objects("full").remove(0);

@@ -537,9 +537,8 @@ fn progress_waits_for_a_watch_from_the_future() {
         for stream in pair.streams() {
             stream.wait_for_progress(4).await.expect("progress");
             let seen = stream.take_seen();
-            assert!(
-                matches!(&seen[&1][..], [ReceivedWatchItem::Event(event)] if event.kv.as_ref().unwrap().mod_revision == 4)
-            );
+            assert!(matches!(&seen[&1][..], [ReceivedWatchItem::Event(event)]
+            if event.kv.as_ref().unwrap().mod_revision == 4));
         }
     });
 }

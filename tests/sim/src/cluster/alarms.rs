@@ -9,7 +9,7 @@
 //! * It must disarm it then, unless its process has restarted since it raised the alarm.
 
 use super::ledger::request_id;
-use crate::model::{Model, Op};
+use crate::model::{Op, ReferenceKvStore};
 use prost::Message as _;
 use raft::eraftpb::Entry;
 use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
@@ -38,7 +38,7 @@ pub fn index_growth_max(op: &Op) -> usize {
 }
 
 /// The largest index that the model's history can explain: that of a member which has removed nothing.
-pub fn index_bytes_max(model: &Model) -> usize {
+pub fn index_bytes_max(model: &ReferenceKvStore) -> usize {
     let keys: usize = model.keys().map(|key| key.len() + KEY_OVERHEAD_BYTES_MAX).sum();
     keys + model.history().len() * REVISION_BYTES_MAX + 2 * PUT_OVERHEAD_BYTES_MAX
 }

@@ -24,7 +24,7 @@ use ringd::peers::messages::{SnapshotInstallDecision, TransportCommand, Transpor
 use ringd::state::lease::DelegatedRenewer;
 use ringd::state::members::Member as MemberRecord;
 use ringd::wal::offline::SegmentReader;
-use ringd::wal::{Payload, SegmentName};
+use ringd::wal::{SegmentName, WalRecordPayload};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -291,7 +291,7 @@ impl Member {
             let Some(name) = SegmentName::parse(name) else { continue };
             let bytes = volume.contents(*inode).ok()?.to_vec();
             let scanned = SegmentReader::new(&bytes[..], bytes.len() as u64).read(name, None, true, |payload| {
-                if let Payload::Entry(entry) = payload
+                if let WalRecordPayload::Entry(entry) = payload
                     && entry.index == index
                 {
                     found = Some(entry);

@@ -8,7 +8,8 @@
 //! The checks are: all members apply the same entry at each index (`ledger`), every response matches the model, the
 //! client history is linearizable (`linearizability`), watches are correct on every member, leases do not expire early
 //! (`leases`), members raise and disarm NOSPACE at the right index sizes (`alarms`), each term has at most one leader,
-//! and all members end with the same state. A [`InjectedClusterBug`] injects a deliberate bug to show that the checks detect it.
+//! and all members end with the same state. A [`InjectedClusterBug`] injects a deliberate bug to show that the checks
+//! detect it.
 //!
 //! Runs with the autopilot also give the members automatic-membership flags (`roles`), and check each of its actions
 //! (`audit`).

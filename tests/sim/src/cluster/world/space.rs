@@ -1,8 +1,8 @@
 //! NOSPACE in a cluster: feeds the alarm checker, and recovers from a full index as an operator would.
 
 use crate::cluster::alarms::{alarm_request, index_bytes_max};
-use crate::cluster::member::{Member, TurnOutput};
-use crate::cluster::{Canary, SimulatedCluster};
+use crate::cluster::member::{LoopIterationOutput, Member};
+use crate::cluster::{InjectedClusterBug, SimulatedCluster};
 use crate::load::{LONG_TTL_S, request};
 use crate::model::{Op, Put};
 use raft::eraftpb::{Entry, MessageType};
@@ -38,7 +38,12 @@ impl SpaceSample {
 
 impl SimulatedCluster {
     /// Checks the alarm requests that a member proposed in a loop iteration. The ledger must have its applied entries.
-    pub(super) fn check_alarms(&mut self, id: u64, before: &SpaceSample, turn: &TurnOutput) -> Result<(), String> {
+    pub(super) fn check_alarms(
+        &mut self,
+        id: u64,
+        before: &SpaceSample,
+        turn: &LoopIterationOutput,
+    ) -> Result<(), String> {
         let index_bytes = before.index_bytes;
         if self.alarms.is_full(index_bytes) && index_bytes > index_bytes_max(self.ledger.model()) {
             return Err(format!(
@@ -118,8 +123,8 @@ impl SimulatedCluster {
     pub(super) fn misjudge_space(&mut self, id: u64, before: &SpaceSample) {
         let is_nearly_full = !self.alarms.has_margin(before.index_bytes) && !self.alarms.is_full(before.index_bytes);
         let op = match self.canary {
-            Canary::EarlyAlarm if is_nearly_full && before.has_write => Op::Alarm { member: id },
-            Canary::EarlyDisarm if self.alarms.is_full(before.index_bytes) && before.has_alarm => {
+            InjectedClusterBug::EarlyAlarm if is_nearly_full && before.has_write => Op::Alarm { member: id },
+            InjectedClusterBug::EarlyDisarm if self.alarms.is_full(before.index_bytes) && before.has_alarm => {
                 Op::Disarm { member: id }
             }
             _ => return,
