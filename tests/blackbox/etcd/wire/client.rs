@@ -207,7 +207,7 @@ impl FrameRecorder {
                 match self.until_end(Instant::now() + RESPONSE_TIMEOUT, Some(stream)) {
                     ReadStopReason::TimedOut => self.seen.push("timed out before the call ended".into()),
                     ReadStopReason::StreamEnded if until == ReadStopCondition::SilenceAfterEnd => {
-                        drop(in_silence(self))
+                        in_silence(self);
                     }
                     ReadStopReason::StreamEnded | ReadStopReason::ConnectionClosed => {}
                 }
