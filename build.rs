@@ -49,7 +49,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// Generates the table of proto files, each with its descriptor and symbols.
 fn described_files(files: &[FileDescriptorProto]) -> Result<String, Box<dyn Error>> {
-    let mut out = String::from("static FILES: &[File] = &[\n");
+    let mut out = String::from("static FILES: &[ProtoFileDescriptor] = &[\n");
     for file in files {
         let package = file.package();
         let messages = file.message_type.iter().map(|each| each.name().to_string());
@@ -69,7 +69,8 @@ fn described_files(files: &[FileDescriptorProto]) -> Result<String, Box<dyn Erro
         let descriptor = descriptor.encode_to_vec();
         writeln!(
             out,
-            "File {{ name: {name:?}, imports: &{imports:?}, symbols: &{symbols:?}, descriptor: &{descriptor:?} }},"
+            "ProtoFileDescriptor {{ name: {name:?}, imports: &{imports:?}, \
+             symbols: &{symbols:?}, descriptor: &{descriptor:?} }},"
         )?;
     }
     writeln!(out, "];")?;

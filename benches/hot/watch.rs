@@ -62,9 +62,9 @@ impl WatchResponseSink for CountingWatchSink {
     }
 }
 
-struct PageCacheHistory<'a>(&'a mut PageCache);
+struct CachedWatchHistory<'a>(&'a mut PageCache);
 
-impl EventHistorySources for PageCacheHistory<'_> {
+impl EventHistorySources for CachedWatchHistory<'_> {
     fn cache(&mut self) -> &mut PageCache {
         self.0
     }
@@ -144,7 +144,7 @@ impl WatchFixture {
     /// Delivers all pending events. Returns the number of messages.
     fn settle(&mut self) -> u64 {
         let (view, before) = (self.view(), self.sink.messages);
-        let mut reader = PageCacheHistory(&mut self.cache);
+        let mut reader = CachedWatchHistory(&mut self.cache);
         while self.hub.advance(&view, &mut reader, &mut self.sink, NOW).more {}
         self.sink.messages - before
     }

@@ -33,7 +33,7 @@ pub(super) struct LocalMember<'a> {
 pub const CONVERSION_DIRECTORY: &str = "converting";
 
 /// Whether the directory contains a WAL, which means that the member has run before.
-/// An interrupted conversion counts, because it may have moved the segments out.
+/// An interrupted import or export counts, because it may have moved the segments out.
 pub fn has_log(wal_directory: &Path) -> bool {
     let names = std::fs::read_dir(wal_directory).into_iter().flatten().flatten();
     let mut names = names.map(|entry| entry.file_name());

@@ -1,4 +1,4 @@
-//! Refuses data directories whose conversion would succeed, but yield the wrong member or one that cannot start.
+//! Refuses data directories whose import or export would succeed, but yield the wrong member or one that cannot start.
 
 use super::directories::{SnapAndWalDirs, exists, is_absent};
 use super::error::{ConversionError, failed, invalid};
@@ -120,7 +120,7 @@ pub fn check_stray_database(directories: &SnapAndWalDirs) -> Result<(), Conversi
     Err(invalid(&path, problem))
 }
 
-/// Refuses a database that is a symbolic link: a conversion would replace and save the link, not its target.
+/// Refuses a database that is a symbolic link: an import or export would replace and save the link, not its target.
 pub(super) fn check_not_linked(directories: &SnapAndWalDirs) -> Result<(), ConversionError> {
     let path = directories.database();
     let problem = "it is a symbolic link, which cannot be converted; move the file here, or link member/snap instead";

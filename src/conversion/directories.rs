@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// Receives the bytes converted so far and an estimate of the total. `Break` abandons the conversion.
+/// Receives the bytes converted so far and an estimate of the total. `Break` abandons the import or export.
 pub type Progress<'a> = &'a mut dyn FnMut(u64, u64) -> ControlFlow<()>;
 
 /// A member's `member/snap` and WAL directories. They may be on different file systems.
@@ -48,7 +48,7 @@ impl SnapAndWalDirs {
         }
     }
 
-    /// Whether a conversion was begun and not cleaned up.
+    /// Whether an import or export was begun and not cleaned up.
     pub fn has_interrupted_conversion(&self) -> bool {
         let staging = self.below(CONVERSION_DIRECTORY);
         staging.snap.exists() || staging.wal.exists()

@@ -1,4 +1,4 @@
-//! Conversion errors.
+//! Errors of etcd data imports and exports.
 
 use crate::bbolt::ReadError;
 use crate::io::disk::DiskError;
@@ -8,7 +8,7 @@ use crate::state::version::MinorVersion;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why a conversion failed.
+/// Why an import or export failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConversionError {
     /// A file system operation failed.
@@ -52,7 +52,7 @@ pub enum ConversionError {
         cluster: MinorVersion,
         target: MinorVersion,
     },
-    /// The progress callback stopped the conversion.
+    /// The progress callback stopped the import or export.
     #[error("the etcd data import or export was interrupted; the directory is unchanged")]
     Interrupted,
 }

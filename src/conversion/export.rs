@@ -23,9 +23,9 @@ use crate::wal;
 use std::io::Write;
 use std::path::Path;
 
-/// Exports a directory that belongs to ringd and has no interrupted conversion, for etcd `target` or newer. The files
-/// are read through `disk`, which must discard writes: opening them makes the repairs of a startup. After an error the
-/// directory is either unchanged, or the next [`super::recover`] completes the export.
+/// Exports a directory that belongs to ringd and has no interrupted import or export, for etcd `target` or newer. The
+/// files are read through `disk`, which must discard writes: opening them makes the repairs of a startup. After an
+/// error the directory is either unchanged, or the next [`super::recover`] completes the export.
 pub fn export<D: Disk>(
     disk: &mut D,
     directories: &SnapAndWalDirs,

@@ -43,8 +43,8 @@ pub enum EtcdImportOutcome {
     Empty,
 }
 
-/// Imports a directory that belongs to etcd and has no interrupted conversion. After an error it is either unchanged,
-/// or the next [`super::recover`] completes the import.
+/// Imports a directory that belongs to etcd and has no interrupted import or export. After an error it is either
+/// unchanged, or the next [`super::recover`] completes the import.
 pub fn import(
     directories: &SnapAndWalDirs,
     options: EtcdImportOptions<'_>,

@@ -4,7 +4,7 @@
 //! symbolic links and a WAL on another disk need no special handling. The steps:
 //!
 //! 1. The new files are built and synced in `converting/`, followed by a plan that lists the old files.
-//! 2. One rename commits the conversion, and keeps the old server out. An import renames the guard over etcd's
+//! 2. One rename commits the import or export, and keeps the old server out. An import renames the guard over etcd's
 //!    database, which has a second link by then. An export moves the page file away.
 //! 3. The old files move to `saved-N-*/`. The plan is renamed to record that, because old and new segments have the
 //!    same names.
@@ -25,7 +25,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-/// The file names of the conversion plan: while it is written, until the old files are saved, and afterwards.
+/// The file names of the import or export plan: while it is written, until the old files are saved, and afterwards.
 const PLAN_TEMPORARY: &str = "plan.new";
 const PLAN_SAVING: &str = "plan-save.json";
 const PLAN_INSTALLING: &str = "plan-install.json";
@@ -44,7 +44,7 @@ pub(super) enum ImportOrExport {
 struct DataFileSwapPlan {
     format: u32,
     direction: ImportOrExport,
-    /// The name of the subdirectories to which the conversion moves the old files.
+    /// The name of the subdirectories to which the import or export moves the old files.
     saved: String,
     /// The WAL directory, for error messages only: the next process may see it under another path.
     wal_directory: String,
@@ -64,24 +64,24 @@ pub struct ImportExportSummary {
     pub entries: usize,
     /// The size of the new page file or database.
     pub database_bytes: u64,
-    /// The two directories that hold the files from before the conversion: snap files and WAL segments.
+    /// The two directories that hold the files from before the import or export: snap files and WAL segments.
     pub saved: [PathBuf; 2],
     /// Findings that the operator should know of.
     pub warnings: Vec<String>,
 }
 
-/// What [`recover`] did about an interrupted conversion of the data directory.
+/// What [`recover`] did about an interrupted import or export of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImportExportRecovery {
-    /// No conversion was interrupted.
+    /// No import or export was interrupted.
     Nothing,
-    /// The temporary files of an uncommitted or completed conversion were removed.
+    /// The temporary files of an uncommitted or completed import or export were removed.
     Discarded,
-    /// A conversion that was interrupted after its commit point was completed.
+    /// An import or export that was interrupted after its commit point was completed.
     Completed,
 }
 
-/// Completes or undoes an interrupted conversion.
+/// Completes or undoes an interrupted import or export.
 pub fn recover(directories: &SnapAndWalDirs) -> Result<ImportExportRecovery, ConversionError> {
     if !directories.has_interrupted_conversion() {
         return Ok(ImportExportRecovery::Nothing);
@@ -140,7 +140,8 @@ pub(super) fn convert<T, L>(
     Ok((built, [saved.snap, saved.wal]))
 }
 
-/// Gives the new files the owner and mode of the old database, makes them durable, and writes the conversion plan.
+/// Gives the new files the owner and mode of the old database, makes them durable, and writes the import or export
+/// plan.
 fn prepare(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result<DataFileSwapPlan, ConversionError> {
     let staging = directories.below(CONVERSION_DIRECTORY);
     let is_wal_file = |name: &String| [".wal", ".tmp", ".broken"].iter().any(|end| name.ends_with(end));
@@ -257,8 +258,8 @@ fn read_plan(staging: &SnapAndWalDirs) -> Result<Option<DataFileSwapPlan>, Conve
     Ok(None)
 }
 
-/// Removes the staging directory, starting with the conversion plan: without the staged files, that plan would describe
-/// a committed import.
+/// Removes the staging directory, starting with the import or export plan: without the staged files, that plan would
+/// describe a committed import.
 fn remove_staging(staging: &SnapAndWalDirs) -> Result<(), ConversionError> {
     if exists(&staging.snap)? {
         for path in [PLAN_SAVING, PLAN_INSTALLING].map(|name| staging.snap.join(name)) {

@@ -15,7 +15,7 @@
 //!   [`FaultyDisk::violations`] lists writes and syncs of a file one of whose writes or syncs had failed before.
 
 use super::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, FileId, Operation};
-use super::medium::{DirectoryChange, DurabilityModel, FileContentChange, SeededRng};
+use super::medium::{DurabilityModel, FileContentChange, SeededRng, SimulatedDirectoryOp};
 use super::volume::{InMemoryFileSystem, InodeId, SparseFileContents, errno};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -379,7 +379,8 @@ impl FaultyDisk {
                 let inode = self.volume.directory(parent).map(|entries| entries[&name]);
                 let inode = inode.unwrap_or_else(|error| panic!("{name} was created in no directory: {error}"));
                 self.medium.create(inode, directory);
-                self.medium.change_name(parent, DirectoryChange::Insert { name, inode });
+                self.medium
+                    .change_name(parent, SimulatedDirectoryOp::Insert { name, inode });
             }
             DurabilityEffect::Name { parent, change } => self.medium.change_name(parent, change),
             DurabilityEffect::Change { inode, change, durable } => {
@@ -435,7 +436,7 @@ impl FaultyDisk {
             Operation::Remove { path } => match self.volume.parent(path) {
                 Ok((parent, name)) => DurabilityEffect::Name {
                     parent,
-                    change: DirectoryChange::Remove { name },
+                    change: SimulatedDirectoryOp::Remove { name },
                 },
                 Err(_) => DurabilityEffect::Nothing,
             },
@@ -462,7 +463,7 @@ impl FaultyDisk {
             self.volume.resolve(from),
         ) {
             (Ok((parent, from)), Ok((_, to)), Ok(inode)) => {
-                let change = DirectoryChange::Rename { from, to, inode };
+                let change = SimulatedDirectoryOp::Rename { from, to, inode };
                 DurabilityEffect::Name { parent, change }
             }
             _ => DurabilityEffect::Nothing,
@@ -480,7 +481,7 @@ enum DurabilityEffect {
     },
     Name {
         parent: InodeId,
-        change: DirectoryChange,
+        change: SimulatedDirectoryOp,
     },
     Change {
         inode: InodeId,

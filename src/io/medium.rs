@@ -112,7 +112,7 @@ impl FileContentChange {
 
 /// A change of a directory.
 #[derive(Clone, Debug)]
-pub enum DirectoryChange {
+pub enum SimulatedDirectoryOp {
     /// A file or directory created under `name`.
     Insert { name: String, inode: InodeId },
     /// The directory entry `name` was removed.
@@ -121,12 +121,12 @@ pub enum DirectoryChange {
     Rename { from: String, to: String, inode: InodeId },
 }
 
-impl DirectoryChange {
+impl SimulatedDirectoryOp {
     fn apply(&self, entries: &mut BTreeMap<String, InodeId>) {
         match self {
-            DirectoryChange::Insert { name, inode } => drop(entries.insert(name.clone(), *inode)),
-            DirectoryChange::Remove { name } => drop(entries.remove(name)),
-            DirectoryChange::Rename { from, to, inode } => {
+            SimulatedDirectoryOp::Insert { name, inode } => drop(entries.insert(name.clone(), *inode)),
+            SimulatedDirectoryOp::Remove { name } => drop(entries.remove(name)),
+            SimulatedDirectoryOp::Rename { from, to, inode } => {
                 entries.remove(from);
                 entries.insert(to.clone(), *inode);
             }
@@ -151,7 +151,7 @@ struct FileDurability {
 #[derive(Clone, Debug, Default)]
 struct DirectoryDurability {
     durable: BTreeMap<String, InodeId>,
-    pending: Vec<UnsyncedChange<DirectoryChange>>,
+    pending: Vec<UnsyncedChange<SimulatedDirectoryOp>>,
 }
 
 /// The durable state of a simulated disk, and the unsynced changes in its volatile cache.
@@ -236,7 +236,7 @@ impl DurabilityModel {
     }
 
     /// Records a directory change that has reached the volatile cache.
-    pub fn change_name(&mut self, directory: InodeId, change: DirectoryChange) {
+    pub fn change_name(&mut self, directory: InodeId, change: SimulatedDirectoryOp) {
         self.changes += 1;
         let pending = UnsyncedChange {
             number: self.changes,
@@ -275,8 +275,8 @@ impl DurabilityModel {
         for directory in self.directories.values() {
             named.extend(directory.durable.values().copied());
             named.extend(directory.pending.iter().filter_map(|pending| match &pending.change {
-                DirectoryChange::Insert { inode, .. } | DirectoryChange::Rename { inode, .. } => Some(*inode),
-                DirectoryChange::Remove { .. } => None,
+                SimulatedDirectoryOp::Insert { inode, .. } | SimulatedDirectoryOp::Rename { inode, .. } => Some(*inode),
+                SimulatedDirectoryOp::Remove { .. } => None,
             }));
         }
         self.files.retain(|inode, _| named.contains(inode) || in_use(*inode));

@@ -10,7 +10,7 @@ pub const CHUNKS_QUEUED: usize = 16;
 pub const PREFETCH_BYTES: u64 = 128 << 10;
 /// Largest `.snap` file that an import reads. One without v2 data has a few KiB.
 pub const SNAPSHOT_FILE_BYTES_MAX: u64 = 64 << 20;
-/// Disk space that a conversion requires beyond its estimate.
+/// Disk space that an import or export requires beyond its estimate.
 pub const SPACE_MARGIN_BYTES: u64 = 32 << 20;
 /// Size of the page cache of an export.
 pub const EXPORT_CACHE_BYTES: usize = 16 << 20;

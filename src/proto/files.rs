@@ -2,7 +2,7 @@
 
 /// A `.proto` file and the symbols that it declares.
 #[derive(Debug)]
-pub struct File {
+pub struct ProtoFileDescriptor {
     /// The file's name, as other files import it.
     pub name: &'static str,
     /// The names of the files that this file imports.
@@ -14,12 +14,12 @@ pub struct File {
 }
 
 /// The `.proto` file with this name.
-pub fn by_name(name: &str) -> Option<&'static File> {
+pub fn by_name(name: &str) -> Option<&'static ProtoFileDescriptor> {
     FILES.iter().find(|file| file.name == name)
 }
 
 /// The file that declares `symbol` or a symbol that encloses it.
-pub fn declaring(symbol: &str) -> Option<&'static File> {
+pub fn declaring(symbol: &str) -> Option<&'static ProtoFileDescriptor> {
     FILES.iter().find(|file| {
         let is_or_holds = |declared: &&str| {
             let rest = symbol.strip_prefix(declared);
@@ -29,9 +29,9 @@ pub fn declaring(symbol: &str) -> Option<&'static File> {
     })
 }
 
-impl File {
+impl ProtoFileDescriptor {
     /// This file and its transitive imports, each once.
-    pub fn with_imports(&'static self) -> Vec<&'static File> {
+    pub fn with_imports(&'static self) -> Vec<&'static ProtoFileDescriptor> {
         let mut files = vec![self];
         let mut next = 0;
         while let Some(file) = files.get(next) {

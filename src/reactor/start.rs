@@ -6,7 +6,7 @@ use std::io;
 
 /// How cores wait for sockets and files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Driver {
+pub enum IoBackendKind {
     /// One io_uring ring per core.
     #[default]
     IoUring,
@@ -64,18 +64,18 @@ pub enum ReactorStartError {
 
 /// Chooses the driver for the log core and `serve_cores` serve cores, and raises resource limits to their hard limits.
 /// If none is requested, prefers io_uring and falls back to epoll with a warning. Call before threads start.
-pub fn choose(requested: Option<Driver>, serve_cores: usize) -> Result<Driver, ReactorStartError> {
+pub fn choose(requested: Option<IoBackendKind>, serve_cores: usize) -> Result<IoBackendKind, ReactorStartError> {
     raise(libc::RLIMIT_NOFILE)?;
-    if requested == Some(Driver::Epoll) {
-        return Ok(Driver::Epoll);
+    if requested == Some(IoBackendKind::Epoll) {
+        return Ok(IoBackendKind::Epoll);
     }
     // Some kernels count rings as locked memory.
     raise(libc::RLIMIT_MEMLOCK)?;
     match try_rings(serve_cores) {
-        Ok(()) => Ok(Driver::IoUring),
+        Ok(()) => Ok(IoBackendKind::IoUring),
         Err(error) if requested.is_none() => {
             tracing::warn!("using epoll and threads instead of io_uring, at lower performance: {error}");
-            Ok(Driver::Epoll)
+            Ok(IoBackendKind::Epoll)
         }
         Err(error) => Err(error),
     }
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn epoll_is_always_available() {
-        assert_eq!(choose(Some(Driver::Epoll), 1).unwrap(), Driver::Epoll);
+        assert_eq!(choose(Some(IoBackendKind::Epoll), 1).unwrap(), IoBackendKind::Epoll);
         choose(None, 1).unwrap();
     }
 

@@ -1,4 +1,4 @@
-//! Imports etcd's data directory at startup, and completes or undoes an interrupted conversion.
+//! Imports etcd's data directory at startup, and completes or undoes an interrupted import or export.
 
 use super::ServerError;
 use super::budget::MemoryBudget;

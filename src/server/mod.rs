@@ -38,7 +38,7 @@ use crate::reactor::log::DiskBackend;
 use crate::reactor::roles::{AvailableCpus, CpuSet, InvalidCpuFlagsError, ThreadPlacements, assign};
 use crate::reactor::signals::{self, TerminationSignals};
 use crate::reactor::socket::BindError;
-use crate::reactor::start::{Driver, ReactorStartError, choose};
+use crate::reactor::start::{IoBackendKind, ReactorStartError, choose};
 use crate::state::lease::LessorConfig;
 use crate::state::members::Member;
 use crate::state::version::ClusterVersionCap;
@@ -248,7 +248,7 @@ fn determine_bootstrap(
 struct Server<'a> {
     config: &'a Config,
     version_hold: Option<Arc<ClusterVersionCap>>,
-    driver: Driver,
+    driver: IoBackendKind,
     roles: ThreadPlacements,
     budget: MemoryBudget,
     security: TlsContexts,
@@ -272,8 +272,8 @@ impl Server<'_> {
         LogThread {
             role: self.roles.log.clone(),
             writer: match self.driver {
-                Driver::IoUring => writer(self.config.wal_writer),
-                Driver::Epoll => DiskBackend::Threads,
+                IoBackendKind::IoUring => writer(self.config.wal_writer),
+                IoBackendKind::Epoll => DiskBackend::Threads,
             },
             disk: DiskOptions {
                 no_fsync: self.config.unsafe_no_fsync,
@@ -500,11 +500,11 @@ fn page_options(config: &Config, budget: &MemoryBudget, decoders: usize) -> page
 }
 
 /// Maps `--io-driver` to a driver. `None` lets the reactor choose.
-fn requested_driver(choice: IoDriver) -> Option<Driver> {
+fn requested_driver(choice: IoDriver) -> Option<IoBackendKind> {
     match choice {
         IoDriver::Auto => None,
-        IoDriver::IoUring => Some(Driver::IoUring),
-        IoDriver::Epoll => Some(Driver::Epoll),
+        IoDriver::IoUring => Some(IoBackendKind::IoUring),
+        IoDriver::Epoll => Some(IoBackendKind::Epoll),
     }
 }
 

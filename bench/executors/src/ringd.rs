@@ -11,7 +11,7 @@ use ringd::reactor::log::{DiskBackend, LogReactor};
 use ringd::reactor::mailbox::{Receiver, Sender, mailbox};
 use ringd::reactor::serve::{DoorbellWaiter, ReactorThreadOptions, ServeCore, SocketStream, spawn};
 use ringd::reactor::socket::{ListenAddress, ListenOptions};
-use ringd::reactor::start::{self, Driver};
+use ringd::reactor::start::{self, IoBackendKind};
 use ringd::reactor::{Doorbell, ListenSocket};
 use std::error::Error;
 use std::path::Path;
@@ -25,7 +25,7 @@ type WriteRequest = (u64, AlignedBuffer);
 const MAILBOX: usize = 2;
 
 pub fn serve(job: &Job) -> Result<(), Box<dyn Error>> {
-    start::choose(Some(Driver::IoUring), 1)?;
+    start::choose(Some(IoBackendKind::IoUring), 1)?;
     let [serve_bell, accepted_bell, log_bell, acceptor_bell] =
         ["serve", "accepted", "log", "accept"].map(Doorbell::new);
     let (serve_bell, accepted_bell, log_bell) = (serve_bell?, accepted_bell?, log_bell?);

@@ -219,7 +219,7 @@ fn publish(
     Ok(())
 }
 
-struct LoadGenerator {
+struct BaselineLoadGenerator {
     /// The writers' sockets, followed by the watchers'.
     sockets: Vec<TcpStream>,
     value_bytes: usize,
@@ -240,7 +240,7 @@ fn nonblocking(result: io::Result<usize>) -> io::Result<usize> {
     }
 }
 
-impl LoadGenerator {
+impl BaselineLoadGenerator {
     /// The number of updates that are due so far, and the time until the next one.
     fn due(&self) -> (usize, Option<Duration>) {
         let Some((interval, began)) = self.pace else {
@@ -283,7 +283,7 @@ impl LoadGenerator {
 
 fn measure(options: &Options, sockets: Vec<TcpStream>) -> io::Result<serde_json::Value> {
     pin(options.load_cpu)?;
-    let mut load = LoadGenerator {
+    let mut load = BaselineLoadGenerator {
         sockets,
         value_bytes: options.value_bytes,
         pace: (options.rate).map(|rate| (Duration::from_secs(1) / rate as u32, Instant::now())),

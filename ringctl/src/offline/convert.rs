@@ -90,7 +90,7 @@ pub fn export(arguments: &ExportArguments, timeout: Duration) -> Result<(), Box<
     Ok(())
 }
 
-/// Locks the directory, and completes or undoes an interrupted conversion.
+/// Locks the directory, and completes or undoes an interrupted import or export.
 fn open(
     flags: &directory::DataDirFlags,
     timeout: Duration,

@@ -6,7 +6,7 @@ use crate::api::error;
 use crate::api::method::Method;
 use crate::grpc::{Code, Status};
 use crate::net::Net;
-use crate::proto::files::{self, File};
+use crate::proto::files::{self, ProtoFileDescriptor};
 use crate::proto::reflection::server_reflection_request::MessageRequest;
 use crate::proto::reflection::server_reflection_response::MessageResponse;
 use crate::proto::reflection::{
@@ -67,7 +67,7 @@ fn services() -> ListServiceResponse {
     }
 }
 
-fn descriptors(file: Option<&'static File>, name_or_symbol: &str) -> MessageResponse {
+fn descriptors(file: Option<&'static ProtoFileDescriptor>, name_or_symbol: &str) -> MessageResponse {
     let Some(file) = file else {
         return not_found(name_or_symbol);
     };

@@ -5,7 +5,7 @@ use crate::limits;
 use crate::reactor::activity::{ThreadActivity, ThreadCpuClock};
 use crate::reactor::roles::CpuSet;
 use crate::reactor::stall;
-use crate::reactor::start::{Driver, ReactorStartError};
+use crate::reactor::start::{IoBackendKind, ReactorStartError};
 use std::future::Future;
 use std::sync::mpsc;
 use std::thread;
@@ -19,7 +19,7 @@ pub struct ReactorThreadOptions {
     /// The CPUs for the thread and its kernel workers. `None` keeps the current affinity.
     pub cpus: Option<CpuSet>,
     /// The I/O driver.
-    pub driver: Driver,
+    pub driver: IoBackendKind,
 }
 
 /// A running serve core.

@@ -4,7 +4,7 @@
 //! iteration. An operation's resources are owned by its entry here, or by a reader thread, until it completes, even if
 //! it was cancelled.
 
-use super::driver::{Driver, IoCancelResult, IoCompletion, IoRequest};
+use super::driver::{IoBackend, IoCancelResult, IoCompletion, IoRequest};
 use crate::reactor::{Doorbell, start};
 use slab::Slab;
 use std::cell::RefCell;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// A serve core's I/O driver and its in-flight operations.
 pub(super) struct IoOperationTable {
-    driver: RefCell<Driver>,
+    driver: RefCell<IoBackend>,
     in_flight: RefCell<Slab<InFlightIoOperation>>,
 }
 
@@ -27,8 +27,8 @@ struct InFlightIoOperation {
 
 impl IoOperationTable {
     /// Creates the driver for the calling thread, named `core`, which owns `doorbell`.
-    pub fn new(kind: start::Driver, core: &str, doorbell: &Doorbell) -> io::Result<IoOperationTable> {
-        let mut driver = Driver::new(kind, core, doorbell)?;
+    pub fn new(kind: start::IoBackendKind, core: &str, doorbell: &Doorbell) -> io::Result<IoOperationTable> {
+        let mut driver = IoBackend::new(kind, core, doorbell)?;
         driver.listen(doorbell)?;
         Ok(IoOperationTable {
             driver: RefCell::new(driver),

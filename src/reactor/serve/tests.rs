@@ -6,7 +6,7 @@ use crate::io::buffer::ALIGNMENT;
 use crate::reactor::accept::{AcceptorThread, ConnectionPlacement, ConnectionTargetCore};
 use crate::reactor::mailbox::mailbox;
 use crate::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
-use crate::reactor::start::Driver;
+use crate::reactor::start::IoBackendKind;
 use crate::reactor::{Doorbell, roles::CpuSet};
 use std::cell::RefCell;
 use std::io::{Read, Write};
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 const BOUND: Duration = Duration::from_secs(20);
 
-fn options(driver: Driver, name: &str) -> ReactorThreadOptions {
+fn options(driver: IoBackendKind, name: &str) -> ReactorThreadOptions {
     ReactorThreadOptions {
         name: name.to_string(),
         cpus: None,
@@ -30,10 +30,10 @@ fn options(driver: Driver, name: &str) -> ReactorThreadOptions {
 macro_rules! with_each_driver {
     ($($test:ident),+ $(,)?) => {
         mod on_io_uring {
-            $(#[test] fn $test() { super::$test(super::Driver::IoUring); })+
+            $(#[test] fn $test() { super::$test(super::IoBackendKind::IoUring); })+
         }
         mod on_epoll {
-            $(#[test] fn $test() { super::$test(super::Driver::Epoll); })+
+            $(#[test] fn $test() { super::$test(super::IoBackendKind::Epoll); })+
         }
     };
 }
@@ -67,7 +67,7 @@ with_each_driver!(
 );
 
 /// Runs `test` as a core's main task and returns its output.
-fn on_core<T, F>(driver: Driver, test: impl FnOnce() -> F + Send + 'static) -> T
+fn on_core<T, F>(driver: IoBackendKind, test: impl FnOnce() -> F + Send + 'static) -> T
 where
     T: Send + 'static,
     F: Future<Output = T> + 'static,
@@ -82,7 +82,7 @@ where
     result
 }
 
-fn tasks_are_scheduled_not_run_at_once(driver: Driver) {
+fn tasks_are_scheduled_not_run_at_once(driver: IoBackendKind) {
     let order = on_core(driver, || async {
         let order = Rc::new(RefCell::new(Vec::new()));
         for number in 0..3 {
@@ -100,7 +100,7 @@ fn tasks_are_scheduled_not_run_at_once(driver: Driver) {
 struct DropCountedValue(#[expect(dead_code)] Arc<()>);
 
 /// When a core exits, its tasks' pending file reads, socket waits, timers and blocking calls are cancelled.
-fn pending_tasks_are_dropped_when_the_core_exits(driver: Driver) {
+fn pending_tasks_are_dropped_when_the_core_exits(driver: IoBackendKind) {
     let counted = Arc::new(());
     let count = counted.clone();
     let directory = tempfile::tempdir().unwrap();
@@ -134,7 +134,7 @@ fn pending_tasks_are_dropped_when_the_core_exits(driver: Driver) {
 }
 
 /// Cancels more concurrent socket waits than the io_uring queue has entries. The socket must remain usable.
-fn more_waits_than_the_ring_has_entries(driver: Driver) {
+fn more_waits_than_the_ring_has_entries(driver: IoBackendKind) {
     const WAITS: usize = 3 * crate::limits::SERVE_RING_ENTRIES as usize;
     on_core(driver, || async {
         let (socket, mut peer) = UnixStream::pair().unwrap();
@@ -147,7 +147,7 @@ fn more_waits_than_the_ring_has_entries(driver: Driver) {
 }
 
 /// Blocking calls run in order on the helper thread, which wakes the core's tasks.
-fn blocking_calls_keep_their_order(driver: Driver) {
+fn blocking_calls_keep_their_order(driver: IoBackendKind) {
     let order = on_core(driver, || async {
         let order = Arc::new(Mutex::new(Vec::new()));
         let calls = (0..100).map(|number| {
@@ -161,7 +161,7 @@ fn blocking_calls_keep_their_order(driver: Driver) {
 }
 
 /// However many background tasks there are, foreground tasks wait for only one or two background time slices.
-fn background_tasks_do_not_starve_foreground_tasks(driver: Driver) {
+fn background_tasks_do_not_starve_foreground_tasks(driver: IoBackendKind) {
     const TASKS: usize = 2000;
     const SLICE: Duration = Duration::from_micros(500);
     // Count background time slices instead of timing them, because their duration depends on the machine.
@@ -193,7 +193,7 @@ fn background_tasks_do_not_starve_foreground_tasks(driver: Driver) {
     );
 }
 
-fn timers_blocking_calls_and_timeouts(driver: Driver) {
+fn timers_blocking_calls_and_timeouts(driver: IoBackendKind) {
     on_core(driver, || async {
         let began = Instant::now();
         sleep(Duration::from_millis(20)).await;
@@ -207,7 +207,7 @@ fn timers_blocking_calls_and_timeouts(driver: Driver) {
     });
 }
 
-fn a_notification_is_kept_for_its_waiter(driver: Driver) {
+fn a_notification_is_kept_for_its_waiter(driver: IoBackendKind) {
     on_core(driver, || async {
         let notify = Rc::new(Notify::new());
         notify.notify();
@@ -223,7 +223,7 @@ fn a_notification_is_kept_for_its_waiter(driver: Driver) {
     });
 }
 
-fn core_is_pinned_to_the_requested_cpus(driver: Driver) {
+fn core_is_pinned_to_the_requested_cpus(driver: IoBackendKind) {
     let last = *CpuSet::of_this_thread().unwrap().cpus().last().unwrap();
     let (sender, receiver) = mpsc::channel();
     let pinned = ReactorThreadOptions {
@@ -240,7 +240,7 @@ fn core_is_pinned_to_the_requested_cpus(driver: Driver) {
 }
 
 /// A thread and a core hand a number back and forth, each sleeping in between; a lost wake-up would hang.
-fn mailboxes_wake_a_core_and_are_woken(driver: Driver) {
+fn mailboxes_wake_a_core_and_are_woken(driver: IoBackendKind) {
     const ROUNDS: u64 = 5_000;
     let doorbells = [Doorbell::new("thread").unwrap(), Doorbell::new("core").unwrap()];
     let (mut to_core, mut on_core) = mailbox::<u64, 1>([8], &doorbells[1], &doorbells[0]);
@@ -275,7 +275,7 @@ fn mailboxes_wake_a_core_and_are_woken(driver: Driver) {
 
 /// Echo servers on `count` cores behind one acceptor, and the address they listen on.
 fn echo_cores(
-    driver: Driver,
+    driver: IoBackendKind,
     count: usize,
 ) -> (Vec<ServeCore>, AcceptorThread, SocketAddr, Vec<mpsc::Receiver<usize>>) {
     let listen = ListenAddress::from_host("127.0.0.1", 0).unwrap();
@@ -334,7 +334,7 @@ async fn echo(stream: SocketStream) {
     }
 }
 
-fn connections_are_spread_over_cores_and_echoed(driver: Driver) {
+fn connections_are_spread_over_cores_and_echoed(driver: IoBackendKind) {
     let (cores, acceptor, address, counts) = echo_cores(driver, 2);
     let mut clients: Vec<TcpStream> = (0..10).map(|_| TcpStream::connect(address).unwrap()).collect();
     for (number, client) in clients.iter_mut().enumerate() {
@@ -358,7 +358,7 @@ fn connections_are_spread_over_cores_and_echoed(driver: Driver) {
 }
 
 /// If the peer does not read, `try_write` fails and `write` waits, while receiving still works.
-fn a_stream_reads_and_writes_at_the_same_time(driver: Driver) {
+fn a_stream_reads_and_writes_at_the_same_time(driver: IoBackendKind) {
     on_core(driver, || async {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let (host, port) = ("127.0.0.1".to_string(), listener.local_addr().unwrap().port());
@@ -394,7 +394,7 @@ fn a_stream_reads_and_writes_at_the_same_time(driver: Driver) {
     });
 }
 
-fn page_files_are_read_by_position_and_many_at_once(driver: Driver) {
+fn page_files_are_read_by_position_and_many_at_once(driver: IoBackendKind) {
     const PAGES: usize = 200;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("pages");
@@ -435,7 +435,7 @@ fn page_files_are_read_by_position_and_many_at_once(driver: Driver) {
 
 /// Regression test: the kernel may keep flagging pending completion work when there is none. Reads that completed on
 /// another CPU made a core poll for it forever.
-fn continuous_reads_do_not_livelock_the_core(driver: Driver) {
+fn continuous_reads_do_not_livelock_the_core(driver: IoBackendKind) {
     const PAGES: usize = 4096;
     const READERS: usize = 128;
     const READS: usize = 400;
@@ -466,7 +466,7 @@ fn continuous_reads_do_not_livelock_the_core(driver: Driver) {
     });
 }
 
-fn next_turn_polls_sockets_without_sleeping(driver: Driver) {
+fn next_turn_polls_sockets_without_sleeping(driver: IoBackendKind) {
     let received = on_core(driver, || async {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         ours.set_nonblocking(true).unwrap();

@@ -27,12 +27,12 @@ pub struct PassThroughFuseMount {
     _session: fuser::BackgroundSession,
     mounted: TempDir,
     _backing: TempDir,
-    table: Arc<Mutex<InodeTable>>,
+    table: Arc<Mutex<FuseInodeTable>>,
 }
 
 /// Files by inode number. Except for the root, the numbers are those of the backing directory.
 #[derive(Default)]
-struct InodeTable {
+struct FuseInodeTable {
     paths: HashMap<INodeNo, PathBuf>,
     open: HashMap<u64, Arc<File>>,
     unsynced: BTreeSet<INodeNo>,
@@ -56,7 +56,7 @@ impl PassThroughFuseMount {
     fn mount_with(config: &fuser::Config) -> Option<PassThroughFuseMount> {
         let directory = || tempfile::tempdir().expect("a temporary directory");
         let (mounted, backing) = (directory(), directory());
-        let table = Arc::new(Mutex::new(InodeTable::default()));
+        let table = Arc::new(Mutex::new(FuseInodeTable::default()));
         lock(&table).paths.insert(INodeNo::ROOT, backing.path().to_path_buf());
         let files = FuseHandler { table: table.clone() };
         match fuser::spawn_mount(files, mounted.path(), config) {
@@ -92,13 +92,13 @@ impl PassThroughFuseMount {
     }
 }
 
-fn lock(table: &Mutex<InodeTable>) -> MutexGuard<'_, InodeTable> {
+fn lock(table: &Mutex<FuseInodeTable>) -> MutexGuard<'_, FuseInodeTable> {
     table.lock().expect("no request panics")
 }
 
 /// The FUSE request handler.
 struct FuseHandler {
-    table: Arc<Mutex<InodeTable>>,
+    table: Arc<Mutex<FuseInodeTable>>,
 }
 
 impl FuseHandler {

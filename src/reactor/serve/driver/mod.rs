@@ -44,58 +44,58 @@ pub(super) enum IoCancelResult {
 }
 
 /// Runs the I/O operations of one core.
-pub(super) enum Driver {
+pub(super) enum IoBackend {
     Ring(Ring),
     Epoll(Epoll),
 }
 
-impl Driver {
+impl IoBackend {
     /// Creates a driver for the calling thread, named `core`. Falls back to epoll if a ring cannot be created.
-    pub fn new(kind: start::Driver, core: &str, doorbell: &Doorbell) -> io::Result<Driver> {
-        if kind == start::Driver::IoUring {
+    pub fn new(kind: start::IoBackendKind, core: &str, doorbell: &Doorbell) -> io::Result<IoBackend> {
+        if kind == start::IoBackendKind::IoUring {
             match Ring::new() {
-                Ok(ring) => return Ok(Driver::Ring(ring)),
+                Ok(ring) => return Ok(IoBackend::Ring(ring)),
                 Err(error) => start::log_fallback(core, SERVE_RING_ENTRIES, error),
             }
         }
-        Epoll::new(core, doorbell).map(Driver::Epoll)
+        Epoll::new(core, doorbell).map(IoBackend::Epoll)
     }
 
     /// Registers `doorbell` to wake the core from now on.
     pub fn listen(&mut self, doorbell: &Doorbell) -> io::Result<()> {
         match self {
-            Driver::Ring(ring) => ring.listen(doorbell),
-            Driver::Epoll(epoll) => epoll.listen(doorbell)?,
+            IoBackend::Ring(ring) => ring.listen(doorbell),
+            IoBackend::Epoll(epoll) => epoll.listen(doorbell)?,
         }
         Ok(())
     }
 
     /// Arms the doorbells, so that a wakeup from another thread ends the next sleep. Returns `false` if the submission
-    /// queue is full; retry after [`Driver::enter`].
+    /// queue is full; retry after [`IoBackend::enter`].
     pub fn about_to_sleep(&mut self) -> bool {
         match self {
-            Driver::Ring(ring) => ring.about_to_sleep(),
-            Driver::Epoll(epoll) => epoll.about_to_sleep(),
+            IoBackend::Ring(ring) => ring.about_to_sleep(),
+            IoBackend::Epoll(epoll) => epoll.about_to_sleep(),
         }
     }
 
     /// Marks the core awake, so that other threads need no system call to ring its doorbells.
     pub fn awake(&self) {
         match self {
-            Driver::Ring(ring) => ring.awake(),
-            Driver::Epoll(epoll) => epoll.awake(),
+            IoBackend::Ring(ring) => ring.awake(),
+            IoBackend::Epoll(epoll) => epoll.awake(),
         }
     }
 
-    /// Submits an operation. Returns `false` if the submission queue is full; retry after [`Driver::enter`].
+    /// Submits an operation. Returns `false` if the submission queue is full; retry after [`IoBackend::enter`].
     ///
     /// # Safety
     /// `work` must stay alive until the operation completes. It may be moved.
     pub unsafe fn begin(&mut self, key: usize, work: &mut IoRequest) -> bool {
         match self {
             // SAFETY: guaranteed by the caller.
-            Driver::Ring(ring) => unsafe { ring.begin(key, work) },
-            Driver::Epoll(epoll) => {
+            IoBackend::Ring(ring) => unsafe { ring.begin(key, work) },
+            IoBackend::Epoll(epoll) => {
                 epoll.begin(key, work);
                 true
             }
@@ -105,8 +105,8 @@ impl Driver {
     /// Cancels an in-flight operation.
     pub fn cancel(&mut self, key: usize, work: &IoRequest) -> IoCancelResult {
         match self {
-            Driver::Ring(ring) => ring.cancel(key),
-            Driver::Epoll(epoll) => epoll.cancel(key, work),
+            IoBackend::Ring(ring) => ring.cancel(key),
+            IoBackend::Epoll(epoll) => epoll.cancel(key, work),
         }
     }
 
@@ -114,13 +114,13 @@ impl Driver {
     /// with the inner value as an optional timeout.
     pub fn enter(&mut self, sleep: Option<Option<Duration>>, done: impl FnMut(IoCompletion)) {
         match self {
-            Driver::Ring(ring) => ring.enter(sleep, done),
-            Driver::Epoll(epoll) => epoll.enter(sleep, done),
+            IoBackend::Ring(ring) => ring.enter(sleep, done),
+            IoBackend::Epoll(epoll) => epoll.enter(sleep, done),
         }
     }
 
     /// Whether the kernel uses the operations' buffers directly, so that they must outlive the operations.
     pub fn borrows_buffers(&self) -> bool {
-        matches!(self, Driver::Ring(_))
+        matches!(self, IoBackend::Ring(_))
     }
 }

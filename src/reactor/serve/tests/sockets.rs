@@ -29,7 +29,7 @@ pub(super) async fn until<T>(result: &RefCell<Option<T>>) -> T {
 }
 
 /// A reader and a writer on one socket are each woken only by their own event.
-pub(super) fn a_reader_and_a_writer_wait_for_one_socket(driver: Driver) {
+pub(super) fn a_reader_and_a_writer_wait_for_one_socket(driver: IoBackendKind) {
     on_core(driver, || async {
         let chunk = vec![1u8; 64 * 1024];
         for reader_is_first in [true, false] {
@@ -64,9 +64,9 @@ pub(super) fn a_reader_and_a_writer_wait_for_one_socket(driver: Driver) {
 }
 
 /// Thousands of concurrent waits, some cancelled, with descriptors reused between rounds.
-pub(super) fn thousands_of_sockets_with_cancelled_waits(driver: Driver) {
+pub(super) fn thousands_of_sockets_with_cancelled_waits(driver: IoBackendKind) {
     const ROUNDS: usize = 4;
-    start::choose(Some(Driver::Epoll), 1).unwrap();
+    start::choose(Some(IoBackendKind::Epoll), 1).unwrap();
     let sockets = (start::descriptors_max() / 4).min(3000) as usize;
     on_core(driver, move || async move {
         for round in 0..ROUNDS {

@@ -106,7 +106,9 @@ fn backup_with_two_fulls(server: &Server, mount: &MountedFileSystem) -> BackupFi
 
 #[test]
 fn restart_with_a_shorter_retention_frees_a_full_target() {
-    let Some(mount) = MountedFileSystem::tmpfs(32 << 20) else { return };
+    let Some(mount) = MountedFileSystem::tmpfs(32 << 20) else {
+        return;
+    };
     let server = Server::subject(&[]);
     let mut backup = backup_with_two_fulls(&server, &mount);
     fill(&mount.path());
@@ -119,7 +121,9 @@ fn restart_with_a_shorter_retention_frees_a_full_target() {
 
 #[test]
 fn retention_continues_while_a_full_backup_waits_for_space() {
-    let Some(mount) = MountedFileSystem::tmpfs(32 << 20) else { return };
+    let Some(mount) = MountedFileSystem::tmpfs(32 << 20) else {
+        return;
+    };
     let server = Server::subject(&[]);
     let mut backup = backup_with_two_fulls(&server, &mount);
     let first = backup.objects("full").remove(0);

@@ -135,7 +135,7 @@ fn killed_conversions_leave_a_directory_that_starts_with_every_write() {
     println!("kills by (etcd's directory, plan, staged database): {states:#?}");
 }
 
-/// Removes the files that a conversion saved, as the operator would. This also bounds the disk usage.
+/// Removes the files that an import or export saved, as the operator would. This also bounds the disk usage.
 fn remove_saved_files(server: &Server) {
     for directory in ["snap", "wal"] {
         for entry in fs::read_dir(member_path(server, directory))

@@ -61,7 +61,7 @@ fn corrupt_or_unknown_etcd_files_are_refused() {
     check(&database, &|bytes| *bytes = incompressible(0, 20_000), "bbolt");
     check(&database, &|bytes| bytes.truncate(20_000), "truncated");
     check(&database, &|bytes| replace(bytes, b"3.7.0", b"3.8.0"), "etcd 3.8");
-    // This corrupt record is read only after the conversion has begun to write its new files.
+    // This corrupt record is read only after the import or export has begun to write its new files.
     check(
         &database,
         &|bytes| replace(bytes, b"\x0a\x02/7", b"\xff\xff"),
