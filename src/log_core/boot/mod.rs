@@ -194,7 +194,8 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
             "repaired the WAL: truncated a torn write that was never acknowledged"
         );
     }
-    if applied.position.index > 0 {
+    // The check needs an idle disk, and `--force-new-cluster` has begun a WAL write.
+    if applied.position.index > 0 && replica.wal().in_flight() == 0 {
         store.set_extra_reserve(tombstone_bytes(&state));
         store.verify_reserve(disk)?;
     }
