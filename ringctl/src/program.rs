@@ -8,7 +8,7 @@ use std::ffi::OsStr;
 use std::path::Path;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Program {
+pub enum ToolInvocationName {
     /// Invoked as `ringctl`, which has the commands of both etcdctl and etcdutl.
     Ringctl,
     /// Invoked as `etcdctl`: only the online commands, for a running cluster.
@@ -17,21 +17,21 @@ pub enum Program {
     Etcdutl,
 }
 
-impl Program {
+impl ToolInvocationName {
     /// Selects the program by `argv[0]`.
-    pub fn invoked_as(path: &OsStr) -> Program {
+    pub fn invoked_as(path: &OsStr) -> ToolInvocationName {
         match Path::new(path).file_name().and_then(OsStr::to_str) {
-            Some("etcdctl") => Program::Etcdctl,
-            Some("etcdutl") => Program::Etcdutl,
-            _ => Program::Ringctl,
+            Some("etcdctl") => ToolInvocationName::Etcdctl,
+            Some("etcdutl") => ToolInvocationName::Etcdutl,
+            _ => ToolInvocationName::Ringctl,
         }
     }
 
     pub fn name(self) -> &'static str {
         match self {
-            Program::Ringctl => "ringctl",
-            Program::Etcdctl => "etcdctl",
-            Program::Etcdutl => "etcdutl",
+            ToolInvocationName::Ringctl => "ringctl",
+            ToolInvocationName::Etcdctl => "etcdctl",
+            ToolInvocationName::Etcdutl => "etcdutl",
         }
     }
 
@@ -39,8 +39,8 @@ impl Program {
     /// flags.
     pub fn version(self) -> String {
         let version = match self {
-            Program::Ringctl => env!("CARGO_PKG_VERSION"),
-            Program::Etcdctl | Program::Etcdutl => ETCD_VERSION,
+            ToolInvocationName::Ringctl => env!("CARGO_PKG_VERSION"),
+            ToolInvocationName::Etcdctl | ToolInvocationName::Etcdutl => ETCD_VERSION,
         };
         let (api, _) = CLUSTER_VERSION.rsplit_once('.').unwrap_or((CLUSTER_VERSION, ""));
         format!("{} version: {version}\nAPI version: {api}\n", self.name())
@@ -56,11 +56,11 @@ impl Program {
     /// All commands of the program.
     pub fn command_tree(self) -> Command {
         let tree = match self {
-            Program::Ringctl => merge(online::command_tree(), &offline::command_tree())
+            ToolInvocationName::Ringctl => merge(online::command_tree(), &offline::command_tree())
                 .mut_subcommand("compaction", |command| command.override_usage("<revision | latest>"))
                 .about("Client and offline tool for ringd and etcd"),
-            Program::Etcdctl => online::etcdctl_command_tree(),
-            Program::Etcdutl => offline::command_tree(),
+            ToolInvocationName::Etcdctl => online::etcdctl_command_tree(),
+            ToolInvocationName::Etcdutl => offline::command_tree(),
         };
         tree.name(self.name())
     }

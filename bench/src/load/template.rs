@@ -157,12 +157,12 @@ impl RequestTemplate {
         Self { accept, ..self }
     }
 
-    /// A request template for a put of the call's key.
+    /// The template of a Put request; each call fills in its own key.
     pub fn put(value_bytes: usize) -> Self {
         Self::new("/etcdserverpb.KV/Put", &put(0, value_bytes, 0)).writes()
     }
 
-    /// A request template for a put of the call's key, attached to the lease `Call::number`.
+    /// The template of a Put request; each call fills in its own key. attached to the lease `Call::number`.
     pub fn put_with_lease(value_bytes: usize) -> Self {
         Self::new("/etcdserverpb.KV/Put", &put(0, value_bytes, NUMBER)).writes()
     }

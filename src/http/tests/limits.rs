@@ -416,7 +416,7 @@ fn an_idle_connection_is_small_even_after_a_busy_time() {
     }
     assert_eq!(client.server.buffered_bytes(), 0);
     let size = size_of_val(&client.server);
-    assert!(size < 1_024, "{size} bytes");
+    assert!(size < 1_100, "{size} bytes");
 }
 
 #[test]

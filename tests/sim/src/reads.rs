@@ -129,7 +129,7 @@ impl InProgressRangeReads {
         Ok(())
     }
 
-    /// Publishes the lowest revision that a read still needs to the log core.
+    /// Publishes the lowest revision that a read still needs, so that compaction keeps it.
     fn publish(&self) {
         let registered = self
             .reads

@@ -12,7 +12,7 @@ use super::commands::Command;
 use super::commands::extension::RingdOnlyCommand;
 use super::failure::{Failure, Result, exit};
 use super::{go, terminal};
-use crate::program::Program;
+use crate::program::ToolInvocationName;
 use clap::{CommandFactory, FromArgMatches, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use environment::EnvVarProblems;
@@ -34,7 +34,7 @@ struct CommandLine {
 
 /// The input of a command, apart from its own flags.
 pub struct CommandContext {
-    pub program: Program,
+    pub program: ToolInvocationName,
     pub globals: GlobalFlags,
     pub operands: PositionalArgs,
     /// `--command-timeout`, if a flag or an environment variable sets it.
@@ -74,7 +74,7 @@ pub fn etcdctl_command_tree() -> clap::Command {
 }
 
 /// Parses a command line. Returns `None` if it needed no cluster, as for help, and is complete.
-pub fn parse(program: Program, mut arguments: Vec<OsString>) -> Result<Option<(Command, CommandContext)>> {
+pub fn parse(program: ToolInvocationName, mut arguments: Vec<OsString>) -> Result<Option<(Command, CommandContext)>> {
     let root = program.command_tree();
     let path = CommandPath::resolve(&root, &mut arguments);
     if let Some(position) = path.first_operand(&arguments).filter(|_| path.is_root()) {
@@ -135,7 +135,7 @@ fn convert<T: FromArgMatches>(matches: Result<clap::ArgMatches, clap::Error>) ->
         })
 }
 
-fn shell(program: Program, operands: &[String]) -> Result<Shell, String> {
+fn shell(program: ToolInvocationName, operands: &[String]) -> Result<Shell, String> {
     let [name] = operands else {
         return Err(format!("accepts 1 arg(s), received {}", operands.len()));
     };
@@ -149,7 +149,7 @@ fn shell(program: Program, operands: &[String]) -> Result<Shell, String> {
     Shell::from_str(name, false).map_err(invalid)
 }
 
-fn help_topic(program: Program, root: &clap::Command, words: &[Bytes]) -> Result<String> {
+fn help_topic(program: ToolInvocationName, root: &clap::Command, words: &[Bytes]) -> Result<String> {
     let path = CommandPath::resolve(root, &mut to_arguments(words));
     if !path.is_root() || words.is_empty() {
         return Ok(help::help(&path));
@@ -157,7 +157,7 @@ fn help_topic(program: Program, root: &clap::Command, words: &[Bytes]) -> Result
     let words = words.iter().map(|word| format!("`{}`", String::from_utf8_lossy(word)));
     let topic = go::list(&words.collect::<Vec<_>>());
     let text = format!("Unknown help topic {topic}\n{}", help::usage(&path));
-    if program == Program::Etcdctl {
+    if program == ToolInvocationName::Etcdctl {
         return Ok(text);
     }
     stderr_line!("{}", text.strip_suffix('\n').unwrap_or(&text));

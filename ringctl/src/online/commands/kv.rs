@@ -5,7 +5,7 @@ use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
 use crate::online::print::Format;
 use crate::online::{go, terminal};
-use crate::program::Program;
+use crate::program::ToolInvocationName;
 use ringd_client::proto::range_request::{SortOrder, SortTarget};
 use ringd_client::proto::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse,
@@ -271,7 +271,7 @@ impl Del {
 impl Compaction {
     pub async fn run(&self, invocation: &CommandContext) -> Result {
         let [revision] = invocation.operands.exactly("compaction command needs 1 argument")?;
-        let is_latest = revision == "latest" && invocation.program == Program::Ringctl;
+        let is_latest = revision == "latest" && invocation.program == ToolInvocationName::Ringctl;
         let given = (!is_latest).then(|| go::parse_int(&revision, 10).map_err(Failure::error));
         let given = given.transpose()?;
         let (client, _) = invocation.connect().await?;

@@ -7,7 +7,7 @@ use crate::online::failure::{Failure, Result};
 use crate::online::print::{Format, MemberList, MembershipChange};
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
-use crate::program::Program;
+use crate::program::ToolInvocationName;
 use ringd_client::proto::{
     self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberRemoveRequest, MemberUpdateRequest, ResponseHeader,
@@ -79,7 +79,7 @@ impl Member {
                 let (client, printer) = invocation.connect().await?;
                 let list = client.call(MemberListRequest { linearizable }).await?;
                 let roles = match invocation.program {
-                    Program::Ringctl => MemberRaftRoles::fetch(&client)
+                    ToolInvocationName::Ringctl => MemberRaftRoles::fetch(&client)
                         .await
                         .filter(|MemberRaftRoles(roles)| roles.in_use),
                     _ => None,

@@ -37,7 +37,7 @@ const ETCD_EXPRESSIONS: [&str; 21] = [
 /// Labels that Prometheus adds.
 const TARGET_LABELS: [&str; 3] = ["job", "instance", "cluster"];
 
-/// The series that an expression reads.
+/// The Prometheus time series that a PromQL expression reads.
 #[derive(Debug, PartialEq)]
 struct PromqlSelector<'a> {
     name: &'a str,

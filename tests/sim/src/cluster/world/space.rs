@@ -90,7 +90,7 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    /// Checks the alarm requests of a startup. The index sizes during WAL replay are only known to the model's bound.
+    /// Checks the NOSPACE alarms that a starting member proposes, using an upper bound for its key index size.
     pub(super) fn check_alarms_at_startup(&mut self, id: u64) -> Result<(), String> {
         self.alarms.on_write(id, index_bytes_max(self.ledger.model()));
         self.check_alarm_proposals()
