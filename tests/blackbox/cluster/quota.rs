@@ -43,7 +43,7 @@ fn member_disarms_its_alarm_after_another_member_did() {
     let mut number = 0;
     eventually("the member with the small quota raises NOSPACE", || {
         number += 1;
-        let request = put(&format!("key{number}"), incompressible(number, VALUE_BYTES));
+        let request = put(format!("key{number}"), incompressible(number, VALUE_BYTES));
         let _: Option<pb::PutResponse> = call(&cluster, PUT, &request);
         alarms(&cluster) == Some(vec![small])
     });
