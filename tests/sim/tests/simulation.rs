@@ -75,6 +75,14 @@ fn nothing_acknowledged_is_lost_in_any_configuration() {
     ]);
 }
 
+/// The disk is smaller than the page file's reserve, so a deletion cannot make writes resume.
+#[test]
+fn disk_smaller_than_the_reserve_is_no_liveness_failure() {
+    if let Err(failure) = run_swarm(730_341, InjectedBug::None) {
+        panic!("{}", failure.reason);
+    }
+}
+
 /// All but the last seed found a checkpoint from which the next startup recovered a different state: a removed
 /// tombstone that was never stored, deletions lost with an aborted checkpoint, a page near the end of a short file that
 /// was never moved down, and a final checkpoint skipped because of a space shortage that had long passed. The last seed

@@ -99,7 +99,10 @@ impl SimulationRun {
             return Err("liveness: a compaction was refused on a full disk".to_string());
         }
         let freed = in_use.saturating_sub(core.pages().size_in_use());
-        if freed > needed && !is_full(&core) {
+        // If the disk was too small for the page file's reserve, the freed space completes the reserve first.
+        let reserve = u64::from(self.boot.pages.reserve_pages) * PAGE_BYTES as u64;
+        let reserve_shortfall = (in_use + reserve).saturating_sub(capacity);
+        if freed > needed + reserve_shortfall && !is_full(&core) {
             self.await_writes_resumed(&mut core, Duration::from_secs(300))?;
             self.report.full_disk_recoveries += 1;
         }
