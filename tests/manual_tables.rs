@@ -20,7 +20,7 @@ const ABOUT_FLAGS: &[&str] = &[
     "docs/sizing.md",
 ];
 /// Flags on the `ABOUT_FLAGS` pages that are not ringd server flags.
-const OTHER_FLAGS: &[&str] = &["help", "rev"];
+const OTHER_FLAGS: &[&str] = &["etcd-servers-overrides", "help", "rev"];
 
 fn read(page: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
