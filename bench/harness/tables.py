@@ -292,7 +292,8 @@ def with_objects_table(text: str, comparisons: list[objects.Json]) -> str:
     table = f"### {objects.TITLE}\n\n{objects_table(objects.merged(comparisons))}\n\n"
     commands = "".join(f"| {' | '.join(run_row(results))} |\n" for results in comparisons)
     text = re.sub(r"^<!-- figures: .*\n\n", lambda mark: mark[0] + table, text, flags=re.MULTILINE)
-    return re.sub(r"^\| command \| commit .*\n.*\n", lambda header: header[0] + commands, text, flags=re.MULTILINE)
+    commands_header = r"^\| command \| commit \| rounds .*\n.*\n"
+    return re.sub(commands_header, lambda header: header[0] + commands, text, flags=re.MULTILINE)
 
 
 def not_measured_again(text, figures):
