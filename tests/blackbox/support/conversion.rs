@@ -233,14 +233,24 @@ pub async fn kill_under_load(
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         before_kill(&root).await;
+        let mut durable_count = usize::MAX;
+        if server.program() == Program::Etcd351 {
+            // A single member of etcd before 3.5.5 responds before it has written its WAL (etcd issue 14370). Its
+            // writes are durable only once a later entry is applied, and listing the alarms proposes one.
+            durable_count = count();
+            root.call::<()>(etcd::ALARM, &pb::AlarmRequest::default()).await;
+        }
         server.kill();
+        durable_count
     };
-    tokio::select! {
-        _ = futures::future::join_all((0..8).map(write)) => {}
-        () = write_denied => {}
-        () = kill => {}
-    }
-    acknowledged.lock().expect("not poisoned").clone()
+    let durable_count = tokio::select! {
+        _ = futures::future::join_all((0..8).map(write)) => unreachable!("the writers never finish"),
+        () = write_denied => unreachable!("the writer never finishes"),
+        durable_count = kill => durable_count,
+    };
+    let mut keys = acknowledged.lock().expect("not poisoned").clone();
+    keys.truncate(durable_count);
+    keys
 }
 
 /// Asserts that the description of a member's state lists these keys, and not `/denied`, whose write was refused.

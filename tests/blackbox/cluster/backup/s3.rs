@@ -49,17 +49,22 @@ impl S3Server {
                 .unwrap(),
             directory.join("s3.log"),
         );
+        // SeaweedFS creates a missing bucket on the first write, so a running backup can get there first and make the
+        // creation fail with 409.
         wait_for("the bucket", || {
-            let mut create = Command::new("curl");
-            create
-                .env_clear()
-                .args(["-sf", "--max-time", "30", "-X", "PUT", &format!("{ENDPOINT}/backups")]);
-            create.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", "test-key:test-secret"]);
-            create.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
-            (output(&mut create).code == Some(0)).then_some(())
+            (bucket_request_succeeds("-XPUT") || bucket_request_succeeds("--head")).then_some(())
         });
         server
     }
+}
+
+fn bucket_request_succeeds(method_option: &str) -> bool {
+    let mut curl = Command::new("curl");
+    curl.env_clear()
+        .args(["-sf", "--max-time", "30", method_option, &format!("{ENDPOINT}/backups")])
+        .args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", "test-key:test-secret"])
+        .args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
+    output(&mut curl).code == Some(0)
 }
 
 impl Drop for S3Server {
