@@ -310,10 +310,18 @@ fn measure(options: &Options, sockets: Vec<TcpStream>) -> io::Result<serde_json:
     }))
 }
 
+/// Selects Reno, as ringd does on loopback when the default is BBR.
+fn avoid_pacing(listener: &TcpListener) {
+    let (socket, name) = (listener.as_raw_fd(), b"reno");
+    // SAFETY: the pointer and the length describe `name`, which outlives the call.
+    unsafe { libc::setsockopt(socket, libc::IPPROTO_TCP, libc::TCP_CONGESTION, name.as_ptr().cast(), 4) };
+}
+
 fn run(options: &Options) -> io::Result<serde_json::Value> {
     pin(options.server_cpu)?;
     let file = preallocate(&options.directory)?;
     let listener = TcpListener::bind("127.0.0.1:0")?;
+    avoid_pacing(&listener);
     let (mut clients, mut accepted) = (Vec::new(), Vec::new());
     for _ in 0..WRITERS + WATCHERS {
         let client = TcpStream::connect(listener.local_addr()?)?;
