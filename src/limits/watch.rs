@@ -10,6 +10,8 @@ pub const WATCH_BATCH_BYTES: usize = 1 << 20;
 /// A batch of watch events with `prev_kv` ends at 1/N of [`WATCH_BATCH_BYTES`], counting both encodings of an event
 /// (with and without `prev_kv`), so that it stays in the CPU cache.
 pub const WATCH_BATCH_PREVIOUS_PART: usize = 2;
+/// A smaller `KeyValue` is copied into a batch of watch events at once: looking it up again would cost more.
+pub const WATCH_DEFERRED_BYTES_MIN: usize = 1024;
 /// Main revisions in a batch: etcd's limit for one message to an unsynced watch.
 pub const WATCH_BATCH_REVISIONS: usize = 1000;
 /// Size of the encoded events, including `prev_kv`, above which a batch accepts no more. A revision that does not fit

@@ -7,7 +7,8 @@
 //! 3. sending: send the messages one by one.
 //!
 //! The batch holds copies, so no view is pinned between calls. Each record is encoded once, and a second time with its
-//! previous record if any watch wants that.
+//! previous record if any watch wants that. If all watches do, the first encoding is deferred, and is made only if the
+//! call ends before the previous record is found.
 //!
 //! A revision whose events do not fit is oversized. It gets a batch of its own, which holds no events and only records
 //! each watch's range of sub revisions; `transfer` streams the events from the history.
@@ -36,6 +37,7 @@ pub(super) struct EventBatchLimits {
     pub events: usize,
     pub bytes: usize,
     pub revisions: usize,
+    pub deferred_bytes_min: usize,
     pub oversized_bytes: usize,
     pub oversized_events: usize,
     pub oversized_events_per_watch: usize,
@@ -52,6 +54,7 @@ impl EventBatchLimits {
         events: limits::WATCH_BATCH_EVENTS,
         bytes: limits::WATCH_BATCH_BYTES,
         revisions: limits::WATCH_BATCH_REVISIONS,
+        deferred_bytes_min: limits::WATCH_DEFERRED_BYTES_MIN,
         oversized_bytes: limits::WATCH_OVERSIZED_BYTES,
         oversized_events: limits::WATCH_OVERSIZED_EVENTS,
         oversized_events_per_watch: limits::WATCH_OVERSIZED_EVENTS_PER_WATCH,
@@ -133,7 +136,9 @@ struct BatchedEvent {
     main: i64,
     sub: u32,
     tombstone: bool,
-    /// The byte ranges of the encoded event without `prev_kv`, and of the `KeyValue` in it.
+    /// The length of the event's `KeyValue` while it has not been copied from the in-memory event window; otherwise 0.
+    deferred_bytes: usize,
+    /// The byte ranges of the encoded event without `prev_kv`, and of the `KeyValue` in it. Empty if not encoded.
     plain: Range<usize>,
     kv: Range<usize>,
     /// The event's encoding with `prev_kv`; empty when there is none.
@@ -141,6 +146,23 @@ struct BatchedEvent {
 }
 
 impl BatchedEvent {
+    /// Appends the encoding without `prev_kv` to `out`.
+    fn encode_plain(&mut self, body: &EventKeyValue<'_>, out: &mut BytesMut) {
+        let (start, length) = (out.len(), body.encoded_length());
+        put_event_head(out, self.tombstone, length, None);
+        match body {
+            EventKeyValue::Encoded(bytes) => out.extend_from_slice(bytes),
+            EventKeyValue::Fields(fields) => fields.encode(out),
+        }
+        (self.deferred_bytes, self.plain, self.kv) = (0, start..out.len(), out.len() - length..out.len());
+    }
+
+    /// The encoded `KeyValue` of a deferred event, in the view from which it was gathered.
+    fn deferred_kv<'v>(&self, view: &'v View) -> &'v [u8] {
+        let record = view.window.get(Revision::new(self.main, self.sub));
+        record.expect("an event is deferred only within one call").event()
+    }
+
     /// The byte range of the encoded event to send to the matched watch: with or without `prev_kv`.
     fn part(&self, found: &EventWatchMatch) -> Range<usize> {
         if found.with_previous && !self.with_previous.is_empty() {
@@ -193,6 +215,8 @@ pub(super) struct WatchEventBatch {
     bytes: BytesMut,
     /// Estimate of the bytes that the `prev_kv`s still to be fetched will add to the encoded events.
     expected_bytes: usize,
+    /// The size of the `KeyValue`s that are still to be copied from the in-memory event window.
+    deferred_bytes: usize,
     /// The size of the events that were dropped from the batch but are still in the `bytes` buffer.
     dead_bytes: usize,
     /// If revision `until` is too large to buffer: the range of its sub revisions that each watch needs.
@@ -252,6 +276,7 @@ impl WatchEventBatch {
             pending: Vec::new(),
             bytes: BytesMut::new(),
             expected_bytes: 0,
+            deferred_bytes: 0,
             dead_bytes: 0,
             oversized: None,
             sends: Vec::new(),
@@ -310,7 +335,12 @@ impl WatchEventBatch {
         self.next = Revision::new(first, 0);
         self.serial_limit = serial_limit;
         (self.records, self.revisions, self.sent) = (0, 0, 0);
-        (self.expected_bytes, self.dead_bytes, self.oversized) = (0, 0, None);
+        (
+            self.expected_bytes,
+            self.deferred_bytes,
+            self.dead_bytes,
+            self.oversized,
+        ) = (0, 0, 0, None);
         clear(&mut self.events);
         clear(&mut self.matches);
         clear(&mut self.pending);
@@ -331,8 +361,20 @@ impl WatchEventBatch {
         self.bytes.clear();
     }
 
-    /// Scans records until the batch is full, ending at a main revision boundary.
+    /// Scans records until the batch is full, ending at a main revision boundary. After `Done`, `complete` must be
+    /// called with the same view.
     pub fn gather<H: EventHistorySources>(
+        &mut self,
+        search: &mut EventCollectionInputs<'_, H>,
+    ) -> Result<EventBatchProgress, ReadFailure> {
+        let progress = self.scan(search);
+        if !matches!(progress, Ok(EventBatchProgress::Done)) {
+            self.copy_deferred(search.view);
+        }
+        progress
+    }
+
+    fn scan<H: EventHistorySources>(
         &mut self,
         search: &mut EventCollectionInputs<'_, H>,
     ) -> Result<EventBatchProgress, ReadFailure> {
@@ -456,12 +498,17 @@ impl WatchEventBatch {
         ControlFlow::Continue(())
     }
 
+    /// The size of the encoded events, including those whose copying is deferred.
+    fn buffered_bytes(&self) -> usize {
+        self.bytes.len() + self.deferred_bytes
+    }
+
     fn is_full(&self) -> bool {
-        let total = self.bytes.len() + self.expected_bytes;
+        let total = self.buffered_bytes() + self.expected_bytes;
         self.records >= self.bounds.records
             || self.revisions >= self.bounds.revisions
             || self.matches.len() >= self.bounds.events
-            || self.bytes.len() >= self.bounds.bytes
+            || self.buffered_bytes() >= self.bounds.bytes
             || total >= self.bounds.oversized_bytes
             || self.expected_bytes > 0 && total >= self.bounds.bytes / limits::WATCH_BATCH_PREVIOUS_PART
     }
@@ -469,16 +516,16 @@ impl WatchEventBatch {
     /// Whether the batch accepts no more events, not even to finish a revision.
     fn is_overfull(&self, matches: usize, set: &WatchSet) -> bool {
         let beyond = matches.saturating_sub(set.members().len() * self.bounds.oversized_events_per_watch);
-        beyond > self.bounds.oversized_events || self.bytes.len() > self.bounds.oversized_bytes
+        beyond > self.bounds.oversized_events || self.buffered_bytes() > self.bounds.oversized_bytes
     }
 
     /// Ends the batch before main revision `next`, and drops any later events.
     fn cut(&mut self, next: i64) {
         let kept = self.events.partition_point(|event| event.main < next);
-        let dropped = self.events.drain(kept..);
-        self.dead_bytes += dropped
-            .map(|event| event.plain.len() + event.with_previous.len())
-            .sum::<usize>();
+        for event in self.events.drain(kept..) {
+            self.dead_bytes += event.plain.len() + event.with_previous.len();
+            self.deferred_bytes -= event.deferred_bytes;
+        }
         self.matches.retain(|found| (found.event as usize) < kept);
         self.pending.retain(|(event, _)| (*event as usize) < kept);
         self.close(next);
@@ -493,7 +540,7 @@ impl WatchEventBatch {
         }
         self.until = self.events[0].main;
         self.oversized = Some(needed);
-        (self.bytes, self.dead_bytes) = (BytesMut::new(), 0);
+        (self.bytes, self.dead_bytes, self.deferred_bytes) = (BytesMut::new(), 0, 0);
         clear(&mut self.events);
         clear(&mut self.pending);
     }
@@ -531,30 +578,42 @@ impl WatchEventBatch {
             }
             *left -= 1;
         }
-        let start = self.bytes.len();
-        let length = match &change.body {
-            EventKeyValue::Encoded(bytes) => bytes.len(),
-            EventKeyValue::Fields(fields) => fields.encoded_length(),
-        };
-        put_event_head(&mut self.bytes, change.tombstone, length, None);
-        let kv = self.bytes.len()..self.bytes.len() + length;
-        match &change.body {
-            EventKeyValue::Encoded(bytes) => self.bytes.extend_from_slice(bytes),
-            EventKeyValue::Fields(fields) => fields.encode(&mut self.bytes),
-        }
-        let wants_previous = self.matches[matched..].iter().any(|found| found.with_previous);
-        if wants_previous && !change.is_creation() {
-            self.pending.push((self.events.len() as u32, change.previous));
-            self.expected_bytes += 2 * kv.len();
-        }
-        self.events.push(BatchedEvent {
+        let mut event = BatchedEvent {
             main: change.revision.main,
             sub: change.revision.sub,
             tombstone: change.tombstone,
-            plain: start..self.bytes.len(),
-            kv,
+            deferred_bytes: 0,
+            plain: 0..0,
+            kv: 0..0,
             with_previous: 0..0,
-        });
+        };
+        let (length, matches) = (change.body.encoded_length(), &self.matches[matched..]);
+        if matches.iter().any(|found| found.with_previous) && !change.is_creation() {
+            self.pending.push((self.events.len() as u32, change.previous));
+            self.expected_bytes += 2 * length;
+            // Only records of the event window know their previous revision.
+            if matches!(change.previous, PrevKvLocation::At(_))
+                && length >= self.bounds.deferred_bytes_min
+                && matches.iter().all(|found| found.with_previous)
+            {
+                event.deferred_bytes = length;
+            }
+        }
+        match event.deferred_bytes {
+            0 => event.encode_plain(&change.body, &mut self.bytes),
+            length => self.deferred_bytes += length,
+        }
+        self.events.push(event);
+    }
+
+    /// Encodes the events that are still deferred without `prev_kv`, since the next call may have another view.
+    fn copy_deferred(&mut self, view: &View) {
+        if std::mem::take(&mut self.deferred_bytes) == 0 {
+            return;
+        }
+        for event in self.events.iter_mut().filter(|event| event.deferred_bytes > 0) {
+            event.encode_plain(&EventKeyValue::Encoded(event.deferred_kv(view)), &mut self.bytes);
+        }
     }
 
     /// Builds the messages. With `header_revision`, each watch gets one message with that header revision; otherwise

@@ -28,6 +28,15 @@ pub(super) enum EventKeyValue<'a> {
     Fields(KeyValueView<'a>),
 }
 
+impl EventKeyValue<'_> {
+    pub fn encoded_length(&self) -> usize {
+        match self {
+            EventKeyValue::Encoded(bytes) => bytes.len(),
+            EventKeyValue::Fields(fields) => fields.encoded_length(),
+        }
+    }
+}
+
 impl<'a> KeyChangeEvent<'a> {
     #[inline]
     pub fn of_window(record: &CachedEventRef<'a>) -> KeyChangeEvent<'a> {

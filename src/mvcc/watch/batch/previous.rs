@@ -35,11 +35,23 @@ impl WatchEventBatch {
         missing: &mut Vec<PageAddress>,
         failures: &mut Vec<(EventHistoryReadError, Vec<u32>)>,
     ) -> EventBatchProgress {
+        let progress = self.fetch_pending(view, history, missing, failures);
+        self.copy_deferred(view);
+        progress
+    }
+
+    fn fetch_pending<H: EventHistorySources>(
+        &mut self,
+        view: &View,
+        history: &mut H,
+        missing: &mut Vec<PageAddress>,
+        failures: &mut Vec<(EventHistoryReadError, Vec<u32>)>,
+    ) -> EventBatchProgress {
         let is_thrashing = self.retries.attempt((self.next, self.pending.len()));
         let bounds = self.bounds.reduced_if(is_thrashing);
         prefetch(&self.pending, view, history);
         let mut pending = std::mem::take(&mut self.pending).into_iter();
-        while self.bytes.len() - self.dead_bytes <= self.bounds.oversized_bytes
+        while self.buffered_bytes() - self.dead_bytes <= self.bounds.oversized_bytes
             && let Some((event, previous)) = pending.next()
         {
             match self.fetch_previous(event as usize, previous, view, history) {
@@ -69,14 +81,14 @@ impl WatchEventBatch {
         let Some((event, _)) = self.pending.first() else {
             return EventBatchProgress::Done;
         };
-        if self.bytes.len() - self.dead_bytes <= self.bounds.oversized_bytes {
+        if self.buffered_bytes() - self.dead_bytes <= self.bounds.oversized_bytes {
             return EventBatchProgress::Blocked;
         }
         // Keep only the revisions whose `prev_kv`s are all fetched, but at least the batch's first revision.
         let next = self.events[*event as usize].main.max(self.events[0].main + 1);
         if self.events.last().is_some_and(|last| last.main >= next) {
             self.cut(next);
-            return self.complete(view, history, missing, failures);
+            return self.fetch_pending(view, history, missing, failures);
         }
         self.make_oversized(self.matches.len());
         EventBatchProgress::Done
@@ -110,7 +122,7 @@ impl WatchEventBatch {
         };
         if let Some(record) = view.window.get(revision) {
             if !record.tombstone {
-                self.add_previous(event, record.stored().len(), |out| {
+                self.add_previous(event, view, record.stored().len(), |out| {
                     out.extend_from_slice(record.stored())
                 });
             }
@@ -127,16 +139,23 @@ impl WatchEventBatch {
         let record = record.view();
         if !record.tombstone {
             let fields = KeyValueView::of_event(&record);
-            self.add_previous(event, fields.encoded_length(), |out| fields.encode(out));
+            self.add_previous(event, view, fields.encoded_length(), |out| fields.encode(out));
         }
         Ok(())
     }
 
-    /// Appends the event's second encoding, whose `prev_kv` of `length` bytes is appended by `write`.
-    fn add_previous(&mut self, event: usize, length: usize, write: impl FnOnce(&mut BytesMut)) {
+    /// Appends the event's encoding with a `prev_kv` of `length` bytes, which `write` appends.
+    fn add_previous(&mut self, event: usize, view: &View, length: usize, write: impl FnOnce(&mut BytesMut)) {
         let (event, start) = (&mut self.events[event], self.bytes.len());
-        put_event_head(&mut self.bytes, event.tombstone, event.kv.len(), Some(length));
-        self.bytes.extend_from_within(event.kv.clone());
+        if event.deferred_bytes > 0 {
+            self.deferred_bytes -= std::mem::take(&mut event.deferred_bytes);
+            let kv = event.deferred_kv(view);
+            put_event_head(&mut self.bytes, event.tombstone, kv.len(), Some(length));
+            self.bytes.extend_from_slice(kv);
+        } else {
+            put_event_head(&mut self.bytes, event.tombstone, event.kv.len(), Some(length));
+            self.bytes.extend_from_within(event.kv.clone());
+        }
         put_previous_head(&mut self.bytes, length);
         write(&mut self.bytes);
         event.with_previous = start..self.bytes.len();
