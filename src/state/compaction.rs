@@ -10,6 +10,7 @@
 
 use crate::mvcc::compactions::Compaction as Applied;
 use crate::mvcc::revision::Revision;
+use crate::pages::prefetch::PREFETCH_BATCH;
 use crate::state::State;
 use crate::state::error::StateError;
 use std::collections::VecDeque;
@@ -165,7 +166,7 @@ impl State {
     /// Prunes the keys of the records that [`State::compaction_step`] requested. `next` is the first revision not
     /// passed in yet, or (`through` + 1, 0) in the last call. Records that an earlier compaction removed may be
     /// missing.
-    pub fn compact_records<K: AsRef<[u8]>>(&mut self, keys: impl IntoIterator<Item = K>, next: Revision) {
+    pub fn compact_records<K: AsRef<[u8]>>(&mut self, keys: &[K], next: Revision) {
         assert!(
             self.running.is_none(),
             "compaction in the middle of entry {}",
@@ -178,8 +179,12 @@ impl State {
         let Some(target) = self.compaction_target() else {
             return;
         };
-        for key in keys {
-            self.index.prune(key.as_ref(), target, &mut self.compaction.removed);
+        for keys in keys.chunks(PREFETCH_BATCH) {
+            let batch: [&[u8]; PREFETCH_BATCH] = std::array::from_fn(|at| keys.get(at).map_or(&[][..], K::as_ref));
+            self.index.prefetch(&batch[..keys.len()]);
+            for key in keys {
+                self.index.prune(key.as_ref(), target, &mut self.compaction.removed);
+            }
         }
         self.compaction.position = next;
     }

@@ -213,7 +213,7 @@ impl Compaction {
         match keys {
             Ok(Some((keys, next))) => {
                 let (before, records) = (state.keys().revisions(), keys.len());
-                state.compact_records(keys, next);
+                state.compact_records(&keys, next);
                 self.count_removed(before, state, counters);
                 self.end_slice(records, now)
             }

@@ -5,13 +5,14 @@
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, Operation};
+use crate::limits::pages::PAGE_BYTES;
 use crate::limits::{APPLY_SLICE_BYTES, APPLY_SLICE_RECORDS, LOADER_AHEAD_RECORDS};
 use crate::log_core::fatal::PageFileLoadError;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::{CacheUsage, KeyVersionScan, PageAddress, PageCache, ReadFailure, RecordId, Root, TreeScanProgress};
 use crate::state::placeholder::PlaceholderKeyValues;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
 
@@ -228,7 +229,7 @@ impl ApplyPageLoader {
         }
         // Drop the checkpoint's root: holding it keeps its pages from being reused.
         self.root = None;
-        let mut keys = Vec::new();
+        let (mut keys, mut arena) = (Vec::new(), BytesMut::new());
         let mut scan = KeyVersionScan::new(id_of(from));
         let mut passed = false;
         let scanned = scan.step_heads(root, &mut self.cache, budget, |head| {
@@ -236,7 +237,11 @@ impl ApplyPageLoader {
                 passed = true;
                 return ControlFlow::Break(());
             }
-            keys.push(Bytes::copy_from_slice(head.key));
+            if arena.capacity() < head.key.len() {
+                arena = BytesMut::with_capacity(head.key.len().max(PAGE_BYTES));
+            }
+            arena.extend_from_slice(head.key);
+            keys.push(arena.split().freeze());
             ControlFlow::Continue(())
         });
         let end = Revision::new(through + 1, 0);

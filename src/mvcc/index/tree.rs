@@ -215,7 +215,7 @@ impl KeyIndexTree {
     /// before `compact_main`. A tombstone at exactly `compact_main` is still visible to a watch from there, and is
     /// removed by the next compaction. A key with no revision left is removed from the tree.
     pub fn prune(&mut self, key: &[u8], compact_main: i64, removed: &mut Vec<(Revision, bool)>) {
-        let Some(entry) = self.root().entry(key) else {
+        let Some(entry) = self.entry(key) else {
             return;
         };
         // SAFETY: the entry was found in the writer's tree.

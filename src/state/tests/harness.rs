@@ -311,7 +311,8 @@ impl Member {
                         Some((at, _)) if keys.len() == budget => Revision::new(at.main, at.sub + 1),
                         _ => Revision::new(through + 1, 0),
                     };
-                    self.state.compact_records(keys.into_iter().map(|(_, key)| key), next);
+                    let keys: Vec<_> = keys.into_iter().map(|(_, key)| key).collect();
+                    self.state.compact_records(&keys, next);
                 }
             }
         }
