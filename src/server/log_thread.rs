@@ -266,9 +266,7 @@ fn serve(
                 return Ok(());
             }
         }
-        ports
-            .write_throttle
-            .set_checkpoint_lagging(core.is_checkpoint_lagging());
+        ports.write_throttle.set_checkpoint_lag(core.checkpoint_lag_percent());
         busy |= exchange_compression(core, &mut ports.compression);
         if !busy {
             if bursts.is_over(now, core.log_bytes()) {

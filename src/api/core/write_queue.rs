@@ -3,7 +3,8 @@
 //! A large write waits while enough large writes are in flight to keep the WAL busy, so a small write never queues
 //! behind more than that. While any core's watches are overloaded, all writes wait, which slows their clients down
 //! until event delivery has caught up. That wait is bounded, so watches can never stop writes. While checkpoints lag,
-//! only large writes wait: that keeps apply from reaching its hard limit, where small writes would stall too.
+//! only large writes wait: that keeps apply from reaching its hard limit, where small writes would stall too. Their
+//! delay grows with the lag, so that clients slow down to the checkpoints' rate instead of stopping for a whole one.
 //!
 //! Concurrent requests have no order, so passing one another is safe. Connections are still read meanwhile: they also
 //! carry reads, and the window updates that watches need.
@@ -13,7 +14,7 @@ use crate::limits::overload::{
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The signals that delay writes: overloaded watches and lagging checkpoints. Clones share them.
@@ -24,7 +25,7 @@ pub struct WriteThrottle(Arc<WriteOverloadSignals>);
 struct WriteOverloadSignals {
     /// The number of serve cores whose watches are overloaded.
     overloaded_hubs: AtomicUsize,
-    is_checkpoint_lagging: AtomicBool,
+    checkpoint_lag_percent: AtomicU32,
 }
 
 impl WriteThrottle {
@@ -36,11 +37,12 @@ impl WriteThrottle {
         };
     }
 
-    /// Records whether checkpoints lag. The log core's thread calls this in every loop iteration.
-    pub fn set_checkpoint_lagging(&self, is_lagging: bool) {
-        // Store only on change, because serve cores read this cache line for every write.
-        if self.is_checkpoint_lagging() != is_lagging {
-            self.0.is_checkpoint_lagging.store(is_lagging, Ordering::Relaxed);
+    /// Records how far checkpoints lag, from 0 (no delay) to 100 (the longest delay). The raft loop calls this in every
+    /// iteration.
+    pub fn set_checkpoint_lag(&self, percent: u32) {
+        // Store only on change, because every thread that serves clients reads this cache line for each write.
+        if self.0.checkpoint_lag_percent.load(Ordering::Relaxed) != percent {
+            self.0.checkpoint_lag_percent.store(percent, Ordering::Relaxed);
         }
     }
 
@@ -48,8 +50,10 @@ impl WriteThrottle {
         self.0.overloaded_hubs.load(Ordering::Relaxed) > 0
     }
 
-    fn is_checkpoint_lagging(&self) -> bool {
-        self.0.is_checkpoint_lagging.load(Ordering::Relaxed)
+    /// The delay of large writes. It is quadratic in the checkpoint lag, so that a short burst is hardly delayed.
+    fn checkpoint_delay(&self) -> Duration {
+        let percent = self.0.checkpoint_lag_percent.load(Ordering::Relaxed);
+        THROTTLE_DELAY_MAX / 10_000 * percent * percent
     }
 }
 
@@ -96,7 +100,8 @@ impl<T> WriteQueue<T> {
             self.small.push_back(QueuedWrite { write, bytes, since });
             return None;
         }
-        let passes = is_free && !self.throttle.is_checkpoint_lagging() && self.large.is_empty() && self.has_capacity();
+        let passes =
+            is_free && self.throttle.checkpoint_delay().is_zero() && self.large.is_empty() && self.has_capacity();
         self.large_bytes += bytes;
         if passes {
             return Some(write);
@@ -120,8 +125,7 @@ impl<T> WriteQueue<T> {
             .are_watches_overloaded()
             .then(|| self.throttled_since.unwrap_or(now));
         let (small_delay, large_delay) = match self.throttled_since {
-            None if self.throttle.is_checkpoint_lagging() => (Duration::ZERO, THROTTLE_DELAY_MAX),
-            None => (Duration::ZERO, Duration::ZERO),
+            None => (Duration::ZERO, self.throttle.checkpoint_delay()),
             // The longer watches stay overloaded, the more likely small writes cause it, so the longer those wait.
             Some(since) => (
                 (now.saturating_sub(since) / 4).clamp(THROTTLE_DELAY_SMALL, THROTTLE_DELAY_MAX),
@@ -185,12 +189,24 @@ mod tests {
     fn a_lagging_checkpoint_delays_only_large_writes() {
         let throttle = WriteThrottle::default();
         let mut queue = WriteQueue::new(throttle.clone());
-        throttle.set_checkpoint_lagging(true);
+        throttle.set_checkpoint_lag(100);
         assert_eq!([queue.push(1, HALF, ZERO), queue.push(2, 100, ZERO)], [None, Some(2)]);
         assert_eq!(queue.pop(ZERO), None);
         assert!(queue.is_throttled());
-        throttle.set_checkpoint_lagging(false);
+        throttle.set_checkpoint_lag(0);
         assert_eq!(queue.pop(ZERO), Some(1));
+    }
+
+    #[test]
+    fn delay_of_large_writes_grows_with_the_checkpoint_lag() {
+        for (percent, millis) in [(10, 4), (50, 100), (100, 400)] {
+            let (throttle, delay) = (WriteThrottle::default(), Duration::from_millis(millis));
+            let mut queue = WriteQueue::new(throttle.clone());
+            throttle.set_checkpoint_lag(percent);
+            assert_eq!(queue.push(1, HALF, ZERO), None);
+            assert_eq!(queue.pop(delay - Duration::from_micros(1)), None);
+            assert_eq!(queue.pop(delay), Some(1));
+        }
     }
 
     #[test]

@@ -374,9 +374,9 @@ impl LogCore {
         .fold(self.ticker.next(), Duration::min)
     }
 
-    /// Whether large writes should be delayed until checkpoints have caught up.
-    pub fn is_checkpoint_lagging(&self) -> bool {
-        self.checkpoints.is_lagging()
+    /// How strongly large writes should be delayed so that checkpoints keep up, from 0 to 100.
+    pub fn checkpoint_lag_percent(&self) -> u32 {
+        self.checkpoints.lag_percent()
     }
 
     /// The checkpoint's compression jobs, for the caller to run on another thread.

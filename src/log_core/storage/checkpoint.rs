@@ -215,10 +215,15 @@ impl CheckpointScheduler {
         self.is_over_limit() && !self.may_overrun
     }
 
-    /// Whether large writes should be delayed because checkpoints succeed, but more slowly than writes arrive.
-    pub fn is_lagging(&self) -> bool {
+    /// How strongly large writes should be delayed because checkpoints succeed, but more slowly than writes arrive.
+    /// It reaches 100 halfway between the threshold for delays and the limit at which apply stalls.
+    pub fn lag_percent(&self) -> u32 {
         let threshold = (CHECKPOINT_LAG_FACTOR * self.memory.checkpoint_at).min(self.memory.unstored_max / 8 * 7);
-        self.failures == 0 && self.unstored_bytes() > threshold
+        if self.failures > 0 || self.unstored_bytes() <= threshold {
+            return 0;
+        }
+        let range = ((self.memory.unstored_max - threshold) / 2).max(1);
+        ((self.unstored_bytes() - threshold) * 100).div_ceil(range).min(100) as u32
     }
 
     /// Whether uncheckpointed changes exceed their share of the memory budget.
