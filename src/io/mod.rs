@@ -6,6 +6,7 @@
 
 pub mod buffer;
 pub mod corruption;
+pub mod crc;
 pub mod disk;
 pub mod faulty;
 pub mod medium;

@@ -56,6 +56,8 @@ pub const INCOMPRESSIBLE_RUN: u64 = 8;
 pub const INCOMPRESSIBLE_PROBE_INTERVAL: u64 = 16;
 /// Bytes of values that a checkpoint compresses itself in one unit of work: about 50 µs.
 pub const COMPRESS_UNIT_BYTES: usize = 64 << 10;
+/// Values that the compression thread sorts by dictionary at a time.
+pub const COMPRESS_BATCH_VALUES: usize = 8192;
 /// A checkpoint with at least this many bytes of large values has them compressed on the compression thread.
 pub const COMPRESS_OFFLOAD_BYTES: u64 = 256 << 10;
 /// Bytes of values that one checkpoint migrates from file format 1, and the pause between two such checkpoints.

@@ -8,6 +8,7 @@ use super::free::{FileSizeLimitReached, FreeSpace, FreedPageRange, PageAllocatio
 use super::page::{ExtentRef, PageAddress, StoredPageKind, pages_for};
 use super::resident::SharedResidentPages;
 use crate::io::buffer::AlignedBuffer;
+use crate::io::crc::{crc32c, crc32c_append};
 use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES, WRITE_BYTES};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -142,7 +143,7 @@ impl CheckpointPageWriter {
         let chunk = self.extents.as_mut().expect("just made");
         let (page, buffer) = chunk.next(pages);
         buffer[..bytes.len()].copy_from_slice(bytes);
-        let checksum = crc32c::crc32c(buffer);
+        let checksum = crc32c(buffer);
         let extent = ExtentRef {
             page,
             pages,
@@ -185,7 +186,7 @@ impl CheckpointPageWriter {
             let mut buffer = AlignedBuffer::zeroed(length);
             let part = &bytes[at.min(bytes.len())..(at + length).min(bytes.len())];
             buffer[..part.len()].copy_from_slice(part);
-            checksum = crc32c::crc32c_append(checksum, &buffer);
+            checksum = crc32c_append(checksum, &buffer);
             self.enqueue(offset, buffer);
             offset += length as u64;
             at += length;

@@ -4,6 +4,7 @@
 //! number, generation (the commit that wrote it) and checksum, so that a stale, torn or misplaced page is detected.
 
 use super::codec::{take_u32, take_u64};
+use crate::io::crc::crc32c;
 use crate::limits::pages::PAGE_BYTES;
 use std::fmt;
 
@@ -232,8 +233,8 @@ pub enum ReadFailure {
 /// The checksum of a whole page or extent. A node's own checksum field, its first four bytes, is left out.
 pub(super) fn checksum(kind: StoredPageKind, bytes: &[u8]) -> u32 {
     match kind {
-        StoredPageKind::Node { .. } => crc32c::crc32c(&bytes[4..]),
-        StoredPageKind::Extent => crc32c::crc32c(bytes),
+        StoredPageKind::Node { .. } => crc32c(&bytes[4..]),
+        StoredPageKind::Extent => crc32c(bytes),
     }
 }
 

@@ -1,17 +1,22 @@
 //! Combinable CRC-32C: computes the checksum of a long byte sequence from the checksums and lengths of its parts, like
 //! zlib's `crc32_combine`, so that unchanged parts need not be read again.
 
-use crc32c::crc32c_append;
+use crate::io::crc::crc32c_append;
 
 /// The CRC-32C polynomial. Like all polynomials in this file, it has the coefficient of x^0 in the highest bit.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// Element n is x^(8 · 2^n) modulo the polynomial: the factor that shifts a checksum past 2^n appended bytes.
-const SHIFT_FACTORS: [u32; 64] = {
-    let mut factors = [1 << (31 - 8); 64];
-    let mut n = 1;
+/// Element `[n][digit]` is x^(8 · digit · 256^n) modulo the polynomial: the factor that shifts a checksum past
+/// digit · 256^n appended bytes.
+static SHIFT_FACTORS: [[u32; 256]; 8] = {
+    let (mut factors, mut unit, mut n) = ([[1 << 31; 256]; 8], 1 << (31 - 8), 0);
     while n < factors.len() {
-        factors[n] = product(factors[n - 1], factors[n - 1]);
+        let mut digit = 1;
+        while digit < 256 {
+            factors[n][digit] = product(factors[n][digit - 1], unit);
+            digit += 1;
+        }
+        unit = product(factors[n][255], unit);
         n += 1;
     }
     factors
@@ -59,10 +64,10 @@ impl Checksum {
 
     /// Combines two checksums, as if the bytes that `next` covers were appended.
     pub fn append(&mut self, next: Checksum) {
-        let mut left = next.bytes;
-        while left != 0 {
-            self.crc = product(SHIFT_FACTORS[left.trailing_zeros() as usize], self.crc);
-            left &= left - 1;
+        for (factors, digit) in SHIFT_FACTORS.iter().zip(next.bytes.to_le_bytes()) {
+            if digit != 0 {
+                self.crc = product(factors[usize::from(digit)], self.crc);
+            }
         }
         self.crc ^= next.crc;
         self.bytes += next.bytes;

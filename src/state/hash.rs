@@ -4,13 +4,13 @@
 //! records that a compaction at the *requested* revision would keep, and no tombstone at exactly the compact revision.
 //! If such a compaction would keep nothing, it includes everything that the last actual compaction kept.
 
+use crate::io::crc::crc32c_append;
 use crate::mvcc::compactions::KvHash;
 use crate::mvcc::index::{KeyIndexReader, ResumeKey};
 use crate::mvcc::revision::Revision;
 use crate::proto::interval::RangeEnd;
 use crate::state::error::StateError;
 use crate::state::range::ReadableRevisions;
-use crc32c::crc32c_append;
 use std::ops::ControlFlow;
 
 /// The bucket that holds the history.

@@ -13,6 +13,7 @@
 
 use super::record::{RawRecord, RecordKind, varint_length};
 use crate::io::buffer::is_zero;
+use crate::io::crc::{crc32c, crc32c_append};
 
 /// Size of the length field that precedes each WAL record.
 pub const FRAME_HEADER: usize = 8;
@@ -39,7 +40,7 @@ impl BatchMarkerSecret {
         bytes[8..16].copy_from_slice(&sequence.to_le_bytes());
         bytes[16..24].copy_from_slice(&offset.to_le_bytes());
         bytes[24..].copy_from_slice(&crc.to_le_bytes());
-        crc32c::crc32c(&bytes).to_le_bytes()
+        crc32c(&bytes).to_le_bytes()
     }
 }
 
@@ -99,7 +100,7 @@ impl<'a> FrameWriter<'a> {
     /// Writes a WAL record whose data is the concatenation of `head` and `body`.
     pub fn put(&mut self, kind: RecordKind, head: &[u8], body: &[u8]) {
         if kind != RecordKind::Checksum {
-            self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, head), body);
+            self.crc = crc32c_append(crc32c_append(self.crc, head), body);
         }
         let data_length = head.len() + body.len();
         let mut record_length = 2 + 1 + varint_length(self.crc.into());

@@ -10,6 +10,7 @@ use super::frame::{FrameReadResult, read_frame};
 use super::record::{Entry, RecordKind};
 use super::segment::{FramePosition, SegmentName, crc_mismatch};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
+use crate::io::crc::crc32c_append;
 use crate::io::disk::{DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use crate::limits::{WAL_POSITION_BYTES, WAL_READ_BACK_BYTES};
 use std::collections::VecDeque;
@@ -204,7 +205,7 @@ impl AsyncWalEntryReader {
             };
             let kind = RecordKind::from_number(record.kind);
             if kind != Some(RecordKind::Checksum) {
-                crc = crc32c::crc32c_append(crc, record.data);
+                crc = crc32c_append(crc, record.data);
             }
             if record.crc != crc {
                 return Err(self.corrupt(at, crc_mismatch(record.crc, crc)));

@@ -6,6 +6,7 @@ use super::frame::{
 };
 use super::record::{HardState, Metadata, RecordKind, Snapshot};
 use crate::io::buffer::{ALIGNMENT, is_zero};
+use crate::io::crc::crc32c_append;
 use crate::io::disk::FileId;
 
 /// The file name extension of WAL segments.
@@ -209,7 +210,7 @@ impl SegmentScanner {
             let crc = valid.crc;
             let running = match kind {
                 Some(RecordKind::Checksum) => crc,
-                _ => crc32c::crc32c_append(crc, record.data),
+                _ => crc32c_append(crc, record.data),
             };
             if running != record.crc {
                 let torn = offset != 0 && is_torn(bytes, position);

@@ -3,9 +3,11 @@
 use super::class::{KeyPrefixCompression, class_of};
 use super::dictionaries::{Dictionaries, Dictionary, NO_DICTIONARY};
 use super::family::{CandidateDictionaries, family_of};
-use super::lz4::{Compressor, Lz4DictionarySource};
+use super::lz4::{Compressor, Lz4DictionarySource, PreparedDictionary};
 use super::table::{NewDictionaries, encode_content};
+use crate::io::crc::crc32c;
 use crate::limits::pages::{CLASSES_MAX, DICTIONARY_BYTES_MAX, FAMILY_POOR_RUN, FAMILY_VALUE_BYTES_MIN, WRITE_BYTES};
+use crate::pages::record::KeyVersionToStore;
 use bytes::{Bytes, BytesMut};
 use hashbrown::HashMap;
 use std::sync::Arc;
@@ -21,6 +23,11 @@ pub struct StoredLargeValue {
 /// Whether a value may be copied into a dictionary. Secrets may not: a dictionary can outlive the deleted record.
 fn may_sample(key: &[u8], value: &[u8]) -> bool {
     value.len() <= DICTIONARY_BYTES_MAX && memchr::memmem::find(key, b"/secrets/").is_none()
+}
+
+/// The prefix shared by the key's siblings, if this value may use a dictionary built for them.
+fn family_for<'k>(key: &'k [u8], value: &[u8]) -> Option<&'k [u8]> {
+    family_of(key).filter(|_| value.len() >= FAMILY_VALUE_BYTES_MIN && may_sample(key, value))
 }
 
 /// The compression dictionary that new values under one key prefix use.
@@ -78,6 +85,8 @@ pub struct ValueCompressor {
     registry: DictionaryRegistry,
     classes: HashMap<Box<[u8]>, KeyPrefixCompression>,
     candidates: CandidateDictionaries,
+    /// The hashed dictionary of the sibling keys whose value was compressed last.
+    last_family: Option<PreparedDictionary>,
     values: u64,
     block: Vec<u8>,
     /// The buffer from which compressed blocks are split, so that they share allocations.
@@ -103,6 +112,7 @@ impl ValueCompressor {
             registry,
             classes: HashMap::new(),
             candidates: CandidateDictionaries::default(),
+            last_family: None,
             values: 0,
             block: Vec::new(),
             arena: BytesMut::new(),
@@ -128,12 +138,33 @@ impl ValueCompressor {
             }
         }
         self.registry.bytes = stored.bytes();
-        (self.candidates, self.block, self.arena) = Default::default();
+        (self.candidates, self.last_family, self.block, self.arena) = Default::default();
+    }
+
+    /// Encodes the values of `records`, and returns them in the same order.
+    ///
+    /// Values that share the dictionary of their sibling keys go first and together, so that it is read and hashed
+    /// once. The others keep their order, because new dictionaries are judged on the values that follow.
+    pub fn encode_all(&mut self, records: &[KeyVersionToStore]) -> Vec<StoredLargeValue> {
+        let with_dictionary = |(index, record): (usize, &KeyVersionToStore)| {
+            let current = self.registry.current.get(family_for(&record.key, &record.value)?)?;
+            Some((current.dictionary.id, index))
+        };
+        let mut by_dictionary: Vec<_> = records.iter().enumerate().filter_map(with_dictionary).collect();
+        by_dictionary.sort_unstable();
+        let mut values: Vec<_> = records.iter().map(|_| None).collect();
+        for (_, index) in by_dictionary {
+            values[index] = Some(self.encode(&records[index].key, &records[index].value));
+        }
+        let values = values.into_iter().zip(records);
+        values
+            .map(|(value, record)| value.unwrap_or_else(|| self.encode(&record.key, &record.value)))
+            .collect()
     }
 
     /// Encodes the value of a record with this key.
     pub fn encode(&mut self, key: &[u8], value: &[u8]) -> StoredLargeValue {
-        let checksum = crc32c::crc32c(value);
+        let checksum = crc32c(value);
         let compressed = self.compress(key, value).map(|dictionary| {
             if self.arena.capacity() < self.block.len() {
                 self.arena = BytesMut::with_capacity(self.block.len().max(WRITE_BYTES));
@@ -146,12 +177,11 @@ impl ValueCompressor {
 
     /// Compresses into `block`, and returns the id of the dictionary. `None` if the value does not shrink enough.
     fn compress(&mut self, key: &[u8], value: &[u8]) -> Option<u32> {
-        let may_sample = may_sample(key, value);
-        let family = family_of(key).filter(|_| value.len() >= FAMILY_VALUE_BYTES_MIN && may_sample);
+        let family = family_for(key, value);
         if let Some(id) = family.and_then(|family| self.compress_in_family(family, value)) {
             return Some(id);
         }
-        let id = self.compress_in_class(class_of(key), value, may_sample)?;
+        let id = self.compress_in_class(class_of(key), value, may_sample(key, value))?;
         let is_wanted = |family: &&[u8]| !self.registry.current.contains_key(*family);
         let family = family
             .filter(is_wanted)
@@ -167,7 +197,9 @@ impl ValueCompressor {
     fn compress_in_family(&mut self, family: &[u8], value: &[u8]) -> Option<u32> {
         let current = self.registry.current.get_mut(family)?;
         let (id, sample_bytes) = (current.dictionary.id, current.dictionary.content.len());
-        let base = Lz4DictionarySource::Content(&current.dictionary.content);
+        let prepared = (self.last_family).get_or_insert_with(|| PreparedDictionary::new(Arc::default()));
+        prepared.load(&current.dictionary.content);
+        let base = Lz4DictionarySource::Prepared(prepared);
         self.compressor.compress(value, base, &mut self.block).then_some(())?;
         if 3 * self.block.len() > value.len() {
             current.poor += 1;

@@ -72,6 +72,17 @@ impl PreparedDictionary {
         PreparedDictionary { table, content }
     }
 
+    /// Switches to `content` unless that is the dictionary already. Hashes it faster and less thoroughly than `new`.
+    pub fn load(&mut self, content: &Arc<[u8]>) {
+        if Arc::ptr_eq(&self.content, content) {
+            return;
+        }
+        self.content = content.clone();
+        let window = &self.content[self.content.len().saturating_sub(WINDOW_BYTES)..];
+        // SAFETY: the stream is valid. The call replaces its pointers by ones into `self.content`, which is immutable.
+        unsafe { LZ4_loadDict(self.table.0.as_ptr(), window.as_ptr().cast(), window.len() as c_int) };
+    }
+
     pub fn content(&self) -> &Arc<[u8]> {
         &self.content
     }
@@ -172,14 +183,17 @@ mod tests {
         #[test]
         fn blocks_are_independent_of_earlier_ones(
             dictionary in text(3000),
-            inputs in prop::collection::vec((text(9000), 0..3usize), 1..5),
+            inputs in prop::collection::vec((text(9000), 0..4usize), 1..5),
         ) {
             let prepared = PreparedDictionary::new(dictionary.clone().into());
             let (mut compressor, mut block) = (Compressor::new(), Vec::new());
+            let mut reloaded = PreparedDictionary::new(inputs[0].0.clone().into());
             for (input, kind) in inputs {
+                reloaded.load(prepared.content());
                 let base = match kind {
                     0 => Lz4DictionarySource::None,
                     1 => Lz4DictionarySource::Prepared(&prepared),
+                    2 => Lz4DictionarySource::Prepared(&reloaded),
                     _ => Lz4DictionarySource::Content(&dictionary),
                 };
                 prop_assert!(compressor.compress(&input, base, &mut block));

@@ -2,7 +2,7 @@
 
 use super::encoder::{StoredLargeValue, ValueCompressor};
 use super::table::{DictionaryTable, NewDictionaries, ReferenceChanges};
-use crate::limits::pages::INLINE_VALUE_MAX_BYTES;
+use crate::limits::pages::{COMPRESS_BATCH_VALUES, INLINE_VALUE_MAX_BYTES};
 use crate::pages::changes::{Records, TreeUpdates};
 use crate::pages::record::{KeyVersionToStore, RecordId, ValueStorageFormat};
 use bytes::Bytes;
@@ -25,8 +25,11 @@ impl CompressionJob {
     /// Compresses all large values.
     pub fn run(mut self) -> CompressedValues {
         let mut values = VecDeque::new();
-        for record in self.records.filter(is_large) {
-            values.push_back((record.id, self.encoder.encode(&record.key, &record.value)));
+        let mut records = self.records.filter(is_large).peekable();
+        while records.peek().is_some() {
+            let batch: Vec<_> = records.by_ref().take(COMPRESS_BATCH_VALUES).collect();
+            let ids = batch.iter().map(|record| record.id);
+            values.extend(ids.zip(self.encoder.encode_all(&batch)));
         }
         let encoder = self.encoder;
         CompressedValues { encoder, values }

@@ -1,6 +1,7 @@
 //! An integrity check of the newest commit: every page is valid, referenced once and not free, and no page is leaked.
 
 use crate::io::buffer::AlignedBuffer;
+use crate::io::crc::crc32c;
 use crate::io::disk::{Disk, Operation};
 use crate::pages::cache::VerifiedPageBytes;
 use crate::pages::compression::NO_DICTIONARY;
@@ -142,7 +143,7 @@ impl IntegrityChecker<'_> {
     fn record(&mut self, entry: &LeafEntry<'_>, overflow: &[u8], leaf: &PageAddress) -> Result<(), Corrupt> {
         let parsed = parse(entry).ok_or_else(|| not_a_record(leaf))?;
         let record = parsed.decode(overflow, &self.store.root.inner.dictionaries, leaf, &mut self.value)?;
-        let is_wrong = |checksum| checksum != crc32c::crc32c(record.value) && !cfg!(fuzzing);
+        let is_wrong = |checksum| checksum != crc32c(record.value) && !cfg!(fuzzing);
         if parsed.head.value_checksum.is_some_and(is_wrong) {
             return Err(leaf.corrupt(format!("the value of revision {} has a wrong checksum", record.id.main)));
         }
