@@ -196,7 +196,8 @@ impl RevertPlan {
     }
 }
 
-/// Whether a transaction may succeed without some of its keys.
+/// Whether the error is caused by particular keys (too large, or lease not found), so that the transaction may succeed
+/// without them.
 fn is_caused_by_a_key(error: &ClientError) -> bool {
     // gRPC's own size limits have no error code of their own.
     let exceeds_grpc_limit = error
@@ -214,7 +215,7 @@ struct DeletionWatch<'a> {
 
 impl<'a> DeletionWatch<'a> {
     async fn open(client: &Client, plan: &'a RevertPlan) -> Result<DeletionWatch<'a>> {
-        // Start at the revert's base revision, not the next: etcd reports no progress to a watch of a future revision.
+        // Start at the planned revision, not the next one: etcd reports no progress to a watch of a future revision.
         let request = WatchCreateRequest {
             start_revision: plan.revision,
             ..WatchCreateRequest::prefix(&plan.prefix).with_filter(FilterType::Noput)
@@ -232,7 +233,7 @@ impl<'a> DeletionWatch<'a> {
         let present = client.get(RangeRequest::key(&changes[0].key)).await?.revision();
         let mut reached = self.plan.revision;
         while reached < present {
-            // A member ignores a progress request while the watch is unsynced.
+            // Repeat the progress request, because a member ignores it while the watch is unsynced.
             self.watcher.request_progress();
             let Ok(response) = timeout(RECONNECT_DELAY, self.watcher.next()).await else {
                 continue;

@@ -218,8 +218,9 @@ impl WatchStream {
 /// Tracks the revision at which a watch resumes.
 struct WatchPosition {
     next: i64,
-    /// Whether events before `next` are duplicates. A watch from the current revision does not know that at first: etcd
-    /// reads the revision for its header after it has registered the watch, so earlier events can follow.
+    /// Whether events below the revision `next` are known to be duplicates. Initially false for a watch from the
+    /// current revision: etcd reads the header's revision after it has registered the watch, so earlier events can
+    /// follow.
     is_exact: bool,
 }
 

@@ -38,7 +38,7 @@ fn names_offline_command(root: &Command, [all, offline, online]: [&Command; 3], 
         (None, Some(_)) => false,
         // Treat an unknown `snapshot` subcommand as offline, so that it is rejected; etcdctl would exit with 0.
         (None, None) => offline.get_name() == "snapshot",
-        // Resolve abbreviations per tree: `v` is ambiguous overall; `snapshot s` is `status` offline, `save` online.
+        // An abbreviation that is ambiguous across both modes, like `v` or `snapshot s` (status, save), is offline.
         (Some(offline), Some(online)) => match online::find_subcommand(all, &word) {
             Some(all) => names_offline_command(root, [all, offline, online], arguments),
             None => true,

@@ -1,4 +1,4 @@
-//! A typed gRPC client for calls that a task makes to the handler of its own core.
+//! A typed client for in-process gRPC calls, which a task makes to the request handler on its own thread.
 
 use super::connections::Connections;
 use super::handler::RequestHandler;

@@ -21,7 +21,7 @@ pub(super) struct GrpcCallState {
 #[derive(Clone, Copy)]
 pub(super) struct PartialSocketWrite {
     pub(super) left: usize,
-    /// The length of the whole buffer, which stays allocated until all of it is written.
+    /// The length of the whole output buffer, which stays allocated until all of it is written to the socket.
     pub(super) length: usize,
     /// When the socket last accepted bytes.
     pub(super) progressed: Duration,
@@ -40,7 +40,7 @@ pub(super) struct Connection {
     /// HTTP/2 requests that are not gRPC calls.
     pub(super) plain: NonGrpcHttp2Requests,
     pub(super) writing: Option<PartialSocketWrite>,
-    /// The connection's memory usage as last added to the core's totals by `Net::recount`.
+    /// This connection's memory usage as `Net::recount` last added it to the total of all connections.
     pub(super) counted: ClientBufferUsage,
     /// An empty buffer for the next output.
     pub(super) spare: Vec<u8>,
@@ -61,7 +61,7 @@ impl Connection {
         self.writing.map_or(0, |writing| writing.left) + self.protocol.buffered_bytes()
     }
 
-    /// Returns the record of a call.
+    /// Returns the state of a gRPC call on this connection.
     pub(super) fn slot(&self, id: CallId) -> Option<&GrpcCallState> {
         self.calls.get(id.slot())?.as_ref().filter(|slot| slot.id == id)
     }

@@ -1,4 +1,4 @@
-//! The tasks behind a serve core's connections: accept, read, write, end-of-iteration flush, timer and shutdown.
+//! The tasks that serve client connections: accept, read, write, end-of-iteration flush, timer and shutdown.
 
 use super::driver::{ConnectionDriver, SocketFlushOutcome};
 use super::handler::RequestHandler;
@@ -17,7 +17,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The connections and the handler of the current serve core. Clones share the same state.
+/// The connections and the request handler of one serving thread. Clones share the same state.
 pub struct Connections<H: RequestHandler> {
     shared: Rc<SharedConnectionState<H>>,
 }
@@ -35,7 +35,8 @@ impl<H: RequestHandler> Clone for Connections<H> {
 }
 
 impl<H: RequestHandler> Connections<H> {
-    /// Creates an empty set of connections, and spawns its flush, timer and revocation tasks on the current core.
+    /// Creates an empty set of connections, and spawns its flush, timer and certificate revocation tasks on this
+    /// thread.
     pub fn new(handler: H, options: ConnectionOptions) -> Connections<H> {
         let net = Net::new(options);
         let core = Connections {
@@ -91,7 +92,7 @@ impl<H: RequestHandler> Connections<H> {
         }
     }
 
-    /// Adds an accepted connection, or closes it if the core is at its limit or shutting down.
+    /// Adds an accepted connection, or closes it if this thread is at its connection limit or shutting down.
     pub fn accept(&self, connection: AcceptedConnection) {
         let net = &mut self.shared.driver.borrow_mut().net;
         let open = net.connections.len() + net.lingering.len() + net.handshakes;

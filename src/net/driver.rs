@@ -20,17 +20,17 @@ use std::time::Duration;
 
 /// The state of a connection after a flush.
 pub(super) enum SocketFlushOutcome {
-    /// All output was written.
+    /// All of the connection's output was written to the socket.
     Done,
     /// The connection has used up its work budget for this loop iteration; its remaining output follows in the next.
     Again,
-    /// The socket is full. A separate task must write this buffer from this offset on.
+    /// The socket's send buffer is full. A separate task must write the rest of this buffer, from this offset on.
     Blocked(Vec<u8>, usize),
     /// The connection was closed and removed.
     Closed,
 }
 
-/// A serve core's connections and their request handler.
+/// One serving thread's connections and their request handler.
 pub(super) struct ConnectionDriver<H> {
     pub(super) handler: H,
     pub(super) net: Net,

@@ -1,4 +1,4 @@
-//! The interface between a serve core's connections and the services that respond to them.
+//! The interface between client connections and the services that respond to their requests.
 
 use super::ids::{Call, ClientInfo, HttpExchangeId};
 use super::table::Net;
@@ -9,8 +9,8 @@ use bytes::Bytes;
 use std::net::Shutdown;
 use std::time::Duration;
 
-/// Handles the requests of one serve core. Every method is called on that core and must not block. Responses are sent
-/// through the [`Net`] argument, immediately or from any later method call, until the gRPC call is finished or
+/// Handles the requests of one serving thread. Every method is called on that thread and must not block. Responses are
+/// sent through the [`Net`] argument, immediately or from any later method call, until the gRPC call is finished or
 /// [`cancelled`](Self::cancelled).
 pub trait RequestHandler: 'static {
     /// The data that the handler keeps from a call's path and metadata.
@@ -28,8 +28,8 @@ pub trait RequestHandler: 'static {
     /// of the call. With a `timeout` the call is cancelled automatically, at most `limits::NET_TICK` late.
     fn started(&mut self, net: &mut Net, call: Call, head: Self::Head, timeout: Option<Duration>) -> u64;
 
-    /// A message arrived. With `last` the client has also half-closed, and `half_closed` is not called. The bytes may
-    /// share a receive buffer of the core: copy them to keep them for long.
+    /// A request message arrived. With `last` the client has also half-closed, and `half_closed` is not called. The
+    /// bytes may point into a shared socket receive buffer: copy them to keep them for long.
     fn message(&mut self, net: &mut Net, call: Call, tag: u64, message: Bytes, last: bool);
 
     /// The client has finished sending.
@@ -48,7 +48,8 @@ pub trait RequestHandler: 'static {
     /// The call has send capacity again, as requested by [`Net::notify_writable`].
     fn writable(&mut self, net: &mut Net, call: Call, tag: u64);
 
-    /// A plain HTTP request arrived, with a body of at most `Options::max_body` bytes. Respond through [`Net`].
+    /// A plain HTTP request arrived, with a body of at most `ConnectionOptions::max_body` bytes. Respond through
+    /// [`Net`].
     fn http_request(&mut self, net: &mut Net, exchange: HttpExchangeId, request: http1::Request, body: Vec<u8>) {
         let (_, _) = (request, body);
         let fields = [("Content-Type", "text/plain; charset=utf-8")];
@@ -73,10 +74,10 @@ pub trait RequestHandler: 'static {
         let (_, _) = (net, exchange);
     }
 
-    /// Called once per event loop iteration, after all runnable tasks: the time to send batched work to other cores.
+    /// Called once per event loop iteration, after all runnable tasks: the time to send batched work to other threads.
     /// Output sent through `net` here is still flushed in this iteration.
     fn turn_end(&mut self, net: &mut Net);
 
-    /// The core is shutting down. Finish the calls that would not complete by themselves.
+    /// The server is shutting down. Finish the calls that would not complete by themselves.
     fn shutting_down(&mut self, net: &mut Net);
 }

@@ -4,7 +4,7 @@ use crate::grpc::CallId;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-/// Identifies a connection on a serve core. Keys are not reused while the core runs.
+/// Identifies a connection among those of one serving thread. Keys are not reused while the thread runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnectionKey {
     pub(super) slot: u32,
@@ -12,13 +12,13 @@ pub struct ConnectionKey {
 }
 
 impl ConnectionKey {
-    /// The connection's index in the core's connection table; no other open connection has the same.
+    /// The connection's index in its thread's connection table; no other open connection there has the same index.
     pub fn slot(self) -> usize {
         self.slot as usize
     }
 }
 
-/// Identifies a gRPC call on a core. Identifiers are not reused.
+/// Identifies a gRPC call among those of one serving thread. Identifiers are not reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Call {
     /// The connection that the call, or its parent request, arrived on.
@@ -26,16 +26,16 @@ pub struct Call {
     pub(super) id: GrpcCallLocator,
 }
 
-/// Identifies a gRPC call among the streams of its connection, or among the core's in-process calls.
+/// Identifies a gRPC call among the HTTP/2 streams of its connection, or among the thread's in-process calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) enum GrpcCallLocator {
     /// A call from a client.
     Stream(CallId),
-    /// An in-process call, made by a task of this serve core.
+    /// An in-process gRPC call, made by a task on this thread.
     Local(InProcessCallId),
 }
 
-/// Identifies an in-process gRPC call on a serve core.
+/// Identifies an in-process gRPC call among those of one serving thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct InProcessCallId {
     pub(super) slot: u32,
@@ -45,7 +45,7 @@ pub(super) struct InProcessCallId {
 /// The client request on whose behalf an in-process gRPC call is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OriginatingClientRequest {
-    /// A gRPC call, with the tag that `Handler::started` returned for it.
+    /// A gRPC call, with the tag that `RequestHandler::started` returned for it.
     Call(Call, u64),
     /// A plain HTTP request.
     Exchange(HttpExchangeId),
@@ -67,7 +67,7 @@ impl OriginatingClientRequest {
     }
 }
 
-/// Identifies a plain HTTP request and its response on a core. Identifiers are not reused.
+/// Identifies a plain HTTP request and its response within one serving thread. Identifiers are not reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct HttpExchangeId {
     /// The connection that the request arrived on.

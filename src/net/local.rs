@@ -1,9 +1,9 @@
-//! Local calls: gRPC calls that a task makes to the handler of its own core on behalf of a client request, as the JSON
-//! gateway does.
+//! In-process gRPC calls, which a task makes to the request handler on its own thread on behalf of a client request, as
+//! the JSON gateway does.
 //!
-//! The handler treats them like calls from the network, and responds through the same [`Net`](super::Net). A local call
+//! The handler treats them like calls from the network, and responds through the same [`Net`](super::Net). Such a call
 //! is cancelled when its handle is dropped, or when the client of its parent request is gone, which is checked at every
-//! tick.
+//! timer tick.
 
 use super::connections::Connections;
 use super::handler::RequestHandler;
@@ -53,7 +53,7 @@ impl<H: RequestHandler> InProcessGrpcCall<H> {
         }
     }
 
-    /// Sends a message unless the call is paused. Returns `false` if it is.
+    /// Sends a request message. Returns `false` without sending if the request handler has paused the call.
     pub fn try_send(&mut self, message: &Bytes, last: bool) -> bool {
         self.connections
             .drive(|driver| events::message(driver, self.call, message, last))

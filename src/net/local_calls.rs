@@ -1,5 +1,5 @@
-//! The [`Net`](super::Net)'s table of local calls. Responses are queued in memory until the calling task consumes them,
-//! with the same backpressure limit as the queue of an HTTP/2 stream.
+//! The table of in-process gRPC calls. Responses are queued in memory until the calling task consumes them, with the
+//! same backpressure limit as the queue of an HTTP/2 stream.
 
 use super::ids::{Call, GrpcCallLocator, InProcessCallId, OriginatingClientRequest};
 use super::memory::ClientBufferUsage;
@@ -17,7 +17,7 @@ use std::time::Duration;
 /// A piece of the response to an in-process gRPC call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InProcessResponsePart {
-    /// A message of this many bytes begins.
+    /// A response message of this many bytes begins.
     Message(usize),
     /// The next part of the current message.
     Part(Bytes),
@@ -25,7 +25,7 @@ pub enum InProcessResponsePart {
     End(Status),
 }
 
-/// The in-process gRPC calls of a serve core.
+/// The in-process gRPC calls of one serving thread.
 #[derive(Default)]
 pub(super) struct InProcessGrpcCalls {
     calls: Slab<InProcessCallState>,
@@ -38,7 +38,7 @@ pub(super) struct InProcessGrpcCalls {
 pub(super) struct InProcessCallState {
     generation: u32,
     pub(super) parent: OriginatingClientRequest,
-    /// The tag that `Handler::started` returned for the call, passed back with each of its events.
+    /// The tag that `RequestHandler::started` returned for the call, passed back with each of its events.
     pub(super) tag: u64,
     pub(super) deadline: Option<Duration>,
     events: VecDeque<InProcessResponsePart>,
@@ -51,7 +51,7 @@ pub(super) struct InProcessCallState {
     pub(super) is_unary: bool,
     /// The handler is waiting for send capacity.
     wants_capacity: bool,
-    /// Wakes the calling task.
+    /// Wakes the task that made this in-process call.
     pub(super) changed: Rc<Notify>,
 }
 

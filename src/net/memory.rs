@@ -1,4 +1,5 @@
-//! Memory accounting and backpressure for a core's connections, against the core's shares of the memory budget.
+//! Memory accounting and backpressure for one serving thread's connections. The thread has two shares of the memory
+//! budget: one for unsent responses and one for partially received requests.
 //!
 //! Memory for a response part that takes a while to produce is reserved first, so that producers that start together do
 //! not all count on the same free memory.
@@ -55,7 +56,7 @@ impl Drop for ResponseMemoryPermit {
     }
 }
 
-/// The total memory usage of a core's connections, and the limits for responses and for partial requests.
+/// The total memory usage of one thread's connections, and the limits for responses and for partial requests.
 pub(super) struct ConnectionMemoryBudget {
     responses_max: usize,
     requests_max: usize,
@@ -71,7 +72,7 @@ pub(super) struct ConnectionMemoryBudget {
 }
 
 impl ConnectionMemoryBudget {
-    /// Creates the memory accounting of a core, with its limits for responses and for partial requests, in bytes.
+    /// Creates one thread's memory accounting, with its limits for responses and for partial requests, in bytes.
     pub(super) fn new(responses_max: usize, requests_max: usize) -> ConnectionMemoryBudget {
         ConnectionMemoryBudget {
             responses_max,
@@ -91,7 +92,7 @@ impl ConnectionMemoryBudget {
         self.used.requests = self.used.requests + now.requests - before.requests;
     }
 
-    /// The core's memory limits for responses and for partial requests.
+    /// This thread's memory limits for unsent responses and for partially received requests.
     pub(super) fn limits(&self) -> ClientBufferUsage {
         ClientBufferUsage {
             responses: self.responses_max,
@@ -139,9 +140,9 @@ impl ConnectionMemoryBudget {
         self.requests_max.saturating_sub(others).min(GRPC_ASSEMBLY_BYTES)
     }
 
-    /// The queued response bytes above which a connection with memory usage `own` refuses new calls. It is not reached
-    /// while all connections together use less than half of the response memory limit, because a client with a single
-    /// connection may read large records and make other calls concurrently.
+    /// The queued response bytes above which a connection with memory usage `own` refuses new calls. The threshold is
+    /// not reached while all connections together use less than half of the response memory limit, because a client
+    /// with a single connection may read large values and make other calls concurrently.
     pub(super) fn queue_max(&self, own: ClientBufferUsage) -> usize {
         let others = self.used.responses - own.responses;
         (self.responses_max / 2)

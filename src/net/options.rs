@@ -1,11 +1,11 @@
-//! Settings of a core's connections.
+//! Settings for client connections and their listeners.
 
 use crate::grpc;
 use crate::http;
 use crate::tls::Acceptor;
 use std::sync::Arc;
 
-/// Settings of a core's connections.
+/// The settings and limits for one serving thread's connections.
 #[derive(Clone, Debug)]
 pub struct ConnectionOptions {
     /// The HTTP/2 settings.
@@ -14,7 +14,7 @@ pub struct ConnectionOptions {
     pub grpc: Arc<grpc::Config>,
     /// Longest body of an HTTP/1.1 request, in bytes.
     pub max_body: u64,
-    /// Maximum number of connections on the core; further ones are closed immediately.
+    /// Maximum number of connections per serving thread; further ones are closed immediately.
     pub connections: usize,
     /// Limit on the unsent response bytes of all connections together.
     pub response_bytes_max: usize,

@@ -30,7 +30,7 @@ pub(super) struct Http1State {
     pub(super) input_ended: bool,
     /// After a protocol upgrade, wakes the task that reads the new protocol.
     pub(super) upgrade_input: Option<Rc<Notify>>,
-    /// The bytes of an incomplete message of the upgraded protocol that its reading task has buffered.
+    /// After a protocol upgrade, the bytes of an incomplete message that the reading task has buffered.
     pub(super) unfinished: usize,
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 pub(super) enum ResponseSink<'a> {
     /// The HTTP/2 stream of a remote client.
     Stream(&'a mut grpc::Connection, CallId),
-    /// An in-process call made by a task of this serve core.
+    /// An in-process gRPC call, made by a task on this thread.
     Local(&'a mut InProcessCallState),
 }
 

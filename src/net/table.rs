@@ -1,4 +1,4 @@
-//! The connection table of one serve core, and the API for sending responses.
+//! One serving thread's connection table, and the API for sending responses.
 
 mod exchanges;
 
@@ -21,7 +21,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// The connection and traffic counters of one serve core since startup.
+/// The connection and traffic counters of one serving thread since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrafficStatistics {
     /// Connections open now.
@@ -34,13 +34,13 @@ pub struct TrafficStatistics {
     pub sends: u64,
 }
 
-/// The connections of one serve core. Output is buffered, and flushed at the end of the loop iteration.
+/// The connections of one serving thread. Output is buffered, and flushed at the end of each event loop iteration.
 pub struct Net {
     pub(super) connections: Slab<Connection>,
     pub(super) dirty: Vec<usize>,
     /// Connections paused by [`Net::pause_reading`], in FIFO order.
     paused: VecDeque<ConnectionKey>,
-    /// The in-process gRPC calls made by the core's own tasks.
+    /// The in-process gRPC calls made by this thread's own tasks.
     pub(super) locals: InProcessGrpcCalls,
     pub(super) statistics: TrafficStatistics,
     pub(super) memory: ConnectionMemoryBudget,
@@ -83,7 +83,7 @@ impl Net {
         }
     }
 
-    /// The time since the core started, as of the last event.
+    /// The time since this thread started serving, as of the last event.
     pub fn now(&self) -> Duration {
         self.now
     }
@@ -99,7 +99,7 @@ impl Net {
         self.now
     }
 
-    /// The core's connection and traffic counters since startup.
+    /// This thread's connection and traffic counters since startup.
     pub fn statistics(&self) -> TrafficStatistics {
         TrafficStatistics {
             connections: self.connections.len(),
@@ -154,8 +154,9 @@ impl Net {
         self.sending(call, |to| to.send_message_with(length, write))
     }
 
-    /// Sends the message `head` + `body` without copying `body`, if this loop iteration's flush can write it. So a slow
-    /// client never keeps the buffer of `body` alive. Returns whether the message was sent.
+    /// Sends the gRPC message `head` + `body` without copying `body`, but only if the flush at the end of this loop
+    /// iteration can write it, so that a slow client never keeps `body` allocated. Returns whether the message was
+    /// sent.
     pub fn try_send_shared(&mut self, call: Call, head: &[u8], body: Bytes) -> bool {
         let (GrpcCallLocator::Stream(id), Some(slot)) = (call.id, self.find(call.connection)) else {
             return false;
@@ -274,7 +275,7 @@ impl Net {
         }
     }
 
-    /// Requests one [`Handler::writable`](super::Handler::writable) when the call has send capacity.
+    /// Requests one call of [`writable`](super::RequestHandler::writable) when the gRPC call has send capacity.
     pub fn notify_writable(&mut self, call: Call) {
         let is_local = matches!(call.id, GrpcCallLocator::Local(_));
         if self.own_capacity(call) > 0 && (is_local || self.capacity(call) == 0) {
@@ -329,8 +330,9 @@ impl Net {
         self.may_produce(call) || !self.is_open(call)
     }
 
-    /// Reserves `bytes` of response memory if the call has any [`capacity`](Net::capacity). The reservation may exceed
-    /// the capacity, because a record is not split. Otherwise returns `None` and calls [`Net::notify_writable`].
+    /// Reserves `bytes` of response memory if the call has any send [`capacity`](Net::capacity). The reservation may
+    /// exceed the capacity, because a key-value pair is not split. Otherwise returns `None` and calls
+    /// [`Net::notify_writable`].
     pub fn reserve(&mut self, call: Call, bytes: usize) -> Option<ResponseMemoryPermit> {
         if self.capacity(call) == 0 {
             self.notify_writable(call);
@@ -387,7 +389,7 @@ impl Net {
         }
     }
 
-    /// The tag that `Handler::started` returned for an open call.
+    /// The tag that `RequestHandler::started` returned for an open call.
     pub(super) fn tag(&self, call: Call) -> Option<u64> {
         match call.id {
             GrpcCallLocator::Stream(id) => Some(self.connections[self.find(call.connection)?].slot(id)?.tag),

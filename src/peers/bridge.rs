@@ -1,4 +1,4 @@
-//! Runs the peer transport on a serve core and connects it to the log core's mailboxes.
+//! Runs the peer transport on a client-facing thread, and connects it to the raft thread through mailboxes.
 
 use super::snapshots::{self, SnapshotSender};
 use crate::limits::{PEER_LANE, SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT, SNAPSHOT_BYTES_PER_SECOND};
@@ -17,15 +17,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The transport's ends of the mailboxes that it shares with the log core.
+/// The peer transport's ends of the mailboxes (cross-thread queues) that connect it to the raft thread.
 pub struct TransportMailboxEnds {
-    /// Sends events to the log core.
+    /// Sends transport events to the raft thread.
     pub events: Sender<TransportEvent, 1>,
-    /// Receives commands from the log core.
+    /// Receives commands from the raft thread.
     pub commands: Receiver<TransportCommand, 1>,
 }
 
-/// The running transport and its link to the log core.
+/// The running peer transport and its link to the raft thread.
 pub struct RaftTransportBridge {
     transport: Transport,
     commands: Receiver<TransportCommand, 1>,
@@ -33,10 +33,10 @@ pub struct RaftTransportBridge {
     page_file: PathBuf,
 }
 
-/// Delivers events to the log core and tracks the snapshot being received.
+/// Delivers transport events to the raft thread, and tracks the snapshot being received.
 struct LogCoreLink {
     events: RefCell<Sender<TransportEvent, 1>>,
-    /// Events for the log core that must not be dropped and did not fit into its mailbox. At most a few per peer.
+    /// Events for the raft thread that must not be dropped and did not fit into its queue. At most a few per peer.
     backlog: RefCell<VecDeque<TransportEvent>>,
     /// The directory for received snapshots.
     directory: PathBuf,
@@ -48,32 +48,32 @@ struct LogCoreLink {
     decision: RefCell<Option<Result<SnapshotInstallDecision, String>>>,
 }
 
-/// The state of the request for the log core's decision on whether to install a received snapshot.
+/// The progress of asking the raft thread whether to install a received snapshot.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum SnapshotDecisionState {
-    /// No received snapshot is waiting for the log core's decision.
+    /// No received snapshot is waiting for the raft thread to decide whether to install it.
     #[default]
     Idle,
-    /// The snapshot receiver is waiting for the log core to decide whether to install the snapshot.
+    /// The snapshot receiver is waiting for the raft thread to decide whether to install the snapshot.
     Pending,
-    /// The receiver timed out. No other snapshot is accepted until the late decision arrives, because it would be
-    /// mistaken for the decision about that snapshot.
+    /// The snapshot receiver timed out waiting for the raft thread's install decision. No other snapshot is accepted
+    /// until that late decision arrives, because it would be mistaken for the decision about the new snapshot.
     TimedOut,
 }
 
 impl LogCoreLink {
-    /// Sends an event to the log core unless its mailbox is full. Returns whether the event was sent.
+    /// Sends an event to the raft thread unless its queue is full. Returns whether the event was sent.
     fn try_send(&self, event: TransportEvent) -> bool {
         self.flush_backlog() && self.events.borrow_mut().send(PEER_LANE, event).is_ok()
     }
 
-    /// Sends an event to the log core now, or as soon as its mailbox has capacity.
+    /// Sends an event to the raft thread now, or as soon as its queue has capacity.
     fn send(&self, event: TransportEvent) {
         self.backlog.borrow_mut().push_back(event);
         self.flush_backlog();
     }
 
-    /// Sends queued events to the log core. Returns whether the queue is now empty.
+    /// Sends backlogged events to the raft thread. Returns whether the backlog is now empty.
     fn flush_backlog(&self) -> bool {
         let mut backlog = self.backlog.borrow_mut();
         while let Some(event) = backlog.pop_front() {
@@ -117,7 +117,7 @@ impl LogCoreLink {
                 }
             };
         }
-        // No other snapshot is accepted until this one is deleted and the log core's decision has arrived.
+        // No other snapshot is accepted until this one is deleted and the raft thread's late decision has arrived.
         snapshots::discard(self.directory.clone()).await;
         match self.decision.take() {
             Some(decision) => self.reject_late_decision(&decision),
@@ -126,7 +126,7 @@ impl LogCoreLink {
         Err("timed out waiting for the raft thread to accept the snapshot".to_string())
     }
 
-    /// Handles the log core's decision on whether to install a received snapshot.
+    /// Handles the raft thread's decision on whether to install a received snapshot.
     fn decided(&self, decision: Result<SnapshotInstallDecision, String>) {
         if self.decision_state.replace(SnapshotDecisionState::Idle) == SnapshotDecisionState::Pending {
             *self.decision.borrow_mut() = Some(decision);
@@ -145,7 +145,7 @@ impl LogCoreLink {
     }
 }
 
-/// The [`PeerMessageSink`] that forwards the transport's incoming messages and delivery reports to the log core.
+/// The [`PeerMessageSink`] that forwards the transport's incoming messages and delivery reports to the raft thread.
 struct LogCoreSink(Rc<LogCoreLink>);
 
 impl PeerMessageSink for LogCoreSink {
@@ -186,7 +186,7 @@ impl PeerMessageSink for LogCoreSink {
 }
 
 impl RaftTransportBridge {
-    /// Starts the transport on the calling core.
+    /// Starts the peer transport on the calling thread.
     ///
     /// Snapshots are sent from `page_file` and received into its directory.
     pub fn start(
@@ -219,12 +219,12 @@ impl RaftTransportBridge {
         &self.transport
     }
 
-    /// Whether commands from the log core are waiting.
+    /// Whether commands from the raft thread are waiting.
     pub fn has_commands(&mut self) -> bool {
         !self.commands.is_empty()
     }
 
-    /// Executes the log core's commands.
+    /// Executes the commands that the raft thread has queued for the peer transport.
     pub fn work(&mut self) {
         self.link.flush_backlog();
         while let Some(command) = self.commands.pop() {

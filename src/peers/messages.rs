@@ -1,11 +1,12 @@
-//! Messages between the peer transport and the log core.
+//! Messages between the peer transport and the raft thread.
 
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::pages::Root;
 use crate::state::members::Member;
 use raft::eraftpb::Message;
 
-/// A snapshot imported into a durable page file named [`RECEIVED_FILE`](super::snapshot_receiver::RECEIVED_FILE).
+/// A received snapshot, imported into a durable database file named
+/// [`RECEIVED_FILE`](super::snapshot_receiver::RECEIVED_FILE).
 #[derive(Debug)]
 pub struct ReceivedSnapshot {
     /// The `MsgSnap` that preceded the snapshot's data.
@@ -14,28 +15,28 @@ pub struct ReceivedSnapshot {
     pub position: EntryIndexAndTerm,
 }
 
-/// The log core's decision on whether to install a received snapshot.
+/// The raft thread's decision on whether to install a received snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotInstallDecision {
-    /// The member already has the snapshot's state, so the snapshot's page file is discarded.
+    /// The member already has the snapshot's state, so the received database file is discarded.
     AlreadyApplied,
-    /// Durably rename the page file to [`INSTALLING_FILE`](super::snapshot_receiver::INSTALLING_FILE) and report the
-    /// result to the log core.
+    /// Durably rename the received database file to [`INSTALLING_FILE`](super::snapshot_receiver::INSTALLING_FILE), and
+    /// report the result to the raft thread.
     Install,
 }
 
-/// The result of renaming a snapshot's page file to the name from which startup installs it.
+/// The result of renaming a received snapshot's database file to the name from which startup installs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotStagingResult {
-    /// The received snapshot's page file was durably renamed for installation.
+    /// The received snapshot's database file was durably renamed for installation.
     Staged,
-    /// The snapshot's page file was not renamed, so the member keeps its state.
+    /// The received snapshot's database file was not renamed for installation, so the member keeps its state.
     Failed(String),
-    /// The rename of the snapshot's page file may or may not be durable; only the next startup can tell.
+    /// The rename of the received snapshot's database file may or may not be durable; only the next startup can tell.
     Uncertain(String),
 }
 
-/// Events from the transport to the log core.
+/// Events from the peer transport to the raft thread.
 #[derive(Debug)]
 pub enum TransportEvent {
     /// A raft message from a peer.
@@ -48,9 +49,9 @@ pub enum TransportEvent {
     Connected { id: u64, is_connected: bool },
     /// A snapshot has started to arrive and will need disk space.
     SnapshotStarted,
-    /// A snapshot was received and imported into a page file.
+    /// A snapshot was received and imported into a database file in ringd's format.
     Snapshot(ReceivedSnapshot),
-    /// The result of renaming the page file of the snapshot that the log core decided to install.
+    /// The result of renaming a received snapshot's database file after the raft thread decided to install it.
     SnapshotStaged(SnapshotStagingResult),
     /// An outgoing snapshot transfer has finished.
     SnapshotSent {
@@ -60,14 +61,14 @@ pub enum TransportEvent {
     },
 }
 
-/// Commands from the log core to the transport.
+/// Commands from the raft thread to the peer transport.
 #[derive(Debug)]
 pub enum TransportCommand {
     /// Raft messages that are ready to send.
     Messages(Vec<Message>),
-    /// Sends a `MsgSnap`, followed by the store's contents as of the page tree root `root`.
+    /// Sends a `MsgSnap`, followed by the store's contents as of the B-tree root `root`.
     Snapshot { message: Box<Message>, root: Root },
-    /// The log core's decision on whether to install the most recently received snapshot.
+    /// The raft thread's decision on whether to install the most recently received snapshot.
     SnapshotDecided(Result<SnapshotInstallDecision, String>),
     /// Updates the cluster membership.
     Members {

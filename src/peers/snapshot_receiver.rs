@@ -1,6 +1,7 @@
-//! The disk side of receiving a snapshot: write it to a file, import it into a page file, and stage that for install.
+//! The disk side of receiving a snapshot: write it to a file, import it into a page file (ringd's database file), and
+//! rename that for installation.
 //!
-//! These functions block, so they run off the log core with their own `Disk`. Until the page file is renamed to
+//! These functions block, so they run on background threads with their own `Disk`. Until the page file is renamed to
 //! [`INSTALLING_FILE`], a failure or crash leaves the member on its current state, and startup deletes the partial
 //! files (safety rule 9 in docs/safety.md).
 
@@ -17,9 +18,9 @@ use raft::eraftpb::Message;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// A complete, durable page file built from a snapshot. Startup replaces the member's page file with it.
+/// A complete, durable database file built from a snapshot. Startup replaces the member's database file with it.
 pub const INSTALLING_FILE: &str = "db.ringd.installing";
-/// The page file being built from a snapshot. Startup deletes it.
+/// The database file being built from a received snapshot. Startup deletes it.
 pub const RECEIVED_FILE: &str = "db.ringd.received";
 /// The snapshot as received, in etcd's database format. Startup deletes it.
 pub const SNAPSHOT_FILE: &str = "snapshot.received";
@@ -36,7 +37,7 @@ pub struct SnapshotReceiver {
 }
 
 impl SnapshotReceiver {
-    /// Creates the file for the database that follows `message`. `directory` is the page file's directory.
+    /// Creates the file for the snapshot data that follows `message`, in `directory`, next to the member's database.
     pub fn begin<D: Disk>(disk: &mut D, directory: &Path, message: Message) -> Result<SnapshotReceiver, String> {
         let opened = remove(disk, directory, SNAPSHOT_FILE)
             .and_then(|()| disk.open(&directory.join(SNAPSHOT_FILE), OpenMode::CreateNew));
@@ -81,8 +82,8 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    /// Imports the complete snapshot into a durable page file named [`RECEIVED_FILE`]. Also returns the snapshot's size
-    /// in bytes.
+    /// Imports the complete snapshot into a durable database file in ringd's format, named [`RECEIVED_FILE`]. Also
+    /// returns the snapshot's size in bytes.
     pub fn finish<D: Disk>(
         mut self,
         disk: &mut D,
@@ -135,7 +136,7 @@ impl SnapshotReceiver {
     }
 }
 
-/// Imports the received database into a page file.
+/// Converts the received database from etcd's format to ringd's.
 fn import_database<D: Disk>(
     disk: &mut D,
     directory: &Path,
@@ -153,7 +154,7 @@ fn import_database<D: Disk>(
             Ok(EtcdDbImportProgress::More(_)) => {}
             Ok(EtcdDbImportProgress::Done(imported)) => return Ok(imported),
             Err(error) => {
-                // If this fails, the next startup deletes the file.
+                // If this cleanup fails, the next startup deletes the partly imported file.
                 let _ = import.abandon(disk);
                 return Err(error.to_string());
             }
@@ -177,7 +178,7 @@ pub fn stage<D: Disk>(disk: &mut D, directory: &Path) -> SnapshotStagingResult {
 
 /// Deletes [`RECEIVED_FILE`].
 pub fn discard<D: Disk>(disk: &mut D, directory: &Path) {
-    // An error is ignored: the next startup deletes a leftover page file of a received snapshot.
+    // An error is ignored: the next startup deletes a leftover database file of a received snapshot.
     let _ = remove(disk, directory, RECEIVED_FILE);
 }
 

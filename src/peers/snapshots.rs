@@ -1,9 +1,10 @@
-//! Sends and receives raft snapshots, on the serve core that runs the peer transport.
+//! Sends and receives raft snapshots, on the client-facing thread that also runs the peer transport.
 //!
 //! The sender exports a pinned version of the store in etcd's database format, rate-limited and in short steps so that
-//! the core keeps serving. The receiver accepts such a database from ringd or etcd. Blocking threads write it to a
-//! file, import it into a page file and sync that (`peers::snapshot_receiver`); only then is the log core notified
-//! (rule 9 in docs/safety.md). Memory use is bounded on both sides, regardless of the snapshot's size.
+//! the thread keeps serving clients. The receiver accepts such a database from ringd or etcd. Blocking threads write it
+//! to a file, import it into a page file (ringd's database file) and sync that (`peers::snapshot_receiver`); only then
+//! is the raft thread notified (rule 9 in docs/safety.md). Memory use is bounded on both sides, regardless of the
+//! snapshot's size.
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::DiskError;
@@ -24,7 +25,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// Streams a consistent snapshot of the page store to a peer, in etcd's database format.
+/// Streams a consistent snapshot of the on-disk store to a peer, in etcd's database format.
 pub struct SnapshotSender {
     export: EtcdDbExporter,
     cache: PageCache,
@@ -72,7 +73,7 @@ impl SnapshotSender {
         }
     }
 
-    /// Loads a missing page and starts read-ahead, so that disk reads overlap with the export.
+    /// Loads a page that is not cached and starts read-ahead, so that disk reads overlap with the snapshot export.
     async fn load(&mut self, missing: PageAddress) -> io::Result<()> {
         if let Some(read_ahead) = self.read_ahead.take() {
             self.insert(read_ahead.pages().await)?;
@@ -169,7 +170,7 @@ impl SnapshotSource for SnapshotSender {
     }
 }
 
-/// Receives a snapshot into `directory` and imports it into a durable page file. Also returns its size in bytes.
+/// Receives a snapshot into `directory` and imports it into a durable database file. Also returns its size in bytes.
 pub async fn receive(
     directory: PathBuf,
     compression: CompressionOptions,

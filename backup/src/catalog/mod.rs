@@ -1,7 +1,8 @@
 //! The timelines (unbroken cluster histories) in a backup target, and the points in time that they can restore.
 //!
 //! A timeline is a history without jumps: one cluster, every revision. A chain is a full backup and the segments that
-//! follow it without a gap. Only object names and head objects are read here; [`crate::verify`] reads the contents.
+//! follow it without a gap. Only object names and each timeline's head object, which records where it ends, are read
+//! here; [`crate::verify`] reads the contents.
 
 #[cfg(test)]
 mod tests;
@@ -160,7 +161,7 @@ impl BackupTimeline {
             .fold(PointInTime::default(), PointInTime::advanced)
     }
 
-    /// The highest recorded compaction that leaves `revision` readable, or 0.
+    /// The highest compact revision recorded in the backup that is at or below `revision`, or 0 if there is none.
     pub(crate) fn compact_revision_for(&self, revision: i64) -> i64 {
         let head = self.head.iter().map(|head| head.position.compact_revision);
         let fulls = self.fulls.iter().map(|full| full.name.compact_revision);

@@ -41,8 +41,8 @@ impl EncryptionPublicKeys {
         self.0.is_empty()
     }
 
-    /// A hash that is keyed with the recipients' public keys. Those are not stored with the backup, so its readers
-    /// cannot test guesses of a value against a stored digest.
+    /// Starts a hash that is keyed with the encryption public keys. Those are not stored with the backup, so someone
+    /// who can read the backup cannot test guesses of a value against a stored digest.
     pub(crate) fn keyed_hash(&self) -> Context {
         let mut hash = Context::new(&SHA256);
         for recipient in self.0.keys() {

@@ -24,8 +24,9 @@ pub struct BackupPosition {
     pub recipients: Option<String>,
 }
 
-/// The metadata of the head object, the only mutable object of a backup timeline. It reveals missing objects at the
-/// timeline's end, and advances the time of an idle cluster's backup without new segments.
+/// The metadata of the head object, which records where a backup timeline ends and is its only mutable object. It
+/// reveals missing objects at the timeline's end, and advances the time of an idle cluster's backup without new
+/// segments.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BackupHeadMetadata {
     pub position: BackupPosition,

@@ -37,7 +37,7 @@ pub struct SourceBackup {
 #[derive(Debug)]
 pub struct RestoreOutcome {
     pub timeline: String,
-    /// The cluster that was backed up; `None` if the timeline's head object is lost.
+    /// The ID of the cluster that was backed up; `None` if the backup object that records it is lost.
     pub cluster_id: Option<u64>,
     pub revision: i64,
     pub compact_revision: i64,

@@ -21,7 +21,7 @@ pub enum ReplayedBackupItem<'a> {
     /// A key-value pair of the `key` bucket. These are replayed in revision order.
     Version(KeyVersion<'a>),
     Leases(&'a LeaseChanges),
-    /// Lease changes after the restore point, which may have the TTL of a lease that was granted before that point.
+    /// Lease changes recorded after the restore point. They may supply the TTL of a lease granted before that point.
     LaterLeases(&'a LeaseChanges),
 }
 

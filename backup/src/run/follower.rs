@@ -20,7 +20,7 @@ use tracing::{info, warn};
 pub async fn run(journal: &IncrementalBackupWriter<'_>) -> String {
     let (session, context) = (journal.session, journal.session.context);
     let mut leases = LeasePoller::default();
-    // A rejection, such as that of a wrong password, needs the operator, so a connection error must not hide it.
+    // Rate-limit the two logs separately, so that connection errors cannot hide a rejection such as a wrong password.
     let (mut rejections, mut failures) = (FailureLog::default(), FailureLog::default());
     loop {
         let Err(interruption) = follow(journal, &mut leases).await;
@@ -74,8 +74,8 @@ async fn probe(journal: &IncrementalBackupWriter<'_>, client: &Client) -> Result
     timeout(3 * CALL_TIMEOUT, probe).await.map_err(timed_out)?
 }
 
-/// Passes only whole revisions to the open backup segment. A revision can span the fragments of a watch response, but
-/// not two responses.
+/// Appends the watch's events to the open backup segment, in whole revisions only. A revision can span the fragments of
+/// a watch response, but not two responses.
 async fn receive(
     journal: &IncrementalBackupWriter<'_>,
     mut watch: NonResumingWatch,

@@ -74,8 +74,8 @@ impl<'a> IncrementalBackupWriter<'a> {
         self.state.borrow().pending.is_some()
     }
 
-    /// Prepares the backup for a new connection to a member; close the open segment with `seal` first. Returns the
-    /// revision at which to start the watch.
+    /// Prepares the backup for a new connection to a member, and returns the revision at which to start the watch. The
+    /// caller must first close the open backup segment with `seal`.
     pub fn connect(&self, probe: PolledClusterStatus) -> Result<i64, WatchInterruption> {
         if self.position().revision == 0 {
             info!(
@@ -94,7 +94,7 @@ impl<'a> IncrementalBackupWriter<'a> {
             self.session.update(|state| state.sealed = Some(position));
         }
         let revision = self.position().revision;
-        // The watch cannot repeat the last backed-up revision's events if it is revision 1, or may be compacted.
+        // The watch cannot replay the last backed-up revision if that is revision 1 or may have been compacted.
         let has_changes = revision > probe.compact_revision.max(1);
         self.state.borrow_mut().is_verified = !has_changes;
         self.state.borrow_mut().pending = None;
@@ -112,7 +112,8 @@ impl<'a> IncrementalBackupWriter<'a> {
         ))
     }
 
-    /// Checks a poll of the cluster's state for signs of a restore. `received` is the last revision received before it.
+    /// Checks a polled cluster status for signs that the cluster was restored. `received` is the last revision that the
+    /// watch delivered before the poll.
     pub fn observe(&self, probe: PolledClusterStatus, received: i64) -> Result<(), WatchInterruption> {
         let mut state = self.state.borrow_mut();
         let (cluster_id, term) = (state.position.cluster_id, state.position.raft_term);
@@ -181,7 +182,8 @@ impl<'a> IncrementalBackupWriter<'a> {
         hexadecimal(&hash.finish().as_ref()[..16])
     }
 
-    /// Queues the open backup segment for upload. If it has no records, only the timeline's head object is updated.
+    /// Queues the open backup segment for upload. If it is empty, only the object that records where the backup ends is
+    /// updated.
     pub fn seal(&self) {
         let (session, state) = (self.session, &mut *self.state.borrow_mut());
         let Some(after) = session.state().sealed.as_ref().map(|sealed| sealed.revision) else {

@@ -111,7 +111,7 @@ async fn run_session(
 /// Becomes the backup target's only writer, and resumes its newest timeline if possible.
 async fn start<'a>(context: &'a BackupProcessState, next_cleanup: &Cell<Instant>) -> Result<BackupUploadSession<'a>> {
     let claimed = context.claim_target().await;
-    // The claim is a write, so a full target accepts it only after its expired objects are gone.
+    // Becoming the backup's writer needs a write, so if the storage is full, remove expired objects to make space.
     if matches!(claimed, Err(Error::Target { operation: "write", .. })) && Instant::now() >= next_cleanup.get() {
         next_cleanup.set(Instant::now() + context.inspection_interval());
         if let Err(error) = scheduler::free_space(context).await {
@@ -146,7 +146,7 @@ async fn start<'a>(context: &'a BackupProcessState, next_cleanup: &Cell<Instant>
 }
 
 /// Where a backup timeline ends, and whether its last segment is damaged. After a crash, segments can be newer than the
-/// timeline's head object.
+/// object that records the timeline's end.
 async fn stored_position(target: &BackupLocation, timeline: &BackupTimeline) -> Result<(Option<BackupPosition>, bool)> {
     let head = timeline.head.as_ref().map(|head| head.position.clone());
     let Some(segment) = timeline.segments.last() else {

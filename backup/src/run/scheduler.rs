@@ -114,7 +114,7 @@ async fn keep_inspecting(session: &BackupUploadSession<'_>, known: Option<BaseFu
     }
 }
 
-/// Removes expired objects without a session, for a target that is too full to be claimed.
+/// Removes expired backup objects at startup, when the storage is too full for this process to register as its writer.
 pub async fn free_space(context: &BackupProcessState) -> Result<()> {
     let timelines = catalog::load_any(&context.target).await?;
     let Some(newest) = timelines.last() else { return Ok(()) };

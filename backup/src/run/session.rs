@@ -22,9 +22,9 @@ pub struct BackupProcessState {
     pub target: BackupLocation,
     pub options: Options,
     pub metrics: Arc<Metrics>,
-    /// Identifies this process in the backup target's `writer` object.
+    /// Identifies this process in the `writer` object, which names the only process that may write to the backup.
     writer_id: String,
-    /// Whether this process has written the `writer` object.
+    /// Whether this process has registered itself as the backup's only writer.
     pub has_claimed: Cell<bool>,
     /// The index of the endpoint that the backup is watching.
     pub endpoint: Cell<usize>,
@@ -45,7 +45,7 @@ pub struct BackupUploadState {
     pub queued_bytes: usize,
     /// Where the segments queued for upload end. `None` until a new backup timeline first connects to the cluster.
     pub sealed: Option<BackupPosition>,
-    /// The backup position last written to the timeline's head object.
+    /// The end of the backed-up history, as last recorded in the backup storage.
     pub stored: Option<BackupPosition>,
     /// The cluster's auth status. `None` unless the backup is watching a member whose history continues the backup.
     pub auth: Option<BackedUpAuthStatus>,
@@ -112,13 +112,14 @@ impl BackupProcessState {
 
     /// Makes this process the backup target's writer. The newest process wins, so a restart never waits for a timeout.
     pub async fn claim_target(&self) -> Result<()> {
-        // Fails if the backup target uses a newer format version.
+        // Read first, only to fail if the existing backup has a newer format version.
         self.read_writer().await?;
         self.target.prepare().await?;
         self.write_writer().await.map(|()| self.has_claimed.set(true))
     }
 
-    /// Fails if another backup process has taken over. Returns false if the `writer` object was lost and rewritten.
+    /// Fails if another backup process has taken over. Returns false if the `writer` object, which names the backup's
+    /// only writer, was lost and has been rewritten.
     ///
     /// A write that is in flight during a takeover is harmless: segments are immutable, and may overlap.
     pub async fn check_claim(&self) -> Result<bool> {
@@ -191,7 +192,7 @@ impl<'a> BackupUploadSession<'a> {
         self.state.borrow_mut()
     }
 
-    /// Changes the state, publishes it as metrics, and wakes the waiting tasks.
+    /// Changes the upload state, publishes it as metrics, and wakes the backup tasks that wait for a change.
     pub fn update(&self, change: impl FnOnce(&mut BackupUploadState)) {
         let (mut state, metrics) = (self.state(), &self.context.metrics);
         change(&mut state);

@@ -35,7 +35,7 @@ impl Bucket {
         let invalid = |cause: String| Error::Config(format!("cannot use s3://{location}: {cause}"));
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
         if bucket.contains([':', '@']) {
-            // The URL is not repeated, because it may contain a secret.
+            // The error omits the URL, because it may contain a secret.
             let message = "an s3:// URL takes no credentials or port; set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and \
                            AWS_ENDPOINT_URL instead";
             return Err(Error::Config(message.to_string()));
@@ -200,7 +200,7 @@ impl Drop for MultipartWriter {
 mod tests {
     use super::*;
 
-    /// Checks only the settings; no client is built.
+    /// Checks only the S3 credential settings; no S3 client is built.
     #[test]
     fn both_static_keys_are_required_by_default() {
         let check = |builder: &AmazonS3Builder| check_credentials(builder, &S3Options::default()).is_ok();

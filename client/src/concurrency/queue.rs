@@ -185,7 +185,7 @@ impl LockWaiterKey {
 
     fn spawn_release(&mut self) -> Option<JoinHandle<Result<()>>> {
         let turn = self.turn.take()?;
-        // With the compare, a delayed duplicate cannot delete the key after the session has created it again.
+        // Compare the create revision, so that a delayed duplicate of this delete cannot remove a recreated key.
         let mut txn = TxnRequest::new().then(DeleteRangeRequest::key(&self.key));
         txn.compare.extend((self.revision != 0).then(|| self.is_present()));
         let session = self.session.clone();

@@ -104,7 +104,7 @@ impl Session {
         }
     }
 
-    /// The mutex that a task holds while it uses the session's `key`.
+    /// Returns the mutex that lets only one task of this session use the lock or election key `key` at a time.
     pub(super) fn turn(&self, key: &Bytes) -> Arc<tokio::sync::Mutex<()>> {
         let mut turns = self.0.turns.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(turn) = turns.get(key).and_then(Weak::upgrade) {

@@ -138,7 +138,7 @@ impl RangeCursor {
         };
         let page = self.rest.clone().with_limit(limit);
         match self.client.get(page.clone()).await {
-            // This member lags behind the one that served the first page. A linearizable read waits for it.
+            // This member lags behind the one that served the first page. A linearizable read makes it catch up first.
             Err(error) if error.reason() == Some(Reason::FutureRevision) && self.summary.is_some() => {
                 self.client
                     .get(RangeRequest {

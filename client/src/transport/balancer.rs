@@ -216,7 +216,7 @@ impl Balancer {
 
 impl Drop for Balancer {
     fn drop(&mut self) {
-        // Stop the health monitor tasks by dropping the endpoints that own them: they keep the channel alive.
+        // Health monitor tasks keep this channel alive, so stop them by dropping the endpoints that own them.
         drop(self.slots.send_replace(Vec::new()));
     }
 }

@@ -24,7 +24,7 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    /// `has_tls_options` decides whether an endpoint without a definite scheme uses TLS.
+    /// Parses an endpoint. If it has no scheme, or the scheme `unix`, it uses TLS only if `has_tls_options` is set.
     pub fn parse(text: &str, has_tls_options: bool) -> Result<Self> {
         let text = text.trim();
         let (scheme, rest) = text.split_once(':').unwrap_or_default();

@@ -24,7 +24,7 @@ use tonic_prost::ProstDecoder;
 /// A gRPC message is preceded by a compression flag and a 32-bit length.
 const PREFIX_BYTES: usize = 5;
 
-/// Why an attempt failed.
+/// Why one attempt of a gRPC call failed.
 #[derive(Debug)]
 pub(crate) enum AttemptFailure {
     /// The server did not process the request: it was never written, or HTTP/2 refused its stream.

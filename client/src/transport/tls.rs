@@ -124,7 +124,7 @@ impl fmt::Debug for TlsOptions {
     }
 }
 
-/// The configuration that all endpoints share. It is built on first use, because loading the system's CAs is slow.
+/// The TLS configuration that all endpoints share. It is built on first use, because loading the system's CAs is slow.
 #[derive(Default)]
 pub(super) struct TlsContext(OnceLock<Result<Arc<ClientConfig>>>);
 

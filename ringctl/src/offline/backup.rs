@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-/// Every page size is a multiple of this.
+/// Every bbolt page size is a multiple of this many bytes.
 const SECTOR: u64 = 512;
 
 /// Why a file is not a valid backup.

@@ -1,4 +1,5 @@
-//! Iterates over the key-value pairs of a database file: etcd's bbolt database, a backup, or ringd's page file.
+//! Iterates over the key-value pairs of a database file: etcd's bbolt database, a backup, or ringd's own (the page
+//! file).
 //!
 //! Both formats are presented as etcd's buckets, keys and values. Every page that is read is validated.
 
@@ -23,11 +24,11 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The path of the page file within a data directory.
+/// The path of ringd's database file within a data directory.
 const IN_DATA_DIRECTORY: &str = "member/snap/db.ringd";
 /// The size of the page cache.
 const CACHE_BYTES: usize = 16 << 20;
-/// The number of key-value pairs that one step of a page file scan visits.
+/// The number of key-value pairs visited per step when scanning ringd's database file.
 const STEP: usize = 4096;
 
 /// Why a database file can't be read to its end.
@@ -45,13 +46,13 @@ pub enum DatabaseError {
     /// The file is a corrupt bbolt database, or not a database.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The page file can't be opened.
+    /// ringd's database file can't be opened.
     #[error(transparent)]
     Store(#[from] FatalStoreError),
-    /// A page of the page file can't be read.
+    /// A page of ringd's database file can't be read.
     #[error("{}: {failure}", path.display())]
     Page {
-        /// The page file.
+        /// The path of the database file.
         path: PathBuf,
         /// Why the page can't be read.
         failure: ReadFailure,
@@ -130,7 +131,7 @@ impl Database {
         }
     }
 
-    /// The size of a page file without its free pages. `None` for etcd's format.
+    /// The size of ringd's database file without its free pages. `None` for etcd's format.
     pub fn length_in_use(&self) -> Option<u64> {
         match &self.kind {
             DatabaseFile::Etcd { .. } => None,
@@ -138,8 +139,8 @@ impl Database {
         }
     }
 
-    /// Visits the main revision, key and sizes of each record in revision order, as if every version were live. Large
-    /// values of a page file are not read.
+    /// Visits the main revision, key and sizes of each MVCC key version in revision order, as if every version were
+    /// live. Large values in ringd's database file are not read.
     pub fn for_each_size(&mut self, visit: &mut dyn FnMut(i64, &[u8], KeyVersionSizes)) -> Result<(), DatabaseError> {
         let usage = |value_bytes, stored_value_bytes, tombstone: bool, version| KeyVersionSizes {
             value_bytes,
@@ -250,7 +251,7 @@ fn list_buckets(
     Ok(buckets)
 }
 
-/// Visits the pairs of a page file that correspond to one of etcd's buckets.
+/// Visits the key-value pairs of ringd's database file that correspond to one of etcd's buckets.
 fn walk(
     store: &PageStore,
     disk: &mut ReadOnlyDisk,
@@ -284,7 +285,7 @@ fn walk(
     })
 }
 
-/// Scans the page file, reading uncached pages from disk, until the scan ends or its visitor stops it.
+/// Scans ringd's database file, reading uncached pages from disk, until the scan ends or its visitor stops it.
 fn run_scan(
     store: &PageStore,
     disk: &mut ReadOnlyDisk,
@@ -311,7 +312,7 @@ fn run_scan(
     Ok(())
 }
 
-/// The B-tree of the page file that holds the key-value pairs of one of etcd's buckets.
+/// The B-tree in ringd's database file that holds the key-value pairs of one of etcd's buckets.
 fn tree(bucket: &[u8]) -> TreeId {
     match bucket {
         names::ALARM => TreeId::Alarms,
@@ -323,7 +324,7 @@ fn tree(bucket: &[u8]) -> TreeId {
     }
 }
 
-/// Whether a key-value pair belongs to etcd's `bucket`; several buckets share one B-tree of the page file.
+/// Whether a key-value pair belongs to etcd's `bucket`; several buckets share one B-tree in ringd's database file.
 fn belongs_to(bucket: &[u8], key: &[u8], value: &[u8]) -> bool {
     let is_auth = [names::AUTH_ENABLED, names::AUTH_REVISION].contains(&key);
     let is_cluster = [names::CLUSTER_VERSION, names::DOWNGRADE].contains(&key);

@@ -27,7 +27,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     let before = store.size();
     let mut progress = Progress::of("moving pages", before.saturating_sub(store.size_in_use()));
     let (mut size, mut idle_rounds) = (before, 0);
-    // Pages that a commit frees become reusable two commits later, so a single round may make no progress.
+    // Freed pages become reusable only two checkpoints later, so a single round may not shrink the file.
     while idle_rounds < DEFRAGMENT_NO_PROGRESS_MAX {
         let cut = CheckpointInput {
             shrink: true,

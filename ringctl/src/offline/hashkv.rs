@@ -12,7 +12,7 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The number of records inserted into the key index per batch.
+/// The number of MVCC key versions inserted into the key index per batch.
 const BATCH: usize = 4096;
 
 #[derive(clap::Args)]
@@ -83,7 +83,7 @@ fn index(database: &mut Database) -> Result<(KeyIndexTree, ReadableRevisions), B
     Ok((keys, readable))
 }
 
-/// A record's revision, whether it is a tombstone, and its fields.
+/// Decodes a pair of the `key` bucket into its revision, whether it is a tombstone, and its `KeyValue` fields.
 fn record<'a>(key: &[u8], value: &'a [u8]) -> Result<(Revision, bool, KeyValueView<'a>), &'static str> {
     let (revision, tombstone) = Revision::from_bytes(key).ok_or("the key is not a valid revision")?;
     let record = KeyValueView::decode(value).ok_or("the value is not a valid mvccpb.KeyValue")?;

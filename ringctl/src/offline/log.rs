@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// Reads and validates the whole WAL.
 pub fn read(directory: &Path) -> Result<RecoveredWal, Box<dyn Error>> {
-    // The WAL is only read, so the random key that marks newly written batches can be 0.
+    // Nothing is written to the WAL here, so 0 will do for the random key that marks new write batches.
     let options = Options::new(0, 0..TOKENS);
     let mut disk = ReadOnlyDisk::open()?;
     disk.set_progress(Progress::reading("reading the WAL", directory));

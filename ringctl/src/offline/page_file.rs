@@ -1,4 +1,4 @@
-//! `snapshot restore` of ringd's own page file, for a member whose WAL is lost.
+//! `snapshot restore` from ringd's own database file (the page file), for a member whose WAL is lost.
 
 use super::database::Database;
 use super::disk::{self, ReadOnlyDisk};
@@ -13,8 +13,8 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
-/// Opens and locks `path` if it is a page file. Returns `None` for any other file, readable or not, which is then
-/// treated as a backup.
+/// Opens and locks `path` if it is ringd's database file. Returns `None` for any other file, readable or not, which is
+/// then treated as a backup.
 pub fn open(path: &Path, timeout: Duration) -> Result<Option<Database>, Box<dyn Error>> {
     let mut start = Vec::new();
     let read = File::open(path).and_then(|file| file.take(ALIGNMENT as u64).read_to_end(&mut start));

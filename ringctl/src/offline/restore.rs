@@ -68,7 +68,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     if page_file.is_none() {
         warn_of_ignored_wal(&arguments.backup);
     }
-    // A page file has no hash at its end; each of its pages has a checksum.
+    // ringd's database file has no hash at its end; each of its pages has a checksum.
     if page_file.is_none() && !arguments.skip_hash_check {
         backup::require_hash(&arguments.backup)?;
     }

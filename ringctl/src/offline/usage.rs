@@ -25,10 +25,10 @@ pub fn database_of(directory: &Path) -> Result<PathBuf, Box<dyn Error>> {
     })
 }
 
-/// Counts the records of a database file, waiting up to `timeout` for its lock.
+/// Totals the space that the keys of a database file use, waiting up to `timeout` for the file's lock.
 pub fn scan(path: &Path, mut tally: KeyspaceUsageTotals, timeout: Duration) -> Result<UsageResponse, Box<dyn Error>> {
     let mut database = Database::open(path, timeout)?;
-    // Records come in revision order, so a key's record becomes an old version once another for that key follows.
+    // Key versions come in revision order, so a key's version counts as old once another of that key follows.
     let (mut newest, mut revision) = (HashMap::<Box<[u8]>, KeyVersionSizes>::new(), 1);
     database.for_each_size(&mut |main, key, record| {
         revision = main;
@@ -51,7 +51,7 @@ pub fn scan(path: &Path, mut tally: KeyspaceUsageTotals, timeout: Duration) -> R
     let size = database.length();
     Ok(UsageResponse {
         header: Some(ResponseHeader {
-            // A compaction can remove the last record, and `--bump-revision` stores none.
+            // The current revision may have no stored key version, after a compaction or `--bump-revision`.
             revision: revision.max(database.compact_revision()?),
             ..ResponseHeader::default()
         }),

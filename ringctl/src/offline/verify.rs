@@ -68,7 +68,7 @@ fn describe(log: &RecoveredWal) -> String {
     text
 }
 
-/// Describes any inconsistency between the page file and the WAL.
+/// Describes any inconsistency between the database file's applied state and the WAL.
 fn find_mismatch(state: &AppliedState, log: &RecoveredWal) -> Option<String> {
     let (applied, after, last) = (state.position.index, log.entries_after, log::last(log));
     if let Err(error) = state.check_wal(log) {
@@ -84,8 +84,8 @@ fn find_mismatch(state: &AppliedState, log: &RecoveredWal) -> Option<String> {
     Some(format!("{problem}; {WAL_REMEDY}"))
 }
 
-/// Checks the page file's pages, and that its records and bucket entries form a consistent state. Returns a summary and
-/// the applied state that the WAL must match.
+/// Checks the database file's pages, and that its MVCC key versions and other bucket entries form a consistent state.
+/// Returns a summary and the applied state that the WAL must match.
 fn pages(directory: &LockedDataDirectory) -> Result<(String, AppliedState), Box<dyn Error>> {
     let mut disk = ReadOnlyDisk::open()?;
     let options = Options::new(0..OPERATIONS as u64);

@@ -77,8 +77,8 @@ pub enum CloseReason {
     /// The peer never finished the preface.
     #[error("timed out waiting for the HTTP/2 preface")]
     PrefaceTimeout,
-    /// The driver reported that the socket is closed.
-    #[error("disconnected")]
+    /// The code that owns the socket reported that it is closed.
+    #[error("the socket was closed")]
     Disconnected,
 }
 
@@ -166,7 +166,7 @@ pub struct Connection {
 
     encoder: Encoder,
     output: Vec<u8>,
-    /// Parts of the output that are not copied into `output`.
+    /// Large payloads that are sent from their shared buffers instead of being copied into `output`.
     shared: ZeroCopyPayloads,
     last_data: Option<send::LastDataFrame>,
     /// When `output` last became non-empty.

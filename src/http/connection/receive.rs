@@ -168,7 +168,7 @@ impl Connection {
     fn on_request(&mut self, id: u32, end: bool) -> Result<Option<Event>, StreamOrConnError> {
         self.last_stream = id;
         if self.drain == ShutdownState::Final {
-            // Above the last stream ID in GOAWAY: the client retries the request on another connection.
+            // The stream is above the final GOAWAY's last stream ID, so the client retries it on another connection.
             self.remember_reset(id);
             return self.on_idle_frame().map(|()| None);
         }
@@ -379,7 +379,8 @@ impl Connection {
         Ok(())
     }
 
-    /// SETTINGS_MAX_FRAME_SIZE is only checked: it cannot go below the size that the server uses.
+    /// Applies one of the peer's settings. SETTINGS_MAX_FRAME_SIZE is only validated, because no valid value is below
+    /// the frame size that the server sends.
     fn on_setting(&mut self, id: u16, value: u32) -> Result<(), StreamOrConnError> {
         match id {
             setting::HEADER_TABLE_SIZE => self.encoder.set_table_size(value),

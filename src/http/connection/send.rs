@@ -22,7 +22,7 @@ const MIN_WAKE_BYTES: usize = 4_096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     /// The stream was reset, or its response is complete.
-    #[error("stream is closed")]
+    #[error("cannot send on a closed HTTP/2 stream")]
     Gone,
     /// A second response header, data before the header, or any send after the end of the response.
     #[error("HTTP/2 response parts were sent out of order: {0}")]

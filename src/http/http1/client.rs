@@ -43,7 +43,7 @@ pub enum ClientError {
     #[error("malformed response: {0}")]
     Malformed(&'static str),
     /// The response's headers or body exceed their size limit.
-    #[error("response too large")]
+    #[error("HTTP response headers or body exceed the size limit")]
     TooLarge,
     /// The peer closed the connection before the response was complete.
     #[error("connection closed before the response was complete")]

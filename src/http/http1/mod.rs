@@ -44,13 +44,13 @@ pub enum ResponseError {
 /// The state of the response to the current request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ResponseState {
-    /// There is no request.
+    /// No request is in progress on the connection.
     Idle,
     /// The response has not started.
     Due,
     /// The response headers were sent, and the body is streamed in chunks or until the connection closes.
     Streaming { chunked: bool },
-    /// The response is complete, the request's body is not.
+    /// The response is complete, but the rest of the request's body has not arrived yet.
     Done,
 }
 
@@ -59,7 +59,8 @@ enum ResponseState {
 enum PipelineState {
     /// Reading pauses once the first pipelined bytes arrive.
     Paused,
-    /// The response is slow, so reading resumes: only a read detects that the client has disconnected.
+    /// Pipelined bytes are read and buffered because the response is slow, and only a read detects that the client has
+    /// disconnected.
     Buffered,
     /// The pipelined bytes exceeded the buffer. The connection closes after the response, and the client must resend
     /// them.

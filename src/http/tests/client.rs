@@ -75,7 +75,7 @@ impl Client {
         }
     }
 
-    /// A client past the handshake.
+    /// Creates a test client that has completed the HTTP/2 handshake.
     pub fn with(config: Config) -> Self {
         let mut client = Self::silent(config);
         client.out.extend_from_slice(frame::PREFACE);

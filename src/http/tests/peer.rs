@@ -17,7 +17,7 @@ use crate::http::{CloseReason, Config, Connection, ErrorCode, Event, HeaderField
 struct Server {
     connection: Connection,
     bodies: HashMap<u64, (Vec<u8>, RequestKind)>,
-    /// Bytes still to be produced for each `/produce/N`.
+    /// For each request to the path `/produce/N`, the response bytes that remain to be sent.
     producing: HashMap<u64, usize>,
     seen: Rc<RefCell<TestServerStats>>,
 }

@@ -114,7 +114,7 @@ fn handler_can_take_over_a_connection() {
     let body = "x".repeat(100_000);
     let take = format!("POST /take HTTP/1.1\r\nHost: x\r\nContent-Length: 100000\r\n\r\n{body}");
     assert!(exchange(&server, &take, false).ends_with("\r\n\r\n100000"));
-    // Pipelined after a request that the handler responds to immediately, or at the end of the loop iteration.
+    // Pipeline the POST after a GET that is answered immediately, or at the end of the loop iteration.
     for first in ["/echo", "/later"] {
         let two = format!("GET {first} HTTP/1.1\r\nHost: x\r\n\r\n{take}");
         let response = exchange(&server, &two, false);

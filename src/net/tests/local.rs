@@ -4,7 +4,7 @@ use super::*;
 use crate::http::HeaderList;
 use crate::net::{InProcessGrpcCall, InProcessGrpcClient, InProcessResponsePart, OriginatingClientRequest};
 
-/// The number of bytes consumed from an endless response.
+/// The number of bytes that the test consumes from an endless response stream.
 const CONSUMED_BYTES: usize = 4 << 20;
 
 /// Makes unary and streaming calls, and responds with the messages received.

@@ -1,4 +1,5 @@
-//! A core's memory limits for responses and requests hold whatever clients do, and clients that read are served.
+//! Tests that the memory limits for responses and requests hold whatever clients do, and that clients that read their
+//! responses are still served.
 
 use super::*;
 

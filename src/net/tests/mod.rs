@@ -39,7 +39,7 @@ struct EchoServerCounters {
 /// never responds; `/echo/Endless` streams as fast as the client reads. `/echo/Pause` pauses its connection until
 /// `/echo/Resume` is called.
 ///
-/// Over HTTP/1.1, `/call/echo/Unary` makes a local call of `/echo/Unary`.
+/// Over HTTP/1.1, `/call/echo/Unary` makes an in-process gRPC call of `/echo/Unary`.
 struct EchoHandler {
     connections: Option<Connections<EchoHandler>>,
     seen: Arc<EchoServerCounters>,
@@ -185,7 +185,7 @@ impl RequestHandler for EchoHandler {
     }
 }
 
-/// An echo server on one core.
+/// A single-threaded echo server.
 struct EchoServer {
     address: SocketAddr,
     seen: Arc<EchoServerCounters>,
@@ -257,7 +257,7 @@ impl EchoServer {
         }
     }
 
-    /// Stops while a request has no response. Shutdown waits for its timeout and then notifies the handler.
+    /// Stops the server while a request has no response. Shutdown waits for its timeout and then notifies the handler.
     fn stop_now(mut self) {
         self.acceptor.take().unwrap().stop();
         assert!(self.core.take().unwrap().join(TIMEOUT));
@@ -530,7 +530,8 @@ fn shutdown_is_announced_and_bounded() {
     assert!(TcpStream::connect(address).is_err());
 }
 
-/// A connection that never completes its preface is closed. The test advances the core's clock instead of waiting.
+/// A connection that never completes its HTTP/2 preface is closed. The test advances the server's clock instead of
+/// waiting.
 #[test]
 fn connection_without_preface_times_out() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -5,7 +5,7 @@ use crate::reactor::mailbox;
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Forwards each call to another thread.
+/// A request handler that forwards each gRPC call to another thread.
 struct CrossThreadRelay {
     requests: mailbox::Sender<(Call, u8), 1>,
     responses: Rc<Cell<usize>>,

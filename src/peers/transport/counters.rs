@@ -1,4 +1,4 @@
-//! Per-peer metrics, written on the transport's core and readable from any core.
+//! Per-peer metrics, written by the peer transport's thread and readable from any thread.
 
 use crate::limits::transport::COUNTED_PEERS_MAX;
 use crate::metrics::{Cell, SharedHistogram, exponential};

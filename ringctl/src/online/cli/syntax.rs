@@ -71,7 +71,7 @@ impl FlagType {
     }
 }
 
-/// The subcommand with this name or unique prefix. An [`RingdOnlyCommand`] has no abbreviation.
+/// The subcommand with this name or unique prefix. A [`RingdOnlyCommand`] has no abbreviation.
 pub fn find_subcommand<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Command> {
     let abbreviated = (command.get_subcommands()).filter(|next| !RingdOnlyCommand::has_subcommand(next.get_name()));
     let mut candidates = abbreviated.filter(|next| next.get_name().as_bytes().starts_with(word.as_bytes()));

@@ -100,7 +100,7 @@ pub(super) async fn select_endpoints(connector: &Connector, is_cluster: bool) ->
 }
 
 async fn health(connector: &Connector, printer: Printer, endpoints: Vec<String>) -> Result {
-    // Unreadable TLS files are an error of the command, not of an endpoint.
+    // Load the TLS files first, so that an unreadable one fails the command instead of each endpoint's check.
     connector.tls.load()?;
     let spawn = |endpoint: String| tokio::spawn(check_health(connector.to(&endpoint), endpoint));
     let checks: Vec<_> = endpoints.into_iter().map(spawn).collect();

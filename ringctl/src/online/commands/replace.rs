@@ -141,7 +141,7 @@ impl MemberReplacement {
             self.report(format!("Removed member {old_id:x}"))?;
             return Ok(false);
         }
-        // A lagging member still lists the old ID instead of reporting it removed. etcd reports no removed members.
+        // Detect a mistyped ID: a real one is listed as removed, or still as a member. Only ringd reports removals.
         let is_unknown = |MemberRaftRoles(roles): &MemberRaftRoles| {
             !roles.removed.contains(&old_id) && roles.members.iter().all(|member| member.id != old_id)
         };
@@ -261,7 +261,7 @@ impl MemberReplacement {
         let voters = members
             .iter()
             .filter(|member| !member.is_learner && member.id != old.id);
-        // A leadership transfer to a member that is down blocks writes, and the removal may then be refused anyway.
+        // Transfer only if all voters respond: a dead transferee blocks writes, and the removal may be refused anyway.
         for voter in voters.clone() {
             self.status_of(voter.client_ur_ls.first()?).await.ok()?;
         }

@@ -161,7 +161,7 @@ async fn apply(client: &Client, plan: &RevertPlan, revision: i64) -> Result {
         problems.push(format!("keys that the cluster rejected: {rejected}"));
     }
     if let Err(failure) = result.map_err(Failure::from) {
-        // A relative --to-time would mean another moment by then.
+        // Suggest --to-revision, because a relative --to-time would mean another moment when it is run again.
         problems.push(format!(
             "{}; for the rest, run the command again with --to-revision {revision}",
             failure.message

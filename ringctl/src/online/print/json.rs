@@ -50,7 +50,7 @@ impl JsonObjectBuilder {
     }
 }
 
-/// A slice that is `[]` when it is empty.
+/// A list that is written as `[]` when it is empty, rather than as `null`.
 pub struct JsonArray<T>(pub Vec<T>);
 
 impl<T: Json> Json for JsonArray<T> {

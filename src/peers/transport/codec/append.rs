@@ -95,7 +95,7 @@ pub struct MsgAppStreamDecoder {
 /// The part of a msgapp stream that the decoder expects next.
 #[derive(Debug)]
 enum MsgAppDecoderState {
-    /// An item's type byte.
+    /// The decoder expects the type byte that starts each item of a msgapp stream.
     Type,
     /// The number of entries in a `MsgApp`.
     Count,
@@ -112,7 +112,7 @@ enum MsgAppDecoderState {
     },
     /// The length prefix of a fully encoded raft message.
     MessageLength,
-    /// The bytes of a whole message.
+    /// The decoder expects a fully encoded raft message of this many bytes.
     Message(usize),
 }
 

@@ -1,6 +1,7 @@
 //! An HTTP client for peer requests other than raft messages: short responses over keep-alive connections.
 //!
-//! Each serve core has its own client. A fair semaphore limits the requests in flight; further ones wait for a permit.
+//! Each serving thread has its own client. A fair semaphore limits the requests in flight; further ones wait for a
+//! permit.
 
 use super::connections::ConnectionRegistry;
 use super::dial::{DialError, OutgoingConnection};
@@ -33,7 +34,7 @@ pub struct PeerResponse {
     pub body: Vec<u8>,
 }
 
-/// Sends requests to other members from one serve core. Clones share the connection pool.
+/// Sends HTTP requests to other members from one thread. Clones share the connection pool.
 #[derive(Clone)]
 pub struct PeerClient {
     shared: Rc<PeerClientState>,
@@ -87,7 +88,7 @@ impl Drop for PermitWaitGuard<'_> {
 }
 
 impl PeerClient {
-    /// Creates a client for the calling serve core.
+    /// Creates a client for use on the calling thread.
     pub fn new(local: LocalMemberIdentity) -> PeerClient {
         PeerClient {
             shared: Rc::new(PeerClientState {

@@ -23,7 +23,7 @@ pub(super) struct ConnectionGuard {
 }
 
 impl ConnectionGuard {
-    /// Unregisters the connection early, when it moves to another registry.
+    /// Unregisters the connection before this guard is dropped, so that it can move to its peer's registry.
     pub fn unregister(&self) {
         self.connections.open.borrow_mut().remove(&self.number);
     }

@@ -96,7 +96,7 @@ impl OutgoingConnection {
         self.write_timeout = write_timeout;
     }
 
-    /// Sends a request head. `more` are headers in addition to the identity headers.
+    /// Sends a request line and headers: those that identify this member, followed by `more`.
     pub async fn send_head(
         &mut self,
         request_line: &str,

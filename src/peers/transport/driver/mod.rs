@@ -1,6 +1,6 @@
-//! The I/O side of the transport: connections to and from peers, on one serve core.
+//! The I/O side of the transport: connections to and from peers, all on one thread.
 //!
-//! All tasks run on the core that created the [`Transport`]. Each peer has two streams that it dialed and this member
+//! All tasks run on the thread that created the [`Transport`]. Each peer has two streams that it dialed and this member
 //! writes, two that this member dialed and reads, pipeline requests while streams are missing, and a prober. Valid
 //! incoming messages go to the [`PeerMessageSink`]. Messages that cannot be sent are dropped, and the peer is reported
 //! to raft as unreachable. Waits for a peer time out after `limits::transport::CONNECTION_IO_TIMEOUT`, except during
@@ -46,11 +46,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A boxed future that stays on the transport's core.
+/// A boxed future that is not `Send`, so it stays on the transport's thread.
 pub type LocalFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
-/// Receives incoming messages and delivery reports. The methods run on the transport's core and must not block. They
-/// may call back into the transport.
+/// Receives incoming raft messages and delivery reports. The methods run on the transport's thread and must not block.
+/// They may call back into the transport.
 pub trait PeerMessageSink {
     /// Delivers a message that passed [`validate::stateless`](super::validate::stateless). Returns false if it was
     /// dropped.
@@ -208,7 +208,7 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Creates a transport without peers on the calling serve core. `counters` may be read from any core.
+    /// Creates a transport without peers on the calling thread. `counters` may be read from any thread.
     pub fn new(
         local: LocalMemberIdentity,
         sink: Rc<dyn PeerMessageSink>,
@@ -262,7 +262,7 @@ impl Transport {
         }
     }
 
-    /// Sends a snapshot's message and database, and reports the result to the sink.
+    /// Sends a `MsgSnap` and its database to a peer, and reports the result to the [`PeerMessageSink`].
     pub fn send_snapshot(&self, message: Message, source: Box<dyn SnapshotSource>) {
         assert_eq!(
             message.msg_type(),

@@ -132,7 +132,7 @@ impl Peer {
 
     /// Records that a request to the peer failed or was rejected.
     pub fn dial_failed(&self, source: &str, action: &str, error: &DialError) {
-        // Expected while the peer is joining: it accepts messages before it knows this member and accepts its streams.
+        // A joining peer accepts messages, but rejects stream requests until it knows this member. That is no failure.
         if matches!(error, DialError::Unknown) && self.active_since().is_some() {
             return;
         }

@@ -25,7 +25,7 @@ impl UrlPicker {
         self.urls.get(self.picked).cloned().ok_or_else(none)
     }
 
-    /// Moves to the next URL, unless that has already happened since `url` was picked.
+    /// Switches to the peer's next URL after `url` failed, unless another failure has already caused that switch.
     pub fn failed(&mut self, url: &str) {
         if self.urls.get(self.picked).is_some_and(|picked| picked == url) {
             self.picked = (self.picked + 1) % self.urls.len();

@@ -5,7 +5,7 @@ use crate::peers::transport::validate::RaftState;
 use crate::peers::transport::wire::{ConfChange, ConfChangeKind, kind_of};
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, Snapshot, SnapshotMetadata};
 
-/// The remaining fuzzer input.
+/// Generates raft messages from the remaining fuzzer input.
 pub struct MessageGenerator<'a>(pub &'a [u8]);
 
 impl MessageGenerator<'_> {

@@ -14,7 +14,7 @@ pub struct InMemoryMember {
     unpersisted: VecDeque<(u64, u64)>,
     /// Committed entries, not applied yet.
     committed: VecDeque<Entry>,
-    /// The member was removed and stopped.
+    /// Whether this member was removed from the cluster and has stopped.
     pub stopped: bool,
     pub removed: Vec<u64>,
     /// Outgoing messages.
@@ -46,7 +46,7 @@ impl InMemoryMember {
         }
     }
 
-    /// Steps a message if it passes validation.
+    /// Passes a message to raft's `step` if it passes validation.
     pub fn receive(&mut self, message: Message) -> Result<(), InvalidMessage> {
         against_raft_state(&message, self)?;
         // raft returns an error for messages that it drops.
@@ -156,7 +156,7 @@ impl InMemoryMember {
         }
     }
 
-    /// Ticks the clock. A sole voter wins its election during the tick, so everything must be persisted first.
+    /// Advances raft by one tick. A sole voter wins its election during the tick, so all `Ready`s are persisted first.
     pub fn tick(&mut self) {
         self.persist_all();
         self.raw.tick();

@@ -99,7 +99,7 @@ pub fn stateless(message: &Message, local: u64, sender: Option<u64>) -> Result<(
     if message.from == 0 || message.from == local {
         return Err(InvalidMessage::Sender(message.from));
     }
-    // Messages forwarded to the leader keep the original sender in `from`; a leadership transfer has the transferee.
+    // Forwarded messages keep their original sender in `from`, and `MsgTransferLeader` has the transferee there.
     use MessageType::{MsgPropose, MsgReadIndex, MsgTransferLeader};
     let is_forwarded = matches!(kind, MsgPropose | MsgReadIndex | MsgTransferLeader);
     if let Some(peer) = sender.filter(|sender| *sender != message.from && !is_forwarded) {

@@ -303,7 +303,7 @@ fn inapplicable_entries_are_rejected() {
     assert!(!with(3, &[]), "of an unknown type");
 }
 
-/// A leader that has applied its own removal and is still running.
+/// A leader that has applied its own removal, but is still running, must reject append responses.
 #[test]
 fn removed_leader_rejects_append_responses() {
     let mut member = leader();

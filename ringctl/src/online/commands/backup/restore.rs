@@ -39,7 +39,7 @@ impl Restore {
         let progress = RefCell::new(Progress::of("restoring", PROGRESS_STEPS));
         let report = |done: u64, total: u64| progress.borrow_mut().set_position(done * PROGRESS_STEPS / total.max(1));
         let mut signals = StopSignals::install()?;
-        // Dropping the restore removes its partial file.
+        // On a signal, `select!` drops the restore future, which removes its partial file.
         let restored = tokio::select! {
             restored = source.restore_file(goal, output, &report) => restored?,
             () = signals.received() => return Err(Failure::new(exit::INTERRUPTED, "interrupted")),

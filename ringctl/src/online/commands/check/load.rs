@@ -18,7 +18,7 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy)]
 pub enum WriteLoadLimit {
-    /// `rate` writes per second.
+    /// Write at `rate` writes per second for `duration`.
     Timed { rate: u32, duration: Duration },
     /// This many writes, as fast as possible.
     Counted(u64),

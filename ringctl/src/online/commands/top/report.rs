@@ -124,7 +124,7 @@ impl LoadReport {
         members
     }
 
-    /// One line with the totals.
+    /// One line with the total request load of all members.
     pub fn summary(&self) -> String {
         let total = |figure: fn(&LoadRow) -> u64| self.sum(|response| response.methods.iter().map(figure).sum());
         format!(
