@@ -274,9 +274,9 @@ pub struct TxnWithKeyValues {
 pub struct TxnRangeResolver<'a, K> {
     /// The key index in which the ranges are looked up.
     pub keys: &'a K,
-    /// The records that provide the values for ranges sorted by value.
+    /// The stored key versions that provide the values for ranges sorted by value.
     pub records: &'a Records<'a>,
-    /// Records that are needed but not in `records`.
+    /// The revisions of key versions that are needed but not in `records`.
     pub missing: Vec<Revision>,
 }
 

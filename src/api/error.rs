@@ -78,7 +78,7 @@ fn decode_error_text(error: &StateError) -> Option<&'static str> {
     }
 }
 
-/// The status for a request that the log core dropped.
+/// The status for a request that the raft thread dropped.
 pub fn dropped(reason: RequestDropReason) -> Status {
     match reason {
         RequestDropReason::NoLeader => Status::new(Code::Unavailable, "etcdserver: leader changed"),

@@ -6,7 +6,7 @@ use crate::grpc::{Request, Status};
 /// the path, the [`Permission`] required while authentication is enabled, the kind of handler, and the handler.
 ///
 /// A `unary` handler is an `async` function of a [`Context`](super::core::Context) and the decoded request. A `direct`
-/// handler takes the core, its network, the caller and the encoded message.
+/// handler takes the thread's `ApiCore` and `Net`, the caller and the encoded message.
 macro_rules! methods {
     ($then:ident) => {
         $then! {

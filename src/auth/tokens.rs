@@ -76,7 +76,7 @@ impl Tokens {
         if !self.is_valid(token, now) {
             return None;
         }
-        // Write at most once a second: cores that share a token would contend for its cache line.
+        // Write at most once a second: threads that share a token would contend for its cache line.
         if token.used_at_s.load(Relaxed) != now.as_secs() {
             token.used_at_s.store(now.as_secs(), Relaxed);
         }

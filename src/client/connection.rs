@@ -1,4 +1,4 @@
-//! Blocking connections with a deadline, for use outside the serve cores.
+//! Blocking connections with a deadline, not for the threads that serve clients.
 
 use crate::config::values::NetAddress;
 use crate::reactor::lookup;

@@ -294,7 +294,7 @@ impl Connection {
         self.call(id)?;
         let call = self.calls.get_mut(id.slot())?.take()?;
         self.assembling -= call.reader.buffered_bytes();
-        // Free a large call table once it is idle. Streams can be removed before their events are delivered.
+        // Free a large call table once it is idle. Pending events can still refer to streams that were removed.
         if self.http.stream_count() == 0 && !self.http.has_events() && self.calls.len() > 64 {
             self.calls = Vec::new();
         }

@@ -10,7 +10,7 @@ pub const UNKNOWN: &str = "unknown";
 /// characters.
 const VERSION_BYTES: usize = 32;
 
-/// One core's request counts by client version. Clients control the version string, so the number of labels is capped.
+/// One thread's request counts by client version. Clients control that string, so the number of labels is capped.
 #[derive(Debug, Default)]
 pub struct ClientVersions {
     unknown: [Cell; 2],

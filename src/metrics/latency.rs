@@ -66,7 +66,7 @@ impl LatencyHistogram {
     }
 }
 
-/// The sum of several cores' [`LatencyHistogram`]s.
+/// The sum of several threads' [`LatencyHistogram`]s.
 #[derive(Clone, Debug)]
 pub struct MergedLatencyHistogram {
     counts: Vec<u64>,
@@ -83,7 +83,7 @@ impl Default for MergedLatencyHistogram {
 }
 
 impl MergedLatencyHistogram {
-    /// Adds one core's latency histogram to the sum.
+    /// Adds one thread's latency histogram to the sum.
     pub fn add(&mut self, latency: &LatencyHistogram) {
         for (sum, cell) in self.counts.iter_mut().zip(&latency.counts) {
             *sum += cell.get();

@@ -1,7 +1,7 @@
 //! Request counters by key prefix, for `--metrics-prefixes`.
 //!
-//! The label values are shared by all cores, so their number is bounded for the member. They are never released: a
-//! counter that vanished and returned would break Prometheus' rates.
+//! The label values are shared by all serving threads, so their number is bounded for the member. They are never
+//! released: a counter that vanished and returned would break Prometheus' rates.
 
 use super::cell::Cell;
 use crate::limits::diagnostics::{METRICS_PREFIXES_MAX, PREFIX_BYTES_MAX};
@@ -13,7 +13,7 @@ pub const PREFIX_METHODS: [&str; 5] = ["Range", "RangeStream", "Put", "DeleteRan
 /// The index of the counters for keys that match no prefix pattern or whose prefix has no label of its own.
 const OTHER: usize = METRICS_PREFIXES_MAX;
 
-/// The counters of one prefix and method on one core.
+/// One serving thread's counters for one key prefix and method.
 #[derive(Debug, Default)]
 pub struct KeyPrefixCounters {
     /// Completed calls.
@@ -28,12 +28,12 @@ pub struct KeyPrefixCounters {
 
 type MethodCounters = [KeyPrefixCounters; PREFIX_METHODS.len()];
 
-/// The key prefixes that have a metric label, and every core's request counters for them.
+/// The key prefixes that have a metric label, and every serving thread's request counters for them.
 #[derive(Debug)]
 pub struct KeyPrefixMetrics {
     patterns: Vec<String>,
     labels: Box<[OnceLock<Box<[u8]>>]>,
-    /// The request counters, indexed by core and then by key prefix.
+    /// The request counters, indexed by serving thread and then by key prefix.
     cores: Box<[Box<[MethodCounters]>]>,
 }
 
@@ -54,7 +54,7 @@ impl KeyPrefixMetrics {
         }
     }
 
-    /// Each prefix (`None` for all other keys) and method that has had calls, with `counter` summed over the cores.
+    /// Each prefix (`None` for all other keys) and method that has had calls, with `counter` summed over the threads.
     pub fn sums(&self, counter: fn(&KeyPrefixCounters) -> &Cell) -> Vec<(Option<&[u8]>, &'static str, u64)> {
         let labels = self.labels.iter().map_while(OnceLock::get).map(|label| Some(&**label));
         let mut sums = Vec::new();
@@ -70,18 +70,18 @@ impl KeyPrefixMetrics {
     }
 }
 
-/// One serve core's handle to the shared per-prefix request counters, [`KeyPrefixMetrics`].
+/// One serving thread's handle to the shared per-prefix request counters, [`KeyPrefixMetrics`].
 pub struct PerCoreKeyPrefixMetrics {
     shared: Arc<KeyPrefixMetrics>,
     core: usize,
-    /// This core's cache of the counter index of each key prefix that has a metric label. It is filled in the order in
-    /// which the labels were created.
+    /// This thread's cache of the counter index of each key prefix that has a metric label. It is filled in the order
+    /// in which the labels were created.
     slots: HashMap<Box<[u8]>, usize>,
     labels_seen: usize,
 }
 
 impl PerCoreKeyPrefixMetrics {
-    /// Creates the handle through which serve core `core` updates its per-prefix counters.
+    /// Creates the handle through which serving thread number `core` updates its per-prefix counters.
     pub fn new(shared: Arc<KeyPrefixMetrics>, core: usize) -> PerCoreKeyPrefixMetrics {
         PerCoreKeyPrefixMetrics {
             shared,

@@ -1,4 +1,4 @@
-//! The serve cores' metrics. Each core writes only its own metrics, and can read those of every core.
+//! The metrics of the serve cores (the client-facing threads). Each writes only its own, and can read those of all.
 
 use super::cell::Cell;
 use super::clients::ClientVersions;
@@ -98,7 +98,7 @@ pub struct MemoryBudgetGauges {
     pub limit: Cell,
 }
 
-/// The metrics of one core, aligned to avoid false sharing.
+/// The metrics of one serving thread, aligned to avoid false sharing.
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct CoreMetrics {
@@ -108,11 +108,11 @@ pub struct CoreMetrics {
     pub received_bytes: Cell,
     /// Bytes of gRPC messages sent.
     pub sent_bytes: Cell,
-    /// Range requests served on this core.
+    /// Range requests served by this thread.
     pub ranges: Cell,
     /// Read-only transactions with more than one operation.
     pub read_txns: Cell,
-    /// Lease renewals that this serve core handled without a request to the log core.
+    /// Lease renewals that this thread handled itself, without a request to the raft thread.
     pub leases_renewed: Cell,
     /// Durations of failed and of successful Range requests.
     pub range_times: [SharedHistogram; 2],
@@ -218,7 +218,7 @@ impl CoreMetrics {
         self.last_checks[check].set(u64::from(passed));
     }
 
-    /// The last result of a health check on this core, or `None` if it has never run.
+    /// The last result of a health check on this thread, or `None` if it has never run.
     pub fn last_check(&self, check: usize) -> Option<bool> {
         match self.last_checks[check].get() {
             NEVER => None,
@@ -227,14 +227,15 @@ impl CoreMetrics {
     }
 }
 
-/// The metrics of all serve cores.
+/// The metrics of all serving threads.
 #[derive(Debug)]
 pub struct Registry {
     cores: Box<[CoreMetrics]>,
 }
 
 impl Registry {
-    /// Creates a registry for these numbers of cores, methods and health checks. `extensive` is `--metrics=extensive`.
+    /// Creates a registry for `cores` serving threads and these numbers of methods and health checks. `extensive` is
+    /// `--metrics=extensive`.
     pub fn new(cores: usize, methods: usize, checks: usize, extensive: bool) -> Registry {
         Registry {
             cores: (0..cores)
@@ -243,20 +244,20 @@ impl Registry {
         }
     }
 
-    /// The metrics of one core, which only that core may write.
+    /// The metrics of serving thread `number`, which only that thread may write.
     ///
     /// # Panics
-    /// If there is no such core.
+    /// If there is no such thread.
     pub fn core(&self, number: usize) -> &CoreMetrics {
         &self.cores[number]
     }
 
-    /// The metrics of every core.
+    /// The metrics of every serving thread.
     pub fn cores(&self) -> impl Iterator<Item = &CoreMetrics> {
         self.cores.iter()
     }
 
-    /// The sum of one counter or gauge over all cores.
+    /// The sum of one counter or gauge over all serving threads.
     pub fn sum<'a>(&'a self, cell: impl Fn(&'a CoreMetrics) -> &'a Cell) -> u64 {
         self.cores().map(|core| cell(core).get()).sum()
     }

@@ -83,7 +83,7 @@ impl<'a> ChainSearch<'a> {
                 });
             match completed {
                 Ok(()) => return Ok(()),
-                // Keep the earlier error: a presented copy of the root must not hide why the trusted root failed.
+                // Keep the earlier error: a root CA copy sent by the peer must not hide why the trusted one failed.
                 Err(CertificateError::UnknownIssuer) => {}
                 Err(error) => failure = error,
             }

@@ -1,6 +1,6 @@
 //! Identifies the user of a call and checks their permissions.
 //!
-//! [`Authenticator`] holds a serve core's state for verifying tokens and passwords. [`CallAuth`] applies it to one
+//! [`Authenticator`] holds a serving thread's state for verifying tokens and passwords. [`CallAuth`] applies it to one
 //! call, and is the only source of the [`ReadableRevisions`] that a client's read needs.
 
 use super::ApiServerSettings;
@@ -57,13 +57,13 @@ fn jwt_user<'a>(jwt: &JwtProvider, token: &[u8], permissions: &'a Permissions) -
     }
 }
 
-/// The authentication state of one serve core.
+/// One serving thread's state for verifying tokens and passwords.
 pub(in crate::api) struct Authenticator {
     cache: CredentialsCache,
     /// The time at which the latest request message arrived, in whole seconds. Cached token verifications expire when
     /// this value changes.
     now_s: u64,
-    /// Simple tokens expire by the log core's clock.
+    /// The zero point of the raft thread's clock, by which simple tokens expire.
     log_core_epoch: Instant,
     /// The JWT provider; set only with `--auth-token=jwt`.
     jwt: Option<Rc<JwtProvider>>,
@@ -248,8 +248,8 @@ impl<'a> CallAuth<'a> {
         name.unwrap_or_default().to_string()
     }
 
-    /// The user's name and the auth revision, for a permission check on the log core. `None` if no check is needed:
-    /// for root, and while authentication is disabled. Anonymous callers are rejected.
+    /// The user's name and the auth revision, for a permission check that the raft thread makes. `None` if no check is
+    /// needed: for root, and while authentication is disabled. Anonymous callers are rejected.
     pub fn user_to_check(self) -> Result<Option<(String, u64)>, Status> {
         let pinned = self.index.pin();
         let Some(permissions) = &pinned.view().permissions else {

@@ -1,9 +1,9 @@
-//! Backpressure on the writes that one serve core has in flight to the log core.
+//! Backpressure on the writes that one serving thread has proposed to raft and that have not completed.
 //!
-//! While the log is fast, an excess drains quickly, so the core just stops reading from connections that have more than
-//! a few writes in flight. While the log is slow, that would also delay everything else on those connections until
-//! their clients time out. The core then accepts only as many writes as the log completes in time, and rejects the rest
-//! immediately.
+//! While the raft log is fast, an excess drains quickly, so the thread just stops reading from connections that have
+//! more than a few writes in flight. While the log is slow, that would also delay everything else on those connections
+//! until their clients time out. The thread then accepts only as many writes as the log completes in time, and rejects
+//! the rest immediately.
 //!
 //! The log counts as slow if the minimum latency of an interval is high, as in CoDel (RFC 8289). After a burst or a
 //! brief disk stall, some write soon has a low latency again.

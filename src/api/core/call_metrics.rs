@@ -1,4 +1,4 @@
-//! Request metrics of a serve core.
+//! The request metrics of one serving thread.
 //!
 //! The gRPC counters follow etcd's `grpc_prometheus` interceptor:
 //! * a unary call counts one sent message, even if it failed;
@@ -49,7 +49,7 @@ impl CallTimestamps {
     }
 }
 
-/// One serve core's part of the metrics registry.
+/// One serving thread's part of the metrics registry.
 #[derive(Clone)]
 pub(in crate::api) struct LocalMetrics {
     registry: Arc<Registry>,

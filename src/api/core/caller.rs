@@ -10,7 +10,7 @@ use bytes::Bytes;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller {
     pub(super) call: Call,
-    /// The key of the call's state in the core's call table.
+    /// The key of the call's state in this thread's table of open calls.
     pub tag: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The table of a serve core's open gRPC calls.
+//! The table of a serving thread's open gRPC calls.
 
 use super::call_metrics::{CallTimestamps, CompletedCall, LocalMetrics};
 use super::caller::Caller;
@@ -118,7 +118,7 @@ pub(super) fn address_text(address: Option<SocketAddr>) -> String {
     }
 }
 
-/// The open calls of a serve core, with the metrics, slow log and tracing of their completion.
+/// The open calls of a serving thread, with the metrics, slow log and tracing of their completion.
 pub(in crate::api) struct Calls {
     states: Slab<CallState>,
     /// Total size of the messages in [`RequestState::Held`].
@@ -149,7 +149,7 @@ impl Calls {
         Caller { call, tag }
     }
 
-    /// The state of a call; `None` once the call has completed, even if its tag has been reused.
+    /// The state of a call; `None` once the call has completed, even if another call has reused its table key.
     pub fn get(&self, caller: Caller) -> Option<&CallState> {
         let state = self.states.get(caller.tag as usize);
         state.filter(|state| state.call == caller.call)

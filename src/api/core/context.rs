@@ -1,11 +1,11 @@
 //! Async tasks for calls off the hot path, long reads, and reads that need the disk.
 //!
-//! A task reaches the log core, the published store view and its client through a [`Context`]. A long read works in
-//! short steps and yields between them, reserves memory before it allocates, and encodes only as the client's send
-//! window opens. It stops when its call closes or its deadline passes.
+//! A task reaches the raft thread, the store's published read snapshot (the view) and its client through a [`Context`].
+//! A long read works in short steps and yields between them, reserves memory before it allocates, and encodes only as
+//! the client's send window opens. It stops when its call closes or its deadline passes.
 //!
-//! A read pins its revision against compaction, so later store views contain the same records as the first. A cloned
-//! view keeps a whole in-memory event window alive, so no task holds a view while it waits for its client.
+//! A read pins its revision against compaction, so later views contain the same records as the first. A cloned view
+//! keeps a whole buffer of recent events in memory, so no task holds a view while it waits for its client.
 
 use super::ApiCore;
 use super::authn::request_header_for;
@@ -41,7 +41,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// A task's handle to its call and its serve core.
+/// An async task's handle to its gRPC call and to the API state of the thread that serves it.
 pub struct Context {
     pub(in crate::api) connections: Connections<ApiCore>,
     pub(in crate::api) caller: Caller,
@@ -55,7 +55,7 @@ pub struct Context {
     started_at: Cell<Instant>,
     /// The main revision that the task has pinned against compaction, if any.
     reads_at: Rc<Cell<Option<i64>>>,
-    /// Reads below this revision delay a compaction and must stop waiting for their clients.
+    /// Reads pinned below this revision have delayed a compaction for too long, and must stop waiting for slow clients.
     overdue: Rc<Cell<i64>>,
 }
 
@@ -100,7 +100,7 @@ impl From<KeyValueReadError> for TaskExit {
 }
 
 impl ApiCore {
-    /// Creates the context for a task. `None` if the call is closed or the core is shutting down.
+    /// Creates the context for a task. `None` if the call is closed or this thread is shutting down.
     fn task(&mut self, caller: Caller, reads_at: Option<i64>) -> Option<Context> {
         let connections = self.connections.clone()?;
         let writable = Rc::new(Notify::new());
@@ -137,8 +137,8 @@ impl ApiCore {
     /// Runs a read at revision `at_main` as a task.
     ///
     /// A compaction may have passed that revision since `view` was taken, and begun to remove records. The read then
-    /// fails as if it had arrived after the compaction (safety rule 10). If the store was replaced in the meantime, it
-    /// fails with a status that clients retry.
+    /// fails as if it had arrived after the compaction (rule 10 in `docs/safety.md`). If the store was replaced in the
+    /// meantime, it fails with a status that clients retry.
     pub(in crate::api) fn spawn_read<F>(
         &mut self,
         net: &mut Net,
@@ -165,8 +165,8 @@ impl ApiCore {
         self.spawn_task(caller, priority, Some(at_main), |task| body(task, view));
     }
 
-    /// Spawns a task, unless the call is closed or the core is shutting down. `reads_at` is a revision that the calling
-    /// code has pinned; it is unpinned when the task exits, at the latest.
+    /// Spawns a task, unless the call is closed or this thread is shutting down. `reads_at` is a revision that the
+    /// calling code has pinned against compaction; it is unpinned when the task exits, at the latest.
     pub(in crate::api) fn spawn_task<F>(
         &mut self,
         caller: Caller,
@@ -195,7 +195,7 @@ impl ApiCore {
         }
     }
 
-    /// If the newest compaction waits for reads on this core, starts the deadline for those reads.
+    /// If the newest compaction waits for reads on this thread, starts the deadline for those reads.
     pub(in crate::api) fn start_read_deadline(&mut self) {
         let compacted = self.reads.compact_revision();
         let Some(connections) = &self.connections else { return };
@@ -273,7 +273,7 @@ impl Context {
         )
     }
 
-    /// Sends a query to the log core and waits for the reply.
+    /// Sends a query to the raft thread and waits for the reply.
     pub(in crate::api) async fn query<Q: RaftLoopRequest>(&self, question: Q) -> Result<Q::Response, Status> {
         query(&self.connections, question).await
     }

@@ -40,7 +40,7 @@ pub(super) struct UserAtCallStart {
 /// The user that a token belongs to.
 #[derive(Debug)]
 pub(super) struct VerifiedUser {
-    /// This token verification is valid only at this auth revision and during this second.
+    /// The auth revision and the second at which the token was verified. The result is valid only while both match.
     pub at: (u64, u64),
     pub name: Box<str>,
     pub user: Arc<User>,

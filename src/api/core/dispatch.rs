@@ -361,8 +361,8 @@ impl ApiCore {
         }
     }
 
-    /// Switches to the newest store, if a raft snapshot has replaced this core's store. Called before anything is read
-    /// for a request or a reply.
+    /// Switches to the newest store, if a raft snapshot has replaced the one that this thread reads. Called before
+    /// anything is read for a request or a reply.
     pub(in crate::api) fn follow_store(&mut self) {
         while self.reads.switch_store() {
             let services = self.services;

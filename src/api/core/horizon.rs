@@ -1,4 +1,4 @@
-//! The oldest revision for which a core's page cache keeps records.
+//! The oldest revision for which a serving thread's page cache keeps key versions.
 
 use crate::limits::pages::EVICTION_OLD_READ_PERIODS;
 
@@ -9,10 +9,10 @@ use crate::limits::pages::EVICTION_OLD_READ_PERIODS;
 pub struct OldestCachedRevision {
     /// The store's revision at the start of the previous and of the current cache eviction period.
     revisions: [i64; 2],
-    /// The oldest revision that clients read in the previous and in the current time span. A span is a fixed number of
-    /// cache eviction periods.
+    /// The oldest revision that clients read in the previous and in the current tracking interval, which lasts
+    /// `EVICTION_OLD_READ_PERIODS` cache eviction periods.
     old_reads: [Option<i64>; 2],
-    /// Cache eviction periods elapsed since the record of reads at old revisions (`old_reads`) last began a new span.
+    /// Cache eviction periods since the current interval of tracking reads at old revisions (`old_reads`) began.
     periods: u32,
 }
 

@@ -1,5 +1,5 @@
-//! A serve core's client of the log core: sends requests, matches replies to their waiters, and bounds what is in
-//! flight.
+//! The client through which a serve core (a client-facing thread) uses the log core (the raft thread). It sends
+//! requests, matches replies to their waiters, and bounds what is in flight.
 
 use super::ApiServerSettings;
 use super::backpressure::{WriteAdmission, WriteBackpressure};
@@ -35,7 +35,7 @@ pub(in crate::api) struct Proposal<'a> {
     pub quota_bytes: usize,
 }
 
-/// A request to the log core that has no reply yet.
+/// A request to the raft thread that has no reply yet.
 struct PendingRaftRequest {
     /// Part of the reply token, so that a late reply does not match a later request with the same in-flight table key.
     generation: u32,
@@ -45,10 +45,10 @@ struct PendingRaftRequest {
     bytes: usize,
 }
 
-/// The requests from one serve core to the log core.
+/// Sends one serving thread's requests to the raft thread, and tracks them until their replies arrive.
 pub(in crate::api) struct LogClient {
     to_log_core: Sender<Request, 1>,
-    /// Requests that did not fit into the log core's mailbox. There are at most as many as are in flight, plus a few
+    /// Requests that did not fit into the raft thread's mailbox. There are at most as many as are in flight, plus a few
     /// that expect no reply.
     backlog: VecDeque<Request>,
     in_flight: Slab<PendingRaftRequest>,
@@ -69,7 +69,7 @@ pub(in crate::api) struct LogClient {
 }
 
 impl LogClient {
-    /// Creates the log core client of serve core number `core`.
+    /// Creates the client through which serving thread number `core` sends requests to the raft thread.
     pub(super) fn new(to_log_core: Sender<Request, 1>, settings: &ApiServerSettings, core: usize) -> LogClient {
         LogClient {
             to_log_core,
@@ -89,7 +89,7 @@ impl LogClient {
     }
 
     /// A request id that is unique in the cluster: the low bits of the member id, then a counter whose start differs
-    /// between cores and between restarts.
+    /// between serving threads and between restarts.
     pub fn next_request_id(&mut self) -> u64 {
         self.last_id = self.last_id.wrapping_add(1);
         (self.member_id << 48) | (self.last_id & REQUEST_ID_MASK)
@@ -128,8 +128,8 @@ impl LogClient {
         self.writes.update(now);
     }
 
-    /// Whether a request of `bytes` bytes may be sent to the log core. The limit bounds memory use when that core falls
-    /// behind.
+    /// Whether a request of `bytes` bytes may be sent to the raft thread. The limit bounds memory use when that thread
+    /// falls behind.
     pub(super) fn has_capacity(&self, bytes: usize) -> bool {
         let used = self.writes.bytes();
         (used == 0 || used + bytes <= API_WAITING_BYTES) && self.in_flight.len() < API_WAITING
@@ -156,7 +156,7 @@ impl LogClient {
         }
     }
 
-    /// Sends a request to the log core without waiting for a reply.
+    /// Sends a request to the raft thread without waiting for a reply.
     pub fn post(&mut self, request: Request) {
         if !self.backlog.is_empty() {
             self.backlog.push_back(request);
@@ -176,7 +176,7 @@ impl LogClient {
         self.queue.is_throttled()
     }
 
-    /// Moves as many backlogged requests as fit into the log core's mailbox, and wakes the log core.
+    /// Moves as many backlogged requests as fit into the raft thread's mailbox, and wakes that thread.
     pub(super) fn flush(&mut self) {
         while let Some(request) = self.backlog.pop_front() {
             if let Err(SendError::Full(request)) = self.to_log_core.push(API_MAILBOX_LANE, request) {
@@ -187,19 +187,19 @@ impl LogClient {
         self.to_log_core.ring();
     }
 
-    /// Takes the waiter for the log core reply with this token; `None` if the request has timed out.
+    /// Takes the call or task that waits for the reply with this token; `None` if the request has timed out.
     pub(super) fn take(&mut self, token: u64, now: Duration) -> Option<Waiter> {
         let key = token as u32 as usize;
         let request = self.in_flight.get(key)?;
         (u64::from(request.generation) == token >> 32).then(|| self.remove(key, now))
     }
 
-    /// The table keys of all requests in flight to the log core.
+    /// The table keys of all requests in flight to the raft thread.
     pub(super) fn keys(&self) -> Vec<usize> {
         self.in_flight.iter().map(|(key, _)| key).collect()
     }
 
-    /// The table keys of the requests to the log core that have timed out.
+    /// The table keys of the in-flight requests that have timed out.
     pub(super) fn expired_keys(&self, now: Duration) -> Vec<usize> {
         let expired = self
             .in_flight
@@ -208,7 +208,7 @@ impl LogClient {
         expired.map(|(key, _)| key).collect()
     }
 
-    /// Removes a request in flight to the log core, and returns the waiter for its reply.
+    /// Removes an in-flight request, and returns the call or task that waits for its reply.
     pub(super) fn remove(&mut self, key: usize, now: Duration) -> Waiter {
         let PendingRaftRequest {
             waiter, since, bytes, ..

@@ -1,11 +1,11 @@
-//! The state that the services of one serve core share.
+//! The state that the gRPC services share on one serve core, i.e. one of the threads that serve client connections.
 //!
 //! [`ApiCore`] is a list of parts, each of which owns its state and has its own methods. Operations that involve
 //! several parts are in five files: `dispatch` (events from connections), `respond` (completing calls), `submit`
-//! (requests to the log core), `context` (tasks) and `observe` (accounting and auditing).
+//! (requests to the raft thread), `context` (tasks) and `observe` (accounting and auditing).
 //!
 //! The services are functions over `ApiCore` outside this module, which reaches them only through [`RequestHandlers`].
-//! Hot calls borrow the core directly and need no task. The others are `async` functions of a [`Context`] and a
+//! Hot calls borrow `ApiCore` directly and need no task. The others are `async` functions of a [`Context`] and a
 //! request.
 
 mod admission;
@@ -96,7 +96,7 @@ use std::time::{Duration, Instant};
 use store::MvccStoreHandle;
 use watches::Watches;
 
-/// Configuration and shared handles, the same for every serve core.
+/// Configuration and shared handles, the same for every serving thread.
 #[derive(Clone, Debug)]
 pub struct ApiServerSettings {
     /// The cluster and member ids for response headers.
@@ -123,13 +123,13 @@ pub struct ApiServerSettings {
     pub slow_request_threshold: Duration,
     /// Time between progress notifications of a watch.
     pub progress_interval: Duration,
-    /// Limits on one core's writes in flight.
+    /// Limits on the writes that one serving thread has in flight.
     pub write_limits: WriteLimits,
-    /// The signals that delay writes, shared by all serve cores.
+    /// The overload signals that delay writes, shared by all serving threads.
     pub write_throttle: WriteThrottle,
-    /// The memory budget of long reads, shared by all cores.
+    /// The memory budget of long reads, shared by all serving threads.
     pub read_memory: ReadMemoryBudget,
-    /// Memory for long keys of this core's watches, in bytes.
+    /// Memory for the long keys of one serving thread's watches, in bytes.
     pub watch_key_bytes: usize,
     /// The role of each listener, by listener index.
     pub listener_roles: Arc<[ListenerRole]>,
@@ -137,13 +137,13 @@ pub struct ApiServerSettings {
     pub listener_tls: Arc<[bool]>,
     /// `--cors` and `--host-whitelist`.
     pub http_access: BrowserAccessPolicy,
-    /// The metrics of all serve cores.
+    /// The metrics of all serving threads.
     pub metrics: Arc<Registry>,
     /// The counters of `--metrics-prefixes`.
     pub prefix_metrics: Option<Arc<KeyPrefixMetrics>>,
     /// The counters of `--audit-log`.
     pub audit_counters: Option<Arc<AuditCounters>>,
-    /// Each serve core's queue of requests for a load measurement.
+    /// Each serving thread's queue of requests to measure its load.
     pub measurements: Arc<[SyncSender<LoadMeasurementRequest>]>,
     /// Thread and mailbox statistics. Set once all threads have started.
     pub activities: Arc<OnceLock<ThreadStats>>,
@@ -151,9 +151,9 @@ pub struct ApiServerSettings {
     pub peers: Arc<crate::peers::transport::counters::TransportMetrics>,
     /// The identity that this member presents to its peers.
     pub local: LocalMemberIdentity,
-    /// The current leader and this member's role, as published by the log core.
+    /// The current leader and this member's role, as published by the raft thread.
     pub raft_status: Arc<SharedRaftStatus>,
-    /// The instant from which the log core's clock counts.
+    /// The zero point of the raft thread's clock.
     pub log_core_epoch: Instant,
     /// `--election-timeout`.
     pub election_timeout: Duration,
@@ -198,14 +198,14 @@ pub trait RequestHandlers {
     fn turn_end(&self, core: &mut ApiCore, net: &mut Net);
 }
 
-/// The state of the API on one serve core.
+/// The API state of one serve core (a thread that serves client connections).
 pub struct ApiCore {
     services: &'static dyn RequestHandlers,
     pub(super) settings: ApiServerSettings,
-    /// The serve core's number.
+    /// This thread's index among the serving threads.
     pub(super) number: usize,
     pub(super) metrics: LocalMetrics,
-    /// The handle through which async tasks reach this serve core. `None` before `attach` and during shutdown.
+    /// The handle through which async tasks reach this `ApiCore`. `None` before `attach` and during shutdown.
     connections: Option<Connections<ApiCore>>,
     is_stopping: bool,
 
@@ -220,17 +220,17 @@ pub struct ApiCore {
     // Read access to the store.
     pub(super) reads: ReadPath,
     pub(super) pins: ReadPins,
-    /// The hasher of compactions; `None` while a task uses it, and on cores that do not hash compactions.
+    /// The hasher of compactions; `None` while a task uses it, and on threads that do not hash compactions.
     pub(super) compaction_hasher: Option<CompactionHasher>,
 
-    // Links to the log core and to the other members.
+    // Links to the raft thread and to the other members.
     pub(super) log: LogClient,
     pub(super) peers: PeerLink,
 }
 
 impl ApiCore {
-    /// The state for serve core `number`, which reads `store` through `pages` and reaches the log core through
-    /// `requests`.
+    /// The API state of serving thread `number`, which reads `store` through `pages` and reaches the raft thread
+    /// through `requests`.
     pub fn new(
         services: &'static dyn RequestHandlers,
         settings: ApiServerSettings,
@@ -267,7 +267,7 @@ impl ApiCore {
         }
     }
 
-    /// Gives the serve core a handle to itself and its connections, which its async tasks need.
+    /// Stores the handle through which async tasks reach this `ApiCore` and its connections.
     pub fn attach(&mut self, connections: Connections<ApiCore>) {
         self.connections = Some(connections);
     }
@@ -284,7 +284,7 @@ impl ApiCore {
         }
     }
 
-    /// Makes this core pass raft connections to `transport`.
+    /// Makes this thread pass the raft connections of peers to `transport`.
     pub fn serve_peers(&mut self, transport: Transport) {
         self.peers.set_transport(transport);
     }
@@ -311,12 +311,12 @@ impl ApiCore {
         metrics.page_misses.set(pages.misses);
     }
 
-    /// Whether the core is shutting down.
+    /// Whether this serving thread is shutting down.
     pub fn is_stopping(&self) -> bool {
         self.is_stopping
     }
 
-    /// The handle through which a new async task reaches this serve core; `None` during shutdown.
+    /// The handle through which a new async task reaches this `ApiCore`; `None` during shutdown.
     pub(super) fn connections(&self) -> Option<Connections<ApiCore>> {
         self.connections.clone()
     }

@@ -1,5 +1,5 @@
-//! Passes calls to the core's [observers](super::observers) (load accounting, audit log, `request stats`), and runs
-//! their timers and load measurements.
+//! Passes calls to the [observers](super::observers) (load accounting, audit log, `request stats`), and runs their
+//! timers and load measurements.
 
 use super::ApiCore;
 use super::caller::Caller;
@@ -19,7 +19,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 impl ApiCore {
-    /// Connects this core to the load measurement requests from all cores, and to the audit log if there is one.
+    /// Connects this thread to its queue of load measurement requests, and to the audit log if there is one.
     pub fn connect_observers(&mut self, measurements: Receiver<LoadMeasurementRequest>, auditor: Option<Auditor>) {
         let metrics = self.settings.prefix_metrics.clone();
         let metrics = metrics.map(|metrics| PerCoreKeyPrefixMetrics::new(metrics, self.number));
@@ -50,7 +50,7 @@ impl ApiCore {
         }
         self.observers.load.tick(now);
         while let Some(request) = self.observers.load.next_request() {
-            // Count the watch bytes sent so far now, so that they do not go into the new load measurement.
+            // First account for the bytes that watches have already sent, so that the new measurement excludes them.
             self.record_watch_traffic();
             let (duration, report) = (request.duration, request.report.clone());
             if let Some(connections) = self.connections()

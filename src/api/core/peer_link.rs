@@ -1,4 +1,4 @@
-//! A serve core's connection to the other members.
+//! A serving thread's access to the other members.
 
 use super::slots::{InFlightPermit, InFlightSemaphore};
 use crate::http::http1;
@@ -10,7 +10,7 @@ use crate::reactor::serve::SocketStream;
 /// The HTTP client for peers, the limits on peer requests in flight, and the raft transport.
 pub(in crate::api) struct PeerLink {
     pub client: PeerClient,
-    /// The raft transport; set only on the core that serves peer connections.
+    /// The raft transport; set only on the thread that serves peer connections.
     transport: Option<Transport>,
     /// Requests being forwarded to the leader.
     forwards: InFlightSemaphore,
@@ -32,7 +32,7 @@ impl PeerLink {
         self.transport = Some(transport);
     }
 
-    /// Whether the raft transport runs on this core and serves the request's path.
+    /// Whether the raft transport runs on this thread and serves the request's path.
     pub(super) fn transport_serves(&self, request: &http1::Request) -> bool {
         self.transport.is_some() && Transport::serves(request.path())
     }

@@ -1,4 +1,4 @@
-//! A serve core's read state: the current store, with this core's page cache for it.
+//! A serving thread's state for reads: the current store, with the thread's own page cache for it.
 
 use super::caller::Caller;
 use super::horizon::OldestCachedRevision;
@@ -9,7 +9,7 @@ use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::RangeRequest;
 use std::sync::Arc;
 
-/// The read state of one serve core.
+/// The store and page cache that one serving thread reads from, and its queued gets.
 pub(in crate::api) struct ReadPath {
     pub store: Arc<MvccStoreHandle>,
     /// The key index of `store`, which also holds the published store view.

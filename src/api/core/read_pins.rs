@@ -1,4 +1,4 @@
-//! The revisions that a serve core pins against compaction, and how long a compaction waits for them.
+//! The revisions that a serving thread's reads pin against compaction, and how long a compaction waits for them.
 //!
 //! A compaction waits for reads but never for their clients, so that a stalled client cannot block a member's
 //! maintenance. A read therefore unpins as soon as it has read everything, and between the chunks of a stream. A read
@@ -11,17 +11,18 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// The revisions that one serve core's reads pin against compaction. The lowest is published to the log core.
+/// The revisions that one serving thread's reads pin against compaction. The lowest is published for compaction to see.
 pub(in crate::api) struct ReadPins {
-    /// The lowest pinned revision of each serve core, shared with the log core and the other serve cores.
+    /// The lowest pinned revision of each serving thread, in a table that they share with the raft thread.
     pub readers: ActiveReadRevisions,
-    /// This core's index in the shared table of lowest pinned revisions, `readers`.
+    /// This thread's index in the shared table of lowest pinned revisions, `readers`.
     core: usize,
     /// The number of reads at each main revision.
     counts: BTreeMap<i64, usize>,
-    /// The revision of the last compaction that needs no more hashing, if this core hashes compactions.
+    /// The revision of the last compaction that needs no more hashing, if this thread hashes compactions.
     hashed_through: Option<i64>,
-    /// The revision of the newest compaction that this core's reads have delayed, and so started their time limit.
+    /// The revision of the newest compaction that has had to wait for this thread's reads, which started their
+    /// deadline.
     awaited: i64,
     /// Reads below this main revision have delayed a compaction past their deadline.
     overdue: Rc<Cell<i64>>,
@@ -76,7 +77,7 @@ impl ReadPins {
             .set(self.core, lowest.min(self.hashed_through.unwrap_or(i64::MAX)));
     }
 
-    /// Returns true, once per compaction, if reads on this core delay that compaction. The time limit for those reads
+    /// Returns true, once per compaction, if reads on this thread delay that compaction. The time limit for those reads
     /// starts then.
     pub(super) fn start_deadline(&mut self, compact_revision: i64) -> bool {
         let is_blocked = self

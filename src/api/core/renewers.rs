@@ -1,16 +1,16 @@
-//! Leases that a serve core may renew without a round trip to the log core (see `state::lease`).
+//! Leases that a serving thread may renew without a round trip to the raft thread (see `state::lease`).
 
 use crate::limits::API_RENEWERS;
 use crate::state::lease::DelegatedRenewer;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// Lease renewal handles by lease id. A missing handle is obtained from the log core with the next renewal.
+/// Handles for renewing leases locally, by lease id. The raft thread supplies a missing one with the next renewal.
 #[derive(Default)]
 pub(in crate::api) struct LeaseRenewers(HashMap<i64, DelegatedRenewer>);
 
 impl LeaseRenewers {
-    /// Renews a lease at `now` on the log core's clock and returns its TTL. `None` if the log core has to renew it.
+    /// Renews a lease and returns its TTL; `None` if the raft thread has to renew it. `now` is on that thread's clock.
     pub fn renew(&mut self, id: i64, now: Duration) -> Option<i64> {
         let ttl_s = self.0.get(&id)?.renew(now);
         if ttl_s.is_none() {
@@ -19,7 +19,7 @@ impl LeaseRenewers {
         ttl_s
     }
 
-    /// Stores a lease's renewal handle from the log core. When the map is full, every second entry is evicted.
+    /// Stores the handle for renewing a lease locally. When the map is full, every second entry is evicted.
     pub fn insert(&mut self, id: i64, renewer: Option<DelegatedRenewer>) {
         let Some(renewer) = renewer else { return };
         if self.0.len() >= API_RENEWERS {

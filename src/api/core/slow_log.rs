@@ -23,7 +23,7 @@ pub enum RaftWaitProgress {
     Readable(Duration),
     /// A write was applied.
     Applied {
-        /// When the serve core received the result of the write.
+        /// When the serving thread received the result of the write.
         at: Duration,
         /// Time spent applying the write.
         apply_time: Duration,
@@ -113,7 +113,7 @@ pub(super) struct SlowCall<'a> {
     pub result: Result<usize, &'a Status>,
 }
 
-/// The slow request log of one serve core.
+/// The slow request log of one serving thread.
 pub(super) struct SlowLog {
     /// `--warning-apply-duration`.
     threshold: Duration,

@@ -48,7 +48,7 @@ pub struct Span {
     pub message: String,
 }
 
-/// Samples the calls of one core and sends their spans to the exporter.
+/// Samples the calls of one serving thread and sends their spans to the exporter.
 pub struct Tracer {
     spans: Sender<Span, 1>,
     /// A trace is sampled if the 63 random bits of its id are below this threshold.

@@ -1,7 +1,7 @@
-//! The store that serve cores read (index and page file), and its replacement by a snapshot from another member.
+//! The store that serving threads read (index and page file), and its replacement by a snapshot from another member.
 //!
-//! Each store links to its successor, so all cores switch at the same moment: a client that has seen data of the new
-//! store on one core finds it on every other. Reads in flight may finish on the old store for a limited time.
+//! Each store links to its successor, so all threads switch at the same moment: a client that has seen data of the new
+//! store on one thread finds it on every other. Reads in flight may finish on the old store for a limited time.
 
 use crate::io::disk::DiskError;
 use crate::limits::{REPLACED_STORE_GRACE, REPLACED_STORE_POLL_INTERVAL};
@@ -34,8 +34,8 @@ impl MvccStoreHandle {
         }))
     }
 
-    /// Makes all cores switch to the store `next`. A separate thread frees this store after the last core has dropped
-    /// it, because freeing the index takes too long for a serve core.
+    /// Makes all serving threads switch to the store `next`. A separate thread frees this store after the last of them
+    /// has dropped it, because freeing the index takes too long for a thread that serves clients.
     pub fn replace(self: Arc<MvccStoreHandle>, next: Arc<MvccStoreHandle>) {
         let replaced = self.next.set((next, Instant::now()));
         assert!(replaced.is_ok(), "the store was already replaced");

@@ -1,4 +1,4 @@
-//! Submits requests to the log core on behalf of calls and tasks, and fails them if they are rejected or time out.
+//! Submits requests to the raft thread on behalf of calls and tasks, and fails them if they are rejected or time out.
 
 use super::ApiCore;
 use super::backpressure::WriteAdmission;
@@ -13,7 +13,7 @@ use crate::log_core::mailbox::rpc::{self, AppliedProposal, Propose, RaftLoopRequ
 use crate::net::{Connections, Net};
 use crate::reactor::serve;
 
-/// Sends a query to the log core and waits for the reply.
+/// Sends a query to the raft thread and waits for the reply.
 pub async fn query<Q: RaftLoopRequest>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
     round_trip(connections, question, false).await
 }
@@ -48,7 +48,7 @@ pub async fn read_index(connections: &Connections<ApiCore>) -> Result<(), Status
 }
 
 impl ApiCore {
-    /// Sends the log core a request whose reply goes to `waiter`, or fails the waiter if too many are in flight.
+    /// Sends the raft thread a request whose reply goes to `waiter`, or fails the waiter if too many are in flight.
     pub(in crate::api) fn send_request(&mut self, net: &mut Net, waiter: Waiter, request: impl FnOnce(u64) -> Request) {
         self.send_sized(net, waiter, 0, request);
     }
@@ -90,8 +90,8 @@ impl ApiCore {
         Ok(())
     }
 
-    /// Sends the queued writes that need not wait any longer to the log core. Schedules another event loop iteration
-    /// while the write throttle delays others.
+    /// Proposes the queued writes that need not wait any longer. Schedules another event loop iteration while the write
+    /// throttle delays others.
     pub(super) fn release_writes(&mut self, net: &Net) {
         if self.log.release_writes(net.now())
             && !self.log.is_polled
@@ -127,8 +127,8 @@ impl ApiCore {
         self.start_read_index(net);
     }
 
-    /// Finds the waiter for a log core reply. `None` if the request has timed out, or if the reply was delivered to a
-    /// task.
+    /// Finds the waiter for a reply from the raft thread. `None` if the request has timed out, or if the reply was
+    /// delivered to a task.
     pub(in crate::api) fn take_waiter(&mut self, net: &Net, reply: Reply) -> Option<(Waiter, Reply)> {
         let waiter = self.log.take(reply.token()?, net.now())?;
         if let Reply::Dropped { reason, .. } = reply
@@ -148,7 +148,7 @@ impl ApiCore {
         }
     }
 
-    /// Fails the calls or tasks that wait for a reply from the log core.
+    /// Fails the calls or tasks that wait for a reply from the raft thread.
     pub(in crate::api) fn fail_waiter(&mut self, net: &mut Net, waiter: Waiter, status: &Status) {
         match waiter {
             Waiter::Write { caller, .. } | Waiter::KeepAlive { caller, .. } => self.fail(net, caller, status),
@@ -169,8 +169,8 @@ impl ApiCore {
         }
     }
 
-    /// Fails all requests in flight after the log core has exited, so that their connections can close. Requests that
-    /// are sent as a consequence fail the next time this function is called.
+    /// Fails all requests in flight after the log core (the raft thread) has exited, so that their connections can
+    /// close. Requests that are sent as a consequence fail the next time this function is called.
     pub fn log_core_ended(&mut self, net: &mut Net) {
         for key in self.log.keys() {
             let waiter = self.log.remove(key, net.now());

@@ -26,7 +26,7 @@ impl RequestAwaitingLogin {
     }
 }
 
-/// The request messages of one serve core that wait for a login to be applied.
+/// The request messages of one serving thread that wait for a login to be applied.
 #[derive(Default)]
 pub(super) struct LoginWaitQueue(Vec<RequestAwaitingLogin>);
 

@@ -1,4 +1,4 @@
-//! The recipients of the log core's replies. Hot-path calls have their own `Waiter` variants and need no async task.
+//! The recipients of the raft thread's replies. Hot-path calls have their own `Waiter` variants and need no async task.
 
 use super::caller::Caller;
 use crate::grpc::Status;
@@ -10,7 +10,7 @@ use prost::Message;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// The recipient of a reply from the log core.
+/// The recipient of a reply from the raft thread.
 pub(in crate::api) enum Waiter {
     /// A put, deletion or transaction.
     Write { caller: Caller, payload: WriteRequest },

@@ -1,4 +1,4 @@
-//! Connects a core's watch hub (which matches events to watches) to its gRPC streams.
+//! Connects a serving thread's watch hub (which matches events to watches) to its gRPC streams.
 
 use super::caller::Caller;
 use crate::api::method::Method;
@@ -17,7 +17,7 @@ pub(super) struct GrpcWatchSink<'a> {
     sent_bytes: &'a mut [u64],
     /// Watch streams that had no send capacity.
     blocked: RefCell<Vec<Caller>>,
-    /// The addresses of the event buffers that the connections' output refers to.
+    /// The addresses of the shared event buffers that responses sent without a copy keep alive.
     pinned: [Option<*const u8>; WATCH_PINNED_BUFFERS],
     metrics: &'a CoreMetrics,
 }

@@ -1,4 +1,4 @@
-//! The watches of one serve core: its watch hub (which matches events to watches), and their gRPC streams.
+//! The watches of one serving thread: its watch hub (which matches events to watches), and their gRPC streams.
 
 use super::ApiServerSettings;
 use super::caller::Caller;
@@ -21,7 +21,7 @@ use crate::pages::{Corrupt, PageAddress, PageCache};
 use std::cell::RefMut;
 use std::time::{Duration, Instant};
 
-/// One serve core's watch hub (which matches events to watches), with its streams and scheduling state.
+/// One serving thread's watch hub (which matches events to watches), with its streams and scheduling state.
 pub(in crate::api) struct Watches {
     hub: WatchDispatcher,
     /// The gRPC call of each watch stream, indexed by the call's key in the call table.
@@ -33,7 +33,7 @@ pub(in crate::api) struct Watches {
     is_due: bool,
     /// When watch event delivery last stopped with work left.
     paused: Option<Instant>,
-    /// Pages that were found corrupt while loading, to be reported to the watch hub when it next delivers events.
+    /// Pages that were found corrupt while loading for unsynced watches, to be passed to the next event delivery.
     corrupt_pages: Vec<(PageAddress, Corrupt)>,
     /// Whether a task is in flight that loads pages for unsynced watches and then resumes event delivery.
     pub(in crate::api) has_task: bool,
@@ -45,13 +45,13 @@ pub(in crate::api) struct Watches {
     /// revision (`reads_at`).
     protected_from: i64,
     backpressure: WriteThrottle,
-    /// Whether this core has reported its watches as overloaded, which delays writes.
+    /// Whether this thread has reported its watches as overloaded, which delays writes.
     is_overloaded: bool,
-    /// Whether this core has asked the log core to notify it of every new store view; `None` if it has sent no such
-    /// subscription yet.
+    /// Whether this thread has asked the raft thread to notify it of every new store view; `None` if it has sent no
+    /// such subscription yet.
     is_subscribed_to_all: Option<bool>,
-    /// Whether the log core has yet to respond with `Published` to a subscription to new store views. No other
-    /// subscription is sent meanwhile, so that they cannot pile up in the mailbox of a stalled log core.
+    /// Whether the raft thread has yet to respond with `Published` to a subscription to new store views. No other
+    /// subscription is sent meanwhile, so that they cannot pile up in that thread's mailbox while it is stalled.
     is_subscribing: bool,
 }
 
@@ -100,7 +100,7 @@ impl EventHistorySources for WatchHistoryReader<'_> {
 }
 
 impl Watches {
-    /// The watches of core `number`, with the store at `revision`.
+    /// The watches of serving thread `number`, with the store at `revision`.
     pub(super) fn new(settings: &ApiServerSettings, number: usize, revision: i64) -> Watches {
         let config = WatchDispatcherConfig {
             cluster_id: settings.identity.cluster_id,
@@ -193,15 +193,15 @@ impl Watches {
     }
 
     /// Called when a raft snapshot has replaced the store. The new store was compacted without regard to the revisions
-    /// that this core has pinned.
+    /// that this thread has pinned.
     pub(super) fn store_replaced(&mut self) {
         self.protected_from = i64::MAX;
         self.is_subscribed_to_all = None;
         self.published();
     }
 
-    /// The subscription to new store views to send to the log core, if it has changed. `has_other_waiters` says whether
-    /// anything else on this core waits for the next view.
+    /// The subscription to new store views to send to the raft thread, if it has changed. `has_other_waiters` says
+    /// whether anything else on this thread waits for the next view.
     pub(super) fn changed_subscription(&mut self, has_other_waiters: bool) -> Option<StoreUpdateSubscription> {
         if self.is_subscribing {
             return None;
@@ -222,13 +222,13 @@ impl Watches {
         self.hub.record_other_work(calls, waited);
     }
 
-    /// Notifies the watches that the log core has published a new store view.
+    /// Notifies the watches that a new read snapshot of the store has been published.
     pub fn published(&mut self) {
         self.is_due |= self.streams > 0;
         self.is_subscribing = false;
     }
 
-    /// When the next timer of this core's watches is due.
+    /// When the next timer of this thread's watches is due.
     pub fn next_tick(&self) -> Option<Duration> {
         self.hub.next_tick()
     }

@@ -1,7 +1,7 @@
-//! The queue in front of the log core: orders writes by size, and applies backpressure from watches and checkpoints.
+//! The queue of writes to propose to raft: orders them by size, and applies backpressure from watches and checkpoints.
 //!
 //! A large write waits while enough large writes are in flight to keep the WAL busy, so a small write never queues
-//! behind more than that. While any core's watches are overloaded, all writes wait, which slows their clients down
+//! behind more than that. While any thread's watches are overloaded, all writes wait, which slows their clients down
 //! until event delivery has caught up. That wait is bounded, so watches can never stop writes. While checkpoints lag,
 //! only large writes wait: that keeps apply from reaching its hard limit, where small writes would stall too.
 //!
@@ -22,13 +22,13 @@ pub struct WriteThrottle(Arc<WriteOverloadSignals>);
 
 #[derive(Debug, Default)]
 struct WriteOverloadSignals {
-    /// The number of serve cores whose watches are overloaded.
+    /// The number of serving threads whose watches are overloaded.
     overloaded_hubs: AtomicUsize,
     is_checkpoint_lagging: AtomicBool,
 }
 
 impl WriteThrottle {
-    /// Reports that the state of one core's watches changed to `is_overloaded`.
+    /// Reports that one serving thread's watches have become overloaded, or have recovered.
     pub(super) fn watches_changed(&self, is_overloaded: bool) {
         match is_overloaded {
             true => self.0.overloaded_hubs.fetch_add(1, Ordering::Relaxed),
@@ -36,9 +36,9 @@ impl WriteThrottle {
         };
     }
 
-    /// Records whether checkpoints lag. The log core's thread calls this in every loop iteration.
+    /// Records whether checkpoints lag. The raft thread calls this in every loop iteration.
     pub fn set_checkpoint_lagging(&self, is_lagging: bool) {
-        // Store only on change, because serve cores read this cache line for every write.
+        // Store only on change, because the serving threads read this cache line for every write.
         if self.is_checkpoint_lagging() != is_lagging {
             self.0.is_checkpoint_lagging.store(is_lagging, Ordering::Relaxed);
         }
@@ -59,7 +59,7 @@ struct QueuedWrite<T> {
     since: Duration,
 }
 
-/// Writes that wait to be sent to the log core, with separate queues for small and large ones.
+/// Writes that wait to be proposed to raft, with separate queues for small and large ones.
 pub(super) struct WriteQueue<T> {
     small: VecDeque<QueuedWrite<T>>,
     large: VecDeque<QueuedWrite<T>>,
@@ -86,7 +86,7 @@ impl<T> WriteQueue<T> {
         }
     }
 
-    /// Queues a write of `bytes` bytes, or returns it if it may be sent to the log core at once.
+    /// Queues a write of `bytes` bytes, or returns it if it may be proposed at once.
     pub fn push(&mut self, write: T, bytes: usize, since: Duration) -> Option<T> {
         let is_free = !self.throttle.are_watches_overloaded();
         if bytes < LARGE_WRITE_BYTES {
@@ -113,7 +113,7 @@ impl<T> WriteQueue<T> {
         }
     }
 
-    /// The next write that may go to the log core.
+    /// The next queued write that may be proposed.
     pub fn pop(&mut self, now: Duration) -> Option<T> {
         self.throttled_since = self
             .throttle
@@ -122,7 +122,7 @@ impl<T> WriteQueue<T> {
         let (small_delay, large_delay) = match self.throttled_since {
             None if self.throttle.is_checkpoint_lagging() => (Duration::ZERO, THROTTLE_DELAY_MAX),
             None => (Duration::ZERO, Duration::ZERO),
-            // The longer watches stay overloaded, the more likely small writes cause it, so the longer those wait.
+            // The longer watches stay overloaded, the more likely small writes are the cause, so their delay grows.
             Some(since) => (
                 (now.saturating_sub(since) / 4).clamp(THROTTLE_DELAY_SMALL, THROTTLE_DELAY_MAX),
                 THROTTLE_DELAY_MAX,
@@ -144,7 +144,7 @@ impl<T> WriteQueue<T> {
     }
 
     fn has_capacity(&self) -> bool {
-        // The subtraction saturates, because a write that times out while queued leaves `large_bytes` first.
+        // Saturate: a write that times out in the queue is subtracted from `large_bytes` before `large_queued_bytes`.
         self.large_bytes.saturating_sub(self.large_queued_bytes) < LARGE_WRITES_IN_FLIGHT_BYTES
     }
 }

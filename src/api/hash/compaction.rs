@@ -1,8 +1,8 @@
 //! Computes and stores the hash of every compaction, as etcd does (see `state::compaction_hash`).
 //!
-//! One serve core does this in the background. It pins the revision of the last compaction that it has handled, so the
-//! next one removes nothing until its hash is done or has failed. Later compactions queue up. As in etcd, there is no
-//! hash for a compaction that was in progress at startup or when a snapshot was installed.
+//! One serving thread does this in the background. It pins the revision of the last compaction that it has handled, so
+//! the next one removes nothing until its hash is done or has failed. Later compactions queue up. As in etcd, there is
+//! no hash for a compaction that was in progress at startup or when a snapshot was installed.
 
 use super::{KvHistoryReader, ValueReadMode, report_corruption};
 use crate::api::core::store::MvccStoreHandle;
@@ -18,7 +18,7 @@ use crate::state::compaction_hash::{CompactionHashSource, CompactionHasher, KeyV
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The records that survive compactions, read through a serve core.
+/// Reads the key versions that survive compactions, as input for the compaction hash.
 struct RevisionsKeptByCompaction<'a>(KvHistoryReader<'a>);
 
 impl CompactionHashSource for RevisionsKeptByCompaction<'_> {
@@ -67,7 +67,7 @@ async fn hash(
     hasher.hash(survivors, next.revision).await
 }
 
-/// Makes this core hash every compaction from now on.
+/// Makes this serving thread hash every compaction from now on.
 pub fn enable(core: &mut ApiCore) {
     // Retry until the compact revision is stable: a compaction published before pinning may already remove records.
     while core.pins.hashed_through() != Some(core.reads.compact_revision()) {

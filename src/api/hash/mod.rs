@@ -55,7 +55,7 @@ pub(super) fn hash(core: &mut ApiCore, net: &mut Net, caller: Caller, message: B
     })
 }
 
-/// The core's current store and page reader.
+/// The current store, with this thread's page reader for it.
 pub(super) fn source(core: &ApiCore) -> StoreReader {
     (core.reads.store.clone(), core.reads.pages.clone())
 }
@@ -92,7 +92,7 @@ fn hash_history(
 /// A store and the reader of its page file.
 pub(super) type StoreReader = (Arc<MvccStoreHandle>, PageReader);
 
-/// Reports a corrupt page to the log core, which raises the CORRUPT alarm.
+/// Reports a corrupt page to the raft thread, which raises the CORRUPT alarm.
 pub(super) fn report_corruption<T>(connections: &Connections<ApiCore>, read: &Result<T, TaskExit>) {
     if let Err(TaskExit::Corrupt(description)) = read {
         let description = description.clone();

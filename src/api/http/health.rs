@@ -77,7 +77,7 @@ impl ProbeKind {
     }
 }
 
-/// The index of a health check in the per-core metric arrays, which have `CHECKS` elements.
+/// The index of a health check in the per-thread metric arrays, which have `CHECKS` elements.
 pub(super) fn check_number(kind: ProbeKind, check: HealthCheck) -> usize {
     match kind {
         ProbeKind::Live => 0,
@@ -100,8 +100,8 @@ impl HealthCheck {
         }
     }
 
-    /// Whether the check needs the log core's status. A serializable read does not, so it passes even if the log core
-    /// is stalled.
+    /// Whether the check needs the member's status from the raft thread. A serializable read does not, so it passes
+    /// even if that thread is stalled.
     pub fn needs_status(self) -> bool {
         self != HealthCheck::SerializableRead
     }

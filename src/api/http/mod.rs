@@ -1,7 +1,7 @@
 //! Plain HTTP on the client, metrics and peer listeners: routing and the simple endpoints.
 //!
 //! Paths are matched as by Go's `ServeMux`: an unclean path is redirected to the clean one, and an unknown path gets a
-//! "404 page not found". Endpoints that need the member's status respond after the log core has replied.
+//! "404 page not found". Endpoints that need the member's status respond after the raft thread has replied.
 
 mod debug_vars;
 mod gateway;
@@ -50,7 +50,7 @@ enum StatusEndpoint {
 }
 
 impl StatusEndpoint {
-    /// Whether the endpoint needs the member's status from the log core.
+    /// Whether the endpoint needs the member's status from the raft thread.
     fn needs_status(&self) -> bool {
         match self {
             StatusEndpoint::Checks { checks, .. } => checks.iter().any(|check| check.needs_status()),
@@ -87,7 +87,7 @@ enum Route {
     Response(Response),
 }
 
-/// An HTTP request that waits for the member's status from the log core.
+/// An HTTP request that waits for the member's status from the raft thread.
 struct HttpRequestAwaitingStatus {
     exchange: HttpExchangeId,
     allowed_origin: AllowedOrigin,
@@ -164,7 +164,7 @@ fn misdirected(host: &[u8]) -> Response {
     Response::error(421, &text)
 }
 
-/// Queries the log core for the member's status, then responds to the HTTP request.
+/// Queries the raft thread for the member's status, then responds to the HTTP request.
 async fn query_and_respond(connections: Connections<ApiCore>, pending: HttpRequestAwaitingStatus) {
     // Without a leader, /health reports that instead of attempting ReadIndex.
     let has_leader = connections.with(|core, _| core.settings.raft_status.leader() != 0);

@@ -107,7 +107,7 @@ pub async fn monitor(connections: Connections<ApiCore>, interval: Duration) {
     }
 }
 
-/// Sleeps until the next corruption check is due. Returns false if the core is shutting down.
+/// Sleeps until the next corruption check is due. Returns false if this thread is shutting down.
 async fn wait_interval(cx: &PeerTaskContext, interval: Duration) -> bool {
     serve::sleep(interval).await;
     !cx.is_stopping()

@@ -31,8 +31,8 @@ pub(in crate::api) struct ForwardedRequest {
 }
 
 impl ForwardedRequest {
-    /// Starts forwarding a request to the leader. Fails if the core is shutting down or has too many forwarded requests
-    /// in flight.
+    /// Starts forwarding a request to the leader. Fails if this thread is shutting down or has too many forwarded
+    /// requests in flight.
     pub fn of_core(core: &ApiCore, connections: &Connections<ApiCore>) -> Result<ForwardedRequest, Status> {
         if core.is_stopping() {
             return Err(error::stopped());

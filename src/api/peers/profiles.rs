@@ -91,7 +91,7 @@ impl VersionQuery {
     }
 }
 
-/// Polls the peers' profiles (automatic-membership flags) whenever a poll is requested, until the core shuts down.
+/// Polls the peers' profiles (automatic-membership flags) whenever a poll is requested, until shutdown.
 pub async fn monitor(connections: Connections<ApiCore>) {
     let cx = PeerTaskContext::with_timeout(&connections, MEMBER_PROBE_TIMEOUT);
     let raft_status = connections.with(|core, _| core.settings.raft_status.clone());
@@ -134,7 +134,7 @@ pub(in crate::api) async fn refresh_learner(connections: &Connections<ApiCore>, 
     }
 }
 
-/// Requests a member's profile (its automatic-membership flags) and passes it to the log core.
+/// Requests a member's profile (its automatic-membership flags) and passes it to the raft thread.
 async fn poll(cx: &PeerTaskContext, member: &Member, query: VersionQuery) {
     for url in &member.peer_urls {
         let request = PeerRequest {

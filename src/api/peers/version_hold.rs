@@ -1,4 +1,4 @@
-//! Holds the cluster version at that of an imported member, so that the etcd it came from can take its place again.
+//! Keeps the cluster version at that of the etcd whose data a member imported, so that a rollback to that etcd works.
 //!
 //! The leader, whether ringd or etcd, derives the cluster version from what members report on their peer URLs. A member
 //! that was imported from etcd 3.5 or 3.6 therefore reports that version there, and its real one in an extra field.

@@ -29,7 +29,7 @@ impl VersionResponse {
     }
 }
 
-/// Runs the cluster version monitor until the core shuts down. Checks immediately when this member becomes the leader.
+/// Runs the cluster version monitor until shutdown. Checks immediately when this member becomes the leader.
 pub async fn monitor(connections: Connections<ApiCore>) {
     let cx = PeerTaskContext::new(&connections);
     let mut due = None;
@@ -84,8 +84,8 @@ pub(in crate::api) async fn auth_blocker(connections: &Connections<ApiCore>) -> 
         .next()
 }
 
-/// The cluster version to propose so that imported members stop holding it at their old etcd's; `None` if no member
-/// that responds holds it. Fails with the reason if the version cannot rise.
+/// The cluster version to propose when members with imported etcd data keep the cluster at that etcd's version; `None`
+/// if no member that responds does so. Fails with the reason if the version cannot rise.
 pub(in crate::api) async fn version_after_hold(
     connections: &Connections<ApiCore>,
     status: &MemberStatus,

@@ -1,7 +1,7 @@
 //! Gets (ranges of a single key). Those that arrive in one loop iteration are served as a batch at its end.
 //!
-//! A lookup mostly waits for CPU cache misses. Prefetching lets a batch overlap them (`pages::prefetch`), and the view
-//! is pinned only once. A single get is still served in its own iteration.
+//! A lookup mostly waits for CPU cache misses. Prefetching lets a batch overlap them (`pages::prefetch`), and the
+//! store's read snapshot is pinned only once. A get that arrives alone is still served in the same iteration.
 
 use crate::api::core::{ApiCore, Caller, KeyReadingRequest, PendingRead};
 use crate::api::encode;

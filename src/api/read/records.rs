@@ -1,6 +1,6 @@
 //! Reads records by revision: from the in-memory event window if they are recent, otherwise from the page store.
 //!
-//! Recent records are borrowed from memory. The serve core reads the others asynchronously into its own page cache.
+//! Recent records are borrowed from memory. A serving thread reads the others asynchronously into its own page cache.
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::DiskError;
@@ -30,7 +30,7 @@ pub enum KeyValueReadError {
     Expired,
 }
 
-/// The result of looking records up in the core's page cache.
+/// The result of looking key versions up in this thread's page cache.
 pub enum PageCacheLookupResult {
     /// All records were found.
     Hit,
@@ -47,7 +47,7 @@ impl PageCacheLookupResult {
     }
 }
 
-/// Reads the page store for one core. Clones share the page cache and the file.
+/// Reads the page store for one serving thread. Clones share the page cache and the file.
 #[derive(Clone)]
 pub struct PageReader {
     cache: Rc<RefCell<PageCache>>,
@@ -188,12 +188,12 @@ impl PageReader {
         }
     }
 
-    /// The core's page cache.
+    /// This thread's page cache.
     pub fn cache(&self) -> RefMut<'_, PageCache> {
         self.cache.borrow_mut()
     }
 
-    /// A record of the page store.
+    /// Reads the key version with this revision from the page store.
     pub async fn record(&self, view: &View, revision: Revision) -> Result<StoredKeyVersion, KeyValueReadError> {
         let id = record_id(revision);
         let found = self.retry(view, |cache| view.pages.record(cache, id)).await?;

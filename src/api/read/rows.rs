@@ -27,11 +27,11 @@ pub struct KeyValueBatch {
     near: LeafCursor,
 }
 
-/// A record in memory.
+/// A key version that is in memory.
 enum InMemoryKeyValue<'v> {
     /// An encoded record in the in-memory event window.
     Recent(&'v [u8]),
-    /// A record in the page cache.
+    /// A key version in the page cache.
     Stored(StoredKeyVersion),
 }
 

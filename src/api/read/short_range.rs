@@ -44,7 +44,7 @@ pub(in crate::api) fn encode_short_range(
     }
 }
 
-/// Runs `finish`. If it lacks records, takes them from the page cache and retries. Fails if they are not cached.
+/// Runs `finish`, and retries with the records that it lacks taken from the page cache. Fails if they are not cached.
 pub(in crate::api) fn finish_cached<T>(
     keys: &PinnedIndex<'_, View>,
     records: &mut Records<'_>,
@@ -69,8 +69,8 @@ pub(in crate::api) fn finish_cached<T>(
     }
 }
 
-/// Serves a range from the published view: immediately if it is short and in memory, otherwise from a task. A medium
-/// range is also encoded whole, in the background, because walking it twice would take 50 % longer.
+/// Serves a range from the published store view: immediately if it is short and in memory, otherwise from a task. A
+/// medium range is also encoded whole, in the background: measuring and then streaming it would take 50 % longer.
 pub(in crate::api) fn serve_range(
     core: &mut ApiCore,
     net: &mut Net,

@@ -1,4 +1,4 @@
-//! Evicts stale versions from a core's page cache, so that it grows with the keys read and not with their history.
+//! Evicts stale versions from a thread's page cache, so that it grows with the keys read and not with their history.
 
 use crate::api::core::ApiCore;
 use crate::limits::pages::{EVICTION_PAUSE_MAX, EVICTION_PAUSE_MIN, EVICTION_PERIOD, EVICTION_RELEASE_BYTES};
@@ -12,8 +12,8 @@ use crate::reactor::{allocator, serve};
 use std::array;
 use std::time::Instant;
 
-/// Evicts stale versions from the page cache for the lifetime of the core. Eviction steps follow quickly while they
-/// free memory, and back off exponentially otherwise.
+/// Evicts stale versions from this thread's page cache until shutdown. Eviction steps follow quickly while they free
+/// memory, and back off exponentially otherwise.
 pub async fn run(connections: Connections<ApiCore>) {
     let (mut evictor, mut pause) = (StaleKeyVersionEvictor::default(), EVICTION_PAUSE_MAX);
     let (mut period_start, mut peak_bytes) = (Instant::now(), 0);
@@ -48,7 +48,7 @@ fn release_memory_if_shrunk(bytes: usize, peak_bytes: &mut usize) {
     }
 }
 
-/// Which of the records are visible to a read at revision `horizon` or later.
+/// Which of these key versions are visible to a read at revision `horizon` or later.
 fn are_live(heads: &[KeyVersionHeader<'_>], keys: &PinnedIndex<'_, View>, horizon: i64) -> [bool; PREFETCH_BATCH] {
     let horizon = horizon.max(keys.view().compact_revision).min(keys.view().revision);
     let names: [&[u8]; PREFETCH_BATCH] = array::from_fn(|at| heads.get(at).map_or(&[][..], |head| head.key));

@@ -179,8 +179,8 @@ impl WriteResponse {
         for at in 0..self.pieces.len() {
             let walk = match std::mem::replace(&mut self.pieces[at], ResponseEncodingStep::Close) {
                 ResponseEncodingStep::Records { tag, revisions } => {
-                    // The list of revisions is already allocated, so do not wait for memory. Reserving it only delays
-                    // other reads.
+                    // The list of revisions is already allocated, so do not wait for memory. It is charged to the read
+                    // budget only so that other reads wait instead.
                     grant.grow(size_of_val(&revisions[..]));
                     RangeIterator::of_records(revisions, tag)
                 }

@@ -37,7 +37,7 @@ async fn checkpointed_root(cx: &Context) -> Result<Root, TaskExit> {
             return Ok(root);
         }
         cx.query(rpc::Checkpoint { shrink: false }).await?;
-        // The checkpoint becomes visible only after the entry that is being applied, so wait a moment.
+        // Readers see the checkpoint only once the entry that is being applied has finished, so wait a moment.
         serve::sleep(Duration::from_millis(1)).await;
         cx.check_open()?;
     }
@@ -97,7 +97,7 @@ pub(super) async fn defragment(cx: &Context, _: DefragmentRequest) -> Result<Def
         if file.size <= file.size_in_use + slack && !file.is_removing {
             break;
         }
-        // Space freed by a checkpoint is reusable only two checkpoints later, so track the sum of both sizes.
+        // Freed space is reusable only two checkpoints later, so measure progress by file size plus size in use.
         let extent = file.size + file.size_in_use;
         fruitless = if extent < least { 0 } else { fruitless + 1 };
         least = least.min(extent);

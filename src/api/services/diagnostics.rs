@@ -104,7 +104,7 @@ async fn scan_window(cx: &Context, view: &View, tally: &mut KeyspaceUsageTotals)
     }
 }
 
-/// Counts a record as live or as history, unless it has been compacted and only waits to be removed.
+/// Counts a key version as live or as history, unless it has been compacted and only waits to be removed.
 fn count(
     tally: &mut KeyspaceUsageTotals,
     index: &PinnedIndex<'_, View>,
@@ -158,7 +158,7 @@ pub(super) async fn load(cx: &Context, request: LoadRequest) -> Result<LoadRespo
     })
 }
 
-/// Has every serve core measure its load, and waits for all their reports.
+/// Has every serving thread measure its load, and waits for all their reports.
 async fn measure(cx: &Context, request: &LoadRequest) -> Result<Vec<Arc<LoadReport>>, Status> {
     let (duration, depth) = (
         Duration::from_millis(request.duration_ms.into()),

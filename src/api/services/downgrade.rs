@@ -85,7 +85,7 @@ pub(super) async fn downgrade(cx: &Context, request: DowngradeRequest) -> Result
     })
 }
 
-/// Raises the cluster version if members imported from an older etcd are holding it down.
+/// Raises the cluster version if members that imported an older etcd's data are keeping it at that etcd's version.
 async fn end_hold(cx: &Context, status: &MemberStatus) -> Result<(), Status> {
     let raised = versions::version_after_hold(&cx.connections, status).await;
     let failure = |reason| format!("etcdserver: cannot raise the cluster version: {reason}");

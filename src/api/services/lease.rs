@@ -174,7 +174,7 @@ fn renew_if_permitted(core: &mut ApiCore, caller: Caller, nth: u64, id: i64, use
     });
 }
 
-/// Renews a lease without the log core if possible, and returns its TTL.
+/// Renews a lease without a round trip to the raft thread if possible, and returns its TTL.
 fn renew_locally(core: &mut ApiCore, net: &Net, id: i64) -> Option<i64> {
     let now = net.instant().saturating_duration_since(core.settings.log_core_epoch);
     let ttl_s = core.renewers.renew(id, now)?;
@@ -182,7 +182,7 @@ fn renew_locally(core: &mut ApiCore, net: &Net, id: i64) -> Option<i64> {
     Some(ttl_s)
 }
 
-/// Handles the log core's reply to a keep-alive: the TTL, and a handle for renewing the lease locally.
+/// Handles the raft thread's reply to a keep-alive: the TTL, and a handle for renewing the lease locally.
 pub(super) fn renewed_by_log_core(
     core: &mut ApiCore,
     net: &mut Net,

@@ -1,4 +1,4 @@
-//! The Watch service, on top of the core's watch hub, which matches events to watches.
+//! The Watch service, on top of each serving thread's watch hub, which matches events to watches.
 //!
 //! Event delivery runs at most once per loop iteration, after a new store view, a request, new send capacity or a
 //! timer. A task loads the pages that unsynced watches need, and then schedules event delivery again.

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The counters that the serve cores share with the audit log's writer thread.
+/// The counters that the serving threads share with the audit log's writer thread.
 #[derive(Debug, Default)]
 pub struct AuditCounters {
     /// Bytes of memory used by the audit records that are queued for the writer thread.
@@ -74,7 +74,7 @@ struct PendingAuditRecord {
     canceled_at: Option<Duration>,
 }
 
-/// One serve core's part of the audit log.
+/// Builds the audit records of one serving thread's calls, and sends them to the audit log's writer.
 pub struct Auditor {
     records: Sender<Box<AuditRecord>, 1>,
     counters: Arc<AuditCounters>,
@@ -168,7 +168,7 @@ impl Auditor {
         }
     }
 
-    /// A call or its handler has finished. `state` is `None` if the call was closed before.
+    /// Called when a call or its handler has finished. `state` is `None` if the call had already been closed.
     pub(super) fn completed(
         &mut self,
         call: Call,
@@ -234,7 +234,7 @@ impl Auditor {
             record.code = status.code;
             record.fields.push(("error", text(status.message.as_bytes())));
         }
-        // Anybody can cause failed calls, so they must not crowd out the lines of writes that took effect.
+        // Anybody can cause failed calls, so their records get only half of the queue and cannot crowd out writes.
         let limit = AUDIT_QUEUE_BYTES / if record.code == Code::Ok { 1 } else { 2 };
         let (bytes, queued) = (record.bytes(), &self.counters.queued_bytes);
         // The writer thread polls the mailbox, so there is no need to wake it.
@@ -244,7 +244,7 @@ impl Auditor {
         }
     }
 
-    /// Writes the audit records of the calls that have no result yet, because the serve core exits.
+    /// Writes the audit records of the calls that have no result yet. Called when the serving thread exits.
     pub(in crate::api::core) fn close(mut self) {
         for (_, pending) in std::mem::take(&mut self.pending) {
             self.finish(pending, Some(&error::stopped()));

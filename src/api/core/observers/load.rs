@@ -1,7 +1,7 @@
 //! Load accounting: calls, bytes and latency by method, prefix and client.
 //!
-//! A `Load` call sends a [`LoadMeasurementRequest`] to every serve core. Each core then fills tables of its own for the
-//! requested time, and returns them. So cores share nothing while they count, and count nothing while no measurement
+//! A `Load` call sends a [`LoadMeasurementRequest`] to every serving thread. Each then fills tables of its own for the
+//! requested time, and returns them. So threads share nothing while they count, and count nothing while no measurement
 //! runs. The per-prefix metrics are fed from the same samples, permanently.
 
 use super::sampler::CallSampler;
@@ -109,7 +109,7 @@ impl CallTotalsTable {
         self.rows.row(name).add(totals);
     }
 
-    /// Adds another serve core's load table to this one.
+    /// Adds another thread's load table to this one.
     pub fn merge(&mut self, table: &CallTotalsTable) {
         table.rows.iter().for_each(|(name, totals)| self.add(name, totals));
         self.other.add(&table.other);
@@ -160,7 +160,7 @@ fn decode_client(name: &[u8]) -> Option<(String, &[u8])> {
     Some((address, user))
 }
 
-/// The result of a load measurement on one serve core.
+/// The result of a load measurement on one serving thread.
 #[derive(Debug, Default)]
 pub struct PerCoreCallLoad {
     /// Totals by method name.
@@ -173,10 +173,10 @@ pub struct PerCoreCallLoad {
     pub lagging_watches: Vec<LaggingWatch>,
 }
 
-/// Where a serve core puts the result of a load measurement: `None` if it already runs too many measurements.
+/// Where a serving thread puts the result of a load measurement: `None` if it already runs too many measurements.
 pub type LoadReport = OnceLock<Option<PerCoreCallLoad>>;
 
-/// Asks a serve core to measure its load.
+/// Asks a serving thread to measure the load of its calls.
 #[derive(Debug)]
 pub struct LoadMeasurementRequest {
     /// How long to measure.
@@ -189,7 +189,7 @@ pub struct LoadMeasurementRequest {
     pub report: Weak<LoadReport>,
 }
 
-/// The load accounting of one serve core.
+/// The load accounting of one serving thread.
 #[derive(Default)]
 pub(in crate::api::core) struct LoadAccounting {
     requests: Option<Receiver<LoadMeasurementRequest>>,

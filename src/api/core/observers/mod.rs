@@ -21,7 +21,7 @@ use load::{CallLoadTotals, LoadAccounting, SampledGrpcCall};
 use request_stats::RequestStats;
 use std::time::Duration;
 
-/// The load accounting, audit log and `request stats` log of one serve core.
+/// The load accounting, audit log and `request stats` log of one serving thread.
 pub(in crate::api) struct CallObservers {
     pub(super) load: LoadAccounting,
     pub(super) auditor: Option<Auditor>,
@@ -139,7 +139,7 @@ impl CallObservers {
 
 /// The first bytes and the length of an open call's request, if it names keys.
 fn keyed_request(calls: &Calls, caller: Caller) -> Option<(&[u8], usize)> {
-    // The stored request prefix belongs to an earlier call until this call's request arrives.
+    // Until this call's request arrives, the stored leading bytes are still those of an earlier call's request.
     let state = calls.get(caller);
     state.filter(|state| state.request != RequestState::Awaiting && has_keys(state.method))?;
     calls.slow_log.prefixes.get(caller.tag as usize)

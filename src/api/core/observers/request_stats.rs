@@ -24,7 +24,7 @@ struct KvCallStats {
     branches: [(i64, i64); 2],
 }
 
-/// The values for the `request stats` log lines of a core's open key-value calls.
+/// The values for the `request stats` log lines of one thread's open key-value calls.
 pub(super) struct RequestStats {
     calls: HashMap<Call, KvCallStats>,
     max_txn_operations: usize,

@@ -1,6 +1,6 @@
 //! Chooses the calls that load accounting counts.
 //!
-//! Counting a call by prefix and client costs about as much as a plain get, so a busy core counts a random sample, in
+//! Counting a call by prefix and client costs about as much as a plain get, so a busy thread counts a random sample, in
 //! which each call is weighted by the inverse of its probability. Each method starts a period at the rate that suits
 //! the previous period's load, and halves it after every [`SAMPLES_PER_RATE`] samples. Totals are therefore exact under
 //! light load and unbiased under heavy load, and the work per period does not grow with a steady load.
@@ -98,7 +98,7 @@ impl CallSampler {
         }
         self.period_start = now;
         for method in 0..Method::ALL.len() {
-            // With the same load again, this weight is doubled once and gives twice `SAMPLES_PER_RATE` samples.
+            // Under equal load, the next period takes 2 * `SAMPLES_PER_RATE` samples and doubles this weight once.
             let weight = self.rates[method].estimated_calls / u64::from(3 * SAMPLES_PER_RATE);
             self.rates[method] = MethodSamplingRate::new(weight.max(1));
             self.draw_skips(method);

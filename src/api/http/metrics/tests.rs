@@ -1,4 +1,4 @@
-//! Tests of metric labels and of summing over cores.
+//! Tests of metric labels and of summing over threads.
 
 use super::requests::{grpc_type, request_type};
 use super::*;
