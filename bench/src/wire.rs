@@ -180,7 +180,7 @@ impl Http2Connection {
         }
     }
 
-    /// Keeps any incomplete frame for the next `read`.
+    /// Takes back the buffer that `read` returned, keeping any incomplete frame for the next `read`.
     pub fn put_back(&mut self, mut input: ReceiveBuffer) {
         input.bytes.copy_within(input.start..input.end, 0);
         input.end -= input.start;

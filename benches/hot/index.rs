@@ -1,4 +1,4 @@
-//! Benchmarks of the in-memory key index with 200 000 keys, which exceeds a core's CPU caches.
+//! Benchmarks of the in-memory key index with 200 000 keys, which exceeds the CPU caches.
 //!
 //! `get` reads one key at the newest revision, with a new pin each time. `range-100` reads 100 keys from a random
 //! start. `count` counts all keys. `put` adds a version of a random key, publishing after every 64. `create-delete`

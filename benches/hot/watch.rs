@@ -1,4 +1,4 @@
-//! Benchmarks of event delivery to a serve core's watches, with messages copied as a connection copies them.
+//! Benchmarks of event delivery to watches on one thread, with messages copied as a connection copies them.
 //!
 //! `fan-out-1000`: one put of 256 bytes to a key that 1000 streams watch; reported per event. `one-of-10000`: a put
 //! that matches one of 10 000 watches, half of which are on ranges. `catch-up`: a watch that starts 1000 puts ago,
@@ -34,7 +34,7 @@ struct WatchFixture {
     sink: CountingWatchSink,
 }
 
-/// Stands in for the sockets of all streams.
+/// Counts watch responses in place of sending them to sockets.
 #[derive(Default)]
 struct CountingWatchSink {
     out: BytesMut,

@@ -62,7 +62,7 @@ const EXEMPT: &[(&str, &[&str])] = &[
     ("src/peers/snapshots.rs", &["reactor"]),
 ];
 
-/// The only files that may create stream sockets: for serve cores, for blocking clients, and for listeners.
+/// The only files that may create stream sockets: for the event loops, for blocking clients, and for listeners.
 const SOCKET_FILES: &[&str] = &[
     "src/reactor/serve/stream.rs",
     "src/client/connection.rs",

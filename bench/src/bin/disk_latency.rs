@@ -212,7 +212,7 @@ fn over_a_socket(
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let mut client = TcpStream::connect(listener.local_addr()?)?;
     std::thread::scope(|scope| {
-        // Closed before the scope waits for the client, so that a failure ends both.
+        // This socket closes before the scope joins the client thread, so a server failure also ends the client.
         let (mut server, _) = listener.accept()?;
         let client_thread = scope.spawn(move || {
             client_cpus.pin_this_thread();

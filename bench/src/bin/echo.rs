@@ -1,4 +1,4 @@
-//! A gRPC echo server on one serve core, to measure the cost of connection handling without a database.
+//! A single-threaded gRPC echo server, to measure the cost of ringd's connection handling without a database.
 //!
 //! `echo ADDRESS [CPU]`; load it with h2load and a framed message, for example
 //! `h2load -n 500000 -c 16 -m 32 -d message -H 'content-type: application/grpc' -H 'te: trailers' http://ADDRESS/e/E`.

@@ -16,7 +16,7 @@ use std::ops::RangeInclusive;
 pub struct KeyChangeSummary {
     pub resource: KubeResourceKind,
     pub key_hash: u32,
-    /// 0 for a deletion.
+    /// The length of the value; 0 for a deletion.
     pub value_bytes: u32,
     /// The `mod_revision` before the write; 0 for a creation.
     pub previous_revision: i64,
@@ -24,7 +24,7 @@ pub struct KeyChangeSummary {
 
 struct UndeliveredRevision {
     change: KeyChangeSummary,
-    /// When the write was due, once it is acknowledged.
+    /// When the write was scheduled to be sent; `None` until it is acknowledged.
     due: Option<Nanos>,
     arrivals: [Option<Nanos>; APISERVERS],
 }
@@ -35,7 +35,7 @@ struct WatchPosition {
     delivered: i64,
     /// The revision of the last event, if more events of that revision may follow.
     expiring: Option<i64>,
-    /// Revisions that the apiserver got from a list instead.
+    /// Revisions that the apiserver got from a list instead of from its watch.
     listed: Vec<RangeInclusive<i64>>,
     /// Events of writes that were due before the watch began have no meaningful delay.
     began: Nanos,
@@ -47,7 +47,7 @@ impl WatchPosition {
     }
 }
 
-/// The event of a write that was due at `due` arrived at `arrived`.
+/// The delivery of a watch event: its write was scheduled for `due`, and the event arrived at `arrived`.
 pub struct WatchEventDelivery {
     pub resource: KubeResourceKind,
     pub due: Nanos,
@@ -58,7 +58,7 @@ pub struct WatchDeliveryVerifier {
     /// Indexed by [`KubeResourceKind`], then by apiserver.
     positions: [[WatchPosition; APISERVERS]; 4],
     pending: CounterMap<i64, UndeliveredRevision>,
-    /// The Events that each apiserver saw expire, by revision. No write of the load causes these deletions.
+    /// By revision, the number of Kubernetes Events that each apiserver saw deleted by a lease expiry, not by a write.
     expiries: BTreeMap<i64, [u32; APISERVERS]>,
     /// Events up to this revision may lack their `prev_kv`, because a compaction may have removed it.
     pub compacted: i64,
@@ -80,7 +80,7 @@ impl UndeliveredRevision {
 }
 
 impl WatchDeliveryVerifier {
-    /// Creates the audit for watches that start after `revision`.
+    /// Creates a verifier for watches that start after `revision`.
     pub fn new(revision: i64) -> WatchDeliveryVerifier {
         let position = |_| WatchPosition {
             delivered: revision,
@@ -150,8 +150,8 @@ impl WatchDeliveryVerifier {
         })
     }
 
-    /// Adds an acknowledgement or an event to its revision. `update` returns the apiservers whose event it may have
-    /// completed, or `None` for a duplicate.
+    /// Records a write's acknowledgement or watch event under its revision. `update` returns the apiservers whose
+    /// delivery of that revision may now be complete, or `None` for a duplicate.
     fn merge(
         &mut self,
         revision: i64,
@@ -196,7 +196,7 @@ impl WatchDeliveryVerifier {
     /// Records that an apiserver has listed the resource at `revision`, and watches from the next revision.
     pub fn relisted(&mut self, resource: KubeResourceKind, apiserver: usize, revision: i64, now: Nanos) {
         let position = &mut self.positions[resource as usize][apiserver];
-        // The old watch may have stopped in the middle of an expiry's events.
+        // The previous watch may have delivered only some of a lease expiry's delete events.
         position
             .listed
             .push(position.expiring.take().unwrap_or(position.delivered + 1)..=revision);
@@ -266,7 +266,7 @@ mod tests {
         }
     }
 
-    /// Revisions 11 to 13 are written. Two watches are correct and ahead of the acknowledgements; the third is given.
+    /// Verifies revisions 11 to 13. Two watches get the correct events before the acknowledgements; one gets `third`.
     fn audit(third: &[Event]) -> io::Result<WatchDeliveryVerifier> {
         let mut audit = WatchDeliveryVerifier::new(10);
         for revision in 11..=13 {

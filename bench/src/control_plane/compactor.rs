@@ -16,7 +16,7 @@ enum NextCompactorRequest {
 }
 
 pub struct Compactor {
-    /// 0 disables compaction.
+    /// The time between compactions; 0 disables them.
     interval: Nanos,
     due: Nanos,
     step: NextCompactorRequest,

@@ -53,7 +53,7 @@ impl KubeEventTtlLease {
         self.id.is_some()
     }
 
-    /// Returns the lease for one more Event.
+    /// Returns the ID of the lease to attach the next Kubernetes Event to, and counts that Event.
     pub fn attach(&mut self) -> i64 {
         self.events += 1;
         self.id.unwrap_or(0)

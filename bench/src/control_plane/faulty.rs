@@ -1,6 +1,6 @@
 //! Misbehaving clients that run beside the apiservers, and the errors that the server gives them.
 //!
-//! Each has a thread of the lowest priority, so that on a shared core it does not delay the measuring thread.
+//! Each has a thread of the lowest priority, so that on a shared CPU it does not delay the measuring thread.
 
 use super::options::Options;
 use crate::noise::SeededRng;
@@ -20,10 +20,10 @@ const EVERYTHING: &[u8] = b"/registry/";
 const LARGE_KEY: &[u8] = b"/faulty/large";
 const POLL: Duration = Duration::from_millis(50);
 const LIST_INTERVAL: Duration = Duration::from_secs(1);
-/// A minute of lists, Kubernetes' request timeout.
+/// The maximum number of lists in flight: one per second for a minute, which is Kubernetes' request timeout.
 const LISTS_MAX: usize = 60;
 const UNREAD_WATCHES: usize = 16;
-/// How long a client that left its socket unread reads in the end, to find its error behind the buffered events.
+/// How long a client that never read its socket finally reads, to find the server's error after the buffered events.
 const FINAL_READ: Duration = Duration::from_secs(1);
 const LARGE_TXN_INTERVAL: Duration = Duration::from_millis(100);
 /// The distance of a large value's size from the request limit. It covers the rest of the request.

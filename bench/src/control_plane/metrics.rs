@@ -62,7 +62,7 @@ impl CpuSample {
         (self.at - start.at).max(1) as f64 / SECOND
     }
 
-    /// The shares of a core that were used since `start`.
+    /// The CPU utilization since `start`, in fractions of one CPU.
     fn busy_since(&self, start: &CpuSample) -> Value {
         let share = |end: Duration, begin| end.saturating_sub(begin).as_secs_f64() / self.seconds_since(start);
         json!({
@@ -79,7 +79,7 @@ pub struct Metrics {
     writes: Vec<LatencyStats>,
     event_delays: Vec<LatencyStats>,
     gets: LatencyStats,
-    /// The heartbeats and events that completed since the last point of the series.
+    /// Latencies of the node heartbeats and watch events since the last point of the time series.
     recent_heartbeats: Histogram<u64>,
     recent_events: Histogram<u64>,
     /// The first and the latest sample of the measured period.

@@ -45,7 +45,8 @@ impl KubeResourceKind {
     }
 }
 
-/// Reused buffers for the key and value of one object. An Event's `object` is its pod, and its `version` its ID.
+/// Reused buffers for the key and value of one Kubernetes object. For an Event, the methods take its pod as `object`
+/// and its ID as `version`.
 #[derive(Default)]
 pub struct KubeObjectBuffer {
     pub key: Vec<u8>,

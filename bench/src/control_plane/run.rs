@@ -35,18 +35,18 @@ fn nanos(seconds: f64) -> Nanos {
 
 /// The restart of all apiservers.
 struct ApiserverRestart {
-    /// Open-ended until all watches have caught up.
+    /// The time span of the apiserver restart. Its end is `Nanos::MAX` until all watches have caught up.
     period: Range<Nanos>,
     listed_at: Option<Nanos>,
     heartbeats: LatencyStats,
 }
 
-/// Everything that responses update.
+/// The state of the simulated Kubernetes control plane, which the server's responses update.
 struct ControlPlane<'a> {
     options: &'a Options,
     began: Instant,
     traffic: KubeTrafficModel<'a>,
-    /// Indexed like the connections.
+    /// The apiservers' watch caches, by connection index.
     caches: Vec<WatchCache>,
     compactor: Compactor,
     audit: WatchDeliveryVerifier,

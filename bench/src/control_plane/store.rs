@@ -13,15 +13,15 @@ use std::time::{Duration, Instant};
 
 const POLL: Duration = Duration::from_millis(20);
 const KEYS_PER_PAGE: u64 = 50_000;
-/// Creations in flight per connection.
+/// The number of concurrent create requests per connection, for small objects and for large ones.
 const SMALL_STREAMS: usize = 512;
 const LARGE_STREAMS: usize = 64;
 
 #[derive(Clone, Copy, Default)]
 pub struct KubeObjectVersion {
-    /// 0 while the object does not exist.
+    /// The `mod_revision` of the object's key; 0 while the object does not exist.
     pub mod_revision: i64,
-    /// The version of the next value.
+    /// The version number from which the object's next value is generated.
     pub version: u32,
     /// Whether a write is in flight, or the object is a deleted pod that awaits its replacement.
     pub busy: bool,
@@ -30,14 +30,14 @@ pub struct KubeObjectVersion {
 pub struct PreloadedKubeObjects {
     /// Indexed by [`KubeResourceKind`], then by the object's number.
     pub objects: [Vec<KubeObjectVersion>; 4],
-    /// A revision at which the objects are as recorded.
+    /// A store revision at which `objects` matches the server's state.
     pub revision: i64,
     pub report: Value,
 }
 
 struct KubeObjectPreloader<'a> {
     generator: &'a KubeObjectGenerator,
-    /// A call's tag is the number of its object.
+    /// The connections. Each call is tagged with the number of the object that it creates.
     pool: ConnectionPool<usize>,
     buffer: KubeObjectBuffer,
     revision: i64,

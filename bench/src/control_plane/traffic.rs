@@ -54,7 +54,7 @@ pub struct ScheduledGet {
 
 /// Evenly spaced due times.
 struct FixedRateSchedule {
-    /// Infinite if nothing is ever due.
+    /// The time between two requests; infinite if none is ever due.
     period: f64,
     sent: u64,
 }
@@ -78,7 +78,7 @@ impl FixedRateSchedule {
 
 pub struct KubeTrafficModel<'a> {
     generator: &'a KubeObjectGenerator,
-    /// The objects and the schedules are indexed by [`KubeResourceKind`].
+    /// The Kubernetes objects' states. This array and the request schedules are indexed by [`KubeResourceKind`].
     objects: [Vec<KubeObjectVersion>; 4],
     writes: [FixedRateSchedule; 4],
     gets: [FixedRateSchedule; 4],
@@ -245,14 +245,15 @@ impl<'a> KubeTrafficModel<'a> {
         });
     }
 
-    /// Handles the response to a write, and returns whether the write took effect. It leaves an error in the response.
+    /// Handles the response to a write, and returns whether the write took effect. An error that is not retried stays
+    /// in `response` for the caller.
     pub fn complete_write(&mut self, mut write: ScheduledWrite, response: &mut ScannedResponse) -> io::Result<bool> {
         let KeyChangeSummary {
             resource,
             previous_revision,
             ..
         } = write.change;
-        // An Event's lease can expire while a stalled server holds the write.
+        // Also retry on a missing lease: a Kubernetes Event's lease can expire while the server is stalled.
         if response.refused
             || response
                 .error

@@ -1,4 +1,5 @@
-//! One apiserver's watch cache of one resource: it watches, and after a restart or a cancellation lists by pages first.
+//! Simulates one apiserver's watch cache of one resource. After a restart or a canceled watch it does a paginated list,
+//! and then watches again.
 
 use super::audit::WatchDeliveryVerifier;
 use super::resource::KubeResourceKind;
@@ -15,13 +16,13 @@ const PROGRESS_INTERVAL: Nanos = 100_000_000;
 struct ListCursor {
     last_key: Vec<u8>,
     revision: i64,
-    /// The keys that the following pages must have.
+    /// The number of keys that the list's remaining pages must return.
     remaining: u64,
 }
 
 enum ListWatchPhase {
     Listing(ListCursor),
-    /// Watches from the revision after `listed`. It has caught up once it has delivered `newest`.
+    /// Watching from the revision after `listed`. The watch has caught up once it has delivered revision `newest`.
     Watching {
         listed: i64,
         newest: i64,
@@ -43,7 +44,7 @@ pub struct WatchCache {
     apiserver: usize,
     page_keys: u64,
     state: ListWatchPhase,
-    /// The stream of the watch, or of the page in flight.
+    /// The HTTP/2 stream ID of the watch, or of the list request in flight.
     stream: Option<u32>,
     /// A watch's stream that is still to be reset.
     stale_stream: Option<u32>,

@@ -164,7 +164,7 @@ impl Connection {
         self.can_start(slot, message_bytes_max).then_some(slot)
     }
 
-    /// Whether a call may start in a free call slot now.
+    /// Whether flow control lets a call start now in `slot`, which must have no call in flight.
     pub fn can_start(&self, slot: usize, message_bytes_max: usize) -> bool {
         let needs = (message_bytes_max + PREFIX_LENGTH).min(FRAME_BYTES) as i64;
         let window = if self.slots[slot].stream == 0 {
@@ -428,7 +428,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Completes the call in `slot`.
+    /// Completes the gRPC call that is in flight in `slot`, and passes its result to `done`.
     #[inline]
     fn end(&mut self, slot: usize, ok: bool, now: Instant, done: &mut impl FnMut(CallResult)) {
         let state = &mut self.slots[slot];

@@ -106,7 +106,7 @@ struct CallSchedule {
     end: Option<Instant>,
     /// The connection to try first for the next call, in round-robin order.
     turn: usize,
-    /// The call timeout. `awaited` has the started calls in order: expiry, connection, slot and stream.
+    /// The call timeout. `awaited` lists the started calls in order, as (deadline, connection, call slot, stream ID).
     deadline: Option<Duration>,
     awaited: VecDeque<(Instant, usize, usize, u32)>,
     /// No call can start until a socket event or a timeout occurs.
@@ -142,7 +142,7 @@ impl WorkloadState {
         Some(call.ended.saturating_duration_since(began))
     }
 
-    /// Collects the workload's follow-up calls, which continue operations that have begun.
+    /// Collects the workload's follow-up calls: the next steps of multi-call operations that have begun.
     #[inline]
     fn collect_follow_ups(&mut self) {
         while let Some(next) = self.workload.next_follow_up() {
@@ -257,8 +257,8 @@ impl ConnectionGroup {
         self.touched.push(which);
     }
 
-    /// Sends queued output. `full` records, by epoll token, whether a socket is polled for writability; this group's
-    /// tokens begin at `first`.
+    /// Sends queued output. `full` records, by epoll token, whether a socket is polled for writability; the tokens of
+    /// this connection group begin at `first`.
     pub fn flush(&mut self, first: usize, full: &mut [bool], ready: &EpollPoller) -> io::Result<()> {
         self.touched.sort_unstable();
         self.touched.dedup();

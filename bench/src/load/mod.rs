@@ -368,7 +368,8 @@ impl<'a> LoadRun<'a> {
         self.groups.iter().map(|group| group.state.counts.changes).sum()
     }
 
-    /// Whether the warm-up is over. Unless `may_sample` is set, the warm-up is extended by up to `STALL_TIMEOUT`.
+    /// Whether the warm-up is over. A closed loop waits up to `STALL_TIMEOUT` longer for a call to complete;
+    /// `may_sample` is set when no such wait is needed.
     fn has_warmed_up(&self, now: Instant, may_sample: bool) -> bool {
         let Some(began) = self.began else { return false };
         match self.options.until {
@@ -377,8 +378,8 @@ impl<'a> LoadRun<'a> {
         }
     }
 
-    /// Whether the measurement is over. Unless `may_sample` is set, it is extended as the warm-up is. If the server was
-    /// stalled throughout, the measurement continues until a call completes.
+    /// Whether the measurement is over. Unless `may_sample` is set, it waits up to `STALL_TIMEOUT` longer for a call to
+    /// complete. It also waits if the server was stalled throughout.
     fn is_measured(&self, from: &CallEventCpuCounts, now: Instant, may_sample: bool) -> bool {
         let ended = |counts: &GroupCallCounters| counts.measured + counts.failed + counts.refused + counts.timed_out;
         let may_sample = may_sample && ended(&self.groups[0].state.counts) > ended(&from.counts[0]);

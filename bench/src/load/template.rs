@@ -26,9 +26,9 @@ const END_MARK: u64 = KEYS_MAX - 1;
 /// The maximum number of consecutive keys in one call; `NUMBERS_PER_CALL` is the maximum number of integer fields.
 pub const KEYS_PER_CALL: usize = 128;
 pub const NUMBERS_PER_CALL: usize = 4;
-/// The start of a value, which makes successive values differ.
+/// The placeholder for a value's first eight bytes, which each call overwrites so that successive values differ.
 const STAMP: &[u8; 8] = b"\x01stamp\x02\x03";
-/// The placeholder for a value's bytes after `STAMP`. No field that can follow a value starts with this byte.
+/// Fills a template's value after `STAMP`. No protobuf field that can follow a value starts with this byte.
 const PADDING: u8 = b'v';
 /// A request template's first integer placeholder; others count down. Its nine-byte varint fits any 63-bit number.
 const NUMBER: i64 = 0x5a5a_5a5a_5a5a_5a5a;
@@ -73,7 +73,7 @@ pub struct RequestTemplate {
     pub accept: ResponseCheck,
     /// How many revisions one call of this request creates.
     pub revisions: u64,
-    /// How many keys a call changes.
+    /// The number of keys that one call of this request changes.
     pub changes: u64,
 }
 
@@ -162,7 +162,7 @@ impl RequestTemplate {
         Self::new("/etcdserverpb.KV/Put", &put(0, value_bytes, 0)).writes()
     }
 
-    /// The template of a Put request; each call fills in its own key. attached to the lease `Call::number`.
+    /// A request template that puts the call's key and attaches it to the lease `Call::number`.
     pub fn put_with_lease(value_bytes: usize) -> Self {
         Self::new("/etcdserverpb.KV/Put", &put(0, value_bytes, NUMBER)).writes()
     }
@@ -332,7 +332,7 @@ impl RequestTemplate {
         self.message.len()
     }
 
-    /// Appends a call's message; `stamp` goes into its value.
+    /// Appends a call's request message. `stamp` is written into the value, so that successive values differ.
     #[inline]
     pub fn write(&self, out: &mut Vec<u8>, call: &Call, stamp: u64) {
         let start = out.len();
@@ -363,7 +363,7 @@ pub struct ListOptions {
     pub limit: u64,
     /// Whether to use RangeStream.
     pub stream: bool,
-    /// Whether the list stops at the call's range end instead of covering all keys.
+    /// Whether the Range request ends at the key `Call::end` instead of covering all keys.
     pub has_end: bool,
     /// Whether the list reads at the revision `Call::number`, where 0 is the latest.
     pub at_revision: bool,

@@ -19,8 +19,8 @@ const INPUT_BYTES: usize = 256 << 10;
 /// The largest window that grpc-go's bandwidth estimation reaches.
 const STREAM_WINDOW: u32 = 16 << 20;
 const FRAME_BYTES: usize = 16_384;
-/// The default of [`ConnectionPool::reads_per_turn`]. Covers the events of all writes in flight, so that a
-/// saturated load generator slows its writers and does not fall behind on its watches.
+/// The default of [`ConnectionPool::reads_per_turn`]. It suffices to read the watch events of all writes in flight, so
+/// that a saturated load generator slows its writers and does not fall behind on its watches.
 const READS_PER_TURN: usize = 64;
 /// A server that sends nothing for so long while a response is due has failed.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -352,7 +352,7 @@ impl<T> GrpcCallStream<T> {
 /// Connections that one thread polls.
 pub struct ConnectionPool<T> {
     pub clients: Vec<Client<T>>,
-    /// Socket reads on one connection before the others are served.
+    /// The maximum number of socket reads on one connection before the other connections are served.
     pub reads_per_turn: usize,
     ready: EpollPoller,
     /// For each connection: whether epoll also waits for it to become writable.

@@ -8,7 +8,7 @@ use std::io;
 pub enum RpcMethod {
     Txn,
     Range,
-    /// A Range whose rows are collected in [`ScannedResponse::listed`].
+    /// A Range request whose returned keys are collected in [`ScannedResponse::listed`].
     ListKeys,
     Compact,
     Watch,
@@ -46,7 +46,7 @@ pub struct Event {
     pub deleted: bool,
 }
 
-/// A row of a [`RpcMethod::ListKeys`] call.
+/// One key-value returned by a [`RpcMethod::ListKeys`] call.
 #[derive(Clone, Copy, Debug)]
 pub struct ListedKey {
     pub key_hash: u32,
@@ -71,7 +71,7 @@ pub struct ScannedResponse {
     /// The revision of the last progress notification of a watch.
     pub progress: i64,
     pub lease: i64,
-    /// The keys in a range, whatever its limit.
+    /// The number of keys in the requested range, regardless of the limit.
     pub count: u64,
     pub rows: u64,
     pub value_bytes: u64,

@@ -22,7 +22,7 @@ use crate::versions::LOOSE;
 const COMMON: [&str; 4] = [LOOSE, "--log-level=info", "--bcrypt-cost=4", "--max-learners=3"];
 const RINGD: [&str; 3] = ["--cores=1", "--memory-budget=128MiB", "--member-stable-time=1s"];
 
-/// The command-line flags of a member in the autopilot tests.
+/// The command-line flags of a member in the tests of automatic membership changes.
 pub fn arguments<'a>(program: Program, flags: &[&'a str]) -> Vec<&'a str> {
     let own: &[&str] = if program == Program::Ringd { &RINGD } else { &[] };
     [&COMMON, own, flags].concat()
@@ -115,7 +115,7 @@ fn added_member_is_a_learner_until_it_has_caught_up_and_other_roles_stay() {
     let plain = add_member(&mut cluster, "plain", &[], false);
     let leader = &cluster.members[0];
     await_role(leader, plain, Role::Voter);
-    // The read-only replica and the standby stay learners, although they caught up before the promoted one.
+    // The read-only replica and the standby (spare) member stay learners, although they caught up first.
     let listed = block_on(roles(leader));
     assert_eq!((listed[&replica], listed[&standby]), (Role::ReadOnly, Role::Standby));
     assert!(leader.log().contains("promoting learner automatically"));

@@ -48,7 +48,7 @@ fn random_requests() {
     compare_random(&runs(), &[], 1);
 }
 
-/// A write on one core has to be visible to the next request, a watch and a keep-alive on the others.
+/// A write must be visible to the next request, a watch and a keep-alive, even if other server threads handle them.
 #[test]
 fn random_requests_on_four_serve_cores() {
     let runs = runs();

@@ -285,7 +285,7 @@ fn disabled_gateway_returns_404() {
     }
 }
 
-/// The response needs several writes, and one record is larger than any chunk.
+/// The JSON response needs several socket writes, and one key-value is larger than any chunk of it.
 #[test]
 fn large_responses_match_etcd() {
     let pair = ComparedServers::start(&[]);

@@ -107,7 +107,7 @@ const CALLERS: [(Option<&str>, Option<&str>); 10] = [
 ];
 
 const ADMITTED: &str = "admitted";
-/// The outcome of a refused `Observe` call.
+/// The outcome of a call that ends without a message or an error, as a refused election `Observe` does.
 const NO_RESPONSE: &str = "no response";
 
 /// Reduces a response or error to whether and why the caller was admitted or refused.
@@ -173,7 +173,7 @@ impl AuthEnabledServer {
         }
     }
 
-    /// Undoes a call that has disabled authentication.
+    /// Enables authentication again if the call just made has disabled it.
     async fn restore(&mut self, method: Method, outcome: &'static str) -> &'static str {
         if (method, outcome) == (Method::AuthDisable, ADMITTED) {
             self.enable_auth().await;

@@ -276,7 +276,7 @@ fn corrupt_page_raises_the_corrupt_alarm_and_is_logged() {
 
 #[test]
 fn failed_wal_write_is_fatal_and_logs_the_file() {
-    /// The file size limit. The page file and the server's log stay below it.
+    /// The server's RLIMIT_FSIZE. The page file and the log output stay below it.
     const FILE_BYTES: u64 = 4 << 20;
     for writer in ["ring", "ring-linked", "ring-helper", "threads"] {
         let mut server = Server::start(Program::Ringd, &[&format!("--wal-writer={writer}")]);

@@ -141,7 +141,7 @@ async fn compact(channel: &Channel, revision: i64) -> (u32, i64) {
     let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &request).await.expect("a compaction");
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        // Wait for the compaction's stored hash, which is recognizable by reporting the previous compact revision.
+        // Wait until HashKV returns the hash stored by the compaction, which has the previous compact revision.
         match etcd::hash_at(channel, revision).await {
             Ok(hash) if hash.compact_revision < revision => return (hash.hash, hash.compact_revision),
             other => assert!(Instant::now() < deadline, "the compaction has no hash: {other:?}"),
@@ -259,9 +259,9 @@ fn migration_survives_kills_at_random_moments() {
     );
 }
 
-/// The page cache misses of all cores.
+/// The number of page cache misses, summed over all threads.
 fn misses(server: &Server) -> f64 {
-    // A core publishes its counters four times a second.
+    // Each server thread publishes its counters four times a second.
     std::thread::sleep(Duration::from_millis(600));
     let metrics = server.http_body("/metrics").expect("metrics");
     let series = metrics

@@ -15,7 +15,7 @@ use crate::support::{
 
 /// Time limit for a response, on a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The stream id of the long-lived watch, which must survive.
+/// The stream ID of the long-lived watch, which must outlast whatever else happens on its connection.
 const LONG: u32 = 1;
 
 /// The frames that open a watch of a key.

@@ -263,8 +263,8 @@ async fn check(channel: &Channel, ledger: &mut ExpectedStoreState) {
     check_leases(channel, ledger).await;
 }
 
-/// Checks that txns are atomic: for each writer's `twin` key, the other key that the same txn wrote exists too, unless
-/// it was overwritten.
+/// Checks that txns are atomic. Each txn writes two keys, one of them named `twin`; if that one exists, so must the
+/// other, unless it was overwritten.
 fn check_twins(ledger: &ExpectedStoreState) {
     for (key, twin) in ledger.keys.iter().filter(|(key, _)| key.ends_with("/twin")) {
         let Some(value) = &twin.acknowledged else { continue };
@@ -325,7 +325,7 @@ async fn check_leases(channel: &Channel, ledger: &mut ExpectedStoreState) {
             "lease {id}, granted and never revoked, is gone"
         );
     }
-    // For grants and revokes without a response, the server's state is authoritative.
+    // For lease grants and revocations that got no response, adopt the server's state.
     ledger.leases = stored.into_iter().map(|id| (id, true)).collect();
 }
 
@@ -387,7 +387,7 @@ fn kill_repeatedly(mut server: Server) {
             let channel = Channel::connect(&server.address()).await.expect("a connection");
             let mut known = ledger.take();
             check(&channel, &mut known).await;
-            // Hash the same revision after one more kill, with no writes in between.
+            // After one more kill, with no writes in between, HashKV at this revision must be unchanged.
             let revision = known.revision;
             let before = hash_at(&channel, revision).await.expect("a hash");
             server.kill();

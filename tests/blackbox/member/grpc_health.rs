@@ -17,7 +17,7 @@ const UNAVAILABLE: i32 = 14;
 const NOT_FOUND: i32 = 5;
 /// How long a stream must stay silent.
 const QUIET: Duration = Duration::from_millis(300);
-/// Health watches must not delay shutdown. This is shorter than the grace period for clients.
+/// Time limit for a shutdown to end health watches. It is shorter than the grace period that other calls get.
 const STOP: Duration = Duration::from_secs(4);
 
 async fn watch(channel: &Channel, service: &str) -> (Stream, i32) {

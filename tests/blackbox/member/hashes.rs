@@ -60,7 +60,7 @@ fn hashes_survive_a_restart() {
     }
 }
 
-/// The store still holds the key's compacted record, so startup removes the key from the index and inserts it again.
+/// The key's compacted version is still on disk, so startup removes the key from the index and inserts it again.
 #[test]
 fn hash_survives_a_restart_after_compacting_a_single_long_key() {
     let mut server = Server::subject(&[]);

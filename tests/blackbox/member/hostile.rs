@@ -93,8 +93,8 @@ impl WellBehavedClient {
     }
 }
 
-/// Runs `attack` and checks the guarantees in the module comment. The attack writes `stored` bytes, which the server
-/// may hold twice in memory: among the recent events, and for the page file.
+/// Runs `attack`, and checks that a well-behaved client is still served and that resources are released afterwards. The
+/// attack writes `stored` bytes, which the server may hold twice in memory: as recent events, and for the page file.
 fn survives(name: &str, stored: u64, attack: impl FnOnce(&Server)) {
     survives_within(BUDGET, ATTACKED_BYTES, name, stored, attack);
 }
@@ -446,8 +446,8 @@ fn lists_that_are_never_read() {
     });
 }
 
-/// One large record is requested thousands of times at once, before the server can notice that no response is read. The
-/// buffered responses stay within a small budget.
+/// One large value is requested thousands of times at once, before the server can notice that no response is read. The
+/// buffered responses stay within a small memory budget.
 #[test]
 fn large_gets_that_are_never_read() {
     for (name, path) in [("unary", etcd::RANGE), ("stream", etcd::RANGE_STREAM)] {
@@ -551,7 +551,7 @@ fn many_leases_that_expire_together() {
 /// Messages of the maximum size that lack their last byte.
 #[test]
 fn incomplete_messages() {
-    // The allocator may retain some of a core's request buffers for a while.
+    // The allocator may retain some of a server thread's request buffers for a while.
     survives("incomplete messages", 32 << 20, |server| {
         let message = vec![0; 2 << 20];
         let mut body = vec![0];

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 /// The log message when io_uring is unavailable.
 const FALLBACK_MESSAGE: &str = "using epoll and threads instead of io_uring";
-/// Lets the server choose the driver, overriding the environment.
+/// Lets the server choose its I/O driver (io_uring or epoll), overriding the environment.
 const AUTO_DRIVER: &str = "--io-driver=auto";
 /// Clients that write at the same time.
 const WRITERS: usize = 64;

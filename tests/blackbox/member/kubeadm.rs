@@ -20,7 +20,7 @@ use crate::support::{
     server::{Program, bound_to_this_thread, ports::ReservedPort, tool},
 };
 
-/// The name and the address of the node.
+/// The name of the Kubernetes node.
 const NODE: &str = "control-plane";
 const ADDRESS: &str = "127.0.0.2";
 /// The flags that kubeadm passes to etcd 3.5, and to later versions.

@@ -37,7 +37,7 @@ const LONG: WorkloadSize = WorkloadSize {
     duration: Duration::from_secs(60),
 };
 
-/// ringd's `--memory-budget`, and the allowance above it.
+/// ringd's `--memory-budget`; `SLACK_MIB` is how far its memory use may exceed that.
 const BUDGET_MIB: u64 = 512;
 const SLACK_MIB: u64 = 64;
 const VALUE_LENGTH: usize = 1024;

@@ -105,7 +105,7 @@ fn watch_survives_a_later_create_with_an_expired_token() {
         wait_for_expiry(&ann, channel).await;
         let refused = create_watch(&mut stream, "b").await;
         assert!(refused.cancel_reason.ends_with("invalid auth token"), "{refused:?}");
-        // Any change of users has the permissions of all watches checked again.
+        // Any change to a user makes the server recheck the permissions of all watches.
         let root = login(channel, "root").await;
         ok(&root, channel, etcd::USER_ADD, &users::user("cid", "cid")).await;
         ok(&root, channel, etcd::PUT, &etcd::put("a", "1")).await;

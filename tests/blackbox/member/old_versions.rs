@@ -7,7 +7,7 @@ use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 use std::time::{Duration, Instant};
 
 const KEYS: usize = 1000;
-/// Versions of other keys that are written between two keys, so that every leaf has a few live records.
+/// Short-lived versions written between two lasting keys, so that every B-tree leaf has only a few current versions.
 const BETWEEN: usize = 9;
 const USED: &str = "ringd_memory_used_bytes";
 const MISSES: &str = "ringd_page_cache_misses_total";
@@ -28,7 +28,7 @@ async fn fill(channel: &Channel) {
         };
         let _: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("a txn");
     }
-    // Padding: at startup it fills the preloaded pages, so the older keys must be read into the page cache.
+    // At startup these newer values fill the memory for preloading, so older keys must be read from disk.
     for number in 0..KEYS {
         let put = etcd::put(format!("padding/{number}"), incompressible(number, 24_000));
         let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
@@ -56,7 +56,7 @@ async fn read_live(channel: &Channel) {
         let one: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get(&kv.key)).await.expect("a get");
         assert_eq!(one.kvs, [kv]);
     }
-    // A core publishes its cache metrics four times a second.
+    // Each server thread publishes its cache metrics four times a second.
     tokio::time::sleep(Duration::from_millis(600)).await;
 }
 

@@ -64,7 +64,7 @@ fn large_value() -> Vec<u8> {
     incompressible("large", 1_400_000)
 }
 
-/// The offset of the large value of `fill` in a page file.
+/// The offset in a page file of the one large value that the function `fill` writes.
 fn large_value_offset(page_file: &[u8]) -> usize {
     let value = large_value();
     let offset = page_file.windows(64).position(|window| window == &value[..64]);

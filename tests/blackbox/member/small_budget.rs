@@ -117,8 +117,8 @@ fn startup_takes_no_more_memory_than_serving_did() {
     assert!(startup <= serving, "startup took {startup} bytes, serving {serving}");
 }
 
-/// The deleted keys alternate with others in the history, and their tombstones exceed the memory budgeted for
-/// uncheckpointed changes. All of it fits into one WAL segment, so no segment can be removed to make space.
+/// The deleted keys alternate with surviving keys in the history, and their tombstones exceed the memory budgeted for
+/// uncheckpointed changes. All writes fit into one WAL segment, so no segment can be removed to make space.
 #[test]
 fn mass_deletion_and_compaction_recover_a_restarted_member_from_a_full_disk() {
     const DISK_BYTES: u64 = 512 << 20;

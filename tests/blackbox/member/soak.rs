@@ -55,7 +55,7 @@ const GROWTH_ALLOWED: f64 = 0.05;
 /// on a loaded machine.
 const WARM_UP_PART: usize = 2;
 const MEMORY_STEP: f64 = 4e6;
-/// The store size varies by more than a quarter between two compactions.
+/// The store growth that is always allowed, in bytes: its size varies by more than a quarter between two compactions.
 const STORE_STEP: f64 = 16e6;
 /// The growth of the WAL directory that is always allowed, in bytes: one segment.
 const WAL_STEP: f64 = 64e6;

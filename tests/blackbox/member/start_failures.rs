@@ -88,7 +88,7 @@ fn io_uring_setup_errors_name_their_cause() {
         (libc::EPERM, "docs/seccomp-ringd.json"),
     ] {
         let disabled = std::fs::read_to_string("/proc/sys/kernel/io_uring_disabled").unwrap_or_default();
-        // If the sysctl also disables io_uring, the error names it instead. The reactor unit-tests this choice.
+        // If a sysctl also disables io_uring, the error names the sysctl instead. A unit test covers that choice.
         let expected = match (errno, disabled.trim()) {
             (libc::EPERM, "1" | "2") => "sysctl kernel.io_uring_disabled=0",
             _ => expected,

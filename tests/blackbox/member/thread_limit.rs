@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 const PUTS: usize = 20;
 /// Root is exempt from RLIMIT_NPROC, so the server runs as this user.
 const USER: &str = "--reuid=65534";
-/// Idle workers exit after 5 s; kernels before 6.3 keep the last one.
+/// Time limit for idle io_uring kernel workers to exit. They do after 5 s; kernels before 6.3 keep the last one.
 const WORKERS_GONE: Duration = Duration::from_secs(25);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -65,7 +65,7 @@ fn evict_workers(process: u32) -> bool {
     let last = cpus.last().expect("a CPU").to_string();
     let workers = workers(process);
     for worker in &workers {
-        // The worker may have exited meanwhile.
+        // Ignore errors: the io_uring kernel worker may have exited meanwhile.
         let _ = as_user().args(["taskset", "-pc", &last]).arg(worker).output();
     }
     workers.is_empty()
@@ -117,7 +117,7 @@ fn puts_succeed(parent: &Path, after_each: impl Fn()) {
             let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
             after_each();
         }
-        // The value is too large to stay in memory, and the serve core's disk read may need an io_uring worker too.
+        // The value is too large to stay in memory, and reading it from disk may need an io_uring worker too.
         let stored: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("stored")).await.expect("a read");
         assert!(stored.kvs[0].value == value);
         // Hashing a password needs a helper thread that has not been started yet.

@@ -62,7 +62,7 @@ impl MountedSecret {
         }
         symlink(&next, self.path("..data_tmp")).expect("a link");
         fs::rename(self.path("..data_tmp"), self.path("..data")).expect("the link is exchanged");
-        // The secret's first version has no predecessor to remove.
+        // Ignore errors: on the first rotation there is no old directory to remove.
         let _ = fs::remove_dir_all(self.path(&before));
     }
 
@@ -243,7 +243,7 @@ async fn rotate(secret: &mut MountedSecret, pki: &mut Pki, server: &Server, roun
     pki.revoked.push(identity);
     secret.rotate(&pki.files(&own, trusts_second_ca));
 
-    // The new files apply from the next connection on, even to resumable sessions.
+    // The new CRL applies from the next connection on, even to resumable TLS sessions.
     for _ in 0..3 {
         assert!(!is_served(&address, &revoked).await, "a revoked client is served");
     }

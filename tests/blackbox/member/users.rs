@@ -83,7 +83,7 @@ fn etcd_auth_advisories_do_not_reproduce() {
             response.canceled && response.cancel_reason.ends_with(DENIED),
             "{response:?}"
         );
-        // GHSA-q8m4-xhhv-38mg: calls without a token.
+        // Security advisory GHSA-q8m4-xhhv-38mg: these calls must be refused without a token.
         for method in [
             etcd::MEMBER_LIST,
             etcd::ALARM,

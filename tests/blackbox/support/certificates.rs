@@ -47,7 +47,7 @@ impl CertificateAuthority {
         Self::with_key(name, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key"))
     }
 
-    /// As `new`, with this key.
+    /// Creates a root CA with the given key pair.
     pub fn with_key(name: &str, key: KeyPair) -> Self {
         Self::signed_by(None, name, key)
     }
@@ -159,7 +159,7 @@ impl CertificateAuthority {
 
 /// The key inside the PKCS#8 wrapper: PKCS#1 or SEC1, depending on the algorithm.
 pub fn unwrap_pkcs8(key: &KeyPair) -> Vec<u8> {
-    // A DER sequence of the version, the algorithm and the key.
+    // PKCS#8 is a DER sequence of the version, the algorithm and the key.
     let whole = key.serialized_der();
     let mut rest = element(whole).0;
     for _ in 0..2 {

@@ -149,7 +149,7 @@ impl RootUserConnection {
     }
 }
 
-/// [`RootUserConnection::describe`] on a new session.
+/// Logs in as root, and describes all state that clients can see, as [`RootUserConnection::describe`] does.
 pub fn describe(server: &Server) -> Vec<String> {
     block_on(async { RootUserConnection::open(server).await.describe().await })
 }

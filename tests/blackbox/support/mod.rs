@@ -47,7 +47,7 @@ pub fn incompressible(seed: impl Hash, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// Flags that give the program under test four serve cores, however few CPUs there are. None for etcd.
+/// Flags that give ringd four client-facing threads, however few CPUs there are. Empty if etcd is under test.
 pub fn four_serve_cores() -> &'static [&'static str] {
     match server::Program::subject() {
         server::Program::Ringd => &["--cores=5"],

@@ -108,7 +108,7 @@ impl PeerTrafficProxy {
             listener.set_nonblocking(true).expect("a listener that does not block");
             let listener = tokio::net::TcpListener::from_std(listener).expect("a listener");
             while let Ok((stream, _)) = listener.accept().await {
-                // If no member owns the connection, it has already been closed.
+                // If no member's process has the connecting socket, the connection has already been closed.
                 let Ok(Some(from)) = self.owner(&stream) else { continue };
                 let (outbound, inbound) = (self.link(from, self.to), self.link(self.to, from));
                 tokio::spawn(forward(stream, self.member.clone(), outbound, inbound));

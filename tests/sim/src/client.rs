@@ -18,7 +18,7 @@ use std::sync::Arc;
 #[derive(Clone, Copy)]
 pub struct ExpectedWatchState<'a> {
     pub model: &'a ReferenceKvStore,
-    /// The compact revision that the log core has published to the serve cores.
+    /// The compact revision that the member has published to its readers.
     pub compact_revision: i64,
 }
 
@@ -196,13 +196,13 @@ pub enum WatchClientAction {
     Recreate(i64, ClientWatch),
 }
 
-/// A client with one stream.
+/// A simulated watch client with one watch stream.
 pub struct SimWatchClient {
     /// The client's watch stream, which changes on every reconnect.
     pub stream: StreamId,
     /// Responses that the client has not read yet.
     pub inbox: VecDeque<WatchResponse>,
-    /// The inbox size at which the stream applies backpressure.
+    /// The number of unread responses at which the watch stream applies backpressure.
     pub capacity: usize,
     /// Watches by id.
     pub watches: BTreeMap<i64, ClientWatch>,

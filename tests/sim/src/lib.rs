@@ -10,7 +10,7 @@
 //! the configuration and the sizes, and the memory and liveness checkers run.
 //!
 //! A *lifetime* is the span from one startup of a member to its exit or crash. In names, a *turn* is one iteration of a
-//! core's loop.
+//! thread's event loop.
 
 #![deny(unsafe_code, clippy::unwrap_used)]
 

@@ -176,7 +176,7 @@ impl WorkloadProfile {
         self.key_at(random.below(self.keys))
     }
 
-    /// The key with this number. A long key sorts where its short form would.
+    /// The key with this number. Some keys are padded to be long, which does not change their order.
     pub fn key_at(&self, at: u64) -> String {
         let mut key = format!("key{at:04}");
         if let Some(bulk) = self.bulk.filter(|bulk| at.is_multiple_of(bulk.long_key_stride)) {

@@ -99,12 +99,12 @@ pub struct ModelKeyVersion {
     pub version: i64,
     /// The lease ID; 0 for none.
     pub lease: i64,
-    /// Whether the record is a deletion.
+    /// Whether this version of the key is a deletion.
     pub tombstone: bool,
 }
 
 impl ModelKeyVersion {
-    /// The record as etcd stores it in the `key` bucket.
+    /// This key version's bytes, as etcd stores them in the `key` bucket.
     pub fn stored(&self) -> Vec<u8> {
         let key = self.key.clone().into_bytes().into();
         if self.tombstone {
@@ -135,7 +135,7 @@ pub struct ExpectedResponse {
     pub is_ok: bool,
     /// For a delete, the number of deleted keys. For a transaction, 1 if its condition held.
     pub detail: i64,
-    /// The revision of the record that a put replaced.
+    /// The revision of the key version that a put replaced.
     pub previous: Option<Revision>,
     /// The results of a transaction's gets, each in key order.
     pub found: Vec<Vec<Revision>>,
@@ -202,7 +202,7 @@ impl ReferenceKvStore {
         self.bytes
     }
 
-    /// All records ever written, in revision order.
+    /// All key versions ever written, in revision order.
     pub fn history(&self) -> &[Arc<ModelKeyVersion>] {
         &self.history
     }
@@ -212,20 +212,20 @@ impl ReferenceKvStore {
         &self.leases
     }
 
-    /// The record of a revision.
+    /// The key version that was written at a revision.
     pub fn record(&self, revision: Revision) -> Option<&Arc<ModelKeyVersion>> {
         let at = self.history.partition_point(|record| record.revision < revision);
         self.history.get(at).filter(|record| record.revision == revision)
     }
 
-    /// The record that a key had at a main revision, if it was alive.
+    /// A key's version at a main revision; `None` if the key did not exist then.
     pub fn alive_at(&self, key: &str, main: i64) -> Option<&Arc<ModelKeyVersion>> {
         let versions = self.versions.get(key)?;
         let count = versions.partition_point(|record| record.revision.main <= main);
         versions[..count].last().filter(|record| !record.tombstone)
     }
 
-    /// The result of a range at a main revision.
+    /// The mod revisions of the keys in a range, as of revision `main`.
     pub fn range(&self, key: &str, end: Option<&str>, main: i64) -> Vec<Revision> {
         let keys = self.versions.range(key.to_string()..);
         keys.map(|(key, _)| key.as_str())
@@ -238,20 +238,20 @@ impl ReferenceKvStore {
             .collect()
     }
 
-    /// The records after main revision `after`.
+    /// The key versions written after main revision `after`.
     pub fn events_after(&self, after: i64) -> &[Arc<ModelKeyVersion>] {
         let at = self.history.partition_point(|record| record.revision.main <= after);
         &self.history[at..]
     }
 
-    /// The newest record of every key as of a main revision, tombstones included.
+    /// The newest version of every key as of a main revision, tombstones included.
     pub fn newest_at(&self, main: i64) -> BTreeMap<&str, &Arc<ModelKeyVersion>> {
         let until = self.history.iter().take_while(|record| record.revision.main <= main);
         until.map(|record| (record.key.as_str(), record)).collect()
     }
 
-    /// HashKV by etcd's rules. At or below the compact revision it covers the records that a compaction at `main` would
-    /// keep or, if there are none, those that the last compaction kept.
+    /// HashKV by etcd's rules. At or below the compact revision it covers the key versions that a compaction at `main`
+    /// would keep or, if there are none, those that the last compaction kept.
     pub fn hash(&self, main: i64) -> u32 {
         let alive_at = |main: i64| -> BTreeSet<Revision> {
             let newest = self.newest_at(main).into_values();

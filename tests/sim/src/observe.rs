@@ -20,7 +20,7 @@ use ringd::state::read::for_each;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-/// A record as it was read: revision, whether it is a tombstone, and the stored bytes.
+/// A key version as read from the store: revision, whether it is a tombstone, and the stored bytes.
 pub type StoredRecord = (Revision, bool, Bytes);
 
 /// Loads a page of the checkpoint `root` into a cache, from the current contents of the simulated disk.
@@ -36,7 +36,7 @@ pub fn load_page(disk: &FaultyDisk, root: &Root, cache: &mut PageCache, address:
         .map_err(|failure| failure.to_string())
 }
 
-/// Reads the records of a store view from the in-memory event window and the page file.
+/// Reads the key versions in a read snapshot of the store, from the recent writes in memory and from the page file.
 pub struct KeyVersionReader<'a> {
     disk: &'a FaultyDisk,
     cache: PageCache,
@@ -63,7 +63,8 @@ impl<'a> KeyVersionReader<'a> {
         }
     }
 
-    /// A record's stored bytes. If both the in-memory event window and the page store have the record, they must agree.
+    /// A key version's stored bytes. If it is both among the recent writes in memory and in the page file, the two
+    /// copies must agree.
     pub fn record(&mut self, view: &View, revision: Revision) -> Result<Bytes, String> {
         let in_window = view
             .window
@@ -87,7 +88,7 @@ impl<'a> KeyVersionReader<'a> {
         }
     }
 
-    /// The stored records after main revision `after`, in order.
+    /// The stored key versions after main revision `after`, in order.
     pub fn records_after(&mut self, view: &View, after: i64) -> Result<Vec<StoredRecord>, String> {
         let mut found = Vec::new();
         let held = view.pages.fields().revision;
@@ -184,21 +185,21 @@ impl ObservedMemberState {
         self.leases.contains_key(&id)
     }
 
-    /// The key of the first record after a main revision.
+    /// The key of the first write after a main revision.
     pub fn key_after(&self, main: i64) -> Option<String> {
         let mut later = self.records.iter().filter(|(revision, _, _)| revision.main > main);
         later.next().and_then(|(_, _, stored)| key_of(stored))
     }
 }
 
-/// The key of a stored record.
+/// The key of an encoded `KeyValue`.
 pub fn key_of(stored: &[u8]) -> Option<String> {
     let fields = KeyValueView::decode(stored)?;
     Some(String::from_utf8_lossy(fields.key).into_owned())
 }
 
-/// All records above the compact revision must exist, and so must older ones that are visible at it. Records that
-/// compaction removes may still exist.
+/// Describes the first key version that differs from the model. All versions above the compact revision must exist, and
+/// so must older ones that are visible at it. Versions that compaction removes may still exist.
 fn differing_record(records: &[StoredRecord], model: &ReferenceKvStore) -> Option<String> {
     let compact_revision = model.compact_revision();
     let kept = model.newest_at(compact_revision);
@@ -233,12 +234,12 @@ fn differing_record(records: &[StoredRecord], model: &ReferenceKvStore) -> Optio
         .map(|(revision, _, _)| format!("unexpected record {revision:?}"))
 }
 
-/// The newest read-only view of the store that the log core has published.
+/// The newest read snapshot of the store that the member has published to readers.
 pub fn published(core: &LogCore) -> View {
     core.state().index().pin().view().clone()
 }
 
-/// Compares a store view's index, values and HashKV with the model, at the newest revision and at some older ones.
+/// Compares a read snapshot's index, values and HashKV with the model, at the newest revision and at some older ones.
 pub fn check_view(
     core: &LogCore,
     view: &View,

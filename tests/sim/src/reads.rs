@@ -1,5 +1,5 @@
-//! Slow reads that race with compactions: ranges that a pending transaction response still has to evaluate, and ranges
-//! that a serve core reads over several loop iterations. Both must return the state at their revision.
+//! Slow reads that race with compactions: ranges that a pending transaction response still has to evaluate, and Range
+//! requests that are read over several loop iterations. Both must return the state at their revision.
 
 use super::load::range_request;
 use super::model::ReferenceKvStore;
@@ -15,7 +15,7 @@ use ringd::state::range::RangeEvaluator;
 
 /// The maximum number of concurrent range reads that span several loop iterations.
 const REGISTERED_MAX: usize = 3;
-/// On average, a read advances once in this many loop iterations.
+/// On average, a range read in progress advances once in this many loop iterations.
 const TURNS_PER_STEP: u64 = 12;
 
 /// How a read protects its revision from compaction.
@@ -32,7 +32,7 @@ struct PendingRangeRead {
     pin: RevisionPin,
 }
 
-/// The serve core's reads in progress.
+/// The range reads in progress on a simulated member.
 pub struct InProgressRangeReads {
     canary: InjectedBug,
     random: SeededRng,
@@ -50,13 +50,13 @@ impl InProgressRangeReads {
         }
     }
 
-    /// Drops all reads, as a process exit does.
+    /// Drops all range reads in progress, as a process exit does.
     pub fn forget(&mut self) {
         self.reads.clear();
         self.publish();
     }
 
-    /// Queues a transaction's ranges, to be evaluated later while the response protects their revision from compaction.
+    /// Queues a transaction's range reads for later evaluation. `hold` protects their revision from compaction.
     pub fn queue_ranges(
         &mut self,
         outcome: &Outcome,
@@ -108,7 +108,7 @@ impl InProgressRangeReads {
         self.publish();
     }
 
-    /// One loop iteration of the serve core: advances some reads and checks those that finish.
+    /// Runs one loop iteration: advances some range reads and checks those that finish.
     pub fn turn(&mut self, core: &LogCore) -> Result<(), String> {
         let mut at = 0;
         while at < self.reads.len() {

@@ -55,12 +55,12 @@ pub struct SimulationRunStats {
     pub disk_errors: u64,
     /// NOSPACE alarms that the quota raised.
     pub alarms: u64,
-    /// Lease renewals through the log core.
+    /// Lease renewals that the raft thread handled.
     pub renewed: u64,
-    /// Lease renewals that the serve core handled without the log core.
+    /// Lease renewals that the client-facing thread handled without a message to the raft thread.
     pub renewed_locally: u64,
     pub expired: u64,
-    /// Ranges in transactions that were evaluated after apply.
+    /// Range reads in transactions that were evaluated only after the transaction was applied.
     pub late_ranges: u64,
     /// Watch responses received.
     pub messages: u64,

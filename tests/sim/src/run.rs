@@ -52,18 +52,18 @@ pub(super) struct SimulationRun {
     pub model: ReferenceKvStore,
     pub in_flight: VecDeque<InFlightRequest>,
     pub renewing: Vec<PendingLeaseRenewal>,
-    /// Handles that renew leases without the log core.
+    /// By lease ID, the handles that renew a lease without a message to the raft thread.
     pub renewers: BTreeMap<i64, DelegatedRenewer>,
     /// Leases whose renewal reported them as not found in this loop iteration.
     pub not_renewed: Vec<i64>,
     pub next_token: u64,
     pub leases: ExpectedLeaseExpiries,
-    /// Leases that the member may have revoked, unobserved, before it last stopped.
+    /// Leases that were so close to expiry when the member last stopped that it may have revoked them unobserved.
     near_expiry: Vec<i64>,
     pub watchers: SimulatedWatchers,
     pub storage: PageStoreDriver,
     pub reads: InProgressRangeReads,
-    /// An earlier view of the store, for the injected bug `StaleRead`.
+    /// An earlier read snapshot of the store, for the injected bug `StaleRead`.
     pub earlier: Option<View>,
     /// Whether an injected bug that occurs only once has occurred.
     pub canary_fired: bool,
@@ -384,7 +384,7 @@ impl SimulationRun {
             return;
         }
         if self.boot.options.quota_bytes.is_some() && self.swarm.is_none() {
-            // These seeds test the quota, so the disk must not fill up first.
+            // Leave the disk's capacity alone: this run tests the quota, so the disk must not fill up first.
         } else if self.one_in(60) {
             let free_bytes = self.random.below(1 << 20);
             let capacity = self.disk.volume().allocated() + free_bytes;

@@ -19,7 +19,8 @@ pub struct PageStoreDriver {
 }
 
 impl PageStoreDriver {
-    /// Creates the driver for a run whose memory budget, if it has one, has `resident_bytes` for the resident set.
+    /// Creates the driver for one simulation run. `resident_bytes` is the memory budgeted for pages that stay in
+    /// memory, if the run has a budget.
     pub fn new(seed: u64, resident_bytes: Option<usize>) -> PageStoreDriver {
         PageStoreDriver {
             random: SeededRng::new(seed.rotate_left(32)),

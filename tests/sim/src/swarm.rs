@@ -15,8 +15,9 @@ const MIB: u64 = 1 << 20;
 /// etcd's default for `--max-request-bytes`.
 const REQUEST_BYTES: u64 = 3 * MIB / 2;
 
-/// The bounds of the value size classes: inline in a leaf, packed into shared extents (contiguous pages), an extent of
-/// its own within a chunk, across chunks, and a block of its own in the in-memory event window.
+/// The bounds of the value size classes, by how a value is stored: inline in a B-tree leaf, in contiguous pages shared
+/// with other values, in pages of its own within one chunk of the page file, across chunks, and in a block of its own
+/// among the recent writes in memory.
 const VALUE_CLASSES: [u64; 9] = [
     0,
     64,
@@ -41,7 +42,7 @@ pub struct SeedDerivedConfig {
     pub disk_bytes: Option<u64>,
     /// `--snapshot-catchup-entries`.
     pub catchup_entries: u64,
-    /// The serve cores that share the page caches. One of them is simulated.
+    /// The number of client-facing threads that share the memory for page caches. Only one of them is simulated.
     pub serve_cores: usize,
 }
 
@@ -98,7 +99,7 @@ impl SeedDerivedConfig {
         }
     }
 
-    /// A seed's configuration, changed so that a few dozen keys fill the index's share of the memory budget.
+    /// A seed's configuration, changed so that a few dozen keys fill the memory budgeted for the key index.
     pub fn with_small_index(seed: u64) -> SeedDerivedConfig {
         let mut config = SeedDerivedConfig::draw(seed, MIB);
         config.budget.log_core.index_max = 64 * KIB as usize;

@@ -1,5 +1,5 @@
-//! The simulated serve core's watches: the production watch hub, which delivers events to watches, with clients that
-//! are slow, reconnect, and resume their watches after every restart of the member.
+//! Simulated watches: the production code that delivers events to watches, with clients that are slow, reconnect, and
+//! resume their watches after every restart of the member.
 
 use super::client::{ClientWatch, ExpectedWatchState, SimWatchClient, WatchClientAction};
 use super::load::WorkloadProfile;
@@ -34,7 +34,7 @@ const FRAGMENT_BYTES: usize = 2_000;
 /// While all pending watch responses are being delivered, the number of rounds within which the next event must arrive.
 const DRAIN_ROUNDS: u32 = 10_000;
 
-/// The watch hub's access to the page cache and the index.
+/// Gives watch delivery access to the page cache and the key index, for reading past events.
 struct WatchHistoryReader<'a> {
     cache: &'a mut PageCache,
     index: &'a SharedKeyIndex<View>,
@@ -125,7 +125,7 @@ impl WatchClientSink<'_> {
     }
 }
 
-/// The serve core's watch hub and its clients. The clients survive restarts.
+/// A member's production watch delivery code, and its simulated clients. The clients survive restarts of the member.
 pub struct SimulatedWatchers {
     canary: InjectedBug,
     canary_fired: Cell<bool>,
@@ -133,7 +133,7 @@ pub struct SimulatedWatchers {
     profile: WorkloadProfile,
     hub: WatchDispatcher,
     cache: PageCache,
-    /// Pages that unsynced watches are waiting for, and the store view that the pages belong to.
+    /// Pages that unsynced watches are waiting for, and the read snapshot of the store that the pages belong to.
     loading: Option<(View, Vec<PageAddress>)>,
     /// The remaining loop iterations in which watch delivery is stalled.
     stalled: u64,
@@ -183,7 +183,7 @@ impl SimulatedWatchers {
         }
     }
 
-    /// Gives the serve core a page cache of this size.
+    /// Sets the size of the page cache through which watches read past events.
     pub fn set_cache_bytes(&mut self, bytes: usize) {
         self.cache = PageCache::new(bytes);
     }
@@ -259,7 +259,7 @@ impl SimulatedWatchers {
         self.hub.cancel(stream, id, view, &mut sink);
     }
 
-    /// Simulates one loop iteration of the serve core's watches, and of the clients that read them.
+    /// Simulates one loop iteration of watch delivery, and of the clients that read the watches.
     pub fn turn(
         &mut self,
         core: &LogCore,
@@ -287,7 +287,7 @@ impl SimulatedWatchers {
         self.advance(core, view, now).map(drop)
     }
 
-    /// Lets a random client send a request. As in the server, a stream under backpressure is not read.
+    /// Lets a random watch client send a request, unless backpressure keeps the server from reading its stream.
     fn act(&mut self, model: &ReferenceKvStore, view: &View, now: Duration) {
         let at = self.random.below(CLIENTS as u64) as usize;
         let client = &self.clients[at];
@@ -315,7 +315,7 @@ impl SimulatedWatchers {
         }
     }
 
-    /// Lets a client read up to `count` responses.
+    /// Lets a watch client read up to `count` responses.
     fn consume(
         &mut self,
         at: usize,

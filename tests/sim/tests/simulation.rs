@@ -109,8 +109,9 @@ fn seed_is_deterministic() {
     }
 }
 
-/// Epoch guards are process-wide: while a concurrent run holds one, replaced index nodes and the pages of old views are
-/// not freed. That once made seed 1580 intermittently fail to get below its quota.
+/// The guards of epoch-based memory reclamation are process-wide: while a concurrent simulation holds one, replaced
+/// index nodes and the pages of old read snapshots are not freed. That once made seed 1580 intermittently fail to get
+/// below its quota.
 #[test]
 fn seed_is_deterministic_under_concurrent_epoch_guards() {
     const SEEDS: [u64; 2] = [17, 1580];

@@ -74,7 +74,7 @@ impl Workload for NodeHeartbeatWorkload {
 pub struct PodChurn {
     templates: [RequestTemplate; 3],
     pods: Vec<Pod>,
-    /// The number of the first pod's key.
+    /// The key number of the first pod; the other pods' keys follow it.
     first: u64,
 }
 

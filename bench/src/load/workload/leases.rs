@@ -54,7 +54,7 @@ impl Workload for GrantRevokeWorkload {
     }
 }
 
-/// Grants leases with distinct IDs. With `renewed`, the grants are setup and the renewals are measured.
+/// Grants leases with distinct IDs. If created by `renewed`, the grants are only setup and the renewals are measured.
 pub struct LeaseWorkload {
     templates: Vec<RequestTemplate>,
     leases: u64,
@@ -117,7 +117,8 @@ impl Workload for LeaseWorkload {
     }
 }
 
-/// Many leases with the minimum TTL, left to expire. A grant and its put count as one operation.
+/// A workload that grants many leases with the minimum TTL, attaches a key to each, and lets them expire. A lease grant
+/// and its put count as one operation.
 pub struct LeaseFlood {
     templates: [RequestTemplate; 2],
     leases: u64,

@@ -35,7 +35,7 @@ impl Workload for ListWorkload {
 /// operation, which completes when all of its callers have. A watch stays open until its caller starts again.
 pub struct RelistWorkload {
     templates: Vec<RequestTemplate>,
-    /// Concurrent callers that share one list of all keys; `part` is the number of keys per caller.
+    /// The number of concurrent callers that split one listing of all keys; each lists `part` keys.
     slots: usize,
     part: u64,
     page: u64,

@@ -16,7 +16,7 @@ const ROLES: [&str; 6] = ["server", "worker", "frontend", "sync", "gateway", "in
 const NAME_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 /// The pod size from which pods have a sidecar container.
 const SIDECAR_FROM_BYTES: usize = 7000;
-/// Mean bytes that a pod adds to its Deployment's shared bytes in its lifetime, and that each container's status adds.
+/// The mean size of a pod's own fields, beyond those shared within its Deployment, and of each container's status.
 const POD_BYTES: usize = 1480;
 const CONTAINER_STATUS_BYTES: usize = 325;
 

@@ -1,4 +1,4 @@
-//! The Event objects that kubelets record about pods. Each is written once, on a lease.
+//! The Kubernetes Event objects that kubelets record about pods. Each is written once, attached to a lease.
 
 use super::{EPOCH_SECONDS, EVENTS_PREFIX, KubeObjectGenerator, Pod, PodLifecycleStage, node};
 use crate::noise::SeededRng;

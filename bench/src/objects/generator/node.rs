@@ -8,7 +8,7 @@ use crate::objects::encode::ProtobufEncode;
 
 /// The nodes of a pool share their labels and hardware.
 const POOLS: u64 = 16;
-/// The container images in the cluster, and those that one Node lists.
+/// The number of container images in the cluster, and the number that one Node object lists.
 const IMAGES: usize = 499;
 const IMAGES_PER_NODE: usize = 37;
 const CONDITIONS: [(&str, &str, &str); 5] = [

@@ -154,7 +154,7 @@ type Rule = (&'static str, fn(&ClusterMetricsScrapes) -> bool);
 /// The alert rules, in etcd's order.
 const RULES: [Rule; 16] = [
     ("etcdMembersDown", |members| members.up() < members.0.len()),
-    // The second half of the condition of `etcdMembersDown`, which fires even if Prometheus does not know the member.
+    // The second half of `etcdMembersDown`: peers fail to reach a member, even one that Prometheus does not scrape.
     ("etcdMembersDown, by the others", |members| members.any(peers_fail)),
     ("etcdInsufficientMembers", |members| {
         2 * members.up() < members.0.len() + 1

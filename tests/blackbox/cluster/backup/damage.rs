@@ -57,7 +57,7 @@ fn damaged_segment_is_named_with_the_last_restorable_moment() {
     }
     assert_succeeds(backup.run("verify", &[]));
 
-    // Without the head, nothing shows that the last segment is missing.
+    // Without the backup's `head` file, nothing shows that the last segment is missing.
     let head = last.with_file_name("head");
     let moves = [(&head, backup.path("head")), (last, backup.path("last"))];
     moves.iter().for_each(|(path, away)| fs::rename(path, away).unwrap());

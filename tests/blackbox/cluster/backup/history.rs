@@ -133,7 +133,7 @@ fn change_of_users_causes_a_full_backup() {
     let mut backup = BackupFixture::new();
     server.stop();
     backup.start(&server.address(), &["--user=root:wrong"]);
-    // The first failure must not hide a later one that needs the operator.
+    // Logging the connection failure must not suppress the later authentication failure, which needs the operator.
     backup.wait_for_log("failed to follow");
     server.restart();
     backup.wait_for_log("authentication failed");

@@ -84,7 +84,8 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-/// Serves one HTTP/2 connection. Empty requests are health probes; each other request takes the script's last reaction.
+/// Serves one HTTP/2 connection. Empty requests are health probes; every other request is handled by the next reaction
+/// popped from `script`.
 async fn serve_script(mut socket: TcpStream, script: Arc<Mutex<Vec<ScriptedServerReaction>>>) -> std::io::Result<()> {
     let [data, headers, reset, settings, go_away] = [0, 1, 3, 4, 7];
     socket.read_exact(&mut [0; 24]).await?;

@@ -24,7 +24,7 @@ use crate::support::{
 
 /// How often each invalid request is sent to each member.
 const ROUNDS: usize = 20;
-/// The allowance for descriptors that clients open meanwhile. The invalid requests use ten times as many.
+/// The allowed growth in file descriptors, for client connections. The invalid requests use ten times as many.
 const CLIENTS_DESCRIPTORS: u64 = 60;
 /// Longer than the read timeout of peer streams.
 const SILENCE: Duration = Duration::from_secs(8);

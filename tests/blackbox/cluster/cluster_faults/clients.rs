@@ -92,7 +92,7 @@ impl SharedWorkloadState {
         true
     }
 
-    /// Writes `key` if its mod revision is `found`, without retrying.
+    /// Puts `key` if its mod revision equals the argument `found` (compare-and-swap), without retrying.
     async fn swap(&self, client: &mut FailoverClient, key: String, found: i64) {
         let value = format!("value {}", self.number());
         let written = pb::request_op::Request::RequestPut(put(&key, &value));

@@ -64,7 +64,7 @@ pub struct OperationCounts {
     pub acknowledged: u64,
     pub refused: u64,
     pub reads: u64,
-    /// Writes without a response: those that were applied, and those that were not.
+    /// The number of writes that got no response, as (applied, not applied).
     pub unknown: (u64, u64),
 }
 

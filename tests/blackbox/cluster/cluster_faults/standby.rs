@@ -31,7 +31,7 @@ async fn await_replacement(cluster: &Cluster, id: u64) {
     }
 }
 
-/// Kills the leader, and another leader once the standby has a vote. Then checks the clients' history.
+/// Kills the leader, and the next leader once the standby learner is promoted. Then checks the clients' history.
 pub fn run() {
     let mut cluster = start(&[Program::Ringd; 3], |_| vec![]);
     let flags = ["--learner-role=standby", "--standby-delay=4s"];

@@ -41,7 +41,7 @@ fn nowhere() -> String {
     url
 }
 
-/// Everything that is logged in this process.
+/// The log output of this test process so far.
 fn logged() -> String {
     static LOG: OnceLock<Arc<Mutex<Vec<u8>>>> = OnceLock::new();
     struct Sink(Arc<Mutex<Vec<u8>>>);
@@ -299,7 +299,7 @@ fn new_stream_replaces_the_previous_one() {
     let mut second = open();
     let mut rest = Vec::new();
     let _ = first.read_to_end(&mut rest);
-    // The second stream stays open and carries votes and heartbeats.
+    // The second peer stream stays open and carries raft votes and heartbeats.
     let mut some = [0; 200];
     second.read_exact(&mut some).unwrap();
     drop(second);
@@ -353,7 +353,7 @@ fn mock_peer(answer: impl Fn(&str) -> Vec<u8> + Send + 'static) -> (String, Arc<
             let _ = stream.write_all(&answer(&String::from_utf8_lossy(&head)));
             counted.fetch_add(1, Ordering::SeqCst);
             kept.push(stream);
-            // Connections stay open after the response, so that the member has to close them.
+            // This mock peer keeps recent connections open after responding, so that the member has to close them.
             if kept.len() > 16 {
                 kept.clear();
             }

@@ -34,7 +34,7 @@ fn changed_byte_is_detected() {
         let changes = is_message(reply);
         if changes {
             let mut bytes = reply.messages[0].to_vec();
-            // The first byte of the cluster id: it follows the header's tag and length and its own tag.
+            // Corrupt the cluster ID's first byte, which follows the header's tag and length and the ID's tag.
             bytes[3] ^= 1;
             reply.messages[0] = Bytes::from(bytes);
         }

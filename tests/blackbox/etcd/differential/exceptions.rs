@@ -16,8 +16,7 @@ use crate::support::{etcd, grpc::Reply, server::Program};
 struct KnownEtcdDifference {
     /// A description of the change in etcd's or ringd's behaviour that causes this difference from etcd 3.7.4.
     change: &'static str,
-    /// Takes the method, the request and both replies, and rewrites the tested server's reply to what 3.7.4 would
-    /// return.
+    /// Rewrites the tested server's reply to what etcd 3.7.4 would return. Takes method, request and both replies.
     explain: fn(&str, &[u8], &mut Reply, &Reply),
 }
 

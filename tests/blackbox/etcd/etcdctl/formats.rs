@@ -7,7 +7,7 @@ use super::{CommandOutput, mask_after};
 use crate::support::server::Server;
 use crate::support::{block_on, etcd, grpc::Channel};
 
-/// `--hex` affects only the first three formats.
+/// etcdctl's output format flags. `--hex` affects only the first three formats.
 const FORMATS: [&str; 8] = [
     "-w simple",
     "-w json",

@@ -38,14 +38,14 @@ pub enum ClientScriptStep {
     AwaitResponse(u32),
 }
 
-/// When the client stops reading.
+/// The condition on which the test client stops reading frames.
 #[derive(Clone, Copy, PartialEq)]
 pub enum ReadStopCondition {
     /// Stop reading when the last opened stream ends.
     End,
-    /// Stop reading after the silence period (`SILENCE`).
+    /// Stop reading after waiting `SILENCE` for further frames.
     Silence,
-    /// Stop reading when the last opened stream has ended and the silence period has passed.
+    /// Stop reading once the last opened stream has ended, after waiting `SILENCE` for further frames.
     SilenceAfterEnd,
 }
 

@@ -31,8 +31,8 @@ fn names(directory: &Path, found: &mut BTreeSet<(PathBuf, u64)>) {
     }
 }
 
-/// Runs the command until `is_time` holds at a system call of its main thread, and kills it. Returns false if it exited
-/// first.
+/// Runs the command, and kills it at the first system call of its main thread at which `is_time` returns true. Returns
+/// false if it exited first.
 #[allow(unsafe_code)]
 fn kill_when(mut command: Command, mut is_time: impl FnMut() -> bool) -> io::Result<bool> {
     // SAFETY: the closure only makes a system call, which takes no pointer.
@@ -149,8 +149,8 @@ fn remove_saved_files(server: &Server) {
     }
 }
 
-/// Reads the checked-in conversion plan and import record (format 1) of an import that was killed just after its
-/// commit.
+/// Recovers an import that was killed just after its commit point, from checked-in samples of its progress files
+/// (`plan-save.json` and `imported.json`, format 1).
 #[test]
 fn stored_plan_and_import_record_are_read() {
     let data = tempfile::tempdir().expect("a directory");

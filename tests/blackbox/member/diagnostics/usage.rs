@@ -24,7 +24,7 @@ fn put_all(server: &Server, pairs: impl IntoIterator<Item = (String, Vec<u8>)>) 
     });
 }
 
-/// Keys, live bytes, history records and history bytes of each prefix.
+/// The key count, live bytes, and number and bytes of stored versions of each prefix in a `ringctl usage` report.
 fn figures(report: &Value) -> Value {
     let prefixes = report["prefixes"].as_array().expect("prefixes").iter();
     let of = |row: &Value| ["prefix", "keys", "live_bytes", "history_records", "history_bytes"].map(|f| row[f].clone());

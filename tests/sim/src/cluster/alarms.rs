@@ -24,7 +24,7 @@ const REVISION_BYTES_MAX: usize = 64;
 /// Larger log entries are not alarm requests.
 const ALARM_ENTRY_BYTES_MAX: usize = 64;
 
-/// The most that a request adds to the index; 0 if it needs no space.
+/// The most bytes that a request adds to the key index; 0 if it needs no space.
 pub fn index_growth_max(op: &Op) -> usize {
     match op {
         Op::Put(put) => put.key.len() + PUT_OVERHEAD_BYTES_MAX,
@@ -37,7 +37,7 @@ pub fn index_growth_max(op: &Op) -> usize {
     }
 }
 
-/// The largest index that the model's history can explain: that of a member which has removed nothing.
+/// An upper bound for the key index's size in bytes: its size if compaction had removed none of the model's history.
 pub fn index_bytes_max(model: &ReferenceKvStore) -> usize {
     let keys: usize = model.keys().map(|key| key.len() + KEY_OVERHEAD_BYTES_MAX).sum();
     keys + model.history().len() * REVISION_BYTES_MAX + 2 * PUT_OVERHEAD_BYTES_MAX
@@ -59,18 +59,18 @@ struct ProcessAlarms {
     may_raise: bool,
     /// Whether a proposal to disarm the alarm would be legitimate.
     may_disarm: bool,
-    /// The IDs of the process's proposals to raise the alarm.
+    /// The request IDs of this process's proposals to raise the NOSPACE alarm.
     raises: BTreeSet<u64>,
-    /// Whether the process raised its member's current alarm.
+    /// Whether the member's current NOSPACE alarm was raised since its last restart.
     owns_alarm: bool,
 }
 
 /// The checker for all members of a cluster.
 pub struct AlarmAudit {
-    /// The index's share of the memory budget, in bytes.
+    /// The size limit of the key index, in bytes: its part of the memory budget.
     index_max: usize,
     processes: BTreeMap<u64, ProcessAlarms>,
-    /// The IDs of the proposals that were validated.
+    /// The request IDs of the alarm proposals that were already validated.
     validated: BTreeSet<u64>,
 }
 
@@ -92,7 +92,7 @@ impl AlarmAudit {
         index_bytes < self.index_max - self.index_max / 8
     }
 
-    /// Whether a member must disarm its alarm by itself once it has space.
+    /// Whether a member must disarm its NOSPACE alarm by itself once it has space.
     pub fn owns_alarm(&self, member: u64) -> bool {
         self.processes.get(&member).is_some_and(|process| process.owns_alarm)
     }
@@ -101,7 +101,7 @@ impl AlarmAudit {
         self.processes.remove(&member);
     }
 
-    /// Records that a member admitted or applied a write that needs space, with an index of at most `index_bytes`.
+    /// Records that a member admitted or applied a write that needs space, with a key index of at most `index_bytes`.
     pub fn on_write(&mut self, member: u64, index_bytes: usize) {
         self.processes.entry(member).or_default().may_raise |= index_bytes >= self.index_max;
     }
@@ -112,7 +112,8 @@ impl AlarmAudit {
         self.processes.entry(member).or_default().may_disarm |= has_margin;
     }
 
-    /// Records that a member has no pending proposals, so that earlier index sizes can't justify a later one.
+    /// Records that a member has no pending proposals, so that earlier key index sizes cannot justify a later proposal
+    /// to raise or disarm its alarm.
     pub fn on_idle(&mut self, member: u64) {
         let process = self.processes.entry(member).or_default();
         (process.may_raise, process.may_disarm) = (false, false);

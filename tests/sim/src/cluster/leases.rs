@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// Every member's clock reading at one moment, in microseconds.
 pub type Clocks = BTreeMap<u64, u64>;
 
-/// Whether `ttl_s` has passed between two moments on any member's clock. Members that joined in between are ignored.
+/// Whether `ttl_s` has passed between two moments on some member's clock. Members that joined in between are ignored.
 fn passed(since: &Clocks, until: &Clocks, ttl_s: i64) -> bool {
     let enough = ttl_s as u64 * 1_000_000;
     until.iter().any(|(id, reading)| match since.get(id) {
@@ -63,8 +63,8 @@ impl LeaseLifecycleTimes {
         self.grants
     }
 
-    /// Checks a successful lease renewal that was requested at `requested`, when the latest lease grant had the
-    /// sequence number `grants`.
+    /// Checks a successful lease renewal. `requested` is when it was sent, and `grants` is the number of lease grants
+    /// applied by then.
     pub fn renewed(&mut self, id: i64, grants: u64, requested: &Clocks) -> Result<(), String> {
         self.renewed += 1;
         if let Some(lease) = self.leases.get_mut(&id) {

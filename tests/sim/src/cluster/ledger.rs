@@ -1,7 +1,7 @@
 //! The committed log as the members applied it, and the model state that results from it.
 //!
-//! The first member to apply an entry records it. Every other member, and every later lifetime, must apply the same
-//! entry at that index. The recorded requests run through the model, which yields their expected responses.
+//! The first member to apply an entry records it. Every other member, and the same member after a restart, must apply
+//! the same entry at that index. The recorded requests run through the model, which yields their expected responses.
 
 use super::alarms::index_growth_max;
 use crate::model::{ExpectedResponse, Op, ReferenceKvStore};
@@ -29,7 +29,7 @@ pub enum LeaseEvent {
         id: i64,
         request: u64,
     },
-    /// The lease was revoked by a client or, if `own`, by a member because it expired.
+    /// The lease was revoked: by a member because it expired if the field `own` is set, and otherwise by a client.
     Revoked {
         id: i64,
         request: u64,
@@ -91,7 +91,7 @@ impl AppliedLog {
         self.entries[index as usize - 1].index_growth_max
     }
 
-    /// Whether an entry, applied or not, is a client's write that needs space.
+    /// Whether a log entry, applied or not, is a client's write that counts against the storage quota.
     pub fn uses_quota(&self, entry: &Entry) -> bool {
         let request = (entry.entry_type == 0).then(|| InternalRaftRequest::decode(entry.data.clone()).ok());
         let op = request.flatten().and_then(|request| self.op(request_id(&request)));

@@ -14,7 +14,7 @@ const STEPS_MAX: usize = 4_000_000;
 /// A client's request.
 #[derive(Clone, Debug)]
 pub enum OperationInput {
-    /// A request that goes through the log.
+    /// A request that goes through the raft log.
     Write(Op),
     /// A linearizable read of `[key, end)`, or of the single key if `end` is `None`.
     Read { key: String, end: Option<String> },
@@ -28,7 +28,7 @@ pub enum OperationOutput {
         /// The store's revision after the write.
         revision: i64,
         is_ok: bool,
-        /// Keys deleted, or 1 for a transaction whose condition held.
+        /// For a delete, the number of deleted keys. For a transaction, 1 if its condition held.
         detail: i64,
     },
     /// A success response that carries no data.
@@ -76,10 +76,10 @@ struct LinearizationSearch<'a> {
     /// A bitset of the linearized operations.
     linearized: Box<[u64]>,
     revision: i64,
-    /// The linearized operations, each with the revision before it.
+    /// The operations linearized so far, each with the store's revision before it.
     stack: Vec<(usize, i64)>,
     tried: HashSet<(Box<[u64]>, i64)>,
-    /// The length of the longest order found, and the operation that could not be added to it.
+    /// The length of the longest linearization found, and the operation that could not be added to it.
     deepest: (usize, Option<usize>),
 }
 
@@ -291,7 +291,7 @@ impl<'a> LinearizationSearch<'a> {
     }
 }
 
-/// One record that a request writes.
+/// One put or deletion of a key that a request is expected to make.
 enum ExpectedKeyWrite<'o> {
     Put(&'o Put),
     Delete(String),

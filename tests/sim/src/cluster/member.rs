@@ -1,4 +1,4 @@
-//! One member of a simulated cluster: the production log core with its own disk, clock and watches.
+//! One member of a simulated cluster: the production raft loop and state machine, with its own disk, clock and watches.
 
 use super::clock::Clock;
 use super::roles::{AutoMembershipFlagPlan, LEARNERS_MAX};
@@ -33,7 +33,7 @@ pub struct Member {
     pub id: u64,
     /// The member's disk, which runs on true time rather than on the member's drifting clock.
     pub disk: FaultyDisk,
-    /// The log core; `None` while the member is down.
+    /// The member's raft loop and state machine; `None` while the member is down.
     pub core: Option<LogCore>,
     boot: BootOptions,
     /// The number of startups so far.
@@ -49,7 +49,7 @@ pub struct Member {
     pub inbox: Vec<TransportEvent>,
     /// Unprocessed client requests.
     pub requests: Vec<Request>,
-    /// Handles with which serve cores renew leases.
+    /// By lease ID, the handles that renew a lease without a message to the raft thread.
     pub renewers: BTreeMap<i64, DelegatedRenewer>,
     pub watchers: SimulatedWatchers,
     pub reads: InProgressRangeReads,
@@ -65,7 +65,7 @@ pub struct Member {
     pub is_gone: bool,
     /// Whether a snapshot is being received. Only one is received at a time.
     pub is_receiving: bool,
-    /// The log core's decision on whether to install the received snapshot.
+    /// The member's decision on whether to install the received snapshot.
     pub decision: Option<Result<SnapshotInstallDecision, String>>,
     /// Whether a fault was injected into this member's disk.
     pub is_disk_failing: bool,
@@ -73,13 +73,13 @@ pub struct Member {
     pub memory: Option<MemoryBudgetChecker>,
 }
 
-/// The output of one loop iteration of a member's log core.
+/// The output of one iteration of a member's raft loop.
 pub struct LoopIterationOutput {
     pub replies: Vec<Reply>,
     pub messages: Vec<Message>,
-    /// Snapshots to send.
+    /// Snapshots to send: the raft message, and the checkpoint to export for it.
     pub snapshots: Vec<(Message, Root)>,
-    /// The fatal condition that stopped the log core, if any.
+    /// The fatal condition that stopped the raft loop, if any.
     pub end: Option<FatalError>,
 }
 
@@ -194,7 +194,7 @@ impl Member {
         self.core.is_some() && self.paused_us <= true_us
     }
 
-    /// Starts the member. Its first loop iteration is when the startup's disk I/O has completed.
+    /// Starts the member, and schedules its first loop iteration for when the startup's disk I/O has completed.
     pub fn start(&mut self, true_us: u64, timeouts: u64) -> Result<(), BootError> {
         self.disk.clear_faults();
         self.is_disk_failing = false;
@@ -314,12 +314,12 @@ impl Member {
         self.wake_us = self.wake_us.min(true_us).max(self.paused_us);
     }
 
-    /// One loop iteration of the log core, in the same order as in the server.
+    /// Runs one iteration of the member's raft loop, with its steps in the same order as in the server.
     pub fn turn(&mut self, true_us: u64) -> LoopIterationOutput {
         let now = self.now(true_us);
         self.disk.set_now(true_us);
         let core = self.core.as_mut().expect("the member is up");
-        // Simulations on other threads also hold epoch guards, which would keep this one's old pages alive.
+        // Wait out the epoch guards of concurrent simulations, which would delay freeing this one's old pages.
         core.state().index().wait_for_guards();
         for event in self.inbox.drain(..) {
             core.handle_peer(event, now);
@@ -347,7 +347,7 @@ impl Member {
             }
         }
         if end.is_some() {
-            // The log core has stopped: drop its last output, but keep the replies if it stopped to install a snapshot.
+            // Raft has stopped: drop its last output, but keep the replies if it stopped to install a snapshot.
             (messages, snapshots) = Default::default();
             replies.retain(|_| matches!(end, Some(FatalError::Installed)));
         }

@@ -1,5 +1,5 @@
-//! Deterministic simulation of clusters: production log cores, each with its own simulated disk and clock, connected by
-//! a simulated network.
+//! Deterministic simulation of clusters: members that run the production raft loop and state machine, each with its own
+//! simulated disk and clock, connected by a simulated network.
 //!
 //! The seed determines the client requests and all faults: delayed, lost, duplicated and reordered messages, symmetric
 //! and asymmetric partitions, pauses, power cuts and kills, slow disks, clock drift and jumps, leadership transfers,
@@ -55,9 +55,9 @@ pub enum InjectedClusterBug {
     StaleReplicaRead,
     /// Injected bug: `--add-members-as-learners` has no effect.
     VoterFirst,
-    /// A member raises NOSPACE shortly before its index is full.
+    /// Injected bug: a member raises NOSPACE shortly before its key index is full.
     EarlyAlarm,
-    /// A member disarms NOSPACE while its index is still full.
+    /// Injected bug: a member disarms NOSPACE while its key index is still full.
     EarlyDisarm,
 }
 
@@ -114,7 +114,7 @@ pub struct ClusterRunStats {
     pub replica_promotions_refused: u64,
     /// Lease renewals.
     pub renewed: u64,
-    /// Lease renewals that a serve core handled without the log core.
+    /// Lease renewals that a client-facing thread handled without a message to the raft thread.
     pub renewed_locally: u64,
     /// Lease expiries.
     pub expired: u64,

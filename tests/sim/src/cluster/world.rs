@@ -36,7 +36,7 @@ use space::SpaceSample;
 use std::collections::BTreeMap;
 
 const CLIENTS: u64 = 5;
-/// On average, watches advance once in this many loop iterations of a log core.
+/// On average, watches advance once in this many iterations of a member's raft loop.
 const TURNS_PER_WATCH_TURN: u64 = 4;
 /// The most bytes that large requests write in a swarm run (one whose seed also selects the configuration).
 const SWARM_BYTES_MAX: u64 = 16 << 20;
@@ -387,7 +387,7 @@ impl SimulatedCluster {
         self.serve(id)
     }
 
-    /// Handles a log core that has stopped.
+    /// Handles a member whose raft loop has stopped.
     fn handle_exit(&mut self, id: u64, end: FatalError) -> Result<(), String> {
         let member = self.members.get_mut(&id).expect("the member exists");
         match end {
@@ -432,7 +432,7 @@ impl SimulatedCluster {
         self.check_startup(id)
     }
 
-    /// Runs the watches and reads of a member's simulated serve core.
+    /// Simulates a member's client-facing thread: advances its watches and reads.
     fn serve(&mut self, id: u64) -> Result<(), String> {
         if !self.one_in(TURNS_PER_WATCH_TURN) {
             return Ok(());
@@ -446,8 +446,8 @@ impl SimulatedCluster {
             .map_err(|reason| format!("member {id}: {reason}"))
     }
 
-    /// The member's next unobserved applied entry, up to `applied`. The inner `None` is an entry that is no longer in
-    /// the member's memory and that the `AppliedLog` already has.
+    /// The next entry that the member applied and the simulation has not checked yet, up to index `applied`.
+    /// `Some(None)` is an entry that is no longer in the member's memory and that the `AppliedLog` already has.
     fn next_applied(&mut self, id: u64, applied: u64) -> Result<Option<Option<Entry>>, String> {
         let member = self.members.get_mut(&id).expect("the member exists");
         if member.applied >= applied {

@@ -10,7 +10,7 @@ use ringd::log_core::core::LogCore;
 use ringd::log_core::mailbox::messages::Request;
 use std::time::Duration;
 
-/// The most loop iterations that a background job may take, however much data it handles.
+/// The most loop iterations that a compaction or checkpoint may take, however much data it handles.
 const JOB_TURNS: u32 = 20_000;
 /// The value size of the puts that fill a disk.
 const FILL_BYTES: usize = 100 << 10;
@@ -99,7 +99,7 @@ impl SimulationRun {
             return Err("liveness: a compaction was refused on a full disk".to_string());
         }
         let freed = in_use.saturating_sub(core.pages().size_in_use());
-        // If the disk was too small for the page file's reserve, the freed space completes the reserve first.
+        // Freed space first refills the page file's reserve of free pages, if the disk was too small for it.
         let reserve = u64::from(self.boot.pages.reserve_pages) * PAGE_BYTES as u64;
         let reserve_shortfall = (in_use + reserve).saturating_sub(capacity);
         if freed > needed + reserve_shortfall && !is_full(&core) {

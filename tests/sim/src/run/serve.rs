@@ -1,4 +1,4 @@
-//! The simulated serve core: sends requests, and checks the responses against the model.
+//! The simulated client-facing thread: submits requests to the raft loop, and checks the responses against the model.
 
 use crate::load::{SHORT_LEASES, SHORT_TTL_S, range_request, request};
 use crate::member::MEMBER_ID;
@@ -49,8 +49,8 @@ pub(crate) fn is_full(core: &LogCore) -> bool {
     core.state().alarms().is_raised(AlarmType::Nospace)
 }
 
-/// Infers which of the `gone` leases was revoked next, given that the next record is for `key`: the lease that owned
-/// the key, or else one without keys.
+/// Infers which of the `gone` leases was revoked next, given that the next stored change is to `key`: the lease that
+/// owned the key, or else one without keys.
 pub(crate) fn revoked_next(model: &crate::model::ReferenceKvStore, gone: &[i64], key: Option<&str>) -> Option<i64> {
     let keys = |id: &i64| model.leases().get(id);
     let owner = key.and_then(|key| gone.iter().find(|id| keys(id).is_some_and(|keys| keys.contains(key))));
@@ -96,8 +96,8 @@ impl SimulationRun {
         });
     }
 
-    /// Records the entries with which the member disarms its own NOSPACE alarm once there is space. Such an entry
-    /// follows all requests in flight.
+    /// Records the log entries with which the member disarms its own NOSPACE alarm once there is space. In the log,
+    /// such an entry comes after all requests in flight.
     fn note_own_disarm(&mut self, core: &mut LogCore, last_index: u64) {
         for index in last_index + 1..=core.last_index() {
             let entry = core.node().entry(index).filter(|entry| entry.data.len() < 64);
@@ -156,7 +156,7 @@ impl SimulationRun {
         Ok(())
     }
 
-    /// Tries to renew a lease without the log core.
+    /// Tries to renew a lease as a client-facing thread does, without a message to the raft thread.
     fn renew_on_serve_core(&mut self, core: &LogCore, id: i64) -> Result<bool, String> {
         let now = self.now();
         let renewed = self.renewers.get(&id).and_then(|renewer| renewer.renew(now));
@@ -171,9 +171,9 @@ impl SimulationRun {
         Ok(true)
     }
 
-    /// One loop iteration of the log core, of the serve core, and of the clock.
+    /// Runs one iteration of the raft loop and of the simulated client-facing thread, and advances the clock.
     pub(crate) fn turn(&mut self, core: &mut LogCore) -> Result<MemberStatus, String> {
-        // Simulations on other threads also hold epoch guards, which would keep this one's old pages alive.
+        // Wait out the epoch guards of concurrent simulations, which would delay freeing this one's old pages.
         core.state().index().wait_for_guards();
         let now = self.now();
         let last_index = core.last_index();
@@ -212,7 +212,7 @@ impl SimulationRun {
         Ok(MemberStatus::Running)
     }
 
-    /// Simulates the serve core's watches and range reads.
+    /// Advances the member's watches and range reads.
     fn serve(&mut self, core: &LogCore) -> Result<(), String> {
         if self.canary == InjectedBug::AnswerBeforePersist {
             // With the injected bug `AnswerBeforePersist` the model is ahead of the visible state.
@@ -296,7 +296,7 @@ impl SimulationRun {
         Ok(())
     }
 
-    /// Handles an acknowledgement, which implies that all earlier entries were applied, acknowledged or not.
+    /// Handles a request's success response, which implies that all earlier log entries were applied too.
     fn applied(
         &mut self,
         token: u64,
@@ -351,7 +351,7 @@ impl SimulationRun {
         self.model.is_full() && op.uses_quota()
     }
 
-    /// Checks that the record replaced by a put is readable in the store view that comes with the response.
+    /// Checks that the value replaced by a put (`prev_kv`) is readable in the response's read snapshot.
     fn check_previous(&self, actual: &ExpectedResponse, view: &View) -> Result<(), String> {
         let readable = actual.previous.filter(|previous| view.compact_revision < previous.main);
         if let Some(previous) = readable {
@@ -440,7 +440,7 @@ pub(crate) fn gets(op: &Op, succeeded: bool) -> Vec<RangeRequest> {
     ranges.collect()
 }
 
-/// The parts of an outcome that the model predicts. Range results are checked later.
+/// The parts of an applied request's result that the model predicts. Range results are checked later.
 pub(crate) fn response_of(outcome: &Outcome, expected: &ExpectedResponse) -> ExpectedResponse {
     let (mut detail, mut previous) = (0, None);
     match &outcome.result {

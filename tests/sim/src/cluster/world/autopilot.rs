@@ -12,7 +12,8 @@ use ringd::log_core::{AutoMembershipAction, MembershipSafetyRule};
 use ringd::state::members::Member as MemberRecord;
 
 const MEMBERS_MAX: usize = 8;
-/// Without faults, the autopilot must finish within this time. It exceeds the longest backoff of leader preference.
+/// Without faults, all automatic membership changes must finish within this time. It exceeds the longest backoff
+/// between leadership transfers to a preferred member.
 const SETTLE_TIMEOUT_US: u64 = 100_000_000;
 
 impl SimulatedCluster {
@@ -49,7 +50,8 @@ impl SimulatedCluster {
         }
     }
 
-    /// Whether a running member knows of any member with automatic-membership flags, and whether it has some itself.
+    /// For a running member: whether it knows of any member with flags for automatic membership changes, and whether it
+    /// has such flags itself.
     fn autopilot_of(&mut self, id: u64) -> Option<(bool, bool)> {
         let autopilot = self.members.get_mut(&id)?.core.as_mut()?.autopilot();
         Some((autopilot.is_in_use(), autopilot.own_profile().has_flags()))
@@ -160,7 +162,7 @@ impl SimulatedCluster {
                 self.report.automatic_removals += 1;
                 self.removal_terms.insert(voter, term);
                 if self.canary == InjectedClusterBug::None && self.random.coin() {
-                    // The leader crashes in the middle of replacing a voter by a standby.
+                    // Crash the leader between removing a voter and promoting the standby learner in its place.
                     self.nemesis.doomed = Some(id);
                 }
             }
@@ -173,7 +175,7 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    /// Waits until the autopilot has nothing left to do.
+    /// Waits until no automatic membership change or leadership transfer remains to be made.
     pub(in crate::cluster) fn await_autopilot(&mut self) -> Result<(), String> {
         let until = self.now_us + SETTLE_TIMEOUT_US;
         while let Some(work) = self.autopilot_work() {

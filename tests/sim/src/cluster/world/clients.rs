@@ -199,7 +199,7 @@ impl SimulatedCluster {
             returned: None,
         });
         let number = self.history.len() - 1;
-        // A put without a lease cannot fail.
+        // The injected bug applies only to puts without a lease, because those cannot fail.
         if self.canary == InjectedClusterBug::AnswerBeforeCommit && matches!(&op, Op::Put(put) if put.lease == 0) {
             // The injected bug acknowledges the put as soon as it is sent.
             let returned = self.moment();
@@ -268,7 +268,7 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    /// Tries to renew a lease on the serve cores of any member, whether or not it is still the leader.
+    /// Tries to renew a lease on any member, leader or not, without a message to its raft thread.
     fn renew_without_log_core(&self, id: i64) -> bool {
         let now_us = self.now_us;
         self.members
@@ -416,7 +416,7 @@ impl SimulatedCluster {
     }
 }
 
-/// The result of a range on a member's published state.
+/// The mod revisions of the keys in a range, read from the state that a member has published to readers.
 fn rows(core: &LogCore, key: &str, end: Option<&str>, main: i64) -> Vec<Revision> {
     let mut rows = Vec::new();
     let end = end.unwrap_or_default().as_bytes();

@@ -342,8 +342,8 @@ impl SimulatedCluster {
         }
     }
 
-    /// The `UnconfirmedExpiry` canary: a member revokes a lease at the deadline that it saw as leader, even if it no
-    /// longer is.
+    /// Injects the bug `UnconfirmedExpiry`: a member revokes a lease at the deadline that it saw as leader, even if it
+    /// is no longer the leader.
     pub(in crate::cluster) fn expire_without_quorum(&mut self, id: u64) {
         if self.canary != InjectedClusterBug::UnconfirmedExpiry {
             return;

@@ -15,7 +15,7 @@ use ringd::peers::transport::validate;
 use ringd::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter};
 use std::path::PathBuf;
 
-/// How often the log core's decision about a snapshot is polled, in microseconds.
+/// How often the receiver is polled for its decision whether to install a snapshot, in microseconds.
 const POLL_INTERVAL_US: u64 = 5_000;
 /// How long a sender waits for one part of a snapshot to be delivered.
 const SEND_TIMEOUT_US: u64 = 8_000_000;
@@ -49,7 +49,7 @@ enum SnapshotSendState {
     Sending(SnapshotReceiver),
     /// All bytes of the snapshot have arrived and are to be imported.
     Received(SnapshotReceiver),
-    /// Waiting for the log core to decide whether to install the snapshot.
+    /// Waiting for the receiver to decide whether to install the snapshot.
     AwaitingDecision,
     /// The snapshot's page file is to be renamed for installation.
     Staging,
@@ -70,7 +70,7 @@ fn directory() -> PathBuf {
 }
 
 impl SnapshotTransfer {
-    /// Starts a snapshot transfer of the checkpoint that `root` describes.
+    /// Starts a snapshot transfer of the sender's checkpoint `root`.
     pub fn new(message: Message, root: Root, sender: u64, now_us: u64) -> SnapshotTransfer {
         let body = (EtcdDbExporter::new(root), PageCache::new(SNAPSHOT_CACHE_BYTES));
         SnapshotTransfer {
@@ -127,7 +127,7 @@ impl SnapshotTransfer {
     }
 }
 
-/// Flips a bit in the first sufficiently long value, recognized by its repeating eight-byte word.
+/// Corrupts part of a snapshot: flips a bit in the first long enough value, found by its repeating eight-byte pattern.
 fn alter_value(part: &mut [u8]) {
     let repeats = |at: &usize| {
         let (word, rest) = part[*at..at + 24].split_at(8);

@@ -1,4 +1,4 @@
-//! NOSPACE in a cluster: feeds the alarm checker, and recovers from a full index as an operator would.
+//! NOSPACE in a cluster: reports key index sizes to the alarm checker, and recovers from a full index like an operator.
 
 use crate::cluster::alarms::{alarm_request, index_bytes_max};
 use crate::cluster::member::{LoopIterationOutput, Member};
@@ -10,10 +10,10 @@ use ringd::log_core::mailbox::messages::Request;
 use ringd::proto::etcdserverpb::AlarmType;
 use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
 
-/// Recovery needs three rounds. The others allow for requests that are lost to a disk fault that fires late.
+/// Rounds of recovery from NOSPACE. Three are needed; the others allow for requests lost to a late disk fault.
 const RECOVERY_ROUNDS: u32 = 6;
 
-/// A member's state before a loop iteration.
+/// A member's key index size and alarm state before a loop iteration.
 pub(super) struct SpaceSample {
     index_bytes: usize,
     applied: u64,
@@ -37,7 +37,8 @@ impl SpaceSample {
 }
 
 impl SimulatedCluster {
-    /// Checks the alarm requests that a member proposed in a loop iteration. The ledger must have its applied entries.
+    /// Checks the alarm requests that a member proposed in a loop iteration. The entries that it applied must already
+    /// be recorded in the `AppliedLog`.
     pub(super) fn check_alarms(
         &mut self,
         id: u64,
@@ -59,7 +60,7 @@ impl SimulatedCluster {
         let member = self.members.get_mut(&id).expect("the member exists");
         let core = member.core.as_mut().expect("the member is up");
         let (applied, is_idle) = (core.state().applied_index(), core.pending() == 0);
-        // A member checks its space before each entry, and compaction may shrink the index before the iteration ends.
+        // An upper bound for the key index size before each entry: compaction may have shrunk the index since.
         let mut index_bytes_max = index_bytes;
         for index in before.applied + 1..=applied {
             let growth = self.ledger.index_growth_max(index);
@@ -68,7 +69,7 @@ impl SimulatedCluster {
             }
             index_bytes_max += growth;
         }
-        // The next entry may have begun, and wait for the disk.
+        // The member may have begun to apply the next entry, and be waiting for a disk read.
         let is_next_committed = core.node().commit_index() > applied;
         if is_next_committed
             && core
@@ -119,7 +120,7 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    /// The canaries `EarlyAlarm` and `EarlyDisarm`: a member proposes its alarm request at the wrong index size.
+    /// Injects the bugs `EarlyAlarm` and `EarlyDisarm`: a member proposes an alarm request at the wrong index size.
     pub(super) fn misjudge_space(&mut self, id: u64, before: &SpaceSample) {
         let is_nearly_full = !self.alarms.has_margin(before.index_bytes) && !self.alarms.is_full(before.index_bytes);
         let op = match self.canary {
