@@ -174,7 +174,7 @@ impl RaftNodeWithWal {
                 self.progressed_at = now;
                 self.node.persisted();
             }
-            // If the entries are no longer in the WAL, raft may now have a snapshot to send.
+            // If the entries that a follower needs are no longer in the WAL, raft may now have a snapshot to send.
             self.reader.pump(&mut self.node, &self.wal, disk);
             if self.waiting.len() == before && !self.node.has_batch() {
                 return;

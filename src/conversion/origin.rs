@@ -1,4 +1,4 @@
-//! The record that a member was imported from etcd, `member/snap/imported.json`.
+//! The marker file that shows that a member was imported from etcd, `member/snap/imported.json`.
 
 use super::directories::{is_absent, write_file};
 use super::error::{ConversionError, failed, invalid};
@@ -6,7 +6,7 @@ use crate::state::version::MinorVersion;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// The file name of the import record in `member/snap`.
+/// The name of the file in `member/snap` that marks a member as imported from etcd.
 pub const IMPORTED_FILE: &str = "imported.json";
 const FORMAT: u32 = 1;
 

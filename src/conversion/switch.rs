@@ -106,7 +106,7 @@ pub fn recover(directories: &SnapAndWalDirs) -> Result<ImportExportRecovery, Con
         unless_absent(fs::remove_file(saved.database())).map_err(failed("remove", &saved.database()))?;
     }
     for directory in saved.both() {
-        // Removal fails, as it should, if old files were saved in the directory.
+        // This removes the directory only if it is empty, so saved old files are kept.
         let _ = fs::remove_dir(directory);
     }
     remove_staging(&staging).map(|()| ImportExportRecovery::Discarded)

@@ -1,4 +1,4 @@
-//! The log core's counters for the metrics. They reach the serve cores in `Status`.
+//! The raft thread's counters for the metrics. Other threads get a copy in the `Status` reply.
 
 use crate::consensus::group_commit::{WalGroupCommitStats, disk_times};
 use crate::metrics::{Histogram, exponential};
@@ -13,7 +13,7 @@ static TTL_BOUNDS: [f64; 24] = exponential(1.0, 2.0);
 /// etcd's histogram buckets for compaction durations, in milliseconds.
 static COMPACTION_BOUNDS_MS: [f64; 14] = exponential(100.0, 2.0);
 
-/// The log core's metrics counters, as totals since the process started.
+/// The raft thread's metrics counters, as totals since the process started.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RaftLoopCounters {
     /// Leader changes seen.
@@ -140,7 +140,7 @@ impl EntryOperationCounts {
 }
 
 impl RaftLoopCounters {
-    /// Records that a step of compaction is running.
+    /// Records the start time of the running compaction, unless it is already recorded.
     pub fn compacting(&mut self, now: Duration) {
         self.compaction_began.get_or_insert(now);
     }

@@ -1,10 +1,10 @@
-//! Errors that stop the log core.
+//! Errors that stop the raft loop.
 
 use crate::consensus::start::ReplicaError;
 use crate::mvcc::revision::Revision;
 use crate::pages::{FatalStoreError, ReadFailure};
 
-/// Why the log core can't continue. Except for `Installed`, the process exits. No acknowledged write is lost.
+/// Why the raft loop can't continue. Except for `Installed`, the process exits. No acknowledged write is lost.
 #[derive(Debug, thiserror::Error)]
 pub enum FatalError {
     /// The WAL or raft failed.
@@ -13,11 +13,11 @@ pub enum FatalError {
     /// The page store failed.
     #[error(transparent)]
     Pages(#[from] FatalStoreError),
-    /// A record that an entry depends on can't be loaded.
+    /// A stored key-value that an entry depends on can't be loaded.
     #[error(transparent)]
     Load(#[from] PageFileLoadError),
-    /// A snapshot has replaced this member's state. The caller must start a new log core and pass it this one's
-    /// [`PostSnapshotState`](super::core::Handoff).
+    /// A snapshot has replaced this member's state. The caller must start a new raft loop and pass it this one's
+    /// [`PostSnapshotState`](super::core::PostSnapshotState).
     #[error("installed a raft snapshot; reloading the raft state and the store from it")]
     Installed,
     /// A snapshot installation failed midway: it is unknown whether the old or the new state is on disk, so neither can
@@ -43,7 +43,7 @@ pub enum FatalError {
     },
 }
 
-/// Why records can't be loaded from the page file.
+/// Why key-values can't be loaded from the page file.
 #[derive(Debug, thiserror::Error)]
 pub enum PageFileLoadError {
     /// A page is corrupt.
@@ -57,10 +57,10 @@ pub enum PageFileLoadError {
         /// The I/O error.
         source: crate::io::disk::DiskError,
     },
-    /// The index names a record that the page store does not have.
+    /// The key index refers to a revision that the page store does not have.
     #[error("the key-value at {0:?} is in the key index but missing from the database file")]
     Missing(Revision),
-    /// The checkpoint that the log core was reading was released for page reuse during the read.
+    /// The checkpoint that was being read was released for page reuse during the read.
     #[error("failed to read the database file: the pages of its newest commit were released for reuse during the read")]
     Expired,
 }

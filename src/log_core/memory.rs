@@ -1,4 +1,4 @@
-//! The log core's memory limits and usage.
+//! The memory limits and usage of the raft log, the state machine and their caches.
 
 use crate::limits::pages::{BOOT_LEAVES, BOOT_LEAVES_MIN, PAGE_BYTES, RESERVE_PAGES, RESERVE_WRITES_BYTES_MAX};
 use crate::limits::{
@@ -12,7 +12,7 @@ pub const BUDGET_PARTS: u64 = 32;
 /// How many of the `BUDGET_PARTS` go to the index and leases.
 pub const INDEX_PARTS: u64 = 7;
 
-/// The log core's shares of `--memory-budget`, in bytes. The default has every limit at its maximum.
+/// The raft thread's shares of `--memory-budget`, in bytes. The default has every limit at its maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryLimits {
     /// The size of the in-memory window of recent events after a checkpoint. Until the next checkpoint it may grow by
@@ -25,7 +25,7 @@ pub struct MemoryLimits {
     pub unstored_max: u64,
     /// The limit for proposals that are not applied yet.
     pub pending_max: usize,
-    /// The page cache for records that entries depend on; the page store's own cache has the same size.
+    /// The size of the page cache for key-values that apply reads; the page store's own cache has the same size.
     pub cache: usize,
     /// The limit for index and leases. Above it, writes that add to them are refused with NOSPACE.
     pub index_max: usize,
@@ -61,7 +61,7 @@ impl MemoryLimits {
         (self.unstored_max as usize / (decoders + 3) / PAGE_BYTES).clamp(BOOT_LEAVES_MIN, BOOT_LEAVES)
     }
 
-    /// The cause and the remedy, if an index of `index` bytes is why writes are refused.
+    /// An error message with cause and remedy if a key index of `index` bytes is so large that writes are refused.
     pub fn index_overflow(&self, index: usize) -> Option<String> {
         if index < self.index_max {
             return None;
@@ -90,7 +90,7 @@ impl Default for MemoryLimits {
     }
 }
 
-/// The log core's current memory usage, in bytes.
+/// The current memory usage of the raft log, the state machine and their caches, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUse {
     /// The in-memory window of recent events, including the changes not yet checkpointed.
@@ -103,9 +103,9 @@ pub struct MemoryUse {
     pub proposals: usize,
     /// Bytes of the key index and the leases.
     pub index: usize,
-    /// The log core's two page caches: for the records that apply and compaction read, and for checkpoints.
+    /// The raft thread's two page caches: for the key-values that apply and compaction read, and for checkpoints.
     pub cache: CacheUsage,
-    /// The shared page cache (resident set), which all cores read.
+    /// The shared page cache (resident set), which all threads read.
     pub resident: CacheUsage,
     /// Compression dictionaries.
     pub dictionaries: CacheUsage,
@@ -114,7 +114,7 @@ pub struct MemoryUse {
 }
 
 impl MemoryUse {
-    /// The log core's total memory usage. A leader counts its proposals twice, since they are entries too.
+    /// The total memory usage. A leader counts its proposals twice, since they are log entries too.
     pub fn total(&self) -> usize {
         self.window
             + self.entries

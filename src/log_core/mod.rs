@@ -1,9 +1,10 @@
-//! The single writer: proposes requests to raft, applies committed entries, publishes store views, writes checkpoints.
+//! The log core, the store's single writer thread: it proposes requests to raft, applies committed entries, publishes
+//! read snapshots (views) and writes checkpoints.
 //!
 //! [`core::LogCore`] owns one value of each part and runs them in a loop; `boot` builds it at startup. The folders of
 //! parts depend on each other in one direction only: `membership` on `replication`, `replication` and `apply` on
-//! `storage`, and all of them on `mailbox`, the interface to the serve cores. Everything is sans-IO, so the simulator
-//! runs the production code.
+//! `storage`, and all of them on `mailbox`, the interface to the request-serving threads. Everything is sans-IO, so the
+//! simulator runs the production code.
 
 mod apply;
 pub mod boot;

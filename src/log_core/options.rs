@@ -1,4 +1,4 @@
-//! The log core's configuration.
+//! The raft loop's configuration.
 
 use super::memory::MemoryLimits;
 use crate::config::membership::MembershipConfig;
@@ -6,7 +6,7 @@ use crate::config::values::{AutoCompaction, CompactionPace};
 use crate::limits::PROPOSAL_TIMEOUT;
 use std::time::Duration;
 
-/// Options of the log core, fixed at startup.
+/// Options of the raft loop, fixed at startup.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// Length of a raft tick.
@@ -25,7 +25,7 @@ pub struct Options {
     pub catchup_entries: u64,
     /// Bytes of data at which writes are refused; `None` for no quota.
     pub quota_bytes: Option<u64>,
-    /// The log core's shares of the memory budget.
+    /// The raft thread's shares of the memory budget.
     pub memory: MemoryLimits,
     /// The TTL of auth tokens, counted from their last use.
     pub simple_token_ttl: Duration,

@@ -1,4 +1,4 @@
-//! Writes the audit log, on a thread of its own so that a slow or full disk never blocks a serve core.
+//! Writes the audit log, on a thread of its own so that a slow or full disk never blocks client requests.
 //!
 //! Lines that are lost are counted in a metric, in a warning, and in the file itself once it can be written again.
 
@@ -19,7 +19,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
-/// The audit log's writer thread. It exits after all serve cores have, once it has written their last records.
+/// The audit log's writer thread. It exits after the request-serving threads, once it has written their last records.
 pub struct AuditLog {
     thread: JoinHandle<()>,
     /// The counters for `/metrics`.
@@ -27,7 +27,7 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Opens the file, starts the thread, and returns one auditor per core.
+    /// Opens the file, starts the writer thread, and returns one audit log handle per request-serving thread.
     pub fn start(config: &AuditConfig, cores: &[Doorbell]) -> io::Result<(AuditLog, Vec<Auditor>)> {
         // Renaming a device, a pipe or a link such as /dev/stdout would not rotate anything.
         let is_special = fs::symlink_metadata(&config.path).is_ok_and(|metadata| !metadata.is_file());
@@ -79,7 +79,7 @@ impl AuditWriter {
         let mut is_last = false;
         while !is_last {
             doorbell.sleep_unless(Some(AUDIT_INTERVAL), || self.cores_have_exited());
-            // Checked before writing, so that the last records are not missed.
+            // Checked before writing, so that the last audit records are not missed.
             is_last = self.cores_have_exited();
             while self.write_batch() {}
             self.warn();
@@ -90,7 +90,7 @@ impl AuditWriter {
         self.records.iter().all(Receiver::is_closed)
     }
 
-    /// Writes a batch of queued audit records, taking from the serve cores in turn. Returns whether there were any.
+    /// Writes a batch of audit records, taking from each thread's queue in turn. Returns whether there were any.
     fn write_batch(&mut self) -> bool {
         let (mut batch, mut lines) = (String::new(), 0);
         let dropped = self.counters.dropped.load(Ordering::Relaxed);

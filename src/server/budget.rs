@@ -15,21 +15,21 @@ use crate::reactor::cgroup;
 pub struct MemoryBudget {
     /// The whole memory budget, in bytes.
     pub total: u64,
-    /// The log core's memory limits: recent events, changes not yet checkpointed, caches, index and proposals.
+    /// The raft thread's memory limits: recent events, changes not yet checkpointed, caches, index and proposals.
     pub log_core: MemoryLimits,
-    /// The page caches of all serve cores.
+    /// The page caches of all request-serving threads.
     pub page_caches: usize,
-    /// The shared page cache (resident set), which all cores read.
+    /// The shared page cache (resident set), which all threads read.
     pub resident_pages: usize,
     /// Compression dictionaries.
     pub dictionaries: usize,
-    /// Unsent responses, across all serve cores.
+    /// Unsent responses, across all connections.
     pub answers: usize,
-    /// Partially received requests, across all serve cores.
+    /// Partially received requests, across all connections.
     pub requests: usize,
-    /// Memory held by long reads, across all serve cores.
+    /// Memory held by long reads, across all threads.
     pub reads: usize,
-    /// Long watch keys, across all serve cores.
+    /// Long watch keys, across all threads.
     pub watch_keys: usize,
 }
 
@@ -64,20 +64,20 @@ impl MemoryBudget {
         let log_core = MemoryLimits {
             window: share(7).min(WINDOW_BYTES_MAX),
             checkpoint_at: (unstored / 3).min(CHECKPOINT_DIRTY_BYTES),
-            // Uncheckpointed changes are held twice, as entries and as events, so they take six of the 32 parts.
+            // Uncheckpointed changes are held twice, as entries and as events, so they take 6/32 of the memory budget.
             unstored_max: unstored,
             pending_max: share(1).max(message).min(PROPOSALS_PENDING_BYTES_MAX.max(message)),
-            // The log core has two page caches of this size, which together take 1/32 of the memory budget.
+            // The raft thread has two page caches of this size, which together take 1/32 of the memory budget.
             cache: (share(1) / 2).min(LOG_CORE_CACHE_BYTES),
             index_max: share(INDEX_PARTS),
         };
         let watch_keys = share(1) / 2;
         // Of the budget's 32 parts, page caching gets 2.5, plus whatever recent events and uncheckpointed changes leave
-        // of their 13. Each core has its own cache, so without the cap at the backend quota many cores would cache the
-        // store many times over.
+        // of their 13. Each request-serving thread has its own cache, so without the cap at the backend quota many
+        // threads would cache the store many times over.
         let for_pages = share(16) - watch_keys - log_core.window - 2 * unstored as usize;
         let store = usize::try_from(quota.unwrap_or(0)).unwrap_or(usize::MAX);
-        // The shared page cache serves most reads. Per-core caches matter only once the store outgrows the shared one.
+        // The shared page cache serves most reads. Per-thread caches matter only once the store outgrows it.
         let page_caches = (for_pages / 4).max((for_pages / 2).min(PAGE_CACHE_BYTES_MIN));
         let page_caches = page_caches.min(store.max(PAGE_CACHE_BYTES_MAX));
         MemoryBudget {

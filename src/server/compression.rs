@@ -1,10 +1,10 @@
-//! The thread that compresses a checkpoint's values, so that the log core only copies the result.
+//! The thread that compresses a checkpoint's values, so that the raft thread only copies the result.
 
 use crate::pages::{CompressedValues, CompressionJob};
 use crate::reactor::{Doorbell, roles};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// The log core's handle to the compression thread. Dropping it stops the thread after its current job.
+/// A handle to the compression thread. Dropping it stops the thread after its current job.
 pub struct CompressionThread {
     jobs: Sender<CompressionJob>,
     results: Receiver<CompressedValues>,
@@ -12,7 +12,7 @@ pub struct CompressionThread {
 }
 
 impl CompressionThread {
-    /// Starts the compression thread on any of `cpus`. It rings the doorbell `doorbell` after each job.
+    /// Starts the compression thread on any of `cpus`. After each job it wakes the caller's thread through `doorbell`.
     pub fn start(cpus: roles::CpuSet, doorbell: Doorbell) -> std::io::Result<CompressionThread> {
         let (jobs, job_receiver) = channel::<CompressionJob>();
         let (result_sender, results) = channel();

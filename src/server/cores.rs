@@ -1,4 +1,5 @@
-//! Starts the serve cores, connects them to the log core, and runs their main tasks.
+//! Starts the serve cores (the threads that serve client requests), connects them to the raft thread, and runs their
+//! main tasks.
 
 use super::MainThreadEvent;
 use super::Server;
@@ -49,42 +50,42 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// A handle for stopping a serve core.
+/// A handle for stopping a request-serving thread.
 pub struct ServeCoreStopHandle {
     flag: Arc<AtomicBool>,
     doorbell: Doorbell,
 }
 
 impl ServeCoreStopHandle {
-    /// Signals the core to stop, without waiting for it.
+    /// Signals the request-serving thread to stop, without waiting for it.
     pub fn stop(&self) {
         self.flag.store(true, Ordering::Release);
         self.doorbell.ring();
     }
 }
 
-/// The running serve cores and their connections to other threads.
+/// The running request-serving threads and their connections to other threads.
 pub struct ServeCores {
-    /// The cores' threads.
+    /// The request-serving threads.
     pub serving: Vec<ServeCore>,
-    /// The acceptor's mailboxes to the cores.
+    /// The queues through which the acceptor hands new connections to the request-serving threads.
     pub targets: Vec<ConnectionTargetCore>,
-    /// The log core's ends of the mailboxes.
+    /// The raft thread's ends of its message queues.
     pub ports: LogCoreMailboxes,
-    /// One stop handle per core.
+    /// One stop handle per request-serving thread.
     pub stops: Vec<ServeCoreStopHandle>,
-    /// The acceptor thread's doorbell.
+    /// Wakes the acceptor thread.
     pub acceptor_doorbell: Doorbell,
-    /// Exports the cores' tracing spans.
+    /// Exports the tracing spans of requests.
     pub exporter: TraceSpanExporter,
-    /// Writes the cores' audit records, with `--audit-log`.
+    /// The audit log's writer, if `--audit-log` is set.
     pub audit_log: Option<AuditLog>,
 }
 
-/// The serve core that runs the peer transport.
+/// The index of the request-serving thread that also runs the peer transport.
 const PEER_CORE: usize = 0;
 
-/// Everything that one serve core needs to start.
+/// Everything that one request-serving thread needs to start.
 struct ServeCoreStartupInputs {
     number: usize,
     settings: ApiServerSettings,
@@ -109,14 +110,14 @@ struct ServeCoreStartupInputs {
     accepted: mpsc::Receiver<(crate::reactor::accept::AcceptedReceiver, Doorbell)>,
 }
 
-/// A serve core's queue of load measurement requests, and its handle to the audit log.
+/// A request-serving thread's queue of load measurement requests, and its handle to the audit log.
 type ObserverPorts = (mpsc::Receiver<LoadMeasurementRequest>, Option<Auditor>);
 
 fn new_doorbell(name: &str) -> Result<Doorbell, ServerError> {
     Doorbell::new(name).map_err(system("create a doorbell"))
 }
 
-/// Creates the mailboxes between the log core and the peer transport, which runs on the core that owns `doorbell`.
+/// Creates the message queues between the raft thread and the peer transport, whose thread `doorbell` wakes.
 fn peer_mailboxes(log_doorbell: &Doorbell, doorbell: &Doorbell) -> (PeerTransportMailboxes, TransportMailboxEnds) {
     let (event_sender, events) = mailbox([PEER_MAILBOX], log_doorbell, doorbell);
     let (command_sender, commands) = mailbox([PEER_MAILBOX], doorbell, log_doorbell);
@@ -144,7 +145,7 @@ fn local(config: &Config, security: &TlsContexts, identity: Identity) -> LocalMe
 }
 
 impl ServeCores {
-    /// Starts all serve cores. They are idle until the acceptor hands them connections.
+    /// Starts all request-serving threads. They are idle until the acceptor hands them connections.
     pub fn start(
         server: &Server<'_>,
         log_doorbell: &Doorbell,
@@ -224,7 +225,8 @@ impl ServeCores {
         Ok(cores)
     }
 
-    /// Starts the audit log and creates the queues for load measurements. Returns each core's ends of them.
+    /// Starts the audit log and creates the queues for load measurements. Returns each request-serving thread's
+    /// handles.
     fn start_observers(
         &mut self,
         config: &Config,
@@ -263,7 +265,7 @@ impl ServeCores {
     }
 }
 
-/// Stops the serve cores and waits for them to exit.
+/// Stops the request-serving threads and waits for them to exit.
 pub fn stop(stops: &[ServeCoreStopHandle], serving: Vec<ServeCore>) {
     stops.iter().for_each(ServeCoreStopHandle::stop);
     for core in serving {
@@ -282,7 +284,7 @@ fn corruption_checks(config: &Config) -> CorruptionChecks {
 }
 
 impl ServeCoreStartupInputs {
-    /// The main task of a serve core.
+    /// The main task of a request-serving thread.
     async fn serve(self) {
         let pages = PageReader::new(PageFileReader::new(self.store.file()), self.cache_bytes);
         let counters = self.settings.peers.clone();
@@ -388,7 +390,7 @@ async fn run_timers(connections: net::Connections<ApiCore>, _done: Rc<Notify>) {
     }
 }
 
-/// Dispatches the log core's replies until the core is asked to stop, then shuts down its connections.
+/// Dispatches the raft thread's replies until this thread is asked to stop, then shuts down its connections.
 async fn dispatch_replies(
     connections: net::Connections<ApiCore>,
     mut replies: Receiver<Reply, 2>,
@@ -419,7 +421,7 @@ async fn dispatch_replies(
             if replies.is_closed() {
                 connections.with(|core, net| core.log_core_ended(net));
             }
-            // Poll: a closing connection does not ring the doorbell.
+            // Poll, because a closing connection does not wake this task.
             serve::sleep(Duration::from_millis(2)).await;
         } else {
             waiter
@@ -500,7 +502,7 @@ fn net_options(config: &Config, security: &TlsContexts, budget: &MemoryBudget, c
         grpc: Arc::new(grpc),
         max_body: max_body as u64,
         connections: CONNECTIONS_PER_CORE,
-        // Each core must fit the largest message, however many cores there are.
+        // Each thread's limit must fit the largest message, however many threads share the budget.
         response_bytes_max: (budget.answers / cores).max(max_message),
         request_bytes_max: (budget.requests / cores).min(NET_UNFINISHED_BYTES_MAX).max(max_body),
         listeners: security.listeners(config),

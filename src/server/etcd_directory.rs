@@ -11,15 +11,15 @@ use crate::limits::conversion::PROGRESS_INTERVAL;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-/// Makes the data directory ringd's, unless `--import-etcd-data` is off: then the log core refuses etcd's directory.
-/// Returns `Break` if `is_stopping` ended the import, which leaves the directory to etcd.
+/// Imports etcd's data if there is any, unless `--import-etcd-data` is off: then startup later refuses etcd's
+/// directory. Returns `Break` if `is_stopping` ended the import, which leaves the directory to etcd.
 pub fn prepare(
     config: &Config,
     budget: &MemoryBudget,
     is_stopping: impl Fn() -> bool,
 ) -> Result<ControlFlow<()>, ServerError> {
     let directories = SnapAndWalDirs::new(&config.data_directory, &config.wal_directory);
-    // If the data directory cannot be read, skip the import; the log core's startup reports the error.
+    // If the data directory cannot be read, skip the import; opening the store later reports the error.
     if !directories.has_interrupted_conversion() && !directories.belongs_to_etcd().unwrap_or(false) {
         return Ok(ControlFlow::Continue(()));
     }

@@ -1,7 +1,8 @@
-//! The log core's thread: each iteration drains the mailboxes, runs the log core, sends its output and waits.
+//! Runs the log core (raft, WAL, apply and checkpoints) on its thread: each iteration drains the message queues,
+//! advances the raft loop, sends its output and waits.
 //!
-//! After a snapshot from the leader is installed, a new log core starts from it and takes over from the old one. Serve
-//! cores and peers only see a pause.
+//! After a snapshot from the leader is installed, a new `LogCore` starts from it and takes over from the old one.
+//! Clients and peers only see a pause.
 
 use super::compression::CompressionThread;
 use super::{MainThreadEvent, ServerError};
@@ -30,18 +31,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// The log core's ends of the mailboxes to one serve core.
+/// The raft thread's ends of its message queues to one request-serving thread.
 pub struct ServeCoreMailboxes {
-    /// Requests from the serve core.
+    /// Requests from the request-serving thread.
     pub requests: Receiver<Request, 1>,
-    /// Replies, and notifications of new store views, to the serve core.
+    /// Replies, and notifications of store updates, to the request-serving thread.
     pub replies: Sender<Reply, 2>,
     /// One reserved reply slot per pending request.
     pub reservations: Vec<ReservedMailboxSlot>,
 }
 
 impl ServeCoreMailboxes {
-    /// Creates the log core's end of a serve core's mailboxes, with no pending requests.
+    /// Wraps the queues to one request-serving thread, with no pending requests.
     pub fn new(requests: Receiver<Request, 1>, replies: Sender<Reply, 2>) -> ServeCoreMailboxes {
         ServeCoreMailboxes {
             requests,
@@ -51,7 +52,7 @@ impl ServeCoreMailboxes {
     }
 }
 
-/// The log core's ends of the mailboxes to the peer transport.
+/// The raft thread's ends of its message queues to the peer transport.
 pub struct PeerTransportMailboxes {
     /// Messages and events from the transport.
     pub events: Receiver<TransportEvent, 1>,
@@ -61,19 +62,19 @@ pub struct PeerTransportMailboxes {
     pub backlog: Vec<TransportCommand>,
 }
 
-/// All mailboxes of the log core.
+/// All message queues of the raft thread.
 pub struct LogCoreMailboxes {
-    /// The mailboxes to the serve cores, one port per core.
+    /// The message queues to each request-serving thread.
     pub cores: Vec<ServeCoreMailboxes>,
     /// The mailboxes to the peer transport.
     pub peers: PeerTransportMailboxes,
     /// The compression thread; `None` while checkpoints compress their own values.
     pub compression: Option<CompressionThread>,
-    /// The write throttle, shared with the serve cores.
+    /// The write throttle, shared with the request-serving threads.
     pub write_throttle: WriteThrottle,
 }
 
-/// The parameters of the log core's thread.
+/// The parameters of the raft thread.
 pub struct LogThread {
     /// The thread's name and CPUs.
     pub role: roles::ThreadPlacement,
@@ -81,11 +82,11 @@ pub struct LogThread {
     pub writer: DiskBackend,
     /// Options of the disk backend.
     pub disk: DiskOptions,
-    /// The CPUs that the thread and its helpers use during startup, when the other cores are idle or waiting for it.
+    /// The CPUs that the thread and its helpers use during startup, when the other threads are idle or waiting for it.
     pub boot_cpus: roles::CpuSet,
-    /// The log core's startup parameters.
+    /// The parameters for recovering the storage and starting raft.
     pub boot: BootOptions,
-    /// The thread's doorbell.
+    /// Lets other threads wake the raft thread.
     pub doorbell: Doorbell,
     /// Shutdown signals.
     pub shutdown: Arc<Shutdown>,
@@ -93,12 +94,12 @@ pub struct LogThread {
     pub ready: Option<mpsc::Sender<MainThreadEvent>>,
 }
 
-/// Shuts the log core down in two steps: transfer leadership while the transport still runs, then stop.
+/// Shuts the raft thread down in two steps: transfer leadership while the transport still runs, then stop.
 #[derive(Default)]
 pub struct Shutdown {
     /// Set to request a leadership transfer.
     transfer: AtomicBool,
-    /// Set by the log core when the leadership transfer has completed or was abandoned.
+    /// Set by the raft thread when the leadership transfer has completed or was abandoned.
     transfer_done: AtomicBool,
     /// Set to request that the thread exits.
     stop: AtomicBool,
@@ -127,27 +128,28 @@ impl Shutdown {
     }
 }
 
-/// The handles that the serve cores need from the log core once its startup is complete.
+/// The handles that the request-serving threads need from the raft thread once its startup is complete.
 pub struct LogCoreHandles {
     /// Cluster and member ID.
     pub identity: Identity,
-    /// The store that serve cores read.
+    /// The MVCC store that reads are served from.
     pub store: Arc<MvccStoreHandle>,
     /// The published raft status.
     pub raft_status: Arc<SharedRaftStatus>,
-    /// The origin of the log core's clock.
+    /// The origin of the raft thread's clock.
     pub began: Instant,
     /// The cluster's members, as known locally.
     pub members: Vec<members::Member>,
-    /// Activity counters of the log core's thread.
+    /// Activity counters of the raft thread.
     pub activity: ThreadActivity,
 }
 
-/// The result of starting the log core.
+/// The result of the raft thread's startup.
 pub type StartupResult = Result<LogCoreHandles, BootError>;
 
 impl LogThread {
-    /// Runs the log core until it exits. Reports the result of startup on `started`, then waits for its `ports`.
+    /// Runs the raft thread until it exits. Reports the result of startup on `started`, then waits to receive its
+    /// message queues on `ports`.
     pub fn run(
         mut self,
         started: &mpsc::Sender<StartupResult>,
@@ -171,7 +173,7 @@ impl LogThread {
         }));
         let Ok(mut ports) = ports.recv() else { return Ok(()) };
         loop {
-            // Each log core gets a new compression thread, so that no result reaches the wrong log core.
+            // Start a new compression thread after each snapshot installation, so that no stale result arrives.
             ports.compression = self.start_compression(&mut core);
             match serve(
                 &mut core,
@@ -188,7 +190,7 @@ impl LogThread {
             send_replies(&mut core, &mut ports.cores);
             send_to_peers(&mut core, &mut ports.peers);
             let handoff = core.into_handoff();
-            // Close the files and finish all writes before the next log core opens them.
+            // Close the files and finish all writes before the restarted raft loop opens them.
             drop(reactor);
             self.boot.prepare_restart();
             let next;
@@ -207,7 +209,7 @@ impl LogThread {
         thread.inspect(|_| core.compression().offload()).inspect_err(warn).ok()
     }
 
-    /// Starts a log core with a new reactor and disk.
+    /// Starts the raft loop with a new I/O reactor and disk.
     fn start(&self, began: Instant) -> Result<(LogReactor, LogCore, Arc<MvccStoreHandle>), BootError> {
         self.boot_cpus.pin_this_thread();
         let mut reactor =
@@ -321,7 +323,7 @@ fn handle_peer_events(core: &mut LogCore, port: &mut PeerTransportMailboxes, now
     !port.events.is_empty()
 }
 
-/// Sends the log core's output to the transport. If the mailbox is full, raft messages are dropped, which raft
+/// Sends the raft loop's output to the peer transport. If its queue is full, raft messages are dropped, which raft
 /// tolerates. Other commands, such as membership updates, are retried.
 fn send_to_peers(core: &mut LogCore, port: &mut PeerTransportMailboxes) {
     let mut dropped = Vec::new();

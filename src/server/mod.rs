@@ -1,8 +1,8 @@
 //! Startup and shutdown: reads the configuration, assigns CPUs and connects all parts.
 //!
 //! Startup order: determine the available resources, bind the sockets (so that a port conflict is found before anything
-//! is written), import etcd's data if there is any, lock the data directory, start the log core, start the serve cores,
-//! and only then accept connections. Shutdown runs in reverse and ends with a checkpoint.
+//! is written), import etcd's data if there is any, lock the data directory, start the raft thread, start the
+//! request-serving threads, and only then accept connections. Shutdown runs in reverse and ends with a checkpoint.
 
 mod audit_log;
 mod bootstrap;
@@ -141,7 +141,7 @@ pub enum ServerError {
     /// The data directory could not be opened or recovered.
     #[error(transparent)]
     Boot(#[from] BootError),
-    /// The log core hit a fatal error, or the member was removed.
+    /// The raft thread hit a fatal error, or the member was removed.
     #[error(transparent)]
     Fatal(#[from] FatalError),
     /// A thread or a signal handler could not be set up.
@@ -167,7 +167,7 @@ enum MainThreadEvent {
     Signal,
     /// There is a leader, and the cluster knows this member.
     Ready,
-    /// The log core exited.
+    /// The raft thread exited.
     Log(Result<(), ServerError>),
     /// The bootstrap mode has been determined.
     Bootstrap(Result<MemberBootstrapPlan, ServerError>),
@@ -194,12 +194,12 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     }
     logging::log_resources(&roles, &budget);
     let security = TlsContexts::open(config)?;
-    // Each core loads the JWT keys itself. Validate them here, before any files are created.
+    // Each request-serving thread loads the JWT keys itself. Validate them here, before any files are created.
     jwt::open(&config.auth.tokens)?;
     let listeners = listen(config)?;
     let (events, event_receiver) = mpsc::channel();
     watch_signals(termination, events.clone())?;
-    // Until the cores start, signals are the only events.
+    // Until the raft and request-serving threads start, signals are the only events.
     if etcd_directory::prepare(config, &budget, || event_receiver.try_recv().is_ok())?.is_break() {
         return Ok(());
     }
@@ -257,7 +257,7 @@ struct Server<'a> {
 }
 
 impl Server<'_> {
-    /// Builds the parameters of the log core's thread.
+    /// Builds the parameters of the raft thread.
     fn log_thread(
         &self,
         bootstrap: MemberBootstrapPlan,
@@ -382,7 +382,7 @@ fn exit_result(event: Result<MainThreadEvent, mpsc::RecvError>) -> Result<(), Se
     match event {
         Ok(MainThreadEvent::Log(result)) => result,
         Ok(MainThreadEvent::InitialCheck(result)) => result.map_err(ServerError::Inconsistent),
-        // A second signal: exit without waiting for the log core.
+        // A second signal: exit without waiting for the raft thread.
         Ok(MainThreadEvent::Signal | MainThreadEvent::Bootstrap(_) | MainThreadEvent::Ready) | Err(_) => Ok(()),
     }
 }

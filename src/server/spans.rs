@@ -1,7 +1,7 @@
-//! Exports spans to an OpenTelemetry collector (OTLP over gRPC), on a thread that never blocks a core.
+//! Exports spans to an OpenTelemetry collector (OTLP over gRPC), on a thread of its own so that no request blocks.
 //!
-//! The thread drains the cores' mailboxes once a second. While the collector is slow or unreachable, spans that do not
-//! fit are dropped, and their number is logged periodically.
+//! The thread drains the request-serving threads' span queues once a second. While the collector is slow or
+//! unreachable, spans that do not fit are dropped, and their number is logged periodically.
 
 use crate::api::core::spans::{Span, SpanContext, Tracer};
 use crate::client::unary::{CallError, CallTimeouts, call};
@@ -46,11 +46,11 @@ const TIMEOUTS: CallTimeouts = CallTimeouts {
     request: SPANS_REQUEST,
 };
 
-/// The span exporter thread. It exits after all cores have, once it has sent their last tracing spans.
+/// The span exporter thread. It exits after the request-serving threads, once it has sent their last tracing spans.
 pub struct TraceSpanExporter(Option<JoinHandle<()>>);
 
 impl TraceSpanExporter {
-    /// Starts the thread if tracing is enabled, and returns one tracer per core.
+    /// Starts the exporter thread if tracing is enabled, and returns one tracer per request-serving thread.
     pub fn start(
         tracing: Option<&DistributedTracing>,
         cores: &[Doorbell],
@@ -95,7 +95,7 @@ impl TraceExportLoop {
         let mut is_last = false;
         while !is_last {
             doorbell.sleep_unless(Some(SPANS_INTERVAL), || self.cores_have_exited());
-            // Check before sending, so that the last spans are flushed.
+            // Check for shutdown before sending, so that the last spans are flushed.
             is_last = self.cores_have_exited();
             let sent = self.send();
             self.dropped.log(&self.tracing, sent.err());
@@ -147,7 +147,7 @@ impl TraceExportLoop {
 
 /// Counts dropped spans.
 struct DroppedTraceSpanCounter {
-    /// The cores' mailboxes, which count overflows.
+    /// The statistics of each thread's span queue, which count overflows.
     gauges: Vec<MailboxStatsProbe>,
     /// The number of spans lost in failed export requests.
     failed: u64,

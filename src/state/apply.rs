@@ -46,7 +46,7 @@ pub enum ApplyProgress {
     Done(Outcome),
     /// The work budget ran out mid-entry. Call [`State::resume`] before applying, publishing or checkpointing anything.
     More,
-    /// Nothing was applied: the caller must fetch these records and retry.
+    /// Nothing was applied: the caller must fetch the key-values at these revisions and retry.
     NeedsRecords(Vec<Revision>),
 }
 
@@ -72,7 +72,7 @@ impl<R: Records> Records for CachedOrFetchedKeyValues<'_, R> {
 }
 
 impl State {
-    /// The records that are no longer in memory and must be fetched before `request` can be applied as the next entry.
+    /// The revisions whose key-values must be read from disk before `request` can be applied as the next entry.
     pub fn required_records(&self, request: &InternalRaftRequest) -> Vec<Revision> {
         let mut needed = match (&request.put, &request.txn) {
             (Some(put), _) => needed_by_put(put, self.keys()).into_iter().collect(),
@@ -86,7 +86,7 @@ impl State {
         needed
     }
 
-    /// Small stand-ins for the required records whose values the request only compares, to save memory.
+    /// Small stand-ins, which save memory, for the stored key-values whose values the request only compares.
     pub fn placeholders(&self, request: &InternalRaftRequest) -> PlaceholderKeyValues {
         PlaceholderKeyValues::new(request, self.keys())
     }

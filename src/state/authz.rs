@@ -1,4 +1,4 @@
-//! Authorization of key and lease requests, shared by apply and by reads on the serve cores.
+//! Authorization of key and lease requests, shared by apply and by reads that bypass the raft log.
 //!
 //! These checks must reject exactly what etcd rejects at apply time, because all members have to agree.
 

@@ -121,7 +121,7 @@ fn encode_revision(main: i64) -> Option<Vec<u8>> {
 /// Why the stored state cannot be restored. The store is corrupt, or was written by another version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// An invalid record.
+    /// An invalid MVCC record.
     #[error(transparent)]
     Record(#[from] index::RestoreError),
     /// An invalid key-value pair.
@@ -141,7 +141,7 @@ pub enum RestoreError {
 pub struct StateRestorer {
     root: Root,
     keys: KeyIndexTree,
-    /// Whether any restored record is attached to a lease.
+    /// Whether any restored key-value is attached to a lease.
     has_leases: bool,
     lessor: Lessor,
     alarms: Alarms,
@@ -154,7 +154,7 @@ pub struct StateRestorer {
 }
 
 impl StateRestorer {
-    /// Starts restoring the state machine from the page store at `root`.
+    /// Starts restoring the state machine from the page store's checkpoint `root`.
     pub fn new(config: LessorConfig, root: &Root) -> StateRestorer {
         StateRestorer {
             root: root.clone(),
@@ -217,7 +217,7 @@ impl StateRestorer {
         Ok(())
     }
 
-    /// Restores the next sorted batch of records. The metadata trees must have been restored first.
+    /// Restores the next sorted batch of MVCC records. The metadata trees must have been restored first.
     pub fn records(&mut self, batch: &IndexRebuildBatch) -> Result<(), RestoreError> {
         if let Some((first, last)) = batch.span() {
             let possible = 1..=RESTORE_REVISION_MAX;

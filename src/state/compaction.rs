@@ -14,7 +14,7 @@ use crate::state::State;
 use crate::state::error::StateError;
 use std::collections::VecDeque;
 
-/// The main revision of a store's first record.
+/// The main revision of a store's first write.
 const FIRST_MAIN: i64 = 2;
 
 /// The result of [`State::compaction_step`].
@@ -27,7 +27,7 @@ pub enum CompactionProgress {
     /// The in-memory event window no longer has the next records. Read them from the page store and pass them to
     /// [`State::compact_records`], a bounded number at a time.
     NeedsRecords {
-        /// The revision of the first record that the compaction needs.
+        /// The revision of the first MVCC record that the compaction must read.
         from: Revision,
         /// The last main revision that the compaction needs, inclusive.
         through: i64,
@@ -36,7 +36,7 @@ pub enum CompactionProgress {
     Finished(i64),
 }
 
-/// The compact revision and the progress of removal.
+/// The compact revision, and how far the removal of compacted MVCC records has progressed.
 #[derive(Debug)]
 pub(crate) struct Compaction {
     compact_revision: i64,
@@ -119,13 +119,13 @@ impl State {
         std::mem::take(&mut self.compaction.unreported)
     }
 
-    /// The compact revision whose removal is in progress or next. Removal must not start until every reader has a view
-    /// of at least this revision (safety rule 10), because older views refer to the records that it removes.
+    /// The compact revision whose removal is in progress or next. Removal must not start until every reader has a
+    /// snapshot of at least this revision (safety rule 10), because older ones refer to the MVCC records it removes.
     pub fn compaction_target(&self) -> Option<i64> {
         self.compaction.pending.front().copied()
     }
 
-    /// Whether records were removed since the last [`State::take_changes`].
+    /// Whether compaction has removed MVCC records since the last [`State::take_changes`].
     pub fn has_removed(&self) -> bool {
         !self.compaction.removed.is_empty()
     }

@@ -19,7 +19,7 @@ use std::ops::Range;
 #[derive(Clone, Copy, Debug)]
 pub struct KeyVersionToHash<'a> {
     pub revision: Revision,
-    /// Whether the record is a deletion.
+    /// Whether the MVCC record is a deletion.
     pub tombstone: bool,
     pub key: &'a [u8],
     /// The encoded `mvccpb.KeyValue`.
@@ -31,7 +31,7 @@ pub struct KeyVersionToHash<'a> {
 pub enum KeyValueHashInput<'a> {
     /// The record's encoded `KeyValue`.
     Bytes(&'a [u8]),
-    /// The checksum of the encoding, for a record whose value was not read.
+    /// The checksum of the encoded `KeyValue`, if its value was not read.
     Checksum(Checksum),
 }
 
@@ -71,14 +71,14 @@ pub trait CompactionHashSource {
     /// A read error.
     type Error;
 
-    /// Visits the records in revision order, starting at `from`, until `visit` returns false.
+    /// Visits the MVCC records in revision order, starting at `from`, until `visit` returns false.
     fn read(
         &self,
         from: Revision,
         visit: &mut dyn FnMut(&KeyVersionToHash<'_>) -> bool,
     ) -> impl Future<Output = Result<(), Self::Error>>;
 
-    /// The revision of the record that a read of `key` returns at each of these main revisions.
+    /// The revision of the version of `key` that a read returns at each of these main revisions.
     fn find<const N: usize>(&self, key: &[u8], at_mains: [i64; N]) -> [Option<Revision>; N];
 
     /// Yields to other tasks.
@@ -99,7 +99,7 @@ impl CompactionHasher {
         CompactionHasher::with_spans(through, COMPACTION_SPAN_BYTES)
     }
 
-    /// Like `new`, but each cached checksum covers about `span_bytes` of records.
+    /// Like `new`, but each cached checksum covers about `span_bytes` of MVCC records.
     pub(super) fn with_spans(through: i64, span_bytes: u64) -> CompactionHasher {
         let mut spans = RevisionRangeChecksums::new(span_bytes);
         spans.list.push(ChecksummedRevisionRange {
@@ -153,8 +153,8 @@ impl CompactionHasher {
         Ok((self, hash))
     }
 
-    /// Recomputes the outdated span checksums from the records that a compaction at `at_main` keeps, and combines the
-    /// checksums of all revision spans.
+    /// Recomputes the outdated cached checksums from the MVCC records that a compaction at `at_main` keeps, and
+    /// combines the checksums of all revision ranges.
     async fn refresh<C: CompactionHashSource>(&mut self, store: &C, at_main: i64) -> Result<Checksum, C::Error> {
         let end = first_of(self.through + 1);
         let mut spans = RevisionRangeChecksums::new(self.spans.span_bytes);
@@ -192,7 +192,7 @@ struct ChecksummedRevisionRange {
 #[derive(Debug)]
 struct RevisionRangeChecksums {
     list: Vec<ChecksummedRevisionRange>,
-    /// The approximate bytes of kept records that one cached checksum covers.
+    /// The approximate bytes that one cached checksum covers, counting the MVCC records that compaction kept.
     span_bytes: u64,
 }
 
@@ -202,7 +202,7 @@ impl RevisionRangeChecksums {
         RevisionRangeChecksums { list, span_bytes }
     }
 
-    /// Whether no revision span has a record that compaction kept.
+    /// Whether compaction kept no MVCC record in any of the revision ranges.
     fn is_empty(&self) -> bool {
         self.list.iter().all(|span| span.kept.bytes() == 0)
     }
@@ -213,8 +213,8 @@ impl RevisionRangeChecksums {
         self.list[after - 1].is_stale = true;
     }
 
-    /// Appends a span, merging it into the last one if both are small, so that the number of spans is proportional to
-    /// the kept bytes.
+    /// Appends a revision range, merging it into the last one if both are small, so that the number of ranges is
+    /// proportional to the bytes that compaction kept.
     fn push(&mut self, span: ChecksummedRevisionRange) {
         match self.list.last_mut() {
             Some(last) if last.kept.bytes() + span.kept.bytes() <= self.span_bytes => last.kept.append(span.kept),
@@ -232,7 +232,7 @@ impl RevisionRangeChecksums {
         }
     }
 
-    /// Reads the records at `revisions` and appends one checksum per revision span. Calls `is_kept` for each record.
+    /// Reads the MVCC records at `revisions`, calls `is_kept` for each, and appends one checksum per revision range.
     async fn read<C: CompactionHashSource>(
         &mut self,
         store: &C,

@@ -135,7 +135,7 @@ impl PendingTxnRangeCompare {
     }
 }
 
-/// The apply budget cost of a step that compared `seen` keys. Comparing a value costs as much as writing a record.
+/// The work budget that comparing `seen` keys consumes. Comparing a value costs as much as writing a key.
 fn slice_cost(compare: &Compare, seen: usize, is_last: bool) -> usize {
     match (needs_values(compare), is_last) {
         (true, _) => seen.max(1),
@@ -153,7 +153,7 @@ fn address(compare: &Compare) -> usize {
     std::ptr::from_ref(compare) as usize
 }
 
-/// Whether the compare targets values, and therefore needs records.
+/// Whether the compare targets values, which the key index does not hold.
 pub(crate) fn needs_values(compare: &Compare) -> bool {
     compare.target == CompareTarget::Value as i32
 }
@@ -205,7 +205,7 @@ pub(crate) fn wanted_value(compare: &Compare) -> &[u8] {
     }
 }
 
-/// The value of a record that was fetched before.
+/// The value of the prefetched key-value at `revision`.
 pub(crate) fn value_of(records: &impl Records, revision: Revision) -> Result<&[u8], StateError> {
     let record = records.record(revision).and_then(KeyValueView::decode);
     record

@@ -88,7 +88,7 @@ pub enum StateError {
     /// A cluster version that is not `major.minor.patch`.
     #[error("cluster version {0:?} is not of the form major.minor.patch")]
     BadVersion(String),
-    /// The caller of `apply` did not provide a record that `required_records` returned.
+    /// The caller of `apply` did not provide a key-value that `required_records` asked for.
     #[error("the key-value at {0:?}, which a request needs, was not loaded before apply")]
     MissingRecord(Revision),
 }

@@ -6,9 +6,9 @@
 //! fetches the `required_records`) and no member-local state, so the same entries produce the same state on every
 //! member.
 //!
-//! The serve cores share the rest of this module: `validate` and `depth` check and decode requests; `range`, `plan` and
-//! `compare` evaluate them on an index; `hash` and `compaction_hash` compute hashes. `backend` exports the store as an
-//! etcd database file and imports one.
+//! The request-serving threads share the rest of this module: `validate` and `depth` check and decode requests;
+//! `range`, `plan` and `compare` evaluate them on an index; `hash` and `compaction_hash` compute hashes. `backend`
+//! exports the store as an etcd database file and imports one.
 
 pub mod alarm;
 pub mod apply;
@@ -142,7 +142,7 @@ impl State {
         &self.members
     }
 
-    /// The members, for configuration changes, which `raft` decodes.
+    /// The members, for applying configuration changes, which the caller decodes.
     pub fn members_mut(&mut self) -> &mut Members {
         &mut self.members
     }
@@ -178,8 +178,8 @@ impl State {
         self.index.collect()
     }
 
-    /// Makes all applied entries visible to readers, together with the page store's newest root. Returns the view,
-    /// which is sent along with the outcomes of the batch.
+    /// Makes all applied entries visible to readers, together with the page store's newest checkpoint. Returns the read
+    /// snapshot, which is sent along with the outcomes of the batch.
     ///
     /// # Panics
     /// While an entry is half applied.

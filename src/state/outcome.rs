@@ -1,7 +1,8 @@
-//! The result of applying an entry. It refers to records by revision instead of copying them.
+//! The result of applying an entry. It refers to key-values by revision instead of copying them.
 //!
-//! The serve core with the waiting client encodes the response from the store view that accompanies the outcome; other
-//! members discard it. That member also fills in the header fields other than the revision.
+//! On the member with the waiting client, the thread that owns the connection encodes the response from the read
+//! snapshot that accompanies the outcome, and fills in the header fields other than the revision. Other members discard
+//! the outcome.
 
 use crate::auth;
 use crate::mvcc::revision::Revision;
@@ -26,7 +27,7 @@ impl Outcome {
 }
 
 impl ApplyResponse {
-    /// The lowest main revision whose records the response returns; `None` when it returns none.
+    /// The lowest main revision whose key-values the response returns; `None` when it returns none.
     pub fn reads_at(&self) -> Option<i64> {
         match self {
             ApplyResponse::Range(range) => range.reads_at(),
@@ -114,7 +115,7 @@ pub enum ApplyResponse {
 pub struct PutOutcome {
     /// The revision in the response header.
     pub revision: i64,
-    /// The previous record, if `prev_kv` was set and the key existed.
+    /// The revision of the previous key-value, if `prev_kv` was set and the key existed.
     pub previous: Option<Revision>,
 }
 
@@ -124,7 +125,7 @@ pub struct DeleteOutcome {
     pub revision: i64,
     /// How many keys were deleted.
     pub deleted: i64,
-    /// The deleted records in key order, if `prev_kv` was set.
+    /// The revisions of the deleted key-values in key order, if `prev_kv` was set.
     pub previous: Vec<Revision>,
 }
 

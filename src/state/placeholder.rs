@@ -12,14 +12,14 @@ use crate::state::compare::{needs_values, wanted_value};
 use crate::state::plan::needed_by_put;
 use bytes::Bytes;
 
-/// Small stand-ins for stored records, which give the same results in one transaction's value compares.
+/// Small stand-ins for stored key-values, which give the same results in one transaction's value compares.
 #[derive(Debug, Default)]
 pub struct PlaceholderKeyValues {
-    /// The distinct values that the transaction compares with, in ascending order. Each has two placeholder records:
+    /// The distinct values that the transaction compares with, in ascending order. Each has two stand-in key-values:
     /// one with that value, and one with the smallest possible value above it.
     wanted: Vec<(Bytes, [Bytes; 2])>,
     below: Bytes,
-    /// Records whose values a put with `ignore_value` keeps, in ascending order. They have no placeholder.
+    /// The revisions whose values a put with `ignore_value` keeps, in ascending order. They need the real value.
     inherited: Vec<Revision>,
 }
 
@@ -46,7 +46,7 @@ impl PlaceholderKeyValues {
         }
     }
 
-    /// The placeholder for the record at `revision` with this value. `None` if the real record is needed.
+    /// A small stand-in for the key-value at `revision` that compares like `value`. `None` if the real one is needed.
     pub fn of(&self, revision: Revision, value: &[u8]) -> Option<Bytes> {
         if self.inherited.binary_search(&revision).is_ok() {
             return None;
@@ -60,7 +60,7 @@ impl PlaceholderKeyValues {
     }
 }
 
-/// An encoded record that has only a value.
+/// An encoded `KeyValue` that has only a value.
 fn record(value: &[u8]) -> Bytes {
     let mut stored = Vec::new();
     let view = KeyValueView {

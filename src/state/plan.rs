@@ -38,10 +38,10 @@ pub(crate) enum TxnStep {
     Empty,
 }
 
-/// The parts of the previous record that a put with `ignore_value` or `ignore_lease` inherits.
+/// The parts of the previous key-value that a put with `ignore_value` or `ignore_lease` inherits.
 pub(crate) struct InheritedPutFields {
     pub meta: KeyVersionMetadata,
-    /// The key's previous value; empty unless `ignore_value` is set. Shares the previous record's memory, since a
+    /// The key's previous value; empty unless `ignore_value` is set. Shares the previous key-value's memory, since a
     /// transaction may inherit many large values.
     pub value: Bytes,
 }
@@ -127,7 +127,7 @@ impl<K: KeyIndexReader, R: Records> TxnPlanner<'_, K, R> {
         }
     }
 
-    /// Checks a put and returns the fields that it inherits from the previous record.
+    /// Checks a put and returns the fields that it inherits from the previous key-value.
     pub fn check_put(&self, request: &PutRequest) -> Result<Option<InheritedPutFields>, StateError> {
         if request.lease != 0 && !(self.lease_exists)(request.lease) {
             return Err(StateError::LeaseNotFound);
@@ -148,8 +148,8 @@ impl<K: KeyIndexReader, R: Records> TxnPlanner<'_, K, R> {
     }
 }
 
-/// The records whose values the transaction may need, without duplicates: a superset of those that [`TxnPlanner::plan`]
-/// reads. `at_main` is the newest revision.
+/// The revisions whose values the transaction may need, without duplicates: a superset of those that
+/// [`TxnPlanner::plan`] reads. `at_main` is the newest revision.
 pub fn needed_by_txn(request: &TxnRequest, keys: &impl KeyIndexReader, at_main: i64) -> Vec<Revision> {
     let mut needed = KeyValuesNeededByTxn::default();
     collect_needed(request, keys, at_main, &mut needed);
@@ -168,11 +168,11 @@ pub fn needed_by_txn(request: &TxnRequest, keys: &impl KeyIndexReader, at_main: 
     revisions
 }
 
-/// The records that a transaction needs.
+/// The stored key-values whose values a transaction needs.
 #[derive(Default)]
 struct KeyValuesNeededByTxn<'a> {
     revisions: Vec<Revision>,
-    /// Key ranges whose newest records are all needed. They are merged first, because many compares may overlap.
+    /// Key ranges whose current values are all needed. They are merged first, because many compares may overlap.
     intervals: Vec<KeyInterval<'a>>,
 }
 
@@ -231,7 +231,7 @@ fn collect_needed<'a>(
     }
 }
 
-/// The record whose value a put with `ignore_value` inherits.
+/// The revision whose value a put with `ignore_value` inherits.
 pub fn needed_by_put(request: &PutRequest, keys: &impl KeyIndexReader) -> Option<Revision> {
     let meta = if request.ignore_value {
         keys.get(&request.key, NEWEST)

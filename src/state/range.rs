@@ -1,8 +1,8 @@
 //! Evaluates a range request on the index, producing the revision and metadata of each key-value.
 //!
-//! Serve cores run it on a pinned index, apply on the writer's tree. The work is done in bounded steps, each of which
-//! seeks again in the index that it is given. Records are fetched afterwards, by revision. Only a sort by value needs
-//! the records to select the key-values.
+//! Reads run it on a pinned snapshot of the index, and apply on the writer's own copy. The work is done in bounded
+//! steps, each of which seeks again in the index that it is given. Values are fetched afterwards, by revision. Only a
+//! sort by value needs them to select the key-values.
 
 use crate::mvcc::index::{KeyIndexReader, KeyVersionMetadata};
 use crate::mvcc::revision::Revision;
@@ -43,24 +43,24 @@ impl ReadableRevisions {
 /// One key of a range result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeResultKey {
-    /// The revision of the record; `main` is the mod revision.
+    /// The revision of the key-value; `main` is the mod revision.
     pub revision: Revision,
     /// Main revision of the key's creation.
     pub create_revision: i64,
     /// 1 for the first version since the key's creation.
     pub version: i64,
-    /// The key; set only if the response is built from the index alone, without reading the record.
+    /// The key; set only if the response is built from the index alone, without reading the stored key-value.
     pub key: Option<Box<[u8]>>,
 }
 
-/// Which fields of a record the response includes.
+/// Which fields of a key-value the response includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResponseFieldSelection {
     /// All fields of the key-value.
     Record,
     /// All fields of the key-value except the value.
     WithoutValue,
-    /// Key, create revision, mod revision and version. The [`RangeResultKey`] has them all, so no record is read.
+    /// Key, create revision, mod revision and version. The key index has them all, so no stored key-value is read.
     FromIndex,
 }
 

@@ -1,4 +1,4 @@
-//! Helpers for evaluating requests: iteration over a whole key range, and access to prefetched records.
+//! Helpers for evaluating requests: iteration over a whole key range, and access to prefetched key-values.
 
 use crate::mvcc::index::{KeyIndexReader, KeyVersionMetadata};
 use crate::mvcc::revision::Revision;
@@ -34,7 +34,7 @@ pub fn for_each(
     }
 }
 
-/// Encoded records that were fetched in advance, because evaluating a request needs their values.
+/// Encoded key-values that were fetched in advance, because evaluating a request needs their values.
 pub trait Records {
     /// The stored `mvccpb.KeyValue` of a revision.
     fn record(&self, revision: Revision) -> Option<&[u8]>;
@@ -55,7 +55,7 @@ impl Records for HashMap<Revision, Bytes> {
     }
 }
 
-/// An empty set of records, for requests that need none.
+/// An empty set of prefetched key-values, for requests that need none.
 pub struct NoPrefetchedValues;
 
 impl Records for NoPrefetchedValues {

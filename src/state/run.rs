@@ -89,7 +89,7 @@ impl WriteRevisionTracker {
         self.begin + i64::from(self.changes > 0)
     }
 
-    /// Allocates the revision of the next record.
+    /// Allocates the revision of the next key that the entry writes.
     fn next_record(&mut self) -> Revision {
         let revision = Revision::new(self.begin + 1, self.changes);
         self.changes = self

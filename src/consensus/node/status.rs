@@ -3,7 +3,7 @@
 use super::Node;
 use raft::{ProgressState, StateRole};
 
-/// The fields of etcd's `raft.Status` that the log core does not report otherwise.
+/// The fields of etcd's `raft.Status` that the member's status does not otherwise include.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RaftStatus {
     /// This member's ID.

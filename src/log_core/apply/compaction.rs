@@ -91,7 +91,7 @@ impl Compaction {
         }
     }
 
-    /// Takes over the auto compactor of the previous log core.
+    /// Keeps the auto compactor from before a snapshot installation.
     pub fn inherit(&mut self, previous: Compaction) {
         self.compactor = previous.compactor;
     }
@@ -145,7 +145,7 @@ impl Compaction {
         configured.map_or(COMPACTION_SLICE_RECORDS, usize::from)
     }
 
-    /// Counts the records of an unfinished compaction's step, and starts a pause at the end of a batch.
+    /// Counts the MVCC records that one step of an unfinished compaction examined, and pauses after a full batch.
     fn end_slice(&mut self, records: usize, now: Duration) -> CompactionStep {
         self.records_in_batch += records;
         if self.records_in_batch >= self.batch_records() {
@@ -155,7 +155,7 @@ impl Compaction {
         CompactionStep::More
     }
 
-    /// Counts the records removed since the index held `before` revisions.
+    /// Counts the MVCC records removed since the key index held `before` revisions.
     fn count_removed(&mut self, before: usize, state: &State, counters: &mut RaftLoopCounters) {
         let removed = before.saturating_sub(state.keys().revisions()) as u64;
         self.records_removed += removed;

@@ -1,6 +1,6 @@
-//! Applies one entry at a time: loads the stored records that it depends on, then runs it on the state machine.
+//! Applies one entry at a time: loads the stored MVCC records that it depends on, then runs it on the state machine.
 //!
-//! Apply never blocks the log core (safety rule 18). An entry that uses up its work budget resumes in the next loop
+//! Apply never blocks the raft thread (safety rule 18). An entry that uses up its work budget resumes in the next loop
 //! iteration, and one whose records are not in memory waits while everything else continues.
 
 use super::loader::{ApplyPageLoader, KeyValueFetchProgress};
@@ -24,7 +24,7 @@ use std::time::Duration;
 /// Applies one raft entry at a time, and holds its progress between loop iterations.
 #[derive(Default)]
 pub struct EntryApplier {
-    /// The partly applied entry: it waits for stored records or has used up its work budget.
+    /// The partly applied entry: it waits for key-values from disk or has used up its work budget.
     current: Option<EntryBeingApplied>,
     /// The WAL ticket of the commit index that must be durable before the next entry, a membership change, is applied.
     commit_ticket: Option<AppendDurabilityTicket>,
@@ -46,7 +46,7 @@ pub struct DecodedEntry {
 
 struct EntryBeingApplied {
     entry: DecodedEntry,
-    /// Bytes of the records that the entry has written so far.
+    /// Bytes of the MVCC records that the entry has written so far.
     record_bytes: u64,
     /// The entry's bytes that were already counted toward the next checkpoint.
     counted_bytes: u64,
@@ -54,7 +54,7 @@ struct EntryBeingApplied {
 }
 
 enum EntryApplyStage {
-    /// The records that the entry depends on are being fetched.
+    /// The stored key-values that the entry depends on are being read from disk.
     Loading,
     /// The entry is partly applied, and paused because its work budget is used up.
     Begun,
@@ -85,7 +85,7 @@ impl EntryApplier {
         replica.wal().durable() >= ticket
     }
 
-    /// Call when a membership change is applied: the next one must wait for its own commit index.
+    /// Call when a membership change is applied: the next one must wait until its own commit index is durable.
     pub fn reset_commit_ticket(&mut self) {
         self.commit_ticket = None;
     }
@@ -122,8 +122,8 @@ impl EntryApplier {
         });
     }
 
-    /// Continues applying the current entry. Returns `None` if it waits for stored records or has used up its work
-    /// budget.
+    /// Continues applying the current entry. Returns `None` if it waits for key-values from disk or has used up its
+    /// work budget.
     pub fn step<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -150,7 +150,7 @@ impl EntryApplier {
             }
             EntryApplyStage::Begun => state.resume(APPLY_SLICE_RECORDS),
         };
-        // An entry can be longer than the records that it writes, or far shorter, as with `ignore_value` puts.
+        // An entry can be longer than the MVCC records that it writes, or far shorter, as with `ignore_value` puts.
         current.record_bytes += state.window().appended_bytes() - written;
         let unstored = current.record_bytes.max(current.entry.length as u64);
         checkpoints.count_applied(unstored - std::mem::replace(&mut current.counted_bytes, unstored));

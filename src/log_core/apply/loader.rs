@@ -1,6 +1,6 @@
-//! Loads from the page store the old records that an entry needs, such as the values for a compare.
+//! Loads from the page store the old MVCC records that an entry needs, such as the values for a compare.
 //!
-//! The log core never blocks on a read: it pauses apply, continues its other work, and resumes when the records have
+//! The raft thread never blocks on a read: it pauses apply, continues its other work, and resumes when the records have
 //! arrived.
 
 use crate::io::buffer::AlignedBuffer;
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
 
-/// Fetches records from the page store, from one checkpoint's root at a time.
+/// Fetches MVCC records from the page store. Each fetch reads from a single checkpoint.
 pub struct ApplyPageLoader {
     file: FileId,
     /// The tokens that identify the loader's disk reads, one for each read that may be in flight.
@@ -30,18 +30,18 @@ pub struct ApplyPageLoader {
     found: HashMap<Revision, Bytes>,
     /// The pages being read, by I/O request ID.
     in_flight: HashMap<u64, PageAddress>,
-    /// Whether a wanted record was found since the last batch of page reads.
+    /// Whether a requested MVCC record was found since the last batch of page reads.
     made_progress: bool,
     /// The first read error, returned by the next `step` or `keys`.
     failed: Option<PageFileLoadError>,
 }
 
-/// The progress of a fetch of records from the page store.
+/// The progress of a fetch of MVCC records from the page store.
 #[derive(Debug, PartialEq, Eq)]
 pub enum KeyValueFetchProgress {
-    /// All records are loaded.
+    /// All requested MVCC records are loaded.
     Done,
-    /// More records can be fetched without waiting for the disk.
+    /// More MVCC records can be fetched without waiting for the disk.
     More,
     /// The fetch waits for page reads that are in flight.
     Reading,
@@ -66,8 +66,8 @@ impl ApplyPageLoader {
         }
     }
 
-    /// Starts fetching the `wanted` records from the checkpoint `root`. For a record that has a placeholder, only the
-    /// placeholder is kept.
+    /// Starts fetching the `wanted` MVCC records from the checkpoint `root`. If a value is only compared, its small
+    /// stand-in from `placeholders` is kept instead.
     pub fn start(&mut self, root: Root, wanted: Vec<Revision>, placeholders: PlaceholderKeyValues) {
         assert!(!self.is_reading(), "one fetch at a time");
         debug_assert!(wanted.is_sorted());
@@ -86,17 +86,17 @@ impl ApplyPageLoader {
         self.tokens.contains(&token)
     }
 
-    /// Whether a page read is in flight. Only one fetch of records runs at a time.
+    /// Whether a page read is in flight. Only one fetch of MVCC records runs at a time.
     pub fn is_reading(&self) -> bool {
         !self.in_flight.is_empty()
     }
 
-    /// The records fetched so far.
+    /// The encoded key-values fetched so far, by revision.
     pub fn found(&self) -> &HashMap<Revision, Bytes> {
         &self.found
     }
 
-    /// Continues fetching, by a bounded number of records.
+    /// Continues the fetch, by a bounded number of MVCC records.
     pub fn step<D: Disk + ?Sized>(&mut self, disk: &mut D) -> Result<KeyValueFetchProgress, PageFileLoadError> {
         if self.is_reading() {
             return Ok(KeyValueFetchProgress::Reading);
@@ -142,8 +142,8 @@ impl ApplyPageLoader {
         Ok(KeyValueFetchProgress::More)
     }
 
-    /// Reads the missing page together with the pages that the next records need. If the previous batch yielded no
-    /// record, the cache could not hold it, so only the missing page is read.
+    /// Reads the uncached page `first` together with the pages that the next MVCC records need. If the previous batch
+    /// of pages yielded no record, it did not fit in the cache, so only `first` is read.
     fn read_batch<D: Disk + ?Sized>(&mut self, disk: &mut D, root: &Root, first: PageAddress) {
         let mut bytes = first.length();
         let mut batch = vec![first];
@@ -153,7 +153,7 @@ impl ApplyPageLoader {
                 if batch.len() == tokens || bytes >= self.read_batch_bytes {
                     break;
                 }
-                // Collect only uncached pages; other read errors are reported when the fetch reaches this record.
+                // Collect only uncached pages; other read errors are reported when the fetch reaches this key-value.
                 let Err(ReadFailure::Missing(address)) = root.record(&mut self.cache, id_of(*revision)) else {
                     continue;
                 };
@@ -210,8 +210,9 @@ pub fn stored_bytes(record: &crate::pages::BorrowedKeyVersion<'_>) -> Bytes {
 }
 
 impl ApplyPageLoader {
-    /// Returns the keys of up to `budget` records of `root`, from `from` through main revision `through`, and the first
-    /// revision not scanned. `None` while a page is being read: call again with the same arguments.
+    /// Returns the keys of up to `budget` MVCC records in the checkpoint `root`, from `from` through main revision
+    /// `through`, and the first revision not scanned. `None` while a page is being read: call again with the same
+    /// arguments.
     pub fn keys<D: Disk + ?Sized>(
         &mut self,
         disk: &mut D,
@@ -226,7 +227,7 @@ impl ApplyPageLoader {
         if let Some(error) = self.failed.take() {
             return Err(error);
         }
-        // Drop the checkpoint's root: holding it keeps its pages from being reused.
+        // Release the checkpoint that the last fetch read: holding it keeps its pages from being reused.
         self.root = None;
         let mut keys = Vec::new();
         let mut scan = KeyVersionScan::new(id_of(from));

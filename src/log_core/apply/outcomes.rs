@@ -13,11 +13,11 @@ use std::time::Duration;
 #[derive(Default)]
 pub struct ApplyBatchOutcomes {
     outcomes: Vec<(Waiter, Outcome)>,
-    /// Queued replies to membership change requests, each with its serve core.
+    /// Queued replies to membership change requests, each with the index of the thread that sent the request.
     members: Vec<(usize, Reply)>,
     /// When the current apply batch started.
     busy_since: Option<Duration>,
-    /// Revisions that the serve cores will still read to build range responses; compaction must keep them.
+    /// Revisions that must still be read to build the range responses of applied entries; compaction must keep them.
     holds: CompactionGuards,
 }
 
@@ -84,12 +84,12 @@ impl ApplyBatchOutcomes {
         }
     }
 
-    /// The lowest revision that the serve cores may still read to build range responses for applied entries.
+    /// The lowest revision that may still be read to build the range responses of applied entries.
     pub fn lowest_hold(&mut self) -> i64 {
         self.holds.lowest()
     }
 
-    /// Fails the queued outcomes when the log core stops: their entries were not published here, and may never be.
+    /// Fails the queued outcomes when the raft loop stops: their writes are not visible to readers, and may never be.
     pub fn abort(&mut self, replies: &mut Replies) {
         let waiting = self.outcomes.drain(..).map(|(waiter, _)| waiter);
         replies.fail_all(waiting, RequestDropReason::TimedOut);

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Detects a stalled apply by sampling its progress on every raft tick.
 #[derive(Default)]
 pub struct ApplyStallDetector {
-    /// Apply's progress: the applied index, and the bytes of records written, which grow even within one large entry.
+    /// Apply's progress: the applied index, and the key-value bytes written, which grow even within one large entry.
     progress: (u64, u64),
     /// Since when writes have waited without apply making progress.
     waiting_since: Option<Duration>,

@@ -51,8 +51,8 @@ pub enum BackupError {
     Log(#[from] ReplicaError),
 }
 
-/// Restores a backup into a new member directory, which is durable on return. `progress` receives the number of records
-/// imported. After an error the directory is unusable.
+/// Restores a backup into a new member directory, which is durable on return. `progress` receives the number of MVCC
+/// records imported. After an error the directory is unusable.
 pub fn restore<D: Disk>(
     disk: &mut D,
     backup: &Backup,

@@ -33,7 +33,7 @@ instead of beginning with an empty store. Do not remove it. `ringctl export` con
 /// The guard file's length: two bbolt pages, so that bbolt rejects the file for its contents and not for its size.
 const GUARD_BYTES: usize = 8192;
 
-/// Opens the record of the last WAL segment written, and checks that the WAL still reaches it. Changes nothing.
+/// Opens the file that names the newest WAL segment, and checks that the WAL still reaches it. Changes nothing.
 pub fn open_tracker<D: Disk>(disk: &mut D, data: &Path, wal: &Path) -> Result<wal::NewestSegmentFile, BootError> {
     let snap = data.join("member").join("snap");
     wal::NewestSegmentFile::open(disk, &snap, wal).map_err(|error| match error {

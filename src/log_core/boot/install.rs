@@ -11,7 +11,7 @@ use crate::pages::PageStore;
 use crate::peers::snapshot_receiver::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
 use std::path::Path;
 
-/// Finishes a snapshot installation that the previous log core began, and removes snapshots that were only received.
+/// Finishes a snapshot installation begun before this startup, and removes snapshots that were only received.
 pub(in crate::log_core) fn finish<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<(), BootError> {
     let snap = boot.data_directory.join("member").join("snap");
     let names = match disk.list(&snap) {

@@ -1,4 +1,4 @@
-//! Log core startup: opens the page store, rebuilds the index, recovers the WAL and replays the unapplied entries.
+//! Storage startup: opens the page store, rebuilds the key index, recovers the WAL and replays the unapplied entries.
 //!
 //! Startup blocks; nothing is served until it completes. Everything read is synced again before raft sees it (safety
 //! rule 1). A WAL without ringd's page file, or etcd's own data, is refused and left untouched.
@@ -36,7 +36,7 @@ use std::time::{Duration, Instant};
 pub use super::storage::conf_state::encode as encode_membership;
 pub use crate::consensus::replica::AppliedState;
 
-/// Everything needed to start a log core.
+/// Everything needed to recover a member's storage and start its raft loop.
 #[derive(Clone, Debug)]
 pub struct BootOptions {
     /// The data directory.
@@ -47,11 +47,11 @@ pub struct BootOptions {
     pub replica: ReplicaOptions,
     /// Options for the page store.
     pub pages: pages::Options,
-    /// Threads that decode the page store's records at startup; with 0 the calling thread decodes between reads.
+    /// Threads that decode the stored MVCC records at startup; with 0 the calling thread decodes between reads.
     pub decoders: usize,
-    /// The tokens that identify the log core's own page reads to the disk, one per read in flight.
+    /// The I/O request IDs for the page reads of apply and compaction, one per read in flight.
     pub loader_tokens: Range<u64>,
-    /// Options for the log core.
+    /// Options for the raft loop.
     pub options: Options,
     /// Options for leases.
     pub lessor: LessorConfig,
@@ -64,14 +64,14 @@ pub struct BootOptions {
     pub initial_tick_advance: usize,
     /// The cluster version to set when there is none.
     pub cluster_version: String,
-    /// The revisions that the serve cores are reading.
+    /// The revisions that reads in progress are using.
     pub readers: ActiveReadRevisions,
 }
 
 impl BootOptions {
-    /// Adjusts the options for restarting the log core in the same process after a snapshot was installed: the identity
-    /// comes from the WAL, `--force-new-cluster` is not repeated, and fewer page reads run concurrently, since the
-    /// serve cores are running.
+    /// Adjusts the options for restarting the raft loop in the same process after a snapshot was installed: the
+    /// identity comes from the WAL, `--force-new-cluster` is not repeated, and fewer page reads run concurrently, since
+    /// clients are being served.
     pub fn prepare_restart(&mut self) {
         self.replica.identity = None;
         self.replica.force_new_cluster = false;
@@ -82,7 +82,7 @@ impl BootOptions {
 
 /// The clock used during startup, which blocks. Implemented for any function that returns the time.
 pub trait StartupClock {
-    /// The log core's time.
+    /// The current time, on the raft loop's clock.
     fn now(&self) -> Duration;
 
     /// Blocks for `duration`.
@@ -160,8 +160,8 @@ pub enum BootError {
     Fatal(#[from] FatalError),
 }
 
-/// Starts a log core. On return a sole voter is the leader, has applied an entry of its own term and has published its
-/// attributes. Any other member has applied what it knows to be committed, and does the rest while serving.
+/// Starts the raft loop. On return a sole voter is the leader, has applied an entry of its own term and has published
+/// its attributes. Any other member has applied what it knows to be committed, and does the rest while serving.
 pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock) -> Result<LogCore, BootError> {
     let tracker = open_tracker(disk, &boot.data_directory, &boot.wal_directory)?;
     install::finish(disk, &boot)?;
@@ -288,7 +288,7 @@ fn become_sole_leader<D: Disk>(core: &mut LogCore, disk: &mut D, clock: &impl St
     Ok(())
 }
 
-/// Runs the log core's loop until `done` returns true.
+/// Runs the raft loop until `done` returns true.
 fn run_until<D: Disk>(
     core: &mut LogCore,
     disk: &mut D,

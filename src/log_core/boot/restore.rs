@@ -99,7 +99,7 @@ enum LeafDecodeError {
     OverflowKeys,
 }
 
-/// The channels to and from one decoding thread. Each batch of leaf pages travels with the buffer for its records.
+/// The channels to and from one decoding thread. Each batch of leaf pages travels with its output buffer.
 struct LeafPageDecoderThread {
     work: Sender<(UnverifiedLeafPages, IndexRebuildBatch)>,
     done: Receiver<(UnverifiedLeafPages, IndexRebuildBatch, Result<(), LeafDecodeError>)>,
@@ -157,7 +157,7 @@ fn push(records: &mut IndexRebuildBatch, head: &KeyVersionHeader<'_>) -> Result<
     records.push(Revision::new(head.id.main, head.id.sub), &fields, head.tombstone)
 }
 
-/// The pipeline that moves all records from the page file into the index.
+/// The pipeline that rebuilds the key index from all MVCC records in the page file.
 struct IndexRebuildPipeline<'a> {
     store: &'a PageStore,
     scan: StartupLeafScan,
@@ -220,8 +220,8 @@ impl IndexRebuildPipeline<'_> {
         Ok(())
     }
 
-    /// Adds to the index a batch of records whose keys must be read from outside the leaf pages. Such keys are long, so
-    /// the batch is added in parts.
+    /// Adds to the key index a batch of MVCC records whose keys must be read from outside the leaf pages. Such keys are
+    /// long, so the batch is added in parts.
     fn add_batch_with_overflow_keys<D: Disk>(
         &mut self,
         disk: &mut D,

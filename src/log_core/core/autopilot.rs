@@ -1,4 +1,4 @@
-//! Carries out the membership changes and leadership transfers that the autopilot decides on.
+//! Carries out the leader's automatic membership changes and leadership transfers.
 
 use super::LogCore;
 use crate::log_core::mailbox::messages::MemberChange;

@@ -209,8 +209,8 @@ impl LogCore {
         else {
             return false;
         };
-        // Read the revisions held for replies before those of registered readers: a serve core may register as a reader
-        // just before it releases its hold.
+        // Check the revisions pinned by replies before those of registered readers: a request-serving thread may
+        // register as a reader just before it drops a reply's compaction guard.
         if self.outcomes.lowest_hold().min(self.views.lowest_reader()) < target {
             return false;
         }
@@ -236,7 +236,7 @@ impl LogCore {
         }
     }
 
-    /// Publishes a view of the current state, on top of the newest checkpoint, to the serve cores.
+    /// Publishes a read snapshot of the current state, on top of the newest checkpoint, to the request-serving threads.
     pub(super) fn publish(&mut self) {
         let root = self.checkpoints.store().root().clone();
         self.views.publish(&mut self.state, self.replica.node_ref(), root);

@@ -1,4 +1,4 @@
-//! Dispatches requests from the serve cores and events from the peer transport to the log core's parts.
+//! Dispatches requests from the request-serving threads and events from the peer transport to their handlers.
 
 use super::{LogCore, RaftLoopCounters};
 use crate::consensus::position::EntryIndexAndTerm;
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use std::time::Duration;
 
 impl LogCore {
-    /// Handles a request from serve core `core`.
+    /// Handles a request from the request-serving thread with index `core`.
     pub fn handle(&mut self, core: usize, request: Request, now: Duration) {
         match request {
             Request::Propose {
@@ -74,7 +74,7 @@ impl LogCore {
             }
             Request::Subscribe(subscription) => self.views.subscribe(core, subscription, &mut self.replies),
             Request::PeerProfile { profile } => self.autopilot.on_profile(profile, self.state.members(), now),
-            // The request only wakes the log core; its next iteration checks whether readers block compaction.
+            // The request only wakes this thread; its next loop iteration checks whether readers block compaction.
             Request::CompactionHashed => {}
         }
     }
@@ -253,7 +253,7 @@ impl LogCore {
         }
     }
 
-    /// The log core's use of its shares of the memory budget.
+    /// The memory used by the raft log, the state machine and their caches.
     pub fn memory(&self) -> MemoryUse {
         let store = self.checkpoints.store();
         MemoryUse {
@@ -311,7 +311,7 @@ impl LogCore {
     }
 
     /// Decides whether to install a received snapshot, and tells the transport. A snapshot that is stale or fails
-    /// validation is discarded. Otherwise the log core stops using its current state.
+    /// validation is discarded. Otherwise this member stops using its current state.
     fn handle_snapshot(&mut self, received: ReceivedSnapshot, now: Duration) {
         let EntryIndexAndTerm { index, term } = received.position;
         let (node, members) = (self.replica.node(), self.state.members());

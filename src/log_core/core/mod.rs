@@ -1,4 +1,5 @@
-//! The log core's main loop: it makes proposals durable, applies them, publishes store views and replies.
+//! The main loop of the log core (the raft thread): it makes proposals durable, applies them, publishes read snapshots
+//! and replies.
 //!
 //! Sans-IO: `handle` takes a request, `turn` runs one loop iteration, `completed` takes a disk completion, and
 //! `deadline` returns the next timer. `server` drives it on a real disk, and the simulator on a simulated one. It never
@@ -72,10 +73,10 @@ pub struct LogCore {
     compaction: Compaction,
     space: StorageSpaceTracker,
     stall: ApplyStallDetector,
-    /// The peak of the log core's tracked memory usage during startup, in bytes.
+    /// The peak of the tracked memory usage during startup, in bytes.
     startup_bytes: usize,
 
-    // Output to the serve cores.
+    // Output to the request-serving threads.
     views: ReadSnapshotPublisher,
     outcomes: ApplyBatchOutcomes,
     replies: Replies,
@@ -100,7 +101,7 @@ pub struct LogCore {
 }
 
 impl LogCore {
-    /// Assembles a log core from recovered state.
+    /// Assembles the raft loop from recovered state.
     pub(super) fn new(
         options: Options,
         replica: RaftNodeWithWal,
@@ -250,8 +251,8 @@ impl LogCore {
             self.leases.fail_renewals(&mut self.replies);
         }
         // With several voters, each lease renewal needs a ReadIndex quorum (safety rule 20), so only a sole voter lets
-        // serve cores renew directly. A new voter can't become leader before this member has voted for it or heard from
-        // it, and every loop iteration starts here.
+        // request-serving threads renew directly. A new voter can't become leader before this member has voted for it
+        // or heard from it, and every loop iteration starts here.
         lessor.set_delegating(is_established && is_sole_voter);
     }
 
@@ -353,7 +354,7 @@ impl LogCore {
     /// When `turn` must run next if no input arrives.
     pub fn deadline(&self) -> Duration {
         if self.snapshot_install.is_in_progress() {
-            // The peer transport wakes the log core when the snapshot installation advances.
+            // The peer transport wakes this thread when the snapshot installation advances.
             return self.ticker.next() + SNAPSHOT_ACCEPT_TIMEOUT;
         }
         // Expired leases can't be revoked while a ReadIndex round is in flight, or during shutdown.
@@ -389,7 +390,7 @@ impl LogCore {
         self.checkpoints.begin_migration(migration);
     }
 
-    /// Drains the queued replies, each with its serve core.
+    /// Drains the queued replies, each with the index of the thread that sent the request.
     pub fn take_replies(&mut self) -> std::vec::Drain<'_, (usize, Reply)> {
         self.replies.take()
     }
@@ -415,7 +416,7 @@ impl LogCore {
     }
 }
 
-/// Accessors.
+/// Accessors for the raft loop's components and status.
 impl LogCore {
     /// The state machine, for setting up readers and for tests.
     pub fn state(&self) -> &State {
@@ -451,7 +452,7 @@ impl LogCore {
         self.replica.node().leader()
     }
 
-    /// The raft status shared with the serve cores.
+    /// The leader's ID and the learner flag, shared with the request-serving threads.
     pub fn raft_status(&self) -> &Arc<SharedRaftStatus> {
         self.leadership.raft_status()
     }

@@ -1,9 +1,9 @@
-//! Graceful shutdown of the log core, and the handoff to its successor after a snapshot installation.
+//! Graceful shutdown of the raft loop, and the handoff to a new one after a snapshot installation.
 //!
 //! On shutdown the member transfers leadership, fails requests that still need a quorum after a grace period, applies
 //! what is committed and writes a final checkpoint.
 //!
-//! After a snapshot is installed (`replication::snapshot_install`), a new log core replaces this one in the same
+//! After a snapshot is installed (`replication::snapshot_install`), a new `LogCore` replaces this one in the same
 //! process and takes over its pending requests, known leader and counters. Clients and peers see only a pause.
 
 use super::{LogCore, RaftLoopCounters};
@@ -45,7 +45,7 @@ impl Shutdown {
     }
 }
 
-/// The state that a log core passes to its successor after a snapshot installation. It holds nothing of the state
+/// The state that survives the raft loop's restart after a snapshot installation. It holds nothing of the state
 /// machine.
 ///
 /// As in etcd, a request whose entry is contained in the snapshot times out, since this member never applies it.
@@ -118,7 +118,7 @@ impl LogCore {
         self.proposals.count() == 0 && self.applier.is_idle() && self.replica.wal().is_idle()
     }
 
-    /// Stops this log core and returns its pending requests for the successor.
+    /// Stops this raft loop after a snapshot installation, and returns its pending requests for the next one.
     pub fn into_handoff(mut self) -> PostSnapshotState {
         let replies = &mut self.replies;
         self.leases.fail_renewals(replies);
@@ -149,8 +149,8 @@ impl LogCore {
         }
     }
 
-    /// Takes over from the previous log core, which must have used the same clock. Call it before the first loop
-    /// iteration.
+    /// Takes over from the raft loop that ran before a snapshot installation, which must have used the same clock. Call
+    /// it before the first loop iteration.
     pub fn inherit(&mut self, handoff: PostSnapshotState) {
         let (leader, term) = handoff.leader_and_term;
         self.replica.node().follow(leader, term);

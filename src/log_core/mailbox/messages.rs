@@ -1,7 +1,7 @@
-//! Requests from the serve cores to the log core, and their replies.
+//! Requests from the request-serving threads to the raft thread, and their replies.
 //!
-//! The sender chooses each request's `token`, which comes back in the single reply. Requests from one core are handled
-//! in order, but replies may arrive in any order.
+//! The sender chooses each request's `token`, which comes back in the single reply. Requests from one thread are
+//! handled in order, but replies may arrive in any order.
 
 use super::profile::{AutoMembershipFlags, MembershipStatus};
 use crate::auth::AuthError;
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A request from a serve core.
+/// A request from a request-serving thread to the raft thread.
 #[derive(Debug)]
 #[allow(missing_docs, reason = "the module describes `token`")]
 pub enum Request {
@@ -90,7 +90,7 @@ pub enum Request {
         /// The transferee's ID.
         to: u64,
     },
-    /// Choose which new store views wake this serve core with `Published`. No reply.
+    /// Choose which store updates wake the sending thread with `Published`. No reply.
     Subscribe(StoreUpdateSubscription),
     /// Raise the CORRUPT alarm because a read found a corrupt page. No reply.
     Corrupt {
@@ -112,12 +112,12 @@ pub enum Request {
         /// The peer's automatic-membership flags.
         profile: AutoMembershipFlags,
     },
-    /// A compaction was hashed or its hash skipped, so it may start removing records. No reply.
+    /// The hash for a compaction was computed or skipped, so the compaction may start removing revisions. No reply.
     CompactionHashed,
 }
 
 impl Request {
-    /// Whether the log core replies to this request.
+    /// Whether this request gets a reply.
     pub fn has_reply(&self) -> bool {
         !matches!(
             self,
@@ -131,12 +131,12 @@ impl Request {
     }
 }
 
-/// The new store views that wake a serve core. Compactions, checkpoints and changes of permissions always do.
+/// The store updates that wake a request-serving thread. Compactions, checkpoints and changes of permissions always do.
 #[derive(Debug)]
 pub enum StoreUpdateSubscription {
-    /// Wake the serve core for every new store view.
+    /// Wake the subscribed thread for every store update.
     EveryView,
-    /// Wake the serve core for the store views in which one of these keys changed.
+    /// Wake the subscribed thread for the store updates in which one of these keys changed.
     Keys(WatchedPrefixFilter),
 }
 
@@ -151,7 +151,7 @@ pub struct DbSize {
     pub is_removing: bool,
 }
 
-/// A reply from the log core.
+/// A reply from the raft thread.
 #[derive(Debug)]
 #[allow(missing_docs, reason = "the module describes `token`")]
 pub enum Reply {
@@ -160,8 +160,8 @@ pub enum Reply {
         token: u64,
         /// The entry's outcome.
         outcome: Outcome,
-        /// The store view published after the entry's batch, which holds the records that the outcome refers to. All
-        /// replies of a batch share it.
+        /// The read snapshot published after the entry's batch, which holds the key-values that the outcome refers to.
+        /// All replies of a batch share it.
         view: Arc<View>,
         /// Keeps compaction from removing the revisions that the outcome's ranges will read; drop it once they are
         /// sent. `None` if the batch has no such ranges.
@@ -180,7 +180,7 @@ pub enum Reply {
         token: u64,
         /// The new TTL in seconds; 0 if the lease does not exist, `None` if this member is not the leader.
         ttl_s: Option<i64>,
-        /// Lets the serve core renew the lease directly from now on, where that is allowed.
+        /// Lets the requesting thread renew the lease directly from now on, where that is allowed.
         renewer: Option<DelegatedRenewer>,
     },
     /// The result of a lease permission check.
@@ -398,7 +398,7 @@ pub struct Status {
     pub is_published: bool,
     /// Raft's role, vote and replication progress.
     pub raft: RaftStatus,
-    /// The log core's memory usage.
+    /// The memory used by the raft log, the state machine and their caches.
     pub memory: MemoryUse,
     /// Counters since startup.
     pub counters: RaftLoopCounters,

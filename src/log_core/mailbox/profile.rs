@@ -32,7 +32,7 @@ pub struct AutoMembershipFlags {
 }
 
 impl AutoMembershipFlags {
-    /// The profile that member `id` reports to its peers, built from the automatic-membership flags in `config`.
+    /// The automatic-membership flags that member `id` reports to its peers, taken from `config`.
     pub fn new(id: u64, config: &MembershipConfig) -> AutoMembershipFlags {
         AutoMembershipFlags {
             id,

@@ -1,9 +1,9 @@
-//! The leader's ID and this member's learner flag, which every call checks. The log core writes them, and the serve
-//! cores read them without a mailbox round trip.
+//! The leader's ID and this member's learner flag, which every call checks. The raft thread writes them, and the
+//! request-serving threads read them without sending it a request.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The raft status as of the log core's last loop iteration.
+/// The raft status as of the raft thread's last loop iteration.
 #[derive(Debug, Default)]
 pub struct SharedRaftStatus {
     leader: AtomicU64,

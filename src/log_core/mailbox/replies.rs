@@ -1,13 +1,13 @@
-//! The queue of replies to the serve cores.
+//! The queue of replies to the request-serving threads.
 
 use super::messages::{Reply, RequestDropReason};
 
 /// Identifies a request that waits for a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiter {
-    /// The index of the serve core that sent the request.
+    /// The index of the thread that sent the request.
     pub core: usize,
-    /// The token that the serve core chose to match the reply to its request.
+    /// The token that the sender chose to match the reply to its request.
     pub token: u64,
 }
 
@@ -18,7 +18,7 @@ pub(in crate::log_core) struct Replies {
 }
 
 impl Replies {
-    /// Queues a reply to serve core `core`.
+    /// Queues a reply to the request-serving thread with index `core`.
     pub fn send(&mut self, core: usize, reply: Reply) {
         self.waiting.push((core, reply));
     }
@@ -41,12 +41,12 @@ impl Replies {
         }
     }
 
-    /// Drains the queued replies, each with its serve core.
+    /// Drains the queued replies, each with the index of the thread that sent the request.
     pub fn take(&mut self) -> std::vec::Drain<'_, (usize, Reply)> {
         self.waiting.drain(..)
     }
 
-    /// Takes over the unsent replies of the previous log core.
+    /// Takes over the replies that were not sent before a snapshot installation.
     pub fn inherit(&mut self, previous: Replies) {
         self.waiting.extend(previous.waiting);
     }

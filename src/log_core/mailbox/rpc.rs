@@ -1,4 +1,4 @@
-//! Typed calls from the serve cores to the log core: each request type is paired with its response type.
+//! Typed calls to the raft thread: each request type is paired with its response type.
 
 use super::messages::{
     DbSize, LeaderAddress, MemberChange, MemberChangeError, MoveLeaderError, NotPrimary, Reply, Request,
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A request to the log core with a typed response.
+/// A request to the raft thread with a typed response.
 pub trait RaftLoopRequest: Sized {
     /// The response type.
     type Response;
@@ -30,7 +30,7 @@ pub trait RaftLoopRequest: Sized {
 pub fn response<Q: RaftLoopRequest>(reply: Reply) -> Result<Q::Response, RequestDropReason> {
     Q::response(reply).map_err(|reply| match reply {
         Reply::Dropped { reason, .. } => reason,
-        // The log core always replies with the kind that matches the request.
+        // The raft thread always replies with the kind that matches the request.
         other => unreachable!("reply {other:?} does not match the request"),
     })
 }

@@ -30,11 +30,11 @@ struct ConfChangeContext {
 /// of a removal.
 #[derive(Debug, Serialize, Deserialize)]
 struct VoterReplacementContext {
-    /// The ID of the standby that takes the removed voter's place.
+    /// The ID of the standby learner that takes the removed voter's place.
     standby: u64,
 }
 
-/// Encodes the removal of `voter` in favor of `standby`.
+/// Encodes the removal of `voter` in favor of the learner `standby`.
 pub fn encode_replacement(voter: u64, standby: u64, id: u64) -> ConfChange {
     let context = serde_json::to_vec(&VoterReplacementContext { standby }).expect("a number is JSON");
     ConfChange {

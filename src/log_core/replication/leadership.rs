@@ -26,7 +26,7 @@ pub struct Leadership {
     election_timeout: Duration,
     /// The timeout of a leadership transfer or a proposal.
     timeout: Duration,
-    /// The leader's ID and the learner flag, shared with the serve cores.
+    /// The leader's ID and the learner flag, shared with the request-serving threads.
     raft_status: Arc<SharedRaftStatus>,
     /// The leader's ID (0 for none), and when it last changed.
     leader: u64,
@@ -58,7 +58,7 @@ impl Leadership {
         }
     }
 
-    /// Takes over from the previous log core, whose last known leader was `leader`.
+    /// Takes over the leadership state from before a snapshot installation, when the last known leader was `leader`.
     pub fn inherit(&mut self, previous: Leadership, leader: u64) {
         *self = Leadership {
             leader,
@@ -67,7 +67,7 @@ impl Leadership {
         };
     }
 
-    /// The raft status shared with the serve cores.
+    /// The leader's ID and the learner flag, shared with the request-serving threads.
     pub fn raft_status(&self) -> &Arc<SharedRaftStatus> {
         &self.raft_status
     }
@@ -113,7 +113,7 @@ impl Leadership {
         }
     }
 
-    /// Publishes the leader and the learner flag to the serve cores.
+    /// Publishes the leader's ID and the learner flag to the request-serving threads.
     pub fn publish_raft_status(&self, node: &Node, members: &Members) {
         let own = members.get(self.member_id);
         let is_learner = own.map(|member| member.is_learner);

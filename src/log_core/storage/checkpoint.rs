@@ -111,7 +111,7 @@ pub struct CheckpointScheduler {
     shrink: bool,
     pending: Option<PendingCheckpoint>,
     running: Option<EntryIndexAndTerm>,
-    /// Whether a reclaiming checkpoint is due, and whether the running checkpoint is one.
+    /// Whether a checkpoint that only frees space is due, and whether the running checkpoint is one.
     is_reclaim_due: bool,
     is_reclaim_running: bool,
     deletions: PendingCompactionDeletes,
@@ -190,7 +190,7 @@ impl CheckpointScheduler {
         self.compression.begin_migration(migration, &self.store);
     }
 
-    /// The log core's shares of the memory budget.
+    /// The raft thread's shares of the memory budget.
     pub fn memory(&self) -> MemoryLimits {
         self.memory
     }
@@ -287,7 +287,7 @@ impl CheckpointScheduler {
         self.store.root().fields().applied_index >= state.applied_index()
     }
 
-    /// Whether a checkpoint is running or waits for the WAL.
+    /// Whether a checkpoint is running, or waits for its commit index to be durable in the WAL.
     pub fn is_active(&self) -> bool {
         self.pending.is_some() || self.running.is_some()
     }
@@ -444,7 +444,7 @@ impl CheckpointScheduler {
             CheckpointProgress::Busy => CheckpointEvent::Busy,
             CheckpointProgress::Committed(commit) if self.is_reclaim_running => self.reclaimed(commit, now),
             CheckpointProgress::Aborted(_) if self.is_reclaim_running => {
-                // The retry that follows meets the same cause, and reports it.
+                // The regular checkpoint that is retried next hits the same failure, and reports it.
                 (self.running, self.is_reclaim_running) = (None, false);
                 CheckpointEvent::Busy
             }
@@ -479,8 +479,8 @@ impl CheckpointScheduler {
         }
     }
 
-    /// Begins a checkpoint that repeats the stored state. It deletes compacted records, and replaces the older meta
-    /// page, which makes the pages freed by the last checkpoint reusable and releases the WAL.
+    /// Begins a checkpoint that stores no new changes and only frees space. It deletes compacted MVCC records and
+    /// replaces the older meta page, which makes the pages freed by the last checkpoint reusable and releases the WAL.
     fn begin_reclaim(&mut self, now: Duration) {
         (self.is_reclaim_due, self.is_reclaim_running) = (false, true);
         let fields = self.store.root().fields().clone();
@@ -499,7 +499,7 @@ impl CheckpointScheduler {
         }
     }
 
-    /// Ends a reclaiming checkpoint. It has freed space, so the aborted one is retried without backoff.
+    /// Ends a checkpoint that only freed space. The aborted checkpoint before it is now retried without backoff.
     fn reclaimed(&mut self, commit: DurableCheckpoint, now: Duration) -> CheckpointEvent {
         self.is_reclaim_running = false;
         self.deletions.reclaimed(commit.remaining_deletes);
@@ -609,7 +609,7 @@ impl CheckpointScheduler {
         self.running = None;
         self.next_waiters.append(&mut self.running_waiters);
         self.deletions.aborted();
-        // The deletions of stored records are queued now, and a reclaiming checkpoint may make them.
+        // Compacted records that are in the page file are now queued for deletion, so drop them from the changes.
         let stored_main = self.store.root().fields().revision;
         if let Some(changes) = &mut self.uncommitted {
             changes.removed.retain(|(revision, _)| revision.main > stored_main);

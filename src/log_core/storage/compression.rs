@@ -1,5 +1,5 @@
-//! The log core's part in compression: handing a checkpoint's values to another thread, and pacing the migration of
-//! values that are still in format 1.
+//! The raft thread's part in value compression: handing a checkpoint's values to another thread, and pacing the
+//! migration of values that are still in the uncompressed format 1.
 
 use super::cut::new_records;
 use crate::limits::pages::{COMPRESS_OFFLOAD_BYTES, MIGRATION_CHECKPOINT_BYTES};
@@ -24,8 +24,8 @@ pub struct CheckpointCompression {
     /// steps.
     is_offloaded: bool,
     job: CompressionJobState,
-    /// The running total of bytes in large records written to the in-memory event window, when the last checkpoint
-    /// started.
+    /// The total bytes of large MVCC records that had been written to the in-memory event window when the last
+    /// checkpoint started.
     large_bytes: u64,
     migration: FileFormatMigration,
     /// The old uncompressed values, taken from `migration`, that the running checkpoint rewrites.
@@ -104,9 +104,8 @@ impl CheckpointCompression {
         }
     }
 
-    /// Leaves the current batch of old uncompressed values as it is until the next startup, after a checkpoint met a
-    /// corrupt or unreadable page. That page may be read only to compress them, which must not keep later checkpoints
-    /// from committing.
+    /// Skips compressing the current batch of old values until the next startup, after a checkpoint hit a corrupt or
+    /// unreadable page. Compression may be the only reason to read that page, and must not make later checkpoints fail.
     pub fn skip_migrating(&mut self) {
         self.migration.advance(&std::mem::take(&mut self.migrating));
     }

@@ -1,8 +1,8 @@
-//! Turns the state's changes into a checkpoint's input: which records are written, omitted and deleted.
+//! Turns the state's changes into a checkpoint's input: which MVCC records are written, omitted and deleted.
 //!
-//! A compaction may remove a record before any checkpoint has stored it. Such a put is never written. Such a tombstone
-//! is: a checkpoint may leave deletions to the next one, and without its tombstone an older record that is still stored
-//! would be live again after a restart.
+//! A compaction may remove a record before any checkpoint has stored it. If it is a put, it is never written. A
+//! tombstone is written anyway: a checkpoint may leave deletions to the next one, and without its tombstone an older
+//! record that is still stored would be live again after a restart.
 
 use crate::mvcc::revision::Revision;
 use crate::mvcc::window::RecentEventsSnapshot;
@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 /// Records that compactions removed and the page file still holds.
 #[derive(Default)]
 pub struct PendingCompactionDeletes {
-    /// Records for the next checkpoint to delete.
+    /// Compacted MVCC records for the next checkpoint to delete.
     queued: Vec<RecordId>,
-    /// Records that the running checkpoint deletes; queued again if it aborts.
+    /// Compacted MVCC records that the running checkpoint deletes; queued again if it aborts.
     in_flight: Vec<RecordId>,
-    /// Removed tombstones that the running checkpoint writes; queued when it commits.
+    /// Compacted tombstones that the running checkpoint still writes; queued for deletion when it commits.
     tombstones: Vec<RecordId>,
     /// The queued or in-flight records, ascending, that a compaction in the last durable checkpoint removed. Only these
     /// can be deleted without storing newer changes: replaying the WAL may need the others.
@@ -26,7 +26,7 @@ pub struct PendingCompactionDeletes {
 }
 
 impl PendingCompactionDeletes {
-    /// How many record deletions wait for the next checkpoint.
+    /// How many compacted MVCC records wait for the next checkpoint to delete them.
     pub fn queued(&self) -> usize {
         self.queued.len()
     }
@@ -36,7 +36,7 @@ impl PendingCompactionDeletes {
         !self.in_flight.is_empty() || !self.tombstones.is_empty()
     }
 
-    /// Builds a checkpoint's input (its cut) from `changes`, for a store whose last checkpoint has `stored`.
+    /// Builds a checkpoint's input from `changes`. `stored` is the metadata of the last checkpoint.
     ///
     /// With `omit_tombstones` it skips the tombstones that compaction has removed, and in return deletes all compacted
     /// records at once. That can fit on a full disk where the tombstones of a mass deletion don't.
@@ -98,7 +98,7 @@ impl PendingCompactionDeletes {
         self.in_flight = Vec::new();
     }
 
-    /// The records that can be deleted without storing newer changes, ascending.
+    /// The compacted MVCC records that a checkpoint can delete without storing newer changes, in ascending order.
     pub fn reclaimable(&self) -> &[RecordId] {
         &self.reclaimable
     }
@@ -123,7 +123,7 @@ fn record_id(revision: Revision) -> RecordId {
     RecordId::new(revision.main, revision.sub)
 }
 
-/// The records in a view of the in-memory event window that the page store does not have yet.
+/// The MVCC records in `window`, a snapshot of the recent events in memory, that the page store does not have yet.
 pub fn new_records(
     window: RecentEventsSnapshot,
     stored_main: i64,

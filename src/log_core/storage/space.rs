@@ -161,12 +161,12 @@ impl StorageSpaceTracker {
             let is_raised = state.alarms().is_raised_for(AlarmType::Nospace, member_id);
             self.was_exhausted &= is_raised && request.member_id != member_id;
         } else {
-            // A request to disarm may have been applied while this one was in flight.
+            // This member's NOSPACE request may have been overtaken by a request to disarm, which cleared the flag.
             self.was_exhausted |= is_own;
         }
     }
 
-    /// Takes over the duty to disarm NOSPACE from the log core that a snapshot installation has replaced.
+    /// Keeps the duty to disarm NOSPACE across a snapshot installation.
     pub fn inherit(&mut self, previous: &StorageSpaceTracker) {
         self.was_exhausted |= previous.was_exhausted;
     }
@@ -275,7 +275,8 @@ fn unblocks_compaction(quota_bytes: usize, state: &State) -> bool {
         && index.count(b"", RangeEnd::from_request(b"\0"), NEWEST).0 == 0
 }
 
-/// Whether an entry is accepted however many others wait for space: operators need it to recover from a full disk.
+/// Whether an entry is a compaction or an alarm request. Operators need those to recover from a full disk, so they are
+/// accepted however many other entries wait for space.
 pub fn is_remedy(payload: &Bytes) -> bool {
     let mut request = InternalRaftRequest::default();
     depth::decode_entry(payload, &mut request).is_ok() && (request.compaction.is_some() || request.alarm.is_some())

@@ -1,6 +1,6 @@
-//! Decides which serve cores a new store view wakes, so that the cost of a write does not grow with idle cores.
+//! Decides which request-serving threads a store update wakes, so that idle threads add nothing to the cost of a write.
 //!
-//! A core that stays asleep skips the unwatched records when it next runs. It is woken before they amount to
+//! A thread that stays asleep skips the unwatched events when it next runs. It is woken before they amount to
 //! [`WATCH_SKIPPED_BYTES_MAX`], so its cursor never falls out of the in-memory event window because of this.
 
 use crate::limits::{WATCH_FILTERED_RECORDS_MAX, WATCH_SKIPPED_BYTES_MAX};
@@ -8,21 +8,21 @@ use crate::log_core::mailbox::messages::StoreUpdateSubscription;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 
-/// Which new store views wake each serve core, and which have been announced.
+/// Which store updates wake each request-serving thread, and which have been announced.
 pub struct StoreUpdateSubscribers {
     cores: Vec<StoreUpdateSubscriber>,
-    /// The revision of the last store view announced to the serve cores.
+    /// The store revision last announced to the subscribed threads.
     revision: i64,
     global: Option<ChangesThatWakeAllCores>,
 }
 
 struct StoreUpdateSubscriber {
     subscription: StoreUpdateSubscription,
-    /// The total bytes appended to the in-memory event window when the serve core was last woken.
+    /// The total bytes appended to the in-memory event window when the subscribed thread was last woken.
     woken_at_bytes: u64,
 }
 
-/// The parts of a store view whose change concerns every serve core: reads get deadlines after a compaction, watches
+/// The store state whose change concerns every request-serving thread: reads get deadlines after a compaction, watches
 /// are authorized again after a change of permissions, and readers of an expired checkpoint retry with a new one.
 #[derive(PartialEq, Eq)]
 struct ChangesThatWakeAllCores {
@@ -32,7 +32,7 @@ struct ChangesThatWakeAllCores {
 }
 
 impl StoreUpdateSubscribers {
-    /// Subscribes `cores` serve cores to every new store view.
+    /// Subscribes `cores` request-serving threads to every store update.
     pub fn new(cores: usize) -> StoreUpdateSubscribers {
         let subscriber = |_| StoreUpdateSubscriber {
             subscription: StoreUpdateSubscription::EveryView,
@@ -45,13 +45,13 @@ impl StoreUpdateSubscribers {
         }
     }
 
-    /// Replaces a serve core's choice of the store views that wake it.
+    /// Replaces a request-serving thread's choice of the store updates that wake it.
     pub fn set(&mut self, core: usize, subscription: StoreUpdateSubscription) {
         self.cores[core].subscription = subscription;
     }
 
-    /// Calls `wake` for each serve core that the new store view concerns. `appended_bytes` is the total appended to the
-    /// in-memory event window.
+    /// Calls `wake` for each request-serving thread that the new read snapshot `view` concerns. `appended_bytes` is the
+    /// total appended to the in-memory event window.
     pub fn announce(&mut self, view: &View, appended_bytes: u64, mut wake: impl FnMut(usize)) {
         let global = Some(ChangesThatWakeAllCores {
             compact_revision: view.compact_revision,

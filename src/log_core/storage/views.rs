@@ -1,4 +1,4 @@
-//! Publishes the immutable views of the store that the serve cores read.
+//! Publishes the immutable snapshots (views) of the store that the request-serving threads read.
 
 use super::subscriptions::StoreUpdateSubscribers;
 use crate::consensus::node::Node;
@@ -8,13 +8,13 @@ use crate::mvcc::readers::ActiveReadRevisions;
 use crate::pages::Root;
 use crate::state::State;
 
-/// Publishes views of the state, and tracks the revisions that the serve cores read.
+/// Publishes read snapshots of the state, and tracks the revisions that reads in progress are using.
 pub struct ReadSnapshotPublisher {
-    /// The revisions that the serve cores are reading.
+    /// The revisions that reads in progress are using.
     readers: ActiveReadRevisions,
     /// The applied index of the newest store view.
     index: u64,
-    /// Whether the serve cores still have to be notified of the newest store view.
+    /// Whether the request-serving threads still have to be notified of the newest read snapshot.
     is_new: bool,
     subscriptions: StoreUpdateSubscribers,
 }
@@ -30,17 +30,17 @@ impl ReadSnapshotPublisher {
         }
     }
 
-    /// The lowest revision that serve cores read.
+    /// The lowest revision that a read in progress is using.
     pub fn lowest_reader(&self) -> i64 {
         self.readers.lowest()
     }
 
-    /// The hash of the compaction at `revision`, if a serve core has computed it.
+    /// The hash of the compaction at `revision`, if it has been computed.
     pub fn compaction_hash(&self, revision: i64) -> Option<u32> {
         self.readers.compactions().hash_at(revision).map(|hash| hash.hash)
     }
 
-    /// Publishes a view of the current state on top of the checkpoint `root`.
+    /// Publishes a read snapshot of the current state on top of the checkpoint `root`.
     pub fn publish(&mut self, state: &mut State, node: &Node, root: Root) {
         for compaction in state.take_compactions() {
             self.readers.compactions().record_applied(compaction);
@@ -55,14 +55,14 @@ impl ReadSnapshotPublisher {
         self.index
     }
 
-    /// Replaces a serve core's subscription to store views. The core is notified once, because the old subscription may
-    /// have missed a view that was published while the request was in its mailbox.
+    /// Replaces a request-serving thread's subscription to store updates. The thread is notified once, because the old
+    /// subscription may have missed an update that was published while the request was queued.
     pub fn subscribe(&mut self, core: usize, subscription: StoreUpdateSubscription, replies: &mut Replies) {
         self.subscriptions.set(core, subscription);
         replies.send(core, Reply::Published);
     }
 
-    /// Notifies the serve cores that are subscribed to a newly published store view.
+    /// Notifies the subscribed request-serving threads of a newly published read snapshot.
     pub fn announce(&mut self, state: &State, replies: &mut Replies) {
         if std::mem::take(&mut self.is_new) {
             let (published, appended_bytes) = (state.index().pin(), state.window().appended_bytes());

@@ -1,12 +1,12 @@
-//! Exports a root of the page store as an etcd database file, in chunks.
+//! Exports a checkpoint of the page store as an etcd database file, in chunks.
 //!
-//! The root is scanned twice (safety rule 25): first the record heads only, to compute the file's length, then with
+//! The checkpoint is scanned twice (safety rule 25): first without values, to compute the file's length, then with
 //! values, to produce its bytes. Each step does bounded work and resumes where the last one stopped, so an export can
-//! share a core with other tasks. The export pins the root until it is dropped.
+//! share a thread with other tasks. The export pins the checkpoint until it is dropped.
 //!
-//! The file holds the state as of the root's applied index. It includes records that a compaction has removed but no
-//! checkpoint has deleted yet. Whoever opens the file drops them based on the stored compaction revisions, as ringd
-//! does on restart.
+//! The file holds the state as of the checkpoint's applied index. It includes MVCC records that a compaction has
+//! removed but no checkpoint has deleted yet. Whoever opens the file drops them based on the stored compaction
+//! revisions, as ringd does on restart.
 
 use super::names;
 use super::row::{ConfState, Row};
@@ -64,14 +64,14 @@ enum EtcdDbExportPass {
     Failed,
 }
 
-/// An in-progress export of a page store root as an etcd database file.
+/// An in-progress export of a page store checkpoint as an etcd database file.
 #[derive(Debug)]
 pub struct EtcdDbExporter {
     root: Root,
     pass: EtcdDbExportPass,
     position: BucketScanPosition,
     length: Option<u64>,
-    /// A buffer that is reused to encode each record.
+    /// A buffer that is reused to encode each MVCC record.
     buffer: Vec<u8>,
 }
 
@@ -99,7 +99,7 @@ type KeyValuePair = (Vec<u8>, Vec<u8>);
 const START: BucketScanPosition = BucketScanPosition { bucket: 0, rows: None };
 
 impl EtcdDbExporter {
-    /// Begins an export of the store as of this page store root.
+    /// Begins an export of the store as of the checkpoint `root`.
     pub fn new(root: Root) -> EtcdDbExporter {
         EtcdDbExporter {
             root,

@@ -5,7 +5,7 @@
 //! written twice, so that both meta pages refer to the complete store. The page file has a temporary name. It is
 //! durable once [`EtcdDbImportProgress::Done`] is returned, and the caller then renames it (safety rule 9).
 //!
-//! Each step blocks while it reads and writes a batch, so this must not run in the log core's loop.
+//! Each step blocks while it reads and writes a batch, so this must not run in the raft loop.
 
 use super::names;
 use super::row::{ConfState, Row};
@@ -76,7 +76,7 @@ pub enum EtcdDbImportError {
 /// The result of one step of an import.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EtcdDbImportProgress {
-    /// The import continues. Holds the number of records imported so far.
+    /// The import continues. Holds the number of MVCC records imported so far.
     More(u64),
     /// The page file is complete and durable.
     Done(EtcdDbImportSummary),
@@ -139,7 +139,7 @@ struct ImportedStoreMetadata {
     bump: i64,
 }
 
-/// The imported records and metadata that are buffered until the next checkpoint writes them.
+/// The imported MVCC records and metadata that are buffered until the next checkpoint writes them.
 #[derive(Default)]
 struct EtcdDbImportBatch {
     records: Vec<KeyVersionToStore>,
@@ -310,15 +310,15 @@ impl PageFileBuilder {
         Ok(())
     }
 
-    /// Writes all records in one checkpoint, as they arrive from a [`KeyBucketDecoder`] that runs elsewhere. Pass that
-    /// decoder to [`PageFileBuilder::end_records`] afterwards.
+    /// Writes all MVCC records in one checkpoint, as they arrive from a [`KeyBucketDecoder`] that runs elsewhere. Pass
+    /// that decoder to [`PageFileBuilder::end_records`] afterwards.
     pub fn put_records(&mut self, disk: &mut dyn Disk, records: Records) -> Result<(), EtcdDbImportError> {
         let mut cut = CheckpointInput::new(self.intermediate_fields(), 0);
         cut.records = records;
         self.run(disk, cut)
     }
 
-    /// Takes the last revision and the record count from the decoder of [`PageFileBuilder::put_records`].
+    /// Takes the last revision and the number of MVCC records from the decoder that fed [`Self::put_records`].
     pub fn end_records(&mut self, decoder: KeyBucketDecoder) {
         self.metadata.decoder = decoder;
     }
@@ -523,7 +523,7 @@ impl ImportedStoreMetadata {
 }
 
 impl KeyBucketDecoder {
-    /// Decodes and validates a record, which must come after the previous one. `None` for a revision bump marker.
+    /// Decodes and validates an MVCC record, which must come after the previous one. `None` for a revision bump marker.
     pub fn decode(&mut self, key: &[u8], value: &[u8]) -> Result<Option<KeyVersionToStore>, &'static str> {
         let (revision, tombstone) = Revision::from_bytes(key).ok_or("a record whose key is not a revision")?;
         if !(1..=RESTORE_REVISION_MAX).contains(&revision.main) {

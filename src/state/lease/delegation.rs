@@ -1,4 +1,4 @@
-//! Delegates the renewal of a lease to the serve cores, so that a keep-alive needs no message to the log core.
+//! Delegates the renewal of a lease to the request-serving threads, so that a keep-alive bypasses the raft thread.
 //!
 //! One atomic word holds the expiry time, or `NOT_DELEGATED`. Renewing and reclaiming are one atomic operation each, so
 //! either the lessor sees a renewal, or the renewal fails and goes to the lessor. The lessor reclaims the expiry before
@@ -19,11 +19,11 @@ struct SharedLeaseExpiry {
     ttl_s: i64,
 }
 
-/// The lessor's handle to a lease expiry that the serve cores may renew. Dropping it stops their renewals.
+/// The lessor's handle to a lease expiry that request-serving threads may renew. Dropping it stops their renewals.
 #[derive(Debug)]
 pub(super) struct DelegatedLeaseExpiry(Arc<SharedLeaseExpiry>);
 
-/// A serve core's handle, which renews one lease until the lessor reclaims it.
+/// A handle with which a request-serving thread renews one lease, until the lessor reclaims it.
 #[derive(Clone, Debug)]
 pub struct DelegatedRenewer(Arc<SharedLeaseExpiry>);
 
@@ -40,20 +40,20 @@ impl DelegatedLeaseExpiry {
         }))
     }
 
-    /// Lets serve cores renew the lease, which now expires at `expiry`. If they already may, keeps the shared expiry,
-    /// which may be later.
+    /// Lets request-serving threads renew the lease, which now expires at `expiry`. If they already may, keeps the
+    /// shared expiry, which may be later.
     pub fn delegate(&self, expiry: Duration) -> DelegatedRenewer {
         let at_ns = &self.0.at_ns;
         let _ = at_ns.compare_exchange(NOT_DELEGATED, nanoseconds(expiry), Ordering::AcqRel, Ordering::Acquire);
         DelegatedRenewer(self.0.clone())
     }
 
-    /// The lease's expiry as the serve cores renew it, or `None` if renewal is not delegated to them.
+    /// The lease's expiry as request-serving threads renew it, or `None` if renewal is not delegated to them.
     pub fn expiry(&self) -> Option<Duration> {
         decode_expiry(self.0.at_ns.load(Ordering::Acquire))
     }
 
-    /// Stops the serve cores from renewing the lease, and returns its last expiry.
+    /// Stops request-serving threads from renewing the lease, and returns its last expiry.
     pub fn reclaim(&self) -> Option<Duration> {
         decode_expiry(self.0.at_ns.swap(NOT_DELEGATED, Ordering::AcqRel))
     }
@@ -79,7 +79,7 @@ impl SharedLeaseExpiry {
         let now_ns = nanoseconds(now);
         let ttl_ns = self.ttl_s.unsigned_abs().saturating_mul(1_000_000_000);
         let until_ns = now_ns.saturating_add(ttl_ns);
-        // Cores read the clock at different moments, so never move the expiry backwards.
+        // Threads read the clock at different moments, so never move the expiry backwards.
         let renewed = |at_ns: u64| (at_ns > now_ns).then_some(at_ns.max(until_ns));
         self.at_ns
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, renewed)
@@ -121,7 +121,7 @@ mod tests {
         assert_eq!(renewer.renew(at(30)), None);
     }
 
-    /// Two cores renew while the lessor repeatedly reclaims the expiry.
+    /// Two threads renew a lease while the lessor repeatedly reclaims its expiry.
     #[test]
     fn concurrent_reclaim_loses_no_successful_renewal() {
         const TTL_S: u64 = 10;

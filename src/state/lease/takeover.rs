@@ -59,7 +59,7 @@ impl ExpiriesPerSecond {
         while let Some(next) = self.next.get(&second) {
             second = *next;
         }
-        // Path compression: point each full second that was skipped straight at the first one below the limit.
+        // Path compression: point each skipped second that is at the expiry limit straight at the first one below it.
         let mut passed = wanted;
         while passed != second {
             passed = self.next.insert(passed, second).unwrap_or(second);

@@ -96,7 +96,7 @@ fn delegated_renewal_extends_only_unexpired_leases() {
     assert_eq!(lessor.expired(at(22), 10), [1]);
 }
 
-/// Every event that ends lease renewal by the serve cores stops their renewals and preserves the last one.
+/// Every event that ends the delegation of a lease to other threads stops their renewals and preserves the last one.
 #[test]
 fn ending_a_delegation_stops_the_renewer() {
     let ends: [fn(&mut Lessor); 6] = [

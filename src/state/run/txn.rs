@@ -17,7 +17,7 @@ use std::collections::HashMap;
 
 /// The remaining work of a transaction.
 pub(crate) enum PendingTxn {
-    /// Nothing is written yet, and the checks may still reject the transaction.
+    /// The transaction's compares are being evaluated. Nothing is written yet, and it may still be rejected.
     Compare {
         request: Box<TxnRequest>,
         comparing: TxnRangeCompareEvaluator,
@@ -27,7 +27,7 @@ pub(crate) enum PendingTxn {
     Execute(TxnExecution),
 }
 
-/// The records that a transaction's compares and checks need, held until its branches are chosen.
+/// The stored key-values that a transaction's compares and checks need, held until its branches are chosen.
 pub(crate) struct TxnCompareKeyValues {
     pub window: RecentEventsSnapshot,
     /// The records that were fetched because they are not in the in-memory event window.

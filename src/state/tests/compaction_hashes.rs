@@ -16,13 +16,13 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
-/// Records in order: whether each is a deletion, and its bytes.
+/// MVCC records by revision: whether each is a deletion, and its bytes.
 type History = BTreeMap<Revision, (bool, Bytes)>;
 
 /// A member's store, as the hasher reads it.
 struct ReadCountingHashSource<'a> {
     member: &'a Member,
-    /// How many records were read.
+    /// How many MVCC records the hasher has read.
     read: Cell<usize>,
 }
 
@@ -30,7 +30,7 @@ fn key_of(stored: &Bytes) -> Bytes {
     KeyValue::decode(stored.clone()).expect("a record").key
 }
 
-/// Passes every second record with a value to the hasher as a checksum only, like large values in the page file.
+/// Passes every second key-value that has a value to the hasher as a checksum only, like large values in the page file.
 fn stored_bytes(stored: &[u8], revision: Revision) -> KeyValueHashInput<'_> {
     let fields = KeyValueView::decode(stored).unwrap();
     if fields.value.is_empty() || revision.main % 2 == 0 {
@@ -185,7 +185,7 @@ fn compaction_hashes_match_etcd() {
                 member.checkpoint();
             }
             if random.random_ratio(1, 10) {
-                // Simulate a restart, which loses the cached span checksums.
+                // Simulate a restart, which loses the hasher's cached checksums.
                 hasher = CompactionHasher::with_spans(revision, span_bytes);
             }
         }

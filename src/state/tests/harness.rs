@@ -1,4 +1,4 @@
-//! A test member: the state, a page store built from maps, and response encoding like that of a serve core.
+//! A test member: the state, a page store built from maps, and response encoding like the server's.
 
 use crate::mvcc::compactions::KvHash;
 use crate::mvcc::index::IndexRebuildBatch;
@@ -36,7 +36,7 @@ pub struct Member {
     root: Root,
     pub now: Duration,
     pub view: View,
-    /// Counts ranges evaluated during apply, record fetches, and resumed applies.
+    /// Counts ranges evaluated during apply, fetches of stored key-values, and resumed applies.
     pub seen: Cell<[usize; 3]>,
 }
 
@@ -59,7 +59,7 @@ impl Member {
         }
     }
 
-    /// Applies a request, fetching the records that it needs, and publishes the new store view.
+    /// Applies a request, fetching the stored key-values that it needs, and publishes the new read snapshot.
     pub fn apply_raw(&mut self, request: &InternalRaftRequest) -> outcome::Outcome {
         self.index += 1;
         let needs = self.state.required_records(request);
@@ -72,7 +72,7 @@ impl Member {
             now: self.now,
         };
         if !needs.is_empty() {
-            // `needs` may list more records than apply uses, so try without them; if apply asks, it must ask for all.
+            // Apply may not need the key-values in `needs`, so try without them; if it asks, it must ask for all.
             match self.state.apply(&entry, &fetched, self.budget) {
                 ApplyProgress::NeedsRecords(missing) => {
                     self.count(1);

@@ -1,4 +1,4 @@
-//! A reference model of etcd's semantics on a plain list of records: slow, but obviously correct.
+//! A reference model of etcd's semantics on a plain list of MVCC records: slow, but obviously correct.
 
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{
@@ -37,7 +37,7 @@ pub struct ReferenceKvStore {
     pub compact_revision: i64,
     /// The TTL of each lease, by ID.
     pub leases: BTreeMap<i64, i64>,
-    /// The number of records that the current entry has written.
+    /// The number of MVCC records that the current entry has written.
     changes: u32,
 }
 

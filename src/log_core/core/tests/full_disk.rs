@@ -1,4 +1,4 @@
-//! A full disk on which more is waiting for a checkpoint than the disk space reserve holds, as in a directory of a
+//! Tests of a full disk whose reserved space is too small for the uncheckpointed changes, as in a data directory from a
 //! release that reserved no space for tombstones.
 
 use super::*;
@@ -86,7 +86,7 @@ fn tombstones_that_exceed_the_reserve_are_omitted_after_a_restart_and_a_compacti
     assert!(harness.core.checkpoints.is_out_of_space());
     let mut harness = harness.restart(boot.clone());
     assert_eq!(harness.revision_of(&key(0)), None, "the deletion was replayed");
-    // A compaction keeps the tombstones of its own revision, so it needs a later one.
+    // A compaction keeps the tombstones at its own revision, so create a later revision to compact to.
     harness.request(delete("last".into(), ""), 0).unwrap().result.unwrap();
     harness.compact().unwrap().result.unwrap();
     harness.await_space(0);

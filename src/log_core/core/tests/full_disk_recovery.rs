@@ -149,7 +149,7 @@ impl FullDiskMember {
         self
     }
 
-    /// Writes more than may wait for a checkpoint, until all of it is stored, and checks that nothing is lost.
+    /// Writes enough to need several checkpoints, waits until all of it is stored, and checks that nothing is lost.
     fn assert_recovers(mut self, value_bytes: usize, case: &str) {
         for _ in 0..3 * MIB / value_bytes {
             let until = self.harness.now + RECOVERY;
@@ -171,7 +171,7 @@ impl FullDiskMember {
     }
 }
 
-/// Deleting frees a few pages at a time, each run too short for a large value or for a hole of the usual size.
+/// A key layout whose deletion frees only a few adjacent pages: too few for a large value or a usual hole punch.
 const SCATTERED: Layout = Layout {
     key_bytes: 20,
     value_bytes: 8000,
@@ -179,7 +179,7 @@ const SCATTERED: Layout = Layout {
     gap: 4,
 };
 
-/// Deleting frees long runs, in which holes are punched.
+/// A key layout whose deletion frees long ranges of adjacent pages, in which holes are punched.
 const CLUSTERED: Layout = Layout {
     key_bytes: 500,
     value_bytes: 700,
@@ -203,7 +203,7 @@ fn a_checkpoint_uses_the_reserve_instead_of_holes_when_little_disk_space_is_left
     member.delete();
     member.compact();
     member.pass_ticks(100);
-    // Another process takes most of what the holes gave back. The rest passes the test for free space.
+    // Another process takes most of the space that hole punching freed. The rest still passes the free space check.
     member.leave_free(200 << 10);
     member.fill(LARGE_VALUE_BYTES);
     member.pass_ticks(20);
@@ -266,7 +266,7 @@ fn compacted_records_are_deleted_while_newer_changes_do_not_fit() {
         member.harness.pass(TICK);
     }
     assert!(member.harness.core.has_removed());
-    // Like a follower's entries, these bypass admission. They exceed the reserve.
+    // Like a follower's entries, these puts bypass the space check. They exceed the disk space reserve.
     for _ in 0..20 {
         let key = format!("new/{}", member.kept.len());
         let request = InternalRaftRequest {
@@ -296,7 +296,7 @@ fn a_member_recovers_with_any_layout_and_any_timing_of_crashes() {
         let sizes = [20_000, 70_000, LARGE_VALUE_BYTES];
         let (before, after) = (pick(&sizes), pick(&sizes));
         let mut member = FullDiskMember::new(layout, pick(&[0, 100 << 10, MIB, 3 * MIB]));
-        // Each stage is followed by a pause, crashes, or neither.
+        // Each stage of the scenario is followed by a pause, crashes, or neither.
         for stage in 0..6 {
             match stage {
                 0..3 if random.coin() => member.fill(before),

@@ -1,4 +1,4 @@
-//! The log core stays within its memory limits.
+//! Tests that the raft log, apply and checkpoints stay within their memory limits.
 
 use super::*;
 use crate::io::disk::{DiskCompletion, Operation};
@@ -168,7 +168,7 @@ fn ignore_value_puts_count_their_record_size() {
     );
 }
 
-/// A small transaction that writes large records is applied in steps of bounded size, each counted as it is applied.
+/// A small transaction that writes large values is applied in steps of bounded size, each counted as it is applied.
 #[test]
 fn transaction_of_ignore_value_puts_is_applied_in_slices() {
     const VALUE: usize = 1 << 20;
@@ -207,7 +207,7 @@ fn transaction_of_ignore_value_puts_is_applied_in_slices() {
     assert!(appended(&harness) - begun > (KEYS * VALUE) as u64);
 }
 
-/// Entries that each write a large record are applied a few at a time.
+/// Entries that each write a large value are applied a few at a time.
 #[test]
 fn ignore_value_puts_are_batched_by_record_size() {
     const VALUE: usize = 1 << 20;
@@ -240,7 +240,7 @@ fn ignore_value_puts_are_batched_by_record_size() {
     }
 }
 
-/// The quota immediately counts the large records written by small requests.
+/// The quota immediately counts the large key-values written by small requests.
 #[test]
 fn ignore_value_puts_count_toward_the_quota() {
     let mut boot = boot();
@@ -343,7 +343,7 @@ fn pending_proposals_are_bounded_but_one_is_always_accepted() {
     assert_eq!(applied(&harness.settle()), 1);
 }
 
-/// Records that are only compared are not kept in memory; one that is rewritten keeps its value.
+/// Values that a transaction only compares are not kept in memory; a key that it rewrites keeps its value.
 #[test]
 fn a_compare_of_all_values_holds_none_of_them() {
     const KEYS: usize = 60;
@@ -437,8 +437,8 @@ impl Disk for ReadCountingDisk {
     }
 }
 
-/// The records for a compare are read in batches as large as the cache holds. With a cache too small for any, they are
-/// read one by one and the result is the same.
+/// The key-values for a compare are read in batches as large as the page cache holds. With a cache too small for any,
+/// they are read one by one and the result is the same.
 #[test]
 fn records_for_a_compare_are_read_in_batches() {
     const KEYS: usize = 150;

@@ -1,4 +1,4 @@
-//! Tests of the log core on an in-memory disk: proposals, restarts, checkpoints, compactions and leases.
+//! Tests of the raft loop on an in-memory disk: proposals, restarts, checkpoints, compactions and leases.
 
 mod cluster;
 mod full_disk;
@@ -32,7 +32,7 @@ use crate::{pages, wal};
 use prost::Message;
 use std::time::Duration;
 
-/// Checkpoint steps before the entry is proposed in `checkpoint_commits_during_a_large_entry`.
+/// How many steps the checkpoint runs before `checkpoint_commits_during_a_large_entry` proposes its entry.
 const CHECKPOINT_STEPS_AHEAD: u32 = 40;
 const TICK: Duration = Duration::from_millis(100);
 
@@ -101,7 +101,7 @@ fn member(id: u64) -> Member {
     }
 }
 
-/// A log core, its disk and its clock.
+/// One member's raft loop, with its disk and its clock.
 struct RaftLoopHarness<D = MemoryDisk> {
     core: LogCore,
     disk: D,
@@ -140,8 +140,8 @@ impl<D: Disk> RaftLoopHarness<D> {
         let mut completions = Vec::new();
         loop {
             let busy = self.core.turn(&mut self.disk, self.now).unwrap();
-            // Wait for epoch guards: one held by another test's thread could keep the previous checkpoint's pages from
-            // being reused for any length of this test's simulated time.
+            // Wait for the key index's epoch guards: one held by another test's thread could keep the previous
+            // checkpoint's pages from being reused for any length of this test's simulated time.
             let newest = self.core.pages().root().generation();
             if std::mem::replace(&mut generation, newest) != newest {
                 self.core.state().index().wait_for_guards();

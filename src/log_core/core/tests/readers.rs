@@ -8,7 +8,7 @@ use crate::state::outcome::{RangeOutcome, TxnOperationOutcome};
 /// How many versions of the one key each test has: main revisions 2 to 11.
 const VERSIONS: i64 = 10;
 
-/// A log core with several versions of one key, and its reader registry.
+/// A test member with several versions of one key, and its registry of the revisions being read.
 fn harness_with_history() -> (RaftLoopHarness, ActiveReadRevisions) {
     let boot = boot();
     let readers = boot.readers.clone();
@@ -44,7 +44,7 @@ impl RaftLoopHarness {
         })
     }
 
-    /// Advances one tick, since nothing notifies the log core when a reader finishes.
+    /// Advances one tick, since nothing notifies the raft loop when a reader finishes.
     fn pass_tick(&mut self) -> Vec<Reply> {
         self.now += TICK;
         self.settle()
@@ -89,7 +89,7 @@ fn range_in_txn(revision: i64) -> InternalRaftRequest {
     }
 }
 
-/// A reply's hold against compaction, and the revision at which the reply's range will be read.
+/// The compaction guard of the reply with token `wanted`, and the revision at which its range will be read.
 fn late_range(replies: Vec<Reply>, wanted: u64) -> (Option<CompactionGuard>, i64) {
     let answer = replies.into_iter().find_map(|reply| match reply {
         Reply::Applied {
@@ -137,7 +137,7 @@ fn rule_10_a_compaction_waits_for_readers_below_it() {
 #[test]
 fn rule_13_compaction_waits_for_ranges_of_in_flight_replies() {
     let (mut harness, _) = harness_with_history();
-    // These proposals may be applied in one batch, so the compaction is due before the serve core sees the reply.
+    // These proposals may be applied in one batch, so the compaction is due before the range response is built.
     let txn = harness.propose(&range_in_txn(6));
     for version in 0..VERSIONS {
         let put = PutRequest {

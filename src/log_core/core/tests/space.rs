@@ -355,7 +355,7 @@ fn quota_full_of_pinned_pages_causes_few_checkpoints() {
     harness.await_space(KEYS);
 }
 
-/// Keys that are only in the page store, with history to compact.
+/// A test member whose keys are only in the page store and have old revisions to compact.
 fn stored() -> RaftLoopHarness<FaultyDisk> {
     let mut harness = RaftLoopHarness::start(FaultyDisk::new(3), small());
     for key in 0..400 {

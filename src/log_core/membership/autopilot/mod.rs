@@ -56,7 +56,7 @@ pub struct AutoMembershipManager {
 }
 
 impl AutoMembershipManager {
-    /// Creates the autopilot of a member that does not know its peers' automatic-membership flags yet.
+    /// Creates the manager of automatic membership changes; no peer's flags are known yet.
     pub fn new(options: &Options, member_id: u64) -> AutoMembershipManager {
         AutoMembershipManager {
             config: options.membership,

@@ -25,8 +25,8 @@ pub(super) struct PeerHealthTracker {
     /// A peer is responsive for this long after each response.
     election_timeout: Duration,
     sampled_at: Duration,
-    /// The commit index at each tick within the lag limit and at the tick before, oldest first. Its length is bounded
-    /// by `limits::MEMBER_LAG_MAX`.
+    /// The commit index at each raft tick within the maximum allowed replication lag and at the tick before, oldest
+    /// first. Its length is bounded by `limits::MEMBER_LAG_MAX`.
     commits: VecDeque<(Duration, u64)>,
     peers: BTreeMap<u64, PeerHealthAndLag>,
 }
@@ -93,7 +93,7 @@ impl PeerHealthTracker {
         }
     }
 
-    /// Resets the timers of how long each peer has not responded.
+    /// Restarts the timers that measure how long each peer has been unresponsive.
     pub fn restart_silence(&mut self, now: Duration) {
         self.peers.values_mut().for_each(|peer| peer.silent_since = now);
     }

@@ -20,16 +20,17 @@ use std::time::Duration;
 pub enum AutoMembershipAction {
     /// Promote a learner that has no `--learner-role`.
     PromoteLearner { learner: u64 },
-    /// The first step of replacing a voter: remove the unreachable voter, and record the vacancy on the standby.
+    /// The first step of replacing an unreachable voter: remove it, and mark a standby learner as its replacement.
     RemoveVoter { voter: u64, standby: u64 },
-    /// The second step of replacing a voter: promote a standby in place of the removed voter.
+    /// The second step of replacing a voter: promote a standby learner in place of the removed voter.
     PromoteStandby { standby: u64, voter: u64 },
     /// Transfer leadership to a voter with a higher priority.
     TransferLeadership { to: u64 },
 }
 
 impl AutoMembershipAction {
-    /// The member that the membership change or leadership transfer relies on: the learner, standby or transferee.
+    /// The member that the membership change or leadership transfer relies on: the learner to promote or the
+    /// transferee.
     pub fn subject(self) -> u64 {
         match self {
             AutoMembershipAction::PromoteLearner { learner } => learner,
@@ -50,7 +51,7 @@ pub enum MembershipSafetyRule {
     Quorum,
     /// Automatic promotion skips learners that have a `--learner-role`.
     Role,
-    /// A voter is replaced only after the standby's `--standby-delay`.
+    /// An unreachable voter is replaced only after the `--standby-delay` of the learner that replaces it.
     Delay,
     /// When a voter is replaced, it is removed before the standby learner is promoted.
     Order,
@@ -132,8 +133,8 @@ impl MembershipChangePlanner<'_> {
     fn replacement(&self) -> Result<Option<AutoMembershipAction>, AutopilotObstacle> {
         let standbys = || self.learners(Some(LearnerRole::Standby));
         if let Some(voter) = self.members.iter().find_map(|member| member.replaces) {
-            // Any standby may fill the vacancy, since the chosen one may have failed. It need not be stable again for a
-            // new leader, because the cluster is short of a voter meanwhile.
+            // Any standby learner may replace the removed voter, since the chosen one may have failed. A new leader
+            // does not wait for it to stay caught up again, because the cluster is short of a voter meanwhile.
             let Some(standby) = standbys().min_by_key(|standby| standby.caught_up_since) else {
                 return Err((NO_STANDBY_IS_READY, voter));
             };

@@ -32,7 +32,7 @@ fn options() -> pages::Options {
     pages::Options::new(0..8)
 }
 
-/// A page store with these records and bucket entries.
+/// A page store with these MVCC records and bucket entries.
 fn store(
     disk: &mut MemoryDisk,
     records: Vec<KeyVersionToStore>,
@@ -68,7 +68,7 @@ fn loading<T, E>(
     }
 }
 
-/// The database file of the store's root.
+/// Exports the store's newest checkpoint as an etcd database file.
 fn exported(disk: &mut MemoryDisk, store: &PageStore, budget: usize) -> Result<Vec<u8>, EtcdDbExportError> {
     let mut cache = PageCache::new(64 << 10);
     let mut export = EtcdDbExporter::new(store.root().clone());
@@ -93,7 +93,7 @@ fn exported(disk: &mut MemoryDisk, store: &PageStore, budget: usize) -> Result<V
     }
 }
 
-/// The contents of a page store root, as strings (records, then the other trees' pairs), and its commit fields.
+/// The contents of the newest checkpoint, as strings (MVCC records, then the other trees' pairs), and its metadata.
 fn everything(disk: &mut MemoryDisk, store: &PageStore) -> (Vec<String>, StateMachineMetadata) {
     let root: &Root = store.root();
     let mut cache = PageCache::new(64 << 10);

@@ -211,7 +211,7 @@ fn removed_member_exits() {
     );
     harness.now += Duration::from_secs(60);
     harness.core.turn(&mut harness.disk, harness.now).unwrap();
-    // The removed member would form a quorum with either of the others until one of them confirms the removal.
+    // The removed member keeps running until a peer confirms its removal: that peer may still need its vote.
     harness
         .core
         .handle_peer(TransportEvent::Removed { by: leader }, harness.now);

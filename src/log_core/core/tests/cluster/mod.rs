@@ -1,4 +1,4 @@
-//! Several log cores that exchange messages: elections, replication, forwarding, ReadIndex and membership.
+//! Several in-process members that exchange messages: elections, replication, forwarding, ReadIndex and membership.
 
 mod elections;
 mod log_loss;
@@ -88,7 +88,7 @@ impl Cluster {
         self.up.insert(id, harness);
     }
 
-    /// Replaces a log core that has installed a snapshot by its successor.
+    /// Restarts the raft loop of a member that has installed a snapshot, keeping its pending requests.
     fn restart_after_install(&mut self, id: u64) {
         let RaftLoopHarness { core, disk, now, .. } = self.up.remove(&id).unwrap();
         let left = core.into_handoff();

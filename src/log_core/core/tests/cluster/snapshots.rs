@@ -1,4 +1,4 @@
-//! Snapshots between log cores, including crashes at each step of the installation.
+//! Raft snapshots between members, including crashes at each step of the installation.
 
 use super::*;
 use crate::consensus::position::EntryIndexAndTerm;
@@ -167,7 +167,7 @@ fn entries_after_a_snapshot_are_retained_while_the_member_catches_up() {
     assert!(first > reached + 1, "retention ends without progress");
 }
 
-/// Member 3 receives the leader's snapshot, up to the point where the log core must restart.
+/// Member 3 receives the leader's snapshot, up to the point where its raft loop must restart.
 fn install_snapshot(cluster: &mut Cluster, leader: u64) {
     let (message, root) = snapshot_of(cluster);
     assert_eq!((message.to, message.from), (3, leader));
@@ -191,7 +191,7 @@ fn install_snapshot(cluster: &mut Cluster, leader: u64) {
         )
     };
     assert!(taken.iter().any(installs), "{taken:?}");
-    // While it installs a snapshot, the log core ignores all raft messages, even evidence of a lost log.
+    // While it installs a snapshot, the member ignores all raft messages, even evidence of a lost log.
     let forged = log_loss::forged(cluster, leader);
     log_loss::deliver_streak(cluster, &forged).unwrap();
     let follower = cluster.up.get_mut(&3).unwrap();
