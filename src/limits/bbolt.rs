@@ -4,7 +4,7 @@
 pub const KEY_BYTES_MAX: usize = 32_768;
 /// Maximum length of a value that is read or written. bbolt allows 2 GiB, but ringd never stores values that large.
 pub const VALUE_BYTES_MAX: usize = 1 << 30;
-/// Maximum tree depth within a bucket. A deeper tree could not fit in a file.
+/// Maximum B+tree depth within a bbolt bucket. A deeper tree could not fit in a file.
 pub const DEPTH_MAX: usize = 64;
 /// Maximum nesting depth of buckets.
 pub const NESTING_MAX: usize = 16;

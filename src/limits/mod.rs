@@ -26,12 +26,12 @@ pub use watch::*;
 pub const STALL_REPORT: std::time::Duration = std::time::Duration::from_millis(100);
 /// Rate limit for stall warnings. Further stalls are only counted.
 pub const STALL_REPORTS_PER_SECOND: u64 = 10;
-/// The most cores used without `--cores` or `--cpus`. One log core limits the writes, and each further serve core gets
-/// a smaller share of the memory for caches and connections.
+/// The most CPU cores used without `--cores` or `--cpus`. The single raft thread limits the writes, and each further
+/// serving thread gets a smaller share of the memory for caches and connections.
 pub const CORES_DEFAULT_MAX: usize = 16;
 /// The largest `--cores` that may exceed the number of CPUs. Each core has its own thread, io_uring and buffers.
 pub const CORES_UNPINNED_MAX: usize = 64;
-/// Submission queue entries of the log core's io_uring; further operations queue in memory.
+/// Submission queue entries of the io_uring that writes the WAL and checkpoints; further operations queue in memory.
 pub const LOG_RING_ENTRIES: u32 = 256;
 /// Retries, and the delay between them, when `io_uring_setup` fails with ENOMEM.
 pub const RING_ENOMEM_RETRIES: u32 = 20;
@@ -54,7 +54,7 @@ pub const RAFT_COMMITTED_BYTES_PER_READY_MAX: u64 = 16 << 20;
 
 /// Forwarded membership changes that the leader queues while another is pending. Further ones are dropped.
 pub const FORWARDED_CHANGES_MAX: usize = 64;
-/// Maximum size of a queued membership change.
+/// Maximum size of a forwarded membership change that the leader queues.
 pub const FORWARDED_CHANGE_BYTES_MAX: usize = 64 << 10;
 
 /// Bytes of checkpointed entries kept in memory for lagging followers. Older entries are read back from the WAL.
@@ -98,22 +98,22 @@ pub const REMOVED_MEMBER_LINGER_MAX: std::time::Duration = std::time::Duration::
 /// timeouts. The sum is etcd's request timeout, after which the caller gets an error.
 pub const PROPOSAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-// Limits of the serve cores' event loops.
+// Limits of the event loops that serve client connections.
 
-/// Submission queue entries of a serve core's io_uring. Usually enough for one loop iteration.
+/// Submission queue entries of each serving thread's io_uring. Usually enough for one loop iteration.
 pub const SERVE_RING_ENTRIES: u32 = 1024;
 /// Maximum events returned by one `epoll_wait`.
 pub const SERVE_EVENTS: usize = 1024;
-/// Without io_uring: file reader threads per core, and reads queued per thread.
+/// Without io_uring: file reader threads per event loop, and reads queued per reader thread.
 pub const READ_THREADS: usize = 8;
 pub const READS_PER_THREAD: usize = 2;
-/// Rounds of runnable tasks (which may wake each other) that a serve core runs before it polls for I/O.
+/// Rounds of runnable tasks (which may wake each other) that the async executor runs before it polls for I/O.
 pub const SERVE_ROUNDS: usize = 8;
 /// Scheduling weight of background tasks such as long reads. Foreground tasks have 1000.
 pub const SERVE_BACKGROUND_SHARES: u32 = 250;
-/// Interval of the timer that detects a stalled serve core.
+/// Interval of the timer that detects a stall of a serving thread's event loop.
 pub const SERVE_HEARTBEAT: std::time::Duration = std::time::Duration::from_millis(250);
-/// Size of a core's receive buffer, and so the maximum size of one socket read.
+/// Size of a serving thread's receive buffer, and so the maximum size of one socket read.
 pub const RECEIVE_BYTES: usize = 64 * 1024;
 /// The receive buffer is replaced when less than this remains.
 pub const RECEIVE_BYTES_MIN: usize = 16 * 1024;
@@ -121,13 +121,13 @@ pub const RECEIVE_BYTES_MIN: usize = 16 * 1024;
 pub const GRPC_SEND_BYTES_MAX: usize = i32::MAX as usize;
 /// Maximum buffers in one vectored send.
 pub const WRITE_PARTS: usize = 512;
-/// Reads of page files in flight on one serve core.
+/// Reads of the database file that each serving thread may have in flight.
 pub const PAGE_READS_IN_FLIGHT: usize = 64;
 /// Length of the kernel's queue of connections not yet accepted.
 pub const ACCEPT_BACKLOG: i32 = 4096;
-/// Capacity of the mailbox from the acceptor thread to one serve core.
+/// Accepted connections that may be queued for one serving thread.
 pub const ACCEPTED_QUEUE: usize = 1024;
-/// File descriptors that client connections may not use, capped at the descriptor limit divided by the divisor. WAL
+/// File descriptors that client connections may not use; at most 1/[`DESCRIPTORS_RESERVED_DIVISOR`] of the limit. WAL
 /// segments, the page file, snapshots and peer connections need them. Incoming peer connections may use half.
 pub const DESCRIPTORS_RESERVED: u64 = 128;
 pub const DESCRIPTORS_RESERVED_DIVISOR: u64 = 4;
@@ -139,7 +139,7 @@ pub const TCP_KEEPALIVE_IDLE: std::time::Duration = std::time::Duration::from_se
 pub const TCP_KEEPALIVE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(15);
 /// Unanswered probes after which the connection is dropped.
 pub const TCP_KEEPALIVE_PROBES: u32 = 9;
-/// How often the acceptor samples the load of the serve cores.
+/// How often the thread that accepts connections samples the load of the threads that serve them.
 pub const LOAD_SAMPLE: std::time::Duration = std::time::Duration::from_millis(500);
 
 const _: () = assert!(RECEIVE_BYTES_MIN < RECEIVE_BYTES);
@@ -158,7 +158,7 @@ pub const MAX_TXN_LEVELS: usize = 256;
 
 /// Keys that one step of a key index scan visits before it returns a key to resume from: under 1 ms of work.
 pub const INDEX_SLICE_ENTRIES: usize = 4096;
-/// Unused key index allocations freed per published read view (about 50 µs), unless the applied batch retired more.
+/// Unused key index allocations freed (about 50 µs) after each batch of applied entries, unless the batch retired more.
 pub const INDEX_FREE_PIECES: usize = 1024;
 // Limits of each HTTP connection (`http`).
 
@@ -193,7 +193,7 @@ pub const HTTP_CONNECTION_QUEUE_BYTES: usize = 1 << 20;
 pub const HTTP_UNSENT_RESPONSES: u32 = 256;
 /// Responses up to this size bypass queued bulk data, in bytes.
 pub const HTTP_DIRECT_BYTES: usize = 4_096;
-/// While no bulk data waits, a body up to this size is written straight into the output, without a queued copy.
+/// While no large response is queued, a body up to this size is written straight into the connection's output buffer.
 pub const HTTP_DIRECT_FRAMES_BYTES: usize = 128 << 10;
 /// Streams reset by the server that are remembered, so that their late frames are ignored.
 pub const HTTP_RESET_MEMORY: usize = 256;
@@ -212,15 +212,15 @@ pub const HTTP_SETTINGS: (u32, u32) = (128, 16);
 pub const HTTP_PINGS: (u32, u32) = (1_024, 64);
 pub const HTTP_WINDOW_UPDATES: (u32, u32) = (4_096, 1_024);
 pub const HTTP_IDLE_FRAMES: (u32, u32) = (4_096, 256);
-/// Tokens refunded to the rate limiter for frames on closed streams, per stream that the peer resets.
+/// For each stream that the peer resets, the rate limit for frames on closed streams allows this many more.
 pub const HTTP_IDLE_FRAMES_PER_RESET: u32 = 4;
-/// Rate limiter tokens for WINDOW_UPDATE refunded per DATA frame sent: for the stream, the connection, and a margin.
+/// For each DATA frame sent, the rate limit allows this many more WINDOW_UPDATEs: stream, connection, and a margin.
 pub const HTTP_WINDOW_UPDATES_PER_DATA: u32 = 4;
 /// Rate limiter tokens for WINDOW_UPDATE refunded per opened stream and per response. Clients raise a new stream's
 /// window immediately, and raise the connection's window even for responses without DATA.
 pub const HTTP_WINDOW_UPDATES_PER_STREAM: u32 = 2;
-/// Rate limiter tokens for PING refunded per DATA frame sent. Clients estimate bandwidth with one ping per round trip
-/// while they receive data.
+/// For each DATA frame sent, the rate limit allows this many more PINGs. Clients estimate bandwidth with one ping per
+/// round trip while they receive data.
 pub const HTTP_PINGS_PER_DATA: u32 = 1;
 
 /// Maximum size and header count of an HTTP/1.1 request head (request line and headers).
@@ -291,11 +291,11 @@ pub const JSON_SHOWN_BYTES: usize = 128;
 
 // Limits of connection handling (`net`).
 
-/// How often a core checks connection timeouts.
+/// How often connection timeouts are checked.
 pub const NET_TICK: std::time::Duration = std::time::Duration::from_millis(250);
 /// Protocol events dispatched for one connection before it yields to the other connections.
 pub const NET_EVENTS_PER_TURN: usize = 1024;
-/// Bytes of partially received requests per core, regardless of the memory budget.
+/// Bytes of partially received requests per serving thread, regardless of the memory budget.
 pub const NET_UNFINISHED_BYTES_MAX: usize = 128 << 20;
 /// Bytes compressed or decompressed that count as one event towards a connection's [`NET_EVENTS_PER_TURN`].
 pub const NET_COMPRESSED_BYTES_PER_EVENT: usize = 2048;
@@ -307,22 +307,22 @@ pub const NET_FLUSH_BYTES: usize = 1 << 20;
 pub const NET_WAKE: usize = 64;
 /// While response memory is over budget, connections that are stalled for this long are closed.
 pub const NET_SHED_AFTER: std::time::Duration = std::time::Duration::from_secs(1);
-/// Response memory per core that counts as a burst. After a burst, free memory is returned to the OS.
+/// Response memory per serving thread that counts as a burst. After a burst, free memory is returned to the OS.
 pub const NET_BURST_BYTES: usize = 16 << 20;
-/// Received bytes per core after which free memory is also returned to the OS: even cancelled calls allocate.
+/// Bytes received by a serving thread after which free memory is returned to the OS: even cancelled calls allocate.
 pub const NET_BURST_RECEIVED_BYTES: u64 = 1 << 20;
 /// Largest output buffer kept by an idle connection.
 pub const NET_SPARE_BYTES: usize = 16 * 1024;
-/// Internal calls per core, made by its own tasks on behalf of clients.
+/// In-process gRPC calls that each serving thread may have in flight on behalf of clients.
 pub const NET_LOCAL_CALLS: usize = 16_384;
 /// How long a finished connection waits for the peer to close.
 pub const NET_LINGER: std::time::Duration = std::time::Duration::from_secs(1);
-/// How long a stopping core waits for connection tasks after their sockets are closed.
+/// How long shutdown waits for connection tasks after their sockets are closed.
 pub const NET_TASK_EXIT_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(200);
 
 // Limits of the log core, the thread that runs raft, applies entries and writes checkpoints.
 
-/// The log core's page cache, for values that apply needs. A small memory budget lowers it.
+/// Size of the page cache for the stored values that applying entries needs. A small memory budget lowers it.
 pub const LOG_CORE_CACHE_BYTES: usize = 8 << 20;
 /// Key-value pairs of a metadata tree (leases, users, ...) restored per step, between loads of missing pages.
 pub const RESTORE_SLICE: usize = 4096;
@@ -361,15 +361,15 @@ pub const CHECKPOINT_NO_PROGRESS_MAX: u32 = 5;
 pub const UNSTORED_BYTES_MAX: u64 = 8 * CHECKPOINT_DIRTY_BYTES;
 /// Approximate memory use of a lease, excluding its attached keys.
 pub const LEASE_BYTES: usize = 256;
-/// Concurrent page reads with which the log core loads the values that an entry needs.
+/// Concurrent page reads that load the stored values needed to apply a raft entry.
 pub const LOADER_READS: u64 = 64;
-/// Records that the log core scans ahead when it loads values for apply, so that it can batch its page reads.
+/// MVCC records scanned ahead while values are loaded to apply a raft entry, so that page reads can be batched.
 pub const LOADER_AHEAD_RECORDS: usize = 256;
-/// Records written or fetched in one step of applying entries, before the log core yields to other work.
+/// MVCC records written or fetched in one step of applying entries, before the raft thread turns to other work.
 pub const APPLY_SLICE_RECORDS: usize = 1000;
 /// Record bytes written or fetched after which one step of applying entries ends.
 pub const APPLY_SLICE_BYTES: u64 = 4 << 20;
-/// Maximum raft entries applied before a new read view of the store is published to the serve cores.
+/// Maximum raft entries applied before their changes are made visible to readers.
 pub const APPLY_BATCH_ENTRIES: usize = 1024;
 /// Records visited in one incremental step of an MVCC compaction.
 pub const COMPACTION_SLICE_RECORDS: usize = 1000;
@@ -398,9 +398,9 @@ const _: () = assert!(UNSTORED_BYTES_MAX > CHECKPOINT_DIRTY_BYTES);
 
 /// Keys that a range deletion collects per step before it deletes them.
 pub const APPLY_SLICE_KEYS: usize = 1024;
-/// Cost of one step of a key index scan, in units of the apply work budget. Writing a record costs 1.
+/// Cost of one step of a key index scan, against the work budget for applying raft entries. Writing a key costs 1.
 pub const APPLY_SLICE_COST: usize = 128;
-/// A put costs one more unit of the apply budget for every this many bytes of its record.
+/// Applying a put costs one more unit of the work budget for every this many bytes of its encoded `KeyValue`.
 pub const APPLY_BYTES_PER_COST: usize = 4096;
 /// Largest main revision accepted in a stored record. Leaves headroom for 2^16 more revisions.
 pub const RESTORE_REVISION_MAX: i64 = i64::MAX - (1 << 16);
@@ -411,35 +411,35 @@ pub const RESTORE_REVISION_MAX: i64 = i64::MAX - (1 << 16);
 pub const EXPORT_CHUNK_BYTES: usize = 64 << 10;
 /// Bytes of records and bucket entries that an import batches per checkpoint. A larger record is a batch of its own.
 pub const IMPORT_BATCH_BYTES: usize = 16 << 20;
-/// Names of skipped unknown bucket entries that an import keeps for its report.
+/// How many of the unknown bbolt entries that an import skips are named in its report.
 pub const IMPORT_SKIPPED_MAX: usize = 16;
 
 // Limits of client request handling (`api`).
 
-/// The index of the queue (lane) in a mailbox that carries requests to the log core.
+/// The index of the queue for client requests in a mailbox from a serving thread to the raft thread.
 pub const API_MAILBOX_LANE: usize = 0;
 /// Bytes of each request retained for the slow-request log line. Usually covers its keys.
 pub const API_REQUEST_PREFIX_BYTES: usize = 192;
-/// Rate limit for slow-request log lines, per core.
+/// Rate limit for slow-request log lines, per serving thread.
 pub const API_SLOW_LINES_PER_SECOND: u32 = 10;
-/// Requests per serve core that await a reply from the log core.
+/// Requests per serving thread that await a reply from the raft thread.
 pub const API_WAITING: usize = 65_536;
 /// Size of the buffer that consecutive proposals share. One allocation per proposal costs a put 20% more CPU, because
-/// glibc is slow to free memory on another thread (the log core).
+/// glibc is slow to free memory on another thread than the one that allocated it.
 pub const API_PROPOSALS_BYTES: usize = 32 << 10;
 /// Streams with `require-leader` are closed after this many election timeouts without a leader. Same as etcd.
 pub const LEADERLESS_ELECTIONS: u32 = 3;
-/// The log core times out requests itself and reports the reason. A serve core waits this much longer for that reply.
+/// The raft thread times out requests itself and reports why. A request handler waits this much longer for that reply.
 pub const API_LOG_CORE_GRACE: std::time::Duration = std::time::Duration::from_millis(500);
-/// Requests per serve core that are being forwarded to the leader.
+/// Requests per serving thread that are being forwarded to the leader.
 pub const API_FORWARDS: usize = 16_384;
 /// Bytes of the proposals among the [`API_WAITING`] requests.
 pub const API_WAITING_BYTES: usize = 64 << 20;
 /// Unanswered keep-alives per stream above which no more are read (backpressure).
 pub const API_KEEP_ALIVES: usize = 1024;
-/// Leases that a serve core can renew without the log core, at about 70 bytes each.
+/// Leases that each serving thread can renew without a round trip to the raft thread, at about 70 bytes each.
 pub const API_RENEWERS: usize = 65_536;
-/// Request bytes that a serve core buffers while it waits for clients to half-close their gRPC streams.
+/// Request bytes that each serving thread buffers while it waits for clients to half-close their gRPC streams.
 pub const API_HELD_BYTES: usize = 16 << 20;
 /// Key-values that a range request returns without spawning a task. A larger range runs as a task.
 pub const API_DIRECT_ROWS: usize = 16;
@@ -452,8 +452,8 @@ pub const API_READ_AHEAD_PAGES: usize = 8;
 pub const API_READ_AHEAD_STORE_BYTES: u64 = 1 << 30;
 /// Page loads from disk after which a short range request is handled like a long one.
 pub const API_SHORT_LOADS: usize = 4 * API_DIRECT_ROWS;
-/// The page load limit for a transaction or the response to a write. Lower than [`API_SHORT_LOADS`], because each
-/// attempt costs more.
+/// Retries after a page cache miss while building a read-only transaction's or a write's response. Lower than
+/// [`API_SHORT_LOADS`], because each attempt costs more.
 pub const API_SMALL_LOADS: usize = 8;
 /// Key-values that a read or hash task visits between yields.
 pub const API_SLICE_ROWS: usize = 1000;
@@ -477,19 +477,19 @@ pub const API_STREAM_ROWS_MIN: usize = 10;
 
 // Limits of the server's mailboxes, snapshots, memory budget and shutdown.
 
-/// Capacity of the mailbox from a serve core to the log core. Must be a power of two.
+/// Capacity of the request queue from each serving thread to the raft thread. Must be a power of two.
 pub const REQUEST_MAILBOX: usize = 8192;
-/// Capacity of the mailbox queue for replies from the log core to a serve core. Must be a power of two.
+/// Capacity of the reply queue from the raft thread to each serving thread. Must be a power of two.
 pub const REPLY_MAILBOX: usize = 32_768;
-/// Capacity of the mailbox queue that notifies a serve core of new read views. An unread one covers all later ones.
+/// Capacity of the queue that notifies a serving thread of newly applied changes. One unread notification is enough.
 pub const PUBLISHED_MAILBOX: usize = 2;
-/// The index of the queue (lane) in a serve core's mailbox that carries the log core's replies.
+/// The index of the queue for replies in a mailbox from the raft thread to a serving thread.
 pub const REPLY_LANE: usize = 0;
-/// The index of the queue (lane) in a serve core's mailbox that announces a newly published read view.
+/// The index of the queue in a serving thread's mailbox that announces a new read snapshot of the store.
 pub const PUBLISHED_LANE: usize = 1;
-/// Capacity of the mailboxes between the log core and the peer transport.
+/// Capacity of the message queues between raft and the peer transport.
 pub const PEER_MAILBOX: usize = 4096;
-/// The index of the only queue (lane) in the mailboxes between the log core and the peer transport.
+/// The index of the only queue in the mailboxes between raft and the peer transport.
 pub const PEER_LANE: usize = 0;
 /// Rate limit of a snapshot to one follower.
 pub const SNAPSHOT_BYTES_PER_SECOND: u64 = 128 << 20;
@@ -504,11 +504,12 @@ pub const SNAPSHOT_WRITE_BYTES: usize = 1 << 20;
 /// Bytes truncated per step when a received snapshot is removed. Each step may block other writes: 130 ms for 64 MiB on
 /// a slow disk.
 pub const SNAPSHOT_REMOVE_BYTES: u64 = 32 << 20;
-/// Each truncation of a received snapshot is followed by a pause this many times as long, to let other writes proceed.
+/// A snapshot file is removed by truncating it in steps. Each is followed by a pause this many times as long as it
+/// took, to let other writes proceed.
 pub const SNAPSHOT_REMOVE_PAUSES: u32 = 2;
-/// Maximum pause between two truncations of a received snapshot.
+/// Maximum pause between two steps of truncating a received snapshot file to remove it.
 pub const SNAPSHOT_REMOVE_PAUSE_MAX: std::time::Duration = std::time::Duration::from_millis(300);
-/// How long to wait for the log core to accept or reject a received snapshot, and how often to poll.
+/// How long to wait for the raft thread to accept or reject a received snapshot, and how often to poll.
 pub const SNAPSHOT_ACCEPT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 pub const SNAPSHOT_ACCEPT_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
 /// How often a member without data polls for peer connections that arrive before it serves.
@@ -519,9 +520,9 @@ pub const MEMBER_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_
 pub const MEMBER_LIST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// Maximum size of a peer's member list response, in bytes.
 pub const MEMBER_LIST_BYTES_MAX: u64 = 4 << 20;
-/// Requests that the log core dequeues from one mailbox per loop iteration.
+/// Requests that the raft thread dequeues from one sender per loop iteration.
 pub const LOG_REQUESTS_PER_TURN: usize = 4096;
-/// Maximum connections per serve core.
+/// Maximum connections per serving thread.
 pub const CONNECTIONS_PER_CORE: usize = 50_000;
 /// Minimum value of `--memory-budget`.
 pub const MEMORY_BUDGET_MIN: u64 = 64 << 20;
@@ -529,7 +530,7 @@ pub const MEMORY_BUDGET_MIN: u64 = 64 << 20;
 /// from the page caches. With a window four times as large, gets after many writes use 20% less CPU, but a million
 /// small keys use twice the memory.
 pub const WINDOW_BYTES_MAX: usize = 96 << 20;
-/// Maximum total size of the serve cores' page caches, unless the quota is larger.
+/// Maximum total size of the serving threads' page caches, unless the quota is larger.
 pub const PAGE_CACHE_BYTES_MAX: usize = 1 << 30;
 /// Minimum total size of the page caches, or half of the memory budget's share for pages if that is less.
 pub const PAGE_CACHE_BYTES_MIN: usize = 64 << 20;
@@ -537,7 +538,7 @@ pub const PAGE_CACHE_BYTES_MIN: usize = 64 << 20;
 pub const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 /// Time allowed at shutdown for connections to close gracefully.
 pub const SHUTDOWN_CONNECTIONS: std::time::Duration = std::time::Duration::from_secs(5);
-/// Time allowed at shutdown for a serve core to exit.
+/// Time allowed at shutdown for a thread that serves client connections to exit.
 pub const SHUTDOWN_CORE: std::time::Duration = std::time::Duration::from_secs(8);
 /// Time allowed at shutdown for the leadership transfer, and how often it is polled.
 pub const SHUTDOWN_TRANSFER: std::time::Duration = std::time::Duration::from_secs(5);
@@ -553,7 +554,7 @@ const _: () = assert!(REPLY_MAILBOX >= PROPOSALS_PENDING_MAX);
 pub const PIN_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(600);
 /// How long reads may continue in a store that a received snapshot has replaced. Both stores are in memory until then.
 pub const REPLACED_STORE_GRACE: std::time::Duration = std::time::Duration::from_secs(60);
-/// How often to check whether the replaced store still has readers.
+/// How often to check whether a store that a received snapshot replaced still has readers.
 pub const REPLACED_STORE_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 /// A reader that blocks reuse of more than this many bytes of the page file is aborted.
 pub const PIN_BYTES_MAX: u64 = 4 << 30;
@@ -563,7 +564,7 @@ pub const PIN_OLD_BYTES_MAX: u64 = 1 << 30;
 
 // Limits of metrics.
 
-/// Distinct client API versions counted per core.
+/// Distinct client API versions that each serving thread counts.
 pub const METRICS_CLIENT_VERSIONS: usize = 16;
 
 // Version monitoring and corruption checks.
@@ -571,7 +572,7 @@ pub const METRICS_CLIENT_VERSIONS: usize = 16;
 /// How often the leader fetches all members' versions (same as etcd), and how often the monitor polls for leadership.
 pub const VERSION_MONITOR_INTERVAL: std::time::Duration = std::time::Duration::from_secs(4);
 pub const VERSION_MONITOR_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
-/// Concurrent hash computations for peers, per core.
+/// Concurrent hash computations for peers, per serving thread.
 pub const PEER_HASHES_MAX: usize = 4;
 /// Compaction hashes retained. Same as etcd.
 pub const COMPACTION_HASHES_KEPT: usize = 10;

@@ -10,16 +10,15 @@ pub const UNBLOCKING_PUT_BYTES_MAX: usize = 1024;
 
 // Limits of write backpressure (`api::core::backpressure`).
 
-/// In-flight writes across all serve cores above which reading pauses on connections that have more than a few. The
-/// rest of `PROPOSALS_PENDING_MAX` is left for the other connections. Writes queue in order, so a higher limit only
-/// adds latency: with 8192, keep-alives under put overload took two to three times as long and put throughput was
-/// unchanged.
+/// In-flight writes of the whole member above which reading pauses on connections that have more than a few. The rest
+/// of `PROPOSALS_PENDING_MAX` is left for the other connections. Writes queue in order, so a higher limit only adds
+/// latency: with 8192, keep-alives under put overload took two to three times as long and put throughput was unchanged.
 pub const WRITES_IN_FLIGHT_MAX: usize = 3072;
-/// Minimum share of [`WRITES_IN_FLIGHT_MAX`] per serve core.
+/// Minimum share of [`WRITES_IN_FLIGHT_MAX`] that each serving thread gets.
 pub const WRITES_PER_CORE_MIN: usize = 1024;
 /// In-flight writes that a connection is always allowed.
 pub const WRITES_PER_CONNECTION_MIN: u32 = 8;
-/// Writes expected from a connection when reading from it resumes after backpressure.
+/// Write requests that a paused connection is expected to send at once when backpressure ends.
 pub const WRITES_PER_TURN: usize = 64;
 /// The raft log counts as slow when no write in a [`WRITE_LATENCY_INTERVAL`] completed within this time. In-flight
 /// writes are then limited to what it can complete in this time, but at least `WRITES_IN_FLIGHT_MIN`, and the rest are
@@ -30,12 +29,12 @@ pub const WRITES_IN_FLIGHT_MIN: usize = 64;
 
 /// A write of at least this size counts as large. Small writes may overtake queued large ones.
 pub const LARGE_WRITE_BYTES: usize = 2 << 10;
-/// Large writes of one serve core in flight at the log core: two WAL batches, so that the disk is never idle.
+/// Bytes of large writes in flight per serving thread: two WAL batches, so that the disk is never idle.
 pub const LARGE_WRITES_IN_FLIGHT_BYTES: usize = 2 * super::WAL_BATCH_BYTES_MAX;
 /// The longest that backpressure from watches or checkpoints delays a write, and the initial delay of a small write.
 pub const THROTTLE_DELAY_MAX: Duration = Duration::from_millis(400);
 pub const THROTTLE_DELAY_SMALL: Duration = Duration::from_millis(25);
-/// How often a core with delayed writes checks whether the backpressure has ended.
+/// How often a thread that is delaying client writes checks whether the backpressure has ended.
 pub const THROTTLE_POLL: Duration = Duration::from_millis(1);
 
 const _: () = assert!(THROTTLE_DELAY_MAX.as_millis() < WRITE_LATENCY_TARGET.as_millis() / 2);

@@ -11,7 +11,7 @@ pub const KEY_MAX_BYTES: usize = 1024;
 pub const INLINE_VALUE_MAX_BYTES: usize = 512;
 /// Maximum size of an extent (overflow pages) that several values share. Values of up to half this size are packed.
 pub const EXTENT_PACK_BYTES: usize = 32 << 10;
-/// Overflow pages shared by several values are closed at this size if well filled: reading one value reads them all.
+/// Values are packed into shared overflow pages until these are well filled and this large. Reading one reads them all.
 pub const EXTENT_TARGET_BYTES: usize = 16 << 10;
 /// Largest value the store accepts; the request size limit is far lower.
 pub const VALUE_MAX_BYTES: usize = 1 << 30;
@@ -61,7 +61,7 @@ pub const COMPRESS_OFFLOAD_BYTES: u64 = 256 << 10;
 /// Bytes of values that one checkpoint migrates from file format 1, and the pause between two such checkpoints.
 pub const MIGRATION_CHECKPOINT_BYTES: usize = 16 << 20;
 pub const MIGRATION_PAUSE: Duration = Duration::from_millis(100);
-/// A range of records to migrate to the compressed format ends at this size, or after this many that need none.
+/// A range of records queued for compression ends at this size, or after this many records that need no compression.
 pub const MIGRATION_RANGE_BYTES: usize = 1 << 20;
 pub const MIGRATION_GAP_RECORDS: usize = 256;
 /// Bytes of values after which one step of a page store scan ends.
@@ -112,9 +112,9 @@ pub const CACHE_SHED_ENTRIES: usize = 2048;
 pub const EVICTION_STEP_RECORDS: usize = 384;
 /// Pause after a step of version eviction that evicts at least one in [`EVICTION_STEP_DIVISOR`] of its records.
 pub const EVICTION_PAUSE_MIN: Duration = Duration::from_millis(1);
-/// Maximum pause between version eviction steps. The pause doubles after each step that evicts too little.
+/// Maximum pause between steps of evicting old key versions from a cache. Doubles after a step that evicts too little.
 pub const EVICTION_PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Roughly the maximum number of cached records that version eviction examines per stale version evicted.
+/// Evicting old key versions from a page cache examines at most about this many records for each one that it evicts.
 pub const EVICTION_STEP_DIVISOR: usize = 4;
 /// A cached leaf is rebuilt without its stale versions only if that evicts at least 1/N of its records' bytes.
 pub const EVICTION_LEAF_DIVISOR: usize = 8;
@@ -130,7 +130,7 @@ pub const EVICTION_RELOAD_GRACE_PERIODS: u32 = 60;
 pub const EVICTION_OLD_READ_PERIODS: u32 = 10;
 /// Cache overhead charged for a leaf whose stale versions were evicted. It can exceed the remaining leaf's size.
 pub const PARTIAL_LEAF_OVERHEAD_BYTES: usize = 160;
-/// Memory is returned to the OS, at most once per period, when a cache has shrunk by this much. That stalls the core:
+/// Memory is returned to the OS, at most once per period, when a cache has shrunk by this much. That stalls the thread:
 /// 300 MiB at once would take 50 ms.
 pub const EVICTION_RELEASE_BYTES: usize = 16 << 20;
 
@@ -152,7 +152,7 @@ pub const RELOCATE_PAGES: u32 = 512;
 pub const RELOCATE_FREE_PERCENT: u32 = 20;
 /// Shortest run of contiguous free pages that is worth punching a hole for.
 pub const PUNCH_MIN_PAGES: u32 = 128;
-/// No space is released after a checkpoint that added this many bytes of values: the next ones would allocate it again.
+/// No holes are punched after a checkpoint that added this many bytes of values: the next ones would fill them again.
 pub const PUNCH_SKIP_BYTES: usize = 16 << 20;
 /// Maximum free pages returned to the file system by hole punching after one checkpoint.
 pub const PUNCH_PAGES: u32 = 8192;
@@ -160,8 +160,8 @@ pub const PUNCH_PAGES: u32 = 8192;
 pub const PUNCH_OPERATIONS: usize = 16;
 /// Maximum hole punches after one checkpoint on a full disk, where even single free pages are returned.
 pub const PUNCH_OPERATIONS_URGENT: usize = 4096;
-/// When a value finds no consecutive free pages on a full disk, free runs of less than this many times its length are
-/// exchanged for one long run. Values of that length waste at most a fifth of a longer run.
+/// When a value finds no contiguous free pages on a full disk, free page ranges shorter than this many times its length
+/// are exchanged for one long range. Values of that length waste at most a fifth of a longer range.
 pub const SCATTERED_RUN_FACTOR: u32 = 4;
 
 /// Leaves per batch when the index is rebuilt at startup: the default, and the minimum for a small memory budget.
@@ -174,8 +174,8 @@ pub const BOOT_READS: usize = 64;
 /// Reads that the startup scan has in flight after a snapshot was received, when other members may be serving from the
 /// same disk.
 pub const BOOT_READS_AFTER_SNAPSHOT: usize = 2;
-/// Idle loop iterations after which startup sleeps between iterations, and for how long: it is waiting for a retry
-/// timer.
+/// After this many idle iterations the startup loop is only waiting for a retry timer, and sleeps for `BOOT_IDLE_SLEEP`
+/// between iterations.
 pub const BOOT_IDLE_TURNS: u32 = 16;
 pub const BOOT_IDLE_SLEEP: Duration = Duration::from_millis(10);
 /// Longest gap of unneeded pages that the startup scan reads in order to merge two reads.

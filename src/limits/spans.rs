@@ -3,7 +3,7 @@
 use super::client::UNARY_REQUEST_BYTES_MAX;
 use std::time::Duration;
 
-/// Tracing spans queued per core, and the interval at which they are exported.
+/// Tracing spans queued per serving thread, and the interval at which they are exported.
 pub const SPANS_MAILBOX: usize = 2048;
 pub const SPANS_LANE: usize = 0;
 pub const SPANS_INTERVAL: Duration = Duration::from_secs(1);
@@ -18,6 +18,6 @@ pub const SPANS_REQUEST_BYTES: usize = 48 << 10;
 pub const SPAN_STATE_BYTES_MAX: usize = 512;
 pub const SPAN_MESSAGE_BYTES_MAX: usize = 1024;
 
-// An export request that counts as full must still fit one span of maximum size and the service names.
+// A span export request that has reached its target size must still fit one maximal span and the service names.
 const _: () =
     assert!(SPANS_REQUEST_BYTES + SPAN_STATE_BYTES_MAX + SPAN_MESSAGE_BYTES_MAX + 1024 < UNARY_REQUEST_BYTES_MAX);

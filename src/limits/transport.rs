@@ -31,22 +31,22 @@ pub const APPEND_QUEUE_BYTES: usize = 32 << 20;
 const _: () = assert!(2 * super::RAFT_INFLIGHT_BYTES_MAX <= APPEND_QUEUE_BYTES);
 /// Bytes queued per peer for the message stream.
 pub const MESSAGE_QUEUE_BYTES: usize = 16 << 20;
-/// Messages queued for the pipeline. Same as etcd.
+/// Raft messages queued for a peer's rafthttp pipeline. Same as etcd.
 pub const PIPELINE_QUEUE_MESSAGES: usize = 64;
-/// Bytes queued per peer for the pipeline.
+/// Bytes queued for a peer's rafthttp pipeline.
 pub const PIPELINE_QUEUE_BYTES: usize = 16 << 20;
-/// Concurrent requests per pipeline. Same as etcd.
+/// Concurrent requests of a peer's rafthttp pipeline. Same as etcd.
 pub const PIPELINE_CONNECTIONS: usize = 4;
 /// Entry bytes per append. Larger appends are split at entry boundaries.
 pub const APPEND_BYTES: usize = super::RAFT_MESSAGE_BYTES_MAX as usize;
-/// A stream's output buffer is flushed at this size, before more is encoded.
+/// The output buffer of a raft stream to a peer is flushed at this size, before more messages are encoded.
 pub const STREAM_WRITE_BYTES: usize = 256 << 10;
 
 // Timeouts and intervals of the peer transport.
 
 /// Timeout for connecting to a peer.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay between attempts to dial a stream. Same as etcd.
+/// Delay between attempts to dial a raft stream to a peer. Same as etcd.
 pub const DIAL_PAUSE: Duration = Duration::from_millis(100);
 /// Heartbeat interval on an idle stream, which keeps the peer's read from timing out.
 pub const STREAM_HEARTBEAT: Duration = Duration::from_nanos(CONNECTION_IO_TIMEOUT.as_nanos() as u64 / 3);
@@ -63,9 +63,9 @@ pub const SNAPSHOT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Maximum size of a non-streaming response body on a raft endpoint.
 pub const RAFT_RESPONSE_BYTES_MAX: u64 = 64 << 10;
-/// Maximum response body of other peer requests. Must fit a lease with many keys.
+/// Maximum response body of peer requests outside the raft endpoints. Must fit a lease with many keys.
 pub const PEER_RESPONSE_BYTES_MAX: u64 = 64 << 20;
-/// Concurrent peer requests per serve core, each on its own connection. Also the size of the idle connection pool.
+/// Concurrent peer requests per serving thread, each on its own connection. Also the size of the idle connection pool.
 pub const PEER_CLIENT_CONNECTIONS: usize = 16;
 /// Maximum body of a lease request from a peer. Same as etcd.
 pub const LEASE_REQUEST_BYTES_MAX: usize = 64 << 10;

@@ -21,8 +21,8 @@ pub const WAL_ZERO_BYTES_PER_BYTE: u64 = 4;
 pub const WAL_LARGE_BATCH_BYTES: u64 = 192 << 10;
 /// A batch whose entries average this size also counts as large: zeroing in advance would double the bytes written.
 pub const WAL_LARGE_ENTRY_BYTES: u64 = 2 << 10;
-/// A segment is not zeroed at all if large batches filled half of the previous one within this time. A slower WAL
-/// leaves the disk idle, and keeps the lower sync latency of zeroed blocks.
+/// The next WAL segment is not zeroed in advance if large batches filled half of the previous one within this time. A
+/// WAL that grows more slowly leaves the disk idle time for zeroing, which lowers sync latency.
 pub const WAL_FAST_SEGMENT_TIME: std::time::Duration = std::time::Duration::from_secs(30);
 /// Retry delay for preallocating the next segment after the disk was full.
 pub const WAL_SPACE_RETRY: std::time::Duration = std::time::Duration::from_secs(1);

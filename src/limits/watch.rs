@@ -1,5 +1,5 @@
-//! Limits of `mvcc::watch`: the work of one `Hub::advance` call, and the size of a batch of events. A batch ends at a
-//! main revision boundary; an oversized revision is streamed in parts instead.
+//! Limits of `mvcc::watch`: the work of one round of event delivery, and the size of a batch of events. A batch ends at
+//! a main revision boundary; a revision too large for a batch is streamed in parts instead.
 
 /// Records scanned for one batch of watch events.
 pub const WATCH_BATCH_RECORDS: usize = 2048;
@@ -12,41 +12,43 @@ pub const WATCH_BATCH_BYTES: usize = 1 << 20;
 pub const WATCH_BATCH_PREVIOUS_PART: usize = 2;
 /// Main revisions in a batch: etcd's limit for one message to an unsynced watch.
 pub const WATCH_BATCH_REVISIONS: usize = 1000;
-/// Size of the encoded events, including `prev_kv`, above which a batch accepts no more. A revision that does not fit
-/// is oversized.
+/// Size of the encoded watch events, including `prev_kv`, above which a batch accepts no more. A revision that does not
+/// fit is streamed in parts.
 pub const WATCH_OVERSIZED_BYTES: usize = 2 << 20;
 /// The event count (once per watch) above which a batch of watch events accepts no more, in addition to an allowance
 /// for each watch that receives the batch.
 pub const WATCH_OVERSIZED_EVENTS: usize = 32_768;
-/// Each watch's allowance on top of [`WATCH_OVERSIZED_EVENTS`], so that a full transaction is still encoded once for
-/// any number of watches, at 28 bytes for each event.
+/// Each watch raises a batch's [`WATCH_OVERSIZED_EVENTS`] limit by this many events (28 bytes each), so that the events
+/// of a full transaction fit one batch, and are encoded once, for any number of watches.
 pub const WATCH_OVERSIZED_EVENTS_PER_WATCH: usize = 128;
 /// Records read in one step of streaming a revision that is too large for one batch of watch events.
 pub const WATCH_TRANSFER_RECORDS: usize = 256;
 /// Size of the parts in which a watch response is sent if its revision is too large for one batch of events.
 pub const WATCH_TRANSFER_PART_BYTES: usize = 64 << 10;
-/// Bytes of an oversized revision's message that count as one unit of `WATCH_ADVANCE_WORK`.
+/// When a large revision is streamed to a watch, this many bytes count as one unit of `WATCH_ADVANCE_WORK`.
 pub const WATCH_TRANSFER_BYTES_PER_WORK: usize = 512;
 /// Bytes of a watch's key and range end that do not count against the memory budget.
 pub const WATCH_KEY_BYTES_FREE: usize = 1024;
-/// Records, events and messages that one `Hub::advance` call processes for the synced watches, and again for the
-/// unsynced ones.
+/// Records, events and messages that one round of watch event delivery processes for the synced watches, and again for
+/// the unsynced ones.
 pub const WATCH_ADVANCE_WORK: usize = 4096;
 /// Bytes of events sent to unsynced watches in one time slice; that costs about as much as a few RPCs. Messages are
 /// never split to fit.
 pub const WATCH_SLICE_BYTES: usize = 32 << 10;
-/// Unsynced watches may send [`WATCH_SLICE_BYTES`] per wait of this length, longer than sockets need to drain them.
+/// For each period of this length that their events have waited, unsynced watches may send [`WATCH_SLICE_BYTES`].
+/// Sockets need less time to drain that many bytes.
 pub const WATCH_SLICE_WAIT: std::time::Duration = std::time::Duration::from_micros(100);
-/// Unsynced watches may send another [`WATCH_SLICE_BYTES`] per iteration for every this many idle loop iterations.
+/// On an idle thread, the send budget of unsynced watches grows by [`WATCH_SLICE_BYTES`] every this many iterations.
 pub const WATCH_SLICE_GROWTH_TURNS: usize = 4;
-/// Watches that one call of `Hub::advance` moves between watch sets, such as from unsynced to synced.
+/// Watches that one round of event delivery moves between groups, such as from unsynced to synced.
 pub const WATCH_MOVES: usize = 1024;
-/// Watched key ranges in the filter by which the log core decides to wake a serve core, and the key bytes compared.
+/// A write wakes a serving thread only if it matches a filter of that thread's watched keys. These are the filter's
+/// maximum number of key ranges, and the leading key bytes that it compares.
 pub const WATCH_FILTER_RANGES: usize = 64;
 pub const WATCH_FILTER_KEY_BYTES: usize = 64;
-/// Publishing more new records than this at once wakes every serve core that has watches, whatever the keys.
+/// Applying more key changes than this at once wakes every thread that has watches, whatever the keys.
 pub const WATCH_FILTERED_RECORDS_MAX: usize = 32;
-/// Bytes of unwatched records after which a serve core with watches is woken to move its cursor past them.
+/// Bytes of changes to unwatched keys after which a thread with watches is woken to move their cursor past them.
 pub const WATCH_SKIPPED_BYTES_MAX: u64 = 1 << 20;
 /// Uncached pages that a batch of watch events requests from the disk at once.
 pub const WATCH_MISSING_PAGES: usize = 32;
@@ -58,7 +60,7 @@ pub const WATCH_MISSING_CACHE_PART: usize = 4;
 pub const WATCH_READ_AHEAD_RETRIES: u32 = 6;
 /// With a smaller page cache, only one read of watch events loads pages at a time: several could evict each other's.
 pub const WATCH_CONCURRENT_LOADS_CACHE_BYTES: usize = 32 << 20;
-/// Watches whose lag has grown by more than this many revisions, for `WATCH_BACKLOG_TIME`, trigger backpressure.
+/// Writes are slowed when the lag of watches has grown by more than this many revisions for `WATCH_BACKLOG_TIME`.
 pub const WATCH_BACKLOG_SYNCED: i64 = 16;
 pub const WATCH_BACKLOG_UNSYNCED: i64 = 256;
 pub const WATCH_BACKLOG_TIME: std::time::Duration = std::time::Duration::from_millis(10);
@@ -66,7 +68,7 @@ pub const WATCH_BACKLOG_TIME: std::time::Duration = std::time::Duration::from_mi
 pub const WATCH_BACKLOG_STUCK: std::time::Duration = std::time::Duration::from_secs(2);
 /// Groups of unsynced watches whose lag is sampled: the oldest ones, which a compaction would reach first.
 pub const WATCH_BACKLOG_GROUPS: usize = 64;
-/// Bytes of a stored value that count as one unit of `WATCH_ADVANCE_WORK`, since it may have to be decompressed.
+/// Bytes of a stored value that count as one unit of watch delivery work, since it may have to be decompressed.
 pub const WATCH_STORED_BYTES_PER_WORK: usize = 1024;
 /// Progress requests of one stream that wait for a response; more are dropped, as etcd's full channel does.
 pub const WATCH_PROGRESS_REQUESTS: u32 = 128;
@@ -78,7 +80,7 @@ pub const WATCH_COPIED_BYTES_MAX: usize = super::HTTP_DIRECT_FRAMES_BYTES - 64;
 pub const WATCH_SHARED_BYTES_MIN: usize = 4096;
 /// A watch response that references a shared event buffer keeps at most this many times its own length alive.
 pub const WATCH_SHARED_FACTOR: usize = 8;
-/// Event buffers that the connections' output may keep alive from one round of event delivery until the next flush.
+/// Buffers of encoded watch events that unflushed responses may reference, per round of event delivery.
 pub const WATCH_PINNED_BUFFERS: usize = 2;
 
 /// Delay before watches retry a failed page read.

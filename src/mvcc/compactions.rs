@@ -1,8 +1,8 @@
-//! The recent compactions and their hashes, shared between cores.
+//! The recent compactions and their hashes, shared between threads.
 //!
-//! The log core records each applied compaction, so that it can be hashed before it removes anything. One serve core
-//! computes the hash and records it, after which any core can serve HashKV for that compacted revision. As in etcd,
-//! only the last few are kept, and only in memory.
+//! Apply records each compaction, so that it can be hashed before it removes anything. One serving thread computes the
+//! hash and records it, after which any thread can serve HashKV for that compacted revision. As in etcd, only the last
+//! few are kept, and only in memory.
 
 use crate::limits::COMPACTION_HASHES_KEPT;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -27,7 +27,7 @@ pub struct KvHash {
     pub revision: i64,
 }
 
-/// The last compactions and their hashes. The log core writes the former, one serve core the latter.
+/// The last compactions, which apply records, and their hashes, which one serving thread computes.
 #[derive(Debug, Default)]
 pub struct CompactionHistory {
     applied: SingleWriterRing<2>,

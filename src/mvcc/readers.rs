@@ -1,18 +1,18 @@
 //! Tracks the revisions that in-flight reads and responses still need, so that compaction does not remove them.
 //!
-//! A read that yields seeks again in a newer root, from which a compaction may have pruned what it needs. So each core
-//! publishes the lowest revision among its running reads, and a compaction starts removing only when all of them are
-//! high enough (safety rule 10). There is one word per core, written by that core and read by the log core.
+//! A read that yields resumes in a newer state of the store, from which a compaction may have pruned what it needs. So
+//! each serving thread publishes the lowest revision among its running reads, and a compaction starts removing only
+//! when all of them are high enough (safety rule 10). Each thread writes one word, which compaction reads.
 //!
-//! The response to a write is built from the index after apply, later and on another core. That core cannot register
-//! the read before the outcome arrives, so the log core attaches a [`CompactionGuard`], which protects the revision
+//! The response to a write is built from the index after apply, later and on another thread. That thread cannot
+//! register the read before the outcome arrives, so apply attaches a [`CompactionGuard`], which protects the revision
 //! until it is dropped (safety rule 13).
 
 use super::compactions::CompactionHistory;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// The lowest revision that in-flight reads need, for each core.
+/// The lowest revision that in-flight reads need, for each serving thread.
 #[derive(Clone, Debug)]
 pub struct ActiveReadRevisions {
     lowest: Arc<[AtomicI64]>,
@@ -20,7 +20,7 @@ pub struct ActiveReadRevisions {
 }
 
 impl ActiveReadRevisions {
-    /// Starts with no read on any of the `cores` cores.
+    /// Starts with no read on any of the `cores` serving threads.
     pub fn new(cores: usize) -> ActiveReadRevisions {
         ActiveReadRevisions {
             lowest: (0..cores).map(|_| AtomicI64::new(i64::MAX)).collect(),
@@ -33,18 +33,18 @@ impl ActiveReadRevisions {
         &self.compactions
     }
 
-    /// The number of cores whose reads are tracked.
+    /// The number of threads whose reads are tracked.
     pub fn cores(&self) -> usize {
         self.lowest.len()
     }
 
-    /// Publishes the lowest revision that a core is reading, or `i64::MAX` for none. A new read must check the compact
-    /// revision again after this call.
+    /// Publishes the lowest revision that thread number `core` is reading, or `i64::MAX` for none. A new read must
+    /// check the compact revision again after this call.
     pub fn set(&self, core: usize, lowest: i64) {
         self.lowest[core].store(lowest, Ordering::SeqCst);
     }
 
-    /// The lowest revision that any core is reading.
+    /// The lowest revision that any thread is reading.
     pub fn lowest(&self) -> i64 {
         self.lowest
             .iter()
@@ -70,7 +70,7 @@ impl CompactionGuard {
     }
 }
 
-/// The log core's list of the revisions that pending responses protect from compaction.
+/// The revisions that pending responses protect from compaction. Owned by the thread that applies entries.
 #[derive(Debug, Default)]
 pub struct CompactionGuards {
     outstanding: Vec<(i64, Arc<()>)>,
@@ -96,7 +96,7 @@ impl CompactionGuards {
     }
 
     fn forget_dropped(&mut self) {
-        // `get_mut` has acquire ordering, so reads under a hold happen before the hold is seen as dropped.
+        // `get_mut` has acquire ordering, so reads under a guard happen before the guard is seen as dropped.
         self.outstanding.retain_mut(|(_, count)| Arc::get_mut(count).is_none());
     }
 }

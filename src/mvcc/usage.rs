@@ -114,7 +114,7 @@ impl KeyspaceUsageTotals {
         }
     }
 
-    /// The response, without its header and the database's sizes.
+    /// Builds the storage usage response, without its header and the database's sizes.
     pub fn finish(self) -> UsageResponse {
         let named = self.below_root.iter().map(|(prefix, usage)| PrefixUsage {
             prefix: Bytes::copy_from_slice(prefix),

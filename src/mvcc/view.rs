@@ -20,7 +20,7 @@ pub struct View {
     pub sole_voter: bool,
     /// The event window, which holds the newest part of the history.
     pub window: RecentEventsSnapshot,
-    /// The page store root, which holds the history up to the last checkpoint. Overlaps the in-memory event window.
+    /// The history up to the last checkpoint, in the page file. Overlaps the recent events that are in memory.
     pub pages: Root,
     /// The users' permissions; `None` while authentication is disabled.
     pub permissions: Option<Arc<Permissions>>,

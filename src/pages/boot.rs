@@ -29,7 +29,7 @@ pub struct StartupLeafScan {
     /// Parent nodes of leaves, read from disk together. `next_child` is a child index in the first of them.
     parents: VecDeque<VerifiedPageBytes>,
     next_child: usize,
-    /// The root of a single-leaf tree, until it is read.
+    /// The address of the tree's only page, if the tree is a single leaf that was not read yet.
     single: Option<PageAddress>,
     reading: Option<PageBatchRead>,
     spare: BufferPool,
@@ -138,7 +138,8 @@ impl StartupLeafScan {
         }))
     }
 
-    /// Ends the startup scan. Returns the ranges of records in recycled batches that are still uncompressed (format 1).
+    /// Ends the startup scan. Returns the scanned ranges of records whose large values are still uncompressed. Only
+    /// batches that were passed to `recycle` count.
     pub fn stop(mut self, store: &PageStore, disk: &mut dyn Disk) -> FileFormatMigration {
         self.await_reads(store, disk);
         self.migration

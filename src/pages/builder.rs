@@ -39,7 +39,7 @@ impl TreeEntryBuffer {
         self.bytes.len() + self.items.len() * SLOT_BYTES
     }
 
-    /// Adds the entry that `write` appends.
+    /// Buffers a B+tree entry, whose encoding `write` appends.
     fn push(&mut self, extent: Option<ExtentRef>, highest: u32, write: impl FnOnce(&mut Vec<u8>)) {
         let before = self.bytes.len();
         write(&mut self.bytes);
@@ -91,7 +91,8 @@ impl TreeEntryBuffer {
 pub(super) struct BTreeBuilder {
     tree: TreeId,
     levels: Vec<TreeEntryBuffer>,
-    /// Leaf entries whose values wait in `packed` for shared overflow pages, and the entries between them.
+    /// Leaf entries held back until the overflow pages that their values share (`packed`) are written, and the entries
+    /// between them.
     group: TreeEntryBuffer,
     packed: Vec<u8>,
 }
@@ -217,7 +218,7 @@ impl BTreeBuilder {
         Ok(())
     }
 
-    /// Adds an unchanged subtree whose root is at `level`, after closing everything before it.
+    /// Adds an unchanged subtree whose root is at `level`, after writing out the buffered entries that precede it.
     pub fn push_subtree(
         &mut self,
         level: u8,
@@ -232,7 +233,7 @@ impl BTreeBuilder {
         self.push_child(usize::from(level) + 1, key, node, out)
     }
 
-    /// Whether closing the levels up to `level` now would leave a node less than half full.
+    /// Whether writing out the buffered entries of the levels up to `level` now would leave a node less than half full.
     pub fn underfull(&self, level: u8) -> bool {
         let levels = self.levels.iter().take(usize::from(level) + 1).enumerate();
         levels.into_iter().any(|(level, pending)| {
@@ -314,7 +315,7 @@ impl BTreeBuilder {
     /// Writes the remaining nodes of all levels and returns the tree's root.
     pub fn finish(&mut self, out: &mut CheckpointPageWriter) -> Result<TreeRef, FileSizeLimitReached> {
         self.close_group(out)?;
-        // Records are only ever appended, so their nodes are best filled; other trees grow in the middle.
+        // The MVCC tree only grows at its end, so its nodes are best left full; other trees grow in the middle.
         let even = self.tree != TreeId::Records;
         let mut level = 0;
         while level < self.levels.len() {

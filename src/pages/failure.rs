@@ -50,7 +50,7 @@ pub enum FatalStoreError {
         path: PathBuf,
         /// The file's length in bytes.
         length: u64,
-        /// The end offset of the last used page.
+        /// The file length that the newest commit needs, in bytes.
         needed: u64,
     },
     /// The store was used after a failure.

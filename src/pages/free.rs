@@ -50,7 +50,7 @@ pub(super) struct FreeSpace {
     pub file_pages: u32,
     /// Free pages that may have no disk blocks: writing them may need disk space.
     pub unbacked: PageRangeSet,
-    /// The subset of `unbacked` that is known to have no disk blocks.
+    /// The free pages that are known to be holes without disk blocks; a subset of `unbacked`.
     pub punched: PageRangeSet,
     /// The number of free pages reserved for urgent checkpoints, which must succeed on a full disk.
     pub reserve: u32,
@@ -67,11 +67,12 @@ pub(super) struct PageAllocationUndoLog {
     file_pages: u32,
     /// Pages that the checkpoint allocated and that probably have no disk blocks.
     holes: PageRangeSet,
-    /// Pages that the checkpoint allocated and that were in `FreeSpace::unbacked`. They go back there unless written.
+    /// Pages that the checkpoint allocated and that may have no disk blocks. Unless written, they go back to
+    /// `FreeSpace::unbacked`.
     unbacked: PageRangeSet,
     /// The free pages that have disk blocks. Only tracked while disk space is short, from the first allocation on.
     backed: Option<PageRangeSet>,
-    /// The longest allocation for which enough free pages had disk blocks, but not consecutive ones.
+    /// The most pages that one allocation failed to get because the free pages with disk blocks were scattered.
     pub unplaced_pages: u32,
     urgent: bool,
     /// While pages are moved to shrink the file, allocations prefer page numbers below this one.
@@ -200,7 +201,7 @@ impl FreeSpace {
     }
 
     fn take_at(&mut self, journal: &mut PageAllocationUndoLog, start: u32, length: u32) {
-        // After a restart any free page may lack disk blocks, but only long ranges were punched: trust short ones.
+        // After a restart any free page may be a hole, but only long ranges are punched: assume short ones have blocks.
         let unknown = if length >= CHUNK_PAGES {
             &self.unbacked
         } else {
@@ -233,7 +234,7 @@ impl FreeSpace {
         journal.backed.iter().chain((!self.full).then_some(&self.available))
     }
 
-    /// Finds `pages` consecutive pages in `set`, unless that would take from the reserve and is not urgent.
+    /// Finds `pages` consecutive pages in `set`. Only an urgent checkpoint may use the pages reserved for a full disk.
     fn fit(&self, set: &PageRangeSet, journal: &PageAllocationUndoLog, pages: u32) -> Option<u32> {
         if !journal.urgent && self.usable_pages() < self.reserve.saturating_add(pages) {
             return None;
@@ -297,9 +298,9 @@ impl FreeSpace {
         grown
     }
 
-    /// Makes pending pages available once neither a meta page on disk nor a live root references them. Examines up to
-    /// `budget` runs from `cursor`, and returns true when the pass is complete. `older` is the generation of the older
-    /// meta page; `live` has the generations of all live roots except the newest.
+    /// Makes freed pages reusable once neither a meta page on disk nor a reader references them. Examines up to
+    /// `budget` page ranges from `cursor`, and returns true when the pass is complete. `older` is the commit number of
+    /// the older meta page; `live` has the numbers of all commits that readers hold, except the newest.
     pub fn reclaim(&mut self, cursor: &mut PageReclaimCursor, older: u64, live: &[u64], budget: usize) -> bool {
         for _ in 0..budget {
             let Some(batch) = self

@@ -8,7 +8,7 @@ use super::root::Root;
 
 /// Remembers the pages of the last record read, and searches them first to avoid a descent from the root.
 ///
-/// Records are immutable, so these pages may belong to an older root than the one being read. A record that has been
+/// Records are immutable, so these pages may belong to an older commit than the one being read. A record that has been
 /// deleted since may still be found.
 #[derive(Clone, Default)]
 pub struct LeafCursor {

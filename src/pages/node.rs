@@ -301,7 +301,7 @@ fn narrow<'k>(indices: Range<usize>, key: &[u8], key_at: impl Fn(usize) -> &'k [
         let Some(guess) = guess(low..high, wanted, &key_at) else {
             break;
         };
-        // A key rarely equals a separator key, but usually falls between the interpolated position and its neighbour.
+        // In an inner node, a key rarely equals a separator; it usually falls between the guess and its neighbour.
         let mut at = guess;
         for _ in 0..2 {
             let probed = key_at(at);
@@ -320,8 +320,8 @@ fn narrow<'k>(indices: Range<usize>, key: &[u8], key_at: impl Fn(usize) -> &'k [
     Err(low..high)
 }
 
-/// Interpolates the index of a key that begins with the number `wanted`. `None` if it is out of range, or the keys are
-/// too far apart to be revisions.
+/// Estimates by interpolation the index of a key whose first eight bytes are `wanted`. `None` if it is out of range, or
+/// the keys are too far apart to be revisions.
 fn guess<'k>(indices: Range<usize>, wanted: u64, key_at: &impl Fn(usize) -> &'k [u8]) -> Option<usize> {
     let last_index = indices.end.checked_sub(1).filter(|last| *last > indices.start)?;
     let first = leading_number(key_at(indices.start))?;

@@ -82,7 +82,7 @@ impl SharedResidentPages {
     /// Returns the page if it is resident, and marks it as recently read.
     pub fn get<'g>(&'g self, address: &PageAddress, guard: &'g Guard) -> Option<&'g VerifiedPageBytes> {
         let entry = entry(self.slot(address.number as usize)?, guard).filter(|entry| entry.address == *address)?;
-        // An unconditional store would move the cache line between the cores that read it.
+        // An unconditional store would move the cache line between the CPUs that read it.
         if !entry.referenced.load(Relaxed) {
             entry.referenced.store(true, Relaxed);
         }
@@ -126,15 +126,15 @@ impl SharedResidentPages {
         self.is_preloading.store(is_preloading, Relaxed);
     }
 
-    /// Adds a page that a request read during the preload, which then need not read it again. Later pages are not
-    /// added: a long read of an old commit would fill the set with pages that are already freed.
+    /// While the startup preload runs, keeps a page that a request has read, so that it is not read twice. Afterwards
+    /// this does nothing: a long read of an old commit would fill memory with pages that are already freed.
     pub fn offer(&self, address: &PageAddress, block: &VerifiedPageBytes) {
         if self.is_preloading.load(Relaxed) && self.admits(address.length()) {
             self.insert_if_free(*address, block.clone());
         }
     }
 
-    /// Adds a page that was read from the file, unless its slot is taken. Returns false if the set is full.
+    /// Keeps a page read from the file in memory, unless its table slot is taken. Returns false if capacity is reached.
     pub fn insert_if_free(&self, address: PageAddress, block: VerifiedPageBytes) -> bool {
         let grow = |bytes: usize| Some(bytes + address.length()).filter(|bytes| *bytes <= self.capacity);
         if self.bytes.fetch_update(Relaxed, Relaxed, grow).is_err() {

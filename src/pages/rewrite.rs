@@ -56,7 +56,7 @@ enum OverflowExtentAction {
     Keep,
     /// Free the overflow pages, which hold no live values.
     Drop,
-    /// Copy the live values to new overflow pages, because most values here are deleted or one changes its format.
+    /// Copy the live values to new overflow pages: most values in the old ones are deleted, or one changes its format.
     Repack,
     /// Move the overflow pages, which are in the part of the file that is to be truncated.
     Move,
@@ -79,7 +79,7 @@ struct LeafChangeMerger {
     plans: Vec<OverflowExtentPlan>,
     /// The index of the leaf's next entry to merge.
     next: usize,
-    /// The index in `plans` of the overflow pages that the merge reached last.
+    /// The index in `plans` for the overflow pages of the leaf entry that is being merged.
     plan: usize,
 }
 
@@ -325,7 +325,8 @@ impl BTreeRewriter {
         plans
     }
 
-    /// Merges the leaf with its changes. Pauses when overflow pages are uncached or moved, or enough was compressed.
+    /// Merges the current leaf with its changes. Pauses to load overflow pages, after moving some, or after compressing
+    /// enough values for one step.
     fn leaf(&mut self, cache: &mut PageCache, out: &mut CheckpointPageWriter) -> Result<(), TreeRewriteInterruption> {
         let TreeRewriteState::Leaf(leaf) = &mut self.state else {
             unreachable!("the rewriter must be merging a leaf");

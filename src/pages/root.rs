@@ -49,7 +49,7 @@ pub(super) struct CommittedRootData {
     pub fields: StateMachineMetadata,
     /// Bytes of the page file that this commit uses.
     pub bytes_in_use: u64,
-    /// Set before this commit's pages are released for reuse although a reader still holds it.
+    /// Set when a reader has held this commit for too long, just before the commit's pages are released for reuse.
     pub expired: AtomicBool,
     pub dictionaries: Dictionaries,
     /// The pages kept in memory, shared by all threads and all commits of the file.
@@ -294,7 +294,7 @@ impl Root {
             return Ok(Node::new(leaf.bytes()).position(key).map(|index| (leaf.clone(), index)));
         }
         match cache.get_partial(address, key) {
-            // Only a leaf from which no records were evicted proves that the key is absent.
+            // A cached leaf may have had old versions evicted. Only a complete one proves that the key is absent.
             None => self.get_page(cache, address, guard).map(|_| None),
             found => Ok(found),
         }
@@ -305,7 +305,7 @@ impl Root {
         self.get_page(cache, address, &epoch::pin()).cloned()
     }
 
-    /// Whether the page is resident or in the cache.
+    /// Whether the page is in memory: among the pages shared by all threads, or in `cache`.
     pub(super) fn is_loaded(&self, cache: &PageCache, address: &PageAddress) -> bool {
         self.inner.resident.contains(address) || cache.contains(address)
     }

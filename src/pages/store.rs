@@ -134,11 +134,12 @@ pub struct PageStore {
     pub(super) space_return_off: bool,
     /// Whether the changes of an aborted checkpoint are still not stored.
     pub(super) has_aborted: bool,
-    /// Whether the last checkpoint was urgent.
+    /// Whether the last checkpoint was allowed to use the pages reserved for a full disk.
     pub(super) was_urgent: bool,
-    /// The longest run of pages that the last checkpoint found only in pieces, if it aborted on a full disk.
+    /// The most contiguous pages that the last checkpoint needed but found only scattered, if it aborted on a full
+    /// disk.
     pub(super) unplaced_pages: u32,
-    /// Whether the last commit added so much that free pages will soon be written again.
+    /// Whether the last commit added so much data that free pages will soon be reused, and are not worth releasing.
     pub(super) is_write_heavy: bool,
     pub(super) warnings: Vec<String>,
 }
@@ -272,7 +273,7 @@ impl PageStore {
         store
     }
 
-    /// The root of the newest durable commit, through which it is read.
+    /// The handle through which the newest durable commit is read.
     pub fn root(&self) -> &Root {
         &self.root
     }
@@ -428,15 +429,15 @@ impl PageStore {
     /// The numbers of the commits that readers still hold, except the newest.
     pub(super) fn live(&mut self) -> Vec<u64> {
         self.published.retain(PublishedCommitRoot::is_held);
-        // Orders a reader's last use of the pages, before it dropped its root, before their reuse.
+        // Orders a reader's last access to a commit's pages before the reuse of those pages.
         std::sync::atomic::fence(Ordering::Acquire);
         let newest = self.root.generation();
         let generations = self.published.iter().map(|root| root.generation);
         generations.filter(|&generation| generation != newest).collect()
     }
 
-    /// Updates `sizes`. The disk space reserve is excluded wherever it is: when the file grows, it ends up among the
-    /// used pages.
+    /// Updates the reported database sizes. They exclude the pages reserved for a full disk, even when those lie among
+    /// the used pages, as they do after the file has grown.
     pub(super) fn update_sizes(&mut self) {
         let space = &self.space;
         let tail = match space.available.last() {

@@ -9,7 +9,7 @@ use super::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_bytes};
 use super::record::{KeyVersionHeader, parse};
 use crate::limits::pages::{EVICTION_LEAF_DIVISOR, EVICTION_STEP_DIVISOR, EVICTION_STEP_RECORDS, PAGE_BYTES};
 
-/// Decides which of up to [`PREFETCH_BATCH`] records to keep.
+/// Decides which of up to [`PREFETCH_BATCH`] key versions in a cached leaf are kept, and which are evicted as stale.
 pub trait StaleKeyVersionFilter: FnMut(&[KeyVersionHeader<'_>]) -> [bool; PREFETCH_BATCH] {}
 impl<F: FnMut(&[KeyVersionHeader<'_>]) -> [bool; PREFETCH_BATCH]> StaleKeyVersionFilter for F {}
 
@@ -22,7 +22,7 @@ pub struct StaleKeyVersionEvictor {
 }
 
 impl StaleKeyVersionEvictor {
-    /// Processes a few leaves. Returns whether it evicted enough that the next step should follow soon.
+    /// Evicts stale key versions from a few cached leaves. Returns whether it evicted enough to continue soon.
     pub fn step(&mut self, cache: &mut PageCache, mut filter: impl StaleKeyVersionFilter) -> bool {
         let (mut examined, mut dropped) = (0, 0);
         for _ in 0..cache.page_count().min(EVICTION_STEP_RECORDS) {
@@ -38,7 +38,7 @@ impl StaleKeyVersionEvictor {
         }
         let is_productive = dropped > 0 && dropped * EVICTION_STEP_DIVISOR >= examined;
         if !is_productive {
-            // Jump by the golden ratio, so that many pages with nothing to evict cannot stall the sweep.
+            // Skip ahead by a golden-ratio fraction of the cache, so that pages with nothing to evict can't stall.
             self.jump = (self.jump + 0.618_034).fract();
             self.hand = (self.jump * cache.page_count() as f64) as usize;
         }
@@ -80,7 +80,7 @@ fn bytes(entries: &[LeafEntry<'_>]) -> usize {
     entries.iter().map(|entry| entry.bytes.len() + overflow(entry)).sum()
 }
 
-/// The leaf entries that version eviction keeps. `None` if one is not a valid record, which its reader will report.
+/// The leaf entries that `filter` keeps in the cache. `None` if one is corrupt; the read that needs it reports that.
 fn kept<'a>(entries: &[LeafEntry<'a>], filter: &mut impl StaleKeyVersionFilter) -> Option<Vec<LeafEntry<'a>>> {
     let (mut kept, mut heads) = (Vec::with_capacity(entries.len()), Vec::with_capacity(PREFETCH_BATCH));
     for entries in entries.chunks(PREFETCH_BATCH) {
@@ -89,7 +89,7 @@ fn kept<'a>(entries: &[LeafEntry<'a>], filter: &mut impl StaleKeyVersionFilter) 
             heads.push(parse(entry)?.head);
         }
         for ((entry, head), stays) in entries.iter().zip(&heads).zip(filter(&heads)) {
-            // A key in overflow pages is not available to the filter, so its record is kept.
+            // The filter cannot see a key that is stored in overflow pages, so such a record is never evicted.
             if stays || head.key.is_empty() {
                 kept.push(*entry);
             }

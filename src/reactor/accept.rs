@@ -1,10 +1,10 @@
-//! The acceptor: one thread accepts from all listeners and hands each connection to the least loaded serve core.
+//! The acceptor: one thread accepts from all listeners and hands each connection to the least loaded serving thread.
 //!
 //! Some file descriptors are reserved. Failing to open the next WAL segment is fatal, so a flood of client connections
 //! must neither cause that nor lock out peers.
 //!
-//! Load is recent work, not the number of connections: the core's recent CPU utilization, plus the expected load of the
-//! connections assigned since it was measured. Equally loaded cores are assigned connections round-robin.
+//! Load is recent work, not the number of connections: the thread's recent CPU utilization, plus the expected load of
+//! the connections assigned since it was measured. Equally loaded threads are assigned connections round-robin.
 
 use super::activity::ThreadCpuClock;
 use super::mailbox::{self, SendError};
@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// An accepted connection for a serve core.
+/// An accepted connection, on its way to the thread that will serve it.
 #[derive(Debug)]
 pub struct AcceptedConnection {
     /// The socket.
@@ -26,19 +26,19 @@ pub struct AcceptedConnection {
     pub listener: usize,
 }
 
-/// Which serve core gets a listener's connections.
+/// Which serving thread gets a listener's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionPlacement {
-    /// The least loaded core.
+    /// The least loaded serving thread.
     LeastLoaded,
-    /// The first core, regardless of load. For peer connections, which share state.
+    /// The first serving thread, regardless of load. For peer connections, which share state.
     FirstCore,
 }
 
-/// A serve core's receiving end of the mailbox of accepted connections.
+/// The end of the queue from which a serving thread takes its accepted connections.
 pub type AcceptedReceiver = mailbox::Receiver<AcceptedConnection, 1>;
 
-/// A serve core to which the acceptor thread sends connections.
+/// A serve core (a client-facing thread) to which the acceptor sends connections.
 pub struct ConnectionTargetCore {
     clock: ThreadCpuClock,
     sender: mailbox::Sender<AcceptedConnection, 1>,
@@ -46,24 +46,24 @@ pub struct ConnectionTargetCore {
     load: CoreLoadEstimate,
 }
 
-/// The load estimate of a core.
+/// The load estimate of a serving thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct CoreLoadEstimate {
     /// Recent CPU utilization, between 0 and 1.
     busy: f64,
-    /// Connections assigned to the core since its CPU utilization was last sampled.
+    /// Connections assigned to the thread since its CPU utilization was last sampled.
     assigned: u32,
     /// Connections assigned in total.
     total: u64,
 }
 
-/// The CPU utilization assumed for a new connection until the core's next utilization sample.
+/// The CPU utilization assumed for a new connection until its thread's utilization is next sampled.
 const LOAD_PER_CONNECTION: f64 = 0.01;
-/// Cores whose loads differ by less than this count as equally loaded.
+/// Threads whose loads differ by less than this count as equally loaded.
 const LOAD_STEP: f64 = 0.05;
 
 impl ConnectionTargetCore {
-    /// Creates the connection mailbox for the core that owns `clock` and `doorbell`.
+    /// Creates the queue of accepted connections for the thread whose CPU time `clock` reads and that `doorbell` wakes.
     pub fn new(
         clock: ThreadCpuClock,
         doorbell: &Doorbell,
@@ -100,7 +100,7 @@ pub struct AcceptorThread {
 }
 
 impl AcceptorThread {
-    /// Starts accepting from `listeners`. `doorbell` must be the acceptor doorbell that the targets were created with.
+    /// Starts accepting from `listeners`. `doorbell` wakes the acceptor thread, and must be the one given to `targets`.
     pub fn start(
         listeners: Vec<(ListenSocket, ConnectionPlacement)>,
         targets: Vec<ConnectionTargetCore>,
@@ -194,7 +194,7 @@ fn last_descriptor(placement: ConnectionPlacement, max: u64) -> u64 {
     }
 }
 
-/// Sleeps until a listener has a connection or the doorbell rings.
+/// Sleeps until a listener has a connection or another thread wakes this one.
 fn wait(
     listeners: &[(ListenSocket, ConnectionPlacement)],
     doorbell: &Doorbell,
@@ -222,7 +222,7 @@ fn wait(
     }
 }
 
-/// Updates each core's utilization, as a moving average in which the new sample has half the weight.
+/// Updates each serving thread's utilization, as a moving average in which the new sample has half the weight.
 fn sample(targets: &mut [ConnectionTargetCore], interval: Duration) {
     for target in targets {
         let cpu_time = target.clock.cpu_time();
@@ -310,7 +310,7 @@ fn is_connection_error(error: &io::Error) -> bool {
         .is_some_and(|errno| network_errors.contains(&errno))
 }
 
-/// Sends a connection to the least loaded core whose mailbox is not full. If all are, closes it and returns `false`.
+/// Sends a connection to the least loaded thread whose queue is not full. If all are, closes it and returns `false`.
 fn hand_over(mut connection: AcceptedConnection, targets: &mut [ConnectionTargetCore]) -> bool {
     let loads: Vec<CoreLoadEstimate> = targets.iter().map(|target| target.load).collect();
     for index in by_load(&loads) {
@@ -327,7 +327,7 @@ fn hand_over(mut connection: AcceptedConnection, targets: &mut [ConnectionTarget
     false
 }
 
-/// The cores from least to most loaded.
+/// The indexes of the serving threads, from least to most loaded.
 fn by_load(loads: &[CoreLoadEstimate]) -> Vec<usize> {
     let step = |load: &CoreLoadEstimate| {
         let expected = load.busy + f64::from(load.assigned) * LOAD_PER_CONNECTION;
@@ -347,7 +347,7 @@ mod tests {
         let load = |busy, assigned, total| CoreLoadEstimate { busy, assigned, total };
         assert_eq!(by_load(&[load(0.9, 0, 1), load(0.1, 0, 100)]), [1, 0]);
         assert_eq!(by_load(&[load(0.11, 0, 7), load(0.12, 0, 5)]), [1, 0]);
-        // A burst of connections goes to the idle core only until it is expected to be as busy as the other core.
+        // A burst of connections goes to the idle thread only until it is expected to be as busy as the other one.
         assert_eq!(by_load(&[load(0.0, 30, 30), load(0.2, 0, 0)]), [1, 0]);
     }
 

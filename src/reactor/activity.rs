@@ -31,7 +31,7 @@ impl ThreadCpuClock {
     }
 }
 
-/// The activity counters of one core's thread. Only that thread writes them. Clones share them.
+/// The activity counters of one event loop's thread. Only that thread writes them. Clones share them.
 #[derive(Clone, Debug)]
 pub struct ThreadActivity {
     /// The clock of the thread's CPU time.
@@ -50,24 +50,24 @@ impl ThreadActivity {
     }
 }
 
-/// A mailbox between a serve core and another thread.
+/// The metrics of a message queue between a serving thread and another thread.
 #[derive(Clone, Debug)]
 pub struct MailboxGauge {
     /// The mailbox's name in metrics.
     pub name: &'static str,
-    /// The serve core's name.
+    /// The name of the serving thread.
     pub core: String,
     /// The mailbox's occupancy.
     pub gauge: MailboxStatsProbe,
 }
 
-/// The activity of all of a member's cores and mailboxes.
+/// The activity of all of a member's event loop threads, and of the message queues between them.
 #[derive(Clone, Debug)]
 pub struct ThreadStats {
-    /// The name and activity of each serve core, in order.
+    /// The name and activity of each thread that serves client connections, in order.
     pub serve: Vec<(String, ThreadActivity)>,
-    /// The activity of the log core.
+    /// The activity of the log core, the thread that runs raft and writes the WAL.
     pub log: ThreadActivity,
-    /// The mailboxes between the serve cores and other threads.
+    /// The message queues between the serving threads and other threads.
     pub mailboxes: Vec<MailboxGauge>,
 }

@@ -22,15 +22,15 @@ pub struct Doorbell {
 struct DoorbellState {
     owner: String,
     sleeping: AtomicBool,
-    /// Whether the doorbell was rung since the owning thread last checked.
+    /// Whether another thread has requested a wakeup since the owning thread last checked.
     rung: AtomicBool,
-    /// When the doorbell of the sleeping thread was rung, as `stall::now_ns`; 0 once the thread has woken.
+    /// When another thread woke the sleeping thread, as `stall::now_ns`; 0 once that thread is running again.
     rung_at_ns: AtomicU64,
     event: EventFd,
 }
 
 impl Doorbell {
-    /// Creates a doorbell for the thread named `owner`. The name is used only in log messages.
+    /// Creates the wakeup handle of the thread named `owner`. The name is used only in log messages.
     pub fn new(owner: &str) -> io::Result<Doorbell> {
         Ok(Doorbell {
             doorbell: Arc::new(DoorbellState {
@@ -53,8 +53,8 @@ impl Doorbell {
         }
     }
 
-    /// Whether the doorbell was rung since the last call, even while the owning thread was awake. If so, the ringing
-    /// thread's earlier writes are visible.
+    /// Whether another thread has requested a wakeup since the last call, even while the owning thread was awake. If
+    /// so, that thread's earlier writes are visible.
     pub(super) fn was_rung(&self) -> bool {
         self.doorbell.rung.load(Ordering::Relaxed) && self.doorbell.rung.swap(false, Ordering::AcqRel)
     }
@@ -80,8 +80,8 @@ impl Doorbell {
         self.doorbell.event.wait(Some(Duration::ZERO));
     }
 
-    /// Sleeps until the doorbell rings, for at most `timeout`, unless `has_work` returns true after the doorbell is
-    /// armed.
+    /// Sleeps until another thread wakes this one, for at most `timeout`, unless `has_work` returns true after the
+    /// sleep is announced.
     pub fn sleep_unless(&self, timeout: Option<Duration>, has_work: impl FnOnce() -> bool) {
         self.about_to_sleep();
         if !has_work() {

@@ -1,8 +1,8 @@
-//! The log core's reactor: one thread, one disk, one wait.
+//! The event loop of the log core, the thread that runs raft and writes the WAL: one disk, one wait.
 //!
 //! Each loop iteration ("turn") drains mailboxes, reaps completions and does its work between
 //! [`LogReactor::begin_turn`] and [`LogReactor::end_turn`]. When idle, the loop calls [`LogReactor::wait`], which
-//! sleeps until a disk completion, the doorbell or a timeout. It never spins and never touches a socket.
+//! sleeps until a disk completion, another thread's wakeup or a timeout. It never spins and never touches a socket.
 
 use super::disk::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
 use super::roles::CpuSet;
@@ -12,7 +12,7 @@ use crate::limits;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// The disk backend of the log core.
+/// How the WAL and checkpoints are written: through io_uring or on helper threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskBackend {
     /// An io_uring ring, with the given method for durable writes.
@@ -29,9 +29,9 @@ impl Default for DiskBackend {
     }
 }
 
-/// The log core's disk, chosen at startup.
+/// The disk I/O implementation for the WAL and checkpoints, chosen at startup.
 pub enum LogDisk {
-    /// Disk I/O on the log core's own io_uring ring.
+    /// Disk I/O on the calling thread's own io_uring ring.
     Ring(Box<IoUringDisk>),
     /// Disk I/O on helper threads.
     Threads(Box<ThreadPoolDisk>),
@@ -76,7 +76,7 @@ impl Disk for LogDisk {
     }
 }
 
-/// The log core's reactor. Bound to the thread that created it.
+/// The event loop of the log core (the raft thread). Bound to the thread that created it.
 pub struct LogReactor {
     disk: LogDisk,
     turn_began: Instant,
@@ -85,7 +85,7 @@ pub struct LogReactor {
 }
 
 impl LogReactor {
-    /// Creates a reactor for the calling thread. `doorbell` is the doorbell that its incoming mailboxes ring.
+    /// Creates a reactor for the calling thread. The senders of its incoming messages wake it through `doorbell`.
     pub fn new(writer: DiskBackend, options: DiskOptions, doorbell: &Doorbell) -> io::Result<LogReactor> {
         let disk = match writer {
             DiskBackend::Ring(method) => LogDisk::Ring(Box::new(IoUringDisk::new(options, method, doorbell)?)),
@@ -118,7 +118,7 @@ impl LogReactor {
         }
     }
 
-    /// The log core's disk, for submitting operations and polling for completions.
+    /// The disk, for submitting operations and polling for completions.
     pub fn disk(&mut self) -> &mut LogDisk {
         &mut self.disk
     }
@@ -136,9 +136,9 @@ impl LogReactor {
         took
     }
 
-    /// Between iterations: sleeps until a disk operation completes, the doorbell rings, or `until` (if given) has
-    /// passed. Returns immediately if a completion is ready or if `has_work`, called after the doorbell is armed,
-    /// returns true. May return spuriously.
+    /// Between iterations: sleeps until a disk operation completes, another thread wakes this one, or `until` (if
+    /// given) has passed. Returns immediately if a completion is ready or if `has_work`, called after the sleep is
+    /// announced, returns true. May return spuriously.
     pub fn wait(&mut self, until: Option<Duration>, has_work: impl FnOnce() -> bool) {
         self.disk.park(until, has_work);
     }

@@ -1,8 +1,8 @@
-//! A mailbox: a bounded queue from one core to another, with priority lanes (sub-queues) and reservations.
+//! A mailbox: a bounded queue from one thread to another, with priority lanes (sub-queues) and reservations.
 //!
 //! A mailbox has one sender and one receiver. Nothing blocks: a full lane returns the message (backpressure), and the
-//! sender's doorbell rings when there is space again. Each lane is FIFO. The receiver drains lane 0 first, so replies
-//! never queue behind notifications of a new read view of the store. A `ReservedMailboxSlot` holds a slot for a reply
+//! sender is woken when there is space again. Each lane is FIFO. The receiver drains lane 0 first, so replies never
+//! queue behind notifications of a new read snapshot of the store. A `ReservedMailboxSlot` holds a slot for a reply
 //! before its request is dequeued, so that sending the reply cannot fail.
 //!
 //! `push` only makes a message visible; `ring` wakes the receiver. A batch of pushes needs only one `ring` call.
@@ -72,7 +72,7 @@ impl fmt::Debug for MailboxStatsProbe {
     }
 }
 
-/// The sending end of a mailbox. It stays on one core.
+/// The sending end of a mailbox. It stays on one thread.
 pub struct Sender<T, const LANES: usize> {
     lanes: [PriorityLaneSender<T>; LANES],
     shared: Arc<MailboxState>,
@@ -85,7 +85,7 @@ struct PriorityLaneSender<T> {
     reserved: usize,
 }
 
-/// The receiving end of a mailbox. It stays on one core.
+/// The receiving end of a mailbox. It stays on one thread.
 pub struct Receiver<T, const LANES: usize> {
     lanes: [spsc::Consumer<T>; LANES],
     shared: Arc<MailboxState>,

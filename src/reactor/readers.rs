@@ -1,4 +1,4 @@
-//! A thread pool for positional file reads, for cores without an io_uring ring.
+//! A thread pool for positional file reads, for event loops without an io_uring ring.
 //!
 //! Each thread has one read queued in addition to the one that it runs, so that it never idles between reads. The rest
 //! stay with the owner, where they can be cancelled. A dispatched read owns its buffer until it is reported, even if

@@ -92,7 +92,7 @@ mod tests {
             .map(|waited| waited.as_secs_f64())
             .collect();
         assert_eq!(logged, [1.25, 2.5, 5.0, 10.0, 20.0, 40.0, 80.0, 160.0, 320.0]);
-        // The next wait does not inherit the logged duration of the previous one.
+        // A new wait starts from zero: how long the previous one had lasted when it was logged does not matter.
         assert!(!wait.should_log(interval));
         let logged = (1..=8).filter(|&checks| wait.should_log(checks * interval)).count();
         assert_eq!(logged, 1);

@@ -4,10 +4,10 @@ use super::ring;
 use crate::limits::{LOG_RING_ENTRIES, SERVE_RING_ENTRIES};
 use std::io;
 
-/// How cores wait for sockets and files.
+/// How event loops wait for sockets and files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum IoBackendKind {
-    /// One io_uring ring per core.
+    /// One io_uring ring per event loop.
     #[default]
     IoUring,
     /// epoll for sockets, a few threads for files.
@@ -54,7 +54,7 @@ pub enum ReactorStartError {
     /// io_uring setup failed for another reason.
     #[error("failed to set up io_uring: {0}")]
     Setup(io::Error),
-    /// The executor of a serve core could not be created.
+    /// The async executor of a request-serving thread could not be created.
     #[error("failed to start a request-serving thread: {0}")]
     Executor(String),
     /// Another system error, such as a lack of threads, descriptors or memory.
@@ -62,8 +62,9 @@ pub enum ReactorStartError {
     System(#[from] io::Error),
 }
 
-/// Chooses the driver for the log core and `serve_cores` serve cores, and raises resource limits to their hard limits.
-/// If none is requested, prefers io_uring and falls back to epoll with a warning. Call before threads start.
+/// Chooses the I/O driver for the raft thread and `serve_cores` serving threads, and raises resource limits to their
+/// hard limits. If none is requested, prefers io_uring and falls back to epoll with a warning. Call before threads
+/// start.
 pub fn choose(requested: Option<IoBackendKind>, serve_cores: usize) -> Result<IoBackendKind, ReactorStartError> {
     raise(libc::RLIMIT_NOFILE)?;
     if requested == Some(IoBackendKind::Epoll) {
@@ -81,7 +82,7 @@ pub fn choose(requested: Option<IoBackendKind>, serve_cores: usize) -> Result<Io
     }
 }
 
-/// Checks that the io_uring rings of all cores can exist at the same time.
+/// Checks that the io_uring rings of all event loops can exist at the same time.
 fn try_rings(serve_cores: usize) -> Result<(), ReactorStartError> {
     let sizes = || std::iter::once(LOG_RING_ENTRIES).chain(std::iter::repeat_n(SERVE_RING_ENTRIES, serve_cores));
     let rings: io::Result<Vec<_>> = sizes().map(ring::build).collect();
@@ -92,7 +93,7 @@ fn try_rings(serve_cores: usize) -> Result<(), ReactorStartError> {
     }
 }
 
-/// Logs that `core` falls back to epoll because its io_uring with `entries` entries could not be created.
+/// Logs that the thread named `core` falls back to epoll because its io_uring of `entries` entries was not created.
 pub(super) fn log_fallback(core: &str, entries: u32, error: io::Error) {
     let reason = explain(error, ring::bytes(entries));
     tracing::warn!("the {core} event loop uses epoll and threads instead of io_uring, at lower performance: {reason}");

@@ -55,7 +55,7 @@ pub struct Preallocator {
     is_reserved: bool,
     /// When zeroing the next segment began.
     began: Duration,
-    /// Bytes that the WAL has written since zeroing began, in small batches and in large ones.
+    /// Bytes appended to the WAL since the zeroing of the next segment began, in small batches and in large ones.
     small_bytes: u64,
     large_bytes: u64,
     /// Whether to skip zeroing the next segment, because large batches filled the previous one quickly.
@@ -75,7 +75,7 @@ pub fn tolerate_unsupported(result: Result<(), DiskError>) -> Result<(), DiskErr
     }
 }
 
-/// The name of a temporary file that can become the next segment: one that is not too long and has no header.
+/// Finds a leftover temporary file that can become the next WAL segment: one that is not too long and has no header.
 pub fn find_reusable<D: Disk + ?Sized>(
     disk: &mut D,
     directory: &Path,
@@ -120,7 +120,7 @@ impl Preallocator {
         }
     }
 
-    /// Starts with the file that [`find_reusable`] returned, if any. Call it before the first `pump`.
+    /// Continues preallocating the leftover file that [`find_reusable`] returned, if any. Call it before `pump`.
     pub fn reuse(&mut self, name: Option<&str>) {
         if let Some(index) = TEMPORARY.iter().position(|&temporary| Some(temporary) == name) {
             (self.name_index, self.is_reused) = (index, true);
@@ -229,8 +229,8 @@ impl Preallocator {
         disk.submit(self.token, operation);
     }
 
-    /// Whether to stop zeroing the segment after the next chunk. Never after a full disk: only writes prove that space
-    /// is back.
+    /// Whether to stop zeroing the next WAL segment after one more write. Never after the disk was full: only writes
+    /// prove that there is space again.
     fn ends_early(&self) -> bool {
         (self.skips_zeroing || self.large_bytes >= self.segment_bytes / 4) && !self.no_space && !self.is_reused
     }

@@ -176,7 +176,7 @@ impl SegmentScanner {
         self.scanned.end
     }
 
-    /// The offset of the newest batch so far.
+    /// The offset of the last batch marker that the scan has found so far.
     pub fn last_mark(&self) -> Option<u64> {
         self.scanned.last_mark
     }
@@ -302,7 +302,7 @@ pub struct ActiveSegment {
     pub(super) offset: u64,
     /// The contents of the segment's last, partly filled block, up to `offset`.
     pub(super) tail: Vec<u8>,
-    /// The running checksum at `offset`.
+    /// The running CRC of all WAL records before `offset`.
     pub(super) crc: u32,
     /// The key for the segment's batch markers. A segment without one was written by etcd and is never appended to.
     pub(super) key: Option<BatchMarkerSecret>,
@@ -311,7 +311,7 @@ pub struct ActiveSegment {
 }
 
 impl ActiveSegment {
-    /// A segment that ends at `offset`, where the block's earlier bytes are `tail`.
+    /// A WAL segment whose records end at `offset`. `tail` holds the bytes of its last, partly filled block.
     pub fn new(
         file: FileId,
         name: SegmentName,

@@ -99,8 +99,8 @@ impl NewestSegmentMarkerName {
         }
         match segments().find(|name| name.sequence == self.segment.sequence) {
             Some(name) => self.verify_head(disk, name, directory.join(name.file_name())),
-            // A ringd release that does not track the newest segment has purged the tracked one. Recovery reports any
-            // gap that matters.
+            // The segment that was recorded as the newest has been purged, by a ringd release that does not update that
+            // record. Recovery reports any gap that matters.
             None => Ok(()),
         }
     }
@@ -170,7 +170,7 @@ impl NewestSegmentFile {
         wal: &Path,
     ) -> Result<NewestSegmentFile, IncompleteWalError> {
         let names = list(disk, directory)?;
-        // A directory copied from a running member may have both the old and the new tracker file. Use the newer.
+        // A directory copied from a running member may have two files that name the newest segment. Use the newer.
         let current = names
             .iter()
             .filter_map(|name| NewestSegmentMarkerName::parse(name))
@@ -186,7 +186,8 @@ impl NewestSegmentFile {
         })
     }
 
-    /// The next operation that has to complete before a batch may be written to `active`, whose name is durable.
+    /// The next disk operation that records `active` as the newest WAL segment. It has to complete before a batch may
+    /// be written to `active`, whose own name is already durable.
     pub(super) fn next_operation(&mut self, active: &ActiveSegment) -> Option<Operation> {
         let wanted = NewestSegmentMarkerName::new(active.name, active.key?);
         if self.wanted.replace(wanted) != Some(wanted) {

@@ -336,7 +336,7 @@ impl Writer {
         first.map_or(self.last_index, |name| name.first_index.saturating_sub(1))
     }
 
-    /// The bytes that `--max-wals` keeps anyway, not counting the segment in which the needed entries begin.
+    /// The WAL bytes that `--max-wals` retains in any case, not counting the segment in which the needed entries begin.
     pub fn bytes_kept(&self) -> u64 {
         match self.options.max_wals {
             0 => u64::MAX,
@@ -346,7 +346,7 @@ impl Writer {
 
     /// Purges all released segments immediately, because the disk is full.
     pub fn free_space(&mut self) {
-        // Purge a segment even if the next starts at the first needed entry: on a full disk, no later entry may come.
+        // On a full disk no later entry may come, so also purge a segment that ends right before the first needed one.
         self.trim_to(1, self.released.saturating_add(1));
         self.housekeeping.skip_pauses();
     }

@@ -69,7 +69,7 @@ impl AppendOnlyBlockWriter {
         }
     }
 
-    /// An empty block in the memory of `block`, if there is no other reference to it.
+    /// Reuses the memory of `block` for an empty block, if there is no other reference to it.
     #[cfg(not(loom))]
     pub fn reuse(mut block: Arc<AppendOnlyBlock>) -> Result<AppendOnlyBlockWriter, Arc<AppendOnlyBlock>> {
         match Arc::get_mut(&mut block) {

@@ -57,7 +57,8 @@ impl<V: Send + Sync + 'static> SharedKeyIndex<V> {
     }
 }
 
-/// A pinned, immutable index root and its store view. Must not be held across a yield or sent to another thread.
+/// A pinned, immutable state of the key index, with the store snapshot published with it. Must not be held across a
+/// yield or sent to another thread.
 pub struct PinnedIndex<'i, V> {
     /// The pinned state, which is valid as long as `_guard` is held.
     published: *const PublishedKeyIndex<V>,
@@ -155,7 +156,7 @@ pub struct IndexWriter<V: Send + Sync + 'static> {
 impl<V: Send + Sync + 'static> IndexWriter<V> {
     /// Creates the writer of `tree`, and publishes the tree to readers together with `view`.
     pub fn new(mut tree: KeyIndexTree, view: V) -> IndexWriter<V> {
-        // The tree was never shared, so nothing waits to be freed.
+        // The tree has had no readers yet, so its garbage can be freed at once.
         drop(tree.seal());
         let current = RcuCell::new(PublishedKeyIndex {
             root: tree.root,

@@ -284,8 +284,8 @@ impl RevisionList {
 }
 
 impl CompactedKeyOrigin {
-    /// The origin to store for a list whose first element is this version, written at `main`. `None` if that element
-    /// starts its generation.
+    /// The create revision and version to store with a revision list whose first element was written at `main`. `None`
+    /// if that write created the key.
     pub fn of(create_revision: i64, version: i64, main: i64) -> Option<CompactedKeyOrigin> {
         (version != 1 || create_revision != main).then_some(CompactedKeyOrigin {
             create_revision,
@@ -418,7 +418,7 @@ impl KeyRevisions<'_> {
 
     fn lease(&self, index: usize) -> i64 {
         assert!(index < self.length, "lease {index} of {}", self.length);
-        // SAFETY: as in `element`, and the flag says that the list has leases.
+        // SAFETY: the list is alive, nobody writes below its length, and the flag says that it has leases.
         unsafe {
             match self.list.shape() & HAS_LEASES {
                 0 => 0,

@@ -45,7 +45,7 @@ impl Drop for LoomIndexState {
 
 type Cell = RcuCell<LoomIndexState, Vec<RetiredRevisionList>>;
 
-/// A replaced revision list that waits to be freed, as in the tree's garbage.
+/// A revision list that a larger copy has replaced, and that waits to be freed.
 struct RetiredRevisionList(RevisionList);
 
 // SAFETY: nothing else accesses the list when it is dropped.
@@ -66,7 +66,7 @@ fn entry(main: i64, capacity: usize) -> Entry {
     Entry::new(b"k", list)
 }
 
-/// Mirrors the tree's put of a live key: appends to the list, or replaces it with a larger one.
+/// Models a put of an existing key: appends to its revision list, or replaces the list with a larger one.
 fn append(entry: Entry, main: i64, lease: i64) -> Vec<RetiredRevisionList> {
     // SAFETY: only the writer calls this, and it frees memory only when it publishes.
     unsafe {

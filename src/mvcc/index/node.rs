@@ -328,7 +328,7 @@ impl<const N: usize> NodeKeys<N> {
         found.map(|at| low + at).map_err(|at| low + at)
     }
 
-    /// The most likely entry for `key`, found from the node's inline key fragments without dereferencing any key.
+    /// The most likely entry for `key`, found from the eight bytes of each key that the node stores inline.
     pub fn near(&self, key: &[u8]) -> Option<&Entry> {
         let equal = self.equal_fragments(key);
         let position = self.tagged(equal.clone(), key).unwrap_or(equal.start);
@@ -350,7 +350,7 @@ impl<const N: usize> NodeKeys<N> {
         positions.find(|at| self.tags[*at] == wanted)
     }
 
-    /// Compares `key` with the common prefix. `Equal` if it starts with that prefix.
+    /// Compares `key` with the prefix that all keys of the node share. `Equal` if it starts with that prefix.
     fn compare_prefix(&self, key: &[u8]) -> Ordering {
         let prefix = self.prefix as usize;
         let kept = prefix.min(PREFIX_BYTES);
@@ -451,8 +451,8 @@ fn tag(key: &[u8]) -> u8 {
     ((last ^ last >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8
 }
 
-/// The number of sorted fragments below `wanted`. Probes each cache line once, with independent loads that can overlap,
-/// and then scans one line.
+/// The number of sorted eight-byte key fragments below `wanted`. Probes each cache line once, with independent loads
+/// that can overlap, and then scans one line.
 fn rank(fragments: &[u64], wanted: u64) -> usize {
     let lines = fragments.chunks_exact(LINE);
     let before = LINE * lines.filter(|line| line[LINE - 1] < wanted).count();

@@ -1,4 +1,4 @@
-//! Reads the keys of one root at a revision. Shared by readers and the writer.
+//! Reads the keys of one state of the index tree at a revision. Shared by readers and the writer.
 //!
 //! A node with no creation or deletion after the requested revision can use its counts and live bits. So a count at the
 //! newest revision visits one path for each end of the range, and a count at an older revision scans only the leaves in
@@ -181,7 +181,7 @@ impl<F: FnMut(&[u8], KeyVersionMetadata) -> ControlFlow<()>> LeafRangeTraversal<
 }
 
 impl<F: FnMut(u64)> LeafRangeTraversal<F> {
-    /// Reports the number of live keys below a node. Breaks with the key to resume from.
+    /// Counts the live keys below a node. If the work budget runs out, breaks with the key to resume from.
     fn count(&mut self, node: &IndexTreeNode, bounds: KeyBounds<'_>) -> ControlFlow<ResumeKey> {
         match &node.kind {
             NodeKind::Inner(inner) => {

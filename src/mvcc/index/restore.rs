@@ -15,8 +15,8 @@ pub struct IndexRebuildBatch {
     rows: Vec<RestoredKeyVersion>,
     /// The length of the common prefix of all keys.
     prefix: usize,
-    /// The records ordered by key and then revision, as (eight bytes after the prefix, record index). Empty until
-    /// sorted.
+    /// The records ordered by key and then revision, as (eight key bytes after the keys' common prefix, record index).
+    /// Empty until sorted.
     order: Vec<(u64, u32)>,
 }
 

@@ -25,7 +25,7 @@ use std::ptr::null_mut;
 /// Startup and snapshot installation fill a standalone tree; an [`super::IndexWriter`] shares one with readers.
 pub struct KeyIndexTree {
     pub(super) root: *mut IndexTreeNode,
-    /// The number of the current write batch. Nodes that it created are unpublished.
+    /// The number of the current batch of index changes. Readers cannot see the nodes that it created yet.
     batch: u64,
     /// Whether the tree was ever published; if not, removed nodes, entries and lists are freed at once.
     shared: bool,
@@ -493,7 +493,7 @@ impl KeyIndexTree {
     }
 
     fn account_list(&mut self, list: RevisionList) {
-        // SAFETY: the list is new.
+        // SAFETY: the revision list was just allocated, so it is alive.
         self.bytes += cost(unsafe { list.size() });
     }
 

@@ -124,7 +124,7 @@ pub(super) enum EventBatchProgress {
     Done,
     /// The work budget of this call is spent.
     Paused,
-    /// Pages must be loaded first, or a newer store view is needed.
+    /// The event batch cannot continue until pages are loaded, or a newer snapshot of the store is published.
     Blocked,
 }
 
@@ -183,7 +183,7 @@ pub(super) struct WatchEventBatch {
     until: i64,
     /// The next record to scan.
     next: Revision,
-    /// The batch excludes watches with this creation number or higher, even if they reuse an earlier one's slab index.
+    /// Watches with this creation number or higher are newer than the event batch, and get none of its events.
     serial_limit: u64,
     records: usize,
     revisions: usize,
@@ -322,7 +322,7 @@ impl WatchEventBatch {
                 self.bytes = bytes;
             }
             Ok(_) => {}
-            // Start with the last length, so that the new buffer is not copied while it grows.
+            // Size the new buffer like the previous one, so that it is not copied while it grows.
             Err(shared) if !shared.is_empty() => {
                 self.bytes = BytesMut::with_capacity((shared.len() + shared.len() / 4).min(self.bounds.bytes));
             }
@@ -520,7 +520,7 @@ impl WatchEventBatch {
         })
     }
 
-    /// Encodes the change as an event for the watches that matched it, which start at index `matched`.
+    /// Encodes the change as an event for its watches: the event-watch matches from index `matched` on.
     fn add_event(&mut self, change: &KeyChangeEvent<'_>, matched: usize) {
         #[cfg(test)]
         if let Some(left) = &mut self.lose {

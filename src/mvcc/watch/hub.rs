@@ -1,5 +1,5 @@
-//! The watch hub, which holds one serve core's watches: its state and its handling of client requests. Event delivery
-//! is in `advance`.
+//! The watch dispatcher, which holds one serving thread's watches: its state and its handling of client requests. Event
+//! delivery is in `advance`.
 
 pub(super) mod advance;
 mod backlog;
@@ -30,7 +30,7 @@ const NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compa
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const NO_MEMORY: &str = "etcdserver: too many requests: the keys of watches exceed their share of --memory-budget";
 
-/// The fixed configuration of a watch hub.
+/// The fixed configuration of a watch dispatcher.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchDispatcherConfig {
     /// The cluster ID for response headers.
@@ -47,7 +47,7 @@ pub struct WatchDispatcherConfig {
     pub key_bytes_max: usize,
 }
 
-/// Counters of one serve core's watch delivery, for metrics and cost tests.
+/// Counters of one thread's watch event delivery, for metrics and cost tests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchDeliveryStats {
     /// History records scanned for watch events.
@@ -86,7 +86,7 @@ impl SameRevisionWatches {
     }
 }
 
-/// The watches of one serve core.
+/// Holds the watches of one serving thread's clients, and delivers their events.
 pub struct WatchDispatcher {
     pub(super) config: WatchDispatcherConfig,
     pub(super) bounds: EventBatchLimits,
@@ -127,7 +127,7 @@ pub struct WatchDispatcher {
 }
 
 impl WatchDispatcher {
-    /// A watch hub without streams, synced to the store at `revision`.
+    /// A watch dispatcher without streams, synced to the store at `revision`.
     pub fn new(config: WatchDispatcherConfig, revision: i64) -> WatchDispatcher {
         WatchDispatcher::with_bounds(config, revision, EventBatchLimits::LIMITS)
     }
@@ -172,8 +172,8 @@ impl WatchDispatcher {
         }
     }
 
-    /// Reports how many RPCs the core has served, and how long pending watch events have waited. The busier the core,
-    /// the more is sent to unsynced watches per call.
+    /// Reports how many RPCs this thread has served, and how long pending watch events have waited. The busier the
+    /// thread, the more is sent to unsynced watches per call.
     pub fn record_other_work(&mut self, calls: usize, waited: Duration) {
         match self.unsynced {
             0 => self.slice_budget = UnsyncedWatchBudget::default(),
@@ -183,7 +183,7 @@ impl WatchDispatcher {
         }
     }
 
-    /// The watch hub's counters, cumulative since its creation.
+    /// The watch delivery counters, cumulative since the dispatcher was created.
     pub fn counters(&self) -> WatchDeliveryStats {
         self.counters
     }
@@ -208,8 +208,8 @@ impl WatchDispatcher {
         self.synced.unsent() + catching_up
     }
 
-    /// A superset of the watched keys. A store view that changes none of them needs no `advance`, unless the watch hub
-    /// [needs every view](Hub::needs_every_view).
+    /// A superset of the watched keys. A write that changes none of them needs no call of `advance`, unless a [progress
+    /// request is waiting](Self::needs_every_view).
     pub fn key_filter(&self) -> &WatchedPrefixFilter {
         self.key_filter.filter()
     }
@@ -219,12 +219,12 @@ impl WatchDispatcher {
         (self.key_filter).refresh(self.watches.iter().map(|(_, watch)| &watch.span))
     }
 
-    /// Whether a progress request is waiting, possibly for the store to reach a revision.
+    /// Whether a progress request is waiting, so that `advance` must be called after every write, whatever its keys.
     pub fn needs_every_view(&self) -> bool {
         !self.progress_requested.is_empty()
     }
 
-    /// When `advance` must be called next, even if nothing else happens.
+    /// When the next periodic progress notification is due: `advance` must be called then, even without a write.
     pub fn next_tick(&self) -> Option<Duration> {
         self.ticks.first().map(|(tick, _)| *tick)
     }
@@ -365,7 +365,7 @@ impl WatchDispatcher {
             return Ok(watch_id);
         }
         if self.groups[SYNCED].set.members().is_empty() {
-            // Skip the revisions written while this core had no synced watches.
+            // Skip the revisions written while there were no synced watches.
             self.groups[SYNCED].next = view.revision + 1;
             self.synced.restart(view.revision + 1, view.revision, self.next_serial);
         }
@@ -464,7 +464,7 @@ impl WatchDispatcher {
         if let WatchDeliveryState::Group(id) = state {
             let group = &mut self.groups[id];
             group.set.remove(number, &watch.span);
-            // The group that is catching up is not in `waiting`; it is removed when its event batch is done.
+            // The watch group now catching up is not in `waiting`; it is removed when its event batch is done.
             if id != SYNCED && group.set.members().is_empty() && self.waiting.remove(&(group.next, id)) {
                 self.groups.remove(id);
             }

@@ -1,5 +1,5 @@
-//! A small superset of the keys that one serve core watches. The log core uses it to leave serve cores asleep that a
-//! write does not concern.
+//! A small superset of the keys that one serving thread's clients watch. A write to other keys need not wake that
+//! thread.
 
 use super::set::WatchedKeyRange;
 use crate::limits::{WATCH_FILTER_KEY_BYTES, WATCH_FILTER_RANGES};
@@ -32,7 +32,7 @@ impl WatchedPrefixFilter {
         self.0.get(next).is_some_and(|range| *range.first <= *key)
     }
 
-    /// Extends the filter to the keys of `span`. Returns whether it changed.
+    /// Extends the filter to a watch's key or key range. Returns whether it changed.
     pub(super) fn insert(&mut self, span: &WatchedKeyRange) -> bool {
         let (first, last) = match span {
             WatchedKeyRange::Key(key) => (truncated(key), truncated(key)),

@@ -1,10 +1,11 @@
-//! Watch: the streams and watches of one serve core, as cursors over the history.
+//! Watch: the streams and watches of one serving thread, as cursors over the history.
 //!
-//! A [`WatchDispatcher`] takes requests and published views, and sends messages to a [`WatchResponseSink`]. All synced
-//! watches share one cursor and one set indexed by key, so a change costs in proportion to the watches that match it. A
-//! watch that starts in the past, or whose stream is full, becomes unsynced and gets its own cursor; watches whose
-//! cursors meet are merged again. A slow stream costs only its cursors, never a queue. A revision that is too large to
-//! buffer is streamed from the history in parts, as fast as the stream accepts them.
+//! A [`WatchDispatcher`] takes requests and views (read snapshots of the store), and sends messages to a
+//! [`WatchResponseSink`]. All synced watches share one cursor and one set indexed by key, so a change costs in
+//! proportion to the watches that match it. A watch that starts in the past, or whose stream is full, becomes unsynced
+//! and gets its own cursor; watches whose cursors meet are merged again. A slow stream costs only its cursors, never a
+//! queue. A revision that is too large to buffer is streamed from the history in parts, as fast as the stream accepts
+//! them.
 //!
 //! # Guarantees
 //!
@@ -24,11 +25,11 @@
 //!
 //! # Usage
 //!
-//! The hub does no I/O, has no clock and pins no view between calls. The owner calls [`WatchDispatcher::advance`] with
-//! the newest view after requests, after each published view, when a stream becomes writable and when
-//! [`WatchDispatcher::next_tick`] is due. The result says which pages to load first and whether to call again
-//! immediately. Each call does a bounded amount of work; calling [`WatchDispatcher::record_other_work`] first raises
-//! that bound on a busy core.
+//! The dispatcher does no I/O, has no clock and pins no view between calls. The owner calls
+//! [`WatchDispatcher::advance`] with the newest view after requests, after each published view, when a stream becomes
+//! writable and when [`WatchDispatcher::next_tick`] is due. The result says which pages to load first and whether to
+//! call again immediately. Each call does a bounded amount of work; calling [`WatchDispatcher::record_other_work`]
+//! first raises that bound on a busy thread.
 
 mod batch;
 mod change;
@@ -55,21 +56,20 @@ pub use key_filter::WatchedPrefixFilter;
 pub use message::Message;
 pub use watch::{CreateRequest, StreamId, WatchOptions};
 
-/// The destination of a watch hub's messages: the streams of a serve core.
+/// The destination of watch responses: the gRPC streams of one serving thread.
 pub trait WatchResponseSink {
     /// Whether the stream can accept a message. After false, the owner calls [`WatchDispatcher::writable`] once it can.
     /// A closed stream returns true and discards what it is sent.
     fn can_send(&self, stream: StreamId) -> bool;
 
-    /// Whether a stream has enough output that waits only for the serve core's next flush, not for its client. Event
-    /// delivery then pauses for one loop iteration, before the stream fills up and its client is mistaken for a slow
-    /// one.
+    /// Whether a stream has enough output that waits only for the next socket flush, not for its client. Event delivery
+    /// then pauses for one loop iteration, before the stream fills up and its client is mistaken for a slow one.
     fn is_flushing(&self, _stream: StreamId) -> bool {
         false
     }
 
-    /// Sends a watch response. Responses to requests, one per request, are sent even if the stream is full, so the
-    /// serve core must not read requests from a full stream.
+    /// Sends a watch response. Responses to requests, one per request, are sent even if the stream is full, so no
+    /// requests may be read from a full stream.
     fn send(&mut self, stream: StreamId, message: Message<'_>);
 
     /// Like `can_send`, for a progress message: it is so short that it need not wait for other streams' data.
@@ -84,13 +84,13 @@ pub trait WatchResponseSink {
     /// Sends the next part of the message that `begin` started.
     fn send_part(&mut self, stream: StreamId, part: Bytes);
 
-    /// The stream is no longer [busy](Hub::is_busy): its requests may be read again.
+    /// The stream is no longer [being sent a large revision](WatchDispatcher::is_busy): its requests may be read again.
     fn resume(&mut self, _stream: StreamId) {}
 }
 
 /// The page cache, index and compact revision, which watch delivery needs in addition to the store view.
 pub trait EventHistorySources {
-    /// The page cache of the core.
+    /// The calling thread's page cache.
     fn cache(&mut self) -> &mut PageCache;
 
     /// The recorded failure of a page that could not be loaded or was corrupt.
@@ -99,8 +99,8 @@ pub trait EventHistorySources {
     /// The compact revision that is published now, which may be newer than the store view.
     fn compact_revision(&self) -> i64;
 
-    /// The oldest main revision that can still be read. It is below the compact revision while the owner keeps a
-    /// compaction from removing the records at [`WatchDispatcher::oldest_read_revision`].
+    /// The oldest main revision that can still be read. It is below the compact revision while a compaction is held
+    /// back for a revision that is being streamed to a watch ([`WatchDispatcher::oldest_read_revision`]).
     fn retained_revision(&self) -> i64 {
         self.compact_revision()
     }

@@ -23,7 +23,7 @@ impl WatchedKeyRange {
         }
     }
 
-    /// The bytes of the span's keys that count against the watch hub's memory budget.
+    /// The bytes of this key range that count against the memory budget for watch keys.
     pub fn charged_bytes(&self) -> usize {
         let bytes = match self {
             WatchedKeyRange::Key(key) => key.len(),

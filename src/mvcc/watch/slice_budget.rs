@@ -1,22 +1,22 @@
 //! Rate limit for unsynced watches: how many slices of events (`WATCH_SLICE_BYTES` each) they get per loop iteration.
 //!
 //! Concurrent RPCs wait while a slice is sent, so under light load the budget is one small slice. It grows with the
-//! core's other work, or watches would never catch up on a busy core. It also grows while the core is idle, since large
-//! sends are cheaper.
+//! thread's other work, or watches would never catch up on a busy thread. It also grows while the thread is idle, since
+//! large sends are cheaper.
 
 use crate::limits::WATCH_SLICE_GROWTH_TURNS;
 
-/// Sizes the per-iteration budget of unsynced watches according to the core's other work.
+/// Sizes the per-iteration send budget of unsynced watches according to the thread's other work.
 #[derive(Default)]
 pub(super) struct UnsyncedWatchBudget {
-    /// The number of RPCs, revisions and messages that the core handled since the last loop iteration.
+    /// The number of RPCs, revisions and messages that this thread handled since the last loop iteration.
     other_work: usize,
-    /// Consecutive loop iterations in which the core had no work besides unsynced watches.
+    /// Consecutive loop iterations in which this thread had no work besides unsynced watches.
     idle_iterations: usize,
 }
 
 impl UnsyncedWatchBudget {
-    /// Records that the core handled `other_work` more RPCs, revisions and messages.
+    /// Records that this thread handled `other_work` more RPCs, revisions and messages.
     pub fn count(&mut self, other_work: usize) {
         self.other_work = self.other_work.saturating_add(other_work);
     }

@@ -35,7 +35,7 @@ pub(super) struct LargeRevisionStreamer {
     /// Whether the client has been sent any part of the revision that is being streamed.
     has_begun: bool,
     phase: EventStreamingPhase,
-    /// Detects page cache thrashing: counts steps at the same first unsent and first unmeasured sub revision.
+    /// Detects page cache thrashing: counts the steps that neither sent nor measured another event.
     retries: HistoryReadRetryCounter<(u32, u32)>,
 }
 
@@ -64,7 +64,7 @@ pub(super) enum EventStreamingProgress {
     Blocked,
     /// A watch response of `length` bytes begins; `head` is the encoding that precedes its events.
     Begin { length: usize, events: usize, head: Bytes },
-    /// The next part of the message that `Begin` started.
+    /// The next part of the watch response whose start `Begin` reported.
     Part(Bytes),
 }
 
@@ -91,7 +91,7 @@ struct StreamedEventChunk {
     events: Vec<WatchEvent>,
     /// The events' encoded `KeyValue`s.
     bytes: Vec<u8>,
-    /// The first sub revision that was not read.
+    /// The sub revision at which the next read of events continues.
     end: u32,
 }
 
@@ -135,7 +135,8 @@ impl LargeRevisionStreamer {
         self.rest.is_empty()
     }
 
-    /// Measures or encodes a bounded number of events. The stream must be able to accept part of a message.
+    /// Encodes a bounded number of a large revision's events, or first sums their lengths for the message prefix. The
+    /// stream must be able to accept part of a message.
     pub fn step<H: EventHistorySources>(
         &mut self,
         source: &mut EventStreamingSources<'_, H>,

@@ -1,4 +1,4 @@
-//! A watch hub's per-watch and per-stream state.
+//! The state of each watch and each watch stream.
 
 use super::set::WatchedKeyRange;
 use crate::proto::interval::RangeEnd;
@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A Watch stream of a client; the caller chooses the number, unique per hub.
+/// A Watch stream of a client; the caller chooses the number, unique per watch dispatcher.
 pub type StreamId = u64;
 
 /// The options of a watch, as in `WatchCreateRequest`.
@@ -40,7 +40,7 @@ pub struct CreateRequest<'a> {
     pub range_end: &'a [u8],
     /// The first revision wanted; 0 for future events only.
     pub start_revision: i64,
-    /// The requested watch ID; 0 lets the watch hub choose.
+    /// The requested watch ID; 0 lets the server choose.
     pub watch_id: i64,
     /// The watch's filters and flags.
     pub options: WatchOptions,
@@ -60,7 +60,7 @@ pub(super) struct Watch {
     pub start: i64,
     /// The watch's cursor: main revisions below it were sent, or are not wanted.
     pub next: i64,
-    /// The watch's creation number, which increases with every watch that the watch hub creates.
+    /// The watch's creation number, which increases with every watch that is created.
     pub serial: u64,
     pub state: WatchDeliveryState,
     /// Whether the watch is due a progress notification at the next timer tick: it got no event since the last tick.
@@ -79,7 +79,7 @@ pub(super) enum WatchDeliveryState {
 }
 
 impl Watch {
-    /// Whether a change of a key in the watch's span is to be sent.
+    /// Whether a change of a watched key at revision `main` is to be sent to this watch.
     pub fn wants(&self, main: i64, tombstone: bool) -> bool {
         main >= self.next && !self.options.filters(tombstone)
     }
@@ -103,7 +103,8 @@ pub(super) struct WatchStreamState {
     pub pending_progress: u32,
     /// The store revision when the first pending progress request was processed: events up to it precede the response.
     pub due: Option<i64>,
-    /// The lower bound of progress responses: the newest event, notification or response sent, or watch start reached.
+    /// No progress response may be below this revision: the highest in any event, notification or response sent on the
+    /// stream, or at which one of its watches has started.
     pub progress_floor: i64,
     /// Watches with a future start revision, ordered by it. While there are any, progress requests get no response.
     pub future: BTreeSet<(i64, u32)>,
@@ -111,7 +112,7 @@ pub(super) struct WatchStreamState {
     pub interval: Duration,
     /// The time of the stream's first progress notification tick.
     pub first_tick: Duration,
-    /// The time of the next progress notification tick, if the watch hub has scheduled one.
+    /// The time of the next progress notification tick, if one is scheduled.
     pub tick: Option<Duration>,
 }
 

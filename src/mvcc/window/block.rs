@@ -203,7 +203,7 @@ impl EventBlockWriter {
         self.bytes.free() >= length && self.heads.free() >= HEAD_BYTES
     }
 
-    /// The readers' side of this block, whose first record has revision `first`.
+    /// A read-only handle to this block of recent events, whose first record has revision `first`.
     pub fn block(&self, first: Revision) -> RecentEventBlock {
         RecentEventBlock {
             first,

@@ -236,7 +236,7 @@ impl<'a> Iterator for RecentEventIterator<'a> {
             let (_, block) = self.view.blocks.get(self.block)?;
             if self.position < block.count() {
                 let record = block.record(self.position);
-                // The writer may have appended to the block since the view was taken.
+                // The writer may have appended to the block since this snapshot was taken.
                 if record.revision > self.view.last {
                     return None;
                 }
@@ -256,7 +256,7 @@ pub struct RecentEventsWriter {
     last: Revision,
     first_main: i64,
     bytes: usize,
-    /// Bytes of all records ever appended.
+    /// Total bytes of all MVCC records ever appended, including those since dropped from memory.
     appended_bytes: u64,
     /// The part of `appended_bytes` from records whose value is large enough for a checkpoint to compress.
     large_bytes: u64,
@@ -309,7 +309,7 @@ impl RecentEventsWriter {
     }
 
     fn start_block(&mut self, first: Revision, length: usize) {
-        // The average record length lags: after large values, blocks sized by it alone would hold few small records.
+        // The running average adapts slowly: after large values it alone would allow few small records per block.
         let expected = (self.average / 2).min(WINDOW_BLOCK_BYTES / WINDOW_BLOCK_RECORDS_MIN);
         let memory = self.take_spare(length);
         let memory = memory.unwrap_or_else(|| AppendOnlyBlockWriter::new(length.max(WINDOW_BLOCK_BYTES)));
@@ -353,8 +353,8 @@ impl RecentEventsWriter {
         self.appended_bytes
     }
 
-    /// Drops the oldest blocks while more than `bytes_max` bytes are held and every record of the block has a main
-    /// revision of at most `held_main`, which the published page store root must hold. The newest block stays.
+    /// Drops the oldest blocks of events while more than `bytes_max` bytes are held, but only blocks with no revision
+    /// above `held_main`, up to which readers must find all records in the page store. The newest block stays.
     pub fn trim(&mut self, held_main: i64, bytes_max: usize) {
         let mut dropped = 0;
         while self.bytes > bytes_max && dropped + 1 < self.blocks.len() {

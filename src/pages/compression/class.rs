@@ -31,7 +31,7 @@ struct DictionaryEvaluation {
 pub struct KeyPrefixCompression {
     dictionary: Option<(u32, PreparedDictionary)>,
     trial: Option<DictionaryEvaluation>,
-    /// The number of values between two dictionary trials, and until the next trial.
+    /// The number of values between two trials of a new compression dictionary, and until the next trial.
     interval: usize,
     until_trial: usize,
     /// Consecutive values that did not compress.
@@ -41,7 +41,7 @@ pub struct KeyPrefixCompression {
 
 impl KeyPrefixCompression {
     pub fn new(dictionary: Option<&Dictionary>) -> KeyPrefixCompression {
-        // A dictionary loaded from the store has had its early, frequent trials, so further trials can be rare.
+        // Candidates to replace a dictionary are tried often only while it is new; a stored one is past that.
         let interval = dictionary.map_or(TRIAL_INTERVAL_MIN, |_| TRIAL_INTERVAL_MAX / 64);
         let mut class = KeyPrefixCompression {
             dictionary: None,

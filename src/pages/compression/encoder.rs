@@ -1,4 +1,5 @@
-//! Compresses each value against the dictionary of its key's family, or else of its class, and adopts new dictionaries.
+//! Compresses each value against the dictionary of its sibling keys (its family), or else of its resource type (its
+//! class), and adopts new dictionaries.
 
 use super::class::{KeyPrefixCompression, class_of};
 use super::dictionaries::{Dictionaries, Dictionary, NO_DICTIONARY};
@@ -33,7 +34,7 @@ struct CurrentDictionary {
 /// The dictionaries in use, and the memory limit for all dictionaries.
 struct DictionaryRegistry {
     current: HashMap<Arc<[u8]>, CurrentDictionary>,
-    /// The dictionaries adopted since the last commit.
+    /// The compression dictionaries created since the last checkpoint.
     new: NewDictionaries,
     /// The memory that the stored and the new dictionaries use, in bytes.
     bytes: usize,
@@ -177,7 +178,7 @@ impl ValueCompressor {
             return None;
         }
         current.poor = 0;
-        // Kubernetes objects gain fields as they age, and the dictionary was first sampled from a young one.
+        // Kubernetes objects gain fields as they age, so replace a dictionary sampled from a much smaller one.
         let has_grown = 8 * self.block.len() > value.len() && 4 * value.len() > 5 * sample_bytes;
         let adopted = has_grown.then(|| self.adopt(family, value.into(), value)).flatten();
         Some(adopted.map_or(id, |dictionary| dictionary.id))

@@ -9,7 +9,7 @@ use std::sync::Arc;
 pub const EXPANSION_MAX: usize = 256;
 /// An LZ4 match refers back at most this many bytes.
 const WINDOW_BYTES: usize = 64 << 10;
-/// On Kubernetes objects, level 4 takes a quarter less CPU than level 1 and writes a tenth more.
+/// LZ4's acceleration factor. On Kubernetes objects, 4 takes a quarter less CPU than 1 and writes a tenth more.
 const ACCELERATION: c_int = 4;
 
 // Stable functions of liblz4 1.10, which `lz4-sys` links but does not declare.
@@ -77,12 +77,12 @@ impl PreparedDictionary {
     }
 }
 
-/// The reference data that a block is compressed against.
+/// The dictionary, if any, that LZ4 compresses a block against.
 #[derive(Clone, Copy)]
 pub enum Lz4DictionarySource<'a> {
     None,
     Prepared(&'a PreparedDictionary),
-    /// A dictionary that is hashed for this block alone, which takes about 3 µs for 10 KB.
+    /// A dictionary without a prepared hash table. Building one for each block takes about 3 µs for 10 KB.
     Content(&'a [u8]),
 }
 

@@ -55,7 +55,7 @@ impl DictionaryTable {
         changes.iter().filter_map(count).collect()
     }
 
-    /// The updates of the dictionary tree for a checkpoint.
+    /// The writes to the B+tree of compression dictionaries that store a checkpoint's new ones and reference counts.
     pub fn updates(&self, changes: &ReferenceChanges, new: &NewDictionaries) -> TreeUpdates {
         let mut updates = TreeUpdates::new();
         for (id, count) in self.counts(changes, new) {
@@ -72,7 +72,7 @@ impl DictionaryTable {
         updates
     }
 
-    /// Updates the table once a checkpoint has committed `changes`. Returns the dictionaries that the commit deleted.
+    /// Applies a committed checkpoint's reference count `changes`. Returns the dictionaries that the commit deleted.
     pub fn commit(&mut self, changes: &ReferenceChanges, new: &NewDictionaries) -> Vec<Dictionary> {
         let mut deleted = Vec::new();
         for (id, count) in self.counts(changes, new) {

@@ -44,7 +44,7 @@ pub struct CheckpointValueWriter {
     /// Values that are already compressed, in record order.
     ready: VecDeque<(RecordId, StoredLargeValue)>,
     references: ReferenceChanges,
-    /// Whether a record in format 2 was written.
+    /// Whether any record was written with a value checksum or a compressed value, which needs file format 2.
     pub has_encoded: bool,
     /// Bytes of values compressed by the checkpoint itself.
     pub compressed_bytes: usize,

@@ -1,4 +1,4 @@
-//! A checkpoint: the state machine at one raft index (a cut) becomes the file's newest commit.
+//! A checkpoint: the state machine at one raft index becomes the file's newest commit.
 //!
 //! The order is data, barrier, meta page, barrier. Nothing of the newest commit is modified before the meta page is
 //! written, so a checkpoint that runs out of space aborts and leaves the store unchanged. From the meta write on there
@@ -46,8 +46,8 @@ pub struct CheckpointInput {
     /// so after a compaction on a full disk it takes one or two urgent checkpoints, even empty ones, before normal ones
     /// succeed again.
     pub urgent: bool,
-    /// Whether the checkpoint only frees space for an aborted one, whose changes it leaves out. The space then stays in
-    /// the file for the retry.
+    /// Whether this checkpoint only frees space so that an aborted one can be retried, and leaves out that one's
+    /// changes. The freed space is not returned to the file system.
     pub reclaims_only: bool,
     /// Whether to relocate pages towards the start of the file even if little is free there.
     pub shrink: bool,
@@ -244,7 +244,7 @@ impl Checkpoint {
     }
 }
 
-/// The rewriter for the B+tree that a checkpoint writes after the one that `done` has finished.
+/// The rewriter for the next B+tree of a checkpoint, once the rewriter `done` has finished its own.
 fn next_tree(
     done: &BTreeRewriter,
     updates: &mut BTreeMap<TreeId, TreeUpdates>,
@@ -280,7 +280,7 @@ impl PageStore {
         assert!(self.is_idle(), "one checkpoint at a time");
         cut.check()?;
         let (live, cursor) = (self.live(), PageReclaimCursor::default());
-        // On a full disk, pages are moved only when nothing else needs the space.
+        // On a full disk, pages are relocated to shrink the file only when nothing else needs the space.
         let below = if cut.urgent && (self.has_aborted || !cut.deletes.is_empty()) {
             None
         } else {
@@ -338,7 +338,7 @@ impl PageStore {
         if u64::from(holes) * 100 < u64::from(highest) * u64::from(percent) {
             return None;
         }
-        // Relocated pages need space beyond the disk space reserve until their old pages are free.
+        // A relocated page takes twice its space until the old copy is free, and must not use the full-disk reserve.
         let spare = self.space.usable_pages().saturating_sub(self.space.reserve);
         let (lowest_hole, _) = self.space.available.iter().next()?;
         // In a short file, the range to relocate covers every page after the lowest free one.

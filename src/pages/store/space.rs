@@ -52,7 +52,7 @@ enum DiskSpaceOperation {
 
 /// The operations that release or preallocate disk space after a checkpoint.
 pub(in crate::pages) struct SpaceManagement {
-    /// The commits that readers hold, and the progress of making freed pages reusable, which precedes all `steps`.
+    /// The pass that makes freed pages reusable, run before `steps`: the commits that readers hold, and its position.
     reclaim: Option<(Vec<u64>, PageReclaimCursor)>,
     steps: VecDeque<DiskSpaceOperation>,
     running: Option<DiskSpaceOperation>,
@@ -81,7 +81,7 @@ impl PageStore {
     pub fn verify_reserve(&mut self, disk: &mut dyn Disk) -> Result<(), FatalStoreError> {
         assert!(self.is_idle(), "a running checkpoint owns the free space");
         let (file, end) = (self.file, u64::from(self.space.file_pages) * PAGE_BYTES as u64);
-        // Half of the reserve for writes is what can be admitted before a checkpoint has to succeed.
+        // Test for half of the full-disk reserve: writes may fill that much before a checkpoint has to succeed.
         let length = u64::from((self.options.reserve_pages / 2).min(self.space.growth_left())) * PAGE_BYTES as u64;
         if length == 0 {
             return Ok(());
@@ -150,7 +150,7 @@ impl PageStore {
         }
     }
 
-    /// The free runs that have disk blocks as (length, first page), shortest first.
+    /// The ranges of contiguous free pages that have disk blocks, as (length, first page), shortest first.
     fn backed_runs(&self) -> Vec<(u32, u32)> {
         let backed = self.space.backed();
         let mut runs: Vec<(u32, u32)> = backed.iter().map(|(start, length)| (length, start)).collect();
@@ -158,8 +158,8 @@ impl PageStore {
         runs
     }
 
-    /// Exchanges the disk blocks of short free runs for one long run at the end of the file, because a large value
-    /// needs consecutive pages. Goes a piece at a time, so that another process can take at most one piece.
+    /// Exchanges the disk blocks of short free page ranges for one long range at the end of the file, because a large
+    /// value needs consecutive pages. Goes a piece at a time, so that another process can take at most one piece.
     fn plan_consolidation(&self, steps: &mut VecDeque<DiskSpaceOperation>) {
         if self.unplaced_pages == 0 {
             return;
@@ -184,7 +184,8 @@ impl PageStore {
         }
     }
 
-    /// Returns all disk blocks beyond the complete reserve to the file system. The longest runs stay as the reserve.
+    /// Returns to the file system the free pages' disk blocks that exceed the reserve for a full disk. The longest page
+    /// ranges stay as the reserve.
     fn plan_surplus_release(&self, steps: &mut VecDeque<DiskSpaceOperation>) {
         let space = &self.space;
         // A failed allocation may have left blocks after the last page.
@@ -346,7 +347,7 @@ impl PageStore {
                 match result {
                     Ok(_) => self.space.unbacked.subtract(start..start + length),
                     Err(_) => {
-                        // Some of the pages may have blocks, which would otherwise be of no use to anyone.
+                        // The failed allocation may have left some disk blocks, which nothing would use: release them.
                         self.space.punched.unite(start..start + length);
                         work.steps.push_back(DiskSpaceOperation::Punch { start, length });
                     }

@@ -1,4 +1,4 @@
-//! Blocking file system calls that the standard library lacks, for work before the cores start.
+//! Blocking file system calls that the standard library lacks, for work before the event loops start.
 
 use std::fs::File;
 use std::io;

@@ -35,7 +35,7 @@ pub enum DurableWriteMethod {
     Thread,
 }
 
-/// `user_data` of the doorbell's poll. Other values are a key in `in_flight` times two, plus one for a sync.
+/// `user_data` of the poll on the wakeup eventfd. Others are a key in `in_flight` times two, plus one for a sync.
 const DOORBELL: u64 = u64::MAX;
 
 /// The io_uring disk. Bound to the thread that created it.
@@ -92,7 +92,7 @@ enum IoUringFileOpKind {
 }
 
 impl IoUringDisk {
-    /// Creates a disk whose waits also end when `doorbell`, the calling thread's doorbell, rings.
+    /// Creates a disk whose waits also end when another thread wakes the calling one through `doorbell`.
     pub fn new(options: DiskOptions, method: DurableWriteMethod, doorbell: &Doorbell) -> io::Result<IoUringDisk> {
         let ring = ring::build(LOG_RING_ENTRIES)?;
         ring::confine_kernel_workers(&ring);
@@ -117,10 +117,10 @@ impl IoUringDisk {
         ring::confine_kernel_workers(&self.ring);
     }
 
-    /// Submits queued operations and, in the same system call, sleeps until one completes, the doorbell rings or
-    /// `until` has passed. Does not sleep if a completion is ready or `has_work` returns true.
+    /// Submits queued operations and, in the same system call, sleeps until one completes, another thread wakes this
+    /// one or `until` has passed. Does not sleep if a completion is ready or `has_work` returns true.
     pub fn park(&mut self, until: Option<Duration>, has_work: impl FnOnce() -> bool) {
-        // Order matters: a completion may queue a continuation or end the doorbell's poll, and both must be submitted.
+        // Reap first: a completion may queue the rest of an operation or end the wakeup poll; both need a submit.
         self.reap();
         self.fill_submission_queue();
         self.doorbell.about_to_sleep();
@@ -170,7 +170,7 @@ impl IoUringDisk {
     fn fill_submission_queue(&mut self) {
         if !self.doorbell_armed {
             let poll = opcode::PollAdd::new(types::Fd(self.doorbell.as_raw_fd()), libc::POLLIN as u32).multi(true);
-            // SAFETY: the entry holds no pointers, and the doorbell's descriptor lives as long as this disk.
+            // SAFETY: the entry holds no pointers, and the wakeup eventfd lives as long as this disk.
             self.doorbell_armed = unsafe { self.ring.submission().push(&poll.build().user_data(DOORBELL)) }.is_ok();
         }
         while let Some(&key) = self.backlog.front() {

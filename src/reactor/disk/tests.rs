@@ -274,7 +274,7 @@ fn park_returns_on_doorbell_timeout_and_completion() {
         }
     });
     for _ in 0..3 {
-        // Doorbell wakeups coalesce, so request the next one only after the last was observed.
+        // Wakeups coalesce, so request the next one only after the last was observed.
         parking.send(()).unwrap();
         disk.park(Some(Duration::from_secs(60)), || false);
     }

@@ -27,7 +27,7 @@ pub struct ThreadPoolDisk {
 }
 
 impl ThreadPoolDisk {
-    /// Creates a disk whose completions ring `doorbell`, the owning thread's doorbell.
+    /// Creates a disk whose completions wake the owning thread through `doorbell`.
     pub fn new(options: DiskOptions, doorbell: &Doorbell) -> io::Result<ThreadPoolDisk> {
         Ok(ThreadPoolDisk {
             files: FileTable::default(),
@@ -39,8 +39,8 @@ impl ThreadPoolDisk {
         })
     }
 
-    /// Sleeps until an operation completes, the doorbell rings or `until` has passed. Does not sleep if a completion is
-    /// ready or `has_work` returns true.
+    /// Sleeps until an operation completes, another thread wakes this one or `until` has passed. Does not sleep if a
+    /// completion is ready or `has_work` returns true.
     pub fn park(&mut self, until: Option<Duration>, has_work: impl FnOnce() -> bool) {
         self.collect();
         if !self.ready.is_empty() {

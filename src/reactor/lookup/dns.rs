@@ -11,7 +11,7 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
-/// Record types, and their class.
+/// DNS record type codes, and the class IN.
 const PTR: u16 = 12;
 const SRV: u16 = 33;
 const INTERNET: u16 = 1;
@@ -462,7 +462,7 @@ pub(crate) mod tests {
             );
         }
         let mut looping = whole.clone();
-        // The answer's name points at itself.
+        // Make the name in the DNS answer a compression pointer to itself.
         let at = question.len();
         looping[at..at + 2].copy_from_slice(&[192, at as u8]);
         assert_eq!(read(&looping, &question), None);

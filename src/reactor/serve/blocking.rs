@@ -1,5 +1,5 @@
-//! The helper threads on which a serve core runs blocking or CPU-heavy calls: one each for short calls, long calls, TLS
-//! handshakes and password hashing.
+//! The helper threads to which an event loop offloads blocking or CPU-heavy calls: one each for short calls, long
+//! calls, TLS handshakes and password hashing.
 
 use crate::reactor::roles::CpuSet;
 use std::cell::{Cell, OnceCell};
@@ -9,7 +9,7 @@ use std::thread;
 
 type Call = Box<dyn FnOnce() + Send>;
 
-/// A serve core's four helper threads, each spawned on first use. They exit with the core, after their queued calls.
+/// An event loop's four helper threads, each spawned on first use. They exit with it, after their queued calls.
 pub(super) struct BlockingThreadPool {
     /// The helper thread for short blocking calls.
     pub short: BlockingWorkerThread,
@@ -29,7 +29,7 @@ pub(super) struct BlockingWorkerThread {
 }
 
 impl BlockingThreadPool {
-    /// Creates the pool for the core named `core`.
+    /// Creates the helper thread pool of the serving thread named `core`.
     pub fn new(core: &str) -> BlockingThreadPool {
         BlockingThreadPool {
             short: BlockingWorkerThread::new(format!("{core}-blocking")),
@@ -49,14 +49,14 @@ impl BlockingWorkerThread {
         }
     }
 
-    /// Queues a call, in FIFO order. If the thread cannot be spawned, runs the call on the core: a stall is better than
-    /// exiting.
+    /// Queues a call, in FIFO order. If the helper thread cannot be spawned, runs the call inline: a stall is better
+    /// than exiting.
     pub fn call(&self, call: Call) {
         match self.thread() {
             Ok(calls) => assert!(calls.send(call).is_ok(), "{} has exited: a call panicked", self.name),
             Err(error) => {
                 if !self.has_warned.replace(true) {
-                    tracing::warn!(thread = self.name, %error, "failed to spawn a thread; its work delays requests");
+                    tracing::warn!(thread = self.name, %error, "failed to spawn a helper thread; requests may stall");
                 }
                 call();
             }
@@ -70,7 +70,7 @@ impl BlockingWorkerThread {
         let (sender, calls) = mpsc::channel::<Call>();
         let thread = thread::Builder::new().name(self.name.clone());
         thread.spawn(move || {
-            // The thread inherits its serve core's single CPU, on which it would delay that core's requests.
+            // The helper inherits the single CPU of the serving thread that spawned it, and would delay its requests.
             CpuSet::of_this_process().iter().for_each(CpuSet::pin_this_thread);
             calls.iter().for_each(|call| call());
         })?;

@@ -1,4 +1,4 @@
-//! A serve core: one thread, pinned, with an executor.
+//! A serve core: a thread that serves client connections, pinned to a CPU and with its own async executor.
 
 use super::executor::AsyncTaskExecutor;
 use crate::limits;
@@ -11,7 +11,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The thread name, CPU affinity and I/O driver of a serve core.
+/// The name, CPU affinity and I/O driver of a thread that serves client connections.
 #[derive(Clone, Debug, Default)]
 pub struct ReactorThreadOptions {
     /// The thread's name. The OS shows at most 15 bytes.
@@ -22,7 +22,7 @@ pub struct ReactorThreadOptions {
     pub driver: IoBackendKind,
 }
 
-/// A running serve core.
+/// The handle of a running serve core: a thread that serves client connections.
 pub struct ServeCore {
     name: String,
     activity: ThreadActivity,
@@ -30,7 +30,7 @@ pub struct ServeCore {
 }
 
 impl ServeCore {
-    /// Spawns the thread and runs `main` as its first task. The core exits when that task does. Returns once the
+    /// Spawns the thread and runs `main` as its first task. The thread exits when that task does. Returns once the
     /// executor is running, or with an error if it could not be created.
     pub fn start<M, F>(options: ReactorThreadOptions, main: M) -> Result<ServeCore, ReactorStartError>
     where
@@ -51,12 +51,12 @@ impl ServeCore {
         }
     }
 
-    /// CPU time the core's thread has used so far.
+    /// CPU time that the thread has used so far.
     pub fn cpu_time(&self) -> Duration {
         self.clock().cpu_time()
     }
 
-    /// The clock of the core's CPU time, for `cpu_time` on another thread.
+    /// The clock of the thread's CPU time, for `cpu_time` on another thread.
     pub fn clock(&self) -> ThreadCpuClock {
         self.activity.clock
     }
@@ -66,7 +66,7 @@ impl ServeCore {
         (self.name.clone(), self.activity.clone())
     }
 
-    /// Waits at most `bound` for the core to exit. Returns whether it exited cleanly.
+    /// Waits at most `bound` for the thread to exit. Returns whether it exited cleanly.
     pub fn join(self, bound: Duration) -> bool {
         let until = Instant::now() + bound;
         while !self.thread.is_finished() {
@@ -109,7 +109,7 @@ where
     });
 }
 
-/// Detects stalls: if a periodic timer fires late, a task or the OS has blocked the core.
+/// Detects stalls: if a periodic timer fires late, a task or the OS has blocked this thread.
 async fn watch_for_stalls(name: String) {
     loop {
         let began = Instant::now();

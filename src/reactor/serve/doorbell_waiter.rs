@@ -1,4 +1,4 @@
-//! Lets a task wait until another thread wakes its serve core through a doorbell.
+//! Lets an async task wait for a wakeup from another thread, which arrives through a [`Doorbell`].
 
 use super::executor;
 use crate::reactor::Doorbell;
@@ -7,14 +7,14 @@ use std::marker::PhantomData;
 use std::rc::Rc;
 use std::task::Poll;
 
-/// Lets a task on a serve core wait for a doorbell. Use one per doorbell.
+/// Lets an async task wait for another thread's wakeup signal (a [`Doorbell`]). Use one per doorbell.
 pub struct DoorbellWaiter {
     doorbell: Doorbell,
     _on_one_core: PhantomData<Rc<()>>,
 }
 
 impl DoorbellWaiter {
-    /// Registers `doorbell` with the calling core, which must own it.
+    /// Registers the wakeup handle `doorbell` with the calling thread's executor. That thread must own it.
     pub fn new(doorbell: &Doorbell) -> DoorbellWaiter {
         executor::with(|core| core.operations.listen(doorbell));
         DoorbellWaiter {
@@ -23,7 +23,7 @@ impl DoorbellWaiter {
         }
     }
 
-    /// Waits until the doorbell was rung since the last wait, or `has_work` finds a message.
+    /// Waits until another thread has signalled a wakeup since the last wait, or `has_work` finds a message.
     pub async fn wait_unless(&mut self, mut has_work: impl FnMut() -> bool) {
         poll_fn(|context| {
             if self.doorbell.was_rung() || has_work() {

@@ -1,8 +1,8 @@
-//! The single-threaded executor of a serve core: tasks, timers and I/O.
+//! The single-threaded async executor of each serving thread: tasks, timers and I/O.
 //!
 //! Each loop iteration ("turn") runs the runnable tasks, then enters the kernel once for all the I/O that they
 //! requested. If nothing is runnable, the thread sleeps in that same system call. While it is awake it needs no
-//! wakeups: tasks that wait for a mailbox poll it in every iteration, and doorbells are armed only during a sleep.
+//! wakeups: tasks that wait for a mailbox poll it in every iteration, and senders signal only during a sleep.
 
 use super::blocking::BlockingThreadPool;
 use super::operations::IoOperationTable;
@@ -22,7 +22,7 @@ thread_local! {
     static EXECUTOR: RefCell<Option<AsyncTaskExecutor>> = const { RefCell::new(None) };
 }
 
-/// The state shared by the tasks of a core.
+/// The state shared by the async tasks of one thread.
 pub(super) struct AsyncTaskExecutor {
     pub tasks: Rc<AsyncTaskTable>,
     pub timers: Timers,
@@ -37,12 +37,12 @@ pub(super) struct AsyncTaskExecutor {
     credit: Cell<Duration>,
 }
 
-/// Calls `act` with the current core's executor.
+/// Calls `act` with the calling thread's executor.
 pub(super) fn with<R>(act: impl FnOnce(&AsyncTaskExecutor) -> R) -> R {
     try_with(act).expect("the calling thread is a serve core")
 }
 
-/// Like `with`, but returns `None` if the calling thread is not a serve core or is exiting.
+/// Like `with`, but returns `None` if the calling thread has no executor or is exiting.
 pub(super) fn try_with<R>(act: impl FnOnce(&AsyncTaskExecutor) -> R) -> Option<R> {
     let executor = |slot: &RefCell<Option<AsyncTaskExecutor>>| slot.borrow().as_ref().map(act);
     EXECUTOR.try_with(executor).ok().flatten()
@@ -84,7 +84,7 @@ impl AsyncTaskExecutor {
         drop(EXECUTOR.take());
     }
 
-    /// Wakes a task to poll its mailbox at the start of the next iteration, and before the core sleeps.
+    /// Wakes a task to poll its mailbox at the start of the next iteration, and before the thread sleeps.
     pub fn wake_next_poll(&self, task: &Waker) {
         self.mailbox_waiters.borrow_mut().push(task.clone());
     }
@@ -103,7 +103,7 @@ impl AsyncTaskExecutor {
         let mut sleep = None;
         if arms {
             self.operations.about_to_sleep();
-            // Find messages sent before the doorbells were armed. Later messages ring a doorbell.
+            // Find messages sent before the sleep was announced. Later messages wake this thread.
             self.poll_mailboxes();
             self.run_due();
             sleep = self.is_idle().then(|| self.timers.next(Instant::now()));

@@ -1,4 +1,4 @@
-//! Positional file reads from a serve core, without copying or blocking.
+//! Positional file reads from async tasks, without copying or blocking.
 
 use super::notify::Notify;
 use super::waits;
@@ -15,7 +15,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// An open file that any serve core can read. Remains valid when another file replaces its path.
+/// An open file that any serving thread can read. Remains valid when another file replaces its path.
 #[derive(Clone, Debug)]
 pub struct PageFile(Arc<OpenFile>);
 
@@ -31,17 +31,17 @@ impl PageFile {
     }
 }
 
-/// A file that a serve core reads. Clones share the file and may read at the same time.
+/// A file that the async tasks of one thread read. Clones share the file and may read at the same time.
 #[derive(Clone)]
 pub struct PageFileReader {
     file: Arc<OpenFile>,
 }
 
-/// A per-core semaphore with [`PAGE_READS_IN_FLIGHT`] permits.
+/// A per-thread semaphore that limits file reads in flight to [`PAGE_READS_IN_FLIGHT`].
 #[derive(Default)]
 struct FileReadSemaphore {
     taken: Cell<usize>,
-    /// Reads that wait for a permit, oldest first.
+    /// File reads that wait for a semaphore permit, oldest first.
     queue: RefCell<VecDeque<Weak<ReadPermitWaiter>>>,
 }
 
@@ -57,14 +57,14 @@ thread_local! {
 }
 
 impl PageFileReader {
-    /// Like [`PageFile::open`], without blocking the core.
+    /// Like [`PageFile::open`], without blocking the event loop.
     pub async fn open(path: &Path) -> Result<(PageFileReader, u64), DiskError> {
         let path = path.to_path_buf();
         let (file, length) = waits::run_blocking(move || PageFile::open(&path)).await?;
         Ok((PageFileReader::new(&file), length))
     }
 
-    /// Reads `file` on the calling core.
+    /// Creates a reader of `file` for the calling thread.
     pub fn new(file: &PageFile) -> PageFileReader {
         PageFileReader { file: file.0.clone() }
     }
@@ -87,7 +87,7 @@ impl PageFileReader {
             let moved = match usize::try_from(result) {
                 Ok(moved) => moved,
                 Err(_) if matches!(-result, libc::EINTR | libc::EAGAIN) => continue,
-                // The kernel could not create a worker thread, so neither can we. Read on the core itself.
+                // The kernel could not create a worker thread, so neither can we. Do a blocking read here.
                 Err(_) if -result == libc::ECANCELED => {
                     let read = read_at(&self.file.file, offset + done as u64, &mut buffer[done..]);
                     read.map_err(|error| self.failed(error))?

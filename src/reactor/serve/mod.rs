@@ -1,5 +1,5 @@
-//! The reactor of a serve core: a single-threaded task executor with sockets, timers, files and helper threads for
-//! blocking calls.
+//! The reactor of a serve core (a client-facing thread): a single-threaded task executor with sockets, timers, files
+//! and helper threads for blocking calls.
 //!
 //! Other modules see only this public interface, so the executor can be replaced. Everything except [`ServeCore`] works
 //! only on a thread started by [`ServeCore::start`], and must stay on it.
@@ -40,8 +40,8 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-/// Spawns a detached task on the calling core. It is queued after the runnable tasks, never run inline, and runs until
-/// it completes or the core exits.
+/// Spawns a detached task on the calling thread. It is queued after the runnable tasks, never run inline, and runs
+/// until it completes or the thread exits.
 pub fn spawn(task: impl Future<Output = ()> + 'static) {
     executor::with(|core| core.tasks.spawn(core.tasks.current(), task));
 }
@@ -58,7 +58,7 @@ pub async fn sleep(duration: Duration) {
     Sleep::new(duration).await;
 }
 
-/// Lets every other runnable task of the core run once.
+/// Lets every other runnable task of this thread run once.
 pub async fn yield_now() {
     let mut has_yielded = false;
     poll_fn(|context| {
@@ -71,7 +71,7 @@ pub async fn yield_now() {
     .await;
 }
 
-/// Yields until the core has polled for I/O and has run the tasks that the poll woke.
+/// Yields until the executor has polled for I/O and has run the tasks that the poll woke.
 pub async fn next_turn() {
     let began = executor::with(|core| core.activity.turns.get());
     poll_fn(|context| {

@@ -1,4 +1,4 @@
-//! A notification between tasks of one core.
+//! A notification between async tasks of one thread.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

@@ -1,8 +1,8 @@
-//! The in-flight I/O operations of a serve core's tasks.
+//! The in-flight I/O operations of one thread's async tasks.
 //!
-//! All operations go to the core's driver, which reports completions in [`IoOperationTable::enter`], once per loop
-//! iteration. An operation's resources are owned by its entry here, or by a reader thread, until it completes, even if
-//! it was cancelled.
+//! All operations go to the thread's I/O driver, which reports completions in [`IoOperationTable::enter`], once per
+//! loop iteration. An operation's resources are owned by its entry here, or by a reader thread, until it completes,
+//! even if it was cancelled.
 
 use super::driver::{IoBackend, IoCancelResult, IoCompletion, IoRequest};
 use crate::reactor::{Doorbell, start};
@@ -12,7 +12,7 @@ use std::io;
 use std::task::Waker;
 use std::time::Duration;
 
-/// A serve core's I/O driver and its in-flight operations.
+/// An event loop's I/O driver and its in-flight operations.
 pub(super) struct IoOperationTable {
     driver: RefCell<IoBackend>,
     in_flight: RefCell<Slab<InFlightIoOperation>>,
@@ -26,7 +26,7 @@ struct InFlightIoOperation {
 }
 
 impl IoOperationTable {
-    /// Creates the driver for the calling thread, named `core`, which owns `doorbell`.
+    /// Creates the I/O driver for the calling thread. `core` is the thread's name, and `doorbell` wakes it.
     pub fn new(kind: start::IoBackendKind, core: &str, doorbell: &Doorbell) -> io::Result<IoOperationTable> {
         let mut driver = IoBackend::new(kind, core, doorbell)?;
         driver.listen(doorbell)?;
@@ -36,21 +36,21 @@ impl IoOperationTable {
         })
     }
 
-    /// Registers `doorbell` to wake the core, for the rest of the core's lifetime.
+    /// Lets other threads wake this event loop through `doorbell`, for the rest of its lifetime.
     pub fn listen(&self, doorbell: &Doorbell) {
         if let Err(error) = self.driver.borrow_mut().listen(doorbell) {
             panic!("failed to register a doorbell: {error}");
         }
     }
 
-    /// Arms the doorbells, so that senders wake this core from now on.
+    /// Announces a sleep, so that the senders of messages wake this thread from now on.
     pub fn about_to_sleep(&self) {
         while !self.driver.borrow_mut().about_to_sleep() {
             self.enter(None);
         }
     }
 
-    /// Marks the core awake, so that other threads need no system call to ring its doorbells.
+    /// Marks this thread awake, so that other threads need no system call to notify it.
     pub fn awake(&self) {
         self.driver.borrow().awake();
     }

@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::os::fd::OwnedFd;
 
 thread_local! {
-    /// The core's receive buffer for ciphertext.
+    /// This thread's receive buffer for ciphertext.
     static CIPHERTEXT: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -20,7 +20,7 @@ pub(super) struct TlsSession {
     /// Ciphertext received with the end of the handshake. `None` once it, and any plaintext buffered by the handshake,
     /// has been read.
     early: Option<Bytes>,
-    /// How many bytes of the next write have already been encrypted.
+    /// How many bytes at the start of the caller's next write were already encrypted by an earlier, partial write.
     encrypted: usize,
     /// The peer has closed its side.
     is_eof: bool,

@@ -1,4 +1,4 @@
-//! A connected socket on a serve core, with or without TLS. One task may read while another writes.
+//! An async connected socket, with or without TLS. One task may read while another writes.
 
 use super::race::first_ok;
 use super::session::TlsSession;
@@ -20,8 +20,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 thread_local! {
-    /// The core's shared receive buffer. Received bytes are split off, so an idle connection holds no buffer. Its whole
-    /// length is initialized.
+    /// The receive buffer that this thread's connections share. Received bytes are split off, so an idle connection
+    /// holds no buffer. Its whole length is initialized.
     static RECEIVE: RefCell<BytesMut> = RefCell::new(BytesMut::new());
 }
 

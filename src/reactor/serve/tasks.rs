@@ -1,8 +1,7 @@
-//! The tasks of a serve core and their run queues.
+//! The async tasks of one thread and their run queues.
 //!
 //! A task is polled only when it is runnable ("due"): newly spawned, or woken since its last poll. Wakers work on any
-//! thread. On the task's own core they enqueue it directly; elsewhere they send its key to that core and ring its
-//! doorbell.
+//! thread. On the task's own thread they enqueue it directly; elsewhere they send its key to that thread and wake it.
 
 use super::background::BackgroundTaskQueue;
 use crate::reactor::Doorbell;
@@ -18,7 +17,7 @@ use std::task::{Context, Wake, Waker};
 use std::time::Instant;
 
 thread_local! {
-    /// The calling thread's tasks, if it is a serve core. Used for local wakeups.
+    /// The calling thread's tasks, if it runs an executor. Used for local wakeups.
     static LOCAL_TASKS: OnceCell<Rc<AsyncTaskTable>> = const { OnceCell::new() };
 }
 
@@ -31,7 +30,7 @@ pub(super) enum TaskRunQueueKind {
     Background,
 }
 
-/// All tasks of a core. Spawning, waking and polling take constant time.
+/// All async tasks of one thread. Spawning, waking and polling take constant time.
 pub(super) struct AsyncTaskTable {
     all: RefCell<Slab<AsyncTask>>,
     foreground: RefCell<VecDeque<usize>>,
@@ -82,7 +81,7 @@ impl Wake for TaskWakerState {
             tasks.inspect(|tasks| tasks.enqueue(self.key)).is_some()
         });
         if is_local != Ok(true) {
-            // The send fails only if the task's serve core has exited.
+            // The send fails only if the task's thread has exited.
             let _ = self.remote.woken.send(self.key);
             self.remote.doorbell.ring();
         }
@@ -90,7 +89,7 @@ impl Wake for TaskWakerState {
 }
 
 impl AsyncTaskTable {
-    /// Creates the calling core's empty task set. `doorbell` wakes the core.
+    /// Creates the calling thread's empty task set. `doorbell` wakes that thread.
     pub fn new(doorbell: Doorbell) -> Rc<AsyncTaskTable> {
         let (woken, woken_elsewhere) = mpsc::channel();
         let tasks = Rc::new(AsyncTaskTable {
@@ -174,7 +173,7 @@ impl AsyncTaskTable {
             return;
         };
         self.current.set(queue);
-        // Synchronizes with earlier wakers, to see their writes.
+        // A swap, not a store, so that the task sees the writes of the threads that woke it.
         work.is_due.is_due.swap(false, Ordering::AcqRel);
         let is_finished = work
             .future

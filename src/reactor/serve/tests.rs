@@ -66,7 +66,7 @@ with_each_driver!(
     continuous_reads_do_not_livelock_the_core,
 );
 
-/// Runs `test` as a core's main task and returns its output.
+/// Runs `test` as the main task of a new executor thread and returns its output.
 fn on_core<T, F>(driver: IoBackendKind, test: impl FnOnce() -> F + Send + 'static) -> T
 where
     T: Send + 'static,
@@ -99,7 +99,7 @@ fn tasks_are_scheduled_not_run_at_once(driver: IoBackendKind) {
 /// Counts live instances through the `Arc`'s strong count.
 struct DropCountedValue(#[expect(dead_code)] Arc<()>);
 
-/// When a core exits, its tasks' pending file reads, socket waits, timers and blocking calls are cancelled.
+/// When an executor exits, its tasks' pending file reads, socket waits, timers and blocking calls are cancelled.
 fn pending_tasks_are_dropped_when_the_core_exits(driver: IoBackendKind) {
     let counted = Arc::new(());
     let count = counted.clone();
@@ -146,7 +146,7 @@ fn more_waits_than_the_ring_has_entries(driver: IoBackendKind) {
     });
 }
 
-/// Blocking calls run in order on the helper thread, which wakes the core's tasks.
+/// Blocking calls run in order on the helper thread, which wakes the waiting tasks.
 fn blocking_calls_keep_their_order(driver: IoBackendKind) {
     let order = on_core(driver, || async {
         let order = Arc::new(Mutex::new(Vec::new()));
@@ -186,7 +186,7 @@ fn background_tasks_do_not_starve_foreground_tasks(driver: IoBackendKind) {
         }
         most
     });
-    // Each sleep lasts two background time slices. Running all tasks once would take two thousand.
+    // A timer is set for two background time slices. If it had to wait for all tasks, that would be two thousand.
     assert!(
         (1..TASKS / 20).contains(&most),
         "{most} slices before a timer that was due after two"
@@ -239,7 +239,7 @@ fn core_is_pinned_to_the_requested_cpus(driver: IoBackendKind) {
     assert!(core.join(BOUND));
 }
 
-/// A thread and a core hand a number back and forth, each sleeping in between; a lost wake-up would hang.
+/// A plain thread and an async task pass a number back and forth, each sleeping in between; a lost wakeup would hang.
 fn mailboxes_wake_a_core_and_are_woken(driver: IoBackendKind) {
     const ROUNDS: u64 = 5_000;
     let doorbells = [Doorbell::new("thread").unwrap(), Doorbell::new("core").unwrap()];
@@ -273,7 +273,7 @@ fn mailboxes_wake_a_core_and_are_woken(driver: IoBackendKind) {
     assert!(core.join(BOUND));
 }
 
-/// Echo servers on `count` cores behind one acceptor, and the address they listen on.
+/// Echo servers on `count` threads behind one acceptor, and the address they listen on.
 fn echo_cores(
     driver: IoBackendKind,
     count: usize,
@@ -434,7 +434,7 @@ fn page_files_are_read_by_position_and_many_at_once(driver: IoBackendKind) {
 }
 
 /// Regression test: the kernel may keep flagging pending completion work when there is none. Reads that completed on
-/// another CPU made a core poll for it forever.
+/// another CPU made the event loop poll for it forever.
 fn continuous_reads_do_not_livelock_the_core(driver: IoBackendKind) {
     const PAGES: usize = 4096;
     const READERS: usize = 128;
@@ -473,7 +473,7 @@ fn next_turn_polls_sockets_without_sleeping(driver: IoBackendKind) {
         let (stream, received) = (SocketStream::from_socket(ours.into()), Rc::new(RefCell::new(None)));
         let kept = received.clone();
         spawn(async move { drop(kept.replace(stream.receive().await.ok())) });
-        // If each iteration slept until the next timer, this would take minutes.
+        // If each event loop iteration slept until the next timer, these yields would take minutes.
         for _ in 0..1000 {
             next_turn().await;
         }

@@ -1,4 +1,4 @@
-//! The timers of a serve core.
+//! The timers of one thread's async executor.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The futures that serve core tasks wait on: timers, socket readiness, file reads and blocking calls.
+//! The futures that async tasks wait on: timers, socket readiness, file reads and blocking calls.
 
 use super::blocking::{BlockingThreadPool, BlockingWorkerThread};
 use super::driver::IoRequest;
@@ -121,7 +121,7 @@ impl Drop for WakeOnDrop {
     }
 }
 
-/// Runs a blocking function on the core's helper thread, in FIFO order, without blocking the core.
+/// Runs a blocking function on a helper thread, in FIFO order, without blocking the event loop.
 pub async fn run_blocking<T: Send + 'static>(function: impl FnOnce() -> T + Send + 'static) -> T {
     run(function, |pool| &pool.short).await
 }
@@ -136,7 +136,7 @@ pub async fn run_heavy<T: Send + 'static>(function: impl FnOnce() -> T + Send + 
     run(function, |pool| &pool.heavy).await
 }
 
-/// Runs a TLS handshake step on the core's TLS helper thread. Skips the step if the calling task is gone by then.
+/// Runs a TLS handshake step on the TLS helper thread. Skips the step if the calling task is gone by then.
 pub(super) async fn run_handshake<T: Send + 'static>(function: impl FnOnce() -> T + Send + 'static) -> T {
     let waiting = Arc::new(());
     let waits = Arc::downgrade(&waiting);
@@ -156,7 +156,7 @@ async fn run<T: Send + 'static>(
         if let Some((function, sender)) = call.take() {
             let wakes = WakeOnDrop(context.waker().clone());
             let call = move || {
-                // Dropped last, so that the result is sent, or the channel closed, before the task wakes.
+                // The waker guard is dropped last, so the result is sent, or the channel closed, before the task wakes.
                 let _wakes = wakes;
                 let sender = sender;
                 let _ = sender.send(function());

@@ -82,7 +82,7 @@ pub fn rewrite_tail<D: Disk + ?Sized>(
     }
     let end = scanned.end as usize;
     let from = match (scanned.key, scanned.last_mark) {
-        // No space to copy the segment: rewrite only the torn tail. The sync at open has to suffice for the rest.
+        // No space to copy the segment: rewrite only the torn tail, and trust the earlier fsync for the rest.
         _ if options.pad_batches && repair.is_none() => end.next_multiple_of(ALIGNMENT),
         _ if options.pad_batches => end,
         // etcd's segments have no batch markers, so the start of the last batch is unknown.

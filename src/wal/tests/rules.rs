@@ -175,7 +175,7 @@ fn rule_2_torn_tail_is_zeroed_and_synced_before_the_first_append() {
         contents.write((starts[1] + 600) / 512 * 512, &[0; 512])
     });
     harness.disk.tamper(&last_path(&harness), |contents| {
-        // The third batch was never written; the second's torn part reaches over many blocks.
+        // Erase the third batch, as if it was never written. The torn part of the second spans many blocks.
         contents.write(starts[2], &vec![0; (starts[3] - starts[2]) as usize]);
     });
     let recovered = reopen(&mut harness.disk, 0).unwrap();
@@ -332,7 +332,7 @@ fn rule_4_an_empty_segment_after_the_last_is_dropped_and_its_number_used_again()
         let (file, _) = harness.disk.open(&path, mode).unwrap();
         harness.disk.call(Operation::Truncate { file, length }).unwrap();
         if length == 0 {
-            // No crash leaves an empty file, but copying to a full disk does.
+            // A crash never leaves an empty segment, but copying the WAL to a full disk can. Startup must refuse it.
             assert_eq!(refusal(&mut harness.disk).0, path);
             continue;
         }

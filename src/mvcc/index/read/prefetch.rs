@@ -23,7 +23,7 @@ impl<'t> IndexTreeRoot<'t> {
             .map(|entry| unsafe { entry?.revisions() }.meta_at(at_main))
     }
 
-    /// [`IndexTreeRoot::entry`] of each of `keys`, at most [`PREFETCH_BATCH`]. Also prefetches their lists.
+    /// Looks up the index entries of at most [`PREFETCH_BATCH`] keys, and prefetches their revision lists.
     pub fn entries(self, keys: &[&[u8]]) -> [Option<Entry>; PREFETCH_BATCH] {
         let nodes = self.leaves(keys);
         let leaves = nodes.iter().zip(keys).map(|(node, key)| match &node.kind {

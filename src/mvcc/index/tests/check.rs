@@ -75,7 +75,7 @@ pub fn same_at(reader: &dyn IndexRangeReader, model: &ReferenceKeyIndex, at_main
 /// Checks the tree's structure and counters.
 pub fn check_invariants(tree: &KeyIndexTree) {
     let mut totals = IndexSizeTotals::default();
-    // SAFETY: the root of a borrowed tree.
+    // SAFETY: the tree is borrowed, so its root node is alive.
     node(
         unsafe { &*tree.root },
         None,
@@ -116,7 +116,7 @@ fn node(
             let keys: Vec<&[u8]> = (0..leaf.keys.len()).map(|at| leaf.keys.key(at)).collect();
             ordered(&keys, low, high);
             for (at, entry) in leaf.keys.entries().iter().enumerate() {
-                // SAFETY: the tree is borrowed.
+                // SAFETY: the tree is borrowed, so its entries and revision lists are alive.
                 let (list, revisions) = unsafe { (entry.list(), entry.revisions()) };
                 assert_eq!(leaf.keys.search(keys[at]), Ok(at));
                 totals.live_key_bytes += usize::from(leaf.is_live(at)) * keys[at].len();
@@ -142,7 +142,7 @@ fn node(
             let separators: Vec<&[u8]> = (0..inner.len() - 1).map(|at| inner.separators.key(at)).collect();
             ordered(&separators, low, high);
             for separator in inner.separators.entries() {
-                // SAFETY: the tree is borrowed.
+                // SAFETY: the tree is borrowed, so its separator keys are alive.
                 totals.bytes += cost(unsafe { separator.size() });
             }
             assert!(inner.len() <= INNER_CHILDREN);

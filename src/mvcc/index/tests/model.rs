@@ -86,8 +86,8 @@ impl ReferenceKeyIndex {
         generations
     }
 
-    /// etcd's rule: the generation is the first that is open or was closed at `main` or later; in it, the newest
-    /// revision at or below `main`. Both as positions.
+    /// What etcd's compaction at `main` keeps of a key: the position of the first generation that is open or was closed
+    /// at `main` or later, and in it the position of the newest revision at or below `main`.
     fn compaction(&self, key: &[u8], main: i64) -> (usize, Option<usize>) {
         let generations = self.generations(key);
         let last = generations.len() - 1;

@@ -1,4 +1,4 @@
-//! Caches the entries that a prefetch found, so that the following writes need not descend the tree again.
+//! Caches the key index entries that a prefetch found, so that writes to those keys need not descend the tree again.
 
 use super::super::entry::Entry;
 use crate::pages::prefetch::PREFETCH_BATCH;

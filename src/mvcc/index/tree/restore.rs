@@ -75,7 +75,7 @@ struct LeafInsertCursor {
 impl IndexBatchLoader<'_> {
     /// The leaf that `key` belongs in.
     fn leaf(&mut self, key: &[u8]) -> &mut LeafTreeNode {
-        // SAFETY: only changes to inner nodes free separators, and the cursor is cleared before those.
+        // SAFETY: separator keys are freed only when inner nodes change, and the cursor is cleared before that.
         let is_here = |cursor: &LeafInsertCursor| cursor.end.is_none_or(|end| key < unsafe { end.key() });
         let cursor = match self.cursor.filter(is_here) {
             Some(cursor) => cursor,
@@ -94,7 +94,7 @@ impl IndexBatchLoader<'_> {
         if let Some(cursor) = &mut self.cursor {
             cursor.counted = false;
         }
-        // SAFETY: as in `leaf`.
+        // SAFETY: the tree is unpublished, so nothing else sees its nodes.
         let leaf = unsafe { &mut *leaf };
         leaf.changed = leaf.changed.max(main);
         leaf
@@ -105,7 +105,7 @@ impl IndexBatchLoader<'_> {
         if let Some(cursor) = self.cursor.take()
             && !cursor.counted
         {
-            // SAFETY: as in `leaf`. A leaf with outdated counts has at least one key.
+            // SAFETY: the tree is unpublished, so its nodes are ours. A leaf with outdated counts has a key.
             let leaf = unsafe { &*cursor.leaf };
             recount(self.tree.root, leaf.keys.key(0));
         }

@@ -27,7 +27,7 @@ fn prefetch(pending: &[(u32, PrevKvLocation)], view: &View, history: &mut impl E
 }
 
 impl WatchEventBatch {
-    /// Fetches the pending previous records. Each failure lists the watches that cannot be served.
+    /// Fetches the `prev_kv`s that the batch's events still lack. Each failure lists the watches that cannot be served.
     pub fn complete<H: EventHistorySources>(
         &mut self,
         view: &View,
@@ -92,8 +92,8 @@ impl WatchEventBatch {
         history: &mut H,
     ) -> Result<(), EventHistoryReadError> {
         let before = self.events[event].main - 1;
-        // A store view holds every record that its own compact revision guarantees, so no newer compact revision is
-        // needed here.
+        // A snapshot of the store holds every record from its own compact revision on, so a newer compaction does not
+        // matter here.
         if before < view.compact_revision {
             return Ok(());
         }
@@ -132,7 +132,7 @@ impl WatchEventBatch {
         Ok(())
     }
 
-    /// Appends the event's second encoding, whose `prev_kv` of `length` bytes is appended by `write`.
+    /// Encodes the event a second time, with a `prev_kv` of `length` bytes that `write` appends.
     fn add_previous(&mut self, event: usize, length: usize, write: impl FnOnce(&mut BytesMut)) {
         let (event, start) = (&mut self.events[event], self.bytes.len());
         put_event_head(&mut self.bytes, event.tombstone, event.kv.len(), Some(length));

@@ -18,7 +18,7 @@ pub(super) struct EventDeliveryContext<'a, H, S> {
     pub history: &'a mut H,
     pub sink: &'a mut S,
     pub outcome: EventDeliveryResult,
-    /// Bytes of events that may still be sent.
+    /// Bytes of watch events that this round of delivery may still send.
     bytes_left: usize,
 }
 
@@ -264,7 +264,7 @@ impl WatchDispatcher {
         self.waiting.insert((next, group));
     }
 
-    /// Moves watches that have caught up into the synced group, which must have reached the store view's revision.
+    /// Moves watches that have caught up into the synced group, which must be at the current store revision.
     fn sync_caught_up<H, S>(&mut self, context: &mut EventDeliveryContext<'_, H, S>) {
         let next = self.groups[SYNCED].next;
         let mut moves = self.bounds.moves;
@@ -388,7 +388,7 @@ impl WatchDispatcher {
         watch.is_some_and(|watch| watch.state == WatchDeliveryState::Group(group) && batch.includes(watch.serial))
     }
 
-    /// Cancels watches whose history cannot be read, unless a retry will work: a page is uncached or the view expired.
+    /// Cancels watches whose history cannot be read, unless a retry will work (an uncached page, an expired snapshot).
     fn fail<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         failure: EventHistoryReadError,

@@ -38,7 +38,7 @@ impl Backlog {
 }
 
 impl WatchDispatcher {
-    /// Whether writes arrive faster than this watch hub delivers their events, with the store at `revision`.
+    /// Whether writes arrive faster than their watch events are delivered, with the store at `revision`.
     pub(super) fn is_overloaded(&mut self, revision: i64, now: Duration) -> bool {
         let synced = &mut self.groups[SYNCED];
         synced.backlog.smallest = Some(0);

@@ -23,16 +23,16 @@ pub(in crate::mvcc::watch) struct Outbox {
     /// The main revision that is too large to buffer and is being streamed.
     main: i64,
     queue: VecDeque<QueuedWatchOutput>,
-    /// The progress of streaming the events of the first queue entry.
+    /// The progress of streaming the large revision at the front of the queue.
     transfer: Option<LargeRevisionStreamer>,
     state: WatchOutboxState,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WatchOutboxState {
-    /// The outbox is in the watch hub's round-robin queue.
+    /// The stream can take more of its queued output, and waits for its round-robin turn.
     Runnable,
-    /// The stream is full; the outbox waits for [`WatchDispatcher::writable`].
+    /// The stream is full; its queued output waits for [`WatchDispatcher::writable`].
     Blocked,
     /// A partly sent message could not be finished; the stream waits for [`WatchDispatcher::close`].
     Aborted,
@@ -49,7 +49,7 @@ enum QueuedWatchOutput {
 struct DeferredWatchEvents {
     watch: u32,
     serial: u64,
-    /// The revision of the message's header.
+    /// The revision for the watch response's header.
     revision: i64,
     subs: Range<u32>,
 }
@@ -88,7 +88,7 @@ impl WatchDispatcher {
         }
     }
 
-    /// Queues a watch's events among the sub revisions `subs` of `main` for streaming. They count as sent from now on.
+    /// Queues a watch's events of the large revision `main` (sub revisions `subs`) for streaming. They count as sent.
     pub(super) fn defer(&mut self, number: u32, main: i64, subs: Range<u32>, revision: i64) {
         let watch = &self.watches[number as usize];
         let outbox = self.outboxes.entry(watch.stream).or_insert_with(|| {
@@ -109,7 +109,8 @@ impl WatchDispatcher {
         }));
     }
 
-    /// Queues the encoded response (`self.head`) if the stream is amid an oversized revision. Returns whether it did.
+    /// Queues the encoded response (`self.head`) if the stream is still being sent a revision too large to buffer.
+    /// Returns whether it did.
     pub(super) fn defer_response(&mut self, id: StreamId) -> bool {
         let Some(outbox) = self.outboxes.get_mut(&id) else {
             return false;
@@ -210,7 +211,7 @@ impl WatchDispatcher {
         OutboxFlushResult::Drained
     }
 
-    /// Continues streaming the events of the first queue entry. `None` when that entry is finished.
+    /// Continues streaming the large revision at the front of the stream's queue. `None` when it is finished.
     fn transfer<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         id: StreamId,
@@ -266,7 +267,7 @@ impl WatchDispatcher {
                 }
                 Ok(EventStreamingProgress::Part(part)) if part.is_empty() => {}
                 Ok(EventStreamingProgress::Part(part)) => context.sink.send_part(id, part),
-                // The page store root has expired; retry with the next store view, which has a newer root.
+                // This snapshot's pages were released for reuse; retry with the next snapshot of the store.
                 Err(EventStreamingError::Unreadable(EventHistoryReadError::Read(ReadFailure::Expired { .. }))) => {
                     return Some(OutboxFlushResult::BudgetSpent);
                 }
@@ -279,7 +280,7 @@ impl WatchDispatcher {
         None
     }
 
-    /// Cancels the watch, or aborts its stream if the client has a part of the revision already.
+    /// Cancels a watch whose large revision cannot be streamed, or aborts its stream if a part was already sent.
     fn interrupt<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         watch: u32,

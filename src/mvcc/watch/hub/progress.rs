@@ -38,7 +38,7 @@ impl WatchDispatcher {
         let sent = self.synced_revision();
         while let Some(number) = self.streams[&id].notifications_due.first().copied() {
             let watch = &self.watches[number as usize];
-            // Skip a watch that started or got an event after the synced revision: its progress would go backwards.
+            // Skip a watch that started or got an event after revision `sent`: its progress would go backwards.
             let is_reached = watch.start <= sent && watch.next <= sent + 1;
             if watch.quiet && is_reached && watch.state == WatchDeliveryState::Group(SYNCED) {
                 if !self.can_send_progress(id, context.sink) {
@@ -107,7 +107,7 @@ impl WatchDispatcher {
     }
 
     /// The revision up to which every watch of the stream has been sent its events; `None` if it has no active watch.
-    /// Never above the synced cursor, even if all the stream's watches are ahead of it.
+    /// Never above the revision that the synced watches have reached, even if all the stream's watches are ahead of it.
     fn sent_to_all(&self, id: StreamId) -> Option<i64> {
         let stream = self.streams.get(&id)?;
         let mut watches = stream.watches.values().map(|number| &self.watches[*number as usize]);

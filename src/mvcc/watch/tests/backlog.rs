@@ -1,10 +1,10 @@
-//! Backpressure: the watch hub reports overload when the server falls behind, and never because a client does.
+//! Backpressure: watch delivery reports overload when the server falls behind, and never because a client does.
 
 use super::setup::{T0, WatchDispatcherFixture, from, key, mains};
 use super::*;
 use crate::limits::WATCH_BACKLOG_TIME;
 
-/// Writes `count` revisions, then advances the watch hub once, at the time of `turn`, with an empty stream.
+/// Writes `count` revisions, then runs round number `turn` of event delivery, with the stream drained.
 fn turn(setup: &mut WatchDispatcherFixture, turn: u32, count: usize) -> (EventDeliveryResult, Vec<i64>) {
     for _ in 0..count {
         setup.world.write(&[put("k", "v")]);

@@ -255,7 +255,7 @@ impl WatchOutputChecker {
         })
     }
 
-    /// Checks that no event is outstanding once all streams are drained.
+    /// Checks that every watch has received all its events. Call it once all streams are drained.
     pub fn finish(&self, world: &TestStore) -> Result<(), String> {
         for (key, watch) in self.watches.iter().filter(|(_, watch)| !watch.is_canceled) {
             if let Some(record) = watch.due(&world.history).next() {

@@ -221,7 +221,7 @@ fn a_message_holds_a_thousand_revisions() {
     );
 }
 
-/// Revisions written while a core had no watches are not scanned when it gets one.
+/// Revisions written while there were no watches are not scanned when the first one is created.
 #[test]
 fn first_watch_does_not_scan_earlier_revisions() {
     let mut world = TestStore::new();
@@ -250,7 +250,7 @@ fn first_watch_does_not_scan_earlier_revisions() {
     }
 }
 
-/// An RPC waits for at most one chunk of catch-up events. Unsynced watches get more on a busy core or an idle one.
+/// An RPC waits for at most one chunk of catch-up events. Unsynced watches get more on a busy or an idle thread.
 #[test]
 fn unsynced_slice_budget_grows_with_other_work() {
     let mut world = TestStore::new();

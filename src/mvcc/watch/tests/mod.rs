@@ -60,7 +60,7 @@ struct TestStore {
     compact_revision: i64,
 }
 
-/// The watch hub's data sources, borrowed from the test fixture.
+/// The data sources of watch delivery, borrowed from the test fixture.
 struct TestHistoryReader<'a> {
     cache: &'a mut PageCache,
     history: &'a [KeyVersionToStore],
@@ -219,7 +219,7 @@ impl TestStore {
         }
     }
 
-    /// Calls `advance` once and loads the missing pages.
+    /// Runs one round of watch event delivery and loads the missing pages.
     fn step(&mut self, hub: &mut WatchDispatcher, sink: &mut MockWatchStreams, now: Duration) -> bool {
         let view = self.view();
         let mut reader = TestHistoryReader {
@@ -235,7 +235,7 @@ impl TestStore {
         outcome.more || !outcome.missing.is_empty()
     }
 
-    /// Calls `advance` until the watch hub has no work left.
+    /// Delivers watch events until no work is left.
     fn settle(&mut self, hub: &mut WatchDispatcher, sink: &mut MockWatchStreams, now: Duration) {
         for _ in 0..100_000 {
             if !self.step(hub, sink, now) {
@@ -273,7 +273,7 @@ struct MockWatchStreams {
     partial: BTreeMap<StreamId, (usize, Vec<u8>)>,
     /// Streams that stall in the middle of a message.
     stalling: Vec<StreamId>,
-    /// Streams that are full only until the next flush.
+    /// Watch streams that count as full until their output is next flushed.
     flushing: Vec<StreamId>,
     aborted: Vec<StreamId>,
 }
@@ -322,7 +322,7 @@ impl WatchResponseSink for MockWatchStreams {
     }
 }
 
-/// A watch hub with batch limits that even a short history exceeds.
+/// A watch dispatcher with batch limits that even a short history exceeds.
 fn small_hub(revision: i64) -> WatchDispatcher {
     let bounds = EventBatchLimits {
         records: 7,

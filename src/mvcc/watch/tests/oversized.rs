@@ -79,7 +79,7 @@ fn batch_stays_small_when_previous_values_are_large() {
     }
 }
 
-/// A watch hub whose stream has stalled inside the message of revision 3.
+/// A fixture whose watch stream has stalled inside the message of revision 3.
 fn stalled() -> WatchDispatcherFixture {
     let mut setup = with_hub(streaming_hub(1));
     fill(&mut setup, 20, |_| 50);

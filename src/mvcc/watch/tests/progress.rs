@@ -106,7 +106,7 @@ fn a_new_watch_in_the_past_holds_progress_back() {
     setup.world.checkpoint(20);
     setup.create(from("b", 2));
     setup.hub.request_progress(1);
-    // The first `advance` call only finds out which pages it needs.
+    // The first round of event delivery only finds out which pages it needs.
     let view = setup.world.view();
     let mut reader = TestHistoryReader {
         cache: &mut setup.world.cache,

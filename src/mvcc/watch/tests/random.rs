@@ -138,7 +138,7 @@ fn progress_step() -> impl Strategy<Value = WatchTestAction> {
     ]
 }
 
-/// The state of one randomized test: a store, a watch hub and its clients.
+/// The state of one randomized test: a store, a watch dispatcher and its clients.
 struct RandomWatchTest {
     world: TestStore,
     hub: WatchDispatcher,
@@ -351,7 +351,7 @@ impl RandomWatchTest {
             self.read(FAST, usize::MAX)?;
             let is_late = |watch: &super::checker::ClientWatch| watch.is_canceled && watch.spec.start == 0;
             let mut fast = self.checker.watches.range((FAST, i64::MIN)..=(FAST, i64::MAX));
-            // Nothing here keeps a compaction from removing a revision that is being streamed.
+            // This test lets a compaction remove a large revision mid-stream, which may cancel a synced watch.
             let streams = self.hub.bounds.oversized_bytes != usize::MAX;
             if !self.window_was_reset && !streams && fast.any(|(_, watch)| is_late(watch)) {
                 return Err("a synced watch was canceled".into());

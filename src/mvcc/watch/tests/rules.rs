@@ -437,7 +437,7 @@ fn concurrent_compaction_discards_the_batch() {
     setup.create(from("a", 2));
     let view = setup.world.view();
     setup.world.step(&mut setup.hub, &mut setup.sink, T0);
-    // The page store root of this older store view still holds every record.
+    // This older snapshot of the store still has every record in its pages.
     let mut reader = TestHistoryReader {
         cache: &mut setup.world.cache,
         history: &setup.world.history,

@@ -1,10 +1,10 @@
-//! A fixture of one watch hub with one stream, and accessors for responses.
+//! A fixture of one watch dispatcher with one stream, and accessors for responses.
 
 use super::*;
 
 pub const T0: Duration = Duration::ZERO;
 
-/// A test store, a watch hub with one stream (number 1), and the hub's sink.
+/// A test store, a watch dispatcher with one stream (number 1), and the sink for its responses.
 pub struct WatchDispatcherFixture {
     pub world: TestStore,
     pub hub: WatchDispatcher,

@@ -12,12 +12,12 @@ use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
-/// The epoll user data of doorbell eventfds. A socket's user data is its descriptor.
+/// The epoll user data of the eventfds for cross-thread wakeups. A socket's user data is its descriptor.
 const DOORBELL: u64 = u64::MAX;
 /// The epoll events that complete every wait on a socket, whether requested or not.
 const BROKEN: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
 
-/// A core's epoll instance and reader threads.
+/// An event loop's epoll instance and file reader threads.
 pub(in crate::reactor::serve) struct Epoll {
     set: OwnedFd,
     /// The buffer for `epoll_wait`.
@@ -44,7 +44,7 @@ struct ReadinessWait {
 }
 
 impl Epoll {
-    /// Creates the driver for the calling thread, named `core`, which owns `doorbell`.
+    /// Creates the driver for the calling thread. `core` is the thread's name, and `doorbell` wakes it.
     pub fn new(core: &str, doorbell: &Doorbell) -> io::Result<Epoll> {
         // SAFETY: no pointers are involved.
         let set = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };
@@ -62,7 +62,7 @@ impl Epoll {
         })
     }
 
-    /// Registers a doorbell. Its eventfd is edge-triggered and never read.
+    /// Registers a cross-thread wakeup handle. Its eventfd is edge-triggered and never read.
     pub fn listen(&mut self, doorbell: &Doorbell) -> io::Result<()> {
         let events = (libc::EPOLLIN | libc::EPOLLET) as u32;
         control(&self.set, libc::EPOLL_CTL_ADD, doorbell.as_raw_fd(), events, DOORBELL)?;
@@ -138,7 +138,7 @@ impl Epoll {
     }
 
     pub fn enter(&mut self, sleep: Option<Option<Duration>>, mut done: impl FnMut(IoCompletion)) {
-        // The doorbells are armed by now, so a read that completes after this check wakes the core.
+        // Wakeups are enabled by now, so a file read that completes after this check ends the sleep.
         let has_completions = self.complete_others(&mut done);
         let timeout = match sleep {
             Some(bound) if !has_completions => bound.map_or(-1, milliseconds),

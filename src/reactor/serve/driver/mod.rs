@@ -1,4 +1,4 @@
-//! The I/O driver of a serve core: io_uring, or epoll and threads where io_uring is unavailable.
+//! The I/O driver of a serving thread: io_uring, or epoll and threads where io_uring is unavailable.
 
 mod epoll;
 mod ring;
@@ -43,14 +43,14 @@ pub(super) enum IoCancelResult {
     QueueFull,
 }
 
-/// Runs the I/O operations of one core.
+/// Runs the I/O operations of one event loop.
 pub(super) enum IoBackend {
     Ring(Ring),
     Epoll(Epoll),
 }
 
 impl IoBackend {
-    /// Creates a driver for the calling thread, named `core`. Falls back to epoll if a ring cannot be created.
+    /// Creates a driver for the calling thread, whose name is `core`. Falls back to epoll if io_uring setup fails.
     pub fn new(kind: start::IoBackendKind, core: &str, doorbell: &Doorbell) -> io::Result<IoBackend> {
         if kind == start::IoBackendKind::IoUring {
             match Ring::new() {
@@ -61,7 +61,7 @@ impl IoBackend {
         Epoll::new(core, doorbell).map(IoBackend::Epoll)
     }
 
-    /// Registers `doorbell` to wake the core from now on.
+    /// Lets other threads wake this event loop through `doorbell` from now on.
     pub fn listen(&mut self, doorbell: &Doorbell) -> io::Result<()> {
         match self {
             IoBackend::Ring(ring) => ring.listen(doorbell),
@@ -70,8 +70,8 @@ impl IoBackend {
         Ok(())
     }
 
-    /// Arms the doorbells, so that a wakeup from another thread ends the next sleep. Returns `false` if the submission
-    /// queue is full; retry after [`IoBackend::enter`].
+    /// Announces a sleep, so that a wakeup from another thread ends it. Returns `false` if the submission queue is
+    /// full; retry after [`IoBackend::enter`].
     pub fn about_to_sleep(&mut self) -> bool {
         match self {
             IoBackend::Ring(ring) => ring.about_to_sleep(),
@@ -79,7 +79,7 @@ impl IoBackend {
         }
     }
 
-    /// Marks the core awake, so that other threads need no system call to ring its doorbells.
+    /// Marks this thread awake, so that other threads need no system call to notify it.
     pub fn awake(&self) {
         match self {
             IoBackend::Ring(ring) => ring.awake(),

@@ -1,4 +1,4 @@
-//! The io_uring driver. All operations of a loop iteration are submitted in one system call, in which the core also
+//! The io_uring driver. All operations of a loop iteration are submitted in one system call, in which the thread also
 //! sleeps.
 
 use super::{IoCancelResult, IoCompletion, IoRequest};
@@ -11,15 +11,15 @@ use std::time::Duration;
 
 /// `user_data` of entries whose completion is ignored.
 const IGNORED: u64 = u64::MAX;
-/// Set in the `user_data` of a doorbell poll, together with the doorbell's index.
+/// Set in the `user_data` of a poll on a wakeup eventfd, together with that eventfd's index.
 const DOORBELL: u64 = 1 << 62;
 
-/// The io_uring ring of a serve core.
+/// The io_uring ring of a serving thread.
 pub(in crate::reactor::serve) struct Ring {
     ring: IoUring,
     doorbells: Vec<PolledDoorbell>,
-    /// A doorbell poll has completed since the doorbells were armed. Entering the kernel to drain a full submission
-    /// queue can consume that completion, and nothing else would end the following sleep.
+    /// A wakeup from another thread has arrived since the sleep was announced. Entering the kernel to drain a full
+    /// submission queue can consume its completion, and nothing else would end the following sleep.
     was_rung: bool,
 }
 
@@ -29,7 +29,7 @@ struct PolledDoorbell {
 }
 
 impl Ring {
-    /// A ring for the calling thread.
+    /// Creates an io_uring ring for the calling thread.
     pub fn new() -> io::Result<Ring> {
         let ring = ring::build(SERVE_RING_ENTRIES)?;
         ring::confine_kernel_workers(&ring);
@@ -55,7 +55,7 @@ impl Ring {
             if !*is_polled {
                 let poll = opcode::PollAdd::new(types::Fd(doorbell.as_raw_fd()), libc::POLLIN as u32).multi(true);
                 let poll = poll.build().user_data(DOORBELL | number as u64);
-                // SAFETY: the entry holds no pointers, and the doorbell's descriptor lives as long as the ring.
+                // SAFETY: the entry holds no pointers, and the wakeup eventfd lives as long as the ring.
                 *is_polled = unsafe { push(&mut self.ring, &poll) };
                 if !*is_polled {
                     return false;

@@ -1,4 +1,4 @@
-//! TLS between two streams of one core.
+//! TLS between two streams on one thread.
 
 use super::*;
 use crate::config::{Config, parse};
