@@ -30,14 +30,14 @@ pub struct Accounts {
     roles: BTreeMap<String, Role>,
     /// The effective permissions; meaningful only while authentication is enabled.
     permissions: Arc<Permissions>,
-    changed: BTreeSet<AccountName>,
+    changed: BTreeSet<UserOrRoleName>,
     is_revision_changed: bool,
     is_enabled_changed: bool,
 }
 
 /// A user or role, each of which a checkpoint stores under its own key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum AccountName {
+enum UserOrRoleName {
     User(String),
     Role(String),
 }
@@ -149,7 +149,7 @@ impl Accounts {
     pub fn restored(&mut self) {
         for (name, user) in self.users.iter_mut().filter(|(_, user)| user.changed_revision == 0) {
             user.changed_revision = self.revision;
-            self.changed.insert(AccountName::User(name.clone()));
+            self.changed.insert(UserOrRoleName::User(name.clone()));
         }
         self.recompute_all_permissions();
     }
@@ -157,11 +157,11 @@ impl Accounts {
     /// Returns the changes to the auth store since the last call.
     pub fn take_changes(&mut self) -> Vec<AccountChange> {
         let stored = |name| match name {
-            AccountName::User(name) => {
+            UserOrRoleName::User(name) => {
                 let value = self.users.get(&name).map(Message::encode_to_vec);
                 AccountChange::User(name, value)
             }
-            AccountName::Role(name) => {
+            UserOrRoleName::Role(name) => {
                 let value = self.roles.get(&name).map(Message::encode_to_vec);
                 AccountChange::Role(name, value)
             }
@@ -407,7 +407,7 @@ impl Accounts {
         for (user, account) in &mut self.users {
             if let Some(position) = account.roles.iter().position(|role| role == name) {
                 account.roles.remove(position);
-                self.changed.insert(AccountName::User(user.clone()));
+                self.changed.insert(UserOrRoleName::User(user.clone()));
             }
         }
         Ok(AuthResponse::Done)
@@ -462,7 +462,7 @@ impl Accounts {
 
     fn user_changed(&mut self, name: &str) {
         self.bump_revision();
-        self.changed.insert(AccountName::User(name.into()));
+        self.changed.insert(UserOrRoleName::User(name.into()));
         self.recompute_permissions(|user, _| user == name);
         if !self.users.contains_key(name) {
             let permissions = Arc::make_mut(&mut self.permissions);
@@ -472,7 +472,7 @@ impl Accounts {
 
     fn role_changed(&mut self, name: &str) {
         self.bump_revision();
-        self.changed.insert(AccountName::Role(name.into()));
+        self.changed.insert(UserOrRoleName::Role(name.into()));
         self.recompute_permissions(|_, account| account.roles.iter().any(|role| role == name));
     }
 

@@ -44,13 +44,13 @@ struct LogCoreLink {
     compression: CompressionOptions,
     /// Whether a snapshot is being received. Only one is accepted at a time.
     receiving: Cell<bool>,
-    decision_state: Cell<SnapshotDecisionState>,
+    decision_state: Cell<SnapshotInstallWaitState>,
     decision: RefCell<Option<Result<SnapshotInstallDecision, String>>>,
 }
 
 /// The progress of asking the raft thread whether to install a received snapshot.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum SnapshotDecisionState {
+enum SnapshotInstallWaitState {
     /// No received snapshot is waiting for the raft thread to decide whether to install it.
     #[default]
     Idle,
@@ -92,7 +92,7 @@ impl LogCoreLink {
         let index = message.get_snapshot().get_metadata().index;
         tracing::info!("remote-peer-id" = from, index, "writing incoming snapshot to disk");
         let (received, bytes) = snapshots::receive(self.directory.clone(), self.compression, message, body).await?;
-        self.decision_state.set(SnapshotDecisionState::Pending);
+        self.decision_state.set(SnapshotInstallWaitState::Pending);
         self.send(TransportEvent::Snapshot(received));
         let started = Instant::now();
         while started.elapsed() < SNAPSHOT_ACCEPT_TIMEOUT {
@@ -121,14 +121,14 @@ impl LogCoreLink {
         snapshots::discard(self.directory.clone()).await;
         match self.decision.take() {
             Some(decision) => self.reject_late_decision(&decision),
-            None => self.decision_state.set(SnapshotDecisionState::TimedOut),
+            None => self.decision_state.set(SnapshotInstallWaitState::TimedOut),
         }
         Err("timed out waiting for the raft thread to accept the snapshot".to_string())
     }
 
     /// Handles the raft thread's decision on whether to install a received snapshot.
     fn decided(&self, decision: Result<SnapshotInstallDecision, String>) {
-        if self.decision_state.replace(SnapshotDecisionState::Idle) == SnapshotDecisionState::Pending {
+        if self.decision_state.replace(SnapshotInstallWaitState::Idle) == SnapshotInstallWaitState::Pending {
             *self.decision.borrow_mut() = Some(decision);
             return;
         }
@@ -179,7 +179,7 @@ impl PeerMessageSink for LogCoreSink {
             link.send(TransportEvent::SnapshotStarted);
             let result = link.receive(message, body).await;
             link.receiving
-                .set(link.decision_state.get() == SnapshotDecisionState::TimedOut);
+                .set(link.decision_state.get() == SnapshotInstallWaitState::TimedOut);
             result
         })
     }

@@ -15,11 +15,11 @@ use std::time::Duration;
 /// A handle that wakes one thread through an eventfd; clones wake the same thread.
 #[derive(Clone, Debug)]
 pub struct Doorbell {
-    doorbell: Arc<DoorbellState>,
+    doorbell: Arc<ThreadWakeupState>,
 }
 
 #[derive(Debug)]
-struct DoorbellState {
+struct ThreadWakeupState {
     owner: String,
     sleeping: AtomicBool,
     /// Whether another thread has requested a wakeup since the owning thread last checked.
@@ -33,7 +33,7 @@ impl Doorbell {
     /// Creates the wakeup handle of the thread named `owner`. The name is used only in log messages.
     pub fn new(owner: &str) -> io::Result<Doorbell> {
         Ok(Doorbell {
-            doorbell: Arc::new(DoorbellState {
+            doorbell: Arc::new(ThreadWakeupState {
                 owner: owner.to_string(),
                 sleeping: AtomicBool::new(false),
                 rung: AtomicBool::new(false),

@@ -30,55 +30,55 @@ impl Default for DiskBackend {
 }
 
 /// The disk I/O implementation for the WAL and checkpoints, chosen at startup.
-pub enum LogDisk {
+pub enum DiskIoDriver {
     /// Disk I/O on the calling thread's own io_uring ring.
     Ring(Box<IoUringDisk>),
     /// Disk I/O on helper threads.
     Threads(Box<ThreadPoolDisk>),
 }
 
-impl LogDisk {
+impl DiskIoDriver {
     fn park(&mut self, until: Option<Duration>, has_work: impl FnOnce() -> bool) {
         match self {
-            LogDisk::Ring(disk) => disk.park(until, has_work),
-            LogDisk::Threads(disk) => disk.park(until, has_work),
+            DiskIoDriver::Ring(disk) => disk.park(until, has_work),
+            DiskIoDriver::Threads(disk) => disk.park(until, has_work),
         }
     }
 
     fn oldest(&self) -> Option<(String, Instant)> {
         match self {
-            LogDisk::Ring(disk) => disk.oldest(),
-            LogDisk::Threads(disk) => disk.oldest(),
+            DiskIoDriver::Ring(disk) => disk.oldest(),
+            DiskIoDriver::Threads(disk) => disk.oldest(),
         }
     }
 }
 
-impl Disk for LogDisk {
+impl Disk for DiskIoDriver {
     fn submit(&mut self, token: u64, operation: Operation) {
         match self {
-            LogDisk::Ring(disk) => disk.submit(token, operation),
-            LogDisk::Threads(disk) => disk.submit(token, operation),
+            DiskIoDriver::Ring(disk) => disk.submit(token, operation),
+            DiskIoDriver::Threads(disk) => disk.submit(token, operation),
         }
     }
 
     fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
         match self {
-            LogDisk::Ring(disk) => disk.poll(completions),
-            LogDisk::Threads(disk) => disk.poll(completions),
+            DiskIoDriver::Ring(disk) => disk.poll(completions),
+            DiskIoDriver::Threads(disk) => disk.poll(completions),
         }
     }
 
     fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         match self {
-            LogDisk::Ring(disk) => disk.wait(completions),
-            LogDisk::Threads(disk) => disk.wait(completions),
+            DiskIoDriver::Ring(disk) => disk.wait(completions),
+            DiskIoDriver::Threads(disk) => disk.wait(completions),
         }
     }
 }
 
 /// The event loop of the log core (the raft thread). Bound to the thread that created it.
 pub struct LogReactor {
-    disk: LogDisk,
+    disk: DiskIoDriver,
     turn_began: Instant,
     disk_checked: Instant,
     disk_wait: stall::StalledWaitMonitor,
@@ -88,8 +88,8 @@ impl LogReactor {
     /// Creates a reactor for the calling thread. The senders of its incoming messages wake it through `doorbell`.
     pub fn new(writer: DiskBackend, options: DiskOptions, doorbell: &Doorbell) -> io::Result<LogReactor> {
         let disk = match writer {
-            DiskBackend::Ring(method) => LogDisk::Ring(Box::new(IoUringDisk::new(options, method, doorbell)?)),
-            DiskBackend::Threads => LogDisk::Threads(Box::new(ThreadPoolDisk::new(options, doorbell)?)),
+            DiskBackend::Ring(method) => DiskIoDriver::Ring(Box::new(IoUringDisk::new(options, method, doorbell)?)),
+            DiskBackend::Threads => DiskIoDriver::Threads(Box::new(ThreadPoolDisk::new(options, doorbell)?)),
         };
         Ok(LogReactor {
             disk,
@@ -113,13 +113,13 @@ impl LogReactor {
     /// Pins the calling thread, its future threads and the ring's kernel workers to `cpus`.
     pub fn pin(&self, cpus: &CpuSet) {
         cpus.pin_this_thread();
-        if let LogDisk::Ring(disk) = &self.disk {
+        if let DiskIoDriver::Ring(disk) = &self.disk {
             disk.confine_kernel_workers();
         }
     }
 
     /// The disk, for submitting operations and polling for completions.
-    pub fn disk(&mut self) -> &mut LogDisk {
+    pub fn disk(&mut self) -> &mut DiskIoDriver {
         &mut self.disk
     }
 

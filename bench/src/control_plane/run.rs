@@ -8,7 +8,7 @@ use super::options::Options;
 use super::resource::KubeResourceKind;
 use super::store::{self, PreloadedKubeObjects};
 use super::traffic::KubeTrafficModel;
-use super::watch_cache::{CacheCounters, WatchCache};
+use super::watch_cache::{WatchCache, WatchCacheCounters};
 use super::{APISERVERS, InFlightCallTag, Nanos, SECOND};
 use crate::objects::client::ConnectionPool;
 use crate::objects::generator::KubeObjectGenerator;
@@ -262,7 +262,7 @@ impl<'a> ControlPlane<'a> {
 
     fn report(&self) -> io::Result<Value> {
         let total =
-            |field: fn(&CacheCounters) -> u64| self.caches.iter().map(|cache| field(&cache.counters)).sum::<u64>();
+            |field: fn(&WatchCacheCounters) -> u64| self.caches.iter().map(|cache| field(&cache.counters)).sum::<u64>();
         let mut report = self.metrics.report(self.options)?;
         report["node_count"] = json!(self.options.nodes);
         report["pod_count"] = json!(self.options.objects(KubeResourceKind::Pods));

@@ -30,7 +30,7 @@ enum ListWatchPhase {
 }
 
 #[derive(Clone, Copy, Default)]
-pub struct CacheCounters {
+pub struct WatchCacheCounters {
     pub listed_keys: u64,
     pub listed_bytes: u64,
     /// Lists that started over because a page failed, for example after a compaction of their revision.
@@ -49,7 +49,7 @@ pub struct WatchCache {
     /// A watch's stream that is still to be reset.
     stale_stream: Option<u32>,
     progress_due: Nanos,
-    pub counters: CacheCounters,
+    pub counters: WatchCacheCounters,
 }
 
 impl WatchCache {
@@ -66,7 +66,7 @@ impl WatchCache {
             stream: None,
             stale_stream: None,
             progress_due: 0,
-            counters: CacheCounters::default(),
+            counters: WatchCacheCounters::default(),
         }
     }
 

@@ -89,7 +89,7 @@ pub struct ScannedResponse {
 
 /// The protobuf type of a length-delimited field.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum MessageType {
+enum ProtobufMessageType {
     Root(RpcMethod),
     Header,
     ResponseOp,
@@ -114,7 +114,7 @@ pub struct ProtobufScanner {
     /// Bytes of the stream consumed so far.
     position: u64,
     /// The messages being read, outermost first, with the positions of their ends.
-    open: Vec<(MessageType, u64)>,
+    open: Vec<(ProtobufMessageType, u64)>,
     /// The varint or message length being read.
     number: u64,
     shift: u32,
@@ -190,8 +190,10 @@ impl ProtobufScanner {
         }
         // The first byte is the compression flag, which must be 0.
         let length = u32::try_from(std::mem::take(&mut self.number)).map_err(|_| malformed())?;
-        self.open
-            .push((MessageType::Root(self.method), self.position + u64::from(length)));
+        self.open.push((
+            ProtobufMessageType::Root(self.method),
+            self.position + u64::from(length),
+        ));
         self.end_field()
     }
 
@@ -212,30 +214,31 @@ impl ProtobufScanner {
         Ok(())
     }
 
-    fn begin_bytes(&mut self, parent: MessageType, field: u64, length: u64) -> io::Result<()> {
+    fn begin_bytes(&mut self, parent: ProtobufMessageType, field: u64, length: u64) -> io::Result<()> {
         let response = &mut self.response;
         let child = match (parent, field) {
-            (MessageType::Root(_), 1) if self.open.len() == 1 => MessageType::Header,
-            (MessageType::Root(RpcMethod::Txn), 3) => MessageType::ResponseOp,
-            (MessageType::ResponseOp, 1) => MessageType::Root(RpcMethod::Range),
-            (MessageType::Root(RpcMethod::Range | RpcMethod::ListKeys), 2) | (MessageType::Event, 2) => {
+            (ProtobufMessageType::Root(_), 1) if self.open.len() == 1 => ProtobufMessageType::Header,
+            (ProtobufMessageType::Root(RpcMethod::Txn), 3) => ProtobufMessageType::ResponseOp,
+            (ProtobufMessageType::ResponseOp, 1) => ProtobufMessageType::Root(RpcMethod::Range),
+            (ProtobufMessageType::Root(RpcMethod::Range | RpcMethod::ListKeys), 2)
+            | (ProtobufMessageType::Event, 2) => {
                 response.row = KeyValueMetadata::default();
                 response.key.clear();
                 response.rows += 1;
-                MessageType::KeyValue
+                ProtobufMessageType::KeyValue
             }
-            (MessageType::Root(RpcMethod::Watch), 11) => MessageType::Event,
-            (MessageType::Event, 3) => MessageType::PreviousKeyValue,
-            (MessageType::KeyValue, 5) => {
+            (ProtobufMessageType::Root(RpcMethod::Watch), 11) => ProtobufMessageType::Event,
+            (ProtobufMessageType::Event, 3) => ProtobufMessageType::PreviousKeyValue,
+            (ProtobufMessageType::KeyValue, 5) => {
                 response.row.value_bytes = length as u32;
                 response.value_bytes += length;
                 return self.skip(length, false);
             }
-            (MessageType::PreviousKeyValue, 5) => {
+            (ProtobufMessageType::PreviousKeyValue, 5) => {
                 response.previous.value_bytes = length as u32;
                 return self.skip(length, false);
             }
-            _ => return self.skip(length, (parent, field) == (MessageType::KeyValue, 1)),
+            _ => return self.skip(length, (parent, field) == (ProtobufMessageType::KeyValue, 1)),
         };
         self.open.push((child, self.position + length));
         self.end_field()
@@ -258,13 +261,13 @@ impl ProtobufScanner {
             }
             self.open.pop();
             let response = &mut self.response;
-            if kind == MessageType::KeyValue && self.method == RpcMethod::ListKeys {
+            if kind == ProtobufMessageType::KeyValue && self.method == RpcMethod::ListKeys {
                 response.listed.push(ListedKey {
                     key_hash: key_hash(&response.key),
                     suffix: response.key.last_chunk().copied().unwrap_or_default(),
                     row: response.row,
                 });
-            } else if kind == MessageType::Event {
+            } else if kind == ProtobufMessageType::Event {
                 response.has_content = true;
                 response.events.push(Event {
                     key_hash: key_hash(&response.key),
@@ -284,20 +287,22 @@ impl ProtobufScanner {
 }
 
 impl ScannedResponse {
-    fn set(&mut self, parent: MessageType, field: u64, number: u64) {
+    fn set(&mut self, parent: ProtobufMessageType, field: u64, number: u64) {
         match (parent, field) {
-            (MessageType::Header, 3) => self.revision = number as i64,
-            (MessageType::Root(RpcMethod::Txn), 2) => self.succeeded = number != 0,
-            (MessageType::Root(RpcMethod::Range | RpcMethod::ListKeys), 3) => self.more = number != 0,
-            (MessageType::Root(RpcMethod::Range), 4) => self.count = number,
-            (MessageType::Root(RpcMethod::LeaseGrant), 2) => self.lease = number as i64,
-            (MessageType::Root(RpcMethod::Watch), 3) => (self.created, self.has_content) = (number != 0, true),
-            (MessageType::Root(RpcMethod::Watch), 4) => (self.cancelled, self.has_content) = (number != 0, true),
-            (MessageType::Event, 1) => self.deleted = number != 0,
-            (MessageType::KeyValue, 3) => self.row.mod_revision = number as i64,
-            (MessageType::KeyValue, 4) => self.row.version = number,
-            (MessageType::PreviousKeyValue, 3) => self.previous.mod_revision = number as i64,
-            (MessageType::PreviousKeyValue, 4) => self.previous.version = number,
+            (ProtobufMessageType::Header, 3) => self.revision = number as i64,
+            (ProtobufMessageType::Root(RpcMethod::Txn), 2) => self.succeeded = number != 0,
+            (ProtobufMessageType::Root(RpcMethod::Range | RpcMethod::ListKeys), 3) => self.more = number != 0,
+            (ProtobufMessageType::Root(RpcMethod::Range), 4) => self.count = number,
+            (ProtobufMessageType::Root(RpcMethod::LeaseGrant), 2) => self.lease = number as i64,
+            (ProtobufMessageType::Root(RpcMethod::Watch), 3) => (self.created, self.has_content) = (number != 0, true),
+            (ProtobufMessageType::Root(RpcMethod::Watch), 4) => {
+                (self.cancelled, self.has_content) = (number != 0, true)
+            }
+            (ProtobufMessageType::Event, 1) => self.deleted = number != 0,
+            (ProtobufMessageType::KeyValue, 3) => self.row.mod_revision = number as i64,
+            (ProtobufMessageType::KeyValue, 4) => self.row.version = number,
+            (ProtobufMessageType::PreviousKeyValue, 3) => self.previous.mod_revision = number as i64,
+            (ProtobufMessageType::PreviousKeyValue, 4) => self.previous.version = number,
             _ => {}
         }
     }

@@ -24,7 +24,7 @@ fn options() -> BootOptions {
 
 /// The shape of a store. Runs of `run` keys that stay alternate with runs of `gap` keys that are deleted.
 #[derive(Clone, Copy, Debug)]
-struct Layout {
+struct KeyDeletionPattern {
     key_bytes: usize,
     value_bytes: usize,
     run: usize,
@@ -48,7 +48,7 @@ fn put_request(key: &str, value_bytes: usize) -> PutRequest {
 
 impl FullDiskMember {
     /// A member whose disk has `free_bytes` left, beyond its reserve and its next WAL segment.
-    fn new(layout: Layout, free_bytes: usize) -> FullDiskMember {
+    fn new(layout: KeyDeletionPattern, free_bytes: usize) -> FullDiskMember {
         let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), options());
         let record_bytes = layout.key_bytes + layout.value_bytes;
         let key = |number: usize| {
@@ -172,7 +172,7 @@ impl FullDiskMember {
 }
 
 /// A key layout whose deletion frees only a few adjacent pages: too few for a large value or a usual hole punch.
-const SCATTERED: Layout = Layout {
+const SCATTERED: KeyDeletionPattern = KeyDeletionPattern {
     key_bytes: 20,
     value_bytes: 8000,
     run: 1,
@@ -180,7 +180,7 @@ const SCATTERED: Layout = Layout {
 };
 
 /// A key layout whose deletion frees long ranges of adjacent pages, in which holes are punched.
-const CLUSTERED: Layout = Layout {
+const CLUSTERED: KeyDeletionPattern = KeyDeletionPattern {
     key_bytes: 500,
     value_bytes: 700,
     run: 300,
@@ -238,7 +238,7 @@ fn a_restart_does_not_give_up_the_space_of_the_next_wal_segment() {
 
 #[test]
 fn deleting_keys_without_values_frees_the_reserve_for_their_tombstones() {
-    let layout = Layout {
+    let layout = KeyDeletionPattern {
         key_bytes: 900,
         value_bytes: 0,
         ..CLUSTERED
@@ -252,7 +252,7 @@ fn deleting_keys_without_values_frees_the_reserve_for_their_tombstones() {
 
 #[test]
 fn compacted_records_are_deleted_while_newer_changes_do_not_fit() {
-    let layout = Layout {
+    let layout = KeyDeletionPattern {
         key_bytes: 20,
         value_bytes: 500,
         run: 1,
@@ -287,7 +287,7 @@ fn a_member_recovers_with_any_layout_and_any_timing_of_crashes() {
         let mut random = SeededRng::new(seed);
         let mut pick = |choices: &[usize]| choices[random.below(choices.len() as u64) as usize];
         let run = pick(&[1, 3, 20, 100]);
-        let layout = Layout {
+        let layout = KeyDeletionPattern {
             key_bytes: pick(&[400, 900]),
             value_bytes: pick(&[100, 700, 5000, 40_000]),
             run,

@@ -17,13 +17,13 @@ const DOORBELL: u64 = 1 << 62;
 /// The io_uring ring of a serving thread.
 pub(in crate::reactor::serve) struct Ring {
     ring: IoUring,
-    doorbells: Vec<PolledDoorbell>,
+    doorbells: Vec<PolledWakeupEventFd>,
     /// A wakeup from another thread has arrived since the sleep was announced. Entering the kernel to drain a full
     /// submission queue can consume its completion, and nothing else would end the following sleep.
     was_rung: bool,
 }
 
-struct PolledDoorbell {
+struct PolledWakeupEventFd {
     doorbell: Doorbell,
     is_polled: bool,
 }
@@ -42,7 +42,7 @@ impl Ring {
 
     pub fn listen(&mut self, doorbell: &Doorbell) {
         let doorbell = doorbell.clone();
-        self.doorbells.push(PolledDoorbell {
+        self.doorbells.push(PolledWakeupEventFd {
             doorbell,
             is_polled: false,
         });
@@ -50,7 +50,7 @@ impl Ring {
 
     pub fn about_to_sleep(&mut self) -> bool {
         self.was_rung = false;
-        for (number, PolledDoorbell { doorbell, is_polled }) in self.doorbells.iter_mut().enumerate() {
+        for (number, PolledWakeupEventFd { doorbell, is_polled }) in self.doorbells.iter_mut().enumerate() {
             doorbell.about_to_sleep();
             if !*is_polled {
                 let poll = opcode::PollAdd::new(types::Fd(doorbell.as_raw_fd()), libc::POLLIN as u32).multi(true);

@@ -54,7 +54,7 @@ pub fn alarm_request(entry: &Entry) -> Option<(u64, AlarmRequest)> {
 
 /// The alarm state of one member's process.
 #[derive(Default)]
-struct ProcessAlarms {
+struct MemberAlarmState {
     /// Whether a proposal to raise the alarm would be legitimate.
     may_raise: bool,
     /// Whether a proposal to disarm the alarm would be legitimate.
@@ -69,7 +69,7 @@ struct ProcessAlarms {
 pub struct AlarmAudit {
     /// The size limit of the key index, in bytes: its part of the memory budget.
     index_max: usize,
-    processes: BTreeMap<u64, ProcessAlarms>,
+    processes: BTreeMap<u64, MemberAlarmState>,
     /// The request IDs of the alarm proposals that were already validated.
     validated: BTreeSet<u64>,
 }

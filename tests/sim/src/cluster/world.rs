@@ -32,7 +32,7 @@ use ringd::log_core::mailbox::messages::MemberChange;
 use ringd::peers::messages::TransportEvent;
 use ringd::proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use snapshots::SnapshotTransfer;
-use space::SpaceSample;
+use space::KeyIndexSizeSample;
 use std::collections::BTreeMap;
 
 const CLIENTS: u64 = 5;
@@ -352,7 +352,7 @@ impl SimulatedCluster {
     /// Runs one loop iteration of a member and checks the result.
     fn turn(&mut self, id: u64) -> Result<(), String> {
         let voters = self.members.len();
-        let before = SpaceSample::of(&self.members[&id]);
+        let before = KeyIndexSizeSample::of(&self.members[&id]);
         self.misjudge_space(id, &before);
         let member = self.members.get_mut(&id).expect("the member exists");
         let turn = member.turn(self.now_us);

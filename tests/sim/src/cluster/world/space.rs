@@ -14,7 +14,7 @@ use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
 const RECOVERY_ROUNDS: u32 = 6;
 
 /// A member's key index size and alarm state before a loop iteration.
-pub(super) struct SpaceSample {
+pub(super) struct KeyIndexSizeSample {
     index_bytes: usize,
     applied: u64,
     /// Whether a client's write that needs space is about to be admitted or refused.
@@ -23,11 +23,11 @@ pub(super) struct SpaceSample {
     has_alarm: bool,
 }
 
-impl SpaceSample {
-    pub(super) fn of(member: &Member) -> SpaceSample {
+impl KeyIndexSizeSample {
+    pub(super) fn of(member: &Member) -> KeyIndexSizeSample {
         let core = member.core.as_ref().expect("the member is up");
         let needs_space = |request: &Request| matches!(request, Request::Propose { quota_bytes: 1.., .. });
-        SpaceSample {
+        KeyIndexSizeSample {
             index_bytes: core.memory().index,
             applied: core.state().applied_index(),
             has_write: member.requests.iter().any(needs_space),
@@ -42,7 +42,7 @@ impl SimulatedCluster {
     pub(super) fn check_alarms(
         &mut self,
         id: u64,
-        before: &SpaceSample,
+        before: &KeyIndexSizeSample,
         turn: &LoopIterationOutput,
     ) -> Result<(), String> {
         let index_bytes = before.index_bytes;
@@ -121,7 +121,7 @@ impl SimulatedCluster {
     }
 
     /// Injects the bugs `EarlyAlarm` and `EarlyDisarm`: a member proposes an alarm request at the wrong index size.
-    pub(super) fn misjudge_space(&mut self, id: u64, before: &SpaceSample) {
+    pub(super) fn misjudge_space(&mut self, id: u64, before: &KeyIndexSizeSample) {
         let is_nearly_full = !self.alarms.has_margin(before.index_bytes) && !self.alarms.is_full(before.index_bytes);
         let op = match self.canary {
             InjectedClusterBug::EarlyAlarm if is_nearly_full && before.has_write => Op::Alarm { member: id },
