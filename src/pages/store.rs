@@ -46,7 +46,7 @@ pub struct Options {
     pub boot_reads: usize,
     /// Leaves in one batch of the startup scan.
     pub boot_leaves: usize,
-    /// How large values are written.
+    /// Whether large values are compressed, and the memory limit for their dictionaries.
     pub compression: CompressionOptions,
     /// Capacity in bytes of the pages kept in memory for all threads (the resident set).
     pub resident_bytes: usize,

@@ -41,7 +41,7 @@ pub fn report(waited: Duration, resource: &dyn Display) {
 #[derive(Debug)]
 pub struct StalledWaitMonitor {
     limit: Duration,
-    /// The duration of the wait when it was last logged.
+    /// How long the stalled operation had been waiting when it was last logged.
     logged: Duration,
 }
 

@@ -290,7 +290,7 @@ impl ConnectionGroup {
         self.exhausted &= self.in_flight() == 0 && self.state.pending.is_empty();
     }
 
-    /// Closed loop: fills the free call slots of each connection in `touched`.
+    /// Closed loop: starts new requests on the connections listed in `self.touched`, up to their concurrency.
     fn start_free(&mut self, newest: i64, now: Instant) {
         self.exhausted = false;
         for at in 0..self.touched.len() {

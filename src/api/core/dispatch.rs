@@ -371,7 +371,7 @@ impl ApiCore {
             let Some(connections) = self.connections() else {
                 continue;
             };
-            // Once reads of the replaced store have to stop, wake those that are waiting for their clients.
+            // After the grace period, wake reads of the old store that are blocked on flow control, so they fail.
             serve::spawn(async move {
                 serve::sleep(REPLACED_STORE_GRACE).await;
                 connections.with(|core, _| core.calls.wake_tasks());

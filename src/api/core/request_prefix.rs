@@ -19,11 +19,11 @@ struct RequestLeadingBytes {
 
 /// The first bytes of each open call's request, indexed by the call's key in the call table.
 #[derive(Default)]
-pub(super) struct LeadingBytesByCall {
+pub(super) struct InFlightRequestHeads {
     prefixes: Vec<RequestLeadingBytes>,
 }
 
-impl LeadingBytesByCall {
+impl InFlightRequestHeads {
     /// Stores as much of a call's request as fits into its fixed-size prefix buffer.
     pub fn record(&mut self, key: usize, request: &[u8]) {
         if key >= self.prefixes.len() {
@@ -97,7 +97,7 @@ pub(super) fn first_range(method: Method, start: &[u8]) -> Option<(&[u8], &[u8])
     Some((first_key(method, start)?, range_end.unwrap_or_default()))
 }
 
-/// The first key in the start of a request. For a transaction, that of its first comparison or operation.
+/// The first key in the leading bytes of an encoded request; in a transaction, that of its first compare or operation.
 pub(super) fn first_key(method: Method, mut start: &[u8]) -> Option<&[u8]> {
     let mut is_txn = method == Method::Txn;
     while is_txn {
@@ -263,7 +263,7 @@ mod tests {
     use prost::Message;
 
     fn text(method: Method, request: &impl Message) -> String {
-        let mut prefixes = LeadingBytesByCall::default();
+        let mut prefixes = InFlightRequestHeads::default();
         prefixes.record(3, &request.encode_to_vec());
         prefixes.text(3, method)
     }
@@ -368,7 +368,7 @@ mod tests {
     /// A request's first bytes are recorded before it is validated, so formatting must cope with malformed input.
     #[test]
     fn arbitrary_bytes_give_a_bounded_text() {
-        let mut prefixes = LeadingBytesByCall::default();
+        let mut prefixes = InFlightRequestHeads::default();
         for seed in 0..2000u32 {
             let bytes: Vec<u8> = (0..seed % 300)
                 .map(|at| (seed.wrapping_mul(2_654_435_761).rotate_left(at % 31) ^ at) as u8 & 0x7f)

@@ -3,7 +3,7 @@
 //! A fast call costs one comparison. The log is rate-limited, because a slow disk delays many calls at once.
 
 use super::call_metrics::CallTimestamps;
-use super::request_prefix::{LeadingBytesByCall, has_keys, is_slow_logged};
+use super::request_prefix::{InFlightRequestHeads, has_keys, is_slow_logged};
 use crate::api::method::Method;
 use crate::grpc::Status;
 use crate::limits::API_SLOW_LINES_PER_SECOND;
@@ -117,7 +117,7 @@ pub(super) struct SlowCall<'a> {
 pub(super) struct SlowLog {
     /// `--warning-apply-duration`.
     threshold: Duration,
-    pub prefixes: LeadingBytesByCall,
+    pub prefixes: InFlightRequestHeads,
     limiter: SlowLogLimiter,
 }
 
@@ -125,7 +125,7 @@ impl SlowLog {
     pub fn new(threshold: Duration) -> SlowLog {
         SlowLog {
             threshold,
-            prefixes: LeadingBytesByCall::default(),
+            prefixes: InFlightRequestHeads::default(),
             limiter: SlowLogLimiter::default(),
         }
     }

@@ -134,7 +134,7 @@ pub(in crate::api) async fn refresh_learner(connections: &Connections<ApiCore>, 
     }
 }
 
-/// Requests a member's profile (its automatic-membership flags) and passes it to the raft thread.
+/// Asks a peer for its flags on learner promotion and voter replacement, and passes them to the raft thread.
 async fn poll(cx: &PeerTaskContext, member: &Member, query: VersionQuery) {
     for url in &member.peer_urls {
         let request = PeerRequest {

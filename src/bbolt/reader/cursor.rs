@@ -373,7 +373,7 @@ impl Page {
         Ok(&self.buffer[span])
     }
 
-    /// The range of the buffer that holds these bytes of the page. Refills the buffer if needed.
+    /// Locates the requested bytes of a bbolt page in the read buffer, which it refills if needed.
     fn range(
         &mut self,
         layout: &FilePageLayout,

@@ -41,7 +41,7 @@ use super::replication::ticker::RaftTickSchedule;
 use super::storage::checkpoint::{CheckpointEvent, CheckpointScheduler};
 use super::storage::compression::CheckpointCompression;
 use super::storage::space::{self, StorageSpaceTracker};
-use super::storage::views::ReadSnapshotPublisher;
+use super::storage::views::MvccReadViewPublisher;
 use crate::auth::ROOT;
 use crate::consensus::node::Node;
 use crate::consensus::replica::{Identity, RaftNodeWithWal};
@@ -77,7 +77,7 @@ pub struct LogCore {
     startup_bytes: usize,
 
     // Output to the request-serving threads.
-    views: ReadSnapshotPublisher,
+    views: MvccReadViewPublisher,
     outcomes: ApplyBatchOutcomes,
     replies: Replies,
     counters: RaftLoopCounters,
@@ -129,7 +129,7 @@ impl LogCore {
             space,
             stall: ApplyStallDetector::default(),
             startup_bytes,
-            views: ReadSnapshotPublisher::new(readers),
+            views: MvccReadViewPublisher::new(readers),
             outcomes: ApplyBatchOutcomes::default(),
             replies: Replies::default(),
             counters: RaftLoopCounters::default(),

@@ -91,7 +91,7 @@ impl MemberRole {
 
 /// Counts of the automatic membership changes and leadership transfers that this member has started as the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct AutoMembershipActionCounts {
+pub struct AutoPromoteRemoveCounts {
     /// Automatic promotions of learners that have no `--learner-role`.
     pub learner_promotions: u64,
     /// Removals of unreachable voters.
@@ -115,7 +115,7 @@ pub struct MembershipStatus {
     /// This member's `--max-learners`.
     pub learners_max: usize,
     /// Counts of the automatic membership changes and leadership transfers so far.
-    pub actions: AutoMembershipActionCounts,
+    pub actions: AutoPromoteRemoveCounts,
 }
 
 impl MembershipStatus {

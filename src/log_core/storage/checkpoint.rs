@@ -15,7 +15,7 @@ use super::compression::CheckpointCompression;
 use super::conf_state;
 use super::cut::PendingCompactionDeletes;
 use super::retention::LogRetention;
-use super::views::ReadSnapshotPublisher;
+use super::views::MvccReadViewPublisher;
 use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::RaftNodeWithWal;
@@ -549,7 +549,7 @@ impl CheckpointScheduler {
     pub fn conclude(
         &mut self,
         committed: &CommittedCheckpoint,
-        views: Option<&mut ReadSnapshotPublisher>,
+        views: Option<&mut MvccReadViewPublisher>,
         replica: &mut RaftNodeWithWal,
         state: &mut State,
         pressure: StorageSpaceShortage,

@@ -298,7 +298,7 @@ pub fn log_write_blockers(state: &State, memory: &MemoryLimits) {
     }
 }
 
-/// Builds the request that raises an alarm for a member; 0 if the member can't be identified.
+/// Builds the request that raises an alarm for a member. `member_id` is 0 if the member can't be identified.
 pub fn alarm(alarm: AlarmType, member_id: u64) -> InternalRaftRequest {
     alarm_request(AlarmAction::Activate, alarm, member_id)
 }

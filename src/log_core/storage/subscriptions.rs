@@ -18,7 +18,7 @@ pub struct StoreUpdateSubscribers {
 
 struct StoreUpdateSubscriber {
     subscription: StoreUpdateSubscription,
-    /// The total bytes appended to the in-memory event window when the subscribed thread was last woken.
+    /// The running total of event bytes written, as of the last time that this subscriber was woken.
     woken_at_bytes: u64,
 }
 

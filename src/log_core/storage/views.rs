@@ -9,7 +9,7 @@ use crate::pages::Root;
 use crate::state::State;
 
 /// Publishes read snapshots of the state, and tracks the revisions that reads in progress are using.
-pub struct ReadSnapshotPublisher {
+pub struct MvccReadViewPublisher {
     /// The revisions that reads in progress are using.
     readers: ActiveReadRevisions,
     /// The applied index of the newest store view.
@@ -19,10 +19,10 @@ pub struct ReadSnapshotPublisher {
     subscriptions: StoreUpdateSubscribers,
 }
 
-impl ReadSnapshotPublisher {
+impl MvccReadViewPublisher {
     /// Creates a publisher that has not published a store view yet.
-    pub fn new(readers: ActiveReadRevisions) -> ReadSnapshotPublisher {
-        ReadSnapshotPublisher {
+    pub fn new(readers: ActiveReadRevisions) -> MvccReadViewPublisher {
+        MvccReadViewPublisher {
             subscriptions: StoreUpdateSubscribers::new(readers.cores()),
             readers,
             index: 0,

@@ -12,7 +12,7 @@ use super::batch::{EventBatchLimits, WatchEventBatch};
 use super::key_filter::{PrefixFilterUpdater, WatchedPrefixFilter};
 use super::message::{Message, WatchResponsePrefix};
 use super::set::{WatchSet, WatchedKeyRange};
-use super::slice_budget::UnsyncedWatchBudget;
+use super::slice_budget::UnsyncedWatchWorkLimit;
 use super::watch::{CreateRequest, SYNCED, StreamId, Watch, WatchDeliveryState, WatchStreamState, span};
 use crate::limits::{WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS, WATCH_SLICE_WAIT};
 use crate::mvcc::view::View;
@@ -105,7 +105,7 @@ pub struct WatchDispatcher {
     pub(super) spare: Option<WatchEventBatch>,
     /// The next revision of the watch group processed last. The group after it is processed next (round robin).
     pub(super) last_cursor: i64,
-    pub(super) slice_budget: UnsyncedWatchBudget,
+    pub(super) slice_budget: UnsyncedWatchWorkLimit,
     pub(super) ticks: BTreeSet<(Duration, StreamId)>,
     pub(super) progress_requested: BTreeSet<StreamId>,
     /// Streams that have progress notifications due.
@@ -156,7 +156,7 @@ impl WatchDispatcher {
             catching_up: None,
             spare: None,
             last_cursor: 0,
-            slice_budget: UnsyncedWatchBudget::default(),
+            slice_budget: UnsyncedWatchWorkLimit::default(),
             ticks: BTreeSet::new(),
             progress_requested: BTreeSet::new(),
             notifications_due: BTreeSet::new(),
@@ -176,7 +176,7 @@ impl WatchDispatcher {
     /// thread, the more is sent to unsynced watches per call.
     pub fn record_other_work(&mut self, calls: usize, waited: Duration) {
         match self.unsynced {
-            0 => self.slice_budget = UnsyncedWatchBudget::default(),
+            0 => self.slice_budget = UnsyncedWatchWorkLimit::default(),
             _ => self
                 .slice_budget
                 .count(calls.max(waited.div_duration_f32(WATCH_SLICE_WAIT) as usize)),

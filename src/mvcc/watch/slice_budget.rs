@@ -8,14 +8,14 @@ use crate::limits::WATCH_SLICE_GROWTH_TURNS;
 
 /// Sizes the per-iteration send budget of unsynced watches according to the thread's other work.
 #[derive(Default)]
-pub(super) struct UnsyncedWatchBudget {
+pub(super) struct UnsyncedWatchWorkLimit {
     /// The number of RPCs, revisions and messages that this thread handled since the last loop iteration.
     other_work: usize,
     /// Consecutive loop iterations in which this thread had no work besides unsynced watches.
     idle_iterations: usize,
 }
 
-impl UnsyncedWatchBudget {
+impl UnsyncedWatchWorkLimit {
     /// Records that this thread handled `other_work` more RPCs, revisions and messages.
     pub fn count(&mut self, other_work: usize) {
         self.other_work = self.other_work.saturating_add(other_work);

@@ -7,10 +7,10 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// File systems whose write paths all end in the kernel's `generic_write_sync`, with or without O_DIRECT, and tmpfs,
-/// which has nothing to lose. Excluded: FUSE and virtiofs, whose server may ignore the flag; btrfs, which ignored it
-/// for direct io_uring writes before Linux 6.1; overlayfs, which depends on its upper layer; and the network file
-/// systems 9p, CIFS, NFS and Ceph.
+/// File systems that honour RWF_DSYNC: those whose write paths all end in the kernel's `generic_write_sync`, with or
+/// without O_DIRECT, and tmpfs, which is never durable. Excluded: FUSE and virtiofs, whose server may ignore the flag;
+/// btrfs, which ignored it for direct io_uring writes before Linux 6.1; overlayfs, which depends on its upper layer;
+/// and the network file systems 9p, CIFS, NFS and Ceph.
 const HONOURING: [libc::c_long; 4] = [
     libc::EXT4_SUPER_MAGIC, // ext2 and ext3 as well
     libc::XFS_SUPER_MAGIC,

@@ -168,7 +168,7 @@ impl AsyncTaskTable {
             task.has_started = true;
             task.work.take()
         };
-        // A task that another thread woke just before it finished is gone by now.
+        // The task may have finished and been removed since another thread woke it.
         let Some(mut work) = self.all.borrow_mut().get_mut(key).and_then(begin) else {
             return;
         };

@@ -16,7 +16,7 @@ pub(super) struct NewLeaderLeaseRefresh {
     extend: Duration,
     /// The leases at positions below this in the lessor's map still wait for the new leader to assign their expiry.
     pub left: usize,
-    seconds: Option<ExpiriesPerSecond>,
+    seconds: Option<LeaseExpirySchedule>,
 }
 
 impl NewLeaderLeaseRefresh {
@@ -27,7 +27,7 @@ impl NewLeaderLeaseRefresh {
             began,
             extend,
             left: leases,
-            seconds: spreads.then(ExpiriesPerSecond::default),
+            seconds: spreads.then(LeaseExpirySchedule::default),
         }
     }
 
@@ -46,13 +46,13 @@ impl NewLeaderLeaseRefresh {
 
 /// Counts lease expiries per second. Consecutive full seconds are skipped at once, so a lookup is amortized O(1).
 #[derive(Debug, Default)]
-struct ExpiriesPerSecond {
+struct LeaseExpirySchedule {
     expiries: HashMap<u64, usize>,
     /// Maps a second that has reached the limit of lease expiries to a later one that may be below it.
     next: HashMap<u64, u64>,
 }
 
-impl ExpiriesPerSecond {
+impl LeaseExpirySchedule {
     /// Counts a lease expiry in the first second from `wanted` on that is below the limit, and returns that second.
     fn take(&mut self, wanted: u64) -> u64 {
         let mut second = wanted;

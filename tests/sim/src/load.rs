@@ -35,7 +35,7 @@ pub struct WorkloadProfile {
 pub struct LargeRequestMix {
     /// The shortest value, in bytes.
     pub value_bytes_min: u64,
-    /// The length of long keys.
+    /// The length in bytes of the oversized keys that the workload mixes in.
     pub key_bytes: u64,
     /// Every n-th key is long.
     pub long_key_stride: u64,

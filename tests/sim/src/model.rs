@@ -250,8 +250,8 @@ impl ReferenceKvStore {
         until.map(|record| (record.key.as_str(), record)).collect()
     }
 
-    /// HashKV by etcd's rules. At or below the compact revision it covers the key versions that a compaction at `main`
-    /// would keep or, if there are none, those that the last compaction kept.
+    /// The HashKV at revision `main`, by etcd's rules. Of the key versions up to the compact revision, it covers those
+    /// that a compaction at `main` would keep or, if there are none, those that the last compaction kept.
     pub fn hash(&self, main: i64) -> u32 {
         let alive_at = |main: i64| -> BTreeSet<Revision> {
             let newest = self.newest_at(main).into_values();

@@ -161,7 +161,7 @@ fn new_hub(random: &mut SeededRng, revision: i64) -> WatchDispatcher {
 }
 
 impl SimulatedWatchers {
-    /// Creates clients without watches.
+    /// Creates simulated clients that have no watches yet.
     pub fn new(canary: InjectedBug, seed: u64, profile: WorkloadProfile) -> SimulatedWatchers {
         let mut random = SeededRng::new(seed);
         let clients = (0..CLIENTS).map(|_| SimWatchClient::new(1 + random.below(30) as usize));
@@ -217,7 +217,7 @@ impl SimulatedWatchers {
         }
     }
 
-    /// Swaps a client, with its watches, between this member and another.
+    /// Exchanges one of this member's clients for one of another member's; each keeps its watches.
     pub fn exchange(
         &mut self,
         core: &LogCore,

@@ -21,9 +21,7 @@ pub use plan::{AutoMembershipAction, MembershipSafetyRule};
 
 use crate::config::membership::MembershipConfig;
 use crate::consensus::node::Node;
-use crate::log_core::mailbox::profile::{
-    AutoMembershipActionCounts, AutoMembershipFlags, MemberRole, MembershipStatus,
-};
+use crate::log_core::mailbox::profile::{AutoMembershipFlags, AutoPromoteRemoveCounts, MemberRole, MembershipStatus};
 use crate::log_core::options::Options;
 use crate::log_core::replication::read_index::ReadIndexRounds;
 use crate::state::members::Members;
@@ -49,7 +47,7 @@ pub struct AutoMembershipManager {
     intent: Option<(AutoMembershipAction, Duration)>,
     setbacks: LeadershipBackoff,
     notices: LoggedMembershipNotices,
-    counts: AutoMembershipActionCounts,
+    counts: AutoPromoteRemoveCounts,
     last_action: Option<AutoMembershipAction>,
     /// The safety rule to skip: an injected bug for canary tests.
     disabled: Option<MembershipSafetyRule>,
@@ -67,7 +65,7 @@ impl AutoMembershipManager {
             intent: None,
             setbacks: LeadershipBackoff::default(),
             notices: LoggedMembershipNotices::default(),
-            counts: AutoMembershipActionCounts::default(),
+            counts: AutoPromoteRemoveCounts::default(),
             last_action: None,
             disabled: None,
         }

@@ -19,7 +19,7 @@ pub(super) struct KeyIndexSizeSample {
     applied: u64,
     /// Whether a client's write that needs space is about to be admitted or refused.
     has_write: bool,
-    /// Whether the member's own alarm is raised.
+    /// Whether the member's own NOSPACE alarm is raised.
     has_alarm: bool,
 }
 
