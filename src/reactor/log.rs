@@ -1,8 +1,8 @@
-//! The log core's reactor: one thread, one disk, one wait.
+//! The event loop of the log core, the thread that runs raft and writes the WAL: one disk, one wait.
 //!
 //! Each loop iteration ("turn") drains mailboxes, reaps completions and does its work between
 //! [`LogReactor::begin_turn`] and [`LogReactor::end_turn`]. When idle, the loop calls [`LogReactor::wait`], which
-//! sleeps until a disk completion, the doorbell or a timeout. It never spins and never touches a socket.
+//! sleeps until a disk completion, another thread's wakeup or a timeout. It never spins and never touches a socket.
 
 use super::disk::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
 use super::roles::CpuSet;
@@ -12,7 +12,7 @@ use crate::limits;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// The disk backend of the log core.
+/// How the WAL and checkpoints are written: through io_uring or on helper threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskBackend {
     /// An io_uring ring, with the given method for durable writes.
@@ -29,67 +29,67 @@ impl Default for DiskBackend {
     }
 }
 
-/// The log core's disk, chosen at startup.
-pub enum LogDisk {
-    /// Disk I/O on the log core's own io_uring ring.
+/// The disk I/O implementation for the WAL and checkpoints, chosen at startup.
+pub enum DiskIoDriver {
+    /// Disk I/O on the calling thread's own io_uring ring.
     Ring(Box<IoUringDisk>),
     /// Disk I/O on helper threads.
     Threads(Box<ThreadPoolDisk>),
 }
 
-impl LogDisk {
+impl DiskIoDriver {
     fn park(&mut self, until: Option<Duration>, has_work: impl FnOnce() -> bool) {
         match self {
-            LogDisk::Ring(disk) => disk.park(until, has_work),
-            LogDisk::Threads(disk) => disk.park(until, has_work),
+            DiskIoDriver::Ring(disk) => disk.park(until, has_work),
+            DiskIoDriver::Threads(disk) => disk.park(until, has_work),
         }
     }
 
     fn oldest(&self) -> Option<(String, Instant)> {
         match self {
-            LogDisk::Ring(disk) => disk.oldest(),
-            LogDisk::Threads(disk) => disk.oldest(),
+            DiskIoDriver::Ring(disk) => disk.oldest(),
+            DiskIoDriver::Threads(disk) => disk.oldest(),
         }
     }
 }
 
-impl Disk for LogDisk {
+impl Disk for DiskIoDriver {
     fn submit(&mut self, token: u64, operation: Operation) {
         match self {
-            LogDisk::Ring(disk) => disk.submit(token, operation),
-            LogDisk::Threads(disk) => disk.submit(token, operation),
+            DiskIoDriver::Ring(disk) => disk.submit(token, operation),
+            DiskIoDriver::Threads(disk) => disk.submit(token, operation),
         }
     }
 
     fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
         match self {
-            LogDisk::Ring(disk) => disk.poll(completions),
-            LogDisk::Threads(disk) => disk.poll(completions),
+            DiskIoDriver::Ring(disk) => disk.poll(completions),
+            DiskIoDriver::Threads(disk) => disk.poll(completions),
         }
     }
 
     fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         match self {
-            LogDisk::Ring(disk) => disk.wait(completions),
-            LogDisk::Threads(disk) => disk.wait(completions),
+            DiskIoDriver::Ring(disk) => disk.wait(completions),
+            DiskIoDriver::Threads(disk) => disk.wait(completions),
         }
     }
 }
 
-/// The log core's reactor. Bound to the thread that created it.
+/// The event loop of the log core (the raft thread). Bound to the thread that created it.
 pub struct LogReactor {
-    disk: LogDisk,
+    disk: DiskIoDriver,
     turn_began: Instant,
     disk_checked: Instant,
     disk_wait: stall::StalledWaitMonitor,
 }
 
 impl LogReactor {
-    /// Creates a reactor for the calling thread. `doorbell` is the doorbell that its incoming mailboxes ring.
+    /// Creates a reactor for the calling thread. The senders of its incoming messages wake it through `doorbell`.
     pub fn new(writer: DiskBackend, options: DiskOptions, doorbell: &Doorbell) -> io::Result<LogReactor> {
         let disk = match writer {
-            DiskBackend::Ring(method) => LogDisk::Ring(Box::new(IoUringDisk::new(options, method, doorbell)?)),
-            DiskBackend::Threads => LogDisk::Threads(Box::new(ThreadPoolDisk::new(options, doorbell)?)),
+            DiskBackend::Ring(method) => DiskIoDriver::Ring(Box::new(IoUringDisk::new(options, method, doorbell)?)),
+            DiskBackend::Threads => DiskIoDriver::Threads(Box::new(ThreadPoolDisk::new(options, doorbell)?)),
         };
         Ok(LogReactor {
             disk,
@@ -113,13 +113,13 @@ impl LogReactor {
     /// Pins the calling thread, its future threads and the ring's kernel workers to `cpus`.
     pub fn pin(&self, cpus: &CpuSet) {
         cpus.pin_this_thread();
-        if let LogDisk::Ring(disk) = &self.disk {
+        if let DiskIoDriver::Ring(disk) = &self.disk {
             disk.confine_kernel_workers();
         }
     }
 
-    /// The log core's disk, for submitting operations and polling for completions.
-    pub fn disk(&mut self) -> &mut LogDisk {
+    /// The disk, for submitting operations and polling for completions.
+    pub fn disk(&mut self) -> &mut DiskIoDriver {
         &mut self.disk
     }
 
@@ -136,9 +136,9 @@ impl LogReactor {
         took
     }
 
-    /// Between iterations: sleeps until a disk operation completes, the doorbell rings, or `until` (if given) has
-    /// passed. Returns immediately if a completion is ready or if `has_work`, called after the doorbell is armed,
-    /// returns true. May return spuriously.
+    /// Between iterations: sleeps until a disk operation completes, another thread wakes this one, or `until` (if
+    /// given) has passed. Returns immediately if a completion is ready or if `has_work`, called after the sleep is
+    /// announced, returns true. May return spuriously.
     pub fn wait(&mut self, until: Option<Duration>, has_work: impl FnOnce() -> bool) {
         self.disk.park(until, has_work);
     }

@@ -361,8 +361,8 @@ impl ApiCore {
         }
     }
 
-    /// Switches to the newest store, if a raft snapshot has replaced this core's store. Called before anything is read
-    /// for a request or a reply.
+    /// Switches to the newest store, if a raft snapshot has replaced the one that this thread reads. Called before
+    /// anything is read for a request or a reply.
     pub(in crate::api) fn follow_store(&mut self) {
         while self.reads.switch_store() {
             let services = self.services;
@@ -371,7 +371,7 @@ impl ApiCore {
             let Some(connections) = self.connections() else {
                 continue;
             };
-            // Once reads of the replaced store have to stop, wake those that are waiting for their clients.
+            // After the grace period, wake reads of the old store that are blocked on flow control, so they fail.
             serve::spawn(async move {
                 serve::sleep(REPLACED_STORE_GRACE).await;
                 connections.with(|core, _| core.calls.wake_tasks());

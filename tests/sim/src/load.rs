@@ -35,7 +35,7 @@ pub struct WorkloadProfile {
 pub struct LargeRequestMix {
     /// The shortest value, in bytes.
     pub value_bytes_min: u64,
-    /// The length of long keys.
+    /// The length in bytes of the oversized keys that the workload mixes in.
     pub key_bytes: u64,
     /// Every n-th key is long.
     pub long_key_stride: u64,
@@ -176,7 +176,7 @@ impl WorkloadProfile {
         self.key_at(random.below(self.keys))
     }
 
-    /// The key with this number. A long key sorts where its short form would.
+    /// The key with this number. Some keys are padded to be long, which does not change their order.
     pub fn key_at(&self, at: u64) -> String {
         let mut key = format!("key{at:04}");
         if let Some(bulk) = self.bulk.filter(|bulk| at.is_multiple_of(bulk.long_key_stride)) {

@@ -24,7 +24,7 @@ fn options() -> BootOptions {
 
 /// The shape of a store. Runs of `run` keys that stay alternate with runs of `gap` keys that are deleted.
 #[derive(Clone, Copy, Debug)]
-struct Layout {
+struct KeyDeletionPattern {
     key_bytes: usize,
     value_bytes: usize,
     run: usize,
@@ -48,7 +48,7 @@ fn put_request(key: &str, value_bytes: usize) -> PutRequest {
 
 impl FullDiskMember {
     /// A member whose disk has `free_bytes` left, beyond its reserve and its next WAL segment.
-    fn new(layout: Layout, free_bytes: usize) -> FullDiskMember {
+    fn new(layout: KeyDeletionPattern, free_bytes: usize) -> FullDiskMember {
         let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), options());
         let record_bytes = layout.key_bytes + layout.value_bytes;
         let key = |number: usize| {
@@ -149,7 +149,7 @@ impl FullDiskMember {
         self
     }
 
-    /// Writes more than may wait for a checkpoint, until all of it is stored, and checks that nothing is lost.
+    /// Writes enough to need several checkpoints, waits until all of it is stored, and checks that nothing is lost.
     fn assert_recovers(mut self, value_bytes: usize, case: &str) {
         for _ in 0..3 * MIB / value_bytes {
             let until = self.harness.now + RECOVERY;
@@ -171,16 +171,16 @@ impl FullDiskMember {
     }
 }
 
-/// Deleting frees a few pages at a time, each run too short for a large value or for a hole of the usual size.
-const SCATTERED: Layout = Layout {
+/// A key layout whose deletion frees only a few adjacent pages: too few for a large value or a usual hole punch.
+const SCATTERED: KeyDeletionPattern = KeyDeletionPattern {
     key_bytes: 20,
     value_bytes: 8000,
     run: 1,
     gap: 4,
 };
 
-/// Deleting frees long runs, in which holes are punched.
-const CLUSTERED: Layout = Layout {
+/// A key layout whose deletion frees long ranges of adjacent pages, in which holes are punched.
+const CLUSTERED: KeyDeletionPattern = KeyDeletionPattern {
     key_bytes: 500,
     value_bytes: 700,
     run: 300,
@@ -203,7 +203,7 @@ fn a_checkpoint_uses_the_reserve_instead_of_holes_when_little_disk_space_is_left
     member.delete();
     member.compact();
     member.pass_ticks(100);
-    // Another process takes most of what the holes gave back. The rest passes the test for free space.
+    // Another process takes most of the space that hole punching freed. The rest still passes the free space check.
     member.leave_free(200 << 10);
     member.fill(LARGE_VALUE_BYTES);
     member.pass_ticks(20);
@@ -238,7 +238,7 @@ fn a_restart_does_not_give_up_the_space_of_the_next_wal_segment() {
 
 #[test]
 fn deleting_keys_without_values_frees_the_reserve_for_their_tombstones() {
-    let layout = Layout {
+    let layout = KeyDeletionPattern {
         key_bytes: 900,
         value_bytes: 0,
         ..CLUSTERED
@@ -252,7 +252,7 @@ fn deleting_keys_without_values_frees_the_reserve_for_their_tombstones() {
 
 #[test]
 fn compacted_records_are_deleted_while_newer_changes_do_not_fit() {
-    let layout = Layout {
+    let layout = KeyDeletionPattern {
         key_bytes: 20,
         value_bytes: 500,
         run: 1,
@@ -266,7 +266,7 @@ fn compacted_records_are_deleted_while_newer_changes_do_not_fit() {
         member.harness.pass(TICK);
     }
     assert!(member.harness.core.has_removed());
-    // Like a follower's entries, these bypass admission. They exceed the reserve.
+    // Like a follower's entries, these puts bypass the space check. They exceed the disk space reserve.
     for _ in 0..20 {
         let key = format!("new/{}", member.kept.len());
         let request = InternalRaftRequest {
@@ -287,7 +287,7 @@ fn a_member_recovers_with_any_layout_and_any_timing_of_crashes() {
         let mut random = SeededRng::new(seed);
         let mut pick = |choices: &[usize]| choices[random.below(choices.len() as u64) as usize];
         let run = pick(&[1, 3, 20, 100]);
-        let layout = Layout {
+        let layout = KeyDeletionPattern {
             key_bytes: pick(&[400, 900]),
             value_bytes: pick(&[100, 700, 5000, 40_000]),
             run,
@@ -296,7 +296,7 @@ fn a_member_recovers_with_any_layout_and_any_timing_of_crashes() {
         let sizes = [20_000, 70_000, LARGE_VALUE_BYTES];
         let (before, after) = (pick(&sizes), pick(&sizes));
         let mut member = FullDiskMember::new(layout, pick(&[0, 100 << 10, MIB, 3 * MIB]));
-        // Each stage is followed by a pause, crashes, or neither.
+        // Each stage of the scenario is followed by a pause, crashes, or neither.
         for stage in 0..6 {
             match stage {
                 0..3 if random.coin() => member.fill(before),

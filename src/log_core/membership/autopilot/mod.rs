@@ -21,9 +21,7 @@ pub use plan::{AutoMembershipAction, MembershipSafetyRule};
 
 use crate::config::membership::MembershipConfig;
 use crate::consensus::node::Node;
-use crate::log_core::mailbox::profile::{
-    AutoMembershipActionCounts, AutoMembershipFlags, MemberRole, MembershipStatus,
-};
+use crate::log_core::mailbox::profile::{AutoMembershipFlags, AutoPromoteRemoveCounts, MemberRole, MembershipStatus};
 use crate::log_core::options::Options;
 use crate::log_core::replication::read_index::ReadIndexRounds;
 use crate::state::members::Members;
@@ -49,14 +47,14 @@ pub struct AutoMembershipManager {
     intent: Option<(AutoMembershipAction, Duration)>,
     setbacks: LeadershipBackoff,
     notices: LoggedMembershipNotices,
-    counts: AutoMembershipActionCounts,
+    counts: AutoPromoteRemoveCounts,
     last_action: Option<AutoMembershipAction>,
     /// The safety rule to skip: an injected bug for canary tests.
     disabled: Option<MembershipSafetyRule>,
 }
 
 impl AutoMembershipManager {
-    /// Creates the autopilot of a member that does not know its peers' automatic-membership flags yet.
+    /// Creates the manager of automatic membership changes; no peer's flags are known yet.
     pub fn new(options: &Options, member_id: u64) -> AutoMembershipManager {
         AutoMembershipManager {
             config: options.membership,
@@ -67,7 +65,7 @@ impl AutoMembershipManager {
             intent: None,
             setbacks: LeadershipBackoff::default(),
             notices: LoggedMembershipNotices::default(),
-            counts: AutoMembershipActionCounts::default(),
+            counts: AutoPromoteRemoveCounts::default(),
             last_action: None,
             disabled: None,
         }

@@ -27,7 +27,7 @@ fn prefetch(pending: &[(u32, PrevKvLocation)], view: &View, history: &mut impl E
 }
 
 impl WatchEventBatch {
-    /// Fetches the pending previous records. Each failure lists the watches that cannot be served.
+    /// Fetches the `prev_kv`s that the batch's events still lack. Each failure lists the watches that cannot be served.
     pub fn complete<H: EventHistorySources>(
         &mut self,
         view: &View,
@@ -104,8 +104,8 @@ impl WatchEventBatch {
         history: &mut H,
     ) -> Result<(), EventHistoryReadError> {
         let before = self.events[event].main - 1;
-        // A store view holds every record that its own compact revision guarantees, so no newer compact revision is
-        // needed here.
+        // A snapshot of the store holds every record from its own compact revision on, so a newer compaction does not
+        // matter here.
         if before < view.compact_revision {
             return Ok(());
         }
