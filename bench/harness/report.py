@@ -152,9 +152,9 @@ def goals(results):
     if alone:
         verdict = said(alone["met"])
         body += (
-            f'<tr><td class="text">Durable puts, one at a time</td><td class="text">p50 on top of the same write alone '
-            f"({number(alone['alone_us'])} µs)</td><td>≤ {alone['asked_us']} µs</td>"
-            f"<td>{number(alone['extra_us'])} µs {verdict}</td>"
+            f'<tr><td class="text">Durable puts, one at a time</td><td class="text">p50 over the floor’s '
+            f"({number(alone['floor_us'])} µs)</td><td>≤ {alone['at_most']:g} ×</td>"
+            f"<td>{summary.reached(alone['ratio'])} {verdict}</td>"
             + "<td></td>" * (2 * len(results["references"]) - 1)
             + "</tr>"
         )

@@ -363,8 +363,8 @@ LOADED_GOALS = (
 )
 VERSIONS = 5
 VERSIONS_GOAL = Goal("rss_bytes", at_most=1 / 3, title="memory with five versions of each key")
-# One client, one at a time: what may come on top of the same write issued alone on the same disk.
-ALONE_EXTRA_US = 60
+# The p50 of a put at concurrency 1, over that of a server that only receives a byte, writes and sends a byte.
+SINGLE_PUT_OVER_FLOOR = 1.3
 
 BASIC = (PUT, GET)
 SWEEPS = (

@@ -156,14 +156,13 @@ def goals(results):
 
 
 def write_alone(results):
-    """The goal of one client against the disk: µs of a put on top of the same write alone, or None."""
-    alone = results["machine"].get("write_alone_us")
+    """The goal of a put at concurrency 1 against the floor, or None if either was not measured."""
+    floor = results["machine"].get("bare_server_us")
     put = figures(results).get("put-1", {}).get(results["ours"])
-    if not alone or not put:
+    if not floor or not put:
         return None
-    extra = put["p50_us"] - alone
-    asked = scenarios.ALONE_EXTRA_US
-    return {"alone_us": alone, "put_us": put["p50_us"], "extra_us": extra, "asked_us": asked, "met": extra <= asked}
+    ratio, goal = put["p50_us"] / floor, scenarios.SINGLE_PUT_OVER_FLOOR
+    return {"floor_us": floor, "put_us": put["p50_us"], "ratio": ratio, "at_most": goal, "met": ratio <= goal}
 
 
 def asked(goal):

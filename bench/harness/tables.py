@@ -161,8 +161,8 @@ def goal_rows(results):
         found.append(row)
     alone = summary.write_alone(results)
     if alone:
-        said = f"{number(alone['extra_us'])} µs {'met' if alone['met'] else 'MISSED'}"
-        row = ["Durable puts, one at a time", "p50 on top of the write alone", f"≤ {alone['asked_us']} µs"]
+        said = f"{reached(alone['ratio'])} {'met' if alone['met'] else 'MISSED'}"
+        row = ["Durable puts, one at a time", "p50 over the floor's", f"≤ {alone['at_most']:g} ×"]
         found.append([*row, said, *["–"] * (len(results["references"]) - 1)])
     return found
 

@@ -196,11 +196,18 @@ def large(tag, attributes):
 
 
 class Figures(unittest.TestCase):
-    def test_a_single_put_is_held_against_the_write_of_its_own_run(self):
+    def test_a_single_put_is_held_against_the_floor_of_its_own_run(self):
         first, later = json.loads(STORED.read_text()), json.loads(STORED.read_text())
         later["scenarios"] = [each for each in later["scenarios"] if each["name"] != "put-1"]
-        later["machine"]["write_alone_us"] += 100
-        self.assertEqual(summary.write_alone(summary.merged([first, later]))["alone_us"], first["machine"]["write_alone_us"])
+        later["machine"]["bare_server_us"] += 100
+        self.assertEqual(summary.write_alone(summary.merged([first, later]))["floor_us"], 303)
+
+    def test_a_single_put_may_take_1_3_times_the_floor(self):
+        results = json.loads(STORED.read_text())
+        put = summary.write_alone(results)["put_us"]
+        for ratio, met in ((1.29, True), (1.31, False)):
+            results["machine"]["bare_server_us"] = put / ratio
+            self.assertEqual(summary.write_alone(results)["met"], met)
 
     def test_goals_go_by_the_ratio_in_their_direction(self):
         results = {"ours": "ringd", "references": ["etcd"]}
