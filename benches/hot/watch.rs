@@ -138,7 +138,7 @@ impl WatchFixture {
         };
         self.window
             .append(Revision::new(self.revision, 0), None, false, &fields);
-        self.window.trim(self.revision, WINDOW_BYTES);
+        self.window.trim(self.revision, WINDOW_BYTES, 0);
     }
 
     /// Delivers all pending events. Returns the number of messages.

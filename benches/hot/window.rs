@@ -43,7 +43,7 @@ impl RecentWritesBench {
         };
         let revision = Revision::new(self.main, 0);
         self.writer.append(revision, None, false, &fields);
-        self.writer.trim(self.main, self.bytes_max);
+        self.writer.trim(self.main, self.bytes_max, 0);
         if self.main % BATCH == 0 {
             black_box(self.writer.view());
         }

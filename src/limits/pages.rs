@@ -85,6 +85,10 @@ pub const CHUNK_PAGES: u32 = 32;
 pub const IN_FLIGHT_BYTES: usize = 4 << 20;
 /// The part of [`IN_FLIGHT_BYTES`] that is submitted to the disk. Higher values doubled the WAL's tail latency.
 pub const WRITING_BYTES: usize = 512 << 10;
+/// The same while checkpoints fall behind: the WAL writes this much in one loop iteration.
+pub const CATCH_UP_WRITING_BYTES: usize = 2 << 20;
+/// Buffers of completed writes that a checkpoint keeps for reuse.
+pub const SPARE_WRITE_BUFFERS: usize = CATCH_UP_WRITING_BYTES / WRITE_BYTES;
 /// Size of one disk write of a large value's overflow pages.
 pub const WRITE_BYTES: usize = 256 << 10;
 /// Disk operations a checkpoint has in flight.

@@ -9,7 +9,7 @@ use super::page::{ExtentRef, PageAddress, StoredPageKind, pages_for};
 use super::resident::SharedResidentPages;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::crc::{crc32c, crc32c_append};
-use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES, WRITE_BYTES};
+use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES, SPARE_WRITE_BUFFERS, WRITE_BYTES};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -46,6 +46,8 @@ pub(super) struct CheckpointPageWriter {
     extents: Option<PageWriteBuffer>,
     queue: VecDeque<QueuedPageWrite>,
     queued_bytes: usize,
+    /// Buffers of completed writes. Reusing them saves allocating and zeroing memory for every write.
+    spare: Vec<AlignedBuffer>,
 }
 
 impl CheckpointPageWriter {
@@ -70,6 +72,7 @@ impl CheckpointPageWriter {
             extents: None,
             queue: VecDeque::new(),
             queued_bytes: 0,
+            spare: Vec::new(),
         }
     }
 
@@ -104,6 +107,7 @@ impl CheckpointPageWriter {
         }
         let chunk = self.nodes.as_mut().expect("just made");
         let (page, bytes) = chunk.next(1);
+        bytes.fill(0);
         let checksum = fill(page, bytes);
         let address = PageAddress {
             number: page,
@@ -136,13 +140,14 @@ impl CheckpointPageWriter {
             if chunk.length < pages {
                 self.space.release_unused(&mut self.journal, chunk.start, chunk.length);
                 let start = self.space.take(&mut self.journal, pages)?;
-                chunk = PageWriteBuffer::new(start, pages);
+                chunk = self.write_buffer(start, pages);
             }
             self.extents = Some(chunk);
         }
         let chunk = self.extents.as_mut().expect("just made");
         let (page, buffer) = chunk.next(pages);
         buffer[..bytes.len()].copy_from_slice(bytes);
+        buffer[bytes.len()..].fill(0);
         let checksum = crc32c(buffer);
         let extent = ExtentRef {
             page,
@@ -201,7 +206,28 @@ impl CheckpointPageWriter {
 
     fn chunk(&mut self, pages: u32) -> Result<PageWriteBuffer, FileSizeLimitReached> {
         let (start, length) = self.space.take_some(&mut self.journal, pages)?;
-        Ok(PageWriteBuffer::new(start, length))
+        Ok(self.write_buffer(start, length))
+    }
+
+    fn write_buffer(&mut self, start: u32, length: u32) -> PageWriteBuffer {
+        let bytes = length as usize * PAGE_BYTES;
+        let buffer = match self.spare.pop() {
+            Some(spare) => spare.with_length(bytes),
+            None => AlignedBuffer::zeroed(bytes),
+        };
+        PageWriteBuffer {
+            start,
+            length,
+            used: 0,
+            buffer,
+        }
+    }
+
+    /// Keeps the buffer of a completed write for reuse, if any run of pages fits into it.
+    pub fn recycle(&mut self, buffer: AlignedBuffer) {
+        if buffer.capacity() >= WRITE_BYTES && self.spare.len() < SPARE_WRITE_BUFFERS {
+            self.spare.push(buffer);
+        }
     }
 
     fn finish_chunk(&mut self, chunk: Option<PageWriteBuffer>) {
@@ -223,11 +249,12 @@ impl CheckpointPageWriter {
         }
         let bytes = used as usize * PAGE_BYTES;
         // The write queue's limit counts buffer length, not capacity, so shrink a mostly empty buffer by copying.
-        let buffer = if 2 * used >= length {
+        let buffer = if 2 * bytes >= buffer.capacity() {
             buffer.with_length(bytes)
         } else {
             let mut shorter = AlignedBuffer::zeroed(bytes);
             shorter.copy_from_slice(&buffer[..bytes]);
+            self.recycle(buffer);
             shorter
         };
         self.enqueue(u64::from(start) * PAGE_BYTES as u64, buffer);
@@ -267,16 +294,7 @@ impl CheckpointPageWriter {
 }
 
 impl PageWriteBuffer {
-    fn new(start: u32, length: u32) -> PageWriteBuffer {
-        let buffer = AlignedBuffer::zeroed(length as usize * PAGE_BYTES);
-        PageWriteBuffer {
-            start,
-            length,
-            used: 0,
-            buffer,
-        }
-    }
-
+    /// The number and the buffer of the next `pages` pages. The buffer may hold old bytes.
     fn next(&mut self, pages: u32) -> (u32, &mut [u8]) {
         assert!(self.used + pages <= self.length);
         let (from, page) = (self.used as usize * PAGE_BYTES, self.start + self.used);

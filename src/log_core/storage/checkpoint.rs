@@ -256,9 +256,11 @@ impl CheckpointScheduler {
     /// Drops checkpointed records from the in-memory event window as new ones arrive, a few blocks at a time, so that
     /// their memory can be reused.
     pub fn trim_window(&self, state: &mut State) {
-        state
-            .window_mut()
-            .trim(self.store.root().fields().revision, self.memory.window);
+        let window = state.window_mut();
+        // While checkpoints lag, the window grows again by about the uncheckpointed bytes before the next one commits.
+        let headroom = self.memory.unstored_max.saturating_sub(window.bytes() as u64);
+        let regrowth = self.unstored_bytes().min(headroom) as usize;
+        window.trim(self.store.root().fields().revision, self.memory.window, regrowth);
     }
 
     /// Records that apply is blocked until a checkpoint completes.
@@ -440,6 +442,10 @@ impl CheckpointScheduler {
                 None => return Ok(CheckpointEvent::None),
             }
         }
+        // The next checkpoint is due before this one has finished.
+        if self.dirty_bytes >= self.memory.checkpoint_at {
+            self.store.speed_up_checkpoint();
+        }
         let progress = self.store.step(disk)?;
         if self.store.is_committing() {
             self.committing_since.get_or_insert(now);
@@ -564,7 +570,7 @@ impl CheckpointScheduler {
         if let Some(views) = views {
             views.publish(state, replica.node_ref(), root.clone());
         }
-        state.window_mut().trim(root.fields().revision, self.memory.window);
+        self.trim_window(state);
         let conf_state = conf_state::decode(&root.fields().membership).map_err(|error| FatalError::Entry {
             index: position.index,
             reason: format!("failed to decode the membership in its checkpoint: {error}"),

@@ -355,7 +355,9 @@ impl RecentEventsWriter {
 
     /// Drops the oldest blocks of events while more than `bytes_max` bytes are held, but only blocks with no revision
     /// above `held_main`, up to which readers must find all records in the page store. The newest block stays.
-    pub fn trim(&mut self, held_main: i64, bytes_max: usize) {
+    ///
+    /// Some dropped blocks are kept for reuse: a fixed part of `bytes_max`, or `spare_bytes` if that is more.
+    pub fn trim(&mut self, held_main: i64, bytes_max: usize, spare_bytes: usize) {
         let mut dropped = 0;
         while self.bytes > bytes_max && dropped + 1 < self.blocks.len() {
             let next = self.blocks[dropped + 1].0;
@@ -374,9 +376,9 @@ impl RecentEventsWriter {
         }
         if dropped > 0 {
             Arc::make_mut(&mut self.blocks).drain(..dropped);
-            let excess = (self.spare.len()).saturating_sub(bytes_max / WINDOW_SPARE_PART / WINDOW_BLOCK_BYTES);
-            self.spare.drain(..excess);
         }
+        let spare_max = spare_bytes.max(bytes_max / WINDOW_SPARE_PART) / WINDOW_BLOCK_BYTES;
+        self.spare.drain(..self.spare.len().saturating_sub(spare_max));
     }
 }
 

@@ -74,9 +74,9 @@ fn trim_drops_only_checkpointed_blocks() {
     let mut window = filled(200);
     let before = window.view();
     let bytes = window.bytes();
-    window.trim(1, 0);
+    window.trim(1, 0, 0);
     assert_eq!(window.bytes(), bytes, "nothing is held by the pages");
-    window.trim(100, 0);
+    window.trim(100, 0, 0);
     let view = window.view();
     assert!(
         view.first_main() > 2 && view.first_main() <= 101,
@@ -91,7 +91,7 @@ fn trim_drops_only_checkpointed_blocks() {
         600,
         "an older view keeps its blocks"
     );
-    window.trim(i64::MAX, usize::MAX);
+    window.trim(i64::MAX, usize::MAX, 0);
     assert_eq!(window.view().first_main(), view.first_main());
 }
 
@@ -157,7 +157,7 @@ proptest! {
                 }
                 EventCacheAction::Trim { keep, behind } => {
                     let before = writer.view().first_main();
-                    writer.trim(main - behind, keep);
+                    writer.trim(main - behind, keep, 0);
                     let trimmed = writer.view().first_main() > before;
                     prop_assert!(!trimmed || writer.view().first_main() <= main - behind + 1);
                 }
@@ -195,7 +195,7 @@ fn stress_views_with_a_concurrent_writer() {
             let value = vec![main as u8; (main as usize * 7919) % 6_000];
             writer.append(Revision::new(main, 0), None, false, &fields(b"key", &value, main));
             if main % 16 == 0 {
-                writer.trim(main, 4 << 20);
+                writer.trim(main, 4 << 20, 0);
                 sender.send(writer.view()).unwrap();
             }
         }

@@ -7,8 +7,8 @@
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, Operation};
 use crate::limits::pages::{
-    DELETE_PAGES, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, PAGE_BYTES, PUNCH_SKIP_BYTES,
-    RECLAIM_UNIT_RUNS, RELOCATE_FREE_PERCENT, RELOCATE_PAGES, STEP_UNITS, WRITING_BYTES,
+    CATCH_UP_WRITING_BYTES, DELETE_PAGES, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, PAGE_BYTES,
+    PUNCH_SKIP_BYTES, RECLAIM_UNIT_RUNS, RELOCATE_FREE_PERCENT, RELOCATE_PAGES, STEP_UNITS, WRITING_BYTES,
 };
 use crate::pages::cache::PageCache;
 use crate::pages::changes::{PendingTreeChanges, Records, TreeUpdates};
@@ -170,6 +170,8 @@ pub(in crate::pages) struct Checkpoint {
     unbacked: Vec<(u32, u32)>,
     /// Whether the most recently submitted write makes the file system allocate blocks.
     is_allocating: bool,
+    /// The most bytes that are submitted to the disk at once.
+    writing_bytes_max: usize,
 }
 
 impl Checkpoint {
@@ -211,7 +213,7 @@ impl Checkpoint {
     /// inode's lock exclusively, and kernel workers would burn a third of a CPU spinning on that lock.
     fn next_write(&mut self, in_flight: usize) -> Option<QueuedPageWrite> {
         let allocates = self.out.next_allocates();
-        if in_flight >= WRITING_BYTES || in_flight > 0 && (allocates || self.is_allocating) {
+        if in_flight >= self.writing_bytes_max || in_flight > 0 && (allocates || self.is_allocating) {
             return None;
         }
         self.is_allocating = allocates;
@@ -321,6 +323,7 @@ impl PageStore {
             aborted: None,
             unbacked: Vec::new(),
             is_allocating: false,
+            writing_bytes_max: WRITING_BYTES,
         }));
         Ok(())
     }
@@ -346,6 +349,13 @@ impl PageStore {
             .saturating_sub(RELOCATE_PAGES.min(spare / 2))
             .max(lowest_hole + 1);
         (start <= highest).then_some(start)
+    }
+
+    /// Lets the running checkpoint keep more writes in flight, at the cost of the WAL's latency.
+    pub fn speed_up_checkpoint(&mut self) {
+        if let StoreActivity::Checkpoint(checkpoint) = &mut self.activity {
+            checkpoint.writing_bytes_max = CATCH_UP_WRITING_BYTES;
+        }
     }
 
     /// Whether a disk completion with this token belongs to the store.
@@ -537,7 +547,12 @@ impl PageStore {
             }
             (InFlightDiskOperation::Write { page, bytes }, StoreActivity::Checkpoint(checkpoint)) => {
                 match completion.result {
-                    Ok(_) => return Ok(()),
+                    Ok(outcome) => {
+                        if let DiskOpOutcome::Written { buffer } = outcome {
+                            checkpoint.out.recycle(buffer);
+                        }
+                        return Ok(());
+                    }
                     Err(error) if error.is_no_space() => {
                         checkpoint.out.space.full = true;
                         checkpoint.unbacked.push((page, (bytes / PAGE_BYTES) as u32));
