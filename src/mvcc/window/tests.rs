@@ -202,3 +202,12 @@ fn stress_views_with_a_concurrent_writer() {
         drop(sender);
     });
 }
+
+#[test]
+fn dropped_blocks_are_kept_for_reuse_only_while_asked_for() {
+    let mut window = filled(200);
+    window.trim(i64::MAX, 0, 3 * WINDOW_BLOCK_BYTES);
+    assert_eq!(window.spare.len(), 3);
+    window.trim(i64::MAX, 0, 0);
+    assert!(window.spare.is_empty());
+}

@@ -214,6 +214,47 @@ fn a_job_may_compress_records_that_the_cut_omits() {
 }
 
 #[test]
+fn a_job_compresses_interleaved_families_with_their_own_dictionaries() {
+    let mut setup = CompressionFixture::new(compressing());
+    let dictionaries = setup.commit(&replicas(2, 20)).dictionaries;
+    let before = setup.store.size_in_use();
+    let mut batch = pods(202..402);
+    // Every fifth record belongs to no family.
+    for (nth, record) in batch.records.iter_mut().enumerate().filter(|(nth, _)| nth % 5 != 0) {
+        record.key = format!("/registry/pods/shop/web{}-{nth}", nth % 20).into();
+        record.value = object(nth as u64 % 20, record.id.main as u64, 10_000);
+    }
+    let job = setup.store.compression_job(Box::new(batch.records.clone().into_iter()));
+    let cut = CheckpointInput {
+        compressed: Some(job.unwrap().run()),
+        ..batch.cut()
+    };
+    setup.store.run(&mut setup.disk, cut).unwrap().unwrap();
+    setup.model.apply(&batch);
+    assert_matches_model(&mut setup.disk, &setup.store, &setup.model);
+    assert!(setup.store.check(&mut setup.disk).unwrap().dictionaries <= dictionaries + 2);
+    assert!(setup.store.size_in_use() - before < 200 * 10_000 / 5);
+}
+
+#[test]
+fn reused_write_buffers_leave_no_old_bytes_in_the_padding() {
+    let mut setup = CompressionFixture::new(options());
+    let length = |main: u64| 17_000 + main as usize * 64 % 7000 / 64 * 64;
+    let batch = batch(2..602, "secrets", |main| vec![0xaa; length(main)].into());
+    setup.commit(&batch);
+    let volume = setup.disk.volume();
+    let file = volume
+        .contents(volume.resolve(Path::new(PATH)).unwrap())
+        .unwrap()
+        .to_vec();
+    let runs = file
+        .split(|byte| *byte != 0xaa)
+        .map(<[u8]>::len)
+        .filter(|run| *run >= 32);
+    assert_eq!(runs.sum::<usize>(), (2..602).map(length).sum::<usize>());
+}
+
+#[test]
 fn a_migration_survives_a_power_cut_at_every_operation() {
     let (mut disk, mut model) = (FaultyDisk::new(7), ExpectedStoreData::default());
     disk.set_delay_us(10..500);
