@@ -21,7 +21,7 @@ flags:
   --incompressible 0         1 for random bytes in every version, as with encryption at rest
   --seed 1                   of keys and values; reads need the seed that loaded the pods
   --connections 3            that write or get
-  --streams 64               requests in flight on each
+  --streams 64               requests in flight on each, and at most on the heartbeats' connection
   --rate R                   updates due per second (an open loop); without it, full load
   --watchers 3               watches of all pods with prev_kv, each on its own connection
   --heartbeat-rate 200       updates of Lease objects per second, on their own connection; 0 for none
