@@ -5,7 +5,7 @@ import re
 
 from . import objects, stages, summary
 from .machine import ROOT, TARGET, Failure
-from .scenarios import METRICS, OF_SOME, POINTS
+from .scenarios import METRICS, OF_SOME, POINTS, STAGES
 from .summary import asked, reached
 
 PERF = ROOT / "PERF.md"
@@ -269,7 +269,7 @@ def markdown(results):
     return "\n\n".join(part.rstrip("\n") for part in parts) + "\n"
 
 
-# PERF.md: a row to a piece of work, a column to a server.
+# PERF.md: a row for each workload, and one value in each cell.
 
 
 def update_perf(perf=PERF, target=TARGET):
@@ -300,7 +300,7 @@ def not_measured_again(text, figures):
     """The tables of a PERF.md that the new figures lack, and before them the rows of their commands."""
     commands, kept = [], []
     for mark, title in OWN_TABLES.items():
-        table = re.search(rf"^### {title}\n(\n\|.*)+", text, re.MULTILINE)
+        table = re.search(rf"^### {title}\n(\n[^|#<\n].*|\n(?=\n))*(\n\|.*)+", text, re.MULTILINE)
         if table and f"### {title}\n" not in figures:
             commands += re.findall(rf"^\| `[^`]*{mark}.*", text, re.MULTILINE)
             kept.append(table[0])
@@ -368,12 +368,15 @@ def figures_part(found):
     tables = []
     if runs := compared(found):
         whole = summary.merged(runs)
-        tables += [("Calls", work_headings(whole), work_rows(whole)), *beside_calls(whole)]
+        tables += [*stage_tables(whole), *beside_calls(whole)]
     if runs := compared(found, "tls"):
         whole = summary.merged(runs)
-        tables.append((OWN_TABLES["--tls"], work_headings(whole), work_rows(whole)))
+        title = with_conditions(OWN_TABLES["--tls"], whole["scenarios"])
+        tables.append((title, work_headings(whole), work_rows(whole)))
     if runs := compared(found, "one_core"):
-        tables.append((OWN_TABLES["--one-core"], ["work", "server", *HEADINGS], rows(summary.merged(runs))))
+        whole = summary.merged(runs)
+        title = with_conditions(OWN_TABLES["--one-core"], whole["scenarios"])
+        tables.append((title, ["work", "server", *HEADINGS], rows(whole)))
     for results in found["cross-check"]:
         tables.append((OWN_TABLES["scripts/cross-check"], h2load_headings(results), h2load_rows(results)))
     for results in found["overload"]:
@@ -390,12 +393,30 @@ def figures_part(found):
     return "\n\n".join(parts)
 
 
+def with_conditions(title: str, scenarios: list[objects.Json]) -> str:
+    """A table's title, followed by a paragraph with the data sets of its workloads."""
+    sets = dict.fromkeys((each["keys"], each["value_bytes"]) for each in scenarios if each["status"] == "measured")
+    conditions = "; ".join(f"{number(keys)} keys with values of {number(size)} bytes" for keys, size in sets)
+    return f"{title}\n\n{conditions}." if conditions else title
+
+
+def stage_tables(results: objects.Json) -> list[tuple[str, list[str], list[list[str]]]]:
+    """A table for each group of workloads that share their servers and keys."""
+    tables = []
+    for stage in STAGES:
+        part = {**results, "scenarios": [each for each in results["scenarios"] if each["stage"] == stage.name]}
+        tables.append((with_conditions(stage.title, part["scenarios"]), work_headings(part), work_rows(part)))
+    return tables
+
+
 def beside_calls(results):
     """The tables of what else was compared: title, headings, lines."""
     judged = [row for row in goal_rows(results) if any(cell not in ("not measured", "–") for cell in row[3:])]
     missed = [row for row in judged if any("MISSED" in cell for cell in row[3:])]
     goals = (f"Goals missed: {len(missed)} of {len(judged)}", ["work", "figure", "goal", *results["references"]], missed)
-    store = ("Memory, disk, restart and failover", ["", *summary.servers(results)], store_rows(results))
+    points = [each for each in results["scenarios"] if each["stage"] == POINTS.name]
+    title = with_conditions("Memory, disk, restart and failover", points)
+    store = (title, ["", *summary.servers(results)], store_rows(results))
     sweeps = [
         (sweep["title"], work_headings(results, sweep["unit"]), sweep_work_rows(results, sweep))
         for sweep in results["sweeps"]
@@ -405,7 +426,9 @@ def beside_calls(results):
 
 
 def work_headings(results, first="work"):
-    return [first, *summary.servers(results), f"{results['ours']} over {results['references'][-1]}"]
+    pair = [results["ours"], results["references"][-1]]
+    others = [f"{server}: {figure}" for figure in ("p99", "CPU per call") for server in pair]
+    return [first, *pair, "ratio", *others, *results.get("also_ours", ())]
 
 
 def work_rows(results):
@@ -423,18 +446,17 @@ def is_paced(scenario):
 
 
 def work_row(results, title, runs, paced=False):
-    """The figures of each server, and ringd's throughput over the newest etcd's; of calls at a fixed rate their p99."""
-    cells = []
-    for server in summary.servers(results):
-        run = runs.get(server)
-        rate = main_rate(run) if run else None
-        cells.append(", ".join(show(run.get(key), key) for key in (rate, "p99_us", "server_cpu_us")) if run else "–")
-    ours, theirs = (runs.get(server) for server in (results["ours"], results["references"][-1]))
-    if not ours or not theirs:
-        return [title, *cells, "–"]
-    metric = "p99_us" if paced else main_rate(theirs)
-    ratio = summary.ratio(ours, theirs, metric)
-    return [title, *cells, "–" if ratio is None else reached(ratio) + (" (p99)" if paced else "")]
+    """The figures of ringd and the newest etcd. The ratio is that of their throughput, or at a fixed rate of their p99."""
+    ours, theirs = pair = [runs.get(server) for server in (results["ours"], results["references"][-1])]
+    ratio = summary.ratio(ours, theirs, "p99_us" if paced else main_rate(theirs)) if ours and theirs else None
+    ratio = "–" if ratio is None else reached(ratio) + (" (p99)" if paced else "")
+    others = [show(run.get(key), key) if run else "–" for key in ("p99_us", "server_cpu_us") for run in pair]
+    variants = [runs.get(server) for server in results.get("also_ours", ())]
+    return [title, *map(throughput, pair), ratio, *others, *map(throughput, variants)]
+
+
+def throughput(run: objects.Json | None) -> str:
+    return show(run.get(main_rate(run)), main_rate(run)) if run else "–"
 
 
 def sweep_work_rows(results, sweep):
@@ -445,7 +467,7 @@ def sweep_work_rows(results, sweep):
             runs = {server: summary.median(each[name]) for server, each in every.items() if each.get(name)}
             found.append(work_row(results, f"{number(row['value'])}: {name}", runs))
         if row.get("reason"):
-            said = [f"left out: {row['reason'].splitlines()[0]}", *["–"] * len(summary.servers(results))]
+            said = [f"left out: {row['reason'].splitlines()[0]}", *["–"] * (len(work_headings(results)) - 2)]
             found.append([number(row["value"]), *said])
     return found
 
@@ -496,14 +518,15 @@ def overload_rows(results):
     found = []
     for name, servers in results["found"].items():
         most = max(point["share"] for about in servers.values() for point in about["points"])
-        cells = []
+        columns = []
         for about in (servers[server] for server in summary.servers(results)):
             last = about["points"][-1] if about["points"] else {"share": 0}
-            over = f"broke down above {last['share']:g} ×"
+            over = [f"broke down above {last['share']:g} ×", "–"]
             if last["share"] == most:
-                over = f"{show(last['rate'], 'rate')}, {show(last['renewals_p99_us'], 'p99_us')}"
-            cells.append(f"{show(about['most'], 'rate')}; {over}")
-        found.append([f"{name}, {most:g} × offered", *cells])
+                over = [show(last["rate"], "rate"), show(last["renewals_p99_us"], "p99_us")]
+            columns.append([show(about["most"], "rate"), *over])
+        titles = ["peak", f"with {most:g} × the peak offered", "p99 of keep-alives meanwhile"]
+        found += [[f"{name}: {title}", *cells] for title, *cells in zip(titles, *columns, strict=True)]
     return found
 
 

@@ -83,7 +83,8 @@ class Rows(unittest.TestCase):
         self.assertEqual(text, updated(before, 9002))
         self.assertIn("| updates | 9 002/s |", text)
         self.assertEqual(text.count("| `scripts/compare.sh --only objects` |"), 1)
-        self.assertEqual(text.partition("### Calls\n")[2], before.partition("### Calls\n")[2])
+        following = "### Puts, gets and transactions\n"
+        self.assertEqual(text.split(following)[1], before.split(following)[1])
 
 
 class Runs(unittest.TestCase):

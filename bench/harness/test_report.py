@@ -371,9 +371,10 @@ class PerfMd(unittest.TestCase):
     def test_a_row_to_a_work_and_a_column_to_a_server_between_text_that_stays(self):
         self.keep(stored())
         before, text = self.perf.read_text(), self.written()
-        self.assertIn("| work | ringd | etcd 3.5.1 | etcd 3.7.1 | ringd over etcd 3.7.1 |", text)
-        row = "| Durable puts, 512 in flight | 190 994/s, 5 064 µs, 4.1 µs | 15 688/s, 85.9 ms, 59 µs | 19 386/s, 70.1 ms,"
-        self.assertIn(f"{row} 47.2 µs | 9.85 × |", text)
+        conditions = "### Puts, gets and transactions\n\n1 000 000 keys with values of 256 bytes.\n\n"
+        self.assertIn(f"{conditions}| work | ringd | etcd 3.7.1 | ratio | ringd: p99 | etcd 3.7.1: p99 |", text)
+        row = "| Durable puts, 512 in flight | 190 994/s | 19 386/s | 9.85 × | 5 064 µs | 70.1 ms | 4.1 µs | 47.2 µs |"
+        self.assertIn(row, text)
         self.assertIn("| restart | 0.71 s | 5.2 s | 4.75 s |", text)
         self.assertIn("| no writes after the leader's kill -9, longest | 1.25 s | 1.8 s | 1.6 s |", text)
         self.assertIn("| `scripts/compare.sh --full` | 000000000000 | 2 of 3 s | 0.1 | 40 of 40 |", text)
@@ -383,7 +384,7 @@ class PerfMd(unittest.TestCase):
         self.assertEqual(self.written(), text)
 
     def test_of_calls_at_a_fixed_rate_the_p99_is_compared(self):
-        rows = {row[0]: row[-1] for row in tables.work_rows(stored())}
+        rows = {row[0]: row[3] for row in tables.work_rows(stored())}
         self.assertEqual(rows["Durable puts arriving near etcd's peak rate"], "1/26.2 (p99)")
 
     def test_parts_of_a_comparison_come_together_and_the_last_run_of_a_work_counts(self):
@@ -427,7 +428,8 @@ class PerfMd(unittest.TestCase):
         self.keep({**base, "found": ran, "missing": {}}, "executors")
         text = self.written()
         self.assertIn("### Calls with TLS", text)
-        self.assertIn("| puts, 5 × offered | 1 000/s; 900/s, 20 ms | 100/s; broke down above 0.9 × |", text)
+        self.assertIn("| puts: with 5 × the peak offered | 900/s | broke down above 0.9 × |", text)
+        self.assertIn("| puts: p99 of keep-alives meanwhile | 20 ms | – |", text)
         self.assertIn("| index | 1.00 |", text)
         self.assertIn("| Durable writes | ringd | 5 000/s |", text)
 
@@ -449,6 +451,10 @@ class PerfMd(unittest.TestCase):
         text = self.written()
         self.assertIn("| index | 1.00 |", text)
         self.assertEqual(re.findall(r"^\| `(scripts/stages.*)`", text, re.MULTILINE), ["scripts/stages --keys 7"])
+
+    def test_a_kept_table_keeps_its_conditions(self):
+        table = "### Overload\n\n100 keys,\nsmall ones.\n\n|  | ringd |\n|---|---|\n| puts | 1 |"
+        self.assertEqual(tables.not_measured_again(f"{table}\n\n### Other\n\n| a |\n", "")[1], [table])
 
     def test_nothing_measured_and_no_region_are_told(self):
         with self.assertRaisesRegex(Failure, "run scripts/compare.sh first"):
