@@ -214,10 +214,10 @@ fn a_job_may_compress_records_that_the_cut_omits() {
 }
 
 #[test]
-fn a_job_compresses_interleaved_families_with_their_own_dictionaries() {
-    let mut setup = CompressionFixture::new(compressing());
-    let dictionaries = setup.commit(&replicas(2, 20)).dictionaries;
-    let before = setup.store.size_in_use();
+fn a_job_compresses_interleaved_families_as_well_as_the_checkpoint_itself() {
+    let [mut setup, mut inline] = [(); 2].map(|()| CompressionFixture::new(compressing()));
+    setup.commit(&replicas(2, 20));
+    inline.commit(&replicas(2, 20));
     let mut batch = pods(202..402);
     // Every fifth record belongs to no family.
     for (nth, record) in batch.records.iter_mut().enumerate().filter(|(nth, _)| nth % 5 != 0) {
@@ -232,8 +232,9 @@ fn a_job_compresses_interleaved_families_with_their_own_dictionaries() {
     setup.store.run(&mut setup.disk, cut).unwrap().unwrap();
     setup.model.apply(&batch);
     assert_matches_model(&mut setup.disk, &setup.store, &setup.model);
-    assert!(setup.store.check(&mut setup.disk).unwrap().dictionaries <= dictionaries + 2);
-    assert!(setup.store.size_in_use() - before < 200 * 10_000 / 5);
+    let check = setup.store.check(&mut setup.disk).unwrap();
+    assert_eq!(check.dictionaries, inline.commit(&batch).dictionaries);
+    assert_eq!(setup.store.size_in_use(), inline.store.size_in_use());
 }
 
 #[test]
