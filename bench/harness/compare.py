@@ -170,6 +170,10 @@ def name_all(ringd, others, work, loader):
     return programs | ours, versions
 
 
+# The rows of disk_latency's output for ringd's own write method, and for the floor of a single put.
+DISK_LATENCY_ROWS = ("ring: write RWF_DSYNC", "calling thread, requested over a socket")
+
+
 def write_alone(program, directory, core):
     """µs of 4 KiB written durably, one at a time: by ringd's own method, and by a server that does nothing else for a
     client on the load's core. None where that cannot be told."""
@@ -178,7 +182,7 @@ def write_alone(program, directory, core):
     command = ["taskset", "-c", core, str(program), str(directory), "2000", "4096", "1"]
     run = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
     p50 = {name: float(median) for name, median, *_ in (row.rsplit(None, 4) for row in run.stdout.splitlines()[1:])}
-    return p50.get("ring: write RWF_DSYNC"), p50.get("calling thread, asked over a socket")
+    return tuple(map(p50.get, DISK_LATENCY_ROWS))
 
 
 def prepare(work, form):

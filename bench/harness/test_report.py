@@ -13,7 +13,7 @@ import subprocess
 import tempfile
 import unittest
 
-from . import charts, grpc, report, runs, scenarios, stages, summary, tables
+from . import compare, charts, grpc, report, runs, scenarios, stages, summary, tables
 from .machine import Failure
 from .scenarios import Goal
 
@@ -201,6 +201,11 @@ class Figures(unittest.TestCase):
         later["scenarios"] = [each for each in later["scenarios"] if each["name"] != "put-1"]
         later["machine"]["bare_server_us"] += 100
         self.assertEqual(summary.write_alone(summary.merged([first, later]))["floor_us"], 303)
+
+    def test_disk_latency_prints_the_rows_that_are_read(self):
+        source = (tables.ROOT / "bench/src/bin/disk_latency.rs").read_text()
+        for row in compare.DISK_LATENCY_ROWS:
+            self.assertIn(f'"{row}"', source)
 
     def test_a_single_put_may_take_1_3_times_the_floor(self):
         results = json.loads(STORED.read_text())
