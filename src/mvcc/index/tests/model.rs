@@ -86,8 +86,8 @@ impl ReferenceKeyIndex {
         generations
     }
 
-    /// What etcd's compaction at `main` keeps of a key: the position of the first generation that is open or was closed
-    /// at `main` or later, and in it the position of the newest revision at or below `main`.
+    /// The oldest version of a key that etcd's compaction at `main` keeps: the position of the first generation that is
+    /// open or was closed at `main` or later, and in it the position of the newest revision at or below `main`.
     fn compaction(&self, key: &[u8], main: i64) -> (usize, Option<usize>) {
         let generations = self.generations(key);
         let last = generations.len() - 1;
