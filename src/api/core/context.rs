@@ -13,6 +13,7 @@ use super::caller::Caller;
 use super::slow_log::RaftWaitProgress;
 use super::store::MvccStoreHandle;
 use super::submit::{propose, query, read_index};
+use super::waiter::TaskRequestKind;
 use crate::api::error;
 use crate::api::method::Method;
 use crate::api::read::memory::{MemoryReserveResult, ReadMemoryBudget, ReadMemoryReservation};
@@ -28,7 +29,7 @@ use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::{Connections, InProcessGrpcClient, Net, OriginatingClientRequest, ResponseMemoryPermit};
-use crate::proto::etcdserverpb::{InternalRaftRequest, RequestHeader, ResponseHeader};
+use crate::proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, RequestHeader, ResponseHeader};
 use crate::proto::schema::HasSchema;
 use crate::reactor::serve::{self, Notify};
 use crate::state::StateError;
@@ -323,6 +324,13 @@ impl Context {
         if request.encoded_len() > self.connections.with(|core, _| core.settings.max_request_bytes) {
             return Err(error::too_large());
         }
+        let kind = match request.compaction {
+            Some(CompactionRequest {
+                revision,
+                physical: true,
+            }) => TaskRequestKind::PhysicalCompaction { revision },
+            _ => TaskRequestKind::Proposal,
+        };
         let payload = request.encode_to_vec().into();
         let proposal = rpc::Propose {
             id,
@@ -334,7 +342,7 @@ impl Context {
             view,
             apply_time,
             ..
-        } = propose(&self.connections, proposal).await?;
+        } = propose(&self.connections, proposal, kind).await?;
         let header = self.connections.with(|core, net| {
             let at = net.now();
             core.calls

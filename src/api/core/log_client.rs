@@ -200,11 +200,10 @@ impl LogClient {
     }
 
     /// The table keys of the in-flight requests that have timed out.
-    pub(super) fn expired_keys(&self, now: Duration) -> Vec<usize> {
-        let expired = self
-            .in_flight
-            .iter()
-            .filter(|(_, request)| request.since + self.timeout <= now);
+    pub(super) fn expired_keys(&self, now: Duration, compact_revision: i64) -> Vec<usize> {
+        let expired = self.in_flight.iter().filter(|(_, request)| {
+            request.since + self.timeout <= now && request.waiter.can_time_out(compact_revision)
+        });
         expired.map(|(key, _)| key).collect()
     }
 

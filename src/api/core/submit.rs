@@ -4,7 +4,7 @@ use super::ApiCore;
 use super::backpressure::WriteAdmission;
 use super::caller::Caller;
 use super::log_client::Proposal;
-use super::waiter::{Oneshot, PendingRead, Waiter, WriteRequest};
+use super::waiter::{Oneshot, PendingRead, TaskRequestKind, Waiter, WriteRequest};
 use crate::api::error;
 use crate::grpc::Status;
 use crate::limits::overload::THROTTLE_POLL;
@@ -12,26 +12,32 @@ use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use crate::log_core::mailbox::rpc::{self, AppliedProposal, Propose, RaftLoopRequest};
 use crate::net::{Connections, Net};
 use crate::reactor::serve;
+use bytes::Bytes;
+use std::ops::Range;
 
 /// Sends a query to the raft thread and waits for the reply.
 pub async fn query<Q: RaftLoopRequest>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
-    round_trip(connections, question, false).await
+    round_trip(connections, question, TaskRequestKind::Query).await
 }
 
 /// Proposes an entry and waits until it is applied.
-pub(super) async fn propose(connections: &Connections<ApiCore>, proposal: Propose) -> Result<AppliedProposal, Status> {
-    round_trip(connections, proposal, true).await
+pub(super) async fn propose(
+    connections: &Connections<ApiCore>,
+    proposal: Propose,
+    kind: TaskRequestKind,
+) -> Result<AppliedProposal, Status> {
+    round_trip(connections, proposal, kind).await
 }
 
 async fn round_trip<Q: RaftLoopRequest>(
     connections: &Connections<ApiCore>,
     question: Q,
-    is_write: bool,
+    kind: TaskRequestKind,
 ) -> Result<Q::Response, Status> {
     let result = Oneshot::new();
     let waiter = Waiter::Task {
         result: result.clone(),
-        is_write,
+        kind,
     };
     connections.with(|core, net| core.send_request(net, waiter, |token| question.request(token)));
     rpc::response::<Q>(result.wait().await?).map_err(error::dropped)
@@ -60,13 +66,14 @@ impl ApiCore {
         }
     }
 
-    /// Proposes a client's write. `payload` is kept for encoding the response.
+    /// Proposes a client's write. `payload` gets the log entry and the request's range in it, and returns what the
+    /// response needs. Keeping the received bytes instead would prevent the reuse of their buffer.
     pub(in crate::api) fn propose(
         &mut self,
         net: &mut Net,
         caller: Caller,
         proposal: &Proposal<'_>,
-        payload: WriteRequest,
+        payload: impl FnOnce(&Bytes, Range<usize>) -> WriteRequest,
     ) -> Result<(), Status> {
         let connection = caller.call.connection;
         match self.log.admit_write(connection.slot()) {
@@ -78,6 +85,7 @@ impl ApiCore {
         let header = self.auth(caller).request_header(id)?;
         let entry = self.log.encode_entry(&header, proposal)?;
         let (length, quota_bytes) = (entry.len(), proposal.quota_bytes);
+        let payload = payload(&entry, length - proposal.message.len()..length);
         let request = |token| {
             Propose {
                 id,
@@ -183,7 +191,7 @@ impl ApiCore {
         let now = net.now();
         self.log.update_backpressure(now);
         self.resume_token_waits(net);
-        for key in self.log.expired_keys(now) {
+        for key in self.log.expired_keys(now, self.reads.compact_revision()) {
             let waiter = self.log.remove(key, now);
             self.metrics.proposals_failed.add(u64::from(waiter.is_write()));
             self.fail_waiter(net, waiter, &error::timed_out());

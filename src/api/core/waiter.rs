@@ -19,12 +19,41 @@ pub(in crate::api) enum Waiter {
     /// The reads of one ReadIndex round, in order of arrival.
     Reads { reads: Vec<PendingRead> },
     /// An async task that waits for the result of a query or proposal.
-    Task { result: Rc<Oneshot<Reply>>, is_write: bool },
+    Task {
+        result: Rc<Oneshot<Reply>>,
+        kind: TaskRequestKind,
+    },
+}
+
+/// The kind of request that a task has sent to the raft thread.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::api) enum TaskRequestKind {
+    Query,
+    Proposal,
+    /// A compaction whose reply waits until its records are removed.
+    PhysicalCompaction {
+        revision: i64,
+    },
 }
 
 impl Waiter {
     pub(super) fn is_write(&self) -> bool {
-        matches!(self, Waiter::Write { .. } | Waiter::Task { is_write: true, .. })
+        match self {
+            Waiter::Write { .. } => true,
+            Waiter::Task { kind, .. } => *kind != TaskRequestKind::Query,
+            Waiter::KeepAlive { .. } | Waiter::Reads { .. } => false,
+        }
+    }
+
+    /// Whether the request timeout applies. As in etcd, it covers a physical compaction only until that is applied.
+    pub(super) fn can_time_out(&self, compact_revision: i64) -> bool {
+        match self {
+            Waiter::Task {
+                kind: TaskRequestKind::PhysicalCompaction { revision },
+                ..
+            } => compact_revision < *revision,
+            _ => true,
+        }
     }
 }
 

@@ -46,7 +46,7 @@ pub(super) fn put(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
         message: &message,
         quota_bytes: quota::put_bytes(&request),
     };
-    core.propose(net, caller, &proposal, WriteRequest::Put)
+    core.propose(net, caller, &proposal, |_, _| WriteRequest::Put)
 }
 
 pub(super) fn delete_range(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
@@ -57,7 +57,7 @@ pub(super) fn delete_range(core: &mut ApiCore, net: &mut Net, caller: Caller, me
         message: &message,
         quota_bytes: 0,
     };
-    core.propose(net, caller, &proposal, WriteRequest::Delete)
+    core.propose(net, caller, &proposal, |_, _| WriteRequest::Delete)
 }
 
 pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
@@ -84,7 +84,9 @@ pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
         message: &message,
         quota_bytes: quota::txn_bytes(&request),
     };
-    core.propose(net, caller, &proposal, WriteRequest::EncodedTxn(message.clone()))
+    core.propose(net, caller, &proposal, |entry, request| {
+        WriteRequest::EncodedTxn(entry.slice(request))
+    })
 }
 
 pub(super) async fn compact(cx: &Context, request: CompactionRequest) -> Result<CompactionResponse, Status> {

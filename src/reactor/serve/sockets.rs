@@ -1,6 +1,7 @@
 //! Non-blocking receive and send calls.
 
 use crate::limits;
+use bytes::BytesMut;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, OwnedFd};
 
@@ -9,6 +10,17 @@ pub(super) fn receive_from(socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<us
     let (start, length) = (buffer.as_mut_ptr().cast(), buffer.len());
     // SAFETY: the pointer and the length describe `buffer`, which outlives the call.
     retry_interrupted(|| unsafe { libc::recv(socket.as_raw_fd(), start, length, libc::MSG_DONTWAIT) })
+}
+
+/// Appends the available bytes to `buffer`, as far as its capacity and `RECEIVE_BYTES` allow, without zeroing it first.
+pub(super) fn receive_into_capacity(socket: &OwnedFd, buffer: &mut BytesMut) -> io::Result<()> {
+    let spare = buffer.spare_capacity_mut();
+    let (start, length) = (spare.as_mut_ptr().cast(), spare.len().min(limits::RECEIVE_BYTES));
+    // SAFETY: the pointer and the length describe spare capacity of `buffer`, which outlives the call.
+    let received = retry_interrupted(|| unsafe { libc::recv(socket.as_raw_fd(), start, length, libc::MSG_DONTWAIT) })?;
+    // SAFETY: `recv` has initialized that many bytes of the spare capacity.
+    unsafe { buffer.set_len(buffer.len() + received) };
+    Ok(())
 }
 
 /// Peeks at the next byte. Returns `None` at end of stream.

@@ -2,7 +2,7 @@
 
 use super::race::first_ok;
 use super::session::TlsSession;
-use super::sockets::{peek_from, receive_from, send_to};
+use super::sockets::{peek_from, receive_into_capacity, send_to};
 use super::timeout;
 use super::waits::ready;
 use crate::config::values::NetAddress;
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 thread_local! {
     /// The receive buffer that this thread's connections share. Received bytes are split off, so an idle connection
-    /// holds no buffer. Its whole length is initialized.
+    /// holds no buffer. For TLS its length is initialized in advance; a plaintext read uses its spare capacity.
     static RECEIVE: RefCell<BytesMut> = RefCell::new(BytesMut::new());
 }
 
@@ -119,16 +119,20 @@ impl SocketStream {
     }
 
     fn take_received(&self, buffer: &mut BytesMut) -> io::Result<Bytes> {
-        let tls_margin = self.session.as_ref().map_or(0, |_| RECORD_BYTES_MAX);
-        if buffer.len() < limits::RECEIVE_BYTES_MIN + tls_margin {
+        let Some(session) = &self.session else {
+            buffer.clear();
+            if buffer.capacity() < limits::RECEIVE_BYTES_MIN {
+                buffer.reserve(limits::RECEIVE_BYTES);
+            }
+            receive_into_capacity(&self.socket, buffer)?;
+            return Ok(buffer.split().freeze());
+        };
+        if buffer.len() < limits::RECEIVE_BYTES_MIN + RECORD_BYTES_MAX {
             buffer.clear();
             buffer.reserve(limits::RECEIVE_BYTES);
             buffer.resize(limits::RECEIVE_BYTES, 0);
         }
-        let length = match &self.session {
-            None => receive_from(&self.socket, buffer)?,
-            Some(session) => session.borrow_mut().read(&self.socket, buffer)?,
-        };
+        let length = session.borrow_mut().read(&self.socket, buffer)?;
         Ok(buffer.split_to(length).freeze())
     }
 

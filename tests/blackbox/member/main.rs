@@ -36,6 +36,7 @@ mod quota;
 mod ringctl;
 mod settings;
 mod shutdown;
+mod slow_compaction;
 mod slow_readers;
 mod small_budget;
 mod soak;

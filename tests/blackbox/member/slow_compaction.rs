@@ -1,0 +1,25 @@
+//! A physical compaction responds when its records are removed, however long that takes.
+
+use crate::support::grpc::Channel;
+use crate::support::server::Server;
+use crate::support::{block_on, etcd};
+use ringd::proto::etcdserverpb as pb;
+use std::time::{Duration, Instant};
+
+#[test]
+fn physical_compaction_outlasts_the_request_timeout() {
+    // The request timeout is 7 s. Each of the 12 revisions is followed by a pause.
+    let server = Server::subject(&["--compaction-batch-limit=1", "--compaction-sleep-interval=1s"]);
+    block_on(async {
+        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let put = etcd::put("key", "value");
+        for _ in 0..12 {
+            channel.call::<pb::PutResponse>(etcd::PUT, &put).await.expect("a put");
+        }
+        let (revision, physical, began) = (13, true, Instant::now());
+        let request = pb::CompactionRequest { revision, physical };
+        let response = channel.call::<pb::CompactionResponse>(etcd::COMPACT, &request).await;
+        assert_eq!(response.expect("a compaction").header.expect("a header").revision, 13);
+        assert!(began.elapsed() > Duration::from_secs(10), "{:?}", began.elapsed());
+    });
+}
