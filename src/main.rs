@@ -8,6 +8,9 @@ use ringd::server::{ServerError, logging};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// etcd's exit code for an invalid command line.
 const USAGE: u8 = 2;
 

@@ -1,48 +1,39 @@
-//! Tunes glibc's malloc for large allocations, and returns memory to the OS after bursts of work.
+//! Controls when the server's allocator, mimalloc, returns free memory to the OS: after bursts of work, not on a timer.
+//!
+//! A compaction frees hundreds of megabytes that the following writes need again. Returning them would stall a thread
+//! and then cost a page fault for every 4 KiB.
 
 use crate::limits::{BURST_IDLE_BYTES, BURST_POLL_INTERVAL};
+use std::sync::OnceLock;
+use std::thread::{self, Thread};
 use std::time::Duration;
 
-/// Allocations of at least this size, such as the blocks that hold recent watch events, get their own mmap. Response
-/// buffers are smaller on purpose: mapping one per response would cost more than all other work for a 256 KiB response.
-/// The price is about 16 MiB of resident fragmentation with a million keys.
-#[cfg(target_env = "gnu")]
-const MMAP_THRESHOLD: libc::c_int = 1 << 20;
-/// Free memory at the top of a heap above which it is returned to the OS: this fraction of the memory budget, within
-/// these bounds. A checkpoint frees tens of megabytes that the next one would fault in again. After a burst, [`trim`]
-/// returns all of it.
-#[cfg(target_env = "gnu")]
-const TRIM_THRESHOLD: (u64, u64, u64) = (256, 4 << 20, 64 << 20);
+/// mimalloc's `purge_delay`: a day. The value for "never" would also disable [`trim`].
+const PURGE_DELAY_MS: std::ffi::c_long = 24 * 60 * 60 * 1000;
 
-/// Fixes malloc's mmap and trim thresholds. Call once, before other threads start.
-///
-/// By default glibc raises the mmap threshold when a mapped allocation is freed. The blocks that hold recent watch
-/// events, the largest allocations, would then come from the heap, where small long-lived allocations keep their memory
-/// from being returned.
-#[cfg_attr(not(target_env = "gnu"), allow(unused_variables))]
-pub fn set_malloc_thresholds(memory_budget: u64) {
-    #[cfg(target_env = "gnu")]
-    {
-        let (divisor, min, max) = TRIM_THRESHOLD;
-        let trim_threshold = (memory_budget / divisor).clamp(min, max) as libc::c_int;
-        // SAFETY: mallopt touches the allocator's own settings only, and no other thread runs yet.
-        let done = unsafe {
-            libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD) == 1
-                && libc::mallopt(libc::M_TRIM_THRESHOLD, trim_threshold) == 1
-        };
-        if !done {
-            tracing::warn!("failed to set malloc thresholds; using glibc's defaults");
+static TRIM_THREAD: OnceLock<Thread> = OnceLock::new();
+
+/// Configures the allocator and starts the thread behind [`trim`]. Call it before the caller is pinned to one CPU.
+pub fn start() -> std::io::Result<()> {
+    mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, PURGE_DELAY_MS);
+    let trimmer = thread::Builder::new().name("trim".to_string()).spawn(|| {
+        // mimalloc ignores a collection on a thread that has never allocated.
+        drop(std::hint::black_box(Box::new(0u8)));
+        loop {
+            thread::park();
+            mimalloc::collect(true);
         }
-    }
+    })?;
+    TRIM_THREAD.get_or_init(|| trimmer.thread().clone());
+    Ok(())
 }
 
-/// Returns free memory to the OS, including gaps between live allocations. Takes some milliseconds and may block other
-/// threads that allocate, so call it only after a burst.
+/// Returns free memory to the OS. The system calls run on another thread, since they take 0.1 s per gigabyte.
 pub fn trim() {
-    #[cfg(target_env = "gnu")]
-    {
-        // SAFETY: malloc_trim takes the allocator's own locks and touches free memory only.
-        unsafe { libc::malloc_trim(0) };
+    if let Some(trimmer) = TRIM_THREAD.get() {
+        // Only the owning thread can give its empty pages back to the allocator's shared arenas.
+        mimalloc::collect(false);
+        trimmer.unpark();
     }
 }
 
@@ -104,37 +95,36 @@ mod tests {
         assert!(poll(0));
     }
 
-    fn resident() -> usize {
-        let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
-        statm.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
-    }
-
-    /// Freed blocks are returned to the OS even though small allocations made between them stay live.
+    /// The global allocator of the unit tests is not the server's, so this calls mimalloc directly.
     #[test]
-    fn stress_freed_blocks_are_returned_to_the_os() {
-        super::set_malloc_thresholds(0);
-        let mut small = Vec::new();
-        let mut block = || {
-            small.push(vec![1u8; 100]);
-            vec![1u8; 1 << 20]
+    fn stress_trim_returns_free_memory_to_the_os() {
+        use std::alloc::{GlobalAlloc, Layout};
+        let layout = Layout::from_size_align(1 << 20, 4096).unwrap();
+        let resident_blocks = |blocks: &[*mut u8]| {
+            let is_resident = |block: &&*mut u8| {
+                let mut state = 0u8;
+                // SAFETY: `mincore` writes one byte for one page, and does not access the page.
+                assert_eq!(unsafe { libc::mincore(block.cast(), 1, &raw mut state) }, 0);
+                state & 1 == 1
+            };
+            blocks.iter().filter(is_resident).count()
         };
-        // With glibc's defaults, freeing this first block would raise the mmap threshold.
-        drop(block());
-        let blocks: Vec<_> = (0..384).map(|_| block()).collect();
-        let full = resident();
-        drop(blocks);
-        // Leave a margin for tests that run concurrently.
-        assert!(resident() + (192 << 20) < full, "{full} bytes, then {}", resident());
-    }
-
-    #[test]
-    fn stress_trim_returns_gaps_between_live_allocations() {
-        let pieces: Vec<_> = (0..4096).map(|_| vec![1u8; 60_000]).collect();
-        let (kept, freed): (Vec<_>, Vec<_>) = pieces.into_iter().enumerate().partition(|(at, _)| at % 8 == 0);
-        let full = resident();
-        drop(freed);
-        super::trim();
-        assert!(resident() + (128 << 20) < full, "{full} bytes, then {}", resident());
-        drop(kept);
+        start().unwrap();
+        // SAFETY: the layout is not empty, and each block is written within it and then freed once.
+        let blocks = unsafe {
+            let blocks: Vec<_> = (0..64).map(|_| mimalloc::MiMalloc.alloc(layout)).collect();
+            blocks.iter().for_each(|block| block.write(1));
+            assert_eq!(resident_blocks(&blocks), blocks.len());
+            blocks
+                .iter()
+                .for_each(|block| mimalloc::MiMalloc.dealloc(*block, layout));
+            blocks
+        };
+        trim();
+        let deadline = std::time::Instant::now() + Duration::from_secs(20);
+        while resident_blocks(&blocks) > 4 {
+            assert!(std::time::Instant::now() < deadline, "{}", resident_blocks(&blocks));
+            thread::sleep(Duration::from_millis(10));
+        }
     }
 }

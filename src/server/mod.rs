@@ -178,7 +178,6 @@ enum MainThreadEvent {
 /// Runs a member until it receives a termination signal or fails.
 pub fn run(config: &Config) -> Result<(), ServerError> {
     let budget = MemoryBudget::of(config);
-    crate::reactor::allocator::set_malloc_thresholds(budget.total);
     logging::log_configuration(config);
     let termination = block_signals()?;
     let mut available = AvailableCpus::of_this_process().map_err(system("read the CPU affinity mask"))?;
@@ -187,6 +186,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         // Threads that are started from now on inherit this CPU affinity mask.
         CpuSet::of(&available.cpus).pin_this_thread();
     }
+    crate::reactor::allocator::start().map_err(system("start the thread that releases free memory"))?;
     let roles = assign((config.cores > 0).then_some(config.cores), &available)?;
     let driver = choose(requested_driver(config.io_driver), roles.serve.len())?;
     if let Some(warning) = MemoryBudget::warning(config) {
