@@ -373,6 +373,12 @@ pub const APPLY_SLICE_BYTES: u64 = 4 << 20;
 pub const APPLY_BATCH_ENTRIES: usize = 1024;
 /// Records visited in one incremental step of an MVCC compaction.
 pub const COMPACTION_SLICE_RECORDS: usize = 1000;
+/// A compaction walks all keys instead of looking up the key of each record, if it has at least this many revisions and
+/// the index has at most this many keys for each. A lookup costs about as much as walking that many keys.
+pub const COMPACTION_WALK_REVISIONS_MIN: u64 = 16;
+pub const COMPACTION_WALK_KEYS_PER_REVISION: u64 = 16;
+/// The bitmap of the records that a compaction keeps also covers this many older revisions per key: 8 bytes.
+pub const COMPACTION_BITMAP_REVISIONS_PER_KEY: u64 = 64;
 /// Burst detection, for returning memory to the OS. A burst is `BURST_BYTES` of WAL writes since memory was last
 /// returned. It ends when at most `BURST_IDLE_BYTES` are written in one `BURST_POLL_INTERVAL`.
 pub const BURST_BYTES: u64 = 32 << 20;
@@ -424,8 +430,8 @@ pub const API_REQUEST_PREFIX_BYTES: usize = 192;
 pub const API_SLOW_LINES_PER_SECOND: u32 = 10;
 /// Requests per serving thread that await a reply from the raft thread.
 pub const API_WAITING: usize = 65_536;
-/// Size of the buffer that consecutive proposals share. One allocation per proposal costs a put 20% more CPU, because
-/// glibc is slow to free memory on another thread than the one that allocated it.
+/// Size of the buffer that consecutive proposals share. One allocation per proposal would cost more, because another
+/// thread frees it.
 pub const API_PROPOSALS_BYTES: usize = 32 << 10;
 /// Streams with `require-leader` are closed after this many election timeouts without a leader. Same as etcd.
 pub const LEADERLESS_ELECTIONS: u32 = 3;

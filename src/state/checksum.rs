@@ -33,6 +33,33 @@ const fn product(left: u32, mut right: u32) -> u32 {
     product
 }
 
+/// Element `[n][byte]` is the remainder of that value of byte `n` in the high-degree half of a 64-bit product.
+static REMAINDERS: [[u32; 256]; 4] = {
+    let (mut remainders, mut at) = ([[0; 256]; 4], 0);
+    while at < 4 * 256 {
+        // The polynomial's lower terms are the remainder of x^32.
+        remainders[at / 256][at % 256] = product((at as u32 % 256) << (at / 256 * 8), POLYNOMIAL);
+        at += 1;
+    }
+    remainders
+};
+
+/// [`product`] without a loop over the bits. Each integer multiplication takes every fourth bit of the factors, so that
+/// its carries stay in bits that are masked out.
+fn fast_product(left: u32, right: u32) -> u32 {
+    const EVERY_FOURTH: u64 = 0x1111_1111_1111_1111;
+    let part = |factor: u32, offset: usize| u64::from(factor) & (EVERY_FOURTH << (offset % 4));
+    let mut whole = 0;
+    for offset in 0..4 {
+        let sum = (0..4).fold(0, |sum, at| sum ^ (part(left, at) * part(right, 4 + offset - at)));
+        whole |= (sum & (EVERY_FOURTH << offset)) << 1;
+    }
+    let high_degrees = REMAINDERS.iter().zip((whole as u32).to_le_bytes());
+    high_degrees.fold((whole >> 32) as u32, |sum, (table, byte)| {
+        sum ^ table[usize::from(byte)]
+    })
+}
+
 /// The CRC-32C and the length of a byte sequence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checksum {
@@ -66,7 +93,7 @@ impl Checksum {
     pub fn append(&mut self, next: Checksum) {
         for (factors, digit) in SHIFT_FACTORS.iter().zip(next.bytes.to_le_bytes()) {
             if digit != 0 {
-                self.crc = product(factors[usize::from(digit)], self.crc);
+                self.crc = fast_product(factors[usize::from(digit)], self.crc);
             }
         }
         self.crc ^= next.crc;
@@ -82,6 +109,15 @@ mod tests {
         let mut checksum = Checksum::default();
         checksum.push(bytes);
         checksum
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn fast_product_equals_bitwise_product(left: u32, right: u32) {
+            for (left, right) in [(left, right), (left, u32::MAX), (u32::MAX, u32::MAX)] {
+                assert_eq!(fast_product(left, right), product(left, right));
+            }
+        }
     }
 
     #[test]

@@ -3,12 +3,15 @@
 //! `apply` only advances the compact revision. Removal follows in slices, interleaved with any number of entries. It
 //! scans the records from the last finished compaction to the requested one, both inclusive, and prunes the key of
 //! each, so its cost is proportional to the number of compacted revisions. The scan includes the previous compact
-//! revision because that compaction kept the tombstones at exactly its revision.
+//! revision because that compaction kept the tombstones at exactly its revision. A compaction that is large relative to
+//! the index walks all keys instead, which needs neither records nor lookups.
 //!
 //! The next checkpoint deletes the removed revisions from the page store and stores the last finished compaction, from
 //! which removal resumes after a restart.
 
+use crate::limits::{COMPACTION_WALK_KEYS_PER_REVISION, COMPACTION_WALK_REVISIONS_MIN};
 use crate::mvcc::compactions::Compaction as Applied;
+use crate::mvcc::index::ResumeKey;
 use crate::mvcc::revision::Revision;
 use crate::pages::prefetch::PREFETCH_BATCH;
 use crate::state::State;
@@ -49,6 +52,10 @@ pub(crate) struct Compaction {
     unreported: Vec<Applied>,
     /// The scan position of the first pending compaction.
     position: Revision,
+    /// The next key, if the first pending compaction walks the index instead of scanning records.
+    next_key: Option<ResumeKey>,
+    /// Whether the first pending compaction has begun to scan records.
+    is_scanning: bool,
     removed: Vec<(Revision, bool)>,
     /// Whether the scheduled or finished compact revision changed since the last checkpoint.
     changed: bool,
@@ -63,6 +70,8 @@ impl Compaction {
             pending: (scheduled > finished).then_some(scheduled).into_iter().collect(),
             unreported: Vec::new(),
             position: start(finished),
+            next_key: None,
+            is_scanning: false,
             removed,
             changed: false,
         }
@@ -105,6 +114,7 @@ impl Compaction {
         self.pending.pop_front();
         self.finished = target;
         self.position = start(target);
+        self.is_scanning = false;
         self.changed = true;
         CompactionProgress::Finished(target)
     }
@@ -112,6 +122,12 @@ impl Compaction {
 
 fn start(finished: i64) -> Revision {
     Revision::new(finished.max(FIRST_MAIN), 0)
+}
+
+/// Whether walking an index of `keys` keys is cheaper than a lookup for each of `revisions` revisions.
+pub(super) fn is_walk_cheaper(revisions: i64, keys: u64) -> bool {
+    let revisions = u64::try_from(revisions).unwrap_or(0);
+    revisions >= COMPACTION_WALK_REVISIONS_MIN && revisions.saturating_mul(COMPACTION_WALK_KEYS_PER_REVISION) >= keys
 }
 
 impl State {
@@ -131,7 +147,8 @@ impl State {
         !self.compaction.removed.is_empty()
     }
 
-    /// Scans up to `budget` records of the in-memory event window. Readers see the removals after the next publish.
+    /// Visits up to `budget` keys, or records of the in-memory event window. Readers see the removals after the next
+    /// publish.
     pub fn compaction_step(&mut self, budget: usize) -> CompactionProgress {
         assert!(
             self.running.is_none(),
@@ -146,6 +163,17 @@ impl State {
         if from.main > target {
             return self.compaction.finish(target);
         }
+        // Never switch to the walk in the middle of a scan, which may have a page read in flight.
+        let keys = self.index.tree().keys() as u64;
+        let first_key = (!self.compaction.is_scanning && is_walk_cheaper(target - from.main, keys)).then(Vec::new);
+        if let Some(key) = self.compaction.next_key.take().or(first_key) {
+            self.compaction.next_key = (self.index).prune_from(&key, budget, target, &mut self.compaction.removed);
+            return match self.compaction.next_key {
+                Some(_) => CompactionProgress::More,
+                None => self.compaction.finish(target),
+            };
+        }
+        self.compaction.is_scanning = true;
         if from.main < window.first_main() {
             let through = target.min(window.first_main() - 1);
             return CompactionProgress::NeedsRecords { from, through };

@@ -6,13 +6,18 @@
 //! them. A compaction reads the records written since the previous one, and rereads the spans that lose a record. Only
 //! the first compaction after startup reads everything.
 
+mod kept;
+
 use super::checksum::Checksum;
+use super::compaction::is_walk_cheaper;
 use super::hash::KEY_BUCKET;
 use crate::limits::{COMPACTION_SPAN_BYTES, COMPACTION_SPANS_MAX, COMPACTION_SPANS_SLICE};
 use crate::mvcc::compactions::KvHash;
+use crate::mvcc::index::ResumeKey;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::KeyVersionHeader;
+use kept::KeptRevisions;
 use std::ops::Range;
 
 /// A record in its stored encoding.
@@ -81,6 +86,13 @@ pub trait CompactionHashSource {
     /// The revision of the version of `key` that a read returns at each of these main revisions.
     fn find<const N: usize>(&self, key: &[u8], at_mains: [i64; N]) -> [Option<Revision>; N];
 
+    /// Visits a bounded number of keys from `start` on, with what [`Self::find`] would return for each. Returns the
+    /// next key, if there is one.
+    fn walk(&self, start: &[u8], at_mains: [i64; 2], visit: impl FnMut([Option<Revision>; 2])) -> Option<ResumeKey>;
+
+    /// The number of keys that are not deleted.
+    fn key_count(&self) -> u64;
+
     /// Yields to other tasks.
     fn pause(&self) -> impl Future<Output = ()>;
 }
@@ -122,26 +134,39 @@ impl CompactionHasher {
         revision: i64,
     ) -> Result<(CompactionHasher, KvHash), C::Error> {
         let previous = self.through;
-        let before = self.refresh(store, previous).await?;
+        let keys = store.key_count();
+        let bitmap = match is_walk_cheaper(revision - previous, keys) {
+            true => Some(self.walk(store, revision, keys).await),
+            false => None,
+        };
+        let known = |record: &KeyVersionToHash<'_>| bitmap.as_ref()?.contains(record.revision);
+        let look_up =
+            |record: &KeyVersionToHash<'_>, at_main| store.find(record.key, [at_main]) == [Some(record.revision)];
         let (mut since, mut keeps_deletion) = (Checksum::default(), false);
         let mut added = RevisionRangeChecksums::new(self.spans.span_bytes);
         let new = first_of(previous + 1)..first_of(revision + 1);
         let is_kept = |record: &KeyVersionToHash<'_>| {
             add(&mut since, record);
-            let [replaced, kept] = store.find(record.key, [previous, revision]);
-            if let Some(replaced) = replaced {
-                self.spans.invalidate(replaced);
-            }
             keeps_deletion |= record.tombstone && record.revision.main == revision;
-            kept == Some(record.revision)
+            known(record).unwrap_or_else(|| {
+                let [replaced, kept] = store.find(record.key, [previous, revision]);
+                replaced
+                    .into_iter()
+                    .for_each(|replaced| self.spans.invalidate(replaced));
+                kept == Some(record.revision)
+            })
         };
         added.read(store, new, is_kept).await?;
-        let rest = self.refresh(store, revision).await?;
+        let is_kept = |record: &KeyVersionToHash<'_>| known(record).unwrap_or_else(|| look_up(record, revision));
+        let mut older = self.refresh(store, is_kept).await?;
         // If a compaction keeps no record, etcd computes its hash as if it had removed no record.
-        let keeps_nothing = rest.bytes() == 0 && added.is_empty() && !keeps_deletion;
+        if older.bytes() == 0 && added.is_empty() && !keeps_deletion {
+            let mut before = CompactionHasher::new(previous);
+            older = before.refresh(store, |record| look_up(record, previous)).await?;
+        }
         let mut hash = Checksum::default();
         hash.push(KEY_BUCKET);
-        hash.append(if keeps_nothing { before } else { rest });
+        hash.append(older);
         hash.append(since);
         self.spans.append(added);
         self.through = revision;
@@ -153,17 +178,36 @@ impl CompactionHasher {
         Ok((self, hash))
     }
 
-    /// Recomputes the outdated cached checksums from the MVCC records that a compaction at `at_main` keeps, and
-    /// combines the checksums of all revision ranges.
-    async fn refresh<C: CompactionHashSource>(&mut self, store: &C, at_main: i64) -> Result<Checksum, C::Error> {
+    /// Walks all keys to find the records that the compaction at `revision` keeps, and invalidates the cached checksums
+    /// that lose a record.
+    async fn walk<C: CompactionHashSource>(&mut self, store: &C, revision: i64, keys: u64) -> KeptRevisions {
+        let mut bitmap = KeptRevisions::new(self.through, revision, keys);
+        let mut next = Some(ResumeKey::new());
+        while let Some(start) = next {
+            next = store.walk(&start, [self.through, revision], |[before, kept]| {
+                if let Some(replaced) = before.filter(|_| before != kept) {
+                    self.spans.invalidate(replaced);
+                }
+                kept.into_iter().for_each(|kept| bitmap.insert(kept));
+            });
+            store.pause().await;
+        }
+        bitmap
+    }
+
+    /// Recomputes the outdated cached checksums from the MVCC records that `is_kept` selects, and combines the checksums
+    /// of all revision ranges.
+    async fn refresh<C: CompactionHashSource>(
+        &mut self,
+        store: &C,
+        is_kept: impl Fn(&KeyVersionToHash<'_>) -> bool,
+    ) -> Result<Checksum, C::Error> {
         let end = first_of(self.through + 1);
         let mut spans = RevisionRangeChecksums::new(self.spans.span_bytes);
         for (nth, span) in self.spans.list.iter().enumerate() {
             if span.is_stale {
                 let until = self.spans.list.get(nth + 1).map_or(end, |next| next.first);
-                let is_kept =
-                    |record: &KeyVersionToHash<'_>| store.find(record.key, [at_main]) == [Some(record.revision)];
-                spans.read(store, span.first..until, is_kept).await?;
+                spans.read(store, span.first..until, &is_kept).await?;
             } else {
                 spans.push(*span);
             }

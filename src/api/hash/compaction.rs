@@ -8,11 +8,13 @@ use super::{KvHistoryReader, ValueReadMode, report_corruption};
 use crate::api::core::store::MvccStoreHandle;
 use crate::api::core::{ApiCore, TaskExit};
 use crate::api::error;
-use crate::limits::PIN_AGE_MAX;
+use crate::limits::{INDEX_SLICE_ENTRIES, PIN_AGE_MAX};
 use crate::log_core::mailbox::messages::Request;
 use crate::mvcc::compactions::{Compaction, KvHash};
+use crate::mvcc::index::{NEWEST, ResumeKey};
 use crate::mvcc::revision::Revision;
 use crate::pages::RecordId;
+use crate::proto::interval::RangeEnd;
 use crate::reactor::serve;
 use crate::state::compaction_hash::{CompactionHashSource, CompactionHasher, KeyVersionToHash};
 use std::sync::Arc;
@@ -48,6 +50,14 @@ impl CompactionHashSource for RevisionsKeptByCompaction<'_> {
     fn find<const N: usize>(&self, key: &[u8], at_mains: [i64; N]) -> [Option<Revision>; N] {
         let found = self.0.index.pin().get_at_each(key, at_mains);
         found.map(|meta| Some(meta?.revision))
+    }
+
+    fn walk(&self, start: &[u8], at_mains: [i64; 2], visit: impl FnMut([Option<Revision>; 2])) -> Option<ResumeKey> {
+        (self.0.index.pin()).walk_revisions(start, INDEX_SLICE_ENTRIES, at_mains, visit)
+    }
+
+    fn key_count(&self) -> u64 {
+        self.0.index.pin().count(b"", RangeEnd::Unbounded, NEWEST).0
     }
 
     async fn pause(&self) {

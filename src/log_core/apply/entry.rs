@@ -28,7 +28,7 @@ pub struct EntryApplier {
     current: Option<EntryBeingApplied>,
     /// The WAL ticket of the commit index that must be durable before the next entry, a membership change, is applied.
     commit_ticket: Option<AppendDurabilityTicket>,
-    /// Reused across entries: an allocation this large makes malloc consolidate its small free chunks.
+    /// Reused across entries: this saves allocating and initializing a large struct for each.
     spare: Option<Box<InternalRaftRequest>>,
 }
 
@@ -198,7 +198,7 @@ pub fn prefetch_committed_keys(replica: &RaftNodeWithWal, state: &mut State) {
         keys[count] = key;
         count += 1;
     }
-    if count > 1 {
+    if count > 0 {
         state.prefetch(&keys[..count]);
     }
 }

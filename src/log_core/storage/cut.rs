@@ -61,7 +61,8 @@ impl PendingCompactionDeletes {
                 omitted.push(id);
             }
         }
-        deletes.sort_unstable();
+        // The stable sort merges the two sorted runs in linear time.
+        deletes.sort();
         deletes.dedup();
         self.in_flight.clone_from(&deletes);
         if changes.compact_revision == stored.compact_revision {
@@ -93,7 +94,7 @@ impl PendingCompactionDeletes {
     pub fn committed(&mut self, remaining: Vec<RecordId>) {
         self.queued = remaining;
         self.queued.append(&mut self.tombstones);
-        self.queued.sort_unstable();
+        self.queued.sort();
         self.reclaimable.clone_from(&self.queued);
         self.in_flight = Vec::new();
     }

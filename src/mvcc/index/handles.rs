@@ -87,6 +87,24 @@ impl<V> PinnedIndex<'_, V> {
         self.root().get_at_each(key, at_mains)
     }
 
+    /// Visits up to `budget` keys from `start` on, including deleted ones, with the revision that a read sees at each
+    /// of `at_mains`. Returns the next key, if there is one.
+    pub fn walk_revisions<const N: usize>(
+        &self,
+        start: &[u8],
+        budget: usize,
+        at_mains: [i64; N],
+        mut visit: impl FnMut([Option<Revision>; N]),
+    ) -> Option<ResumeKey> {
+        let at_mains = at_mains.map(|at_main| self.clamp_revision(at_main));
+        self.root().walk(start, budget, |_, revisions| {
+            visit(at_mains.map(|at_main| {
+                let (revision, is_tombstone) = revisions.revision(revisions.position_at(at_main)?);
+                (!is_tombstone).then_some(revision)
+            }));
+        })
+    }
+
     /// The version of a key that the change at `revision` replaced or deleted; `None` when the key did not exist
     /// before.
     pub fn get_before(&self, key: &[u8], revision: Revision) -> Option<KeyVersionMetadata> {
@@ -210,9 +228,8 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         }
         for freed in 0..pieces {
             if freed % PREFETCH_BATCH == 0 {
-                // Prefetch the malloc metadata around each block: freeing reads it, and it has left the CPU cache.
-                let next = self.released.iter().rev();
-                prefetch_all(next.map(|piece| piece.address().wrapping_sub(size_of::<usize>())), 2);
+                // Freeing reads and writes the start of each block, which has left the CPU cache.
+                prefetch_all(self.released.iter().rev().map(RetiredAllocation::address), 1);
             }
             let Some(piece) = self.released.pop() else {
                 break;
@@ -245,6 +262,17 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
     /// See [`KeyIndexTree::prune`].
     pub fn prune(&mut self, key: &[u8], compact_main: i64, removed: &mut Vec<(Revision, bool)>) {
         self.tree.prune(key, compact_main, removed);
+    }
+
+    /// See [`KeyIndexTree::prune_from`].
+    pub fn prune_from(
+        &mut self,
+        start: &[u8],
+        budget: usize,
+        compact_main: i64,
+        removed: &mut Vec<(Revision, bool)>,
+    ) -> Option<ResumeKey> {
+        self.tree.prune_from(start, budget, compact_main, removed)
     }
 
     /// The writer's tree, for reads that include unpublished changes.

@@ -5,6 +5,7 @@
 //! which keys were created or deleted since.
 
 pub(super) mod prefetch;
+mod walk;
 
 use super::entry::Entry;
 use super::node::{IndexTreeNode, LeafTreeNode, NodeKind};

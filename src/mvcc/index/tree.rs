@@ -215,11 +215,35 @@ impl KeyIndexTree {
     /// before `compact_main`. A tombstone at exactly `compact_main` is still visible to a watch from there, and is
     /// removed by the next compaction. A key with no revision left is removed from the tree.
     pub fn prune(&mut self, key: &[u8], compact_main: i64, removed: &mut Vec<(Revision, bool)>) {
-        let Some(entry) = self.entry(key) else {
-            return;
-        };
-        // SAFETY: the entry was found in the writer's tree.
-        let (list, revisions) = unsafe { (entry.list(), entry.revisions()) };
+        if let Some(entry) = self.entry(key) {
+            self.prune_entry(entry, compact_main, removed);
+        }
+    }
+
+    /// Prunes up to `budget` keys from `start` on, in key order. Returns the next key, if there is one.
+    pub fn prune_from(
+        &mut self,
+        start: &[u8],
+        budget: usize,
+        compact_main: i64,
+        removed: &mut Vec<(Revision, bool)>,
+    ) -> Option<ResumeKey> {
+        let mut entries = Vec::new();
+        let next = self.root().walk(start, budget, |entry, revisions| {
+            if revisions.obsolete_at(compact_main) > 0 {
+                entries.push(entry);
+            }
+        });
+        // Pruning one key leaves the entries of all other keys valid.
+        for entry in entries {
+            self.prune_entry(entry, compact_main, removed);
+        }
+        next
+    }
+
+    fn prune_entry(&mut self, entry: Entry, compact_main: i64, removed: &mut Vec<(Revision, bool)>) {
+        // SAFETY: the entry is in the writer's tree, and is retired only after the last use of these.
+        let (key, list, revisions) = unsafe { (entry.key(), entry.list(), entry.revisions()) };
         let obsolete = revisions.obsolete_at(compact_main);
         if obsolete == 0 {
             return;

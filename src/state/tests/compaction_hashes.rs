@@ -2,10 +2,12 @@
 
 use super::harness::Member;
 use crate::mvcc::compactions::KvHash;
+use crate::mvcc::index::{NEWEST, ResumeKey};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::{KeyVersionHeader, RecordId};
 use crate::proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest};
+use crate::proto::interval::RangeEnd;
 use crate::proto::mvccpb::KeyValue;
 use crate::state::compaction_hash::{CompactionHashSource, CompactionHasher, KeyValueHashInput, KeyVersionToHash};
 use bytes::Bytes;
@@ -24,6 +26,15 @@ struct ReadCountingHashSource<'a> {
     member: &'a Member,
     /// How many MVCC records the hasher has read.
     read: Cell<usize>,
+    /// Whether the hasher has walked the index.
+    walked: Cell<bool>,
+}
+
+impl ReadCountingHashSource<'_> {
+    fn new(member: &Member) -> ReadCountingHashSource<'_> {
+        let (read, walked) = Default::default();
+        ReadCountingHashSource { member, read, walked }
+    }
 }
 
 fn key_of(stored: &Bytes) -> Bytes {
@@ -76,6 +87,16 @@ impl CompactionHashSource for ReadCountingHashSource<'_> {
     fn find<const N: usize>(&self, key: &[u8], at_mains: [i64; N]) -> [Option<Revision>; N] {
         let found = self.member.state.index().pin().get_at_each(key, at_mains);
         found.map(|meta| Some(meta?.revision))
+    }
+
+    fn walk(&self, start: &[u8], at_mains: [i64; 2], visit: impl FnMut([Option<Revision>; 2])) -> Option<ResumeKey> {
+        self.walked.set(true);
+        (self.member.state.index().pin()).walk_revisions(start, 7, at_mains, visit)
+    }
+
+    fn key_count(&self) -> u64 {
+        let pinned = self.member.state.index().pin();
+        pinned.count(b"", RangeEnd::Unbounded, NEWEST).0
     }
 
     async fn pause(&self) {}
@@ -149,7 +170,7 @@ fn compact(member: &mut Member, revision: i64) {
 
 #[test]
 fn compaction_hashes_match_etcd() {
-    let (mut compactions, mut emptied) = (0, 0);
+    let (mut compactions, mut emptied, mut walks) = (0, 0, 0);
     for seed in 0..60 {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let keys = [2, 10, 100][seed as usize % 3];
@@ -171,14 +192,14 @@ fn compaction_hashes_match_etcd() {
             }
             let revision = random.random_range(previous + 1..=newest);
             compact(&mut member, revision);
-            let read = Cell::new(0);
-            let store = ReadCountingHashSource { member: &member, read };
+            let store = ReadCountingHashSource::new(&member);
             let hashed = futures::executor::block_on(hasher.hash(&store, revision));
             let Ok((next, hash)) = hashed;
             let (expected, keeps_nothing) = compact_as_etcd(&mut etcd, previous, revision);
             assert_eq!(hash, expected, "seed {seed}, revision {revision}");
             hasher = next;
             compactions += 1;
+            walks += usize::from(store.walked.get());
             emptied += usize::from(keeps_nothing);
             member.compact(7);
             if random.random_ratio(1, 3) {
@@ -191,6 +212,7 @@ fn compaction_hashes_match_etcd() {
         }
     }
     assert!(compactions > 500 && emptied > 10, "{compactions}, {emptied}");
+    assert!(walks > 100 && compactions - walks > 100, "{walks} of {compactions}");
 }
 
 #[test]
@@ -211,8 +233,7 @@ fn small_compaction_of_large_store_reads_few_records() {
     for _ in 0..3 {
         let revision = member.view.revision;
         compact(&mut member, revision);
-        let read = Cell::new(0);
-        let store = ReadCountingHashSource { member: &member, read };
+        let store = ReadCountingHashSource::new(&member);
         let Ok((next, _)) = futures::executor::block_on(hasher.hash(&store, revision));
         hasher = next;
         reads.push(store.read.get());

@@ -94,6 +94,38 @@ fn compaction_survives_a_restart() {
     assert_eq!(left, [7, 8, 9]);
 }
 
+/// A large compaction walks the keys. After a crash in the middle, a scan of the records finds the rest.
+#[test]
+fn interrupted_index_walk_is_completed_after_a_restart() {
+    const KEYS: i64 = 200;
+    for (steps, later_keys) in [(1, 0), (3, 0), (3, 10_000), (100, 0)] {
+        let mut member = Member::new();
+        let name = |key: i64| format!("{:03}", key * 7 % KEYS);
+        for key in 0..2 * KEYS {
+            member.put(put(&name(key), "v")).unwrap();
+        }
+        // Deletes the first half of the keys at revision 402.
+        member.delete(delete("000", "100"));
+        member.put(put("last", "v")).unwrap();
+        member.checkpoint();
+        member.restart();
+        member.request_compaction(403).unwrap();
+        let progress: Vec<_> = (0..steps).map(|_| member.state.compaction_step(33)).collect();
+        assert_eq!(progress[0], CompactionProgress::More, "the walk needs no records");
+        assert_eq!(progress.contains(&CompactionProgress::Finished(403)), steps > 6);
+        for key in 0..later_keys {
+            member.put(put(&format!("later{key}"), "v")).unwrap();
+        }
+        member.checkpoint();
+        member.restart();
+        member.compact(50);
+        member.checkpoint();
+        let left = member.stored_revisions().map(|at| at.main).filter(|main| *main <= 403);
+        let kept = (KEYS..2 * KEYS).filter(|key| key * 7 % KEYS >= 100).map(|key| key + 2);
+        assert_eq!(Vec::from_iter(left), Vec::from_iter(kept.chain([403])), "{steps} steps");
+    }
+}
+
 /// The store's revision must not decrease when only tombstones precede the compact revision.
 #[test]
 fn the_revision_does_not_fall_when_everything_is_compacted() {
