@@ -56,6 +56,8 @@ pub const INCOMPRESSIBLE_RUN: u64 = 8;
 pub const INCOMPRESSIBLE_PROBE_INTERVAL: u64 = 16;
 /// Bytes of values that a checkpoint compresses itself in one unit of work: about 50 µs.
 pub const COMPRESS_UNIT_BYTES: usize = 64 << 10;
+/// CPU cache lines of the next value that are prefetched while one value is compressed.
+pub const COMPRESS_PREFETCH_LINES: usize = 32;
 /// Values that the compression thread sorts by dictionary at a time.
 pub const COMPRESS_BATCH_VALUES: usize = 8192;
 /// A checkpoint with at least this many bytes of large values has them compressed on the compression thread.

@@ -115,9 +115,14 @@ impl PendingTreeChanges {
     /// Whether there is a pending change for exactly this key.
     pub fn contains_key(&self, key: &[u8]) -> bool {
         match self {
-            PendingTreeChanges::Records { deletes, at, .. } => deletes[*at..]
-                .binary_search_by(|delete| delete.encode()[..].cmp(key))
-                .is_ok(),
+            PendingTreeChanges::Records { deletes, at, .. } => RecordId::decode(key).is_some_and(|id| {
+                // The key is in the leaf that is being rewritten, so it is near the front of a possibly long list.
+                let (rest, mut end) = (&deletes[*at..], 16);
+                while rest.get(end).is_some_and(|delete| *delete <= id) {
+                    end *= 4;
+                }
+                rest[..end.min(rest.len())].binary_search(&id).is_ok()
+            }),
             PendingTreeChanges::Tree { updates, .. } => updates.contains_key(key),
         }
     }

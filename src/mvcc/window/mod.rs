@@ -16,7 +16,7 @@ use super::record::KeyValueView;
 use super::revision::Revision;
 use crate::limits::pages::INLINE_VALUE_MAX_BYTES;
 use crate::limits::{WINDOW_BLOCK_BYTES, WINDOW_BLOCK_RECORDS_MIN, WINDOW_RECORD_BYTES_MIN, WINDOW_SPARE_PART};
-use crate::pages::prefetch::prefetch_all;
+use crate::pages::prefetch::{prefetch_all, prefetch_bytes};
 use crate::proto::wire::varint_length;
 use block::{EventBlockWriter, RecentEventBlock};
 use bytes::Bytes;
@@ -25,6 +25,8 @@ use std::sync::Arc;
 
 /// Cache lines of a record to prefetch; the hardware prefetcher fetches the rest.
 const PREFETCH_LINES: usize = 6;
+/// How many records ahead a sequential pass prefetches.
+const PREFETCH_DISTANCE: usize = 3;
 /// Blocks probed around the interpolated position before falling back to binary search.
 const BLOCK_STEPS: usize = 3;
 
@@ -166,6 +168,11 @@ impl RecentEventsSnapshot {
                 shared = None;
             }
             (block, position) = (scan.block, scan.position);
+            // Large records are too far apart for the hardware prefetcher.
+            let (ahead, records) = (position + PREFETCH_DISTANCE, &self.blocks[block].1);
+            if record.event.len() > INLINE_VALUE_MAX_BYTES && ahead < records.count() {
+                prefetch_bytes(records.record(ahead).event, 3);
+            }
             Some(make(
                 record,
                 shared.get_or_insert_with(|| self.blocks[block].1.shared()),

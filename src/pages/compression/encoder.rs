@@ -7,11 +7,15 @@ use super::family::{CandidateDictionaries, family_of};
 use super::lz4::{Compressor, Lz4DictionarySource, PreparedDictionary};
 use super::table::{NewDictionaries, encode_content};
 use crate::io::crc::crc32c;
-use crate::limits::pages::{CLASSES_MAX, DICTIONARY_BYTES_MAX, FAMILY_POOR_RUN, FAMILY_VALUE_BYTES_MIN, WRITE_BYTES};
+use crate::limits::pages::{
+    CLASSES_MAX, COMPRESS_PREFETCH_LINES, DICTIONARY_BYTES_MAX, FAMILY_POOR_RUN, FAMILY_VALUE_BYTES_MIN, WRITE_BYTES,
+};
+use crate::pages::prefetch::prefetch_bytes;
 use crate::pages::record::KeyVersionToStore;
 use bytes::{Bytes, BytesMut};
 use hashbrown::HashMap;
-use std::sync::Arc;
+use memchr::memmem::Finder;
+use std::sync::{Arc, LazyLock};
 
 /// The stored form of a large value.
 pub struct StoredLargeValue {
@@ -23,7 +27,8 @@ pub struct StoredLargeValue {
 
 /// Whether a value may be copied into a dictionary. Secrets may not: a dictionary can outlive the deleted record.
 fn may_sample(key: &[u8], value: &[u8]) -> bool {
-    value.len() <= DICTIONARY_BYTES_MAX && memchr::memmem::find(key, b"/secrets/").is_none()
+    static SECRETS: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"/secrets/"));
+    value.len() <= DICTIONARY_BYTES_MAX && SECRETS.find(key).is_none()
 }
 
 /// The prefix shared by the key's siblings, if this value may use a dictionary built for them.
@@ -154,7 +159,12 @@ impl ValueCompressor {
         let mut by_dictionary: Vec<_> = records.iter().enumerate().filter_map(with_dictionary).collect();
         by_dictionary.sort_unstable();
         let mut values: Vec<_> = records.iter().map(|_| None).collect();
-        for (_, index) in by_dictionary {
+        let mut order = by_dictionary.into_iter().map(|(_, index)| index).peekable();
+        while let Some(index) = order.next() {
+            if let Some(next) = order.peek() {
+                prefetch_bytes(&records[*next].key, 2);
+                prefetch_bytes(&records[*next].value, COMPRESS_PREFETCH_LINES);
+            }
             values[index] = Some(self.encode(&records[index].key, &records[index].value));
         }
         let values = values.into_iter().zip(records);
