@@ -11,6 +11,7 @@ use super::raw::RawConfig;
 use super::security::{TlsConnectionKind, TlsSettings};
 use super::{
     ConfigError, WalWriteMode, auto_compaction, listen_urls, memory_budget, progress_interval, unsigned, urls, values,
+    watch_coalesce_interval,
 };
 use std::time::Duration;
 
@@ -39,6 +40,7 @@ pub fn problems(raw: &RawConfig) -> Vec<String> {
             _ => Ok(()),
         },
         |raw| progress_interval(raw).map(drop),
+        |raw| watch_coalesce_interval(raw).map(drop),
         |raw| memory_budget(raw.get("memory-budget")).map(drop),
         |raw| IoDriver::from_text(raw.get("io-driver")).map(drop),
         |raw| WalWriteMode::from_text(raw.get("wal-writer")).map(drop),

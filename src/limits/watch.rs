@@ -42,6 +42,8 @@ pub const WATCH_SLICE_BYTES: usize = 32 << 10;
 pub const WATCH_SLICE_WAIT: std::time::Duration = std::time::Duration::from_micros(100);
 /// On an idle thread, the send budget of unsynced watches grows by [`WATCH_SLICE_BYTES`] every this many iterations.
 pub const WATCH_SLICE_GROWTH_TURNS: usize = 4;
+/// The longest that rounds of event delivery follow each other before the thread reads its sockets again.
+pub const WATCH_TIME_SHARE_MAX: std::time::Duration = std::time::Duration::from_millis(5);
 /// Watches that one round of event delivery moves between groups, such as from unsynced to synced.
 pub const WATCH_MOVES: usize = 1024;
 /// A write wakes a serving thread only if it matches a filter of that thread's watched keys. These are the filter's
@@ -62,9 +64,13 @@ pub const WATCH_MISSING_CACHE_PART: usize = 4;
 pub const WATCH_READ_AHEAD_RETRIES: u32 = 6;
 /// With a smaller page cache, only one read of watch events loads pages at a time: several could evict each other's.
 pub const WATCH_CONCURRENT_LOADS_CACHE_BYTES: usize = 32 << 20;
-/// Writes are slowed when the lag of watches has grown by more than this many revisions for `WATCH_BACKLOG_TIME`.
+/// Writes are slowed when the lag of watches has grown by more than this many revisions.
 pub const WATCH_BACKLOG_SYNCED: i64 = 16;
 pub const WATCH_BACKLOG_UNSYNCED: i64 = 256;
+/// Unsynced watches may also lose this part (1/N) of the longest replay among them: they take turns, and gain ground
+/// only on average.
+pub const WATCH_BACKLOG_LAG_PART: i64 = 8;
+/// How long the lag must exceed these bounds.
 pub const WATCH_BACKLOG_TIME: std::time::Duration = std::time::Duration::from_millis(10);
 /// A watch group whose cursor has not moved for this long no longer triggers backpressure.
 pub const WATCH_BACKLOG_STUCK: std::time::Duration = std::time::Duration::from_secs(2);
@@ -84,6 +90,16 @@ pub const WATCH_SHARED_BYTES_MIN: usize = 4096;
 pub const WATCH_SHARED_FACTOR: usize = 8;
 /// Buffers of encoded watch events that unflushed responses may reference, per round of event delivery.
 pub const WATCH_PINNED_BUFFERS: usize = 2;
+
+/// Event delivery is coalesced only after this many large events in quick succession, and only while fewer than this
+/// many revisions wait: more are worth a send of their own.
+pub const WATCH_COALESCE_STREAK: u32 = 16;
+pub const WATCH_COALESCE_REVISIONS: i64 = 32;
+/// The largest `--watch-coalesce-interval`.
+pub const WATCH_COALESCE_INTERVAL_MAX: std::time::Duration = std::time::Duration::from_millis(100);
+/// After this many consecutive delays that coalesced nothing, events are not delayed for this long.
+pub const WATCH_COALESCE_MISSES: u32 = 3;
+pub const WATCH_COALESCE_SUSPENSION: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Delay before watches retry a failed page read.
 pub const WATCH_READ_RETRY: std::time::Duration = std::time::Duration::from_secs(1);

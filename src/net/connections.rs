@@ -249,7 +249,10 @@ impl<H: RequestHandler> Connections<H> {
     async fn run_turns(self) {
         let mut marked = Vec::new();
         loop {
-            self.shared.turn.notified().await;
+            let repeats = std::mem::take(&mut self.shared.driver.borrow_mut().net.repeats_turn_end);
+            if !repeats {
+                self.shared.turn.notified().await;
+            }
             let driver = &mut *self.shared.driver.borrow_mut();
             if driver.net.ended {
                 return;

@@ -57,6 +57,8 @@ pub struct Net {
     pub(super) began: Instant,
     /// Extra work charged to the connection whose events are being dispatched, counted as a number of events.
     pub(super) spent: usize,
+    /// Whether the handler has asked for another round of `turn_end` and flush in this loop iteration.
+    pub(super) repeats_turn_end: bool,
     now: Duration,
     generation: u32,
 }
@@ -78,6 +80,7 @@ impl Net {
             handed_off: Vec::new(),
             began: Instant::now(),
             spent: 0,
+            repeats_turn_end: false,
             now: Duration::ZERO,
             generation: 0,
         }
@@ -222,6 +225,11 @@ impl Net {
         let connection = &self.connections[slot];
         connection.writing.is_none()
             && matches!(&connection.protocol, ConnectionProtocol::Grpc(grpc) if grpc.is_flushing(id))
+    }
+
+    /// Makes `RequestHandler::turn_end` run again right after the flush, before any socket is read.
+    pub fn repeat_turn_end(&mut self) {
+        self.repeats_turn_end = true;
     }
 
     /// The bytes queued on a call that its client has not consumed yet.

@@ -123,6 +123,8 @@ pub struct ApiServerSettings {
     pub slow_request_threshold: Duration,
     /// Time between progress notifications of a watch.
     pub progress_interval: Duration,
+    /// `--watch-coalesce-interval`.
+    pub watch_coalesce_interval: Duration,
     /// Limits on the writes that one serving thread has in flight.
     pub write_limits: WriteLimits,
     /// The overload signals that delay writes, shared by all serving threads.

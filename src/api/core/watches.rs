@@ -13,12 +13,14 @@ use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::mvcc::watch::{
-    CreateRequest, EventDeliveryResult, EventHistorySources, StreamId, WatchDeliveryStats, WatchDispatcher,
-    WatchDispatcherConfig, WatchLag,
+    CreateRequest, DeliveryTimeShare, EventCoalescer, EventDeliveryResult, EventDeliveryTime, EventHistorySources,
+    StreamId, WatchDeliveryStats, WatchDispatcher, WatchDispatcherConfig, WatchLag,
 };
 use crate::net::Net;
 use crate::pages::{Corrupt, PageAddress, PageCache};
+use crate::reactor::serve::Notify;
 use std::cell::RefMut;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 /// One serving thread's watch hub (which matches events to watches), with its streams and scheduling state.
@@ -31,8 +33,10 @@ pub(in crate::api) struct Watches {
     streams: usize,
     /// Whether watch event delivery must run at the end of this loop iteration.
     is_due: bool,
-    /// When watch event delivery last stopped with work left.
-    paused: Option<Instant>,
+    coalescer: EventCoalescer,
+    /// Cancels the timer that ends the coalescer's delay.
+    timer: Option<Rc<Notify>>,
+    time_share: DeliveryTimeShare,
     /// Pages that were found corrupt while loading for unsynced watches, to be passed to the next event delivery.
     corrupt_pages: Vec<(PageAddress, Corrupt)>,
     /// Whether a task is in flight that loads pages for unsynced watches and then resumes event delivery.
@@ -116,7 +120,9 @@ impl Watches {
             sent_bytes: Vec::new(),
             streams: 0,
             is_due: false,
-            paused: None,
+            coalescer: EventCoalescer::new(settings.watch_coalesce_interval),
+            timer: None,
+            time_share: DeliveryTimeShare::default(),
             corrupt_pages: Vec::new(),
             has_task: false,
             permitted_at: None,
@@ -151,6 +157,9 @@ impl Watches {
         self.count(metrics);
         // Clear the overload flag, or it would stay set once no stream is left. Event delivery sets it again if needed.
         self.set_overloaded(false);
+        // The delay of coalesced events must not outlast the last stream, after which its timer has no effect.
+        self.coalescer.end_delay();
+        self.is_due |= self.timer.is_some();
     }
 
     /// Returns and resets the count of bytes that a watch stream has sent.
@@ -197,7 +206,8 @@ impl Watches {
     pub(super) fn store_replaced(&mut self) {
         self.protected_from = i64::MAX;
         self.is_subscribed_to_all = None;
-        self.published();
+        self.is_due |= self.streams > 0;
+        self.is_subscribing = false;
     }
 
     /// The subscription to new store views to send to the raft thread, if it has changed. `has_other_waiters` says
@@ -217,15 +227,29 @@ impl Watches {
     }
 
     /// Reports the calls completed in this loop iteration, which determine how much CPU time watch event delivery gets.
-    pub fn count_others(&mut self, calls: usize) {
-        let waited = self.paused.take().map_or(Duration::ZERO, |paused| paused.elapsed());
+    pub fn count_others(&mut self, calls: usize, now: Duration) {
+        let waited = self.time_share.begin_round(now);
         self.hub.record_other_work(calls, waited);
     }
 
-    /// Notifies the watches that a new read snapshot of the store has been published.
-    pub fn published(&mut self) {
-        self.is_due |= self.streams > 0;
+    /// Notifies the watches that a new store view has been published, at `revision`. If their events are delayed, this
+    /// returns a timer to start: unless it is cancelled, it must call [`Self::coalescing_ended`].
+    pub fn published(&mut self, revision: i64, now: Duration) -> Option<(Duration, Rc<Notify>)> {
         self.is_subscribing = false;
+        if self.streams == 0 {
+            return None;
+        }
+        match self.coalescer.published(revision - self.hub.synced_revision(), now) {
+            EventDeliveryTime::Now => self.is_due = true,
+            EventDeliveryTime::Within(delay) => return Some((delay, self.timer.insert(Rc::default()).clone())),
+            EventDeliveryTime::WithEarlier => {}
+        }
+        None
+    }
+
+    /// Schedules the delivery of delayed events.
+    pub fn coalescing_ended(&mut self) {
+        self.is_due = true;
     }
 
     /// When the next timer of this thread's watches is due.
@@ -296,9 +320,16 @@ impl Watches {
         let mut sink = GrpcWatchSink::new(net, &self.callers, &mut self.sent_bytes, metrics);
         let advance = self.hub.advance(view, &mut reads, &mut sink, now);
         sink.request_writable();
-        self.count_sends(metrics, before, started_at.elapsed());
+        let took = started_at.elapsed();
+        self.count_sends(metrics, before, took);
+        let has_large_event = self.hub.counters().large_messages > before.large_messages;
+        self.coalescer.delivered(has_large_event, now);
+        self.timer.take().inspect(|cancel| cancel.notify());
         self.set_overloaded(advance.is_overloaded);
-        self.paused = advance.more.then(Instant::now);
+        if (self.time_share).end_round(advance.more, advance.missing.is_empty(), now + took) {
+            self.is_due = true;
+            net.repeat_turn_end();
+        }
         advance
     }
 

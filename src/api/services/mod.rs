@@ -96,7 +96,7 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
         hash::compaction::poll(core);
         core.start_read_deadline();
         core.resume_token_waits(net);
-        return core.watches.published();
+        return watch::published(core, net);
     }
     let Some((waiter, reply)) = core.take_waiter(net, reply) else {
         return;

@@ -1,6 +1,6 @@
 //! The Watch service, on top of each serving thread's watch hub, which matches events to watches.
 //!
-//! Event delivery runs at most once per loop iteration, after a new store view, a request, new send capacity or a
+//! Event delivery runs at the end of a loop iteration, after a new store view, a request, new send capacity or a
 //! timer. A task loads the pages that unsynced watches need, and then schedules event delivery again.
 
 use crate::api::core::{ApiCore, Caller, WatchesRequest};
@@ -52,6 +52,22 @@ pub(super) fn writable(core: &mut ApiCore, net: &mut Net, caller: Caller) {
     core.watches.writable(caller);
 }
 
+/// Schedules event delivery for a new store view: at once, or after a delay that coalesces it with the next ones.
+pub(super) fn published(core: &mut ApiCore, net: &Net) {
+    let revision = core.reads.index.pin().view().revision;
+    let Some((delay, cancel)) = core.watches.published(revision, net.now()) else {
+        return;
+    };
+    let Some(connections) = core.connections() else {
+        return core.watches.coalescing_ended();
+    };
+    serve::spawn(async move {
+        if serve::timeout(delay, cancel.notified()).await.is_none() {
+            connections.with(|core, _| core.watches.coalescing_ended());
+        }
+    });
+}
+
 /// Runs watch event delivery if it has work.
 pub(super) fn advance(core: &mut ApiCore, net: &mut Net) {
     if core.watches.take_due() {
@@ -65,7 +81,7 @@ pub(super) fn advance(core: &mut ApiCore, net: &mut Net) {
 fn advance_hub(core: &mut ApiCore, net: &mut Net) {
     let view = core.reads.index.pin().view().clone();
     cancel_unauthorized(core, net, &view);
-    core.watches.count_others(core.calls.completed_count());
+    core.watches.count_others(core.calls.completed_count(), net.now());
     let metrics = &core.metrics;
     let advance = core
         .watches

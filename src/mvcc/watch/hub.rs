@@ -14,7 +14,7 @@ use super::message::{Message, WatchResponsePrefix};
 use super::set::{WatchSet, WatchedKeyRange};
 use super::slice_budget::UnsyncedWatchWorkLimit;
 use super::watch::{CreateRequest, SYNCED, StreamId, Watch, WatchDeliveryState, WatchStreamState, span};
-use crate::limits::{WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS, WATCH_SLICE_WAIT};
+use crate::limits::{WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS, WATCH_SHARED_BYTES_MIN, WATCH_SLICE_WAIT};
 use crate::mvcc::view::View;
 use bytes::Bytes;
 use hashbrown::HashMap;
@@ -60,6 +60,8 @@ pub struct WatchDeliveryStats {
     pub messages: u64,
     /// Watch responses sent that contain events.
     pub event_messages: u64,
+    /// Watch responses sent whose first event is large enough to be shared between them.
+    pub large_messages: u64,
     /// Periodic progress notifications sent.
     pub notifications: u64,
 }
@@ -578,6 +580,10 @@ impl WatchDispatcher {
         self.counters.messages += 1;
         self.counters.events += events.len() as u64;
         self.counters.event_messages += u64::from(!events.is_empty());
+        let is_large = events
+            .first()
+            .is_some_and(|event| event.len() >= WATCH_SHARED_BYTES_MIN);
+        self.counters.large_messages += u64::from(is_large);
         if events.is_empty() && self.defer_response(stream) {
             return;
         }

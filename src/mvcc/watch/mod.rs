@@ -33,6 +33,7 @@
 
 mod batch;
 mod change;
+mod coalescer;
 mod hub;
 mod interval_tree;
 mod key_filter;
@@ -40,6 +41,7 @@ mod message;
 mod retries;
 mod set;
 mod slice_budget;
+mod time_share;
 mod transfer;
 #[expect(clippy::module_inception, reason = "the module defines `Watch`")]
 mod watch;
@@ -50,10 +52,12 @@ mod tests;
 use super::revision::Revision;
 use crate::pages::{Corrupt, PageAddress, PageCache, ReadFailure};
 use bytes::Bytes;
+pub use coalescer::{EventCoalescer, EventDeliveryTime};
 pub use hub::lagging::WatchLag;
 pub use hub::{WatchDeliveryStats, WatchDispatcher, WatchDispatcherConfig};
 pub use key_filter::WatchedPrefixFilter;
 pub use message::Message;
+pub use time_share::DeliveryTimeShare;
 pub use watch::{CreateRequest, StreamId, WatchOptions};
 
 /// The destination of watch responses: the gRPC streams of one serving thread.

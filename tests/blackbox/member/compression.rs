@@ -308,6 +308,29 @@ fn updates_watched_with_prev_kv_read_nothing_from_disk_if_the_store_fits_the_bud
     assert_eq!(misses(&server), before, "after the restart");
 }
 
+/// The events of the last puts are followed by no other write, so only the timer can deliver them.
+#[test]
+fn coalesced_events_all_arrive_in_order() {
+    const OBJECTS: usize = 50;
+    let server = Server::start(
+        Program::Ringd,
+        &["--unsafe-no-fsync", "--watch-coalesce-interval=100ms"],
+    );
+    block_on(async {
+        let channel = connect(&server).await;
+        let mut revision = write(&channel, 0..OBJECTS, 0).await;
+        for version in 1..6 {
+            let mut stream = watch(&channel, revision + 1).await;
+            for number in 0..OBJECTS {
+                revision = write(&channel, number..number + 1, version).await;
+            }
+            assert_updates(&events_until(&mut stream, revision).await, OBJECTS, version);
+            // Close the only stream while an event is delayed.
+            revision = write(&channel, OBJECTS..OBJECTS + 1, version).await;
+        }
+    });
+}
+
 /// Backpressure would delay each of these sequential puts by 400 ms, which adds up to several times the timeout.
 #[test]
 fn stalled_watch_client_does_not_hold_up_writes() {

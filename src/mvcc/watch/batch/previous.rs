@@ -7,11 +7,15 @@ use crate::mvcc::watch::change::PrevKvLocation;
 use crate::mvcc::watch::message::{put_event_head, put_previous_head};
 use crate::mvcc::watch::{EventHistoryReadError, EventHistorySources, with_corruption};
 use crate::pages::prefetch::PREFETCH_BATCH;
-use crate::pages::{PageAddress, ReadFailure, RecordId};
+use crate::pages::{PageAddress, PrefetchedLeafHints, ReadFailure, RecordId};
 use bytes::BytesMut;
 
 /// Prefetches the page store leaves of the first pending previous records, so that their CPU cache misses overlap.
-fn prefetch(pending: &[(u32, PrevKvLocation)], view: &View, history: &mut impl EventHistorySources) {
+fn prefetch(
+    pending: &[(u32, PrevKvLocation)],
+    view: &View,
+    history: &mut impl EventHistorySources,
+) -> PrefetchedLeafHints {
     let (mut ids, mut count) = ([RecordId::ZERO; PREFETCH_BATCH], 0);
     for (_, location) in pending.iter().take(PREFETCH_BATCH) {
         if let PrevKvLocation::At(revision) = location
@@ -21,8 +25,9 @@ fn prefetch(pending: &[(u32, PrevKvLocation)], view: &View, history: &mut impl E
             count += 1;
         }
     }
-    if count > 1 {
-        view.pages.prefetch(history.cache(), &ids[..count]);
+    match count {
+        0 | 1 => PrefetchedLeafHints::default(),
+        _ => view.pages.prefetch(history.cache(), &ids[..count]),
     }
 }
 
@@ -49,12 +54,14 @@ impl WatchEventBatch {
     ) -> EventBatchProgress {
         let is_thrashing = self.retries.attempt((self.next, self.pending.len()));
         let bounds = self.bounds.reduced_if(is_thrashing);
-        prefetch(&self.pending, view, history);
         let mut pending = std::mem::take(&mut self.pending).into_iter();
-        while self.buffered_bytes() - self.dead_bytes <= self.bounds.oversized_bytes
-            && let Some((event, previous)) = pending.next()
-        {
-            match self.fetch_previous(event as usize, previous, view, history) {
+        let (mut leaves, total) = (PrefetchedLeafHints::default(), pending.len());
+        while self.buffered_bytes() - self.dead_bytes <= self.bounds.oversized_bytes {
+            if (total - pending.len()).is_multiple_of(PREFETCH_BATCH) {
+                leaves = prefetch(pending.as_slice(), view, history);
+            }
+            let Some((event, previous)) = pending.next() else { break };
+            match self.fetch_previous(event as usize, previous, view, &leaves, history) {
                 Ok(()) => {}
                 Err(EventHistoryReadError::Read(ReadFailure::Missing(address))) => {
                     let is_needed_now = self.pending.is_empty();
@@ -101,6 +108,7 @@ impl WatchEventBatch {
         event: usize,
         previous: PrevKvLocation,
         view: &View,
+        leaves: &PrefetchedLeafHints,
         history: &mut H,
     ) -> Result<(), EventHistoryReadError> {
         let before = self.events[event].main - 1;
@@ -129,7 +137,7 @@ impl WatchEventBatch {
             return Ok(());
         }
         let id = RecordId::new(revision.main, revision.sub);
-        let record = view.pages.record(history.cache(), id);
+        let record = view.pages.record_in(history.cache(), leaves, id);
         let record = record.map_err(|failure| with_corruption(history, failure))?;
         // Discard the previous record if a compaction passed its revision during the read.
         if before < history.compact_revision() {

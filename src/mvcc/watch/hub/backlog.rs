@@ -6,7 +6,8 @@
 
 use super::WatchDispatcher;
 use crate::limits::{
-    WATCH_BACKLOG_GROUPS, WATCH_BACKLOG_STUCK, WATCH_BACKLOG_SYNCED, WATCH_BACKLOG_TIME, WATCH_BACKLOG_UNSYNCED,
+    WATCH_BACKLOG_GROUPS, WATCH_BACKLOG_LAG_PART, WATCH_BACKLOG_STUCK, WATCH_BACKLOG_SYNCED, WATCH_BACKLOG_TIME,
+    WATCH_BACKLOG_UNSYNCED,
 };
 use crate::mvcc::watch::watch::SYNCED;
 use std::time::Duration;
@@ -44,9 +45,12 @@ impl WatchDispatcher {
         synced.backlog.smallest = Some(0);
         let mut is_overloaded = synced.backlog.sample(synced.next, revision, WATCH_BACKLOG_SYNCED, now);
         let waiting = self.waiting.iter().map(|(_, group)| *group).take(WATCH_BACKLOG_GROUPS);
-        for group in waiting.chain(self.catching_up.as_ref().map(|(group, _)| *group)) {
+        let unsynced = waiting.chain(self.catching_up.as_ref().map(|(group, _)| *group));
+        let baselines = unsynced.clone().filter_map(|group| self.groups[group].backlog.smallest);
+        let slack = WATCH_BACKLOG_UNSYNCED.max(baselines.max().unwrap_or(0) / WATCH_BACKLOG_LAG_PART);
+        for group in unsynced {
             let group = &mut self.groups[group];
-            is_overloaded |= group.backlog.sample(group.next, revision, WATCH_BACKLOG_UNSYNCED, now);
+            is_overloaded |= group.backlog.sample(group.next, revision, slack, now);
         }
         is_overloaded
     }

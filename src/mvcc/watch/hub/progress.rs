@@ -102,7 +102,7 @@ impl WatchDispatcher {
     }
 
     /// The revision up to which all synced watches have been sent their events.
-    pub(super) fn synced_revision(&self) -> i64 {
+    pub fn synced_revision(&self) -> i64 {
         self.groups[SYNCED].next - 1
     }
 

@@ -69,6 +69,23 @@ fn a_replay_causes_backpressure_only_while_it_loses_ground() {
 }
 
 #[test]
+fn a_long_replay_may_lose_some_ground() {
+    let mut hub = small_hub(1);
+    hub.open(1, T0);
+    let mut setup = WatchDispatcherFixture {
+        hub,
+        ..WatchDispatcherFixture::new()
+    };
+    turn(&mut setup, 0, 8000);
+    setup.create(from("k", 2));
+    turn(&mut setup, 1, 0);
+    turn(&mut setup, 2, 600);
+    assert!(!turn(&mut setup, 3, 0).0.is_overloaded);
+    turn(&mut setup, 4, 600);
+    assert!(turn(&mut setup, 5, 0).0.is_overloaded);
+}
+
+#[test]
 fn a_group_that_is_stuck_stops_causing_backpressure() {
     let mut setup = WatchDispatcherFixture::new();
     turn(&mut setup, 0, 10);
