@@ -49,3 +49,10 @@ pub const BACKGROUND_START_INTERVAL: Duration = Duration::from_millis(5);
 /// oldest.
 pub const BACKGROUND_LIFO_THRESHOLD: usize = 128;
 pub const BACKGROUND_FIFO_PERIOD: u32 = 8;
+
+/// A range of more than this many keys is huge. Kubernetes lists in pages of at most 10 000.
+pub const HUGE_RANGE_KEYS: u64 = 100_000;
+/// A connection is refused further huge ranges while this many have been in flight for this long: its client lists
+/// everything faster than it can be served.
+pub const HUGE_RANGES_OVERDUE_MAX: usize = 4;
+pub const HUGE_RANGE_OVERDUE: Duration = Duration::from_secs(20);
