@@ -22,8 +22,9 @@ from .runs import Comparison
 from .server import ONE_CORE, RESTART_SECONDS, SERVER_CORE, NotAvailable, Server, place_of_load, settle
 
 PODS = b"/registry/pods/"
-# Two compaction intervals. The warm-up ends before the first compaction that removes anything, at 16 s.
-SECONDS, WARM_UP_SECONDS = 16.0, 10.0
+# Two compaction intervals. The warm-up covers the first compaction that removes anything, at 16 s: until then the store
+# grows, and both servers spend much of their time on new memory and disk blocks.
+SECONDS, WARM_UP_SECONDS = 16.0, 18.0
 FLOOR_SECONDS = 5.0
 QUICK_KEYS = 200
 RESTARTS = 3
@@ -78,7 +79,7 @@ class ObjectRuns:
             if obstacle := self.obstacle(workload):
                 about["problems"].append(f"not measured: {obstacle}")
                 continue
-            names = ["floor"] if workload is objects.FLOOR else [self.reference, self.ours]
+            names = ["floor"] if workload.name in objects.FLOORS else [self.reference, self.ours]
             if workload is objects.IMPORT:
                 # One run measures both servers.
                 names = [self.ours]
@@ -87,7 +88,7 @@ class ObjectRuns:
                 self.comparison.save()
 
     def obstacle(self, workload: Workload) -> str | None:
-        if workload is objects.FLOOR and not self.floor.exists():
+        if workload.name in objects.FLOORS and not self.floor.exists():
             return "there is no program floor beside ringd-bench"
         if workload is objects.CLUSTER and not shutil.which("openssl"):
             return "openssl is not installed"
@@ -101,8 +102,8 @@ class ObjectRuns:
         began = time.monotonic()
         try:
             with self.comparison.directory() as directory:
-                if workload is objects.FLOOR:
-                    run = self.measure_floor(directory)
+                if workload.name in objects.FLOORS:
+                    run = self.measure_floor(workload, directory)
                 elif workload is objects.IMPORT:
                     run, reference_run = self.measure_import(workload, directory)
                     about["runs"].setdefault(self.reference, []).append(reference_run)
@@ -122,10 +123,11 @@ class ObjectRuns:
         if not self.extent.quick:
             os.sync()
 
-    def measure_floor(self, directory: pathlib.Path) -> Json:
+    def measure_floor(self, workload: Workload, directory: pathlib.Path) -> Json:
         load_core = place_of_load(1, os.cpu_count())[0]
         command = [str(self.floor), str(directory), "--seconds", str(min(FLOOR_SECONDS, self.extent.seconds))]
         command += ["--load-cpu", load_core, "--server-cpu", load_core if ONE_CORE in os.environ else SERVER_CORE]
+        command += workload.flags
         run = subprocess.run(command, capture_output=True, text=True, timeout=OVERRUN_SECONDS_MAX, check=False)
         if run.returncode != 0:
             raise Failure(run.stderr.strip())

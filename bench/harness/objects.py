@@ -48,6 +48,9 @@ CPU = Figure("CPU per update", "server_cpu_us", "µs")
 LOAD_BUSY = Figure("load generator's core busy", "client_busy", "%")
 FULL = Workload("objects-full", "{keys} pods of {size}, full load", (*full_load(8), CPU, LOAD_BUSY))
 FLOOR = Workload("objects-floor", "The floor: the same bytes only received, written and sent", ())
+PACED_FLOOR = Workload("objects-paced-floor", "The floor at 1 000 updates/s", (), flags=("--rate", "1000"))
+# Each floor, by name, with the workload and the figures that are compared with it.
+FLOORS = {FLOOR.name: (FULL.name, (FULL.figures[0], CPU)), PACED_FLOOR.name: ("objects-paced", (CPU,))}
 STORE = Workload(
     "objects-store",
     "{keys} pods of {size}",
@@ -92,6 +95,7 @@ WORKLOADS = (
         ),
         flags=("--rate", "1000"),
     ),
+    PACED_FLOOR,
     STORE,
     IMPORT,
     CLUSTER,
@@ -157,8 +161,8 @@ def rows(table: Json) -> list[list[str]]:
         if about is None:
             continue
         title = workload.title.format(keys=shown(about["keys"], ""), size=f"{workload.value_bytes // 1000} KB")
-        if workload is FLOOR and about["runs"]:
-            found += floor_rows(table, about["runs"]["floor"])
+        if workload.name in FLOORS and about["runs"]:
+            found += floor_rows(table, workload, about["runs"]["floor"])
         for figure in workload.figures if about["runs"] else ():
             servers = (table["ours"], table["reference"])
             ours, theirs = (median(about["runs"].get(server, []), figure.path) for server in servers)
@@ -171,16 +175,17 @@ def rows(table: Json) -> list[list[str]]:
     return found
 
 
-def floor_rows(table: Json, runs: list[Json]) -> list[list[str]]:
-    """The floor's figures, and each server's at full load as a multiple of them."""
-    full = table["workloads"].get(FULL.name, {}).get("runs", {})
+def floor_rows(table: Json, workload: Workload, runs: list[Json]) -> list[list[str]]:
+    """The floor's figures, and each server's on the same load as a multiple of them."""
+    compared, figures = FLOORS[workload.name]
+    measured = table["workloads"].get(compared, {}).get("runs", {})
     found = []
-    for figure in (FULL.figures[0], CPU):
+    for figure in figures:
         floor = median(runs, figure.path)
         servers = (table["ours"], table["reference"])
-        multiples = [ratio(median(full.get(server, []), figure.path), floor) for server in servers]
+        multiples = [ratio(median(measured.get(server, []), figure.path), floor) for server in servers]
         cells = ["–" if times is None else f"{shown(times, '×')} the floor" for times in multiples]
-        found.append([FLOOR.title, f"{figure.title}: {shown(floor, figure.unit)}", *cells, "–", ""])
+        found.append([workload.title, f"{figure.title}: {shown(floor, figure.unit)}", *cells, "–", ""])
     return found
 
 

@@ -96,7 +96,7 @@ class Runs(unittest.TestCase):
 
     def test_command_line_shortens_the_runs(self) -> None:
         extent = Extent.of("default", 4, None, 50_000)
-        self.assertEqual((extent.warm_up, extent.rounds), (2.5, 1))
+        self.assertEqual((extent.warm_up, extent.rounds), (4.5, 1))
         self.assertEqual((extent.keys(objects.FULL), extent.keys(objects.STORE)), (30_000, 50_000))
 
     def test_servers_alternate_and_a_failure_does_not_stop_the_rest(self) -> None:

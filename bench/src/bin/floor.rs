@@ -3,7 +3,8 @@
 //! It receives fixed-size requests on 3 connections with 64 in flight each, straight into aligned buffers, and
 //! group-commits them to a preallocated file with `O_DIRECT | O_DSYNC`. A second thread acknowledges each batch and
 //! sends every value twice (as `kv` and `prev_kv`) to each of 3 watchers, with ordinary copying sends. There is no
-//! protocol, index, checksum or copy in user space. Both threads share one CPU; the load has another.
+//! protocol, index, checksum or copy in user space. A fourth connection has 200 small unwatched writes a second, as
+//! heartbeats. Both threads share one CPU; the load has another.
 
 use serde_json::json;
 use std::fs::{File, OpenOptions};
@@ -25,6 +26,11 @@ const USAGE: &str = "usage: floor DIRECTORY [--seconds 5] [--value-bytes 10000] 
 const WRITERS: usize = 3;
 const IN_FLIGHT: usize = 64;
 const WATCHERS: usize = 3;
+/// The connection of the heartbeats follows those of the writers, and the watchers' follow it.
+const HEARTBEATS: usize = WRITERS;
+const FIRST_WATCHER: usize = HEARTBEATS + 1;
+const HEARTBEAT_BYTES: usize = 512;
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(5);
 const ACK_BYTES: usize = 64;
 const BLOCK: usize = 4096;
 /// The size of the data file, which is overwritten in a cycle.
@@ -74,14 +80,14 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
 struct DiskWriteBatch {
     memory: Vec<u8>,
     /// The number of requests in the batch from each writer connection.
-    requests: [usize; WRITERS],
+    requests: [usize; FIRST_WATCHER],
 }
 
 impl DiskWriteBatch {
     fn new(bytes: usize) -> DiskWriteBatch {
         DiskWriteBatch {
-            memory: vec![0; bytes + 2 * BLOCK],
-            requests: [0; WRITERS],
+            memory: vec![0; bytes + IN_FLIGHT * HEARTBEAT_BYTES + 2 * BLOCK],
+            requests: [0; FIRST_WATCHER],
         }
     }
 
@@ -156,15 +162,18 @@ fn commit(
     free: Receiver<DiskWriteBatch>,
     durable: Sender<DiskWriteBatch>,
 ) -> io::Result<()> {
-    let size = options.value_bytes;
     let mut interests: Vec<_> = writers.iter().map(interest).collect();
     let mut offset = 0;
     for (turn, mut batch) in free.into_iter().enumerate() {
         poll(&mut interests, None)?;
         let mut length = 0;
-        batch.requests = [0; WRITERS];
-        for index in (0..WRITERS).map(|step| (turn + step) % WRITERS) {
-            let space = &mut batch.aligned()[length..options.batch * size];
+        batch.requests = [0; FIRST_WATCHER];
+        for index in (0..WRITERS).map(|step| (turn + step) % WRITERS).chain([HEARTBEATS]) {
+            let (size, end) = match index {
+                HEARTBEATS => (HEARTBEAT_BYTES, length + IN_FLIGHT * HEARTBEAT_BYTES),
+                _ => (options.value_bytes, options.batch * options.value_bytes),
+            };
+            let space = &mut batch.aligned()[length..end];
             if interests[index].revents == 0 || space.is_empty() {
                 continue;
             }
@@ -198,15 +207,15 @@ fn publish(
     durable: Receiver<DiskWriteBatch>,
     free: Sender<DiskWriteBatch>,
 ) -> io::Result<()> {
-    let (writers, watchers) = sockets.split_at(WRITERS);
+    let (writers, watchers) = sockets.split_at(FIRST_WATCHER);
     let acks = [0; IN_FLIGHT * ACK_BYTES];
     for mut batch in durable {
         for (mut socket, requests) in writers.iter().zip(batch.requests) {
             socket.write_all(&acks[..requests * ACK_BYTES])?;
         }
-        let length = batch.requests.iter().sum::<usize>() * options.value_bytes;
+        let length = batch.requests[..WRITERS].iter().sum::<usize>() * options.value_bytes;
         let values = &batch.aligned()[..length];
-        for mut socket in watchers {
+        for mut socket in watchers.iter().filter(|_| length > 0) {
             let mut slices = &mut [IoSlice::new(values); 2][..];
             while !slices.is_empty() {
                 let written = socket.write_vectored(slices)?;
@@ -220,7 +229,7 @@ fn publish(
 }
 
 struct BaselineLoadGenerator {
-    /// The writers' sockets, followed by the watchers'.
+    /// The sockets of the writers, the heartbeats and the watchers.
     sockets: Vec<TcpStream>,
     value_bytes: usize,
     /// With a fixed rate: the interval between two updates, and when the first was due.
@@ -229,7 +238,9 @@ struct BaselineLoadGenerator {
     input: Vec<u8>,
     /// Bytes sent on each writer socket.
     sent: [usize; WRITERS],
-    received: [usize; WRITERS + WATCHERS],
+    received: [usize; FIRST_WATCHER + WATCHERS],
+    heartbeats_sent: usize,
+    heartbeat_due: Instant,
 }
 
 fn nonblocking(result: io::Result<usize>) -> io::Result<usize> {
@@ -251,6 +262,19 @@ impl BaselineLoadGenerator {
         (due as usize, Some((interval * (due + 1)).saturating_sub(elapsed)))
     }
 
+    /// Sends a heartbeat if one is due. Returns the time until the next.
+    fn send_heartbeat(&mut self) -> io::Result<Duration> {
+        if Instant::now() >= self.heartbeat_due {
+            self.heartbeat_due += HEARTBEAT_INTERVAL;
+            // So few bytes always fit the socket's buffer.
+            if self.heartbeats_sent < self.received[HEARTBEATS] / ACK_BYTES + IN_FLIGHT {
+                self.sockets[HEARTBEATS].write_all(&[0; HEARTBEAT_BYTES])?;
+                self.heartbeats_sent += 1;
+            }
+        }
+        Ok(self.heartbeat_due.saturating_duration_since(Instant::now()))
+    }
+
     /// Runs for `seconds`; returns the number of updates that have reached every watcher so far.
     fn run(&mut self, seconds: f64) -> io::Result<usize> {
         let deadline = Instant::now() + Duration::from_secs_f64(seconds);
@@ -265,7 +289,11 @@ impl BaselineLoadGenerator {
                 }
                 interests[index].events = libc::POLLIN | if *sent < allowed { libc::POLLOUT } else { 0 };
             }
-            poll(&mut interests, until_next)?;
+            let until_heartbeat = self.send_heartbeat()?;
+            poll(
+                &mut interests,
+                Some(until_next.map_or(until_heartbeat, |next| next.min(until_heartbeat))),
+            )?;
             for (index, _) in interests.iter().enumerate().filter(|(_, socket)| socket.revents != 0) {
                 loop {
                     let read = nonblocking(self.sockets[index].read(&mut self.input))?;
@@ -276,7 +304,7 @@ impl BaselineLoadGenerator {
                 }
             }
         }
-        let slowest = self.received[WRITERS..].iter().min();
+        let slowest = self.received[FIRST_WATCHER..].iter().min();
         Ok(slowest.map_or(0, |bytes| bytes / (2 * self.value_bytes)))
     }
 }
@@ -290,7 +318,9 @@ fn measure(options: &Options, sockets: Vec<TcpStream>) -> io::Result<serde_json:
         values: vec![0; IN_FLIGHT * options.value_bytes],
         input: vec![0; READ_BYTES],
         sent: [0; WRITERS],
-        received: [0; WRITERS + WATCHERS],
+        received: [0; FIRST_WATCHER + WATCHERS],
+        heartbeats_sent: 0,
+        heartbeat_due: Instant::now(),
     };
     noise::SeededRng::of(&[1]).fill(&mut load.values);
     let clocks = || [libc::CLOCK_PROCESS_CPUTIME_ID, libc::CLOCK_THREAD_CPUTIME_ID].map(cpu_seconds);
@@ -323,7 +353,7 @@ fn run(options: &Options) -> io::Result<serde_json::Value> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     avoid_pacing(&listener);
     let (mut clients, mut accepted) = (Vec::new(), Vec::new());
-    for _ in 0..WRITERS + WATCHERS {
+    for _ in 0..FIRST_WATCHER + WATCHERS {
         let client = TcpStream::connect(listener.local_addr()?)?;
         let (server, _) = listener.accept()?;
         client.set_nonblocking(true)?;
@@ -350,7 +380,15 @@ fn run(options: &Options) -> io::Result<serde_json::Value> {
         }
     };
     std::thread::scope(|scope| {
-        scope.spawn(|| exit_on_failure(commit(options, &file, &accepted[..WRITERS], free_batches, durable)));
+        scope.spawn(|| {
+            exit_on_failure(commit(
+                options,
+                &file,
+                &accepted[..FIRST_WATCHER],
+                free_batches,
+                durable,
+            ))
+        });
         scope.spawn(|| exit_on_failure(publish(options, &accepted, durable_batches, free)));
         measure(options, clients)
     })

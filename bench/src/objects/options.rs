@@ -26,7 +26,7 @@ flags:
   --watchers 3               watches of all pods with prev_kv, each on its own connection
   --heartbeat-rate 200       updates of Lease objects per second, on their own connection; 0 for none
   --compact-interval 8       seconds between compactions, each to the revision of one interval ago; 0 for none
-  --warm-up 10               seconds of updates before the measurement
+  --warm-up 18               seconds of updates before the measurement
   --seconds 16               measured
   --limit 500                keys in a page
   --total N                  gets
@@ -73,7 +73,7 @@ impl Options {
             watchers: 3,
             heartbeat_rate: 200.0,
             compact_interval: 8.0,
-            warm_up: 10.0,
+            warm_up: 18.0,
             seconds: 16.0,
             limit: 500,
             total: u64::MAX,
