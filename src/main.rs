@@ -4,12 +4,13 @@
 
 use ringd::config::{self, Config, ConfigError, parse};
 use ringd::log_core::core::FatalError;
+use ringd::reactor::allocator::MiMalloc;
 use ringd::server::{ServerError, logging};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: MiMalloc = MiMalloc;
 
 /// etcd's exit code for an invalid command line.
 const USAGE: u8 = 2;

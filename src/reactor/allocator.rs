@@ -8,6 +8,8 @@ use std::sync::OnceLock;
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+pub use mimalloc::MiMalloc;
+
 /// mimalloc's `purge_delay`: a day. The value for "never" would also disable [`trim`].
 const PURGE_DELAY_MS: std::ffi::c_long = 24 * 60 * 60 * 1000;
 
@@ -112,12 +114,10 @@ mod tests {
         start().unwrap();
         // SAFETY: the layout is not empty, and each block is written within it and then freed once.
         let blocks = unsafe {
-            let blocks: Vec<_> = (0..64).map(|_| mimalloc::MiMalloc.alloc(layout)).collect();
+            let blocks: Vec<_> = (0..64).map(|_| MiMalloc.alloc(layout)).collect();
             blocks.iter().for_each(|block| block.write(1));
             assert_eq!(resident_blocks(&blocks), blocks.len());
-            blocks
-                .iter()
-                .for_each(|block| mimalloc::MiMalloc.dealloc(*block, layout));
+            blocks.iter().for_each(|block| MiMalloc.dealloc(*block, layout));
             blocks
         };
         trim();
