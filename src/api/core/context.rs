@@ -324,11 +324,12 @@ impl Context {
         if request.encoded_len() > self.connections.with(|core, _| core.settings.max_request_bytes) {
             return Err(error::too_large());
         }
+        let compact_revision = || self.connections.with(|core, _| core.reads.compact_revision());
         let kind = match request.compaction {
-            Some(CompactionRequest {
-                revision,
-                physical: true,
-            }) => TaskRequestKind::PhysicalCompaction { revision },
+            // A compaction to an already compacted revision can only fail, so it has no removal to wait for.
+            Some(CompactionRequest { revision, physical }) if physical && revision > compact_revision() => {
+                TaskRequestKind::PhysicalCompaction { revision }
+            }
             _ => TaskRequestKind::Proposal,
         };
         let payload = request.encode_to_vec().into();

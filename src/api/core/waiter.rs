@@ -45,7 +45,8 @@ impl Waiter {
         }
     }
 
-    /// Whether the request timeout applies. As in etcd, it covers a physical compaction only until that is applied.
+    /// Whether the request timeout applies. As in etcd, it does not cover the removal of a physical compaction, which
+    /// begins when the store is compacted to its revision.
     pub(super) fn can_time_out(&self, compact_revision: i64) -> bool {
         match self {
             Waiter::Task {

@@ -28,6 +28,7 @@ mod metrics;
 mod names;
 mod peer_transport;
 mod peers;
+mod physical_compaction;
 mod promotion;
 mod quota;
 mod read_only;

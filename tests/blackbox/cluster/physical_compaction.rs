@@ -1,0 +1,41 @@
+//! A physical compaction is exempt from the request timeout only once it is applied.
+
+use crate::support::cluster::Cluster;
+use crate::support::etcd::{COMPACT, PUT, put};
+use crate::support::grpc::Channel;
+use crate::support::{block_on, server::Program};
+use ringd::proto::etcdserverpb as pb;
+
+#[test]
+fn physical_compactions_time_out_without_a_quorum() {
+    let mut cluster = Cluster::of_three(Program::Ringd);
+    block_on(async {
+        let leader = cluster.leader().await;
+        let channel = Channel::connect(&cluster.members[leader].address())
+            .await
+            .expect("a connection");
+        for _ in 0..10 {
+            channel
+                .call::<pb::PutResponse>(PUT, &put("key", "value"))
+                .await
+                .expect("a put");
+        }
+        let compact = async |revision| {
+            let request = pb::CompactionRequest {
+                revision,
+                physical: true,
+            };
+            let response = channel.call::<pb::CompactionResponse>(COMPACT, &request).await;
+            response.map(drop).map_err(|status| status.message)
+        };
+        assert_eq!(compact(5).await, Ok(()));
+        (0..3)
+            .filter(|member| *member != leader)
+            .for_each(|member| cluster.members[member].kill());
+        let (repeated, new) = tokio::join!(compact(5), compact(8));
+        for result in [repeated, new] {
+            let message = result.expect_err("there is no quorum");
+            assert!(message.starts_with("etcdserver: request timed out"), "{message}");
+        }
+    });
+}
