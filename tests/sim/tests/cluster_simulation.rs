@@ -29,7 +29,8 @@ const SWARM: SimulationSuite = SimulationSuite {
         time: Duration::from_secs(15),
         seeds_min: 12,
         seeds_max: 100,
-        first: &[],
+        // In these seeds, entries are read back from the WAL.
+        first: &[13, 20],
     },
 };
 const SMALL_INDEX: SimulationSuite = SimulationSuite {
