@@ -307,7 +307,7 @@ pub const NET_FLUSH_BYTES: usize = 1 << 20;
 pub const NET_WAKE: usize = 64;
 /// While response memory is over budget, connections that are stalled for this long are closed.
 pub const NET_SHED_AFTER: std::time::Duration = std::time::Duration::from_secs(1);
-/// Response memory per serving thread that counts as a burst. After a burst, free memory is returned to the OS.
+/// Buffered bytes per serving thread that count as a burst. After a burst, free memory is returned to the OS.
 pub const NET_BURST_BYTES: usize = 16 << 20;
 /// Bytes received by a serving thread after which free memory is returned to the OS: even cancelled calls allocate.
 pub const NET_BURST_RECEIVED_BYTES: u64 = 1 << 20;
@@ -384,6 +384,9 @@ pub const COMPACTION_BITMAP_REVISIONS_PER_KEY: u64 = 64;
 pub const BURST_BYTES: u64 = 32 << 20;
 pub const BURST_IDLE_BYTES: u64 = 64 << 10;
 pub const BURST_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
+/// Free memory is also returned to the OS after each such interval in which the process used less CPU time than this.
+pub const TRIM_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+pub const TRIM_IDLE_CPU_TIME: std::time::Duration = std::time::Duration::from_millis(100);
 /// Entry capacity that the in-memory raft log retains when it shrinks, at about 100 bytes per entry.
 pub const LOG_ENTRIES_CAPACITY: usize = 8192;
 /// Proposals that may wait to be applied.

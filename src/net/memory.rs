@@ -64,7 +64,7 @@ pub(super) struct ConnectionMemoryBudget {
     /// The sum of all live [`ResponseMemoryPermit`]s.
     reserved: Rc<Cell<usize>>,
     /// Peak response bytes since a burst of responses last caused memory to be returned to the OS.
-    responses_peak: usize,
+    used_peak: usize,
     received: WorkBurstEndDetector,
     /// Calls that wait for response memory rather than for their clients to read, in FIFO order.
     waiting: VecDeque<Call>,
@@ -79,7 +79,7 @@ impl ConnectionMemoryBudget {
             requests_max,
             used: ClientBufferUsage::default(),
             reserved: Rc::default(),
-            responses_peak: 0,
+            used_peak: 0,
             received: WorkBurstEndDetector::new(NET_BURST_RECEIVED_BYTES),
             waiting: VecDeque::new(),
             is_waiting: FxHashSet::default(),
@@ -172,10 +172,11 @@ impl ConnectionMemoryBudget {
     /// Returns free memory to the OS after a burst of requests or responses. `received` is the total of bytes received
     /// since startup.
     pub(super) fn give_back(&mut self, now: Duration, received: u64) {
-        self.responses_peak = self.used.responses.max(self.responses_peak);
-        let burst_ended = self.responses_peak >= NET_BURST_BYTES && self.used.responses < self.responses_peak / 4;
+        let used = self.used.responses + self.used.requests;
+        self.used_peak = used.max(self.used_peak);
+        let burst_ended = self.used_peak >= NET_BURST_BYTES && used < self.used_peak / 4;
         if burst_ended {
-            self.responses_peak = self.used.responses;
+            self.used_peak = used;
         }
         if self.received.is_over(now, received) || burst_ended {
             allocator::trim();

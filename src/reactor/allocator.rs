@@ -1,10 +1,12 @@
-//! Controls when the server's allocator, mimalloc, returns free memory to the OS: after bursts of work, not on a timer.
+//! Controls when the server's allocator, mimalloc, returns free memory to the OS: after bursts of work and while the
+//! process is nearly idle, but not under load.
 //!
 //! A compaction frees hundreds of megabytes that the following writes need again. Returning them would stall a thread
 //! and then cost a page fault for every 4 KiB.
 
-use crate::limits::{BURST_IDLE_BYTES, BURST_POLL_INTERVAL};
+use crate::limits::{BURST_IDLE_BYTES, BURST_POLL_INTERVAL, TRIM_IDLE_CPU_TIME, TRIM_INTERVAL};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
@@ -14,20 +16,33 @@ pub use mimalloc::MiMalloc;
 const PURGE_DELAY_MS: std::ffi::c_long = 24 * 60 * 60 * 1000;
 
 static TRIM_THREAD: OnceLock<Thread> = OnceLock::new();
+static IS_TRIM_REQUESTED: AtomicBool = AtomicBool::new(false);
 
 /// Configures the allocator and starts the thread behind [`trim`]. Call it before the caller is pinned to one CPU.
 pub fn start() -> std::io::Result<()> {
     mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, PURGE_DELAY_MS);
-    let trimmer = thread::Builder::new().name("trim".to_string()).spawn(|| {
-        // mimalloc ignores a collection on a thread that has never allocated.
-        drop(std::hint::black_box(Box::new(0u8)));
-        loop {
-            thread::park();
-            mimalloc::collect(true);
-        }
-    })?;
+    let trimmer = thread::Builder::new().name("trim".to_string()).spawn(run_trimmer)?;
     TRIM_THREAD.get_or_init(|| trimmer.thread().clone());
     Ok(())
+}
+
+fn run_trimmer() {
+    // mimalloc ignores a collection on a thread that has never allocated.
+    drop(std::hint::black_box(Box::new(0u8)));
+    loop {
+        let before = process_cpu_time();
+        thread::park_timeout(TRIM_INTERVAL);
+        if IS_TRIM_REQUESTED.swap(false, Ordering::AcqRel) || process_cpu_time() < before + TRIM_IDLE_CPU_TIME {
+            mimalloc::collect(true);
+        }
+    }
+}
+
+fn process_cpu_time() -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `time` outlives the call.
+    unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 /// Returns free memory to the OS. The system calls run on another thread, since they take 0.1 s per gigabyte.
@@ -35,6 +50,7 @@ pub fn trim() {
     if let Some(trimmer) = TRIM_THREAD.get() {
         // Only the owning thread can give its empty pages back to the allocator's shared arenas.
         mimalloc::collect(false);
+        IS_TRIM_REQUESTED.store(true, Ordering::Release);
         trimmer.unpark();
     }
 }

@@ -195,8 +195,8 @@ impl CompactionHasher {
         bitmap
     }
 
-    /// Recomputes the outdated cached checksums from the MVCC records that `is_kept` selects, and combines the checksums
-    /// of all revision ranges.
+    /// Recomputes the outdated cached checksums from the MVCC records that `is_kept` selects, and combines the
+    /// checksums of all revision ranges.
     async fn refresh<C: CompactionHashSource>(
         &mut self,
         store: &C,

@@ -2,7 +2,7 @@
 //!
 //! Each delivery costs a system call for every watcher's connection, and runs code that has left the CPU's caches. As
 //! with interrupt moderation, a steady stream is therefore delivered once per interval, together with the responses to
-//! the first writes after it. A lone event is never delayed, and neither are small events unless large ones are flowing.
+//! the first writes after it. A lone event is never delayed, nor are small events unless large ones are flowing.
 
 use crate::limits::{
     WATCH_COALESCE_MISSES, WATCH_COALESCE_REVISIONS, WATCH_COALESCE_STREAK, WATCH_COALESCE_SUSPENSION,

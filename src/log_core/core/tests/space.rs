@@ -355,11 +355,12 @@ fn quota_full_of_pinned_pages_causes_few_checkpoints() {
     harness.await_space(KEYS);
 }
 
-/// A test member whose keys are only in the page store and have old revisions to compact.
+/// A test member whose keys are only in the page store and have old revisions to compact. These are so few that a
+/// compaction reads their records instead of walking the index.
 fn stored() -> RaftLoopHarness<FaultyDisk> {
     let mut harness = RaftLoopHarness::start(FaultyDisk::new(3), small());
-    for key in 0..400 {
-        harness.try_put(key % 100).expect("there is space");
+    for key in 0..12 {
+        harness.try_put(key % 3).expect("there is space");
     }
     harness.pass(Duration::from_secs(40));
     let mut harness = harness.restart(small());
@@ -378,11 +379,11 @@ fn compaction_retries_a_failed_read_without_an_alarm() {
         errno: libc::EIO,
     });
     harness.compact().unwrap().result.unwrap();
-    assert_eq!(harness.core.state().keys().revisions(), 400, "nothing could be read");
+    assert_eq!(harness.core.state().keys().revisions(), 12, "nothing could be read");
     harness.pass(Duration::from_secs(5));
-    assert_eq!(harness.core.state().keys().revisions(), 400);
+    assert_eq!(harness.core.state().keys().revisions(), 12);
     harness.pass(Duration::from_secs(10));
-    assert_eq!(harness.core.state().keys().revisions(), 100);
+    assert_eq!(harness.core.state().keys().revisions(), 3);
     assert!(harness.alarms().is_empty());
 }
 
@@ -396,7 +397,7 @@ fn compaction_of_a_corrupt_page_raises_the_alarm_and_is_not_fatal() {
     harness.compact().unwrap().result.unwrap();
     harness.pass(Duration::from_secs(20));
     assert_eq!(harness.alarms(), [AlarmType::Corrupt as i32]);
-    assert_eq!(harness.core.state().keys().revisions(), 400);
+    assert_eq!(harness.core.state().keys().revisions(), 12);
 }
 
 /// A member whose WAL keeps some segments for lagging followers.
