@@ -63,7 +63,7 @@ pub(super) struct ConnectionMemoryBudget {
     pub(super) used: ClientBufferUsage,
     /// The sum of all live [`ResponseMemoryPermit`]s.
     reserved: Rc<Cell<usize>>,
-    /// Peak response bytes since a burst of responses last caused memory to be returned to the OS.
+    /// Peak buffered bytes since a burst last caused memory to be returned to the OS.
     used_peak: usize,
     received: WorkBurstEndDetector,
     /// Calls that wait for response memory rather than for their clients to read, in FIFO order.
