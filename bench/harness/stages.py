@@ -18,7 +18,7 @@ from .server import NotAvailable, Server, settle
 
 # What a sample belongs to: the first whose pattern is found in the symbol. Behind them come the kernel's.
 STAGES = {
-    "allocator, shared buffers": r"malloc|calloc|realloc|cfree|_int_|unlink_chunk|sysmalloc|arena_|\bbytes::|alloc::(sync|rc)",
+    "allocator, shared buffers": r"malloc|\b_?mi_|calloc|realloc|cfree|_int_|unlink_chunk|sysmalloc|arena_|\bbytes::|alloc::(sync|rc)",
     "copying, comparing, checksums": r"mem(cpy|move|set|cmp)|crc32|bcmp|_avx|_sse",
     "index": r"ringd::mvcc::index",
     "event window, watches": r"ringd::mvcc::",

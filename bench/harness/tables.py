@@ -288,7 +288,8 @@ def update_perf(perf=PERF, target=TARGET):
 def with_objects_table(text: str, comparisons: list[objects.Json]) -> str:
     """PERF.md with a new table of Kubernetes-sized objects and its commands; all other tables are kept."""
     text = re.sub(rf"^### {objects.TITLE}\n.*?(?=^### |^<!-- end of)", "", text, flags=re.MULTILINE | re.DOTALL)
-    text = re.sub(r"^\| `[^`]*--only objects.*\n", "", text, flags=re.MULTILINE)
+    # A command that also measured other tables is still their source.
+    text = re.sub(r"^\| `(?![^`]*--only (?!objects))[^`]*--only objects.*\n", "", text, flags=re.MULTILINE)
     table = f"### {objects.TITLE}\n\n{objects_table(objects.merged(comparisons))}\n\n"
     commands = "".join(f"| {' | '.join(run_row(results))} |\n" for results in comparisons)
     text = re.sub(r"^<!-- figures: .*\n\n", lambda mark: mark[0] + table, text, flags=re.MULTILINE)

@@ -85,6 +85,8 @@ class Rows(unittest.TestCase):
         self.assertEqual(text.count("| `scripts/compare.sh --only objects` |"), 1)
         following = "### Puts, gets and transactions\n"
         self.assertEqual(text.split(following)[1], before.split(following)[1])
+        mixed = "| `scripts/compare.sh --only objects-full --only points` | c0ffee | 1 | 0.0 | – |\n"
+        self.assertIn(mixed, updated(before + mixed, 9002))
 
 
 class Runs(unittest.TestCase):
