@@ -374,7 +374,7 @@ pub const APPLY_BATCH_ENTRIES: usize = 1024;
 /// Records visited in one incremental step of an MVCC compaction.
 pub const COMPACTION_SLICE_RECORDS: usize = 1000;
 /// A compaction walks all keys instead of looking up the key of each record, if it has at least this many revisions and
-/// the index has at most this many keys for each. A lookup costs about as much as walking that many keys.
+/// the index has at most this many keys for each. That is an estimate of a lookup's cost in walked keys.
 pub const COMPACTION_WALK_REVISIONS_MIN: u64 = 16;
 pub const COMPACTION_WALK_KEYS_PER_REVISION: u64 = 16;
 /// The bitmap of the records that a compaction keeps also covers this many older revisions per key: 8 bytes.
@@ -384,6 +384,8 @@ pub const COMPACTION_BITMAP_REVISIONS_PER_KEY: u64 = 64;
 pub const BURST_BYTES: u64 = 32 << 20;
 pub const BURST_IDLE_BYTES: u64 = 64 << 10;
 pub const BURST_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
+/// The smallest memory budget with which free memory is kept for reuse under load. That adds about 50 MiB.
+pub const RETAIN_FREE_MEMORY_BUDGET_MIN: u64 = 512 << 20;
 /// Free memory is also returned to the OS after each such interval in which the process used less CPU time than this.
 pub const TRIM_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 pub const TRIM_IDLE_CPU_TIME: std::time::Duration = std::time::Duration::from_millis(100);

@@ -2,9 +2,11 @@
 //! process is nearly idle, but not under load.
 //!
 //! A compaction frees hundreds of megabytes that the following writes need again. Returning them would stall a thread
-//! and then cost a page fault for every 4 KiB.
+//! and then cost a page fault for every 4 KiB. A small memory budget has no space for such free memory, and pays that.
 
-use crate::limits::{BURST_IDLE_BYTES, BURST_POLL_INTERVAL, TRIM_IDLE_CPU_TIME, TRIM_INTERVAL};
+use crate::limits::{
+    BURST_IDLE_BYTES, BURST_POLL_INTERVAL, RETAIN_FREE_MEMORY_BUDGET_MIN, TRIM_IDLE_CPU_TIME, TRIM_INTERVAL,
+};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, Thread};
@@ -12,15 +14,21 @@ use std::time::Duration;
 
 pub use mimalloc::MiMalloc;
 
-/// mimalloc's `purge_delay`: a day. The value for "never" would also disable [`trim`].
+/// mimalloc's `purge_delay`: a day, because the value for "never" would also disable [`trim`].
 const PURGE_DELAY_MS: std::ffi::c_long = 24 * 60 * 60 * 1000;
+/// The `purge_delay` with a small memory budget: long enough to reuse the buffers of one batch for the next.
+const SMALL_BUDGET_PURGE_DELAY_MS: std::ffi::c_long = 1;
 
 static TRIM_THREAD: OnceLock<Thread> = OnceLock::new();
 static IS_TRIM_REQUESTED: AtomicBool = AtomicBool::new(false);
 
 /// Configures the allocator and starts the thread behind [`trim`]. Call it before the caller is pinned to one CPU.
-pub fn start() -> std::io::Result<()> {
-    mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, PURGE_DELAY_MS);
+pub fn start(memory_budget: u64) -> std::io::Result<()> {
+    let purge_delay = match memory_budget < RETAIN_FREE_MEMORY_BUDGET_MIN {
+        true => SMALL_BUDGET_PURGE_DELAY_MS,
+        false => PURGE_DELAY_MS,
+    };
+    mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, purge_delay);
     let trimmer = thread::Builder::new().name("trim".to_string()).spawn(run_trimmer)?;
     TRIM_THREAD.get_or_init(|| trimmer.thread().clone());
     Ok(())
@@ -127,7 +135,7 @@ mod tests {
             };
             blocks.iter().filter(is_resident).count()
         };
-        start().unwrap();
+        start(u64::MAX).unwrap();
         // SAFETY: the layout is not empty, and each block is written within it and then freed once.
         let blocks = unsafe {
             let blocks: Vec<_> = (0..64).map(|_| MiMalloc.alloc(layout)).collect();

@@ -186,7 +186,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         // Threads that are started from now on inherit this CPU affinity mask.
         CpuSet::of(&available.cpus).pin_this_thread();
     }
-    crate::reactor::allocator::start().map_err(system("start the thread that releases free memory"))?;
+    crate::reactor::allocator::start(budget.total).map_err(system("start the thread that releases free memory"))?;
     let roles = assign((config.cores > 0).then_some(config.cores), &available)?;
     let driver = choose(requested_driver(config.io_driver), roles.serve.len())?;
     if let Some(warning) = MemoryBudget::warning(config) {
