@@ -40,6 +40,14 @@ pub enum CompactionProgress {
     Finished(i64),
 }
 
+/// How the first pending compaction finds the keys to prune. It is chosen once: a scan may have a page read in flight.
+#[derive(Debug)]
+enum RemovalMethod {
+    Undecided,
+    ScanRecords,
+    WalkIndex { next_key: ResumeKey },
+}
+
 /// The compact revision, and how far the removal of compacted MVCC records has progressed.
 #[derive(Debug)]
 pub(crate) struct Compaction {
@@ -52,10 +60,7 @@ pub(crate) struct Compaction {
     unreported: Vec<Applied>,
     /// The scan position of the first pending compaction.
     position: Revision,
-    /// The next key, if the first pending compaction walks the index instead of scanning records.
-    next_key: Option<ResumeKey>,
-    /// Whether the first pending compaction has begun to scan records.
-    is_scanning: bool,
+    method: RemovalMethod,
     removed: Vec<(Revision, bool)>,
     /// Whether the scheduled or finished compact revision changed since the last checkpoint.
     changed: bool,
@@ -70,8 +75,7 @@ impl Compaction {
             pending: (scheduled > finished).then_some(scheduled).into_iter().collect(),
             unreported: Vec::new(),
             position: start(finished),
-            next_key: None,
-            is_scanning: false,
+            method: RemovalMethod::Undecided,
             removed,
             changed: false,
         }
@@ -114,7 +118,7 @@ impl Compaction {
         self.pending.pop_front();
         self.finished = target;
         self.position = start(target);
-        self.is_scanning = false;
+        self.method = RemovalMethod::Undecided;
         self.changed = true;
         CompactionProgress::Finished(target)
     }
@@ -163,17 +167,19 @@ impl State {
         if from.main > target {
             return self.compaction.finish(target);
         }
-        // Never switch to the walk in the middle of a scan, which may have a page read in flight.
-        let keys = self.index.tree().keys() as u64;
-        let first_key = (!self.compaction.is_scanning && is_walk_cheaper(target - from.main, keys)).then(Vec::new);
-        if let Some(key) = self.compaction.next_key.take().or(first_key) {
-            self.compaction.next_key = (self.index).prune_from(&key, budget, target, &mut self.compaction.removed);
-            return match self.compaction.next_key {
-                Some(_) => CompactionProgress::More,
-                None => self.compaction.finish(target),
+        if let RemovalMethod::Undecided = self.compaction.method {
+            self.compaction.method = match is_walk_cheaper(target - from.main, self.index.tree().keys() as u64) {
+                true => RemovalMethod::WalkIndex { next_key: Vec::new() },
+                false => RemovalMethod::ScanRecords,
             };
         }
-        self.compaction.is_scanning = true;
+        if let RemovalMethod::WalkIndex { next_key } = &mut self.compaction.method {
+            let Some(next) = (self.index).prune_from(next_key, budget, target, &mut self.compaction.removed) else {
+                return self.compaction.finish(target);
+            };
+            *next_key = next;
+            return CompactionProgress::More;
+        }
         if from.main < window.first_main() {
             let through = target.min(window.first_main() - 1);
             return CompactionProgress::NeedsRecords { from, through };

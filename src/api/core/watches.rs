@@ -324,7 +324,9 @@ impl Watches {
         self.count_sends(metrics, before, took);
         let has_large_event = self.hub.counters().large_messages > before.large_messages;
         self.coalescer.delivered(has_large_event, now);
-        self.timer.take().inspect(|cancel| cancel.notify());
+        if let Some(cancel) = self.timer.take() {
+            cancel.notify();
+        }
         self.set_overloaded(advance.is_overloaded);
         if (self.time_share).end_round(advance.more, advance.missing.is_empty(), now + took) {
             self.is_due = true;
