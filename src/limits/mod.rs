@@ -339,6 +339,11 @@ pub const CHECKPOINT_LAG_FACTOR: u64 = 3;
 pub const CHECKPOINT_INTERVAL: std::time::Duration = std::time::Duration::from_secs(30);
 /// Queued record deletions, left over from earlier checkpoints, that trigger a checkpoint.
 pub const CHECKPOINT_REMOVED_MAX: usize = 10_000;
+/// Records that one checkpoint deletes, in addition to twice as many as it has new revisions.
+pub const CHECKPOINT_DELETES_MAX: usize = 64 << 10;
+/// While writes arrive, a checkpoint for deletions waits this many times as long as the last one took, up to a maximum.
+pub const CHECKPOINT_DELETE_PAUSE_FACTOR: u32 = 2;
+pub const CHECKPOINT_DELETE_PAUSE_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 /// Retry delay for a checkpoint that ran out of disk space.
 pub const CHECKPOINT_RETRY: std::time::Duration = std::time::Duration::from_millis(500);
 /// How often the checkpoint retry delay doubles while checkpoints keep failing.
@@ -373,6 +378,10 @@ pub const APPLY_SLICE_BYTES: u64 = 4 << 20;
 pub const APPLY_BATCH_ENTRIES: usize = 1024;
 /// Records visited in one incremental step of an MVCC compaction.
 pub const COMPACTION_SLICE_RECORDS: usize = 1000;
+/// While writes arrive, the steps of a compaction start this far apart, unless another compaction is waiting.
+pub const COMPACTION_SLICE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(2);
+/// Main revisions whose removed records are sorted together.
+pub const COMPACTION_BUCKET_REVISIONS: i64 = 4096;
 /// A compaction walks all keys instead of looking up the key of each record, if it has at least this many revisions and
 /// the index has at most this many keys for each. That is an estimate of a lookup's cost in walked keys.
 pub const COMPACTION_WALK_REVISIONS_MIN: u64 = 16;

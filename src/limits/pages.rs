@@ -20,6 +20,8 @@ pub const HEIGHT_MAX: u8 = 12;
 /// Maximum size of the opaque conf state and membership in a meta page.
 pub const MEMBERSHIP_MAX_BYTES: usize = 4096;
 
+/// Longer values are compressed. That includes a node's Lease object, which makes up most of a large cluster's history.
+pub const UNCOMPRESSED_VALUE_MAX_BYTES: usize = 384;
 /// Longest compression dictionary, which is LZ4's window. Longer values are not sampled. Part of the file format.
 pub const DICTIONARY_BYTES_MAX: usize = 64 << 10;
 /// A compression dictionary built from several sample values drops its oldest bytes beyond this size, so that LZ4's
@@ -75,9 +77,17 @@ pub const SCAN_STEP_BYTES: usize = 1 << 20;
 pub const RESIDENT_SEGMENT_SLOTS: usize = 1024;
 /// Bytes removed from the shared set of resident pages after which epoch-based memory reclamation is run.
 pub const RESIDENT_FLUSH_BYTES: usize = 256 << 10;
-/// Bytes that one step of preloading pages into memory after startup covers, and the size of its longest read.
+/// Bytes that one step of preloading pages into memory after startup covers.
 pub const PRELOAD_STEP_BYTES: usize = 2 << 20;
-pub const PRELOAD_READ_BYTES: usize = 512 << 10;
+/// Longest read that covers several pages, in the preload and in the read-ahead of a scan.
+pub const MERGED_READ_BYTES: usize = 512 << 10;
+/// The most pages that a scan reads ahead, and the part (1/N) of its cache that they may take.
+pub const SCAN_READ_AHEAD_PAGES: usize = 128;
+pub const SCAN_READ_AHEAD_CACHE_PART: usize = 4;
+/// Size of the private page cache of a scan that runs once in the background.
+pub const SCAN_CACHE_BYTES: usize = SCAN_READ_AHEAD_CACHE_PART * SCAN_READ_AHEAD_PAGES * PAGE_BYTES;
+/// The memory that the resident set has borrowed is adjusted in steps of this size.
+pub const RESIDENT_CAPACITY_STEP_BYTES: usize = 1 << 20;
 /// Reads in flight while pages are preloaded into memory after startup. They share the disk with the WAL.
 pub const PRELOAD_READS: usize = 4;
 

@@ -5,6 +5,7 @@ pub mod compactions;
 pub mod index;
 pub mod readers;
 pub mod record;
+pub mod removed;
 pub mod revision;
 pub mod usage;
 pub mod view;

@@ -5,11 +5,11 @@
 //! processed, and a batch can be verified and decoded on any thread. Memory use is two batches, plus any that the
 //! caller keeps.
 
-use super::cache::VerifiedPageBytes;
 use super::failure::FatalStoreError;
 use super::migration::FileFormatMigration;
 use super::node::{LeafEntry, Node};
 use super::page::{Corrupt, ExtentRef, PageAddress, TreeId};
+use super::page_bytes::VerifiedPageBytes;
 use super::record::{KeyVersionHeader, ParsedKeyVersion, not_a_record, parse};
 use super::root::Root;
 use super::store::{PageStore, read_outcome};

@@ -5,70 +5,16 @@
 //! its missing pages always makes progress. A leaf may be partial (see `version_eviction`): it then counts as missing,
 //! except for the records that it still has.
 
-use super::node::{LeafEntry, Node, OverflowLocation, partial_leaf};
-use super::page::{Corrupt, PageAddress, StoredPageKind, TreeId, checksum};
+use super::node::{LeafEntry, Node};
+use super::page::{Corrupt, PageAddress, StoredPageKind, TreeId};
+use super::page_bytes::VerifiedPageBytes;
 use super::prefetch::{PREFETCH_BATCH, prefetch_all};
 use crate::limits::pages::{
     CACHE_EXCESS_BYTES, CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, CACHE_SHED_ENTRIES, EVICTION_GRACE_PERIODS,
-    EVICTION_RELOAD_GRACE_PERIODS, EXTENT_PACK_BYTES, PAGE_BYTES, PARTIAL_LEAF_OVERHEAD_BYTES,
+    EVICTION_RELOAD_GRACE_PERIODS, EXTENT_PACK_BYTES, PARTIAL_LEAF_OVERHEAD_BYTES,
 };
 use rustc_hash::FxHashMap;
 use std::ops::Add;
-use std::sync::Arc;
-
-/// The verified bytes of a tree node or of an extent of overflow pages. Clones share the bytes.
-#[derive(Clone)]
-pub(super) struct VerifiedPageBytes(Arc<[u8]>);
-
-impl VerifiedPageBytes {
-    /// Verifies and copies the bytes read from `address`.
-    pub fn verified(address: &PageAddress, bytes: &[u8]) -> Result<VerifiedPageBytes, Corrupt> {
-        if bytes.len() < address.length() {
-            let reason = format!("short read: got {} of {} bytes", bytes.len(), address.length());
-            return Err(address.corrupt(reason));
-        }
-        let bytes = &bytes[..address.length()];
-        match address.kind {
-            StoredPageKind::Node { .. } => Node::check(address, bytes).map_err(|reason| address.corrupt(reason))?,
-            StoredPageKind::Extent => {
-                let computed = checksum(address.kind, bytes);
-                if computed != address.checksum && !cfg!(fuzzing) {
-                    let expected = address.checksum;
-                    let reason = format!(
-                        "checksum mismatch in an extent of values: computed {computed:#010x}, expected {expected:#010x}"
-                    );
-                    return Err(address.corrupt(reason));
-                }
-            }
-        }
-        Ok(VerifiedPageBytes(bytes.into()))
-    }
-
-    /// Copies the bytes of pages that a checkpoint is writing, and pads them with zeros to `length`.
-    pub fn padded(bytes: &[u8], length: usize) -> VerifiedPageBytes {
-        if bytes.len() == length {
-            return VerifiedPageBytes(bytes.into());
-        }
-        let mut padded = Vec::with_capacity(length);
-        padded.extend_from_slice(bytes);
-        padded.resize(length, 0);
-        VerifiedPageBytes(padded.into())
-    }
-
-    pub fn bytes(&self) -> &[u8] {
-        &self.0
-    }
-
-    /// Whether this block is complete, rather than a leaf from which stale versions were evicted.
-    fn is_complete(&self) -> bool {
-        self.0.len() >= PAGE_BYTES
-    }
-
-    /// The bytes of a leaf entry that are stored in this extent of overflow pages.
-    pub fn overflow(&self, overflow: &OverflowLocation) -> &[u8] {
-        &self.0[overflow.offset as usize..(overflow.offset + overflow.length) as usize]
-    }
-}
 
 type Key = (u32, u64, StoredPageKind, u32);
 
@@ -259,7 +205,7 @@ impl PageCache {
                 EVICTION_RELOAD_GRACE_PERIODS
             }
         };
-        let length = block.0.len();
+        let length = address.length();
         self.bytes += length;
         let mut evicted = false;
         while self.bytes > self.capacity && self.entries.len() >= CACHE_MIN_ENTRIES {
@@ -360,9 +306,9 @@ impl PageCache {
         if kept.is_empty() {
             return self.remove(position);
         }
-        let block = VerifiedPageBytes(partial_leaf(&mut [0; PAGE_BYTES], kept).into());
+        let block = VerifiedPageBytes::partial_leaf(kept);
         let entry = &mut self.entries[position];
-        let length = entry.length.min(block.0.len() + PARTIAL_LEAF_OVERHEAD_BYTES);
+        let length = entry.length.min(block.bytes().len() + PARTIAL_LEAF_OVERHEAD_BYTES);
         self.bytes -= entry.length - length;
         entry.length = length;
         self.map.insert(entry.key, CachedPage { block, index: position });
@@ -402,7 +348,7 @@ impl PageCache {
 
 #[cfg(test)]
 mod tests {
-    use super::super::page::ExtentRef;
+    use super::super::page::{ExtentRef, checksum};
     use super::*;
     use crate::limits::pages::PAGE_BYTES;
 

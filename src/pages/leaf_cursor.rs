@@ -1,8 +1,9 @@
 //! Lookups of records that are mostly adjacent, such as those of keys that were written consecutively.
 
-use super::cache::{PageCache, VerifiedPageBytes};
+use super::cache::PageCache;
 use super::node::Node;
 use super::page::{PageAddress, ReadFailure, TreeId};
+use super::page_bytes::VerifiedPageBytes;
 use super::record::{KeyVersionHeader, ParsedKeyVersion, RecordId, StoredKeyVersion, not_a_record, parse};
 use super::root::Root;
 

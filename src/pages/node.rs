@@ -122,7 +122,8 @@ impl<'a> Node<'a> {
         usize::from(self.u16_at(24))
     }
 
-    fn used(&self) -> usize {
+    /// The end of the last entry.
+    pub fn used(&self) -> usize {
         usize::from(self.u16_at(26))
     }
 

@@ -2,35 +2,18 @@
 //!
 //! The preload position is a record id, so every step may read the newest commit and no old commit stays pinned.
 
-use super::cache::VerifiedPageBytes;
+use super::merged_read::MergedPageRead;
 use super::node::Node;
 use super::page::{PageAddress, TreeId};
+use super::page_bytes::VerifiedPageBytes;
 use super::record::RecordId;
 use super::resident::SharedResidentPages;
 use super::root::Root;
-use crate::limits::pages::{BOOT_GAP_PAGES, PAGE_BYTES, PRELOAD_READ_BYTES, PRELOAD_STEP_BYTES};
+use crate::limits::pages::{PAGE_BYTES, PRELOAD_STEP_BYTES};
 use crossbeam_epoch::{self as epoch, Guard};
 use std::sync::Arc;
 
 const RECORDS: u8 = TreeId::Records as u8;
-
-/// Pages to preload into memory with one read of the page file.
-pub struct PagePreloadRead {
-    pages: Vec<PageAddress>,
-    end: u64,
-}
-
-impl PagePreloadRead {
-    /// The read's byte offset in the page file.
-    pub fn offset(&self) -> u64 {
-        self.pages[0].offset()
-    }
-
-    /// The read's length in bytes.
-    pub fn length(&self) -> usize {
-        (self.end - self.offset()) as usize
-    }
-}
 
 /// The progress of loading the page file into memory in the background after startup.
 #[derive(Default)]
@@ -54,39 +37,25 @@ impl Drop for PagePreloadProgress {
 
 impl PagePreloadProgress {
     /// The disk reads of the next preload step, possibly none. `None` once all pages are loaded or no more fit.
-    pub fn step(&mut self, root: &Root) -> Option<Vec<PagePreloadRead>> {
+    pub fn step(&mut self, root: &Root) -> Option<Vec<MergedPageRead>> {
         if self.is_done || !root.inner.resident.admits(PAGE_BYTES) {
             return None;
         }
         self.resident.insert(root.inner.resident.clone()).set_preloading(true);
-        let mut pages = self.missing_pages(root, &epoch::pin())?;
+        let pages = self.missing_pages(root, &epoch::pin())?;
         let needed = pages.first().copied();
         if needed.is_some() && std::mem::replace(&mut self.last_needed, needed) == needed {
             return None;
         }
-        pages.sort_unstable_by_key(|page| page.number);
-        let mut reads: Vec<PagePreloadRead> = Vec::new();
-        for page in pages {
-            let end = page.offset() + page.length() as u64;
-            let is_near = |read: &PagePreloadRead| {
-                let gap_max = u64::from(BOOT_GAP_PAGES) * PAGE_BYTES as u64;
-                page.offset() <= read.end + gap_max && end - read.offset() <= PRELOAD_READ_BYTES as u64
-            };
-            match reads.last_mut().filter(|read| is_near(read)) {
-                Some(read) => {
-                    read.pages.push(page);
-                    read.end = read.end.max(end);
-                }
-                None => reads.push(PagePreloadRead { pages: vec![page], end }),
-            }
-        }
-        Some(reads)
+        Some(MergedPageRead::of(pages))
     }
 
     /// Makes the pages of a completed read resident. A corrupt page is skipped: the request that needs it reports it.
-    pub fn insert(&mut self, root: &Root, read: &PagePreloadRead, bytes: &[u8]) {
-        for page in read.pages.iter().filter(|page| !root.inner.resident.contains(page)) {
-            let bytes = bytes.get((page.offset() - read.offset()) as usize..).unwrap_or(&[]);
+    pub fn insert(&mut self, root: &Root, read: &MergedPageRead, bytes: &[u8]) {
+        for (page, bytes) in read
+            .pages(bytes)
+            .filter(|(page, _)| !root.inner.resident.contains(page))
+        {
             if let Ok(block) = VerifiedPageBytes::verified(page, bytes) {
                 self.is_done |= !root.inner.resident.insert_if_free(*page, block);
             }

@@ -3,11 +3,11 @@
 //! The head of a leaf entry holds what the index needs: the user key and metadata. A short value follows inline; a long
 //! one overflows into an extent. A user key that is too long for a leaf also goes into the extent, before the value.
 
-use super::cache::VerifiedPageBytes;
 use super::codec::{put_varint, take, take_u8, take_u32, take_u64, take_varint};
 use super::compression::{Dictionaries, EXPANSION_MAX, decompress};
 use super::node::{LeafEntry, Node};
 use super::page::{Corrupt, PageAddress};
+use super::page_bytes::VerifiedPageBytes;
 use super::prefetch::prefetch_bytes;
 use crate::limits::pages::{
     DECODE_PREFETCH_LINES, DECODE_SPARE_BUFFERS, DECODE_SPARE_BYTES, INLINE_VALUE_MAX_BYTES, KEY_MAX_BYTES,
@@ -329,7 +329,7 @@ impl<'a> ParsedKeyVersion<'a> {
         let dictionary = dictionary.ok_or_else(|| corrupt(format!("needs dictionary {id}, which does not exist")))?;
         // Prefetch, or the LZ4 decoder would miss the CPU cache once for each match, one after the other.
         prefetch_bytes(stored.value, DECODE_PREFETCH_LINES);
-        prefetch_bytes(dictionary, DECODE_PREFETCH_LINES);
+        prefetch_bytes(dictionary, DECODE_PREFETCH_LINES.min(self.head.value_length / 32));
         buffer.resize(self.head.value_length, 0);
         if !decompress(stored.value, dictionary, buffer) {
             return Err(corrupt(format!("is not an LZ4 block of {} bytes", buffer.len())));

@@ -4,8 +4,9 @@
 //! writes and removes each page that it frees, so a store that fits the capacity is never read from disk. Beyond the
 //! capacity a CLOCK sweep evicts pages that were not read recently, and readers fall back to their own caches.
 
-use super::cache::{CacheUsage, VerifiedPageBytes};
+use super::cache::CacheUsage;
 use super::page::PageAddress;
+use super::page_bytes::VerifiedPageBytes;
 use super::prefetch::prefetch_all;
 use crate::limits::pages::{PAGE_BYTES, RESIDENT_FLUSH_BYTES, RESIDENT_SEGMENT_SLOTS};
 use crossbeam_epoch::{self as epoch, Atomic, Guard, Owned, Shared};
@@ -24,7 +25,7 @@ type Slot = Atomic<MemoryResidentPage>;
 
 /// A lock-free table of pages, shared by all threads.
 pub(super) struct SharedResidentPages {
-    capacity: usize,
+    capacity: AtomicUsize,
     bytes: AtomicUsize,
     /// The table's segments, allocated on first use so that a small store has a small table. Their number is a power of
     /// two.
@@ -48,7 +49,7 @@ impl SharedResidentPages {
         let slots = (capacity / PAGE_BYTES).saturating_mul(4).min(u32::MAX as usize);
         let segments = slots.div_ceil(RESIDENT_SEGMENT_SLOTS).next_power_of_two();
         SharedResidentPages {
-            capacity,
+            capacity: AtomicUsize::new(capacity),
             bytes: AtomicUsize::new(0),
             segments: (0..segments).map(|_| OnceLock::new()).collect(),
             hand: AtomicUsize::new(0),
@@ -61,8 +62,20 @@ impl SharedResidentPages {
     pub fn usage(&self) -> CacheUsage {
         CacheUsage {
             bytes: self.bytes.load(Relaxed),
-            capacity: self.capacity,
+            capacity: self.capacity(),
             ..CacheUsage::default()
+        }
+    }
+
+    fn capacity(&self) -> usize {
+        self.capacity.load(Relaxed)
+    }
+
+    /// Changes the capacity, and evicts the pages that exceed it.
+    pub fn set_capacity(&self, capacity: usize) {
+        if capacity != self.capacity() {
+            self.capacity.store(capacity, Relaxed);
+            self.evict_until(capacity, &epoch::pin());
         }
     }
 
@@ -103,7 +116,7 @@ impl SharedResidentPages {
 
     /// Whether a page or value of this length is worth keeping in memory: one large value must not evict all leaves.
     pub fn admits(&self, length: usize) -> bool {
-        length <= self.capacity / 8
+        length <= self.capacity() / 8
     }
 
     /// Adds a page that a checkpoint wrote, and evicts others if necessary.
@@ -112,11 +125,11 @@ impl SharedResidentPages {
             return;
         }
         let guard = &epoch::pin();
-        self.evict_until(self.capacity - address.length(), guard);
+        self.evict_until(self.capacity().saturating_sub(address.length()), guard);
         self.bytes.fetch_add(address.length(), Relaxed);
         let entry = Owned::new(MemoryResidentPage {
             address,
-            block: VerifiedPageBytes::padded(bytes, address.length()),
+            block: VerifiedPageBytes::trusted(&address, bytes),
             referenced: AtomicBool::new(false),
         });
         self.retire(self.new_slot(address.number as usize).swap(entry, AcqRel, guard), guard);
@@ -136,7 +149,7 @@ impl SharedResidentPages {
 
     /// Keeps a page read from the file in memory, unless its table slot is taken. Returns false if capacity is reached.
     pub fn insert_if_free(&self, address: PageAddress, block: VerifiedPageBytes) -> bool {
-        let grow = |bytes: usize| Some(bytes + address.length()).filter(|bytes| *bytes <= self.capacity);
+        let grow = |bytes: usize| Some(bytes + address.length()).filter(|bytes| *bytes <= self.capacity());
         if self.bytes.fetch_update(Relaxed, Relaxed, grow).is_err() {
             return false;
         }

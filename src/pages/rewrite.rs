@@ -4,13 +4,14 @@
 //! full. The same walk relocates pages from the end of the file towards its start.
 
 use super::builder::BTreeBuilder;
-use super::cache::{PageCache, VerifiedPageBytes};
+use super::cache::PageCache;
 use super::changes::{PendingTreeChanges, TreeKeyChange};
 use super::free::FileSizeLimitReached;
 use super::migration::{FileFormatMigration, is_unencoded};
 use super::node::{LeafEntry, Node, OverflowLocation};
 use super::output::CheckpointPageWriter;
 use super::page::{ExtentRef, NodeRef, PageAddress, TreeId, pages_for};
+use super::page_bytes::VerifiedPageBytes;
 use super::record::{KeyVersionToStore, ParsedKeyVersion, RecordId, parse};
 use super::root::TreeRef;
 use crate::limits::pages::{APPEND_UNIT_RECORDS, COMPRESS_UNIT_BYTES, EXTENT_PACK_BYTES, PAGE_BYTES, READ_AHEAD};
@@ -69,6 +70,14 @@ struct OverflowExtentPlan {
     migrates: bool,
     action: OverflowExtentAction,
     moved: Option<ExtentRef>,
+}
+
+impl OverflowExtentPlan {
+    /// Whether the extent can hold several values, and less than half of it is live.
+    fn is_sparse(&self, tree: TreeId) -> bool {
+        let bytes = self.extent.pages as usize * PAGE_BYTES;
+        tree.shares_extents() && bytes <= EXTENT_PACK_BYTES && self.live_bytes * 2 < bytes
+    }
 }
 
 /// A leaf that is being merged with its changes. The merge needs only one extent of overflow pages at a time, so it
@@ -285,8 +294,11 @@ impl BTreeRewriter {
     fn plan(&self, block: &VerifiedPageBytes, out: &CheckpointPageWriter) -> Vec<OverflowExtentPlan> {
         let node = Node::new(block.bytes());
         let mut plans: Vec<OverflowExtentPlan> = Vec::new();
+        let mut deleted_bytes = 0;
         for index in 0..node.count() {
             let entry = node.leaf_entry(index);
+            let is_live = !self.changes.contains_key(entry.key);
+            deleted_bytes += if is_live { 0 } else { entry.bytes.len() };
             let Some(overflow) = entry.overflow else {
                 continue;
             };
@@ -301,20 +313,20 @@ impl BTreeRewriter {
                     moved: None,
                 });
             }
-            if let Some(plan) = plans.last_mut().filter(|_| !self.changes.contains_key(entry.key)) {
+            if let Some(plan) = plans.last_mut().filter(|_| is_live) {
                 plan.live += 1;
                 plan.migrates |= to_migrate(&entry, &self.migration).is_some();
                 plan.live_bytes += overflow.length as usize;
             }
         }
+        // Only nearby entries can share an extent, so values between many small records get a nearly empty page each.
+        // Once those records are deleted, the values can share pages with those of the next leaves.
+        let can_merge = deleted_bytes * 4 >= node.used() && !out.journal.is_urgent();
         for plan in &mut plans {
-            let bytes = plan.extent.pages as usize * PAGE_BYTES;
-            let shared = self.tree.shares_extents() && bytes <= EXTENT_PACK_BYTES;
+            let saves_pages = can_merge || pages_for(plan.live_bytes) < plan.extent.pages;
             plan.action = if plan.live == 0 {
                 OverflowExtentAction::Drop
-            } else if plan.migrates
-                || shared && plan.live_bytes * 2 < bytes && pages_for(plan.live_bytes) < plan.extent.pages
-            {
+            } else if plan.migrates || plan.is_sparse(self.tree) && saves_pages {
                 OverflowExtentAction::Repack
             } else if out.wants_move(plan.extent.last()) {
                 OverflowExtentAction::Move

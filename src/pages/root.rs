@@ -7,10 +7,11 @@
 
 pub(super) mod prefetch;
 
-use super::cache::{PageCache, VerifiedPageBytes};
+use super::cache::PageCache;
 use super::compression::Dictionaries;
 use super::node::Node;
 use super::page::{NodeRef, PageAddress, ReadFailure, TREE_COUNT, TreeId};
+use super::page_bytes::VerifiedPageBytes;
 use super::record::{RecordId, StoredKeyVersion};
 use super::resident::SharedResidentPages;
 use bytes::Bytes;

@@ -21,8 +21,8 @@ use super::root::{CommittedRootData, Root, StateMachineMetadata, TreeRef};
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use crate::limits::pages::{
-    BOOT_LEAVES, BOOT_READS, CHUNK_PAGES, OPERATIONS, PAGE_BYTES, RESERVE_PAGES, WRITER_CACHE_BYTES,
-    WRITER_CACHE_BYTES_MIN,
+    BOOT_LEAVES, BOOT_READS, CHUNK_PAGES, OPERATIONS, PAGE_BYTES, RESERVE_PAGES, RESIDENT_CAPACITY_STEP_BYTES,
+    WRITER_CACHE_BYTES, WRITER_CACHE_BYTES_MIN,
 };
 use checkpoint::Checkpoint;
 use space::SpaceManagement;
@@ -50,6 +50,8 @@ pub struct Options {
     pub compression: CompressionOptions,
     /// Capacity in bytes of the pages kept in memory for all threads (the resident set).
     pub resident_bytes: usize,
+    /// Memory that the resident set may use too, as long as the key index and the dictionaries do not need it.
+    pub resident_borrowed_bytes: usize,
 }
 
 impl Options {
@@ -64,6 +66,7 @@ impl Options {
             boot_leaves: BOOT_LEAVES,
             compression: CompressionOptions::enabled(true),
             resident_bytes: 0,
+            resident_borrowed_bytes: 0,
         }
     }
 }
@@ -228,14 +231,15 @@ impl PageStore {
         let (stored, compression) = (dictionaries.dictionaries.clone(), options.compression);
         let encoder =
             (compression.is_enabled).then(|| Box::new(ValueCompressor::new(&stored, compression.dictionary_bytes)));
-        let resident = Arc::new(SharedResidentPages::new(options.resident_bytes));
+        let resident = SharedResidentPages::new(options.resident_bytes + options.resident_borrowed_bytes);
+        resident.set_capacity(options.resident_bytes);
         let root = Root::new(
             meta.generation,
             meta.trees,
             meta.fields,
             space.used_bytes(),
             stored,
-            resident,
+            Arc::new(resident),
         );
         assert!(!options.tokens.is_empty(), "the store needs a token");
         let operations = OPERATIONS.min((options.tokens.end - options.tokens.start) as usize);
@@ -302,6 +306,15 @@ impl PageStore {
     /// The size and capacity of the pages kept in memory for all threads.
     pub fn resident_usage(&self) -> CacheUsage {
         self.root.inner.resident.usage()
+    }
+
+    /// Lets the resident set borrow the memory that an index of `index_bytes` and the dictionaries leave unused.
+    pub fn resize_resident_set(&self, index_bytes: usize) {
+        // Memory that is freed page by page is not all reusable for small allocations, so leave them space to grow.
+        let needed = (index_bytes + self.dictionaries.dictionaries.bytes()).saturating_mul(3) / 2;
+        let needed = needed.next_multiple_of(RESIDENT_CAPACITY_STEP_BYTES);
+        let borrowed = self.options.resident_borrowed_bytes.saturating_sub(needed);
+        (self.root.inner.resident).set_capacity(self.options.resident_bytes + borrowed);
     }
 
     /// The memory of the compression dictionaries, and its limit.

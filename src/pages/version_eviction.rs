@@ -3,8 +3,9 @@
 //! Leaves are ordered by revision, so under updates they hold mostly old versions. A partial leaf serves the records
 //! that it kept; for any other record it counts as missing and is read again. A wrong eviction costs only that read.
 
-use super::cache::{PageCache, VerifiedPageBytes};
+use super::cache::PageCache;
 use super::node::{LeafEntry, Node};
+use super::page_bytes::VerifiedPageBytes;
 use super::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_bytes};
 use super::record::{KeyVersionHeader, parse};
 use crate::limits::pages::{EVICTION_LEAF_DIVISOR, EVICTION_STEP_DIVISOR, EVICTION_STEP_RECORDS, PAGE_BYTES};

@@ -42,6 +42,12 @@ impl MemoryBudget {
         }
     }
 
+    /// The shares that the resident set may borrow while they are unused. A small budget lends nothing: the program
+    /// itself and the allocator's overhead need that slack.
+    pub fn lendable(&self) -> usize {
+        (self.log_core.index_max + self.dictionaries).saturating_sub(MEMORY_BUDGET_MIN as usize)
+    }
+
     /// The configured memory budget, or by default half of the available memory.
     pub fn of(config: &Config) -> MemoryBudget {
         let total = match config.memory_budget {

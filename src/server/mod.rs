@@ -494,6 +494,7 @@ fn page_options(config: &Config, budget: &MemoryBudget, decoders: usize) -> page
         boot_leaves: budget.log_core.boot_leaves(decoders),
         compression: budget.compression(config),
         resident_bytes: budget.resident_pages,
+        resident_borrowed_bytes: budget.lendable(),
         limit_bytes: config.quota_bytes.map_or(u64::MAX, page_file_limit),
         ..pages::Options::new(1000..1000 + crate::limits::pages::OPERATIONS as u64)
     }

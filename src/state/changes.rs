@@ -8,6 +8,7 @@ use crate::auth::{AccountChange, Accounts};
 use crate::io::corruption::REMEDY;
 use crate::limits::RESTORE_REVISION_MAX;
 use crate::mvcc::index::{self, IndexRebuildBatch, IndexWriter, KeyIndexTree, NEWEST};
+use crate::mvcc::removed::RemovedRecords;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::mvcc::window::{RecentEventsSnapshot, RecentEventsWriter};
@@ -51,9 +52,9 @@ pub struct CheckpointChanges {
     pub window: RecentEventsSnapshot,
     /// Changes to the metadata trees (leases, members and so on) since the last [`State::take_changes`].
     pub updates: Vec<MetadataTreeUpdate>,
-    /// Records that compaction removed since the last [`State::take_changes`], in order, each with its tombstone flag.
+    /// Records that compaction removed since the last [`State::take_changes`].
     /// Some may exist only in the in-memory event window; those must not be written at all.
-    pub removed: Vec<(Revision, bool)>,
+    pub removed: RemovedRecords,
 }
 
 impl State {

@@ -12,6 +12,7 @@
 use crate::limits::{COMPACTION_WALK_KEYS_PER_REVISION, COMPACTION_WALK_REVISIONS_MIN};
 use crate::mvcc::compactions::Compaction as Applied;
 use crate::mvcc::index::ResumeKey;
+use crate::mvcc::removed::RemovedRecords;
 use crate::mvcc::revision::Revision;
 use crate::pages::prefetch::PREFETCH_BATCH;
 use crate::state::State;
@@ -61,7 +62,7 @@ pub(crate) struct Compaction {
     /// The scan position of the first pending compaction.
     position: Revision,
     method: RemovalMethod,
-    removed: Vec<(Revision, bool)>,
+    removed: RemovedRecords,
     /// Whether the scheduled or finished compact revision changed since the last checkpoint.
     changed: bool,
 }
@@ -76,7 +77,7 @@ impl Compaction {
             unreported: Vec::new(),
             position: start(finished),
             method: RemovalMethod::Undecided,
-            removed,
+            removed: removed.into_iter().collect(),
             changed: false,
         }
     }
@@ -108,10 +109,8 @@ impl Compaction {
     }
 
     /// The revisions removed since the last call, each with its tombstone flag.
-    pub fn take_removed(&mut self) -> Vec<(Revision, bool)> {
-        let mut removed = std::mem::take(&mut self.removed);
-        removed.sort_unstable();
-        removed
+    pub fn take_removed(&mut self) -> RemovedRecords {
+        std::mem::take(&mut self.removed)
     }
 
     fn finish(&mut self, target: i64) -> CompactionProgress {
@@ -146,6 +145,11 @@ impl State {
         self.compaction.pending.front().copied()
     }
 
+    /// The number of compactions whose removal has not finished.
+    pub fn pending_compactions(&self) -> usize {
+        self.compaction.pending.len()
+    }
+
     /// Whether compaction has removed MVCC records since the last [`State::take_changes`].
     pub fn has_removed(&self) -> bool {
         !self.compaction.removed.is_empty()
@@ -173,8 +177,11 @@ impl State {
                 false => RemovalMethod::ScanRecords,
             };
         }
+        let mut removed = Vec::new();
         if let RemovalMethod::WalkIndex { next_key } = &mut self.compaction.method {
-            let Some(next) = (self.index).prune_from(next_key, budget, target, &mut self.compaction.removed) else {
+            let next = self.index.prune_from(next_key, budget, target, &mut removed);
+            self.compaction.removed.extend(removed);
+            let Some(next) = next else {
                 return self.compaction.finish(target);
             };
             *next_key = next;
@@ -186,8 +193,9 @@ impl State {
         }
         let mut records = window.scan(from).take_while(|record| record.revision.main <= target);
         for record in records.by_ref().take(budget) {
-            self.index.prune(record.key(), target, &mut self.compaction.removed);
+            self.index.prune(record.key(), target, &mut removed);
         }
+        self.compaction.removed.extend(removed);
         match records.next() {
             Some(next) => {
                 self.compaction.position = next.revision;
@@ -213,13 +221,15 @@ impl State {
         let Some(target) = self.compaction_target() else {
             return;
         };
+        let mut removed = Vec::new();
         for keys in keys.chunks(PREFETCH_BATCH) {
             let batch: [&[u8]; PREFETCH_BATCH] = std::array::from_fn(|at| keys.get(at).map_or(&[][..], K::as_ref));
             self.index.prefetch(&batch[..keys.len()]);
             for key in keys {
-                self.index.prune(key.as_ref(), target, &mut self.compaction.removed);
+                self.index.prune(key.as_ref(), target, &mut removed);
             }
         }
+        self.compaction.removed.extend(removed);
         self.compaction.position = next;
     }
 }

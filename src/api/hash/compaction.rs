@@ -104,7 +104,7 @@ pub(in crate::api) fn poll(core: &mut ApiCore) {
         core.compaction_hasher = Some(hasher);
         return;
     };
-    let (store, pages) = (core.reads.store.clone(), core.reads.pages.clone());
+    let (store, pages) = (core.reads.store.clone(), core.reads.pages.for_scan());
     serve::spawn_background(async move {
         let started_at = Instant::now();
         let check_open = || {

@@ -7,6 +7,7 @@ use super::core::store::MvccStoreHandle;
 use super::core::{ApiCore, Caller, TaskExit, TaskPriority, all_readable};
 use super::encode::encode;
 use super::error;
+use super::read::read_ahead::ScanReadAhead;
 use super::read::records::PageReader;
 use crate::grpc::Status;
 use crate::limits::API_SLICE_ROWS;
@@ -126,6 +127,7 @@ fn stored_bytes<'b>(
 /// The whole key-value history of one store view, read incrementally.
 pub(super) struct KvHistoryReader<'a> {
     pages: &'a PageReader,
+    read_ahead: ScanReadAhead,
     pub index: &'a Arc<SharedKeyIndex<View>>,
     /// Fails once the read is canceled or has run too long.
     check_open: &'a dyn Fn() -> Result<(), TaskExit>,
@@ -139,6 +141,7 @@ impl<'a> KvHistoryReader<'a> {
     ) -> KvHistoryReader<'a> {
         KvHistoryReader {
             pages,
+            read_ahead: ScanReadAhead::default(),
             index,
             check_open,
         }
@@ -179,27 +182,34 @@ impl<'a> KvHistoryReader<'a> {
         let mut buffer = Vec::new();
         let needs_value = |head: &KeyVersionHeader<'_>| values == ValueReadMode::Read || head.value_checksum.is_none();
         while proceed {
-            let scanned = self
-                .pages
-                .retry(view, |cache| {
-                    scan.step_with(&view.pages, cache, API_SLICE_ROWS, needs_value, |head, value| {
-                        let revision = Revision::new(head.id.main, head.id.sub);
-                        proceed = visit(
-                            revision,
-                            head.tombstone,
-                            head.key,
-                            stored_bytes(&head, value, &mut buffer),
-                        );
-                        if proceed {
-                            ControlFlow::Continue(())
-                        } else {
-                            ControlFlow::Break(())
-                        }
-                    })
-                })
-                .await?;
-            if scanned == TreeScanProgress::End {
-                break;
+            let visit_stored = |head: KeyVersionHeader<'_>, value: Option<&[u8]>| {
+                let stored = stored_bytes(&head, value, &mut buffer);
+                proceed = visit(
+                    Revision::new(head.id.main, head.id.sub),
+                    head.tombstone,
+                    head.key,
+                    stored,
+                );
+                if proceed {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
+            };
+            let scanned = scan.step_with(
+                &view.pages,
+                &mut self.pages.cache(),
+                API_SLICE_ROWS,
+                needs_value,
+                visit_stored,
+            );
+            match scanned {
+                Ok(TreeScanProgress::End) => break,
+                Ok(TreeScanProgress::More) => {}
+                Err(failure) => {
+                    let (needed, values) = (self.pages.missing_page(failure)?, values == ValueReadMode::Read);
+                    self.read_ahead.load(self.pages, view, &scan, &needed, values).await?;
+                }
             }
             serve::yield_now().await;
             (self.check_open)()?;

@@ -14,6 +14,7 @@ pub mod memory;
 mod output;
 pub(super) mod point;
 pub mod preload;
+pub(super) mod read_ahead;
 pub mod records;
 pub(super) mod rows;
 pub(super) mod short_range;

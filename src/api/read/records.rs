@@ -4,13 +4,14 @@
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::DiskError;
-use crate::limits::pages::PAGE_BYTES;
+use crate::limits::pages::{PAGE_BYTES, SCAN_CACHE_BYTES};
 use crate::limits::{API_READ_AHEAD_PAGES, API_READ_AHEAD_STORE_BYTES};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::pages::{
-    Corrupt, KeyVersionHeader, LeafCursor, PageAddress, PageCache, ReadFailure, RecordId, StoredKeyVersion,
+    Corrupt, KeyVersionHeader, LeafCursor, MergedPageRead, PageAddress, PageCache, ReadFailure, RecordId,
+    StoredKeyVersion,
 };
 use crate::reactor::allocator;
 use crate::reactor::serve::{self, PageFile, PageFileReader};
@@ -70,6 +71,11 @@ impl PageReader {
         PageReader::new(PageFileReader::new(file), self.cache_bytes)
     }
 
+    /// A reader with a small cache of its own, for a long scan that would displace the pages that requests need.
+    pub fn for_scan(&self) -> PageReader {
+        PageReader::new(self.file.clone(), SCAN_CACHE_BYTES.min(self.cache_bytes / 4))
+    }
+
     /// Runs `read`, loading each page that it misses and retrying.
     pub async fn retry<T>(
         &self,
@@ -78,13 +84,30 @@ impl PageReader {
     ) -> Result<T, KeyValueReadError> {
         loop {
             let result = read(&mut self.cache.borrow_mut());
-            let address = match result {
+            match result {
                 Ok(value) => return Ok(value),
-                Err(ReadFailure::Missing(address)) => address,
-                Err(ReadFailure::Expired { .. }) => return Err(KeyValueReadError::Expired),
-                Err(ReadFailure::Corrupt(corrupt)) => return Err(self.corrupt(&corrupt)),
-            };
-            self.load(view, &address).await?;
+                Err(failure) => self.load(view, &self.missing_page(failure)?).await?,
+            }
+        }
+    }
+
+    /// The page that a failed read lacks, or the error if loading a page cannot help.
+    pub fn missing_page(&self, failure: ReadFailure) -> Result<PageAddress, KeyValueReadError> {
+        match failure {
+            ReadFailure::Missing(address) => Ok(address),
+            ReadFailure::Expired { .. } => Err(KeyValueReadError::Expired),
+            ReadFailure::Corrupt(corrupt) => Err(self.corrupt(&corrupt)),
+        }
+    }
+
+    /// Loads pages concurrently, merging adjacent reads. Ignores errors: a read that needs the page will report them.
+    pub async fn prefetch(&self, view: &View, pages: Vec<PageAddress>) {
+        let reads = MergedPageRead::of(pages);
+        let results = serve::join(reads.iter().map(|read| self.file.read(read.offset(), read.length()))).await;
+        for (read, result) in reads.iter().zip(results) {
+            if let Ok((buffer, length)) = result {
+                (read.pages(&buffer[..length])).for_each(|(page, bytes)| _ = self.keep(view, page, bytes));
+            }
         }
     }
 

@@ -5,7 +5,7 @@ use super::auto_compaction::{Compactor, CompactorMemberState};
 use super::loader::ApplyPageLoader;
 use crate::config::values::CompactionPace;
 use crate::io::disk::Disk;
-use crate::limits::{COMPACTION_RETRY, COMPACTION_SLICE_RECORDS};
+use crate::limits::{COMPACTION_RETRY, COMPACTION_SLICE_INTERVAL, COMPACTION_SLICE_RECORDS};
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::fatal::PageFileLoadError;
 use crate::log_core::mailbox::replies::Waiter;
@@ -76,6 +76,8 @@ pub struct Compaction {
     records_in_batch: usize,
     /// The records that the running compaction has removed.
     records_removed: u64,
+    /// The applied index at the last step of the running compaction.
+    stepped_at_index: Option<u64>,
 }
 
 impl Compaction {
@@ -88,6 +90,7 @@ impl Compaction {
             pace: options.compaction_pace,
             records_in_batch: 0,
             records_removed: 0,
+            stepped_at_index: None,
         }
     }
 
@@ -146,11 +149,16 @@ impl Compaction {
     }
 
     /// Counts the MVCC records that one step of an unfinished compaction examined, and pauses after a full batch.
-    fn end_slice(&mut self, records: usize, now: Duration) -> CompactionStep {
+    /// Under write load it pauses after every step, since it may share a CPU with a serving thread.
+    fn end_slice(&mut self, records: usize, state: &State, now: Duration) -> CompactionStep {
         self.records_in_batch += records;
         if self.records_in_batch >= self.batch_records() {
             self.records_in_batch = 0;
             self.resume_at = (!self.pace.pause.is_zero()).then(|| now + self.pace.pause);
+        }
+        let before = self.stepped_at_index.replace(state.applied_index());
+        if before.is_some_and(|before| before != state.applied_index()) && state.pending_compactions() == 1 {
+            self.resume_at = self.resume_at.max(Some(now + COMPACTION_SLICE_INTERVAL));
         }
         CompactionStep::More
     }
@@ -182,13 +190,13 @@ impl Compaction {
                 counters.compaction_began = None;
                 CompactionStep::Idle
             }
-            CompactionProgress::More => self.end_slice(slice, now),
+            CompactionProgress::More => self.end_slice(slice, state, now),
             CompactionProgress::NeedsRecords { from, through } => {
                 let keys = loader.keys(disk, store.root(), from, through, slice);
                 self.compact_keys(keys, state, store, counters, now)
             }
             CompactionProgress::Finished(revision) => {
-                self.records_in_batch = 0;
+                (self.records_in_batch, self.stepped_at_index) = (0, None);
                 let summary = CompactionSummary {
                     revision,
                     took: counters.compacted(now),
@@ -215,7 +223,7 @@ impl Compaction {
                 let (before, records) = (state.keys().revisions(), keys.len());
                 state.compact_records(&keys, next);
                 self.count_removed(before, state, counters);
-                self.end_slice(records, now)
+                self.end_slice(records, state, now)
             }
             Ok(None) => CompactionStep::Idle,
             Err(error) => {

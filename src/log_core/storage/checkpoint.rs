@@ -22,9 +22,10 @@ use crate::consensus::replica::RaftNodeWithWal;
 use crate::io::disk::{Disk, DiskCompletion};
 use crate::limits::pages::{MIGRATION_PAUSE, RESERVE_TOMBSTONES_BYTES_MAX, TOMBSTONE_OVERHEAD_BYTES};
 use crate::limits::{
-    CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL, CHECKPOINT_LAG_FACTOR, CHECKPOINT_NO_PROGRESS_MAX,
-    CHECKPOINT_QUOTA_PAUSE, CHECKPOINT_REMOVED_MAX, CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS,
-    CHECKPOINT_SPACE_RETRY, PIN_AGE_MAX, PIN_BYTES_MAX, PIN_OLD_BYTES_MAX,
+    CHECKPOINT_DELETE_PAUSE_FACTOR, CHECKPOINT_DELETE_PAUSE_MAX, CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL,
+    CHECKPOINT_LAG_FACTOR, CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE, CHECKPOINT_REMOVED_MAX,
+    CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS, CHECKPOINT_SPACE_RETRY, PIN_AGE_MAX, PIN_BYTES_MAX,
+    PIN_OLD_BYTES_MAX,
 };
 use crate::log_core::fatal::FatalError;
 use crate::log_core::mailbox::replies::Waiter;
@@ -118,6 +119,8 @@ pub struct CheckpointScheduler {
     compression: CheckpointCompression,
     /// The changes of the running checkpoint. If it aborts, they are merged into the next checkpoint.
     uncommitted: Option<CheckpointChanges>,
+    /// When the last checkpoint began, and when the last one committed.
+    began_at: Duration,
     last_at: Duration,
     /// When the last write of the running checkpoint was handed to the disk.
     committing_since: Option<Duration>,
@@ -161,6 +164,7 @@ impl CheckpointScheduler {
             deletions: PendingCompactionDeletes::default(),
             compression: CheckpointCompression::default(),
             uncommitted: None,
+            began_at: Duration::ZERO,
             last_at: Duration::ZERO,
             committing_since: None,
             retry_at: Duration::ZERO,
@@ -330,8 +334,16 @@ impl CheckpointScheduler {
         let due_bytes = if self.is_wanted { 0 } else { self.memory.checkpoint_at };
         (!self.covers(state) || self.has_removed(state))
             && (self.dirty_bytes >= due_bytes
-                || self.deletions.queued() >= CHECKPOINT_REMOVED_MAX
+                || self.deletions.queued() >= CHECKPOINT_REMOVED_MAX && now >= self.last_at + self.delete_pause(state)
                 || now >= self.last_at + CHECKPOINT_INTERVAL)
+    }
+
+    /// The pause before a checkpoint that is due only for its deletions. It leaves the CPU and the disk to new writes.
+    fn delete_pause(&self, state: &State) -> Duration {
+        if self.covers(state) {
+            return Duration::ZERO;
+        }
+        (self.last_at.saturating_sub(self.began_at) * CHECKPOINT_DELETE_PAUSE_FACTOR).min(CHECKPOINT_DELETE_PAUSE_MAX)
     }
 
     /// Whether the next checkpoint continues compressing old values. That needs space, and must not be why checkpoints
@@ -399,10 +411,8 @@ impl CheckpointScheduler {
         changes.window = changes.window.since(self.store.root().fields().revision + 1);
         if let Some(mut earlier) = self.uncommitted.take() {
             earlier.updates.append(&mut changes.updates);
-            earlier.removed.append(&mut changes.removed);
             changes.updates = earlier.updates;
-            changes.removed = earlier.removed;
-            changes.removed.sort_unstable();
+            changes.removed.append(earlier.removed);
         }
         (self.compression).cut(&changes, state.window().large_bytes(), &mut self.store);
         self.pending = Some(PendingCheckpoint {
@@ -467,14 +477,13 @@ impl CheckpointScheduler {
     fn begin(&mut self, pending: PendingCheckpoint, now: Duration, pressure: StorageSpaceShortage) {
         self.track_reclaimed_space(pressure);
         self.is_reclaim_due = false;
-        let (changes, stored) = (pending.changes, self.store.root().fields());
+        let (mut changes, stored) = (pending.changes, self.store.root().fields());
         // A checkpoint may fit only with, or only without, the compacted tombstones, so retries alternate between the
         // two.
         let omit_tombstones = self.is_out_of_space && self.failures.is_multiple_of(2);
-        let mut cut = self
-            .deletions
-            .cut(&changes, pending.membership, stored, omit_tombstones);
-        cut.urgent = pressure == StorageSpaceShortage::Disk;
+        let is_disk_full = pressure == StorageSpaceShortage::Disk;
+        let mut cut = (self.deletions).cut(&mut changes, pending.membership, stored, omit_tombstones, is_disk_full);
+        self.began_at = now;
         let migrates = self.migrates(pressure);
         self.compression.begin(&mut cut, migrates);
         cut.shrink = std::mem::take(&mut self.shrink);
@@ -500,7 +509,7 @@ impl CheckpointScheduler {
             term: fields.term,
         });
         let cut = CheckpointInput {
-            deletes: self.deletions.reclaimable().to_vec(),
+            deletes: self.deletions.reclaimable(),
             urgent: true,
             reclaims_only: true,
             ..CheckpointInput::new(fields, now.as_millis() as u64)
@@ -513,7 +522,7 @@ impl CheckpointScheduler {
     /// Ends a checkpoint that only freed space. The aborted checkpoint before it is now retried without backoff.
     fn reclaimed(&mut self, commit: DurableCheckpoint, now: Duration) -> CheckpointEvent {
         self.is_reclaim_running = false;
-        self.deletions.reclaimed(commit.remaining_deletes);
+        self.deletions.reclaimed(&commit.remaining_deletes);
         self.retry_at = self.retry_at.min(now + CHECKPOINT_RETRY);
         CheckpointEvent::Committed(CommittedCheckpoint {
             root: commit.root,
@@ -542,7 +551,7 @@ impl CheckpointScheduler {
         self.cut_bytes = 0;
         self.uncommitted = None;
         self.compression.committed();
-        self.deletions.committed(commit.remaining_deletes);
+        self.deletions.committed(&commit.remaining_deletes);
         self.last_at = now;
         (self.failures, self.last_failure, self.is_out_of_space) = (0, None, false);
         self.expire_pins(now);
@@ -620,11 +629,6 @@ impl CheckpointScheduler {
         self.running = None;
         self.next_waiters.append(&mut self.running_waiters);
         self.deletions.aborted();
-        // Compacted records that are in the page file are now queued for deletion, so drop them from the changes.
-        let stored_main = self.store.root().fields().revision;
-        if let Some(changes) = &mut self.uncommitted {
-            changes.removed.retain(|(revision, _)| revision.main > stored_main);
-        }
         if matches!(
             reason,
             CheckpointAbortReason::Corrupt(_) | CheckpointAbortReason::Read(_)
@@ -638,8 +642,8 @@ impl CheckpointScheduler {
             reason,
             CheckpointAbortReason::DiskFull(_) | CheckpointAbortReason::Limit { .. }
         );
-        self.is_reclaim_due = self.is_out_of_space
-            && (!self.deletions.reclaimable().is_empty() || self.store.is_older_commit_holding_space());
+        self.is_reclaim_due =
+            self.is_out_of_space && (self.deletions.has_reclaimable() || self.store.is_older_commit_holding_space());
         // The checkpoint may lack space because long reads keep old pages from being reused.
         self.expire_pins(now);
         match reason {

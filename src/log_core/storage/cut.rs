@@ -4,6 +4,8 @@
 //! tombstone is written anyway: a checkpoint may leave deletions to the next one, and without its tombstone an older
 //! record that is still stored would be live again after a restart.
 
+use crate::limits::CHECKPOINT_DELETES_MAX;
+use crate::mvcc::removed::{RemovedRecord, RemovedRecords};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::window::RecentEventsSnapshot;
 use crate::pages::{self, CheckpointInput, KeyVersionToStore, RecordId, StateMachineMetadata};
@@ -14,60 +16,63 @@ use std::collections::BTreeMap;
 /// Records that compactions removed and the page file still holds.
 #[derive(Default)]
 pub struct PendingCompactionDeletes {
-    /// Compacted MVCC records for the next checkpoint to delete.
-    queued: Vec<RecordId>,
-    /// Compacted MVCC records that the running checkpoint deletes; queued again if it aborts.
-    in_flight: Vec<RecordId>,
+    /// Compacted MVCC records that no durable checkpoint has deleted.
+    queued: RemovedRecords,
+    /// The end of the prefix of the records that the running checkpoint deletes; `None` if it deletes nothing.
+    in_flight_end: Option<Revision>,
     /// Compacted tombstones that the running checkpoint still writes; queued for deletion when it commits.
-    tombstones: Vec<RecordId>,
-    /// The queued or in-flight records, ascending, that a compaction in the last durable checkpoint removed. Only these
-    /// can be deleted without storing newer changes: replaying the WAL may need the others.
-    reclaimable: Vec<RecordId>,
+    tombstones: RemovedRecords,
+    /// The queued records that a compaction in the last durable checkpoint removed. Only these can be deleted without
+    /// storing newer changes: replaying the WAL may need the others.
+    reclaimable: RemovedRecords,
 }
 
 impl PendingCompactionDeletes {
-    /// How many compacted MVCC records wait for the next checkpoint to delete them.
+    /// How many compacted MVCC records wait for a checkpoint to delete them.
     pub fn queued(&self) -> usize {
         self.queued.len()
     }
 
     /// Whether the running checkpoint deletes compacted records, or writes tombstones that the next one deletes.
     pub fn is_in_flight(&self) -> bool {
-        !self.in_flight.is_empty() || !self.tombstones.is_empty()
+        self.in_flight_end.is_some() || !self.tombstones.is_empty()
     }
 
-    /// Builds a checkpoint's input from `changes`. `stored` is the metadata of the last checkpoint.
+    /// Builds a checkpoint's input from `changes`. `stored` is the metadata of the last checkpoint. Only the removed
+    /// records that the page file does not have stay in `changes`, for a retry.
     ///
     /// With `omit_tombstones` it skips the tombstones that compaction has removed, and in return deletes all compacted
     /// records at once. That can fit on a full disk where the tombstones of a mass deletion don't.
     pub fn cut(
         &mut self,
-        changes: &CheckpointChanges,
+        changes: &mut CheckpointChanges,
         membership: Bytes,
         stored: &StateMachineMetadata,
         omit_tombstones: bool,
+        is_disk_full: bool,
     ) -> CheckpointInput {
         let stored_main = stored.revision;
-        let (mut deletes, mut omitted) = (std::mem::take(&mut self.queued), Vec::new());
-        let mut deletes_all = false;
-        for &(revision, is_tombstone) in &changes.removed {
-            let id = record_id(revision);
-            if revision.main <= stored_main {
-                deletes.push(id);
-            } else if is_tombstone && !omit_tombstones {
-                self.tombstones.push(id);
+        let unstored = changes.removed.split_off(Revision::new(stored_main + 1, 0));
+        self.queued.append(std::mem::replace(&mut changes.removed, unstored));
+        let (mut omitted, mut deletes_all) = (Vec::new(), false);
+        for (revision, is_tombstone) in changes.removed.iter() {
+            if is_tombstone && !omit_tombstones {
+                self.tombstones.extend([(revision, is_tombstone)]);
             } else {
                 deletes_all |= is_tombstone;
-                omitted.push(id);
+                omitted.push(record_id(revision));
             }
         }
-        // The stable sort merges the two sorted runs in linear time.
-        deletes.sort();
-        deletes.dedup();
-        self.in_flight.clone_from(&deletes);
         if changes.compact_revision == stored.compact_revision {
-            self.reclaimable.clone_from(&deletes);
+            self.reclaimable = self.queued.clone();
         }
+        // Deleting faster than records are added lets the queue drain under any load.
+        let deletes_max = match deletes_all || is_disk_full || self.queued.len() <= CHECKPOINT_DELETES_MAX {
+            true => usize::MAX,
+            false => CHECKPOINT_DELETES_MAX + 2 * changes.window.scan(Revision::new(stored_main + 1, 0)).count(),
+        };
+        let deletes: Vec<_> = record_ids(&self.queued).take(deletes_max).collect();
+        self.in_flight_end = deletes.last().map(|last| revision(last.next()));
         let mut trees: BTreeMap<pages::TreeId, pages::TreeUpdates> = BTreeMap::new();
         for update in &changes.updates {
             let value = update.value.clone().map(Bytes::from);
@@ -85,43 +90,59 @@ impl PendingCompactionDeletes {
             records: Box::new(records.filter(move |record| omitted.binary_search(&record.id).is_err())),
             deletes,
             deletes_all,
+            urgent: is_disk_full,
             trees,
             ..CheckpointInput::new(fields, 0)
         }
     }
 
-    /// Records that the running checkpoint committed without making the deletions in `remaining`.
-    pub fn committed(&mut self, remaining: Vec<RecordId>) {
-        self.queued = remaining;
-        self.queued.append(&mut self.tombstones);
-        self.queued.sort();
-        self.reclaimable.clone_from(&self.queued);
-        self.in_flight = Vec::new();
+    /// Records that the running checkpoint committed without making its last deletions, `remaining`.
+    pub fn committed(&mut self, remaining: &[RecordId]) {
+        if let Some(end) = self.in_flight_end.take() {
+            self.queued = self.queued.split_off(remaining.first().copied().map_or(end, revision));
+        }
+        self.queued.append(std::mem::take(&mut self.tombstones));
+        self.reclaimable = self.queued.clone();
+    }
+
+    /// Whether a checkpoint can delete any records without storing newer changes.
+    pub fn has_reclaimable(&self) -> bool {
+        !self.reclaimable.is_empty()
     }
 
     /// The compacted MVCC records that a checkpoint can delete without storing newer changes, in ascending order.
-    pub fn reclaimable(&self) -> &[RecordId] {
-        &self.reclaimable
+    pub fn reclaimable(&self) -> Vec<RecordId> {
+        record_ids(&self.reclaimable).collect()
     }
 
-    /// Records that all of [`Self::reclaimable`] except `remaining` were deleted.
-    pub fn reclaimed(&mut self, mut remaining: Vec<RecordId>) {
-        remaining.sort_unstable();
-        let is_deleted =
-            |id: &RecordId| self.reclaimable.binary_search(id).is_ok() && remaining.binary_search(id).is_err();
-        self.queued.retain(|id| !is_deleted(id));
-        self.reclaimable = remaining;
+    /// Records that all of [`Self::reclaimable`] were deleted, except for the last ones, `remaining`.
+    pub fn reclaimed(&mut self, remaining: &[RecordId]) {
+        let left = remaining
+            .first()
+            .map(|first| self.reclaimable.split_off(revision(*first)));
+        let deleted: Vec<_> = std::mem::replace(&mut self.reclaimable, left.unwrap_or_default())
+            .iter()
+            .collect();
+        let is_left = |record: &RemovedRecord| deleted.binary_search(record).is_err();
+        self.queued = self.queued.iter().filter(is_left).collect();
     }
 
-    /// Queues the running checkpoint's deletions again, after it aborted.
+    /// Records that the running checkpoint aborted. Its deletions stay queued.
     pub fn aborted(&mut self) {
-        self.queued = std::mem::take(&mut self.in_flight);
-        self.tombstones = Vec::new();
+        (self.in_flight_end, self.tombstones) = (None, RemovedRecords::default());
     }
 }
 
 fn record_id(revision: Revision) -> RecordId {
     RecordId::new(revision.main, revision.sub)
+}
+
+fn revision(id: RecordId) -> Revision {
+    Revision::new(id.main, id.sub)
+}
+
+fn record_ids(records: &RemovedRecords) -> impl Iterator<Item = RecordId> {
+    records.iter().map(|(revision, _)| record_id(revision))
 }
 
 /// The MVCC records in `window`, a snapshot of the recent events in memory, that the page store does not have yet.

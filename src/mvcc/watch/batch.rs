@@ -419,7 +419,7 @@ impl WatchEventBatch {
         // Most values belong to other resources than the watched ones, and need not be read or decompressed. A key that
         // is too long for the leaf is empty here.
         let needs_value = |head: &KeyVersionHeader<'_>| {
-            head.value_length <= limits::pages::INLINE_VALUE_MAX_BYTES
+            head.value_length <= limits::pages::UNCOMPRESSED_VALUE_MAX_BYTES
                 || head.key.is_empty()
                 || search.set.covers(head.key)
         };

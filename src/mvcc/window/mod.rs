@@ -14,7 +14,7 @@ mod block;
 use super::index::append::{AppendOnlyBlock, AppendOnlyBlockWriter};
 use super::record::KeyValueView;
 use super::revision::Revision;
-use crate::limits::pages::INLINE_VALUE_MAX_BYTES;
+use crate::limits::pages::UNCOMPRESSED_VALUE_MAX_BYTES;
 use crate::limits::{WINDOW_BLOCK_BYTES, WINDOW_BLOCK_RECORDS_MIN, WINDOW_RECORD_BYTES_MIN, WINDOW_SPARE_PART};
 use crate::pages::prefetch::{prefetch_all, prefetch_bytes};
 use crate::proto::wire::varint_length;
@@ -170,7 +170,7 @@ impl RecentEventsSnapshot {
             (block, position) = (scan.block, scan.position);
             // Large records are too far apart for the hardware prefetcher.
             let (ahead, records) = (position + PREFETCH_DISTANCE, &self.blocks[block].1);
-            if record.event.len() > INLINE_VALUE_MAX_BYTES && ahead < records.count() {
+            if record.event.len() > UNCOMPRESSED_VALUE_MAX_BYTES && ahead < records.count() {
                 prefetch_bytes(records.record(ahead).event, 3);
             }
             Some(make(
@@ -308,7 +308,7 @@ impl RecentEventsWriter {
             .expect("just made")
             .append(revision, previous, tombstone, fields, length);
         self.appended_bytes += (block::HEAD_BYTES + length) as u64;
-        if fields.value.len() > INLINE_VALUE_MAX_BYTES {
+        if fields.value.len() > UNCOMPRESSED_VALUE_MAX_BYTES {
             self.large_bytes += length as u64;
         }
         self.average = (self.average * 63 + length) / 64;

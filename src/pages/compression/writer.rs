@@ -2,7 +2,7 @@
 
 use super::encoder::{StoredLargeValue, ValueCompressor};
 use super::table::{DictionaryTable, NewDictionaries, ReferenceChanges};
-use crate::limits::pages::{COMPRESS_BATCH_VALUES, INLINE_VALUE_MAX_BYTES};
+use crate::limits::pages::{COMPRESS_BATCH_VALUES, UNCOMPRESSED_VALUE_MAX_BYTES};
 use crate::pages::changes::{Records, TreeUpdates};
 use crate::pages::record::{KeyVersionToStore, RecordId, ValueStorageFormat};
 use bytes::Bytes;
@@ -37,7 +37,7 @@ impl CompressionJob {
 }
 
 fn is_large(record: &KeyVersionToStore) -> bool {
-    record.value.len() > INLINE_VALUE_MAX_BYTES
+    record.value.len() > UNCOMPRESSED_VALUE_MAX_BYTES
 }
 
 /// The compression state of a running checkpoint.

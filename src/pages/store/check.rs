@@ -3,11 +3,11 @@
 use crate::io::buffer::AlignedBuffer;
 use crate::io::crc::crc32c;
 use crate::io::disk::{Disk, Operation};
-use crate::pages::cache::VerifiedPageBytes;
 use crate::pages::compression::NO_DICTIONARY;
 use crate::pages::failure::FatalStoreError;
 use crate::pages::node::{LeafEntry, Node};
 use crate::pages::page::{Corrupt, ExtentRef, FIRST_DATA_PAGE, NodeRef, PageAddress, TreeId};
+use crate::pages::page_bytes::VerifiedPageBytes;
 use crate::pages::record::{not_a_record, parse};
 use crate::pages::runs::PageRangeSet;
 use crate::pages::store::{PageStore, read_outcome};

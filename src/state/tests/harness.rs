@@ -327,7 +327,7 @@ impl Member {
             let stored = Bytes::copy_from_slice(record.stored());
             self.records.insert(record.revision, (record.tombstone, stored));
         }
-        for (removed, tombstone) in changes.removed {
+        for (removed, tombstone) in changes.removed.iter() {
             let record = self
                 .records
                 .remove(&removed)

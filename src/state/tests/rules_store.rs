@@ -51,7 +51,10 @@ fn compaction_rules() {
     assert_eq!(member.state.compaction_step(1), CompactionProgress::More);
     assert_eq!(member.state.compaction_step(100), CompactionProgress::Finished(3));
     assert_eq!(member.state.compaction_step(100), CompactionProgress::Idle);
-    assert_eq!(member.state.take_changes().removed, [(Revision::new(2, 0), false)]);
+    assert_eq!(
+        Vec::from_iter(member.state.take_changes().removed.iter()),
+        [(Revision::new(2, 0), false)]
+    );
 }
 
 /// The tombstone at exactly the compact revision stays until the next compaction.
@@ -63,10 +66,16 @@ fn tombstone_at_compact_revision_survives_one_compaction() {
     member.put(put("b", "1")).unwrap();
     member.request_compaction(3).unwrap();
     member.compact(1);
-    assert_eq!(member.state.take_changes().removed, [(Revision::new(2, 0), false)]);
+    assert_eq!(
+        Vec::from_iter(member.state.take_changes().removed.iter()),
+        [(Revision::new(2, 0), false)]
+    );
     member.request_compaction(4).unwrap();
     member.compact(1);
-    assert_eq!(member.state.take_changes().removed, [(Revision::new(3, 0), true)]);
+    assert_eq!(
+        Vec::from_iter(member.state.take_changes().removed.iter()),
+        [(Revision::new(3, 0), true)]
+    );
 }
 
 /// A compaction that a crash interrupted resumes after the restart, from the page store's records.
