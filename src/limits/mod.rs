@@ -479,6 +479,8 @@ pub const API_SMALL_LOADS: usize = 8;
 pub const API_SLICE_ROWS: usize = 1000;
 /// Key-values that a long range fetches from the index at a time.
 pub const API_WALK_ROWS: usize = 128;
+/// Read-aheads for these key-values: enough for inner nodes, leaves and values. The limit stops a small cache thrashing.
+pub const API_WALK_READ_AHEADS: usize = 8;
 /// How long a compaction waits for older reads that are blocked on their clients. Must stay well below the five seconds
 /// that clients wait for a physical compaction.
 pub const COMPACTION_READER_GRACE: std::time::Duration = std::time::Duration::from_secs(1);

@@ -111,8 +111,10 @@ pub const STEP_UNITS: usize = 8;
 pub const APPEND_UNIT_RECORDS: usize = 32;
 /// Runs of contiguous freed pages that one unit of checkpoint work makes available for reuse.
 pub const RECLAIM_UNIT_RUNS: usize = 32;
-/// Pages read ahead by a checkpoint.
+/// Pages read ahead by an export, and by a checkpoint with the smallest cache.
 pub const READ_AHEAD: usize = 32;
+/// Leaves in which a checkpoint looks for pages to read ahead.
+pub const READ_AHEAD_LEAVES: usize = 64;
 /// Default and minimum size of the checkpoint's own page cache.
 pub const WRITER_CACHE_BYTES: usize = 8 << 20;
 pub const WRITER_CACHE_BYTES_MIN: usize = 4 * READ_AHEAD * PAGE_BYTES;
@@ -154,6 +156,8 @@ pub const EVICTION_RELEASE_BYTES: usize = 16 << 20;
 
 /// Pages that deletes may write in one checkpoint; the remaining deletes are returned to the caller.
 pub const DELETE_PAGES: u32 = 4096;
+/// Disk reads after which a checkpoint deletes no more, since new records wait for it and gets share the disk.
+pub const DELETE_READS: usize = 256;
 /// Default number of pages reserved for the checkpoint and the compaction that run when the disk is full.
 pub const RESERVE_PAGES: u32 = 2048;
 /// Maximum part of the disk space reserve that covers writes not yet checkpointed.

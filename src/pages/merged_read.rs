@@ -4,6 +4,7 @@ use super::page::PageAddress;
 use crate::limits::pages::{BOOT_GAP_PAGES, MERGED_READ_BYTES, PAGE_BYTES};
 
 /// One read of the page file that covers several pages, and the short gaps between them.
+#[derive(Debug)]
 pub struct MergedPageRead {
     pages: Vec<PageAddress>,
     end: u64,
@@ -29,6 +30,11 @@ impl MergedPageRead {
             }
         }
         reads
+    }
+
+    /// One read for each of the pages; `None` if this read has only one.
+    pub fn split(&self) -> Option<impl Iterator<Item = MergedPageRead>> {
+        (self.pages.len() > 1).then(|| self.pages.iter().flat_map(|page| MergedPageRead::of(vec![*page])))
     }
 
     /// The read's byte offset in the page file.

@@ -14,7 +14,10 @@ use super::page::{ExtentRef, NodeRef, PageAddress, TreeId, pages_for};
 use super::page_bytes::VerifiedPageBytes;
 use super::record::{KeyVersionToStore, ParsedKeyVersion, RecordId, parse};
 use super::root::TreeRef;
-use crate::limits::pages::{APPEND_UNIT_RECORDS, COMPRESS_UNIT_BYTES, EXTENT_PACK_BYTES, PAGE_BYTES, READ_AHEAD};
+use crate::limits::pages::{
+    APPEND_UNIT_RECORDS, COMPRESS_UNIT_BYTES, EXTENT_PACK_BYTES, PAGE_BYTES, READ_AHEAD_LEAVES, SCAN_CACHE_BYTES,
+    SCAN_READ_AHEAD_CACHE_PART,
+};
 
 /// Why a step of a tree rewrite could not be completed.
 pub(super) enum TreeRewriteInterruption {
@@ -63,6 +66,7 @@ enum OverflowExtentAction {
     Move,
 }
 
+#[derive(Clone, Copy)]
 struct OverflowExtentPlan {
     extent: ExtentRef,
     live_bytes: usize,
@@ -92,28 +96,29 @@ struct LeafChangeMerger {
     plan: usize,
 }
 
-impl LeafChangeMerger {
-    /// The overflow pages to load: those of the current entry, and later ones whose values will be copied.
-    fn missing(&self, cache: &PageCache, out: &CheckpointPageWriter) -> TreeRewriteInterruption {
-        let later = self.plans[self.plan + 1..].iter();
-        let ahead = later
-            .filter(|plan| plan.action == OverflowExtentAction::Repack)
-            .map(|plan| plan.extent.address())
-            .take(READ_AHEAD / 2)
-            .filter(|address| !is_loaded(address, cache, out));
-        let needed = self.plans[self.plan].extent.address();
-        TreeRewriteInterruption::Missing(std::iter::once(needed).chain(ahead).collect())
-    }
-}
-
 /// The page from the resident pages shared by all threads, or else from the checkpoint's cache.
 fn load(address: &PageAddress, cache: &mut PageCache, out: &CheckpointPageWriter) -> Option<VerifiedPageBytes> {
     let resident = out.resident.get(address, &crossbeam_epoch::pin()).cloned();
     resident.or_else(|| cache.get(address).cloned())
 }
 
-fn is_loaded(address: &PageAddress, cache: &PageCache, out: &CheckpointPageWriter) -> bool {
-    out.resident.contains(address) || cache.contains(address)
+/// `needed`, followed by the first of the `later` pages that are not in memory, as far as the cache can hold them.
+fn with_read_ahead(
+    needed: PageAddress,
+    later: impl Iterator<Item = PageAddress>,
+    cache: &PageCache,
+    out: &CheckpointPageWriter,
+) -> Vec<PageAddress> {
+    let (mut bytes, bytes_max) = (
+        0,
+        cache.usage().capacity.min(SCAN_CACHE_BYTES) / SCAN_READ_AHEAD_CACHE_PART,
+    );
+    let missing = later.filter(|address| !out.resident.contains(address) && !cache.contains(address));
+    let ahead = missing.take_while(|address| {
+        bytes += address.length();
+        bytes <= bytes_max
+    });
+    std::iter::once(needed).chain(ahead).collect()
 }
 
 /// The record of a leaf entry, if this checkpoint migrates it to the compressed format.
@@ -239,7 +244,7 @@ impl BTreeRewriter {
     ) -> Result<(), TreeRewriteInterruption> {
         let address = child.address(self.tree as u8, level);
         let Some(block) = load(&address, cache, out) else {
-            return Err(TreeRewriteInterruption::Missing(self.ahead(address, cache, out)));
+            return Err(TreeRewriteInterruption::Missing(self.nodes_ahead(address, cache, out)));
         };
         out.free(child.page, 1, child.generation);
         if let Some(frame) = self.frames.last_mut() {
@@ -268,26 +273,48 @@ impl BTreeRewriter {
         Ok(())
     }
 
-    /// The page that the tree rewrite needs now, followed by its siblings to read ahead.
-    fn ahead(&mut self, needed: PageAddress, cache: &PageCache, out: &CheckpointPageWriter) -> Vec<PageAddress> {
-        let mut missing = vec![needed];
-        let Some(frame) = self.frames.last() else {
-            return missing;
+    /// Leaves the deletions after the current leaf to the next checkpoint.
+    pub fn stop_deletes(&mut self) {
+        self.delete_pages = 0;
+    }
+
+    /// The next children of the current inner node that will be rewritten, from `skipped` after the next one on.
+    fn changed_children(&mut self, skipped: usize, out: &CheckpointPageWriter) -> Vec<PageAddress> {
+        let Some(frame) = self
+            .frames
+            .last()
+            .filter(|_| self.delete_pages > 0 || !self.migration.is_empty())
+        else {
+            return Vec::new();
         };
-        for index in frame.next + 1..Node::new(frame.node.bytes()).count() {
-            if missing.len() == READ_AHEAD {
-                break;
-            }
-            let (key, child, upper) = frame.child(index);
-            let address = child.address(self.tree as u8, frame.level - 1);
-            let wanted = self.changes.any_in_range(key, upper)
+        let children = (frame.next + skipped..Node::new(frame.node.bytes()).count()).map(|index| frame.child(index));
+        let changed = children.filter(|&(key, child, upper)| {
+            self.changes.any_in_range(key, upper)
                 || self.migration.overlaps(key, upper)
-                || out.wants_move(child.highest);
-            if wanted && !is_loaded(&address, cache, out) {
-                missing.push(address);
-            }
-        }
-        missing
+                || out.wants_move(child.highest)
+        });
+        let addresses = changed.map(|(_, child, _)| child.address(self.tree as u8, frame.level - 1));
+        addresses.take(READ_AHEAD_LEAVES).collect()
+    }
+
+    /// The node that the tree rewrite needs now, followed by its siblings to read ahead.
+    fn nodes_ahead(&mut self, needed: PageAddress, cache: &PageCache, out: &CheckpointPageWriter) -> Vec<PageAddress> {
+        with_read_ahead(needed, self.changed_children(1, out).into_iter(), cache, out)
+    }
+
+    /// The extent that the current leaf's merge needs now, followed by the later ones that will be repacked. Those of
+    /// the next leaves count too, since a leaf may have only one.
+    fn extents_ahead(&mut self, cache: &mut PageCache, out: &CheckpointPageWriter) -> Vec<PageAddress> {
+        let siblings = self.changed_children(0, out).into_iter();
+        let siblings: Vec<_> = siblings.map_while(|address| load(&address, cache, out)).collect();
+        let TreeRewriteState::Leaf(leaf) = &self.state else {
+            unreachable!("the rewriter must be merging a leaf");
+        };
+        let later = leaf.plans[leaf.plan + 1..].iter().copied();
+        let later = later.chain(siblings.iter().flat_map(|sibling| self.plan(sibling, out)));
+        let repacked = later.filter(|plan| plan.action == OverflowExtentAction::Repack);
+        let needed = leaf.plans[leaf.plan].extent.address();
+        with_read_ahead(needed, repacked.map(|plan| plan.extent.address()), cache, out)
     }
 
     /// Decides for each extent of overflow pages in a leaf whether to keep, free, repack or move it.
@@ -360,7 +387,10 @@ impl BTreeRewriter {
                 let OverflowExtentPlan { action, moved, .. } = leaf.plans[leaf.plan];
                 if action == OverflowExtentAction::Repack || action == OverflowExtentAction::Move && moved.is_none() {
                     let cached = load(&overflow.extent.address(), cache, out);
-                    values = Some(cached.ok_or_else(|| leaf.missing(cache, out))?);
+                    let Some(cached) = cached else {
+                        return Err(TreeRewriteInterruption::Missing(self.extents_ahead(cache, out)));
+                    };
+                    values = Some(cached);
                 }
                 if let (OverflowExtentAction::Move, Some(values)) = (action, &values) {
                     let moved = out.extent(values.bytes())?;

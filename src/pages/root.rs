@@ -175,6 +175,22 @@ impl Root {
         }
     }
 
+    /// The first page that a read of this record would have to load; overflow pages count only `with_value`.
+    pub fn missing_page(&self, cache: &mut PageCache, id: RecordId, with_value: bool) -> Option<PageAddress> {
+        let key = id.encode();
+        let found = self
+            .descend(cache, TreeId::Records, &key, |_, _| ())
+            .and_then(|leaf| match leaf {
+                Some(leaf) if with_value => self.search(cache, &leaf, &key).map(drop),
+                Some(leaf) => self.entry(cache, &leaf, &key).map(drop),
+                None => Ok(()),
+            });
+        match found {
+            Err(ReadFailure::Missing(address)) => Some(address),
+            Ok(()) | Err(_) => None,
+        }
+    }
+
     /// Like [`Root::record`], but skips the descent if `leaves` has the record's leaf.
     pub fn record_in(
         &self,

@@ -14,8 +14,9 @@ use super::changes::Records;
 use super::compression::{CompressionJob, CompressionOptions, DictionaryTable, ValueCompressor};
 use super::failure::FatalStoreError;
 use super::free::FreeSpace;
+use super::merged_read::MergedPageRead;
 use super::meta::{self, FORMAT_PLAIN, MetaPageContents, SelectedMetaPage};
-use super::page::{ExtentRef, FIRST_DATA_PAGE, PageAddress, TREE_COUNT, checksum};
+use super::page::{ExtentRef, FIRST_DATA_PAGE, TREE_COUNT, checksum};
 use super::resident::SharedResidentPages;
 use super::root::{CommittedRootData, Root, StateMachineMetadata, TreeRef};
 use crate::io::buffer::AlignedBuffer;
@@ -97,10 +98,10 @@ pub(super) enum StoreActivity {
 }
 
 /// A disk operation in flight.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) enum InFlightDiskOperation {
     Write { page: u32, bytes: usize },
-    Read { address: PageAddress },
+    Read(MergedPageRead),
     Sync,
     Meta,
     Space,
@@ -248,7 +249,7 @@ impl PageStore {
             path: path.to_path_buf(),
             cache: PageCache::new(options.cache_bytes.max(WRITER_CACHE_BYTES_MIN)),
             options,
-            slots: vec![None; operations],
+            slots: std::iter::repeat_with(|| None).take(operations).collect(),
             in_flight: 0,
             in_flight_bytes: 0,
             space,

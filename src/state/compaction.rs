@@ -46,7 +46,12 @@ pub enum CompactionProgress {
 enum RemovalMethod {
     Undecided,
     ScanRecords,
-    WalkIndex { next_key: ResumeKey },
+    /// The records are reported when the walk ends. It finds them all over the history, so checkpoints that deleted
+    /// them sooner would rewrite the same leaves again and again.
+    WalkIndex {
+        next_key: ResumeKey,
+        removed: RemovedRecords,
+    },
 }
 
 /// The compact revision, and how far the removal of compacted MVCC records has progressed.
@@ -117,7 +122,10 @@ impl Compaction {
         self.pending.pop_front();
         self.finished = target;
         self.position = start(target);
-        self.method = RemovalMethod::Undecided;
+        if let RemovalMethod::WalkIndex { removed, .. } = std::mem::replace(&mut self.method, RemovalMethod::Undecided)
+        {
+            self.removed.append(removed);
+        }
         self.changed = true;
         CompactionProgress::Finished(target)
     }
@@ -173,14 +181,21 @@ impl State {
         }
         if let RemovalMethod::Undecided = self.compaction.method {
             self.compaction.method = match is_walk_cheaper(target - from.main, self.index.tree().keys() as u64) {
-                true => RemovalMethod::WalkIndex { next_key: Vec::new() },
+                true => RemovalMethod::WalkIndex {
+                    next_key: Vec::new(),
+                    removed: RemovedRecords::default(),
+                },
                 false => RemovalMethod::ScanRecords,
             };
         }
         let mut removed = Vec::new();
-        if let RemovalMethod::WalkIndex { next_key } = &mut self.compaction.method {
+        if let RemovalMethod::WalkIndex {
+            next_key,
+            removed: walked,
+        } = &mut self.compaction.method
+        {
             let next = self.index.prune_from(next_key, budget, target, &mut removed);
-            self.compaction.removed.extend(removed);
+            walked.extend(removed);
             let Some(next) = next else {
                 return self.compaction.finish(target);
             };

@@ -6,7 +6,7 @@
 //! * `buffered`: responses that are encoded whole: read-only transactions, and small responses to writes.
 //! * `write_response`: large responses to writes, which are streamed.
 //!
-//! They get their records from `records`, within the budget of `memory`.
+//! They get their records from `records` and `read_ahead`, within the budget of `memory`.
 
 pub(super) mod buffered;
 pub(super) mod long_range;

@@ -13,6 +13,7 @@ use crate::limits::API_PART_BYTES;
 use crate::net::ResponseMemoryPermit;
 use crate::reactor::serve;
 use crate::state::StateError;
+use crate::state::range::ResponseFieldSelection;
 
 /// A gRPC response message that is being sent in parts.
 pub(super) struct ResponsePartWriter<'a> {
@@ -118,6 +119,10 @@ impl ResponsePartWriter<'_> {
                 break;
             }
             // The next key-value has to be fetched from disk, or does not fit into the current response part.
+            let reads_records = walk.projection != ResponseFieldSelection::FromIndex;
+            if reads_records && walk.batch.read_ahead(&cx.pages, seen, true).await {
+                continue;
+            }
             let Some(row) = walk.batch.pop() else {
                 continue;
             };

@@ -1,7 +1,8 @@
-//! Read-ahead for scans of the page store. Without it, a scan reads one page for each iteration of a busy event loop.
+//! Read-ahead for scans and lists. Without it, they read one page for each iteration of a busy event loop.
 
-use super::records::{KeyValueReadError, PageReader};
-use crate::limits::pages::{SCAN_READ_AHEAD_CACHE_PART, SCAN_READ_AHEAD_PAGES};
+use super::records::{KeyValueReadError, PageReader, record_id};
+use crate::limits::pages::{SCAN_CACHE_BYTES, SCAN_READ_AHEAD_CACHE_PART, SCAN_READ_AHEAD_PAGES};
+use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::pages::{KeyVersionScan, PageAddress, RecordId};
 use std::cell::Cell;
@@ -52,18 +53,49 @@ impl ScanReadAhead {
             _ => self.pages.get() + 1,
         };
         self.pages.set(pages.clamp(1, SCAN_READ_AHEAD_PAGES));
-        let mut cache = reader.cache();
-        let mut window = scan.ahead(&view.pages, &mut cache, self.pages.get() + 1, values);
-        let mut bytes_left = cache.usage().capacity / SCAN_READ_AHEAD_CACHE_PART;
-        let fits = |page: &&PageAddress| {
-            bytes_left
-                .checked_sub(page.length())
-                .map(|left| bytes_left = left)
-                .is_some()
-        };
-        let count = window.iter().take(self.pages.get()).take_while(fits).count();
+        let mut window = scan.ahead(&view.pages, &mut reader.cache(), self.pages.get() + 1, values);
+        let count = fitting(reader, &window).min(self.pages.get());
         self.expected.set(window.get(count).copied());
         window.truncate(count);
         window
     }
+}
+
+/// How many of these pages may be read ahead. More could evict each other from the cache before they are used.
+fn fitting(reader: &PageReader, pages: &[PageAddress]) -> usize {
+    let mut bytes = 0;
+    let bytes_max = reader.cache().usage().capacity.min(SCAN_CACHE_BYTES) / SCAN_READ_AHEAD_CACHE_PART;
+    let fits = |page: &&PageAddress| {
+        bytes += page.length();
+        bytes <= bytes_max
+    };
+    pages.iter().take_while(fits).count()
+}
+
+/// If the first of these records needs the disk, loads one missing page for each of as many as fit. Returns the number
+/// of pages requested.
+pub async fn load_records(
+    reader: &PageReader,
+    view: &View,
+    revisions: impl Iterator<Item = Revision>,
+    with_values: bool,
+) -> usize {
+    let missing_page = |revision: Revision| match view.window.event(revision) {
+        Some(_) => None,
+        None => (view.pages).missing_page(&mut reader.cache(), record_id(revision), with_values),
+    };
+    let mut missing = revisions.map(missing_page);
+    let Some(first) = missing.next().flatten() else {
+        return 0;
+    };
+    let mut pages = vec![first];
+    for page in missing.flatten() {
+        if !pages.contains(&page) {
+            pages.push(page);
+        }
+    }
+    let count = fitting(reader, &pages);
+    pages.truncate(count);
+    reader.prefetch(view, pages).await;
+    count
 }

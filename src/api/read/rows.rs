@@ -2,7 +2,9 @@
 //! copied without waiting.
 
 use crate::api::encode::{self, row_bytes};
-use crate::api::read::records::{Records, encoded_length, record_id};
+use crate::api::read::read_ahead;
+use crate::api::read::records::{PageReader, Records, encoded_length, record_id};
+use crate::limits::API_WALK_READ_AHEADS;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::view::View;
 use crate::pages::prefetch::prefetch_bytes;
@@ -25,6 +27,8 @@ pub struct KeyValueBatch {
     rows: VecDeque<RangeResultKey>,
     /// The leaf page of the last record read from the page store.
     near: LeafCursor,
+    /// How often pages were read ahead for these key-values.
+    read_aheads: usize,
 }
 
 /// A key version that is in memory.
@@ -69,6 +73,7 @@ impl KeyValueBatch {
             tag,
             rows: VecDeque::new(),
             near: LeafCursor::default(),
+            read_aheads: 0,
         }
     }
 
@@ -89,7 +94,16 @@ impl KeyValueBatch {
 
     /// Replaces the key-values with the next batch.
     pub fn refill(&mut self, rows: VecDeque<RangeResultKey>) {
-        self.rows = rows;
+        (self.rows, self.read_aheads) = (rows, 0);
+    }
+
+    /// If the next key-value needs the disk, reads ahead for the rest of the batch. Returns whether it did.
+    pub async fn read_ahead(&mut self, reader: &PageReader, view: &View, with_values: bool) -> bool {
+        let revisions = self.rows.iter().map(|row| row.revision);
+        let has_read = self.read_aheads < API_WALK_READ_AHEADS
+            && read_ahead::load_records(reader, view, revisions, with_values).await > 0;
+        self.read_aheads += usize::from(has_read);
+        has_read
     }
 
     /// Drops the reference to the current leaf page, before waiting for the client.

@@ -223,6 +223,10 @@ pub(super) async fn measure(
         }
         let view = view.get_or_insert_with(|| cx.view());
         let at_once = walk.batch.next_length(view, &mut cx.pages.cache(), walk.projection);
+        let reads_records = walk.projection != ResponseFieldSelection::FromIndex;
+        if at_once.is_none() && reads_records && walk.batch.read_ahead(&cx.pages, view, false).await {
+            continue;
+        }
         let row = walk.batch.pop().expect("filled");
         length += encode::kv_length(match at_once {
             Some(length) => length,

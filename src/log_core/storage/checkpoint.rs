@@ -23,9 +23,8 @@ use crate::io::disk::{Disk, DiskCompletion};
 use crate::limits::pages::{MIGRATION_PAUSE, RESERVE_TOMBSTONES_BYTES_MAX, TOMBSTONE_OVERHEAD_BYTES};
 use crate::limits::{
     CHECKPOINT_DELETE_PAUSE_FACTOR, CHECKPOINT_DELETE_PAUSE_MAX, CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL,
-    CHECKPOINT_LAG_FACTOR, CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE, CHECKPOINT_REMOVED_MAX,
-    CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS, CHECKPOINT_SPACE_RETRY, PIN_AGE_MAX, PIN_BYTES_MAX,
-    PIN_OLD_BYTES_MAX,
+    CHECKPOINT_LAG_FACTOR, CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE, CHECKPOINT_RETRY,
+    CHECKPOINT_RETRY_DOUBLINGS, CHECKPOINT_SPACE_RETRY, PIN_AGE_MAX, PIN_BYTES_MAX, PIN_OLD_BYTES_MAX,
 };
 use crate::log_core::fatal::FatalError;
 use crate::log_core::mailbox::replies::Waiter;
@@ -334,7 +333,7 @@ impl CheckpointScheduler {
         let due_bytes = if self.is_wanted { 0 } else { self.memory.checkpoint_at };
         (!self.covers(state) || self.has_removed(state))
             && (self.dirty_bytes >= due_bytes
-                || self.deletions.queued() >= CHECKPOINT_REMOVED_MAX && now >= self.last_at + self.delete_pause(state)
+                || self.deletions.needs_checkpoint() && now >= self.last_at + self.delete_pause(state)
                 || now >= self.last_at + CHECKPOINT_INTERVAL)
     }
 

@@ -4,7 +4,7 @@
 //! tombstone is written anyway: a checkpoint may leave deletions to the next one, and without its tombstone an older
 //! record that is still stored would be live again after a restart.
 
-use crate::limits::CHECKPOINT_DELETES_MAX;
+use crate::limits::{CHECKPOINT_DELETES_MAX, CHECKPOINT_REMOVED_MAX};
 use crate::mvcc::removed::{RemovedRecord, RemovedRecords};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::window::RecentEventsSnapshot;
@@ -25,12 +25,19 @@ pub struct PendingCompactionDeletes {
     /// The queued records that a compaction in the last durable checkpoint removed. Only these can be deleted without
     /// storing newer changes: replaying the WAL may need the others.
     reclaimable: RemovedRecords,
+    /// Whether the last checkpoint left some of its deletions to the next.
+    has_remainder: bool,
 }
 
 impl PendingCompactionDeletes {
     /// How many compacted MVCC records wait for a checkpoint to delete them.
     pub fn queued(&self) -> usize {
         self.queued.len()
+    }
+
+    /// Whether the queued deletions are worth a checkpoint of their own.
+    pub fn needs_checkpoint(&self) -> bool {
+        self.queued.len() >= CHECKPOINT_REMOVED_MAX || self.has_remainder
     }
 
     /// Whether the running checkpoint deletes compacted records, or writes tombstones that the next one deletes.
@@ -98,6 +105,7 @@ impl PendingCompactionDeletes {
 
     /// Records that the running checkpoint committed without making its last deletions, `remaining`.
     pub fn committed(&mut self, remaining: &[RecordId]) {
+        self.has_remainder = !remaining.is_empty();
         if let Some(end) = self.in_flight_end.take() {
             self.queued = self.queued.split_off(remaining.first().copied().map_or(end, revision));
         }

@@ -7,14 +7,15 @@
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, Operation};
 use crate::limits::pages::{
-    CATCH_UP_WRITING_BYTES, DELETE_PAGES, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, PAGE_BYTES,
-    PUNCH_SKIP_BYTES, RECLAIM_UNIT_RUNS, RELOCATE_FREE_PERCENT, RELOCATE_PAGES, STEP_UNITS, WRITING_BYTES,
+    CATCH_UP_WRITING_BYTES, DELETE_PAGES, DELETE_READS, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES,
+    PAGE_BYTES, PUNCH_SKIP_BYTES, RECLAIM_UNIT_RUNS, RELOCATE_FREE_PERCENT, RELOCATE_PAGES, STEP_UNITS, WRITING_BYTES,
 };
 use crate::pages::cache::PageCache;
 use crate::pages::changes::{PendingTreeChanges, Records, TreeUpdates};
 use crate::pages::compression::{CheckpointValueWriter, CompressedValues, DictionaryTable};
 use crate::pages::failure::{CheckpointAbortReason, CheckpointInputError, FatalStoreError};
 use crate::pages::free::{FreeSpace, PageReclaimCursor, PagesFreedByCommit};
+use crate::pages::merged_read::MergedPageRead;
 use crate::pages::meta::{FORMAT_COMPRESSED, MetaPageContents};
 use crate::pages::migration::FileFormatMigration;
 use crate::pages::output::{CheckpointPageWriter, QueuedPageWrite};
@@ -157,13 +158,14 @@ pub(in crate::pages) struct Checkpoint {
     fields: StateMachineMetadata,
     now_ms: u64,
     reclaims_only: bool,
-    /// Pages that the checkpoint needs, whose reads are not yet submitted.
-    wanted: Vec<PageAddress>,
+    /// Reads that are not yet submitted, the number in flight, and how many more may begin before deletes stop.
+    wanted: Vec<MergedPageRead>,
     reads: usize,
+    delete_reads_left: usize,
     /// The page that the tree rewrite is blocked on, and its bytes once they are read. It enters the cache last, so
     /// that read-ahead can't evict it.
     needed: Option<PageAddress>,
-    needed_bytes: Option<(AlignedBuffer, usize)>,
+    needed_bytes: Option<Vec<u8>>,
     remaining_deletes: Vec<RecordId>,
     aborted: Option<CheckpointAbortReason>,
     /// Pages whose write failed with ENOSPC.
@@ -185,26 +187,34 @@ impl Checkpoint {
 
     fn read_completed(
         &mut self,
-        address: PageAddress,
+        read: &MergedPageRead,
         result: Result<DiskOpOutcome, DiskError>,
         cache: &mut PageCache,
     ) {
         self.reads -= 1;
-        match result.map(read_outcome) {
-            Ok(read) if self.needed == Some(address) => self.needed_bytes = Some(read),
-            Ok(read) => self.insert(address, read, cache),
-            Err(error) => self.abort(CheckpointAbortReason::Read(error)),
+        match (result.map(read_outcome), read.split()) {
+            (Ok((buffer, length)), _) => {
+                for (address, bytes) in read.pages(&buffer[..length]) {
+                    match self.needed == Some(*address) {
+                        true => self.needed_bytes = Some(bytes[..bytes.len().min(address.length())].to_vec()),
+                        false => self.insert(address, bytes, cache),
+                    }
+                }
+            }
+            // The bad sector may be in a gap between the pages.
+            (Err(_), Some(single_reads)) => self.wanted.extend(single_reads),
+            (Err(error), None) => self.abort(CheckpointAbortReason::Read(error)),
         }
         if self.reads == 0
             && self.wanted.is_empty()
-            && let (Some(address), Some(read)) = (self.needed.take(), self.needed_bytes.take())
+            && let (Some(address), Some(bytes)) = (self.needed.take(), self.needed_bytes.take())
         {
-            self.insert(address, read, cache);
+            self.insert(&address, &bytes, cache);
         }
     }
 
-    fn insert(&mut self, address: PageAddress, (buffer, length): (AlignedBuffer, usize), cache: &mut PageCache) {
-        if let Err(corrupt) = cache.insert(&address, &buffer[..length]) {
+    fn insert(&mut self, address: &PageAddress, bytes: &[u8], cache: &mut PageCache) {
+        if let Err(corrupt) = cache.insert(address, bytes) {
             self.abort(CheckpointAbortReason::Corrupt(corrupt));
         }
     }
@@ -239,7 +249,11 @@ impl Checkpoint {
             }
             Err(TreeRewriteInterruption::Missing(addresses)) => {
                 self.needed = addresses.first().copied();
-                self.wanted = addresses;
+                self.wanted = MergedPageRead::of(addresses);
+                if self.delete_reads_left == 0 {
+                    self.rewriter.stop_deletes();
+                }
+                self.delete_reads_left = self.delete_reads_left.saturating_sub(self.wanted.len());
             }
             Err(TreeRewriteInterruption::LimitReached) => self.abort(CheckpointAbortReason::Limit { limit_bytes }),
         }
@@ -317,6 +331,11 @@ impl PageStore {
             reclaims_only: cut.reclaims_only,
             wanted: Vec::new(),
             reads: 0,
+            delete_reads_left: if cut.deletes_all || cut.urgent {
+                usize::MAX
+            } else {
+                DELETE_READS
+            },
             needed: None,
             needed_bytes: None,
             remaining_deletes: Vec::new(),
@@ -457,15 +476,15 @@ impl PageStore {
             if checkpoint.aborted.is_some() {
                 return;
             }
-            if let Some(address) = checkpoint.wanted.pop() {
+            if let Some(read) = checkpoint.wanted.pop() {
                 checkpoint.reads += 1;
-                let buffer = AlignedBuffer::zeroed(address.length());
+                let buffer = AlignedBuffer::zeroed(read.length());
                 let operation = Operation::Read {
                     file: self.file,
-                    offset: address.offset(),
+                    offset: read.offset(),
                     buffer,
                 };
-                self.submit(disk, InFlightDiskOperation::Read { address }, operation);
+                self.submit(disk, InFlightDiskOperation::Read(read), operation);
             } else if let Some(write) = checkpoint.next_write(self.in_flight_bytes) {
                 let bytes = write.buffer.len();
                 self.in_flight_bytes += bytes;
@@ -541,8 +560,8 @@ impl PageStore {
                 self.space_returned(completion.result);
                 return Ok(());
             }
-            (InFlightDiskOperation::Read { address }, StoreActivity::Checkpoint(checkpoint)) => {
-                checkpoint.read_completed(address, completion.result, &mut self.cache);
+            (InFlightDiskOperation::Read(read), StoreActivity::Checkpoint(checkpoint)) => {
+                checkpoint.read_completed(&read, completion.result, &mut self.cache);
                 return Ok(());
             }
             (InFlightDiskOperation::Write { page, bytes }, StoreActivity::Checkpoint(checkpoint)) => {
