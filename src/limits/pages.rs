@@ -157,7 +157,7 @@ pub const EVICTION_RELEASE_BYTES: usize = 16 << 20;
 /// Pages that deletes may write in one checkpoint; the remaining deletes are returned to the caller.
 pub const DELETE_PAGES: u32 = 4096;
 /// Disk reads after which a checkpoint deletes no more, since new records wait for it and gets share the disk.
-pub const DELETE_READS: usize = 256;
+pub const DELETE_READS: usize = 512;
 /// Default number of pages reserved for the checkpoint and the compaction that run when the disk is full.
 pub const RESERVE_PAGES: u32 = 2048;
 /// Maximum part of the disk space reserve that covers writes not yet checkpointed.
@@ -174,8 +174,9 @@ pub const RELOCATE_PAGES: u32 = 512;
 pub const RELOCATE_FREE_PERCENT: u32 = 20;
 /// Shortest run of contiguous free pages that is worth punching a hole for.
 pub const PUNCH_MIN_PAGES: u32 = 128;
-/// No holes are punched after a checkpoint that added this many bytes of values: the next ones would fill them again.
+/// No holes are punched while checkpoints keep adding values, and this many bytes of them are recent.
 pub const PUNCH_SKIP_BYTES: usize = 16 << 20;
+pub const PUNCH_SKIP_HALF_LIFE_MS: u64 = 5000;
 /// Maximum free pages returned to the file system by hole punching after one checkpoint.
 pub const PUNCH_PAGES: u32 = 8192;
 /// Maximum hole punches after one checkpoint.

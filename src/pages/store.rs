@@ -143,8 +143,7 @@ pub struct PageStore {
     /// The most contiguous pages that the last checkpoint needed but found only scattered, if it aborted on a full
     /// disk.
     pub(super) unplaced_pages: u32,
-    /// Whether the last commit added so much data that free pages will soon be reused, and are not worth releasing.
-    pub(super) is_write_heavy: bool,
+    pub(super) recent_writes: space::RecentWrites,
     pub(super) warnings: Vec<String>,
 }
 
@@ -270,7 +269,7 @@ impl PageStore {
             has_aborted: false,
             was_urgent: false,
             unplaced_pages: 0,
-            is_write_heavy: false,
+            recent_writes: space::RecentWrites::default(),
             warnings: Vec::from_iter(note.map(|note| format!("database file {}: {note}", path.display()))),
         };
         store.publish(0);

@@ -8,7 +8,7 @@ use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, Operation};
 use crate::limits::pages::{
     CATCH_UP_WRITING_BYTES, DELETE_PAGES, DELETE_READS, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES,
-    PAGE_BYTES, PUNCH_SKIP_BYTES, RECLAIM_UNIT_RUNS, RELOCATE_FREE_PERCENT, RELOCATE_PAGES, STEP_UNITS, WRITING_BYTES,
+    PAGE_BYTES, RECLAIM_UNIT_RUNS, RELOCATE_FREE_PERCENT, RELOCATE_PAGES, STEP_UNITS, WRITING_BYTES,
 };
 use crate::pages::cache::PageCache;
 use crate::pages::changes::{PendingTreeChanges, Records, TreeUpdates};
@@ -651,7 +651,7 @@ impl PageStore {
         self.older_generation = self.root.generation();
         self.older_applied_index = self.root.fields().applied_index;
         self.format = self.format_after(&out);
-        self.is_write_heavy = out.values.appended_bytes >= PUNCH_SKIP_BYTES;
+        self.recent_writes.record(out.values.appended_bytes, now_ms);
         self.encoder = out.values.committed(&mut self.dictionaries);
         let dictionaries = self.dictionaries.dictionaries.clone();
         out.freed

@@ -14,7 +14,7 @@
 use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use crate::limits::pages::{
     HEADROOM_PAGES, PAGE_BYTES, PUNCH_MIN_PAGES, PUNCH_OPERATIONS, PUNCH_OPERATIONS_URGENT, PUNCH_PAGES,
-    RECLAIM_UNIT_RUNS, SCATTERED_RUN_FACTOR, STEP_UNITS,
+    PUNCH_SKIP_BYTES, PUNCH_SKIP_HALF_LIFE_MS, RECLAIM_UNIT_RUNS, SCATTERED_RUN_FACTOR, STEP_UNITS,
 };
 use crate::pages::failure::FatalStoreError;
 use crate::pages::free::PageReclaimCursor;
@@ -56,6 +56,26 @@ pub(in crate::pages) struct SpaceManagement {
     reclaim: Option<(Vec<u64>, PageReclaimCursor)>,
     steps: VecDeque<DiskSpaceOperation>,
     running: Option<DiskSpaceOperation>,
+}
+
+/// Tells whether new records will soon fill the free pages. Punching holes is then wasted, and costly: it locks the
+/// file against reads, and the discards that follow can stall the whole disk.
+#[derive(Default)]
+pub(in crate::pages) struct RecentWrites {
+    /// The bytes of new values, decaying exponentially.
+    bytes: f64,
+    updated_at_ms: u64,
+    is_heavy: bool,
+}
+
+impl RecentWrites {
+    /// Counts the values that a checkpoint added.
+    pub fn record(&mut self, bytes: usize, now_ms: u64) {
+        let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.updated_at_ms, now_ms));
+        self.bytes = self.bytes * 0.5f64.powf(elapsed_ms as f64 / PUNCH_SKIP_HALF_LIFE_MS as f64) + bytes as f64;
+        // Without new records no further checkpoint may follow, so this one must release the space.
+        self.is_heavy = bytes > 0 && self.bytes >= PUNCH_SKIP_BYTES as f64;
+    }
 }
 
 impl PageStore {
@@ -122,7 +142,7 @@ impl PageStore {
         }
         if self.missing_pages() > HEADROOM_PAGES / 2 {
             self.plan_allocation(steps);
-        } else if !self.is_write_heavy || self.has_aborted {
+        } else if !self.recent_writes.is_heavy || self.has_aborted {
             self.plan_release(steps);
         }
     }
