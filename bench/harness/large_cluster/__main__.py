@@ -62,6 +62,7 @@ def parse() -> argparse.Namespace:
     add("--loader", type=path, default=TARGET / "release/ringd-bench", metavar="PATH")
     add("--etcd", type=path, default=TARGET / "reference/reference", metavar="PATH")
     add("--no-etcd", action="store_true", help="search only on ringd")
+    add("--cores", type=int, default=2, help="of ringd and of etcd (%(default)s)")
     add("--memory-budget", default="8GiB", help="of ringd (%(default)s)")
     add("--ringd-flag", action="append", default=[], metavar="FLAG", help="as in --ringd-flag=--max-wals=2")
     add("--nodes", type=node_count, default=256_000, help="of the phases and ringd's first search step (%(default)s)")
@@ -99,6 +100,7 @@ def measure(arguments: argparse.Namespace, folder: pathlib.Path) -> Json:
         "command": PATH_OPTIONS.sub("", command_line("scripts/large-cluster")),
         "machine": machine(folder),
         "memory_budget": arguments.memory_budget,
+        "server_cores": arguments.cores,
     }
     log(f"{invocation['machine']['load_at_start']:.1f} cores are busy before the start; results go to {folder}")
     results: Json = {"invocations": [invocation], "failures": [], "skipped": []}

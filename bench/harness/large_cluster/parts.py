@@ -30,8 +30,8 @@ class Measurement:
         self.arguments, self.folder, self.results = arguments, folder, results
         settle_seconds = 0 if arguments.quick else 10
         flags = (f"--memory-budget={arguments.memory_budget}", *arguments.ringd_flag)
-        self.ringd = Program("ringd", arguments.ringd, flags, arguments.loader, settle_seconds)
-        self.etcd = Program("etcd", arguments.etcd, (), arguments.loader, settle_seconds)
+        self.ringd = Program("ringd", arguments.ringd, flags, arguments.loader, settle_seconds, arguments.cores)
+        self.etcd = Program("etcd", arguments.etcd, (), arguments.loader, settle_seconds, arguments.cores)
 
     def run(self) -> None:
         parts = self.arguments.only

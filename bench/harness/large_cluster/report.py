@@ -35,8 +35,8 @@ RUN_ROWS = (
     ("watches cancelled", "watches_cancelled", ""),
     ("peak RSS", "rss_bytes", "MiB"),
     ("peak data directory", "data_bytes", "MiB"),
-    ("server's core busy", "server_busy", "%"),
-    ("load generator's core busy", "client_busy", "%"),
+    ("server CPU", "server_busy", "%"),
+    ("load generator CPU", "client_busy", "%"),
 )
 SCALING_ROWS = (
     ("on disk, without the WAL", "store_bytes", "MiB"),
@@ -80,11 +80,13 @@ def conditions(results: Json) -> list[str]:
         machine = invocation["machine"]
         commit = machine["commit"][:7] + (" with changes" if machine["changed"] else "")
         hardware = f"{machine['cpu']}, {machine['cores']} cores"
-        rows.append([f"`{invocation['command']}`", commit, hardware, invocation["memory_budget"]])
+        cores = str(invocation.get("server_cores", 1))
+        rows.append([f"`{invocation['command']}`", commit, hardware, cores, invocation["memory_budget"]])
     return [
-        "One member and the load generator have a core each. A load is *sustained* if the p99 of heartbeats and of the "
+        "One member, and a load generator on the next core or, if none is left, on the member's first. CPU use is in % "
+        "of one core. A load is *sustained* if the p99 of heartbeats and of the "
         f"event delay are below {P99_LIMIT_US // 1000} ms, no request fails and no watch is cancelled.",
-        table(["command", "commit", "machine", "`--memory-budget`"], rows),
+        table(["command", "commit", "machine", "server cores", "`--memory-budget`"], rows),
     ]
 
 
@@ -96,7 +98,7 @@ def search_section(searches: Json) -> list[str]:
         figures = [cell(run, f"{latency}.p99_us", "ms") for latency in ("heartbeats", "event_delay")]
         busy = [cell(run, field, "%") for field in ("server_busy", "client_busy")]
         rows.append([name, shown(passed, ""), *figures, *busy, shown(failed, "")])
-    headings = ["server", "nodes sustained", "heartbeat p99", "event delay p99", "server busy", "generator busy"]
+    headings = ["server", "nodes sustained", "heartbeat p99", "event delay p99", "server CPU", "generator CPU"]
     seconds = max((step["seconds"] for steps in searches.values() for step in steps), default=0)
     text = f"The largest cluster, in steps of {seconds:g} s that each begin with a compaction."
     ours, _ = bracket(searches.get("ringd", []))
@@ -156,7 +158,7 @@ def scaling_section(sizes: Json) -> list[str]:
     rows = [[title, *(cell(run, path, unit) for run in runs)] for title, path, unit in SCALING_ROWS]
     text = (
         "ringd without load, with a Node and a Lease for every four pods. The compaction removes "
-        f"{runs[-1]['history_seconds']:g} s of that cluster's writes. The new member has the second core."
+        f"{runs[-1]['history_seconds']:g} s of that cluster's writes. The new member has the generator's core."
     )
     skipped = [f"Not measured: {run['skipped']}." for run in runs if "skipped" in run]
     return [text, table(["", *(f"{shown(run['pods'], '')} pods" for run in runs)], rows), *skipped]

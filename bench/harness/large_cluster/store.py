@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import pathlib
 import shutil
 import signal
@@ -46,16 +47,20 @@ class Program:
     flags: tuple[str, ...]
     loader: pathlib.Path
     settle_seconds: float
+    cores: int
 
 
 class StoreServer(Server):
-    """A member on core 0, or a joining member on the load generator's core."""
+    """A member on the first cores, or a joining member on the load generator's core."""
 
     def __init__(self, spec: Program, directory: pathlib.Path, place: Place, joins: bool = False) -> None:
         self.spec, self.directory, self.place, self.joins = spec, directory, place, joins
-        super().__init__(f"{spec.name}-{place.member}", spec.binary, directory, spec.loader, place=place)
+        super().__init__(f"{spec.name}-{place.member}", spec.binary, directory, spec.loader, cores=spec.cores, place=place)
 
     def start(self) -> None:
+        # Without a free core, the load generator shares the first: ringd's raft thread is less busy than the others.
+        if self.spec.cores >= (os.cpu_count() or 1):
+            self.load_core = "0"
         # Of a repeated flag, the last value counts.
         flags = [f"--quota-backend-bytes={QUOTA_BYTES}", *self.spec.flags]
         if self.joins:

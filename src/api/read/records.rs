@@ -349,12 +349,17 @@ impl crate::state::read::Records for Records<'_> {
 mod tests {
     use super::*;
     use crate::api::core::TaskExit;
+    use crate::api::read::read_ahead::{ScanReadAhead, load_records};
     use crate::grpc::Code;
     use crate::io::disk::Disk;
     use crate::io::memory::MemoryDisk;
     use crate::mvcc::window::RecentEventsWriter;
-    use crate::pages::{CheckpointInput, KeyVersionToStore, Options, PageStore, StateMachineMetadata};
+    use crate::pages::{
+        CheckpointInput, CompressionOptions, KeyVersionScan, KeyVersionToStore, Options, PageStore,
+        StateMachineMetadata,
+    };
     use crate::reactor::serve::{ReactorThreadOptions, ServeCore};
+    use std::ops::ControlFlow;
     use std::path::{Path, PathBuf};
     use std::sync::mpsc;
     use std::time::Duration;
@@ -422,7 +427,11 @@ mod tests {
     /// A store view whose records 2 to 301 are only in the page file, and that file.
     fn stored_history() -> (View, tempfile::NamedTempFile) {
         let mut disk = MemoryDisk::new();
-        let mut store = PageStore::create(&mut disk, Path::new("/db"), Options::new(0..64)).unwrap();
+        let options = Options {
+            compression: CompressionOptions::enabled(false),
+            ..Options::new(0..64)
+        };
+        let mut store = PageStore::create(&mut disk, Path::new("/db"), options).unwrap();
         let record = |main| KeyVersionToStore {
             id: RecordId { main, sub: 0 },
             key: "k".into(),
@@ -452,36 +461,84 @@ mod tests {
 
     #[test]
     fn read_ahead_loads_adjacent_leaves_while_the_cache_has_capacity() {
-        let (view, file) = stored_history();
-        let path = file.path().to_path_buf();
-        let (sender, receiver) = mpsc::channel();
-        let options = ReactorThreadOptions {
-            name: "test".to_string(),
-            ..ReactorThreadOptions::default()
-        };
-        let core = ServeCore::start(options, move || async move {
-            let (file, _) = PageFileReader::open(&path).await.unwrap();
-            for cache_bytes in [1 << 20, 0] {
-                let pages = PageReader::new(file.clone(), cache_bytes);
-                let take = |main| Records::resident(&view).take_cached(&pages, &[Revision::new(main, 0)], usize::MAX);
+        let [with_capacity, without] = [1 << 20, 0].map(|cache_bytes| {
+            on_history(cache_bytes, async |pages, view| {
+                let take = |main| Records::resident(view).take_cached(pages, &[Revision::new(main, 0)], usize::MAX);
                 while let PageCacheLookupResult::Miss(address, id) = take(2) {
-                    pages.load_with_read_ahead(&view, &address, id).await.unwrap();
+                    pages.load_with_read_ahead(view, &address, id).await.unwrap();
                 }
-                sender
-                    .send((2..=301).filter(|main| take(*main).is_hit()).count())
-                    .unwrap();
-            }
-        })
-        .unwrap();
-        let with_capacity = receiver.recv_timeout(BOUND).unwrap();
-        let without = receiver.recv_timeout(BOUND).unwrap();
-        assert!(core.join(BOUND));
+                (2..=301).filter(|main| take(*main).is_hit()).count()
+            })
+        });
         assert!(without > 1, "one leaf holds several records");
         // The last leaf page that was read ahead may hold fewer records than the others.
         assert!(
             with_capacity > (API_READ_AHEAD_PAGES - 1) * without,
             "{with_capacity}, {without}"
         );
+    }
+
+    /// Runs `read` on a serving thread, with a reader of [`stored_history`] whose cache has `cache_bytes`.
+    fn on_history<T: Send + 'static>(
+        cache_bytes: usize,
+        read: impl AsyncFnOnce(&PageReader, &View) -> T + Send + 'static,
+    ) -> T {
+        let ((view, file), (sender, receiver)) = (stored_history(), mpsc::channel());
+        let options = ReactorThreadOptions {
+            name: "test".to_string(),
+            ..ReactorThreadOptions::default()
+        };
+        let core = ServeCore::start(options, move || async move {
+            let (reader, _) = PageFileReader::open(file.path()).await.unwrap();
+            sender
+                .send(read(&PageReader::new(reader, cache_bytes), &view).await)
+                .unwrap();
+        });
+        let result = receiver.recv_timeout(BOUND).unwrap();
+        assert!(core.unwrap().join(BOUND));
+        result
+    }
+
+    #[test]
+    fn a_scan_reads_ahead_and_ends_with_any_cache() {
+        let waits = [1 << 20, 0].map(|cache_bytes| {
+            on_history(cache_bytes, async |pages, view| {
+                let (mut scan, read_ahead) = (KeyVersionScan::new(RecordId::ZERO), ScanReadAhead::default());
+                let (mut records, mut waits) = (0, 0);
+                loop {
+                    let count = |_: KeyVersionHeader<'_>| {
+                        records += 1;
+                        ControlFlow::Continue(())
+                    };
+                    let step = scan.step_heads(&view.pages, &mut pages.cache(), 1000, count);
+                    let Err(failure) = step else { break };
+                    let needed = pages.missing_page(failure).unwrap();
+                    read_ahead.load(pages, view, &scan, &needed, false).await.unwrap();
+                    waits += 1;
+                }
+                assert_eq!(records, 300);
+                waits
+            })
+        });
+        assert!(waits[0] * 2 < waits[1], "{waits:?}");
+    }
+
+    #[test]
+    fn a_batch_of_records_waits_once_for_each_level_of_the_tree() {
+        let waits = on_history(1 << 20, async |pages, view| {
+            let (revisions, mut waits) = ((2..=301).rev().map(|main| Revision::new(main, 0)), 0);
+            while load_records(pages, view, revisions.clone(), true).await > 0 {
+                waits += 1;
+            }
+            let revisions = Vec::from_iter(revisions);
+            assert!(
+                Records::resident(view)
+                    .take_cached(pages, &revisions, usize::MAX)
+                    .is_hit()
+            );
+            waits
+        });
+        assert_eq!(waits, 2);
     }
 
     #[test]

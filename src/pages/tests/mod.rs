@@ -4,6 +4,7 @@ mod aged;
 pub(super) mod compression;
 mod corruption;
 mod crash;
+mod history;
 pub(super) mod model;
 mod resident;
 mod threads;

@@ -63,6 +63,23 @@ fn the_resident_set_stays_within_its_capacity() {
 }
 
 #[test]
+fn borrowed_memory_is_returned_when_the_index_grows() {
+    let options = Options {
+        resident_borrowed_bytes: 30 << 20,
+        ..with_capacity(1 << 20)
+    };
+    let mut disk = MemoryDisk::new();
+    let mut store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
+    store.resize_resident_set(0);
+    store.run(&mut disk, pods(2..1002).cut()).unwrap().unwrap();
+    assert_eq!(in_memory(store.root(), 2..1002).len(), 1000);
+    for (index_bytes, resident_bytes) in [(18 << 20, 4 << 20), (30 << 20, 1 << 20)] {
+        store.resize_resident_set(index_bytes);
+        assert!((resident_bytes / 2..=resident_bytes).contains(&store.resident_usage().bytes));
+    }
+}
+
+#[test]
 fn an_aborted_checkpoint_leaves_nothing_resident() {
     let mut disk = MemoryDisk::new();
     let options = Options {

@@ -1,6 +1,7 @@
 //! Tests of the raft loop on an in-memory disk: proposals, restarts, checkpoints, compactions and leases.
 
 mod cluster;
+mod compaction;
 mod full_disk;
 mod full_disk_recovery;
 mod leases;

@@ -1,0 +1,108 @@
+//! Tests that a large compaction is spread over time while writes arrive.
+
+use super::*;
+use crate::limits::{CHECKPOINT_DELETES_MAX, CHECKPOINT_INTERVAL, COMPACTION_SLICE_INTERVAL};
+
+const KEYS: usize = 5000;
+
+/// A member whose page file has `versions` versions of each key.
+fn with_history(versions: usize) -> RaftLoopHarness {
+    let mut harness = RaftLoopHarness::new(boot());
+    for first in (0..versions * KEYS).step_by(100) {
+        let puts = (first..first + 100).map(|key| RequestOp {
+            request: Some(request_op::Request::RequestPut(PutRequest {
+                key: (key % KEYS).to_string().into(),
+                ..Default::default()
+            })),
+        });
+        let txn = Some(TxnRequest {
+            success: puts.collect(),
+            ..Default::default()
+        });
+        harness.apply(InternalRaftRequest {
+            txn,
+            ..Default::default()
+        });
+    }
+    harness.now += CHECKPOINT_INTERVAL;
+    harness.settle();
+    harness
+}
+
+/// Proposes a request without waiting for it.
+fn propose(harness: &mut RaftLoopHarness, request: InternalRaftRequest) {
+    harness.next_token += 1;
+    let request = Request::Propose {
+        token: harness.next_token,
+        id: harness.next_token,
+        payload: request.encode_to_vec().into(),
+        quota_bytes: 1,
+    };
+    harness.core.handle(0, request, harness.now);
+}
+
+fn compaction(harness: &RaftLoopHarness) -> InternalRaftRequest {
+    let compaction = Some(CompactionRequest {
+        revision: harness.core.state().readable().revision,
+        physical: false,
+    });
+    InternalRaftRequest {
+        compaction,
+        ..Default::default()
+    }
+}
+
+fn turn(harness: &mut RaftLoopHarness) {
+    let mut completions = Vec::new();
+    harness.core.turn(&mut harness.disk, harness.now).unwrap();
+    harness.disk.poll(&mut completions);
+    (completions.into_iter()).for_each(|completion| harness.core.completed(completion).unwrap());
+}
+
+#[test]
+fn removal_pauses_only_while_writes_arrive() {
+    let mut harness = with_history(2);
+    let request = compaction(&harness);
+    propose(&mut harness, request);
+    for _ in 0..50 {
+        let put = Some(PutRequest {
+            key: "new".into(),
+            ..Default::default()
+        });
+        let request = InternalRaftRequest {
+            put,
+            ..Default::default()
+        };
+        propose(&mut harness, request);
+        turn(&mut harness);
+    }
+    assert!(harness.core.state().compaction_target().is_some());
+    assert!(harness.core.deadline() <= harness.now + COMPACTION_SLICE_INTERVAL);
+    for _ in 0..2 {
+        harness.settle();
+        harness.now += COMPACTION_SLICE_INTERVAL;
+    }
+    harness.settle();
+    assert_eq!(harness.core.state().compaction_target(), None);
+}
+
+#[test]
+fn deletions_are_spread_over_checkpoints_and_resume_after_a_restart() {
+    let versions = 3 * CHECKPOINT_DELETES_MAX / KEYS;
+    let mut harness = with_history(versions);
+    let stored =
+        |harness: &mut RaftLoopHarness| harness.core.pages().check(&mut harness.disk).unwrap().records as usize;
+    let request = compaction(&harness);
+    harness.apply(request);
+    harness.now += CHECKPOINT_INTERVAL;
+    let generation = harness.core.pages().root().generation();
+    while harness.core.pages().root().generation() == generation || !harness.core.pages().is_idle() {
+        turn(&mut harness);
+    }
+    assert_eq!(stored(&mut harness), versions * KEYS - CHECKPOINT_DELETES_MAX);
+    let mut harness = harness.restart(boot());
+    harness.now += CHECKPOINT_INTERVAL;
+    harness.settle();
+    assert_eq!(stored(&mut harness), KEYS);
+    assert!(!harness.core.has_removed());
+}
