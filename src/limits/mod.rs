@@ -479,7 +479,10 @@ pub const API_SMALL_LOADS: usize = 8;
 pub const API_SLICE_ROWS: usize = 1000;
 /// Key-values that a long range fetches from the index at a time.
 pub const API_WALK_ROWS: usize = 128;
-/// Read-aheads for these key-values: enough for inner nodes, leaves and values. The limit stops a small cache thrashing.
+/// Paginated lists whose remaining key count a serving thread remembers, and the most bytes of their range's bounds.
+pub const API_LIST_REMAINDERS: usize = 64;
+pub const API_LIST_REMAINDER_KEY_BYTES: usize = 2048;
+/// Read-aheads for one batch of a long range: enough for inner nodes, leaves and values. A small cache would repeat them.
 pub const API_WALK_READ_AHEADS: usize = 8;
 /// How long a compaction waits for older reads that are blocked on their clients. Must stay well below the five seconds
 /// that clients wait for a physical compaction.

@@ -89,7 +89,27 @@ pub struct RangeEvaluator {
     next: RangeEvaluationPhase,
     /// Key-values found so far, including those that `take_rows` removed.
     found: usize,
+    /// The number of keys in the range, if an earlier page of the list has revealed it.
+    known_count: Option<i64>,
+    /// The first key that is only counted, and the number of keys before it.
+    counted_from: Option<(Bytes, i64)>,
     result: RangeQueryResult,
+}
+
+/// The number of keys that follow a page of a list. At an old revision, counting them has to visit most of them.
+#[derive(Clone, Debug)]
+pub struct RangeRemainder {
+    start: Bytes,
+    range_end: Bytes,
+    at_main: i64,
+    count: i64,
+}
+
+impl RangeRemainder {
+    /// The bytes of its keys.
+    pub fn bytes(&self) -> usize {
+        self.start.len() + self.range_end.len()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -128,6 +148,8 @@ impl RangeEvaluator {
                 RangeEvaluationPhase::Rows(start)
             },
             found: 0,
+            known_count: None,
+            counted_from: None,
             result: RangeQueryResult {
                 revision: header_revision,
                 rows: Vec::new(),
@@ -211,12 +233,47 @@ impl RangeEvaluator {
         self.found += self.result.rows.len() - before;
         if let Some(key) = resume {
             let key = Bytes::from(key);
-            self.next = if self.found < self.stop_after {
-                RangeEvaluationPhase::Rows(key)
-            } else {
-                RangeEvaluationPhase::Count(key)
-            };
+            if self.found < self.stop_after {
+                self.next = RangeEvaluationPhase::Rows(key);
+                return;
+            }
+            self.counted_from = Some((key.clone(), self.result.count));
+            match self.known_count {
+                Some(count) => self.result.count = count,
+                None => self.next = RangeEvaluationPhase::Count(key),
+            }
         }
+    }
+
+    /// The keys beyond the limit, which were only counted. Call it after `step` has returned true.
+    pub fn remainder(&self) -> Option<RangeRemainder> {
+        let (start, before) = self.counted_from.clone()?;
+        Some(RangeRemainder {
+            start,
+            range_end: self.request.range_end.clone(),
+            at_main: self.at_main,
+            count: self.result.count - before,
+        })
+    }
+
+    /// Takes the count from `remainder` if this range is the next page of its list, and returns whether it is.
+    pub fn continue_list(&mut self, remainder: &RangeRemainder, keys: &impl KeyIndexReader) -> bool {
+        let (start, range_end) = (&self.request.key, &self.request.range_end);
+        if (self.at_main, range_end) != (remainder.at_main, &remainder.range_end) || *start >= remainder.start {
+            return false;
+        }
+        // The previous page has looked at one key more than it returned.
+        let mut before = 0;
+        let resume = keys.range(start, RangeEnd::Before(&remainder.start), self.at_main, &mut |_, _| {
+            before += 1;
+            if before > 1 {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        });
+        self.known_count = resume.is_none().then_some(before + remainder.count);
+        self.known_count.is_some()
     }
 
     /// Keys counted so far.

@@ -3,6 +3,7 @@
 use super::caller::Caller;
 use super::horizon::OldestCachedRevision;
 use super::store::MvccStoreHandle;
+use crate::api::read::pagination::ListRemainders;
 use crate::api::read::records::PageReader;
 use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::view::View;
@@ -17,6 +18,7 @@ pub(in crate::api) struct ReadPath {
     /// Reads the page file of `store`.
     pub pages: PageReader,
     pub horizon: OldestCachedRevision,
+    pub remainders: ListRemainders,
     /// Gets that arrived in this loop iteration, to be served as a batch.
     pub gets: Vec<(Caller, RangeRequest)>,
 }
@@ -28,6 +30,7 @@ impl ReadPath {
             store,
             pages,
             horizon: OldestCachedRevision::default(),
+            remainders: ListRemainders::default(),
             gets: Vec::new(),
         }
     }

@@ -29,7 +29,8 @@ const SORT_MEMORY_FACTOR: usize = 3;
 
 /// Continues a range in a background task, because it is long or needs the disk.
 pub(in crate::api) fn spawn_range(core: &mut ApiCore, net: &mut Net, caller: Caller, view: View, run: &RangeEvaluator) {
-    let (at_main, run) = (run.at_main(), run.restarted());
+    let (at_main, mut run) = (run.at_main(), run.restarted());
+    core.reads.remainders.continue_list(&mut run, &core.reads.index.pin());
     let header = core.settings.identity.header(view.revision, view.term);
     core.spawn_read(
         net,

@@ -12,6 +12,7 @@ pub(super) mod buffered;
 pub(super) mod long_range;
 pub mod memory;
 mod output;
+pub(super) mod pagination;
 pub(super) mod point;
 pub mod preload;
 pub(super) mod read_ahead;

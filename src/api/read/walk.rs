@@ -128,9 +128,12 @@ impl RangeIterator {
     }
 
     /// The range's `more` and `count`, once the iterator has reached its end.
-    fn summary(self) -> (bool, i64) {
+    fn summary(self, cx: &Context) -> (bool, i64) {
         match self.source {
             KeyValueSource::Index { run, .. } => {
+                if let Some(remainder) = run.remainder() {
+                    cx.connections.with(|core, _| core.reads.remainders.remember(remainder));
+                }
                 let found = run.finish(|_| &[]);
                 (found.more, found.count)
             }
@@ -211,7 +214,7 @@ pub(super) async fn measure(
             view = None;
         }
         if !fill(cx, &mut walk).await? {
-            let end = Some(walk.summary());
+            let end = Some(walk.summary(cx));
             return Ok(EncodedRangeSize { rows, length, end });
         }
         if rows >= API_STREAM_ROWS_MIN && length >= chunk_bytes {

@@ -12,6 +12,7 @@ use super::node::{IndexTreeNode, LeafTreeNode, NodeKind};
 use super::{KeyVersionMetadata, ResumeKey};
 use crate::limits::INDEX_SLICE_ENTRIES;
 use crate::mvcc::revision::Revision;
+use crate::pages::prefetch::PREFETCH_BATCH;
 use crate::proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 
@@ -163,6 +164,11 @@ impl<F: FnMut(&[u8], KeyVersionMetadata) -> ControlFlow<()>> LeafRangeTraversal<
             }
             NodeKind::Leaf(leaf) => {
                 let live_bits_valid = leaf.changed <= self.at_main;
+                // A short range may end after a few keys, so only the leaves after its first are prefetched.
+                if bounds.start.is_none() {
+                    let entries = &leaf.keys.entries()[bounds.positions(leaf)];
+                    entries.chunks(PREFETCH_BATCH).for_each(walk::prefetch_revisions);
+                }
                 for at in bounds.positions(leaf) {
                     let key = leaf.keys.key(at);
                     self.spend(key)?;
@@ -199,6 +205,7 @@ impl<F: FnMut(u64)> LeafRangeTraversal<F> {
                     (self.visit)(leaf.live_between(positions.start, positions.end));
                     return ControlFlow::Continue(());
                 }
+                (leaf.keys.entries()[positions.clone()].chunks(PREFETCH_BATCH)).for_each(walk::prefetch_revisions);
                 for at in positions {
                     self.spend(leaf.keys.key(at))?;
                     (self.visit)(u64::from(meta_at(leaf, at, self.at_main).is_some()));

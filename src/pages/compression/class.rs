@@ -59,6 +59,7 @@ impl KeyPrefixCompression {
 
     pub fn set_dictionary(&mut self, dictionary: &Dictionary) {
         self.dictionary = Some((dictionary.id, PreparedDictionary::new(dictionary.content.clone())));
+        self.failures = 0;
     }
 
     /// The id of this key prefix's compression dictionary, and the reference data to compress against.

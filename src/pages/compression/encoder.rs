@@ -232,16 +232,16 @@ impl ValueCompressor {
         self.values += 1;
         class.last_used = self.values;
         let (id, base) = class.base();
-        let shrinks = !class.skips()
-            && self.compressor.compress(value, base, &mut self.block)
-            && self.block.len() <= value.len() - value.len() / 8;
+        let is_tried = !class.skips() && self.compressor.compress(value, base, &mut self.block);
+        let shrinks = is_tried && self.block.len() <= value.len() - value.len() / 8;
         class.failures = if shrinks { 0 } else { class.failures + 1 };
-        if !shrinks || !may_sample {
+        if !is_tried || !may_sample {
             return shrinks.then_some(id);
         }
+        // Values that do not shrink are sampled too: small objects repeat each other, but hardly themselves.
         let content = class.observe(value, self.block.len(), &mut self.compressor);
         let Some(adopted) = content.and_then(|content| self.adopt(name, content, value)) else {
-            return Some(id);
+            return shrinks.then_some(id);
         };
         self.classes.get_mut(name)?.set_dictionary(&adopted);
         Some(adopted.id)

@@ -1,6 +1,6 @@
 //! The history of a large cluster, in which a few large values lie between many small ones, and its deletion.
 
-use super::compression::object;
+use super::compression::noise;
 use super::*;
 use crate::io::disk::{DiskCompletion, Operation};
 use crate::limits::pages::{DELETE_READS, PAGE_BYTES, PUNCH_SKIP_BYTES, PUNCH_SKIP_HALF_LIFE_MS};
@@ -134,7 +134,9 @@ fn values_as_small_as_a_lease_object_are_compressed() {
     let (mut disk, mut model) = (MemoryDisk::new(), ExpectedStoreData::default());
     let mut store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
     let mut batch = heartbeats_and_pods(2..5002);
-    (batch.records.iter_mut()).for_each(|record| record.value = object(1, record.id.main as u64, 460));
+    // No value compresses on its own.
+    let lease = |main: i64| [noise(0, 420), noise(main as u64, 40)].concat().into();
+    (batch.records.iter_mut()).for_each(|record| record.value = lease(record.id.main));
     store.run(&mut disk, batch.cut()).unwrap().unwrap();
     model.apply(&batch);
     assert_matches_model(&mut disk, &store, &model);

@@ -126,7 +126,7 @@ impl AsyncTaskExecutor {
             && self.deferred.borrow().is_empty()
     }
 
-    /// Runs the runnable foreground tasks, those that they wake, and at most one time slice of a background task.
+    /// Runs the runnable foreground tasks, those that they wake, and then background tasks.
     fn run_due(&self) {
         let background_waits = self.tasks.due(TaskRunQueueKind::Background) > 0;
         let began = background_waits.then(Instant::now);
@@ -142,21 +142,20 @@ impl AsyncTaskExecutor {
         }
     }
 
-    /// Runs one time slice of a background task if nothing else is runnable, or if background tasks have unused time
-    /// credit. They earn credit in proportion to the foreground time since `began`.
+    /// Runs time slices of background tasks while they have time credit, or one if nothing else is runnable. They earn
+    /// credit in proportion to the foreground time since `began`, so long iterations do not starve short slices.
     fn run_background(&self, began: Instant) {
-        let share = began.elapsed() * SERVE_BACKGROUND_SHARES / 1000;
-        let credit = (self.credit.get() + share).min(CREDIT_MAX);
-        self.credit.set(credit);
+        let mut now = Instant::now();
+        let mut credit = (self.credit.get() + (now - began) * SERVE_BACKGROUND_SHARES / 1000).min(CREDIT_MAX);
         let others_wait = self.tasks.due(TaskRunQueueKind::Foreground) > 0 || !self.deferred.borrow().is_empty();
-        if others_wait && credit.is_zero() {
-            return;
+        let mut is_due = !others_wait || !credit.is_zero();
+        while is_due {
+            self.tasks.run_background(now);
+            let slice_began = std::mem::replace(&mut now, Instant::now());
+            credit = credit.saturating_sub(now - slice_began);
+            is_due = !credit.is_zero() && self.tasks.due(TaskRunQueueKind::Background) > 0;
         }
-        let began = Instant::now();
-        self.tasks.run_background(began);
-        if others_wait {
-            self.credit.set(credit.saturating_sub(began.elapsed()));
-        }
+        self.credit.set(credit);
     }
 }
 

@@ -38,12 +38,9 @@ fn walk_below(
             let end = leaf.keys.len().min(first.saturating_add(*budget));
             *budget -= end - first;
             for entries in leaf.keys.entries()[first..end].chunks(PREFETCH_BATCH) {
-                prefetch_all(entries.iter().map(|entry| entry.address()), 1);
-                // SAFETY: an entry of a pinned root is valid while the root is, and an entry of a leaf is no separator.
-                let lists = entries.iter().map(|entry| unsafe { entry.list() });
-                prefetch_all(lists.map(|list| list.address().cast_const()), 2);
+                prefetch_revisions(entries);
                 for entry in entries {
-                    // SAFETY: as above.
+                    // SAFETY: an entry of a pinned root is valid while the root is.
                     visit(*entry, unsafe { entry.revisions() });
                 }
             }
@@ -53,4 +50,12 @@ fn walk_below(
             }
         }
     }
+}
+
+/// Prefetches at most [`PREFETCH_BATCH`] entries of a pinned leaf, and their revision lists.
+pub(super) fn prefetch_revisions(entries: &[Entry]) {
+    prefetch_all(entries.iter().map(|entry| entry.address()), 1);
+    // SAFETY: an entry of a pinned root is valid while the root is, and an entry of a leaf is no separator.
+    let lists = entries.iter().map(|entry| unsafe { entry.list() });
+    prefetch_all(lists.map(|list| list.address().cast_const()), 2);
 }
