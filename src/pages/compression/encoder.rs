@@ -33,7 +33,7 @@ fn may_sample(key: &[u8], value: &[u8]) -> bool {
 
 /// The prefix shared by the key's siblings, if this value may use a dictionary built for them.
 fn family_for<'k>(key: &'k [u8], value: &[u8]) -> Option<&'k [u8]> {
-    family_of(key).filter(|_| value.len() >= FAMILY_VALUE_BYTES_MIN && may_sample(key, value))
+    (value.len() >= FAMILY_VALUE_BYTES_MIN && may_sample(key, value)).then(|| family_of(key))?
 }
 
 /// The compression dictionary that new values under one key prefix use.
