@@ -18,6 +18,8 @@ PARTS = ("scaling", *PHASES, "search", "heartbeats")
 # The uncompacted history of two compaction intervals in the page file, per node.
 HISTORY_BYTES_PER_NODE = 32_000
 HEARTBEAT_COMPACTIONS = 3
+# A list must end before its revision is compacted, so it gets Kubernetes' interval instead of the shortened one.
+KUBERNETES_COMPACTION_SECONDS = 300
 # A search step that is this late has failed, and waiting for its backlog would only take time.
 STEP_ABORT_SECONDS = 2
 SERIES_POINTS = 240
@@ -99,6 +101,7 @@ class Measurement:
         seconds = {"steady": arguments.minutes * 60, "relist": arguments.step_seconds}.get(phase, arguments.seconds)
         flags = ["--sample-interval", max(0.2 if arguments.quick else 1, seconds / SERIES_POINTS)]
         flags += [] if phase == "steady" else [f"--{phase}"]
+        flags += ["--compact-interval", KUBERNETES_COMPACTION_SECONDS] if phase == "relist" else []
         self.results[phase] = self.load(server, phase, arguments.nodes, seconds, *flags)
 
     def search(self, server: StoreServer, name: str, first_nodes: int) -> None:

@@ -18,7 +18,7 @@ use crate::mvcc::watch::{
 };
 use crate::net::Net;
 use crate::pages::{Corrupt, PageAddress, PageCache};
-use crate::reactor::serve::Notify;
+use crate::reactor::serve::{self, Notify};
 use std::cell::RefMut;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -157,6 +157,7 @@ impl Watches {
         self.count(metrics);
         // Clear the overload flag, or it would stay set once no stream is left. Event delivery sets it again if needed.
         self.set_overloaded(false);
+        serve::set_backlog(false);
         // The delay of coalesced events must not outlast the last stream, after which its timer has no effect.
         self.coalescer.end_delay();
         self.is_due |= self.timer.is_some();
@@ -328,6 +329,8 @@ impl Watches {
             cancel.notify();
         }
         self.set_overloaded(advance.is_overloaded);
+        // Slow long reads down first, since watches that keep falling behind delay all writes.
+        serve::set_backlog(advance.more);
         if (self.time_share).end_round(advance.more, advance.missing.is_empty(), now + took) {
             self.is_due = true;
             net.repeat_turn_end();

@@ -69,7 +69,9 @@ mod tests {
     #[test]
     fn later_pages_have_exact_counts_without_counting_again() {
         let mut writer = IndexWriter::new(KeyIndexTree::new(), ());
-        (0..KEYS).for_each(|number| writer.put(key(number).as_bytes(), Revision::new(2, number as u32), 0));
+        for number in 0..KEYS {
+            writer.put(key(number).as_bytes(), Revision::new(2, number as u32), 0);
+        }
         for number in (0..KEYS).step_by(10) {
             writer.delete(key(number).as_bytes(), Revision::new(3, number as u32));
         }

@@ -35,6 +35,8 @@ pub(super) struct AsyncTaskExecutor {
     deferred: RefCell<Vec<Waker>>,
     /// CPU time that background tasks may use even though foreground tasks are waiting.
     credit: Cell<Duration>,
+    /// Whether foreground work is falling behind. Background tasks then get at most one time slice per iteration.
+    pub has_backlog: Cell<bool>,
 }
 
 /// Calls `act` with the calling thread's executor.
@@ -62,6 +64,7 @@ impl AsyncTaskExecutor {
             mailbox_waiters: RefCell::default(),
             deferred: RefCell::default(),
             credit: Cell::default(),
+            has_backlog: Cell::default(),
         })
     }
 
@@ -153,7 +156,7 @@ impl AsyncTaskExecutor {
             self.tasks.run_background(now);
             let slice_began = std::mem::replace(&mut now, Instant::now());
             credit = credit.saturating_sub(now - slice_began);
-            is_due = !credit.is_zero() && self.tasks.due(TaskRunQueueKind::Background) > 0;
+            is_due = !credit.is_zero() && !self.has_backlog.get() && self.tasks.due(TaskRunQueueKind::Background) > 0;
         }
         self.credit.set(credit);
     }

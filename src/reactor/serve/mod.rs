@@ -58,6 +58,11 @@ pub async fn sleep(duration: Duration) {
     Sleep::new(duration).await;
 }
 
+/// Reports whether foreground work has a backlog, during which background tasks get less than their share.
+pub fn set_backlog(has_backlog: bool) {
+    executor::try_with(|core| core.has_backlog.set(has_backlog));
+}
+
 /// Lets every other runnable task of this thread run once.
 pub async fn yield_now() {
     let mut has_yielded = false;

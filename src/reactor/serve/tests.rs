@@ -56,6 +56,7 @@ with_each_driver!(
     more_waits_than_the_ring_has_entries,
     blocking_calls_keep_their_order,
     background_tasks_do_not_starve_foreground_tasks,
+    long_iterations_do_not_starve_short_background_slices,
     timers_blocking_calls_and_timeouts,
     a_notification_is_kept_for_its_waiter,
     core_is_pinned_to_the_requested_cpus,
@@ -191,6 +192,30 @@ fn background_tasks_do_not_starve_foreground_tasks(driver: IoBackendKind) {
         (1..TASKS / 20).contains(&most),
         "{most} slices before a timer that was due after two"
     );
+}
+
+fn long_iterations_do_not_starve_short_background_slices(driver: IoBackendKind) {
+    const TURNS: usize = 10;
+    let [slices, with_backlog] = [false, true].map(|has_backlog| {
+        on_core(driver, move || async move {
+            let slices = Rc::new(std::cell::Cell::new(0));
+            let counter = slices.clone();
+            spawn_background(async move {
+                loop {
+                    counter.set(counter.get() + 1);
+                    yield_now().await;
+                }
+            });
+            set_backlog(has_backlog);
+            for _ in 0..TURNS {
+                let began = Instant::now();
+                while began.elapsed() < Duration::from_millis(4) {}
+                next_turn().await;
+            }
+            slices.get()
+        })
+    });
+    assert!(with_backlog <= TURNS && slices > 3 * TURNS, "{with_backlog}, {slices}");
 }
 
 fn timers_blocking_calls_and_timeouts(driver: IoBackendKind) {
