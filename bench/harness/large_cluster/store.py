@@ -55,7 +55,9 @@ class StoreServer(Server):
 
     def __init__(self, spec: Program, directory: pathlib.Path, place: Place, joins: bool = False) -> None:
         self.spec, self.directory, self.place, self.joins = spec, directory, place, joins
-        super().__init__(f"{spec.name}-{place.member}", spec.binary, directory, spec.loader, cores=spec.cores, place=place)
+        super().__init__(
+            f"{spec.name}-{place.member}", spec.binary, directory, spec.loader, cores=spec.cores, place=place
+        )
 
     def start(self) -> None:
         # Without a free core, the load generator shares the first: ringd's raft thread is less busy than the others.
