@@ -80,11 +80,6 @@ pub(super) struct PageAllocationUndoLog {
 }
 
 impl PageAllocationUndoLog {
-    /// Whether the checkpoint runs on a full disk.
-    pub fn is_urgent(&self) -> bool {
-        self.urgent
-    }
-
     /// Whether writing these pages makes the file system allocate blocks.
     pub fn allocates(&self, start: u32, length: u32) -> bool {
         start + length > self.file_pages || !self.holes.disjoint(start, length)

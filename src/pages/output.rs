@@ -42,6 +42,8 @@ pub(super) struct CheckpointPageWriter {
     /// Pages at or above this number are moved towards the start of the file, up to the checkpoint's limit.
     pub relocate_from: u32,
     pub relocate_budget: u32,
+    /// Whether nearly empty extents of one page are repacked, so that their values share pages.
+    pub merges_extents: bool,
     nodes: Option<PageWriteBuffer>,
     extents: Option<PageWriteBuffer>,
     queue: VecDeque<QueuedPageWrite>,
@@ -68,6 +70,7 @@ impl CheckpointPageWriter {
             pages_written: 0,
             relocate_from: u32::MAX,
             relocate_budget: 0,
+            merges_extents: false,
             nodes: None,
             extents: None,
             queue: VecDeque::new(),

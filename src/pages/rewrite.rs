@@ -348,7 +348,7 @@ impl BTreeRewriter {
         }
         // Only nearby entries can share an extent, so values between many small records get a nearly empty page each.
         // Once those records are deleted, the values can share pages with those of the next leaves.
-        let can_merge = deleted_bytes * 4 >= node.used() && !out.journal.is_urgent();
+        let can_merge = deleted_bytes * 4 >= node.used() && out.merges_extents;
         for plan in &mut plans {
             let saves_pages = can_merge || pages_for(plan.live_bytes) < plan.extent.pages;
             plan.action = if plan.live == 0 {

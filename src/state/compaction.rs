@@ -6,8 +6,8 @@
 //! revision because that compaction kept the tombstones at exactly its revision. A compaction that is large relative to
 //! the index walks all keys instead, which needs neither records nor lookups.
 //!
-//! The next checkpoint deletes the removed revisions from the page store and stores the last finished compaction, from
-//! which removal resumes after a restart.
+//! Checkpoints delete the removed revisions from the page store and store the last finished compaction, from which
+//! removal resumes after a restart.
 
 use crate::limits::{COMPACTION_WALK_KEYS_PER_REVISION, COMPACTION_WALK_REVISIONS_MIN};
 use crate::mvcc::compactions::Compaction as Applied;

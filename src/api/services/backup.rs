@@ -5,7 +5,8 @@ use crate::api::error;
 use crate::api::method::Method;
 use crate::grpc::Status;
 use crate::limits::backup::{
-    API_SNAPSHOT_BYTES_PER_SECOND, API_SNAPSHOT_PART_BYTES, DEFRAGMENT_NO_PROGRESS_MAX, DEFRAGMENT_SLACK_BYTES,
+    API_SNAPSHOT_BYTES_PER_SECOND, API_SNAPSHOT_PART_BYTES, DEFRAGMENT_COMPACTION_POLL, DEFRAGMENT_COMPACTION_WAIT,
+    DEFRAGMENT_NO_PROGRESS_MAX, DEFRAGMENT_SLACK_BYTES,
 };
 use crate::log_core::mailbox::rpc;
 use crate::net::Net;
@@ -20,6 +21,7 @@ use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use prost::Message;
 use std::time::Duration;
+use std::time::Instant;
 
 pub(super) fn snapshot(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let _: SnapshotRequest = decode(message).map_err(|error| error::stream_status(&error))?;
@@ -90,9 +92,14 @@ fn failed(error: &std::io::Error) -> TaskExit {
 /// Runs checkpoints that move pages from the end of the page file into free space, until the file is about the size of
 /// its contents. The member keeps serving.
 pub(super) async fn defragment(cx: &Context, _: DefragmentRequest) -> Result<DefragmentResponse, Status> {
-    let (mut least, mut fruitless) = (u64::MAX, 0);
+    let (mut least, mut fruitless, began) = (u64::MAX, 0, Instant::now());
     while fruitless < DEFRAGMENT_NO_PROGRESS_MAX {
         let file = cx.query(rpc::Checkpoint { shrink: true }).await?;
+        // A compaction that is not physical responds before it has removed anything.
+        if file.is_compacting && began.elapsed() < DEFRAGMENT_COMPACTION_WAIT {
+            serve::sleep(DEFRAGMENT_COMPACTION_POLL).await;
+            continue;
+        }
         let slack = file.size_in_use / 50 + DEFRAGMENT_SLACK_BYTES;
         if file.size <= file.size_in_use + slack && !file.is_removing {
             break;

@@ -297,7 +297,7 @@ impl LogCore {
 
     /// Starts a checkpoint if one is due, and advances the running one by a step.
     fn checkpoint<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
-        (self.checkpoints.store()).resize_resident_set(space::index_bytes(&self.state));
+        self.checkpoints.resize_resident_set(space::index_bytes(&self.state));
         self.space.update(self.replica.wal(), &self.checkpoints);
         let pressure = self.space.pressure(self.replica.wal(), &self.state, &self.checkpoints);
         let is_apply_idle = self.applier.is_idle();
@@ -317,6 +317,7 @@ impl LogCore {
                     size,
                     size_in_use,
                     is_removing: self.has_removed(),
+                    is_compacting: self.state.compaction_target().is_some(),
                 };
                 for Waiter { core, token } in committed.waiters {
                     self.replies.send(core, Reply::Checkpointed { token, file });

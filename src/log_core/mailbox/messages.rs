@@ -149,6 +149,8 @@ pub struct DbSize {
     pub size_in_use: u64,
     /// Whether the next checkpoint will delete compacted records.
     pub is_removing: bool,
+    /// Whether a compaction has yet to remove its records from the index.
+    pub is_compacting: bool,
 }
 
 /// A reply from the raft thread.

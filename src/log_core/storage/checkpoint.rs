@@ -31,6 +31,7 @@ use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::memory::MemoryLimits;
 use crate::log_core::options::Options;
 use crate::mvcc::index::NEWEST;
+use crate::mvcc::removed::RemovedRecord;
 use crate::pages::{
     CheckpointAbortReason, CheckpointInput, CheckpointProgress, DurableCheckpoint, FatalStoreError,
     FileFormatMigration, PageStore, Root,
@@ -198,6 +199,11 @@ impl CheckpointScheduler {
         self.memory
     }
 
+    /// Lends the resident set the memory that the index and the queued deletions do not need.
+    pub fn resize_resident_set(&self, index_bytes: usize) {
+        (self.store).resize_resident_set(index_bytes + self.deletions.queued() * size_of::<RemovedRecord>());
+    }
+
     /// Bytes of entries that no durable checkpoint has.
     pub fn unstored_bytes(&self) -> u64 {
         self.dirty_bytes + self.cut_bytes
@@ -319,6 +325,7 @@ impl CheckpointScheduler {
         }
         match pressure {
             _ if !self.next_waiters.is_empty() => return true,
+            _ if self.store.is_release_deferred() && now >= self.last_at + CHECKPOINT_INTERVAL => return true,
             _ if self.migrates(pressure) && now >= self.last_at + MIGRATION_PAUSE => return true,
             StorageSpaceShortage::Disk if now >= self.last_at + self.quota_pause().min(CHECKPOINT_SPACE_RETRY) => {
                 return true;
@@ -339,7 +346,7 @@ impl CheckpointScheduler {
 
     /// The pause before a checkpoint that is due only for its deletions. It leaves the CPU and the disk to new writes.
     fn delete_pause(&self, state: &State) -> Duration {
-        if self.covers(state) {
+        if self.covers(state) || self.deletions.is_behind() {
             return Duration::ZERO;
         }
         (self.last_at.saturating_sub(self.began_at) * CHECKPOINT_DELETE_PAUSE_FACTOR).min(CHECKPOINT_DELETE_PAUSE_MAX)
@@ -357,7 +364,9 @@ impl CheckpointScheduler {
     /// Whether checkpoints are about to reclaim quota space without operator action.
     pub fn is_reclaiming_space(&self, state: &State) -> bool {
         let is_pending = |pending: &PendingCheckpoint| !pending.changes.removed.is_empty();
-        let is_removing = self.pending.as_ref().is_some_and(is_pending) || self.deletions.is_in_flight();
+        let is_removing = self.pending.as_ref().is_some_and(is_pending)
+            || self.deletions.is_in_flight()
+            || state.compaction_target().is_some();
         self.fruitless < CHECKPOINT_NO_PROGRESS_MAX && (is_removing || self.has_garbage(state, 0))
     }
 

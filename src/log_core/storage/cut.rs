@@ -4,6 +4,7 @@
 //! tombstone is written anyway: a checkpoint may leave deletions to the next one, and without its tombstone an older
 //! record that is still stored would be live again after a restart.
 
+use crate::limits::pages::DELETE_READS;
 use crate::limits::{CHECKPOINT_DELETES_MAX, CHECKPOINT_REMOVED_MAX};
 use crate::mvcc::removed::{RemovedRecord, RemovedRecords};
 use crate::mvcc::revision::Revision;
@@ -27,12 +28,20 @@ pub struct PendingCompactionDeletes {
     reclaimable: RemovedRecords,
     /// Whether the last checkpoint left some of its deletions to the next.
     has_remainder: bool,
+    /// The compact revisions at which the queue was last short, and at which records were last added to it.
+    queued_since: i64,
+    queued_until: i64,
 }
 
 impl PendingCompactionDeletes {
     /// How many compacted MVCC records wait for a checkpoint to delete them.
     pub fn queued(&self) -> usize {
         self.queued.len()
+    }
+
+    /// Whether a compaction has added records before those of an earlier one were deleted. Deleting is then not paced.
+    pub fn is_behind(&self) -> bool {
+        self.queued_since < self.queued_until
     }
 
     /// Whether the queued deletions are worth a checkpoint of their own.
@@ -60,6 +69,12 @@ impl PendingCompactionDeletes {
     ) -> CheckpointInput {
         let stored_main = stored.revision;
         let unstored = changes.removed.split_off(Revision::new(stored_main + 1, 0));
+        if self.queued.len() < CHECKPOINT_REMOVED_MAX {
+            self.queued_since = changes.compact_revision;
+        }
+        if !changes.removed.is_empty() {
+            self.queued_until = changes.compact_revision;
+        }
         self.queued.append(std::mem::replace(&mut changes.removed, unstored));
         let (mut omitted, mut deletes_all) = (Vec::new(), false);
         for (revision, is_tombstone) in changes.removed.iter() {
@@ -73,12 +88,13 @@ impl PendingCompactionDeletes {
         if changes.compact_revision == stored.compact_revision {
             self.reclaimable = self.queued.clone();
         }
-        // Deleting faster than records are added lets the queue drain under any load.
+        // The limit exceeds the number of new records, so that the queue can drain.
         let deletes_max = match deletes_all || is_disk_full || self.queued.len() <= CHECKPOINT_DELETES_MAX {
             true => usize::MAX,
             false => CHECKPOINT_DELETES_MAX + 2 * changes.window.scan(Revision::new(stored_main + 1, 0)).count(),
         };
-        let deletes: Vec<_> = record_ids(&self.queued).take(deletes_max).collect();
+        let mut deletes: Vec<_> = record_ids(&self.queued).take(deletes_max).collect();
+        deletes.dedup();
         self.in_flight_end = deletes.last().map(|last| revision(last.next()));
         let mut trees: BTreeMap<pages::TreeId, pages::TreeUpdates> = BTreeMap::new();
         for update in &changes.updates {
@@ -97,6 +113,7 @@ impl PendingCompactionDeletes {
             records: Box::new(records.filter(move |record| omitted.binary_search(&record.id).is_err())),
             deletes,
             deletes_all,
+            delete_reads_max: (!deletes_all && !is_disk_full && !self.is_behind()).then_some(DELETE_READS),
             urgent: is_disk_full,
             trees,
             ..CheckpointInput::new(fields, 0)

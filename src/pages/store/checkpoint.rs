@@ -7,8 +7,8 @@
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, Operation};
 use crate::limits::pages::{
-    CATCH_UP_WRITING_BYTES, DELETE_PAGES, DELETE_READS, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES,
-    PAGE_BYTES, RECLAIM_UNIT_RUNS, RELOCATE_FREE_PERCENT, RELOCATE_PAGES, STEP_UNITS, WRITING_BYTES,
+    CATCH_UP_WRITING_BYTES, DELETE_PAGES, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, PAGE_BYTES,
+    RECLAIM_UNIT_RUNS, RELOCATE_FREE_PERCENT, RELOCATE_PAGES, STEP_UNITS, WRITING_BYTES,
 };
 use crate::pages::cache::PageCache;
 use crate::pages::changes::{PendingTreeChanges, Records, TreeUpdates};
@@ -39,6 +39,8 @@ pub struct CheckpointInput {
     pub deletes: Vec<RecordId>,
     /// Whether all deletes must be applied, however many pages that writes.
     pub deletes_all: bool,
+    /// The number of disk reads after which no more deletes are applied.
+    pub delete_reads_max: Option<usize>,
     /// Changes to the metadata trees (leases, users, ...).
     pub trees: BTreeMap<TreeId, TreeUpdates>,
     /// The revisions, applied index and membership as of the checkpoint's raft index.
@@ -65,6 +67,7 @@ impl CheckpointInput {
             migration: FileFormatMigration::default(),
             deletes: Vec::new(),
             deletes_all: false,
+            delete_reads_max: None,
             trees: BTreeMap::new(),
             fields,
             urgent: false,
@@ -158,6 +161,7 @@ pub(in crate::pages) struct Checkpoint {
     fields: StateMachineMetadata,
     now_ms: u64,
     reclaims_only: bool,
+    shrink: bool,
     /// Reads that are not yet submitted, the number in flight, and how many more may begin before deletes stop.
     wanted: Vec<MergedPageRead>,
     reads: usize,
@@ -314,6 +318,8 @@ impl PageStore {
         let values = CheckpointValueWriter::new(self.encoder.take(), cut.compressed);
         let (space, resident) = (std::mem::take(&mut self.space), self.root.inner.resident.clone());
         let mut out = CheckpointPageWriter::new(self.next_generation, space, journal, values, resident);
+        // The page that made the last checkpoint abort may be one that only merging reads.
+        out.merges_extents = !cut.urgent && !self.has_aborted;
         if let Some(below) = below {
             (out.relocate_from, out.relocate_budget) = (below, RELOCATE_PAGES);
         }
@@ -329,13 +335,10 @@ impl PageStore {
             fields: cut.fields,
             now_ms: cut.now_ms,
             reclaims_only: cut.reclaims_only,
+            shrink: cut.shrink,
             wanted: Vec::new(),
             reads: 0,
-            delete_reads_left: if cut.deletes_all || cut.urgent {
-                usize::MAX
-            } else {
-                DELETE_READS
-            },
+            delete_reads_left: cut.delete_reads_max.unwrap_or(usize::MAX),
             needed: None,
             needed_bytes: None,
             remaining_deletes: Vec::new(),
@@ -645,13 +648,14 @@ impl PageStore {
             fields,
             now_ms,
             reclaims_only,
+            shrink,
             remaining_deletes,
             ..
         } = *checkpoint;
         self.older_generation = self.root.generation();
         self.older_applied_index = self.root.fields().applied_index;
         self.format = self.format_after(&out);
-        self.recent_writes.record(out.values.appended_bytes, now_ms);
+        self.recent_writes.record(out.values.appended_bytes, now_ms, shrink);
         self.encoder = out.values.committed(&mut self.dictionaries);
         let dictionaries = self.dictionaries.dictionaries.clone();
         out.freed

@@ -69,16 +69,21 @@ pub(in crate::pages) struct RecentWrites {
 }
 
 impl RecentWrites {
-    /// Counts the values that a checkpoint added.
-    pub fn record(&mut self, bytes: usize, now_ms: u64) {
+    /// Counts the values that a checkpoint added. With `shrink`, it releases space regardless.
+    pub fn record(&mut self, bytes: usize, now_ms: u64, shrink: bool) {
         let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.updated_at_ms, now_ms));
         self.bytes = self.bytes * 0.5f64.powf(elapsed_ms as f64 / PUNCH_SKIP_HALF_LIFE_MS as f64) + bytes as f64;
-        // Without new records no further checkpoint may follow, so this one must release the space.
-        self.is_heavy = bytes > 0 && self.bytes >= PUNCH_SKIP_BYTES as f64;
+        self.is_heavy = !shrink && bytes > 0 && self.bytes >= PUNCH_SKIP_BYTES as f64;
     }
 }
 
 impl PageStore {
+    /// Whether the last checkpoint kept spare pages because of heavy writes. An empty one would release them.
+    pub fn is_release_deferred(&self) -> bool {
+        self.recent_writes.is_heavy
+            && self.space.backed_pages() >= self.space.reserve + HEADROOM_PAGES + PUNCH_MIN_PAGES
+    }
+
     /// Starts the work that follows a checkpoint. `grown` is true if the checkpoint aborted after growing the file.
     pub(in crate::pages) fn begin_space_return(&mut self, grown: bool) {
         let mut steps = VecDeque::new();

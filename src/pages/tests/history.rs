@@ -94,7 +94,9 @@ fn a_checkpoint_stops_deleting_after_a_bounded_number_of_reads() {
     let mut deletion = deleting((1..records).step_by(200));
     let mut checkpoints = 0;
     while !deletion.deletes.is_empty() {
-        let (remaining, reads, _) = run_counted(&mut disk, &mut store, deletion.cut());
+        let mut cut = deletion.cut();
+        cut.delete_reads_max = Some(DELETE_READS);
+        let (remaining, reads, _) = run_counted(&mut disk, &mut store, cut);
         assert!(
             reads <= DELETE_READS * 5 / 4 && remaining.len() < deletion.deletes.len(),
             "{reads}"
@@ -116,13 +118,19 @@ fn no_holes_are_punched_until_heavy_writes_end() {
         .run(&mut disk, heartbeats_and_pods(2..end).cut())
         .unwrap()
         .unwrap();
-    let mut punches_at = |nth: i64, now_ms: u64| {
-        let mut cut = heartbeats_and_pods(end + nth..end + nth + 1).cut();
-        (cut.deletes, cut.now_ms) = (deleting(2..end / 2).deletes, now_ms);
-        run_counted(&mut disk, &mut store, cut).2
+    let mut main = end;
+    let mut checkpoint = |now_ms: u64, shrink: bool| {
+        main += 1;
+        let mut cut = heartbeats_and_pods(main..main + 1).cut();
+        (cut.deletes, cut.now_ms, cut.shrink) = (deleting(2..end / 2).deletes, now_ms, shrink);
+        let (_, _, punches) = run_counted(&mut disk, &mut store, cut);
+        (punches > 0, store.is_release_deferred())
     };
-    assert_eq!((0..4).map(|nth| punches_at(nth, 100 * nth as u64)).sum::<usize>(), 0);
-    assert!(punches_at(4, 3 * PUNCH_SKIP_HALF_LIFE_MS) > 0);
+    assert!((0..3).all(|now_ms| !checkpoint(now_ms, false).0));
+    assert_eq!(checkpoint(3, false), (false, true));
+    assert_eq!(checkpoint(4, true), (true, false), "defragmentation does not wait");
+    assert!(!checkpoint(5, false).0);
+    assert!(!checkpoint(3 * PUNCH_SKIP_HALF_LIFE_MS, false).1);
 }
 
 #[test]

@@ -349,3 +349,23 @@ fn stalled_watch_client_does_not_hold_up_writes() {
         assert_updates(&events_until(&mut stream, revision).await, OBJECTS, 1);
     });
 }
+
+#[test]
+fn defragmentation_waits_for_a_compaction_in_progress() {
+    let slow = ["--compaction-batch-limit=10", "--compaction-sleep-interval=100ms"];
+    let server = Server::subject(&[&UNCOMPRESSED[..], &slow].concat());
+    block_on(async {
+        let (channel, mut revision) = (connect(&server).await, 0);
+        for version in 0..5 {
+            revision = write(&channel, 0..100, version).await;
+        }
+        let before = checkpoint(&channel).await.db_size;
+        let compaction = pb::CompactionRequest {
+            revision,
+            physical: false,
+        };
+        let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
+        let after = checkpoint(&channel).await.db_size;
+        assert!(after < before / 2, "{before}, {after}");
+    });
+}
