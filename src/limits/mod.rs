@@ -482,7 +482,8 @@ pub const API_WALK_ROWS: usize = 128;
 /// Paginated lists whose remaining key count a serving thread remembers, and the most bytes of their range's bounds.
 pub const API_LIST_REMAINDERS: usize = 64;
 pub const API_LIST_REMAINDER_KEY_BYTES: usize = 2048;
-/// Read-aheads for one batch of a long range: enough for inner nodes, leaves and values. A small cache would repeat them.
+/// Read-aheads for one batch of a long range: enough for inner nodes, leaves and values. A small cache would repeat
+/// them.
 pub const API_WALK_READ_AHEADS: usize = 8;
 /// How long a compaction waits for older reads that are blocked on their clients. Must stay well below the five seconds
 /// that clients wait for a physical compaction.

@@ -122,10 +122,10 @@ impl PendingCompactionDeletes {
 
     /// Records that the running checkpoint committed without making its last deletions, `remaining`.
     pub fn committed(&mut self, remaining: &[RecordId]) {
-        self.has_remainder = !remaining.is_empty();
         if let Some(end) = self.in_flight_end.take() {
             self.queued = self.queued.split_off(remaining.first().copied().map_or(end, revision));
         }
+        self.has_remainder = !self.queued.is_empty();
         self.queued.append(std::mem::take(&mut self.tombstones));
         self.reclaimable = self.queued.clone();
     }

@@ -189,7 +189,7 @@ fn a_file_stays_in_format_1_without_compression_or_large_values() {
     let mut setup = CompressionFixture::new(options());
     assert_eq!(setup.commit(&pods(2..50)).compressed, 0);
     setup.reopen(compressing());
-    setup.commit(&batch(50..99, "leases", |main| object(1, main, 512)));
+    setup.commit(&batch(50..99, "leases", |main| object(1, main, 256)));
     assert_eq!(setup.store.format(), 1);
     setup.commit(&pods(99..100));
     setup.reopen(options());
