@@ -38,6 +38,7 @@ pub struct ScheduledWrite {
     pub change: KeyChangeSummary,
     pub due: Nanos,
     kind: WriteKind,
+    /// The object's position; see [`object_at`].
     object: u32,
     /// The write's position in its resource's schedule.
     sequence: u64,
@@ -76,9 +77,19 @@ impl FixedRateSchedule {
     }
 }
 
+/// The number of the object at `position` among `count`. Nodes' states are kept in the order of their writes, which
+/// saves the generator two cache misses for each.
+fn object_at(resource: KubeResourceKind, position: u32, count: usize) -> u64 {
+    match resource {
+        KubeResourceKind::Leases | KubeResourceKind::Nodes => u64::from(position) * NODE_STRIDE % count as u64,
+        KubeResourceKind::Pods | KubeResourceKind::Events => position.into(),
+    }
+}
+
 pub struct KubeTrafficModel<'a> {
     generator: &'a KubeObjectGenerator,
-    /// The Kubernetes objects' states. This array and the request schedules are indexed by [`KubeResourceKind`].
+    /// The Kubernetes objects' states, in the order of [`object_at`]. This array and the request schedules are indexed
+    /// by [`KubeResourceKind`].
     objects: [Vec<KubeObjectVersion>; 4],
     writes: [FixedRateSchedule; 4],
     gets: [FixedRateSchedule; 4],
@@ -106,7 +117,11 @@ impl<'a> KubeTrafficModel<'a> {
     ) -> Self {
         KubeTrafficModel {
             generator,
-            objects,
+            objects: KubeResourceKind::ALL.map(|resource| {
+                let states = &objects[resource as usize];
+                let at = |position| states[object_at(resource, position, states.len()) as usize];
+                (0..states.len() as u32).map(at).collect()
+            }),
             writes: KubeResourceKind::ALL.map(|resource| FixedRateSchedule::new(options.write_rate(resource))),
             gets: KubeResourceKind::ALL.map(|resource| FixedRateSchedule::new(options.get_rate(resource))),
             event_leases: std::array::from_fn(|_| KubeEventTtlLease::new(options.event_ttl)),
@@ -119,6 +134,10 @@ impl<'a> KubeTrafficModel<'a> {
             noise: SeededRng::of(&[options.seed, revision as u64]),
             buffer: KubeObjectBuffer::default(),
         }
+    }
+
+    fn object(&self, resource: KubeResourceKind, position: u32) -> u64 {
+        object_at(resource, position, self.objects[resource as usize].len())
     }
 
     /// When the oldest request that has not been started is due.
@@ -188,8 +207,7 @@ impl<'a> KubeTrafficModel<'a> {
                 Some(self.noise.below(pods)).filter(|pod| !states[*pod as usize].busy)?
             }
             KubeResourceKind::Leases | KubeResourceKind::Nodes => {
-                let nodes = states.len() as u64;
-                Some(sequence % nodes * NODE_STRIDE % nodes).filter(|node| !states[*node as usize].busy)?
+                Some(sequence % states.len() as u64).filter(|node| !states[*node as usize].busy)?
             }
         };
         let mut previous_revision = 0;
@@ -219,7 +237,8 @@ impl<'a> KubeTrafficModel<'a> {
             ),
             _ => (self.objects[resource as usize][write.object as usize].version.into(), 0),
         };
-        self.buffer.set(self.generator, resource, write.object.into(), version);
+        let object = self.object(resource, write.object);
+        self.buffer.set(self.generator, resource, object, version);
         let (KubeObjectBuffer { key, value }, revision) = (&self.buffer, write.change.previous_revision);
         write.change.key_hash = key_hash(key);
         write.change.value_bytes = if write.kind == WriteKind::Delete {
@@ -238,7 +257,8 @@ impl<'a> KubeTrafficModel<'a> {
     }
 
     fn send_get(&mut self, clients: &mut [Client<InFlightCallTag>], get: ScheduledGet) {
-        self.buffer.set_key(self.generator, get.resource, get.object.into(), 0);
+        let object = self.object(get.resource, get.object);
+        self.buffer.set_key(self.generator, get.resource, object, 0);
         let client = &mut clients[get.resource.connection(self.gets[get.resource as usize].apiserver())];
         client.call(RpcMethod::Range, InFlightCallTag::Get(get), |out| {
             requests::get(out, &self.buffer.key)
@@ -275,7 +295,7 @@ impl<'a> KubeTrafficModel<'a> {
             return Ok(false);
         }
         if !response.succeeded || write.kind == WriteKind::Conflict {
-            let (object, found) = (write.object, response.row.mod_revision);
+            let (object, found) = (self.object(resource, write.object), response.row.mod_revision);
             return Err(io::Error::other(format!(
                 "object {object} of {resource:?} has revision {found} instead of {previous_revision}: is another \
                  client writing these keys?"
@@ -312,6 +332,7 @@ impl<'a> KubeTrafficModel<'a> {
         );
         let may_be_deleted = resource == KubeResourceKind::Pods && (state.busy || state.mod_revision != known_revision);
         if response.error.is_none() && found < known_revision && !(found == 0 && may_be_deleted) {
+            let object = self.object(resource, object);
             return Err(io::Error::other(format!(
                 "stale read: object {object} of {resource:?} has revision {found} after {known_revision}"
             )));

@@ -41,7 +41,9 @@ impl Hasher for SequentialIdHasher {
     }
 
     fn write_u64(&mut self, number: u64) {
-        self.0 = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        // The low bits choose the bucket, so consecutive keys are near each other, with gaps that keep probes short.
+        // The table compares the high bits.
+        self.0 ^= (number << 1) ^ (number.wrapping_mul(0x9e37_79b9_7f4a_7c15) & (0xff << 56));
     }
 
     fn finish(&self) -> u64 {

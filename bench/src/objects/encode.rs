@@ -1,6 +1,6 @@
 //! Protobuf written straight into a buffer, without building messages first.
 
-use prost::encoding::{encode_varint, encoded_len_varint};
+use prost::encoding::encoded_len_varint;
 
 pub trait ProtobufEncode {
     /// Appends a varint field.
@@ -25,6 +25,7 @@ pub trait ProtobufEncode {
 }
 
 impl ProtobufEncode for Vec<u8> {
+    #[inline]
     fn number(&mut self, field: u64, value: u64) {
         encode_varint(field << 3, self);
         encode_varint(value, self);
@@ -39,15 +40,27 @@ impl ProtobufEncode for Vec<u8> {
     fn large(&mut self, field: u64, size_hint: usize, body: impl FnOnce(&mut Self)) {
         encode_varint(field << 3 | 2, self);
         let (start, reserved) = (self.len(), encoded_len_varint(size_hint as u64));
-        self.resize(start + reserved, 0);
+        (0..reserved).for_each(|_| self.push(0));
         body(self);
         let length = self.len() - start - reserved;
         let needed = encoded_len_varint(length as u64);
         if needed != reserved {
             self.splice(start..start + reserved, std::iter::repeat_n(0, needed));
         }
-        encode_varint(length as u64, &mut &mut self[start..start + needed]);
+        for (at, byte) in self[start..start + needed].iter_mut().enumerate() {
+            *byte = ((length >> (7 * at)) & 0x7f) as u8 | (u8::from(at + 1 < needed) << 7);
+        }
     }
+}
+
+/// Inlined, unlike prost's, since nearly all tags are constants of one byte.
+#[inline(always)]
+fn encode_varint(mut value: u64, out: &mut Vec<u8>) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
 }
 
 #[cfg(test)]

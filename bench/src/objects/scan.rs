@@ -2,6 +2,7 @@
 //! arrive and skips values without copying them, so a client's cost per byte is only the socket read.
 
 use crate::wire::PREFIX_LENGTH;
+use ringd::proto::wire::{Value, take_field, take_varint};
 use std::io;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,9 +122,7 @@ pub struct ProtobufScanner {
 }
 
 pub fn key_hash(key: &[u8]) -> u32 {
-    let mut hasher = std::hash::DefaultHasher::new();
-    std::hash::Hasher::write(&mut hasher, key);
-    std::hash::Hasher::finish(&hasher) as u32
+    ringd::io::crc::crc32c(key)
 }
 
 fn malformed() -> io::Error {
@@ -155,6 +154,13 @@ impl ProtobufScanner {
     /// Consumes the next bytes of the stream, which may be split anywhere.
     pub fn feed(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while let Some(&byte) = bytes.first() {
+            if matches!(self.state, ProtobufScanState::Tag) && self.shift == 0 {
+                let taken = self.whole_fields(bytes)?;
+                bytes = &bytes[taken..];
+                if taken > 0 {
+                    continue;
+                }
+            }
             if let ProtobufScanState::Bytes { left, is_key } = self.state {
                 let (part, rest) = bytes.split_at(bytes.len().min(left as usize));
                 if is_key {
@@ -180,6 +186,44 @@ impl ProtobufScanner {
             }
         }
         Ok(())
+    }
+
+    /// The fast path: consumes fields while their tags and varints are not split. Returns the number of bytes.
+    fn whole_fields(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let (mut rest, start) = (bytes, self.position);
+        while let (ProtobufScanState::Tag, Some(&(parent, end))) = (self.state, self.open.last()) {
+            let (Some(tag), Some(number)) = (take_varint(&mut rest), take_varint(&mut rest)) else {
+                break;
+            };
+            self.position = start + (bytes.len() - rest.len()) as u64;
+            match tag & 7 {
+                0 => {
+                    self.response.set(parent, tag >> 3, number);
+                    self.end_field()?;
+                }
+                2 if number <= end.saturating_sub(self.position) => self.begin_bytes(parent, tag >> 3, number)?,
+                _ => return Err(malformed()),
+            }
+            if let Some(&(kind, end)) = self.open.last()
+                && kind.is_flat()
+                && matches!(self.state, ProtobufScanState::Tag)
+                && let Some(fields) = rest.split_off(..(end - self.position) as usize)
+            {
+                self.response.read_flat(kind, fields).ok_or_else(malformed)?;
+                self.position = end;
+                self.end_messages()?;
+            }
+            if let ProtobufScanState::Bytes { left, is_key } = self.state
+                && let Some(field) = rest.split_off(..left as usize)
+            {
+                if is_key {
+                    self.response.key.extend_from_slice(field);
+                }
+                self.position += left;
+                self.end_field()?;
+            }
+        }
+        Ok((self.position - start) as usize)
     }
 
     fn prefix_byte(&mut self, read: usize, byte: u8) -> io::Result<()> {
@@ -229,16 +273,10 @@ impl ProtobufScanner {
             }
             (ProtobufMessageType::Root(RpcMethod::Watch), 11) => ProtobufMessageType::Event,
             (ProtobufMessageType::Event, 3) => ProtobufMessageType::PreviousKeyValue,
-            (ProtobufMessageType::KeyValue, 5) => {
-                response.row.value_bytes = length as u32;
-                response.value_bytes += length;
-                return self.skip(length, false);
+            _ => {
+                let is_key = response.set_length(parent, field, length);
+                return self.skip(length, is_key);
             }
-            (ProtobufMessageType::PreviousKeyValue, 5) => {
-                response.previous.value_bytes = length as u32;
-                return self.skip(length, false);
-            }
-            _ => return self.skip(length, (parent, field) == (ProtobufMessageType::KeyValue, 1)),
         };
         self.open.push((child, self.position + length));
         self.end_field()
@@ -250,7 +288,16 @@ impl ProtobufScanner {
     }
 
     /// Closes the nested messages that end at the current position.
+    #[inline]
     fn end_field(&mut self) -> io::Result<()> {
+        if self.open.last().is_some_and(|(_, end)| self.position < *end) {
+            self.state = ProtobufScanState::Tag;
+            return Ok(());
+        }
+        self.end_messages()
+    }
+
+    fn end_messages(&mut self) -> io::Result<()> {
         while let Some(&(kind, end)) = self.open.last() {
             if self.position < end {
                 self.state = ProtobufScanState::Tag;
@@ -286,7 +333,44 @@ impl ProtobufScanner {
     }
 }
 
+impl ProtobufMessageType {
+    /// Whether the message has no nested ones.
+    fn is_flat(self) -> bool {
+        matches!(self, Self::Header | Self::KeyValue | Self::PreviousKeyValue)
+    }
+}
+
 impl ScannedResponse {
+    /// Reads the remaining `fields` of a flat message. `None` if they are malformed.
+    fn read_flat(&mut self, parent: ProtobufMessageType, mut fields: &[u8]) -> Option<()> {
+        while !fields.is_empty() {
+            match take_field(&mut fields)? {
+                (field, Value::Number(number)) => self.set(parent, field, number),
+                (field, Value::Bytes(bytes)) => {
+                    if self.set_length(parent, field, bytes.len() as u64) {
+                        self.key.extend_from_slice(bytes);
+                    }
+                }
+            }
+        }
+        Some(())
+    }
+
+    /// Records the length of a field of bytes. Returns whether it is the key.
+    #[inline]
+    fn set_length(&mut self, parent: ProtobufMessageType, field: u64, length: u64) -> bool {
+        match (parent, field) {
+            (ProtobufMessageType::KeyValue, 5) => {
+                self.row.value_bytes = length as u32;
+                self.value_bytes += length;
+            }
+            (ProtobufMessageType::PreviousKeyValue, 5) => self.previous.value_bytes = length as u32,
+            _ => {}
+        }
+        (parent, field) == (ProtobufMessageType::KeyValue, 1)
+    }
+
+    #[inline(always)]
     fn set(&mut self, parent: ProtobufMessageType, field: u64, number: u64) {
         match (parent, field) {
             (ProtobufMessageType::Header, 3) => self.revision = number as i64,
