@@ -117,6 +117,11 @@ pub const SERVE_HEARTBEAT: std::time::Duration = std::time::Duration::from_milli
 pub const RECEIVE_BYTES: usize = 64 * 1024;
 /// The receive buffer is replaced when less than this remains.
 pub const RECEIVE_BYTES_MIN: usize = 16 * 1024;
+/// In a long loop iteration a socket is read repeatedly, up to this rate and this many bytes.
+pub const RECEIVE_BYTES_PER_MICROSECOND: u128 = 64;
+pub const RECEIVE_BURST_BYTES: usize = 512 * 1024;
+/// Such repeated reads per loop iteration, over all sockets of a serving thread.
+pub const RECEIVE_EXTRA_READS: usize = 48;
 /// The longest response message, as in etcd.
 pub const GRPC_SEND_BYTES_MAX: usize = i32::MAX as usize;
 /// Maximum buffers in one vectored send.

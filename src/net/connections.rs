@@ -190,6 +190,7 @@ impl<H: RequestHandler> Connections<H> {
             match wants_read {
                 Some(true) => {}
                 Some(false) => {
+                    stream.pause_receiving();
                     resume.notified().await;
                     continue;
                 }

@@ -244,7 +244,12 @@ impl<H: RequestHandler> ConnectionDriver<H> {
                 return SocketFlushOutcome::Done;
             }
             let spare = std::mem::take(&mut connection.spare);
+            let was_paused = !connection.protocol.wants_read();
             let (output, shared) = connection.protocol.take_output(spare, now);
+            // The output may never run empty during a long response, and requests must not wait for that.
+            if was_paused {
+                connection.resume.notify();
+            }
             if output.is_empty() {
                 connection.spare = shrunk(output);
                 connection.drained.drain(..).for_each(|drained| drained.notify());

@@ -8,7 +8,7 @@ use super::blocking::BlockingThreadPool;
 use super::operations::IoOperationTable;
 use super::tasks::{AsyncTaskTable, TaskRunQueueKind};
 use super::timers::Timers;
-use crate::limits::{SERVE_BACKGROUND_SHARES, SERVE_ROUNDS};
+use crate::limits::{RECEIVE_EXTRA_READS, SERVE_BACKGROUND_SHARES, SERVE_ROUNDS};
 use crate::reactor::activity::ThreadActivity;
 use crate::reactor::{Doorbell, start};
 use std::cell::{Cell, RefCell};
@@ -37,6 +37,8 @@ pub(super) struct AsyncTaskExecutor {
     credit: Cell<Duration>,
     /// Whether foreground work is falling behind. Background tasks then get at most one time slice per iteration.
     pub has_backlog: Cell<bool>,
+    /// The repeated socket reads of this iteration.
+    extra_reads: Cell<usize>,
 }
 
 /// Calls `act` with the calling thread's executor.
@@ -65,6 +67,7 @@ impl AsyncTaskExecutor {
             deferred: RefCell::default(),
             credit: Cell::default(),
             has_backlog: Cell::default(),
+            extra_reads: Cell::default(),
         })
     }
 
@@ -97,8 +100,14 @@ impl AsyncTaskExecutor {
         self.deferred.borrow_mut().push(task.clone());
     }
 
+    /// Whether a socket may be read once more in this iteration.
+    pub fn take_extra_read(&self) -> bool {
+        self.extra_reads.replace(self.extra_reads.get() + 1) < RECEIVE_EXTRA_READS
+    }
+
     fn turn(&self) {
         self.activity.turns.add(1);
+        self.extra_reads.set(0);
         self.poll_mailboxes();
         self.deferred.borrow_mut().drain(..).for_each(Waker::wake);
         self.run_due();

@@ -17,6 +17,7 @@ mod notify;
 mod operations;
 mod peer_address;
 mod race;
+mod read_allowance;
 mod session;
 mod sockets;
 mod stream;

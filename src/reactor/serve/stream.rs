@@ -1,6 +1,7 @@
 //! An async connected socket, with or without TLS. One task may read while another writes.
 
 use super::race::first_ok;
+use super::read_allowance::ReadAllowance;
 use super::session::TlsSession;
 use super::sockets::{peek_from, receive_into_capacity, send_to};
 use super::timeout;
@@ -12,12 +13,12 @@ use crate::reactor::socket::{stagger, start_connect};
 use bytes::{Bytes, BytesMut};
 use rustls::pki_types::CertificateDer;
 use socket2::{SockAddr, SockRef};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io::{self, IoSlice};
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 thread_local! {
     /// The receive buffer that this thread's connections share. Received bytes are split off, so an idle connection
@@ -30,6 +31,7 @@ thread_local! {
 pub struct SocketStream {
     socket: Rc<OwnedFd>,
     session: Option<Rc<RefCell<TlsSession>>>,
+    allowance: Cell<ReadAllowance>,
 }
 
 impl SocketStream {
@@ -40,6 +42,7 @@ impl SocketStream {
         SocketStream {
             socket: Rc::new(socket),
             session: None,
+            allowance: Cell::default(),
         }
     }
 
@@ -97,14 +100,24 @@ impl SocketStream {
                 .session
                 .as_ref()
                 .is_some_and(|session| session.borrow().has_early());
-            if !has_early {
+            let mut allowance = self.allowance.get();
+            if !has_early && !allowance.take_read() {
                 ready(&self.socket, libc::POLLIN).await?;
+                allowance.renew(Instant::now());
             }
-            match RECEIVE.with_borrow_mut(|buffer| self.take_received(buffer)) {
+            let received = RECEIVE.with_borrow_mut(|buffer| self.take_received(buffer));
+            allowance.count(received.as_ref().map_or(0, Bytes::len));
+            self.allowance.set(allowance);
+            match received {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 other => return other,
             }
         }
+    }
+
+    /// Makes the next [`Self::receive`] wait for the event loop, even if the socket has more data.
+    pub fn pause_receiving(&self) {
+        self.allowance.take();
     }
 
     /// Waits for the next byte on the socket without consuming it. Returns `None` at end of stream.

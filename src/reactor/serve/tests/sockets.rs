@@ -63,6 +63,26 @@ pub(super) fn a_reader_and_a_writer_wait_for_one_socket(driver: IoBackendKind) {
     });
 }
 
+/// What arrived during a long iteration is read in the next one, although it exceeds the receive buffer.
+pub(super) fn a_backlog_is_read_in_one_long_iteration(driver: IoBackendKind) {
+    const BACKLOG: usize = 2 * crate::limits::RECEIVE_BYTES;
+    on_core(driver, || async {
+        let (stream, mut peer) = pair();
+        peer.write_all(b"first").unwrap();
+        stream.receive().await.unwrap();
+        peer.write_all(&[1; BACKLOG]).unwrap();
+        std::thread::sleep(Duration::from_millis(10));
+        let mut received = stream.receive().await.unwrap().len();
+        while received < BACKLOG {
+            let read = futures::FutureExt::now_or_never(stream.receive());
+            received += read.expect("no wait for the event loop").unwrap().len();
+        }
+        peer.write_all(b"last").unwrap();
+        stream.pause_receiving();
+        assert!(futures::FutureExt::now_or_never(stream.receive()).is_none());
+    });
+}
+
 /// Thousands of concurrent waits, some cancelled, with descriptors reused between rounds.
 pub(super) fn thousands_of_sockets_with_cancelled_waits(driver: IoBackendKind) {
     const ROUNDS: usize = 4;
