@@ -70,6 +70,8 @@ pub const WATCH_BACKLOG_UNSYNCED: i64 = 256;
 /// Unsynced watches may also lose this part (1/N) of the longest replay among them: they take turns, and gain ground
 /// only on average.
 pub const WATCH_BACKLOG_LAG_PART: i64 = 8;
+/// A group of unsynced watches waits for another that is behind it by less than this part (1/N) of its own lag.
+pub const WATCH_MERGE_LAG_PART: i64 = 16;
 /// How long the lag must exceed these bounds.
 pub const WATCH_BACKLOG_TIME: std::time::Duration = std::time::Duration::from_millis(10);
 /// A watch group whose cursor has not moved for this long no longer triggers backpressure.

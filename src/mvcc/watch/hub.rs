@@ -105,8 +105,8 @@ pub struct WatchDispatcher {
     pub(super) catching_up: Option<(usize, WatchEventBatch)>,
     /// An event batch kept to reuse its allocations.
     pub(super) spare: Option<WatchEventBatch>,
-    /// The next revision of the watch group processed last. The group after it is processed next (round robin).
-    pub(super) last_cursor: i64,
+    /// Whether the last batch for unsynced watches was for the oldest group.
+    pub(super) is_oldest_turn: bool,
     pub(super) slice_budget: UnsyncedWatchWorkLimit,
     pub(super) ticks: BTreeSet<(Duration, StreamId)>,
     pub(super) progress_requested: BTreeSet<StreamId>,
@@ -157,7 +157,7 @@ impl WatchDispatcher {
             waiting: BTreeSet::new(),
             catching_up: None,
             spare: None,
-            last_cursor: 0,
+            is_oldest_turn: false,
             slice_budget: UnsyncedWatchWorkLimit::default(),
             ticks: BTreeSet::new(),
             progress_requested: BTreeSet::new(),

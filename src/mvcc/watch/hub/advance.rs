@@ -1,6 +1,6 @@
 //! Event delivery: sends new events to the synced watches, lets unsynced ones catch up, and reports progress.
 
-use crate::limits::WATCH_CONCURRENT_LOADS_CACHE_BYTES;
+use crate::limits::{WATCH_CONCURRENT_LOADS_CACHE_BYTES, WATCH_MERGE_LAG_PART};
 use crate::mvcc::view::View;
 use crate::mvcc::watch::batch::{EventBatchProgress, EventBatchStage, EventCollectionInputs, WatchEventBatch};
 use crate::mvcc::watch::hub::{SameRevisionWatches, WatchDispatcher};
@@ -174,23 +174,27 @@ impl WatchDispatcher {
         }
     }
 
-    /// Picks the next group of unsynced watches (round robin), and cancels its watches whose history is compacted.
+    /// Alternates between the oldest waiting group, which a compaction would reach first, and the newest, which must
+    /// not wait for a long replay. A group just behind the newest goes first, so that the two merge and share events.
+    fn choose_waiting_group(&mut self, revision: i64) -> Option<(i64, usize)> {
+        let (newest, _) = *self.waiting.range(..(revision + 1, 0)).next_back()?;
+        self.is_oldest_turn = !self.is_oldest_turn;
+        let from = match self.is_oldest_turn {
+            true => i64::MIN,
+            false => newest - (revision - newest) / WATCH_MERGE_LAG_PART,
+        };
+        self.waiting.range((from, 0)..).next().copied()
+    }
+
+    /// Picks the next group of unsynced watches, and cancels its watches whose history is compacted.
     fn next_to_catch_up<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         work: &mut usize,
         context: &mut EventDeliveryContext<'_, H, S>,
     ) -> Option<(usize, WatchEventBatch)> {
         loop {
-            let end = (context.view.revision + 1, 0);
-            let after_last = (self.last_cursor + 1, 0);
-            let turn = if after_last < end {
-                self.waiting.range(after_last..end).next()
-            } else {
-                None
-            };
-            let (next, group) = *turn.or_else(|| self.waiting.range(..end).next())?;
+            let (next, group) = self.choose_waiting_group(context.view.revision)?;
             self.waiting.remove(&(next, group));
-            self.last_cursor = next;
             let next = self.cancel_compacted(group, context);
             if next > context.view.revision || self.groups[group].set.members().is_empty() {
                 self.requeue(group, next, work);

@@ -97,3 +97,23 @@ fn a_group_that_is_stuck_stops_causing_backpressure() {
     assert!(turn(&mut setup, 3, 1).0.is_overloaded);
     assert!(!turn(&mut setup, 1000, 1).0.is_overloaded);
 }
+
+#[test]
+fn a_short_replay_does_not_wait_for_a_long_one() {
+    let mut hub = small_hub(1);
+    hub.open(1, T0);
+    let mut setup = WatchDispatcherFixture {
+        hub,
+        ..WatchDispatcherFixture::new()
+    };
+    turn(&mut setup, 0, 8000);
+    setup.create(from("k", 2));
+    turn(&mut setup, 1, 0);
+    setup.create(from("k", 7995));
+    let received = Vec::from_iter((2..100).flat_map(|number| turn(&mut setup, number, 0).1));
+    assert!(received.contains(&8001), "the short replay has ended");
+    assert!(
+        received.contains(&20) && !received.contains(&7000),
+        "the long one continues"
+    );
+}
