@@ -306,7 +306,7 @@ impl<K: KeyIndexReader> TxnRangeResolver<'_, K> {
                 TxnOpWithKeyValues::Range(self.range(request, outcome))
             }
             (TxnOperationOutcome::Txn(outcome), Some(Request::RequestTxn(request))) => {
-                TxnOpWithKeyValues::Txn(self.txn(request, outcome))
+                TxnOpWithKeyValues::Txn(self.txn(request, *outcome))
             }
             (TxnOperationOutcome::Put(outcome), _) => {
                 self.require(outcome.previous);
@@ -473,12 +473,12 @@ mod tests {
         };
         for (succeeded, revision) in [(true, 2), (false, 128), (true, i64::MAX)] {
             let put = |previous| TxnOperationOutcome::Put(PutOutcome { revision, previous });
-            let of = |operations| {
+            let of = |operations: Vec<_>| {
                 SinglePutTxnResponse::of(
                     &TxnOutcome {
                         revision,
                         succeeded,
-                        operations,
+                        operations: operations.into(),
                     },
                     identity,
                     7,

@@ -3,9 +3,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+use crate::io::ordered_slab::OrderedSlab;
 use bytes::{Buf, Bytes};
-use rustc_hash::FxBuildHasher;
-use slab::Slab;
+use std::hash::{BuildHasherDefault, Hasher};
 
 use super::flow::{ReceiveWindow, SendWindow};
 
@@ -157,11 +157,33 @@ impl Stream {
     }
 }
 
+/// Keeps consecutive stream IDs next to each other in a hash table, which chooses a bucket by the low bits and compares
+/// the high ones. Client streams have odd IDs, so every other bucket stays empty and probes are short.
+#[derive(Default)]
+struct StreamIdHasher(u64);
+
+impl Hasher for StreamIdHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u32((*byte).into()));
+    }
+
+    fn write_u32(&mut self, id: u32) {
+        let mixed = u64::from(id).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        // Distant IDs get different offsets, so that no stride collides.
+        let offset = u64::from(id >> 10).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        self.0 ^= (u64::from(id) + offset) | (mixed & (0xff << 56));
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
 /// All open streams.
 #[derive(Debug, Default)]
 pub(crate) struct OpenStreamTable {
-    slots: Slab<Stream>,
-    by_id: HashMap<u32, u32, FxBuildHasher>,
+    slots: OrderedSlab<Stream>,
+    by_id: HashMap<u32, u32, BuildHasherDefault<StreamIdHasher>>,
 }
 
 impl OpenStreamTable {
@@ -202,14 +224,14 @@ impl OpenStreamTable {
         if self.slots.is_empty() {
             self.shrink();
         }
-        Some(stream)
+        stream
     }
 
     /// Shrinks the stream table, so that a connection that once had many streams does not keep their memory.
     fn shrink(&mut self) {
         const KEEP: usize = 64;
         if self.slots.capacity() > KEEP {
-            self.slots = Slab::new();
+            self.slots = OrderedSlab::default();
             self.by_id = HashMap::default();
         }
     }

@@ -3,6 +3,7 @@
 //! `wal` and `pages` are driven through [`disk::Disk`]: an operation is submitted with a token, and a completion with
 //! the same token arrives later. Nothing here blocks unless documented, and nothing knows what is stored. The real
 //! implementations are in `reactor`; `memory` and `faulty` are for tests and the simulator.
+//! `crc` and `ordered_slab` are utilities for the modules above.
 
 pub mod buffer;
 pub mod corruption;
@@ -11,4 +12,5 @@ pub mod disk;
 pub mod faulty;
 pub mod medium;
 pub mod memory;
+pub mod ordered_slab;
 pub mod volume;

@@ -274,17 +274,17 @@ mod tests {
         let taken = TxnOutcome {
             revision: 2,
             succeeded: false,
-            operations: vec![
+            operations: smallvec::smallvec![
                 TxnOperationOutcome::Delete(DeleteOutcome {
                     revision: 2,
                     deleted: 7,
                     previous: Vec::new(),
                 }),
-                TxnOperationOutcome::Txn(TxnOutcome {
+                TxnOperationOutcome::Txn(Box::new(TxnOutcome {
                     revision: 0,
                     succeeded: true,
-                    operations: vec![TxnOperationOutcome::Put(PUT)],
-                }),
+                    operations: [TxnOperationOutcome::Put(PUT)].into(),
+                })),
             ],
         };
         request.compare.resize_with(3, Default::default);

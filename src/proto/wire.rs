@@ -79,6 +79,19 @@ pub fn take_field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, Value<'a>)> {
     Some((tag >> 3, value))
 }
 
+/// The 7-bit groups of `number`, each with its continuation bit set. It needs no loop, which matters for the two
+/// 64-bit IDs in every response.
+#[inline]
+fn padded_varint(number: u64) -> [u8; VARINT_BYTES] {
+    let halves = (number & 0x0fff_ffff) | ((number << 4) & 0x0fff_ffff_0000_0000);
+    let quarters = (halves & 0x0000_3fff_0000_3fff) | ((halves << 2) & 0x3fff_0000_3fff_0000);
+    let groups = (quarters & 0x007f_007f_007f_007f) | ((quarters << 1) & 0x7f00_7f00_7f00_7f00);
+    let mut bytes = [0; VARINT_BYTES];
+    bytes[..8].copy_from_slice(&(groups | 0x8080_8080_8080_8080).to_le_bytes());
+    (bytes[8], bytes[9]) = ((number >> 56) as u8 | 0x80, (number >> 63) as u8 | 0x80);
+    bytes
+}
+
 /// A response header, encoded as field 1. Built on the stack, because a heap buffer checks its capacity for each byte.
 #[derive(Clone, Copy, Debug)]
 pub struct EncodedResponseHeader {
@@ -96,14 +109,12 @@ impl EncodedResponseHeader {
             header.raft_term,
         ];
         let (mut bytes, mut length) = ([0; HEADER_FIELD_BYTES], 2);
-        for (field, mut number) in (1..).zip(numbers).filter(|(_, number)| *number != 0) {
+        for (field, number) in (1..).zip(numbers).filter(|(_, number)| *number != 0) {
             let encoded = &mut bytes[length..][..1 + VARINT_BYTES];
             encoded[0] = field << 3;
             let last = varint_length(number).min(VARINT_BYTES);
-            for byte in &mut encoded[1..last] {
-                (*byte, number) = (number as u8 | 0x80, number >> 7);
-            }
-            encoded[last] = number as u8;
+            encoded[1..].copy_from_slice(&padded_varint(number));
+            encoded[last] &= 0x7f;
             length += 1 + last;
         }
         (bytes[0], bytes[1]) = (1 << 3 | 2, length as u8 - 2);

@@ -14,8 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 ///
 /// `depth` has bounded the nesting, and with it the recursion. The cost is O(n log² n) in the number of operations.
 pub fn check_duplicate_keys(request: &TxnRequest) -> Result<(), StateError> {
-    WriteSet::of(&request.success)?;
-    WriteSet::of(&request.failure)?;
+    for branch in [&request.success, &request.failure] {
+        let is_single = matches!(&branch[..], [only] if !matches!(only.request, Some(Request::RequestTxn(_))));
+        if !is_single {
+            WriteSet::of(branch)?;
+        }
+    }
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::AlarmMember;
 use crate::state::error::StateError;
 use crate::state::range::RangeEvaluator;
+use smallvec::SmallVec;
 
 /// The result of applying one log entry.
 #[derive(Clone, Debug, PartialEq)]
@@ -135,8 +136,9 @@ pub struct TxnOutcome {
     pub revision: i64,
     /// Whether the compares held, so that the success branch was taken.
     pub succeeded: bool,
-    /// The result of each operation of the branch taken.
-    pub operations: Vec<TxnOperationOutcome>,
+    /// The result of each operation of the branch taken. Kubernetes' single operation is inline, because memory that
+    /// the raft thread allocates and a serving thread frees costs both of them cache misses.
+    pub operations: SmallVec<[TxnOperationOutcome; 1]>,
 }
 
 /// The result of one operation of a transaction.
@@ -149,7 +151,7 @@ pub enum TxnOperationOutcome {
     /// The result of a delete range.
     Delete(DeleteOutcome),
     /// The result of a nested transaction.
-    Txn(TxnOutcome),
+    Txn(Box<TxnOutcome>),
     /// A transaction operation that holds no request.
     Empty,
 }

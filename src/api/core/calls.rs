@@ -8,12 +8,12 @@ use super::slow_log::{RaftWaitProgress, SlowCall, SlowLog};
 use super::spans::{SpanContext, Tracer};
 use crate::api::method::Method;
 use crate::grpc::{Code, Status};
+use crate::io::ordered_slab::OrderedSlab;
 use crate::limits::API_HELD_BYTES;
 use crate::limits::overload::{HUGE_RANGE_OVERDUE, HUGE_RANGES_OVERDUE_MAX};
 use crate::net::Call;
 use crate::reactor::serve::Notify;
 use bytes::Bytes;
-use slab::Slab;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -124,7 +124,7 @@ pub(super) fn address_text(address: Option<SocketAddr>) -> String {
 
 /// The open calls of a serving thread, with the metrics, slow log and tracing of their completion.
 pub(in crate::api) struct Calls {
-    states: Slab<CallState>,
+    states: OrderedSlab<CallState>,
     /// Total size of the messages in [`RequestState::Held`].
     held_bytes: usize,
     /// Calls that completed in this loop iteration.
@@ -137,7 +137,7 @@ pub(in crate::api) struct Calls {
 impl Calls {
     pub(super) fn new(slow_request_threshold: Duration, metrics: LocalMetrics) -> Calls {
         Calls {
-            states: Slab::new(),
+            states: OrderedSlab::default(),
             held_bytes: 0,
             completed: Vec::new(),
             slow_log: SlowLog::new(slow_request_threshold),
@@ -259,7 +259,7 @@ impl Calls {
                 self.slow_log.record_request(tag, method, &[]);
             }
             let result = result.map(|length| length.max(response_length));
-            let state = &self.states[tag];
+            let state = self.states.get(tag).expect("a completed call keeps its state");
             let call = SlowCall {
                 tag,
                 remote: &|| address_text(state.address),

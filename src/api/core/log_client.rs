@@ -8,6 +8,7 @@ use super::waiter::Waiter;
 use super::write_queue::WriteQueue;
 use crate::api::error;
 use crate::grpc::Status;
+use crate::io::ordered_slab::OrderedSlab;
 use crate::limits::{API_LOG_CORE_GRACE, API_MAILBOX_LANE, API_PROPOSALS_BYTES, API_WAITING, API_WAITING_BYTES};
 use crate::log_core::mailbox::messages::Request;
 use crate::proto::etcdserverpb::RequestHeader;
@@ -15,7 +16,6 @@ use crate::proto::wire::{put_varint, varint_length};
 use crate::reactor::mailbox::{SendError, Sender};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-use slab::Slab;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ pub(in crate::api) struct LogClient {
     /// Requests that did not fit into the raft thread's mailbox. There are at most as many as are in flight, plus a few
     /// that expect no reply.
     backlog: VecDeque<Request>,
-    in_flight: Slab<PendingRaftRequest>,
+    in_flight: OrderedSlab<PendingRaftRequest>,
     generation: u32,
     timeout: Duration,
 
@@ -74,7 +74,7 @@ impl LogClient {
         LogClient {
             to_log_core,
             backlog: VecDeque::new(),
-            in_flight: Slab::new(),
+            in_flight: OrderedSlab::default(),
             generation: 0,
             timeout: settings.request_timeout + API_LOG_CORE_GRACE,
             writes: WriteBackpressure::new(settings.write_limits),
@@ -211,7 +211,7 @@ impl LogClient {
     pub(super) fn remove(&mut self, key: usize, now: Duration) -> Waiter {
         let PendingRaftRequest {
             waiter, since, bytes, ..
-        } = self.in_flight.remove(key);
+        } = self.in_flight.remove(key).expect("the key of a request in flight");
         if let Waiter::Write { caller, .. } = &waiter {
             self.writes
                 .remove(caller.call.connection.slot(), bytes, now.saturating_sub(since));

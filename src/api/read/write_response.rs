@@ -123,7 +123,9 @@ impl WriteResponse {
                     this.nested(RESPONSE_RANGE, |this| this.range(request, range));
                 }
                 (TxnOperationOutcome::Txn(txn), Some(Request::RequestTxn(request))) => {
-                    this.nested(RESPONSE_TXN, |this| this.txn(&inner_header(txn.revision), request, txn));
+                    this.nested(RESPONSE_TXN, |this| {
+                        this.txn(&inner_header(txn.revision), request, *txn)
+                    });
                 }
                 (TxnOperationOutcome::Put(put), _) => {
                     this.nested(RESPONSE_PUT, |this| this.put(&inner_header(put.revision), put));

@@ -11,7 +11,7 @@ use crate::limits::APPLY_SLICE_RECORDS;
 use crate::log_core::fatal::FatalError;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::storage::checkpoint::CheckpointScheduler;
-use crate::pages::prefetch::PREFETCH_BATCH;
+use crate::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
 use crate::proto::etcdserverpb::InternalRaftRequest;
 use crate::state::outcome::Outcome;
 use crate::state::prefetch::likely_key;
@@ -189,12 +189,16 @@ impl EntryApplier {
     }
 }
 
-/// Prefetches the index nodes for the keys of the next committed entries.
+/// The cache lines that usually hold an entry's header, compare and key.
+const ENTRY_PREFETCH_LINES: usize = 4;
+
+/// Prefetches the next committed entries, and the index nodes for their keys.
 pub fn prefetch_committed_keys(replica: &RaftNodeWithWal, state: &mut State) {
     let mut keys: [&[u8]; PREFETCH_BATCH] = [&[]; PREFETCH_BATCH];
     let mut count = 0;
-    let entries = replica.node_ref().committed().take(PREFETCH_BATCH);
-    for key in entries.filter_map(|entry| likely_key(&entry.data)) {
+    let entries = || replica.node_ref().committed().take(PREFETCH_BATCH);
+    prefetch_all(entries().map(|entry| entry.data.as_ptr()), ENTRY_PREFETCH_LINES);
+    for key in entries().filter_map(|entry| likely_key(&entry.data)) {
         keys[count] = key;
         count += 1;
     }

@@ -13,6 +13,7 @@ use crate::state::range::RangeEvaluator;
 use crate::state::read::Records;
 use crate::state::run::{RunningDeleteRange, WriteRevisionTracker};
 use bytes::Bytes;
+use smallvec::SmallVec;
 use std::collections::HashMap;
 
 /// The remaining work of a transaction.
@@ -53,9 +54,11 @@ impl Records for TxnCompareKeyValues {
 pub(crate) struct TxnExecution {
     steps: std::vec::IntoIter<TxnStep>,
     /// The (nested) transactions that are not finished, outermost first.
-    open: Vec<TxnOutcome>,
+    open: OpenTxns,
     current: Option<RunningTxnOperation>,
 }
+
+type OpenTxns = SmallVec<[TxnOutcome; 1]>;
 
 /// A transaction's operation that is in progress across several apply calls.
 enum RunningTxnOperation {
@@ -79,7 +82,7 @@ impl PendingTxn {
     pub fn execute(steps: Vec<TxnStep>) -> PendingTxn {
         PendingTxn::Execute(TxnExecution {
             steps: steps.into_iter(),
-            open: Vec::new(),
+            open: OpenTxns::new(),
             current: None,
         })
     }
@@ -166,7 +169,7 @@ impl State {
         &mut self,
         writing: &mut WriteRevisionTracker,
         step: TxnStep,
-        open: &mut Vec<TxnOutcome>,
+        open: &mut OpenTxns,
         budget: &mut usize,
     ) -> TxnStepResult {
         *budget -= 1;
@@ -175,7 +178,7 @@ impl State {
                 open.push(TxnOutcome {
                     revision: 0,
                     succeeded,
-                    operations: Vec::new(),
+                    operations: SmallVec::new(),
                 });
                 return TxnStepResult::Entered;
             }
@@ -187,7 +190,7 @@ impl State {
                         ..left
                     });
                 }
-                TxnOperationOutcome::Txn(left)
+                TxnOperationOutcome::Txn(Box::new(left))
             }
             TxnStep::Delete(request) => {
                 return TxnStepResult::Started(RunningTxnOperation::Deletion(RunningDeleteRange::new(

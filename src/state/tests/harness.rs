@@ -286,7 +286,7 @@ impl Member {
                 Some(Response::ResponseDeleteRange(self.render_delete(&delete)))
             }
             (Some(Request::RequestTxn(request)), TxnOperationOutcome::Txn(txn)) => {
-                Some(Response::ResponseTxn(self.render_txn(request, txn)))
+                Some(Response::ResponseTxn(self.render_txn(request, *txn)))
             }
             (None, TxnOperationOutcome::Empty) => None,
             (request, outcome) => panic!("{outcome:?} for {request:?}"),
