@@ -105,8 +105,9 @@ pub struct WatchDispatcher {
     pub(super) catching_up: Option<(usize, WatchEventBatch)>,
     /// An event batch kept to reuse its allocations.
     pub(super) spare: Option<WatchEventBatch>,
-    /// Whether the last batch for unsynced watches was for the oldest group.
-    pub(super) is_oldest_turn: bool,
+    /// The number of batches begun for unsynced watches, and the revision below which their round robin continues.
+    pub(super) catch_up_turn: u64,
+    pub(super) round_robin_below: i64,
     pub(super) slice_budget: UnsyncedWatchWorkLimit,
     pub(super) ticks: BTreeSet<(Duration, StreamId)>,
     pub(super) progress_requested: BTreeSet<StreamId>,
@@ -157,7 +158,8 @@ impl WatchDispatcher {
             waiting: BTreeSet::new(),
             catching_up: None,
             spare: None,
-            is_oldest_turn: false,
+            catch_up_turn: 0,
+            round_robin_below: 0,
             slice_budget: UnsyncedWatchWorkLimit::default(),
             ticks: BTreeSet::new(),
             progress_requested: BTreeSet::new(),

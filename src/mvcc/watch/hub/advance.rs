@@ -174,15 +174,22 @@ impl WatchDispatcher {
         }
     }
 
-    /// Alternates between the oldest waiting group, which a compaction would reach first, and the newest, which must
-    /// not wait for a long replay. A group just behind the newest goes first, so that the two merge and share events.
+    /// Rotates among the newest waiting group, which must not wait for long replays; the oldest, which a compaction
+    /// would reach first; and all groups in descending order, which no group can overtake by advancing. A group just
+    /// behind the chosen one goes first, so that the two merge and share their events.
     fn choose_waiting_group(&mut self, revision: i64) -> Option<(i64, usize)> {
-        let (newest, _) = *self.waiting.range(..(revision + 1, 0)).next_back()?;
-        self.is_oldest_turn = !self.is_oldest_turn;
-        let from = match self.is_oldest_turn {
-            true => i64::MIN,
-            false => newest - (revision - newest) / WATCH_MERGE_LAG_PART,
+        let last_below = |end: i64| self.waiting.range(..(end, 0)).next_back().map(|(next, _)| *next);
+        let newest = last_below(revision + 1)?;
+        self.catch_up_turn += 1;
+        let chosen = match self.catch_up_turn % 3 {
+            0 => newest,
+            1 => return self.waiting.first().copied(),
+            _ => {
+                self.round_robin_below = last_below(self.round_robin_below.min(newest + 1)).unwrap_or(newest);
+                self.round_robin_below
+            }
         };
+        let from = chosen - (revision - chosen) / WATCH_MERGE_LAG_PART;
         self.waiting.range((from, 0)..).next().copied()
     }
 

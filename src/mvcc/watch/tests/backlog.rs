@@ -117,3 +117,22 @@ fn a_short_replay_does_not_wait_for_a_long_one() {
         "the long one continues"
     );
 }
+
+#[test]
+fn a_replay_advances_between_a_longer_one_and_constant_newcomers() {
+    let mut hub = small_hub(1);
+    hub.open(1, T0);
+    let mut setup = WatchDispatcherFixture {
+        hub,
+        ..WatchDispatcherFixture::new()
+    };
+    turn(&mut setup, 0, 8000);
+    setup.create(from("k", 2));
+    setup.create(from("k", 5000));
+    let mut received = Vec::new();
+    for number in 1..200 {
+        setup.create(from("k", 7990));
+        received.extend(turn(&mut setup, number, 0).1);
+    }
+    assert!(received.contains(&5000) && !received.contains(&4999));
+}
