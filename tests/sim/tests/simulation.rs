@@ -29,7 +29,8 @@ const SWARM: SimulationSuite = SimulationSuite {
         seeds_min: 24,
         seeds_max: 200,
         // Regressions: watches evicted the pages that they were waiting for, by read-ahead and from each other.
-        first: &[27, 1_049_932_425, 1_049_932_865, 1_049_932_869],
+        // The last two exhaust the quota, which few seeds do.
+        first: &[27, 1_049_932_425, 1_049_932_865, 1_049_932_869, 25, 31],
     },
 };
 /// Every injected bug must be detected within this many seeds.
