@@ -158,7 +158,7 @@ impl Stream {
 }
 
 /// Keeps consecutive stream IDs next to each other in a hash table, which chooses a bucket by the low bits and compares
-/// the high ones. Client streams have odd IDs, so every other bucket stays empty and probes are short.
+/// the high ones. Client streams have odd IDs, so consecutive ones leave gaps that keep probes short.
 #[derive(Default)]
 struct StreamIdHasher(u64);
 
@@ -169,7 +169,7 @@ impl Hasher for StreamIdHasher {
 
     fn write_u32(&mut self, id: u32) {
         let mixed = u64::from(id).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        // Distant IDs get different offsets, so that no stride collides.
+        // Distant IDs get different offsets, so that regular strides rarely collide.
         let offset = u64::from(id >> 10).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         self.0 ^= (u64::from(id) + offset) | (mixed & (0xff << 56));
     }

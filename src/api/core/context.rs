@@ -445,6 +445,13 @@ impl Context {
         Ok(())
     }
 
+    /// The time until the client's deadline, if it has set one.
+    pub(in crate::api) fn time_left(&self) -> Option<std::time::Duration> {
+        let left =
+            |core: &mut ApiCore, net: &mut Net| Some(core.calls.get(self.caller)?.deadline?.saturating_sub(net.now()));
+        self.connections.with(left)
+    }
+
     /// Restarts the task's time limit, after the task has made progress.
     pub(in crate::api) fn reset_deadline(&self) {
         self.started_at.set(Instant::now());

@@ -20,8 +20,7 @@ use crate::state::version::storage_version;
 use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use prost::Message;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 pub(super) fn snapshot(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let _: SnapshotRequest = decode(message).map_err(|error| error::stream_status(&error))?;
@@ -92,14 +91,15 @@ fn failed(error: &std::io::Error) -> TaskExit {
 /// Runs checkpoints that move pages from the end of the page file into free space, until the file is about the size of
 /// its contents. The member keeps serving.
 pub(super) async fn defragment(cx: &Context, _: DefragmentRequest) -> Result<DefragmentResponse, Status> {
-    let (mut least, mut fruitless, began) = (u64::MAX, 0, Instant::now());
+    // A compaction that is not physical responds before it has removed anything. Leave time for the checkpoints.
+    let wait = (cx.time_left().unwrap_or(Duration::MAX) / 2).min(DEFRAGMENT_COMPACTION_WAIT);
+    let until = Instant::now() + wait;
+    while Instant::now() < until && cx.query(rpc::Status {}).await?.is_compacting {
+        serve::sleep(DEFRAGMENT_COMPACTION_POLL).await;
+    }
+    let (mut least, mut fruitless) = (u64::MAX, 0);
     while fruitless < DEFRAGMENT_NO_PROGRESS_MAX {
         let file = cx.query(rpc::Checkpoint { shrink: true }).await?;
-        // A compaction that is not physical responds before it has removed anything.
-        if file.is_compacting && began.elapsed() < DEFRAGMENT_COMPACTION_WAIT {
-            serve::sleep(DEFRAGMENT_COMPACTION_POLL).await;
-            continue;
-        }
         let slack = file.size_in_use / 50 + DEFRAGMENT_SLACK_BYTES;
         if file.size <= file.size_in_use + slack && !file.is_removing {
             break;

@@ -228,6 +228,7 @@ impl LogCore {
             is_leader: node.is_leader(),
             is_established_leader: self.leadership.is_established_leader(),
             is_learner: node.conf_state().learners.contains(&node.id()),
+            is_compacting: self.state.compaction_target().is_some(),
             commit_index: node.commit_index(),
             term: node.term(),
             applied_index: self.state.applied_index(),

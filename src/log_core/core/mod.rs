@@ -317,7 +317,6 @@ impl LogCore {
                     size,
                     size_in_use,
                     is_removing: self.has_removed(),
-                    is_compacting: self.state.compaction_target().is_some(),
                 };
                 for Waiter { core, token } in committed.waiters {
                     self.replies.send(core, Reply::Checkpointed { token, file });

@@ -149,8 +149,6 @@ pub struct DbSize {
     pub size_in_use: u64,
     /// Whether the next checkpoint will delete compacted records.
     pub is_removing: bool,
-    /// Whether a compaction has yet to remove its records from the index.
-    pub is_compacting: bool,
 }
 
 /// A reply from the raft thread.
@@ -370,6 +368,8 @@ pub struct Status {
     pub size: u64,
     /// `size` without the free pages.
     pub size_in_use: u64,
+    /// Whether a compaction has yet to remove its records from the index.
+    pub is_compacting: bool,
     /// The alarms raised.
     pub alarms: Vec<AlarmMember>,
     /// The cluster's members.

@@ -314,8 +314,8 @@ impl CheckpointScheduler {
         !self.is_active() && self.uncommitted.is_none() && self.store.is_idle() && self.store.has_space()
     }
 
-    /// Whether a checkpoint should start: enough bytes are uncheckpointed, enough records were removed, or a change has
-    /// been uncheckpointed for too long.
+    /// Whether a checkpoint should start: enough bytes are uncheckpointed, enough records were removed, a change has
+    /// been uncheckpointed for too long, or heavy writes have ended and free space can be released.
     ///
     /// On a full disk a checkpoint is attempted periodically, even an empty one: it makes pages freed by earlier ones
     /// reusable, and detects that space is back. Under quota pressure checkpoints repeat as long as they reclaim space.

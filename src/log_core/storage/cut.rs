@@ -93,8 +93,7 @@ impl PendingCompactionDeletes {
             true => usize::MAX,
             false => CHECKPOINT_DELETES_MAX + 2 * changes.window.scan(Revision::new(stored_main + 1, 0)).count(),
         };
-        let mut deletes: Vec<_> = record_ids(&self.queued).take(deletes_max).collect();
-        deletes.dedup();
+        let deletes = record_ids(&self.queued, deletes_max);
         self.in_flight_end = deletes.last().map(|last| revision(last.next()));
         let mut trees: BTreeMap<pages::TreeId, pages::TreeUpdates> = BTreeMap::new();
         for update in &changes.updates {
@@ -137,7 +136,7 @@ impl PendingCompactionDeletes {
 
     /// The compacted MVCC records that a checkpoint can delete without storing newer changes, in ascending order.
     pub fn reclaimable(&self) -> Vec<RecordId> {
-        record_ids(&self.reclaimable).collect()
+        record_ids(&self.reclaimable, usize::MAX)
     }
 
     /// Records that all of [`Self::reclaimable`] were deleted, except for the last ones, `remaining`.
@@ -166,8 +165,11 @@ fn revision(id: RecordId) -> Revision {
     Revision::new(id.main, id.sub)
 }
 
-fn record_ids(records: &RemovedRecords) -> impl Iterator<Item = RecordId> {
-    records.iter().map(|(revision, _)| record_id(revision))
+/// The IDs of the first `limit` records, in the strictly ascending order that the page store requires.
+fn record_ids(records: &RemovedRecords, limit: usize) -> Vec<RecordId> {
+    let mut ids = Vec::from_iter(records.iter().take(limit).map(|(revision, _)| record_id(revision)));
+    ids.dedup();
+    ids
 }
 
 /// The MVCC records in `window`, a snapshot of the recent events in memory, that the page store does not have yet.

@@ -69,7 +69,7 @@ pub(in crate::pages) struct RecentWrites {
 }
 
 impl RecentWrites {
-    /// Counts the values that a checkpoint added. With `shrink`, it releases space regardless.
+    /// Counts the values that a checkpoint added. A `shrink` checkpoint never counts as heavy.
     pub fn record(&mut self, bytes: usize, now_ms: u64, shrink: bool) {
         let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.updated_at_ms, now_ms));
         self.bytes = self.bytes * 0.5f64.powf(elapsed_ms as f64 / PUNCH_SKIP_HALF_LIFE_MS as f64) + bytes as f64;

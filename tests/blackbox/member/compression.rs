@@ -352,7 +352,7 @@ fn stalled_watch_client_does_not_hold_up_writes() {
 
 #[test]
 fn defragmentation_waits_for_a_compaction_in_progress() {
-    let slow = ["--compaction-batch-limit=10", "--compaction-sleep-interval=100ms"];
+    let slow = ["--compaction-batch-limit=10", "--compaction-sleep-interval=40ms"];
     let server = Server::subject(&[&UNCOMPRESSED[..], &slow].concat());
     block_on(async {
         let (channel, mut revision) = (connect(&server).await, 0);
@@ -367,5 +367,22 @@ fn defragmentation_waits_for_a_compaction_in_progress() {
         let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
         let after = checkpoint(&channel).await.db_size;
         assert!(after < before / 2, "{before}, {after}");
+    });
+}
+
+#[test]
+fn defragmentation_does_not_wait_beyond_its_deadline() {
+    let slow = ["--compaction-batch-limit=1", "--compaction-sleep-interval=1s"];
+    let server = Server::subject(&slow);
+    block_on(async {
+        let channel = connect(&server).await;
+        let compaction = pb::CompactionRequest {
+            revision: write(&channel, 0..100, 0).await,
+            physical: false,
+        };
+        let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
+        let deadline = [("grpc-timeout", "10S")];
+        let reply = channel.unary(etcd::DEFRAGMENT, Default::default(), &deadline).await;
+        let _: pb::DefragmentResponse = reply.message().expect("a response before the deadline");
     });
 }
