@@ -101,8 +101,11 @@ fn deletions_are_spread_over_checkpoints_and_resume_after_a_restart() {
     }
     assert_eq!(stored(&mut harness), versions * KEYS - CHECKPOINT_DELETES_MAX);
     let mut harness = harness.restart(boot());
-    harness.now += CHECKPOINT_INTERVAL;
-    harness.settle();
+    // Startup begins the second checkpoint, and the third follows after a pause.
+    for _ in 0..2 {
+        harness.now += CHECKPOINT_INTERVAL;
+        harness.settle();
+    }
     assert_eq!(stored(&mut harness), KEYS);
     assert!(!harness.core.has_removed());
 }
