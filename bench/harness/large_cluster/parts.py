@@ -3,7 +3,9 @@
 import argparse
 import contextlib
 import json
+import os
 import pathlib
+import time
 from collections.abc import Iterator
 
 from .. import grpc
@@ -23,6 +25,12 @@ KUBERNETES_COMPACTION_SECONDS = 300
 # A search step that is this late has failed, and waiting for its backlog would only take time.
 STEP_ABORT_SECONDS = 2
 SERIES_POINTS = 240
+STEAL_FIELD = 8
+
+
+def stolen_seconds() -> float:
+    """The time since boot for which the hypervisor ran something else while a CPU was ready to run, over all CPUs."""
+    return int(pathlib.Path("/proc/stat").read_text().split()[STEAL_FIELD]) / os.sysconf("SC_CLK_TCK")
 
 
 class Measurement:
@@ -85,12 +93,14 @@ class Measurement:
     def load(self, server: StoreServer, name: str, nodes: int, seconds: float, *flags: object) -> Json:
         quick_flags = ("--warm-up", 0.2, "--limit", 100, "--event-ttl", 1, "--abort-after", 120)
         flags += quick_flags if self.arguments.quick else ()
+        stolen, began = stolen_seconds(), time.monotonic()
         run = server.control_plane(nodes, seconds, *flags)
+        run["stolen"] = (stolen_seconds() - stolen) / (time.monotonic() - began)
         verdict = "sustained" if is_sustained(run) else run["aborted"] or "not sustained"
         log(
             f"{name}, {nodes} nodes: heartbeat p99 {run['heartbeats']['p99_us'] / 1e3:.1f} ms, event delay p99 "
             f"{run['event_delay']['p99_us'] / 1e3:.1f} ms, server {run.get('server_busy', 0):.0%} busy, generator "
-            f"{run.get('client_busy', 0):.0%}: {verdict}"
+            f"{run.get('client_busy', 0):.0%}, stolen {run['stolen']:.0%}: {verdict}"
         )
         return run
 

@@ -37,6 +37,7 @@ RUN_ROWS = (
     ("peak data directory", "data_bytes", "MiB"),
     ("server CPU", "server_busy", "%"),
     ("load generator CPU", "client_busy", "%"),
+    ("CPU stolen by the hypervisor", "stolen", "%"),
 )
 SCALING_ROWS = (
     ("on disk, without the WAL", "store_bytes", "MiB"),
