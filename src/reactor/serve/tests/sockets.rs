@@ -63,7 +63,7 @@ pub(super) fn a_reader_and_a_writer_wait_for_one_socket(driver: IoBackendKind) {
     });
 }
 
-/// What arrived during a long iteration is read in the next one, although it exceeds the receive buffer.
+/// A backlog from a long iteration is read in the next one, even if it exceeds the receive buffer.
 pub(super) fn a_backlog_is_read_in_one_long_iteration(driver: IoBackendKind) {
     const BACKLOG: usize = 2 * crate::limits::RECEIVE_BYTES;
     on_core(driver, || async {
