@@ -116,17 +116,22 @@ impl LockWaiterKey {
 
     async fn wait_for_predecessors(&mut self) -> Result<()> {
         let client = self.session.client().with_timeout(None);
-        let predecessor = RangeRequest::prefix(&self.prefix)
-            .with_max_create_revision(self.revision - 1)
+        // One range reads this waiter's key and its predecessor. A transaction must not be used here: dropping this
+        // future cancels the request, and etcd 3.5.1 can panic when a read-only transaction is canceled.
+        let last_two = RangeRequest::prefix(&self.prefix)
+            .with_max_create_revision(self.revision)
             .with_sort(SortTarget::Create, SortOrder::Descend)
-            .with_limit(1);
-        let check = TxnRequest::new().when(self.is_present()).then(predecessor);
+            .with_limit(2);
         loop {
-            let response = client.txn(check.clone()).await?;
-            if !response.succeeded {
+            let response = client.get(last_two.clone()).await?;
+            if response
+                .kvs
+                .first()
+                .is_none_or(|own| own.create_revision != self.revision)
+            {
                 return Err(self.lost_error());
             }
-            let Some(predecessor) = first_pair(&response, 0) else {
+            let Some(predecessor) = response.kvs.get(1) else {
                 self.header = response.header.unwrap_or_default();
                 return Ok(());
             };
