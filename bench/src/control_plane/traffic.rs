@@ -163,27 +163,45 @@ impl<'a> KubeTrafficModel<'a> {
             let is_ready = |schedule: &FixedRateSchedule, clients: &[Client<InFlightCallTag>]| {
                 schedule.due() < until && clients[resource.connection(schedule.apiserver())].in_flight() < STREAMS_MAX
             };
-            while is_ready(&self.writes[resource as usize], clients)
-                && let Some(write) = self.next_write(resource)
-            {
-                self.send_write(clients, write);
-                self.writes[resource as usize].sent += 1;
-                self.outstanding += 1;
-            }
-            while is_ready(&self.gets[resource as usize], clients) {
-                let states = &self.objects[resource as usize];
-                let object = self.noise.below(states.len() as u64) as usize;
-                let get = ScheduledGet {
-                    due: self.gets[resource as usize].due(),
-                    resource,
-                    object: object as u32,
-                    known_revision: states[object].mod_revision,
-                };
-                self.send_get(clients, get);
-                self.gets[resource as usize].sent += 1;
-                self.outstanding += 1;
+            let mut can_write = true;
+            // In the order of their due times, or writes would take every free stream and starve the gets.
+            loop {
+                let (writes, gets) = (&self.writes[resource as usize], &self.gets[resource as usize]);
+                let has_get = is_ready(gets, clients);
+                if can_write && is_ready(writes, clients) && !(has_get && gets.due() < writes.due()) {
+                    can_write = self.start_write(clients, resource);
+                } else if has_get {
+                    self.start_get(clients, resource);
+                } else {
+                    break;
+                }
             }
         }
+    }
+
+    /// Sends a resource's next write, unless it has to wait.
+    fn start_write(&mut self, clients: &mut [Client<InFlightCallTag>], resource: KubeResourceKind) -> bool {
+        let Some(write) = self.next_write(resource) else {
+            return false;
+        };
+        self.send_write(clients, write);
+        self.writes[resource as usize].sent += 1;
+        self.outstanding += 1;
+        true
+    }
+
+    fn start_get(&mut self, clients: &mut [Client<InFlightCallTag>], resource: KubeResourceKind) {
+        let states = &self.objects[resource as usize];
+        let object = self.noise.below(states.len() as u64) as usize;
+        let get = ScheduledGet {
+            due: self.gets[resource as usize].due(),
+            resource,
+            object: object as u32,
+            known_revision: states[object].mod_revision,
+        };
+        self.send_get(clients, get);
+        self.gets[resource as usize].sent += 1;
+        self.outstanding += 1;
     }
 
     /// Chooses the object of a resource's next write; `None` if the write has to wait.
