@@ -79,6 +79,7 @@ fn run_script(etcd: Program, etcdctl: PathBuf, script: &str, expected: &[&str]) 
     let script = script
         .replace("/tmp/cluster", &format!("{here}/cluster"))
         .replace("/var/lib/ringd", &format!("{here}/ringd"));
+    let script = format!("trap 'echo \"failed: $BASH_COMMAND\" >&2' ERR\n{script}");
     // All child processes die with the PID namespace. `unshare` itself ignores SIGTERM.
     let ended = Command::new("timeout")
         .args(["--signal=KILL", TIMEOUT_SECONDS])
@@ -88,9 +89,11 @@ fn run_script(etcd: Program, etcdctl: PathBuf, script: &str, expected: &[&str]) 
         .stdin(Stdio::null())
         .output()
         .expect("bash is started");
-    let output = [ended.stdout, ended.stderr].concat();
-    let output = String::from_utf8_lossy(&output);
-    assert!(ended.status.success(), "{}\n{output}", ended.status);
+    let [stdout, stderr] = [&ended.stdout, &ended.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    let output = format!("{stdout}{stderr}");
+    // The cause comes first, because CI logs truncate long output.
+    let last_errors = &stderr[stderr.rmatch_indices('\n').nth(5).map_or(0, |(at, _)| at)..];
+    assert!(ended.status.success(), "{}: {last_errors}\n{output}", ended.status);
     for expected in expected {
         assert!(output.contains(expected), "{expected:?} is missing:\n{output}");
     }
