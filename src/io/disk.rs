@@ -10,7 +10,7 @@ use super::buffer::AlignedBuffer;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// A file opened through a `Disk`, valid until its `Close` completes.
+/// A file opened through a `Disk`, valid until its `Close` is submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct FileId(pub u32);
 
@@ -54,6 +54,9 @@ pub enum Operation {
     PunchHole { file: FileId, offset: u64, length: u64 },
     /// Sets the file's length.
     Truncate { file: FileId, length: u64 },
+    /// Frees the blocks of a removed file beyond `length`, so that its `Close` has less to free. Does nothing if the
+    /// file may still be reachable through a hard link or another descriptor.
+    ShrinkRemoved { file: FileId, length: u64 },
     /// Renames within one file system, replacing `to`.
     Rename { from: PathBuf, to: PathBuf },
     /// Removes a file.
@@ -78,6 +81,7 @@ impl Operation {
             Operation::Allocate { .. } => "allocate",
             Operation::PunchHole { .. } => "punch hole",
             Operation::Truncate { .. } => "truncate",
+            Operation::ShrinkRemoved { .. } => "shrink",
             Operation::Rename { .. } => "rename",
             Operation::Remove { .. } => "remove",
             Operation::CreateDirectory { .. } => "create directory",
@@ -95,7 +99,8 @@ impl Operation {
             | Operation::Sync { file }
             | Operation::Allocate { file, .. }
             | Operation::PunchHole { file, .. }
-            | Operation::Truncate { file, .. } => Some(*file),
+            | Operation::Truncate { file, .. }
+            | Operation::ShrinkRemoved { file, .. } => Some(*file),
             _ => None,
         }
     }

@@ -299,7 +299,7 @@ impl FaultyDisk {
             Operation::Allocate { offset, length, .. } | Operation::PunchHole { offset, length, .. } => {
                 (*offset, *length, false)
             }
-            Operation::Truncate { length, .. } => (0, *length, false),
+            Operation::Truncate { length, .. } | Operation::ShrinkRemoved { length, .. } => (0, *length, false),
             _ => (0, 0, false),
         };
         CompletedDiskOp {

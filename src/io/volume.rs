@@ -334,7 +334,7 @@ impl InMemoryFileSystem {
                 self.reserve(file, offset, buffer.len() as u64)?.write(offset, &buffer);
                 return Ok(DiskOpOutcome::Written { buffer });
             }
-            Operation::Sync { file } => drop(self.handle(file)?),
+            Operation::Sync { file } | Operation::ShrinkRemoved { file, .. } => drop(self.handle(file)?),
             Operation::Allocate { file, offset, length } => {
                 self.reserve(file, offset, length)?.allocate(offset, length)
             }

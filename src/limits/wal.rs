@@ -26,8 +26,10 @@ pub const WAL_LARGE_ENTRY_BYTES: u64 = 2 << 10;
 pub const WAL_FAST_SEGMENT_TIME: std::time::Duration = std::time::Duration::from_secs(30);
 /// Retry delay for preallocating the next segment after the disk was full.
 pub const WAL_SPACE_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
-/// Minimum interval between the starts of two segment removals, unless a new segment was started in between.
-pub const WAL_REMOVE_PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
+/// A removed segment is freed in steps of this size. With online discard, a step can delay WAL writes by 2 ms.
+pub const WAL_SHRINK_BYTES: u64 = 2 << 20;
+/// Minimum interval between the starts of two such steps, unless purging falls behind the WAL.
+pub const WAL_SHRINK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 /// WAL bytes between indexed entry positions, and so the minimum read size for reading an entry back.
 pub const WAL_POSITION_BYTES: u64 = 64 << 10;
 /// Approximate read size for reading entries back: one message to a follower.

@@ -1,9 +1,11 @@
-//! Closes full WAL segments and purges released ones, one operation at a time. Removals are spaced out because a file
-//! system delays other writes while it frees blocks.
+//! Closes full WAL segments and purges released ones, one operation at a time.
+//!
+//! A file system delays other writes while it frees blocks: with online discard, by tens of milliseconds for a whole
+//! segment. So a segment stays open while its name is removed, and its blocks are then freed in small, paced steps.
 
 use super::Error;
-use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, Operation};
-use crate::limits::WAL_REMOVE_PAUSE;
+use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
+use crate::limits::{WAL_SHRINK_BYTES, WAL_SHRINK_INTERVAL};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,18 +15,35 @@ pub struct SegmentCleanupQueue {
     directory: PathBuf,
     sync: bool,
     token: u64,
-    tasks: VecDeque<SegmentCleanupTask>,
-    in_flight: bool,
-    /// When the next file may be removed.
-    remove_at: Duration,
-    /// Whether to remove files without pauses.
+    /// Full segments to close.
+    full: VecDeque<FileId>,
+    /// Released segments, oldest first. `step` applies to the first.
+    released: VecDeque<PathBuf>,
+    step: PurgeStep,
+    /// The segment that is being purged and its remaining length, unless it could not be opened.
+    open: Option<(FileId, u64)>,
+    in_flight: Option<CleanupOperation>,
+    /// When the next shrink step may start.
+    shrink_at: Duration,
+    /// By how many segments the WAL has outgrown purging since the queue was last empty.
+    lag: u32,
+    /// Whether to free space as fast as possible, until the queue is empty.
     is_urgent: bool,
 }
 
-enum SegmentCleanupTask {
-    Close(FileId),
-    Remove(PathBuf),
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PurgeStep {
+    Open,
+    Remove,
+    /// Precedes the next removal and any shrinking, so that power loss leaves no gap and no short segment in the WAL.
     SyncDirectory,
+    Shrink,
+    Close,
+}
+
+enum CleanupOperation {
+    CloseFull,
+    Purge,
 }
 
 impl SegmentCleanupQueue {
@@ -34,77 +53,120 @@ impl SegmentCleanupQueue {
             directory: directory.to_path_buf(),
             sync,
             token,
-            tasks: VecDeque::new(),
-            in_flight: false,
-            remove_at: Duration::ZERO,
+            full: VecDeque::new(),
+            released: VecDeque::new(),
+            step: PurgeStep::Open,
+            open: None,
+            in_flight: None,
+            shrink_at: Duration::ZERO,
+            lag: 0,
             is_urgent: false,
         }
     }
 
     /// Whether an operation is in flight.
     pub fn in_flight(&self) -> bool {
-        self.in_flight
+        self.in_flight.is_some()
     }
 
-    /// Queues the closing of a full segment. Also ends the pause between removals, so that purging keeps up.
+    /// Queues the closing of a full segment.
     pub fn close(&mut self, file: FileId) {
-        self.remove_at = Duration::ZERO;
-        self.tasks.push_back(SegmentCleanupTask::Close(file));
+        self.lag += u32::from(!self.released.is_empty());
+        self.full.push_back(file);
     }
 
-    /// Queues a removal. The directory is synced before the next one, so that power loss leaves no gap in the WAL.
+    /// Queues a removal.
     pub fn remove(&mut self, path: PathBuf) {
-        self.tasks.push_back(SegmentCleanupTask::Remove(path));
-        if self.sync {
-            self.tasks.push_back(SegmentCleanupTask::SyncDirectory);
-        }
+        self.released.push_back(path);
     }
 
-    /// When the pause between segment removals ends, if a removal is waiting for it.
+    /// When the next shrink step is due, if a segment is waiting for it.
     pub fn deadline(&self) -> Option<Duration> {
-        let waits = matches!(self.tasks.front(), Some(SegmentCleanupTask::Remove(_))) && !self.in_flight;
-        waits.then_some(if self.is_urgent { Duration::ZERO } else { self.remove_at })
+        let is_paced = self.lag == 0 && !self.is_urgent;
+        (self.step == PurgeStep::Shrink && !self.in_flight()).then_some(if is_paced {
+            self.shrink_at
+        } else {
+            Duration::ZERO
+        })
     }
 
     /// Performs the queued removals without pauses.
     pub fn skip_pauses(&mut self) {
-        self.is_urgent = !self.tasks.is_empty();
+        self.is_urgent = !self.released.is_empty();
     }
 
-    /// Submits the next queued close, removal or directory sync.
+    /// Submits the next operation if one is due.
     pub fn pump<D: Disk + ?Sized>(&mut self, disk: &mut D, now: Duration) {
-        if self.in_flight {
+        if self.in_flight() {
             return;
         }
-        if let Some(SegmentCleanupTask::Remove(_)) = self.tasks.front() {
-            if now < self.remove_at && !self.is_urgent {
-                return;
-            }
-            self.remove_at = now + WAL_REMOVE_PAUSE;
+        if let Some(file) = self.full.pop_front() {
+            self.in_flight = Some(CleanupOperation::CloseFull);
+            disk.submit(self.token, Operation::Close { file });
+        } else if let Some(operation) = self.next_purge_operation(now) {
+            self.in_flight = Some(CleanupOperation::Purge);
+            disk.submit(self.token, operation);
         }
-        let Some(task) = self.tasks.pop_front() else {
-            self.is_urgent = false;
-            return;
-        };
-        self.in_flight = true;
-        let operation = match task {
-            SegmentCleanupTask::Close(file) => Operation::Close { file },
-            SegmentCleanupTask::Remove(path) => Operation::Remove { path },
-            SegmentCleanupTask::SyncDirectory => Operation::SyncDirectory {
+    }
+
+    fn next_purge_operation(&mut self, now: Duration) -> Option<Operation> {
+        if self.deadline().is_some_and(|due| now < due) {
+            return None;
+        }
+        let path = self.released.front()?.clone();
+        Some(match self.step {
+            PurgeStep::Open => Operation::Open {
+                path,
+                mode: OpenMode::Existing,
+            },
+            PurgeStep::Remove => Operation::Remove { path },
+            PurgeStep::SyncDirectory => Operation::SyncDirectory {
                 path: self.directory.clone(),
             },
-        };
-        disk.submit(self.token, operation);
+            PurgeStep::Shrink => {
+                let (file, length) = self.open.as_mut()?;
+                // If even unpaced steps do not keep up with the WAL, free the rest at once.
+                let is_behind = self.is_urgent || self.lag > 1;
+                *length = length.saturating_sub(if is_behind { u64::MAX } else { WAL_SHRINK_BYTES });
+                self.shrink_at = now + WAL_SHRINK_INTERVAL;
+                let (file, length) = (*file, *length);
+                Operation::ShrinkRemoved { file, length }
+            }
+            PurgeStep::Close => Operation::Close { file: self.open?.0 },
+        })
     }
 
     /// Handles the completion of the in-flight operation.
     pub fn completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<(), Error> {
-        assert!(self.in_flight, "a completion although nothing was in flight");
-        self.in_flight = false;
-        match result {
-            Err(error) if error.is_not_found() => Ok(()),
-            Err(error) => Err(error.into()),
-            Ok(_) => Ok(()),
+        match self.in_flight.take() {
+            Some(CleanupOperation::CloseFull) => return Ok(result.map(drop)?),
+            Some(CleanupOperation::Purge) => {}
+            None => unreachable!("a completion although nothing was in flight"),
         }
+        // Opening and shrinking only spread the work, so their failures are ignored: the removal frees the blocks too.
+        match (self.step, result) {
+            (_, Ok(DiskOpOutcome::Opened { file, length })) => self.open = Some((file, length)),
+            (PurgeStep::Open | PurgeStep::Shrink, _) => {}
+            (_, Err(error)) if !error.is_not_found() => return Err(error.into()),
+            _ => {}
+        }
+        self.step = match (self.step, self.open) {
+            (PurgeStep::Open, _) => PurgeStep::Remove,
+            (PurgeStep::Remove, _) if self.sync => PurgeStep::SyncDirectory,
+            (PurgeStep::Close, _) | (_, None) => self.finish_purge(),
+            (_, Some((_, 0))) => PurgeStep::Close,
+            _ => PurgeStep::Shrink,
+        };
+        Ok(())
+    }
+
+    fn finish_purge(&mut self) -> PurgeStep {
+        self.released.pop_front();
+        self.open = None;
+        self.lag = self.lag.saturating_sub(1);
+        if self.released.is_empty() {
+            (self.lag, self.is_urgent) = (0, false);
+        }
+        PurgeStep::Open
     }
 }

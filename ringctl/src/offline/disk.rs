@@ -100,6 +100,7 @@ impl Disk for ReadOnlyDisk {
             | Operation::Allocate { .. }
             | Operation::PunchHole { .. }
             | Operation::Truncate { .. }
+            | Operation::ShrinkRemoved { .. }
             | Operation::Rename { .. }
             | Operation::Remove { .. }
             | Operation::CreateDirectory { .. }

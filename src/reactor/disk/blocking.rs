@@ -57,6 +57,8 @@ pub(super) fn execute(job: DiskJob, options: DiskOptions) -> io::Result<DiskJobO
         Operation::Allocate { offset, length, .. } => fallocate(file(), 0, offset, length)?,
         Operation::PunchHole { offset, length, .. } => fallocate(file(), PUNCH_HOLE, offset, length)?,
         Operation::Truncate { length, .. } => file().set_len(length)?,
+        Operation::ShrinkRemoved { length, .. } if open().is_unreachable() => file().set_len(length)?,
+        Operation::ShrinkRemoved { .. } => {}
         Operation::Rename { from, to } => fs::rename(from, to)?,
         Operation::Remove { path } => fs::remove_file(path)?,
         Operation::CreateDirectory { path } => create_directory(&path)?,

@@ -6,10 +6,13 @@ use slab::Slab;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The `libc` crate does not define this for every target.
+const F_SETSIG: i32 = 10;
 
 /// An open file and the path that it was opened with.
 #[derive(Debug)]
@@ -26,6 +29,18 @@ impl OpenFile {
     pub(in crate::reactor) fn name(&self) -> PathBuf {
         let link = format!("/proc/self/fd/{}", self.file.as_raw_fd());
         std::fs::read_link(link).unwrap_or_else(|_| self.path.clone())
+    }
+
+    /// Whether the file is known to have no name and no other descriptor in any process, such as a running `cp`.
+    pub(super) fn is_unreachable(&self) -> bool {
+        // SAFETY: these commands take an integer, and the descriptor is open.
+        let set = |command, value: i32| unsafe { libc::fcntl(self.file.as_raw_fd(), command, value) } == 0;
+        // The kernel grants a write lease only to a file's sole descriptor. An open that breaks the lease sends a
+        // signal: SIGURG is ignored, whereas the default, SIGIO, would kill the process.
+        self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
+            && set(F_SETSIG, libc::SIGURG)
+            && set(libc::F_SETLEASE, libc::F_WRLCK)
+            && set(libc::F_SETLEASE, libc::F_UNLCK)
     }
 }
 
@@ -90,6 +105,16 @@ impl FileTable {
         let file = self.files.get(id.0 as usize);
         assert!(file.is_some(), "{operation:?}: the file is not open");
         file.cloned()
+    }
+
+    /// Like `resolve`, but a close also takes the file out of the table. The helper thread then drops the descriptor,
+    /// which blocks while the blocks of a removed file are freed.
+    pub(super) fn resolve_for_submit(&mut self, operation: &Operation) -> Option<Arc<OpenFile>> {
+        let file = self.resolve(operation);
+        if let Operation::Close { file } = operation {
+            self.remove(*file);
+        }
+        file
     }
 
     pub(in crate::reactor) fn remove(&mut self, id: FileId) {

@@ -2,7 +2,7 @@
 
 use super::blocking::DiskJobOutput;
 use super::files::{FileTable, OpenFile};
-use crate::io::disk::{DiskCompletion, DiskError, DiskOpOutcome, FileId, Operation};
+use crate::io::disk::{DiskCompletion, DiskError, DiskOpOutcome, Operation};
 use crate::reactor::stall;
 use std::fmt;
 use std::io;
@@ -30,17 +30,11 @@ pub(super) struct PendingOperation {
     pub(super) token: u64,
     pub(super) name: &'static str,
     pub(super) subject: TargetFileOrPath,
-    /// For a close operation: the file ID to remove from the file table on completion.
-    closes: Option<FileId>,
     pub(super) since: Instant,
 }
 
 impl PendingOperation {
     pub(super) fn new(token: u64, operation: &Operation, file: Option<Arc<OpenFile>>) -> PendingOperation {
-        let closes = match operation {
-            Operation::Close { file } => Some(*file),
-            _ => None,
-        };
         PendingOperation {
             token,
             name: match operation {
@@ -48,10 +42,11 @@ impl PendingOperation {
                 _ => operation.name(),
             },
             subject: match file {
+                // The helper thread must hold the last reference to a file that it closes.
+                Some(file) if matches!(operation, Operation::Close { .. }) => TargetFileOrPath::Path(file.path.clone()),
                 Some(file) => TargetFileOrPath::File(file),
                 None => TargetFileOrPath::Path(operation.path().unwrap_or(Path::new("")).to_path_buf()),
             },
-            closes,
             since: Instant::now(),
         }
     }
@@ -64,12 +59,9 @@ impl PendingOperation {
         }
     }
 
-    /// Converts a helper thread's result to a completion, and updates the file table after an open or close.
+    /// Converts a helper thread's result to a completion, and updates the file table after an open.
     pub(super) fn complete(&self, result: io::Result<DiskJobOutput>, files: &mut FileTable) -> DiskCompletion {
         self.report_stall();
-        if let Some(id) = self.closes {
-            files.remove(id);
-        }
         let result = match result {
             Ok(DiskJobOutput::Outcome(outcome)) => Ok(outcome),
             Ok(DiskJobOutput::Opened(file, length)) => Ok(DiskOpOutcome::Opened {

@@ -392,7 +392,7 @@ impl Disk for IoUringDisk {
     /// A durable write is latency-critical and is submitted to the kernel immediately. Other operations are submitted
     /// by the next `poll`, `wait` or `park`.
     fn submit(&mut self, token: u64, operation: Operation) {
-        let file = self.files.resolve(&operation);
+        let file = self.files.resolve_for_submit(&operation);
         let pending = PendingOperation::new(token, &operation, file.clone());
         let urgent = matches!(operation, Operation::Write { durable: true, .. });
         let mut entry = InFlightDiskOperation {

@@ -116,6 +116,34 @@ fn allocate_punch_hole_and_truncate() {
     });
 }
 
+/// A copy or a hard link of a WAL segment must stay whole when the segment is purged.
+#[test]
+fn only_a_file_that_nobody_else_can_reach_is_shrunk() {
+    on_each_disk(|disk, directory| {
+        let [path, link] = ["segment", "link"].map(|name| directory.join(name));
+        std::fs::write(&path, [1; 2 * ALIGNMENT]).unwrap();
+        std::fs::hard_link(&path, &link).unwrap();
+        let (file, _) = disk.open(&path, OpenMode::Existing).unwrap();
+        disk.call(Operation::Remove { path }).unwrap();
+        let mut length_after_shrinking = || {
+            let length = ALIGNMENT as u64;
+            disk.call(Operation::ShrinkRemoved { file, length }).unwrap();
+            disk.read(file, 0, 2 * ALIGNMENT).unwrap().1
+        };
+        assert_eq!(length_after_shrinking(), 2 * ALIGNMENT);
+        let reader = std::fs::File::open(&link).unwrap();
+        std::fs::remove_file(link).unwrap();
+        assert_eq!(length_after_shrinking(), 2 * ALIGNMENT);
+        drop(reader);
+        // Retry: a process that another test is spawning holds a copy of the reader's descriptor until its exec.
+        let is_shrunk = (0..1000).any(|_| {
+            std::thread::sleep(Duration::from_millis(5));
+            length_after_shrinking() == ALIGNMENT
+        });
+        assert!(is_shrunk);
+    });
+}
+
 #[test]
 fn create_list_rename_and_remove() {
     on_each_disk(|disk, directory| {

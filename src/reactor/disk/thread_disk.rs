@@ -79,7 +79,7 @@ impl ThreadPoolDisk {
 
 impl Disk for ThreadPoolDisk {
     fn submit(&mut self, token: u64, operation: Operation) {
-        let file = self.files.resolve(&operation);
+        let file = self.files.resolve_for_submit(&operation);
         let key = self
             .in_flight
             .insert(PendingOperation::new(token, &operation, file.clone()));

@@ -3,6 +3,7 @@
 mod crash;
 mod failed_syncs;
 mod format;
+mod purge;
 mod rules;
 mod space;
 mod tracker;
