@@ -385,6 +385,10 @@ pub const APPLY_BATCH_ENTRIES: usize = 1024;
 pub const COMPACTION_SLICE_RECORDS: usize = 1000;
 /// While writes arrive, the steps of a compaction start this far apart, unless another compaction is waiting.
 pub const COMPACTION_SLICE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(2);
+/// That interval grows by this much for each entry applied since the last step, up to etcd's default pause. So it
+/// lengthens above 20 000 writes per second, when the raft thread has the least CPU time to spare.
+pub const COMPACTION_SLICE_INTERVAL_PER_ENTRY: std::time::Duration = std::time::Duration::from_micros(50);
+pub const COMPACTION_SLICE_INTERVAL_MAX: std::time::Duration = std::time::Duration::from_millis(10);
 /// Main revisions whose removed records are sorted together.
 pub const COMPACTION_BUCKET_REVISIONS: i64 = 4096;
 /// A compaction walks all keys instead of looking up the key of each record, if it has at least this many revisions and

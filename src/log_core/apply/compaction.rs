@@ -5,7 +5,10 @@ use super::auto_compaction::{Compactor, CompactorMemberState};
 use super::loader::ApplyPageLoader;
 use crate::config::values::CompactionPace;
 use crate::io::disk::Disk;
-use crate::limits::{COMPACTION_RETRY, COMPACTION_SLICE_INTERVAL, COMPACTION_SLICE_RECORDS};
+use crate::limits::{
+    COMPACTION_RETRY, COMPACTION_SLICE_INTERVAL, COMPACTION_SLICE_INTERVAL_MAX, COMPACTION_SLICE_INTERVAL_PER_ENTRY,
+    COMPACTION_SLICE_RECORDS,
+};
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::fatal::PageFileLoadError;
 use crate::log_core::mailbox::replies::Waiter;
@@ -157,8 +160,15 @@ impl Compaction {
             self.resume_at = (!self.pace.pause.is_zero()).then(|| now + self.pace.pause);
         }
         let before = self.stepped_at_index.replace(state.applied_index());
-        if before.is_some_and(|before| before != state.applied_index()) && state.pending_compactions() == 1 {
-            self.resume_at = self.resume_at.max(Some(now + COMPACTION_SLICE_INTERVAL));
+        let entries = before.map_or(0, |before| state.applied_index().saturating_sub(before));
+        if entries > 0 && state.pending_compactions() == 1 {
+            // A client that waits for a physical compaction may time out, so it gets the shortest pause.
+            let longest = match self.waiting.is_empty() {
+                true => COMPACTION_SLICE_INTERVAL_MAX,
+                false => COMPACTION_SLICE_INTERVAL,
+            };
+            let pause = COMPACTION_SLICE_INTERVAL_PER_ENTRY * u32::try_from(entries).unwrap_or(u32::MAX);
+            self.resume_at = (self.resume_at).max(Some(now + pause.clamp(COMPACTION_SLICE_INTERVAL, longest)));
         }
         CompactionStep::More
     }

@@ -1,7 +1,9 @@
 //! Tests that a large compaction is spread over time while writes arrive.
 
 use super::*;
-use crate::limits::{CHECKPOINT_DELETES_MAX, CHECKPOINT_INTERVAL, COMPACTION_SLICE_INTERVAL};
+use crate::limits::{
+    CHECKPOINT_DELETES_MAX, CHECKPOINT_INTERVAL, COMPACTION_SLICE_INTERVAL, COMPACTION_SLICE_INTERVAL_MAX,
+};
 
 const KEYS: usize = 5000;
 
@@ -59,30 +61,53 @@ fn turn(harness: &mut RaftLoopHarness) {
     (completions.into_iter()).for_each(|completion| harness.core.completed(completion).unwrap());
 }
 
-#[test]
-fn removal_pauses_only_while_writes_arrive() {
+fn pass(harness: &mut RaftLoopHarness, time: Duration) {
+    harness.now += time;
+    harness.settle();
+}
+
+fn propose_put(harness: &mut RaftLoopHarness) {
+    let put = Some(PutRequest {
+        key: "new".into(),
+        ..Default::default()
+    });
+    let request = InternalRaftRequest {
+        put,
+        ..Default::default()
+    };
+    propose(harness, request);
+}
+
+/// Starts a compaction during writes, which pause it, and then applies `puts` more. The next step follows its pause.
+fn compact_during_writes(puts: usize) -> RaftLoopHarness {
     let mut harness = with_history(2);
     let request = compaction(&harness);
     propose(&mut harness, request);
-    for _ in 0..50 {
-        let put = Some(PutRequest {
-            key: "new".into(),
-            ..Default::default()
-        });
-        let request = InternalRaftRequest {
-            put,
-            ..Default::default()
-        };
-        propose(&mut harness, request);
+    for _ in 0..20 {
+        propose_put(&mut harness);
         turn(&mut harness);
     }
-    assert!(harness.core.state().compaction_target().is_some());
-    assert!(harness.core.deadline() <= harness.now + COMPACTION_SLICE_INTERVAL);
-    for _ in 0..2 {
-        harness.settle();
-        harness.now += COMPACTION_SLICE_INTERVAL;
-    }
+    (0..puts).for_each(|_| propose_put(&mut harness));
     harness.settle();
+    assert!(harness.core.deadline() <= harness.now + COMPACTION_SLICE_INTERVAL);
+    pass(&mut harness, COMPACTION_SLICE_INTERVAL);
+    assert!(harness.core.state().compaction_target().is_some());
+    harness
+}
+
+#[test]
+fn removal_pauses_only_while_writes_arrive() {
+    let mut harness = compact_during_writes(1);
+    pass(&mut harness, COMPACTION_SLICE_INTERVAL);
+    assert_eq!(harness.core.state().compaction_target(), None);
+}
+
+#[test]
+fn removal_pauses_longer_under_heavy_writes() {
+    let mut harness = compact_during_writes(500);
+    pass(&mut harness, COMPACTION_SLICE_INTERVAL_MAX / 2);
+    assert!(harness.core.state().compaction_target().is_some());
+    pass(&mut harness, COMPACTION_SLICE_INTERVAL_MAX / 2);
     assert_eq!(harness.core.state().compaction_target(), None);
 }
 
