@@ -21,6 +21,18 @@ impl MemberRaftRoles {
         response.ok().map(MemberRaftRoles)
     }
 
+    /// Whether `id` is neither a current nor a removed member. Only ringd reports removals. All endpoints are queried,
+    /// because a member that has just joined does not know of earlier removals until it has caught up.
+    pub async fn is_unknown_id(client: &Client, id: u64) -> bool {
+        let mut reports = Vec::new();
+        for endpoint in client.endpoints() {
+            if let Ok(client) = client.with_endpoint(&endpoint) {
+                reports.extend(MemberRaftRoles::fetch(&client).await);
+            }
+        }
+        is_unknown_to_all(&reports, id)
+    }
+
     fn get(&self, id: u64) -> Option<&MemberRole> {
         self.0.members.iter().find(|member| member.id == id)
     }
@@ -45,5 +57,28 @@ impl MemberRaftRoles {
     pub fn is_meant_to_stay_a_learner(&self, id: u64) -> bool {
         self.get(id)
             .is_some_and(|member| matches!(member.role(), Role::Standby | Role::ReadOnly))
+    }
+}
+
+fn is_unknown_to_all(reports: &[MemberRaftRoles], id: u64) -> bool {
+    let is_unknown = |roles: &MemberRaftRoles| roles.get(id).is_none() && !roles.0.removed.contains(&id);
+    !reports.is_empty() && reports.iter().all(is_unknown)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_member_that_knows_a_removal_outweighs_a_new_member() {
+        let reports = [vec![], vec![7]].map(|removed| {
+            MemberRaftRoles(MemberRolesResponse {
+                removed,
+                ..Default::default()
+            })
+        });
+        assert!(!is_unknown_to_all(&reports, 7));
+        assert!(is_unknown_to_all(&reports, 8));
+        assert!(!is_unknown_to_all(&[], 8), "etcd reports nothing");
     }
 }

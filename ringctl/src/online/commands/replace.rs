@@ -141,11 +141,7 @@ impl MemberReplacement {
             self.report(format!("Removed member {old_id:x}"))?;
             return Ok(false);
         }
-        // Detect a mistyped ID: a real one is listed as removed, or still as a member. Only ringd reports removals.
-        let is_unknown = |MemberRaftRoles(roles): &MemberRaftRoles| {
-            !roles.removed.contains(&old_id) && roles.members.iter().all(|member| member.id != old_id)
-        };
-        if roles.as_ref().is_some_and(is_unknown) {
+        if !self.has_seen_old && MemberRaftRoles::is_unknown_id(&self.client, old_id).await {
             return refusal(format!("{old_id:x} has never been a member of this cluster"));
         }
         let Some(new) = members.iter().find(|member| self.has_new_url(member)) else {
