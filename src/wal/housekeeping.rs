@@ -69,6 +69,11 @@ impl SegmentCleanupQueue {
         self.in_flight.is_some()
     }
 
+    /// Whether the segment that is being purged is open, so that its space is not free yet.
+    pub fn holds_space(&self) -> bool {
+        self.open.is_some()
+    }
+
     /// Queues the closing of a full segment.
     pub fn close(&mut self, file: FileId) {
         self.lag += u32::from(!self.released.is_empty());
@@ -114,6 +119,9 @@ impl SegmentCleanupQueue {
             return None;
         }
         let path = self.released.front()?.clone();
+        if self.is_urgent && self.step == PurgeStep::Open {
+            self.step = PurgeStep::Remove;
+        }
         Some(match self.step {
             PurgeStep::Open => Operation::Open {
                 path,

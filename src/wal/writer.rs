@@ -228,8 +228,12 @@ impl Writer {
             0 => self.log_completed(result),
             1 => self.preallocator.completed(result).map(|()| None),
             2 => {
-                self.preallocator.on_space_freed();
-                self.housekeeping.completed(result).map(|()| None)
+                let result = self.housekeeping.completed(result);
+                // A retry that starts too early would still be failing when the space becomes free, and miss it.
+                if !self.housekeeping.holds_space() {
+                    self.preallocator.on_space_freed();
+                }
+                result.map(|()| None)
             }
             _ => unreachable!("token {token} is not the writer's"),
         };

@@ -54,6 +54,17 @@ fn a_full_disk_frees_a_segment_at_once() {
     harness.writer.release_to(ENTRIES, u64::MAX);
     harness.writer.free_space();
     let (operations, took) = purge(&mut harness);
+    assert_eq!(operations, [("remove", 0), ("sync directory", 0)]);
+    assert!(took < WAL_SHRINK_INTERVAL, "{took:?}");
+}
+
+#[test]
+fn a_full_disk_ends_the_pacing_of_a_purge_in_progress() {
+    let mut harness = two_segments();
+    harness.writer.release_to(ENTRIES, u64::MAX);
+    harness.step().unwrap();
+    harness.writer.free_space();
+    let (operations, took) = purge(&mut harness);
     assert_eq!(operations[3..], [("shrink", 0), ("close", 0)]);
     assert!(took < WAL_SHRINK_INTERVAL, "{took:?}");
 }
