@@ -281,7 +281,9 @@ impl SimulatedCluster {
         let (from, to) = (transfer.message.from, transfer.message.to);
         let disk = self.members.get(&from).map(|member| &member.disk);
         let part = transfer.part(disk)?;
-        let breaks = part.is_some() && self.network.breaks();
+        // Random breaks are too rare for a short suite, so the second transfer of a run always has one.
+        let is_forced = self.report.snapshots == 2 && self.report.broken_snapshots == 0;
+        let breaks = part.is_some() && (self.network.breaks() || is_forced);
         let receiver = self.members.get_mut(&to).expect("the member is up");
         let Some(mut part) = part.filter(|_| !breaks) else {
             if breaks {
