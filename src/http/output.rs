@@ -1,6 +1,7 @@
-//! A connection's outgoing bytes, some of which are references to buffers that other connections also send.
+//! A connection's outgoing bytes, some of which are references to other buffers.
 //!
-//! A large watch event is the same for every watcher, so the kernel or the TLS layer reads it from one buffer.
+//! The kernel or the TLS layer reads a long response from the buffer in which it was queued, and a large watch event from
+//! one buffer for all watchers.
 
 use bytes::Bytes;
 use std::io::IoSlice;

@@ -3,7 +3,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+use super::output::ZeroCopyPayloads;
 use crate::io::ordered_slab::OrderedSlab;
+use crate::limits::HTTP_SHARED_BYTES_MIN;
 use bytes::{Buf, Bytes};
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -136,14 +138,17 @@ impl Stream {
         }
     }
 
-    /// Moves `length` queued bytes to `out`.
-    pub fn dequeue(&mut self, mut length: usize, out: &mut Vec<u8>) {
+    /// Moves `length` queued bytes to the output: short parts are copied to `out`, and long ones go to `shared`.
+    pub fn dequeue(&mut self, mut length: usize, out: &mut Vec<u8>, shared: &mut ZeroCopyPayloads) {
         debug_assert!(length <= self.queued);
         self.queued -= length;
         while length > 0 {
             let Some(front) = self.queue.front_mut() else { break };
             let part = length.min(front.len());
-            out.extend_from_slice(&front[..part]);
+            match part >= HTTP_SHARED_BYTES_MIN {
+                true => shared.insert(out.len(), front.slice(..part)),
+                false => out.extend_from_slice(&front[..part]),
+            }
             length -= part;
             if part == front.len() {
                 self.queue.pop_front();
@@ -284,12 +289,16 @@ mod tests {
         for part in ["abc", "", "de", "f"] {
             stream.enqueue(Bytes::from_static(part.as_bytes()));
         }
-        let mut out = Vec::new();
-        stream.dequeue(1, &mut out);
-        stream.dequeue(4, &mut out);
-        assert_eq!((&out[..], stream.queued), (&b"abcde"[..], 1));
-        stream.dequeue(1, &mut out);
-        assert_eq!(out, b"abcdef");
+        let long = Bytes::from(vec![b'x'; HTTP_SHARED_BYTES_MIN + 1]);
+        stream.enqueue(long.clone());
+        let (mut out, mut shared) = (Vec::new(), ZeroCopyPayloads::default());
+        stream.dequeue(1, &mut out, &mut shared);
+        stream.dequeue(4, &mut out, &mut shared);
+        assert_eq!((&out[..], stream.queued), (&b"abcde"[..], 1 + long.len()));
+        stream.dequeue(long.len(), &mut out, &mut shared);
+        stream.dequeue(1, &mut out, &mut shared);
+        assert_eq!((&out[..], shared.length()), (&b"abcdefx"[..], HTTP_SHARED_BYTES_MIN));
+        assert_eq!(shared.flatten(out), [b"abcdef", &long[..]].concat());
         assert!(!stream.has_pending());
     }
 }

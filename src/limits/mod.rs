@@ -196,6 +196,8 @@ pub const HTTP_CONNECTION_QUEUE_BYTES: usize = 1 << 20;
 /// New streams are refused when a connection has this many complete responses queued and its queues also exceed their
 /// memory budget.
 pub const HTTP_UNSENT_RESPONSES: u32 = 256;
+/// Queued response data of at least this size is sent from its own buffer instead of being copied to the output buffer.
+pub const HTTP_SHARED_BYTES_MIN: usize = 4_096;
 /// Responses up to this size bypass queued bulk data, in bytes.
 pub const HTTP_DIRECT_BYTES: usize = 4_096;
 /// While no large response is queued, a body up to this size is written straight into the connection's output buffer.

@@ -166,6 +166,8 @@ pub struct Connection {
 
     encoder: Encoder,
     output: Vec<u8>,
+    /// A decaying maximum of the output buffer's length when it was taken.
+    recent_output_bytes: usize,
     /// Large payloads that are sent from their shared buffers instead of being copied into `output`.
     shared: ZeroCopyPayloads,
     last_data: Option<send::LastDataFrame>,
@@ -221,6 +223,7 @@ impl Connection {
             pending: VecDeque::new(),
             encoder: Encoder::default(),
             output: Vec::new(),
+            recent_output_bytes: 0,
             shared: ZeroCopyPayloads::default(),
             last_data: None,
             output_since: now,

@@ -11,8 +11,8 @@ use crate::http::output::ZeroCopyPayloads;
 use crate::http::stream::{OwnedHeaderField, QueuedTrailers, ResponseEnd, SendState, Stream, StreamKey};
 use crate::limits::{
     HTTP_CONNECTION_QUEUE_BYTES, HTTP_DIRECT_BYTES, HTTP_DIRECT_FRAMES_BYTES, HTTP_FRAME_BYTES, HTTP_OUTPUT_BYTES,
-    HTTP_PINGS_PER_DATA, HTTP_RESET_MEMORY, HTTP_STREAM_QUEUE_BYTES, HTTP_WINDOW_UPDATES_PER_DATA,
-    HTTP_WINDOW_UPDATES_PER_STREAM,
+    HTTP_PINGS_PER_DATA, HTTP_RESET_MEMORY, HTTP_SHARED_BYTES_MIN, HTTP_STREAM_QUEUE_BYTES,
+    HTTP_WINDOW_UPDATES_PER_DATA, HTTP_WINDOW_UPDATES_PER_STREAM,
 };
 
 /// The capacity in bytes at which a waiting producer is woken. Any capacity suffices once its queue is empty.
@@ -114,6 +114,7 @@ impl Connection {
         }
         if self.is_direct(stream, length) {
             self.write_data_header(stream, length, end);
+            self.reserve_output(length);
             let start = self.output.len();
             write(&mut self.output);
             assert_eq!(self.output.len() - start, length, "wrong body length on {stream:?}");
@@ -282,6 +283,9 @@ impl Connection {
         debug_assert!(spare.is_empty());
         self.now = now;
         self.schedule();
+        if !self.output.is_empty() {
+            self.recent_output_bytes = self.output.len().max(self.recent_output_bytes / 4 * 3);
+        }
         self.control_bytes = 0;
         self.last_data = None;
         self.recheck_waiting |= !self.waiting.is_empty();
@@ -316,8 +320,10 @@ impl Connection {
                 self.queued -= length;
                 self.write_data_header(key, length, end);
                 if let Some(stream) = self.streams.get_mut(key) {
-                    stream.dequeue(length, &mut self.output);
+                    stream.dequeue(length, &mut self.output, &mut self.shared);
                 }
+                // A frame whose payload may not be in the output buffer can't be extended.
+                self.last_data.take_if(|_| length >= HTTP_SHARED_BYTES_MIN);
             }
             self.after_turn(key, last, end);
         }
@@ -390,10 +396,20 @@ impl Connection {
         is_free && length <= HTTP_DIRECT_FRAMES_BYTES && self.streams.get(stream).is_some_and(fits)
     }
 
+    /// Reserves `length` more bytes of output. The buffer of a busy connection grows to its usual size at once, because
+    /// doubling would copy every response again.
+    #[inline]
+    fn reserve_output(&mut self, length: usize) {
+        if self.output.capacity() - self.output.len() < length {
+            let usual = self.recent_output_bytes + self.recent_output_bytes / 2;
+            self.output.reserve(length.max(usual.saturating_sub(self.output.len())));
+        }
+    }
+
     /// Has `write` append a body to the output buffer in one piece, then splits it in place into DATA frames.
     fn write_frames(&mut self, key: StreamKey, length: usize, end: bool, write: impl FnOnce(&mut Vec<u8>)) {
         let (start, frames) = (self.output().len(), length.div_ceil(HTTP_FRAME_BYTES));
-        self.output.reserve(length + frames * HEADER_LENGTH);
+        self.reserve_output(length + frames * HEADER_LENGTH);
         self.output.resize(start + HEADER_LENGTH, 0);
         write(&mut self.output);
         assert_eq!(
