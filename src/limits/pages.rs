@@ -33,6 +33,8 @@ pub const DICTIONARIES_BYTES: usize = 64 << 20;
 pub const DICTIONARY_NAME_BYTES_MAX: usize = 255;
 /// CPU cache lines of an LZ4 block and of its dictionary that are prefetched before the block is decompressed.
 pub const DECODE_PREFETCH_LINES: usize = 256;
+/// Cache lines of each stored value that are prefetched for a whole batch of records. Most compressed pods are shorter.
+pub const BATCH_VALUE_PREFETCH_LINES: usize = 16;
 /// How many buffers for decompressed values each thread keeps for reuse, and their maximum size.
 pub const DECODE_SPARE_BUFFERS: usize = 8;
 pub const DECODE_SPARE_BYTES: usize = 64 << 10;

@@ -198,10 +198,15 @@ impl Root {
         leaves: &PrefetchedLeafHints,
         id: RecordId,
     ) -> Result<Option<StoredKeyVersion>, ReadFailure> {
-        let Some(address) = leaves.of(id) else {
+        let Some((address, next_dictionary)) = leaves.of(id) else {
             return self.record(cache, id);
         };
-        self.record_of_leaf(cache, address, id)
+        let record = self.record_of_leaf(cache, address, id);
+        // It arrives while the caller encodes this record.
+        if let Some(dictionary) = next_dictionary {
+            self.prefetch_dictionary(dictionary);
+        }
+        record
     }
 
     fn record_of_leaf(

@@ -3,11 +3,12 @@
 //! A lookup in cached pages has about eight dependent cache misses. Running several lookups in lockstep overlaps their
 //! misses. This never reads from disk, and correctness never depends on it.
 
+use crate::limits::pages::{BATCH_VALUE_PREFETCH_LINES, DECODE_PREFETCH_LINES, FAMILY_VALUE_BYTES_MIN};
 use crate::pages::cache::PageCache;
 use crate::pages::node::Node;
 use crate::pages::page::{PageAddress, TreeId};
-use crate::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
-use crate::pages::record::RecordId;
+use crate::pages::prefetch::{PREFETCH_BATCH, prefetch_all, prefetch_bytes};
+use crate::pages::record::{RecordId, parse};
 use crate::pages::resident::SharedResidentPages;
 use crate::pages::root::Root;
 use crossbeam_epoch::{self as epoch, Guard};
@@ -22,13 +23,19 @@ const INNER_LINES: (usize, usize) = (10, 2);
 
 /// The leaf addresses of a batch of prefetched records, so that each descent from the root is done only once.
 #[derive(Default)]
-pub struct PrefetchedLeafHints([Option<(RecordId, PageAddress)>; PREFETCH_BATCH]);
+pub struct PrefetchedLeafHints {
+    paths: [Option<(RecordId, PageAddress)>; PREFETCH_BATCH],
+    /// The dictionary of each record that has a resident, compressed overflow value.
+    dictionaries: [Option<u32>; PREFETCH_BATCH],
+}
 
 impl PrefetchedLeafHints {
-    /// The leaf of a record, if the record was prefetched and the path to its leaf was cached.
-    pub(in crate::pages) fn of(&self, id: RecordId) -> Option<&PageAddress> {
-        let mut found = self.0.iter().flatten();
-        found.find(|(each, _)| *each == id).map(|(_, leaf)| leaf)
+    /// The leaf of a record, if the record was prefetched and the path to its leaf was cached. Also returns the
+    /// dictionary of the next record in the batch.
+    pub(in crate::pages) fn of(&self, id: RecordId) -> Option<(&PageAddress, Option<u32>)> {
+        let mut paths = self.paths.iter().enumerate();
+        let (at, (_, leaf)) = paths.find_map(|(at, path)| Some((at, path.as_ref().filter(|path| path.0 == id)?)))?;
+        Some((leaf, self.dictionaries.get(at + 1).copied().flatten()))
     }
 }
 
@@ -42,7 +49,7 @@ impl Root {
         let mut found = PrefetchedLeafHints::default();
         let Some(root) = start.root else { return found };
         let (resident, guard) = (&*self.inner.resident, &epoch::pin());
-        let paths = &mut found.0[..ids.len()];
+        let paths = &mut found.paths[..ids.len()];
         for (path, id) in paths.iter_mut().zip(ids) {
             *path = Some((*id, root.address(tree, start.height - 1)));
         }
@@ -60,7 +67,48 @@ impl Root {
             }
         }
         prefetch_nodes(resident, cache, paths, 0, guard);
+        if self.inner.dictionaries.bytes() > 0 {
+            found.dictionaries = self.prefetch_values(paths, guard);
+        }
         found
+    }
+
+    /// Prefetches the resident records' overflow values, and returns the ids of their dictionaries. Those would not fit
+    /// into the CPU cache together, so only their first lines are prefetched.
+    fn prefetch_values(
+        &self,
+        paths: &[Option<(RecordId, PageAddress)>],
+        guard: &Guard,
+    ) -> [Option<u32>; PREFETCH_BATCH] {
+        let resident = &*self.inner.resident;
+        let (mut values, mut ids) = ([None; PREFETCH_BATCH], [None; PREFETCH_BATCH]);
+        for (at, path) in paths.iter().enumerate() {
+            values[at] = path.and_then(|(id, address)| {
+                let leaf = Node::new(resident.get(&address, guard)?.bytes());
+                let entry = leaf.leaf_entry(leaf.position(&id.encode())?);
+                let overflow = entry.overflow?;
+                // The dictionary of a small value is its class's, which is in the CPU cache anyway.
+                let parsed = parse(&entry)?;
+                ids[at] = parsed
+                    .dictionary
+                    .filter(|_| parsed.head.value_length >= FAMILY_VALUE_BYTES_MIN);
+                Some((overflow.extent.address(), overflow.offset as usize))
+            });
+        }
+        let values = values.iter().flatten();
+        resident.prefetch(values.clone().map(|(extent, _)| extent), guard);
+        let dictionaries = ids.iter().filter_map(|id| self.inner.dictionaries.content((*id)?));
+        prefetch_all(dictionaries.map(<[u8]>::as_ptr), 1);
+        let stored = values.filter_map(|(extent, offset)| resident.get(extent, guard)?.bytes().get(*offset));
+        prefetch_all(stored.map(std::ptr::from_ref), BATCH_VALUE_PREFETCH_LINES);
+        ids
+    }
+
+    /// Prefetches the dictionary of a value that is about to be decoded.
+    pub(in crate::pages) fn prefetch_dictionary(&self, id: u32) {
+        if let Some(content) = self.inner.dictionaries.content(id) {
+            prefetch_bytes(content, DECODE_PREFETCH_LINES);
+        }
     }
 }
 
