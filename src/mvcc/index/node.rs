@@ -328,6 +328,19 @@ impl<const N: usize> NodeKeys<N> {
         found.map(|at| low + at).map_err(|at| low + at)
     }
 
+    /// The insertion point of `key` if the data in the node decides it, or else the entries that [`Self::search`] has to
+    /// compare it with.
+    pub fn search_inline(&self, key: &[u8]) -> Result<usize, &[Entry]> {
+        match self.compare_prefix(key) {
+            Ordering::Less => Ok(0),
+            Ordering::Greater => Ok(self.len()),
+            Ordering::Equal => match self.equal_fragments(key) {
+                equal if equal.is_empty() => Ok(equal.start),
+                equal => Err(&self.entries[equal]),
+            },
+        }
+    }
+
     /// The most likely entry for `key`, found from the eight bytes of each key that the node stores inline.
     pub fn near(&self, key: &[u8]) -> Option<&Entry> {
         let equal = self.equal_fragments(key);

@@ -14,6 +14,7 @@ use std::ptr::from_ref;
 const NODE_LINES: usize = (48 + SEARCHED_BYTES).div_ceil(LINE_BYTES);
 /// Cache lines to prefetch for an index entry or a revision list; most of them are no larger.
 const ALLOCATION_LINES: usize = 2;
+const _: () = assert!(PREFETCH_BATCH <= u64::BITS as usize);
 
 impl<'t> IndexTreeRoot<'t> {
     /// [`IndexTreeRoot::get`] of each of `keys`, at most [`PREFETCH_BATCH`].
@@ -57,9 +58,23 @@ impl<'t> IndexTreeRoot<'t> {
         let mut all = [self.node(); PREFETCH_BATCH];
         let nodes = &mut all[..keys.len()];
         while let Some(NodeKind::Inner(_)) = nodes.first().map(|node| &node.kind) {
-            for (node, key) in nodes.iter_mut().zip(keys) {
-                if let NodeKind::Inner(inner) = &node.kind {
-                    *node = inner.child(inner.child_for(key));
+            // A bit for each lookup that has to read separators. Those are prefetched for all lookups first.
+            let mut undecided = 0u64;
+            for (nth, (node, key)) in nodes.iter_mut().zip(keys).enumerate() {
+                let NodeKind::Inner(inner) = &node.kind else { continue };
+                match inner.separators.search_inline(key) {
+                    Ok(at) => *node = inner.child(at),
+                    Err(separators) => {
+                        prefetch_all(separators.iter().map(|entry| entry.address()), ALLOCATION_LINES);
+                        undecided |= 1 << nth;
+                    }
+                }
+            }
+            while undecided != 0 {
+                let nth = undecided.trailing_zeros() as usize;
+                undecided &= undecided - 1;
+                if let NodeKind::Inner(inner) = &nodes[nth].kind {
+                    nodes[nth] = inner.child(inner.child_for(keys[nth]));
                 }
             }
             prefetch_all(nodes.iter().map(|node| from_ref(*node)), NODE_LINES);
@@ -76,7 +91,9 @@ mod tests {
 
     /// Scattered keys, in groups of three whose common prefix is longer than a node's eight-byte key fragment.
     fn name(key: usize) -> String {
-        format!("key/{:07}/much-the-same/{}", key / 3 * 7919 % 100_003, key % 3)
+        // Every other group is within one long run of equal fragments, which spans several inner nodes.
+        let run = ["", "one-long-run/"][key / 3 % 2];
+        format!("key/{run}{:07}/much-the-same/{}", key / 3 * 7919 % 100_003, key % 3)
     }
 
     /// Covers keys that are live, deleted, not yet written, or never written.
