@@ -391,6 +391,11 @@ pub const COMPACTION_SLICE_INTERVAL: std::time::Duration = std::time::Duration::
 /// lengthens above 20 000 writes per second, when the raft thread has the least CPU time to spare.
 pub const COMPACTION_SLICE_INTERVAL_PER_ENTRY: std::time::Duration = std::time::Duration::from_micros(50);
 pub const COMPACTION_SLICE_INTERVAL_MAX: std::time::Duration = std::time::Duration::from_millis(10);
+/// From this many writes per second on, the hash of a compaction pauses for `COMPACTION_HASH_PAUSE` after each
+/// `COMPACTION_HASH_RUN`, unless another compaction is waiting.
+pub const COMPACTION_HASH_PACED_WRITE_RATE: f64 = 10_000.0;
+pub const COMPACTION_HASH_RUN: std::time::Duration = std::time::Duration::from_millis(10);
+pub const COMPACTION_HASH_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
 /// Main revisions whose removed records are sorted together.
 pub const COMPACTION_BUCKET_REVISIONS: i64 = 4096;
 /// A compaction walks all keys instead of looking up the key of each record, if it has at least this many revisions and

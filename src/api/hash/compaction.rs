@@ -4,11 +4,12 @@
 //! the next one removes nothing until its hash is done or has failed. Later compactions queue up. As in etcd, there is
 //! no hash for a compaction that was in progress at startup or when a snapshot was installed.
 
+use super::pacer::HashPacer;
 use super::{KvHistoryReader, ValueReadMode, report_corruption};
 use crate::api::core::store::MvccStoreHandle;
 use crate::api::core::{ApiCore, TaskExit};
 use crate::api::error;
-use crate::limits::{INDEX_SLICE_ENTRIES, PIN_AGE_MAX};
+use crate::limits::{COMPACTION_HASH_PAUSE, INDEX_SLICE_ENTRIES, PIN_AGE_MAX};
 use crate::log_core::mailbox::messages::Request;
 use crate::mvcc::compactions::{Compaction, KvHash};
 use crate::mvcc::index::{NEWEST, ResumeKey};
@@ -21,16 +22,33 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// Reads the key versions that survive compactions, as input for the compaction hash.
-struct RevisionsKeptByCompaction<'a>(KvHistoryReader<'a>);
+struct RevisionsKeptByCompaction<'a> {
+    history: KvHistoryReader<'a>,
+    pacer: HashPacer,
+}
+
+impl RevisionsKeptByCompaction<'_> {
+    async fn pace(&self) {
+        let revisions = || {
+            let pinned = self.history.index.pin();
+            (pinned.view().revision, pinned.view().compact_revision)
+        };
+        if self.pacer.should_pause(Instant::now(), revisions) {
+            serve::sleep(COMPACTION_HASH_PAUSE).await;
+            self.pacer.resume(Instant::now());
+        }
+    }
+}
 
 impl CompactionHashSource for RevisionsKeptByCompaction<'_> {
     type Error = TaskExit;
 
     async fn read(&self, from: Revision, visit: &mut dyn FnMut(&KeyVersionToHash<'_>) -> bool) -> Result<(), TaskExit> {
+        self.pace().await;
         // The revision is pinned against compaction, so each batch can read from the newest store view.
-        let view = self.0.index.pin().view().clone();
+        let view = self.history.index.pin().view().clone();
         let Revision { main, sub } = from;
-        self.0
+        self.history
             .records(
                 &view,
                 RecordId { main, sub },
@@ -48,20 +66,21 @@ impl CompactionHashSource for RevisionsKeptByCompaction<'_> {
     }
 
     fn find<const N: usize>(&self, key: &[u8], at_mains: [i64; N]) -> [Option<Revision>; N] {
-        let found = self.0.index.pin().get_at_each(key, at_mains);
+        let found = self.history.index.pin().get_at_each(key, at_mains);
         found.map(|meta| Some(meta?.revision))
     }
 
     fn walk(&self, start: &[u8], at_mains: [i64; 2], visit: impl FnMut([Option<Revision>; 2])) -> Option<ResumeKey> {
-        (self.0.index.pin()).walk_revisions(start, INDEX_SLICE_ENTRIES, at_mains, visit)
+        (self.history.index.pin()).walk_revisions(start, INDEX_SLICE_ENTRIES, at_mains, visit)
     }
 
     fn key_count(&self) -> u64 {
-        self.0.index.pin().count(b"", RangeEnd::Unbounded, NEWEST).0
+        self.history.index.pin().count(b"", RangeEnd::Unbounded, NEWEST).0
     }
 
     async fn pause(&self) {
         serve::yield_now().await;
+        self.pace().await;
     }
 }
 
@@ -117,7 +136,10 @@ pub(in crate::api) fn poll(core: &mut ApiCore) {
             }
             Ok(())
         };
-        let survivors = RevisionsKeptByCompaction(KvHistoryReader::new(&pages, store.index(), &check_open));
+        let survivors = RevisionsKeptByCompaction {
+            history: KvHistoryReader::new(&pages, store.index(), &check_open),
+            pacer: HashPacer::new(next.revision, store.index().pin().view().revision, started_at),
+        };
         let hashed = hash(hasher, &survivors, next).await;
         report_corruption(&connections, &hashed);
         connections.with(|core, _| compaction_hashed(core, &store, next.revision, hashed));

@@ -2,6 +2,7 @@
 //! the in-memory event window.
 
 pub mod compaction;
+mod pacer;
 
 use super::core::store::MvccStoreHandle;
 use super::core::{ApiCore, Caller, TaskExit, TaskPriority, all_readable};

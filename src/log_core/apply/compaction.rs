@@ -81,6 +81,8 @@ pub struct Compaction {
     records_removed: u64,
     /// The applied index at the last step of the running compaction.
     stepped_at_index: Option<u64>,
+    /// The pause that the write load called for after that step.
+    write_pause: Duration,
 }
 
 impl Compaction {
@@ -94,6 +96,7 @@ impl Compaction {
             records_in_batch: 0,
             records_removed: 0,
             stepped_at_index: None,
+            write_pause: Duration::ZERO,
         }
     }
 
@@ -161,14 +164,17 @@ impl Compaction {
         }
         let before = self.stepped_at_index.replace(state.applied_index());
         let entries = before.map_or(0, |before| state.applied_index().saturating_sub(before));
-        if entries > 0 && state.pending_compactions() == 1 {
+        // The pause decays gradually: a busy member applies in large batches, and often nothing between two steps.
+        let for_entries = COMPACTION_SLICE_INTERVAL_PER_ENTRY * u32::try_from(entries).unwrap_or(u32::MAX);
+        self.write_pause = (for_entries.max(self.write_pause / 8 * 7)).min(COMPACTION_SLICE_INTERVAL_MAX);
+        let has_writes = entries > 0 || self.write_pause >= COMPACTION_SLICE_INTERVAL;
+        if has_writes && state.pending_compactions() == 1 {
             // A client that waits for a physical compaction may time out, so it gets the shortest pause.
-            let longest = match self.waiting.is_empty() {
-                true => COMPACTION_SLICE_INTERVAL_MAX,
+            let pause = match self.waiting.is_empty() {
+                true => self.write_pause.max(COMPACTION_SLICE_INTERVAL),
                 false => COMPACTION_SLICE_INTERVAL,
             };
-            let pause = COMPACTION_SLICE_INTERVAL_PER_ENTRY * u32::try_from(entries).unwrap_or(u32::MAX);
-            self.resume_at = (self.resume_at).max(Some(now + pause.clamp(COMPACTION_SLICE_INTERVAL, longest)));
+            self.resume_at = (self.resume_at).max(Some(now + pause));
         }
         CompactionStep::More
     }
@@ -206,7 +212,7 @@ impl Compaction {
                 self.compact_keys(keys, state, store, counters, now)
             }
             CompactionProgress::Finished(revision) => {
-                (self.records_in_batch, self.stepped_at_index) = (0, None);
+                (self.records_in_batch, self.stepped_at_index, self.write_pause) = (0, None, Duration::ZERO);
                 let summary = CompactionSummary {
                     revision,
                     took: counters.compacted(now),

@@ -107,7 +107,10 @@ fn removal_pauses_longer_under_heavy_writes() {
     let mut harness = compact_during_writes(500);
     pass(&mut harness, COMPACTION_SLICE_INTERVAL_MAX / 2);
     assert!(harness.core.state().compaction_target().is_some());
+    // No write was applied during this pause, as happens between two large batches.
     pass(&mut harness, COMPACTION_SLICE_INTERVAL_MAX / 2);
+    assert!(harness.core.state().compaction_target().is_some());
+    (0..16).for_each(|_| pass(&mut harness, COMPACTION_SLICE_INTERVAL_MAX));
     assert_eq!(harness.core.state().compaction_target(), None);
 }
 
