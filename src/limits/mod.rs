@@ -342,6 +342,10 @@ pub const BOOT_DECODERS_MAX: usize = 4;
 pub const CHECKPOINT_DIRTY_BYTES: u64 = 32 << 20;
 /// Large writes are delayed while the bytes not yet checkpointed exceed this many times the checkpoint trigger size.
 pub const CHECKPOINT_LAG_FACTOR: u64 = 3;
+/// The compression thread yields its CPU after this many bytes of values, which take about 0.1 ms.
+pub const COMPRESS_YIELD_BYTES: usize = 128 << 10;
+/// It yields for at most this long per job, which bounds the delay on a busy host.
+pub const COMPRESS_YIELD_TIME_MAX: std::time::Duration = std::time::Duration::from_millis(250);
 /// Maximum interval between checkpoints while there are changes.
 pub const CHECKPOINT_INTERVAL: std::time::Duration = std::time::Duration::from_secs(30);
 /// Queued record deletions, left over from earlier checkpoints, that trigger a checkpoint.

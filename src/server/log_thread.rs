@@ -304,6 +304,7 @@ fn exchange_compression(core: &mut LogCore, thread: &mut Option<CompressionThrea
     if let Some(job) = core.compression().take_job() {
         thread.submit(job);
     }
+    thread.set_urgent(core.is_checkpoint_urgent());
     thread
         .take_result()
         .map(|result| core.compression().finish_job(result))

@@ -381,6 +381,11 @@ impl LogCore {
         self.checkpoints.lag_percent()
     }
 
+    /// Whether the running checkpoint should finish as soon as possible.
+    pub fn is_checkpoint_urgent(&self) -> bool {
+        self.checkpoints.is_urgent()
+    }
+
     /// The checkpoint's compression jobs, for the caller to run on another thread.
     pub fn compression(&mut self) -> &mut CheckpointCompression {
         self.checkpoints.compression()

@@ -150,8 +150,13 @@ impl ValueCompressor {
     /// Encodes the values of `records`, and returns them in the same order.
     ///
     /// Values that share the dictionary of their sibling keys go first and together, so that it is read and hashed
-    /// once. The others keep their order, because new dictionaries are judged on the values that follow.
-    pub fn encode_all(&mut self, records: &[KeyVersionToStore]) -> Vec<StoredLargeValue> {
+    /// once. The others keep their order, because new dictionaries are judged on the values that follow. Calls
+    /// `progress` with the length of each value.
+    pub fn encode_all(
+        &mut self,
+        records: &[KeyVersionToStore],
+        progress: &mut impl FnMut(usize),
+    ) -> Vec<StoredLargeValue> {
         let with_dictionary = |(index, record): (usize, &KeyVersionToStore)| {
             let current = self.registry.current.get(family_for(&record.key, &record.value)?)?;
             Some((current.dictionary.id, index))
@@ -159,17 +164,21 @@ impl ValueCompressor {
         let mut by_dictionary: Vec<_> = records.iter().enumerate().filter_map(with_dictionary).collect();
         by_dictionary.sort_unstable();
         let mut values: Vec<_> = records.iter().map(|_| None).collect();
+        let mut encode = |record: &KeyVersionToStore| {
+            progress(record.value.len());
+            self.encode(&record.key, &record.value)
+        };
         let mut order = by_dictionary.into_iter().map(|(_, index)| index).peekable();
         while let Some(index) = order.next() {
             if let Some(next) = order.peek() {
                 prefetch_bytes(&records[*next].key, 2);
                 prefetch_bytes(&records[*next].value, COMPRESS_PREFETCH_LINES);
             }
-            values[index] = Some(self.encode(&records[index].key, &records[index].value));
+            values[index] = Some(encode(&records[index]));
         }
         let values = values.into_iter().zip(records);
         values
-            .map(|(value, record)| value.unwrap_or_else(|| self.encode(&record.key, &record.value)))
+            .map(|(value, record)| value.unwrap_or_else(|| encode(record)))
             .collect()
     }
 

@@ -22,14 +22,14 @@ pub struct CompressedValues {
 }
 
 impl CompressionJob {
-    /// Compresses all large values.
-    pub fn run(mut self) -> CompressedValues {
+    /// Compresses all large values, and calls `progress` with the length of each.
+    pub fn run(mut self, mut progress: impl FnMut(usize)) -> CompressedValues {
         let mut values = VecDeque::new();
         let mut records = self.records.filter(is_large).peekable();
         while records.peek().is_some() {
             let batch: Vec<_> = records.by_ref().take(COMPRESS_BATCH_VALUES).collect();
             let ids = batch.iter().map(|record| record.id);
-            values.extend(ids.zip(self.encoder.encode_all(&batch)));
+            values.extend(ids.zip(self.encoder.encode_all(&batch, &mut progress)));
         }
         let encoder = self.encoder;
         CompressedValues { encoder, values }

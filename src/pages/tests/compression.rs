@@ -203,7 +203,7 @@ fn a_job_may_compress_records_that_the_cut_omits() {
     let mut batch = pods(2..202);
     let job = setup.store.compression_job(Box::new(batch.records.clone().into_iter()));
     batch.records.retain(|record| record.id.main % 3 == 0);
-    let compressed = Some(job.unwrap().run());
+    let compressed = Some(job.unwrap().run(drop));
     let cut = CheckpointInput {
         compressed,
         ..batch.cut()
@@ -226,7 +226,7 @@ fn a_job_compresses_interleaved_families_as_well_as_the_checkpoint_itself() {
     }
     let job = setup.store.compression_job(Box::new(batch.records.clone().into_iter()));
     let cut = CheckpointInput {
-        compressed: Some(job.unwrap().run()),
+        compressed: Some(job.unwrap().run(drop)),
         ..batch.cut()
     };
     setup.store.run(&mut setup.disk, cut).unwrap().unwrap();

@@ -88,7 +88,7 @@ fn run_seed(seed: u64, rounds: usize, size: usize) {
         let mut cut = batch.cut();
         if rng.random_bool(0.5) {
             let job = store.compression_job(Box::new(batch.records.clone().into_iter()));
-            cut.compressed = job.map(|job| job.run());
+            cut.compressed = job.map(|job| job.run(drop));
         }
         if store.compresses() && rng.random_bool(0.5) {
             cut.migration = unmigrated(&mut disk, &store).head(rng.random_range(1..2 << 20));

@@ -42,7 +42,7 @@ impl PageStoreDriver {
         if self.random.coin()
             && let Some(job) = core.compression().take_job()
         {
-            core.compression().finish_job(job.run());
+            core.compression().finish_job(job.run(drop));
         }
     }
 }
