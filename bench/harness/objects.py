@@ -87,6 +87,8 @@ WORKLOADS = (
         "{keys} pods of {size}, 1 000 updates/s",
         (
             Figure("updates", "rate", "/s"),
+            Figure("update p50", "p50_us", "ms"),
+            Figure("update p99", "p99_us", "ms"),
             Figure("CPU per update", "server_cpu_us", "µs", ratio_max=1 / 3),
             Figure("written to disk per update", "disk_written_bytes_per_call", "B", ratio_max=1 / 2),
             Figure("the same, counted at the device", "device_written_bytes_per_call", "B", ratio_max=1 / 2),

@@ -165,6 +165,7 @@ pub const FLAGS: &[Flag] = &[
     flag("wal-pad-batches", "false", Boolean, Used),
     flag("value-compression", "true", Boolean, Used),
     flag("watch-coalesce-interval", "5ms", Duration, Used),
+    flag("write-coalesce-interval", "3ms", Duration, Used),
     flag("import-etcd-data", "true", Boolean, Used),
     flag("add-members-as-learners", "false", Boolean, Used),
     flag("auto-promote-learners", "false", Boolean, Used),

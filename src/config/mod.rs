@@ -200,6 +200,8 @@ pub struct Config {
     pub import_etcd_data: bool,
     /// `--watch-coalesce-interval`.
     pub watch_coalesce_interval: Duration,
+    /// `--write-coalesce-interval`.
+    pub write_coalesce_interval: Duration,
     /// `--value-compression`.
     pub value_compression: bool,
     /// TLS settings for client listeners.
@@ -279,7 +281,8 @@ impl Config {
             memory_budget: memory_budget(raw.get("memory-budget"))?,
             io_driver: IoDriver::from_text(raw.get("io-driver"))?,
             wal_writer: WalWriteMode::from_text(raw.get("wal-writer"))?,
-            watch_coalesce_interval: watch_coalesce_interval(&raw)?,
+            watch_coalesce_interval: coalesce_interval(&raw, "watch-coalesce-interval")?,
+            write_coalesce_interval: coalesce_interval(&raw, "write-coalesce-interval")?,
             value_compression: boolean(&raw, "value-compression")?,
             import_etcd_data: boolean(&raw, "import-etcd-data")?,
             wal_pad_batches: boolean(&raw, "wal-pad-batches")?,
@@ -402,16 +405,11 @@ fn streams(raw: &RawConfig) -> Result<u32, ConfigError> {
         .map_err(|_| ConfigError::new("--max-concurrent-streams must be below 2^32".to_string()))
 }
 
-fn watch_coalesce_interval(raw: &RawConfig) -> Result<Duration, ConfigError> {
-    let (interval, max) = (
-        duration(raw, "watch-coalesce-interval")?,
-        crate::limits::WATCH_COALESCE_INTERVAL_MAX,
-    );
+fn coalesce_interval(raw: &RawConfig, name: &str) -> Result<Duration, ConfigError> {
+    let (interval, max) = (duration(raw, name)?, crate::limits::COALESCE_INTERVAL_MAX);
     match interval <= max {
         true => Ok(interval),
-        false => Err(ConfigError::new(format!(
-            "--watch-coalesce-interval must be at most {max:?}"
-        ))),
+        false => Err(ConfigError::new(format!("--{name} must be at most {max:?}"))),
     }
 }
 

@@ -37,6 +37,17 @@ pub const THROTTLE_DELAY_SMALL: Duration = Duration::from_millis(25);
 /// How often a thread that is delaying client writes checks whether the backpressure has ended.
 pub const THROTTLE_POLL: Duration = Duration::from_millis(1);
 
+/// Large writes over which the arrival rate is measured before they are coalesced.
+pub const WRITE_COALESCE_SAMPLE: u32 = 128;
+/// The range of large writes per `--write-coalesce-interval` in which they are coalesced. Fewer save nothing, and more
+/// are batched by group commit anyway.
+pub const WRITE_COALESCE_BATCH_MIN: f64 = 1.5;
+pub const WRITE_COALESCE_BATCH_MAX: f64 = 16.0;
+/// Coalescing is suspended if writes arrive at less than this fraction of their rate without it.
+pub const WRITE_COALESCE_RATE_MIN: f64 = 0.9;
+/// How long coalescing, or its suspension, lasts before the arrival rate is measured again.
+pub const WRITE_COALESCE_PERIOD: Duration = Duration::from_secs(3);
+
 const _: () = assert!(THROTTLE_DELAY_MAX.as_millis() < WRITE_LATENCY_TARGET.as_millis() / 2);
 const _: () = assert!(WRITES_IN_FLIGHT_MAX < super::PROPOSALS_PENDING_MAX);
 

@@ -97,8 +97,8 @@ pub const WATCH_PINNED_BUFFERS: usize = 2;
 /// many revisions wait: more are worth a send of their own.
 pub const WATCH_COALESCE_STREAK: u32 = 16;
 pub const WATCH_COALESCE_REVISIONS: i64 = 32;
-/// The largest `--watch-coalesce-interval`.
-pub const WATCH_COALESCE_INTERVAL_MAX: std::time::Duration = std::time::Duration::from_millis(100);
+/// The largest `--watch-coalesce-interval` and `--write-coalesce-interval`.
+pub const COALESCE_INTERVAL_MAX: std::time::Duration = std::time::Duration::from_millis(100);
 /// After this many consecutive delays that coalesced nothing, events are not delayed for this long.
 pub const WATCH_COALESCE_MISSES: u32 = 3;
 pub const WATCH_COALESCE_SUSPENSION: std::time::Duration = std::time::Duration::from_secs(1);

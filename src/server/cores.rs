@@ -455,6 +455,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
         request_timeout: Duration::from_secs(5) + 2 * config.election_timeout,
         progress_interval: config.progress_interval,
         watch_coalesce_interval: config.watch_coalesce_interval,
+        write_coalesce_interval: config.write_coalesce_interval,
         metrics: Arc::new(api::registry(cores, config.extensive_metrics)),
         prefix_metrics: (!prefixes.is_empty()).then(|| Arc::new(KeyPrefixMetrics::new(prefixes.clone(), cores))),
         audit_counters: None,

@@ -310,6 +310,7 @@ impl RequestHandler for ApiCore {
     fn shutting_down(&mut self, net: &mut Net) {
         self.is_stopping = true;
         self.peers.client.stop();
+        self.log.stop_coalescing();
         for caller in self.calls.matching(|state| state.method.is_endless()) {
             self.fail(net, caller, &error::stopped());
         }

@@ -14,9 +14,11 @@ use crate::log_core::mailbox::messages::Request;
 use crate::proto::etcdserverpb::RequestHeader;
 use crate::proto::wire::{put_varint, varint_length};
 use crate::reactor::mailbox::{SendError, Sender};
+use crate::reactor::serve::Notify;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// The bits of a request id that hold the counter. The rest identify the member.
@@ -59,6 +61,8 @@ pub(in crate::api) struct LogClient {
     queue: WriteQueue<Request>,
     /// Whether a task is polling the write queue for delayed writes.
     pub(super) is_polled: bool,
+    /// Cancels the timer that releases coalesced writes, while one is set.
+    pub(super) coalescing_timer: Option<Rc<Notify>>,
     pub(super) read_index: ReadIndexQueue,
 
     member_id: u64,
@@ -78,8 +82,9 @@ impl LogClient {
             generation: 0,
             timeout: settings.request_timeout + API_LOG_CORE_GRACE,
             writes: WriteBackpressure::new(settings.write_limits),
-            queue: WriteQueue::new(settings.write_throttle.clone()),
+            queue: WriteQueue::new(settings.write_throttle.clone(), settings.write_coalesce_interval),
             is_polled: false,
+            coalescing_timer: None,
             read_index: ReadIndexQueue::default(),
             member_id: settings.identity.member_id,
             last_id: settings.first_request_id.wrapping_add((core as u64) << 40),
@@ -170,10 +175,21 @@ impl LogClient {
 
     /// Sends the queued writes that need not wait any longer. Returns whether the write throttle still delays others.
     pub(super) fn release_writes(&mut self, now: Duration) -> bool {
+        self.queue.coalescer.end_turn(now);
         while let Some(request) = self.queue.pop(now) {
             self.post(request);
         }
         self.queue.is_throttled()
+    }
+
+    /// When the coalesced writes have to be released; `None` if there are none.
+    pub(super) fn coalescing_deadline(&self) -> Option<Duration> {
+        self.queue.coalescer.deadline()
+    }
+
+    /// Ends the coalescing of writes for good, at shutdown.
+    pub(super) fn stop_coalescing(&mut self) {
+        self.queue.coalescer.disable();
     }
 
     /// Moves as many backlogged requests as fit into the raft thread's mailbox, and wakes that thread.

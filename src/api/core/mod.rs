@@ -38,6 +38,7 @@ mod token_wait;
 mod waiter;
 mod watch_sink;
 mod watches;
+mod write_coalescer;
 mod write_queue;
 
 pub use authn::{KeyReadingRequest, all_readable};
@@ -125,6 +126,8 @@ pub struct ApiServerSettings {
     pub progress_interval: Duration,
     /// `--watch-coalesce-interval`.
     pub watch_coalesce_interval: Duration,
+    /// `--write-coalesce-interval`.
+    pub write_coalesce_interval: Duration,
     /// Limits on the writes that one serving thread has in flight.
     pub write_limits: WriteLimits,
     /// The overload signals that delay writes, shared by all serving threads.

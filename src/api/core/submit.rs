@@ -14,6 +14,7 @@ use crate::net::{Connections, Net};
 use crate::reactor::serve;
 use bytes::Bytes;
 use std::ops::Range;
+use std::time::Duration;
 
 /// Sends a query to the raft thread and waits for the reply.
 pub async fn query<Q: RaftLoopRequest>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
@@ -109,6 +110,27 @@ impl ApiCore {
             serve::spawn(async move {
                 serve::sleep(THROTTLE_POLL).await;
                 connections.with(|core, _| core.log.is_polled = false);
+            });
+        }
+        self.update_coalescing_timer(net.now());
+    }
+
+    /// Schedules an event loop iteration for the deadline of the coalesced writes, or cancels it once they have left.
+    fn update_coalescing_timer(&mut self, now: Duration) {
+        let Some(deadline) = self.log.coalescing_deadline() else {
+            return self.log.coalescing_timer.take().iter().for_each(|timer| timer.notify());
+        };
+        if self.log.coalescing_timer.is_none()
+            && let Some(connections) = self.connections()
+        {
+            let cancel = self.log.coalescing_timer.insert(Default::default()).clone();
+            serve::spawn(async move {
+                if serve::timeout(deadline.saturating_sub(now), cancel.notified())
+                    .await
+                    .is_none()
+                {
+                    connections.with(|core, _| core.log.coalescing_timer = None);
+                }
             });
         }
     }

@@ -6,9 +6,12 @@
 //! only large writes wait: that keeps apply from reaching its hard limit, where small writes would stall too. Their
 //! delay grows with the lag, so that clients slow down to the checkpoints' rate instead of stopping for a whole one.
 //!
+//! A steady stream of large writes also waits briefly, to be proposed in batches (see [`WriteCoalescer`]).
+//!
 //! Concurrent requests have no order, so passing one another is safe. Connections are still read meanwhile: they also
 //! carry reads, and the window updates that watches need.
 
+use super::write_coalescer::WriteCoalescer;
 use crate::limits::overload::{
     LARGE_WRITE_BYTES, LARGE_WRITES_IN_FLIGHT_BYTES, THROTTLE_DELAY_MAX, THROTTLE_DELAY_SMALL,
 };
@@ -75,10 +78,11 @@ pub(super) struct WriteQueue<T> {
     throttled_since: Option<Duration>,
     /// Whether the write throttle delayed writes in the last `pop`.
     is_delaying: bool,
+    pub coalescer: WriteCoalescer,
 }
 
 impl<T> WriteQueue<T> {
-    pub fn new(throttle: WriteThrottle) -> WriteQueue<T> {
+    pub fn new(throttle: WriteThrottle, coalesce_interval: Duration) -> WriteQueue<T> {
         WriteQueue {
             small: VecDeque::new(),
             large: VecDeque::new(),
@@ -87,11 +91,13 @@ impl<T> WriteQueue<T> {
             throttle,
             throttled_since: None,
             is_delaying: false,
+            coalescer: WriteCoalescer::new(coalesce_interval),
         }
     }
 
     /// Queues a write of `bytes` bytes, or returns it if it may be proposed at once.
     pub fn push(&mut self, write: T, bytes: usize, since: Duration) -> Option<T> {
+        self.coalescer.arrived(bytes >= LARGE_WRITE_BYTES, since);
         let is_free = !self.throttle.are_watches_overloaded();
         if bytes < LARGE_WRITE_BYTES {
             if is_free && self.small.is_empty() {
@@ -101,7 +107,7 @@ impl<T> WriteQueue<T> {
             return None;
         }
         let passes =
-            is_free && self.throttle.checkpoint_delay().is_zero() && self.large.is_empty() && self.has_capacity();
+            is_free && self.throttle.checkpoint_delay().is_zero() && self.large.is_empty() && self.may_release_large();
         self.large_bytes += bytes;
         if passes {
             return Some(write);
@@ -136,8 +142,8 @@ impl<T> WriteQueue<T> {
         if let Some(queued) = self.small.pop_front_if(|queued| queued.since + small_delay <= now) {
             return Some(queued.write);
         }
-        let has_capacity = self.has_capacity();
-        let queued = (self.large).pop_front_if(|queued| has_capacity && queued.since + large_delay <= now)?;
+        let may_release = self.may_release_large();
+        let queued = (self.large).pop_front_if(|queued| may_release && queued.since + large_delay <= now)?;
         self.large_queued_bytes -= queued.bytes;
         Some(queued.write)
     }
@@ -147,9 +153,10 @@ impl<T> WriteQueue<T> {
         self.is_delaying && !(self.small.is_empty() && self.large.is_empty())
     }
 
-    fn has_capacity(&self) -> bool {
+    fn may_release_large(&self) -> bool {
         // Saturate: a write that times out in the queue is subtracted from `large_bytes` before `large_queued_bytes`.
-        self.large_bytes.saturating_sub(self.large_queued_bytes) < LARGE_WRITES_IN_FLIGHT_BYTES
+        let in_flight = self.large_bytes.saturating_sub(self.large_queued_bytes);
+        in_flight < LARGE_WRITES_IN_FLIGHT_BYTES && self.coalescer.deadline().is_none()
     }
 }
 
@@ -162,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_small_write_passes_queued_large_ones() {
-        let mut queue = WriteQueue::new(WriteThrottle::default());
+        let mut queue = WriteQueue::new(WriteThrottle::default(), ZERO);
         let passed = [1, 2, 3, 4].map(|write| queue.push(write, HALF, ZERO));
         assert_eq!(passed, [Some(1), Some(2), None, None]);
         assert_eq!(queue.push(5, 100, ZERO), Some(5));
@@ -172,9 +179,33 @@ mod tests {
     }
 
     #[test]
+    fn coalesced_writes_leave_with_a_small_one_or_at_their_deadline() {
+        let (gap, interval) = (Duration::from_millis(1), Duration::from_millis(3));
+        for has_small_write in [false, true] {
+            let (mut queue, mut now) = (WriteQueue::new(WriteThrottle::default(), interval), gap);
+            while queue.push(1, LARGE_WRITE_BYTES, now).is_some() {
+                queue.completed(LARGE_WRITE_BYTES);
+                queue.coalescer.end_turn(now);
+                now += gap;
+                assert!(now < 1000 * gap);
+            }
+            assert_eq!(
+                (queue.pop(now), queue.coalescer.deadline()),
+                (None, Some(now + interval))
+            );
+            match has_small_write {
+                true => assert_eq!(queue.push(2, 100, now), Some(2)),
+                false => now += interval,
+            }
+            queue.coalescer.end_turn(now);
+            assert_eq!(queue.pop(now), Some(1));
+        }
+    }
+
+    #[test]
     fn overloaded_watches_delay_writes_for_a_bounded_time() {
         let throttle = WriteThrottle::default();
-        let mut queue = WriteQueue::new(throttle.clone());
+        let mut queue = WriteQueue::new(throttle.clone(), ZERO);
         throttle.watches_changed(true);
         assert_eq!([queue.push(1, HALF, ZERO), queue.push(2, 100, ZERO)], [None, None]);
         assert_eq!(queue.pop(ZERO), None);
@@ -188,7 +219,7 @@ mod tests {
     #[test]
     fn a_lagging_checkpoint_delays_only_large_writes() {
         let throttle = WriteThrottle::default();
-        let mut queue = WriteQueue::new(throttle.clone());
+        let mut queue = WriteQueue::new(throttle.clone(), ZERO);
         throttle.set_checkpoint_lag(100);
         assert_eq!([queue.push(1, HALF, ZERO), queue.push(2, 100, ZERO)], [None, Some(2)]);
         assert_eq!(queue.pop(ZERO), None);
@@ -201,7 +232,7 @@ mod tests {
     fn delay_of_large_writes_grows_with_the_checkpoint_lag() {
         for (percent, millis) in [(10, 4), (50, 100), (100, 400)] {
             let (throttle, delay) = (WriteThrottle::default(), Duration::from_millis(millis));
-            let mut queue = WriteQueue::new(throttle.clone());
+            let mut queue = WriteQueue::new(throttle.clone(), ZERO);
             throttle.set_checkpoint_lag(percent);
             assert_eq!(queue.push(1, HALF, ZERO), None);
             assert_eq!(queue.pop(delay - Duration::from_micros(1)), None);
@@ -212,7 +243,7 @@ mod tests {
     #[test]
     fn writes_resume_as_soon_as_watches_have_caught_up() {
         let throttle = WriteThrottle::default();
-        let mut queue = WriteQueue::new(throttle.clone());
+        let mut queue = WriteQueue::new(throttle.clone(), ZERO);
         throttle.watches_changed(true);
         assert_eq!(queue.push(1, HALF, ZERO), None);
         assert_eq!(queue.pop(ZERO), None);

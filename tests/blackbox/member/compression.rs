@@ -331,6 +331,43 @@ fn coalesced_events_all_arrive_in_order() {
     });
 }
 
+/// On a loaded machine a stall can suspend coalescing, so rounds repeat until one is coalesced.
+#[test]
+fn steady_large_writes_share_wal_batches() {
+    const OBJECTS: usize = 100;
+    let server = Server::start(
+        Program::Ringd,
+        &["--unsafe-no-fsync", "--write-coalesce-interval=100ms"],
+    );
+    let batches = || {
+        let metrics = server.http_body("/metrics").expect("metrics");
+        let mut counts = metrics
+            .lines()
+            .filter_map(|line| line.strip_prefix("ringd_wal_batch_entries_count "));
+        counts.next().expect("a series").parse::<usize>().expect("a count")
+    };
+    block_on(async {
+        let channel = &connect(&server).await;
+        let mut revision = write(channel, 0..OBJECTS, 0).await;
+        let (mut stream, deadline) = (watch(channel, revision + 1).await, Instant::now() + TIMEOUT);
+        for version in 1.. {
+            let before = batches();
+            let writes = (0..OBJECTS).map(|number| async move {
+                tokio::time::sleep(Duration::from_millis(10 * number as u64)).await;
+                write(channel, number..number + 1, version).await
+            });
+            let revisions = futures::future::join_all(writes).await;
+            revision += OBJECTS as i64;
+            assert_eq!(revisions.iter().max(), Some(&revision));
+            assert_eq!(events_until(&mut stream, revision).await.len(), OBJECTS);
+            if version > 1 && batches() - before < OBJECTS / 3 {
+                break;
+            }
+            assert!(Instant::now() < deadline, "writes were never coalesced");
+        }
+    });
+}
+
 /// Backpressure would delay each of these sequential puts by 400 ms, which adds up to several times the timeout.
 #[test]
 fn stalled_watch_client_does_not_hold_up_writes() {
