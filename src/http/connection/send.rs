@@ -396,13 +396,19 @@ impl Connection {
         is_free && length <= HTTP_DIRECT_FRAMES_BYTES && self.streams.get(stream).is_some_and(fits)
     }
 
-    /// Reserves `length` more bytes of output. The buffer of a busy connection grows to its usual size at once, because
-    /// doubling would copy every response again.
+    /// Reserves `length` more bytes of output. Beyond a few small responses, the buffer grows to its usual size at once,
+    /// because doubling would copy every response again.
     #[inline]
     fn reserve_output(&mut self, length: usize) {
         if self.output.capacity() - self.output.len() < length {
             let usual = self.recent_output_bytes + self.recent_output_bytes / 2;
-            self.output.reserve(length.max(usual.saturating_sub(self.output.len())));
+            let needed = self.output.len() + length;
+            let capacity = if needed > HTTP_DIRECT_BYTES {
+                needed.max(usual)
+            } else {
+                needed
+            };
+            self.output.reserve(capacity - self.output.len());
         }
     }
 
