@@ -43,6 +43,8 @@ pub const WRITE_COALESCE_SAMPLE: u32 = 128;
 /// are batched by group commit anyway.
 pub const WRITE_COALESCE_BATCH_MIN: f64 = 1.5;
 pub const WRITE_COALESCE_BATCH_MAX: f64 = 16.0;
+/// Coalesced writes are released before they exceed this many bytes, which are worth a WAL write of their own.
+pub const WRITE_COALESCE_BYTES_MAX: usize = super::WAL_BATCH_BYTES_MAX / 2;
 /// Coalescing is suspended if writes arrive at less than this fraction of their rate without it.
 pub const WRITE_COALESCE_RATE_MIN: f64 = 0.9;
 /// How long coalescing, or its suspension, lasts before the arrival rate is measured again.

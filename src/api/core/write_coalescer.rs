@@ -60,7 +60,7 @@ impl WriteCoalescer {
         }
     }
 
-    /// Records the arrival of a write.
+    /// Records the arrival of a write. One that may not wait counts as small.
     pub fn arrived(&mut self, is_large: bool, now: Duration) {
         self.writes = self.writes.saturating_add(1);
         if is_large && !self.interval.is_zero() {

@@ -13,7 +13,7 @@
 
 use super::write_coalescer::WriteCoalescer;
 use crate::limits::overload::{
-    LARGE_WRITE_BYTES, LARGE_WRITES_IN_FLIGHT_BYTES, THROTTLE_DELAY_MAX, THROTTLE_DELAY_SMALL,
+    LARGE_WRITE_BYTES, LARGE_WRITES_IN_FLIGHT_BYTES, THROTTLE_DELAY_MAX, THROTTLE_DELAY_SMALL, WRITE_COALESCE_BYTES_MAX,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -97,7 +97,10 @@ impl<T> WriteQueue<T> {
 
     /// Queues a write of `bytes` bytes, or returns it if it may be proposed at once.
     pub fn push(&mut self, write: T, bytes: usize, since: Duration) -> Option<T> {
-        self.coalescer.arrived(bytes >= LARGE_WRITE_BYTES, since);
+        // A new delay would also hold the writes that are due, but still queued for capacity or by the throttle.
+        let has_due_writes = !self.large.is_empty() && self.coalescer.deadline().is_none();
+        let may_wait = !has_due_writes && self.large_queued_bytes + bytes <= WRITE_COALESCE_BYTES_MAX;
+        self.coalescer.arrived(bytes >= LARGE_WRITE_BYTES && may_wait, since);
         let is_free = !self.throttle.are_watches_overloaded();
         if bytes < LARGE_WRITE_BYTES {
             if is_free && self.small.is_empty() {
@@ -199,6 +202,23 @@ mod tests {
             }
             queue.coalescer.end_turn(now);
             assert_eq!(queue.pop(now), Some(1));
+        }
+    }
+
+    /// Releases are limited in bytes, which must not limit the throughput to that many bytes per interval.
+    #[test]
+    fn coalescing_never_delays_a_write_beyond_the_interval() {
+        let (gap, interval) = (Duration::from_millis(8), Duration::from_millis(100));
+        for bytes in [LARGE_WRITE_BYTES, 100_000, 300_000, LARGE_WRITES_IN_FLIGHT_BYTES] {
+            let (mut queue, mut in_flight) = (WriteQueue::new(WriteThrottle::default(), interval), 0);
+            for now in (1..1000).map(|nth| gap * nth) {
+                let mut released = Vec::from_iter(queue.push(now, bytes, now));
+                (0..in_flight).for_each(|_| queue.completed(bytes));
+                queue.coalescer.end_turn(now);
+                released.extend(std::iter::from_fn(|| queue.pop(now)));
+                assert!(released.iter().all(|since| now - *since <= interval), "{bytes} bytes");
+                in_flight = released.len();
+            }
         }
     }
 
