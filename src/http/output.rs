@@ -1,7 +1,7 @@
 //! A connection's outgoing bytes, some of which are references to other buffers.
 //!
-//! The kernel or the TLS layer reads a long response from the buffer in which it was queued, and a large watch event from
-//! one buffer for all watchers.
+//! The kernel or the TLS layer reads a long response from the buffer in which it was queued, and a large watch event
+//! from one buffer for all watchers.
 
 use bytes::Bytes;
 use std::io::IoSlice;

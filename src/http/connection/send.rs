@@ -396,8 +396,8 @@ impl Connection {
         is_free && length <= HTTP_DIRECT_FRAMES_BYTES && self.streams.get(stream).is_some_and(fits)
     }
 
-    /// Reserves `length` more bytes of output. Beyond a few small responses, the buffer grows to its usual size at once,
-    /// because doubling would copy every response again.
+    /// Reserves `length` more bytes of output. Beyond a few small responses, the buffer grows to its usual size at
+    /// once, because doubling would copy every response again.
     #[inline]
     fn reserve_output(&mut self, length: usize) {
         if self.output.capacity() - self.output.len() < length {

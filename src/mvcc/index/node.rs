@@ -328,8 +328,8 @@ impl<const N: usize> NodeKeys<N> {
         found.map(|at| low + at).map_err(|at| low + at)
     }
 
-    /// The insertion point of `key` if the data in the node decides it, or else the entries that [`Self::search`] has to
-    /// compare it with.
+    /// The insertion point of `key` if the data in the node decides it, or else the entries that [`Self::search`] has
+    /// to compare it with.
     pub fn search_inline(&self, key: &[u8]) -> Result<usize, &[Entry]> {
         match self.compare_prefix(key) {
             Ordering::Less => Ok(0),
