@@ -257,7 +257,8 @@ fn fragmented_database_fires_alert() {
     let value = crate::support::incompressible(0, 1_000_000);
     block_on(async {
         let channel = Channel::connect(&members[0].address()).await.expect("a connection");
-        for (prefix, count) in [("kept", 107), ("gone", 125)] {
+        // Free pages at the end of the file do not count towards its size, so the deleted values must come first.
+        for (prefix, count) in [("gone", 125), ("kept", 107)] {
             for key in 0..count {
                 let put = etcd::put(format!("{prefix}/{key}"), &value);
                 let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
@@ -266,9 +267,12 @@ fn fragmented_database_fires_alert() {
         let before = MetricsScrape::all(&members);
         assert_eq!(firing_except_slow_requests(&before, &members), [""; 0]);
         delete_all(&channel, "gone/").await;
-        // The next checkpoint counts the deleted data as free space in the page file; later checkpoints reclaim it.
-        force_checkpoint(&members[0]).await;
-        let expected = ["etcdDatabaseHighFragmentationRatio"];
-        assert_eq!(firing_except_slow_requests(&before, &members), expected);
+        // The first checkpoint to commit may have begun before the compaction. Only later ones would reclaim the space.
+        let (mut fired, deadline) = (Vec::new(), Instant::now() + CLUSTER_TIMEOUT);
+        while fired.is_empty() && Instant::now() < deadline {
+            force_checkpoint(&members[0]).await;
+            fired = firing_except_slow_requests(&before, &members);
+        }
+        assert_eq!(fired, ["etcdDatabaseHighFragmentationRatio"]);
     });
 }
