@@ -54,7 +54,8 @@ impl Hasher for SequentialIdHasher {
 struct GrpcCallStream<T> {
     tag: T,
     method: RpcMethod,
-    scanner: ProtobufScanner,
+    /// Boxed, because a stream is moved into and out of its table.
+    scanner: Box<ProtobufScanner>,
     send_window: i64,
     /// The part of the request that flow control holds back.
     unsent: Vec<u8>,
@@ -68,7 +69,8 @@ pub struct Client<T> {
     fields: HeaderEncoder,
     streams: CounterMap<u32, GrpcCallStream<T>>,
     /// The scanners of completed calls, so that a call allocates nothing.
-    spare_scanners: Vec<ProtobufScanner>,
+    #[allow(clippy::vec_box)]
+    spare_scanners: Vec<Box<ProtobufScanner>>,
     /// Passes a failed call to the handler with [`ScannedResponse::error`] set, instead of failing the poll.
     pub reports_errors: bool,
     /// Never replenishes a stream's window, like an application that stops receiving from a gRPC stream.
@@ -132,7 +134,7 @@ impl<T: Copy> Client<T> {
         let mut scanner = self
             .spare_scanners
             .pop()
-            .unwrap_or_else(|| ProtobufScanner::new(method));
+            .unwrap_or_else(|| Box::new(ProtobufScanner::new(method)));
         scanner.reset(method);
         let mut stream = GrpcCallStream {
             tag,

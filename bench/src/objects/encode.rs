@@ -31,6 +31,7 @@ impl ProtobufEncode for Vec<u8> {
         encode_varint(value, self);
     }
 
+    #[inline(always)]
     fn bytes(&mut self, field: u64, value: impl AsRef<[u8]>) {
         encode_varint(field << 3 | 2, self);
         encode_varint(value.as_ref().len() as u64, self);

@@ -201,6 +201,14 @@ impl ProtobufScanner {
                     self.response.set(parent, tag >> 3, number);
                     self.end_field()?;
                 }
+                2 if (parent, tag >> 3) == (ProtobufMessageType::Root(RpcMethod::Watch), 11)
+                    && number <= end.saturating_sub(self.position)
+                    && let Some(event) = rest.split_off(..number as usize) =>
+                {
+                    self.response.read_event(event).ok_or_else(malformed)?;
+                    self.position += number;
+                    self.end_field()?;
+                }
                 2 if number <= end.saturating_sub(self.position) => self.begin_bytes(parent, tag >> 3, number)?,
                 _ => return Err(malformed()),
             }
@@ -340,7 +348,44 @@ impl ProtobufMessageType {
     }
 }
 
+impl KeyValueMetadata {
+    /// Reads a whole `KeyValue`, and returns its key too. `None` if it is malformed.
+    #[inline(always)]
+    fn read(mut fields: &[u8]) -> Option<(&[u8], KeyValueMetadata)> {
+        let (mut key, mut row) = (&[][..], KeyValueMetadata::default());
+        while !fields.is_empty() {
+            match take_field(&mut fields)? {
+                (1, Value::Bytes(bytes)) => key = bytes,
+                (3, Value::Number(number)) => row.mod_revision = number as i64,
+                (4, Value::Number(number)) => row.version = number,
+                (5, Value::Bytes(bytes)) => row.value_bytes = bytes.len() as u32,
+                _ => {}
+            }
+        }
+        Some((key, row))
+    }
+}
+
 impl ScannedResponse {
+    /// Reads a watch event that is not split. `None` if it is malformed.
+    fn read_event(&mut self, mut fields: &[u8]) -> Option<()> {
+        let (mut key, mut event) = (&[][..], Event::default());
+        while !fields.is_empty() {
+            match take_field(&mut fields)? {
+                (1, Value::Number(number)) => event.deleted = number != 0,
+                (2, Value::Bytes(bytes)) => (key, event.row) = KeyValueMetadata::read(bytes)?,
+                (3, Value::Bytes(bytes)) => event.previous = KeyValueMetadata::read(bytes)?.1,
+                _ => {}
+            }
+        }
+        event.key_hash = key_hash(key);
+        self.rows += 1;
+        self.value_bytes += u64::from(event.row.value_bytes);
+        self.has_content = true;
+        self.events.push(event);
+        Some(())
+    }
+
     /// Reads the remaining `fields` of a flat message. `None` if they are malformed.
     fn read_flat(&mut self, parent: ProtobufMessageType, mut fields: &[u8]) -> Option<()> {
         while !fields.is_empty() {

@@ -346,9 +346,10 @@ pub fn pod_number(suffix: &[u8; 8]) -> Option<u64> {
     Some(suffix_number(&suffix[3..])? * NAME_FACTOR_INVERSE % PODS_MAX)
 }
 
-fn decimal(number: u64, out: &mut Vec<u8>) {
-    if number >= 10 {
-        decimal(number / 10, out);
+fn decimal(mut number: u64, out: &mut Vec<u8>) {
+    let (mut digits, length) = ([0; 20], number.max(1).ilog10() as usize + 1);
+    for digit in digits[..length].iter_mut().rev() {
+        (*digit, number) = (b'0' + (number % 10) as u8, number / 10);
     }
-    out.push(b'0' + (number % 10) as u8);
+    out.extend_from_slice(&digits[..length]);
 }
