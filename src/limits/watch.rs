@@ -14,6 +14,9 @@ pub const WATCH_BATCH_PREVIOUS_PART: usize = 2;
 pub const WATCH_DEFERRED_BYTES_MIN: usize = 1024;
 /// Main revisions in a batch: etcd's limit for one message to an unsynced watch.
 pub const WATCH_BATCH_REVISIONS: usize = 1000;
+/// A synced watch gets one message per revision, unless a batch has events of this many. Then it gets one message for
+/// the batch, like an unsynced watch, which costs the server and the client much less.
+pub const WATCH_MERGED_REVISIONS_MIN: usize = 16;
 /// Size of the encoded watch events, including `prev_kv`, above which a batch accepts no more. A revision that does not
 /// fit is streamed in parts.
 pub const WATCH_OVERSIZED_BYTES: usize = 2 << 20;

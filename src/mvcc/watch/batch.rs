@@ -14,7 +14,9 @@
 //! each watch's range of sub revisions; `transfer` streams the events from the history.
 
 mod previous;
+mod responses;
 
+use self::responses::PlannedWatchResponse;
 use super::EventHistorySources;
 use super::change::{EventKeyValue, KeyChangeEvent, PrevKvLocation};
 use super::message::put_event_head;
@@ -37,6 +39,7 @@ pub(super) struct EventBatchLimits {
     pub events: usize,
     pub bytes: usize,
     pub revisions: usize,
+    pub merged_revisions_min: usize,
     pub deferred_bytes_min: usize,
     pub oversized_bytes: usize,
     pub oversized_events: usize,
@@ -54,6 +57,7 @@ impl EventBatchLimits {
         events: limits::WATCH_BATCH_EVENTS,
         bytes: limits::WATCH_BATCH_BYTES,
         revisions: limits::WATCH_BATCH_REVISIONS,
+        merged_revisions_min: limits::WATCH_MERGED_REVISIONS_MIN,
         deferred_bytes_min: limits::WATCH_DEFERRED_BYTES_MIN,
         oversized_bytes: limits::WATCH_OVERSIZED_BYTES,
         oversized_events: limits::WATCH_OVERSIZED_EVENTS,
@@ -179,20 +183,6 @@ struct EventWatchMatch {
     watch: u32,
     event: u32,
     with_previous: bool,
-}
-
-/// The events that one message delivers to one watch.
-#[derive(Clone)]
-pub(super) struct PlannedWatchResponse {
-    pub watch: u32,
-    /// Main revisions of the message's first and last event.
-    pub first: i64,
-    pub last: i64,
-    /// The revision in the message's header.
-    pub revision: i64,
-    /// For a revision too large to buffer, the sub revisions with the watch's events. `parts` is then empty.
-    pub oversized: Option<Range<u32>>,
-    parts: Range<usize>,
 }
 
 /// The events of consecutive main revisions for one group of watches.
@@ -614,80 +604,5 @@ impl WatchEventBatch {
         for event in self.events.iter_mut().filter(|event| event.deferred_bytes > 0) {
             event.encode_plain(&EventKeyValue::Encoded(event.deferred_kv(view)), &mut self.bytes);
         }
-    }
-
-    /// Builds the messages. With `header_revision`, each watch gets one message with that header revision; otherwise
-    /// one message per main revision, with that revision in its header.
-    pub fn assemble(&mut self, header_revision: Option<i64>) {
-        assert!(self.stage == EventBatchStage::Completing && self.pending.is_empty());
-        let events = &self.events;
-        let main = |found: &EventWatchMatch| events[found.event as usize].main;
-        for run in self
-            .matches
-            .chunk_by_mut(|one, other| header_revision.is_some() || main(one) == main(other))
-        {
-            run.sort_unstable_by_key(|found| (found.watch, found.event));
-            for of_watch in run.chunk_by(|one, other| one.watch == other.watch) {
-                let start = self.parts.len();
-                self.parts
-                    .extend(of_watch.iter().map(|found| events[found.event as usize].part(found)));
-                let (first, last) = (main(&of_watch[0]), main(&of_watch[of_watch.len() - 1]));
-                self.sends.push(PlannedWatchResponse {
-                    watch: of_watch[0].watch,
-                    first,
-                    last,
-                    revision: header_revision.unwrap_or(last),
-                    oversized: None,
-                    parts: start..self.parts.len(),
-                });
-            }
-        }
-        let oversized = self.oversized.take().into_iter().flatten();
-        self.sends.extend(oversized.map(|(watch, subs)| PlannedWatchResponse {
-            watch,
-            first: self.until,
-            last: self.until,
-            revision: header_revision.unwrap_or(self.until),
-            oversized: Some(subs),
-            parts: 0..0,
-        }));
-        self.shared = std::mem::take(&mut self.bytes).freeze();
-        self.stage = EventBatchStage::Sending;
-    }
-
-    /// Returns the next message and marks it as sent.
-    pub fn next_send(&mut self) -> Option<PlannedWatchResponse> {
-        let send = self.sends.get(self.sent)?.clone();
-        self.sent += 1;
-        Some(send)
-    }
-
-    /// Puts back the message that `next_send` returned last, so that it is sent later.
-    pub fn retry_send(&mut self) {
-        self.sent -= 1;
-    }
-
-    /// Events that are matched but not yet sent, counted per watch.
-    pub fn unsent(&self) -> usize {
-        match self.stage {
-            EventBatchStage::Gathering | EventBatchStage::Completing => self.matches.len(),
-            EventBatchStage::Sending => {
-                let sent = self
-                    .sends
-                    .get(self.sent)
-                    .map_or(self.parts.len(), |send| send.parts.start);
-                self.parts.len() - sent
-            }
-        }
-    }
-
-    /// The encoded events of a message, as ranges of `bytes`.
-    pub fn parts(&self, send: &PlannedWatchResponse) -> &[Range<usize>] {
-        &self.parts[send.parts.clone()]
-    }
-
-    /// The buffer of encoded events that the ranges from `parts` refer to.
-    pub fn bytes(&self) -> &Bytes {
-        &self.shared
     }
 }

@@ -22,7 +22,16 @@ fn turn(setup: &mut WatchDispatcherFixture, turn: u32, count: usize) -> (EventDe
 
 #[test]
 fn a_stream_that_waits_for_a_flush_stays_synced_and_causes_backpressure() {
-    let mut setup = WatchDispatcherFixture::new();
+    // The mock stream's capacity is in messages, so each revision needs its own.
+    let bounds = EventBatchLimits {
+        merged_revisions_min: usize::MAX,
+        ..EventBatchLimits::LIMITS
+    };
+    let mut setup = WatchDispatcherFixture {
+        hub: WatchDispatcher::with_bounds(CONFIG, 1, bounds),
+        ..WatchDispatcherFixture::new()
+    };
+    setup.hub.open(1, T0);
     setup.create(key("k"));
     setup.sink.capacity.insert(1, 10);
     setup.sink.flushing.push(1);
