@@ -558,6 +558,10 @@ pub const SNAPSHOT_REMOVE_PAUSE_MAX: std::time::Duration = std::time::Duration::
 /// How long to wait for the raft thread to accept or reject a received snapshot, and how often to poll.
 pub const SNAPSHOT_ACCEPT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 pub const SNAPSHOT_ACCEPT_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
+/// How long startup waits for an address or a directory lock that is in use, and how often it retries. A killed process
+/// holds both until the kernel has completed its disk I/O and torn down its rings.
+pub const STARTUP_RELEASE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+pub const STARTUP_RELEASE_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 /// How often a member without data polls for peer connections that arrive before it serves.
 pub const STARTUP_PEERS_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
 /// Timeout for requests that determine which members are reachable.

@@ -4,14 +4,16 @@ use super::ServerError;
 use crate::api::http::response::ListenerRole;
 use crate::config::Config;
 use crate::config::values::{NetAddress, bind_address};
+use crate::limits::{STARTUP_RELEASE_POLL_INTERVAL, STARTUP_RELEASE_TIMEOUT};
 use crate::net::AcceptedProtocols;
 use crate::reactor::ListenSocket;
 use crate::reactor::accept::ConnectionPlacement;
-use crate::reactor::socket::{ListenAddress, ListenOptions};
-use std::fs::File;
+use crate::reactor::socket::{BindError, ListenAddress, ListenOptions};
+use std::fs::{File, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::time::Instant;
 
 /// A socket to listen on.
 struct ListenSocketSpec<'a> {
@@ -106,7 +108,8 @@ pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, ConnectionPlacement)
                 .map(ListenAddress::Tcp)
                 .map_err(|problem| ServerError::Listen { flag, problem })?,
         };
-        let socket = ListenSocket::bind(&address, options);
+        let is_in_use = |error: &BindError| matches!(error, BindError::InUse(_));
+        let socket = retry_while_in_use(flag, || ListenSocket::bind(&address, options), is_in_use);
         let socket = socket.map_err(|source| ServerError::Bind { flag, source })?;
         sockets.push((socket, placement));
     }
@@ -170,15 +173,35 @@ fn lock_one(flag: &'static str, directory: &Path) -> Result<File, ServerError> {
     created.map_err(|error| failed(format!("failed to create directory: {error}; use a writable path")))?;
     let file = File::open(directory).map_err(|error| failed(format!("failed to open directory: {error}")))?;
     warn_if_accessible(directory, &file);
-    match file.try_lock() {
+    let is_in_use = |error: &TryLockError| matches!(error, TryLockError::WouldBlock);
+    match retry_while_in_use(flag, || file.try_lock(), is_in_use) {
         Ok(()) => Ok(file),
-        Err(std::fs::TryLockError::WouldBlock) => Err(failed(
+        Err(TryLockError::WouldBlock) => Err(failed(
             "directory is locked by another ringd process; stop that process or use another directory".to_string(),
         )),
-        Err(std::fs::TryLockError::Error(error)) => Err(failed(format!(
+        Err(TryLockError::Error(error)) => Err(failed(format!(
             "failed to lock directory: {error}; it must be on a local file system"
         ))),
     }
+}
+
+/// Retries `acquire` for a short time, so that a restart right after `kill -9` does not fail on what the killed process
+/// still holds.
+fn retry_while_in_use<T, E>(
+    flag: &str,
+    acquire: impl Fn() -> Result<T, E>,
+    is_in_use: impl Fn(&E) -> bool,
+) -> Result<T, E> {
+    let deadline = Instant::now() + STARTUP_RELEASE_TIMEOUT;
+    let mut result = acquire();
+    if result.as_ref().is_err_and(&is_in_use) {
+        tracing::warn!(flag, "address or directory is in use; waiting for its release");
+    }
+    while result.as_ref().is_err_and(&is_in_use) && Instant::now() < deadline {
+        std::thread::sleep(STARTUP_RELEASE_POLL_INTERVAL);
+        result = acquire();
+    }
+    result
 }
 
 /// Whether the directory is read-only. An existing directory is probed with an unnamed file, which leaves no trace.

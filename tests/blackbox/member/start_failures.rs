@@ -5,9 +5,11 @@ use crate::support::confined;
 use crate::support::exited::ProcessOutput;
 use crate::support::server::{Program, Server, bound_to_this_thread};
 use socket2::{Domain, Socket, Type};
+use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 /// A command for ringd in a directory, on ports that the system chooses.
 fn ringd(directory: &Path) -> Command {
@@ -147,6 +149,30 @@ fn locked_directory_is_refused() {
     exited.expect(1, &[&format!("--data-dir: {}", data.display()), locked]);
     let other = tempfile::tempdir().expect("a directory");
     second(other.path(), &log).expect(1, &["--wal-dir: ", locked]);
+}
+
+/// A killed process releases its ports and its lock with a delay, during which its successor may start.
+#[test]
+fn startup_waits_for_a_port_and_a_lock_to_be_released() {
+    let mut server = Server::start(Program::Ringd, &[]);
+    server.stop();
+    let port = TcpListener::bind(server.address()).expect("the server's port");
+    let lock = File::open(server.data_directory()).expect("the data directory");
+    lock.lock().expect("its lock");
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let waits = |server: &Server| server.log().matches("waiting for its release").count();
+    let wait_until_blocked = |server: &mut Server, count: usize| {
+        while waits(server) < count {
+            assert!(server.is_running() && Instant::now() < deadline, "{}", server.log());
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    };
+    server.spawn().expect("it starts");
+    wait_until_blocked(&mut server, 1);
+    drop(port);
+    wait_until_blocked(&mut server, 2);
+    drop(lock);
+    server.wait_until_healthy().expect("it serves");
 }
 
 #[test]
