@@ -252,12 +252,14 @@ def compare(arguments):
     comparison = Comparison(settings, programs, loader, work, output, results)
     usage = subprocess.run([loader], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True).stdout
     comparison.histograms = "--histogram" in usage
+    # Set first, because results are saved after every step and a killed run has no chance to set it.
+    results["unfinished"] = True
     try:
         compare_objects(comparison, arguments)
         comparison.run()
+        del results["unfinished"]
     except (Failure, KeyboardInterrupt):
         say(f"not finished; what there is: {output / 'report.html'}")
-        results["unfinished"] = True
         raise
     finally:
         comparison.save()
