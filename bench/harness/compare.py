@@ -288,7 +288,7 @@ def main():
         os.environ[ONE_CORE] = "1"
     try:
         if arguments.update_perf:
-            print("PERF.md has the figures of:", *tables.update_perf(), sep="\n")
+            print("PERF.md and docs/measurements.md have the figures of:", *tables.update_perf(), sep="\n")
             return 0
         return compare(arguments)
     except Failure as failure:

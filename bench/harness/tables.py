@@ -1,4 +1,4 @@
-"""The figures as text for the terminal, as Markdown, and in PERF.md, whose marked regions are written here only."""
+"""The figures as text for the terminal, as Markdown, and in the marked regions of PERF.md and docs/measurements.md."""
 
 import json
 import re
@@ -9,7 +9,10 @@ from .scenarios import METRICS, OF_SOME, POINTS, STAGES
 from .summary import asked, reached
 
 PERF = ROOT / "PERF.md"
-# The tables of PERF.md that have a command of their own, by what only that command has in it.
+MEASUREMENTS = ROOT / "docs" / "measurements.md"
+COMMAND_HEADINGS = ["command", "commit", "rounds", "cores busy before", "checks that hold"]
+OVER_FLOOR = "p50 over the floor's"
+# The tables of docs/measurements.md, by a string that only their command contains.
 OWN_TABLES = {
     "--tls": "Calls with TLS",
     "--one-core": "Server and load on one core",
@@ -162,7 +165,7 @@ def goal_rows(results):
     alone = summary.write_alone(results)
     if alone:
         said = f"{reached(alone['ratio'])} {'met' if alone['met'] else 'MISSED'}"
-        row = ["Durable puts, one at a time", "p50 over the floor's", f"≤ {alone['at_most']:g} ×"]
+        row = ["Durable puts, one at a time", OVER_FLOOR, f"≤ {alone['at_most']:g} ×"]
         found.append([*row, said, *["–"] * (len(results["references"]) - 1)])
     return found
 
@@ -272,16 +275,17 @@ def markdown(results):
 # PERF.md: a row for each workload, and one value in each cell.
 
 
-def update_perf(perf=PERF, target=TARGET):
-    """Writes the figures of the commit that was compared last into PERF.md; returns the commands they are from."""
+def update_perf(perf=PERF, target=TARGET, measurements=MEASUREMENTS):
+    """Writes the last compared commit's figures into PERF.md, and the supplementary tables into docs/measurements.md.
+    Returns the commands that they are from."""
     found = latest_results(target)
-    if all(map(objects.is_alone, found["compare"])):
-        perf.write_text(with_objects_table(perf.read_text(), found["compare"]))
-        return [results["settings"]["command"] for results in found["compare"]]
-    text, figures = perf.read_text(), figures_part(found)
-    commands, kept = not_measured_again(text, figures)
-    text = replaced(text, "machine", "\n".join([machine_part(found), *commands]))
-    perf.write_text(replaced(text, "figures", "\n\n".join([figures, *kept])))
+    runs = compared(found)
+    if runs and all(map(objects.is_alone, runs)):
+        perf.write_text(with_objects_table(perf.read_text(), runs))
+    elif runs:
+        text = replaced(perf.read_text(), "machine", machine_part(runs))
+        perf.write_text(replaced(text, "figures", figures_part(runs)))
+    measurements.write_text(with_supplementary_tables(measurements.read_text(), found))
     return [results["settings"]["command"] for every in found.values() for results in every]
 
 
@@ -297,8 +301,17 @@ def with_objects_table(text: str, comparisons: list[objects.Json]) -> str:
     return re.sub(commands_header, lambda header: header[0] + commands, text, flags=re.MULTILINE)
 
 
+def with_supplementary_tables(text: str, found: objects.Json) -> str:
+    """docs/measurements.md with the tables that were measured; the others are kept, with their commands."""
+    tables = supplementary_tables(found)
+    commands, kept = not_measured_again(text, "\n\n".join(tables))
+    sources = [results for every in found.values() for results in every if results not in compared(found)]
+    commands_table = "\n".join([markdown_table(COMMAND_HEADINGS, list(map(run_row, sources))), *commands])
+    return replaced(text, "tables", "\n\n".join([commands_table, *tables, *kept]))
+
+
 def not_measured_again(text, figures):
-    """The tables of a PERF.md that the new figures lack, and before them the rows of their commands."""
+    """The tables of a document that the new figures lack, and before them the rows of their commands."""
     commands, kept = [], []
     for mark, title in OWN_TABLES.items():
         table = re.search(rf"^### {title}\n(\n[^|#<\n].*|\n(?=\n))*(\n\|.*)+", text, re.MULTILINE)
@@ -334,15 +347,14 @@ def replaced(text, name, part):
     before, begun, rest = text.partition(begin)
     _, ended, after = rest.partition(end)
     if not begun or not ended:
-        raise Failure(f"PERF.md has no region from {begin!r} to {end!r}")
+        raise Failure(f"the document has no region from {begin!r} to {end!r}")
     return f"{before}{begin}\n\n{part}\n\n{end}{after}"
 
 
-def machine_part(found):
-    whole = summary.merged(compared(found) or found["compare"])
+def machine_part(runs):
+    whole = summary.merged(runs)
     lines = [*hardware_lines(whole), f"{whole['machine']['time'][:10]}, {commit_of(whole)}", ", ".join(server_names(whole))]
-    ran = [run_row(results) for every in found.values() for results in every]
-    table = markdown_table(["command", "commit", "rounds", "cores busy before", "checks that hold"], ran)
+    table = markdown_table(COMMAND_HEADINGS, list(map(run_row, runs)))
     return "\n".join(f"* {line}" for line in lines) + "\n\n" + table
 
 
@@ -365,11 +377,20 @@ def compared(found, *options):
     ]
 
 
-def figures_part(found):
+def figures_part(runs):
+    whole = summary.merged(runs)
+    parts = titled_tables([*stage_tables(whole), *beside_calls(whole)])
+    if table := objects.merged(runs):
+        parts.insert(0, f"### {objects.TITLE}\n\n{objects_table(table)}")
+    return "\n\n".join(parts)
+
+
+def titled_tables(tables: list[tuple[str, list[str], list[list[str]]]]) -> list[str]:
+    return [f"### {title}\n\n{markdown_table(headings, lines)}" for title, headings, lines in tables if lines]
+
+
+def supplementary_tables(found: objects.Json) -> list[str]:
     tables = []
-    if runs := compared(found):
-        whole = summary.merged(runs)
-        tables += [*stage_tables(whole), *beside_calls(whole)]
     if runs := compared(found, "tls"):
         whole = summary.merged(runs)
         title = with_conditions(OWN_TABLES["--tls"], whole["scenarios"])
@@ -386,12 +407,10 @@ def figures_part(found):
         tables.append((OWN_TABLES["scripts/backup"], ["", *results["found"]], backup_rows(results)))
     for results in found["growth"]:
         tables.append((OWN_TABLES["scripts/growth"], GROWTH_HEADINGS, growth_rows(results)))
-    parts = [f"### {title}\n\n{markdown_table(headings, lines)}" for title, headings, lines in tables if lines]
-    if table := objects.merged(compared(found)):
-        parts.insert(0, f"### {objects.TITLE}\n\n{objects_table(table)}")
+    parts = titled_tables(tables)
     parts += [f"### {OWN_TABLES['scripts/stages']}\n\n{stages.table(results['found'])}" for results in found["stages"]]
     parts += [f"### {OWN_TABLES['scripts/executors']}\n\n{executors_table(results)}" for results in found["executors"]]
-    return "\n\n".join(parts)
+    return parts
 
 
 def with_conditions(title: str, scenarios: list[objects.Json]) -> str:
@@ -413,8 +432,12 @@ def stage_tables(results: objects.Json) -> list[tuple[str, list[str], list[list[
 def beside_calls(results):
     """The tables of what else was compared: title, headings, lines."""
     judged = [row for row in goal_rows(results) if any(cell not in ("not measured", "–") for cell in row[3:])]
-    missed = [row for row in judged if any("MISSED" in cell for cell in row[3:])]
-    goals = (f"Goals missed: {len(missed)} of {len(judged)}", ["work", "figure", "goal", *results["references"]], missed)
+    # Every other goal's figure is in an earlier table.
+    single_put = [[row[1], row[3], row[2]] for row in judged if row[1] == OVER_FLOOR]
+    floor = ("A single durable put", ["figure", "ringd", "goal"], single_put)
+    judged = [row for row in judged if row[1] != OVER_FLOOR]
+    missed = [row[:3] for row in judged if any("MISSED" in cell for cell in row[3:])]
+    goals = (f"Goals missed: {len(missed)} of {len(judged)}", ["work", "figure", "goal, relative to etcd"], missed)
     points = [each for each in results["scenarios"] if each["stage"] == POINTS.name]
     title = with_conditions("Memory, disk, restart and failover", points)
     store = (title, ["", *summary.servers(results)], store_rows(results))
@@ -423,7 +446,7 @@ def beside_calls(results):
         for sweep in results["sweeps"]
     ]
     lacking = ("Not measured", ["reason and work"], [[line] for line in missing(results)])
-    return [store, *sweeps, goals, lacking]
+    return [store, *sweeps, floor, goals, lacking]
 
 
 def work_headings(results, first="work"):

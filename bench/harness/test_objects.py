@@ -66,8 +66,7 @@ class Rows(unittest.TestCase):
 
     def test_table_comes_first_in_every_output(self) -> None:
         results = json.loads(STORED.read_text()) | {"objects": table(full={"ringd": [run(9000)]})}
-        found: Json = {script: [] for script in tables.MEASURED_BY} | {"compare": [results]}
-        self.assertTrue(tables.figures_part(found).startswith(f"### {objects.TITLE}\n"))
+        self.assertTrue(tables.figures_part([results]).startswith(f"### {objects.TITLE}\n"))
         self.assertTrue(tables.markdown(results).split("## ")[1].startswith(objects.TITLE))
         self.assertTrue(report.page(results).split("<h2>")[1].startswith(objects.TITLE))
         self.assertTrue(tables.terminal(results).split("\n\n")[1].startswith("| work | figure | ringd | etcd |"))

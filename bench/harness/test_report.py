@@ -359,6 +359,8 @@ class PerfMd(unittest.TestCase):
         self.perf = self.target / "PERF.md"
         # The document itself, so that its marks are tested too.
         self.perf.write_text(tables.PERF.read_text())
+        self.measurements = self.target / "measurements.md"
+        self.measurements.write_text(tables.MEASUREMENTS.read_text())
 
     def keep(self, results, script="compare", **changes):
         """Puts results where the script would, with other settings; a run each day."""
@@ -370,8 +372,12 @@ class PerfMd(unittest.TestCase):
         (folder / "results.json").write_text(json.dumps(results))
 
     def written(self):
-        tables.update_perf(self.perf, self.target)
+        tables.update_perf(self.perf, self.target, self.measurements)
         return self.perf.read_text()
+
+    def supplement(self):
+        self.written()
+        return self.measurements.read_text()
 
     def test_a_row_to_a_work_and_a_column_to_a_server_between_text_that_stays(self):
         self.keep(stored())
@@ -418,8 +424,10 @@ class PerfMd(unittest.TestCase):
         self.keep({**stored(), "unfinished": True}, command="broken off")
         base = {"machine": dict(old["machine"]), "settings": dict(old["settings"]), "ours": "ringd", "references": []}
         self.keep({**base, "found": {}}, "backup", command="of another commit")
-        self.assertEqual(tables.update_perf(self.perf, self.target), ["last", "of another commit"])
-        self.assertIn("| `of another commit` | 111111111111 |", self.perf.read_text())
+        self.assertEqual(tables.update_perf(self.perf, self.target, self.measurements), ["last", "of another commit"])
+        self.assertIn("| `of another commit` | 111111111111 |", self.measurements.read_text())
+        self.assertNotIn("of another commit", self.perf.read_text())
+        self.assertNotIn("`last`", self.measurements.read_text())
 
     def test_tls_overload_stages_and_executors_have_tables_of_their_own(self):
         self.keep(stored())
@@ -431,7 +439,7 @@ class PerfMd(unittest.TestCase):
         self.keep({**base, "found": {"put": [stages.shares("9% [.] ringd::mvcc::index::get"), 1.0]}}, "stages")
         ran = {"Durable writes": {"ringd": {"rate": 5000}}}
         self.keep({**base, "found": ran, "missing": {}}, "executors")
-        text = self.written()
+        text = self.supplement()
         self.assertIn("### Calls with TLS", text)
         self.assertIn("| puts: with 5 × the peak offered | 900/s | broke down above 0.9 × |", text)
         self.assertIn("| puts: p99 of keep-alives meanwhile | 20 ms | – |", text)
@@ -443,9 +451,13 @@ class PerfMd(unittest.TestCase):
         shared = stored()
         shared["scenarios"][0]["title"] = "Only on one core"
         self.keep(shared, one_core=True)
-        others, own = self.written().split("### Server and load on one core")
-        self.assertNotIn("Only on one core", others)
-        self.assertIn("| Only on one core | etcd 3.5.1 |", own)
+        self.assertNotIn("Only on one core", self.written())
+        self.assertIn("| Only on one core | etcd 3.5.1 |", self.supplement())
+
+    def test_missed_goals_repeat_no_figure(self):
+        self.keep(stored())
+        missed = self.written().split("### Goals missed")[1]
+        self.assertIn("| Durable puts, 512 in flight | calls per second | ≥ 20 × |\n", missed)
 
     def test_a_table_that_was_not_measured_again_stays_with_its_command(self):
         self.keep(stored())
@@ -453,7 +465,7 @@ class PerfMd(unittest.TestCase):
         self.keep({**stored(), "found": found}, "stages", command="scripts/stages --keys 7")
         self.written()
         next(self.target.glob("stages/*/results.json")).unlink()
-        text = self.written()
+        text = self.supplement()
         self.assertIn("| index | 1.00 |", text)
         self.assertEqual(re.findall(r"^\| `(scripts/stages.*)`", text, re.MULTILINE), ["scripts/stages --keys 7"])
 
