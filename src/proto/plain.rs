@@ -22,20 +22,15 @@ pub trait FastDecodableMessage: Default {
 /// Decodes a message in one pass; `None` if it needs the full decoder. Its bytes fields share memory with `bytes`.
 #[inline]
 pub fn decode<M: FastDecodableMessage>(bytes: &Bytes) -> Option<M> {
-    decode_part(bytes, bytes)
+    let mut message = M::default();
+    fill(&mut message, bytes)?;
+    Some(message)
 }
 
 /// Decodes into an empty message, which may be partly filled if the result is `None`.
 #[inline]
 pub fn fill<M: FastDecodableMessage>(empty: &mut M, bytes: &Bytes) -> Option<()> {
     merge_all(empty, bytes, bytes)
-}
-
-#[inline]
-fn decode_part<M: FastDecodableMessage>(bytes: &[u8], whole: &Bytes) -> Option<M> {
-    let mut message = M::default();
-    merge_all(&mut message, bytes, whole)?;
-    Some(message)
 }
 
 #[inline]
@@ -53,6 +48,12 @@ fn once<M: FastDecodableMessage>(field: &mut Option<M>, bytes: &[u8], whole: &By
         Some(_) => None,
         None => merge_all(field.insert(M::default()), bytes, whole),
     }
+}
+
+/// Decodes one element of a repeated message field in place, because the messages are too large to move cheaply.
+#[inline]
+fn append<M: FastDecodableMessage>(field: &mut Vec<M>, bytes: &[u8], whole: &Bytes) -> Option<()> {
+    merge_all(field.push_mut(M::default()), bytes, whole)
 }
 
 impl FastDecodableMessage for RangeRequest {
@@ -125,14 +126,21 @@ impl FastDecodableMessage for Compare {
 impl FastDecodableMessage for RequestOp {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
-        self.request = Some(match field {
-            _ if self.request.is_some() => return None,
-            (1, Delimited(range)) => Request::RequestRange(decode_part(range, whole)?),
-            (2, Delimited(put)) => Request::RequestPut(decode_part(put, whole)?),
-            (3, Delimited(delete)) => Request::RequestDeleteRange(decode_part(delete, whole)?),
+        let (None, (number, Delimited(bytes))) = (&self.request, field) else {
+            return None;
+        };
+        let empty = match number {
+            1 => Request::RequestRange(RangeRequest::default()),
+            2 => Request::RequestPut(PutRequest::default()),
+            3 => Request::RequestDeleteRange(DeleteRangeRequest::default()),
             _ => return None,
-        });
-        Some(())
+        };
+        match self.request.insert(empty) {
+            Request::RequestRange(range) => merge_all(range, bytes, whole),
+            Request::RequestPut(put) => merge_all(put, bytes, whole),
+            Request::RequestDeleteRange(delete) => merge_all(delete, bytes, whole),
+            Request::RequestTxn(_) => None,
+        }
     }
 }
 
@@ -140,12 +148,11 @@ impl FastDecodableMessage for TxnRequest {
     #[inline]
     fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
-            (1, Delimited(compare)) => self.compare.push(decode_part(compare, whole)?),
-            (2, Delimited(operation)) => self.success.push(decode_part(operation, whole)?),
-            (3, Delimited(operation)) => self.failure.push(decode_part(operation, whole)?),
-            _ => return None,
+            (1, Delimited(compare)) => append(&mut self.compare, compare, whole),
+            (2, Delimited(operation)) => append(&mut self.success, operation, whole),
+            (3, Delimited(operation)) => append(&mut self.failure, operation, whole),
+            _ => None,
         }
-        Some(())
     }
 }
 
