@@ -44,16 +44,16 @@ impl Root {
     /// cached. Pass the result to [`Root::record_in`].
     pub fn prefetch(&self, cache: &mut PageCache, ids: &[RecordId]) -> PrefetchedLeafHints {
         assert!(ids.len() <= PREFETCH_BATCH, "{} records together", ids.len());
-        let tree = TreeId::Records as u8;
-        let start = self.inner.trees[usize::from(tree)];
-        let mut found = PrefetchedLeafHints::default();
-        let Some(root) = start.root else { return found };
+        let (tree, mut found) = (TreeId::Records as u8, PrefetchedLeafHints::default());
         let (resident, guard) = (&*self.inner.resident, &epoch::pin());
+        let Some((start, start_level)) = self.common_ancestor(cache, ids, guard) else {
+            return found;
+        };
         let paths = &mut found.paths[..ids.len()];
         for (path, id) in paths.iter_mut().zip(ids) {
-            *path = Some((*id, root.address(tree, start.height - 1)));
+            *path = Some((*id, start));
         }
-        for level in (1..start.height).rev() {
+        for level in (1..=start_level).rev() {
             // Nodes of higher tree levels are few and already in the CPU cache.
             if level == 1 {
                 prefetch_nodes(resident, cache, paths, level, guard);
@@ -71,6 +71,24 @@ impl Root {
             found.dictionaries = self.prefetch_values(paths, guard);
         }
         found
+    }
+
+    /// The lowest node whose subtree covers all `ids`, and its level; `None` if the path to it is not cached. The
+    /// previous versions of a batch of periodic updates, such as heartbeats, share most of their path.
+    fn common_ancestor(&self, cache: &mut PageCache, ids: &[RecordId], guard: &Guard) -> Option<(PageAddress, u8)> {
+        let tree = TreeId::Records as u8;
+        let start = self.inner.trees[usize::from(tree)];
+        let (mut child, mut level) = (start.root?, start.height - 1);
+        let (lowest, highest) = (ids.iter().min()?.encode(), ids.iter().max()?.encode());
+        while level > 0 {
+            let node = Node::new(self.get_page(cache, &child.address(tree, level), guard).ok()?.bytes());
+            let index = node.child_index(&lowest);
+            if index != node.child_index(&highest) {
+                break;
+            }
+            (child, level) = (node.child(index).1, level - 1);
+        }
+        Some((child.address(tree, level), level))
     }
 
     /// Prefetches the resident records' overflow values, and returns the ids of their dictionaries. Those would not fit

@@ -38,6 +38,34 @@ pub(super) fn preload(disk: &mut dyn Disk, store: &PageStore) -> usize {
 }
 
 #[test]
+fn prefetched_leaves_lead_to_the_same_records_as_a_descent() {
+    const END: i64 = 9000;
+    let mut disk = MemoryDisk::new();
+    let mut store = PageStore::create(&mut disk, Path::new(PATH), with_capacity(64 << 20)).unwrap();
+    let is_stored = |main: &i64| (2..END).contains(main) && main % 5 != 0;
+    // Sixteen of these fill a leaf, so that the tree has three levels.
+    let records = (0..END).filter(is_stored).map(|main| record(main, "key", 480));
+    let batch = CheckpointBatch {
+        records: records.collect(),
+        ..CheckpointBatch::default()
+    };
+    store.run(&mut disk, batch.cut()).unwrap().unwrap();
+    let (root, cache) = (store.root(), &mut PageCache::new(0));
+    // Batches within one leaf, across leaves and across inner nodes, in no order.
+    for step in [0, 1, 20, 1500] {
+        for first in (0..END + 10).step_by(7) {
+            let ids = [2, 5, 0, 3].map(|nth| RecordId::new(first + nth * step, 0));
+            let leaves = root.prefetch(cache, &ids);
+            for id in ids {
+                assert!(leaves.of(id).is_some(), "{id:?} of {ids:?}");
+                let found = root.record_in(cache, &leaves, id).unwrap();
+                assert_eq!(found.map(|record| record.view().id), is_stored(&id.main).then_some(id));
+            }
+        }
+    }
+}
+
+#[test]
 fn written_pages_are_resident_until_they_are_freed() {
     let (mut disk, mut store) = filled(64 << 20);
     assert_eq!(in_memory(store.root(), 2..1002).len(), 1000);
