@@ -26,6 +26,15 @@ pub fn prefetch_bytes(bytes: &[u8], lines: usize) {
     prefetch(bytes.as_ptr(), bytes.len().div_ceil(LINE_BYTES).min(lines));
 }
 
+/// Prefetches the memory that a sequential writer reaches a few appends after `appended`. The hardware prefetcher stops
+/// at page boundaries, and the next atomic operation would wait for every store that missed the cache.
+pub fn prefetch_ahead_of(appended: &[u8]) {
+    const DISTANCE_LINES: usize = 16;
+    let distance = appended.len().max(DISTANCE_LINES * LINE_BYTES);
+    let lines = appended.len().div_ceil(LINE_BYTES).min(DISTANCE_LINES);
+    prefetch(appended.as_ptr().wrapping_add(distance), lines);
+}
+
 /// Prefetches the first `lines` cache lines at each of the first [`PREFETCH_BATCH`] addresses.
 ///
 /// A prefetch waits for address translation. With gigabytes of data a TLB miss costs as much as a cache miss, and more

@@ -11,6 +11,7 @@ use crate::grpc::Status;
 use crate::io::ordered_slab::OrderedSlab;
 use crate::limits::{API_LOG_CORE_GRACE, API_MAILBOX_LANE, API_PROPOSALS_BYTES, API_WAITING, API_WAITING_BYTES};
 use crate::log_core::mailbox::messages::Request;
+use crate::pages::prefetch::prefetch_ahead_of;
 use crate::proto::etcdserverpb::RequestHeader;
 use crate::proto::wire::{put_varint, varint_length};
 use crate::reactor::mailbox::{SendError, Sender};
@@ -116,6 +117,7 @@ impl LogClient {
         put_varint(entry, u64::from(field) << 3 | 2);
         put_varint(entry, message.len() as u64);
         entry.put_slice(message);
+        prefetch_ahead_of(entry);
         Ok(entry.split().freeze())
     }
 

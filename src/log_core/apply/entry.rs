@@ -189,8 +189,8 @@ impl EntryApplier {
     }
 }
 
-/// The cache lines that usually hold an entry's header, compare and key.
-const ENTRY_PREFETCH_LINES: usize = 4;
+/// The cache lines that hold a node heartbeat's whole entry, or the header, compare and key of a larger one.
+const ENTRY_PREFETCH_LINES: usize = 10;
 
 /// Prefetches the next committed entries, and the index nodes for their keys.
 pub fn prefetch_committed_keys(replica: &RaftNodeWithWal, state: &mut State) {

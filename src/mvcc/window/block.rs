@@ -8,6 +8,7 @@ use super::CachedEventRef;
 use crate::mvcc::index::append::{AppendOnlyBlock, AppendOnlyBlockWriter};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
+use crate::pages::prefetch::prefetch_ahead_of;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -227,7 +228,10 @@ impl EventBlockWriter {
         };
         let stored_length = if tombstone { key_alone.encoded_length() } else { length };
         let start = self.bytes.length();
-        self.bytes.append(length, |mut out| view.encode(&mut out));
+        self.bytes.append(length, |mut out| {
+            prefetch_ahead_of(out);
+            view.encode(&mut out);
+        });
         let head = CachedEventHeader {
             revision,
             previous: previous.unwrap_or(Revision::ZERO),
