@@ -342,6 +342,10 @@ fn peer_hashkv_endpoint_matches_etcd() {
 /// Returns `Some` once the first two members report the hash of the compaction at `revision`.
 async fn hash_compacted(cluster: &Cluster, revision: i64) -> Option<()> {
     for member in 0..2 {
+        // Check this first: before the compaction is applied, a freshly computed hash looks like the stored one.
+        let channel = Channel::connect(&cluster.members[member].address()).await.ok()?;
+        let now = hash_at(&channel, 0).await.ok()?;
+        (now.compact_revision == revision).then_some(())?;
         let address = cluster.members[member].peer_address();
         let body = format!(r#"{{"revision":{revision}}}"#);
         let length = body.len();
@@ -352,9 +356,6 @@ async fn hash_compacted(cluster: &Cluster, revision: i64) -> Option<()> {
         let answer = http::send_raw(&address, "GET", request.as_bytes());
         let is_kept = !answer.body.contains(&format!(r#""compact_revision":{revision},"#));
         (answer.status == 200 && is_kept).then_some(())?;
-        let channel = Channel::connect(&cluster.members[member].address()).await.ok()?;
-        let now = hash_at(&channel, 0).await.ok()?;
-        (now.compact_revision == revision).then_some(())?;
     }
     Some(())
 }
