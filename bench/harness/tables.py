@@ -432,7 +432,7 @@ def stage_tables(results: objects.Json) -> list[tuple[str, list[str], list[list[
 def beside_calls(results):
     """The tables of what else was compared: title, headings, lines."""
     judged = [row for row in goal_rows(results) if any(cell not in ("not measured", "–") for cell in row[3:])]
-    # Every other goal's figure is in an earlier table.
+    # Missed goals are listed without figures, so that none appears twice; the run's tables.md has them all.
     single_put = [[row[1], row[3], row[2]] for row in judged if row[1] == OVER_FLOOR]
     floor = ("A single durable put", ["figure", "ringd", "goal"], single_put)
     judged = [row for row in judged if row[1] != OVER_FLOOR]
