@@ -3,9 +3,12 @@
 //! A direct-mapped table by page number, read without locks under an epoch guard. The store adds each page that it
 //! writes and removes each page that it frees, so a store that fits the capacity is never read from disk. Beyond the
 //! capacity a CLOCK sweep evicts pages that were not read recently, and readers fall back to their own caches.
+//!
+//! The sweep evicts no tree nodes while they take at most half of the capacity. Every compaction reads nearly all
+//! leaves but few values, and with large values the leaves are a small part of the store.
 
 use super::cache::CacheUsage;
-use super::page::PageAddress;
+use super::page::{PageAddress, StoredPageKind};
 use super::page_bytes::VerifiedPageBytes;
 use super::prefetch::prefetch_all;
 use crate::limits::pages::{PAGE_BYTES, RESIDENT_FLUSH_BYTES, RESIDENT_SEGMENT_SLOTS};
@@ -21,12 +24,24 @@ struct MemoryResidentPage {
     referenced: AtomicBool,
 }
 
+impl MemoryResidentPage {
+    /// The page's length if it is a tree node, and 0 for an extent of values.
+    fn node_bytes(&self) -> usize {
+        match self.address.kind {
+            StoredPageKind::Node { .. } => self.address.length(),
+            StoredPageKind::Extent => 0,
+        }
+    }
+}
+
 type Slot = Atomic<MemoryResidentPage>;
 
 /// A lock-free table of pages, shared by all threads.
 pub(super) struct SharedResidentPages {
     capacity: AtomicUsize,
     bytes: AtomicUsize,
+    /// The part of `bytes` that is tree nodes.
+    node_bytes: AtomicUsize,
     /// The table's segments, allocated on first use so that a small store has a small table. Their number is a power of
     /// two.
     segments: Box<[OnceLock<Box<[Slot]>>]>,
@@ -51,6 +66,7 @@ impl SharedResidentPages {
         SharedResidentPages {
             capacity: AtomicUsize::new(capacity),
             bytes: AtomicUsize::new(0),
+            node_bytes: AtomicUsize::new(0),
             segments: (0..segments).map(|_| OnceLock::new()).collect(),
             hand: AtomicUsize::new(0),
             retired_bytes: AtomicUsize::new(0),
@@ -132,6 +148,7 @@ impl SharedResidentPages {
             block: VerifiedPageBytes::trusted(&address, bytes),
             referenced: AtomicBool::new(false),
         });
+        self.node_bytes.fetch_add(entry.node_bytes(), Relaxed);
         self.retire(self.new_slot(address.number as usize).swap(entry, AcqRel, guard), guard);
     }
 
@@ -159,8 +176,10 @@ impl SharedResidentPages {
             referenced: AtomicBool::new(false),
         });
         let (slot, guard) = (self.new_slot(address.number as usize), &epoch::pin());
-        if (slot.compare_exchange(Shared::null(), entry, AcqRel, Acquire, guard)).is_err() {
+        self.node_bytes.fetch_add(entry.node_bytes(), Relaxed);
+        if let Err(taken) = slot.compare_exchange(Shared::null(), entry, AcqRel, Acquire, guard) {
             self.bytes.fetch_sub(address.length(), Relaxed);
+            self.node_bytes.fetch_sub(taken.new.node_bytes(), Relaxed);
         }
         true
     }
@@ -192,7 +211,8 @@ impl SharedResidentPages {
             }
             if let Some(slot) = self.slot(self.hand.fetch_add(1, Relaxed)) {
                 self.remove_if(slot, guard, |entry| {
-                    !entry.referenced.swap(false, Relaxed) || step >= slots
+                    let is_protected = entry.node_bytes() > 0 && self.node_bytes.load(Relaxed) <= self.capacity() / 2;
+                    !is_protected && (!entry.referenced.swap(false, Relaxed) || step >= slots)
                 });
             }
         }
@@ -212,6 +232,7 @@ impl SharedResidentPages {
         };
         let length = entry.address.length();
         self.bytes.fetch_sub(length, Relaxed);
+        self.node_bytes.fetch_sub(entry.node_bytes(), Relaxed);
         // SAFETY: the swap made the entry unreachable, and gave it to this caller alone.
         unsafe { guard.defer_destroy(removed) };
         // The epoch collector is triggered by object count, not by bytes, so run it once enough bytes are retired.

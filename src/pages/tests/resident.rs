@@ -91,6 +91,21 @@ fn the_resident_set_stays_within_its_capacity() {
 }
 
 #[test]
+fn leaves_stay_resident_while_values_are_evicted() {
+    let (mut disk, mut store) = filled(2 << 20);
+    store.run(&mut disk, pods(1002..2002).cut()).unwrap().unwrap();
+    assert!(in_memory(store.root(), 2..2002).len() < 1000);
+    let (mut scan, mut cache, mut records) = (KeyVersionScan::new(RecordId::ZERO), PageCache::new(0), 0);
+    let count = |_: KeyVersionHeader<'_>, _: Option<&[u8]>| {
+        records += 1;
+        std::ops::ControlFlow::Continue(())
+    };
+    let progress = scan.step_with(store.root(), &mut cache, usize::MAX, |_| false, count);
+    assert!(matches!(progress, Ok(TreeScanProgress::End)));
+    assert_eq!(records, 2000);
+}
+
+#[test]
 fn borrowed_memory_is_returned_when_the_index_grows() {
     let options = Options {
         resident_borrowed_bytes: 30 << 20,
