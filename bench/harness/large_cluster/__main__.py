@@ -70,7 +70,7 @@ def parse() -> argparse.Namespace:
     add("--heartbeat-nodes", type=node_count, default=1_000_000, help="(%(default)s)")
     add("--scaling-pods", type=pod_counts, default="100000,1000000", help="separated by commas (%(default)s)")
     add("--minutes", type=float, default=20, help="of the steady run (%(default)s)")
-    add("--seconds", type=float, default=60, help="of the faulty and heartbeats parts (%(default)s)")
+    add("--seconds", type=float, default=60, help="of the faulty part; heartbeats takes twice as long (%(default)s)")
     add("--step-seconds", type=float, default=10, help="of a search step, and of scaling's history (%(default)s)")
     add("--steps", type=int, default=7, help="the most search steps per server (%(default)s)")
     add("--keep-store", type=path, metavar="DIRECTORY", help="keeps ringd's loaded store there for later runs")

@@ -19,7 +19,10 @@ PHASES = ("steady", "relist", "faulty")
 PARTS = ("scaling", *PHASES, "search", "heartbeats")
 # The uncompacted history of two compaction intervals in the page file, per node.
 HISTORY_BYTES_PER_NODE = 32_000
-HEARTBEAT_COMPACTIONS = 3
+# The history, and with it the cost of deleting it, reaches its steady size only after the third compaction.
+HEARTBEAT_COMPACTIONS = 6
+# Every Lease is renewed twice before the measurement, which fills the server's caches.
+HEARTBEAT_WARM_UP_SECONDS = 20
 # A list must end before its revision is compacted, so it gets Kubernetes' interval instead of the shortened one.
 KUBERNETES_COMPACTION_SECONDS = 300
 # A search step that is this late has failed, and waiting for its backlog would only take time.
@@ -127,11 +130,12 @@ class Measurement:
             self.save()
 
     def heartbeats(self, server: StoreServer) -> None:
-        nodes, seconds = self.arguments.heartbeat_nodes, self.arguments.seconds
+        nodes, seconds = self.arguments.heartbeat_nodes, 2 * self.arguments.seconds
         server.require_disk(int(nodes * seconds * 60), "heartbeats")
         server.control_plane(nodes, 0, "--heartbeats-only")
         server.settle()
-        flags = ("--heartbeats-only", "--compact-interval", seconds / HEARTBEAT_COMPACTIONS)
+        interval = seconds / HEARTBEAT_COMPACTIONS
+        flags = ("--heartbeats-only", "--warm-up", HEARTBEAT_WARM_UP_SECONDS, "--compact-interval", interval)
         self.results["heartbeats"] = self.load(server, "heartbeats", nodes, seconds, *flags)
 
     def scaling(self, shared: StoreServer, pods: int) -> None:

@@ -54,8 +54,8 @@ impl Hasher for SequentialIdHasher {
 struct GrpcCallStream<T> {
     tag: T,
     method: RpcMethod,
-    /// Boxed, because a stream is moved into and out of its table.
-    scanner: Box<ProtobufScanner>,
+    /// Assigned when the response begins, so that the calls in flight share a few scanners that stay in the CPU cache.
+    scanner: Option<Box<ProtobufScanner>>,
     send_window: i64,
     /// The part of the request that flow control holds back.
     unsent: Vec<u8>,
@@ -63,14 +63,29 @@ struct GrpcCallStream<T> {
     received: u32,
 }
 
+/// The scanners of completed calls, so that a call allocates nothing.
+#[derive(Default)]
+#[allow(clippy::vec_box)]
+struct SpareScanners(Vec<Box<ProtobufScanner>>);
+
+impl SpareScanners {
+    /// The stream's scanner, taken from the pool if it has none yet.
+    fn of<'s, T>(&mut self, stream: &'s mut GrpcCallStream<T>) -> &'s mut ProtobufScanner {
+        let method = stream.method;
+        stream.scanner.get_or_insert_with(|| {
+            let mut scanner = self.0.pop().unwrap_or_else(|| Box::new(ProtobufScanner::new(method)));
+            scanner.reset(method);
+            scanner
+        })
+    }
+}
+
 /// One gRPC connection. `T` is the caller's tag for a call.
 pub struct Client<T> {
     wire: Http2Connection,
     fields: HeaderEncoder,
     streams: CounterMap<u32, GrpcCallStream<T>>,
-    /// The scanners of completed calls, so that a call allocates nothing.
-    #[allow(clippy::vec_box)]
-    spare_scanners: Vec<Box<ProtobufScanner>>,
+    spare_scanners: SpareScanners,
     /// Passes a failed call to the handler with [`ScannedResponse::error`] set, instead of failing the poll.
     pub reports_errors: bool,
     /// Never replenishes a stream's window, like an application that stops receiving from a gRPC stream.
@@ -96,7 +111,7 @@ impl<T: Copy> Client<T> {
             wire: Http2Connection::connect(address, INPUT_BYTES, STREAM_WINDOW)?,
             fields: fields(0),
             streams: CounterMap::default(),
-            spare_scanners: Vec::new(),
+            spare_scanners: SpareScanners::default(),
             reports_errors: false,
             withholds_window: false,
             next_stream: 1,
@@ -131,15 +146,10 @@ impl<T: Copy> Client<T> {
         self.wire.frame(kind::HEADERS, flag::END_HEADERS, id, bytes.len());
         self.wire.output.extend_from_slice(&bytes);
         encode_message(&mut bytes, encode);
-        let mut scanner = self
-            .spare_scanners
-            .pop()
-            .unwrap_or_else(|| Box::new(ProtobufScanner::new(method)));
-        scanner.reset(method);
         let mut stream = GrpcCallStream {
             tag,
             method,
-            scanner,
+            scanner: None,
             send_window: self.initial_stream_window,
             unsent: Vec::new(),
             received: 0,
@@ -228,13 +238,13 @@ impl<T: Copy> Client<T> {
                 let Some(stream) = self.streams.get_mut(&head.stream) else {
                     return Ok(());
                 };
-                stream.scanner.feed(body)?;
+                self.spare_scanners.of(stream).feed(body)?;
                 stream.received += body.len() as u32;
                 if stream.received >= STREAM_WINDOW / 4 && !self.withholds_window {
                     self.wire.grant(head.stream, std::mem::take(&mut stream.received));
                 }
                 if stream.method == RpcMethod::Watch {
-                    handler(stream.tag, &mut stream.scanner.response, now)?;
+                    handler(stream.tag, &mut self.spare_scanners.of(stream).response, now)?;
                 }
             }
             kind::HEADERS if head.flags & !flag::END_STREAM == flag::END_HEADERS => {
@@ -242,10 +252,11 @@ impl<T: Copy> Client<T> {
                 if head.has(flag::END_STREAM)
                     && let Some(mut stream) = self.streams.remove(&head.stream)
                 {
-                    let (list, response) = (&self.wire.list, &mut stream.scanner.response);
+                    let is_watch = stream.method == RpcMethod::Watch;
+                    let (list, response) = (&self.wire.list, &mut self.spare_scanners.of(&mut stream).response);
                     let ok = list.get("grpc-status") == Some(b"0") && response.messages == 1;
                     response.refused = !ok && list.get("grpc-message") == Some(TOO_MANY);
-                    if !(ok || response.refused) || stream.method == RpcMethod::Watch {
+                    if !(ok || response.refused) || is_watch {
                         let field = |name| String::from_utf8_lossy(list.get(name).unwrap_or_default());
                         response.error = Some(format!(
                             "gRPC status {}: {}",
@@ -270,7 +281,7 @@ impl<T: Copy> Client<T> {
             kind::RST_STREAM if let Ok(code) = body.try_into() => {
                 if let Some(mut stream) = self.streams.remove(&head.stream) {
                     let code = ErrorCode(u32::from_be_bytes(code));
-                    stream.scanner.response.error = Some(format!("stream reset with {code:?}"));
+                    self.spare_scanners.of(&mut stream).response.error = Some(format!("stream reset with {code:?}"));
                     self.complete(stream, now, handler)?;
                 }
             }
@@ -295,13 +306,15 @@ impl<T: Copy> Client<T> {
         now: Instant,
         handler: &mut impl ResponseHandler<T>,
     ) -> io::Result<()> {
-        if let Some(error) = &stream.scanner.response.error
+        let (tag, method) = (stream.tag, stream.method);
+        let response = &mut self.spare_scanners.of(&mut stream).response;
+        if let Some(error) = &response.error
             && !self.reports_errors
         {
-            return Err(io::Error::other(format!("{:?} failed: {error}", stream.method)));
+            return Err(io::Error::other(format!("{method:?} failed: {error}")));
         }
-        handler(stream.tag, &mut stream.scanner.response, now)?;
-        self.spare_scanners.push(stream.scanner);
+        handler(tag, response, now)?;
+        self.spare_scanners.0.extend(stream.scanner);
         Ok(())
     }
 

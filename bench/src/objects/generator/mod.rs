@@ -7,6 +7,7 @@
 
 mod deployment;
 mod event;
+mod lease;
 mod node;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ mod tests;
 use super::encode::ProtobufEncode;
 use crate::noise::SeededRng;
 use deployment::{Container, Deployment, managed, name_suffix, suffix_number};
+use lease::LeaseTemplates;
 use node::NodeTemplates;
 pub use node::node_number;
 use std::ops::RangeInclusive;
@@ -80,6 +82,7 @@ pub struct KubeObjectGenerator {
     /// The managedFields JSON of a pod's status.
     kubelet_fields: String,
     nodes: NodeTemplates,
+    leases: LeaseTemplates,
 }
 
 /// One version of one pod.
@@ -111,6 +114,7 @@ impl KubeObjectGenerator {
             deployments: (0..count).map(deployment).collect(),
             kubelet_fields: format!(r#"{{"f:conditions":{{{}}},"f:status":{rest}}}"#, conditions.join(",")),
             nodes: NodeTemplates::new(seed),
+            leases: LeaseTemplates::new(),
         }
     }
 

@@ -1,8 +1,7 @@
-//! A node's two objects: its Lease, which every heartbeat renews, and its Node, in which a status update changes the
-//! conditions' times. Neither allocates, because a million nodes renew 100 000 Leases a second.
+//! A node's Node object, in which a status update changes the conditions' times.
 
 use super::deployment::{WORDS, managed, text};
-use super::{EPOCH_SECONDS, KubeObjectGenerator, LEASES_PREFIX, NODES_PREFIX, decimal};
+use super::{EPOCH_SECONDS, KubeObjectGenerator, NODES_PREFIX, decimal};
 use crate::noise::SeededRng;
 use crate::objects::encode::ProtobufEncode;
 
@@ -52,7 +51,6 @@ const NODE_INFO: [(&str, &str); 7] = [
 pub struct NodeTemplates {
     pools: Vec<NodePool>,
     images: Vec<Vec<u8>>,
-    lease_fields: String,
     status_fields: String,
 }
 
@@ -79,7 +77,6 @@ impl NodeTemplates {
         NodeTemplates {
             pools: (0..POOLS).map(|_| pool(noise)).collect(),
             images: (0..IMAGES).map(|_| image(noise)).collect(),
-            lease_fields: managed(&["holderIdentity", "leaseDurationSeconds", "renewTime"]),
             status_fields: format!(
                 r#"{{"f:allocatable":{resources},"f:capacity":{resources},"f:conditions":{{{}}},"f:nodeInfo":{info}}}"#,
                 conditions.join(",")
@@ -148,56 +145,6 @@ pub fn node_number(suffix: &[u8; 8]) -> Option<u64> {
 }
 
 impl KubeObjectGenerator {
-    /// Appends the key of a node's Lease object.
-    pub fn lease_key(&self, node: u64, out: &mut Vec<u8>) {
-        out.extend_from_slice(LEASES_PREFIX);
-        out.extend_from_slice(b"kube-node-lease/");
-        name(node, out);
-    }
-
-    /// Appends a node's Lease object, in which only the renewal time changes.
-    pub fn lease_value(&self, node: u64, version: u64, out: &mut Vec<u8>) {
-        let (start, mut noise) = (out.len(), SeededRng::of(&[self.seed, 5, node]));
-        let (owner, renewed) = (noise.uuid(), EPOCH_SECONDS + 10 * version);
-        out.extend_from_slice(b"k8s\0");
-        out.pair(1, "coordination.k8s.io/v1", "Lease");
-        out.large(2, 400, |out| {
-            out.large(1, 400, |out| {
-                out.message(1, |out| name(node, out));
-                out.bytes(3, "kube-node-lease");
-                out.bytes(5, noise.uuid());
-                out.message(13, |out| {
-                    out.bytes(1, "Node");
-                    out.message(3, |out| name(node, out));
-                    out.bytes(4, owner);
-                });
-                out.large(17, 250, |out| {
-                    out.bytes(1, "kubelet");
-                    out.bytes(2, "Update");
-                    out.bytes(3, "coordination.k8s.io/v1");
-                    out.message(4, |out| out.number(1, renewed));
-                    out.bytes(6, "FieldsV1");
-                    out.large(7, 200, |out| {
-                        out.extend_from_slice(br#"{"f:metadata":{"f:ownerReferences":{".":{},"k:{\"uid\":\""#);
-                        out.extend_from_slice(&owner);
-                        out.extend_from_slice(br#"\"}":{}}},"f:spec":"#);
-                        out.extend_from_slice(self.nodes.lease_fields.as_bytes());
-                        out.push(b'}');
-                    });
-                });
-            });
-            out.message(2, |out| {
-                out.message(1, |out| name(node, out));
-                out.number(2, 40);
-                out.message(4, |out| {
-                    out.number(1, renewed);
-                    out.number(2, SeededRng::of(&[node, version]).below(1_000_000) * 1000);
-                });
-            });
-        });
-        self.encrypt(&[6, node, version], &mut out[start..]);
-    }
-
     pub fn node_key(&self, node: u64, out: &mut Vec<u8>) {
         out.extend_from_slice(NODES_PREFIX);
         name(node, out);
