@@ -163,6 +163,8 @@ pub const MAX_TXN_LEVELS: usize = 256;
 
 /// Keys that one step of a key index scan visits before it returns a key to resume from: under 1 ms of work.
 pub const INDEX_SLICE_ENTRIES: usize = 4096;
+/// Maximum size of the raft thread's hash table of index entries, which suffices for two million keys.
+pub const INDEX_CACHE_BYTES_MAX: usize = 32 << 20;
 /// Unused key index allocations freed (about 50 µs) after each batch of applied entries, unless the batch retired more.
 pub const INDEX_FREE_PIECES: usize = 1024;
 // Limits of each HTTP connection (`http`).
@@ -464,6 +466,8 @@ pub const API_REQUEST_PREFIX_BYTES: usize = 192;
 pub const API_SLOW_LINES_PER_SECOND: u32 = 10;
 /// Requests per serving thread that await a reply from the raft thread.
 pub const API_WAITING: usize = 65_536;
+/// A serving thread reuses the allocations of a transaction that has at most this many compares and operations.
+pub const SPARE_TXN_OPERATIONS_MAX: usize = 16;
 /// Size of the buffer that consecutive proposals share. One allocation per proposal would cost more, because another
 /// thread frees it.
 pub const API_PROPOSALS_BYTES: usize = 32 << 10;

@@ -6,6 +6,7 @@
 
 use super::revision::Revision;
 use crate::limits::COMPACTION_BUCKET_REVISIONS;
+use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -67,6 +68,26 @@ impl RemovedRecords {
     }
 }
 
+/// Collects records in any order. Adding one is several times cheaper than in [`RemovedRecords`], whose buckets are
+/// ordered and shared.
+#[derive(Debug, Default)]
+pub struct RemovedRecordsBuilder(FxHashMap<i64, Vec<RemovedRecord>>);
+
+impl RemovedRecordsBuilder {
+    pub fn push(&mut self, record: RemovedRecord) {
+        self.0.entry(bucket_of(record.0.main)).or_default().push(record);
+    }
+
+    pub fn build(self) -> RemovedRecords {
+        let len = self.0.values().map(Vec::len).sum();
+        let buckets = self.0.into_iter().map(|(number, bucket)| (number, Arc::new(bucket)));
+        RemovedRecords {
+            buckets: buckets.collect(),
+            len,
+        }
+    }
+}
+
 impl Extend<RemovedRecord> for RemovedRecords {
     fn extend<I: IntoIterator<Item = RemovedRecord>>(&mut self, records: I) {
         for record in records {
@@ -78,9 +99,9 @@ impl Extend<RemovedRecord> for RemovedRecords {
 
 impl FromIterator<RemovedRecord> for RemovedRecords {
     fn from_iter<I: IntoIterator<Item = RemovedRecord>>(records: I) -> RemovedRecords {
-        let mut set = RemovedRecords::default();
-        set.extend(records);
-        set
+        let mut builder = RemovedRecordsBuilder::default();
+        records.into_iter().for_each(|record| builder.push(record));
+        builder.build()
     }
 }
 
@@ -98,7 +119,8 @@ mod tests {
             let revision = |(step, sub): (i64, u32)| Revision::new(step * COMPACTION_BUCKET_REVISIONS / 8, sub);
             let sorted: Vec<_> = records.into_iter().map(|(at, tombstone)| (revision(at), tombstone)).collect();
             let with = |flag: bool| sorted.iter().rev().copied().filter(move |record| record.1 == flag);
-            let mut set: RemovedRecords = with(true).collect();
+            let mut set = RemovedRecords::default();
+            set.extend(with(true));
             let clone = set.clone();
             set.append(with(false).collect());
             let after = set.split_off(revision(first));

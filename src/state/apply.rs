@@ -12,7 +12,7 @@ use crate::state::State;
 use crate::state::authz;
 use crate::state::compare::TxnRangeCompareEvaluator;
 use crate::state::error::StateError;
-use crate::state::outcome::{ApplyResponse, Outcome, RangeOutcome};
+use crate::state::outcome::{ApplyResponse, Outcome, PutOutcome, RangeOutcome, TxnOperationOutcome, TxnOutcome};
 use crate::state::placeholder::PlaceholderKeyValues;
 use crate::state::plan::{TxnPlanner, needed_by_put, needed_by_txn};
 use crate::state::quota;
@@ -20,6 +20,7 @@ use crate::state::read::Records;
 use crate::state::run::txn::{PendingTxn, TxnCompareKeyValues};
 use crate::state::run::{PartlyAppliedEntry, PendingApplyWork, RunningDeleteRange, WriteRevisionTracker};
 use bytes::Bytes;
+use smallvec::SmallVec;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -157,13 +158,14 @@ impl State {
             return self.begin_range(range);
         }
         if let Some(put) = &request.put {
-            return self.apply_put(put, fetched, entry.wants_response);
+            let outcome = self.apply_put(put, fetched, entry.wants_response)?;
+            return Ok(ApplyStartResult::Done(ApplyResponse::Put(outcome)));
         }
         if let Some(delete) = &request.delete_range {
             return Ok(self.begin_delete(delete));
         }
         if let Some(txn) = &request.txn {
-            return self.begin_txn(txn, fetched);
+            return self.begin_txn(txn, fetched, entry.wants_response);
         }
         if let Some(compaction) = &request.compaction {
             return self.begin_compaction(compaction);
@@ -227,7 +229,7 @@ impl State {
         put: &PutRequest,
         fetched: &impl Records,
         wants_response: bool,
-    ) -> Result<ApplyStartResult, StateError> {
+    ) -> Result<PutOutcome, StateError> {
         let window = self.window.view();
         let records = CachedOrFetchedKeyValues {
             window: &window,
@@ -236,18 +238,19 @@ impl State {
         let inherited = self.planner(&records, &TxnRangeCompareEvaluator::default(), |planner| {
             planner.check_put(put)
         })?;
-        Ok(ApplyStartResult::Done(self.run_one_put(
-            put,
-            inherited.as_ref(),
-            wants_response,
-        )))
+        Ok(self.run_one_put(put, inherited.as_ref(), wants_response))
     }
 
     fn begin_delete(&self, delete: &DeleteRangeRequest) -> ApplyStartResult {
         ApplyStartResult::Work(PendingApplyWork::Delete(RunningDeleteRange::new(delete, self.revision)))
     }
 
-    fn begin_txn(&self, txn: &TxnRequest, fetched: &impl Records) -> Result<ApplyStartResult, StateError> {
+    fn begin_txn(
+        &mut self,
+        txn: &TxnRequest,
+        fetched: &impl Records,
+        wants_response: bool,
+    ) -> Result<ApplyStartResult, StateError> {
         let window = self.window.view();
         let records = CachedOrFetchedKeyValues {
             window: &window,
@@ -255,6 +258,15 @@ impl State {
         };
         let comparing = TxnRangeCompareEvaluator::new(txn);
         if comparing.is_done() {
+            if let Some(put) = self.planner(&records, &comparing, |planner| planner.guarded_put(txn))? {
+                let inherited = self.planner(&records, &comparing, |planner| planner.check_put(put))?;
+                let outcome = self.run_one_put(put, inherited.as_ref(), wants_response);
+                return Ok(ApplyStartResult::Done(ApplyResponse::Txn(TxnOutcome {
+                    revision: self.revision,
+                    succeeded: true,
+                    operations: SmallVec::from_buf([TxnOperationOutcome::Put(outcome)]),
+                })));
+            }
             let steps = self.planner(&records, &comparing, |planner| planner.plan(txn))?;
             return Ok(ApplyStartResult::Work(PendingApplyWork::Txn(PendingTxn::execute(
                 steps,

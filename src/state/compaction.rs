@@ -12,7 +12,7 @@
 use crate::limits::{COMPACTION_WALK_KEYS_PER_REVISION, COMPACTION_WALK_REVISIONS_MIN};
 use crate::mvcc::compactions::Compaction as Applied;
 use crate::mvcc::index::ResumeKey;
-use crate::mvcc::removed::RemovedRecords;
+use crate::mvcc::removed::{RemovedRecords, RemovedRecordsBuilder};
 use crate::mvcc::revision::Revision;
 use crate::pages::prefetch::PREFETCH_BATCH;
 use crate::state::State;
@@ -50,7 +50,7 @@ enum RemovalMethod {
     /// them sooner would rewrite the same leaves again and again.
     WalkIndex {
         next_key: ResumeKey,
-        removed: RemovedRecords,
+        removed: RemovedRecordsBuilder,
     },
 }
 
@@ -124,7 +124,7 @@ impl Compaction {
         self.position = start(target);
         if let RemovalMethod::WalkIndex { removed, .. } = std::mem::replace(&mut self.method, RemovalMethod::Undecided)
         {
-            self.removed.append(removed);
+            self.removed.append(removed.build());
         }
         self.changed = true;
         CompactionProgress::Finished(target)
@@ -183,7 +183,7 @@ impl State {
             self.compaction.method = match is_walk_cheaper(target - from.main, self.index.tree().keys() as u64) {
                 true => RemovalMethod::WalkIndex {
                     next_key: Vec::new(),
-                    removed: RemovedRecords::default(),
+                    removed: RemovedRecordsBuilder::default(),
                 },
                 false => RemovalMethod::ScanRecords,
             };
@@ -195,7 +195,7 @@ impl State {
         } = &mut self.compaction.method
         {
             let next = self.index.prune_from(next_key, budget, target, &mut removed);
-            walked.extend(removed);
+            removed.into_iter().for_each(|record| walked.push(record));
             let Some(next) = next else {
                 return self.compaction.finish(target);
             };

@@ -59,9 +59,19 @@ pub fn decode_entry(bytes: &Bytes, empty: &mut InternalRaftRequest) -> Result<()
 ///
 /// Levels that the check never reaches may be missing from the result, in which case the check fails.
 pub fn decode_txn(bytes: Bytes, max_txn_ops: usize) -> Result<TxnRequest, StateError> {
-    if let Some(request) = plain::decode(&bytes) {
-        return Ok(request);
+    decode_txn_reusing(&bytes, max_txn_ops, TxnRequest::default())
+}
+
+/// Like [`decode_txn`], but uses the allocations of an `empty` request.
+#[inline]
+pub fn decode_txn_reusing(bytes: &Bytes, max_txn_ops: usize, mut empty: TxnRequest) -> Result<TxnRequest, StateError> {
+    match plain::fill(&mut empty, bytes) {
+        Some(()) => Ok(empty),
+        None => decode_any_txn(bytes.clone(), max_txn_ops),
     }
+}
+
+fn decode_any_txn(bytes: Bytes, max_txn_ops: usize) -> Result<TxnRequest, StateError> {
     let reached = max_txn_ops.saturating_add(1);
     let scanned = scan(TxnRequest::SCHEMA, &bytes, reached.saturating_add(1))?;
     if reached.min(scanned.txns) > MAX_TXN_LEVELS {

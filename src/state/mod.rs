@@ -89,6 +89,12 @@ impl State {
         self.index.tree()
     }
 
+    /// Sizes the index's entry cache within `bytes_max`, and returns its memory use.
+    pub fn resize_entry_cache(&mut self, bytes_max: usize) -> usize {
+        self.index.resize_entry_cache(bytes_max);
+        self.keys().entry_cache_bytes()
+    }
+
     /// Prefetches the index entries of the keys that the next log entries write.
     pub fn prefetch(&mut self, keys: &[&[u8]]) {
         self.index.prefetch(keys);

@@ -72,6 +72,17 @@ impl<K: KeyIndexReader, R: Records> TxnPlanner<'_, K, R> {
         Ok(steps)
     }
 
+    /// The put of a transaction whose compares hold and whose success branch is that one put, as in nearly every
+    /// Kubernetes write. Such a transaction needs no plan.
+    pub fn guarded_put<'t>(&self, request: &'t TxnRequest) -> Result<Option<&'t PutRequest>, StateError> {
+        match &request.success[..] {
+            [only] if let Some(Request::RequestPut(put)) = &only.request => {
+                Ok(self.compares_hold(request)?.then_some(put))
+            }
+            _ => Ok(None),
+        }
+    }
+
     fn plan_level(&self, request: &TxnRequest, steps: &mut Vec<TxnStep>) -> Result<(), StateError> {
         let succeeded = self.compares_hold(request)?;
         steps.push(TxnStep::Enter { succeeded });

@@ -124,17 +124,17 @@ impl State {
         response.ok_or(running)
     }
 
-    /// Executes a put outside a transaction.
+    /// Executes a put that is the only write of its entry.
     pub(crate) fn run_one_put(
         &mut self,
         request: &PutRequest,
         inherited: Option<&InheritedPutFields>,
         wants_response: bool,
-    ) -> ApplyResponse {
+    ) -> PutOutcome {
         let mut writing = WriteRevisionTracker::new(self.revision, wants_response);
         let outcome = self.run_put(&mut writing, request, inherited);
         self.revision = writing.revision();
-        ApplyResponse::Put(outcome)
+        outcome
     }
 
     pub(crate) fn run_put(

@@ -72,7 +72,7 @@ use crate::mvcc::readers::ActiveReadRevisions;
 use crate::net::{Connections, HttpExchangeId, Net};
 use crate::peers::transport::Transport;
 use crate::peers::transport::identity::LocalMemberIdentity;
-use crate::proto::etcdserverpb::ResponseHeader;
+use crate::proto::etcdserverpb::{ResponseHeader, TxnRequest};
 use crate::reactor::activity::ThreadStats;
 use crate::reactor::mailbox::Sender;
 use crate::state::compaction_hash::CompactionHasher;
@@ -230,6 +230,8 @@ pub struct ApiCore {
 
     // Links to the raft thread and to the other members.
     pub(super) log: LogClient,
+    /// An empty transaction whose allocations the next one reuses.
+    pub(super) spare_txn: TxnRequest,
     pub(super) peers: PeerLink,
 }
 
@@ -265,6 +267,7 @@ impl ApiCore {
             reads: ReadPath::new(store, pages),
             pins: ReadPins::new(readers, number, metrics.clone()),
             compaction_hasher: None,
+            spare_txn: TxnRequest::default(),
             log: LogClient::new(requests, &settings, number),
             peers: PeerLink::new(settings.local.clone()),
             metrics,

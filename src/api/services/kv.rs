@@ -7,13 +7,14 @@ use crate::api::read::buffered::{self, AppliedWrite};
 use crate::api::read::short_range::serve_range;
 use crate::api::read::{point, write_response};
 use crate::grpc::Status;
+use crate::limits::SPARE_TXN_OPERATIONS_MAX;
 use crate::log_core::mailbox::rpc::AppliedProposal;
 use crate::net::Net;
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
 };
 use crate::proto::wire::EncodedResponseHeader;
-use crate::state::depth::{decode_hot, decode_txn};
+use crate::state::depth::{decode_hot, decode_txn, decode_txn_reusing};
 use crate::state::outcome::{ApplyResponse, PutOutcome};
 use crate::state::{quota, validate};
 use bytes::Bytes;
@@ -62,7 +63,8 @@ pub(super) fn delete_range(core: &mut ApiCore, net: &mut Net, caller: Caller, me
 
 pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let max = core.settings.max_txn_operations;
-    let request = decode_txn(message.clone(), max).map_err(|error| error::status(&error))?;
+    let spare = std::mem::take(&mut core.spare_txn);
+    let mut request = decode_txn_reusing(&message, max, spare).map_err(|error| error::status(&error))?;
     validate::check_txn(&request, max).map_err(|error| error::status(&error))?;
     if validate::is_read_only(&request) {
         if !validate::is_serializable(&request) && core.reads.is_multi_voter() {
@@ -84,6 +86,10 @@ pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
         message: &message,
         quota_bytes: quota::txn_bytes(&request),
     };
+    if request.compare.len() + request.success.len() + request.failure.len() <= SPARE_TXN_OPERATIONS_MAX {
+        prost::Message::clear(&mut request);
+        core.spare_txn = request;
+    }
     core.propose(net, caller, &proposal, |entry, request| {
         WriteRequest::EncodedTxn(entry.slice(request))
     })

@@ -11,7 +11,7 @@ use crate::limits::APPLY_SLICE_RECORDS;
 use crate::log_core::fatal::FatalError;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::storage::checkpoint::CheckpointScheduler;
-use crate::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
+use crate::pages::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_all};
 use crate::proto::etcdserverpb::InternalRaftRequest;
 use crate::state::outcome::Outcome;
 use crate::state::prefetch::likely_key;
@@ -189,15 +189,20 @@ impl EntryApplier {
     }
 }
 
-/// The cache lines that hold a node heartbeat's whole entry, or the header, compare and key of a larger one.
-const ENTRY_PREFETCH_LINES: usize = 10;
+/// The cache lines at the start of an entry that hold its header, compare and key, and most of a heartbeat's value.
+const ENTRY_HEAD_LINES: usize = 9;
+/// The cache lines at the end of an entry that hold the failure branch, which follows the value.
+const ENTRY_TAIL_LINES: usize = 2;
 
 /// Prefetches the next committed entries, and the index nodes for their keys.
 pub fn prefetch_committed_keys(replica: &RaftNodeWithWal, state: &mut State) {
     let mut keys: [&[u8]; PREFETCH_BATCH] = [&[]; PREFETCH_BATCH];
     let mut count = 0;
     let entries = || replica.node_ref().committed().take(PREFETCH_BATCH);
-    prefetch_all(entries().map(|entry| entry.data.as_ptr()), ENTRY_PREFETCH_LINES);
+    prefetch_all(entries().map(|entry| entry.data.as_ptr()), ENTRY_HEAD_LINES);
+    let tails = entries().map(|entry| entry.data.as_ptr_range().end);
+    let tails = tails.map(|end| end.wrapping_sub(1 + (ENTRY_TAIL_LINES - 1) * LINE_BYTES));
+    prefetch_all(tails, ENTRY_TAIL_LINES);
     for key in entries().filter_map(|entry| likely_key(&entry.data)) {
         keys[count] = key;
         count += 1;

@@ -297,7 +297,10 @@ impl LogCore {
 
     /// Starts a checkpoint if one is due, and advances the running one by a step.
     fn checkpoint<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
-        self.checkpoints.resize_resident_set(space::index_bytes(&self.state));
+        let index_bytes = space::index_bytes(&self.state);
+        let unused_bytes = self.checkpoints.memory().index_max.saturating_sub(index_bytes);
+        let cache_bytes = self.state.resize_entry_cache(unused_bytes);
+        self.checkpoints.resize_resident_set(index_bytes + cache_bytes);
         self.space.update(self.replica.wal(), &self.checkpoints);
         let pressure = self.space.pressure(self.replica.wal(), &self.state, &self.checkpoints);
         let is_apply_idle = self.applier.is_idle();

@@ -244,6 +244,11 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         self.tree.replace(tree);
     }
 
+    /// See [`KeyIndexTree::resize_entry_cache`].
+    pub fn resize_entry_cache(&mut self, bytes_max: usize) {
+        self.tree.resize_entry_cache(bytes_max);
+    }
+
     /// See [`KeyIndexTree::prefetch`].
     pub fn prefetch(&mut self, keys: &[&[u8]]) {
         self.tree.prefetch(keys);

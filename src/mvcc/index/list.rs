@@ -218,11 +218,11 @@ impl RevisionList {
         }
     }
 
-    /// A copy of the elements starting at `from`, with no spare capacity.
+    /// A copy of the elements starting at `from`, with capacity for `spare` more.
     ///
     /// # Safety
     /// The list must not be freed, and `from` must be below its length.
-    pub unsafe fn suffix(self, from: usize) -> RevisionList {
+    pub unsafe fn suffix(self, from: usize, spare: usize) -> RevisionList {
         // SAFETY: the caller guarantees that the list is alive; the copy is not shared yet.
         unsafe {
             let revisions = self.revisions();
@@ -231,7 +231,7 @@ impl RevisionList {
             let meta = revisions.meta(from);
             let origin = meta.and_then(|meta| CompactedKeyOrigin::of(meta.create_revision, meta.version, first.main));
             let leases = (from..revisions.length).any(|index| revisions.lease(index) != 0);
-            let copy = RevisionList::new(revisions.length - from, origin, leases);
+            let copy = RevisionList::new(revisions.length - from + spare, origin, leases);
             // Renumber from 1 the remaining revisions of the key's first generation (creation to deletion).
             let mut shift = first.ordinal.saturating_sub(1);
             for index in from..revisions.length {

@@ -165,7 +165,7 @@ fn two_readers_and_a_replaced_entry() {
         // SAFETY: only the writer frees the entry, and this is the writer.
         let list = unsafe { old.list() };
         // SAFETY: the list is alive until it is retired below.
-        let new = Entry::new(b"k", unsafe { list.suffix(0) });
+        let new = Entry::new(b"k", unsafe { list.suffix(0, 0) });
         let mut garbage = append(new, 3, 0);
         garbage.push(RetiredRevisionList(list));
         cell.replace(LoomIndexState::new(new, 3), garbage);

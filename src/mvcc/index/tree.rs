@@ -13,10 +13,12 @@ use super::garbage::{RetiredAllocation, free_below};
 use super::list::{CompactedKeyOrigin, RevisionList};
 use super::node::{INNER_CHILDREN, IndexTreeNode, InnerTreeNode, LEAF_KEYS, LeafTreeNode, NodeKind, common_prefix};
 use super::read::IndexTreeRoot;
+use super::read::prefetch::ALLOCATION_LINES;
 use super::{IndexPutResult, KeyIndexReader, KeyVersionMetadata, ResumeKey};
 use crate::mvcc::revision::Revision;
+use crate::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
 use crate::proto::interval::RangeEnd;
-use entry_cache::IndexEntryCache;
+use entry_cache::{IndexEntryCache, KeyHash};
 use std::ops::ControlFlow;
 use std::ptr::null_mut;
 
@@ -53,6 +55,9 @@ struct NodeSplit {
 fn cost(size: usize) -> usize {
     (size + size_of::<usize>()).next_multiple_of(16)
 }
+
+/// The most unused slots in a pruned revision list. More would keep a compaction from freeing memory.
+const SPARE_REVISIONS_MAX: usize = 2;
 
 const NODE_COST: usize = size_of::<IndexTreeNode>();
 
@@ -109,18 +114,45 @@ impl KeyIndexTree {
         IndexTreeRoot::new(unsafe { &*self.root })
     }
 
+    /// The memory of the entry cache, which [`KeyIndexTree::bytes`] does not include.
+    pub fn entry_cache_bytes(&self) -> usize {
+        self.entry_cache.bytes()
+    }
+
+    /// Sizes the entry cache for the number of keys, within `bytes_max`.
+    pub fn resize_entry_cache(&mut self, bytes_max: usize) {
+        self.entry_cache.resize(self.keys, bytes_max);
+    }
+
     /// Looks up a batch of keys that are about to be written and caches their entries. The batch limit is that of
     /// [`super::PinnedIndex::get_all`].
     pub fn prefetch(&mut self, keys: &[&[u8]]) {
-        for (key, entry) in keys.iter().zip(self.root().entries(keys)) {
+        let (mut hashes, cache) = ([KeyHash::default(); PREFETCH_BATCH], &self.entry_cache);
+        let hashes = &mut hashes[..keys.len()];
+        (hashes.iter_mut().zip(keys)).for_each(|(hash, key)| *hash = KeyHash::of(key));
+        cache.prefetch_buckets(hashes.iter().copied());
+        let candidates = hashes.iter().filter_map(|hash| cache.candidates(*hash).next());
+        prefetch_all(candidates.map(Entry::address), ALLOCATION_LINES);
+        let (mut missed, mut misses) = ([&[][..]; PREFETCH_BATCH], 0);
+        let lists = hashes.iter().zip(keys).filter_map(|(hash, key)| {
+            let Some(entry) = cache.get(*hash, key) else {
+                missed[misses] = key;
+                misses += 1;
+                return None;
+            };
+            // SAFETY: a cached entry is in a leaf of the writer's tree.
+            Some(unsafe { entry.list() }.address().cast_const())
+        });
+        prefetch_all(lists, ALLOCATION_LINES);
+        for (key, entry) in missed.iter().zip(self.root().entries(&missed[..misses])) {
             if let Some(entry) = entry {
-                self.entry_cache.insert(key, entry);
+                self.entry_cache.insert(KeyHash::of(key), entry);
             }
         }
     }
 
     fn entry(&self, key: &[u8]) -> Option<Entry> {
-        self.entry_cache.get(key).or_else(|| self.root().entry(key))
+        (self.entry_cache.get(KeyHash::of(key), key)).or_else(|| self.root().entry(key))
     }
 
     /// Like [`super::PinnedIndex::get`], including unpublished changes.
@@ -235,8 +267,14 @@ impl KeyIndexTree {
             }
         });
         // Pruning one key leaves the entries of all other keys valid.
-        for entry in entries {
-            self.prune_entry(entry, compact_main, removed);
+        for entries in entries.chunks(PREFETCH_BATCH) {
+            prefetch_all(entries.iter().map(|entry| entry.address()), ALLOCATION_LINES);
+            // SAFETY: these entries are in the writer's tree until they are pruned.
+            let hashes = entries.iter().map(|entry| KeyHash::of(unsafe { entry.key() }));
+            self.entry_cache.prefetch_buckets(hashes);
+            for entry in entries {
+                self.prune_entry(*entry, compact_main, removed);
+            }
         }
         next
     }
@@ -250,19 +288,24 @@ impl KeyIndexTree {
         }
         removed.extend((0..obsolete).map(|index| revisions.revision(index)));
         self.revisions -= obsolete;
-        if obsolete == revisions.len() {
+        let replacement = if obsolete == revisions.len() {
             self.remove(key);
+            None
         } else {
+            // A key with writes after the compact revision will probably get more, and a full list is copied to grow.
+            let later_writes = revisions.len() - obsolete - 1;
+            let spare = later_writes.min(obsolete).min(SPARE_REVISIONS_MAX);
             // Readers of older roots may still need the removed revisions, so they keep the old entry.
             // SAFETY: the list is in the tree, and `obsolete` is below its length.
-            let kept = unsafe { list.suffix(obsolete) };
+            let kept = unsafe { list.suffix(obsolete, spare) };
             let copy = Entry::new(key, kept);
             self.account_entry(copy);
             self.account_list(kept);
             let (leaf, at) = self.writable_leaf(key, None);
             leaf.keys.replace(at, copy);
-        }
-        self.retire_entry(entry);
+            Some(copy)
+        };
+        self.retire_key_entry(entry, replacement);
         self.retire_list(list);
     }
 
@@ -534,11 +577,18 @@ impl KeyIndexTree {
         self.retire(RetiredAllocation::Node(node));
     }
 
+    /// Retires the entry of a key. In the entry cache, `replacement` takes its place.
+    fn retire_key_entry(&mut self, entry: Entry, replacement: Option<Entry>) {
+        // SAFETY: the entry is not freed before it is retired.
+        let hash = KeyHash::of(unsafe { entry.key() });
+        self.entry_cache.replace(hash, entry, replacement);
+        self.retire_entry(entry);
+    }
+
+    /// Retires an entry that is not in the entry cache, such as a separator.
     fn retire_entry(&mut self, entry: Entry) {
         // SAFETY: the entry is not freed before it is retired.
-        let (key, size) = unsafe { (entry.key(), entry.size()) };
-        self.entry_cache.remove(key);
-        self.bytes -= cost(size);
+        self.bytes -= cost(unsafe { entry.size() });
         self.retire(RetiredAllocation::Entry(entry));
     }
 

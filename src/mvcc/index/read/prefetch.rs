@@ -13,7 +13,7 @@ use std::ptr::from_ref;
 /// Cache lines of a node that a search reads. An allocation may start up to 48 bytes into its first line.
 const NODE_LINES: usize = (48 + SEARCHED_BYTES).div_ceil(LINE_BYTES);
 /// Cache lines to prefetch for an index entry or a revision list; most of them are no larger.
-const ALLOCATION_LINES: usize = 2;
+pub const ALLOCATION_LINES: usize = 2;
 const _: () = assert!(PREFETCH_BATCH <= u64::BITS as usize);
 
 impl<'t> IndexTreeRoot<'t> {

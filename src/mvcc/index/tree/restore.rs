@@ -127,7 +127,7 @@ impl IndexBatchLoader<'_> {
             self.tree.live_key_bytes -= key.len();
         }
         self.tree.remove(key);
-        self.tree.retire_entry(entry);
+        self.tree.retire_key_entry(entry, None);
         self.tree.retire_list(list);
     }
 
