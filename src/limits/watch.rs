@@ -10,8 +10,10 @@ pub const WATCH_BATCH_BYTES: usize = 1 << 20;
 /// A batch of watch events with `prev_kv` ends at 1/N of [`WATCH_BATCH_BYTES`], counting both encodings of an event
 /// (with and without `prev_kv`), so that it stays in the CPU cache.
 pub const WATCH_BATCH_PREVIOUS_PART: usize = 2;
+/// Such a batch ends at half of that size if it has at most this many records, that is, if its events are large.
+pub const WATCH_LARGE_BATCH_RECORDS: usize = 32;
 /// A smaller `KeyValue` is copied into a batch of watch events at once: looking it up again would cost more.
-pub const WATCH_DEFERRED_BYTES_MIN: usize = 1024;
+pub const WATCH_DEFERRED_BYTES_MIN: usize = 384;
 /// Main revisions in a batch: etcd's limit for one message to an unsynced watch.
 pub const WATCH_BATCH_REVISIONS: usize = 1000;
 /// A synced watch gets one message per revision, unless a batch has events of this many. Then it gets one message for
@@ -37,6 +39,9 @@ pub const WATCH_KEY_BYTES_FREE: usize = 1024;
 /// Records, events and messages that one round of watch event delivery processes for the synced watches, and again for
 /// the unsynced ones.
 pub const WATCH_ADVANCE_WORK: usize = 4096;
+/// A round of delivery to the synced watches ends after a batch of large events once it has sent this many bytes.
+/// Responses and new writes then go first, and the remaining events are sent while those writes wait for the disk.
+pub const WATCH_ROUND_BYTES: usize = 512 << 10;
 /// Bytes of events sent to unsynced watches in one time slice; that costs about as much as a few RPCs. Messages are
 /// never split to fit.
 pub const WATCH_SLICE_BYTES: usize = 32 << 10;
@@ -77,6 +82,9 @@ pub const WATCH_BACKLOG_LAG_PART: i64 = 8;
 pub const WATCH_MERGE_LAG_PART: i64 = 16;
 /// How long the lag must exceed these bounds.
 pub const WATCH_BACKLOG_TIME: std::time::Duration = std::time::Duration::from_millis(10);
+/// If the synced watches deliver such a lag within this time, writes resume although newer events are waiting. Draining
+/// those too would leave the thread idle until the next WAL write completes.
+pub const WATCH_BACKLOG_BRIEF: std::time::Duration = std::time::Duration::from_millis(30);
 /// A watch group whose cursor has not moved for this long no longer triggers backpressure.
 pub const WATCH_BACKLOG_STUCK: std::time::Duration = std::time::Duration::from_secs(2);
 /// Groups of unsynced watches whose lag is sampled: the oldest ones, which a compaction would reach first.

@@ -23,6 +23,7 @@ pub mod signals;
 pub mod socket;
 pub mod stall;
 pub mod start;
+pub mod time_slice;
 
 pub use doorbell::Doorbell;
 pub use socket::ListenSocket;

@@ -2,7 +2,7 @@
 
 use crate::limits::{COMPRESS_YIELD_BYTES, COMPRESS_YIELD_TIME_MAX};
 use crate::pages::{CompressedValues, CompressionJob};
-use crate::reactor::{Doorbell, roles};
+use crate::reactor::{Doorbell, roles, time_slice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -27,6 +27,7 @@ impl CompressionThread {
             .name("compress".to_string())
             .spawn(move || {
                 cpus.pin_this_thread();
+                time_slice::set(time_slice::DEFAULT);
                 for job in job_receiver {
                     if result_sender.send(run_yielding(job, &thread_is_urgent)).is_err() {
                         return;

@@ -24,7 +24,7 @@ use crate::reactor::allocator::{self, WorkBurstEndDetector};
 use crate::reactor::disk::DiskOptions;
 use crate::reactor::log::{DiskBackend, LogReactor};
 use crate::reactor::mailbox::{Receiver, ReservedMailboxSlot, SendError, Sender};
-use crate::reactor::{Doorbell, roles};
+use crate::reactor::{Doorbell, roles, time_slice};
 use crate::state::members;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -221,6 +221,10 @@ impl LogThread {
         let core = boot::start(reactor.disk(), self.boot.clone(), || began.elapsed())?;
         let store = MvccStoreHandle::open(core.state().index(), core.pages().path())?;
         reactor.pin(&self.role.cpus);
+        if self.boot_cpus.cpus().len() == 1 {
+            // Otherwise the disk would be idle until the serving thread on this CPU has used up its time slice.
+            time_slice::set(time_slice::SHORTEST);
+        }
         Ok((reactor, core, store))
     }
 }

@@ -47,6 +47,7 @@ pub(super) struct EventBatchLimits {
     pub transfer_records: usize,
     pub missing_pages: usize,
     pub work: usize,
+    pub round_bytes: usize,
     pub slice_bytes: usize,
     pub moves: usize,
 }
@@ -65,6 +66,7 @@ impl EventBatchLimits {
         transfer_records: limits::WATCH_TRANSFER_RECORDS,
         missing_pages: limits::WATCH_MISSING_PAGES,
         work: limits::WATCH_ADVANCE_WORK,
+        round_bytes: limits::WATCH_ROUND_BYTES,
         slice_bytes: limits::WATCH_SLICE_BYTES,
         moves: limits::WATCH_MOVES,
     };
@@ -163,8 +165,8 @@ impl BatchedEvent {
 
     /// The encoded `KeyValue` of a deferred event, in the view from which it was gathered.
     fn deferred_kv<'v>(&self, view: &'v View) -> &'v [u8] {
-        let record = view.window.get(Revision::new(self.main, self.sub));
-        record.expect("an event is deferred only within one call").event()
+        let event = view.window.event(Revision::new(self.main, self.sub));
+        event.expect("an event is deferred only within one call")
     }
 
     /// The byte range of the encoded event to send to the matched watch: with or without `prev_kv`.
@@ -344,7 +346,7 @@ impl WatchEventBatch {
             Ok(_) => {}
             // Size the new buffer like the previous one, so that it is not copied while it grows.
             Err(shared) if !shared.is_empty() => {
-                self.bytes = BytesMut::with_capacity((shared.len() + shared.len() / 4).min(self.bounds.bytes));
+                self.bytes = BytesMut::with_capacity(shared.len().min(self.bounds.bytes) / 4 * 5);
             }
             Err(_) => {}
         }
@@ -384,7 +386,9 @@ impl WatchEventBatch {
     }
 
     fn gather_window<H: EventHistorySources>(&mut self, search: &mut EventCollectionInputs<'_, H>) {
-        for record in search.view.window.scan(self.next) {
+        let mut records = search.view.window.scan(self.next);
+        while let Some(record) = records.next() {
+            records.prefetch_ahead();
             let change = KeyChangeEvent::of_window(&record);
             if self
                 .scan_record(&change, search.set, search.watches, search.work, search.steps)
@@ -495,12 +499,18 @@ impl WatchEventBatch {
 
     fn is_full(&self) -> bool {
         let total = self.buffered_bytes() + self.expected_bytes;
+        let part = limits::WATCH_BATCH_PREVIOUS_PART * if self.has_few_records() { 2 } else { 1 };
         self.records >= self.bounds.records
             || self.revisions >= self.bounds.revisions
             || self.matches.len() >= self.bounds.events
             || self.buffered_bytes() >= self.bounds.bytes
             || total >= self.bounds.oversized_bytes
-            || self.expected_bytes > 0 && total >= self.bounds.bytes / limits::WATCH_BATCH_PREVIOUS_PART
+            || self.expected_bytes > 0 && total >= self.bounds.bytes / part
+    }
+
+    /// Whether the batch has few records. If it is full nevertheless, they are large.
+    pub fn has_few_records(&self) -> bool {
+        self.records <= limits::WATCH_LARGE_BATCH_RECORDS
     }
 
     /// Whether the batch accepts no more events, not even to finish a revision.

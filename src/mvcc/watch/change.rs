@@ -66,6 +66,9 @@ impl<'a> KeyChangeEvent<'a> {
 
     /// Whether the change creates its key, and so has no previous record.
     pub fn is_creation(&self) -> bool {
+        if let PrevKvLocation::At(_) = self.previous {
+            return false;
+        }
         let created = match &self.body {
             EventKeyValue::Encoded(bytes) => KeyValueView::decode(bytes).map_or(0, |fields| fields.create_revision),
             EventKeyValue::Fields(fields) => fields.create_revision,

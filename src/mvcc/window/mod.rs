@@ -26,7 +26,7 @@ use std::sync::Arc;
 /// Cache lines of a record to prefetch; the hardware prefetcher fetches the rest.
 const PREFETCH_LINES: usize = 6;
 /// How many records ahead a sequential pass prefetches.
-const PREFETCH_DISTANCE: usize = 3;
+const PREFETCH_DISTANCE: usize = 6;
 /// Blocks probed around the interpolated position before falling back to binary search.
 const BLOCK_STEPS: usize = 3;
 
@@ -168,10 +168,8 @@ impl RecentEventsSnapshot {
                 shared = None;
             }
             (block, position) = (scan.block, scan.position);
-            // Large records are too far apart for the hardware prefetcher.
-            let (ahead, records) = (position + PREFETCH_DISTANCE, &self.blocks[block].1);
-            if record.event.len() > UNCOMPRESSED_VALUE_MAX_BYTES && ahead < records.count() {
-                prefetch_bytes(records.record(ahead).event, 3);
+            if record.event.len() > UNCOMPRESSED_VALUE_MAX_BYTES {
+                scan.prefetch_ahead();
             }
             Some(make(
                 record,
@@ -233,6 +231,18 @@ pub struct RecentEventIterator<'a> {
     view: &'a RecentEventsSnapshot,
     block: usize,
     position: usize,
+}
+
+impl RecentEventIterator<'_> {
+    /// Prefetches the start of a later record. Large records are too far apart for the hardware prefetcher.
+    pub fn prefetch_ahead(&self) {
+        let ahead = self.position + PREFETCH_DISTANCE;
+        if let Some((_, block)) = self.view.blocks.get(self.block)
+            && ahead < block.count()
+        {
+            prefetch_bytes(block.record(ahead).event, 3);
+        }
+    }
 }
 
 impl<'a> Iterator for RecentEventIterator<'a> {

@@ -40,6 +40,9 @@ impl WatchEventBatch {
         missing: &mut Vec<PageAddress>,
         failures: &mut Vec<(EventHistoryReadError, Vec<u32>)>,
     ) -> EventBatchProgress {
+        // Growing the buffer event by event would copy it several times.
+        let expected = std::mem::take(&mut self.expected_bytes).min(self.bounds.bytes);
+        self.bytes.reserve(expected + expected / 16);
         let progress = self.fetch_pending(view, history, missing, failures);
         self.copy_deferred(view);
         progress

@@ -37,7 +37,8 @@ impl WatchEventBatch {
             .matches
             .chunk_by_mut(|one, other| header_revision.is_some() || main(one) == main(other))
         {
-            run.sort_unstable_by_key(|found| (found.watch, found.event));
+            // The matches are in event order, which a stable sort keeps. It is fast for few distinct watches.
+            run.sort_by_key(|found| found.watch);
             for of_watch in run.chunk_by(|one, other| one.watch == other.watch) {
                 let start = self.parts.len();
                 self.parts

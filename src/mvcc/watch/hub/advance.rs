@@ -54,7 +54,7 @@ impl WatchDispatcher {
             history,
             sink,
             outcome: EventDeliveryResult::default(),
-            bytes_left: usize::MAX,
+            bytes_left: self.bounds.round_bytes,
         };
         let (sent, messages) = (self.synced_revision(), self.counters.messages);
         let is_idle = self.advance_synced(&mut context);
@@ -99,7 +99,12 @@ impl WatchDispatcher {
             match self.process_batch(SYNCED, &mut batch, &mut work, context) {
                 EventBatchProgress::Done => {
                     self.groups[SYNCED].next = batch.end();
+                    let ends_round = context.bytes_left == 0 && batch.has_few_records();
                     batch.restart(batch.end(), revision, self.next_serial);
+                    if ends_round && batch.first() <= revision {
+                        context.outcome.more = true;
+                        break false;
+                    }
                 }
                 EventBatchProgress::Paused => {
                     context.outcome.more = true;

@@ -6,8 +6,8 @@
 
 use super::WatchDispatcher;
 use crate::limits::{
-    WATCH_BACKLOG_GROUPS, WATCH_BACKLOG_LAG_PART, WATCH_BACKLOG_STUCK, WATCH_BACKLOG_SYNCED, WATCH_BACKLOG_TIME,
-    WATCH_BACKLOG_UNSYNCED,
+    WATCH_BACKLOG_BRIEF, WATCH_BACKLOG_GROUPS, WATCH_BACKLOG_LAG_PART, WATCH_BACKLOG_STUCK, WATCH_BACKLOG_SYNCED,
+    WATCH_BACKLOG_TIME, WATCH_BACKLOG_UNSYNCED,
 };
 use crate::mvcc::watch::watch::SYNCED;
 use std::time::Duration;
@@ -16,8 +16,9 @@ use std::time::Duration;
 #[derive(Default)]
 pub(in crate::mvcc::watch) struct Backlog {
     smallest: Option<i64>,
-    /// The time since which the watch group's lag has exceeded its minimum by more than the allowed slack.
-    growing_since: Option<Duration>,
+    /// The time since which the watch group's lag has exceeded its minimum by more than the allowed slack, and the
+    /// store revision at that time.
+    growing_since: Option<(Duration, i64)>,
     /// The watch group's next revision, and the time when it last advanced or had nothing to send.
     progress: (i64, Duration),
 }
@@ -31,10 +32,15 @@ impl Backlog {
         }
         let smallest = self.smallest.map_or(lag, |smallest| smallest.min(lag));
         self.smallest = Some(smallest);
-        self.growing_since = (lag - smallest > slack).then(|| self.growing_since.unwrap_or(now));
+        self.growing_since = (lag - smallest > slack).then(|| self.growing_since.unwrap_or((now, revision)));
         // Delaying writes does not help a watch group that is stuck, for example on an unreadable page.
         let is_stuck = now > self.progress.1 + WATCH_BACKLOG_STUCK;
-        !is_stuck && (self.growing_since).is_some_and(|since| now >= since + WATCH_BACKLOG_TIME)
+        !is_stuck && (self.growing_since).is_some_and(|(since, _)| now >= since + WATCH_BACKLOG_TIME)
+    }
+
+    /// Forgets a lag whose events a group, now at revision `next`, has delivered soon enough.
+    fn forget_if_brief(&mut self, next: i64, now: Duration) {
+        (self.growing_since).take_if(|(since, revision)| next > *revision && now <= *since + WATCH_BACKLOG_BRIEF);
     }
 }
 
@@ -43,6 +49,7 @@ impl WatchDispatcher {
     pub(super) fn is_overloaded(&mut self, revision: i64, now: Duration) -> bool {
         let synced = &mut self.groups[SYNCED];
         synced.backlog.smallest = Some(0);
+        synced.backlog.forget_if_brief(synced.next, now);
         let mut is_overloaded = synced.backlog.sample(synced.next, revision, WATCH_BACKLOG_SYNCED, now);
         let waiting = self.waiting.iter().map(|(_, group)| *group).take(WATCH_BACKLOG_GROUPS);
         let unsynced = waiting.chain(self.catching_up.as_ref().map(|(group, _)| *group));

@@ -48,6 +48,46 @@ fn a_stream_that_waits_for_a_flush_stays_synced_and_causes_backpressure() {
     assert_eq!(received, Vec::from_iter(2..102));
 }
 
+/// A synced watch that gets one batch of 20 revisions per round.
+fn sliced_setup() -> WatchDispatcherFixture {
+    let bounds = EventBatchLimits {
+        revisions: 20,
+        round_bytes: 1,
+        ..EventBatchLimits::LIMITS
+    };
+    let mut setup = WatchDispatcherFixture {
+        hub: WatchDispatcher::with_bounds(CONFIG, 1, bounds),
+        ..WatchDispatcherFixture::new()
+    };
+    setup.hub.open(1, T0);
+    setup.create(key("k"));
+    setup
+}
+
+#[test]
+fn a_round_ends_after_its_bytes_and_the_next_continues() {
+    let mut setup = sliced_setup();
+    for (number, writes, events, more) in [(0, 50, 2..22, true), (1, 0, 22..42, true), (2, 0, 42..52, false)] {
+        let (advance, received) = turn(&mut setup, number, writes);
+        assert_eq!((received, advance.more), (Vec::from_iter(events), more));
+    }
+}
+
+#[test]
+fn a_constant_lag_causes_backpressure_only_if_its_events_are_late() {
+    for (lag, expected) in [(20, false), (200, true)] {
+        let mut setup = sliced_setup();
+        turn(&mut setup, 0, 20 + lag);
+        for number in 1..30 {
+            assert_eq!(
+                turn(&mut setup, number, 20).0.is_overloaded,
+                expected,
+                "{lag}, {number}"
+            );
+        }
+    }
+}
+
 #[test]
 fn a_slow_client_causes_no_backpressure() {
     let mut setup = WatchDispatcherFixture::new();

@@ -337,6 +337,7 @@ fn small_hub(revision: i64) -> WatchDispatcher {
         transfer_records: 3,
         missing_pages: 2,
         work: 11,
+        round_bytes: 300,
         slice_bytes: 100,
         moves: 2,
     };
