@@ -425,6 +425,11 @@ impl Node {
         !self.committed.is_empty()
     }
 
+    /// Whether any committed entry is not applied, including those that still wait for this member's WAL.
+    pub fn is_apply_behind(&self) -> bool {
+        self.commit_index() > self.raw.raft.raft_log.applied
+    }
+
     /// Reports that the state machine has applied everything up to `index`.
     pub fn applied(&mut self, index: u64) {
         self.raw.advance_apply_to(index);

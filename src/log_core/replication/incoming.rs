@@ -86,7 +86,7 @@ impl RaftMessageValidator {
     /// Steps raft with the message if it is valid.
     pub fn step(&mut self, message: Message, node: &mut Node, members: &Members, now: Duration) {
         // Uncommitted entries alone must not block appends: a new leader commits them only with a later entry.
-        let is_behind = node.unapplied_bytes() > self.unapplied_max && node.has_committed() && !node.is_leader();
+        let is_behind = node.unapplied_bytes() > self.unapplied_max && node.is_apply_behind() && !node.is_leader();
         if is_behind && !message.entries.is_empty() {
             // Drop the append. The leader gets no response and resends, as after a lost message.
             return;
