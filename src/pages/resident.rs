@@ -140,7 +140,11 @@ impl SharedResidentPages {
         if !self.admits(address.length()) {
             return;
         }
-        let guard = &epoch::pin();
+        let (slot, guard) = (self.new_slot(address.number as usize), &epoch::pin());
+        // In a file of several times the capacity, pages share slots.
+        if address.kind == StoredPageKind::Extent && entry(slot, guard).is_some_and(|other| self.is_protected(other)) {
+            return;
+        }
         self.evict_until(self.capacity().saturating_sub(address.length()), guard);
         self.bytes.fetch_add(address.length(), Relaxed);
         let entry = Owned::new(MemoryResidentPage {
@@ -149,7 +153,7 @@ impl SharedResidentPages {
             referenced: AtomicBool::new(false),
         });
         self.node_bytes.fetch_add(entry.node_bytes(), Relaxed);
-        self.retire(self.new_slot(address.number as usize).swap(entry, AcqRel, guard), guard);
+        self.retire(slot.swap(entry, AcqRel, guard), guard);
     }
 
     pub fn set_preloading(&self, is_preloading: bool) {
@@ -202,6 +206,10 @@ impl SharedResidentPages {
         }
     }
 
+    fn is_protected(&self, entry: &MemoryResidentPage) -> bool {
+        entry.node_bytes() > 0 && self.node_bytes.load(Relaxed) <= self.capacity() / 2
+    }
+
     fn evict_until(&self, bytes_max: usize, guard: &Guard) {
         let slots = self.segments.len() * RESIDENT_SEGMENT_SLOTS;
         // Readers may set reference bits as fast as the CLOCK sweep clears them, so its second round ignores them.
@@ -211,8 +219,7 @@ impl SharedResidentPages {
             }
             if let Some(slot) = self.slot(self.hand.fetch_add(1, Relaxed)) {
                 self.remove_if(slot, guard, |entry| {
-                    let is_protected = entry.node_bytes() > 0 && self.node_bytes.load(Relaxed) <= self.capacity() / 2;
-                    !is_protected && (!entry.referenced.swap(false, Relaxed) || step >= slots)
+                    !self.is_protected(entry) && (!entry.referenced.swap(false, Relaxed) || step >= slots)
                 });
             }
         }
