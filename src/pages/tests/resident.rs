@@ -96,11 +96,11 @@ fn leaves_stay_resident_while_values_are_evicted() {
     store.run(&mut disk, pods(1002..2002).cut()).unwrap().unwrap();
     assert!(in_memory(store.root(), 2..2002).len() < 1000);
     let (mut scan, mut cache, mut records) = (KeyVersionScan::new(RecordId::ZERO), PageCache::new(0), 0);
-    let count = |_: KeyVersionHeader<'_>, _: Option<&[u8]>| {
+    let count = |_: KeyVersionHeader<'_>| {
         records += 1;
         std::ops::ControlFlow::Continue(())
     };
-    let progress = scan.step_with(store.root(), &mut cache, usize::MAX, |_| false, count);
+    let progress = scan.step_heads(store.root(), &mut cache, usize::MAX, count);
     assert!(matches!(progress, Ok(TreeScanProgress::End)));
     assert_eq!(records, 2000);
 }

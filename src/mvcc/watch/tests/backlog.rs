@@ -20,6 +20,17 @@ fn turn(setup: &mut WatchDispatcherFixture, turn: u32, count: usize) -> (EventDe
     (advance, setup.sink.take(1).iter().flat_map(mains).collect())
 }
 
+/// One synced watch of the key that [`turn`] writes.
+fn synced_watch(bounds: EventBatchLimits) -> WatchDispatcherFixture {
+    let mut setup = WatchDispatcherFixture {
+        hub: WatchDispatcher::with_bounds(CONFIG, 1, bounds),
+        ..WatchDispatcherFixture::new()
+    };
+    setup.hub.open(1, T0);
+    setup.create(key("k"));
+    setup
+}
+
 #[test]
 fn a_stream_that_waits_for_a_flush_stays_synced_and_causes_backpressure() {
     // The mock stream's capacity is in messages, so each revision needs its own.
@@ -27,12 +38,7 @@ fn a_stream_that_waits_for_a_flush_stays_synced_and_causes_backpressure() {
         merged_revisions_min: usize::MAX,
         ..EventBatchLimits::LIMITS
     };
-    let mut setup = WatchDispatcherFixture {
-        hub: WatchDispatcher::with_bounds(CONFIG, 1, bounds),
-        ..WatchDispatcherFixture::new()
-    };
-    setup.hub.open(1, T0);
-    setup.create(key("k"));
+    let mut setup = synced_watch(bounds);
     setup.sink.capacity.insert(1, 10);
     setup.sink.flushing.push(1);
     let (first, mut received) = turn(&mut setup, 0, 100);
@@ -55,13 +61,7 @@ fn sliced_setup() -> WatchDispatcherFixture {
         round_bytes: 1,
         ..EventBatchLimits::LIMITS
     };
-    let mut setup = WatchDispatcherFixture {
-        hub: WatchDispatcher::with_bounds(CONFIG, 1, bounds),
-        ..WatchDispatcherFixture::new()
-    };
-    setup.hub.open(1, T0);
-    setup.create(key("k"));
-    setup
+    synced_watch(bounds)
 }
 
 #[test]
