@@ -81,6 +81,8 @@ pub const RESIDENT_SEGMENT_SLOTS: usize = 1024;
 pub const RESIDENT_FLUSH_BYTES: usize = 256 << 10;
 /// Bytes that one step of preloading pages into memory after startup covers.
 pub const PRELOAD_STEP_BYTES: usize = 2 << 20;
+/// The most times that the preload starts over, twice as far back in the history, to fill the resident set.
+pub const PRELOAD_PASSES_MAX: u32 = 16;
 /// Longest read that covers several pages, in the preload and in the read-ahead of a scan.
 pub const MERGED_READ_BYTES: usize = 512 << 10;
 /// The most pages that a scan reads ahead, and the part (1/N) of its cache that they may take.

@@ -9,7 +9,7 @@ use super::page_bytes::VerifiedPageBytes;
 use super::record::RecordId;
 use super::resident::SharedResidentPages;
 use super::root::Root;
-use crate::limits::pages::{PAGE_BYTES, PRELOAD_STEP_BYTES};
+use crate::limits::pages::{PAGE_BYTES, PRELOAD_PASSES_MAX, PRELOAD_STEP_BYTES};
 use crossbeam_epoch::{self as epoch, Guard};
 use std::sync::Arc;
 
@@ -22,6 +22,10 @@ pub struct PagePreloadProgress {
     next: Option<Vec<u8>>,
     /// The first page that the previous step loaded. If it is missing again it did not fit in memory: preloading ends.
     last_needed: Option<PageAddress>,
+    /// The number of completed passes over the newest records. Each pass starts twice as far back as the previous one.
+    passes: u32,
+    /// Whether the current pass started at the first record.
+    covers_all_records: bool,
     is_done: bool,
     /// The in-memory page set that this preload fills.
     resident: Option<Arc<SharedResidentPages>>,
@@ -73,7 +77,11 @@ impl PagePreloadProgress {
                 return Some(vec![address]);
             };
             let node = Node::new(block.bytes());
-            let index = node.child_index(self.next.get_or_insert_with(|| start(root, node.child(0).0)));
+            let index = node.child_index(self.next.get_or_insert_with(|| {
+                let start = start(root, node.child(0).0, self.passes);
+                self.covers_all_records = start.is_empty();
+                start
+            }));
             if level == 1 {
                 let leaves = (index..node.count()).map(|index| node.child(index));
                 let leaves = leaves.map(|(key, leaf)| (key, leaf.address(RECORDS, 0)));
@@ -84,6 +92,7 @@ impl PagePreloadProgress {
             }
             child = node.child(index).1;
         }
+        self.covers_all_records = true;
         Some(self.missing_leaves(root, [(&[][..], child.address(RECORDS, 0))].into_iter(), None, guard))
     }
 
@@ -123,14 +132,23 @@ impl PagePreloadProgress {
         }
         // A separator key that does not advance the preload position is corrupt.
         let upper = upper.filter(|upper| self.next.as_deref() < Some(upper));
-        (self.next, self.is_done) = (upper.map(<[u8]>::to_vec), upper.is_none());
+        self.next = upper.map(<[u8]>::to_vec);
+        if upper.is_none() {
+            // `start` assumes that all revisions have the same size, but the newest may be mostly small or compacted.
+            let usage = resident.usage();
+            let is_nearly_full = usage.bytes + bytes >= usage.capacity / 4 * 3;
+            self.is_done = self.covers_all_records || is_nearly_full || self.passes == PRELOAD_PASSES_MAX;
+            self.passes += 1;
+        }
         pages
     }
 }
 
-/// The first key to preload: the first record if the whole store fits, else roughly the newest part that does.
-fn start(root: &Root, first_key: &[u8]) -> Vec<u8> {
-    let fitting = root.inner.resident.usage().capacity as f64 / root.bytes_in_use().max(1) as f64;
+/// The first key to preload: the first record if the whole store fits, else roughly the newest part that does,
+/// doubled for each of the earlier `passes`.
+fn start(root: &Root, first_key: &[u8], passes: u32) -> Vec<u8> {
+    let capacity = root.inner.resident.usage().capacity as f64;
+    let fitting = capacity * f64::from(1u32 << passes) / root.bytes_in_use().max(1) as f64;
     let first = RecordId::decode(first_key).map_or(0, |id| id.main);
     let skipped = root.fields().revision.saturating_sub(first).max(0) as f64 * (1.0 - fitting);
     match skipped > 0.0 {

@@ -149,6 +149,18 @@ fn a_preload_reads_the_store_with_few_reads_or_its_newest_part() {
 }
 
 #[test]
+fn a_preload_fills_the_resident_set_although_the_newest_revisions_hold_little_data() {
+    const CAPACITY: usize = 4 << 20;
+    let (mut disk, mut store) = filled(0);
+    // Like pods followed by many heartbeats, of which compaction left few.
+    store.run(&mut disk, pods(100_000..100_010).cut()).unwrap().unwrap();
+    let store = PageStore::open(&mut disk, Path::new(PATH), with_capacity(CAPACITY)).unwrap();
+    preload(&mut disk, &store);
+    assert_eq!(in_memory(store.root(), 100_000..100_010).len(), 10);
+    assert!((CAPACITY / 4 * 3..=CAPACITY).contains(&store.resident_usage().bytes));
+}
+
+#[test]
 fn readers_see_whole_records_while_pages_are_evicted() {
     let (mut disk, mut store) = filled(16 << 20);
     let (root, expected, done) = (store.root().clone(), pods(2..1002), AtomicBool::new(false));
