@@ -103,6 +103,8 @@ pub const IN_FLIGHT_BYTES: usize = 4 << 20;
 pub const WRITING_BYTES: usize = 512 << 10;
 /// The same while checkpoints fall behind: the WAL writes this much in one loop iteration.
 pub const CATCH_UP_WRITING_BYTES: usize = 2 << 20;
+/// Pages by which one write extends the file while checkpoints fall behind. Such writes go to the disk one at a time.
+pub const CATCH_UP_GROWTH_PAGES: u32 = (CATCH_UP_WRITING_BYTES / PAGE_BYTES) as u32;
 /// Buffers of completed writes that a checkpoint keeps for reuse.
 pub const SPARE_WRITE_BUFFERS: usize = CATCH_UP_WRITING_BYTES / WRITE_BYTES;
 /// Size of one disk write of a large value's overflow pages.

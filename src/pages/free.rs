@@ -200,6 +200,20 @@ impl FreeSpace {
         self.grow(journal, length).map(|start| (start, length))
     }
 
+    /// Lengthens the last allocated run to `pages` if it grew the file and the limit allows. Returns the run's length.
+    pub fn extend_growth(&mut self, journal: &mut PageAllocationUndoLog, start: u32, length: u32, pages: u32) -> u32 {
+        let has_grown = start >= journal.file_pages && start + length == self.file_pages;
+        // Unused pages of a long run must not be what the rest of the checkpoint lacks.
+        let is_space_short = journal.urgent || self.full || self.growth_left() < 2 * pages;
+        if !has_grown || is_space_short || length >= pages || self.grow(journal, pages - length).is_err() {
+            return length;
+        }
+        // `release_unused` expects one journal entry per run.
+        journal.taken.truncate(journal.taken.len() - 2);
+        journal.taken.push((start, pages));
+        pages
+    }
+
     fn take_at(&mut self, journal: &mut PageAllocationUndoLog, start: u32, length: u32) {
         // After a restart any free page may be a hole, but only long ranges are punched: assume short ones have blocks.
         let unknown = if length >= CHUNK_PAGES {
@@ -436,6 +450,23 @@ mod tests {
             limit: 1000,
             ..FreeSpace::default()
         }
+    }
+
+    #[test]
+    fn only_a_run_that_grew_the_file_is_extended_and_only_far_from_the_limit() {
+        let mut space = space(40);
+        space.available.insert(8, 32);
+        let mut journal = space.journal(false, None);
+        assert_eq!(space.take_some(&mut journal, 32), Ok((8, 32)));
+        assert_eq!(space.extend_growth(&mut journal, 8, 32, 400), 32);
+        assert_eq!(space.take_some(&mut journal, 32), Ok((40, 32)));
+        assert_eq!(space.extend_growth(&mut journal, 40, 32, 400), 400);
+        assert_eq!(space.take_some(&mut journal, 32), Ok((440, 32)));
+        assert_eq!(space.extend_growth(&mut journal, 440, 32, 400), 32);
+        space.release_unused(&mut journal, 41, 399);
+        assert_eq!((space.file_pages, space.available.pages()), (472, 399));
+        assert!(space.undo(journal));
+        assert_eq!((space.file_pages, space.available.pages()), (40, 32));
     }
 
     #[test]

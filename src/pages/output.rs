@@ -9,7 +9,7 @@ use super::page::{ExtentRef, PageAddress, StoredPageKind, pages_for};
 use super::resident::SharedResidentPages;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::crc::{crc32c, crc32c_append};
-use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES, SPARE_WRITE_BUFFERS, WRITE_BYTES};
+use crate::limits::pages::{CATCH_UP_GROWTH_PAGES, CHUNK_PAGES, PAGE_BYTES, SPARE_WRITE_BUFFERS, WRITE_BYTES};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -44,12 +44,15 @@ pub(super) struct CheckpointPageWriter {
     pub relocate_budget: u32,
     /// Whether nearly empty extents of one page are repacked, so that their values share pages.
     pub merges_extents: bool,
+    /// Whether checkpoints fall behind, so that extents grow the file with long writes.
+    pub is_catching_up: bool,
     nodes: Option<PageWriteBuffer>,
     extents: Option<PageWriteBuffer>,
     queue: VecDeque<QueuedPageWrite>,
     queued_bytes: usize,
     /// Buffers of completed writes. Reusing them saves allocating and zeroing memory for every write.
     spare: Vec<AlignedBuffer>,
+    long_spare: Option<AlignedBuffer>,
 }
 
 impl CheckpointPageWriter {
@@ -71,11 +74,13 @@ impl CheckpointPageWriter {
             relocate_from: u32::MAX,
             relocate_budget: 0,
             merges_extents: false,
+            is_catching_up: false,
             nodes: None,
             extents: None,
             queue: VecDeque::new(),
             queued_bytes: 0,
             spare: Vec::new(),
+            long_spare: None,
         }
     }
 
@@ -106,7 +111,8 @@ impl CheckpointPageWriter {
         if self.nodes.as_ref().is_none_or(|chunk| chunk.used == chunk.length) {
             let full = self.nodes.take();
             self.finish_chunk(full);
-            self.nodes = Some(self.chunk(CHUNK_PAGES)?);
+            let (start, length) = self.space.take_some(&mut self.journal, CHUNK_PAGES)?;
+            self.nodes = Some(self.write_buffer(start, length));
         }
         let chunk = self.nodes.as_mut().expect("just made");
         let (page, bytes) = chunk.next(1);
@@ -139,13 +145,7 @@ impl CheckpointPageWriter {
         {
             let full = self.extents.take();
             self.finish_chunk(full);
-            let mut chunk = self.chunk(CHUNK_PAGES)?;
-            if chunk.length < pages {
-                self.space.release_unused(&mut self.journal, chunk.start, chunk.length);
-                let start = self.space.take(&mut self.journal, pages)?;
-                chunk = self.write_buffer(start, pages);
-            }
-            self.extents = Some(chunk);
+            self.extents = Some(self.extent_chunk(pages)?);
         }
         let chunk = self.extents.as_mut().expect("just made");
         let (page, buffer) = chunk.next(pages);
@@ -207,14 +207,26 @@ impl CheckpointPageWriter {
         }
     }
 
-    fn chunk(&mut self, pages: u32) -> Result<PageWriteBuffer, FileSizeLimitReached> {
-        let (start, length) = self.space.take_some(&mut self.journal, pages)?;
+    /// Allocates a run of at least `pages` pages for extents.
+    fn extent_chunk(&mut self, pages: u32) -> Result<PageWriteBuffer, FileSizeLimitReached> {
+        let (mut start, mut length) = self.space.take_some(&mut self.journal, CHUNK_PAGES)?;
+        if length < pages {
+            self.space.release_unused(&mut self.journal, start, length);
+            (start, length) = (self.space.take(&mut self.journal, pages)?, pages);
+        }
+        if self.is_catching_up {
+            length = (self.space).extend_growth(&mut self.journal, start, length, CATCH_UP_GROWTH_PAGES);
+        }
         Ok(self.write_buffer(start, length))
     }
 
     fn write_buffer(&mut self, start: u32, length: u32) -> PageWriteBuffer {
         let bytes = length as usize * PAGE_BYTES;
-        let buffer = match self.spare.pop() {
+        let spare = match bytes > WRITE_BYTES {
+            true => self.long_spare.take(),
+            false => self.spare.pop(),
+        };
+        let buffer = match spare {
             Some(spare) => spare.with_length(bytes),
             None => AlignedBuffer::zeroed(bytes),
         };
@@ -228,7 +240,9 @@ impl CheckpointPageWriter {
 
     /// Keeps the buffer of a completed write for reuse, if any run of pages fits into it.
     pub fn recycle(&mut self, buffer: AlignedBuffer) {
-        if buffer.capacity() >= WRITE_BYTES && self.spare.len() < SPARE_WRITE_BUFFERS {
+        if buffer.capacity() >= CATCH_UP_GROWTH_PAGES as usize * PAGE_BYTES {
+            self.long_spare = Some(buffer);
+        } else if buffer.capacity() >= WRITE_BYTES && self.spare.len() < SPARE_WRITE_BUFFERS {
             self.spare.push(buffer);
         }
     }

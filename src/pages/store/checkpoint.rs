@@ -176,8 +176,6 @@ pub(in crate::pages) struct Checkpoint {
     unbacked: Vec<(u32, u32)>,
     /// Whether the most recently submitted write makes the file system allocate blocks.
     is_allocating: bool,
-    /// The most bytes that are submitted to the disk at once.
-    writing_bytes_max: usize,
 }
 
 impl Checkpoint {
@@ -227,7 +225,11 @@ impl Checkpoint {
     /// inode's lock exclusively, and kernel workers would burn a third of a CPU spinning on that lock.
     fn next_write(&mut self, in_flight: usize) -> Option<QueuedPageWrite> {
         let allocates = self.out.next_allocates();
-        if in_flight >= self.writing_bytes_max || in_flight > 0 && (allocates || self.is_allocating) {
+        let bytes_max = match self.out.is_catching_up {
+            true => CATCH_UP_WRITING_BYTES,
+            false => WRITING_BYTES,
+        };
+        if in_flight >= bytes_max || in_flight > 0 && (allocates || self.is_allocating) {
             return None;
         }
         self.is_allocating = allocates;
@@ -345,7 +347,6 @@ impl PageStore {
             aborted: None,
             unbacked: Vec::new(),
             is_allocating: false,
-            writing_bytes_max: WRITING_BYTES,
         }));
         Ok(())
     }
@@ -376,7 +377,7 @@ impl PageStore {
     /// Lets the running checkpoint keep more writes in flight, at the cost of the WAL's latency.
     pub fn speed_up_checkpoint(&mut self) {
         if let StoreActivity::Checkpoint(checkpoint) = &mut self.activity {
-            checkpoint.writing_bytes_max = CATCH_UP_WRITING_BYTES;
+            checkpoint.out.is_catching_up = true;
         }
     }
 

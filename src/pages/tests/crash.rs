@@ -5,7 +5,7 @@ use super::model::{random_batch, random_options};
 use super::*;
 use crate::io::disk::DiskCompletion;
 use crate::io::faulty::{DiskFaultRule, FaultyDisk};
-use crate::limits::pages::PAGE_BYTES;
+use crate::limits::pages::{CATCH_UP_WRITING_BYTES, PAGE_BYTES};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -46,9 +46,17 @@ pub(super) fn drive_cut(
     disk: &mut FaultyDisk,
     store: &mut PageStore,
     cut: CheckpointInput,
-    mut inspect_disk: impl FnMut(&FaultyDisk, bool),
+    inspect_disk: impl FnMut(&FaultyDisk, bool),
 ) -> Result<Option<CheckpointAbortReason>, FatalStoreError> {
     store.begin(cut).unwrap();
+    drive_running(disk, store, inspect_disk)
+}
+
+fn drive_running(
+    disk: &mut FaultyDisk,
+    store: &mut PageStore,
+    mut inspect_disk: impl FnMut(&FaultyDisk, bool),
+) -> Result<Option<CheckpointAbortReason>, FatalStoreError> {
     let mut completions: Vec<DiskCompletion> = Vec::new();
     let mut committed = false;
     let mut aborted = None;
@@ -256,6 +264,49 @@ fn creation_is_atomic() {
             Err(FatalStoreError::Disk { source, .. }) => assert!(source.is_not_found() && !acknowledged),
             Err(other) => panic!("{other}"),
         }
+    }
+}
+
+#[test]
+fn a_lagging_checkpoint_grows_the_file_in_few_writes_and_survives_faults() {
+    // The sizes leave different parts of the last run unused.
+    for (seed, records) in [(0, 520), (1, 650)] {
+        let (mut disk, mut store, model, mut batch) = prepared(seed);
+        let first = batch.records.last().unwrap().id.main + 1;
+        batch.records = (first..first + records)
+            .map(|main| record(main, "pod", 10_000))
+            .collect();
+        batch.fields.revision = first + records;
+        batch.deletes.clear();
+        let mut next = model.clone();
+        next.apply(&batch);
+        let mut waits = 0;
+        for fails in [true, false] {
+            disk.clear_faults();
+            if fails {
+                disk.add_fault(DiskFaultRule {
+                    operation: "write",
+                    path: PATH.into(),
+                    skip: 2,
+                    times: 1,
+                    errno: libc::ENOSPC,
+                });
+            }
+            disk.clear_events();
+            store.begin(batch.cut()).unwrap();
+            store.speed_up_checkpoint();
+            let aborted = drive_running(&mut disk, &mut store, |disk, committed| {
+                waits += u64::from(!fails);
+                let found = recovered(disk.after_power_cut(waits), &[&model, &next]);
+                assert!(found == 1 || !committed, "a durable commit was lost");
+            });
+            assert_eq!(aborted.unwrap().is_some(), fails);
+            assert_matches_model(&mut disk, &store, if fails { &model } else { &next });
+        }
+        let writes = disk.events().iter().filter(|event| event.operation == "write");
+        let is_long = |length: &u64| *length == CATCH_UP_WRITING_BYTES as u64;
+        assert!(writes.map(|write| write.length).filter(is_long).count() >= 2);
+        assert_eq!(recovered(disk.after_power_cut(seed), &[&next]), 0);
     }
 }
 
