@@ -29,8 +29,9 @@ pub const WRITES_IN_FLIGHT_MIN: usize = 64;
 
 /// A write of at least this size counts as large. Small writes may overtake queued large ones.
 pub const LARGE_WRITE_BYTES: usize = 2 << 10;
-/// Bytes of large writes in flight per serving thread: two WAL batches, so that the disk is never idle.
-pub const LARGE_WRITES_IN_FLIGHT_BYTES: usize = 2 * super::WAL_BATCH_BYTES_MAX;
+/// Bytes of large writes in flight per serving thread: one WAL batch each that is queued, being written and being
+/// applied, so that neither the disk nor the CPU is idle.
+pub const LARGE_WRITES_IN_FLIGHT_BYTES: usize = 3 * super::WAL_BATCH_BYTES_MAX;
 /// The longest that backpressure from watches or checkpoints delays a write, and the initial delay of a small write.
 pub const THROTTLE_DELAY_MAX: Duration = Duration::from_millis(400);
 pub const THROTTLE_DELAY_SMALL: Duration = Duration::from_millis(25);
