@@ -32,6 +32,8 @@ pub const LARGE_WRITE_BYTES: usize = 2 << 10;
 /// Bytes of large writes in flight per serving thread: one WAL batch each that is queued, being written and being
 /// applied, so that neither the disk nor the CPU is idle.
 pub const LARGE_WRITES_IN_FLIGHT_BYTES: usize = 3 * super::WAL_BATCH_BYTES_MAX;
+/// The same with a small memory budget.
+pub const LARGE_WRITES_IN_FLIGHT_BYTES_MIN: usize = 2 * super::WAL_BATCH_BYTES_MAX;
 /// The longest that backpressure from watches or checkpoints delays a write, and the initial delay of a small write.
 pub const THROTTLE_DELAY_MAX: Duration = Duration::from_millis(400);
 pub const THROTTLE_DELAY_SMALL: Duration = Duration::from_millis(25);

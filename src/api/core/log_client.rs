@@ -83,7 +83,11 @@ impl LogClient {
             generation: 0,
             timeout: settings.request_timeout + API_LOG_CORE_GRACE,
             writes: WriteBackpressure::new(settings.write_limits),
-            queue: WriteQueue::new(settings.write_throttle.clone(), settings.write_coalesce_interval),
+            queue: WriteQueue::new(
+                settings.write_throttle.clone(),
+                settings.write_coalesce_interval,
+                settings.write_limits.bytes,
+            ),
             is_polled: false,
             coalescing_timer: None,
             read_index: ReadIndexQueue::default(),

@@ -13,7 +13,8 @@
 
 use super::write_coalescer::WriteCoalescer;
 use crate::limits::overload::{
-    LARGE_WRITE_BYTES, LARGE_WRITES_IN_FLIGHT_BYTES, THROTTLE_DELAY_MAX, THROTTLE_DELAY_SMALL, WRITE_COALESCE_BYTES_MAX,
+    LARGE_WRITE_BYTES, LARGE_WRITES_IN_FLIGHT_BYTES, LARGE_WRITES_IN_FLIGHT_BYTES_MIN, THROTTLE_DELAY_MAX,
+    THROTTLE_DELAY_SMALL, WRITE_COALESCE_BYTES_MAX,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -73,6 +74,7 @@ pub(super) struct WriteQueue<T> {
     /// Bytes of the large writes that have not completed. `large_queued_bytes` is the part that is still queued.
     large_bytes: usize,
     large_queued_bytes: usize,
+    large_in_flight_bytes_max: usize,
     throttle: WriteThrottle,
     /// Since when watches have been overloaded without a break.
     throttled_since: Option<Duration>,
@@ -82,12 +84,16 @@ pub(super) struct WriteQueue<T> {
 }
 
 impl<T> WriteQueue<T> {
-    pub fn new(throttle: WriteThrottle, coalesce_interval: Duration) -> WriteQueue<T> {
+    /// `share_bytes` is this thread's part of the memory budget for proposals.
+    pub fn new(throttle: WriteThrottle, coalesce_interval: Duration, share_bytes: usize) -> WriteQueue<T> {
         WriteQueue {
             small: VecDeque::new(),
             large: VecDeque::new(),
             large_bytes: 0,
             large_queued_bytes: 0,
+            // Beyond the budget the raft thread rejects writes, so a small budget makes them wait earlier.
+            large_in_flight_bytes_max: share_bytes
+                .clamp(LARGE_WRITES_IN_FLIGHT_BYTES_MIN, LARGE_WRITES_IN_FLIGHT_BYTES),
             throttle,
             throttled_since: None,
             is_delaying: false,
@@ -159,7 +165,7 @@ impl<T> WriteQueue<T> {
     fn may_release_large(&self) -> bool {
         // Saturate: a write that times out in the queue is subtracted from `large_bytes` before `large_queued_bytes`.
         let in_flight = self.large_bytes.saturating_sub(self.large_queued_bytes);
-        in_flight < LARGE_WRITES_IN_FLIGHT_BYTES && self.coalescer.deadline().is_none()
+        in_flight < self.large_in_flight_bytes_max && self.coalescer.deadline().is_none()
     }
 }
 
@@ -172,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_small_write_passes_queued_large_ones() {
-        let mut queue = WriteQueue::new(WriteThrottle::default(), ZERO);
+        let mut queue = WriteQueue::new(WriteThrottle::default(), ZERO, usize::MAX);
         let passed = [1, 2, 3, 4].map(|write| queue.push(write, HALF, ZERO));
         assert_eq!(passed, [Some(1), Some(2), None, None]);
         assert_eq!(queue.push(5, 100, ZERO), Some(5));
@@ -182,10 +188,19 @@ mod tests {
     }
 
     #[test]
+    fn a_small_memory_budget_queues_large_writes_earlier() {
+        for (share_bytes, expected) in [(0, 2), (2 << 20, 2), (32 << 20, 3)] {
+            let mut queue = WriteQueue::new(WriteThrottle::default(), ZERO, share_bytes);
+            let passed = (0..4).filter_map(|write| queue.push(write, 1_400_000, ZERO));
+            assert_eq!(passed.count(), expected, "with a share of {share_bytes} bytes");
+        }
+    }
+
+    #[test]
     fn coalesced_writes_leave_with_a_small_one_or_at_their_deadline() {
         let (gap, interval) = (Duration::from_millis(1), Duration::from_millis(3));
         for has_small_write in [false, true] {
-            let (mut queue, mut now) = (WriteQueue::new(WriteThrottle::default(), interval), gap);
+            let (mut queue, mut now) = (WriteQueue::new(WriteThrottle::default(), interval, usize::MAX), gap);
             while queue.push(1, LARGE_WRITE_BYTES, now).is_some() {
                 queue.completed(LARGE_WRITE_BYTES);
                 queue.coalescer.end_turn(now);
@@ -210,7 +225,7 @@ mod tests {
     fn coalescing_never_delays_a_write_beyond_the_interval() {
         let (gap, interval) = (Duration::from_millis(8), Duration::from_millis(100));
         for bytes in [LARGE_WRITE_BYTES, 100_000, 300_000, LARGE_WRITES_IN_FLIGHT_BYTES] {
-            let (mut queue, mut in_flight) = (WriteQueue::new(WriteThrottle::default(), interval), 0);
+            let (mut queue, mut in_flight) = (WriteQueue::new(WriteThrottle::default(), interval, usize::MAX), 0);
             for now in (1..1000).map(|nth| gap * nth) {
                 let mut released = Vec::from_iter(queue.push(now, bytes, now));
                 (0..in_flight).for_each(|_| queue.completed(bytes));
@@ -225,7 +240,7 @@ mod tests {
     #[test]
     fn overloaded_watches_delay_writes_for_a_bounded_time() {
         let throttle = WriteThrottle::default();
-        let mut queue = WriteQueue::new(throttle.clone(), ZERO);
+        let mut queue = WriteQueue::new(throttle.clone(), ZERO, usize::MAX);
         throttle.watches_changed(true);
         assert_eq!([queue.push(1, HALF, ZERO), queue.push(2, 100, ZERO)], [None, None]);
         assert_eq!(queue.pop(ZERO), None);
@@ -239,7 +254,7 @@ mod tests {
     #[test]
     fn a_lagging_checkpoint_delays_only_large_writes() {
         let throttle = WriteThrottle::default();
-        let mut queue = WriteQueue::new(throttle.clone(), ZERO);
+        let mut queue = WriteQueue::new(throttle.clone(), ZERO, usize::MAX);
         throttle.set_checkpoint_lag(100);
         assert_eq!([queue.push(1, HALF, ZERO), queue.push(2, 100, ZERO)], [None, Some(2)]);
         assert_eq!(queue.pop(ZERO), None);
@@ -252,7 +267,7 @@ mod tests {
     fn delay_of_large_writes_grows_with_the_checkpoint_lag() {
         for (percent, millis) in [(10, 4), (50, 100), (100, 400)] {
             let (throttle, delay) = (WriteThrottle::default(), Duration::from_millis(millis));
-            let mut queue = WriteQueue::new(throttle.clone(), ZERO);
+            let mut queue = WriteQueue::new(throttle.clone(), ZERO, usize::MAX);
             throttle.set_checkpoint_lag(percent);
             assert_eq!(queue.push(1, HALF, ZERO), None);
             assert_eq!(queue.pop(delay - Duration::from_micros(1)), None);
@@ -263,7 +278,7 @@ mod tests {
     #[test]
     fn writes_resume_as_soon_as_watches_have_caught_up() {
         let throttle = WriteThrottle::default();
-        let mut queue = WriteQueue::new(throttle.clone(), ZERO);
+        let mut queue = WriteQueue::new(throttle.clone(), ZERO, usize::MAX);
         throttle.watches_changed(true);
         assert_eq!(queue.push(1, HALF, ZERO), None);
         assert_eq!(queue.pop(ZERO), None);
