@@ -7,6 +7,7 @@ use crate::io::disk::DiskError;
 use crate::limits::{REPLACED_STORE_GRACE, REPLACED_STORE_POLL_INTERVAL};
 use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::view::View;
+use crate::reactor::roles::CpuSet;
 use crate::reactor::serve::PageFile;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -40,6 +41,8 @@ impl MvccStoreHandle {
         let replaced = self.next.set((next, Instant::now()));
         assert!(replaced.is_ok(), "the store was already replaced");
         let free = move || {
+            // The thread inherits the raft thread's single CPU, and would delay writes.
+            CpuSet::of_this_process().iter().for_each(CpuSet::pin_this_thread);
             while Arc::strong_count(&self) > 1 || Arc::strong_count(&self.index) > 1 {
                 std::thread::sleep(REPLACED_STORE_POLL_INTERVAL);
             }
