@@ -374,7 +374,7 @@ impl PageStore {
         (start <= highest).then_some(start)
     }
 
-    /// Lets the running checkpoint keep more writes in flight, at the cost of the WAL's latency.
+    /// Lets the running checkpoint keep more and longer writes in flight, at the cost of the WAL's latency.
     pub fn speed_up_checkpoint(&mut self) {
         if let StoreActivity::Checkpoint(checkpoint) = &mut self.activity {
             checkpoint.out.is_catching_up = true;

@@ -270,7 +270,7 @@ fn creation_is_atomic() {
 #[test]
 fn a_lagging_checkpoint_grows_the_file_in_few_writes_and_survives_faults() {
     // The sizes leave different parts of the last run unused.
-    for (seed, records) in [(0, 520), (1, 650)] {
+    for (seed, records) in [(0, 600), (1, 700)] {
         let (mut disk, mut store, model, mut batch) = prepared(seed);
         let first = batch.records.last().unwrap().id.main + 1;
         batch.records = (first..first + records)
@@ -282,16 +282,8 @@ fn a_lagging_checkpoint_grows_the_file_in_few_writes_and_survives_faults() {
         next.apply(&batch);
         let mut waits = 0;
         for fails in [true, false] {
-            disk.clear_faults();
-            if fails {
-                disk.add_fault(DiskFaultRule {
-                    operation: "write",
-                    path: PATH.into(),
-                    skip: 2,
-                    times: 1,
-                    errno: libc::ENOSPC,
-                });
-            }
+            // The first long write fits, and the second does not.
+            disk.set_capacity(fails.then_some(disk.volume().allocated() + (3 << 20)));
             disk.clear_events();
             store.begin(batch.cut()).unwrap();
             store.speed_up_checkpoint();
