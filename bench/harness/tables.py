@@ -231,7 +231,7 @@ def markdown_table(headings, lines):
 
 
 def objects_table(table: objects.Json) -> str:
-    return f"{markdown_table(objects.headings(table), objects.rows(table))}\n\n{objects.method(table)}"
+    return f"{objects.method(table)}\n\n{markdown_table(objects.headings(table), objects.rows(table))}"
 
 
 def markdown(results):
@@ -437,7 +437,8 @@ def beside_calls(results):
     floor = ("A single durable put", ["figure", "ringd", "goal"], single_put)
     judged = [row for row in judged if row[1] != OVER_FLOOR]
     missed = [row[:3] for row in judged if any("MISSED" in cell for cell in row[3:])]
-    goals = (f"Goals missed: {len(missed)} of {len(judged)}", ["work", "figure", "goal, relative to etcd"], missed)
+    title = f"Goals missed with small values: {len(missed)} of {len(judged)}"
+    goals = (title, ["work", "figure", "goal, relative to etcd"], missed)
     points = [each for each in results["scenarios"] if each["stage"] == POINTS.name]
     title = with_conditions("Memory, disk, restart and failover", points)
     store = (title, ["", *summary.servers(results)], store_rows(results))

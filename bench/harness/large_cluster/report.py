@@ -1,6 +1,7 @@
 """The results as Markdown: one table per part, with its conditions above it. Pure functions."""
 
 import re
+from statistics import fmean
 
 from ..machine import Failure
 from ..objects import Json, shown
@@ -125,10 +126,10 @@ def quarters_section(run: Json) -> list[str]:
     series = run["series"]
     quarters = [series[len(series) * index // 4 : len(series) * (index + 1) // 4] for index in range(4)]
     rows = [
-        [title, *(shown(max((point[field] for point in quarter), default=None), "MiB") for quarter in quarters)]
+        [title, *(shown(fmean(point[field] for point in part) if part else None, "MiB") for part in quarters)]
         for title, field in (("RSS", "rss_bytes"), ("data directory", "data_bytes"))
     ]
-    return ["The peaks in each quarter of the steady run.", table(["", "first", "second", "third", "last"], rows)]
+    return ["The means in each quarter of the steady run.", table(["", "first", "second", "third", "last"], rows)]
 
 
 def relist_section(run: Json) -> list[str]:
@@ -136,11 +137,9 @@ def relist_section(run: Json) -> list[str]:
         ("keys listed", "keys", ""),
         ("values listed", "bytes", "MiB"),
         ("until the lists end", "list_seconds", "s"),
-        ("until the watches catch up", "seconds", "s"),
-        ("heartbeat p99 meanwhile", "heartbeats.p99_us", "ms"),
     )
     row = [cell(run.get("relist", {}), path, unit) for _, path, unit in figures]
-    text = "Three apiservers list all resources at once, in pages, and then watch them."
+    text = "Three apiservers list all resources at once, in pages, then watch them. The run ends when they catch up."
     return [text, table([title for title, _, _ in figures], [row])]
 
 
