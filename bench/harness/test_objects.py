@@ -69,7 +69,9 @@ class Rows(unittest.TestCase):
         self.assertTrue(tables.figures_part([results]).startswith(f"### {objects.TITLE}\n"))
         self.assertTrue(tables.markdown(results).split("## ")[1].startswith(objects.TITLE))
         self.assertTrue(report.page(results).split("<h2>")[1].startswith(objects.TITLE))
-        self.assertTrue(tables.terminal(results).split("\n\n")[1].startswith("| work | figure | ringd | etcd |"))
+        conditions, first_table = tables.terminal(results).split("\n\n")[1:3]
+        self.assertIn("on fresh servers", conditions)
+        self.assertTrue(first_table.startswith("| work | figure | ringd | etcd |"))
 
     def test_objects_alone_replace_only_their_table_in_perf_md(self) -> None:
         def updated(text: str, rate: float) -> str:
