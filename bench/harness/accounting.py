@@ -12,9 +12,7 @@ Prints Markdown, and exits with 1 unless the intervals of "top" and "metrics" en
 import argparse
 import contextlib
 import ctypes
-import dataclasses
 import json
-import math
 import pathlib
 import random
 import signal
@@ -27,6 +25,7 @@ import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
+from .change import ROUNDS_MIN, Change, estimate_change
 from .machine import TARGET, Failure
 from .scenarios import DEEP
 from .server import Server, exit_code, settle
@@ -38,25 +37,12 @@ COST_MAX = 0.03
 # The calls per server and round. The puts stay below the size that triggers a checkpoint.
 CALLS = {"get": 100_000, "put": 40_000}
 KEYS = 10_000
-ROUNDS_MIN = 5
 # A serve core starts a requested measurement at its next timer tick.
 MEASUREMENT_START_SECONDS = 0.3
 SETTLE_SECONDS = 5
 
 # The microseconds of CPU per call in one round, by workload and variant.
 RoundTimes = dict[str, dict[str, float]]
-
-
-@dataclasses.dataclass(frozen=True)
-class Cost:
-    """A relative cost and the ends of its 95 % confidence interval."""
-
-    mean: float
-    low: float
-    high: float
-
-    def __str__(self) -> str:
-        return f"{100 * self.mean:+.1f} % ({100 * self.low:+.1f} to {100 * self.high:+.1f})"
 
 
 def parse() -> argparse.Namespace:
@@ -134,17 +120,8 @@ def run_round(binaries: pathlib.Path) -> RoundTimes:
         return times
 
 
-def estimate_cost(ratios: list[float]) -> Cost:
-    logarithms = [math.log(ratio) for ratio in ratios]
-    freedom = len(ratios) - 1
-    # The 97.5 % quantile of Student's t, within 0.01 from 4 degrees of freedom.
-    quantile = 1.96 + 2.37 / freedom + 3.6 / freedom**2
-    mean, margin = statistics.fmean(logarithms), quantile * statistics.stdev(logarithms) / math.sqrt(len(ratios))
-    return Cost(math.expm1(mean), math.expm1(mean - margin), math.expm1(mean + margin))
-
-
-def cost(rounds: list[RoundTimes], workload: str, variant: str) -> Cost:
-    return estimate_cost([times[workload][variant] / times[workload][BASELINE] for times in rounds])
+def cost(rounds: list[RoundTimes], workload: str, variant: str) -> Change:
+    return estimate_change([times[workload][variant] / times[workload][BASELINE] for times in rounds])
 
 
 def time_usage(arguments: argparse.Namespace) -> float:

@@ -3,7 +3,8 @@
 import math
 import unittest
 
-from .accounting import cost, estimate_cost
+from .accounting import cost
+from .change import estimate_change
 
 
 class CostTest(unittest.TestCase):
@@ -15,7 +16,7 @@ class CostTest(unittest.TestCase):
 
     def test_interval_follows_students_t(self) -> None:
         # The logarithms have the mean 0 and the standard deviation 0.01; t is 2.776 for 4 degrees of freedom.
-        found = estimate_cost([math.exp(logarithm) for logarithm in (-0.01, -0.01, 0, 0.01, 0.01)])
+        found = estimate_change([math.exp(logarithm) for logarithm in (-0.01, -0.01, 0, 0.01, 0.01)])
         self.assertAlmostEqual(found.mean, 0)
         self.assertAlmostEqual(math.log1p(found.high), 2.776 * 0.01 / math.sqrt(5), places=4)
         self.assertAlmostEqual(math.log1p(found.low), -math.log1p(found.high))

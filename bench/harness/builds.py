@@ -1,0 +1,105 @@
+"""Compares the throughput of two ringd binaries on 256-byte values, such as the previous release and the current build.
+
+Every round starts a fresh server of each binary and fills both. Each workload then runs on one after the other, and the
+order alternates, so that the machine's drift cancels. A change is the geometric mean of the rounds' ratios of NEW to
+OLD, with its 95 % confidence interval.
+
+Prints Markdown, and exits with 1 if a workload's mean throughput falls by more than 5 %.
+"""
+
+import argparse
+import contextlib
+import pathlib
+import signal
+import statistics
+import sys
+import tempfile
+
+from .change import ROUNDS_MIN, Change, estimate_change
+from .machine import TARGET
+from .scenarios import DEEP, SHALLOW
+from .server import Server, exit_code, settle
+
+# The arguments of ringd-bench, by title. Reads come first, while both stores have the same contents.
+WORKLOADS: dict[str, tuple[object, ...]] = {
+    "gets, 512 in flight": ("get", *DEEP),
+    "gets, 1 in flight": ("get", *SHALLOW),
+    "lists of 500 keys": ("range", "--limit", 500, "--connections", 4, "--streams", 1),
+    "puts, 1 in flight": ("put", *SHALLOW),
+    "puts, 512 in flight": ("put", *DEEP),
+    "half puts, half gets": ("mixed", *DEEP),
+    "heartbeats": ("heartbeats", *DEEP, "--nodes", 10_000),
+    "churn with ten watches": ("churn", *DEEP),
+}
+SIDES = ("old", "new")
+SLOWDOWN_MAX = 0.05
+SETTLE_SECONDS = 5
+
+# One round's results of ringd-bench, by workload and side.
+RoundResults = dict[str, dict[str, dict[str, float]]]
+
+
+def parse() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="scripts/compare-builds", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("old", metavar="OLD", type=pathlib.Path, help="the ringd binary to compare with")
+    parser.add_argument("new", metavar="NEW", type=pathlib.Path, nargs="?", default=TARGET / "release/ringd")
+    parser.add_argument("--loader", type=pathlib.Path, default=TARGET / "release/ringd-bench")
+    parser.add_argument("--rounds", type=int, default=10, help=f"at least {ROUNDS_MIN} (10)")
+    parser.add_argument("--seconds", type=float, default=1, help="per workload, server and round (1)")
+    parser.add_argument("--keys", type=int, default=200_000, help="the size of the stores (200000)")
+    arguments = parser.parse_args()
+    if arguments.rounds < ROUNDS_MIN:
+        parser.error(f"--rounds must be at least {ROUNDS_MIN}")
+    return arguments
+
+
+def run_round(arguments: argparse.Namespace, order: tuple[str, ...]) -> RoundResults:
+    with contextlib.ExitStack() as stack:
+        directory = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(dir=TARGET)))
+        servers = []
+        for side in order:
+            server = Server(side, getattr(arguments, side), directory, loader=arguments.loader)
+            stack.callback(server.stop, signal.SIGKILL)
+            server.await_ready()
+            server.load("fill", "--keys", arguments.keys, *DEEP)
+            servers.append(server)
+        results: RoundResults = {title: {} for title in WORKLOADS}
+        for title, (command, *flags) in WORKLOADS.items():
+            for server in servers:
+                settle(servers, SETTLE_SECONDS)
+                common = ("--keys", arguments.keys, "--seconds", arguments.seconds)
+                results[title][server.name] = server.load(command, *common, *flags)
+        return results
+
+
+def change(rounds: list[RoundResults], title: str, figure: str) -> Change:
+    return estimate_change([each[title]["new"][figure] / each[title]["old"][figure] for each in rounds])
+
+
+def slower_workloads(rounds: list[RoundResults]) -> list[str]:
+    return [title for title in rounds[0] if change(rounds, title, "rate").mean < -SLOWDOWN_MAX]
+
+
+def table(rounds: list[RoundResults]) -> str:
+    lines = ["| workload | old | new | throughput (95 % interval) | CPU per call (95 % interval) |", "|---" * 5 + "|"]
+    for title in rounds[0]:
+        rates = [statistics.geometric_mean(each[title][side]["rate"] for each in rounds) for side in SIDES]
+        cells = [f"{rate:,.0f}/s".replace(",", " ") for rate in rates]
+        cells += [str(change(rounds, title, figure)) for figure in ("rate", "server_cpu_us")]
+        lines.append(f"| {title} | {' | '.join(cells)} |")
+    return "\n".join(lines)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    rounds = [run_round(arguments, SIDES[:: -1 if number % 2 else 1]) for number in range(arguments.rounds)]
+    print(table(rounds))
+    slower = slower_workloads(rounds)
+    if slower:
+        print(f"slower by more than {100 * SLOWDOWN_MAX:g} %: {'; '.join(slower)}", file=sys.stderr)
+    return int(bool(slower))
+
+
+if __name__ == "__main__":
+    sys.exit(exit_code(run, parse(), lambda message: print(message, file=sys.stderr)))

@@ -1,0 +1,25 @@
+"""Tests the report of scripts/compare-builds."""
+
+import unittest
+
+from .builds import slower_workloads, table
+
+
+def results(rate: float, factor: float) -> dict[str, dict[str, float]]:
+    return {"old": {"rate": rate, "server_cpu_us": 2}, "new": {"rate": rate * factor, "server_cpu_us": 2 / factor}}
+
+
+# The machine's speed differs between the rounds, and their geometric mean is 10 000 calls per second.
+ROUNDS = [
+    {"faster": results(rate, 1.25), "within": results(rate, 0.96), "slower": results(rate, 0.94)}
+    for rate in (5_000, 20_000, 10_000, 8_000, 12_500)
+]
+
+
+class ReportTest(unittest.TestCase):
+    def test_only_a_slowdown_above_five_percent_fails(self) -> None:
+        self.assertEqual(slower_workloads(ROUNDS), ["slower"])
+
+    def test_a_row_shows_the_new_build_relative_to_the_old(self) -> None:
+        row = "| faster | 10 000/s | 12 500/s | +25.0 % (+25.0 to +25.0) | -20.0 % (-20.0 to -20.0) |"
+        self.assertEqual(table(ROUNDS).splitlines()[2], row)
