@@ -69,6 +69,8 @@ pub const COMPRESS_OFFLOAD_BYTES: u64 = 256 << 10;
 /// Bytes of values that one checkpoint migrates from file format 1, and the pause between two such checkpoints.
 pub const MIGRATION_CHECKPOINT_BYTES: usize = 16 << 20;
 pub const MIGRATION_PAUSE: Duration = Duration::from_millis(100);
+/// One checkpoint migrates at most this part (1/N) of what is left of the backend quota.
+pub const MIGRATION_QUOTA_PART: u64 = 8;
 /// A range of records queued for compression ends at this size, or after this many records that need no compression.
 pub const MIGRATION_RANGE_BYTES: usize = 1 << 20;
 pub const MIGRATION_GAP_RECORDS: usize = 256;
@@ -189,6 +191,8 @@ pub const PUNCH_PAGES: u32 = 8192;
 pub const PUNCH_OPERATIONS: usize = 16;
 /// Maximum hole punches after one checkpoint on a full disk, where even single free pages are returned.
 pub const PUNCH_OPERATIONS_URGENT: usize = 4096;
+/// Maximum runs of free pages that get disk blocks for the reserve after one checkpoint.
+pub const PREALLOCATE_OPERATIONS: usize = 1024;
 /// When a value finds no contiguous free pages on a full disk, free page ranges shorter than this many times its length
 /// are exchanged for one long range. Values of that length waste at most a fifth of a longer range.
 pub const SCATTERED_RUN_FACTOR: u32 = 4;

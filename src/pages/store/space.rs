@@ -13,13 +13,14 @@
 
 use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use crate::limits::pages::{
-    HEADROOM_PAGES, PAGE_BYTES, PUNCH_MIN_PAGES, PUNCH_OPERATIONS, PUNCH_OPERATIONS_URGENT, PUNCH_PAGES,
-    PUNCH_SKIP_BYTES, PUNCH_SKIP_HALF_LIFE_MS, RECLAIM_UNIT_RUNS, SCATTERED_RUN_FACTOR, STEP_UNITS,
+    HEADROOM_PAGES, PAGE_BYTES, PREALLOCATE_OPERATIONS, PUNCH_MIN_PAGES, PUNCH_OPERATIONS, PUNCH_OPERATIONS_URGENT,
+    PUNCH_PAGES, PUNCH_SKIP_BYTES, PUNCH_SKIP_HALF_LIFE_MS, RECLAIM_UNIT_RUNS, SCATTERED_RUN_FACTOR, STEP_UNITS,
 };
 use crate::pages::failure::FatalStoreError;
 use crate::pages::free::PageReclaimCursor;
 use crate::pages::store::checkpoint::CheckpointProgress;
 use crate::pages::store::{InFlightDiskOperation, PageStore, StoreActivity};
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 /// One operation that releases or preallocates disk space of the page file.
@@ -235,7 +236,12 @@ impl PageStore {
     fn plan_allocation(&mut self, steps: &mut VecDeque<DiskSpaceOperation>) {
         let (mut missing, before) = (self.missing_pages(), steps.len());
         let space = &mut self.space;
-        for (start, length) in space.unbacked.iter().take(PUNCH_OPERATIONS) {
+        // After a restart no free page is known to have blocks. The file grows only by what all of them cannot cover,
+        // or every restart would add another reserve.
+        let growth = missing.saturating_sub(space.unbacked.pages());
+        let mut runs = Vec::from_iter(space.unbacked.iter());
+        runs.sort_unstable_by_key(|&(start, length)| (Reverse(length), start));
+        for (start, length) in runs.into_iter().take(PREALLOCATE_OPERATIONS) {
             let length = length.min(missing);
             if length > 0 {
                 steps.push_back(DiskSpaceOperation::Preallocate { start, length });
@@ -243,7 +249,7 @@ impl PageStore {
             }
         }
         // If the disk was full, preallocating at least one page also tests whether it still is.
-        let pages = if steps.len() == before { missing.max(1) } else { missing };
+        let pages = if steps.len() == before { growth.max(1) } else { growth };
         let pages = pages.min(space.limit.saturating_sub(space.file_pages));
         if pages > 0 {
             steps.push_back(DiskSpaceOperation::Allocate { pages });

@@ -2,7 +2,7 @@
 
 use super::model::random_batch;
 use super::*;
-use crate::limits::pages::{PAGE_BYTES, RELOCATE_PAGES, RESERVE_PAGES};
+use crate::limits::pages::{HEADROOM_PAGES, PAGE_BYTES, RELOCATE_PAGES, RESERVE_PAGES};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -165,6 +165,42 @@ fn file_smaller_than_its_reserve_shrinks_to_used_size() {
 #[test]
 fn file_smaller_than_the_relocation_budget_shrinks_to_used_size() {
     assert_shrinks_to_used_size(options(), RELOCATE_PAGES / 4);
+}
+
+/// After a restart no free page is known to have disk blocks, and the reserve lies behind many short free runs.
+#[test]
+fn restarts_do_not_grow_the_file() {
+    let options = Options {
+        reserve_pages: RESERVE_PAGES,
+        ..options()
+    };
+    let mut disk = MemoryDisk::new();
+    let mut store = PageStore::create(&mut disk, Path::new(PATH), options.clone()).unwrap();
+    let (model, _) = age(&mut disk, &mut store, 4000, 8, 5000);
+    let (size, file_pages) = (store.size(), store.space.file_pages);
+    for _ in 0..5 {
+        store = PageStore::open(&mut disk, Path::new(PATH), options.clone()).unwrap();
+        let unchanged = CheckpointInput::new(model.fields.clone(), 0);
+        store.run(&mut disk, unchanged).unwrap().unwrap();
+        assert!(store.space.backed_pages() >= RESERVE_PAGES);
+        assert!(store.space.file_pages <= file_pages + HEADROOM_PAGES);
+        assert!(store.size() <= size + u64::from(HEADROOM_PAGES) * PAGE_BYTES as u64);
+    }
+    assert_matches_model(&mut disk, &store, &model);
+}
+
+/// Two of these values leave a third of a write buffer's pages unused. Such gaps belong to the reserve.
+#[test]
+fn gaps_between_the_first_large_values_do_not_count_as_size() {
+    let options = Options {
+        reserve_pages: RESERVE_PAGES,
+        ..options()
+    };
+    let mut disk = MemoryDisk::new();
+    let mut store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
+    age(&mut disk, &mut store, 300, 1, 90_100);
+    let (size, in_use) = (store.size(), store.size_in_use());
+    assert!(size < in_use / 10 * 11, "{in_use} of {size} bytes are in use");
 }
 
 #[test]
