@@ -11,10 +11,11 @@
 //! A checkpoint that runs out of space is aborted and retried; no data is lost. In between, a reclaiming
 //! checkpoint repeats the stored state and frees what it can, so that freeing space never depends on storing more.
 
-use super::compression::CheckpointCompression;
+use super::compression::{CheckpointCompression, migration_step_bytes};
 use super::conf_state;
 use super::cut::PendingCompactionDeletes;
 use super::retention::LogRetention;
+use super::shrink::BackgroundShrink;
 use super::views::MvccReadViewPublisher;
 use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
@@ -88,6 +89,8 @@ struct PendingCheckpoint {
     membership: Bytes,
     /// The bytes of tombstones that deleting all keys would add to the page file.
     tombstone_bytes: usize,
+    /// The bytes of old values that the checkpoint may migrate to the compressed format.
+    migration_bytes: usize,
     /// The WAL sync ticket that completes once the checkpoint's commit index is durable.
     ticket: AppendDurabilityTicket,
 }
@@ -98,6 +101,7 @@ pub struct CheckpointScheduler {
     /// Decides how much of the raft log is kept after a checkpoint.
     retention: LogRetention,
     memory: MemoryLimits,
+    quota_bytes: u64,
     /// Bytes applied since the last checkpoint started, and bytes in the checkpoint that is not durable yet.
     dirty_bytes: u64,
     cut_bytes: u64,
@@ -110,6 +114,7 @@ pub struct CheckpointScheduler {
     running_waiters: Vec<Waiter>,
     /// Whether the next checkpoint should shrink the file, even by a small amount.
     shrink: bool,
+    background_shrink: BackgroundShrink,
     pending: Option<PendingCheckpoint>,
     running: Option<EntryIndexAndTerm>,
     /// Whether a checkpoint that only frees space is due, and whether the running checkpoint is one.
@@ -150,6 +155,7 @@ impl CheckpointScheduler {
             store,
             retention: LogRetention::new(options.catchup_entries, options.memory.catchup_max()),
             memory: options.memory,
+            quota_bytes: options.quota_bytes.unwrap_or(u64::MAX),
             dirty_bytes: 0,
             cut_bytes: 0,
             apply_blocked_since: None,
@@ -157,6 +163,7 @@ impl CheckpointScheduler {
             next_waiters: Vec::new(),
             running_waiters: Vec::new(),
             shrink: false,
+            background_shrink: BackgroundShrink::default(),
             pending: None,
             running: None,
             is_reclaim_due: false,
@@ -333,6 +340,11 @@ impl CheckpointScheduler {
             _ if !self.next_waiters.is_empty() => return true,
             _ if self.store.is_release_deferred() && now >= self.last_at + CHECKPOINT_INTERVAL => return true,
             _ if self.migrates(pressure) && now >= self.last_at + MIGRATION_PAUSE => return true,
+            StorageSpaceShortage::None
+                if self.background_shrink.is_active() && now >= self.last_at + MIGRATION_PAUSE =>
+            {
+                return true;
+            }
             StorageSpaceShortage::Disk if now >= self.last_at + self.quota_pause().min(CHECKPOINT_SPACE_RETRY) => {
                 return true;
             }
@@ -429,10 +441,12 @@ impl CheckpointScheduler {
             changes.removed.append(earlier.removed);
         }
         (self.compression).cut(&changes, state.window().large_bytes(), &mut self.store);
+        let quota_left = (self.quota_bytes).saturating_sub(self.size() + state.keys().bytes() as u64);
         self.pending = Some(PendingCheckpoint {
             changes,
             membership,
             tombstone_bytes: tombstone_bytes(state),
+            migration_bytes: migration_step_bytes(quota_left),
             ticket,
         });
     }
@@ -498,8 +512,12 @@ impl CheckpointScheduler {
         let is_disk_full = pressure == StorageSpaceShortage::Disk;
         let mut cut = (self.deletions).cut(&mut changes, pending.membership, stored, omit_tombstones, is_disk_full);
         self.began_at = now;
-        let migrates = self.migrates(pressure);
-        self.compression.begin(&mut cut, migrates);
+        let migration_bytes = if self.migrates(pressure) {
+            pending.migration_bytes
+        } else {
+            0
+        };
+        self.compression.begin(&mut cut, migration_bytes);
         cut.shrink = std::mem::take(&mut self.shrink);
         cut.now_ms = now.as_millis() as u64;
         self.running = Some(EntryIndexAndTerm {
@@ -564,7 +582,10 @@ impl CheckpointScheduler {
         let took = since.into_iter().flatten().map(|since| now.saturating_sub(since)).sum();
         self.cut_bytes = 0;
         self.uncommitted = None;
-        self.compression.committed();
+        (self.background_shrink).committed(self.store.size(), self.store.size_in_use());
+        if self.compression.committed() {
+            self.background_shrink.start();
+        }
         self.deletions.committed(&commit.remaining_deletes);
         self.last_at = now;
         (self.failures, self.last_failure, self.is_out_of_space) = (0, None, false);

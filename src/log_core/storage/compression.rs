@@ -2,7 +2,7 @@
 //! migration of values that are still in the uncompressed format 1.
 
 use super::cut::new_records;
-use crate::limits::pages::{COMPRESS_OFFLOAD_BYTES, MIGRATION_CHECKPOINT_BYTES};
+use crate::limits::pages::{COMPRESS_OFFLOAD_BYTES, MIGRATION_CHECKPOINT_BYTES, MIGRATION_QUOTA_PART};
 use crate::pages::{CheckpointInput, CompressedValues, CompressionJob, FileFormatMigration, PageStore};
 use crate::state::CheckpointChanges;
 
@@ -84,24 +84,25 @@ impl CheckpointCompression {
         matches!(self.job, CompressionJobState::None | CompressionJobState::Done(_))
     }
 
-    /// Adds the compressed values to the checkpoint's input `cut`, and the next old values to compress if `migrates`.
-    pub fn begin(&mut self, cut: &mut CheckpointInput, migrates: bool) {
+    /// Adds the compressed values to the checkpoint's input `cut`, and about `migration_bytes` of old values.
+    pub fn begin(&mut self, cut: &mut CheckpointInput, migration_bytes: usize) {
         if let CompressionJobState::Done(result) = std::mem::take(&mut self.job) {
             cut.compressed = Some(result);
         }
-        self.migrating = self
-            .migration
-            .head(if migrates { MIGRATION_CHECKPOINT_BYTES } else { 0 });
+        self.migrating = self.migration.head(migration_bytes);
         cut.migration = self.migrating.clone();
     }
 
-    /// Advances the background compression of old values after the running checkpoint has committed.
-    pub fn committed(&mut self) {
+    /// Advances the background compression of old values after the running checkpoint has committed. Returns true if
+    /// that finished it.
+    pub fn committed(&mut self) -> bool {
         let done = std::mem::take(&mut self.migrating);
         self.migration.advance(&done);
-        if !done.is_empty() && self.migration.is_empty() {
+        let has_finished = !done.is_empty() && self.migration.is_empty();
+        if has_finished {
             tracing::info!("finished compressing stored values");
         }
+        has_finished
     }
 
     /// Skips compressing the current batch of old values until the next startup, after a checkpoint hit a corrupt or
@@ -109,4 +110,10 @@ impl CheckpointCompression {
     pub fn skip_migrating(&mut self) {
         self.migration.advance(&std::mem::take(&mut self.migrating));
     }
+}
+
+/// The bytes of old values that one checkpoint may rewrite with `quota_left` bytes left of the backend quota. The old
+/// copies count against the quota for two more checkpoints. Never 0, because compression may be what frees the quota.
+pub fn migration_step_bytes(quota_left: u64) -> usize {
+    (quota_left / MIGRATION_QUOTA_PART).clamp(1, MIGRATION_CHECKPOINT_BYTES as u64) as usize
 }

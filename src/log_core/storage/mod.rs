@@ -5,6 +5,7 @@ pub mod compression;
 pub mod conf_state;
 mod cut;
 mod retention;
+mod shrink;
 pub mod space;
 mod subscriptions;
 pub mod views;

@@ -51,9 +51,13 @@ impl RaftLoopHarness<FaultyDisk> {
     }
 
     fn try_put(&mut self, key: usize) -> Result<Outcome, RequestDropReason> {
+        self.try_put_value(key, vec![key as u8; VALUE_BYTES])
+    }
+
+    fn try_put_value(&mut self, key: usize, value: Vec<u8>) -> Result<Outcome, RequestDropReason> {
         let put = PutRequest {
             key: format!("key {key:06}").into(),
-            value: vec![key as u8; VALUE_BYTES].into(),
+            value: value.into(),
             ..Default::default()
         };
         let request = InternalRaftRequest {
@@ -322,6 +326,47 @@ fn nospace_is_disarmed_when_space_is_available_again() {
         .expect("the request succeeds");
     harness.pass(LONG);
     assert_eq!(harness.alarms(), [AlarmType::Nospace as i32]);
+}
+
+const UNCOMPRESSED_KEYS: usize = 6000;
+
+/// Restarts a member with compression on a page file of format 1. `quota` computes the quota from the file's size.
+fn upgraded(value: fn(usize) -> Vec<u8>, quota: fn(u64) -> Option<u64>) -> RaftLoopHarness<FaultyDisk> {
+    let mut harness = RaftLoopHarness::start(FaultyDisk::new(4), small());
+    for key in 0..UNCOMPRESSED_KEYS {
+        harness.try_put_value(key, value(key)).expect("no quota");
+    }
+    harness.pass(LONG);
+    assert_eq!(harness.core.pages().format(), 1);
+    let mut boot = small();
+    boot.pages.compression.is_enabled = true;
+    boot.options.quota_bytes = quota(harness.core.pages().size());
+    harness.restart(boot)
+}
+
+#[test]
+fn migration_of_incompressible_values_stays_within_the_quota() {
+    let random = |_| Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(VALUE_BYTES));
+    let mut harness = upgraded(random, |size| Some(size * 13 / 10));
+    for key in 0..100 {
+        harness.pass(TICK);
+        let outcome = harness.try_put_value(UNCOMPRESSED_KEYS + key, vec![]);
+        assert!(outcome.is_ok_and(|outcome| outcome.result.is_ok()), "put {key}");
+    }
+    assert!(!harness.core.compression().is_migrating());
+    assert_eq!(harness.core.pages().format(), 2);
+}
+
+#[test]
+fn idle_member_shrinks_its_file_after_the_migration() {
+    let half_random = |_| Vec::from_iter((0..VALUE_BYTES).map(|at| if at < 1500 { rand::random() } else { 0u8 }));
+    let mut harness = upgraded(half_random, |_| None);
+    harness.checkpoints_in(CHECKPOINT_INTERVAL / 2);
+    let (size, in_use) = (harness.core.pages().size(), harness.core.pages().size_in_use());
+    assert!(in_use < (UNCOMPRESSED_KEYS * VALUE_BYTES * 2 / 3) as u64, "{in_use}");
+    assert!(size < in_use * 13 / 10, "{in_use} of {size} bytes are in use");
+    harness.checkpoints_in(LONG);
+    assert_eq!(harness.checkpoints_in(LONG), 0);
 }
 
 /// If no space can be reclaimed, no checkpoints are written in an attempt to reclaim it.
