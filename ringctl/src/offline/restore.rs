@@ -50,6 +50,10 @@ pub struct Arguments {
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
     mark_compacted: bool,
+    /// Compress large values, like ringd's flag of this name; false for a ringd that reads only page format 1
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "true",
+          default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
+    value_compression: bool,
     /// Accepted for compatibility with etcdutl; has no effect
     #[arg(long, value_name = "BYTES", hide = true, value_parser = unsigned)]
     initial_memory_map_size: Option<u64>,
@@ -79,6 +83,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
         initial_members: members,
         member_id,
         raise_revision,
+        compresses: arguments.value_compression,
     };
     let is_page_file = page_file.is_some();
     let restored = match page_file {

@@ -10,7 +10,7 @@ use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::{AppliedState, Identity, ReplicaError};
 use crate::io::disk::{Disk, DiskError, Operation};
 use crate::limits::pages::OPERATIONS;
-use crate::pages::{Options, StateMachineMetadata};
+use crate::pages::{CompressionOptions, Options, StateMachineMetadata};
 use crate::state::backend::{
     EtcdDbImportError, EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter, PageFileBuilder,
 };
@@ -35,6 +35,17 @@ pub struct Backup {
     pub member_id: u64,
     /// How much to add to the revision; all earlier revisions then count as compacted. 0 leaves it unchanged.
     pub raise_revision: i64,
+    /// Whether to compress large values. If not, the page file has format 1, which every release can open.
+    pub compresses: bool,
+}
+
+impl Backup {
+    fn page_options(&self) -> Options {
+        Options {
+            compression: CompressionOptions::enabled(self.compresses),
+            ..Options::new(0..OPERATIONS as u64)
+        }
+    }
 }
 
 /// Why a restore failed.
@@ -59,7 +70,7 @@ pub fn restore<D: Disk>(
     mut progress: impl FnMut(u64),
 ) -> Result<EtcdDbImportSummary, BackupError> {
     let pages = make_directories(disk, backup)?;
-    let mut import = EtcdDbImporter::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
+    let mut import = EtcdDbImporter::new(disk, &backup.database, &pages, backup.page_options())?;
     import.bootstrap_cluster(&backup.initial_members, backup.raise_revision)?;
     let imported = loop {
         match import.step(disk)? {
@@ -81,7 +92,7 @@ impl<'a, D: Disk> BackupRestorer<'a, D> {
     /// Creates the restored member's directory with an empty page file.
     pub fn begin(disk: &'a mut D, backup: &'a Backup) -> Result<Self, BackupError> {
         let pages = make_directories(disk, backup)?;
-        let mut builder = PageFileBuilder::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
+        let mut builder = PageFileBuilder::new(disk, &backup.database, &pages, backup.page_options())?;
         builder.bootstrap_cluster(&backup.initial_members, backup.raise_revision)?;
         Ok(BackupRestorer { disk, backup, builder })
     }

@@ -1,6 +1,7 @@
 //! Inspecting and restoring backups of ringd and of every etcd version.
 
 use super::{backup, etcdutl, expect_same, fill, ringctl, save, text};
+use crate::compression::page_format;
 use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
@@ -66,6 +67,19 @@ fn a_backup_of_3_6_is_restored() {
 #[test]
 fn a_backup_of_3_7_is_restored() {
     check_restore(Program::Reference);
+}
+
+/// A rollback to a release that reads only page format 1.
+#[test]
+fn a_restore_without_compression_has_page_format_1() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (backup, _) = backup(Program::Ringd, directory.path());
+    for (flag, format) in [("--value-compression=false", 1), ("--value-compression", 2)] {
+        let restored = Server::prepare(Program::Ringd, &[]);
+        let data = restored.data_directory();
+        ringctl(&["snapshot", "restore", text(&backup), "--data-dir", text(&data), flag]);
+        assert_eq!(page_format(&restored), format);
+    }
 }
 
 async fn newest(server: &Server) -> i64 {
