@@ -23,10 +23,16 @@ pub struct AlignedBuffer {
 impl AlignedBuffer {
     /// A zeroed buffer of `length` bytes rounded up to the alignment.
     pub fn zeroed(length: usize) -> AlignedBuffer {
+        AlignedBuffer::zeroed_with_alignment(length, ALIGNMENT)
+    }
+
+    /// Like [`AlignedBuffer::zeroed`], at an address that is a multiple of `alignment`, a power of two from 4096 up.
+    pub fn zeroed_with_alignment(length: usize, alignment: usize) -> AlignedBuffer {
         let length = length.next_multiple_of(ALIGNMENT);
-        let bytes = vec![0u8; length + ALIGNMENT];
-        let start = bytes.as_ptr().align_offset(ALIGNMENT);
-        assert!(start <= ALIGNMENT);
+        let mut bytes = vec![0u8; length + alignment];
+        let start = bytes.as_ptr().align_offset(alignment);
+        assert!(alignment >= ALIGNMENT && start <= alignment);
+        bytes.truncate(start + length);
         AlignedBuffer { bytes, start, length }
     }
 

@@ -14,6 +14,7 @@ pub mod activity;
 pub mod allocator;
 pub mod cgroup;
 pub mod disk;
+pub mod huge_page;
 pub mod log;
 pub mod lookup;
 pub mod mailbox;

@@ -24,7 +24,7 @@ use crate::reactor::allocator::{self, WorkBurstEndDetector};
 use crate::reactor::disk::DiskOptions;
 use crate::reactor::log::{DiskBackend, LogReactor};
 use crate::reactor::mailbox::{Receiver, ReservedMailboxSlot, SendError, Sender};
-use crate::reactor::{Doorbell, roles, time_slice};
+use crate::reactor::{Doorbell, huge_page, roles, time_slice};
 use crate::state::members;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -218,9 +218,10 @@ impl LogThread {
                 path: self.boot.data_directory.clone(),
                 source,
             })?;
-        let core = boot::start(reactor.disk(), self.boot.clone(), || began.elapsed())?;
+        let mut core = boot::start(reactor.disk(), self.boot.clone(), || began.elapsed())?;
         let store = MvccStoreHandle::open(core.state().index(), core.pages().path())?;
         reactor.pin(&self.role.cpus);
+        core.set_wal_buffer(huge_page::buffer());
         if self.boot_cpus.cpus().len() == 1 {
             // Otherwise the disk would be idle until the serving thread on this CPU has used up its time slice.
             time_slice::set(time_slice::SHORTEST);

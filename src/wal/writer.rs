@@ -155,6 +155,11 @@ impl Writer {
         self.tracker = Some(tracker);
     }
 
+    /// Makes `buffer` the one that batches are written from. A batch that does not fit gets a new buffer.
+    pub fn set_batch_buffer(&mut self, buffer: AlignedBuffer) {
+        self.spare = Some(buffer);
+    }
+
     /// Queues entries, followed by a hard state. The entries must be consecutive; if the first is at or below the last
     /// index, it truncates the log there. Returns the ticket with which all of it is durable, or the last ticket issued
     /// if there is nothing to write.
@@ -425,12 +430,12 @@ impl Writer {
         let (offset, crc) = (active.offset, active.crc);
         let place = FramePosition { offset, crc };
         let start = active.tail.len();
-        let mut buffer = match self.spare.take() {
-            Some(spare) if spare.capacity() >= start + bytes => {
+        let mut buffer = match self.spare.take_if(|spare| spare.capacity() >= start + bytes) {
+            Some(spare) => {
                 let capacity = spare.capacity();
                 spare.with_length(capacity)
             }
-            _ => AlignedBuffer::zeroed(start + bytes),
+            None => AlignedBuffer::zeroed(start + bytes),
         };
         buffer[..start].copy_from_slice(&active.tail);
         let mut frames = FrameWriter::new(&mut buffer, start, active.crc);
@@ -547,8 +552,10 @@ impl Writer {
     fn log_completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<Option<PersistedBatch>, Error> {
         match std::mem::replace(&mut self.current, WalWriterIoState::Failed) {
             WalWriterIoState::Batch { end, persisted } => {
-                if let DiskOpOutcome::Written { buffer } = result? {
-                    self.spare = Some(buffer).filter(|buffer| buffer.capacity() <= WAL_SPARE_BUFFER_BYTES_MAX);
+                if let DiskOpOutcome::Written { buffer } = result?
+                    && buffer.capacity() <= WAL_SPARE_BUFFER_BYTES_MAX
+                {
+                    self.spare = Some(buffer);
                 }
                 assert!(persisted.through >= self.durable);
                 self.spare_tail = std::mem::take(&mut self.active.tail);

@@ -45,6 +45,7 @@ use super::storage::views::MvccReadViewPublisher;
 use crate::auth::ROOT;
 use crate::consensus::node::Node;
 use crate::consensus::replica::{Identity, RaftNodeWithWal};
+use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskCompletion};
 use crate::limits::SNAPSHOT_ACCEPT_TIMEOUT;
 use crate::mvcc::readers::ActiveReadRevisions;
@@ -435,6 +436,11 @@ impl LogCore {
     /// The page store, for setting up readers and for tests.
     pub fn pages(&self) -> &PageStore {
         self.checkpoints.store()
+    }
+
+    /// Makes the WAL write its batches from `buffer`.
+    pub fn set_wal_buffer(&mut self, buffer: AlignedBuffer) {
+        self.replica.wal().set_batch_buffer(buffer);
     }
 
     /// The raft node, for simulations.

@@ -506,3 +506,19 @@ fn temporary_files_are_removed_at_recovery() {
     };
     harness.settle();
 }
+
+#[test]
+fn batches_ignore_the_batch_buffers_contents_and_may_exceed_it() {
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
+    let mut buffer = crate::io::buffer::AlignedBuffer::zeroed(SEGMENT as usize / 2);
+    buffer.fill(0xff);
+    harness.writer.set_batch_buffer(buffer);
+    let lengths = [100, 3 << 20, 5000, 1, SEGMENT as usize, 100];
+    let entries = Vec::from_iter((1..).zip(lengths).map(|(index, length)| entry(1, index, length)));
+    for entry in &entries {
+        harness.writer.append([entry.clone()], None);
+        harness.flush();
+    }
+    harness.settle();
+    assert!(reopen(&mut harness.disk, 0).unwrap().entries == entries);
+}

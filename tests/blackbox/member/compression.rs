@@ -308,6 +308,22 @@ fn updates_watched_with_prev_kv_read_nothing_from_disk_if_the_store_fits_the_bud
     assert_eq!(misses(&server), before, "after the restart");
 }
 
+/// Whether the kernel finds a free huge page is up to the machine, so this checks what ringd requests.
+#[test]
+fn only_the_wal_buffer_requests_a_huge_page() {
+    if !std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists() {
+        return println!("SKIPPED, the kernel has no transparent huge pages");
+    }
+    let server = Server::start(Program::Ringd, &[]);
+    let read = |name| std::fs::read_to_string(format!("/proc/{}/{name}", server.process_id())).expect("a process");
+    let maps = read("smaps");
+    let sizes = maps.lines().filter_map(|line| line.strip_prefix("Size:"));
+    let flags = maps.lines().filter(|line| line.starts_with("VmFlags:"));
+    let huge = sizes.zip(flags).filter(|(_, flags)| flags.contains(" hg"));
+    assert_eq!(Vec::from_iter(huge.map(|(size, _)| size.trim())), ["2048 kB"]);
+    assert!(read("status").contains("THP_enabled:\t0"));
+}
+
 /// The events of the last puts are followed by no other write, so only the timer can deliver them.
 #[test]
 fn coalesced_events_all_arrive_in_order() {

@@ -1,0 +1,53 @@
+//! A buffer for direct I/O in one transparent huge page.
+//!
+//! A direct write from ordinary memory has a scatter-gather segment for every 4 KiB page. A virtual disk handles each
+//! segment separately, and a long write can exceed the device's segment limit and be split. A huge page is one segment.
+
+use crate::io::buffer::AlignedBuffer;
+
+/// The size of a transparent huge page on x86-64, and on arm64 with 4 KiB pages.
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+// The WAL keeps a buffer of this size for its next batch.
+const _: () = assert!(HUGE_PAGE_BYTES <= crate::limits::WAL_SPARE_BUFFER_BYTES_MAX);
+
+/// A zeroed buffer of 2 MiB, in a huge page if the kernel has one and in ordinary pages otherwise. The page fault can
+/// take milliseconds, so call this at startup.
+pub fn buffer() -> AlignedBuffer {
+    let mut buffer = AlignedBuffer::zeroed_with_alignment(HUGE_PAGE_BYTES, HUGE_PAGE_BYTES);
+    let address = buffer.as_mut_ptr();
+    // SAFETY: the range is the buffer's own private anonymous memory, which reads as zeros both before and after it is
+    // dropped from the page tables. The `prctl` calls take no pointers.
+    unsafe {
+        // The allocator disables huge pages for the whole process. A page that is already mapped is not affected.
+        let was_disabled = libc::prctl(libc::PR_GET_THP_DISABLE, 0usize, 0usize, 0usize, 0usize) == 1;
+        if was_disabled {
+            libc::prctl(libc::PR_SET_THP_DISABLE, 0usize, 0usize, 0usize, 0usize);
+        }
+        if libc::madvise(address.cast(), HUGE_PAGE_BYTES, libc::MADV_HUGEPAGE) == 0 {
+            // Reused memory already has small pages.
+            libc::madvise(address.cast(), HUGE_PAGE_BYTES, libc::MADV_DONTNEED);
+            address.write_volatile(0);
+        }
+        if was_disabled {
+            libc::prctl(libc::PR_SET_THP_DISABLE, 1usize, 0usize, 0usize, 0usize);
+        }
+    }
+    buffer
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::buffer::is_zero;
+
+    #[test]
+    fn buffer_is_zeroed_and_covers_exactly_one_huge_page() {
+        for _ in 0..3 {
+            let mut buffer = buffer();
+            assert_eq!(buffer.as_ptr() as usize % HUGE_PAGE_BYTES, 0);
+            assert_eq!((buffer.len(), buffer.capacity()), (HUGE_PAGE_BYTES, HUGE_PAGE_BYTES));
+            assert!(is_zero(&buffer));
+            buffer.fill(1);
+        }
+    }
+}
