@@ -60,7 +60,10 @@ impl LatencyHistogram {
     /// Records a duration.
     pub fn observe(&self, time: Duration) {
         let ns = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        let units = u64::try_from((u128::from(ns) * u128::from(UNITS_PER_MS)).div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        // A 128-bit division would be a function call for every request.
+        let units = ns
+            .checked_mul(UNITS_PER_MS)
+            .map_or(u64::MAX, |scaled| scaled.div_ceil(1_000_000));
         self.counts[bucket_of(units)].add(1);
         self.sum_ns.add(ns);
     }

@@ -10,7 +10,6 @@ use crate::api::read::short_range::serve_range;
 use crate::limits::API_PART_BYTES;
 use crate::mvcc::index::{KeyVersionMetadata, PinnedIndex};
 use crate::mvcc::record::KeyValueView;
-use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::Net;
 use crate::pages::prefetch::PREFETCH_BATCH;
@@ -23,6 +22,8 @@ use crate::state::validate::has_revision_filter;
 struct BatchedKeyLookup<'a> {
     /// The key's index metadata at the revision being read.
     newest: Option<KeyVersionMetadata>,
+    /// The encoded record of `newest`, if the lookup found it in the event window.
+    recent: Option<&'a [u8]>,
     leaves: &'a PrefetchedLeafHints,
 }
 
@@ -60,9 +61,14 @@ pub(in crate::api) fn serve_ranges(core: &mut ApiCore, net: &mut Net, ranges: &[
     let header = EncodedResponseHeader::new(&core.settings.identity.header_of(pinned.view()));
     for batch in ranges.chunks(PREFETCH_BATCH) {
         let (newest, leaves) = look_up(core, &pinned, batch);
-        for ((caller, request), newest) in batch.iter().zip(newest) {
+        let recent = match batch.len() {
+            1 => [None; PREFETCH_BATCH],
+            _ => (pinned.view().window).prefetch(&newest.map(|meta| Some(meta?.revision))),
+        };
+        for (index, (caller, request)) in batch.iter().enumerate() {
             let found = BatchedKeyLookup {
-                newest,
+                newest: newest[index],
+                recent: recent[index],
                 leaves: &leaves,
             };
             if !try_fast_get(core, net, *caller, request, &pinned, found, &header) {
@@ -81,7 +87,7 @@ fn try_fast_get(
     caller: Caller,
     request: &RangeRequest,
     pinned: &PinnedIndex<'_, View>,
-    BatchedKeyLookup { newest, leaves }: BatchedKeyLookup<'_>,
+    BatchedKeyLookup { newest, recent, leaves }: BatchedKeyLookup<'_>,
     header: &[u8],
 ) -> bool {
     if !returns_whole_record(request) {
@@ -94,15 +100,15 @@ fn try_fast_get(
     let Ok(at_main) = readable.resolve(request.revision) else {
         return false;
     };
-    let meta = match at_main == view.revision {
-        true => newest,
-        false => pinned.get(&request.key, at_main),
+    let (meta, recent) = match at_main == view.revision {
+        true => (newest, recent),
+        false => (pinned.get(&request.key, at_main), None),
     };
     let Some(meta) = meta else {
         reply_get(core, net, caller, header.len(), |out| out.extend_from_slice(header));
         return true;
     };
-    if let Some(row) = view.window.event(meta.revision) {
+    if let Some(row) = recent.or_else(|| view.window.event(meta.revision)) {
         return try_reply_row(core, net, caller, header, row.len(), |out| out.extend_from_slice(row));
     }
     let id = records::record_id(meta.revision);
@@ -142,8 +148,8 @@ fn reply_get(core: &mut ApiCore, net: &mut Net, caller: Caller, length: usize, w
     core.reply(net, caller, length, write);
 }
 
-/// Looks up each key at the store view's revision and prefetches its record, in the in-memory event window or the page
-/// cache. Also returns the leaf pages that it found.
+/// Looks up each key at the store view's revision and prefetches its record if that is in the page cache. Also
+/// returns the leaf pages that it found.
 fn look_up(
     core: &ApiCore,
     pinned: &PinnedIndex<'_, View>,
@@ -158,18 +164,13 @@ fn look_up(
     if ranges.len() == 1 {
         return (newest, PrefetchedLeafHints::default());
     }
-    let (mut recent, mut recent_count) = ([Revision::ZERO; PREFETCH_BATCH], 0);
     let (mut stored, mut stored_count) = ([RecordId::ZERO; PREFETCH_BATCH], 0);
     for KeyVersionMetadata { revision, .. } in newest.into_iter().flatten() {
         if revision.main < window.first_main() {
             stored[stored_count] = records::record_id(revision);
             stored_count += 1;
-        } else {
-            recent[recent_count] = revision;
-            recent_count += 1;
         }
     }
-    window.prefetch(&recent[..recent_count]);
     (
         newest,
         pages.prefetch(&mut core.reads.pages.cache(), &stored[..stored_count]),

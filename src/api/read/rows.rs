@@ -25,6 +25,8 @@ pub struct KeyValueBatch {
     /// Protobuf tag of the repeated response field that holds the key-values.
     tag: u8,
     rows: VecDeque<RangeResultKey>,
+    /// No key-value has an older main revision.
+    oldest_main: i64,
     /// The leaf page of the last record read from the page store.
     near: LeafCursor,
     /// How often pages were read ahead for these key-values.
@@ -72,6 +74,7 @@ impl KeyValueBatch {
         KeyValueBatch {
             tag,
             rows: VecDeque::new(),
+            oldest_main: 0,
             near: LeafCursor::default(),
             read_aheads: 0,
         }
@@ -94,7 +97,30 @@ impl KeyValueBatch {
 
     /// Replaces the key-values with the next batch.
     pub fn refill(&mut self, rows: VecDeque<RangeResultKey>) {
+        self.oldest_main = rows.iter().map(|row| row.revision.main).min().unwrap_or(0);
         (self.rows, self.read_aheads) = (rows, 0);
+    }
+
+    /// Whether all key-values are whole records of the event window.
+    fn is_recent(&self, view: &View, projection: ResponseFieldSelection) -> bool {
+        projection == ResponseFieldSelection::Record && self.oldest_main >= view.window.first_main()
+    }
+
+    /// If all key-values are in the event window, removes them while `take` accepts their encoded lengths. Returns
+    /// whether it removed any.
+    pub fn pop_recent(
+        &mut self,
+        view: &View,
+        projection: ResponseFieldSelection,
+        mut take: impl FnMut(usize) -> bool,
+    ) -> bool {
+        if !self.is_recent(view, projection) {
+            return false;
+        }
+        let events = view.window.events(self.rows.iter().map(|row| row.revision));
+        let taken = events.take_while(|event| take(event.len())).count();
+        self.rows.drain(..taken);
+        taken > 0
     }
 
     /// If the next key-value needs the disk, reads ahead for the rest of the batch. Returns whether it did.
@@ -152,8 +178,18 @@ impl KeyValueBatch {
             left = rest.unwrap_or(left);
             rest.is_some()
         };
+        let is_recent = self.is_recent(view, projection);
         let (rows, near, tag) = (self.rows.iter().take(rows_max), &mut self.near, self.tag);
-        let put = if projection == ResponseFieldSelection::Record {
+        let put = if is_recent {
+            let mut found = Vec::with_capacity(rows.len());
+            let events = view.window.events(rows.map(|row| row.revision));
+            for event in events.take_while(|event| fits(event.len())) {
+                prefetch_bytes(event, ROW_LINES);
+                found.push(event);
+            }
+            found.iter().for_each(|event| encode::put_field(part, tag, event));
+            found.len()
+        } else if projection == ResponseFieldSelection::Record {
             let found = rows.enumerate().map_while(|(index, row)| {
                 prefetch_leaves(&self.rows, index, view, cache);
                 find(view, cache, near, row).filter(|found| fits(found.length()))
@@ -178,10 +214,15 @@ impl KeyValueBatch {
 
 /// At the first row of each group, prefetches the group's leaf pages. Keys that are updated at different times have
 /// their records in different leaves, and each lookup would wait for its own CPU cache misses.
+#[inline]
 fn prefetch_leaves(rows: &VecDeque<RangeResultKey>, index: usize, view: &View, cache: &mut PageCache) {
-    if !(rows.len() - index).is_multiple_of(PREFETCH_ROWS) {
-        return;
+    if (rows.len() - index).is_multiple_of(PREFETCH_ROWS) {
+        prefetch_group(rows, index, view, cache);
     }
+}
+
+#[inline(never)]
+fn prefetch_group(rows: &VecDeque<RangeResultKey>, index: usize, view: &View, cache: &mut PageCache) {
     let (mut ids, mut count, mut previous) = ([RecordId::ZERO; PREFETCH_ROWS], 0, 0);
     for RangeResultKey { revision, .. } in rows.range(index..index + PREFETCH_ROWS) {
         let is_adjacent = revision.main.abs_diff(std::mem::replace(&mut previous, revision.main)) <= ADJACENT_REVISIONS;

@@ -209,6 +209,7 @@ pub(super) async fn measure(
 ) -> Result<EncodedRangeSize, TaskExit> {
     let (mut rows, mut length) = (0, 0);
     let (mut view, mut buffer) = (None, Vec::new());
+    let is_chunk_full = |rows: usize, length: usize| rows >= API_STREAM_ROWS_MIN && length >= chunk_bytes;
     loop {
         if walk.batch.is_empty() {
             view = None;
@@ -217,7 +218,7 @@ pub(super) async fn measure(
             let end = Some(walk.summary(cx));
             return Ok(EncodedRangeSize { rows, length, end });
         }
-        if rows >= API_STREAM_ROWS_MIN && length >= chunk_bytes {
+        if is_chunk_full(rows, length) {
             return Ok(EncodedRangeSize {
                 rows,
                 length,
@@ -225,6 +226,16 @@ pub(super) async fn measure(
             });
         }
         let view = view.get_or_insert_with(|| cx.view());
+        let add = |record_length: usize| {
+            let is_taken = !is_chunk_full(rows, length);
+            if is_taken {
+                (rows, length) = (rows + 1, length + encode::kv_length(record_length));
+            }
+            is_taken
+        };
+        if walk.batch.pop_recent(view, walk.projection, add) {
+            continue;
+        }
         let at_once = walk.batch.next_length(view, &mut cx.pages.cache(), walk.projection);
         let reads_records = walk.projection != ResponseFieldSelection::FromIndex;
         if at_once.is_none() && reads_records && walk.batch.read_ahead(&cx.pages, view, false).await {

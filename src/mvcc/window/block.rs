@@ -143,9 +143,28 @@ impl RecentEventBlock {
     }
 
     /// The encoded `KeyValue` of the record at exactly this revision, as a watch event carries it.
+    #[inline]
     pub fn event(&self, revision: Revision) -> Option<&[u8]> {
-        let at = self.position(revision) * HEAD_BYTES;
-        let head = self.heads.filled().get(at..at + HEAD_BYTES)?;
+        (self.guess_event(revision)).or_else(|| self.event_at(self.position(revision), revision))
+    }
+
+    /// Like [`RecentEventBlock::event`], without a search: finds the record only if each earlier main revision of the
+    /// block has exactly one.
+    #[inline]
+    pub fn guess_event(&self, revision: Revision) -> Option<&[u8]> {
+        self.event_at(
+            usize::try_from(revision.main.checked_sub(self.first.main)?).ok()?,
+            revision,
+        )
+    }
+
+    #[inline]
+    fn event_at(&self, index: usize, revision: Revision) -> Option<&[u8]> {
+        let head = self
+            .heads
+            .filled()
+            .get(index.checked_mul(HEAD_BYTES)?..)?
+            .get(..HEAD_BYTES)?;
         if revision_of(head, 0) != revision {
             return None;
         }

@@ -16,7 +16,7 @@ use super::record::KeyValueView;
 use super::revision::Revision;
 use crate::limits::pages::UNCOMPRESSED_VALUE_MAX_BYTES;
 use crate::limits::{WINDOW_BLOCK_BYTES, WINDOW_BLOCK_RECORDS_MIN, WINDOW_RECORD_BYTES_MIN, WINDOW_SPARE_PART};
-use crate::pages::prefetch::{prefetch_all, prefetch_bytes};
+use crate::pages::prefetch::{PREFETCH_BATCH, prefetch_all, prefetch_bytes};
 use crate::proto::wire::varint_length;
 use block::{EventBlockWriter, RecentEventBlock};
 use bytes::Bytes;
@@ -124,13 +124,33 @@ impl RecentEventsSnapshot {
         block.event(revision)
     }
 
-    /// Prefetches the records at these revisions into the CPU cache.
-    pub fn prefetch(&self, revisions: &[Revision]) {
-        let in_window = || revisions.iter().filter(|revision| revision.main >= self.first_main);
-        let heads = in_window().filter_map(|revision| self.blocks.get(self.block_of(*revision))?.1.probable(*revision));
+    /// [`RecentEventsSnapshot::event`] for each revision, up to the first that the window lacks. Faster if successive
+    /// revisions are close to each other.
+    pub fn events(&self, revisions: impl Iterator<Item = Revision>) -> impl Iterator<Item = &[u8]> {
+        let mut previous: Option<&RecentEventBlock> = None;
+        revisions.map_while(move |revision| {
+            if revision.main < self.first_main || revision > self.last {
+                return None;
+            }
+            previous.and_then(|block| block.guess_event(revision)).or_else(|| {
+                let (_, block) = self.blocks.get(self.block_of(revision))?;
+                previous = Some(block);
+                block.event(revision)
+            })
+        })
+    }
+
+    /// [`RecentEventsSnapshot::event`] for a batch of revisions, whose records it also prefetches into the CPU cache.
+    pub fn prefetch(&self, revisions: &[Option<Revision>; PREFETCH_BATCH]) -> [Option<&[u8]>; PREFETCH_BATCH] {
+        let blocks = revisions.map(|revision| {
+            let revision = revision.filter(|revision| revision.main >= self.first_main && *revision <= self.last)?;
+            Some((&*self.blocks.get(self.block_of(revision))?.1, revision))
+        });
+        let heads = (blocks.iter().flatten()).filter_map(|(block, revision)| block.probable(*revision));
         prefetch_all(heads.map(<[u8]>::as_ptr), 2);
-        let events = in_window().filter_map(|revision| self.event(*revision));
-        prefetch_all(events.map(<[u8]>::as_ptr), PREFETCH_LINES);
+        let events = blocks.map(|found| found.and_then(|(block, revision)| block.event(revision)));
+        prefetch_all(events.iter().flatten().map(|event| event.as_ptr()), PREFETCH_LINES);
+        events
     }
 
     /// The record at exactly this revision as the `key` bucket stores it. The result is zero-copy and keeps the

@@ -135,6 +135,23 @@ fn assert_equal(view: &RecentEventsSnapshot, model: &Model, first_main: i64) {
         let missing = Revision::new(main, sub + 5);
         assert!(view.get(missing).is_none() && view.event(missing).is_none());
     }
+    let present = Vec::from_iter(
+        model
+            .range((first_main, 0)..)
+            .map(|(&(main, sub), _)| Revision::new(main, sub)),
+    );
+    let both_ways = || present.iter().chain(present.iter().rev()).copied();
+    let beyond = Revision::new(view.last().main + 1, 0);
+    let batch = std::array::from_fn(|at| {
+        if at == 1 {
+            Some(beyond)
+        } else {
+            present.get(at).copied()
+        }
+    });
+    assert!(view.prefetch(&batch) == batch.map(|revision| view.event(revision?)));
+    let found = view.events(both_ways().chain([beyond]).chain(both_ways()));
+    assert!(found.eq(both_ways().map(|revision| view.get(revision).unwrap().event())));
 }
 
 proptest! {
