@@ -53,10 +53,15 @@ impl Doorbell {
         }
     }
 
+    /// Like [`Doorbell::was_rung`], without consuming the request.
+    pub(super) fn is_rung(&self) -> bool {
+        self.doorbell.rung.load(Ordering::Relaxed)
+    }
+
     /// Whether another thread has requested a wakeup since the last call, even while the owning thread was awake. If
     /// so, that thread's earlier writes are visible.
     pub(super) fn was_rung(&self) -> bool {
-        self.doorbell.rung.load(Ordering::Relaxed) && self.doorbell.rung.swap(false, Ordering::AcqRel)
+        self.is_rung() && self.doorbell.rung.swap(false, Ordering::AcqRel)
     }
 
     /// Announces that the owning thread will sleep, unless one more check after this call finds work.

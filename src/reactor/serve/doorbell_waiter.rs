@@ -10,26 +10,28 @@ use std::task::Poll;
 /// Lets an async task wait for another thread's wakeup signal (a [`Doorbell`]). Use one per doorbell.
 pub struct DoorbellWaiter {
     doorbell: Doorbell,
+    key: usize,
     _on_one_core: PhantomData<Rc<()>>,
 }
 
 impl DoorbellWaiter {
     /// Registers the wakeup handle `doorbell` with the calling thread's executor. That thread must own it.
     pub fn new(doorbell: &Doorbell) -> DoorbellWaiter {
-        executor::with(|core| core.operations.listen(doorbell));
         DoorbellWaiter {
             doorbell: doorbell.clone(),
+            key: executor::with(|core| core.register_doorbell(doorbell)),
             _on_one_core: PhantomData,
         }
     }
 
-    /// Waits until another thread has signalled a wakeup since the last wait, or `has_work` finds a message.
+    /// Waits until another thread has signalled a wakeup since the last wait. Returns at once if `has_work` finds a
+    /// message.
     pub async fn wait_unless(&mut self, mut has_work: impl FnMut() -> bool) {
         poll_fn(|context| {
             if self.doorbell.was_rung() || has_work() {
                 return Poll::Ready(());
             }
-            executor::with(|core| core.wake_next_poll(context.waker()));
+            executor::with(|core| core.wake_when_rung(self.key, context.waker()));
             Poll::Pending
         })
         .await;

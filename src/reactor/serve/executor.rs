@@ -2,7 +2,7 @@
 //!
 //! Each loop iteration ("turn") runs the runnable tasks, then enters the kernel once for all the I/O that they
 //! requested. If nothing is runnable, the thread sleeps in that same system call. While it is awake it needs no
-//! wakeups: tasks that wait for a mailbox poll it in every iteration, and senders signal only during a sleep.
+//! wakeups: it checks its doorbells in every iteration, and senders make a system call only during a sleep.
 
 use super::blocking::BlockingThreadPool;
 use super::operations::IoOperationTable;
@@ -29,8 +29,8 @@ pub(super) struct AsyncTaskExecutor {
     pub operations: IoOperationTable,
     pub pool: BlockingThreadPool,
     pub activity: ThreadActivity,
-    /// Tasks that poll their mailbox in every iteration.
-    mailbox_waiters: RefCell<Vec<Waker>>,
+    /// The doorbells of this thread's mailboxes, each with the task that waits for it.
+    mailbox_waiters: RefCell<Vec<(Doorbell, Option<Waker>)>>,
     /// Tasks that resume in the next event loop iteration.
     deferred: RefCell<Vec<Waker>>,
     /// CPU time that background tasks may use even though foreground tasks are waiting.
@@ -90,9 +90,17 @@ impl AsyncTaskExecutor {
         drop(EXECUTOR.take());
     }
 
-    /// Wakes a task to poll its mailbox at the start of the next iteration, and before the thread sleeps.
-    pub fn wake_next_poll(&self, task: &Waker) {
-        self.mailbox_waiters.borrow_mut().push(task.clone());
+    /// Lets `doorbell` wake this thread from now on. Returns its key for [`Self::wake_when_rung`].
+    pub fn register_doorbell(&self, doorbell: &Doorbell) -> usize {
+        self.operations.listen(doorbell);
+        let mut waiters = self.mailbox_waiters.borrow_mut();
+        waiters.push((doorbell.clone(), None));
+        waiters.len() - 1
+    }
+
+    /// Wakes `task` once the doorbell with this key has been rung.
+    pub fn wake_when_rung(&self, key: usize, task: &Waker) {
+        self.mailbox_waiters.borrow_mut()[key].1 = Some(task.clone());
     }
 
     /// Wakes a task in the next event loop iteration, which then starts without a sleep.
@@ -128,7 +136,11 @@ impl AsyncTaskExecutor {
     }
 
     fn poll_mailboxes(&self) {
-        self.mailbox_waiters.borrow_mut().drain(..).for_each(Waker::wake);
+        for (doorbell, task) in self.mailbox_waiters.borrow_mut().iter_mut() {
+            if let Some(task) = task.take_if(|_| doorbell.is_rung()) {
+                task.wake();
+            }
+        }
     }
 
     fn is_idle(&self) -> bool {
