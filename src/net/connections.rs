@@ -8,7 +8,7 @@ use super::options::ConnectionOptions;
 use super::table::Net;
 use crate::limits::{self, tls::HANDSHAKE_TIMEOUT};
 use crate::reactor::accept::{AcceptedConnection, AcceptedReceiver};
-use crate::reactor::serve::{self, DoorbellWaiter, Notify, SocketStream};
+use crate::reactor::serve::{self, DeadlineTimer, DoorbellWaiter, Notify, SocketStream};
 use crate::tls::{Acceptor, HANDSHAKE_RECORD, TlsContext, common_name};
 use std::cell::RefCell;
 use std::io;
@@ -248,11 +248,11 @@ impl<H: RequestHandler> Connections<H> {
     /// At the end of every loop iteration, lets the handler send its batched work and then flushes every dirty
     /// connection.
     async fn run_turns(self) {
-        let mut marked = Vec::new();
+        let (mut marked, mut timer, mut deadline) = (Vec::new(), DeadlineTimer::default(), None);
         loop {
             let repeats = std::mem::take(&mut self.shared.driver.borrow_mut().net.repeats_turn_end);
             if !repeats {
-                self.shared.turn.notified().await;
+                serve::either(self.shared.turn.notified(), timer.wait_until(deadline)).await;
             }
             let driver = &mut *self.shared.driver.borrow_mut();
             if driver.net.ended {
@@ -261,6 +261,7 @@ impl<H: RequestHandler> Connections<H> {
             driver.net.tick();
             local_events::forget_dropped(driver);
             driver.handler.turn_end(&mut driver.net);
+            deadline = driver.handler.deadline().map(|at| driver.net.instant_at(at));
             std::mem::swap(&mut marked, &mut driver.net.dirty);
             let mut any_events = false;
             for slot in marked.drain(..) {

@@ -93,7 +93,12 @@ impl Net {
 
     /// [`Net::now`] as an [`Instant`].
     pub fn instant(&self) -> Instant {
-        self.began + self.now
+        self.instant_at(self.now)
+    }
+
+    /// A time on the clock of [`Net::now`] as an [`Instant`].
+    pub(super) fn instant_at(&self, time: Duration) -> Instant {
+        self.began + time
     }
 
     /// Reads the clock and updates [`Net::now`].

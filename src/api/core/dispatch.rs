@@ -296,7 +296,7 @@ impl RequestHandler for ApiCore {
         let services = self.services;
         services.turn_end(self, net);
         self.calls.flush_metrics(net.now());
-        self.release_writes(net);
+        self.log.release_writes(net.now());
         if let Some(subscription) = self
             .watches
             .changed_subscription(!self.authenticator.token_waits.is_empty())
@@ -305,6 +305,10 @@ impl RequestHandler for ApiCore {
         }
         self.log.flush();
         net.resume_reading(self.log.resumable_connections());
+    }
+
+    fn deadline(&self) -> Option<Duration> {
+        self.log.deadline().into_iter().chain(self.watches.deadline()).min()
     }
 
     fn shutting_down(&mut self, net: &mut Net) {

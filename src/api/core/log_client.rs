@@ -9,17 +9,16 @@ use super::write_queue::WriteQueue;
 use crate::api::error;
 use crate::grpc::Status;
 use crate::io::ordered_slab::OrderedSlab;
+use crate::limits::overload::THROTTLE_POLL;
 use crate::limits::{API_LOG_CORE_GRACE, API_MAILBOX_LANE, API_PROPOSALS_BYTES, API_WAITING, API_WAITING_BYTES};
 use crate::log_core::mailbox::messages::Request;
 use crate::pages::prefetch::prefetch_ahead_of;
 use crate::proto::etcdserverpb::RequestHeader;
 use crate::proto::wire::{put_varint, varint_length};
 use crate::reactor::mailbox::{SendError, Sender};
-use crate::reactor::serve::Notify;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use std::collections::VecDeque;
-use std::rc::Rc;
 use std::time::Duration;
 
 /// The bits of a request id that hold the counter. The rest identify the member.
@@ -60,10 +59,8 @@ pub(in crate::api) struct LogClient {
 
     writes: WriteBackpressure,
     queue: WriteQueue<Request>,
-    /// Whether a task is polling the write queue for delayed writes.
-    pub(super) is_polled: bool,
-    /// Cancels the timer that releases coalesced writes, while one is set.
-    pub(super) coalescing_timer: Option<Rc<Notify>>,
+    /// When to poll the write throttle again; `None` unless it delays writes.
+    throttle_poll_at: Option<Duration>,
     pub(super) read_index: ReadIndexQueue,
 
     member_id: u64,
@@ -88,8 +85,7 @@ impl LogClient {
                 settings.write_coalesce_interval,
                 settings.write_limits.bytes,
             ),
-            is_polled: false,
-            coalescing_timer: None,
+            throttle_poll_at: None,
             read_index: ReadIndexQueue::default(),
             member_id: settings.identity.member_id,
             last_id: settings.first_request_id.wrapping_add((core as u64) << 40),
@@ -179,18 +175,20 @@ impl LogClient {
         }
     }
 
-    /// Sends the queued writes that need not wait any longer. Returns whether the write throttle still delays others.
-    pub(super) fn release_writes(&mut self, now: Duration) -> bool {
+    /// Sends the queued writes that need not wait any longer.
+    pub(super) fn release_writes(&mut self, now: Duration) {
         self.queue.coalescer.end_turn(now);
         while let Some(request) = self.queue.pop(now) {
             self.post(request);
         }
-        self.queue.is_throttled()
+        let scheduled = self.throttle_poll_at.filter(|at| *at > now);
+        self.throttle_poll_at = (self.queue.is_throttled()).then(|| scheduled.unwrap_or(now + THROTTLE_POLL));
     }
 
-    /// When the coalesced writes have to be released; `None` if there are none.
-    pub(super) fn coalescing_deadline(&self) -> Option<Duration> {
-        self.queue.coalescer.deadline()
+    /// When [`Self::release_writes`] must run again, for coalesced or throttled writes.
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        let coalesced = self.queue.coalescer.deadline();
+        coalesced.into_iter().chain(self.throttle_poll_at).min()
     }
 
     /// Ends the coalescing of writes for good, at shutdown.

@@ -7,14 +7,11 @@ use super::log_client::Proposal;
 use super::waiter::{Oneshot, PendingRead, TaskRequestKind, Waiter, WriteRequest};
 use crate::api::error;
 use crate::grpc::Status;
-use crate::limits::overload::THROTTLE_POLL;
 use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use crate::log_core::mailbox::rpc::{self, AppliedProposal, Propose, RaftLoopRequest};
 use crate::net::{Connections, Net};
-use crate::reactor::serve;
 use bytes::Bytes;
 use std::ops::Range;
-use std::time::Duration;
 
 /// Sends a query to the raft thread and waits for the reply.
 pub async fn query<Q: RaftLoopRequest>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
@@ -97,42 +94,6 @@ impl ApiCore {
         };
         self.send_sized(net, Waiter::Write { caller, payload }, length, request);
         Ok(())
-    }
-
-    /// Proposes the queued writes that need not wait any longer. Schedules another event loop iteration while the write
-    /// throttle delays others.
-    pub(super) fn release_writes(&mut self, net: &Net) {
-        if self.log.release_writes(net.now())
-            && !self.log.is_polled
-            && let Some(connections) = self.connections()
-        {
-            self.log.is_polled = true;
-            serve::spawn(async move {
-                serve::sleep(THROTTLE_POLL).await;
-                connections.with(|core, _| core.log.is_polled = false);
-            });
-        }
-        self.update_coalescing_timer(net.now());
-    }
-
-    /// Schedules an event loop iteration for the deadline of the coalesced writes, or cancels it once they have left.
-    fn update_coalescing_timer(&mut self, now: Duration) {
-        let Some(deadline) = self.log.coalescing_deadline() else {
-            return self.log.coalescing_timer.take().iter().for_each(|timer| timer.notify());
-        };
-        if self.log.coalescing_timer.is_none()
-            && let Some(connections) = self.connections()
-        {
-            let cancel = self.log.coalescing_timer.insert(Default::default()).clone();
-            serve::spawn(async move {
-                if serve::timeout(deadline.saturating_sub(now), cancel.notified())
-                    .await
-                    .is_none()
-                {
-                    connections.with(|core, _| core.log.coalescing_timer = None);
-                }
-            });
-        }
     }
 
     /// Queues a linearizable read for the next ReadIndex round.

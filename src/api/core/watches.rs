@@ -18,9 +18,8 @@ use crate::mvcc::watch::{
 };
 use crate::net::Net;
 use crate::pages::{Corrupt, PageAddress, PageCache};
-use crate::reactor::serve::{self, Notify};
+use crate::reactor::serve;
 use std::cell::RefMut;
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 /// One serving thread's watch hub (which matches events to watches), with its streams and scheduling state.
@@ -34,8 +33,8 @@ pub(in crate::api) struct Watches {
     /// Whether watch event delivery must run at the end of this loop iteration.
     is_due: bool,
     coalescer: EventCoalescer,
-    /// Cancels the timer that ends the coalescer's delay.
-    timer: Option<Rc<Notify>>,
+    /// When the coalescer's delay ends.
+    delayed_until: Option<Duration>,
     time_share: DeliveryTimeShare,
     /// Pages that were found corrupt while loading for unsynced watches, to be passed to the next event delivery.
     corrupt_pages: Vec<(PageAddress, Corrupt)>,
@@ -121,7 +120,7 @@ impl Watches {
             streams: 0,
             is_due: false,
             coalescer: EventCoalescer::new(settings.watch_coalesce_interval),
-            timer: None,
+            delayed_until: None,
             time_share: DeliveryTimeShare::default(),
             corrupt_pages: Vec::new(),
             has_task: false,
@@ -160,7 +159,7 @@ impl Watches {
         serve::set_backlog(false);
         // The delay of coalesced events must not outlast the last stream, after which its timer has no effect.
         self.coalescer.end_delay();
-        self.is_due |= self.timer.is_some();
+        self.is_due |= self.delayed_until.take().is_some();
     }
 
     /// Returns and resets the count of bytes that a watch stream has sent.
@@ -233,24 +232,22 @@ impl Watches {
         self.hub.record_other_work(calls, waited);
     }
 
-    /// Notifies the watches that a new store view has been published, at `revision`. If their events are delayed, this
-    /// returns a timer to start: unless it is cancelled, it must call [`Self::coalescing_ended`].
-    pub fn published(&mut self, revision: i64, now: Duration) -> Option<(Duration, Rc<Notify>)> {
+    /// Notifies the watches that a new store view has been published, at `revision`.
+    pub fn published(&mut self, revision: i64, now: Duration) {
         self.is_subscribing = false;
         if self.streams == 0 {
-            return None;
+            return;
         }
         match self.coalescer.published(revision - self.hub.synced_revision(), now) {
             EventDeliveryTime::Now => self.is_due = true,
-            EventDeliveryTime::Within(delay) => return Some((delay, self.timer.insert(Rc::default()).clone())),
+            EventDeliveryTime::Within(delay) => self.delayed_until = Some(now + delay),
             EventDeliveryTime::WithEarlier => {}
         }
-        None
     }
 
-    /// Schedules the delivery of delayed events.
-    pub fn coalescing_ended(&mut self) {
-        self.is_due = true;
+    /// When coalesced events must be delivered; `None` if there are none.
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        self.delayed_until
     }
 
     /// When the next timer of this thread's watches is due.
@@ -285,7 +282,8 @@ impl Watches {
     }
 
     /// Whether watch event delivery must run. Called once per loop iteration.
-    pub fn take_due(&mut self) -> bool {
+    pub fn take_due(&mut self, now: Duration) -> bool {
+        self.is_due |= self.delayed_until.take_if(|until| *until <= now).is_some();
         std::mem::take(&mut self.is_due) && self.streams > 0
     }
 
@@ -325,9 +323,7 @@ impl Watches {
         self.count_sends(metrics, before, took);
         let has_large_event = self.hub.counters().large_messages > before.large_messages;
         self.coalescer.delivered(has_large_event, now);
-        if let Some(cancel) = self.timer.take() {
-            cancel.notify();
-        }
+        self.delayed_until = None;
         self.set_overloaded(advance.is_overloaded);
         // Slow long reads down first, since watches that keep falling behind delay all writes.
         serve::set_backlog(advance.more);

@@ -55,22 +55,12 @@ pub(super) fn writable(core: &mut ApiCore, net: &mut Net, caller: Caller) {
 /// Schedules event delivery for a new store view: at once, or after a delay that coalesces it with the next ones.
 pub(super) fn published(core: &mut ApiCore, net: &Net) {
     let revision = core.reads.index.pin().view().revision;
-    let Some((delay, cancel)) = core.watches.published(revision, net.now()) else {
-        return;
-    };
-    let Some(connections) = core.connections() else {
-        return core.watches.coalescing_ended();
-    };
-    serve::spawn(async move {
-        if serve::timeout(delay, cancel.notified()).await.is_none() {
-            connections.with(|core, _| core.watches.coalescing_ended());
-        }
-    });
+    core.watches.published(revision, net.now());
 }
 
 /// Runs watch event delivery if it has work.
 pub(super) fn advance(core: &mut ApiCore, net: &mut Net) {
-    if core.watches.take_due() {
+    if core.watches.take_due(net.now()) {
         advance_hub(core, net);
     }
     if core.watches.pin_streamed_revisions(&mut core.pins, &core.reads.index) {

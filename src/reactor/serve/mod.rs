@@ -7,6 +7,7 @@
 mod background;
 mod blocking;
 mod core;
+mod deadline;
 mod doorbell_waiter;
 mod driver;
 mod either;
@@ -26,6 +27,7 @@ mod timers;
 mod waits;
 
 pub use self::core::{ReactorThreadOptions, ServeCore};
+pub use self::deadline::DeadlineTimer;
 pub use self::doorbell_waiter::DoorbellWaiter;
 pub use self::either::{Either, either};
 pub use self::files::{PageFile, PageFileReader};
