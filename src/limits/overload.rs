@@ -52,6 +52,8 @@ pub const WRITE_COALESCE_BYTES_MAX: usize = super::WAL_BATCH_BYTES_MAX / 2;
 pub const WRITE_COALESCE_RATE_MIN: f64 = 0.9;
 /// How long coalescing, or its suspension, lasts before the arrival rate is measured again.
 pub const WRITE_COALESCE_PERIOD: Duration = Duration::from_secs(3);
+/// While writes keep arriving at the measured rate, coalescing lasts for up to this many periods.
+pub const WRITE_COALESCE_PERIODS_MAX: u32 = 5;
 
 const _: () = assert!(THROTTLE_DELAY_MAX.as_millis() < WRITE_LATENCY_TARGET.as_millis() / 2);
 const _: () = assert!(WRITES_IN_FLIGHT_MAX < super::PROPOSALS_PENDING_MAX);

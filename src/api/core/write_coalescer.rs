@@ -6,14 +6,15 @@
 //!
 //! The delay must not cost throughput, as it would for clients that wait for each response before their next request.
 //! So the arrival rate is first measured without the delay, and coalescing is suspended if the rate then falls.
+//! A measurement costs a sync per write, so it is repeated less often while the rate stays the same.
 
 use crate::limits::overload::{
-    WRITE_COALESCE_BATCH_MAX, WRITE_COALESCE_BATCH_MIN, WRITE_COALESCE_PERIOD, WRITE_COALESCE_RATE_MIN,
-    WRITE_COALESCE_SAMPLE,
+    WRITE_COALESCE_BATCH_MAX, WRITE_COALESCE_BATCH_MIN, WRITE_COALESCE_PERIOD, WRITE_COALESCE_PERIODS_MAX,
+    WRITE_COALESCE_RATE_MIN, WRITE_COALESCE_SAMPLE,
 };
 use std::time::Duration;
 
-/// Standard deviations of a Poisson process by which arrivals may fall short without counting as a slowdown.
+/// Standard deviations of a Poisson process by which arrivals may differ without counting as a change of rate.
 const NOISE_DEVIATIONS: f64 = 3.0;
 
 #[derive(Clone, Copy, Debug)]
@@ -22,9 +23,10 @@ enum Phase {
     Measuring {
         large_writes: u32,
     },
-    /// `rate` is the writes per second without the delay.
+    /// `rate` is the writes per second without the delay. `period` counts from 1 after that measurement.
     Coalescing {
         rate: f64,
+        period: u32,
     },
     Suspended,
 }
@@ -35,7 +37,7 @@ pub(super) struct WriteCoalescer {
     /// The longest delay; zero disables coalescing.
     interval: Duration,
     phase: Phase,
-    /// When the phase began, and the writes of any size that have arrived since.
+    /// When the phase or its current period began, and the writes of any size that have arrived since.
     since: Duration,
     writes: u32,
     /// When writes were last released.
@@ -106,18 +108,31 @@ impl WriteCoalescer {
                 }
                 let batch = f64::from(*large_writes) * self.interval.as_secs_f64() / seconds;
                 match (WRITE_COALESCE_BATCH_MIN..=WRITE_COALESCE_BATCH_MAX).contains(&batch) {
-                    true => Phase::Coalescing { rate: writes / seconds },
+                    true => Phase::Coalescing {
+                        rate: writes / seconds,
+                        period: 1,
+                    },
                     false => measuring,
                 }
             }
-            _ if elapsed >= WRITE_COALESCE_PERIOD => measuring,
-            Phase::Coalescing { rate } => {
-                let expected = *rate * seconds;
-                if writes >= WRITE_COALESCE_RATE_MIN * expected - NOISE_DEVIATIONS * expected.sqrt() {
-                    return;
+            &mut Phase::Coalescing { rate, period } => {
+                let expected = rate * seconds;
+                let noise = NOISE_DEVIATIONS * expected.sqrt();
+                if elapsed < WRITE_COALESCE_PERIOD {
+                    if writes >= WRITE_COALESCE_RATE_MIN * expected - noise {
+                        return;
+                    }
+                    Phase::Suspended
+                } else if period < WRITE_COALESCE_PERIODS_MAX && (writes - expected).abs() <= noise {
+                    Phase::Coalescing {
+                        rate,
+                        period: period + 1,
+                    }
+                } else {
+                    measuring
                 }
-                Phase::Suspended
             }
+            Phase::Suspended if elapsed >= WRITE_COALESCE_PERIOD => measuring,
             Phase::Suspended => return,
         };
         (self.since, self.writes) = (now, 0);
@@ -197,6 +212,26 @@ mod tests {
             assert!(totals.batches < totals.writes * 2 / 5, "{totals:?}");
             assert!(totals.large_delay_max <= INTERVAL, "{totals:?}");
         }
+    }
+
+    #[test]
+    fn the_rate_is_measured_again_sooner_if_it_changes() {
+        // The seconds in which a measurement begins, if the gap between writes changes in the fifth second.
+        let measurements = |later_gap: Duration| {
+            let (mut coalescer, mut now, mut seconds) = (WriteCoalescer::new(INTERVAL), Duration::ZERO, Vec::new());
+            while now < Duration::from_secs(32) {
+                now += if now.as_secs() < 4 { MILLISECOND } else { later_gap };
+                coalescer.arrived(true, now);
+                coalescer.end_turn(now);
+                if matches!(coalescer.phase, Phase::Measuring { large_writes: 0 }) {
+                    seconds.push(now.as_secs());
+                }
+            }
+            seconds
+        };
+        assert_eq!(measurements(MILLISECOND), [15, 30]);
+        assert_eq!(measurements(MILLISECOND * 8 / 10), [6, 21]);
+        assert_eq!(measurements(MILLISECOND * 11 / 10), [6, 21]);
     }
 
     #[test]
