@@ -319,6 +319,7 @@ fn request(path: &str) -> http_types::Request<()> {
 
 use ::http as http_types;
 
+mod handler_deadline;
 mod http1;
 mod local;
 mod memory;

@@ -63,6 +63,8 @@ with_each_driver!(
     a_notification_is_kept_for_its_waiter,
     core_is_pinned_to_the_requested_cpus,
     mailboxes_wake_a_core_and_are_woken,
+    mailbox_task_is_not_polled_until_its_doorbell_rings,
+    deadline_timer_follows_the_latest_deadline,
     connections_are_spread_over_cores_and_echoed,
     a_stream_reads_and_writes_at_the_same_time,
     page_files_are_read_by_position_and_many_at_once,
@@ -298,6 +300,54 @@ fn mailboxes_wake_a_core_and_are_woken(driver: IoBackendKind) {
         assert_eq!(answer, number + 1);
     }
     assert!(core.join(BOUND));
+}
+
+fn mailbox_task_is_not_polled_until_its_doorbell_rings(driver: IoBackendKind) {
+    let log = on_core(driver, || async {
+        let (doorbell, log) = (Doorbell::new("core").unwrap(), Rc::new(RefCell::new(Vec::new())));
+        let (mut waiter, task_log) = (DoorbellWaiter::new(&doorbell), log.clone());
+        spawn(async move {
+            let has_work = || {
+                task_log.borrow_mut().push("polled");
+                false
+            };
+            waiter.wait_unless(has_work).await;
+            task_log.borrow_mut().push("woken");
+        });
+        for _ in 0..5 {
+            sleep(Duration::from_millis(1)).await;
+            next_turn().await;
+        }
+        log.borrow_mut().push("rung");
+        // The thread is awake, so no eventfd is signalled.
+        doorbell.ring();
+        next_turn().await;
+        log.take()
+    });
+    assert_eq!(log, ["polled", "rung", "woken"]);
+}
+
+fn deadline_timer_follows_the_latest_deadline(driver: IoBackendKind) {
+    const STEP: Duration = Duration::from_millis(5);
+    on_core(driver, || async {
+        let mut timer = DeadlineTimer::default();
+        // Each abandoned wait leaves its deadline registered: an earlier one, the same one, or a later one.
+        for abandoned in [STEP, 4 * STEP, 2 * BOUND] {
+            let now = Instant::now();
+            either(timer.wait_until(Some(now + abandoned)), async {}).await;
+            timer.wait_until(Some(now + 4 * STEP)).await;
+            assert!(now.elapsed() >= 4 * STEP, "{abandoned:?}");
+        }
+        // A deadline that passed between two waits ends both later ones.
+        let deadline = Some(Instant::now() + STEP);
+        either(timer.wait_until(deadline), async {}).await;
+        sleep(2 * STEP).await;
+        timer.wait_until(deadline).await;
+        timer.wait_until(deadline).await;
+
+        either(timer.wait_until(Some(Instant::now() + STEP)), async {}).await;
+        assert_eq!(timeout(4 * STEP, timer.wait_until(None)).await, None);
+    });
 }
 
 /// Echo servers on `count` threads behind one acceptor, and the address they listen on.
