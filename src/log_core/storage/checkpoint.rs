@@ -11,6 +11,9 @@
 //! A checkpoint that runs out of space is aborted and retried; no data is lost. In between, a reclaiming
 //! checkpoint repeats the stored state and frees what it can, so that freeing space never depends on storing more.
 
+mod backpressure;
+mod schedule;
+
 use super::compression::{CheckpointCompression, migration_step_bytes};
 use super::conf_state;
 use super::cut::PendingCompactionDeletes;
@@ -21,12 +24,8 @@ use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::RaftNodeWithWal;
 use crate::io::disk::{Disk, DiskCompletion};
-use crate::limits::pages::{MIGRATION_PAUSE, RESERVE_TOMBSTONES_BYTES_MAX, TOMBSTONE_OVERHEAD_BYTES};
-use crate::limits::{
-    CHECKPOINT_DELETE_PAUSE_FACTOR, CHECKPOINT_DELETE_PAUSE_MAX, CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL,
-    CHECKPOINT_LAG_FACTOR, CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE, CHECKPOINT_RETRY,
-    CHECKPOINT_RETRY_DOUBLINGS, CHECKPOINT_SPACE_RETRY, PIN_AGE_MAX, PIN_BYTES_MAX, PIN_OLD_BYTES_MAX,
-};
+use crate::limits::pages::{RESERVE_TOMBSTONES_BYTES_MAX, TOMBSTONE_OVERHEAD_BYTES};
+use crate::limits::{CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS, PIN_AGE_MAX, PIN_BYTES_MAX, PIN_OLD_BYTES_MAX};
 use crate::log_core::fatal::FatalError;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::memory::MemoryLimits;
@@ -211,46 +210,9 @@ impl CheckpointScheduler {
         (self.store).resize_resident_set(index_bytes + self.deletions.queued() * size_of::<RemovedRecord>());
     }
 
-    /// Bytes of entries that no durable checkpoint has.
-    pub fn unstored_bytes(&self) -> u64 {
-        self.dirty_bytes + self.cut_bytes
-    }
-
     /// The size of the page file plus the bytes waiting to be stored in it.
     pub fn size(&self) -> u64 {
         self.store.size() + self.unstored_bytes()
-    }
-
-    /// Counts bytes of entries that were applied.
-    pub fn count_applied(&mut self, bytes: u64) {
-        self.dirty_bytes += bytes;
-    }
-
-    /// Whether apply must wait for a checkpoint (backpressure, safety rule 19).
-    pub fn is_saturated(&self) -> bool {
-        self.is_over_limit() && !self.may_overrun
-    }
-
-    /// How strongly large writes should be delayed because checkpoints succeed, but more slowly than writes arrive.
-    /// It reaches 100 halfway between the threshold for delays and the limit at which apply stalls.
-    pub fn lag_percent(&self) -> u32 {
-        let threshold = (CHECKPOINT_LAG_FACTOR * self.memory.checkpoint_at).min(self.memory.unstored_max / 8 * 7);
-        if self.failures > 0 || self.unstored_bytes() <= threshold {
-            return 0;
-        }
-        let range = ((self.memory.unstored_max - threshold) / 2).max(1);
-        ((self.unstored_bytes() - threshold) * 100).div_ceil(range).min(100) as u32
-    }
-
-    /// Whether the running checkpoint should finish as soon as possible: the next one is almost due, or requests wait.
-    pub fn is_urgent(&self) -> bool {
-        let has_waiters = !self.running_waiters.is_empty() || !self.next_waiters.is_empty();
-        self.dirty_bytes >= self.memory.checkpoint_at / 4 * 3 || self.lag_percent() > 0 || has_waiters
-    }
-
-    /// Whether uncheckpointed changes exceed their share of the memory budget.
-    pub fn is_over_limit(&self) -> bool {
-        self.unstored_bytes() > self.memory.unstored_max
     }
 
     /// Whether the last checkpoint aborted for lack of space.
@@ -261,33 +223,6 @@ impl CheckpointScheduler {
     /// Why the last checkpoint aborted, if it did.
     pub fn last_failure(&self) -> Option<&str> {
         self.last_failure.as_deref()
-    }
-
-    /// Decides whether apply may pass the limit for uncheckpointed changes while checkpoints fail. On a full disk it
-    /// may, or it would never reach the deletion and the compaction that free space; also at startup, which would never
-    /// finish. A sole voter bounds its log by refusing proposals. Any other member applies a bounded amount, since the
-    /// rest of its cluster may keep writing.
-    pub fn update_overrun(&mut self, node: &Node) {
-        let is_bounded = || {
-            let applied = node.entry_bytes() - node.unapplied_bytes();
-            node.is_sole_voter() || applied <= self.memory.full_disk_admission_max() + 2 * self.memory.pending_max
-        };
-        self.may_overrun = self.failures > 0 && (self.is_replaying || self.is_out_of_space && is_bounded());
-    }
-
-    /// Drops checkpointed records from the in-memory event window as new ones arrive, a few blocks at a time, so that
-    /// their memory can be reused.
-    pub fn trim_window(&self, state: &mut State) {
-        let window = state.window_mut();
-        // While checkpoints lag, the window grows again by about the uncheckpointed bytes before the next one commits.
-        let headroom = self.memory.unstored_max.saturating_sub(window.bytes() as u64);
-        let regrowth = self.unstored_bytes().min(headroom) as usize;
-        window.trim(self.store.root().fields().revision, self.memory.window, regrowth);
-    }
-
-    /// Records that apply is blocked until a checkpoint completes.
-    pub fn mark_apply_blocked(&mut self, now: Duration) {
-        self.apply_blocked_since.get_or_insert(now);
     }
 
     /// Requests a checkpoint as soon as possible; `waiter` gets a reply when it is durable.
@@ -325,86 +260,6 @@ impl CheckpointScheduler {
     /// need the disk space reserve.
     pub fn has_space(&self) -> bool {
         !self.is_active() && self.uncommitted.is_none() && self.store.is_idle() && self.store.has_space()
-    }
-
-    /// Whether a checkpoint should start: enough bytes are uncheckpointed, enough records were removed, a change has
-    /// been uncheckpointed for too long, or heavy writes have ended and free space can be released.
-    ///
-    /// On a full disk a checkpoint is attempted periodically, even an empty one: it makes pages freed by earlier ones
-    /// reusable, and detects that space is back. Under quota pressure checkpoints repeat as long as they reclaim space.
-    fn is_due(&self, now: Duration, state: &State, pressure: StorageSpaceShortage) -> bool {
-        if self.is_active() || !self.store.is_idle() || self.is_reclaim_due || now < self.retry_at {
-            return false;
-        }
-        match pressure {
-            _ if !self.next_waiters.is_empty() => return true,
-            _ if self.store.is_release_deferred() && now >= self.last_at + CHECKPOINT_INTERVAL => return true,
-            _ if self.migrates(pressure) && now >= self.last_at + MIGRATION_PAUSE => return true,
-            StorageSpaceShortage::None
-                if self.background_shrink.is_active() && now >= self.last_at + MIGRATION_PAUSE =>
-            {
-                return true;
-            }
-            StorageSpaceShortage::Disk if now >= self.last_at + self.quota_pause().min(CHECKPOINT_SPACE_RETRY) => {
-                return true;
-            }
-            StorageSpaceShortage::Quota
-                if now >= self.last_at + self.quota_pause() && self.has_garbage(state, self.dirty_bytes) =>
-            {
-                return true;
-            }
-            _ => {}
-        }
-        let due_bytes = if self.is_wanted { 0 } else { self.memory.checkpoint_at };
-        (!self.covers(state) || self.has_removed(state))
-            && (self.dirty_bytes >= due_bytes
-                || self.deletions.needs_checkpoint() && now >= self.last_at + self.delete_pause(state)
-                || now >= self.last_at + CHECKPOINT_INTERVAL)
-    }
-
-    /// The pause before a checkpoint that is due only for its deletions. It leaves the CPU and the disk to new writes.
-    fn delete_pause(&self, state: &State) -> Duration {
-        if self.covers(state) || self.deletions.is_behind() {
-            return Duration::ZERO;
-        }
-        (self.last_at.saturating_sub(self.began_at) * CHECKPOINT_DELETE_PAUSE_FACTOR).min(CHECKPOINT_DELETE_PAUSE_MAX)
-    }
-
-    /// Whether the next checkpoint continues compressing old values. That needs space, and must not be why checkpoints
-    /// fail.
-    fn migrates(&self, pressure: StorageSpaceShortage) -> bool {
-        self.compression.is_migrating()
-            && pressure != StorageSpaceShortage::Disk
-            && self.failures == 0
-            && !self.is_replaying
-    }
-
-    /// Whether checkpoints are about to reclaim quota space without operator action.
-    pub fn is_reclaiming_space(&self, state: &State) -> bool {
-        let is_pending = |pending: &PendingCheckpoint| !pending.changes.removed.is_empty();
-        let is_removing = self.pending.as_ref().is_some_and(is_pending)
-            || self.deletions.is_in_flight()
-            || state.compaction_target().is_some();
-        self.fruitless < CHECKPOINT_NO_PROGRESS_MAX && (is_removing || self.has_garbage(state, 0))
-    }
-
-    /// The pause between checkpoints that are meant to free space. It backs off exponentially while they free none, as
-    /// when readers pin the pages.
-    fn quota_pause(&self) -> Duration {
-        (CHECKPOINT_QUOTA_PAUSE * (1 << self.fruitless.min(16))).min(CHECKPOINT_INTERVAL)
-    }
-
-    /// Whether the page file still holds records that a compaction removed.
-    pub fn has_removed(&self, state: &State) -> bool {
-        self.deletions.queued() > 0 || state.has_removed()
-    }
-
-    /// Whether a significant part of what the quota counts may be garbage: compacted records, free pages, or
-    /// `dirty_bytes`, whose stored size only a checkpoint reveals.
-    fn has_garbage(&self, state: &State, dirty_bytes: u64) -> bool {
-        let (size, in_use) = (self.store.size(), self.store.size_in_use());
-        let garbage = size.saturating_sub(in_use) + dirty_bytes;
-        self.has_removed(state) || garbage * 100 > (size + dirty_bytes) * CHECKPOINT_GARBAGE_PERCENT
     }
 
     /// Captures the changes for a checkpoint if one is due. `is_apply_idle` means that no entry is partly applied.
@@ -562,19 +417,6 @@ impl CheckpointScheduler {
             waiters: Vec::new(),
             took: now.saturating_sub(self.committing_since.take().unwrap_or(now)),
         })
-    }
-
-    /// Records whether the previous checkpoint freed space: whether the page file, its used part or the queued
-    /// deletions shrank.
-    fn track_reclaimed_space(&mut self, pressure: StorageSpaceShortage) {
-        let extent = self.store.size() + self.store.size_in_use() + self.deletions.queued() as u64;
-        self.fruitless = match pressure {
-            StorageSpaceShortage::Quota | StorageSpaceShortage::Disk if extent >= self.extent => {
-                self.fruitless.saturating_add(1)
-            }
-            _ => 0,
-        };
-        self.extent = extent;
     }
 
     fn committed(&mut self, commit: DurableCheckpoint, now: Duration) -> CheckpointEvent {

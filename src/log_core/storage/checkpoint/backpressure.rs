@@ -1,0 +1,73 @@
+//! Bounds the memory of uncheckpointed changes: delays large writes while checkpoints lag, then pauses apply.
+
+use super::CheckpointScheduler;
+use crate::consensus::node::Node;
+use crate::limits::CHECKPOINT_LAG_FACTOR;
+use crate::state::State;
+use std::time::Duration;
+
+impl CheckpointScheduler {
+    /// Bytes of entries that no durable checkpoint has.
+    pub fn unstored_bytes(&self) -> u64 {
+        self.dirty_bytes + self.cut_bytes
+    }
+
+    /// Counts bytes of entries that were applied.
+    pub fn count_applied(&mut self, bytes: u64) {
+        self.dirty_bytes += bytes;
+    }
+
+    /// Whether apply must wait for a checkpoint (backpressure, safety rule 19).
+    pub fn is_saturated(&self) -> bool {
+        self.is_over_limit() && !self.may_overrun
+    }
+
+    /// How strongly large writes should be delayed because checkpoints succeed, but more slowly than writes arrive.
+    /// It reaches 100 halfway between the threshold for delays and the limit at which apply stalls.
+    pub fn lag_percent(&self) -> u32 {
+        let threshold = (CHECKPOINT_LAG_FACTOR * self.memory.checkpoint_at).min(self.memory.unstored_max / 8 * 7);
+        if self.failures > 0 || self.unstored_bytes() <= threshold {
+            return 0;
+        }
+        let range = ((self.memory.unstored_max - threshold) / 2).max(1);
+        ((self.unstored_bytes() - threshold) * 100).div_ceil(range).min(100) as u32
+    }
+
+    /// Whether the running checkpoint should finish as soon as possible: the next one is almost due, or requests wait.
+    pub fn is_urgent(&self) -> bool {
+        let has_waiters = !self.running_waiters.is_empty() || !self.next_waiters.is_empty();
+        self.dirty_bytes >= self.memory.checkpoint_at / 4 * 3 || self.lag_percent() > 0 || has_waiters
+    }
+
+    /// Whether uncheckpointed changes exceed their share of the memory budget.
+    pub fn is_over_limit(&self) -> bool {
+        self.unstored_bytes() > self.memory.unstored_max
+    }
+
+    /// Decides whether apply may pass the limit for uncheckpointed changes while checkpoints fail. On a full disk it
+    /// may, or it would never reach the deletion and the compaction that free space; also at startup, which would never
+    /// finish. A sole voter bounds its log by refusing proposals. Any other member applies a bounded amount, since the
+    /// rest of its cluster may keep writing.
+    pub fn update_overrun(&mut self, node: &Node) {
+        let is_bounded = || {
+            let applied = node.entry_bytes() - node.unapplied_bytes();
+            node.is_sole_voter() || applied <= self.memory.full_disk_admission_max() + 2 * self.memory.pending_max
+        };
+        self.may_overrun = self.failures > 0 && (self.is_replaying || self.is_out_of_space && is_bounded());
+    }
+
+    /// Drops checkpointed records from the in-memory event window as new ones arrive, a few blocks at a time, so that
+    /// their memory can be reused.
+    pub fn trim_window(&self, state: &mut State) {
+        let window = state.window_mut();
+        // While checkpoints lag, the window grows again by about the uncheckpointed bytes before the next one commits.
+        let headroom = self.memory.unstored_max.saturating_sub(window.bytes() as u64);
+        let regrowth = self.unstored_bytes().min(headroom) as usize;
+        window.trim(self.store.root().fields().revision, self.memory.window, regrowth);
+    }
+
+    /// Records that apply is blocked until a checkpoint completes.
+    pub fn mark_apply_blocked(&mut self, now: Duration) {
+        self.apply_blocked_since.get_or_insert(now);
+    }
+}

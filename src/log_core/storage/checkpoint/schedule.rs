@@ -1,0 +1,105 @@
+//! Decides when a checkpoint is due, and paces those that only delete, migrate or free space.
+
+use super::{CheckpointScheduler, PendingCheckpoint, StorageSpaceShortage};
+use crate::limits::pages::MIGRATION_PAUSE;
+use crate::limits::{
+    CHECKPOINT_DELETE_PAUSE_FACTOR, CHECKPOINT_DELETE_PAUSE_MAX, CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL,
+    CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE, CHECKPOINT_SPACE_RETRY,
+};
+use crate::state::State;
+use std::time::Duration;
+
+impl CheckpointScheduler {
+    /// Whether a checkpoint should start: enough bytes are uncheckpointed, enough records were removed, a change has
+    /// been uncheckpointed for too long, or heavy writes have ended and free space can be released.
+    ///
+    /// On a full disk a checkpoint is attempted periodically, even an empty one: it makes pages freed by earlier ones
+    /// reusable, and detects that space is back. Under quota pressure checkpoints repeat as long as they reclaim space.
+    pub(super) fn is_due(&self, now: Duration, state: &State, pressure: StorageSpaceShortage) -> bool {
+        if self.is_active() || !self.store.is_idle() || self.is_reclaim_due || now < self.retry_at {
+            return false;
+        }
+        match pressure {
+            _ if !self.next_waiters.is_empty() => return true,
+            _ if self.store.is_release_deferred() && now >= self.last_at + CHECKPOINT_INTERVAL => return true,
+            _ if self.migrates(pressure) && now >= self.last_at + MIGRATION_PAUSE => return true,
+            StorageSpaceShortage::None
+                if self.background_shrink.is_active() && now >= self.last_at + MIGRATION_PAUSE =>
+            {
+                return true;
+            }
+            StorageSpaceShortage::Disk if now >= self.last_at + self.quota_pause().min(CHECKPOINT_SPACE_RETRY) => {
+                return true;
+            }
+            StorageSpaceShortage::Quota
+                if now >= self.last_at + self.quota_pause() && self.has_garbage(state, self.dirty_bytes) =>
+            {
+                return true;
+            }
+            _ => {}
+        }
+        let due_bytes = if self.is_wanted { 0 } else { self.memory.checkpoint_at };
+        (!self.covers(state) || self.has_removed(state))
+            && (self.dirty_bytes >= due_bytes
+                || self.deletions.needs_checkpoint() && now >= self.last_at + self.delete_pause(state)
+                || now >= self.last_at + CHECKPOINT_INTERVAL)
+    }
+
+    /// The pause before a checkpoint that is due only for its deletions. It leaves the CPU and the disk to new writes.
+    fn delete_pause(&self, state: &State) -> Duration {
+        if self.covers(state) || self.deletions.is_behind() {
+            return Duration::ZERO;
+        }
+        (self.last_at.saturating_sub(self.began_at) * CHECKPOINT_DELETE_PAUSE_FACTOR).min(CHECKPOINT_DELETE_PAUSE_MAX)
+    }
+
+    /// Whether the next checkpoint continues compressing old values. That needs space, and must not be why checkpoints
+    /// fail.
+    pub(super) fn migrates(&self, pressure: StorageSpaceShortage) -> bool {
+        self.compression.is_migrating()
+            && pressure != StorageSpaceShortage::Disk
+            && self.failures == 0
+            && !self.is_replaying
+    }
+
+    /// Whether checkpoints are about to reclaim quota space without operator action.
+    pub fn is_reclaiming_space(&self, state: &State) -> bool {
+        let is_pending = |pending: &PendingCheckpoint| !pending.changes.removed.is_empty();
+        let is_removing = self.pending.as_ref().is_some_and(is_pending)
+            || self.deletions.is_in_flight()
+            || state.compaction_target().is_some();
+        self.fruitless < CHECKPOINT_NO_PROGRESS_MAX && (is_removing || self.has_garbage(state, 0))
+    }
+
+    /// The pause between checkpoints that are meant to free space. It backs off exponentially while they free none, as
+    /// when readers pin the pages.
+    fn quota_pause(&self) -> Duration {
+        (CHECKPOINT_QUOTA_PAUSE * (1 << self.fruitless.min(16))).min(CHECKPOINT_INTERVAL)
+    }
+
+    /// Whether the page file still holds records that a compaction removed.
+    pub fn has_removed(&self, state: &State) -> bool {
+        self.deletions.queued() > 0 || state.has_removed()
+    }
+
+    /// Whether a significant part of what the quota counts may be garbage: compacted records, free pages, or
+    /// `dirty_bytes`, whose stored size only a checkpoint reveals.
+    fn has_garbage(&self, state: &State, dirty_bytes: u64) -> bool {
+        let (size, in_use) = (self.store.size(), self.store.size_in_use());
+        let garbage = size.saturating_sub(in_use) + dirty_bytes;
+        self.has_removed(state) || garbage * 100 > (size + dirty_bytes) * CHECKPOINT_GARBAGE_PERCENT
+    }
+
+    /// Records whether the previous checkpoint freed space: whether the page file, its used part or the queued
+    /// deletions shrank.
+    pub(super) fn track_reclaimed_space(&mut self, pressure: StorageSpaceShortage) {
+        let extent = self.store.size() + self.store.size_in_use() + self.deletions.queued() as u64;
+        self.fruitless = match pressure {
+            StorageSpaceShortage::Quota | StorageSpaceShortage::Disk if extent >= self.extent => {
+                self.fruitless.saturating_add(1)
+            }
+            _ => 0,
+        };
+        self.extent = extent;
+    }
+}
