@@ -315,6 +315,10 @@ impl RequestHandler for ApiCore {
         self.is_stopping = true;
         self.peers.client.stop();
         self.log.stop_coalescing();
+        // Send the coalesced events before their streams are closed.
+        self.watches.end_delay();
+        let services = self.services;
+        services.turn_end(self, net);
         for caller in self.calls.matching(|state| state.method.is_endless()) {
             self.fail(net, caller, &error::stopped());
         }

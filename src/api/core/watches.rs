@@ -158,6 +158,11 @@ impl Watches {
         self.set_overloaded(false);
         serve::set_backlog(false);
         // The delay of coalesced events must not outlast the last stream, after which its timer has no effect.
+        self.end_delay();
+    }
+
+    /// Makes the coalesced events due, without waiting for the end of their delay.
+    pub(super) fn end_delay(&mut self) {
         self.coalescer.end_delay();
         self.is_due |= self.delayed_until.take().is_some();
     }

@@ -347,6 +347,26 @@ fn coalesced_events_all_arrive_in_order() {
     });
 }
 
+#[test]
+fn shutdown_sends_coalesced_events_before_closing_their_stream() {
+    // A few more than the events that pass undelayed.
+    const OBJECTS: usize = ringd::limits::WATCH_COALESCE_STREAK as usize + 6;
+    let server = Server::start(
+        Program::Ringd,
+        &["--unsafe-no-fsync", "--watch-coalesce-interval=100ms"],
+    );
+    block_on(async {
+        let channel = connect(&server).await;
+        let mut revision = write(&channel, 0..OBJECTS, 0).await;
+        let mut stream = watch(&channel, revision + 1).await;
+        for number in 0..OBJECTS {
+            revision = write(&channel, number..number + 1, 1).await;
+        }
+        server.signal("TERM");
+        assert_updates(&events_until(&mut stream, revision).await, OBJECTS, 1);
+    });
+}
+
 /// On a loaded machine a stall can suspend coalescing, so rounds repeat until one is coalesced.
 #[test]
 fn steady_large_writes_share_wal_batches() {
