@@ -2,7 +2,7 @@
 
 Every round starts a fresh server of each binary and fills both. Each workload then runs on one after the other, and the
 order alternates, so that the machine's drift cancels. A change is the geometric mean of the rounds' ratios of NEW to
-OLD, with its 95 % confidence interval.
+OLD, with its 95 % confidence interval. Many short runs (--repeats) narrow that interval more than a few long ones.
 
 Prints Markdown, and exits with 1 if a workload's mean throughput falls by more than 5 %.
 """
@@ -31,6 +31,8 @@ WORKLOADS: dict[str, tuple[object, ...]] = {
     "heartbeats": ("heartbeats", *DEEP, "--nodes", 10_000),
     "churn with ten watches": ("churn", *DEEP),
 }
+READ_COMMANDS = ("get", "range")
+FIGURES = ("rate", "server_cpu_us")
 SIDES = ("old", "new")
 SLOWDOWN_MAX = 0.05
 SETTLE_SECONDS = 5
@@ -47,11 +49,15 @@ def parse() -> argparse.Namespace:
     parser.add_argument("new", metavar="NEW", type=pathlib.Path, nargs="?", default=TARGET / "release/ringd")
     parser.add_argument("--loader", type=pathlib.Path, default=TARGET / "release/ringd-bench")
     parser.add_argument("--rounds", type=int, default=10, help=f"at least {ROUNDS_MIN} (10)")
-    parser.add_argument("--seconds", type=float, default=1, help="per workload, server and round (1)")
+    parser.add_argument("--seconds", type=float, default=1, help="per run (1)")
+    parser.add_argument("--repeats", type=int, default=1, help="runs per workload, server and round (1)")
+    parser.add_argument("--only", action="append", choices=WORKLOADS, metavar="TITLE", help="a row; may be repeated")
     parser.add_argument("--keys", type=int, default=200_000, help="the size of the stores (200000)")
     arguments = parser.parse_args()
     if arguments.rounds < ROUNDS_MIN:
         parser.error(f"--rounds must be at least {ROUNDS_MIN}")
+    if arguments.repeats < 1:
+        parser.error("--repeats must be at least 1")
     return arguments
 
 
@@ -65,13 +71,25 @@ def run_round(arguments: argparse.Namespace, order: tuple[str, ...]) -> RoundRes
             server.await_ready()
             server.load("fill", "--keys", arguments.keys, *DEEP)
             servers.append(server)
-        results: RoundResults = {title: {} for title in WORKLOADS}
-        for title, (command, *flags) in WORKLOADS.items():
-            for server in servers:
+        titles = [title for title in WORKLOADS if not arguments.only or title in arguments.only]
+        return {title: run_workload(arguments, servers, title) for title in titles}
+
+
+def run_workload(arguments: argparse.Namespace, servers: list[Server], title: str) -> dict[str, dict[str, float]]:
+    command, *flags = WORKLOADS[title]
+    flags += ["--keys", arguments.keys, "--seconds", arguments.seconds]
+    runs: dict[str, list[dict[str, float]]] = {server.name: [] for server in servers}
+    for repeat in range(arguments.repeats):
+        for server in servers[:: -1 if repeat % 2 else 1]:
+            # Reads leave no background work that could slow the next run.
+            if repeat == 0 or command not in READ_COMMANDS:
                 settle(servers, SETTLE_SECONDS)
-                common = ("--keys", arguments.keys, "--seconds", arguments.seconds)
-                results[title][server.name] = server.load(command, *common, *flags)
-        return results
+            runs[server.name].append(server.load(command, *flags))
+    return {side: mean_of_runs(each) for side, each in runs.items()}
+
+
+def mean_of_runs(runs: list[dict[str, float]]) -> dict[str, float]:
+    return {figure: statistics.geometric_mean(run[figure] for run in runs) for figure in FIGURES}
 
 
 def change(rounds: list[RoundResults], title: str, figure: str) -> Change:
@@ -87,7 +105,7 @@ def table(rounds: list[RoundResults]) -> str:
     for title in rounds[0]:
         rates = [statistics.geometric_mean(each[title][side]["rate"] for each in rounds) for side in SIDES]
         cells = [f"{rate:,.0f}/s".replace(",", " ") for rate in rates]
-        cells += [str(change(rounds, title, figure)) for figure in ("rate", "server_cpu_us")]
+        cells += [str(change(rounds, title, figure)) for figure in FIGURES]
         lines.append(f"| {title} | {' | '.join(cells)} |")
     return "\n".join(lines)
 

@@ -2,7 +2,7 @@
 
 import unittest
 
-from .builds import slower_workloads, table
+from .builds import mean_of_runs, slower_workloads, table
 
 
 def results(rate: float, factor: float) -> dict[str, dict[str, float]]:
@@ -23,3 +23,7 @@ class ReportTest(unittest.TestCase):
     def test_a_row_shows_the_new_build_relative_to_the_old(self) -> None:
         row = "| faster | 10 000/s | 12 500/s | +25.0 % (+25.0 to +25.0) | -20.0 % (-20.0 to -20.0) |"
         self.assertEqual(table(ROUNDS).splitlines()[2], row)
+
+    def test_repeated_runs_count_with_their_geometric_mean(self) -> None:
+        mean = mean_of_runs([{"rate": 100, "server_cpu_us": 9}, {"rate": 400, "server_cpu_us": 1}])
+        self.assertEqual({figure: round(value, 6) for figure, value in mean.items()}, {"rate": 200, "server_cpu_us": 3})
