@@ -38,6 +38,12 @@ impl Progress {
         Progress::of(label, bytes)
     }
 
+    /// Expects the bytes to be processed `passes` times.
+    pub fn repeated(self, passes: u64) -> Progress {
+        self.bar.set_length(self.bar.length().unwrap_or(0) * passes);
+        self
+    }
+
     /// Shows no progress bar, for operations that print to the same terminal.
     pub fn none() -> Progress {
         let mut none = Progress::of("", 0);

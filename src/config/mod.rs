@@ -340,7 +340,8 @@ fn directories(raw: &RawConfig, name: &str) -> (PathBuf, PathBuf) {
     (data_directory, wal_directory)
 }
 
-fn memory_budget(text: &str) -> Result<u64, ConfigError> {
+/// Parses the value of `--memory-budget`.
+pub(crate) fn memory_budget(text: &str) -> Result<u64, ConfigError> {
     let invalid = |problem: String| ConfigError::new(format!("--memory-budget: {problem}"));
     match values::bytes(text).map_err(invalid)? {
         bytes @ 1..MEMORY_BUDGET_MIN => Err(invalid(format!(

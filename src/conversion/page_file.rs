@@ -134,6 +134,12 @@ impl EtcdImportInputs<'_> {
         for bucket in names::BUCKETS.into_iter().filter(|bucket| *bucket != names::KEY) {
             (self.database).for_each(bucket, |key, value| Ok(builder.put(disk, bucket, key, value)?))?;
         }
+        builder.survey(|visit| {
+            self.database.for_each(names::KEY, |_, value| {
+                visit(value);
+                Ok(())
+            })
+        })?;
         builder.put_records(disk, Box::new(chunks.into_iter().flatten()))?;
         builder.end_records(decoder.recv().map_err(|_| ConversionError::Interrupted)?);
         let summary = builder.finish(disk)?;

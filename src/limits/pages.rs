@@ -27,7 +27,7 @@ pub const DICTIONARY_BYTES_MAX: usize = 64 << 10;
 /// A compression dictionary built from several sample values drops its oldest bytes beyond this size, so that LZ4's
 /// window still reaches all of it.
 pub const DICTIONARY_TARGET_BYTES: usize = 48 << 10;
-/// Memory for a store's compression dictionaries where no memory budget applies, as in an offline restore.
+/// Memory for a store's compression dictionaries where no memory budget is known.
 pub const DICTIONARIES_BYTES: usize = 64 << 20;
 /// Longest key prefix for which a compression dictionary is built. Part of the file format.
 pub const DICTIONARY_NAME_BYTES_MAX: usize = 255;
@@ -55,6 +55,26 @@ pub const TRIAL_GAIN_PERCENT: usize = 8;
 /// Values under a key prefix before a new compression dictionary is tried. Doubles after each trial, up to a maximum.
 pub const TRIAL_INTERVAL_MIN: usize = 4;
 pub const TRIAL_INTERVAL_MAX: usize = 64 << 10;
+/// Key families and classes whose values the survey before a copy counts. Their hash table has at most 17 MiB.
+pub const SURVEY_GROUPS_MAX: usize = 400_000;
+/// How often a survey reads all values. It repeats only for groups whose samples did not fit in memory.
+pub const SURVEY_PASSES_MAX: usize = 4;
+/// A survey's samples take as much memory as the dictionaries may, but at least this much.
+pub const SURVEY_SAMPLE_BYTES_MIN: usize = 4 << 20;
+/// The values that a survey samples from a family, and from a class, and the total length of the latter.
+pub const SURVEY_FAMILY_SAMPLES: usize = 8;
+pub const SURVEY_CLASS_SAMPLES: usize = 256;
+pub const SURVEY_CLASS_SAMPLE_BYTES: usize = 4 * DICTIONARY_BYTES_MAX;
+/// The samples that a survey tries in the dictionary of a family, and of a class.
+pub const SURVEY_FAMILY_TRIALS: u64 = 3;
+pub const SURVEY_CLASS_TRIALS: u64 = 64;
+/// How much a sample must save to enter the dictionary of a family, which costs more memory in all, or of a class.
+pub const SURVEY_FAMILY_GAIN_PERCENT: u64 = 4;
+pub const SURVEY_CLASS_GAIN_PERCENT: u64 = 1;
+/// A sample that the dictionary already compresses by this factor is not tried.
+pub const SURVEY_COVERED_RATIO: usize = 16;
+/// In a copy, only a family with this many values learns dictionaries besides the one that the survey chose.
+pub const SURVEY_LEARNING_VALUES: u32 = 32;
 /// After this many incompressible values in a row under a key prefix, only one value per interval is tried.
 pub const INCOMPRESSIBLE_RUN: u64 = 8;
 pub const INCOMPRESSIBLE_PROBE_INTERVAL: u64 = 16;

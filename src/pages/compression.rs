@@ -9,12 +9,17 @@ mod dictionaries;
 mod encoder;
 mod family;
 mod lz4;
+mod plan;
+mod samples;
+mod survey;
 mod table;
+mod training;
 mod writer;
 
 pub(super) use dictionaries::{Dictionaries, NO_DICTIONARY};
 pub(super) use encoder::ValueCompressor;
 pub(super) use lz4::{EXPANSION_MAX, decompress};
+pub use survey::DictionarySurvey;
 pub(super) use table::DictionaryTable;
 pub(super) use writer::CheckpointValueWriter;
 pub use writer::{CompressedValues, CompressionJob};

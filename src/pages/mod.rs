@@ -38,7 +38,7 @@ mod version_eviction;
 pub use boot::{LeafDecodeOutcome, StartupLeafScan, UnverifiedLeafPages};
 pub use cache::{CacheUsage, PageCache};
 pub use changes::{Records, TreeUpdates};
-pub use compression::{CompressedValues, CompressionJob, CompressionOptions};
+pub use compression::{CompressedValues, CompressionJob, CompressionOptions, DictionarySurvey};
 pub use failure::{CheckpointAbortReason, CheckpointInputError, FatalStoreError};
 pub use leaf_cursor::LeafCursor;
 pub use merged_read::MergedPageRead;

@@ -11,7 +11,7 @@ pub(super) mod space;
 
 use super::cache::{CacheUsage, PageCache};
 use super::changes::Records;
-use super::compression::{CompressionJob, CompressionOptions, DictionaryTable, ValueCompressor};
+use super::compression::{CompressionJob, CompressionOptions, DictionarySurvey, DictionaryTable, ValueCompressor};
 use super::failure::FatalStoreError;
 use super::free::FreeSpace;
 use super::merged_read::MergedPageRead;
@@ -334,6 +334,18 @@ impl PageStore {
     /// Whether large values are written compressed (file format 2).
     pub fn compresses(&self) -> bool {
         self.options.compression.is_enabled
+    }
+
+    /// Begins to choose the dictionaries of a new store that will be a copy of another. `None` if compression is off.
+    pub fn survey(&self) -> Option<DictionarySurvey> {
+        let compression = self.options.compression;
+        (compression.is_enabled).then(|| DictionarySurvey::new(compression.dictionary_bytes))
+    }
+
+    /// Makes the following checkpoints use the dictionaries that `survey` chose. The store must be idle.
+    pub fn use_survey(&mut self, survey: DictionarySurvey) {
+        let encoder = self.encoder.as_mut().expect("an idle store that compresses");
+        encoder.follow(survey.into_plan());
     }
 
     /// A job that compresses `records` ahead of the next checkpoint, whose input must include the result. `None` while

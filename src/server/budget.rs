@@ -1,6 +1,7 @@
 //! Divides `--memory-budget` into shares. `docs/sizing.md` lists the shares in a table.
 
-use crate::config::Config;
+use crate::config::{self, Config, ConfigError};
+use crate::limits::pages::DICTIONARIES_BYTES;
 use crate::limits::{
     CHECKPOINT_DIRTY_BYTES, GRPC_OVERHEAD_BYTES, LOG_CORE_CACHE_BYTES, MEMORY_BUDGET_MIN, PAGE_CACHE_BYTES_MAX,
     PAGE_CACHE_BYTES_MIN, PROPOSALS_PENDING_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
@@ -51,7 +52,7 @@ impl MemoryBudget {
     /// The configured memory budget, or by default half of the available memory.
     pub fn of(config: &Config) -> MemoryBudget {
         let total = match config.memory_budget {
-            0 => (available_memory() / 2).max(MEMORY_BUDGET_MIN),
+            0 => default_total(),
             bytes => bytes,
         };
         MemoryBudget::shares(total, config.max_request_bytes, config.quota_bytes)
@@ -98,6 +99,26 @@ impl MemoryBudget {
             watch_keys,
         }
     }
+}
+
+/// The compression options of a tool that builds a page file. The server will hold all its dictionaries in memory, so
+/// they get their share of `ETCD_MEMORY_BUDGET`, or else of this machine's default budget.
+pub fn offline_compression(is_enabled: bool) -> Result<CompressionOptions, ConfigError> {
+    let variable = std::env::var("ETCD_MEMORY_BUDGET").ok().filter(|text| !text.is_empty());
+    let total = config::memory_budget(variable.as_deref().unwrap_or("0"));
+    let share = |total| MemoryBudget::shares(total, 0, None).dictionaries;
+    let dictionary_bytes = match total.map_err(|error| ConfigError::new(format!("ETCD_MEMORY_BUDGET: {error}")))? {
+        0 => share(default_total()).max(DICTIONARIES_BYTES),
+        total => share(total),
+    };
+    Ok(CompressionOptions {
+        is_enabled,
+        dictionary_bytes,
+    })
+}
+
+fn default_total() -> u64 {
+    (available_memory() / 2).max(MEMORY_BUDGET_MIN)
 }
 
 fn overcommit_warning(requested: u64, machine: u64) -> Option<String> {

@@ -8,7 +8,7 @@ use ringd::config::values;
 use ringd::conversion::{
     self, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, ImportExportSummary, SnapAndWalDirs,
 };
-use ringd::pages::CompressionOptions;
+use ringd::server::budget::offline_compression;
 use ringd::state::version::{MIN_STORAGE_VERSION, MinorVersion};
 use std::error::Error;
 use std::ops::ControlFlow;
@@ -57,7 +57,7 @@ pub fn import(arguments: &ImportArguments, timeout: Duration) -> Result<(), Box<
         return Ok(());
     }
     let options = EtcdImportOptions {
-        compression: CompressionOptions::enabled(arguments.value_compression),
+        compression: offline_compression(arguments.value_compression)?,
         lock_timeout: if timeout.is_zero() { Duration::MAX } else { timeout },
         member: None,
     };

@@ -6,7 +6,7 @@ use ringd::io::buffer::ALIGNMENT;
 use ringd::log_core::boot::backup::{Backup, BackupRestorer};
 use ringd::log_core::boot::directory::{PAGE_FILE, is_guard};
 use ringd::pages::is_page_file;
-use ringd::state::backend::EtcdDbImportSummary;
+use ringd::state::backend::{EtcdDbImportSummary, names};
 use std::error::Error;
 use std::fs::File;
 use std::io::Read;
@@ -38,6 +38,12 @@ pub fn open(path: &Path, timeout: Duration) -> Result<Option<Database>, Box<dyn 
 pub fn restore(mut source: Database, backup: &Backup) -> Result<EtcdDbImportSummary, Box<dyn Error>> {
     let mut disk = disk::open()?;
     let mut restore = BackupRestorer::begin(&mut disk, backup)?;
+    restore.survey(|visit| {
+        source.for_each(names::KEY, &mut |_, value| {
+            visit(value);
+            Ok(())
+        })
+    })?;
     for bucket in source.buckets()? {
         let mut failure = None;
         let visited = source.for_each(&bucket, &mut |key, value| {

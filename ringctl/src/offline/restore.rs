@@ -9,6 +9,7 @@ use clap::ArgAction;
 use ringd::config::cluster::{InitialCluster, has_log};
 use ringd::config::{ConfigError, values};
 use ringd::log_core::boot::backup::{Backup, restore};
+use ringd::server::budget::offline_compression;
 use ringd::state::members::{Member, initial_members};
 use std::error::Error;
 use std::ffi::OsString;
@@ -83,13 +84,16 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
         initial_members: members,
         member_id,
         raise_revision,
-        compresses: arguments.value_compression,
+        compression: offline_compression(arguments.value_compression)?,
     };
     let is_page_file = page_file.is_some();
     let restored = match page_file {
         Some(page_file) => page_file::restore(page_file, &backup)?,
         None => {
-            let mut disk = ProgressReportingDisk::open(Progress::reading("restoring", &backup.database))?;
+            // Choosing the compression dictionaries takes a pass of its own.
+            let passes = 1 + u64::from(arguments.value_compression);
+            let progress = Progress::reading("restoring", &backup.database).repeated(passes);
+            let mut disk = ProgressReportingDisk::open(progress)?;
             restore(&mut disk, &backup, |_| {})?
         }
     };

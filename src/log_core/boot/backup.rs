@@ -35,14 +35,14 @@ pub struct Backup {
     pub member_id: u64,
     /// How much to add to the revision; all earlier revisions then count as compacted. 0 leaves it unchanged.
     pub raise_revision: i64,
-    /// Whether to compress large values. If not, the page file has format 1, which every release can open.
-    pub compresses: bool,
+    /// How to compress large values. Without compression the page file has format 1, which every release can open.
+    pub compression: CompressionOptions,
 }
 
 impl Backup {
     fn page_options(&self) -> Options {
         Options {
-            compression: CompressionOptions::enabled(self.compresses),
+            compression: self.compression,
             ..Options::new(0..OPERATIONS as u64)
         }
     }
@@ -95,6 +95,11 @@ impl<'a, D: Disk> BackupRestorer<'a, D> {
         let mut builder = PageFileBuilder::new(disk, &backup.database, &pages, backup.page_options())?;
         builder.bootstrap_cluster(&backup.initial_members, backup.raise_revision)?;
         Ok(BackupRestorer { disk, backup, builder })
+    }
+
+    /// Chooses the compression dictionaries; see [`PageFileBuilder::survey`].
+    pub fn survey<E>(&mut self, scan: impl FnMut(&mut dyn FnMut(&[u8])) -> Result<(), E>) -> Result<(), E> {
+        self.builder.survey(scan)
     }
 
     /// Adds a key-value pair of an etcd bucket to the page file; see [`PageFileBuilder::put`].

@@ -57,6 +57,11 @@ impl KeyPrefixCompression {
         class
     }
 
+    /// Tries candidates as often as for a new class.
+    pub fn restart_trials(&mut self) {
+        (self.interval, self.until_trial) = (TRIAL_INTERVAL_MIN, TRIAL_INTERVAL_MIN);
+    }
+
     pub fn set_dictionary(&mut self, dictionary: &Dictionary) {
         self.dictionary = Some((dictionary.id, PreparedDictionary::new(dictionary.content.clone())));
         self.failures = 0;

@@ -23,7 +23,12 @@ pub struct Dictionary {
 impl Dictionary {
     /// The dictionary's memory use in bytes.
     pub fn bytes(&self) -> usize {
-        self.name.len() + self.content.len() + OVERHEAD_BYTES
+        Dictionary::bytes_of(&self.name, &self.content)
+    }
+
+    /// The memory that a dictionary with this name and content would use.
+    pub fn bytes_of(name: &[u8], content: &[u8]) -> usize {
+        name.len() + content.len() + OVERHEAD_BYTES
     }
 }
 

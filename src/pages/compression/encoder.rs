@@ -3,8 +3,9 @@
 
 use super::class::{KeyPrefixCompression, class_of};
 use super::dictionaries::{Dictionaries, Dictionary, NO_DICTIONARY};
-use super::family::{CandidateDictionaries, family_of};
+use super::family::{CandidateDictionaries, family_of, fits_family};
 use super::lz4::{Compressor, Lz4DictionarySource, PreparedDictionary};
+use super::plan::DictionaryPlan;
 use super::table::{NewDictionaries, encode_content};
 use crate::io::crc::crc32c;
 use crate::limits::pages::{
@@ -26,14 +27,19 @@ pub struct StoredLargeValue {
 }
 
 /// Whether a value may be copied into a dictionary. Secrets may not: a dictionary can outlive the deleted record.
-fn may_sample(key: &[u8], value: &[u8]) -> bool {
+pub(super) fn may_sample(key: &[u8], value: &[u8]) -> bool {
     static SECRETS: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"/secrets/"));
     value.len() <= DICTIONARY_BYTES_MAX && SECRETS.find(key).is_none()
 }
 
 /// The prefix shared by the key's siblings, if this value may use a dictionary built for them.
-fn family_for<'k>(key: &'k [u8], value: &[u8]) -> Option<&'k [u8]> {
+pub(super) fn family_for<'k>(key: &'k [u8], value: &[u8]) -> Option<&'k [u8]> {
     (value.len() >= FAMILY_VALUE_BYTES_MIN && may_sample(key, value)).then(|| family_of(key))?
+}
+
+/// The part of the dictionaries' memory that families may fill. The rest is kept for each class's first dictionary.
+pub(super) fn family_limit(bytes_max: usize) -> usize {
+    bytes_max - bytes_max / 8
 }
 
 /// The compression dictionary that new values under one key prefix use.
@@ -63,9 +69,12 @@ impl DictionaryRegistry {
     /// Makes `content` the compression dictionary of the key prefix `name`, if there is memory for it.
     fn adopt(&mut self, name: &[u8], content: Arc<[u8]>, compressor: &mut Compressor) -> Option<Dictionary> {
         let id = self.next_id?;
-        // The last eighth of the memory limit is kept for key classes (resource types) that have no dictionary yet.
         let is_first = class_of(name) == name && !self.current.contains_key(name);
-        let limit = self.bytes_max - if is_first { 0 } else { self.bytes_max / 8 };
+        let limit = if is_first {
+            self.bytes_max
+        } else {
+            family_limit(self.bytes_max)
+        };
         let name = name.into();
         let (dictionary, mut block) = (Dictionary { id, name, content }, Vec::new());
         if self.bytes + dictionary.bytes() > limit
@@ -81,7 +90,7 @@ impl DictionaryRegistry {
     }
 
     fn has_space(&self, bytes: usize) -> bool {
-        self.bytes + bytes <= self.bytes_max - self.bytes_max / 8
+        self.bytes + bytes <= family_limit(self.bytes_max)
     }
 }
 
@@ -91,6 +100,8 @@ pub struct ValueCompressor {
     registry: DictionaryRegistry,
     classes: HashMap<Box<[u8]>, KeyPrefixCompression>,
     candidates: CandidateDictionaries,
+    /// Only in a copy of a store.
+    plan: Option<DictionaryPlan>,
     /// The hashed dictionary of the sibling keys whose value was compressed last.
     last_family: Option<PreparedDictionary>,
     values: u64,
@@ -118,11 +129,17 @@ impl ValueCompressor {
             registry,
             classes: HashMap::new(),
             candidates: CandidateDictionaries::default(),
+            plan: None,
             last_family: None,
             values: 0,
             block: Vec::new(),
             arena: BytesMut::new(),
         }
+    }
+
+    /// Makes the encoder use the dictionaries that a survey chose.
+    pub fn follow(&mut self, plan: DictionaryPlan) {
+        self.plan = Some(plan);
     }
 
     /// The dictionaries adopted since the last commit.
@@ -131,8 +148,9 @@ impl ValueCompressor {
     }
 
     /// Updates the encoder after a commit. Dictionaries that the commit deleted or did not need are never used again,
-    /// and neither are candidate dictionaries: they may hold deleted data.
+    /// and neither are candidate or planned ones: they may hold deleted data.
     pub fn committed(&mut self, stored: &Dictionaries, deleted: Vec<Dictionary>) {
+        self.plan.take_if(|_| !deleted.is_empty());
         let new = std::mem::take(&mut self.registry.new).into_values();
         let unused = (new.map(|(dictionary, _)| dictionary)).filter(|new| stored.content(new.id).is_none());
         for Dictionary { id, name, .. } in unused.chain(deleted) {
@@ -202,9 +220,8 @@ impl ValueCompressor {
             return Some(id);
         }
         let id = self.compress_in_class(class_of(key), value, may_sample(key, value))?;
-        let is_wanted = |family: &&[u8]| !self.registry.current.contains_key(*family);
         let family = family
-            .filter(is_wanted)
+            .filter(|family| self.wants_dictionary(family))
             .filter(|_| self.registry.has_space(value.len()));
         let adopted = family.and_then(|family| {
             let content = (self.candidates).observe(family, value, self.block.len(), &mut self.compressor)?;
@@ -213,17 +230,34 @@ impl ValueCompressor {
         Some(adopted.map_or(id, |dictionary| dictionary.id))
     }
 
+    fn wants_dictionary(&self, family: &[u8]) -> bool {
+        (self.registry.current.get(family)).is_none_or(|current| current.poor >= FAMILY_POOR_RUN)
+            && self.plan.as_ref().is_none_or(|plan| plan.allows_learning(family))
+    }
+
+    /// Adopts the planned dictionary of a family or class that has none. Ids must follow the order of first use, since
+    /// the dictionary tree is only appended to.
+    fn adopt_planned(&mut self, name: &[u8]) {
+        if let Some(content) = self.plan.as_ref().and_then(|plan| plan.content(name))
+            && !self.registry.current.contains_key(name)
+        {
+            self.registry.adopt(name, content, &mut self.compressor);
+        }
+    }
+
     /// Compresses a value with the dictionary of its sibling keys. `None` if they have none, or the value is unlike it.
     fn compress_in_family(&mut self, family: &[u8], value: &[u8]) -> Option<u32> {
+        self.adopt_planned(family);
         let current = self.registry.current.get_mut(family)?;
         let (id, sample_bytes) = (current.dictionary.id, current.dictionary.content.len());
         let prepared = (self.last_family).get_or_insert_with(|| PreparedDictionary::new(Arc::default()));
         prepared.load(&current.dictionary.content);
         let base = Lz4DictionarySource::Prepared(prepared);
         self.compressor.compress(value, base, &mut self.block).then_some(())?;
-        if 3 * self.block.len() > value.len() {
-            current.poor += 1;
-            if current.poor >= FAMILY_POOR_RUN {
+        if !fits_family(self.block.len(), value.len()) {
+            current.poor = current.poor.saturating_add(1);
+            // A copy keeps the dictionary until it has another: the survey has seen later values that it fits.
+            if current.poor >= FAMILY_POOR_RUN && self.plan.is_none() {
                 self.registry.current.remove(family);
             }
             return None;
@@ -231,6 +265,7 @@ impl ValueCompressor {
         current.poor = 0;
         // Kubernetes objects gain fields as they age, so replace a dictionary sampled from a much smaller one.
         let has_grown = 8 * self.block.len() > value.len() && 4 * value.len() > 5 * sample_bytes;
+        let has_grown = has_grown && self.plan.as_ref().is_none_or(|plan| plan.allows_learning(family));
         let adopted = has_grown.then(|| self.adopt(family, value.into(), value)).flatten();
         Some(adopted.map_or(id, |dictionary| dictionary.id))
     }
@@ -278,7 +313,13 @@ impl ValueCompressor {
                 self.classes.remove(&oldest);
             }
         }
+        self.adopt_planned(name);
         let current = self.registry.current.get(name).map(|current| &current.dictionary);
-        self.classes.insert(name.into(), KeyPrefixCompression::new(current));
+        let mut class = KeyPrefixCompression::new(current);
+        if self.plan.is_some() {
+            // The survey also sampled values that turn out to use a family's dictionary, so the others may differ.
+            class.restart_trials();
+        }
+        self.classes.insert(name.into(), class);
     }
 }

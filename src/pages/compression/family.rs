@@ -17,6 +17,11 @@ pub fn family_of(key: &[u8]) -> Option<&[u8]> {
     (class_of(family) != family).then_some(family)
 }
 
+/// Whether a value that its family's dictionary compresses to `block_bytes` is stored that way.
+pub fn fits_family(block_bytes: usize, value_bytes: usize) -> bool {
+    3 * block_bytes <= value_bytes
+}
+
 struct CandidateDictionary {
     value: Arc<[u8]>,
     /// Bytes that this candidate would have saved so far as the compression dictionary of its sibling keys.

@@ -2,6 +2,7 @@
 
 mod aged;
 pub(super) mod compression;
+mod copies;
 mod corruption;
 mod crash;
 mod history;

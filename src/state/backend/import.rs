@@ -238,6 +238,18 @@ impl EtcdDbImporter {
         (&self.builder.name, self.builder.store.path())
     }
 
+    fn survey(&mut self, disk: &mut dyn Disk, records: &Bucket) -> Result<(), ReadError> {
+        self.builder.survey(|visit| {
+            let mut cursor = self.file.cursor(records);
+            while let Some(element) = cursor.next(&mut self.source.on(disk))? {
+                if let ValueOrBucket::Value(value) = element.content {
+                    visit(value);
+                }
+            }
+            Ok(())
+        })
+    }
+
     /// Imports the next key-value pair. Returns false at the end of the database file.
     fn read(&mut self, disk: &mut dyn Disk) -> Result<bool, EtcdDbImportError> {
         loop {
@@ -245,6 +257,9 @@ impl EtcdDbImporter {
                 let Some((name, bucket)) = self.buckets.next() else {
                     return Ok(false);
                 };
+                if name == names::KEY {
+                    self.survey(disk, &bucket)?;
+                }
                 self.current = Some((name, self.file.cursor(&bucket)));
                 continue;
             };
@@ -308,6 +323,26 @@ impl PageFileBuilder {
         (self.metadata.membership, self.metadata.replaces_membership) = (membership, true);
         rows.for_each(|row| self.batch.put(TreeId::Members, &row));
         Ok(())
+    }
+
+    /// Chooses the compression dictionaries; call it before the first record is added. `scan` must pass each value of
+    /// the `key` bucket to its argument, and may be called several times.
+    pub fn survey<E>(&mut self, mut scan: impl FnMut(&mut dyn FnMut(&[u8])) -> Result<(), E>) -> Result<(), E> {
+        let Some(mut survey) = self.store.survey() else {
+            return Ok(());
+        };
+        loop {
+            // An invalid record is reported when it is added.
+            scan(&mut |encoded| {
+                if let Some(record) = KeyValueView::decode(encoded) {
+                    survey.observe(record.key, record.value);
+                }
+            })?;
+            if !survey.end_pass() {
+                self.store.use_survey(survey);
+                return Ok(());
+            }
+        }
     }
 
     /// Writes all MVCC records in one checkpoint, as they arrive from a [`KeyBucketDecoder`] that runs elsewhere. Pass

@@ -11,6 +11,7 @@ mod client;
 mod cluster_faults;
 mod compaction_hashes;
 mod conversion;
+mod copies;
 mod corruption;
 mod discovery;
 mod etcdctl;

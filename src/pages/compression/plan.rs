@@ -1,0 +1,36 @@
+//! The result of a survey: the dictionaries that the encoder of a copy adopts as soon as a value needs them.
+
+use rustc_hash::{FxBuildHasher, FxHashMap, FxHashSet};
+use std::hash::BuildHasher;
+use std::sync::Arc;
+
+/// Identifies a key family or class where its name would take too much memory.
+pub fn name_hash(name: &[u8]) -> u64 {
+    FxBuildHasher.hash_one(name)
+}
+
+/// The dictionaries that were chosen for a copy of a store.
+pub struct DictionaryPlan {
+    contents: FxHashMap<Arc<[u8]>, Arc<[u8]>>,
+    /// The hashes of the families that have too many values for a sample to show all their kinds.
+    large_families: FxHashSet<u64>,
+}
+
+impl DictionaryPlan {
+    pub fn new(contents: FxHashMap<Arc<[u8]>, Arc<[u8]>>, large_families: FxHashSet<u64>) -> DictionaryPlan {
+        DictionaryPlan {
+            contents,
+            large_families,
+        }
+    }
+
+    /// The dictionary of a key family or class.
+    pub fn content(&self, name: &[u8]) -> Option<Arc<[u8]>> {
+        self.contents.get(name).cloned()
+    }
+
+    /// Whether the encoder may learn further dictionaries for `family`. In a small one they could not pay.
+    pub fn allows_learning(&self, family: &[u8]) -> bool {
+        self.large_families.contains(&name_hash(family))
+    }
+}

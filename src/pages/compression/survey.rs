@@ -1,0 +1,245 @@
+//! Chooses the dictionaries of a copy of a store, by reading its values before they are written.
+//!
+//! A running store learns a dictionary while a family is written in a burst, and the values that it spent on learning
+//! are compacted away. A copy gets only the survivors, with all families interleaved, so learning as it goes would make
+//! it several times larger than its source.
+//!
+//! The first pass counts the values of each *group* (a key family or class) and samples as many groups as fit in
+//! memory. Further passes, if any, sample the largest of the other groups.
+
+use super::class::class_of;
+use super::dictionaries::Dictionary;
+use super::encoder::{family_for, family_limit, may_sample};
+use super::lz4::{Compressor, Lz4DictionarySource, PreparedDictionary};
+use super::plan::{DictionaryPlan, name_hash};
+use super::samples::{SampleLimits, Samples};
+use super::training::Training;
+use crate::limits::pages::{
+    SURVEY_CLASS_SAMPLE_BYTES, SURVEY_CLASS_SAMPLES, SURVEY_FAMILY_SAMPLES, SURVEY_GROUPS_MAX, SURVEY_LEARNING_VALUES,
+    SURVEY_PASSES_MAX, SURVEY_SAMPLE_BYTES_MIN, UNCOMPRESSED_VALUE_MAX_BYTES,
+};
+use rustc_hash::FxHashMap;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
+
+const FAMILY_LIMITS: SampleLimits = SampleLimits {
+    values: SURVEY_FAMILY_SAMPLES,
+    bytes: usize::MAX,
+};
+const CLASS_LIMITS: SampleLimits = SampleLimits {
+    values: SURVEY_CLASS_SAMPLES,
+    bytes: SURVEY_CLASS_SAMPLE_BYTES,
+};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum GroupState {
+    /// To be sampled in this pass, if there is memory.
+    Wanted,
+    /// Left to a later pass.
+    Waiting,
+    Trained,
+}
+
+struct Group {
+    values: u32,
+    /// The length of the longest value, in units of 256 bytes.
+    longest: u16,
+    state: GroupState,
+}
+
+/// A dictionary that pays for its size.
+struct Choice {
+    content: Arc<[u8]>,
+    values: u32,
+    saved_bytes: u64,
+}
+
+/// Chooses the dictionaries of a new store. [Observe](Self::observe) all its records, in the same order each time,
+/// until [`Self::end_pass`] returns false. Then pass it to `PageStore::use_survey`.
+pub struct DictionarySurvey {
+    compressor: Compressor,
+    /// The memory limit of the dictionaries, and that of the samples.
+    dictionary_bytes_max: usize,
+    sample_bytes_max: usize,
+    passes: usize,
+    /// By the hash of the name. A collision only makes a dictionary worse.
+    groups: FxHashMap<u64, Group>,
+    samples: FxHashMap<u64, (Arc<[u8]>, Samples)>,
+    sample_bytes: usize,
+    chosen: BTreeMap<Arc<[u8]>, Choice>,
+    chosen_bytes: usize,
+    /// Whether a dictionary was dropped for lack of memory.
+    is_full: bool,
+}
+
+impl DictionarySurvey {
+    pub(in crate::pages) fn new(dictionary_bytes_max: usize) -> DictionarySurvey {
+        DictionarySurvey {
+            compressor: Compressor::new(),
+            dictionary_bytes_max,
+            sample_bytes_max: dictionary_bytes_max.max(SURVEY_SAMPLE_BYTES_MIN),
+            passes: 0,
+            groups: FxHashMap::default(),
+            samples: FxHashMap::default(),
+            sample_bytes: 0,
+            chosen: BTreeMap::new(),
+            chosen_bytes: 0,
+            is_full: false,
+        }
+    }
+
+    /// Takes note of a record that the store will get.
+    pub fn observe(&mut self, key: &[u8], value: &[u8]) {
+        if value.len() <= UNCOMPRESSED_VALUE_MAX_BYTES || !may_sample(key, value) {
+            return;
+        }
+        self.observe_in(class_of(key), value, CLASS_LIMITS);
+        if let Some(family) = family_for(key, value) {
+            self.observe_in(family, value, FAMILY_LIMITS);
+        }
+    }
+
+    fn observe_in(&mut self, name: &[u8], value: &[u8], limits: SampleLimits) {
+        let hash = name_hash(name);
+        if self.passes == 0 {
+            self.count(hash, value.len());
+        }
+        let (bytes, bytes_max) = (self.sample_bytes, self.sample_bytes_max);
+        let is_wanted = (self.groups.get(&hash)).is_some_and(|group| group.state == GroupState::Wanted);
+        let samples = match self.samples.entry(hash) {
+            Entry::Occupied(entry) if bytes < bytes_max => &mut entry.into_mut().1,
+            // A quarter of the memory is left for further samples of the groups that have some.
+            Entry::Vacant(entry) if is_wanted && bytes < bytes_max - bytes_max / 4 => {
+                let samples = Samples::new(value, limits, &mut self.compressor);
+                self.sample_bytes += name.len() + samples.bytes();
+                &mut entry.insert((name.into(), samples)).1
+            }
+            _ => return,
+        };
+        self.sample_bytes -= samples.bytes();
+        samples.offer(value, &mut self.compressor);
+        self.sample_bytes += samples.bytes();
+    }
+
+    fn count(&mut self, hash: u64, length: usize) {
+        if self.groups.len() >= SURVEY_GROUPS_MAX && !self.groups.contains_key(&hash) {
+            self.forget_small_groups();
+        }
+        let group = self.groups.entry(hash).or_insert(Group {
+            values: 0,
+            longest: 0,
+            state: GroupState::Wanted,
+        });
+        group.values = group.values.saturating_add(1);
+        group.longest = group.longest.max(length.div_ceil(256) as u16);
+    }
+
+    /// Forgets the half of the groups that have the fewest values so far.
+    fn forget_small_groups(&mut self) {
+        let mut ranks: Vec<_> = self.groups.iter().map(|(hash, group)| (group.values, *hash)).collect();
+        let half = ranks.len() / 2;
+        for (_, hash) in ranks.select_nth_unstable(half).0 {
+            self.groups.remove(hash);
+            if let Some((name, samples)) = self.samples.remove(hash) {
+                self.sample_bytes -= name.len() + samples.bytes();
+            }
+        }
+    }
+
+    /// Trains the dictionaries of the sampled groups. Returns whether all records must be observed again.
+    pub fn end_pass(&mut self) -> bool {
+        self.passes += 1;
+        self.train();
+        self.drop_excess();
+        // Once the memory is full, only a larger group can displace a dictionary.
+        let smallest = self.chosen.values().map(|choice| choice.values).min();
+        let values_min = if self.is_full { smallest.unwrap_or(u32::MAX) } else { 1 };
+        let is_open = |group: &&mut Group| group.state != GroupState::Trained && group.values > values_min;
+        let mut open: Vec<&mut Group> = self.groups.values_mut().filter(is_open).collect();
+        open.sort_by_key(|group| Reverse(group.values));
+        // Compressed, the samples of a family take less than one of its values.
+        let mut bytes = 0;
+        for group in &mut open {
+            let fits = bytes < self.sample_bytes_max;
+            group.state = if fits { GroupState::Wanted } else { GroupState::Waiting };
+            bytes += usize::from(group.longest) * 256;
+        }
+        let continues = !open.is_empty() && self.passes < SURVEY_PASSES_MAX;
+        self.groups
+            .retain(|_, group| group.values > values_min || group.values >= SURVEY_LEARNING_VALUES);
+        continues
+    }
+
+    fn train(&mut self) {
+        let mut sampled: Vec<_> = std::mem::take(&mut self.samples).into_values().collect();
+        self.sample_bytes = 0;
+        // Each class comes right before its families, which must do better than its dictionary.
+        sampled.sort_unstable_by(|(left, _), (right, _)| (class_of(left), left).cmp(&(class_of(right), right)));
+        let mut class: Option<PreparedDictionary> = None;
+        for (name, samples) in sampled {
+            let Some(group) = self.groups.get_mut(&name_hash(&name)) else {
+                continue;
+            };
+            // The memory ran out before the sample could tell how the values resemble each other.
+            if samples.offered() < u64::from(group.values).clamp(2, SURVEY_FAMILY_SAMPLES as u64) {
+                continue;
+            }
+            group.state = GroupState::Trained;
+            let is_family = class_of(&name) != &*name;
+            let fallback = match self.chosen.get(class_of(&name)).filter(|_| is_family) {
+                Some(Choice { content, .. }) => {
+                    class.take_if(|class| !Arc::ptr_eq(class.content(), content));
+                    Lz4DictionarySource::Prepared(class.get_or_insert_with(|| PreparedDictionary::new(content.clone())))
+                }
+                None => Lz4DictionarySource::None,
+            };
+            let training = Training {
+                samples: &samples.unpack(),
+                values: u64::from(group.values).max(samples.offered()),
+                is_family,
+                fallback,
+            };
+            if let Some((content, saved_bytes)) = training.run(&mut self.compressor) {
+                let values = group.values;
+                let choice = Choice {
+                    content,
+                    values,
+                    saved_bytes,
+                };
+                self.chosen_bytes += Dictionary::bytes_of(&name, &choice.content);
+                self.chosen.insert(name, choice);
+            }
+            if self.chosen_bytes > self.dictionary_bytes_max {
+                self.drop_excess();
+            }
+        }
+    }
+
+    /// Drops the dictionaries that save the least for their memory, until the encoder can adopt all others.
+    fn drop_excess(&mut self) {
+        let limit = family_limit(self.dictionary_bytes_max);
+        let rank = |(name, choice): (&Arc<[u8]>, &Choice)| {
+            let bytes = Dictionary::bytes_of(name, &choice.content);
+            (choice.saved_bytes * 256 / bytes as u64, name.clone(), bytes)
+        };
+        let mut ranked: Vec<_> = self.chosen.iter().map(rank).collect();
+        ranked.sort_unstable();
+        for (_, name, bytes) in ranked {
+            if self.chosen_bytes <= limit {
+                return;
+            }
+            self.chosen.remove(&name);
+            self.chosen_bytes -= bytes;
+            self.is_full = true;
+        }
+    }
+
+    /// The plan for the store's encoder.
+    pub(in crate::pages) fn into_plan(self) -> DictionaryPlan {
+        let large = (self.groups.into_iter()).filter(|(_, group)| group.values >= SURVEY_LEARNING_VALUES);
+        let contents = self.chosen.into_iter().map(|(name, choice)| (name, choice.content));
+        DictionaryPlan::new(contents.collect(), large.map(|(hash, _)| hash).collect())
+    }
+}

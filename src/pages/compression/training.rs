@@ -1,0 +1,124 @@
+//! Builds the dictionary of a key family or class from a sample of its values.
+//!
+//! The dictionary is some of the samples, concatenated. Each change to it is kept if it lowers the estimated stored
+//! size of all the values plus the dictionary itself.
+
+use super::family::fits_family;
+use super::lz4::{Compressor, Lz4DictionarySource, PreparedDictionary};
+use crate::limits::pages::{
+    DICTIONARY_TARGET_BYTES, SURVEY_CLASS_GAIN_PERCENT, SURVEY_CLASS_TRIALS, SURVEY_COVERED_RATIO,
+    SURVEY_FAMILY_GAIN_PERCENT, SURVEY_FAMILY_TRIALS,
+};
+use std::sync::Arc;
+
+/// The stored size of a dictionary in addition to its content: its name and its two entries in the dictionary tree.
+const STORED_OVERHEAD_BYTES: u64 = 128;
+
+/// The values for which a dictionary is built.
+pub struct Training<'a> {
+    /// The longest value first.
+    pub samples: &'a [Vec<u8>],
+    /// The number of values that the samples stand for.
+    pub values: u64,
+    pub is_family: bool,
+    /// What the values are compressed against if they get no dictionary of their own.
+    pub fallback: Lz4DictionarySource<'a>,
+}
+
+/// A possible dictionary, and its effect.
+struct Estimate {
+    /// The samples that the dictionary consists of.
+    chosen: Vec<usize>,
+    content: Arc<[u8]>,
+    /// The stored size of each sample.
+    sizes: Vec<usize>,
+    /// The stored size of all values and the dictionary.
+    total: u64,
+}
+
+impl Training<'_> {
+    /// The best dictionary found, and the bytes that it saves. `None` if none pays for its size.
+    pub fn run(&self, compressor: &mut Compressor) -> Option<(Arc<[u8]>, u64)> {
+        let (trials, gain_percent) = if self.is_family {
+            (SURVEY_FAMILY_TRIALS, SURVEY_FAMILY_GAIN_PERCENT)
+        } else {
+            (SURVEY_CLASS_TRIALS, SURVEY_CLASS_GAIN_PERCENT)
+        };
+        let size = |sample: &Vec<u8>| compressor.measure(sample, self.fallback).min(sample.len());
+        let plain: Vec<usize> = self.samples.iter().map(size).collect();
+        let plain_total = self.extrapolate(&plain, 0)?;
+        let mut best = Estimate {
+            chosen: Vec::new(),
+            content: Arc::default(),
+            sizes: plain.clone(),
+            total: plain_total,
+        };
+        // A trial compresses all samples, so a small class gets fewer.
+        let mut trials = trials.min(SURVEY_FAMILY_TRIALS + self.values / 8);
+        for (index, sample) in self.samples.iter().enumerate() {
+            let is_covered = !best.chosen.is_empty() && best.sizes[index] * SURVEY_COVERED_RATIO <= sample.len();
+            if is_covered || trials == 0 {
+                continue;
+            }
+            trials -= 1;
+            // The first choice may be an outlier, so it can be replaced as well as extended.
+            let alone = (best.chosen.len() <= 1).then(|| vec![index]);
+            let can_extend = !best.chosen.is_empty() && best.content.len() + sample.len() <= DICTIONARY_TARGET_BYTES;
+            let extended = can_extend.then(|| [&best.chosen[..], &[index]].concat());
+            for chosen in alone.into_iter().chain(extended) {
+                let required = best.total - best.total / 100 * gain_percent;
+                if let Some(estimate) = self.estimate(chosen, &plain, required, compressor) {
+                    best = estimate;
+                }
+            }
+        }
+        (!best.chosen.is_empty()).then(|| (best.content, plain_total - best.total))
+    }
+
+    /// The effect of the dictionary that consists of the samples `chosen`, if the total is below `required`. `plain`
+    /// has the size of each sample without it.
+    fn estimate(
+        &self,
+        chosen: Vec<usize>,
+        plain: &[usize],
+        required: u64,
+        compressor: &mut Compressor,
+    ) -> Option<Estimate> {
+        let parts = chosen.iter().map(|index| &self.samples[*index][..]);
+        let content: Arc<[u8]> = parts.collect::<Vec<_>>().concat().into();
+        let stored = compressor.measure(&content, Lz4DictionarySource::None) as u64 + STORED_OVERHEAD_BYTES;
+        if stored >= required {
+            return None;
+        }
+        // Hashed as the encoder will hash it.
+        let mut prepared = PreparedDictionary::new(if self.is_family {
+            Arc::default()
+        } else {
+            content.clone()
+        });
+        prepared.load(&content);
+        let size = |(index, sample): (usize, &Vec<u8>)| {
+            if chosen.contains(&index) {
+                return 0;
+            }
+            let block = compressor.measure(sample, Lz4DictionarySource::Prepared(&prepared));
+            let is_used = !self.is_family || fits_family(block, sample.len());
+            if is_used { block.min(sample.len()) } else { plain[index] }
+        };
+        let sizes: Vec<usize> = self.samples.iter().enumerate().map(size).collect();
+        let total = stored + self.extrapolate(&sizes, chosen.len())?;
+        (total < required).then_some(Estimate {
+            chosen,
+            content,
+            sizes,
+            total,
+        })
+    }
+
+    /// The stored size of all values. The `chosen` samples in the dictionary cost nothing and stand for no other value.
+    fn extrapolate(&self, sizes: &[usize], chosen: usize) -> Option<u64> {
+        let (values, samples) = (self.values - chosen as u64, (sizes.len() - chosen) as u64);
+        let bytes = sizes.iter().sum::<usize>() as u64;
+        (bytes * values).checked_div(samples).or((values == 0).then_some(0))
+    }
+}
