@@ -101,6 +101,8 @@ pub struct Node {
     /// Term and vote as of the last batch that `next_batch` returned.
     voted: (u64, u64),
     election_ticks: usize,
+    /// The members that are passed over when a leader chooses its successor.
+    unfit: Vec<u64>,
     /// The seed for election timeouts in a simulation.
     timeout_seed: Option<u64>,
     /// An injected bug for canary tests: send messages before their state is persisted.
@@ -137,6 +139,7 @@ impl Node {
             deferred_changes: VecDeque::new(),
             voted,
             election_ticks: options.election_ticks,
+            unfit: Vec::new(),
             timeout_seed: None,
             sends_early: false,
         })
@@ -166,11 +169,25 @@ impl Node {
         self.reset_election_timeout();
     }
 
-    /// On a leader: the other voter with the highest match index.
+    /// Sets the members that get the leadership only if no other can.
+    pub fn set_unfit(&mut self, ids: impl Iterator<Item = u64>) {
+        self.unfit.clear();
+        self.unfit.extend(ids);
+    }
+
+    /// Whether nothing is known against member `id` as the next leader.
+    pub fn is_fit(&self, id: u64) -> bool {
+        !self.unfit.contains(&id)
+    }
+
+    /// On a leader: the other voter with the highest match index, since a shorter log could lose the election. A fit
+    /// one wins a tie.
     fn successor(&self) -> Option<u64> {
         let voters = self.conf_state().voters.iter().filter(|id| **id != self.id());
         let known = voters.filter_map(|id| Some((self.progress(*id)?.0, *id)));
-        known.max().map(|(_, id)| id)
+        known
+            .max_by_key(|(matched, id)| (*matched, self.is_fit(*id), *id))
+            .map(|(_, id)| id)
     }
 
     /// Tells member `id` to campaign, after CheckQuorum made this leader step down. Followers that could still receive

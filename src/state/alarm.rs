@@ -30,6 +30,11 @@ impl Alarms {
         self.raised.contains(&(alarm as i32, member))
     }
 
+    /// Whether a member has any alarm raised.
+    pub fn names(&self, member: u64) -> bool {
+        self.raised.iter().any(|(_, named)| *named == member)
+    }
+
     /// The alarms of one type, or all alarms for `NONE`.
     pub fn list(&self, alarm: i32) -> Vec<AlarmMember> {
         let wanted = self

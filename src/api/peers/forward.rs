@@ -176,6 +176,7 @@ impl ForwardedRequest {
                 200 => Some(Ok(serde_json::from_slice(&response.body).ok()?)),
                 404 => Some(Err(MemberChangeError::NotFound)),
                 412 if text.contains("read-only replica") => Some(Err(MemberChangeError::ReadOnlyReplica)),
+                412 if text.contains("out of space") => Some(Err(MemberChangeError::LearnerOutOfSpace)),
                 412 if text.contains("in sync with leader") => Some(Err(MemberChangeError::LearnerNotReady)),
                 412 if text.contains("can only promote a learner") => Some(Err(MemberChangeError::NotLearner)),
                 _ => None,

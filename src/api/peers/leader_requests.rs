@@ -237,6 +237,10 @@ fn promoted(cluster_id: u64, result: Result<Vec<Member>, MemberChangeError>) -> 
             412,
             "membership: can only promote a learner member that is not a read-only replica",
         ),
+        Err(MemberChangeError::LearnerOutOfSpace) => Response::error(
+            412,
+            "etcdserver: can only promote a learner member which is in sync with leader and not out of space",
+        ),
         Err(MemberChangeError::LearnerNotReady) => Response::error(
             412,
             "etcdserver: can only promote a learner member which is in sync with leader",

@@ -1,9 +1,9 @@
 //! The exchange of member profiles, i.e. each member's automatic-membership flags (see `log_core::mailbox::profile`).
 //!
 //! A profile travels in a header of the peer endpoint `/version`, so an etcd member gets only a request that it knows,
-//! and is recognized by the missing header. A member with membership flags (such as `--learner-role`) polls its peers
-//! and asks them to poll back. A member without such flags polls only while it knows a peer that has some, so a cluster
-//! without automatic-membership flags never polls.
+//! and is recognized by the missing header. A member that has membership flags (such as `--learner-role`) or is out of
+//! space polls its peers and asks them to poll back. Any other member polls only while it knows such a peer, so a
+//! healthy cluster without automatic-membership flags never polls.
 
 use crate::api::core::ApiCore;
 use crate::api::http::response::Response;
@@ -30,8 +30,8 @@ pub(in crate::api) enum VersionQuery {
     Plain,
     /// A request for the member's profile (its automatic-membership flags), which the response always includes.
     Profile,
-    /// Like `Profile`, but sent by a member that sets automatic-membership flags. The receiver then polls its own
-    /// peers' profiles.
+    /// Like `Profile`, but sent by a member that sets automatic-membership flags or is out of space. The receiver then
+    /// polls its own peers' profiles.
     Announcement,
 }
 
@@ -47,7 +47,7 @@ impl VersionQuery {
 
     /// The kind of `/version` request that this member sends to poll its peers' automatic-membership flags.
     fn for_poll(membership: &MembershipStatus) -> VersionQuery {
-        match membership.own.has_flags() {
+        match membership.own.is_announced() {
             true => VersionQuery::Announcement,
             false => VersionQuery::Profile,
         }
@@ -76,11 +76,10 @@ impl VersionQuery {
 
     /// The profile (automatic-membership flags) of member `id` in its `/version` response. A malformed profile, or that
     /// of another member which now has the URL, counts as no response.
-    fn profile_in(self, response: &PeerResponse, id: u64) -> Option<AutoMembershipFlags> {
+    fn profile_in(response: &PeerResponse, id: u64) -> Option<AutoMembershipFlags> {
         let header = response.fields.iter().find(|(name, _)| name == HEADER);
         let profile = match header {
             Some((_, json)) => serde_json::from_slice(json).ok()?,
-            None if self == VersionQuery::Plain => return None,
             None => AutoMembershipFlags {
                 id,
                 is_etcd: true,
@@ -116,21 +115,16 @@ pub async fn monitor(connections: Connections<ApiCore>) {
     }
 }
 
-/// Fetches a learner's profile (automatic-membership flags) before a manual promotion. If the learner or the leader has
-/// just started, the leader may not have polled that profile yet.
+/// Fetches a learner's profile before a manual promotion, which depends on its current role and space.
 pub(in crate::api) async fn refresh_learner(connections: &Connections<ApiCore>, id: u64) {
     let cx = PeerTaskContext::with_timeout(connections, MEMBER_PROBE_TIMEOUT);
     let Some(status) = cx.status().await else { return };
-    let query = match status.membership.is_in_use() {
-        true => VersionQuery::Profile,
-        false => VersionQuery::Plain,
-    };
     let learner = status
         .members
         .iter()
         .find(|member| member.id == id && member.is_learner);
     if let Some(learner) = learner {
-        poll(&cx, learner, query).await;
+        poll(&cx, learner, VersionQuery::Profile).await;
     }
 }
 
@@ -145,7 +139,7 @@ async fn poll(cx: &PeerTaskContext, member: &Member, query: VersionQuery) {
             token: None,
         };
         if let Ok(response) = cx.send(&request).await
-            && let Some(profile) = query.profile_in(&response, member.id)
+            && let Some(profile) = VersionQuery::profile_in(&response, member.id)
         {
             return cx.post(Request::PeerProfile { profile });
         }

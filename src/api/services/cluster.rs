@@ -194,6 +194,10 @@ fn member_error_status(error: MemberChangeError) -> Status {
             Code::FailedPrecondition,
             "etcdserver: can only promote a learner member which is in sync with leader",
         ),
+        MemberChangeError::LearnerOutOfSpace => (
+            Code::FailedPrecondition,
+            "etcdserver: cannot promote a learner that is out of space; check its quota, disk and memory budget",
+        ),
         MemberChangeError::ReadOnlyReplica => (
             Code::FailedPrecondition,
             "etcdserver: cannot promote a read-only replica; restart it without --learner-role first",

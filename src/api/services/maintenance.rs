@@ -48,7 +48,10 @@ pub(super) async fn status(cx: &Context, _: StatusRequest) -> Result<StatusRespo
         errors.push("etcdserver: no leader".to_string());
     }
     errors.extend(status.alarms.iter().map(alarm_text));
-    errors.extend(status.memory.limits.index_overflow(status.memory.index));
+    match status.membership.own.space.lacks.filter(|_| status.is_learner) {
+        Some(lacks) => errors.push(format!("this learner is out of space: {}", lacks.cause())),
+        None => errors.extend(status.memory.limits.index_overflow(status.memory.index)),
+    }
     let (version, db_size_quota) = cx
         .connections
         .with(|core, _| (core.settings.version.to_string(), core.settings.quota_reported));

@@ -1,25 +1,61 @@
 //! Carries out the leader's automatic membership changes and leadership transfers.
 
 use super::LogCore;
-use crate::log_core::mailbox::messages::MemberChange;
+use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
+use crate::log_core::mailbox::profile::{AutoMembershipFlags, SpaceShortage};
 use crate::log_core::membership::autopilot::{AutoMembershipAction, AutoMembershipManager};
 use crate::log_core::membership::conf_change;
 use crate::log_core::replication::proposals::Proposal;
+use crate::log_core::storage::space;
+use crate::proto::etcdserverpb::AlarmType;
 use prost::Message as _;
 use std::time::Duration;
 
 impl LogCore {
-    /// Advances automatic membership management by one raft tick. `is_out_of_space` is true while apply is blocked for
-    /// lack of disk space.
-    pub(super) fn poll_autopilot(&mut self, is_out_of_space: bool, now: Duration) {
+    /// Brings this member's profile up to date, and tells raft which members are unfit to lead.
+    pub(super) fn update_fitness(&mut self) {
+        let space = self.space.report(&self.state, &self.checkpoints);
+        let node = self.replica.node();
+        if node.conf_state().learners.contains(&node.id()) {
+            self.space.log_as_learner(space.lacks);
+        }
+        // A leader of an older release reads only this flag.
+        let declines_leadership = self.shutdown.has_begun() || space.lacks == Some(SpaceShortage::Disk);
+        self.autopilot.set_condition(space, declines_leadership);
+        node.set_unfit(self.autopilot.unfit_members(&self.state));
+    }
+
+    /// Records a peer's profile.
+    pub(super) fn on_profile(&mut self, mut profile: AutoMembershipFlags, now: Duration) {
+        let members = self.state.members();
+        if members.get(profile.id).is_some_and(|member| member.is_learner) {
+            profile.space.lacks = space::expected_lack(&profile.space, &self.state, &self.checkpoints);
+        }
+        self.autopilot.on_profile(profile, members, now);
+    }
+
+    /// Refuses the manual promotion of a read-only replica, and of a learner that would stop all writes as a voter.
+    pub(super) fn check_promotion(&self, id: u64) -> Result<(), MemberChangeError> {
+        let members = self.state.members();
+        if self.autopilot.is_read_only(id, members) {
+            return Err(MemberChangeError::ReadOnlyReplica);
+        }
+        let lacks_space = self.autopilot.lacks_space(id) || self.state.alarms().is_raised_for(AlarmType::Nospace, id);
+        if lacks_space && members.get(id).is_some_and(|member| member.is_learner) {
+            return Err(MemberChangeError::LearnerOutOfSpace);
+        }
+        Ok(())
+    }
+
+    /// Advances automatic membership management by one raft tick.
+    pub(super) fn poll_autopilot(&mut self, now: Duration) {
         let is_leaving = self.shutdown.has_begun();
-        self.autopilot.set_declines_leadership(is_leaving || is_out_of_space);
-        if self.autopilot.is_in_use() {
+        if self.autopilot.needs_profiles() {
             self.leadership.raft_status().request_profiles();
         }
         let (node, members) = (self.replica.node(), self.state.members());
         let may_act = node.is_leader() && self.state.applied_term() == node.term() && !is_leaving;
-        let Some(action) = self.autopilot.poll(node, members, may_act, &mut self.reads, now) else {
+        let Some(action) = self.autopilot.poll(node, &self.state, may_act, &mut self.reads, now) else {
             return;
         };
         let id = self.proposals.next_internal_id();

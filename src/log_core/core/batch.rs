@@ -130,8 +130,8 @@ impl LogCore {
         }
         let quota_bytes = quota::entry_bytes(&request);
         if quota_bytes > 0 && !self.replica.node().is_sole_voter() {
-            // The proposing member may have a larger backend quota. Every member applies the entry, and one that is
-            // over its own quota raises the NOSPACE alarm.
+            // The proposing member may have a larger backend quota. Every member applies the entry, and a voter that
+            // is over its own quota raises the NOSPACE alarm.
             self.has_space(quota_bytes, now);
         }
         if let Some(alarm) = &request.alarm {

@@ -73,7 +73,7 @@ impl LogCore {
                 }
             }
             Request::Subscribe(subscription) => self.views.subscribe(core, subscription, &mut self.replies),
-            Request::PeerProfile { profile } => self.autopilot.on_profile(profile, self.state.members(), now),
+            Request::PeerProfile { profile } => self.on_profile(profile, now),
             // The request only wakes this thread; its next loop iteration checks whether readers block compaction.
             Request::CompactionHashed => {}
         }
@@ -109,8 +109,13 @@ impl LogCore {
         self.proposals.add_internal(request, now);
     }
 
-    /// Whether disk, quota and memory budget allow the write. Raises NOSPACE if the quota or the budget is exhausted.
+    /// Whether disk, quota and memory budget allow the write. Raises NOSPACE if the quota or the budget is exhausted,
+    /// but only on a voter: the alarm stops all writes, and no write depends on a learner or a member that is joining.
     pub(super) fn has_space(&mut self, quota_bytes: usize, now: Duration) -> bool {
+        let node = self.replica.node_ref();
+        if !node.conf_state().voters.contains(&node.id()) {
+            return self.space.report(&self.state, &self.checkpoints).lacks.is_none();
+        }
         let (log, state) = (self.replica.wal(), &self.state);
         let admission = self.space.admit_write(quota_bytes, log, state, &self.checkpoints, now);
         if admission == WriteSpaceVerdict::Exhausted {
@@ -143,13 +148,11 @@ impl LogCore {
         let (node, members) = (self.replica.node_ref(), self.state.members());
         let change = self.changes.with_learner_first(change);
         let allowed = match change {
-            MemberChange::Promote(id) if self.autopilot.is_read_only(id, members) => {
-                Err(MemberChangeError::ReadOnlyReplica)
-            }
-            _ => self
-                .changes
-                .may_change(&change, reachable, node, members, &self.connected, now),
+            MemberChange::Promote(id) => self.check_promotion(id),
+            _ => Ok(()),
         };
+        let (changes, connected) = (&self.changes, &self.connected);
+        let allowed = allowed.and_then(|()| changes.may_change(&change, reachable, node, members, connected, now));
         let Err(error) = allowed else {
             return self.changes.add(waiter, id, change, members, now);
         };
@@ -215,6 +218,7 @@ impl LogCore {
     }
 
     fn status(&mut self, now: Duration) -> Status {
+        self.update_fitness();
         let counters = RaftLoopCounters {
             log_bytes: self.log_bytes(),
             group_commits: self.replica.group_commits().clone(),

@@ -207,11 +207,12 @@ impl LogCore {
             self.reads.expire_waiters(&mut self.replies, &mut self.counters, now);
             self.expire_forwarded(now);
             self.checkpoints.track_snapshots(self.replica.node_ref(), now);
+            self.update_fitness();
             self.leadership.transfer_if_wal_stalled(&mut self.replica, now);
             let is_full = self.space.are_pages_full() && self.checkpoints.is_over_limit();
             self.leadership
                 .transfer_if_out_of_space(is_full, self.replica.node(), now);
-            self.poll_autopilot(is_full, now);
+            self.poll_autopilot(now);
             let is_applying = !self.is_up_to_date();
             self.stall
                 .sample(is_applying, &self.state, &self.replica, &self.checkpoints, now);

@@ -70,13 +70,14 @@ pub struct PostSnapshotState {
 
 impl LogCore {
     /// Advances the first phase of shutdown; call it repeatedly. A leader transfers leadership to the most up-to-date
-    /// follower. Returns true once this member is not the leader, no transferee exists, or an election timeout has
+    /// fit follower. Returns true once this member is not the leader, no transferee exists, or an election timeout has
     /// passed.
     pub fn prepare_shutdown(&mut self, now: Duration) -> bool {
         let since = *self.shutdown.since.get_or_insert(now);
         if now >= since + SHUTDOWN_COMMIT {
             self.fail_pending_requests();
         }
+        self.update_fitness();
         self.leadership.transfer_for_shutdown(self.replica.node(), now)
     }
 

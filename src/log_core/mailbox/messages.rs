@@ -308,6 +308,8 @@ pub enum MemberChangeError {
     Unhealthy,
     /// The learner lags too far behind the leader, which logs the gap.
     LearnerNotReady,
+    /// The learner is over its quota, or its disk or key index is full.
+    LearnerOutOfSpace,
     /// The learner is a read-only replica, which is never promoted.
     ReadOnlyReplica,
     /// Only the leader can check a promotion.

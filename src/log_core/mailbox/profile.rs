@@ -1,12 +1,60 @@
-//! Member profiles: the automatic-membership flags of each member, as the other members learn them.
+//! Member profiles: the automatic-membership flags and the space of each member, as the other members learn them.
 //!
-//! A profile is neither replicated nor stored. A member's flags are its only source, and peers poll it
+//! A profile is neither replicated nor stored. The member is its only source, and peers poll it
 //! (`api::peers::profiles`).
 
 use crate::config::membership::{LearnerRole, MembershipConfig};
 use crate::state::members::Member;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+/// What a member can run out of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum SpaceShortage {
+    /// The WAL or the page file cannot grow.
+    Disk,
+    /// `--quota-backend-bytes`.
+    Quota,
+    /// The key index's share of `--memory-budget`.
+    Index,
+}
+
+impl SpaceShortage {
+    /// The shortage in words, for logs and errors.
+    pub fn cause(self) -> &'static str {
+        match self {
+            SpaceShortage::Disk => "its disk is full, or its page file is at the limit for its --quota-backend-bytes",
+            SpaceShortage::Quota => "its data exceeds its --quota-backend-bytes",
+            SpaceShortage::Index => "its key index exceeds its share of --memory-budget",
+        }
+    }
+}
+
+/// A member's space. etcd and older releases report none, which gives the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct SpaceReport {
+    /// What the member has run out of.
+    pub lacks: Option<SpaceShortage>,
+    /// The last entry whose data `lacks` accounts for.
+    pub applied_index: u64,
+    /// The member's quota.
+    pub quota_bytes: Option<u64>,
+    /// The key index's share of the member's memory budget.
+    pub index_bytes_max: Option<u64>,
+}
+
+impl SpaceReport {
+    /// The member's limit that a store of `size` bytes, with a key index of `index_bytes`, has reached.
+    pub fn exceeded_by(&self, size: u64, index_bytes: u64) -> Option<SpaceShortage> {
+        if self.quota_bytes.is_some_and(|quota| size >= quota) {
+            return Some(SpaceShortage::Quota);
+        }
+        let is_full = self.index_bytes_max.is_some_and(|max| index_bytes >= max);
+        is_full.then_some(SpaceShortage::Index)
+    }
+}
 
 /// The automatic-membership flags of one member. Peers exchange it as JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +74,8 @@ pub struct AutoMembershipFlags {
     pub promotes_learners: bool,
     /// Whether the member would give up leadership if it got it, because it is shutting down or out of disk space.
     pub declines_leadership: bool,
+    /// The member's space.
+    pub space: SpaceReport,
     /// Whether the member responds without reporting automatic-membership flags, as etcd does.
     #[serde(skip)]
     pub is_etcd: bool,
@@ -48,6 +98,16 @@ impl AutoMembershipFlags {
     /// Whether the member has turned on any membership flag, such as `--learner-role` or `--leader-priority`.
     pub fn has_flags(&self) -> bool {
         self.learner_role.is_some() || self.leader_priority > 0 || self.adds_learners || self.promotes_learners
+    }
+
+    /// Whether the other members need this profile, so that it must be polled.
+    pub fn is_announced(&self) -> bool {
+        self.has_flags() || self.space.lacks.is_some()
+    }
+
+    /// Whether the member's own report rules it out for a vote or the leadership.
+    pub fn is_unfit(&self) -> bool {
+        self.declines_leadership || self.space.lacks.is_some()
     }
 }
 

@@ -186,6 +186,7 @@ pub fn count_promotion(result: Result<(), MemberChangeError>, counters: &mut Raf
         MemberChangeError::NotFound => "membership: ID not found",
         MemberChangeError::NotLearner => "membership: can only promote a learner member",
         MemberChangeError::NotEnoughStarted => "etcdserver: re-configuration failed due to not enough started members",
+        MemberChangeError::LearnerOutOfSpace => "etcdserver: cannot promote a learner that is out of space",
         MemberChangeError::ReadOnlyReplica => "etcdserver: cannot promote a read-only replica",
         _ => "etcdserver: unhealthy cluster",
     };

@@ -200,19 +200,19 @@ impl Leadership {
         }
         let (persisted, voters) = (node.persisted_index(), node.conf_state().voters.len());
         let ahead: Vec<(u64, u64)> = followers(node).filter(|(matched, _)| *matched > persisted).collect();
-        if let Some((_, to)) = ahead.iter().max().filter(|_| ahead.len() >= quorum(voters)) {
+        if let Some(to) = best_successor(node, ahead.iter().copied()).filter(|_| ahead.len() >= quorum(voters)) {
             tracing::warn!(
                 to = format_args!("{to:x}"),
                 ?waited,
                 "transferring leadership: WAL write is stalled"
             );
-            node.transfer_leader(*to);
+            node.transfer_leader(to);
         }
     }
 
     /// Transfers leadership if apply is blocked for lack of space. The WAL may have space for a long time, so forwarded
-    /// proposals would pile up here. The transferee is the next member by ID, so that leadership rotates if that member
-    /// is full too.
+    /// proposals would pile up here. The transferee is the next fit member by ID, so that leadership rotates if all
+    /// are full.
     pub fn transfer_if_out_of_space(&mut self, is_full: bool, node: &mut Node, now: Duration) {
         if !is_full {
             self.cannot_apply_since = None;
@@ -224,7 +224,7 @@ impl Leadership {
         }
         let (own, committed) = (self.member_id, node.commit_index());
         let others = followers(node).filter(|(matched, _)| *matched >= committed);
-        let next = others.min_by_key(|(_, id)| (*id < own, *id));
+        let next = others.min_by_key(|(_, id)| (!node.is_fit(*id), *id < own, *id));
         if let Some((_, to)) = next {
             tracing::warn!(
                 to = format_args!("{to:x}"),
@@ -234,7 +234,7 @@ impl Leadership {
         }
     }
 
-    /// Transfers leadership to the most up-to-date follower. Returns true once this member is not the leader, no
+    /// Transfers leadership to the best successor. Returns true once this member is not the leader, no
     /// transferee exists, or an election timeout has passed.
     pub fn transfer_for_shutdown(&mut self, node: &mut Node, now: Duration) -> bool {
         if !node.is_leader() || node.is_sole_voter() {
@@ -244,9 +244,8 @@ impl Leadership {
             return now >= until;
         }
         self.shutdown_deadline = Some(now + self.election_timeout);
-        let next = followers(node).max();
-        match next {
-            Some((_, to)) => {
+        match best_successor(node, followers(node)) {
+            Some(to) => {
                 tracing::info!(to = format_args!("{to:x}"), "leadership transfer starting");
                 node.transfer_leader(to);
                 false
@@ -254,6 +253,12 @@ impl Leadership {
             None => true,
         }
     }
+}
+
+/// The most up-to-date of the fit `followers`. If none is fit, one of them must lead anyway.
+fn best_successor(node: &Node, followers: impl Iterator<Item = (u64, u64)>) -> Option<u64> {
+    let best = followers.max_by_key(|(matched, id)| (node.is_fit(*id), *matched, *id));
+    best.map(|(_, id)| id)
 }
 
 /// On a leader: (match index, ID) of each other voter that was recently active.

@@ -4,6 +4,7 @@
 use super::checkpoint::{CheckpointScheduler, StorageSpaceShortage};
 use crate::limits::overload::UNBLOCKING_PUT_BYTES_MAX;
 use crate::limits::{CHECKPOINT_QUOTA_MARGIN, LEASE_BYTES};
+use crate::log_core::mailbox::profile::{SpaceReport, SpaceShortage};
 use crate::log_core::memory::MemoryLimits;
 use crate::log_core::options::Options;
 use crate::mvcc::index::NEWEST;
@@ -45,6 +46,8 @@ pub struct StorageSpaceTracker {
     pages_are_full: bool,
     /// Why writes are refused, while a disk is full.
     shortage: Option<String>,
+    /// What this member lacked when it last logged that as a learner.
+    logged_lack: Option<SpaceShortage>,
 }
 
 impl StorageSpaceTracker {
@@ -60,6 +63,7 @@ impl StorageSpaceTracker {
             has_refused: false,
             pages_are_full: false,
             shortage: None,
+            logged_lack: None,
         }
     }
 
@@ -108,6 +112,33 @@ impl StorageSpaceTracker {
             "{reason}; raising alarm"
         );
         WriteSpaceVerdict::Exhausted
+    }
+
+    /// What this member has run out of, and its limits.
+    pub fn report(&self, state: &State, checkpoints: &CheckpointScheduler) -> SpaceReport {
+        let mut report = SpaceReport {
+            lacks: None,
+            applied_index: state.applied_index(),
+            quota_bytes: self.quota_bytes,
+            index_bytes_max: Some(self.memory.index_max as u64),
+        };
+        let disk = self.shortage.is_some().then_some(SpaceShortage::Disk);
+        report.lacks = disk.or(report.exceeded_by(size(state, checkpoints), index_bytes(state) as u64));
+        report
+    }
+
+    /// Logs a change in what this member `lacks`. A learner has no alarm that would show it.
+    pub fn log_as_learner(&mut self, lacks: Option<SpaceShortage>) {
+        if std::mem::replace(&mut self.logged_lack, lacks) == lacks {
+            return;
+        }
+        match lacks {
+            Some(lacks) => tracing::warn!(
+                cause = lacks.cause(),
+                "this learner is out of space; it raises no alarm, and is not promoted until it has space"
+            ),
+            None => tracing::info!("this learner has space again"),
+        }
     }
 
     /// Whether the alarm was disarmed while compacted records are still being removed from the page file. Until then, a
@@ -258,6 +289,13 @@ fn size(state: &State, checkpoints: &CheckpointScheduler) -> u64 {
 pub fn sizes(state: &State, checkpoints: &CheckpointScheduler) -> (u64, u64) {
     let (size, store) = (size(state, checkpoints), checkpoints.store());
     (size, size - store.size().saturating_sub(store.size_in_use()))
+}
+
+/// What a learner that sent `report` lacks, or will lack once it has applied all that this member has.
+pub fn expected_lack(report: &SpaceReport, state: &State, checkpoints: &CheckpointScheduler) -> Option<SpaceShortage> {
+    let (_, size_in_use) = sizes(state, checkpoints);
+    let expected = report.exceeded_by(size_in_use, index_bytes(state) as u64);
+    (report.lacks).or(expected.filter(|_| report.applied_index < state.applied_index()))
 }
 
 /// The memory used by keys, their revisions and leases.

@@ -37,6 +37,7 @@ mod replace;
 mod restarts;
 mod snapshots;
 mod tls;
+mod unfit_members;
 mod upgrade_rollback;
 mod urls;
 mod users;

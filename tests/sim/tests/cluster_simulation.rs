@@ -312,6 +312,15 @@ fn action_before_the_stable_time_is_detected() {
 }
 
 #[test]
+fn choice_of_a_member_with_an_alarm_is_detected() {
+    assert_detected_with_autopilot(
+        InjectedClusterBug::Without(MembershipSafetyRule::Fitness),
+        1,
+        &["an alarm names the member"],
+    );
+}
+
+#[test]
 fn stale_read_on_a_replica_is_detected() {
     assert_detected_with_autopilot(InjectedClusterBug::StaleReplicaRead, 1, &["not linearizable"]);
 }

@@ -353,6 +353,12 @@ fn put_disk(text: &mut MetricsText, status: &Status) {
         "1 while writes are rejected because a disk is full.",
         flag(status.shortage.is_some()),
     );
+    text.single(
+        "ringd_out_of_space",
+        Gauge,
+        "1 while this member is over its quota, or its disk or key index is full.",
+        flag(status.membership.own.space.lacks.is_some()),
+    );
 }
 
 /// Writes the alarm metrics. As in etcd, the family is absent before the first alarm. In etcd, the metric's value is

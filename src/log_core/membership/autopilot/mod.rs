@@ -1,5 +1,5 @@
 //! Automatic membership changes and leader preference: the leader promotes learners, replaces unreachable voters by
-//! standbys, and hands leadership to the voter with the highest priority (safety rules 27 and 28).
+//! standbys, and hands leadership to the voter with the highest priority (safety rules 27 to 29).
 //!
 //! [`AutoMembershipManager::poll`] runs once per raft tick, and only while some member has turned on a membership flag:
 //!
@@ -16,14 +16,19 @@ mod observations;
 mod plan;
 mod profiles;
 mod setbacks;
+#[cfg(test)]
+mod tests;
 
 pub use plan::{AutoMembershipAction, MembershipSafetyRule};
 
 use crate::config::membership::MembershipConfig;
 use crate::consensus::node::Node;
-use crate::log_core::mailbox::profile::{AutoMembershipFlags, AutoPromoteRemoveCounts, MemberRole, MembershipStatus};
+use crate::log_core::mailbox::profile::{
+    AutoMembershipFlags, AutoPromoteRemoveCounts, MemberRole, MembershipStatus, SpaceReport,
+};
 use crate::log_core::options::Options;
 use crate::log_core::replication::read_index::ReadIndexRounds;
+use crate::state::State;
 use crate::state::members::Members;
 use notices::LoggedMembershipNotices;
 use observations::PeerHealthTracker;
@@ -72,8 +77,24 @@ impl AutoMembershipManager {
     }
 
     /// Whether any member is known to have turned on a membership flag, such as `--learner-role`.
-    pub fn is_in_use(&self) -> bool {
+    fn is_in_use(&self) -> bool {
         self.profiles.has_flags()
+    }
+
+    /// Whether the peers' profiles must be polled: any member has a membership flag, or was last out of space.
+    pub fn needs_profiles(&self) -> bool {
+        self.profiles.own.is_announced() || self.profiles.peers().any(AutoMembershipFlags::is_announced)
+    }
+
+    /// Whether member `id` is known to be out of space.
+    pub(in crate::log_core) fn lacks_space(&self, id: u64) -> bool {
+        (self.profiles.get(id)).is_some_and(|profile| profile.space.lacks.is_some())
+    }
+
+    /// The members that must not get the leadership while another can (safety rule 29).
+    pub(in crate::log_core) fn unfit_members(&self, state: &State) -> impl Iterator<Item = u64> {
+        let ids = state.members().iter().map(|member| member.id);
+        ids.filter(|id| self.profiles.is_unfit(*id, state.alarms()))
     }
 
     /// This member's automatic-membership flags, as reported to its peers.
@@ -89,7 +110,14 @@ impl AutoMembershipManager {
 
     /// Records the automatic-membership flags that a peer has just reported.
     pub(in crate::log_core) fn on_profile(&mut self, profile: AutoMembershipFlags, members: &Members, now: Duration) {
+        notices::log_space(&profile, self.profiles.get(profile.id), members);
         self.profiles.insert(profile, members, now);
+        // A member at the edge of its quota has space now and then. It must keep it for the stable time.
+        if let Some(observations) = self.observations.as_mut().filter(|_| profile.is_unfit())
+            && self.disabled != Some(MembershipSafetyRule::Fitness)
+        {
+            observations.interrupt(profile.id);
+        }
     }
 
     /// Records a raft message from a peer.
@@ -106,9 +134,10 @@ impl AutoMembershipManager {
         }
     }
 
-    /// Sets whether this member would give up leadership if it got it.
-    pub(in crate::log_core) fn set_declines_leadership(&mut self, declines: bool) {
-        self.profiles.own.declines_leadership = declines;
+    /// Sets this member's space, and whether it would give up leadership if it got it.
+    pub(in crate::log_core) fn set_condition(&mut self, space: SpaceReport, declines_leadership: bool) {
+        self.profiles.own.space = space;
+        self.profiles.own.declines_leadership = declines_leadership;
     }
 
     /// Advances by one raft tick. The caller must carry out a returned membership change or leadership transfer
@@ -116,11 +145,12 @@ impl AutoMembershipManager {
     pub(in crate::log_core) fn poll(
         &mut self,
         node: &Node,
-        members: &Members,
+        state: &State,
         may_act: bool,
         reads: &mut ReadIndexRounds,
         now: Duration,
     ) -> Option<AutoMembershipAction> {
+        let members = state.members();
         let previous = self.intent.take();
         self.profiles.retain(members);
         if !self.is_in_use() {
@@ -136,6 +166,7 @@ impl AutoMembershipManager {
         let planner = MembershipChangePlanner {
             config: &self.config,
             members,
+            alarms: state.alarms(),
             profiles: &self.profiles,
             observations: &observations,
             setbacks: &self.setbacks,

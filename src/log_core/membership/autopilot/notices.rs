@@ -3,7 +3,7 @@
 use super::plan::AutopilotObstacle;
 use super::profiles::MembershipFlagsByMember;
 use crate::config::membership::LearnerRole;
-use crate::log_core::mailbox::profile::MemberRole;
+use crate::log_core::mailbox::profile::{AutoMembershipFlags, MemberRole};
 use crate::state::members::Members;
 use std::collections::BTreeMap;
 
@@ -49,6 +49,24 @@ impl LoggedMembershipNotices {
         }
         self.limitations.clear();
         self.limitations.extend(current().map(|(message, _)| message));
+    }
+}
+
+/// Logs that a peer's `profile` reports other space than its `previous` one.
+pub(super) fn log_space(profile: &AutoMembershipFlags, previous: Option<&AutoMembershipFlags>, members: &Members) {
+    let has_changed = profile.space.lacks != previous.and_then(|previous| previous.space.lacks);
+    let Some(peer) = members.get(profile.id).filter(|_| has_changed) else {
+        return;
+    };
+    let member = format!("{:x}", peer.id);
+    match profile.space.lacks {
+        Some(lacks) => tracing::warn!(
+            member,
+            name = peer.name,
+            cause = lacks.cause(),
+            "peer is out of space; passing it over for promotion and leadership"
+        ),
+        None => tracing::info!(member, name = peer.name, "peer has space again"),
     }
 }
 

@@ -43,6 +43,29 @@ impl PeerHealthTracker {
         }
     }
 
+    /// The observations of leader `own` at `now`: of `peers`, those in `silent` have never responded, and the others
+    /// have always been caught up.
+    #[cfg(test)]
+    pub fn of(own: u64, peers: &[u64], silent: &[u64], now: Duration) -> PeerHealthTracker {
+        let observed = |id: &u64| {
+            let responded_at = (!silent.contains(id)).then_some(now);
+            let peer = PeerHealthAndLag {
+                responded_at,
+                silent_since: responded_at.unwrap_or_default(),
+                caught_up_since: responded_at.map(|_| Duration::ZERO),
+            };
+            (*id, peer)
+        };
+        PeerHealthTracker {
+            own,
+            term: 1,
+            election_timeout: Duration::from_secs(1),
+            sampled_at: now,
+            commits: VecDeque::new(),
+            peers: peers.iter().map(observed).collect(),
+        }
+    }
+
     /// Whether the leader's observations of its peers are still valid. A new term invalidates them, and so does a pause
     /// of the leader, because every peer would seem to have been silent.
     pub fn is_current(&self, node: &Node, now: Duration) -> bool {

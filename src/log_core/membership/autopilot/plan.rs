@@ -11,6 +11,7 @@ use super::setbacks::LeadershipBackoff;
 use crate::config::membership::{LearnerRole, MembershipConfig};
 use crate::consensus::node::quorum;
 use crate::log_core::mailbox::profile::AutoMembershipFlags;
+use crate::state::alarm::Alarms;
 use crate::state::members::{Member, Members};
 use std::time::Duration;
 
@@ -57,6 +58,8 @@ pub enum MembershipSafetyRule {
     Order,
     /// A member must stay caught up for a minimum time before it is promoted or made the leader.
     Stability,
+    /// A member that an alarm names, or that is out of space, is neither promoted nor made the leader.
+    Fitness,
 }
 
 /// Why an automatic membership change that is due cannot be made: a log message, and the member that it is about.
@@ -64,6 +67,11 @@ pub(super) type AutopilotObstacle = (&'static str, u64);
 
 const VOTER_IS_DOWN: &str = "postponing promotion: it would raise the quorum while a voter is unreachable";
 const NO_STANDBY_IS_READY: &str = "postponing the replacement of an unreachable voter: no standby has caught up";
+const STANDBY_IS_UNFIT: &str =
+    "postponing the replacement of an unreachable voter: the standby has an alarm, is out of space or is stopping";
+const LEARNER_IS_UNFIT: &str = "postponing promotion: the learner has an alarm, is out of space or is stopping";
+const VOTER_IS_UNFIT: &str =
+    "passing over a voter with a higher --leader-priority: it has an alarm, is out of space or is stopping";
 
 /// A peer that is caught up with the log, and has reported its automatic-membership flags since it caught up.
 #[derive(Clone, Copy)]
@@ -76,6 +84,7 @@ struct CaughtUpPeer<'a> {
 pub(super) struct MembershipChangePlanner<'a> {
     pub config: &'a MembershipConfig,
     pub members: &'a Members,
+    pub alarms: &'a Alarms,
     pub profiles: &'a MembershipFlagsByMember,
     pub observations: &'a PeerHealthTracker,
     pub setbacks: &'a LeadershipBackoff,
@@ -96,19 +105,44 @@ impl MembershipChangePlanner<'_> {
         };
         let action = possible(self.replacement())
             .or_else(|| possible(self.promotion()))
-            .or_else(|| self.transfer());
+            .or_else(|| possible(self.transfer()));
         (action, obstacle)
     }
 
-    /// `member` as a candidate for promotion or leadership, if it has reported its automatic-membership flags since it
-    /// caught up. An older report may come from before a restart with other flags.
+    /// `member` as a candidate for promotion or leadership, if it is fit and has reported its profile since it caught
+    /// up. An older report may come from before a restart with other flags.
     fn candidate(&self, member: &Member) -> Option<CaughtUpPeer<'_>> {
+        if self.is_unfit(member.id) {
+            return None;
+        }
         let caught_up_since = self.observations.caught_up_since(member.id)?;
         let profile = self.profiles.reported_since(member.id, caught_up_since)?;
         Some(CaughtUpPeer {
             profile,
             caught_up_since,
         })
+    }
+
+    fn is_unfit(&self, id: u64) -> bool {
+        self.profiles.is_unfit(id, self.alarms) && self.disabled != Some(MembershipSafetyRule::Fitness)
+    }
+
+    /// The first unfit member for which `is_wanted` holds, to name it in an obstacle.
+    fn find_unfit(&self, is_wanted: impl Fn(&Member, &AutoMembershipFlags) -> bool) -> Option<u64> {
+        let mut unfit = self.members.iter().filter(|member| self.is_unfit(member.id));
+        let found =
+            unfit.find(|member| (self.profiles.get(member.id)).is_some_and(|profile| is_wanted(member, profile)));
+        found.map(|member| member.id)
+    }
+
+    fn find_unfit_learner(&self, role: Option<LearnerRole>) -> Option<u64> {
+        self.find_unfit(|member, profile| member.is_learner && profile.learner_role == role)
+    }
+
+    /// Why no standby can replace `voter`.
+    fn lack_of_standby(&self, voter: u64) -> AutopilotObstacle {
+        let unfit = self.find_unfit_learner(Some(LearnerRole::Standby));
+        unfit.map_or((NO_STANDBY_IS_READY, voter), |standby| (STANDBY_IS_UNFIT, standby))
     }
 
     fn learners(&self, role: Option<LearnerRole>) -> impl Iterator<Item = CaughtUpPeer<'_>> {
@@ -136,7 +170,7 @@ impl MembershipChangePlanner<'_> {
             // Any standby learner may replace the removed voter, since the chosen one may have failed. A new leader
             // does not wait for it to stay caught up again, because the cluster is short of a voter meanwhile.
             let Some(standby) = standbys().min_by_key(|standby| standby.caught_up_since) else {
-                return Err((NO_STANDBY_IS_READY, voter));
+                return Err(self.lack_of_standby(voter));
             };
             let standby = standby.profile.id;
             return self.unless_quorum_suffers(AutoMembershipAction::PromoteStandby { standby, voter });
@@ -164,7 +198,7 @@ impl MembershipChangePlanner<'_> {
                 let learners = self.members.iter().filter(|member| member.is_learner);
                 let mut profiles = learners.filter_map(|member| self.profiles.get(member.id));
                 match profiles.any(|profile| profile.learner_role == Some(LearnerRole::Standby) && is_due(profile)) {
-                    true => Err((NO_STANDBY_IS_READY, voter)),
+                    true => Err(self.lack_of_standby(voter)),
                     false => Ok(None),
                 }
             }
@@ -172,12 +206,14 @@ impl MembershipChangePlanner<'_> {
     }
 
     fn promotion(&self) -> Result<Option<AutoMembershipAction>, AutopilotObstacle> {
-        let ready = self.learners(None).find(|learner| self.is_stable(learner));
-        match ready.filter(|_| self.config.promotes_learners) {
+        if !self.config.promotes_learners {
+            return Ok(None);
+        }
+        match self.learners(None).find(|learner| self.is_stable(learner)) {
             Some(learner) => self.unless_quorum_suffers(AutoMembershipAction::PromoteLearner {
                 learner: learner.profile.id,
             }),
-            None => Ok(None),
+            None => (self.find_unfit_learner(None)).map_or(Ok(None), |learner| Err((LEARNER_IS_UNFIT, learner))),
         }
     }
 
@@ -196,11 +232,10 @@ impl MembershipChangePlanner<'_> {
 
     /// The leadership transfer to a higher-priority voter, if one is due. Waits for the best candidate rather than
     /// passing leadership through a worse one that is eligible earlier.
-    fn transfer(&self) -> Option<AutoMembershipAction> {
+    fn transfer(&self) -> Result<Option<AutoMembershipAction>, AutopilotObstacle> {
+        let is_better = |profile: &AutoMembershipFlags| profile.leader_priority > self.config.leader_priority;
         let candidates = self.members.voters().filter_map(|voter| self.candidate(voter));
-        let better = candidates.filter(|CaughtUpPeer { profile, .. }| {
-            profile.leader_priority > self.config.leader_priority && !profile.declines_leadership
-        });
+        let better = candidates.filter(|candidate| is_better(candidate.profile));
         let ranked = better.map(
             |CaughtUpPeer {
                  profile,
@@ -212,8 +247,11 @@ impl MembershipChangePlanner<'_> {
                 (profile.leader_priority, self.now >= eligible_at, profile.id)
             },
         );
-        let (_, is_eligible, to) = ranked.max()?;
-        (is_eligible && self.has_only_ringd_voters()).then_some(AutoMembershipAction::TransferLeadership { to })
+        let Some((_, is_eligible, to)) = ranked.max() else {
+            let unfit = self.find_unfit(|member, profile| !member.is_learner && is_better(profile));
+            return unfit.map_or(Ok(None), |voter| Err((VOTER_IS_UNFIT, voter)));
+        };
+        Ok((is_eligible && self.has_only_ringd_voters()).then_some(AutoMembershipAction::TransferLeadership { to }))
     }
 
     /// Whether no voter runs etcd. An etcd leader would neither finish replacing a voter nor hand leadership back.

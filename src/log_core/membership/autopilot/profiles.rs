@@ -1,6 +1,7 @@
 //! The last known automatic-membership flags (the profile) of each member.
 
 use crate::log_core::mailbox::profile::{AutoMembershipFlags, MemberRole};
+use crate::state::alarm::Alarms;
 use crate::state::members::{Member, Members};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,6 +37,11 @@ impl MembershipFlagsByMember {
     /// Whether any member is known to have turned on a membership flag, such as `--learner-role`.
     pub fn has_flags(&self) -> bool {
         self.own.has_flags() || self.peers().any(AutoMembershipFlags::has_flags)
+    }
+
+    /// Whether member `id` must get neither a vote nor the leadership (safety rule 29).
+    pub fn is_unfit(&self, id: u64, alarms: &Alarms) -> bool {
+        alarms.names(id) || self.get(id).is_some_and(AutoMembershipFlags::is_unfit)
     }
 
     /// The last known automatic-membership flags of member `id`, however old.

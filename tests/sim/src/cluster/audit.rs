@@ -34,6 +34,10 @@ pub struct AutoMembershipChecker {
     applied: BTreeMap<u64, u64>,
     /// The leader's clock reading when it was elected, by term.
     elected_us: BTreeMap<u64, u64>,
+    /// By member, the members that its applied alarms named before and after its last loop iteration.
+    alarms: BTreeMap<u64, [Vec<u64>; 2]>,
+    /// By (receiver, sender), how many profiles in a row have reported a lack of space.
+    full_reports: BTreeMap<(u64, u64), u64>,
 }
 
 fn is_response(message: &Message) -> bool {
@@ -63,6 +67,25 @@ impl AutoMembershipChecker {
         }
     }
 
+    /// Records the members that the alarms of `member` name after a loop iteration.
+    pub fn on_alarms(&mut self, member: u64, named: Vec<u64>) {
+        let [before, after] = self.alarms.entry(member).or_default();
+        *before = std::mem::replace(after, named);
+    }
+
+    pub fn on_space_report(&mut self, receiver: u64, sender: u64, lacks_space: bool) {
+        let count = self.full_reports.entry((receiver, sender)).or_default();
+        *count = if lacks_space { *count + 1 } else { 0 };
+    }
+
+    /// Fails if `leader` knew that `subject` is unfit. The latest alarm or report may have come after its decision.
+    fn check_fitness(&self, leader: u64, subject: u64) -> Result<(), String> {
+        let has_alarm = self.alarms[&leader].iter().all(|named| named.contains(&subject));
+        ensure(!has_alarm, "an alarm names the member")?;
+        let reports = self.full_reports.get(&(leader, subject));
+        ensure(reports.is_none_or(|count| *count < 2), "the member is out of space")
+    }
+
     /// Records a loop iteration of a member that considers itself the leader.
     pub fn on_leader_turn(&mut self, leader: &LeaderAtMemberChange<'_>, applied: u64, now_us: u64) {
         self.elected_us.entry(leader.term).or_insert(leader.clock_us);
@@ -86,6 +109,7 @@ impl AutoMembershipChecker {
         };
         let has_quorum = voters.iter().filter(has_sent).count() >= quorum(voters.len());
         ensure(has_quorum, "there is no quorum")?;
+        self.check_fitness(leader.id, action.subject())?;
 
         // The leader samples its commit index at least once per election timeout.
         let long_ago_us = now_us.saturating_sub(MAX_LAG.as_micros() as u64 * 6 / 5 + ELECTION_US);

@@ -1,6 +1,7 @@
 //! Several in-process members that exchange messages: elections, replication, forwarding, ReadIndex and membership.
 
 mod elections;
+mod fitness;
 mod log_loss;
 mod membership;
 mod quota;

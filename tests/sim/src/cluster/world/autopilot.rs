@@ -6,12 +6,15 @@ use crate::cluster::audit::LeaderAtMemberChange;
 use crate::cluster::member::member_record;
 use crate::cluster::roles::LEARNERS_MAX;
 use crate::cluster::{InjectedClusterBug, SimulatedCluster};
+use crate::model::Op;
 use ringd::config::membership::LearnerRole;
 use ringd::log_core::mailbox::messages::{MemberChange, Request};
 use ringd::log_core::{AutoMembershipAction, MembershipSafetyRule};
 use ringd::state::members::Member as MemberRecord;
 
 const MEMBERS_MAX: usize = 8;
+/// In runs with alarms, they are held for the first half of each such period.
+const ALARM_PERIOD_US: u64 = 10_000_000;
 /// Without faults, all automatic membership changes must finish within this time. It exceeds the longest backoff
 /// between leadership transfers to a preferred member.
 const SETTLE_TIMEOUT_US: u64 = 100_000_000;
@@ -29,7 +32,7 @@ impl SimulatedCluster {
             }
             for peer in up.iter().filter(|peer| *peer != own) {
                 let is_in_use = self.autopilot_of(*own).is_some_and(|(is_in_use, _)| is_in_use);
-                let is_announced = self.autopilot_of(*peer).is_some_and(|(_, has_flags)| has_flags);
+                let is_announced = self.autopilot_of(*peer).is_some_and(|(_, is_announced)| is_announced);
                 if is_in_use || is_announced {
                     self.poll_profile(*own, *peer);
                 }
@@ -38,6 +41,7 @@ impl SimulatedCluster {
         let Some((leader, members)) = self.membership().filter(|_| self.now_us < self.nemesis.ends_us) else {
             return;
         };
+        self.raise_alarms(leader, &members);
         let learners = members.iter().filter(|member| member.is_learner).count();
         if learners < LEARNERS_MAX && members.len() < MEMBERS_MAX {
             let id = 1 + self.members.keys().last().copied().unwrap_or_default();
@@ -50,11 +54,30 @@ impl SimulatedCluster {
         }
     }
 
-    /// For a running member: whether it knows of any member with flags for automatic membership changes, and whether it
-    /// has such flags itself.
+    /// Whether the operator now keeps alarms raised for some members. A third of the seeds have such periods.
+    pub(in crate::cluster) fn holds_alarms(&self) -> bool {
+        let has_alarms = self.plan.roles.is_some_and(|roles| match self.canary {
+            InjectedClusterBug::None => roles.seed % 3 == 1,
+            canary => canary == InjectedClusterBug::Without(MembershipSafetyRule::Fitness),
+        });
+        has_alarms && self.now_us < self.nemesis.ends_us && self.now_us % ALARM_PERIOD_US < ALARM_PERIOD_US / 2
+    }
+
+    /// Raises an alarm for every other member. It is NOSPACE, the one that the model knows.
+    fn raise_alarms(&mut self, leader: u64, members: &[MemberRecord]) {
+        for id in members.iter().map(|member| member.id) {
+            let is_chosen = self.holds_alarms() && (id + self.now_us / ALARM_PERIOD_US).is_multiple_of(2);
+            let is_new = is_chosen && !self.ledger.model().alarms().contains(&id);
+            if let Some(client) = self.clients.iter().position(|client| is_new && client.is_idle()) {
+                self.send_op(client, leader, Op::Alarm { member: id });
+            }
+        }
+    }
+
+    /// For a running member: whether it polls its peers' profiles, and whether it asks them to poll its own.
     fn autopilot_of(&mut self, id: u64) -> Option<(bool, bool)> {
         let autopilot = self.members.get_mut(&id)?.core.as_mut()?.autopilot();
-        Some((autopilot.is_in_use(), autopilot.own_profile().has_flags()))
+        Some((autopilot.needs_profiles(), autopilot.own_profile().is_announced()))
     }
 
     /// Delivers the role and automatic-membership flags of `peer` to the member `own`. Returns false if the peer is
@@ -68,6 +91,7 @@ impl SimulatedCluster {
             return false;
         };
         let profile = core.autopilot().own_profile();
+        self.audit.on_space_report(own, peer, profile.space.lacks.is_some());
         let member = self.members.get_mut(&own).expect("the member exists");
         member.requests.push(Request::PeerProfile { profile });
         member.wake(now_us);
@@ -147,6 +171,9 @@ impl SimulatedCluster {
             clock_us: member.clock.at(self.now_us),
             members: core.state().members(),
         };
+        let is_named = |id: &u64| core.state().alarms().names(*id);
+        let named = actor.members.iter().map(|member| member.id).filter(is_named);
+        self.audit.on_alarms(id, named.collect());
         if is_leader {
             self.audit.on_leader_turn(&actor, self.ledger.applied(), self.now_us);
         }
@@ -194,7 +221,9 @@ impl SimulatedCluster {
             return Some("there is no leader");
         };
         let own = roles.flags(leader);
-        members.iter().find_map(|member| {
+        let alarms = self.ledger.model().alarms();
+        let mut fit = members.iter().filter(|member| !alarms.contains(&member.id));
+        fit.find_map(|member| {
             let flags = roles.flags(member.id);
             match flags.learner_role {
                 _ if !member.is_learner => {

@@ -162,6 +162,9 @@ impl SimulatedCluster {
                 LONG_TTL_S
             };
         }
+        if matches!(op, Op::Disarm { .. }) && self.holds_alarms() {
+            op = Op::Revoke { id: 1 };
+        }
         if matches!(op, Op::Disarm { .. }) && !self.disarms_all_alarms {
             // A client that disarms every alarm would hide a member that fails to disarm its own.
             let mut alarms = self.ledger.model().alarms().iter().copied();

@@ -1,0 +1,134 @@
+//! The planner's choices among members that have alarms or are out of space.
+
+use super::*;
+use crate::config::membership::LearnerRole;
+use crate::log_core::mailbox::profile::SpaceShortage;
+use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
+use crate::state::alarm::Alarms;
+use crate::state::members::Member;
+use AutoMembershipAction::{PromoteLearner, PromoteStandby, RemoveVoter, TransferLeadership};
+
+const NOW: Duration = Duration::from_secs(100);
+
+#[derive(Clone, Copy, Debug)]
+enum Defect {
+    Alarm(AlarmType),
+    Lacks(SpaceShortage),
+    /// All that an older release reports of a full disk.
+    Declines,
+}
+
+const DEFECTS: [Defect; 6] = [
+    Defect::Alarm(AlarmType::Corrupt),
+    Defect::Alarm(AlarmType::Nospace),
+    Defect::Lacks(SpaceShortage::Disk),
+    Defect::Lacks(SpaceShortage::Quota),
+    Defect::Lacks(SpaceShortage::Index),
+    Defect::Declines,
+];
+
+/// What leader 1 knows of voters 1 to 3, and of learners 4 and 5.
+#[derive(Default)]
+struct Situation {
+    role: Option<LearnerRole>,
+    /// Whether a voter's priority is its ID.
+    has_priorities: bool,
+    silent: &'static [u64],
+    /// Whether voter 3 was removed for learner 4.
+    has_vacancy: bool,
+}
+
+impl Situation {
+    /// The action, and the member that the obstacle names, if the members `unfit` have `defect`.
+    fn plan(&self, unfit: &[u64], defect: Defect) -> (Option<AutoMembershipAction>, Option<u64>) {
+        let config = MembershipConfig {
+            promotes_learners: true,
+            stable_time: Duration::from_secs(5),
+            ..MembershipConfig::default()
+        };
+        let (mut members, mut alarms) = (Members::default(), Alarms::default());
+        let mut profiles = MembershipFlagsByMember::new(AutoMembershipFlags::new(1, &config));
+        for id in 1..=5 {
+            let is_learner = id > 3;
+            members.add(Member {
+                id,
+                is_learner,
+                ..Member::default()
+            });
+            let mut profile = AutoMembershipFlags::new(id, &config);
+            profile.learner_role = self.role;
+            profile.leader_priority = if self.has_priorities { id as u32 } else { 0 };
+            match unfit.contains(&id).then_some(defect) {
+                Some(Defect::Alarm(alarm)) => alarms.restore(&AlarmMember {
+                    member_id: id,
+                    alarm: alarm as i32,
+                }),
+                Some(Defect::Lacks(lacks)) => profile.space.lacks = Some(lacks),
+                Some(Defect::Declines) => profile.declines_leadership = true,
+                None => {}
+            }
+            profiles.insert(profile, &members, NOW);
+        }
+        if self.has_vacancy {
+            members.remove(3);
+            members.record_vacancy(4, 3);
+        }
+        let planner = MembershipChangePlanner {
+            config: &config,
+            members: &members,
+            alarms: &alarms,
+            profiles: &profiles,
+            observations: &PeerHealthTracker::of(1, &[2, 3, 4, 5], self.silent, NOW),
+            setbacks: &LeadershipBackoff::default(),
+            disabled: None,
+            now: NOW,
+        };
+        let (action, obstacle) = planner.plan();
+        (action, obstacle.map(|(_, member)| member))
+    }
+
+    /// Asserts that `action` goes to `first`, or else to `second`, or else waits.
+    fn assert_order(&self, [first, second]: [u64; 2], action: impl Fn(u64) -> AutoMembershipAction) {
+        for defect in DEFECTS {
+            assert_eq!(self.plan(&[second], defect).0, Some(action(first)), "{defect:?}");
+            assert_eq!(self.plan(&[first], defect).0, Some(action(second)), "{defect:?}");
+            let waits = (None, Some(first.min(second)));
+            assert_eq!(self.plan(&[first, second], defect), waits, "{defect:?}");
+        }
+    }
+}
+
+#[test]
+fn unfit_learner_is_not_promoted() {
+    Situation::default().assert_order([4, 5], |learner| PromoteLearner { learner });
+}
+
+#[test]
+fn no_voter_is_removed_for_an_unfit_standby() {
+    let situation = Situation {
+        role: Some(LearnerRole::Standby),
+        silent: &[3],
+        ..Situation::default()
+    };
+    situation.assert_order([4, 5], |standby| RemoveVoter { voter: 3, standby });
+}
+
+#[test]
+fn unfit_standby_does_not_fill_its_vacancy() {
+    let situation = Situation {
+        role: Some(LearnerRole::Standby),
+        has_vacancy: true,
+        ..Situation::default()
+    };
+    situation.assert_order([4, 5], |standby| PromoteStandby { standby, voter: 3 });
+}
+
+#[test]
+fn leadership_passes_over_an_unfit_preferred_voter() {
+    let situation = Situation {
+        role: Some(LearnerRole::ReadOnly),
+        has_priorities: true,
+        ..Situation::default()
+    };
+    situation.assert_order([3, 2], |to| TransferLeadership { to });
+}
