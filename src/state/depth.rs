@@ -16,7 +16,7 @@ use crate::proto::plain::{self, FastDecodableMessage};
 use crate::proto::schema::{Field, HasSchema, Schema};
 use crate::proto::wire::take_varint;
 use crate::state::error::StateError;
-use crate::state::legacy;
+use crate::state::legacy::V2Request;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use std::ops::Range;
@@ -43,16 +43,18 @@ fn merge<M: Message + HasSchema>(bytes: Bytes, message: &mut M) -> Result<(), St
 }
 
 /// Decodes a log entry's request in place, because the type is too large to move cheaply. Also accepts the v2 API
-/// requests that etcd 3.5 members write, which are not `InternalRaftRequest`s.
+/// requests that etcd 3.5 members write. One that concerns only the v2 store leaves the request empty, so that applying
+/// it changes nothing.
 pub fn decode_entry(bytes: &Bytes, empty: &mut InternalRaftRequest) -> Result<(), StateError> {
+    if let Some(request) = V2Request::decode(bytes) {
+        *empty = request.translate().unwrap_or_default();
+        return Ok(());
+    }
     if plain::fill(empty, bytes).is_some() {
         return Ok(());
     }
     empty.clear();
-    if let Err(error) = merge(bytes.clone(), empty) {
-        *empty = legacy::request(bytes).ok_or(error)?;
-    }
-    Ok(())
+    merge(bytes.clone(), empty)
 }
 
 /// Decodes a `TxnRequest` from a client, for `validate::check_txn` with the same `max_txn_ops`.

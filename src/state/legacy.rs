@@ -1,10 +1,11 @@
 //! v2 store compatibility for members older than 3.7. etcd 3.5 and 3.6 need the membership in v2 store format in every
-//! raft snapshot, and 3.5 publishes member attributes and the cluster version with v2 API requests.
+//! raft snapshot, and 3.5 publishes member attributes and the cluster version with v2 API requests. ringd has no v2
+//! store, and skips all other v2 requests.
 
 use crate::proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use crate::proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
+use crate::proto::wire::{take_bytes, take_varint};
 use crate::state::members::{Member, Members, json};
-use prost::Message;
 use serde::Deserialize;
 use serde_json::{Map, Value, json as object};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,17 +15,75 @@ const MEMBERS: &str = "/0/members/";
 /// The v2 store key of the cluster version.
 const VERSION: &str = "/0/version";
 
-/// The fields of a v2 API request that still occur in logs.
-#[derive(Clone, PartialEq, prost::Message)]
-struct V2Request {
-    #[prost(uint64, tag = "1")]
+/// The v2 store directory of clients' keys.
+const KEYS: &[u8] = b"/1";
+
+/// The leading fields of a v2 API request.
+///
+/// etcd 3.5 proposes these: `PUT` below `/0` for its attributes and the cluster version; `PUT`, `POST` and `DELETE` of
+/// clients' keys (`/1`) and of v2 users and roles (`/2`); `QGET` for a read with `quorum=true`; and `SYNC`, with which
+/// the leader expires keys. Only the first kind changes anything outside the v2 store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct V2Request<'a> {
     id: u64,
-    #[prost(string, tag = "2")]
-    method: String,
-    #[prost(string, tag = "3")]
-    path: String,
-    #[prost(string, tag = "4")]
-    value: String,
+    pub method: &'a [u8],
+    /// Like the value, not necessarily UTF-8.
+    pub path: &'a [u8],
+    value: &'a [u8],
+}
+
+impl<'a> V2Request<'a> {
+    /// Decodes a log entry; `None` if it is not a v2 request. Those start with an ID and a method, fields that v3
+    /// requests leave out. Failing to decode as a v3 request is no test, because a `SYNC` does decode as one.
+    #[inline]
+    pub fn decode(entry: &'a [u8]) -> Option<V2Request<'a>> {
+        let mut rest = entry.strip_prefix(&[0x08])?;
+        let id = take_varint(&mut rest)?;
+        let mut field = |tag: u8| match rest.strip_prefix(&[tag]) {
+            Some(after) => {
+                rest = after;
+                take_bytes(&mut rest)
+            }
+            None => Some(&[][..]),
+        };
+        let request = V2Request {
+            id,
+            method: field(0x12)?,
+            path: field(0x1a)?,
+            value: field(0x22)?,
+        };
+        let is_method = !request.method.is_empty() && request.method.iter().all(u8::is_ascii_uppercase);
+        is_method.then_some(request)
+    }
+
+    /// The v3 request with the same effect. `None` if the request concerns only the v2 store, and so is skipped.
+    pub fn translate(&self) -> Option<InternalRaftRequest> {
+        if self.method != b"PUT" {
+            return None;
+        }
+        let (path, value) = (str::from_utf8(self.path).ok()?, str::from_utf8(self.value).ok()?);
+        let mut translated = InternalRaftRequest {
+            header: Some(RequestHeader {
+                id: self.id,
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        if path == VERSION {
+            translated.cluster_version_set = Some(ClusterVersionSetRequest { ver: value.into() });
+            return Some(translated);
+        }
+        let id = path.strip_prefix(MEMBERS)?.strip_suffix("/attributes")?;
+        let attributes: V2Attributes = serde_json::from_str(value).ok()?;
+        translated.cluster_member_attr_set = Some(Box::new(ClusterMemberAttrSetRequest {
+            member_id: u64::from_str_radix(id, 16).ok()?,
+            member_attributes: Some(Attributes {
+                name: attributes.name,
+                client_urls: attributes.client_urls.unwrap_or_default(),
+            }),
+        }));
+        Some(translated)
+    }
 }
 
 #[derive(Deserialize)]
@@ -35,47 +94,14 @@ struct V2Attributes {
     client_urls: Option<Vec<String>>,
 }
 
-/// Translates a v2 API entry. `None` if it is not one of the requests that etcd 3.5 writes.
-pub fn request(entry: &[u8]) -> Option<InternalRaftRequest> {
-    let request = V2Request::decode(entry)
-        .ok()
-        .filter(|request| request.method == "PUT")?;
-    let mut translated = InternalRaftRequest {
-        header: Some(RequestHeader {
-            id: request.id,
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
-    if request.path == VERSION {
-        translated.cluster_version_set = Some(ClusterVersionSetRequest { ver: request.value });
-        return Some(translated);
-    }
-    let id = request.path.strip_prefix(MEMBERS)?.strip_suffix("/attributes")?;
-    let attributes: V2Attributes = serde_json::from_str(&request.value).ok()?;
-    translated.cluster_member_attr_set = Some(Box::new(ClusterMemberAttrSetRequest {
-        member_id: u64::from_str_radix(id, 16).ok()?,
-        member_attributes: Some(Attributes {
-            name: attributes.name,
-            client_urls: attributes.client_urls.unwrap_or_default(),
-        }),
-    }));
-    Some(translated)
-}
-
 /// The end of an error message about clients' v2 keys.
 pub const V2_REMEDY: &str = "which ringd does not have; delete the v2 keys and, recursively, their directories, and \
                              let etcd write a snapshot without them (--snapshot-count=1)";
 
 /// Whether the entry is a client's write to the v2 key space.
 pub fn is_key_write(entry: &[u8]) -> bool {
-    // A v2 request starts with its ID, a field that v3 requests leave out.
-    let request = entry
-        .starts_with(&[0x08])
-        .then(|| V2Request::decode(entry).ok())
-        .flatten();
-    request
-        .is_some_and(|request| ["PUT", "POST", "DELETE"].contains(&&*request.method) && request.path.starts_with("/1"))
+    V2Request::decode(entry)
+        .is_some_and(|request| matches!(request.method, b"PUT" | b"POST" | b"DELETE") && request.path.starts_with(KEYS))
 }
 
 /// The contents of a v2 store that matter to an import.
@@ -198,14 +224,43 @@ pub fn snapshot(members: &Members) -> Vec<u8> {
 mod tests {
     use super::*;
 
+    /// An entry as Go encodes it, with every field present.
+    fn encode(method: &str, path: &[u8], value: &[u8]) -> Vec<u8> {
+        let mut entry = vec![0x08, 9];
+        for (tag, bytes) in [(0x12, method.as_bytes()), (0x1a, path), (0x22, value)] {
+            entry.extend([tag, bytes.len() as u8]);
+            entry.extend(bytes);
+        }
+        entry.extend(b"\x28\0\x32\0\x38\0\x48\0\x50\0\x58\0\x60\0\x68\0\x70\0\x78\0\x80\x01\0");
+        entry
+    }
+
     fn entry(path: &str, value: &str) -> Vec<u8> {
-        let request = V2Request {
-            id: 9,
-            method: "PUT".into(),
-            path: path.into(),
-            value: value.into(),
-        };
-        request.encode_to_vec()
+        encode("PUT", path.as_bytes(), value.as_bytes())
+    }
+
+    fn request(entry: &[u8]) -> Option<InternalRaftRequest> {
+        V2Request::decode(entry)?.translate()
+    }
+
+    #[test]
+    fn requests_to_the_v2_store_are_recognized_and_have_no_translation() {
+        for (method, path, writes_key) in [
+            ("QGET", &b"/1/x"[..], false),
+            ("QGET", b"/0/version", false),
+            ("SYNC", b"", false),
+            ("PUT", b"/2/users/ann", false),
+            ("PUT", b"/1/\xff", true),
+            ("POST", b"/1/queue", true),
+            ("DELETE", b"/1/x", true),
+        ] {
+            let entry = encode(method, path, b"\xff");
+            assert_eq!(V2Request::decode(&entry).unwrap().translate(), None, "{method}");
+            assert_eq!(is_key_write(&entry), writes_key, "{method}");
+        }
+        // A v3 put with an ID, and a truncated v2 request.
+        assert_eq!(V2Request::decode(b"\x08\x09\x22\x03\x0a\x01k"), None);
+        assert_eq!(V2Request::decode(&entry("/1/x", "")[..10]), None);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::pages::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_all};
 use crate::proto::etcdserverpb::InternalRaftRequest;
 use crate::state::outcome::Outcome;
 use crate::state::prefetch::likely_key;
-use crate::state::{self, ApplyProgress, State};
+use crate::state::{self, ApplyProgress, State, legacy};
 use crate::wal::AppendDurabilityTicket;
 use prost::Message;
 use raft::eraftpb::EntryType;
@@ -30,6 +30,7 @@ pub struct EntryApplier {
     commit_ticket: Option<AppendDurabilityTicket>,
     /// Reused across entries: this saves allocating and initializing a large struct for each.
     spare: Option<Box<InternalRaftRequest>>,
+    has_warned_of_v2_write: bool,
 }
 
 /// A decoded log entry.
@@ -99,6 +100,17 @@ impl EntryApplier {
     pub fn reuse(&mut self, mut request: Box<InternalRaftRequest>) {
         request.clear();
         self.spare = Some(request);
+    }
+
+    /// Warns of the first entry since startup that writes a v2 key.
+    pub fn warn_of_v2_write(&mut self, index: u64, entry: &[u8]) {
+        if legacy::is_key_write(entry) && !std::mem::replace(&mut self.has_warned_of_v2_write, true) {
+            tracing::warn!(
+                index,
+                "skipping writes to the v2 store; only etcd 3.5 members keep v2 keys, and a snapshot from ringd \
+                 erases them"
+            );
+        }
     }
 
     /// Starts applying an entry.

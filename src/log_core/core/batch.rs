@@ -112,6 +112,7 @@ impl LogCore {
             index: position.index,
             reason: error.to_string(),
         })?;
+        self.applier.warn_of_v2_write(position.index, &entry.data);
         let id = request.header.as_ref().map_or(0, |header| header.id);
         let waiter = waiter.or_else(|| self.proposals.take_forwarded(id));
         if let Some(set) = &request.cluster_version_set
