@@ -104,6 +104,7 @@ impl WatchFixture {
     fn view(&self) -> View {
         View {
             permissions: None,
+            marker: None,
             revision: self.revision,
             compact_revision: -1,
             applied_index: 0,

@@ -3,6 +3,7 @@
 pub mod compactions;
 #[allow(unsafe_code)]
 pub mod index;
+pub mod marker;
 pub mod readers;
 pub mod record;
 pub mod removed;

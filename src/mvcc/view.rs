@@ -1,5 +1,6 @@
 //! The store view: a consistent snapshot of the store, published after every batch of applied raft entries.
 
+use super::revision::Revision;
 use super::window::RecentEventsSnapshot;
 use crate::auth::Permissions;
 use crate::pages::Root;
@@ -12,6 +13,8 @@ pub struct View {
     pub revision: i64,
     /// The compact revision, below which reads fail; -1 before the first compaction.
     pub compact_revision: i64,
+    /// The revision of the store's [bump marker](super::marker), if it has one.
+    pub marker: Option<Revision>,
     /// Raft index of the last entry applied.
     pub applied_index: u64,
     /// Raft term of this member when the view was published.

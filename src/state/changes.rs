@@ -1,8 +1,8 @@
 //! Connects the state to the page store: the changes that a checkpoint writes, and restoring the state at startup.
 //!
 //! The trees hold etcd's keys and values: leases, alarms, members and removed member IDs. The `Meta` tree holds what
-//! etcd keeps in its `cluster` and `meta` buckets, under the same keys. The revision, applied index and term are in the
-//! page store's own commit fields.
+//! etcd keeps in its `cluster` and `meta` buckets, under the same keys, and the bump marker. The revision, applied index
+//! and term are in the page store's own commit fields.
 
 use crate::auth::{AccountChange, Accounts};
 use crate::io::corruption::REMEDY;
@@ -17,8 +17,9 @@ use crate::proto::etcdserverpb::AlarmMember;
 use crate::proto::leasepb;
 use crate::state::State;
 use crate::state::alarm::Alarms;
+use crate::state::backend::decode_marker;
 use crate::state::backend::names::{
-    AUTH_ENABLED, AUTH_REVISION, CLUSTER_VERSION, DOWNGRADE, FINISHED_COMPACTION, SCHEDULED_COMPACTION,
+    AUTH_ENABLED, AUTH_REVISION, BUMP_MARKER, CLUSTER_VERSION, DOWNGRADE, FINISHED_COMPACTION, SCHEDULED_COMPACTION,
 };
 use crate::state::compaction::Compaction;
 use crate::state::lease::{Lessor, LessorConfig};
@@ -150,6 +151,7 @@ pub struct StateRestorer {
     accounts: Accounts,
     scheduled: i64,
     finished: i64,
+    marker: Option<Revision>,
     /// Records that a compaction removed but that are still in the page store.
     removed: Vec<(Revision, bool)>,
 }
@@ -167,6 +169,7 @@ impl StateRestorer {
             accounts: Accounts::default(),
             scheduled: -1,
             finished: -1,
+            marker: None,
             removed: Vec::new(),
         }
     }
@@ -212,6 +215,7 @@ impl StateRestorer {
             AUTH_REVISION => self.accounts.restore_revision(value)?,
             SCHEDULED_COMPACTION => self.scheduled = revision()?,
             FINISHED_COMPACTION => self.finished = revision()?,
+            BUMP_MARKER => self.marker = Some(decode_marker(value)?),
             // Other keys of the page store's `Meta` tree are not part of the state machine.
             _ => {}
         }
@@ -252,6 +256,7 @@ impl StateRestorer {
             sole_voter: false,
             revision,
             compact_revision: compaction.compact_revision(),
+            marker: self.marker,
             applied_index,
             term: applied_term,
             window: window.view(),
@@ -262,6 +267,7 @@ impl StateRestorer {
             index: IndexWriter::new(self.keys, view),
             window,
             revision,
+            marker: self.marker,
             applied_index,
             applied_term,
             compaction,

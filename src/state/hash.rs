@@ -3,10 +3,12 @@
 //! HashKV covers the records up to the requested revision. At or below the compact revision it includes only the
 //! records that a compaction at the *requested* revision would keep, and no tombstone at exactly the compact revision.
 //! If such a compaction would keep nothing, it includes everything that the last actual compaction kept.
+//! Every compaction keeps the bump marker.
 
 use crate::io::crc::crc32c_append;
 use crate::mvcc::compactions::KvHash;
 use crate::mvcc::index::{KeyIndexReader, ResumeKey};
+use crate::mvcc::marker::PendingMarker;
 use crate::mvcc::revision::Revision;
 use crate::proto::interval::RangeEnd;
 use crate::state::error::StateError;
@@ -25,6 +27,7 @@ pub struct KvHasher {
     /// The revision of a hypothetical compaction: at or below the compact revision, only records it keeps are hashed.
     keep_at: i64,
     probe: Option<ResumeKey>,
+    marker: PendingMarker,
 }
 
 impl KvHasher {
@@ -43,7 +46,18 @@ impl KvHasher {
             compact_revision: readable.compact_revision,
             keep_at: revision,
             probe: Some(b"\0".to_vec()),
+            marker: PendingMarker::default(),
         })
+    }
+
+    /// Includes the store's bump marker, if it has one.
+    pub fn with_marker(mut self, marker: Option<Revision>) -> KvHasher {
+        if let Some(marker) = marker.filter(|marker| marker.main <= self.revision) {
+            self.marker = PendingMarker(Some(marker));
+            // The probe looks for a record that a compaction would keep, and the marker is one.
+            self.probe = None;
+        }
+        self
     }
 
     /// Determines which compacted history to hash, with bounded work. Call it until it returns true, before `feed`.
@@ -87,18 +101,28 @@ impl KvHasher {
         if revision.main > self.revision {
             return false;
         }
+        if let Some(marker) = self.marker.take_before(revision) {
+            self.add(marker, false, b"");
+        }
         let counts = revision.main > self.compact_revision
             || keys
                 .get(key, self.keep_at)
                 .is_some_and(|kept| kept.revision == revision);
         if counts {
-            let (bytes, length) = revision.to_bytes(tombstone);
-            self.crc = crc32c_append(crc32c_append(self.crc, &bytes[..length]), stored);
+            self.add(revision, tombstone, stored);
         }
         true
     }
 
-    pub fn finish(self) -> KvHash {
+    fn add(&mut self, revision: Revision, tombstone: bool, stored: &[u8]) {
+        let (bytes, length) = revision.to_bytes(tombstone);
+        self.crc = crc32c_append(crc32c_append(self.crc, &bytes[..length]), stored);
+    }
+
+    pub fn finish(mut self) -> KvHash {
+        if let Some(marker) = self.marker.take_at_end() {
+            self.add(marker, false, b"");
+        }
         KvHash {
             hash: self.crc,
             compact_revision: self.compact_revision,

@@ -45,6 +45,7 @@ pub use error::StateError;
 
 use crate::auth::{Accounts, AuthError};
 use crate::mvcc::index::{IndexWriter, KeyIndexTree, SharedKeyIndex};
+use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::mvcc::window::RecentEventsWriter;
 use crate::pages::Root;
@@ -62,6 +63,8 @@ pub struct State {
     window: RecentEventsWriter,
     /// The newest main revision; 1 in a new store.
     revision: i64,
+    /// The bump marker. Only an import sets it.
+    marker: Option<Revision>,
     applied_index: u64,
     applied_term: u64,
     compaction: Compaction,
@@ -198,6 +201,7 @@ impl State {
         let view = View {
             revision: self.revision,
             compact_revision: self.compaction.compact_revision(),
+            marker: self.marker,
             applied_index: self.applied_index,
             term,
             sole_voter,

@@ -17,7 +17,7 @@ use crate::mvcc::revision::Revision;
 use crate::pages::RecordId;
 use crate::proto::interval::RangeEnd;
 use crate::reactor::serve;
-use crate::state::compaction_hash::{CompactionHashSource, CompactionHasher, KeyVersionToHash};
+use crate::state::compaction_hash::{CompactionHashSource, CompactionHasher, KeyVersionToHash, MarkedHistory};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -87,9 +87,11 @@ impl CompactionHashSource for RevisionsKeptByCompaction<'_> {
 /// Hashes the compaction `next`. If earlier compactions were skipped, the hasher first catches up with them.
 async fn hash(
     mut hasher: CompactionHasher,
-    survivors: &RevisionsKeptByCompaction<'_>,
+    store: RevisionsKeptByCompaction<'_>,
     next: Compaction,
 ) -> Result<(CompactionHasher, KvHash), TaskExit> {
+    let marker = store.history.index.pin().view().marker;
+    let survivors = &MarkedHistory { store, marker };
     if hasher.through() < next.previous {
         (hasher, _) = hasher.hash(survivors, next.previous).await?;
     }
@@ -140,7 +142,7 @@ pub(in crate::api) fn poll(core: &mut ApiCore) {
             history: KvHistoryReader::new(&pages, store.index(), &check_open),
             pacer: HashPacer::new(next.revision, store.index().pin().view().revision, started_at),
         };
-        let hashed = hash(hasher, &survivors, next).await;
+        let hashed = hash(hasher, survivors, next).await;
         report_corruption(&connections, &hashed);
         connections.with(|core, _| compaction_hashed(core, &store, next.revision, hashed));
     });

@@ -149,7 +149,8 @@ impl<'a> KvHistoryReader<'a> {
     }
 
     /// Feeds the key-value history to `hasher`.
-    pub async fn hash_kv(&self, view: &View, mut hasher: KvHasher) -> Result<KvHash, TaskExit> {
+    pub async fn hash_kv(&self, view: &View, hasher: KvHasher) -> Result<KvHash, TaskExit> {
+        let mut hasher = hasher.with_marker(view.marker);
         while !{
             let pinned = self.index.pin();
             hasher.prepare(&pinned)

@@ -386,6 +386,7 @@ mod tests {
         store.run(&mut disk, cut).unwrap().unwrap();
         View {
             permissions: None,
+            marker: None,
             revision: 2,
             compact_revision: -1,
             applied_index: 1,

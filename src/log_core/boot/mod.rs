@@ -23,10 +23,9 @@ use crate::io::disk::{Disk, DiskError};
 use crate::limits::pages::{BOOT_IDLE_SLEEP, BOOT_IDLE_TURNS};
 use crate::mvcc::readers::ActiveReadRevisions;
 use crate::pages::{self, FatalStoreError, PageStore, Root};
-use crate::state::RestoreError;
 use crate::state::lease::LessorConfig;
 use crate::state::members::Member;
-use crate::state::version;
+use crate::state::{RestoreError, State, version};
 use directory::{open_pages, open_tracker};
 use restore::restore;
 use std::ops::Range;
@@ -234,8 +233,13 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
 /// continue.
 pub fn check_state<D: Disk>(disk: &mut D, store: &PageStore) -> Result<AppliedState, BootError> {
     let applied = applied(store.root(), store.path())?;
-    restore(disk, store, LessorConfig::default(), 0)?;
+    read_state(disk, store)?;
     Ok(applied)
+}
+
+/// Restores the state from a page file, for an offline tool.
+pub fn read_state<D: Disk>(disk: &mut D, store: &PageStore) -> Result<State, BootError> {
+    restore(disk, store, LessorConfig::default(), 0).map(|(state, _)| state)
 }
 
 /// The bootstrap entry for `member`. Name and client URLs are empty until the member publishes them.

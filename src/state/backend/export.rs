@@ -9,15 +9,16 @@
 //! revisions, as ringd does on restart.
 
 use super::names;
-use super::row::{ConfState, Row};
+use super::row::{ConfState, Row, decode_marker};
 use crate::bbolt::{FileLayout, FileSizingPass, WriteError, Writer};
 use crate::io::corruption::REMEDY;
 use crate::limits::EXPORT_CHUNK_BYTES;
+use crate::mvcc::marker::PendingMarker;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::{
     BorrowedKeyVersion, KeyVersionHeader, KeyVersionScan, MetadataTreeScan, PageAddress, PageCache, ReadFailure,
-    RecordId, Root, TreeId, TreeScanProgress,
+    RecordId, Root, StateMachineMetadata, TreeId, TreeScanProgress,
 };
 use crate::state::members::parse_version;
 use std::ops::ControlFlow;
@@ -31,9 +32,9 @@ pub enum EtcdDbExportError {
     /// The data does not fit the bbolt format.
     #[error("cannot export the store as an etcd database: {0}")]
     Write(#[from] WriteError),
-    /// The raft membership stored in the page file's last checkpoint is invalid.
+    /// The raft membership or the bump marker in the page file's last checkpoint is invalid.
     #[error("the database file's last commit has {0}; {remedy}", remedy = REMEDY)]
-    Membership(&'static str),
+    Metadata(&'static str),
     /// An earlier step of the export failed.
     #[error("the export to an etcd database already failed; start a new one")]
     Failed,
@@ -89,7 +90,7 @@ enum UnexportedBucketRows {
     /// A scan of a page store metadata tree. `Some(true)` selects only the removed-member markers, `Some(false)` only
     /// the other bucket entries.
     Tree(MetadataTreeScan, Option<bool>),
-    Records(KeyVersionScan),
+    Records(KeyVersionScan, PendingMarker),
     None,
 }
 
@@ -167,7 +168,7 @@ impl EtcdDbExporter {
     /// Up to `count` uncached pages that the next steps will read, so that they can be loaded together.
     pub fn read_ahead_pages(&self, cache: &mut PageCache, count: usize) -> Vec<PageAddress> {
         match &self.position.rows {
-            Some(UnexportedBucketRows::Records(scan)) => scan.ahead(
+            Some(UnexportedBucketRows::Records(scan, _)) => scan.ahead(
                 &self.root,
                 cache,
                 count,
@@ -201,11 +202,24 @@ impl EtcdDbExporter {
                     _ => flow(pass.put(key, value)),
                 })?
             }
-            UnexportedBucketRows::Records(scan) if matches!(pass, EtcdDbExportPass::MeasuringPass(_)) => {
-                scan.step_heads(root, cache, budget, |head| flow(pass.measure(&head)))?
-            }
-            UnexportedBucketRows::Records(scan) => {
-                scan.step(root, cache, budget, |record| flow(pass.record(&record, buffer)))?
+            UnexportedBucketRows::Records(scan, marker) => {
+                let mut before = |id: RecordId| marker.take_before(Revision::new(id.main, id.sub));
+                let scanned = if matches!(pass, EtcdDbExportPass::MeasuringPass(_)) {
+                    scan.step_heads(root, cache, budget, |head| {
+                        flow(pass.marker(before(head.id)).and_then(|()| pass.measure(&head)))
+                    })?
+                } else {
+                    scan.step(root, cache, budget, |record| {
+                        flow(
+                            pass.marker(before(record.id))
+                                .and_then(|()| pass.record(&record, buffer)),
+                        )
+                    })?
+                };
+                if scanned == TreeScanProgress::End && failed.is_none() {
+                    failed = pass.marker(marker.take_at_end()).err();
+                }
+                scanned
             }
         };
         if let Some(error) = failed {
@@ -224,7 +238,18 @@ impl EtcdDbExporter {
     fn begin(&mut self, cache: &mut PageCache, name: &[u8]) -> Result<(), EtcdDbExportError> {
         // Reading a bucket's fixed keys (such as those of `meta`) may hit an uncached page and be retried, so read them
         // all before writing any.
-        let fixed = self.fixed_rows(cache, name)?;
+        let mut get = |key: &[u8]| {
+            let value = self.root.get(cache, TreeId::Meta, key);
+            value.map(|value| value.map(|value| value.to_vec()))
+        };
+        let marker = if name == names::KEY {
+            get(names::BUMP_MARKER)?
+        } else {
+            None
+        };
+        let marker = marker.map(|value| decode_marker(&value)).transpose();
+        let marker = PendingMarker(marker.map_err(EtcdDbExportError::Metadata)?);
+        let fixed = fixed_rows(name, self.root.fields(), get)?;
         self.pass.bucket(name)?;
         for (key, value) in fixed {
             self.pass.put(&key, &value)?;
@@ -234,7 +259,7 @@ impl EtcdDbExporter {
             names::ALARM => tree(TreeId::Alarms, None),
             names::AUTH_ROLES => tree(TreeId::Roles, None),
             names::AUTH_USERS => tree(TreeId::Users, None),
-            names::KEY => UnexportedBucketRows::Records(KeyVersionScan::new(RecordId::ZERO)),
+            names::KEY => UnexportedBucketRows::Records(KeyVersionScan::new(RecordId::ZERO), marker),
             names::LEASE => tree(TreeId::Leases, None),
             names::MEMBERS => tree(TreeId::Members, Some(false)),
             names::MEMBERS_REMOVED => tree(TreeId::Members, Some(true)),
@@ -242,44 +267,46 @@ impl EtcdDbExporter {
         });
         Ok(())
     }
+}
 
-    /// The sorted entries of a bucket that has a fixed set of keys, such as `meta`.
-    fn fixed_rows(&self, cache: &mut PageCache, name: &[u8]) -> Result<Vec<KeyValuePair>, EtcdDbExportError> {
-        let stored: &[&[u8]] = match name {
-            names::AUTH => &[names::AUTH_ENABLED, names::AUTH_REVISION],
-            names::CLUSTER => &[names::CLUSTER_VERSION, names::DOWNGRADE],
-            names::META => &[names::FINISHED_COMPACTION, names::SCHEDULED_COMPACTION],
-            _ => &[],
-        };
-        let mut rows = Vec::new();
-        for key in stored {
-            if let Some(value) = self.root.get(cache, TreeId::Meta, key)? {
-                rows.push((key.to_vec(), value.to_vec()));
-            }
-        }
-        if name == names::AUTH && !rows.iter().any(|(key, _)| key == names::AUTH_REVISION) {
-            // etcd's auth revision is 1 if auth was never enabled.
-            let (_, key, value) = Row::AuthRevision(1).encode();
-            rows.push((key, value));
-        }
-        if name == names::META {
-            let fields = self.root.fields();
-            let mut add = |row: Row| {
-                let (_, key, value) = row.encode();
-                rows.push((key, value));
-            };
-            add(Row::ConsistentIndex(fields.applied_index));
-            add(Row::Term(fields.term));
-            if !fields.membership.is_empty() {
-                let conf_state = ConfState::decode(&fields.membership).map_err(EtcdDbExportError::Membership)?;
-                add(Row::ConfState(conf_state));
-            }
-            let version = self.root.get(cache, TreeId::Meta, names::CLUSTER_VERSION)?;
-            version.and_then(|version| storage_version(&version)).map(add);
-            rows.sort_unstable();
-        }
-        Ok(rows)
+/// The sorted entries of a bucket that has a fixed set of keys, such as `meta`; none for the other buckets. They come
+/// from a commit's `fields` and from its `Meta` tree, which `get` reads.
+pub fn fixed_rows(
+    bucket: &[u8],
+    fields: &StateMachineMetadata,
+    mut get: impl FnMut(&[u8]) -> Result<Option<Vec<u8>>, ReadFailure>,
+) -> Result<Vec<KeyValuePair>, EtcdDbExportError> {
+    let stored: &[&[u8]] = match bucket {
+        names::AUTH => &[names::AUTH_ENABLED, names::AUTH_REVISION],
+        names::CLUSTER => &[names::CLUSTER_VERSION, names::DOWNGRADE],
+        names::META => &[names::FINISHED_COMPACTION, names::SCHEDULED_COMPACTION],
+        _ => &[],
+    };
+    let mut rows = Vec::new();
+    for key in stored {
+        rows.extend(get(key)?.map(|value| (key.to_vec(), value)));
     }
+    if bucket == names::AUTH && !rows.iter().any(|(key, _)| key == names::AUTH_REVISION) {
+        // etcd's auth revision is 1 if auth was never enabled.
+        let (_, key, value) = Row::AuthRevision(1).encode();
+        rows.push((key, value));
+    }
+    if bucket == names::META {
+        let mut add = |row: Row| {
+            let (_, key, value) = row.encode();
+            rows.push((key, value));
+        };
+        add(Row::ConsistentIndex(fields.applied_index));
+        add(Row::Term(fields.term));
+        if !fields.membership.is_empty() {
+            let conf_state = ConfState::decode(&fields.membership).map_err(EtcdDbExportError::Metadata)?;
+            add(Row::ConfState(conf_state));
+        }
+        let version = get(names::CLUSTER_VERSION)?;
+        version.and_then(|version| storage_version(&version)).map(add);
+        rows.sort_unstable();
+    }
+    Ok(rows)
 }
 
 /// The storage version that goes with a cluster version: 3.5 and earlier had none.
@@ -311,6 +338,13 @@ impl EtcdDbExportPass {
                 unreachable!("no pass is active")
             }
         }
+    }
+
+    /// Adds the bump marker, if one is given.
+    fn marker(&mut self, marker: Option<Revision>) -> Result<(), WriteError> {
+        let Some(marker) = marker else { return Ok(()) };
+        let (key, length) = marker.to_bytes(false);
+        self.put(&key[..length], b"").map(drop)
     }
 
     fn measure(&mut self, head: &KeyVersionHeader<'_>) -> Result<bool, WriteError> {

@@ -13,6 +13,7 @@ use crate::bbolt::{self, Bucket, Cursor, DiskFile, ReadError, ValueOrBucket};
 use crate::io::disk::{Disk, DiskError, OpenMode, Operation};
 use crate::limits::pages::{KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, VALUE_MAX_BYTES};
 use crate::limits::{IMPORT_BATCH_BYTES, IMPORT_SKIPPED_MAX, RESTORE_REVISION_MAX};
+use crate::mvcc::marker::is_marker;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::{
@@ -120,6 +121,8 @@ pub struct PageFileBuilder {
 pub struct KeyBucketDecoder {
     last: RecordId,
     records: u64,
+    /// The newest bump marker.
+    marker: Option<Revision>,
 }
 
 /// Metadata collected from etcd's key-value pairs, and the import's options.
@@ -365,13 +368,23 @@ impl PageFileBuilder {
 
     /// Applies `--bump-revision`, after all key-value pairs have been imported.
     fn bump_revision(&mut self) -> Result<(), EtcdDbImportError> {
-        if self.metadata.bump > 0 {
-            let revision = self.fields().revision.checked_add(self.metadata.bump);
-            let revision = revision.filter(|revision| *revision <= RESTORE_REVISION_MAX);
-            let revision = revision.ok_or_else(|| self.new_cluster_error("the bumped revision is too large"))?;
-            self.metadata.scheduled = Some(revision);
-            self.batch.put(TreeId::Meta, &Row::ScheduledCompaction(revision));
+        let bump = self.metadata.bump;
+        if bump <= 0 {
+            return Ok(());
         }
+        // etcdutl counts from the last record, or from 0, and the members that it restores must get the same revision.
+        // The last record can be far below the compact revision, though, and then etcdutl bumps nothing.
+        let (last, compact_revision) = (self.metadata.decoder.last.main, self.fields().compact_revision);
+        let mut revision = last.saturating_add(bump);
+        if revision <= compact_revision {
+            revision = compact_revision.saturating_add(bump);
+        }
+        if revision > RESTORE_REVISION_MAX {
+            return Err(self.new_cluster_error("the bumped revision is too large"));
+        }
+        self.metadata.decoder.marker = Some(Revision::new(revision, 0));
+        self.metadata.scheduled = Some(revision);
+        self.batch.put(TreeId::Meta, &Row::ScheduledCompaction(revision));
         Ok(())
     }
 
@@ -394,6 +407,14 @@ impl PageFileBuilder {
     /// Makes the imported store durable and closes the page file.
     pub fn finish(&mut self, disk: &mut dyn Disk) -> Result<EtcdDbImportSummary, EtcdDbImportError> {
         self.bump_revision()?;
+        if let Some(marker) = self.metadata.decoder.marker {
+            let (bytes, length) = marker.to_bytes(false);
+            let meta = self.batch.trees.entry(TreeId::Meta).or_default();
+            meta.insert(
+                names::BUMP_MARKER.to_vec(),
+                Some(Bytes::copy_from_slice(&bytes[..length])),
+            );
+        }
         self.commit(disk, self.fields())?;
         // Commit again, so that both meta pages refer to the complete store.
         self.commit(disk, self.fields())?;
@@ -569,8 +590,8 @@ impl KeyBucketDecoder {
             return Err("a duplicate revision");
         }
         self.last = id;
-        // `etcdutl snapshot restore --bump-revision` writes an empty record as a marker. Only its revision matters.
-        if value.is_empty() && !tombstone {
+        if is_marker(tombstone, value) {
+            self.marker = Some(revision);
             return Ok(None);
         }
         let fields = KeyValueView::decode(value).ok_or("an invalid mvccpb.KeyValue")?;

@@ -16,8 +16,8 @@ mod row;
 #[cfg(test)]
 mod tests;
 
-pub use export::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter};
+pub use export::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter, fixed_rows};
 pub use import::{
     EtcdDbImportError, EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter, KeyBucketDecoder, PageFileBuilder,
 };
-pub use row::{ConfState, Row};
+pub use row::{ConfState, Row, decode_marker};

@@ -48,5 +48,7 @@ pub const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 pub const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 pub const TERM: &[u8] = b"term";
+/// Not one of etcd's: the key in the page store's `Meta` tree that stores the bump marker's key in the `key` bucket.
+pub const BUMP_MARKER: &[u8] = b"bumpMarker";
 /// The value of every ID in the `members_removed` bucket.
 pub const REMOVED: &[u8] = b"removed";

@@ -183,6 +183,14 @@ fn compaction(value: &[u8]) -> Result<i64, &'static str> {
     }
 }
 
+/// Decodes the value of [`names::BUMP_MARKER`].
+pub fn decode_marker(value: &[u8]) -> Result<Revision, &'static str> {
+    match Revision::from_bytes(value) {
+        Some((revision, false)) if (1..=RESTORE_REVISION_MAX).contains(&revision.main) => Ok(revision),
+        _ => Err("an invalid revision of the bump marker"),
+    }
+}
+
 /// Encodes a compaction revision.
 pub(crate) fn encode_revision(main: i64) -> Vec<u8> {
     let (bytes, length) = Revision::new(main, 0).to_bytes(false);

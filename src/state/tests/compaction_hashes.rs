@@ -9,7 +9,9 @@ use crate::pages::{KeyVersionHeader, RecordId};
 use crate::proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest};
 use crate::proto::interval::RangeEnd;
 use crate::proto::mvccpb::KeyValue;
-use crate::state::compaction_hash::{CompactionHashSource, CompactionHasher, KeyValueHashInput, KeyVersionToHash};
+use crate::state::compaction_hash::{
+    CompactionHashSource, CompactionHasher, KeyValueHashInput, KeyVersionToHash, MarkedHistory,
+};
 use bytes::Bytes;
 use prost::Message;
 use rand::{Rng, SeedableRng};
@@ -171,13 +173,15 @@ fn compact(member: &mut Member, revision: i64) {
 #[test]
 fn compaction_hashes_match_etcd() {
     let (mut compactions, mut emptied, mut walks) = (0, 0, 0);
-    for seed in 0..60 {
+    for seed in 0..90 {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let keys = [2, 10, 100][seed as usize % 3];
         let span_bytes = [1, 100, 1000][seed as usize / 3 % 3];
         let mut member = Member::new();
         let mut hasher = CompactionHasher::with_spans(-1, span_bytes);
-        let mut etcd = History::new();
+        // A bump marker before all records, or between two of them.
+        let marker = (seed >= 60).then(|| [Revision::new(1, 0), Revision::new(9, 999)][seed as usize % 2]);
+        let mut etcd: History = marker.map(|at| (at, (false, Bytes::new()))).into_iter().collect();
         let mut copied = Revision::ZERO;
         for _ in 0..20 {
             for _ in 0..random.random_range(0..30) {
@@ -193,13 +197,14 @@ fn compaction_hashes_match_etcd() {
             let revision = random.random_range(previous + 1..=newest);
             compact(&mut member, revision);
             let store = ReadCountingHashSource::new(&member);
-            let hashed = futures::executor::block_on(hasher.hash(&store, revision));
+            let marked = MarkedHistory { store, marker };
+            let hashed = futures::executor::block_on(hasher.hash(&marked, revision));
             let Ok((next, hash)) = hashed;
             let (expected, keeps_nothing) = compact_as_etcd(&mut etcd, previous, revision);
             assert_eq!(hash, expected, "seed {seed}, revision {revision}");
             hasher = next;
             compactions += 1;
-            walks += usize::from(store.walked.get());
+            walks += usize::from(marked.store.walked.get());
             emptied += usize::from(keeps_nothing);
             member.compact(7);
             if random.random_ratio(1, 3) {

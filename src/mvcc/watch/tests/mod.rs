@@ -115,6 +115,7 @@ impl TestStore {
     fn view(&self) -> View {
         View {
             permissions: None,
+            marker: None,
             revision: self.revision,
             compact_revision: self.compact_revision,
             applied_index: 0,
