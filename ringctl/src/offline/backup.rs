@@ -22,7 +22,7 @@ pub enum BackupError {
     },
     /// The file has no trailing hash.
     #[error(
-        "{}: snapshot missing hash but --skip-hash-check=false (file size {length}); if the file is truncated, copy it \
+        "snapshot missing hash but --skip-hash-check=false ({}, file size {length}); if the file is truncated, copy it \
          again; if it is from etcd's data directory, convert that directory with `ringctl import`, or add \
          --skip-hash-check to restore the file without the writes that are only in the WAL",
         path.display()
@@ -33,9 +33,9 @@ pub enum BackupError {
         /// The file size.
         length: u64,
     },
-    /// The trailing hash does not match the contents.
+    /// The trailing hash does not match the contents. Scripts match etcdutl's `Error: expected sha256`.
     #[error(
-        "{}: expected sha256 {expected}, got {found}; the backup is corrupt, take another copy",
+        "expected sha256 {expected}, got {found}; the backup {} is corrupt, take another copy",
         path.display()
     )]
     WrongHash {

@@ -1,7 +1,7 @@
 //! `defrag`: shrinks ringd's database file to the size of its contents. A running server does this on its own.
 
 use super::directory::{self, LockMode, LockedDataDirectory};
-use super::{disk, output};
+use super::{defrag_etcd, disk, output};
 use crate::progress::Progress;
 use ringd::io::disk::{Disk, Operation};
 use ringd::limits::backup::DEFRAGMENT_NO_PROGRESS_MAX;
@@ -18,6 +18,9 @@ pub struct Arguments {
 
 pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
     let directory = LockedDataDirectory::open(&arguments.directory, LockMode::Exclusive, timeout)?;
+    if let Some(database) = &directory.etcd_database {
+        return defrag_etcd::run(database);
+    }
     let mut disk = disk::open()?;
     let options = Options {
         reserve_pages: 0,
@@ -44,11 +47,6 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     for operation in [Operation::Truncate { file, length }, Operation::Sync { file }] {
         disk.call(operation)?;
     }
-    stderr_line!(
-        "{}: {}, {} before",
-        directory.page_file.display(),
-        output::size(length),
-        output::size(before)
-    );
+    output::defragmented(&directory.page_file, before, length);
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use ringd::conversion::SnapAndWalDirs;
 use ringd::log_core::boot::directory::PAGE_FILE;
+use std::error::Error;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -35,8 +36,8 @@ pub enum DirectoryError {
     },
     /// The data directory is etcd's, although it also has ringd's database file.
     #[error(
-        "{}: member/snap/db is etcd's database, so {PAGE_FILE} is outdated; use etcdutl, or convert the directory with \
-         `ringctl import`",
+        "{}: member/snap/db is etcd's database, so {PAGE_FILE} is outdated; start either server on the \
+         directory, or convert it with `ringctl import`",
         path.display()
     )]
     Outdated {
@@ -45,12 +46,21 @@ pub enum DirectoryError {
     },
     /// The data directory lacks ringd's database file.
     #[error(
-        "{}: not a ringd data directory: member/snap/{PAGE_FILE} is missing; use etcdutl for etcd's data directories, \
-         or convert one with `ringctl import`",
+        "{}: not a ringd data directory: member/snap/{PAGE_FILE} is missing, and so is etcd's database",
         path.display()
     )]
     NoPageFile {
         /// The path of the data directory.
+        path: PathBuf,
+    },
+    /// A guard file without the page file that it guards.
+    #[error(
+        "{}: not a bbolt file but the guard file of a ringd data directory, and {PAGE_FILE} is not beside it; it holds \
+         no data, so copy the whole `member` directory, or use `snapshot save`",
+        path.display()
+    )]
+    LoneGuard {
+        /// The path of the guard file.
         path: PathBuf,
     },
 }
@@ -70,33 +80,45 @@ pub struct LockedDataDirectory {
     pub data: PathBuf,
     pub page_file: PathBuf,
     pub wal: PathBuf,
-    _locks: Vec<File>,
+    /// etcd's database, also locked, if the directory is etcd's. [`Self::lock`] does not look for it.
+    pub etcd_database: Option<PathBuf>,
+    locks: Vec<File>,
 }
 
 impl LockedDataDirectory {
-    /// Locks ringd's data directory without modifying it.
+    /// Locks ringd's or etcd's data directory, which must have a page file or a database, without modifying it.
     pub fn open(
         flags: &DataDirFlags,
         mode: LockMode,
         timeout: Duration,
-    ) -> Result<LockedDataDirectory, DirectoryError> {
-        let directory = LockedDataDirectory::lock(flags, mode, timeout)?;
-        let (directories, path) = (
-            SnapAndWalDirs::new(&directory.data, &directory.wal),
-            directory.data.clone(),
-        );
-        if directories.has_interrupted_conversion() {
-            Err(DirectoryError::Converting { path })
-        } else if !directory.page_file.exists() {
-            Err(DirectoryError::NoPageFile { path })
-        } else if directories.belongs_to_etcd().unwrap_or(false) {
-            Err(DirectoryError::Outdated { path })
-        } else {
-            Ok(directory)
+    ) -> Result<LockedDataDirectory, Box<dyn Error>> {
+        let directory = LockedDataDirectory::open_for_wal(flags, mode, timeout)?;
+        if directory.etcd_database.is_none() && !directory.page_file.exists() {
+            return Err(DirectoryError::NoPageFile { path: directory.data }.into());
         }
+        Ok(directory)
     }
 
-    /// Locks a data directory, whether it is etcd's or ringd's.
+    /// Like [`Self::open`], for a command that needs only the WAL.
+    pub fn open_for_wal(
+        flags: &DataDirFlags,
+        mode: LockMode,
+        timeout: Duration,
+    ) -> Result<LockedDataDirectory, Box<dyn Error>> {
+        let mut directory = LockedDataDirectory::lock(flags, mode, timeout)?;
+        let directories = SnapAndWalDirs::new(&directory.data, &directory.wal);
+        if directories.has_interrupted_conversion() {
+            return Err(DirectoryError::Converting { path: directory.data }.into());
+        }
+        let database = directories.database();
+        if directories.belongs_to_etcd()? && database.exists() {
+            directory.locks.push(lock(&database, mode, timeout)?);
+            directory.etcd_database = Some(database);
+        }
+        Ok(directory)
+    }
+
+    /// Locks a data directory, whatever its state.
     pub fn lock(
         flags: &DataDirFlags,
         mode: LockMode,
@@ -113,7 +135,8 @@ impl LockedDataDirectory {
             data: data.clone(),
             page_file,
             wal,
-            _locks: locks,
+            etcd_database: None,
+            locks,
         })
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// A backup, etcd's member/snap/db, or ringd's member/snap/db.ringd (the state at its last checkpoint)
+    /// A backup, a data directory or its member/snap/db, or ringd's member/snap/db.ringd (its last checkpoint)
     #[arg(value_name = "FILE")]
     database: PathBuf,
     /// Print only this bucket, such as key, lease or members
@@ -23,7 +23,11 @@ pub struct Arguments {
 }
 
 pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(), Box<dyn Error>> {
-    let mut database = Database::open(&arguments.database, timeout)?;
+    let mut path = arguments.database.clone();
+    if path.is_dir() {
+        path.push("member/snap/db");
+    }
+    let mut database = Database::open(&path, timeout)?;
     database.shows_progress = !stdout().is_terminal();
     let mut buckets = database.buckets()?;
     if let Some(name) = &arguments.bucket {

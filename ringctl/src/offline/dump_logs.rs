@@ -5,6 +5,8 @@ use super::{log, output};
 use prost::Message;
 use raft::eraftpb::{ConfChange, ConfChangeType};
 use ringd::proto::etcdserverpb::InternalRaftRequest;
+use ringd::state::depth;
+use ringd::state::legacy::V2Request;
 use ringd::wal::Entry;
 use std::error::Error;
 use std::time::Duration;
@@ -19,7 +21,7 @@ pub struct Arguments {
 }
 
 pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
-    let directory = LockedDataDirectory::open(&arguments.directory, LockMode::Shared, timeout)?;
+    let directory = LockedDataDirectory::open_for_wal(&arguments.directory, LockMode::Shared, timeout)?;
     let log = log::read(&directory.wal)?;
     let (owner, state) = (log.metadata, log.hard_state);
     output::print(&format!(
@@ -40,15 +42,19 @@ fn describe(entry: &Entry) -> String {
         return "a new leader".to_string();
     }
     let described = match entry.kind {
-        0 => InternalRaftRequest::decode(entry.data.clone())
-            .ok()
-            .and_then(|request| describe_request(&request)),
+        0 => describe_v2_request(&entry.data).or_else(|| describe_request(&depth::decode(entry.data.clone()).ok()?)),
         1 => ConfChange::decode(entry.data.clone())
             .ok()
             .map(|change| describe_conf_change(&change)),
         _ => None,
     };
     described.unwrap_or_else(|| format!("kind {}: {}", entry.kind, entry.data.escape_ascii()))
+}
+
+/// The method and path. The value is left out, because it can be a v2 user with its password hash.
+fn describe_v2_request(entry: &[u8]) -> Option<String> {
+    let V2Request { method, path, .. } = V2Request::decode(entry)?;
+    Some(format!("v2 {}\t{}", method.escape_ascii(), path.escape_ascii()))
 }
 
 fn describe_conf_change(change: &ConfChange) -> String {

@@ -3,6 +3,7 @@
 use super::database::Database;
 use super::output::{self, Format, OutputField};
 use ringd::mvcc::index::{IndexRebuildBatch, KeyIndexTree};
+use ringd::mvcc::marker::is_marker;
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
 use ringd::state::backend::names;
@@ -17,7 +18,7 @@ const BATCH: usize = 4096;
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// A backup, etcd's member/snap/db, or ringd's member/snap/db.ringd (the state at its last checkpoint)
+    /// A backup, member/snap/db of etcd or ringd, or ringd's member/snap/db.ringd (the state at its last checkpoint)
     #[arg(value_name = "FILE")]
     database: PathBuf,
     /// Highest revision to hash; 0 for the latest
@@ -35,12 +36,14 @@ struct HashKvResult {
 
 pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(), Box<dyn Error>> {
     let mut database = Database::open(&arguments.database, timeout)?;
-    let (keys, readable) = index(&mut database)?;
-    let mut hasher = KvHasher::new(arguments.rev, readable)?;
+    let (keys, readable, marker) = index(&mut database)?;
+    let mut hasher = KvHasher::new(arguments.rev, readable)?.with_marker(marker);
     while !hasher.prepare(&keys) {}
     database.for_each(names::KEY, &mut |key, value| {
         let (revision, tombstone, record) = record(key, value)?;
-        hasher.feed(&keys, revision, tombstone, record.key, value);
+        if !is_marker(tombstone, value) {
+            hasher.feed(&keys, revision, tombstone, record.key, value);
+        }
         Ok(())
     })?;
     let found = hasher.finish();
@@ -53,15 +56,17 @@ pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(
 }
 
 /// Builds the key index, which is needed to decide which key versions below the compact revision the hash includes.
-fn index(database: &mut Database) -> Result<(KeyIndexTree, ReadableRevisions), Box<dyn Error>> {
+/// Also returns the newest bump marker.
+fn index(database: &mut Database) -> Result<(KeyIndexTree, ReadableRevisions, Option<Revision>), Box<dyn Error>> {
     let compacted = database.compact_revision()?;
     let (mut keys, mut batch, mut removed) = (KeyIndexTree::new(), IndexRebuildBatch::default(), Vec::new());
-    let (mut count, mut last) = (0, 0);
+    let (mut count, mut last, mut marker) = (0, 0, None);
     database.for_each(names::KEY, &mut |key, value| {
         let (revision, tombstone, record) = record(key, value)?;
         last = revision.main;
-        // Skip the empty marker record that `etcdutl snapshot restore --bump-revision` leaves.
-        if !value.is_empty() {
+        if is_marker(tombstone, value) {
+            marker = Some(revision);
+        } else {
             batch.push(revision, &record, tombstone)?;
             count += 1;
         }
@@ -80,7 +85,7 @@ fn index(database: &mut Database) -> Result<(KeyIndexTree, ReadableRevisions), B
         revision: last.max(compacted).max(1),
         compact_revision: compacted,
     };
-    Ok((keys, readable))
+    Ok((keys, readable, marker))
 }
 
 /// Decodes a pair of the `key` bucket into its revision, whether it is a tombstone, and its `KeyValue` fields.

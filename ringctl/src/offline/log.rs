@@ -1,21 +1,51 @@
-//! Reads a member's WAL from its first segment, with the same checks as at startup, without modifying it.
+//! Reads a member's WAL, with the same checks as at startup, without modifying it.
 
 use super::disk::ReadOnlyDisk;
 use crate::progress::Progress;
+use ringd::io::corruption::WAL_REMEDY;
+use ringd::log_core::boot::AppliedState;
 use ringd::wal::{self, Options, RecoveredWal, TOKENS};
 use std::error::Error;
 use std::path::Path;
 
 /// Reads and validates the whole WAL.
 pub fn read(directory: &Path) -> Result<RecoveredWal, Box<dyn Error>> {
-    // Nothing is written to the WAL here, so 0 will do for the random key that marks new write batches.
-    let options = Options::new(0, 0..TOKENS);
+    Ok(wal::recover_all(&mut open(directory)?, directory, options())?)
+}
+
+/// Reads and validates the WAL from the entry after `index` on.
+pub fn read_after(directory: &Path, index: u64) -> Result<RecoveredWal, Box<dyn Error>> {
+    Ok(wal::recover(&mut open(directory)?, directory, options(), index, 1)?)
+}
+
+fn open(directory: &Path) -> std::io::Result<ReadOnlyDisk> {
     let mut disk = ReadOnlyDisk::open()?;
     disk.set_progress(Progress::reading("reading the WAL", directory));
-    Ok(wal::recover_all(&mut disk, directory, options)?)
+    Ok(disk)
+}
+
+fn options() -> Options {
+    // Nothing is written to the WAL here, so 0 will do for the random key that marks new write batches.
+    Options::new(0, 0..TOKENS)
 }
 
 /// The index of the WAL's last entry.
 pub fn last(log: &RecoveredWal) -> u64 {
     log.entries.last().map_or(log.entries_after, |entry| entry.index)
+}
+
+/// Describes any inconsistency between the database file's applied state and the WAL.
+pub fn find_mismatch(state: &AppliedState, log: &RecoveredWal) -> Option<String> {
+    let (applied, after, last) = (state.position.index, log.entries_after, last(log));
+    if let Err(error) = state.check_wal(log) {
+        return Some(error.to_string());
+    }
+    let problem = match () {
+        () if last < applied => {
+            format!("the WAL ends at entry {last}, but the page file has applied entry {applied}")
+        }
+        () if after > applied => format!("the WAL begins after entry {after}, but the page file ends at {applied}"),
+        () => return None,
+    };
+    Some(format!("{problem}; {WAL_REMEDY}"))
 }

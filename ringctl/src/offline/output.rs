@@ -5,6 +5,7 @@ pub use crate::table::size;
 use crate::table::Table;
 use std::error::Error;
 use std::io::{self, ErrorKind, Write};
+use std::path::Path;
 
 /// `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -52,6 +53,12 @@ pub fn row(format: Format, fields: &[OutputField], json: &impl serde::Serialize)
         }
     };
     print(&text)
+}
+
+/// Reports a defragmented file's length before and after. Scripts wait for these words of etcdutl.
+pub fn defragmented(file: &Path, before: u64, after: u64) {
+    let (file, before, after) = (file.display(), size(before), size(after));
+    stderr_line!("finished defragmenting directory: {file}: {after}, {before} before");
 }
 
 /// Writes to standard output. A closed pipe, as with `head`, is not an error.

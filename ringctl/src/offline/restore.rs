@@ -1,7 +1,9 @@
 //! `snapshot restore`: creates the data directory for a member of a new cluster from a backup.
 
 use super::arguments::unsigned;
+use super::database::Database;
 use super::disk::ProgressReportingDisk;
+use super::source::Source;
 use super::staging::{RestorePathContents, StagingDirectory, StagingError, make_directory, target_state};
 use super::{BadFlags, backup, page_file};
 use crate::progress::Progress;
@@ -10,6 +12,7 @@ use ringd::config::cluster::{InitialCluster, has_log};
 use ringd::config::{ConfigError, values};
 use ringd::log_core::boot::backup::{Backup, restore};
 use ringd::server::budget::offline_compression;
+use ringd::state::backend::EtcdDbImportSummary;
 use ringd::state::members::{Member, initial_members};
 use std::error::Error;
 use std::ffi::OsString;
@@ -19,7 +22,7 @@ use std::time::Duration;
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// An `etcdctl snapshot save` backup of ringd or etcd 3.5 to 3.7, or ringd's page file (member/snap/db.ringd)
+    /// An `etcdctl snapshot save` backup of ringd or etcd 3.5 to 3.7, their member/snap/db, or ringd's db.ringd
     #[arg(value_name = "FILE")]
     backup: PathBuf,
     /// Path to the output data directory; defaults to NAME.etcd
@@ -69,14 +72,8 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
         .map_err(|_| BadFlags(format!("--bump-revision must be at most {}", i64::MAX)))?;
     let (members, member_id) = cluster(arguments)?;
     let target = RestoreTarget::begin(arguments)?;
-    let page_file = page_file::open(&arguments.backup, timeout)?;
-    if page_file.is_none() {
-        warn_of_ignored_wal(&arguments.backup);
-    }
-    // ringd's database file has no hash at its end; each of its pages has a checksum.
-    if page_file.is_none() && !arguments.skip_hash_check {
-        backup::require_hash(&arguments.backup)?;
-    }
+    let source = Source::of(&arguments.backup)?;
+    let own_files = open_source(&source, arguments, timeout)?;
     let backup = Backup {
         database: arguments.backup.clone(),
         directory: target.member.clone(),
@@ -86,9 +83,9 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
         raise_revision,
         compression: offline_compression(arguments.value_compression)?,
     };
-    let is_page_file = page_file.is_some();
-    let restored = match page_file {
-        Some(page_file) => page_file::restore(page_file, &backup)?,
+    let recovered = own_files.as_ref().and_then(Database::revision);
+    let restored = match own_files {
+        Some(own_files) => page_file::restore(own_files, &backup)?,
         None => {
             // Choosing the compression dictionaries takes a pass of its own.
             let passes = 1 + u64::from(arguments.value_compression);
@@ -97,22 +94,56 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
             restore(&mut disk, &backup, |_| {})?
         }
     };
-    let data = target.finish()?;
-    stderr_line!(
-        "restored {} to {}: revision {}, {} records; member {member_id:x}",
-        arguments.backup.display(),
-        data.display(),
-        restored.fields.revision,
-        restored.records
-    );
-    if is_page_file {
-        let revision = restored.fields.revision - raise_revision;
+    report(&backup, &target.finish()?, &restored);
+    if let Some(revision) = recovered.filter(|_| !matches!(source, Source::Member { wal: Some(_), .. })) {
         stderr_line!(
             "recovered revision {revision}, the last checkpoint in the page file; later writes were only in the WAL \
              and are not included"
         );
     }
     Ok(())
+}
+
+/// Checks a backup's hash, or opens ringd's own files, in which each page and WAL record has a checksum.
+fn open_source(source: &Source, arguments: &Arguments, timeout: Duration) -> Result<Option<Database>, Box<dyn Error>> {
+    match source {
+        Source::Bbolt(path) => {
+            warn_of_ignored_wal(path);
+            if !arguments.skip_hash_check {
+                backup::require_hash(path)?;
+            }
+            Ok(None)
+        }
+        // As for etcd's database, the flag accepts that the writes in the WAL are lost.
+        Source::Member { pages, wal: None } if !arguments.skip_hash_check => Err(format!(
+            "snapshot missing hash but --skip-hash-check=false: {} is ringd's guard file, and member/wal has no WAL; \
+             the data is in {}, up to its last checkpoint; add --skip-hash-check to restore that",
+            arguments.backup.display(),
+            pages.display()
+        )
+        .into()),
+        Source::Member { .. } | Source::PageFile(_) => Ok(Some(Database::open(&arguments.backup, timeout)?)),
+    }
+}
+
+/// Like etcdutl, prints `added member` in one line for each member; scripts wait for it.
+fn report(backup: &Backup, data: &Path, restored: &EtcdDbImportSummary) {
+    stderr_line!(
+        "restored {} to {}: revision {}, {} records; added member {:x}",
+        backup.database.display(),
+        data.display(),
+        restored.fields.revision,
+        restored.records,
+        backup.member_id
+    );
+    for peer in backup.initial_members.iter().filter(|peer| peer.id != backup.member_id) {
+        stderr_line!(
+            "added member {:x}, the peer {} at {}",
+            peer.id,
+            peer.name,
+            peer.peer_urls.join(",")
+        );
+    }
 }
 
 /// Warns if `database` is inside etcd's data directory. etcd commits its database only periodically, so the WAL has
@@ -177,35 +208,39 @@ impl RestoreTarget {
     fn begin(arguments: &Arguments) -> Result<RestoreTarget, Box<dyn Error>> {
         let default = || PathBuf::from(format!("{}.etcd", arguments.name));
         let data = normalize(non_empty(&arguments.data_dir).unwrap_or_else(default))?;
-        let place = match target_state(&data)? {
-            RestorePathContents::Missing => data.clone(),
-            RestorePathContents::Empty => data.join("member"),
-            RestorePathContents::Occupied => {
-                let problem = "data-dir not empty; choose another with --data-dir, or move its contents away";
-                return Err(StagingError::new(&data, problem).into());
-            }
+        let (member, default_wal) = (data.join("member"), || data.join("member/wal"));
+        let wal = normalize(non_empty(&arguments.wal_dir).unwrap_or_else(default_wal))?;
+        let (data_state, wal_state) = (target_state(&data, &wal)?, target_state(&wal, &wal)?);
+        if data_state == RestorePathContents::Occupied {
+            let problem = "data-dir not empty; choose another with --data-dir, or move its contents away";
+            return Err(StagingError::new(&data, problem).into());
+        }
+        if wal_state == RestorePathContents::Occupied {
+            let problem = "wal-dir exists and is not empty; choose another with --wal-dir, or empty it if an \
+                           interrupted restore left its files behind";
+            return Err(StagingError::new(&wal, problem).into());
+        }
+        let place = if data_state == RestorePathContents::Missing {
+            &data
+        } else {
+            &member
         };
-        let staging = StagingDirectory::begin(&place)?;
-        let member = match place == data {
+        let wal_in_place = wal.strip_prefix(place).ok().filter(|_| !place.exists());
+        let staging = StagingDirectory::begin(place)?;
+        let member = match *place == data {
             true => staging.path().join("member"),
             false => staging.path().to_path_buf(),
         };
-        let wal = normalize(non_empty(&arguments.wal_dir).unwrap_or_else(|| data.join("member/wal")))?;
-        let (wal_staging, wal) = match wal.strip_prefix(&place) {
-            Ok(inside) => {
+        let (wal_staging, wal) = match wal_in_place {
+            Some(inside) => {
                 let wal = staging.path().join(inside);
                 make_directory(wal.parent().unwrap_or(staging.path()))?;
                 (None, wal)
             }
-            Err(_) if target_state(&wal)? == RestorePathContents::Missing => {
+            None => {
                 let staging = StagingDirectory::begin(&wal)?;
                 let made = staging.path().to_path_buf();
                 (Some(staging), made)
-            }
-            Err(_) => {
-                let problem = "wal-dir exists; choose a new path with --wal-dir, or remove it if an interrupted \
-                               restore left it behind";
-                return Err(StagingError::new(&wal, problem).into());
             }
         };
         Ok(RestoreTarget {

@@ -1,5 +1,8 @@
 //! Creates a directory atomically: it is built under a temporary name next to its target and renamed when complete, so
 //! that even after a crash the target is either complete or absent.
+//!
+//! A target that exists may be a mount point, which can't be replaced. It is built inside the target instead, and its
+//! entries are moved up. A restore has only one entry that matters in such a directory.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -8,6 +11,8 @@ use std::path::{Path, PathBuf};
 
 /// The suffix of a directory's temporary name while a restore fills it.
 const SUFFIX: &str = ".restoring";
+/// The directory that `mkfs` creates in every new ext4 volume.
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// A directory can't be created.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +43,12 @@ pub struct StagingDirectory {
 impl StagingDirectory {
     /// Creates the empty staging directory, removing anything that a killed restore left in it.
     pub fn begin(target: &Path) -> Result<StagingDirectory, StagingError> {
-        let mut staging = target.as_os_str().to_owned();
+        let name = if target.exists() {
+            target.join("files")
+        } else {
+            target.to_path_buf()
+        };
+        let mut staging = name.into_os_string();
         staging.push(SUFFIX);
         let staging = PathBuf::from(staging);
         let failed = |error: io::Error| StagingError::new(&staging, error);
@@ -73,15 +83,23 @@ impl StagingDirectory {
         &self.staging
     }
 
-    /// Durably renames the directory to its target.
+    /// Durably moves the directory, or its entries, to the target.
     pub fn finish(mut self) -> Result<(), StagingError> {
         let failed = |error: io::Error| StagingError::new(&self.target, error);
         File::open(&self.staging)
             .and_then(|staging| staging.sync_all())
             .map_err(failed)?;
-        fs::rename(&self.staging, &self.target).map_err(failed)?;
+        let parent = self.staging.parent().unwrap_or(Path::new("/"));
+        if parent == self.target {
+            for entry in fs::read_dir(&self.staging).map_err(failed)? {
+                let entry = entry.map_err(failed)?;
+                fs::rename(entry.path(), parent.join(entry.file_name())).map_err(failed)?;
+            }
+            fs::remove_dir(&self.staging).map_err(failed)?;
+        } else {
+            fs::rename(&self.staging, &self.target).map_err(failed)?;
+        }
         self.is_finished = true;
-        let parent = self.target.parent().unwrap_or(Path::new("/"));
         let synced = File::open(parent).and_then(|parent| parent.sync_all());
         synced.map_err(|error| StagingError::new(parent, error))
     }
@@ -106,13 +124,14 @@ pub fn make_directory(path: &Path) -> Result<(), StagingError> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestorePathContents {
     Missing,
-    /// A directory that contains nothing but the temporary directories of restores.
+    /// A directory that contains nothing but `lost+found`, the temporary directories of restores, and the
+    /// directories that lead to an empty WAL directory, which may be another mount point.
     Empty,
     Occupied,
 }
 
-/// Determines what exists at the path that a restore is to create.
-pub fn target_state(target: &Path) -> Result<RestorePathContents, StagingError> {
+/// Determines what exists at the path that a restore is to create. `wal` is the restore's WAL directory.
+pub fn target_state(target: &Path, wal: &Path) -> Result<RestorePathContents, StagingError> {
     let failed = |error: io::Error| StagingError::new(target, error);
     let entries = match fs::read_dir(target) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(RestorePathContents::Missing),
@@ -120,7 +139,12 @@ pub fn target_state(target: &Path) -> Result<RestorePathContents, StagingError> 
         entries => entries.map_err(failed)?,
     };
     for entry in entries {
-        if !entry.map_err(failed)?.file_name().to_string_lossy().ends_with(SUFFIX) {
+        let entry = entry.map_err(failed)?;
+        let (name, path) = (entry.file_name(), entry.path());
+        let is_ignored = name.to_string_lossy().ends_with(SUFFIX)
+            || name == LOST_AND_FOUND && path.is_dir()
+            || wal.starts_with(&path) && target_state(&path, wal)? == RestorePathContents::Empty;
+        if !is_ignored {
             return Ok(RestorePathContents::Occupied);
         }
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// The backup file
+    /// A backup, or member/snap/db of etcd or ringd
     #[arg(value_name = "FILE")]
     backup: PathBuf,
 }

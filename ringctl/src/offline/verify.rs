@@ -2,18 +2,20 @@
 //!
 //! Scripts parse the lines on standard output, so their wording must not change.
 
-use super::directory::{self, LockMode, LockedDataDirectory};
+use super::database::Database;
+use super::directory::{self, DirectoryError, LockMode, LockedDataDirectory};
 use super::disk::ReadOnlyDisk;
 use super::{log, output};
 use crate::progress::Progress;
-use ringd::io::corruption::WAL_REMEDY;
 use ringd::limits::pages::OPERATIONS;
 use ringd::log_core::boot::directory::open_tracker;
 use ringd::log_core::boot::{AppliedState, check_state};
 use ringd::pages::{Options, PageStore};
+use ringd::state::backend::{KeyBucketDecoder, Row, names};
 use ringd::wal::RecoveredWal;
 use std::error::Error;
 use std::fmt::Write;
+use std::path::Path;
 use std::time::Duration;
 
 #[derive(clap::Args)]
@@ -29,6 +31,9 @@ struct VerificationError(String);
 
 pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
     let directory = LockedDataDirectory::open(&arguments.directory, LockMode::Shared, timeout)?;
+    if let Some(database) = &directory.etcd_database {
+        return verify_etcd(&directory, database, timeout);
+    }
     let (page_file, wal) = (directory.page_file.display(), directory.wal.display());
     let (pages, log) = (pages(&directory), log::read(&directory.wal));
     if let Ok((text, _)) = &pages {
@@ -39,7 +44,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
         output::print(&format!("{wal}: {}\n", describe(log)))?;
     }
     let mut problems: Vec<String> = match (&pages, &log) {
-        (Ok((_, applied)), Ok(log)) => find_mismatch(applied, log).into_iter().collect(),
+        (Ok((_, applied)), Ok(log)) => log::find_mismatch(applied, log).into_iter().collect(),
         (pages, log) => {
             let problems = [pages.as_ref().err(), log.as_ref().err()];
             problems.into_iter().flatten().map(ToString::to_string).collect()
@@ -50,6 +55,32 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
         true => Ok(()),
         false => Err(VerificationError(problems.join("\nError: ")).into()),
     }
+}
+
+/// Checks the structure of etcd's database, which has no checksums, every pair in it, and the WAL.
+fn verify_etcd(directory: &LockedDataDirectory, path: &Path, timeout: Duration) -> Result<(), Box<dyn Error>> {
+    if directory.page_file.exists() {
+        let path = directory.data.clone();
+        return Err(DirectoryError::Outdated { path }.into());
+    }
+    let mut database = Database::open(path, timeout)?;
+    let (mut decoder, mut records, mut applied) = (KeyBucketDecoder::default(), 0, 0);
+    for bucket in database.buckets()? {
+        database.for_each(&bucket, &mut |key, value| {
+            if bucket == names::KEY {
+                records += u64::from(decoder.decode(key, value)?.is_some());
+            } else if let Some(Row::ConsistentIndex(index)) = Row::decode(&bucket, key, value)? {
+                applied = index;
+            }
+            Ok(())
+        })?;
+    }
+    let path = path.display();
+    output::print(&format!(
+        "{path}: sound; etcd's database, {records} records, entries up to {applied}\n"
+    ))?;
+    let log = log::read(&directory.wal)?;
+    output::print(&format!("{}: {}\n", directory.wal.display(), describe(&log)))
 }
 
 fn describe(log: &RecoveredWal) -> String {
@@ -66,22 +97,6 @@ fn describe(log: &RecoveredWal) -> String {
         );
     }
     text
-}
-
-/// Describes any inconsistency between the database file's applied state and the WAL.
-fn find_mismatch(state: &AppliedState, log: &RecoveredWal) -> Option<String> {
-    let (applied, after, last) = (state.position.index, log.entries_after, log::last(log));
-    if let Err(error) = state.check_wal(log) {
-        return Some(error.to_string());
-    }
-    let problem = match () {
-        () if last < applied => {
-            format!("the WAL ends at entry {last}, but the page file has applied entry {applied}")
-        }
-        () if after > applied => format!("the WAL begins after entry {after}, but the page file ends at {applied}"),
-        () => return None,
-    };
-    Some(format!("{problem}; {WAL_REMEDY}"))
 }
 
 /// Checks the database file's pages, and that its MVCC key versions and other bucket entries form a consistent state.

@@ -1,5 +1,6 @@
 //! Continuous backup, point-in-time restore and `ringctl revert`, against ringd and etcd.
 
+mod bumped;
 mod damage;
 mod encryption;
 mod faults;

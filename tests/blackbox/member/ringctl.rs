@@ -2,8 +2,10 @@
 //! same data, and invalid input is rejected without side effects.
 
 mod across_versions;
+mod bumped;
 mod command_line;
 mod directories;
+mod etcd_paths;
 mod page_file;
 mod progress;
 mod refused;

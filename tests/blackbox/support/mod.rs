@@ -5,6 +5,7 @@
 
 #![allow(dead_code)]
 
+pub mod bump;
 pub mod certificates;
 pub mod cli;
 pub mod cluster;

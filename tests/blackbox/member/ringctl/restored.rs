@@ -109,11 +109,7 @@ fn bump_revision_matches_etcdutl() {
     let responses = servers.each_mut().map(|server| {
         server.restart();
         assert_eq!(block_on(newest(server)), raised, "{:?}", server.program());
-        let mut responses = block_on(etcd::all_at(server, &[0, raised, raised - 1, before]));
-        // etcd hashes the marker that etcdutl leaves in its database, because it reads it as a record with an empty
-        // key.
-        responses.retain(|response| !response.starts_with("hash") || response.contains("compacted"));
-        responses
+        block_on(etcd::all_at(server, &[0, raised, raised - 1, before]))
     });
     expect_same(&responses[0], &responses[1]);
 }

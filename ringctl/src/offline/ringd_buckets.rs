@@ -1,0 +1,191 @@
+//! Presents ringd's data as etcd's buckets, with the same pairs that a backup of it has.
+
+use super::disk::ReadOnlyDisk;
+use super::pages::{BlockingPageReader, PageError};
+use ringd::mvcc::marker::PendingMarker;
+use ringd::mvcc::record::KeyValueView;
+use ringd::mvcc::revision::Revision;
+use ringd::mvcc::usage::KeyVersionSizes;
+use ringd::pages::{
+    KeyVersionScan, MetadataTreeScan, PageStore, RecordId, StateMachineMetadata, TreeId, TreeScanProgress,
+};
+use ringd::state::CheckpointChanges;
+use ringd::state::backend::{EtcdDbExportError, decode_marker, fixed_rows, names};
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+
+/// The number of key-value pairs visited per step of a scan.
+const STEP: usize = 4096;
+
+/// Why ringd's data can't be read.
+#[derive(Debug, thiserror::Error)]
+pub enum BucketError {
+    /// A page can't be read.
+    #[error(transparent)]
+    Page(#[from] PageError),
+    /// The page file's metadata is invalid.
+    #[error("{}: {source}", path.display())]
+    Metadata {
+        /// The path of the page file.
+        path: PathBuf,
+        /// What is invalid.
+        source: EtcdDbExportError,
+    },
+}
+
+/// A page file's last checkpoint, and the changes after it if the WAL was replayed.
+pub struct RingdBuckets {
+    pub store: PageStore,
+    pub later: Option<CheckpointChanges>,
+}
+
+impl RingdBuckets {
+    /// Visits a bucket's pairs in key order, until `visit` breaks.
+    pub fn for_each(
+        &self,
+        disk: &mut ReadOnlyDisk,
+        bucket: &[u8],
+        mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), BucketError> {
+        let mut pages = BlockingPageReader::new(&self.store, disk);
+        let invalid = |source| BucketError::Metadata {
+            path: self.store.path().to_path_buf(),
+            source,
+        };
+        let tree = tree(bucket);
+        let mut pairs = self.read_tree(&mut pages, tree)?;
+        if bucket == names::KEY {
+            let marker = pairs.get(names::BUMP_MARKER).map(|value| decode_marker(value));
+            let marker = marker.transpose().map_err(EtcdDbExportError::Metadata);
+            return Ok(self.for_each_record(&mut pages, marker.map_err(invalid)?, visit)?);
+        }
+        if tree == TreeId::Meta {
+            let rows = fixed_rows(bucket, &self.fields(), |key| Ok(pairs.get(key).cloned()));
+            pairs = rows.map_err(invalid)?.into_iter().collect();
+        } else if tree == TreeId::Members {
+            pairs.retain(|_, value| (value == names::REMOVED) == (bucket == names::MEMBERS_REMOVED));
+        }
+        let _ = pairs.iter().try_for_each(|(key, value)| visit(key, value));
+        Ok(())
+    }
+
+    /// Visits the main revision, key and sizes of each record in the page file. Large values are not read.
+    pub fn for_each_size(
+        &self,
+        disk: &mut ReadOnlyDisk,
+        visit: &mut dyn FnMut(i64, &[u8], KeyVersionSizes),
+    ) -> Result<(), BucketError> {
+        let (mut pages, mut scan) = (
+            BlockingPageReader::new(&self.store, disk),
+            KeyVersionScan::new(RecordId::ZERO),
+        );
+        let mut progress = TreeScanProgress::More;
+        while progress == TreeScanProgress::More {
+            progress = pages.read(|root, cache| {
+                scan.step_heads(root, cache, STEP, |head| {
+                    let sizes = KeyVersionSizes {
+                        value_bytes: head.value_length,
+                        stored_value_bytes: head.stored_length,
+                        live_version: (!head.tombstone).then_some(head.version),
+                    };
+                    visit(head.id.main, head.key, sizes);
+                    ControlFlow::Continue(())
+                })
+            })?;
+        }
+        Ok(())
+    }
+
+    /// The commit fields that a checkpoint of all the data would have.
+    pub fn fields(&self) -> StateMachineMetadata {
+        let stored = self.store.root().fields().clone();
+        match &self.later {
+            None => stored,
+            Some(later) => StateMachineMetadata {
+                revision: later.revision,
+                compact_revision: later.compact_revision,
+                applied_index: later.applied_index,
+                term: later.applied_term,
+                membership: stored.membership,
+            },
+        }
+    }
+
+    /// All pairs of a metadata tree. A member holds as much in memory.
+    fn read_tree(
+        &self,
+        pages: &mut BlockingPageReader<'_>,
+        tree: TreeId,
+    ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, PageError> {
+        let (mut pairs, mut scan) = (BTreeMap::new(), MetadataTreeScan::new(tree, b""));
+        let mut progress = TreeScanProgress::More;
+        while progress == TreeScanProgress::More {
+            progress = pages.read(|root, cache| {
+                scan.step(root, cache, STEP, |key, value| {
+                    pairs.insert(key.to_vec(), value.to_vec());
+                    ControlFlow::Continue(())
+                })
+            })?;
+        }
+        let updates = self.later.iter().flat_map(|later| &later.updates);
+        for update in updates.filter(|update| update.tree == tree) {
+            match &update.value {
+                Some(value) => pairs.insert(update.key.clone(), value.clone()),
+                None => pairs.remove(&update.key),
+            };
+        }
+        Ok(pairs)
+    }
+
+    fn for_each_record(
+        &self,
+        pages: &mut BlockingPageReader<'_>,
+        marker: Option<Revision>,
+        mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), PageError> {
+        let mut visit_one = |revision: Revision, tombstone, stored: &[u8]| {
+            let (key, length) = revision.to_bytes(tombstone);
+            visit(&key[..length], stored)
+        };
+        let mut marker = PendingMarker(marker);
+        let mut merge = |revision, tombstone, stored: &[u8]| {
+            if let Some(marker) = marker.take_before(revision) {
+                visit_one(marker, false, b"")?;
+            }
+            visit_one(revision, tombstone, stored)
+        };
+        let (mut scan, mut stored) = (KeyVersionScan::new(RecordId::ZERO), Vec::new());
+        let (mut progress, mut flow) = (TreeScanProgress::More, ControlFlow::Continue(()));
+        while progress == TreeScanProgress::More && flow.is_continue() {
+            progress = pages.read(|root, cache| {
+                scan.step(root, cache, STEP, |record| {
+                    stored.clear();
+                    KeyValueView::of_stored(&record).encode(&mut stored);
+                    flow = merge(Revision::new(record.id.main, record.id.sub), record.tombstone, &stored);
+                    flow
+                })
+            })?;
+        }
+        if let Some(later) = self.later.as_ref().filter(|_| flow.is_continue()) {
+            let mut records = later.window.scan(Revision::ZERO);
+            flow = records.try_for_each(|record| merge(record.revision, record.tombstone, record.stored()));
+        }
+        if let Some(marker) = marker.take_at_end().filter(|_| flow.is_continue()) {
+            let _ = visit_one(marker, false, b"");
+        }
+        Ok(())
+    }
+}
+
+/// The metadata tree that holds the pairs of one of etcd's buckets; for `key`, the one with the bump marker.
+fn tree(bucket: &[u8]) -> TreeId {
+    match bucket {
+        names::ALARM => TreeId::Alarms,
+        names::AUTH_ROLES => TreeId::Roles,
+        names::AUTH_USERS => TreeId::Users,
+        names::LEASE => TreeId::Leases,
+        names::MEMBERS | names::MEMBERS_REMOVED => TreeId::Members,
+        _ => TreeId::Meta,
+    }
+}

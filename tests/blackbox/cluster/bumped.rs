@@ -1,0 +1,182 @@
+//! Clusters that were restored with `--bump-revision`, whose marker record etcd hashes for ever after.
+
+use crate::support::bump::{BUMP, call, compact, hash, put, restore, save};
+use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
+use crate::support::conversion::export;
+use crate::support::server::{Program, Server};
+use crate::support::{block_on, etcd, incompressible};
+use ringd::bbolt::{self, FileSizingPass, ValueOrBucket, Writer};
+use ringd::proto::etcdserverpb as pb;
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use tempfile::NamedTempFile;
+
+const RINGD: Program = Program::Ringd;
+const ETCD: Program = Program::Reference;
+const CHECKS: [&str; 5] = [
+    "--log-level=info",
+    "--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true",
+    "--corrupt-check-time=300ms",
+    "--compact-hash-check-time=300ms",
+    "--strict-reconfig-check=false",
+];
+
+fn backup() -> NamedTempFile {
+    let (server, file) = (Server::start(ETCD, &[]), NamedTempFile::new().expect("a file"));
+    for key in ["a", "b", "a"] {
+        put(&server, key, "before the restore");
+    }
+    save(&server, file.path());
+    file
+}
+
+fn restored(programs: &[Program], file: &Path, flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::unstarted(programs, &CHECKS);
+    cluster.configure_initial_cluster();
+    let url = |member: &Server| format!("{}={}", member.name(), member.peer_url());
+    let all = cluster.members.iter().map(url).collect::<Vec<_>>().join(",");
+    for member in &cluster.members {
+        restore(member, file, Some(&all), flags);
+    }
+    cluster.bootstrap();
+    cluster.wait();
+    cluster
+}
+
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Makes `leader` lead, writes 10 KB values through every member, and compacts. Then waits for the leader's checks, and
+/// asserts that all members have the same hashes and that no alarm is raised.
+fn serve_load(cluster: &mut Cluster, leader: usize) {
+    block_on(cluster.transfer_leadership(leader));
+    let mut revision = 0;
+    for (number, member) in cluster.members.iter().cycle().take(30).enumerate() {
+        revision = put(
+            member,
+            &format!("pods/{}", number % 7),
+            incompressible(revision, 10_000),
+        );
+    }
+    block_on(cluster.settle());
+    let compacted = revision - 5;
+    compact(&cluster.members[leader], compacted);
+    // A compaction's own hash is reported with the previous compact revision.
+    let stored = |member: &Server| Some(hash(member, compacted)).filter(|found| found.1 < compacted);
+    wait_until("all members have hashed the compaction", || {
+        cluster.members.iter().all(|member| stored(member).is_some())
+    });
+    let hashes: Vec<_> = cluster.members.iter().map(stored).collect();
+    assert!(hashes.iter().all(|found| *found == hashes[0]), "{hashes:?}");
+    block_on(cluster.settle());
+    let leader = &cluster.members[leader];
+    let logged = leader.log().len();
+    wait_until("the leader has run both checks", || {
+        let log = leader.log();
+        let checks = ["finished peer corruption check", "finished compaction hash check"];
+        checks.iter().all(|check| log[logged..].matches(check).count() >= 2)
+    });
+    let alarms: pb::AlarmResponse = call(leader, etcd::ALARM, &pb::AlarmRequest::default());
+    assert_eq!(alarms.alarms, []);
+}
+
+#[test]
+fn cluster_switched_in_place_after_a_bumped_restore_passes_all_corruption_checks() {
+    let mut cluster = restored(&[ETCD; 3], backup().path(), &BUMP);
+    for member in 0..3 {
+        cluster.members[member].stop();
+        cluster.members[member].set_program(RINGD);
+        cluster.members[member].set_overrides(&["--cores=1".into(), "--memory-budget=128MiB".into()]);
+        cluster.members[member].restart();
+        // In the mixed cluster, first etcd and then ringd does the checking.
+        serve_load(&mut cluster, 1);
+    }
+    cluster.members[0].kill();
+    cluster.members[0].restart();
+    cluster.members[2].stop();
+    export(&mut cluster.members[2], ETCD);
+    cluster.members[2].set_overrides(&[]);
+    cluster.members[2].restart();
+    serve_load(&mut cluster, 2);
+}
+
+/// Adds a voter, which gets a snapshot from `leader`, because a restored log starts after its first entries.
+fn join(cluster: &mut Cluster, program: Program, name: &str, leader: usize) {
+    block_on(cluster.transfer_leadership(leader));
+    let new = cluster.prepare_with(program, name, &CHECKS);
+    let add = pb::MemberAddRequest {
+        peer_ur_ls: vec![cluster.members[new].peer_url()],
+        is_learner: false,
+    };
+    call::<()>(&cluster.members[leader], etcd::MEMBER_ADD, &add);
+    cluster.members[new].restart();
+    block_on(cluster.settle());
+    assert!(cluster.members[new].log().contains("applied snapshot"));
+}
+
+#[test]
+fn marker_travels_in_snapshots_between_ringd_and_etcd() {
+    let file = backup();
+    let mut cluster = restored(&[RINGD], file.path(), &BUMP);
+    let mut reference = Server::prepare(ETCD, &[]);
+    restore(&reference, file.path(), None, &BUMP);
+    reference.restart();
+    for server in [&cluster.members[0], &reference] {
+        put(server, "c", "after the restore");
+    }
+    join(&mut cluster, ETCD, "two", 0);
+    join(&mut cluster, RINGD, "three", 1);
+    assert_eq!(hash(&cluster.members[2], 0), hash(&reference, 0));
+    serve_load(&mut cluster, 2);
+}
+
+/// A copy of a database without its marker.
+fn without_marker(database: &[u8]) -> Vec<u8> {
+    let mut source = database;
+    let file = bbolt::File::open(&mut source, "database").expect("a database");
+    let (mut buckets, mut root) = (Vec::new(), file.cursor(&file.root()));
+    while let Some(element) = root.next(&mut source).expect("a bucket") {
+        let ValueOrBucket::Bucket(bucket) = element.content else {
+            continue;
+        };
+        let (mut pairs, mut cursor) = (Vec::new(), file.cursor(&bucket));
+        while let Some(pair) = cursor.next(&mut source).expect("a pair") {
+            match pair.content {
+                ValueOrBucket::Value(b"") | ValueOrBucket::Bucket(_) => {}
+                ValueOrBucket::Value(value) => pairs.push((pair.key.to_vec(), value.to_vec())),
+            }
+        }
+        buckets.push((element.key.to_vec(), pairs));
+    }
+    let mut sizing = FileSizingPass::new();
+    for (name, pairs) in &buckets {
+        sizing.bucket(name).expect("a bucket");
+        (pairs.iter()).for_each(|(key, value)| sizing.put(key, value.len()).expect("a pair"));
+    }
+    let mut writer = Writer::new(sizing.finish());
+    for (name, pairs) in &buckets {
+        writer.bucket(name).expect("a bucket");
+        (pairs.iter()).for_each(|(key, value)| writer.put(key, value).expect("a pair"));
+    }
+    writer.finish().expect("a database")
+}
+
+/// Earlier releases dropped the marker. Their members must not get one now, or they would differ from each other during
+/// an upgrade. etcd, restored from the same data, stands in for a member that is not upgraded yet.
+#[test]
+fn members_without_a_marker_stay_without_one() {
+    let (file, bumped) = (backup(), Server::prepare(ETCD, &[]));
+    restore(&bumped, file.path(), None, &BUMP);
+    let database = fs::read(bumped.data_directory().join("member/snap/db")).expect("a database");
+    fs::write(file.path(), without_marker(&database)).expect("a file");
+    let mut cluster = restored(&[RINGD, ETCD], file.path(), &["--skip-hash-check"]);
+    assert_eq!(hash(&cluster.members[0], 0).2, 1_000_000_004);
+    join(&mut cluster, RINGD, "three", 0);
+    serve_load(&mut cluster, 2);
+}
