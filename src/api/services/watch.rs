@@ -87,9 +87,7 @@ fn advance_hub(core: &mut ApiCore, net: &mut Net) {
         let Some(caller) = core.watches.caller(*stream) else {
             continue;
         };
-        tracing::warn!(
-            "reset a watch stream: a large revision was compacted or became unreadable while its events were sent"
-        );
+        tracing::warn!("reset a watch stream: a large revision became unreadable while its events were sent");
         // Clients reconnect after this status, and resume after the last revision that they received.
         core.fail(net, caller, &error::expired());
     }

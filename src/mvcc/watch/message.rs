@@ -17,6 +17,34 @@ const EVENT_PREVIOUS_TAG: u8 = 3 << 3 | 2;
 /// `Event.EventType.DELETE`; PUT is 0.
 const DELETE: u8 = 1;
 
+/// A field number that `WatchResponse` does not use, so clients skip it.
+const PADDING_TAG: u8 = 15 << 3 | 2;
+/// The longest padding field whose length takes one byte, and the shortest one.
+const PADDING_FIELD_MAX: usize = 129;
+const PADDING_FIELD_MIN: usize = 2;
+
+/// The id of no watch. Clients drop such a response, as they do one for a watch that they have just canceled. Its field
+/// takes 9 bytes, which leaves room for padding in place of even the shortest event.
+pub const DISCARDED_WATCH_ID: i64 = 1 << 55;
+
+/// Appends a second `watch_id`, which overrides the first, so that clients drop the response.
+pub(super) fn put_discarded_watch_id(out: &mut Vec<u8>) {
+    put_integer(out, 0x10, DISCARDED_WATCH_ID as u64);
+}
+
+/// Appends about `part_bytes` of the `left` bytes of padding that complete a message. `left` must not be 1.
+pub(super) fn put_padding(out: &mut Vec<u8>, mut left: usize, part_bytes: usize) {
+    while left >= PADDING_FIELD_MIN && out.len() < part_bytes {
+        let length = match left {
+            ..=PADDING_FIELD_MAX => left,
+            _ => PADDING_FIELD_MAX.min(left - PADDING_FIELD_MIN),
+        };
+        out.put_slice(&[PADDING_TAG, (length - PADDING_FIELD_MIN) as u8]);
+        out.put_bytes(0, length - PADDING_FIELD_MIN);
+        left -= length;
+    }
+}
+
 /// The fields of a response that precede its events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct WatchResponsePrefix<'a> {

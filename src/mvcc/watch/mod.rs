@@ -56,7 +56,7 @@ pub use coalescer::{EventCoalescer, EventDeliveryTime};
 pub use hub::lagging::WatchLag;
 pub use hub::{WatchDeliveryStats, WatchDispatcher, WatchDispatcherConfig};
 pub use key_filter::WatchedPrefixFilter;
-pub use message::Message;
+pub use message::{DISCARDED_WATCH_ID, Message};
 pub use time_share::DeliveryTimeShare;
 pub use watch::{CreateRequest, StreamId, WatchOptions};
 
@@ -132,7 +132,7 @@ pub struct EventDeliveryResult {
     pub is_overloaded: bool,
     /// Parts of the history that could not be read; the watches that needed them were canceled with this as the reason.
     pub failures: Vec<EventHistoryReadError>,
-    /// Watch streams with a partly sent revision that cannot be finished. The caller resets and closes them; their
+    /// Watch streams with a partly sent revision that has become unreadable. The caller resets and closes them; their
     /// clients resume after the last complete revision.
     pub aborted: Vec<StreamId>,
 }

@@ -3,10 +3,14 @@
 //! A gRPC message begins with its length, so the records are read twice: once to measure the message, and once to
 //! encode it, a part at a time as the stream takes it. A watch with `fragment` gets several messages that way. Nothing
 //! is pinned between two steps, so each step checks that no compaction has removed what it read.
+//!
+//! A message that has begun must reach its announced length, or the stream's other watches end with it. If a compaction
+//! removes the previous records meanwhile, the remaining events go without `prev_kv`, as in etcd, and padding follows.
+//! If it removes the events too, the message is padded so that clients discard it, and the watch is canceled.
 
 use super::batch::EventBatchLimits;
 use super::change::{EventKeyValue, KeyChangeEvent, PrevKvLocation};
-use super::message::{WatchResponsePrefix, event_length, put_event};
+use super::message::{WatchResponsePrefix, event_length, put_discarded_watch_id, put_event, put_padding};
 use super::retries::HistoryReadRetryCounter;
 use super::set::WatchedKeyRange;
 use super::watch::{Watch, WatchOptions};
@@ -39,12 +43,21 @@ pub(super) struct LargeRevisionStreamer {
     retries: HistoryReadRetryCounter<(u32, u32)>,
 }
 
+#[derive(Clone, Copy)]
 enum EventStreamingPhase {
     Measuring(EventCountAndSize),
     /// Sends the watch events before sub revision `end`; `unsent` bytes of their message are left.
     Sending {
         end: u32,
         unsent: usize,
+        /// Whether the message was measured with `prev_kv`s that have been compacted since.
+        needs_padding: bool,
+    },
+    /// Sends the `unsent` bytes that a compaction has left to fill in a message.
+    Padding {
+        unsent: usize,
+        /// Whether the message lacks events, so that the watch ends after it.
+        is_discarded: bool,
     },
 }
 
@@ -58,7 +71,7 @@ struct EventCountAndSize {
 
 /// The result of one step of streaming a large revision to a watch.
 pub(super) enum EventStreamingProgress {
-    /// The length of the watch response is still being computed; call `step` again.
+    /// There is nothing to send yet; call `step` again.
     Measuring,
     /// Pages have to be loaded first.
     Blocked,
@@ -72,6 +85,7 @@ pub(super) enum EventStreamingProgress {
 pub(super) enum EventStreamingError {
     /// The events do not fit in one gRPC message.
     TooLarge,
+    /// The events were compacted. No message is left incomplete.
     Compacted,
     Unreadable(EventHistoryReadError),
 }
@@ -132,7 +146,7 @@ impl LargeRevisionStreamer {
     }
 
     pub fn is_done(&self) -> bool {
-        self.rest.is_empty()
+        self.rest.is_empty() && !matches!(self.phase, EventStreamingPhase::Padding { .. })
     }
 
     /// Encodes a bounded number of a large revision's events, or first sums their lengths for the message prefix. The
@@ -141,27 +155,66 @@ impl LargeRevisionStreamer {
         &mut self,
         source: &mut EventStreamingSources<'_, H>,
     ) -> Result<EventStreamingProgress, EventStreamingError> {
-        let (EventStreamingPhase::Measuring(EventCountAndSize { end, .. }) | EventStreamingPhase::Sending { end, .. }) =
-            self.phase;
-        source.bounds = source.bounds.reduced_if(self.retries.attempt((self.rest.start, end)));
-        let step = match self.phase {
-            EventStreamingPhase::Measuring(measured) => self.measure(measured, source),
-            EventStreamingPhase::Sending { end, unsent } => self.encode(end, unsent, source),
+        let (start, phase) = (self.rest.start, self.phase);
+        let step = match phase {
+            EventStreamingPhase::Measuring(measured) => {
+                source.bounds = source.bounds.reduced_if(self.retries.attempt((start, measured.end)));
+                self.measure(measured, source)
+            }
+            EventStreamingPhase::Sending {
+                end,
+                unsent,
+                needs_padding,
+            } => {
+                source.bounds = source.bounds.reduced_if(self.retries.attempt((start, end)));
+                self.encode(end, unsent, needs_padding, source)
+            }
+            EventStreamingPhase::Padding {
+                unsent: 0,
+                is_discarded: true,
+            } => return Err(EventStreamingError::Compacted),
+            EventStreamingPhase::Padding { unsent, is_discarded } => {
+                source.spend(WATCH_TRANSFER_PART_BYTES / WATCH_TRANSFER_BYTES_PER_WORK);
+                return Ok(self.pad(Vec::new(), unsent, is_discarded));
+            }
         };
         // Check for compaction after the read, because the index is pruned concurrently.
         let retained = source.history.retained_revision();
         let lacks_previous = self.with_previous && self.main <= retained;
         let lacks_events = self.main < retained.min(source.view.window.first_main());
-        if lacks_events || (lacks_previous && self.has_begun) {
-            return Err(EventStreamingError::Compacted);
+        if !lacks_events && !lacks_previous {
+            self.has_begun |= matches!(step, Ok(EventStreamingProgress::Begin { .. }));
+            return step.map_err(EventStreamingError::Unreadable);
         }
-        if lacks_previous {
-            self.with_previous = false;
-            self.phase = EventStreamingPhase::measuring(self.rest.start);
-            return Ok(EventStreamingProgress::Measuring);
-        }
-        self.has_begun |= matches!(step, Ok(EventStreamingProgress::Begin { .. }));
-        step.map_err(EventStreamingError::Unreadable)
+        // Undo the step.
+        self.rest.start = start;
+        self.with_previous = false;
+        self.phase = match phase {
+            EventStreamingPhase::Sending { unsent, .. } if lacks_events => {
+                let mut part = Vec::new();
+                put_discarded_watch_id(&mut part);
+                return Ok(self.pad(part, unsent, true));
+            }
+            EventStreamingPhase::Sending { end, unsent, .. } => EventStreamingPhase::Sending {
+                end,
+                unsent,
+                needs_padding: true,
+            },
+            _ if lacks_events => return Err(EventStreamingError::Compacted),
+            _ => EventStreamingPhase::measuring(start),
+        };
+        Ok(EventStreamingProgress::Measuring)
+    }
+
+    /// Fills `part` with padding. The message has `unsent` bytes left, including those that `part` has already.
+    fn pad(&mut self, mut part: Vec<u8>, unsent: usize, is_discarded: bool) -> EventStreamingProgress {
+        let left = unsent - part.len();
+        put_padding(&mut part, left, WATCH_TRANSFER_PART_BYTES);
+        self.phase = match unsent - part.len() {
+            0 if !is_discarded => EventStreamingPhase::measuring(self.rest.start),
+            unsent => EventStreamingPhase::Padding { unsent, is_discarded },
+        };
+        EventStreamingProgress::Part(part.into())
     }
 
     fn measure<H: EventHistorySources>(
@@ -209,7 +262,11 @@ impl LargeRevisionStreamer {
 
     fn begin(&mut self, EventCountAndSize { end, events, bytes }: EventCountAndSize) -> EventStreamingProgress {
         let head = self.encode_head(end < self.rest.end);
-        self.phase = EventStreamingPhase::Sending { end, unsent: bytes };
+        self.phase = EventStreamingPhase::Sending {
+            end,
+            unsent: bytes,
+            needs_padding: false,
+        };
         EventStreamingProgress::Begin {
             length: head.len() + bytes,
             events,
@@ -227,6 +284,7 @@ impl LargeRevisionStreamer {
         &mut self,
         end: u32,
         unsent: usize,
+        needs_padding: bool,
         source: &mut EventStreamingSources<'_, H>,
     ) -> Result<EventStreamingProgress, EventHistoryReadError> {
         let Some(slice) = self.read(self.rest.start..end, source)? else {
@@ -255,14 +313,30 @@ impl LargeRevisionStreamer {
         }
         source.spend(part.len() / WATCH_TRANSFER_BYTES_PER_WORK);
         // Sending more or fewer bytes than the announced message length would break gRPC framing.
-        let unsent = unsent.checked_sub(part.len()).filter(|left| *left == 0 || next < end);
+        let unsent = unsent
+            .checked_sub(part.len())
+            .filter(|left| *left == 0 || next < end || needs_padding);
         let unsent = unsent.ok_or(EventHistoryReadError::MissingRecord(Revision::new(
             self.main,
             self.rest.start,
         )))?;
         (self.rest.start, self.phase) = match unsent {
             0 => (end, EventStreamingPhase::measuring(end)),
-            _ => (next, EventStreamingPhase::Sending { end, unsent }),
+            _ if next == end => (
+                end,
+                EventStreamingPhase::Padding {
+                    unsent,
+                    is_discarded: false,
+                },
+            ),
+            _ => (
+                next,
+                EventStreamingPhase::Sending {
+                    end,
+                    unsent,
+                    needs_padding,
+                },
+            ),
         };
         Ok(EventStreamingProgress::Part(part.freeze()))
     }

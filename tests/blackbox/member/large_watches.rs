@@ -1,9 +1,10 @@
 //! Watches on large revisions, on long keys, and on a connection that also carries large responses.
 
 use crate::large_writes::{assert_within_budget, delete_all, fill, key, start_small, value};
-use crate::support::grpc::{Channel, Stream};
+use crate::support::grpc::{Channel, PREFIX_LENGTH, Stream};
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd};
+use prost::Message;
 use ringd::proto::etcdserverpb as pb;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -164,14 +165,26 @@ fn puts_succeed_on_a_connection_that_receives_a_large_revision() {
 }
 
 #[test]
-fn compaction_resets_a_watcher_stalled_inside_a_revision_after_a_grace_period() {
+fn watcher_stalled_inside_a_compacted_revision_gets_its_events_and_keeps_its_stream() {
+    const KEYS: usize = 200;
     let server = Server::start(Program::Ringd, &["--memory-budget=64MiB", "--unsafe-no-fsync"]);
     block_on(async {
-        let channel = fill(&server, 200).await;
+        let channel = fill(&server, KEYS).await;
         let slow = Channel::connect_with_windows(&server.address(), WINDOW, WINDOW).await;
         let mut stream = watch(&slow.expect("a connection"), all_with_prev_kv()).await;
+        let other = pb::WatchCreateRequest {
+            key: "other".into(),
+            ..Default::default()
+        };
+        stream.send(&etcd::create_watch(other)).expect("a request");
+        let other = next(&mut stream).await.watch_id;
         let revision = delete(&channel).await;
-        stream.next_piece().await.expect("the revision has begun");
+        let mut received = stream
+            .next_piece()
+            .await
+            .expect("the revision has begun")
+            .expect("a part")
+            .to_vec();
         let compaction = pb::CompactionRequest {
             revision,
             physical: true,
@@ -182,16 +195,20 @@ fn compaction_resets_a_watcher_stalled_inside_a_revision_after_a_grace_period() 
             began.elapsed() >= ringd::limits::COMPACTION_READER_GRACE,
             "no time to finish the message"
         );
-        // The partly sent watch response cannot be completed, so the stream must end with an error.
-        let end = async {
-            loop {
-                match stream.next_piece().await {
-                    Ok(piece) => assert!(piece.is_some(), "the stream ended with OK"),
-                    Err(status) => return status,
-                }
-            }
-        };
-        timeout(TIMEOUT, end).await.expect("the stream is reset");
+        let length = u32::from_be_bytes(received[1..PREFIX_LENGTH].try_into().expect("a prefix")) as usize;
+        while received.len() < PREFIX_LENGTH + length {
+            let piece = timeout(TIMEOUT, stream.next_piece()).await.expect("in time");
+            received.extend_from_slice(&piece.expect("no reset").expect("a part"));
+        }
+        let deleted = pb::WatchResponse::decode(&received[PREFIX_LENGTH..]).expect("a response");
+        assert_eq!((deleted.watch_id, deleted.events.len()), (0, KEYS));
+        for (number, event) in deleted.events.into_iter().enumerate() {
+            assert!(event.kv.expect("a key").key == key(number));
+            assert!(event.prev_kv.is_none_or(|previous| previous.value == value(number)));
+        }
+        let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("other", "")).await.expect("a put");
+        let response = next(&mut stream).await;
+        assert_eq!((response.watch_id, response.events.len()), (other, 1));
     });
 }
 

@@ -17,7 +17,8 @@ use ringd::mvcc::index::SharedKeyIndex;
 use ringd::mvcc::revision::Revision;
 use ringd::mvcc::view::View;
 use ringd::mvcc::watch::{
-    EventHistorySources, Message, StreamId, WatchDispatcher, WatchDispatcherConfig, WatchResponseSink,
+    DISCARDED_WATCH_ID, EventHistorySources, Message, StreamId, WatchDispatcher, WatchDispatcherConfig,
+    WatchResponseSink,
 };
 use ringd::pages::{Corrupt, PageAddress, PageCache};
 use ringd::proto::etcdserverpb::WatchResponse;
@@ -101,6 +102,9 @@ impl WatchClientSink<'_> {
     fn deliver(&mut self, stream: StreamId, bytes: &[u8]) {
         assert!(!self.partial.contains_key(&stream), "a message is sent inside another");
         let mut response = WatchResponse::decode(bytes).expect("the hub encodes a WatchResponse");
+        if response.watch_id == DISCARDED_WATCH_ID {
+            return;
+        }
         self.inject_canary(&mut response);
         let client = self.clients.iter_mut().find(|client| client.stream == stream);
         if let Some(client) = client {
@@ -380,13 +384,10 @@ impl SimulatedWatchers {
         if let Some(failure) = advance.failures.first() {
             return Err(format!("watches lost their history: {failure}"));
         }
-        for stream in &advance.aborted {
-            self.hub.close(*stream);
-            if let Some(at) = self.clients.iter().position(|client| client.stream == *stream) {
-                self.connect(at, &view, now);
-            }
+        if let Some(stream) = advance.aborted.first() {
+            return Err(format!("watch stream {stream} was reset"));
         }
-        let has_more = advance.more || !advance.missing.is_empty() || !advance.aborted.is_empty();
+        let has_more = advance.more || !advance.missing.is_empty();
         if !advance.missing.is_empty() {
             self.loading = Some((view, advance.missing));
         }

@@ -11,7 +11,7 @@ use crate::mvcc::watch::message::{Message, WatchResponsePrefix};
 use crate::mvcc::watch::transfer::{
     EventStreamingError, EventStreamingProgress, EventStreamingSources, LargeRevisionStreamer,
 };
-use crate::mvcc::watch::watch::{StreamId, WatchDeliveryState};
+use crate::mvcc::watch::watch::{StreamId, Watch, WatchDeliveryState};
 use crate::mvcc::watch::{EventHistoryReadError, EventHistorySources, WatchResponseSink};
 use crate::pages::ReadFailure;
 use bytes::Bytes;
@@ -221,9 +221,7 @@ impl WatchDispatcher {
         context: &mut EventDeliveryContext<'_, H, S>,
     ) -> Option<OutboxFlushResult> {
         if !outbox.transfer.as_ref().is_some_and(LargeRevisionStreamer::has_begun) {
-            let watch = self.watches.get(deferred.watch as usize);
-            let watch =
-                watch.filter(|watch| watch.serial == deferred.serial && watch.state != WatchDeliveryState::Canceled)?;
+            let watch = self.active_watch(deferred)?;
             outbox.transfer.get_or_insert_with(|| {
                 let head = WatchResponsePrefix {
                     watch_id: watch.id,
@@ -256,7 +254,7 @@ impl WatchDispatcher {
                 Ok(EventStreamingProgress::Measuring) => {}
                 Ok(EventStreamingProgress::Blocked) => return Some(OutboxFlushResult::NeedsPages),
                 Ok(EventStreamingProgress::Begin { length, .. }) if length > GRPC_SEND_BYTES_MAX => {
-                    return self.interrupt(deferred.watch, false, EventStreamingError::TooLarge, context);
+                    return self.interrupt(deferred, false, EventStreamingError::TooLarge, context);
                 }
                 Ok(EventStreamingProgress::Begin { length, events, head }) => {
                     self.counters.messages += 1;
@@ -271,7 +269,7 @@ impl WatchDispatcher {
                 Err(EventStreamingError::Unreadable(EventHistoryReadError::Read(ReadFailure::Expired { .. }))) => {
                     return Some(OutboxFlushResult::BudgetSpent);
                 }
-                Err(reason) => return self.interrupt(deferred.watch, transfer.has_begun(), reason, context),
+                Err(reason) => return self.interrupt(deferred, transfer.has_begun(), reason, context),
             }
             if *work == 0 && !transfer.is_done() {
                 return Some(OutboxFlushResult::BudgetSpent);
@@ -280,10 +278,17 @@ impl WatchDispatcher {
         None
     }
 
-    /// Cancels a watch whose large revision cannot be streamed, or aborts its stream if a part was already sent.
+    /// The watch that the events are for, unless it has been canceled since they were queued.
+    fn active_watch(&self, deferred: &DeferredWatchEvents) -> Option<&Watch> {
+        let watch = self.watches.get(deferred.watch as usize)?;
+        (watch.serial == deferred.serial && watch.state != WatchDeliveryState::Canceled).then_some(watch)
+    }
+
+    /// Cancels a watch whose large revision cannot be streamed. If this member cannot read the rest of a partly sent
+    /// revision, it aborts the stream, so that the client tries again, perhaps on another member.
     fn interrupt<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
-        watch: u32,
+        deferred: &DeferredWatchEvents,
         has_begun: bool,
         reason: EventStreamingError,
         context: &mut EventDeliveryContext<'_, H, S>,
@@ -294,13 +299,14 @@ impl WatchDispatcher {
             EventStreamingError::Unreadable(failure) => {
                 let text = failure.to_string();
                 context.outcome.failures.push(failure);
+                if has_begun {
+                    return Some(OutboxFlushResult::Aborted);
+                }
                 (0, text)
             }
         };
-        if has_begun {
-            return Some(OutboxFlushResult::Aborted);
-        }
-        self.cancel_for(watch, compact_revision, &text, context.view, context.sink);
+        self.active_watch(deferred)?;
+        self.cancel_for(deferred.watch, compact_revision, &text, context.view, context.sink);
         None
     }
 }

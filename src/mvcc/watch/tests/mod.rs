@@ -232,7 +232,7 @@ impl TestStore {
         let outcome = hub.advance(&view, &mut reader, sink, now);
         assert!(outcome.failures.is_empty(), "{:?}", outcome.failures);
         self.load(&outcome.missing);
-        sink.aborted.extend(outcome.aborted);
+        assert!(outcome.aborted.is_empty());
         outcome.more || !outcome.missing.is_empty()
     }
 
@@ -276,7 +276,6 @@ struct MockWatchStreams {
     stalling: Vec<StreamId>,
     /// Watch streams that count as full until their output is next flushed.
     flushing: Vec<StreamId>,
-    aborted: Vec<StreamId>,
 }
 
 impl MockWatchStreams {
@@ -319,7 +318,9 @@ impl WatchResponseSink for MockWatchStreams {
             return;
         }
         let response = WatchResponse::decode(Bytes::from(bytes)).unwrap();
-        self.queues.entry(stream).or_default().push_back(response);
+        if response.watch_id != DISCARDED_WATCH_ID {
+            self.queues.entry(stream).or_default().push_back(response);
+        }
     }
 }
 

@@ -115,14 +115,35 @@ fn responses_wait_behind_a_message_in_progress() {
 }
 
 #[test]
-fn compaction_inside_a_message_aborts_the_stream() {
+fn compaction_of_previous_records_inside_a_message_leaves_all_events() {
     let mut setup = stalled();
     setup.world.compact(3);
-    assert_eq!(resume(&mut setup), []);
-    assert_eq!(
-        (&setup.sink.aborted[..], setup.hub.oldest_read_revision()),
-        (&[1][..], None)
-    );
+    let sent = resume(&mut setup);
+    assert_eq!(sent.iter().map(mains).collect::<Vec<_>>(), [[3; 20]]);
+    assert_eq!(sent[0].events[19].prev_kv, None);
+    assert_eq!((setup.hub.oldest_read_revision(), setup.hub.sizes()), (None, (1, 1, 0)));
+}
+
+/// The value lengths vary so that the padding has every remainder.
+#[test]
+fn compaction_of_events_inside_a_message_cancels_only_their_watch() {
+    for (length, fragment) in (0..140).flat_map(|length| [(length, false), (length, true)]) {
+        let mut setup = with_hub(streaming_hub(1));
+        fill(&mut setup, 20, |at| if at == 0 { length } else { 50 });
+        setup.create(all_keys(WatchOptions { fragment, ..PREV_KV }));
+        delete_all(&mut setup, 20);
+        setup.sink.stalling.push(1);
+        assert_eq!(setup.settle(), []);
+        let later = setup.world.write(&[put("unwatched", "")]);
+        setup.world.compact(later);
+        setup.world.checkpoint(later + 1);
+        let sent = resume(&mut setup);
+        let sent = sent
+            .iter()
+            .map(|sent| (sent.watch_id, sent.compact_revision, sent.events.len()));
+        assert_eq!(sent.collect::<Vec<_>>(), [(0, later, 0)]);
+        assert!(!setup.create(key("other")).canceled);
+    }
 }
 
 #[test]

@@ -279,18 +279,6 @@ impl RandomWatchTest {
         self.hub.open(stream, self.now);
     }
 
-    /// Checks the messages that the aborted streams received, and reopens those streams.
-    fn reopen_aborted(&mut self) -> Result<(), String> {
-        for stream in std::mem::take(&mut self.sink.aborted) {
-            if self.world.compact_revision < 0 {
-                return Err(format!("stream {stream} was aborted without a compaction"));
-            }
-            self.read(stream, usize::MAX)?;
-            self.reopen(stream);
-        }
-        Ok(())
-    }
-
     fn resume(&mut self, stream: StreamId, which: &Index) {
         let Some(id) = self.pick(stream, which) else { return };
         let watch = &self.checker.watches[&(stream, id)];
@@ -311,7 +299,6 @@ impl RandomWatchTest {
             self.hub.request_progress(stream);
         }
         self.world.settle(&mut self.hub, &mut self.sink, self.now);
-        self.reopen_aborted()?;
         for stream in 0..STREAMS {
             self.read(stream, usize::MAX)?;
         }
@@ -346,7 +333,6 @@ impl RandomWatchTest {
     fn run(&mut self, steps: &[WatchTestAction]) -> Result<(), String> {
         for step in steps {
             self.perform(step)?;
-            self.reopen_aborted()?;
             // Compaction never cancels the watch of a client that always reads, unless in-memory events were reset.
             self.read(FAST, usize::MAX)?;
             let is_late = |watch: &super::checker::ClientWatch| watch.is_canceled && watch.spec.start == 0;
