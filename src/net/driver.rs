@@ -71,9 +71,12 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         self.net.mark(slot);
         self.net.recount(slot);
         let connection = &self.net.connections[slot];
-        let has_body = matches!(connection.protocol, ConnectionProtocol::Http1(_)) && connection.counted.requests > 0;
+        let has_body = match connection.protocol {
+            ConnectionProtocol::Http1(_) => connection.counted.requests > 0,
+            _ => connection.plain.unfinished_bytes() > 0,
+        };
         if has_body && self.net.memory.requests_over_limit() {
-            tracing::warn!("closed HTTP/1.1 connection: request bodies exceed their share of --memory-budget");
+            tracing::warn!("closed HTTP connection: request bodies exceed their share of --memory-budget");
             return self.disconnect(slot);
         }
         self.hand_off(slot);
@@ -221,7 +224,8 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             connection: key,
             request: RequestId::Stream(stream),
         };
-        match connection.plain.on_event(event, grpc.http(), max_body) {
+        let streams_body = |request: &http1::Request| self.handler.streams_body(request);
+        match connection.plain.on_event(event, grpc.http(), max_body, streams_body) {
             None => {}
             Some(NonGrpcRequestEvent::Request(id, request, body)) => {
                 self.handler.http_request(&mut self.net, named(id), request, body);

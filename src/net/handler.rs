@@ -57,6 +57,13 @@ pub trait RequestHandler: 'static {
         let _ = net.respond(exchange, 404, &fields, b"404 page not found\n");
     }
 
+    /// Whether an HTTP/2 request of unknown length is passed to `http_request` before its body, which the handler then
+    /// reads through [`Net::take_body`].
+    fn streams_body(&self, request: &http1::Request) -> bool {
+        let _ = request;
+        false
+    }
+
     /// Whether the handler wants to own the connection from this HTTP/1.1 request on. If so, `take_over` receives it.
     fn takes_over(&self, listener: usize, request: &http1::Request) -> bool {
         let (_, _) = (listener, request);

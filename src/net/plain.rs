@@ -3,7 +3,9 @@
 use crate::grpc::CallId;
 use crate::http::http1::{Request, ResponseError};
 use crate::http::{Connection, ErrorCode, Event, HeaderField, SendError};
+use crate::reactor::serve::Notify;
 use bytes::Bytes;
+use std::rc::Rc;
 
 /// The plain HTTP/2 (not gRPC) requests of one connection whose responses are not complete.
 #[derive(Default)]
@@ -18,11 +20,22 @@ struct PendingHttpRequest {
     body: Vec<u8>,
     /// For HEAD the response has no body, even if the handler supplies one.
     is_head: bool,
+    /// Set if the handler reads the body as it arrives.
+    reader: Option<BodyReader>,
+}
+
+/// The handler's progress in a body that it reads as it arrives.
+#[derive(Default)]
+struct BodyReader {
+    readable: Rc<Notify>,
+    has_ended: bool,
+    /// Bytes of an incomplete message that the handler buffers.
+    unfinished: usize,
 }
 
 /// An event of a plain HTTP/2 (not gRPC) request, for the request handler.
 pub(super) enum NonGrpcRequestEvent {
-    /// A complete request.
+    /// A complete request, or the head of one whose body the handler reads itself.
     Request(CallId, Request, Vec<u8>),
     /// The stream was reset; no response can be sent.
     Gone(CallId),
@@ -35,21 +48,37 @@ impl NonGrpcHttp2Requests {
         event: Event,
         http: &mut Connection,
         max_body: u64,
+        streams_body: impl FnOnce(&Request) -> bool,
     ) -> Option<NonGrpcRequestEvent> {
         match event {
             Event::Request { stream, end } => {
                 let request = Request::of_http2(http.request());
+                let is_streamed = !end && request.get("content-length").is_none() && streams_body(&request);
                 self.open.push(PendingHttpRequest {
                     id: stream,
                     is_head: request.method == "HEAD",
                     request: Some(request),
                     body: Vec::new(),
+                    reader: is_streamed.then(BodyReader::default),
                 });
-                end.then(|| self.complete(stream)).flatten()
+                (end || is_streamed).then(|| self.complete(stream)).flatten()
             }
             Event::Data { stream, data, end } => {
+                let open = self.find(stream);
+                if let Some(PendingHttpRequest {
+                    body,
+                    reader: Some(reader),
+                    ..
+                }) = open
+                {
+                    // The flow control window reopens only when the handler takes the bytes.
+                    body.extend_from_slice(&data);
+                    reader.has_ended = end;
+                    reader.readable.notify();
+                    return None;
+                }
                 http.release(stream, data.len());
-                let open = self.open.iter_mut().find(|open| open.id == stream)?;
+                let open = open?;
                 if (open.body.len() + data.len()) as u64 > max_body {
                     // An error only means that the stream is already closed.
                     let _ = self.respond(
@@ -64,7 +93,13 @@ impl NonGrpcHttp2Requests {
                 open.body.extend_from_slice(&data);
                 end.then(|| self.complete(stream)).flatten()
             }
-            Event::Trailers { stream } => self.complete(stream),
+            Event::Trailers { stream } => {
+                if let Some(reader) = &mut self.find(stream)?.reader {
+                    reader.has_ended = true;
+                    reader.readable.notify();
+                }
+                self.complete(stream)
+            }
             Event::Reset { stream, .. } => {
                 let open = self.remove(stream)?;
                 open.request.is_none().then_some(NonGrpcRequestEvent::Gone(stream))
@@ -73,8 +108,31 @@ impl NonGrpcHttp2Requests {
         }
     }
 
+    fn find(&mut self, id: CallId) -> Option<&mut PendingHttpRequest> {
+        self.open.iter_mut().find(|open| open.id == id)
+    }
+
+    /// The handle that is notified when more of the body arrives; `None` if the body came with the request.
+    pub(super) fn body_readable(&mut self, id: CallId) -> Option<Rc<Notify>> {
+        Some(self.find(id)?.reader.as_ref()?.readable.clone())
+    }
+
+    /// Takes the part of the body that has arrived, and returns whether it is the last.
+    pub(super) fn take_body(
+        &mut self,
+        http: &mut Connection,
+        id: CallId,
+        unfinished: usize,
+    ) -> Option<(Vec<u8>, bool)> {
+        let open = self.find(id)?;
+        let reader = open.reader.as_mut()?;
+        reader.unfinished = unfinished;
+        http.release(id, open.body.len());
+        Some((std::mem::take(&mut open.body), reader.has_ended))
+    }
+
     fn complete(&mut self, id: CallId) -> Option<NonGrpcRequestEvent> {
-        let open = self.open.iter_mut().find(|open| open.id == id)?;
+        let open = self.find(id)?;
         let request = open.request.take()?;
         Some(NonGrpcRequestEvent::Request(
             id,
@@ -90,7 +148,8 @@ impl NonGrpcHttp2Requests {
 
     /// Total bytes of partially received bodies.
     pub(super) fn unfinished_bytes(&self) -> usize {
-        self.open.iter().map(|open| open.body.len()).sum()
+        let taken = |open: &PendingHttpRequest| open.reader.as_ref().map_or(0, |reader| reader.unfinished);
+        self.open.iter().map(|open| open.body.len() + taken(open)).sum()
     }
 
     /// Sends a complete response.

@@ -282,6 +282,10 @@ impl RequestHandler for ApiCore {
         role == ListenerRole::Peer && self.peers.transport_serves(request)
     }
 
+    fn streams_body(&self, request: &http1::Request) -> bool {
+        self.services.streams_body(request)
+    }
+
     fn take_over(&mut self, stream: SocketStream, connection: http1::Connection, request: http1::Request) {
         self.peers.hand_over(stream, connection, request);
     }

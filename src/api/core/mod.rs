@@ -196,6 +196,9 @@ pub trait RequestHandlers {
     /// Handles a plain HTTP request; the response may follow later.
     fn http(&self, core: &mut ApiCore, net: &mut Net, exchange: HttpExchangeId, request: &http1::Request, body: &[u8]);
 
+    /// Whether a plain HTTP request's body is a stream of requests, each of which is handled as it arrives.
+    fn streams_body(&self, request: &http1::Request) -> bool;
+
     /// Called when a raft snapshot from another member has replaced the store.
     fn store_replaced(&self, core: &mut ApiCore);
 

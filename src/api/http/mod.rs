@@ -95,6 +95,11 @@ struct HttpRequestAwaitingStatus {
     role: ListenerRole,
 }
 
+/// Whether the request is a gateway call with a stream of request messages.
+pub(super) fn streams_body(request: &http1::Request) -> bool {
+    matches!(route(ListenerRole::Client, true, request), Route::Call(path) if gateway::streams_requests(&path))
+}
+
 /// Handles a plain HTTP request.
 pub(super) fn handle(
     core: &mut ApiCore,

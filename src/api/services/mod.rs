@@ -76,6 +76,10 @@ impl RequestHandlers for ApiRouter {
         http::handle(core, net, exchange, request, body);
     }
 
+    fn streams_body(&self, request: &http1::Request) -> bool {
+        http::streams_body(request)
+    }
+
     fn store_replaced(&self, core: &mut ApiCore) {
         hash::compaction::restart(core);
         if core.number == 0 {

@@ -99,6 +99,24 @@ impl Net {
         }
     }
 
+    /// The handle that is notified when [`Self::take_body`] has more; `None` if the body came with the request.
+    pub fn body_readable(&mut self, exchange: HttpExchangeId) -> Option<Rc<Notify>> {
+        match self.response_target(exchange).ok()? {
+            HttpResponseDestination::Stream(plain, _, id) => plain.body_readable(id),
+            HttpResponseDestination::Http1(_) => None,
+        }
+    }
+
+    /// Takes the part of a request body that has arrived, and returns whether it is the last, as it is once the client
+    /// has gone. `unfinished` is as for [`Self::take_received`].
+    pub fn take_body(&mut self, exchange: HttpExchangeId, unfinished: usize) -> (Vec<u8>, bool) {
+        let part = match self.response_target(exchange) {
+            Ok(HttpResponseDestination::Stream(plain, http, id)) => plain.take_body(http, id, unfinished),
+            _ => None,
+        };
+        part.unwrap_or((Vec::new(), true))
+    }
+
     /// Ends a streamed response.
     pub fn finish_response(&mut self, exchange: HttpExchangeId) -> Result<(), ResponseError> {
         match self.response_target(exchange)? {

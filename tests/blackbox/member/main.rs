@@ -18,6 +18,7 @@ mod hashes;
 mod hostile;
 mod http_endpoints;
 mod io_drivers;
+mod json_open_body;
 mod json_streams;
 mod kubeadm;
 mod large_watches;

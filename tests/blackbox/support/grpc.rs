@@ -202,10 +202,18 @@ impl Channel {
     }
 
     async fn open(&self, path: &str, metadata: &[(&str, &str)]) -> Result<(ResponseFuture, SendStream<Bytes>), Status> {
-        let mut request = Request::post(format!("{}{path}", self.server))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers");
-        for (name, value) in metadata {
+        let grpc = [("content-type", "application/grpc"), ("te", "trailers")];
+        self.post(path, &[&grpc, metadata].concat()).await
+    }
+
+    /// Sends the headers of a POST request, and leaves its body open.
+    pub async fn post(
+        &self,
+        path: &str,
+        headers: &[(&str, &str)],
+    ) -> Result<(ResponseFuture, SendStream<Bytes>), Status> {
+        let mut request = Request::post(format!("{}{path}", self.server));
+        for (name, value) in headers {
             request = request.header(*name, *value);
         }
         let request = request.body(()).map_err(Status::transport)?;

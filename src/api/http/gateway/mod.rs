@@ -3,6 +3,7 @@
 //! A request becomes a [local call](crate::net::InProcessGrpcCall), whose [response](responder) is converted to JSON as
 //! it arrives.
 
+mod body;
 mod responder;
 mod routes;
 mod websocket;
@@ -18,6 +19,7 @@ use crate::net::{HttpExchangeId, InProcessGrpcClient, Net, OriginatingClientRequ
 use crate::proto::json::{self, write_string};
 use crate::proto::schema::{self, Schema};
 use crate::reactor::serve;
+use body::{OpenBody, RequestMessages};
 use responder::HttpResponseWriter;
 use std::time::Duration;
 
@@ -40,6 +42,7 @@ pub(super) fn handle(
         return websocket::handle(core, net, (exchange, allowed_origin), request, path);
     }
     let parsed = parse(core, request, path, body);
+    let readable = net.body_readable(exchange);
     let connections = core.connections().ok_or_else(error::stopped);
     match parsed.and_then(|parsed| Ok((parsed, connections?))) {
         Ok((parsed, connections)) => serve::spawn(async move {
@@ -50,8 +53,10 @@ pub(super) fn handle(
             );
             let mut responder =
                 HttpResponseWriter::new(connections, exchange, allowed_origin, parsed.method.streams_responses());
+            let open = readable.map(|readable| OpenBody::new(exchange, parsed.method, parsed.request, readable));
+            let messages = RequestMessages::new(parsed.messages, open);
             let result = match client.begin(parsed.method.path(), parsed.timeout) {
-                Ok(call) => responder.forward(call, parsed.messages, parsed.response).await,
+                Ok(call) => responder.forward(call, messages, parsed.response).await,
                 Err(status) => Err(status.into()),
             };
             responder.end(result);
@@ -64,6 +69,8 @@ pub(super) fn handle(
 struct GatewayRequest {
     method: Method,
     messages: Vec<Vec<u8>>,
+    /// The protobuf schema of the request.
+    request: &'static Schema,
     /// The protobuf schema of the response.
     response: &'static Schema,
     metadata: Vec<(String, Vec<u8>)>,
@@ -73,6 +80,11 @@ struct GatewayRequest {
 /// The gRPC method for a path.
 fn method(path: &str) -> Result<Method, Status> {
     routes::find(path).ok_or_else(|| Status::new(Code::NotFound, "Not Found"))
+}
+
+/// Whether the method of a path takes more than one request message.
+pub(super) fn streams_requests(path: &str) -> bool {
+    routes::find(path).is_some_and(Method::streams_requests)
 }
 
 /// The request and response schemas of a method.
@@ -109,6 +121,7 @@ fn parse(core: &ApiCore, request: &Request, path: &str, body: &[u8]) -> Result<G
     Ok(GatewayRequest {
         method,
         messages: messages(core, method, schema, body)?,
+        request: schema,
         response,
         metadata: metadata(request),
         timeout,

@@ -5,6 +5,7 @@
 //! length, so a long message is buffered, within the memory budget of long reads. A message that does not fit there is
 //! sent in several chunks.
 
+use super::body::RequestMessages;
 use super::{JSON, error_response, http_status, ok_response, status_json};
 use crate::api::core::ApiCore;
 use crate::api::http::response::{AllowedOrigin, Response, respond, start};
@@ -125,22 +126,18 @@ impl HttpResponseWriter {
     pub async fn forward(
         &mut self,
         mut call: InProcessGrpcCall<ApiCore>,
-        messages: Vec<Vec<u8>>,
+        mut messages: RequestMessages,
         schema: &'static Schema,
     ) -> Result<(), StreamError> {
-        let mut messages = messages.into_iter().map(Bytes::from).peekable();
         let mut is_sending = self.is_stream;
         loop {
             // Alternate sending and receiving: a call accepts no more requests while its responses are unread.
-            while messages
-                .next_if(|message| call.try_send(message, !self.is_stream))
-                .is_some()
-            {}
-            if messages.peek().is_none() && std::mem::take(&mut is_sending) {
+            messages.send(&self.connections, |message| call.try_send(message, !self.is_stream))?;
+            if messages.is_finished() && std::mem::take(&mut is_sending) {
                 call.half_close();
             }
             let Some(event) = call.try_next() else {
-                call.changed().await;
+                serve::either(call.changed(), messages.readable()).await;
                 continue;
             };
             match event {
