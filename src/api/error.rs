@@ -7,6 +7,24 @@ use crate::grpc::{Code, Status};
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::state::StateError;
 
+/// The member has not caught up with its cluster since startup. The call had no effect.
+pub fn not_ready() -> Status {
+    Status::new(
+        Code::Unavailable,
+        "etcdserver: member has not caught up with its cluster yet",
+    )
+}
+
+/// [`not_ready`] for etcd's Go client, which retries a write on another endpoint only after this text.
+pub fn no_connection() -> Status {
+    Status::new(Code::Unavailable, "there is no connection available")
+}
+
+/// The client has canceled the call.
+pub fn canceled() -> Status {
+    Status::new(Code::Canceled, "context canceled")
+}
+
 /// The status for an error of the state machine.
 pub fn status(error: &StateError) -> Status {
     let code = match error {

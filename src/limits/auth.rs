@@ -18,5 +18,3 @@ pub const CREDENTIAL_CACHE_ENTRIES: usize = 256;
 pub const JWT_CACHE_ENTRIES: usize = 4096;
 /// How often the JWT key files are checked for changes.
 pub const JWT_KEY_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-/// Calls per serving thread that may wait for this member to apply the login that issued their token.
-pub const TOKEN_WAITERS_MAX: usize = 4096;

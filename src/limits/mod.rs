@@ -483,7 +483,13 @@ pub const API_WAITING_BYTES: usize = 64 << 20;
 pub const API_KEEP_ALIVES: usize = 1024;
 /// Leases that each serving thread can renew without a round trip to the raft thread, at about 70 bytes each.
 pub const API_RENEWERS: usize = 65_536;
-/// Request bytes that each serving thread buffers while it waits for clients to half-close their gRPC streams.
+/// How long a call of etcd's Go client waits for a member that has a leader and is catching up, before it is refused.
+/// The client tries 100 times, so with a single endpoint it still waits for longer than the request timeout.
+pub const STARTUP_REDIRECT_DELAY: std::time::Duration = std::time::Duration::from_millis(100);
+/// Requests per serve core that may wait for this member to catch up, or to apply the login that issued their token.
+pub const API_DELAYED_REQUESTS: usize = 4096;
+/// Request bytes that each serve core buffers for [`API_DELAYED_REQUESTS`], and as many again while it waits for
+/// clients to half-close their gRPC streams.
 pub const API_HELD_BYTES: usize = 16 << 20;
 /// Key-values that a range request returns without spawning a task. A larger range runs as a task.
 pub const API_DIRECT_ROWS: usize = 16;

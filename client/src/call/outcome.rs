@@ -5,6 +5,9 @@ use super::{CallOptions, Method};
 use crate::transport::AttemptFailure;
 use crate::{Code, Error, Reason, Status};
 
+/// ringd's refusal of a call that waited in vain for a starting member to catch up.
+const NOT_READY: &str = "etcdserver: member has not caught up with its cluster yet";
+
 #[derive(Debug)]
 pub(super) enum RetryDecision {
     Retry(Status),
@@ -31,6 +34,7 @@ pub(super) fn decide(failure: AttemptFailure, plan: CallOptions) -> RetryDecisio
                 | Reason::ProposalDropped
                 | Reason::TooManyRequests,
             ) => RetryDecision::Retry(status),
+            _ if status.message() == NOT_READY => RetryDecision::Retry(status),
             _ if is_read && is_transient(&status) => RetryDecision::Retry(status),
             _ if is_read || is_refusal(&status) => RetryDecision::Fail(Error::Rejected(status)),
             _ => RetryDecision::Fail(Error::OutcomeUnknown(status)),

@@ -1,11 +1,11 @@
 //! Rejects calls because of this member's raft state: most methods on a learner, writes on a read-only replica, and
 //! calls with `hasleader: true` in their metadata while there is no leader. The checks run in the order of etcd's
-//! `v3rpc/interceptor.go`.
+//! `v3rpc/interceptor.go`. Also decides which calls wait until the member has caught up (safety rule 30).
 
 use crate::api::error;
 use crate::api::method::Method;
 use crate::grpc::Status;
-use crate::limits::LEADERLESS_ELECTIONS;
+use crate::limits::{LEADERLESS_ELECTIONS, STARTUP_REDIRECT_DELAY};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmRequest, RangeRequest};
@@ -18,8 +18,9 @@ use std::time::Duration;
 /// The learner and leader checks on calls, and the timer that closes streams that require a leader.
 pub(super) struct CallAdmission {
     raft_status: Arc<SharedRaftStatus>,
-    /// How long streams that require a leader stay open while there is no leader.
-    grace: Duration,
+    /// Whether this serve core has seen that the member is ready, and has dispatched the calls that waited for it.
+    is_ready: bool,
+    election_timeout: Duration,
     leaderless_since: Option<Duration>,
     /// Whether the member has had no leader for so long that the streams that require one were closed.
     has_expired: bool,
@@ -35,11 +36,45 @@ impl CallAdmission {
     ) -> CallAdmission {
         CallAdmission {
             raft_status,
-            grace: LEADERLESS_ELECTIONS * election_timeout,
+            is_ready: false,
+            election_timeout,
             leaderless_since: None,
             has_expired: false,
             max_txn_operations,
         }
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.is_ready
+    }
+
+    /// Reads the member's readiness. The caller must then dispatch the delayed calls before any other.
+    pub fn update_readiness(&mut self) {
+        self.is_ready = self.raft_status.is_ready();
+    }
+
+    /// Whether the member's state is recent enough for `method`. `now` is the time since this serve core started.
+    #[inline]
+    pub fn may_serve(&self, method: Method, now: Duration) -> bool {
+        use Method::*;
+        let status = &self.raft_status;
+        self.is_ready
+            || match method {
+                HealthCheck | HealthWatch | HealthList | Reflection | OldReflection => true,
+                Status | MemberRoles => status.has_joined(),
+                // For recovery from quorum loss. A member with a quorum finds its leader sooner.
+                Snapshot => status.has_joined() && status.leader() == 0 && now >= self.election_timeout,
+                _ => false,
+            }
+    }
+
+    /// Whether etcd's Go client should try another endpoint, after waiting this long for the member to catch up.
+    ///
+    /// etcd accepts no connection until it is ready, so its clients use the other members. ringd accepts them for its
+    /// probes, and would otherwise delay a share of each client's calls for as long as it takes to join.
+    pub fn should_redirect(&self, method: Method, waited: Duration) -> bool {
+        let is_retried = method.is_unary() || method.streams_requests();
+        is_retried && self.raft_status.leader() != 0 && waited >= STARTUP_REDIRECT_DELAY
     }
 
     /// Fails if this member is a learner and learners do not serve the call. `message` is a unary call's request.
@@ -94,11 +129,11 @@ impl CallAdmission {
     /// Returns true once per leader outage, when streams that require a leader are to be closed. Like etcd, it waits
     /// for a grace period first, because streams are expensive to re-establish.
     pub fn poll_leaderless(&mut self, now: Duration) -> bool {
-        if self.raft_status.leader() != 0 {
+        if self.raft_status.leader() != 0 || !self.is_ready {
             (self.leaderless_since, self.has_expired) = (None, false);
             return false;
         }
         let since = *self.leaderless_since.get_or_insert(now);
-        now >= since + self.grace && !std::mem::replace(&mut self.has_expired, true)
+        now >= since + LEADERLESS_ELECTIONS * self.election_timeout && !std::mem::replace(&mut self.has_expired, true)
     }
 }

@@ -7,7 +7,7 @@ use super::ApiServerSettings;
 use super::caller::Caller;
 use super::calls::Calls;
 use super::credentials::{Credentials, CredentialsCache, UserAtCallStart, VerifiedUser};
-use super::token_wait::{LoginWaitQueue, token_index};
+use super::delayed::token_index;
 use crate::api::auth::jwt::{self, JwtProvider, KeyFiles};
 use crate::api::auth::passwords::PasswordHasher;
 use crate::api::error;
@@ -70,7 +70,6 @@ pub(in crate::api) struct Authenticator {
     passwords: Arc<PasswordHasher>,
     /// Password hashes and JWT signatures that are queued or running on worker threads.
     password_jobs: usize,
-    pub(super) token_waits: LoginWaitQueue,
 }
 
 impl Authenticator {
@@ -82,7 +81,6 @@ impl Authenticator {
             jwt: None,
             passwords: Arc::new(PasswordHasher::new(settings.auth.bcrypt_cost)),
             password_jobs: 0,
-            token_waits: LoginWaitQueue::default(),
         }
     }
 

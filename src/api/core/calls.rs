@@ -74,6 +74,8 @@ pub(in crate::api) struct CallState {
     pub(super) writable: Option<Rc<Notify>>,
     /// Whether the `client-api-version` metadata is absent or valid UTF-8.
     pub(super) has_version: bool,
+    /// Whether the call has that metadata, which etcd's Go client sends.
+    pub(super) is_go_client: bool,
     /// Whether the call has `hasleader: true` in its metadata.
     pub(super) wants_leader: bool,
     /// The trace context, if the call is traced.
@@ -101,6 +103,7 @@ impl CallState {
             deadline: None,
             writable: None,
             has_version: true,
+            is_go_client: false,
             wants_leader: false,
             span_context: None,
             credentials,

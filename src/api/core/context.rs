@@ -10,12 +10,13 @@
 use super::ApiCore;
 use super::authn::request_header_for;
 use super::caller::Caller;
+use super::confirm::confirm_permission;
 use super::slow_log::RaftWaitProgress;
 use super::store::MvccStoreHandle;
 use super::submit::{propose, query, read_index};
 use super::waiter::TaskRequestKind;
 use crate::api::error;
-use crate::api::method::Method;
+use crate::api::method::{Method, Permission};
 use crate::api::read::memory::{MemoryReserveResult, ReadMemoryBudget, ReadMemoryReservation};
 use crate::api::read::records::{KeyValueReadError, PageReader, Records};
 use crate::auth::Permissions;
@@ -284,12 +285,25 @@ impl Context {
         read_index(&self.connections).await
     }
 
-    /// Proposes a request and waits until it is applied. Returns the response header and the result.
+    /// Checks `permission` against the newest view.
+    pub(in crate::api) fn authorize(&self, permission: Permission) -> Result<(), Status> {
+        self.connections
+            .with(|core, _| core.auth(self.caller).authorize(permission))
+    }
+
+    /// Checks the permission of the call's method against the cluster's current users and roles (safety rule 31).
+    pub(in crate::api) async fn confirm_permission(&self) -> Result<(), Status> {
+        confirm_permission(&self.connections, self.caller).await
+    }
+
+    /// Confirms the caller's permission, proposes a request and waits until it is applied. Returns the response header
+    /// and the result.
     pub(in crate::api) async fn propose(
         &self,
         request: InternalRaftRequest,
         quota_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
+        self.confirm_permission().await?;
         let header = self.connections.with(|core, _| {
             let id = core.log.next_request_id();
             match &request.authenticate {

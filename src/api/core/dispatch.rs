@@ -1,9 +1,11 @@
 //! Entry point for events from connections: admits calls and dispatches their messages to the services.
 
 use super::ApiCore;
+use super::admission::CallAdmission;
 use super::caller::Caller;
 use super::calls::{CallState, RequestState};
 use super::credentials::Credentials;
+use super::delayed::{Awaited, DelayedRequest};
 use super::spans::SpanContext;
 use crate::api::error;
 use crate::api::http::response::ListenerRole;
@@ -38,6 +40,7 @@ pub struct AcceptedCallHeaders {
     /// Whether the `client-api-version` metadata is absent or valid UTF-8. If not, a unary call is rejected when its
     /// message arrives.
     has_version: bool,
+    is_go_client: bool,
     wants_leader: bool,
     address: Option<SocketAddr>,
     span_context: Option<Box<SpanContext>>,
@@ -108,7 +111,9 @@ impl RequestHandler for ApiCore {
             let clients = &self.metrics.clients;
             clients.count(version, !method.is_unary());
         }
+        // A stream waits for a starting member's first leader, because clients do not reopen one that had "no leader".
         if !method.is_unary()
+            && self.admission.is_ready()
             && let Err(status) = self.admission.check_leader(wants_leader)
         {
             return self.refuse(method, peer.address, status);
@@ -120,6 +125,7 @@ impl RequestHandler for ApiCore {
         ParsedHeaders::Known(AcceptedCallHeaders {
             method,
             has_version,
+            is_go_client: version.is_some(),
             wants_leader,
             address: peer.address,
             span_context: tracer.and_then(|tracer| tracer.admit(&request.metadata())),
@@ -140,6 +146,7 @@ impl RequestHandler for ApiCore {
             ParsedHeaders::Known(AcceptedCallHeaders {
                 method,
                 has_version,
+                is_go_client,
                 wants_leader,
                 address,
                 mut span_context,
@@ -152,6 +159,7 @@ impl RequestHandler for ApiCore {
                 let caller = self.calls.insert(CallState {
                     deadline: timeout.map(|timeout| now.saturating_add(timeout)),
                     has_version,
+                    is_go_client,
                     wants_leader,
                     address,
                     span_context,
@@ -177,12 +185,16 @@ impl RequestHandler for ApiCore {
         let caller = Caller { call, tag };
         let now = net.now();
         self.authenticator.set_time(now);
+        if !self.admission.is_ready() && self.settings.raft_status.is_ready() {
+            self.resume_delayed(net);
+        }
         let Some(state) = self.calls.get_mut(caller) else {
             return;
         };
         let (method, has_version, wants_leader) = (state.method, state.has_version, state.wants_leader);
         (state.times.received, state.request_length) = (now, message.len());
-        if !state.request.receive() && !method.streams_requests() {
+        let is_first = state.request.receive();
+        if !is_first && !method.streams_requests() {
             let status = decode_error(method, &message).unwrap_or_else(Status::second_stream_message);
             return self.fail(net, caller, &status);
         }
@@ -201,6 +213,9 @@ impl RequestHandler for ApiCore {
             if let Err(status) = admitted.and_then(|()| self.admission.check_leader(wants_leader)) {
                 return self.fail(net, caller, &status);
             }
+        } else if is_first && let Err(status) = self.admission.check_learner(method, None) {
+            // The stream may have been opened before this member knew that it is a learner.
+            return self.fail(net, caller, &status);
         }
         let is_whole = last || method.is_unary() || method.streams_requests();
         if !is_whole {
@@ -224,8 +239,10 @@ impl RequestHandler for ApiCore {
             return self.dispatch(net, caller, method, message);
         }
         if method.streams_requests() {
-            let services = self.services;
-            services.half_closed(self, net, caller, method);
+            if !self.delayed.push_half_close(caller) {
+                let services = self.services;
+                services.half_closed(self, net, caller, method);
+            }
         } else if !has_message {
             let status = match method.is_unary() {
                 true => Status::no_unary_message(),
@@ -254,7 +271,7 @@ impl RequestHandler for ApiCore {
         let expired = deadline.is_some_and(|deadline| deadline <= now);
         let status = match expired {
             true => Status::new(Code::DeadlineExceeded, "context deadline exceeded"),
-            false => Status::new(Code::Canceled, "context canceled"),
+            false => error::canceled(),
         };
         if let Some(auditor) = &mut self.observers.auditor {
             auditor.canceled(call, now);
@@ -303,7 +320,7 @@ impl RequestHandler for ApiCore {
         self.log.release_writes(net.now());
         if let Some(subscription) = self
             .watches
-            .changed_subscription(!self.authenticator.token_waits.is_empty())
+            .changed_subscription(self.admission.is_ready() && !self.delayed.is_empty())
         {
             self.log.post(Request::Subscribe(subscription));
         }
@@ -326,6 +343,9 @@ impl RequestHandler for ApiCore {
         for caller in self.calls.matching(|state| state.method.is_endless()) {
             self.fail(net, caller, &error::stopped());
         }
+        for delayed in self.delayed.take_if(|_| true) {
+            self.fail(net, delayed.caller, &self.not_ready(delayed.caller));
+        }
         self.connections = None;
     }
 }
@@ -343,11 +363,19 @@ impl ApiCore {
     /// Authorizes a request message and passes it to its handler.
     fn dispatch(&mut self, net: &mut Net, caller: Caller, method: Method, message: Bytes) {
         self.follow_store();
+        if !self.admission.may_serve(method, net.now()) {
+            if !self
+                .delayed
+                .push(Awaited::Readiness, net.now(), caller, method, &message)
+            {
+                self.fail(net, caller, &self.not_ready(caller));
+            }
+            return;
+        }
         if let Some(index) = self.auth(caller).awaited_login()
             && self
-                .authenticator
-                .token_waits
-                .push(index, net.now(), caller, method, &message)
+                .delayed
+                .push(Awaited::Login(index), net.now(), caller, method, &message)
         {
             return;
         }
@@ -359,18 +387,60 @@ impl ApiCore {
         self.fail_if(net, caller, result);
     }
 
-    /// Dispatches the requests that waited for their token's login to be applied, and fails those that have timed out.
-    pub(in crate::api) fn resume_token_waits(&mut self, net: &mut Net) {
-        if self.authenticator.token_waits.is_empty() {
+    /// Dispatches the delayed requests that can be served now, and fails those that have waited too long.
+    pub(in crate::api) fn resume_delayed(&mut self, net: &mut Net) {
+        self.admission.update_readiness();
+        if self.delayed.is_empty() {
             return;
         }
+        let (now, timeout) = (net.now(), self.settings.request_timeout);
         let applied_index = self.reads.index.pin().view().applied_index;
-        let cutoff = net.now().saturating_sub(self.settings.request_timeout);
-        for delayed in self.authenticator.token_waits.take_due(applied_index, cutoff) {
-            match delayed.is_ready(applied_index) {
-                true => self.dispatch(net, delayed.caller, delayed.method, delayed.message),
-                false => self.fail(net, delayed.caller, &error::auth(AuthError::InvalidToken)),
+        let can_serve = |admission: &CallAdmission, request: &DelayedRequest| match request.awaited {
+            Awaited::Readiness => admission.may_serve(request.method, now),
+            Awaited::Login(index) => index < applied_index,
+        };
+        let due = self.delayed.take_if(|request| {
+            let Some(state) = self.calls.get(request.caller) else {
+                return true;
+            };
+            let waited = now.saturating_sub(request.since);
+            let may_redirect = state.is_go_client && request.awaited == Awaited::Readiness;
+            can_serve(&self.admission, request)
+                || waited >= timeout
+                || may_redirect && self.admission.should_redirect(request.method, waited)
+        });
+        for request in due {
+            let caller = request.caller;
+            if self.calls.get(caller).is_none() {
+                continue;
             }
+            match request.awaited {
+                _ if can_serve(&self.admission, &request) => self.resume(net, request),
+                Awaited::Readiness => self.fail(net, caller, &self.not_ready(caller)),
+                Awaited::Login(_) => self.fail(net, caller, &error::auth(AuthError::InvalidToken)),
+            }
+        }
+    }
+
+    fn resume(&mut self, net: &mut Net, request: DelayedRequest) {
+        let (caller, method) = (request.caller, request.method);
+        let Some(message) = request.message else {
+            return self.half_closed(net, caller.call, caller.tag);
+        };
+        // The member may have found out in the meantime that it is a learner.
+        let unary_request = method.is_unary().then_some(&message);
+        match self.admission.check_learner(method, unary_request) {
+            Ok(()) => self.dispatch(net, caller, method, message),
+            Err(status) => self.fail(net, caller, &status),
+        }
+    }
+
+    /// The status for a call that is refused because this member has not caught up.
+    fn not_ready(&self, caller: Caller) -> Status {
+        if self.calls.get(caller).is_some_and(|state| state.is_go_client) {
+            error::no_connection()
+        } else {
+            error::not_ready()
         }
     }
 

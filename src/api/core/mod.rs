@@ -1,8 +1,8 @@
 //! The state that the gRPC services share on one serve core, i.e. one of the threads that serve client connections.
 //!
 //! [`ApiCore`] is a list of parts, each of which owns its state and has its own methods. Operations that involve
-//! several parts are in five files: `dispatch` (events from connections), `respond` (completing calls), `submit`
-//! (requests to the raft thread), `context` (tasks) and `observe` (accounting and auditing).
+//! several parts are in `dispatch` (events from connections), `respond` (completing calls), `submit` (requests to the
+//! log core), `context` (tasks), `confirm` (authorization from current state) and `observe` (accounting and auditing).
 //!
 //! The services are functions over `ApiCore` outside this module, which reaches them only through [`RequestHandlers`].
 //! Hot calls borrow `ApiCore` directly and need no task. The others are `async` functions of a [`Context`] and a
@@ -14,8 +14,10 @@ mod backpressure;
 mod call_metrics;
 mod caller;
 mod calls;
+mod confirm;
 mod context;
 mod credentials;
+mod delayed;
 mod dispatch;
 mod horizon;
 mod keep_alives;
@@ -34,7 +36,6 @@ mod slow_log;
 pub mod spans;
 pub mod store;
 mod submit;
-mod token_wait;
 mod waiter;
 mod watch_sink;
 mod watches;
@@ -82,6 +83,7 @@ use authn::{Authenticator, CallAuth};
 use bytes::Bytes;
 use call_metrics::LocalMetrics;
 use calls::Calls;
+use delayed::DelayedRequests;
 use log_client::LogClient;
 use observers::CallObservers;
 use observers::audit::AuditCounters;
@@ -219,6 +221,7 @@ pub struct ApiCore {
 
     // Client calls and their authentication.
     admission: CallAdmission,
+    delayed: DelayedRequests,
     pub(super) calls: Calls,
     pub(super) authenticator: Authenticator,
     pub(super) watches: Watches,
@@ -262,6 +265,7 @@ impl ApiCore {
                 settings.election_timeout,
                 settings.max_txn_operations,
             ),
+            delayed: DelayedRequests::default(),
             calls: Calls::new(settings.slow_request_threshold, metrics.clone()),
             authenticator: Authenticator::new(&settings),
             watches: Watches::new(&settings, number, revision),

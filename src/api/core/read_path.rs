@@ -55,6 +55,13 @@ impl ReadPath {
         self.index.pin().view().permissions.is_some()
     }
 
+    /// The auth revision of the newest view; 0 while authentication is disabled.
+    pub fn auth_revision(&self) -> u64 {
+        let pinned = self.index.pin();
+        let permissions = pinned.view().permissions.as_ref();
+        permissions.map_or(0, |permissions| permissions.revision())
+    }
+
     /// The compact revision of the newest store view.
     pub fn compact_revision(&self) -> i64 {
         self.index.pin().view().compact_revision

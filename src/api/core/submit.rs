@@ -173,7 +173,7 @@ impl ApiCore {
     pub fn expire_requests(&mut self, net: &mut Net) {
         let now = net.now();
         self.log.update_backpressure(now);
-        self.resume_token_waits(net);
+        self.resume_delayed(net);
         for key in self.log.expired_keys(now, self.reads.compact_revision()) {
             let waiter = self.log.remove(key, now);
             self.metrics.proposals_failed.add(u64::from(waiter.is_write()));

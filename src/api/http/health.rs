@@ -8,8 +8,8 @@ use crate::proto::etcdserverpb::AlarmType;
 /// Why a health check failed or could not run.
 pub(super) type Failure<'a> = &'a str;
 
-/// etcd does not serve clients until it has published its attributes; ringd does, and reports this health failure.
-const UNPUBLISHED: &str = "the member has not published its name and client URLs yet";
+/// etcd serves no probe until it is ready; ringd does, and reports this health failure.
+const NOT_READY: &str = "the member has not published its name and client URLs or caught up yet";
 
 /// The kind of health probe: `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +122,7 @@ impl HealthCheck {
                 Err("alarm activated: CORRUPT".to_string())
             }
             HealthCheck::LinearizableRead if status.leader == 0 => Err("etcdserver: no leader".to_string()),
-            HealthCheck::LinearizableRead if !status.is_published => Err(UNPUBLISHED.to_string()),
+            HealthCheck::LinearizableRead if !status.is_ready => Err(NOT_READY.to_string()),
             HealthCheck::NonLearner => {
                 let member = status.members.iter().find(|member| member.id == own);
                 match member.map(|member| MemberRole::of(member, Some(&status.membership.own))) {
@@ -154,7 +154,7 @@ pub(super) fn problem(status: &Status, excluded: &[String], serializable: bool) 
     }
     match serializable {
         false if status.leader == 0 => Some("RAFT NO LEADER".to_string()),
-        false if !status.is_published => Some(UNPUBLISHED.to_string()),
+        false if !status.is_ready => Some(NOT_READY.to_string()),
         _ => None,
     }
 }

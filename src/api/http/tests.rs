@@ -157,7 +157,7 @@ fn status(alarms: &[AlarmType], leader: u64) -> MemberStatus {
     MemberStatus {
         leader,
         alarms: alarms.collect(),
-        is_published: true,
+        is_ready: true,
         ..Default::default()
     }
 }
@@ -189,9 +189,9 @@ fn health_reports_alarms_and_a_missing_leader() {
 }
 
 #[test]
-fn unpublished_member_and_refused_write_fail_health_without_an_alarm() {
+fn starting_member_and_refused_write_fail_health_without_an_alarm() {
     let mut status = status(&[], 7);
-    status.is_published = false;
+    status.is_ready = false;
     assert!(health::problem(&status, &[], false).is_some());
     assert_eq!(ready(Ok(&status), false).status, 503);
     assert_eq!(health::problem(&status, &[], true), None, "liveness probes pass");

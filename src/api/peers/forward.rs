@@ -17,6 +17,11 @@ use crate::state::members::Member;
 use prost::Message;
 use std::time::{Duration, Instant};
 
+/// The query of a forwarded renewal, before the auth revision that authorized it. etcd ignores it.
+pub(super) const AUTH_REVISION_PARAMETER: &str = "auth-revision=";
+/// The HTTP status with which a leader refuses a renewal that was authorized at another auth revision.
+pub(super) const AUTH_REVISION_DIFFERS: u16 = 409;
+
 /// The member list after a learner promotion, or the reason for its rejection.
 type PromotionResult = Result<Vec<Member>, MemberChangeError>;
 
@@ -118,22 +123,28 @@ impl ForwardedRequest {
         }
     }
 
-    /// Renews a lease and returns its TTL, or 0 if it does not exist.
-    pub async fn renew(&self, id: i64) -> Result<i64, Status> {
+    /// Renews a lease and returns its TTL, or 0 if it does not exist. `None` if a ringd leader has another auth
+    /// revision than the one that authorized the renewal.
+    pub async fn renew(&self, id: i64, auth_revision: u64) -> Result<Option<i64>, Status> {
         let body = LeaseKeepAliveRequest { id }.encode_to_vec();
         let read = |response: PeerResponse| match response.status {
-            404 => Some(0),
+            404 => Some(Some(0)),
+            AUTH_REVISION_DIFFERS if !self.remaining().is_zero() => Some(None),
             200 => LeaseKeepAliveResponse::decode(&response.body[..])
                 .ok()
                 .filter(|response| response.id == id)
-                .map(|response| response.ttl),
+                .map(|response| Some(response.ttl)),
             _ => None,
         };
         let locally = async || {
+            if self.connections.with(|core, _| core.reads.auth_revision()) != auth_revision {
+                return Some(None);
+            }
             let renewed = query(&self.connections, rpc::Renew { id }).await;
-            renewed.ok().and_then(|(ttl_s, _)| ttl_s)
+            renewed.ok().and_then(|(ttl_s, _)| ttl_s).map(Some)
         };
-        self.send_to_leader("POST /leases", &body, read, locally).await
+        let line = format!("POST /leases?{AUTH_REVISION_PARAMETER}{auth_revision}");
+        self.send_to_leader(&line, &body, read, locally).await
     }
 
     /// The remaining TTL of a lease; `None` if it does not exist.

@@ -1,11 +1,11 @@
 //! Peer endpoints for requests that followers forward to the leader: leases and learner promotion (etcd's
 //! `lease/leasehttp` and `etcdhttp/peer.go`). Also routes `/members/hashkv`.
 
-use crate::api::core::{ApiCore, query};
+use crate::api::core::{ApiCore, query, read_index};
 use crate::api::error;
 use crate::api::http::response::{Response, respond, respond_protobuf};
 use crate::api::peers::endpoints;
-use crate::api::peers::forward::ForwardedRequest;
+use crate::api::peers::forward::{AUTH_REVISION_DIFFERS, AUTH_REVISION_PARAMETER, ForwardedRequest};
 use crate::api::peers::hash_kv;
 use crate::api::peers::profiles;
 use crate::grpc::Status;
@@ -27,8 +27,8 @@ use prost::Message;
 /// A parsed request that a follower has forwarded to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LeaderRequest {
-    /// `/leases`: renew this lease.
-    Renewal(i64),
+    /// `/leases`: renew this lease. A ringd member names the auth revision at which it authorized the renewal.
+    Renewal(i64, Option<u64>),
     /// `/leases/internal`: the TTL of this lease, and whether to list its keys.
     TimeToLive(i64, bool),
     /// `/members/promote/`: promote this learner.
@@ -72,9 +72,11 @@ fn parse(request: &http1::Request, body: &[u8]) -> Option<Result<LeaderRequest, 
         return Some(Err(Response::error(413, "request body too large")));
     }
     let parsed = if path == "/leases" {
+        let auth_revision = request.query().strip_prefix(AUTH_REVISION_PARAMETER);
+        let auth_revision = auth_revision.and_then(|text| text.parse().ok());
         LeaseKeepAliveRequest::decode(body)
             .ok()
-            .map(|decoded| LeaderRequest::Renewal(decoded.id))
+            .map(|decoded| LeaderRequest::Renewal(decoded.id, auth_revision))
     } else {
         let decoded = LeaseInternalRequest::decode(body).ok();
         let decoded = decoded.map(|decoded| decoded.lease_time_to_live_request.unwrap_or_default());
@@ -126,7 +128,7 @@ pub(in crate::api) fn try_handle(
     let token = token.map(|token| String::from_utf8_lossy(token).into_owned());
     serve::spawn(async move {
         let response = match parsed {
-            LeaderRequest::Renewal(id) => renew(&connections, id).await,
+            LeaderRequest::Renewal(id, auth_revision) => renew(&connections, id, auth_revision).await,
             LeaderRequest::TimeToLive(id, keys) => time_to_live(&connections, id, keys).await,
             LeaderRequest::Promotion(id) => promote(&connections, cluster_id, id, token).await,
         };
@@ -140,7 +142,15 @@ pub(in crate::api) fn try_handle(
     true
 }
 
-async fn renew(connections: &Connections<ApiCore>, id: i64) -> Result<LeaderResponse, Status> {
+async fn renew(
+    connections: &Connections<ApiCore>,
+    id: i64,
+    auth_revision: Option<u64>,
+) -> Result<LeaderResponse, Status> {
+    if auth_revision.is_some_and(|revision| revision != connections.with(|core, _| core.reads.auth_revision())) {
+        let response = Response::error(AUTH_REVISION_DIFFERS, "the auth revision differs from the leader's");
+        return Ok(LeaderResponse::Text(response));
+    }
     let (ttl_s, _) = query(connections, rpc::Renew { id }).await?;
     Ok(match ttl_s {
         None => LeaderResponse::Text(Response::error(400, NOT_PRIMARY)),
@@ -166,6 +176,7 @@ async fn promote(
     member: u64,
     token: Option<String>,
 ) -> Result<LeaderResponse, Status> {
+    read_index(connections).await?;
     // As in etcd, only the token identifies the user, not the peer's certificate.
     let permitted = connections.with(|core, _| {
         let token = token.as_deref().map(str::as_bytes);
@@ -207,7 +218,7 @@ fn failure_response(parsed: LeaderRequest, cluster_id: u64, status: &Status) -> 
     match parsed {
         LeaderRequest::Promotion(_) => with_cluster_id(internal_error(), cluster_id),
         // etcd's lease handler reports every failure as 408.
-        LeaderRequest::Renewal(_) | LeaderRequest::TimeToLive(..) => Response::error(408, text),
+        LeaderRequest::Renewal(..) | LeaderRequest::TimeToLive(..) => Response::error(408, text),
     }
 }
 

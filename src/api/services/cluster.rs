@@ -1,6 +1,7 @@
 //! The Cluster service and `Maintenance.MoveLeader`: membership changes and leadership transfer.
 
 use crate::api::core::Context;
+use crate::api::method::Method;
 use crate::api::peers::forward::ForwardedRequest;
 use crate::api::peers::profiles;
 use crate::api::peers::task_context::PeerTaskContext;
@@ -88,6 +89,15 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
         MemberChange::Promote(id) => Some(id),
         _ => None,
     };
+    // A change that lacks a quorum gets its own error at once, rather than the timeout of a ReadIndex round.
+    let check = rpc::CheckMemberChange {
+        change: change.clone(),
+        reachable: reachable.clone(),
+    };
+    match cx.query(check).await? {
+        Ok(()) | Err(MemberChangeError::NotLeader) => cx.confirm_permission().await?,
+        Err(error) => return Err(member_error_status(error)),
+    }
     let request = rpc::ChangeMembers { id, change, reachable };
     let mut result = cx.query(request.clone()).await?;
     if let (Err(MemberChangeError::NotLeader), Some(id)) = (&result, promoted) {
@@ -146,6 +156,7 @@ pub(super) async fn promote(cx: &Context, request: MemberPromoteRequest) -> Resu
 pub(super) async fn list(cx: &Context, request: MemberListRequest) -> Result<MemberListResponse, Status> {
     if request.linearizable {
         cx.read_index().await?;
+        cx.authorize(Method::MemberList.permission())?;
     }
     let status = cx.query(rpc::Status {}).await?;
     Ok(MemberListResponse {
@@ -156,6 +167,10 @@ pub(super) async fn list(cx: &Context, request: MemberListRequest) -> Result<Mem
 
 pub(super) async fn move_leader(cx: &Context, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
     let to = request.target_id;
+    if !cx.query(rpc::Status {}).await?.is_leader {
+        return Err(member_error_status(MemberChangeError::NotLeader));
+    }
+    cx.confirm_permission().await?;
     match cx.query(rpc::MoveLeader { to }).await? {
         // etcd's `MoveLeaderResponse` has no header either.
         Ok(()) => Ok(MoveLeaderResponse::default()),

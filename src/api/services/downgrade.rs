@@ -7,6 +7,7 @@
 //! etcd's (`api::peers::version_hold`).
 
 use crate::api::core::Context;
+use crate::api::method::Permission;
 use crate::api::peers::versions;
 use crate::grpc::{Code, Status};
 use crate::log_core::mailbox::messages::Status as MemberStatus;
@@ -68,6 +69,7 @@ impl DowngradeCommand {
 pub(super) async fn downgrade(cx: &Context, request: DowngradeRequest) -> Result<DowngradeResponse, Status> {
     let command = DowngradeCommand::parse(&request)?;
     cx.read_index().await?;
+    cx.authorize(Permission::Root)?;
     let status = cx.query(rpc::Status {}).await?;
     let version = status.cluster_version.as_deref().and_then(MinorVersion::parse);
     if let Some(change) = command.validate_against(&status)? {

@@ -1,6 +1,6 @@
 //! The Lease service.
 
-use crate::api::core::{ApiCore, Caller, Context, RequestState, TaskExit, TaskPriority, Waiter, query};
+use crate::api::core::{ApiCore, Caller, Context, RequestState, TaskExit, TaskPriority, Waiter, query, read_index};
 use crate::api::encode::encode;
 use crate::api::error;
 use crate::api::method::Method;
@@ -9,7 +9,7 @@ use crate::grpc::Status;
 use crate::limits::{API_KEEP_ALIVES, API_SLICE_ROWS};
 use crate::log_core::mailbox::messages::Request;
 use crate::log_core::mailbox::rpc;
-use crate::net::Net;
+use crate::net::{Connections, Net};
 use crate::proto::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
@@ -58,6 +58,7 @@ pub(super) async fn time_to_live(
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Status> {
     let LeaseTimeToLiveRequest { id, keys } = request;
+    cx.confirm_permission().await?;
     if keys {
         authorize_read(cx, Some(id)).await?;
     }
@@ -160,18 +161,22 @@ fn renew(core: &mut ApiCore, net: &mut Net, caller: Caller, nth: u64, id: i64) {
 fn renew_if_permitted(core: &mut ApiCore, caller: Caller, nth: u64, id: i64, user: (String, u64)) {
     let Some(connections) = core.connections() else { return };
     serve::spawn(async move {
-        let question = rpc::CheckLease {
-            user,
-            id: Some(id),
-            writes: true,
-        };
-        let permitted = query(&connections, question).await;
-        let permitted = permitted.and_then(|permitted| permitted.map_err(error::auth));
+        let permitted = check_renewal(&connections, id, user).await;
         connections.with(|core, net| match permitted {
             Ok(()) => renew(core, net, caller, nth, id),
             Err(status) => core.fail(net, caller, &status),
         });
     });
+}
+
+/// Fails unless the user may write all keys of the lease.
+async fn check_renewal(connections: &Connections<ApiCore>, id: i64, user: (String, u64)) -> Result<(), Status> {
+    let request = rpc::CheckLease {
+        user,
+        id: Some(id),
+        writes: true,
+    };
+    query(connections, request).await?.map_err(error::auth)
 }
 
 /// Renews a lease without a round trip to the raft thread if possible, and returns its TTL.
@@ -263,10 +268,31 @@ fn forward_renewal(core: &mut ApiCore, net: &mut Net, caller: Caller, id: i64, n
         Err(status) => return core.fail(net, caller, &status),
     };
     serve::spawn(async move {
-        let ttl_s = forward.renew(id).await;
+        let ttl_s = renew_at_leader(&connections, caller, &forward, id).await;
         connections.with(|core, net| match ttl_s {
             Ok(ttl_s) => renewed(core, net, caller, number, Some(ttl_s)),
             Err(status) => core.fail(net, caller, &status),
         });
     });
+}
+
+/// Renews a lease at the leader, provided that it has the users and roles that authorized the renewal here (safety rule
+/// 31). A ReadIndex round for every renewal would let leases expire whenever apply lags on this member.
+async fn renew_at_leader(
+    connections: &Connections<ApiCore>,
+    caller: Caller,
+    forward: &ForwardedRequest,
+    id: i64,
+) -> Result<i64, Status> {
+    loop {
+        let (auth_revision, user) =
+            connections.with(|core, _| (core.reads.auth_revision(), core.auth(caller).user_to_check()));
+        if let Some(user) = user? {
+            check_renewal(connections, id, user).await?;
+        }
+        if let Some(ttl_s) = forward.renew(id, auth_revision).await? {
+            return Ok(ttl_s);
+        }
+        read_index(connections).await?;
+    }
 }

@@ -75,8 +75,8 @@ pub(super) async fn status(cx: &Context, _: StatusRequest) -> Result<StatusRespo
 pub(super) async fn alarm(cx: &Context, request: AlarmRequest) -> Result<AlarmResponse, Status> {
     // Any user may list alarms; changing them requires root.
     if request.action != AlarmAction::Get as i32 {
-        cx.connections
-            .with(|core, _| core.auth(cx.caller).authorize(Permission::Root))?;
+        cx.confirm_permission().await?;
+        cx.authorize(Permission::Root)?;
     }
     let request = InternalRaftRequest {
         alarm: Some(request),

@@ -99,7 +99,7 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
     if let Reply::Published = reply {
         hash::compaction::poll(core);
         core.start_read_deadline();
-        core.resume_token_waits(net);
+        core.resume_delayed(net);
         return watch::published(core, net);
     }
     let Some((waiter, reply)) = core.take_waiter(net, reply) else {

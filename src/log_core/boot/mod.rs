@@ -285,7 +285,7 @@ fn become_sole_leader<D: Disk>(core: &mut LogCore, disk: &mut D, clock: &impl St
     run_until(core, disk, clock, |core| core.state().applied_term() == term)?;
     run_until(core, disk, clock, |core| {
         let last = core.last_index();
-        core.is_published() && core.state().applied_index() == last && core.is_drained()
+        core.is_published() && core.is_ready() && core.state().applied_index() == last && core.is_drained()
     })?;
     // No client request exists yet, so the replies have no recipient.
     core.take_replies();

@@ -34,6 +34,14 @@ impl LogCore {
                 change,
                 reachable,
             } => self.propose_change(Waiter { core, token }, id, change, reachable.as_deref(), now),
+            Request::CheckMemberChange {
+                token,
+                change,
+                reachable,
+            } => {
+                let result = self.check_change(change, reachable.as_deref(), now).map(drop);
+                self.replies.send(core, Reply::MemberChangeChecked { token, result });
+            }
             Request::MoveLeader { token, to } => {
                 let (waiter, node) = (Waiter { core, token }, self.replica.node());
                 self.leadership.move_to(to, waiter, node, &mut self.replies, now);
@@ -145,6 +153,23 @@ impl LogCore {
         if self.shutdown.is_stopping() {
             return self.replies.fail(waiter, RequestDropReason::Stopping);
         }
+        match self.check_change(change, reachable, now) {
+            Ok(change) => self.changes.add(waiter, id, change, self.state.members(), now),
+            Err(error) => {
+                let Waiter { core, token } = waiter;
+                let result = Err(error);
+                self.replies.send(core, Reply::Members { token, result });
+            }
+        }
+    }
+
+    /// Makes the checks that etcd makes before proposing, and returns the change to propose.
+    fn check_change(
+        &mut self,
+        change: MemberChange,
+        reachable: Option<&[u64]>,
+        now: Duration,
+    ) -> Result<MemberChange, MemberChangeError> {
         let (node, members) = (self.replica.node_ref(), self.state.members());
         let change = self.changes.with_learner_first(change);
         let allowed = match change {
@@ -153,15 +178,12 @@ impl LogCore {
         };
         let (changes, connected) = (&self.changes, &self.connected);
         let allowed = allowed.and_then(|()| changes.may_change(&change, reachable, node, members, connected, now));
-        let Err(error) = allowed else {
-            return self.changes.add(waiter, id, change, members, now);
-        };
-        if matches!(change, MemberChange::Promote(_)) && error != MemberChangeError::NotLeader {
+        if let (MemberChange::Promote(_), Err(error)) = (&change, allowed)
+            && error != MemberChangeError::NotLeader
+        {
             count_promotion(Err(error), &mut self.counters);
         }
-        let Waiter { core, token } = waiter;
-        let result = Err(error);
-        self.replies.send(core, Reply::Members { token, result });
+        allowed.map(|()| change)
     }
 
     /// Whether a leader-only lease request must first confirm leadership by ReadIndex.
@@ -251,7 +273,7 @@ impl LogCore {
             shortage: self.space.shortage().cloned(),
             stall: self.stall.cause().cloned(),
             is_over_quota: self.space.is_over_quota(&self.state, &self.checkpoints, now),
-            is_published: self.is_published(),
+            is_ready: self.is_ready(),
             raft: node.status(),
             memory: self.memory(),
             counters,

@@ -197,9 +197,26 @@ impl LogCore {
         self.views.announce(&self.state, &mut self.replies);
         let (node, members) = (self.replica.node_ref(), self.state.members());
         self.leadership.publish_raft_status(node, members);
+        self.update_readiness();
         self.complete_reads(now);
         self.leases.reply_to_lists(self.state.lessor(), &mut self.replies);
         Ok(applying || checkpointing || compacting)
+    }
+
+    /// Lets the serve cores serve clients once the published view has caught up (safety rule 30).
+    fn update_readiness(&mut self) {
+        let published = self.views.index();
+        if self.is_ready() || published < self.state.applied_index() {
+            return;
+        }
+        let own = self.state.members().get(self.member_id());
+        if own.is_some_and(|member| !member.client_urls.is_empty()) {
+            self.raft_status().set_joined();
+        }
+        if self.reads.has_caught_up(published) && self.is_published() {
+            self.raft_status().set_ready();
+            self.views.wake_all(&mut self.replies);
+        }
     }
 
     fn tick(&mut self, now: Duration) {
@@ -498,9 +515,9 @@ impl LogCore {
         self.attribute_publisher.is_published(self.state.members())
     }
 
-    /// Whether there is a leader and this member's attributes are published; etcd calls this ready.
-    pub fn is_ready(&mut self) -> bool {
-        self.leader() != 0 && self.is_published()
+    /// Whether this member has published its attributes and caught up since startup; etcd calls this ready.
+    pub fn is_ready(&self) -> bool {
+        self.raft_status().is_ready()
     }
 
     /// Whether NOSPACE was disarmed while checkpoints are still reclaiming quota space.

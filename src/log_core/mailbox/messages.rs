@@ -78,6 +78,12 @@ pub enum Request {
         /// the connection state is then used alone.
         reachable: Option<Vec<u64>>,
     },
+    /// Make the checks of `ChangeMembers` without proposing. Reply: `MemberChangeChecked`.
+    CheckMemberChange {
+        token: u64,
+        change: MemberChange,
+        reachable: Option<Vec<u64>>,
+    },
     /// Checkpoint everything applied. Reply: `Checkpointed`.
     Checkpoint {
         token: u64,
@@ -227,6 +233,11 @@ pub enum Reply {
         /// The members after the change.
         result: Result<Vec<Member>, MemberChangeError>,
     },
+    /// Whether a membership change may be proposed.
+    MemberChangeChecked {
+        token: u64,
+        result: Result<(), MemberChangeError>,
+    },
     /// The result of a leadership transfer.
     LeaderMoved {
         token: u64,
@@ -251,6 +262,7 @@ impl Reply {
             | Reply::ReadIndexConfirmed { token }
             | Reply::Checkpointed { token, .. }
             | Reply::Members { token, .. }
+            | Reply::MemberChangeChecked { token, .. }
             | Reply::LeaderMoved { token, .. }
             | Reply::Status { token, .. } => Some(*token),
             Reply::Published => None,
@@ -398,8 +410,8 @@ pub struct Status {
     pub stall: Option<String>,
     /// Whether a write was refused for the quota while NOSPACE is not raised: not yet, or not any more.
     pub is_over_quota: bool,
-    /// Whether the cluster has this member's name and client URLs.
-    pub is_published: bool,
+    /// Whether this member has published its name and client URLs, and caught up since startup.
+    pub is_ready: bool,
     /// Raft's role, vote and replication progress.
     pub raft: RaftStatus,
     /// The memory used by the raft log, the state machine and their caches.

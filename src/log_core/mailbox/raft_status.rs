@@ -1,5 +1,5 @@
-//! The leader's ID and this member's learner flag, which every call checks. The raft thread writes them, and the
-//! request-serving threads read them without sending it a request.
+//! The leader's ID and this member's learner and readiness flags, which every call checks. The log core writes them,
+//! and the serve cores read them without sending it a request.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub struct SharedRaftStatus {
     leader: AtomicU64,
     is_learner: AtomicBool,
+    has_joined: AtomicBool,
+    is_ready: AtomicBool,
     /// Whether this member runs with `--learner-role=read-only`.
     has_read_only_role: bool,
     /// Whether the peers' automatic-membership flags should be polled once more.
@@ -45,6 +47,27 @@ impl SharedRaftStatus {
         self.leader.store(leader, Ordering::Relaxed);
         let is_learner = is_learner.unwrap_or(self.has_read_only_role);
         self.is_learner.store(is_learner, Ordering::Relaxed);
+    }
+
+    /// Whether this member has published its client URLs, in this run or an earlier one. Its state then includes the
+    /// history from before it joined.
+    pub fn has_joined(&self) -> bool {
+        self.has_joined.load(Ordering::Acquire)
+    }
+
+    /// Records that the published view has this member's client URLs.
+    pub fn set_joined(&self) {
+        self.has_joined.store(true, Ordering::Release);
+    }
+
+    /// Whether this member has caught up since startup, and so serves clients (safety rule 30). It then stays ready.
+    pub fn is_ready(&self) -> bool {
+        self.is_ready.load(Ordering::Acquire)
+    }
+
+    /// Records that the published view has caught up.
+    pub fn set_ready(&self) {
+        self.is_ready.store(true, Ordering::Release);
     }
 
     /// Requests one poll of the peers' automatic-membership flags.

@@ -113,6 +113,10 @@ rpcs! {
         -> Result<Vec<Member>, MemberChangeError> {
         Members { result } => result
     }
+    /// Makes the checks of [`ChangeMembers`] without proposing.
+    CheckMemberChange { change: MemberChange, reachable: Option<Vec<u64>> } -> Result<(), MemberChangeError> {
+        MemberChangeChecked { result } => result
+    }
     /// Checkpoints everything applied, optionally shrinking the page file.
     Checkpoint { shrink: bool } -> DbSize { Checkpointed { file } => file }
     /// Transfers leadership to another member.

@@ -10,7 +10,8 @@
 //! contexts confirms it; otherwise reads would starve on a network slower than the retry interval. If the leader
 //! changes, the round restarts.
 //!
-//! The same rounds confirm leadership for lease renewals and lease expiry (safety rule 20).
+//! The same rounds confirm leadership for lease renewals and lease expiry (safety rule 20). A follower's first round
+//! after startup gives the index that it must reach before it serves clients (safety rule 30).
 
 use crate::consensus::node::Node;
 use crate::limits::{RAFT_READ_CONTEXTS, RAFT_READ_RETRY_TICKS};
@@ -81,6 +82,8 @@ pub struct ReadIndexRounds {
     confirmed_term: u64,
     /// Whether a ReadIndex round is needed even though no request waits for one.
     wanted: bool,
+    /// The first read index since startup, which covers everything that was committed before startup.
+    first_index: Option<u64>,
     next_context: u64,
 }
 
@@ -98,6 +101,7 @@ impl ReadIndexRounds {
             confirmed_at: Duration::ZERO,
             confirmed_term: 0,
             wanted: false,
+            first_index: None,
             next_context: options.first_id,
         }
     }
@@ -153,18 +157,25 @@ impl ReadIndexRounds {
             if is_leader && round.leader_and_term == leader_and_term {
                 (self.confirmed_at, self.confirmed_term) = (sent_at, term);
             }
+            self.first_index.get_or_insert(read_index.index);
             self.confirmed.push_back((read_index.index, round.waiting));
         }
+        if is_leader && applied_term == term {
+            // This member was elected after startup, and has applied everything that earlier leaders committed.
+            self.first_index.get_or_insert(node.commit_index());
+        }
+        let is_starting = self.first_index.is_none();
         let is_overdue = |round: &ReadIndexRound| now >= round.sent_at() + self.retry;
         let is_abandoned = |round: &mut ReadIndexRound| {
-            round.leader_and_term != leader_and_term || (round.waiting.is_empty() && is_overdue(round))
+            round.leader_and_term != leader_and_term || (round.waiting.is_empty() && !is_starting && is_overdue(round))
         };
         if let Some(mut round) = self.round.take_if(is_abandoned) {
-            counters.reads_failed += u64::from(round.leader_and_term != leader_and_term);
+            counters.reads_failed += u64::from(round.leader_and_term != leader_and_term && !is_starting);
             round.waiting.append(&mut self.waiting);
             self.waiting = round.waiting;
         }
-        let needed = !self.waiting.is_empty() || (self.wanted && is_leader);
+        // The leader would drop a request that arrives before it has committed an entry of its term.
+        let needed = !self.waiting.is_empty() || (self.wanted && is_leader) || (is_starting && applied_term == term);
         // A leader confirms nothing before it has committed an entry of its own term.
         let can_send = if is_leader {
             applied_term == term
@@ -217,6 +228,11 @@ impl ReadIndexRounds {
         } else {
             Duration::ZERO
         }
+    }
+
+    /// Whether the applied index `published` covers everything that was committed before startup.
+    pub fn has_caught_up(&self, published: u64) -> bool {
+        self.first_index.is_some_and(|index| index <= published)
     }
 
     /// Takes the waiters of the oldest confirmed ReadIndex round, if its read index is at most `published`.

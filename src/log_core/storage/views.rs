@@ -62,6 +62,11 @@ impl MvccReadViewPublisher {
         replies.send(core, Reply::Published);
     }
 
+    /// Notifies every serve core, whatever its subscription.
+    pub fn wake_all(&self, replies: &mut Replies) {
+        (0..self.readers.cores()).for_each(|core| replies.send(core, Reply::Published));
+    }
+
     /// Notifies the subscribed request-serving threads of a newly published read snapshot.
     pub fn announce(&mut self, state: &State, replies: &mut Replies) {
         if std::mem::take(&mut self.is_new) {

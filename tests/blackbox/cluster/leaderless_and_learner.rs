@@ -199,7 +199,6 @@ async fn learner_responses(program: Program) -> Vec<String> {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
-    // etcd serves only after it has published its attributes; ringd serves earlier, and is unhealthy until then.
     cluster.members[new].wait_until_healthy().expect("a healthy learner");
     let mut responses = Vec::new();
     for (name, path, message) in calls() {

@@ -8,6 +8,7 @@ mod alerts;
 mod autopilot;
 mod backup;
 mod bumped;
+mod catching_up;
 mod client;
 mod cluster_faults;
 mod compaction_hashes;

@@ -216,6 +216,11 @@ fn stale_read_is_detected() {
 }
 
 #[test]
+fn serving_before_catching_up_is_detected() {
+    assert_detected_as(InjectedClusterBug::EarlyReadiness, 1, &["before it has caught up"]);
+}
+
+#[test]
 fn dropped_event_is_detected() {
     assert_detected_as(InjectedClusterBug::DroppedEvent, 1, &["watch client"]);
 }

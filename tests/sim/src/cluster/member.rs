@@ -55,6 +55,8 @@ pub struct Member {
     pub reads: InProgressRangeReads,
     /// The highest applied index observed since the member's last startup.
     pub applied: u64,
+    /// The highest index that any member had applied at this member's last startup.
+    pub applied_at_startup: u64,
     /// The highest log index scanned for lease revocations while this member is the leader.
     pub scanned: u64,
     /// The highest revision that a read has seen since the member's last startup.
@@ -173,6 +175,7 @@ impl Member {
             reads: InProgressRangeReads::new(report::InjectedBug::None, random.bits(), readers),
             watchers: SimulatedWatchers::new(plan.watch_canary, random.bits(), plan.profile),
             applied: 0,
+            applied_at_startup: 0,
             scanned: 0,
             revision: 0,
             deadlines: BTreeMap::new(),

@@ -41,6 +41,8 @@ pub enum InjectedClusterBug {
     SyncsLie,
     /// Injected bug: linearizable reads skip ReadIndex.
     StaleRead,
+    /// Injected bug: a member serves clients as soon as it has a leader.
+    EarlyReadiness,
     /// Injected bug: a watch misses an event.
     DroppedEvent,
     /// Injected bug: writes are acknowledged before they are committed.

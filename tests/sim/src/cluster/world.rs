@@ -251,6 +251,7 @@ impl SimulatedCluster {
         self.report.starts += 1;
         self.alarms.on_process_start(id);
         let member = self.members.get_mut(&id).expect("the member exists");
+        member.applied_at_startup = self.ledger.applied();
         match member.start(self.now_us, timeouts) {
             Ok(()) => {}
             Err(error) if error.to_string().contains("os error 28") => {
@@ -440,6 +441,10 @@ impl SimulatedCluster {
         let member = self.members.get_mut(&id).expect("the member exists");
         let now = member.now(self.now_us);
         let core = member.core.as_ref().expect("the member is up");
+        let is_early = self.canary == InjectedClusterBug::EarlyReadiness && core.raft_status().leader() != 0;
+        if (core.is_ready() || is_early) && core.state().applied_index() < member.applied_at_startup {
+            return Err(format!("member {id} serves clients before it has caught up"));
+        }
         let served = member.watchers.turn(core, &member.disk, self.ledger.model(), now);
         served
             .and_then(|()| member.reads.turn(core))

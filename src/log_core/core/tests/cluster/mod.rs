@@ -216,6 +216,7 @@ impl Cluster {
             | Reply::Dropped { token, .. }
             | Reply::ReadIndexConfirmed { token }
             | Reply::Members { token, .. }
+            | Reply::MemberChangeChecked { token, .. }
             | Reply::Renewed { token, .. }
             | Reply::LeaderMoved { token, .. } => Some(*token),
             _ => None,

@@ -69,6 +69,7 @@ fn token_of(reply: &Reply) -> Option<u64> {
         | Reply::ReadIndexConfirmed { token }
         | Reply::Renewed { token, .. }
         | Reply::Members { token, .. }
+        | Reply::MemberChangeChecked { token, .. }
         | Reply::LeaderMoved { token, .. } => Some(*token),
         _ => None,
     }

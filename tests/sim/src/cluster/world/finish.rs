@@ -91,7 +91,10 @@ impl SimulatedCluster {
             && self.current().iter().all(|id| {
                 let core = self.members.get_mut(id).and_then(|member| member.core.as_mut());
                 core.is_some_and(|core| {
-                    core.state().applied_index() == applied && core.last_index() == applied && core.pending() == 0
+                    core.is_ready()
+                        && core.state().applied_index() == applied
+                        && core.last_index() == applied
+                        && core.pending() == 0
                 })
             })
     }
