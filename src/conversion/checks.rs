@@ -1,16 +1,15 @@
 //! Refuses data directories whose import or export would succeed, but yield the wrong member or one that cannot start.
 
-use super::directories::{SnapAndWalDirs, exists, is_absent};
+use super::directories::SnapAndWalDirs;
 use super::error::{ConversionError, failed, invalid};
 use super::etcd_database::EtcdDatabase;
-use super::membership::Membership;
+use super::files::unless_absent;
 use crate::auth::Accounts;
 use crate::limits::conversion::LOCK_RETRY_INTERVAL;
 use crate::log_core::boot::directory::PAGE_FILE;
-use crate::reactor::disk::file_system::is_write_locked;
 use crate::state::backend::names;
 use crate::state::members::Member;
-use std::fs::{self, File, TryLockError};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -36,13 +35,9 @@ pub(super) fn wait_for_unlocked_wal(directories: &SnapAndWalDirs, timeout: Durat
 fn locked_segment(directories: &SnapAndWalDirs) -> Result<Option<PathBuf>, ConversionError> {
     for name in directories.segments()? {
         let path = directories.wal.join(name.file_name());
-        let file = match File::open(&path) {
-            // A running etcd purges old segments.
-            Err(error) if is_absent(&error) => continue,
-            opened => opened.map_err(failed("open", &path))?,
-        };
-        // etcd falls back to `flock` where it finds no open file description locks.
-        if is_write_locked(&file) || matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+        let is_locked = directories.files.system.is_locked(&path).map_err(failed("open", &path));
+        // A running etcd purges old segments.
+        if unless_absent(is_locked)? == Some(true) {
             return Ok(Some(path));
         }
     }
@@ -53,15 +48,15 @@ fn locked_segment(directories: &SnapAndWalDirs) -> Result<Option<PathBuf>, Conve
 /// these flags at a restart, so any weaker mismatch is accepted.
 pub(super) fn check_wal_owner(
     directories: &SnapAndWalDirs,
-    membership: &Membership,
+    members: &BTreeMap<u64, Member>,
     owner_id: u64,
     configured: ConfiguredMember<'_>,
 ) -> Result<(), ConversionError> {
     let is_configured = |member: &&Member| {
         member.name == configured.name || member.peer_urls.iter().any(|url| configured.peer_urls.contains(url))
     };
-    let owner = membership.members.get(&owner_id).filter(|owner| !is_configured(owner));
-    let (Some(owner), Some(other)) = (owner, membership.members.values().find(is_configured)) else {
+    let owner = members.get(&owner_id).filter(|owner| !is_configured(owner));
+    let (Some(owner), Some(other)) = (owner, members.values().find(is_configured)) else {
         return Ok(());
     };
     let problem = format!(
@@ -106,11 +101,10 @@ pub fn check_stray_database(directories: &SnapAndWalDirs) -> Result<(), Conversi
     let path = directories.database();
     // A database that cannot be read is reported by the caller's next step.
     let is_empty = || {
-        fs::metadata(&path).is_ok_and(|found| found.len() == 0)
-            || EtcdDatabase::open(&path)
-                .is_ok_and(|database| database.state.index == 0 && matches!(database.has_records(), Ok(false)))
+        let is_empty = EtcdDatabase::open(&directories.files, &path).and_then(|database| database.is_empty());
+        directories.belongs_to_etcd().unwrap_or(false) && is_empty.unwrap_or(false)
     };
-    if !exists(&directories.snap.join(PAGE_FILE))? || !is_empty() {
+    if !directories.files.exists(&directories.snap.join(PAGE_FILE))? || !is_empty() {
         return Ok(());
     }
     let problem = format!(
@@ -124,7 +118,7 @@ pub fn check_stray_database(directories: &SnapAndWalDirs) -> Result<(), Conversi
 pub(super) fn check_not_linked(directories: &SnapAndWalDirs) -> Result<(), ConversionError> {
     let path = directories.database();
     let problem = "it is a symbolic link, which cannot be converted; move the file here, or link member/snap instead";
-    match path.is_symlink() {
+    match unless_absent(directories.files.status(&path))?.is_some_and(|found| found.is_link) {
         true => Err(invalid(&path, problem)),
         false => Ok(()),
     }

@@ -1,17 +1,17 @@
-//! The two directories that hold a member's files, and file system helpers whose errors name the path.
+//! The two directories that hold a member's files.
 
 use super::error::{ConversionError, failed};
+use super::files::Files;
 use crate::config::cluster::CONVERSION_DIRECTORY;
+use crate::io::file_system::FileSystem;
 use crate::limits::WAL_SEGMENT_BYTES;
 use crate::limits::conversion::SPACE_MARGIN_BYTES;
-use crate::log_core::boot::directory::{GUARD_FILE, GUARD_MARK};
-use crate::reactor::disk::file_system::available_bytes;
-use crate::wal::SegmentName;
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use crate::log_core::boot::directory::{GUARD_FILE, GUARD_MARK, PAGE_FILE};
+use crate::reactor::disk::OsFileSystem;
+use crate::wal::{SegmentName, TRACKER_PREFIX};
 use std::ops::ControlFlow;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Receives the bytes converted so far and an estimate of the total. `Break` abandons the import or export.
 pub type Progress<'a> = &'a mut dyn FnMut(u64, u64) -> ControlFlow<()>;
@@ -19,6 +19,7 @@ pub type Progress<'a> = &'a mut dyn FnMut(u64, u64) -> ControlFlow<()>;
 /// A member's `member/snap` and WAL directories. They may be on different file systems.
 #[derive(Clone, Debug)]
 pub struct SnapAndWalDirs {
+    pub(super) files: Files,
     pub(super) data: PathBuf,
     pub(super) snap: PathBuf,
     pub(super) wal: PathBuf,
@@ -26,7 +27,13 @@ pub struct SnapAndWalDirs {
 
 impl SnapAndWalDirs {
     pub fn new(data_directory: &Path, wal_directory: &Path) -> SnapAndWalDirs {
+        SnapAndWalDirs::on(Arc::new(OsFileSystem), data_directory, wal_directory)
+    }
+
+    /// Like `new`, on any file system.
+    pub fn on(system: Arc<dyn FileSystem>, data_directory: &Path, wal_directory: &Path) -> SnapAndWalDirs {
         SnapAndWalDirs {
+            files: Files { system },
             data: data_directory.to_path_buf(),
             snap: data_directory.join("member").join("snap"),
             wal: wal_directory.to_path_buf(),
@@ -40,23 +47,29 @@ impl SnapAndWalDirs {
 
     /// Whether the directory is etcd's: `member/snap/db` exists and is not ringd's guard. No other file decides that.
     pub fn belongs_to_etcd(&self) -> Result<bool, ConversionError> {
-        let (path, mut start) = (self.database(), Vec::new());
-        match File::open(&path).and_then(|file| file.take(GUARD_MARK.len() as u64).read_to_end(&mut start)) {
-            Err(error) if is_absent(&error) => Ok(false),
-            Err(error) => Err(failed("read", &path)(error)),
-            Ok(_) => Ok(start != GUARD_MARK.as_bytes()),
+        let start = self.files.read(&self.database(), GUARD_MARK.len() as u64)?;
+        Ok(start.is_some_and(|start| start != GUARD_MARK.as_bytes()))
+    }
+
+    /// Whether there is something to import: etcd's database, or a WAL from which etcd would rebuild a lost one.
+    pub fn needs_import(&self) -> Result<bool, ConversionError> {
+        let is_ringds = |name: &String| name.starts_with(PAGE_FILE) || name.starts_with(TRACKER_PREFIX);
+        if self.files.exists(&self.database())? {
+            return self.belongs_to_etcd();
         }
+        Ok(!self.files.names_in(&self.snap)?.iter().any(is_ringds) && !self.segments()?.is_empty())
     }
 
     /// Whether an import or export was begun and not cleaned up.
     pub fn has_interrupted_conversion(&self) -> bool {
         let staging = self.below(CONVERSION_DIRECTORY);
-        staging.snap.exists() || staging.wal.exists()
+        (staging.both().iter()).any(|directory| self.files.exists(directory).unwrap_or(false))
     }
 
     /// The subdirectory `name` of both the snap and the WAL directory.
     pub(super) fn below(&self, name: &str) -> SnapAndWalDirs {
         SnapAndWalDirs {
+            files: self.files.clone(),
             data: self.data.clone(),
             snap: self.snap.join(name),
             wal: self.wal.join(name),
@@ -69,7 +82,7 @@ impl SnapAndWalDirs {
 
     /// The WAL's segments, in order.
     pub(super) fn segments(&self) -> Result<Vec<SegmentName>, ConversionError> {
-        let names = files_in(&self.wal)?;
+        let names = self.files.files_in(&self.wal)?;
         Ok(names.iter().filter_map(|name| SegmentName::parse(name)).collect())
     }
 
@@ -77,11 +90,9 @@ impl SnapAndWalDirs {
     /// them: it needs the new segment and preallocates the next.
     pub(super) fn check_space(&self, database_bytes: u64, entry_bytes: u64) -> Result<(), ConversionError> {
         let measure = |directory: &Path| {
-            let file = File::open(directory).map_err(failed("open", directory))?;
-            let measured = file
-                .metadata()
-                .and_then(|found| Ok((found.dev(), available_bytes(&file)?)));
-            measured.map_err(failed("measure the free space of", directory))
+            let available = self.files.system.available_bytes(directory);
+            let available = available.map_err(failed("measure the free space of", directory))?;
+            Ok::<_, ConversionError>((self.files.status(directory)?.device, available))
         };
         let ((snap_device, snap_available), (wal_device, wal_available)) = (measure(&self.snap)?, measure(&self.wal)?);
         let wal_bytes = entry_bytes + 2 * WAL_SEGMENT_BYTES;
@@ -100,51 +111,4 @@ impl SnapAndWalDirs {
         }
         Ok(())
     }
-}
-
-pub(super) fn is_absent(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
-}
-
-pub(super) fn exists(path: &Path) -> Result<bool, ConversionError> {
-    path.try_exists().map_err(failed("stat", path))
-}
-
-/// The sorted names in a directory that satisfy `keep`, given whether they are directories. Empty if it is missing.
-pub(super) fn names_in(directory: &Path, keep: impl Fn(bool) -> bool) -> Result<Vec<String>, ConversionError> {
-    let list = || -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in fs::read_dir(directory)? {
-            let entry = entry?;
-            if keep(entry.file_type()?.is_dir()) {
-                names.extend(entry.file_name().into_string());
-            }
-        }
-        names.sort();
-        Ok(names)
-    };
-    match list() {
-        Err(error) if is_absent(&error) => Ok(Vec::new()),
-        listed => listed.map_err(failed("list", directory)),
-    }
-}
-
-pub(super) fn files_in(directory: &Path) -> Result<Vec<String>, ConversionError> {
-    names_in(directory, |is_directory| !is_directory)
-}
-
-pub(super) fn create_file(path: &Path) -> Result<File, ConversionError> {
-    let created = File::options().write(true).create_new(true).mode(0o600).open(path);
-    created.map_err(failed("create", path))
-}
-
-/// Creates a file with these contents, without syncing it.
-pub(super) fn write_file(path: &Path, contents: &[u8]) -> Result<(), ConversionError> {
-    create_file(path)?.write_all(contents).map_err(failed("write", path))
-}
-
-/// Syncs a file or a directory.
-pub(super) fn sync(path: &Path) -> Result<(), ConversionError> {
-    let synced = File::open(path).and_then(|file| file.sync_all());
-    synced.map_err(failed("sync", path))
 }

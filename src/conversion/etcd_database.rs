@@ -1,19 +1,20 @@
 //! Read-only access to etcd's database file.
 
-use super::error::{ConversionError, failed, invalid};
-use crate::bbolt::{self, Bucket, ValueOrBucket};
+use super::error::{ConversionError, invalid};
+use super::files::{Files, unless_absent};
+use crate::bbolt::{self, Bucket, FileByteSource, ValueOrBucket};
 use crate::state::backend::{EtcdDbImportError, Row, names};
 use crate::state::members::Member;
 use crate::state::version::MinorVersion;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
-/// An open database, with the bucket entries that describe the member.
+/// A database, with the bucket entries that describe the member. Each pass opens the file, so threads can share it.
 pub(super) struct EtcdDatabase {
     pub path: PathBuf,
-    pub file: File,
-    layout: bbolt::File,
+    pub files: Files,
+    /// `None` if the file is missing or has zero length, which etcd takes for a database without buckets.
+    layout: Option<bbolt::File>,
     buckets: BTreeMap<&'static [u8], Bucket>,
     pub state: EtcdDatabaseMetadata,
 }
@@ -26,14 +27,32 @@ pub(super) struct EtcdDatabaseMetadata {
     pub term: u64,
     pub members: BTreeMap<u64, Member>,
     pub removed: BTreeSet<u64>,
+    /// The role of each member in the stored `confState`, which may be missing or outdated.
+    pub is_learner: BTreeMap<u64, bool>,
     pub cluster_version: Option<MinorVersion>,
     /// `None` while the cluster version is below 3.6.
     pub storage_version: Option<MinorVersion>,
 }
 
+impl EtcdDatabaseMetadata {
+    /// Whether the ID is that of a current or a removed member.
+    pub fn knows(&self, id: u64) -> bool {
+        self.members.contains_key(&id) || self.removed.contains(&id)
+    }
+}
+
 impl EtcdDatabase {
-    pub fn open(path: &Path) -> Result<EtcdDatabase, ConversionError> {
-        let mut file = File::open(path).map_err(failed("open", path))?;
+    pub fn open(files: &Files, path: &Path) -> Result<EtcdDatabase, ConversionError> {
+        let mut database = EtcdDatabase {
+            path: path.to_path_buf(),
+            files: files.clone(),
+            layout: None,
+            buckets: BTreeMap::new(),
+            state: EtcdDatabaseMetadata::default(),
+        };
+        let Some(mut file) = unless_absent(files.open(path))?.filter(|file| file.length() > 0) else {
+            return Ok(database);
+        };
         let layout = bbolt::File::open(&mut file, &path.display().to_string())?;
         let (mut cursor, mut buckets) = (layout.cursor(&layout.root()), BTreeMap::new());
         let mut has_other_buckets = false;
@@ -51,20 +70,15 @@ impl EtcdDatabase {
             let (file, bucket) = (path.display().to_string(), names::META);
             return Err(EtcdDbImportError::NotEtcd { file, bucket }.into());
         }
-        let mut database = EtcdDatabase {
-            path: path.to_path_buf(),
-            file,
-            layout,
-            buckets,
-            state: EtcdDatabaseMetadata::default(),
-        };
+        database.layout = Some(layout);
+        database.buckets = buckets;
         database.state = database.read_state()?;
         Ok(database)
     }
 
     /// The database's length in bytes, up to the end of the last page in use.
     pub fn length(&self) -> u64 {
-        self.layout.length()
+        self.layout.as_ref().map_or(0, bbolt::File::length)
     }
 
     /// Calls `visit` for each key-value pair of a bucket, in key order. A missing bucket is empty.
@@ -73,11 +87,10 @@ impl EtcdDatabase {
         bucket: &[u8],
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), ConversionError>,
     ) -> Result<(), ConversionError> {
-        let Some(found) = self.buckets.get(bucket) else {
+        let Some(mut cursor) = self.cursor(bucket) else {
             return Ok(());
         };
-        let mut source = self.file.try_clone().map_err(failed("open", &self.path))?;
-        let mut cursor = self.layout.cursor(found);
+        let mut source = self.files.open(&self.path)?;
         while let Some(element) = cursor.next(&mut source)? {
             match element.content {
                 ValueOrBucket::Value(value) => visit(element.key, value)?,
@@ -87,12 +100,17 @@ impl EtcdDatabase {
         Ok(())
     }
 
-    pub fn has_records(&self) -> Result<bool, ConversionError> {
-        let Some(bucket) = self.buckets.get(names::KEY) else {
-            return Ok(false);
+    /// Whether the database has neither applied an entry nor holds a record.
+    pub fn is_empty(&self) -> Result<bool, ConversionError> {
+        let has_records = match self.cursor(names::KEY) {
+            Some(mut cursor) => cursor.next(&mut self.files.open(&self.path)?)?.is_some(),
+            None => false,
         };
-        let mut source = self.file.try_clone().map_err(failed("open", &self.path))?;
-        Ok(self.layout.cursor(bucket).next(&mut source)?.is_some())
+        Ok(self.state.index == 0 && !has_records)
+    }
+
+    fn cursor(&self, bucket: &[u8]) -> Option<bbolt::Cursor> {
+        Some(self.layout.as_ref()?.cursor(self.buckets.get(bucket)?))
     }
 
     pub fn bad_pair(&self, bucket: &[u8], key: &[u8], reason: &'static str) -> ConversionError {
@@ -113,6 +131,10 @@ impl EtcdDatabase {
                     Some(Row::Term(term)) => state.term = term,
                     Some(Row::Member(member)) => drop(state.members.insert(member.id, member)),
                     Some(Row::RemovedMember(id)) => state.removed.extend([id]),
+                    Some(Row::ConfState(stored)) => {
+                        state.is_learner.extend(stored.voters.iter().map(|id| (*id, false)));
+                        state.is_learner.extend(stored.learners.iter().map(|id| (*id, true)));
+                    }
                     Some(Row::ClusterVersion(version)) => state.cluster_version = MinorVersion::parse(&version),
                     Some(Row::StorageVersion(version)) => state.storage_version = MinorVersion::parse(&version),
                     _ => {}

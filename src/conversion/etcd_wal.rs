@@ -1,16 +1,18 @@
 //! Reads etcd's WAL without changing it, and finds how it continues etcd's database.
 
 use super::directories::SnapAndWalDirs;
-use super::error::{ConversionError, failed, invalid};
+use super::error::{ConversionError, invalid};
 use super::etcd_database::EtcdDatabase;
+use super::membership_log::published_attributes;
 use crate::auth;
+use crate::bbolt::FileByteSource;
+use crate::limits::WAL_SEGMENT_BYTES;
 use crate::proto::etcdserverpb::InternalRaftRequest;
 use crate::state::{depth, legacy};
 use crate::wal::offline::{SegmentEnd, SegmentReader};
 use crate::wal::{Entry, HardState, Metadata, SegmentName, Snapshot, WalRecordPayload};
 use bytes::Bytes;
 use raft::eraftpb::EntryType;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 /// etcd's WAL, as seen from a database's applied index.
@@ -24,10 +26,12 @@ pub(super) struct EtcdWal {
     base: Option<Snapshot>,
     /// The newest committed snapshot record above the database's applied index.
     pub ahead: Option<Snapshot>,
+    /// The index of the first snapshot record above 0.
+    first_snapshot: Option<u64>,
     /// Snapshot records above the commit index, each with whether the WAL has the entry at the next index after it.
     uncommitted: Vec<(Snapshot, bool)>,
     /// Consecutive entries after the snapshot record `base`. Up to the database's applied index, only membership
-    /// changes and v2 writes keep their data.
+    /// changes, members' attributes and v2 writes keep their data.
     pub entries: Vec<Entry>,
     pub segments: Vec<SegmentName>,
     pub end: SegmentEnd,
@@ -71,8 +75,8 @@ impl EtcdWal {
                 );
                 return Err(invalid(&path, problem));
             }
-            let file = File::open(&path).map_err(failed("open", &path))?;
-            let length = file.metadata().map_err(failed("stat", &path))?.len();
+            let file = directories.files.open(&path)?;
+            let length = file.length();
             let (previous_crc, is_last) = (previous.map(|_| wal.end.crc), Some(name) == segments.last());
             let end = SegmentReader::new(file, length).read(*name, previous_crc, is_last, |record| wal.add(record));
             wal.end = end.map_err(|error| invalid(&path, error))?;
@@ -102,6 +106,7 @@ impl EtcdWal {
                 self.commit_snapshots();
             }
             WalRecordPayload::Snapshot(snapshot) => {
+                self.first_snapshot = self.first_snapshot.or(Some(snapshot.index).filter(|index| *index > 0));
                 self.uncommitted.push((snapshot, false));
                 self.commit_snapshots();
             }
@@ -122,7 +127,8 @@ impl EtcdWal {
         let position = position.filter(|position| *position <= self.entries.len() as u64);
         self.entries.truncate(position.unwrap_or(0) as usize);
         let is_normal = entry.kind == EntryType::EntryNormal as u64;
-        if entry.index <= self.applied && is_normal && !legacy::is_key_write(&entry.data) {
+        let is_needed = || legacy::is_key_write(&entry.data) || published_attributes(&entry).is_some();
+        if entry.index <= self.applied && is_normal && !is_needed() {
             entry.data = Bytes::new();
         }
         self.entries.push(entry);
@@ -162,10 +168,44 @@ impl EtcdWal {
             .map(|entry| entry.term)
     }
 
+    /// Why the WAL does not hold the member's whole history, from which an empty database could be rebuilt.
+    fn incompleteness(&self) -> Option<String> {
+        let last = self.entries.last().map_or(0, |entry| entry.index);
+        // A restore writes one entry for each member and a snapshot record. Its keys are only in the database.
+        let is_restore = |index: &u64| {
+            let mut covered = self.entries.iter().take_while(|entry| entry.index <= *index);
+            covered.all(|entry| entry.kind == EntryType::EntryConfChange as u64)
+        };
+        if self.base.is_none() {
+            Some("its first segments were purged".to_string())
+        } else if self.entries.first().is_some_and(|first| first.index > 1)
+            || self.ahead.as_ref().is_some_and(|ahead| ahead.index > last)
+        {
+            let index = self.ahead.as_ref().map_or(0, |ahead| ahead.index);
+            Some(format!(
+                "it continues from a snapshot, whose database {index:016x}.snap.db is missing"
+            ))
+        } else if self.first_snapshot.as_ref().is_some_and(is_restore) {
+            Some("the member was restored from a backup, whose keys are not in the WAL".to_string())
+        } else if self.is_last_segment_closed && self.end.offset >= WAL_SEGMENT_BYTES {
+            Some("its last segment is full, so a later one is missing".to_string())
+        } else {
+            None
+        }
+    }
+
     /// Checks that the WAL continues the database, and that ringd can apply its entries.
     pub fn continuation(&self, wal: &Path, database: &EtcdDatabase) -> Result<WalAfterAppliedIndex, ConversionError> {
         let (applied, commit, name) = (self.applied, self.hard_state.commit, database.path.display());
         let identity = (self.identity).ok_or_else(|| invalid(&self.last_path, "the metadata record is missing"))?;
+        if let Some(cause) = (applied == 0).then(|| self.incompleteness()).flatten() {
+            let problem = format!(
+                "it is missing or empty, and cannot be rebuilt because the WAL in {} is not complete: {cause}; check \
+                 --data-dir and that its volume is mounted, or else replace the member or restore a backup",
+                wal.display()
+            );
+            return Err(invalid(&database.path, problem));
+        }
         let starts_at = |base: &&Snapshot| self.entries.first().is_none_or(|first| first.index == base.index + 1);
         let base = self.base.as_ref().filter(starts_at);
         let last = self

@@ -1,7 +1,7 @@
 //! Converts ringd's data directory into etcd's.
 
 use super::checks::{check_not_linked, check_stray_database};
-use super::directories::{Progress, SnapAndWalDirs, create_file, exists};
+use super::directories::{Progress, SnapAndWalDirs};
 use super::error::{ConversionError, failed, invalid};
 use super::etcd_database::EtcdDatabase;
 use super::raft_log::RaftLog;
@@ -12,7 +12,7 @@ use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskOpOutcome, Operation};
 use crate::limits::conversion::{EXPORT_CACHE_BYTES, EXPORT_STEP_RECORDS};
 use crate::limits::pages::{OPERATIONS, READ_AHEAD};
-use crate::log_core::boot::directory::{PAGE_FILE, open_tracker};
+use crate::log_core::boot::directory::{PAGE_FILE, make_guard, open_tracker};
 use crate::log_core::boot::{BootError, applied};
 use crate::pages::{Options, PageAddress, PageCache, PageStore, ReadFailure, TreeId};
 use crate::peers::snapshot_receiver::INSTALLING_FILE;
@@ -35,7 +35,7 @@ pub fn export<D: Disk>(
     check_not_linked(directories)?;
     open_tracker(disk, &directories.data, &directories.wal)?;
     // The WAL may already continue a snapshot from the leader whose installation was interrupted.
-    let is_installing = exists(&directories.snap.join(INSTALLING_FILE))?;
+    let is_installing = directories.files.exists(&directories.snap.join(INSTALLING_FILE))?;
     let path = (directories.snap).join(if is_installing { INSTALLING_FILE } else { PAGE_FILE });
     let store = PageStore::open(disk, &path, Options::new(0..OPERATIONS as u64)).map_err(BootError::from)?;
     let segments = directories.segments()?;
@@ -58,12 +58,20 @@ pub fn export<D: Disk>(
     }
     let length = exporter.measure()?;
     directories.check_space(length, log.entry_bytes())?;
+    // Only the guard keeps etcd out while the files are exchanged.
+    if !directories.files.exists(&directories.database())? {
+        make_guard(&mut directories.files.system.disk(), &directories.snap)?;
+        let model = directories.snap.join(PAGE_FILE);
+        directories
+            .files
+            .copy_ownership(&model, &directories.database(), 0o600)?;
+    }
     let build = |staging: &SnapAndWalDirs| {
-        exporter.write(&staging.database(), length, progress)?;
+        exporter.write(staging, length, progress)?;
         if log.start.index > 0 {
-            snapshot_file::write(&staging.snap, &log.start, &members(&staging.database())?)?;
+            snapshot_file::write(staging, &log.start, &members(staging)?)?;
         }
-        log.write(&staging.wal, &segments, 0)
+        log.write(staging, &segments, 0)
     };
     let ((), saved) = convert(directories, ImportOrExport::Export, build, || Ok(()))?;
     Ok(ImportExportSummary {
@@ -73,24 +81,14 @@ pub fn export<D: Disk>(
         entries: log.entries.len(),
         database_bytes: length,
         saved,
-        warnings: Vec::from_iter(quota_warning(length, store.root().bytes_in_use())),
-    })
-}
-
-/// etcd does not compress values, so data that fitted ringd's quota can exceed the same quota in etcd.
-fn quota_warning(database_bytes: u64, page_file_bytes: u64) -> Option<String> {
-    (database_bytes > page_file_bytes).then(|| {
-        format!(
-            "etcd's database has {database_bytes} bytes, whereas ringd's page file used {page_file_bytes}; etcd needs \
-             a --quota-backend-bytes above the new size, or its first write raises NOSPACE"
-        )
+        warnings: Vec::new(),
     })
 }
 
 /// Checks that a directory that already belongs to etcd has a database that etcd `target` accepts.
 pub fn check_exported(directories: &SnapAndWalDirs, target: MinorVersion) -> Result<(), ConversionError> {
     check_stray_database(directories)?;
-    let EtcdDatabase { path, state, .. } = EtcdDatabase::open(&directories.database())?;
+    let EtcdDatabase { path, state, .. } = EtcdDatabase::open(&directories.files, &directories.database())?;
     match state.cluster_version.filter(|cluster| *cluster > target) {
         Some(cluster) => Err(ConversionError::VersionTooNew { path, cluster, target }),
         None => Ok(()),
@@ -140,8 +138,9 @@ fn read_log<D: Disk>(
 }
 
 /// The members and the cluster version in an exported database.
-fn members(database: &Path) -> Result<Members, ConversionError> {
-    let (state, mut members) = (EtcdDatabase::open(database)?.state, Members::default());
+fn members(staging: &SnapAndWalDirs) -> Result<Members, ConversionError> {
+    let database = &staging.database();
+    let (state, mut members) = (EtcdDatabase::open(&staging.files, database)?.state, Members::default());
     state.members.into_values().for_each(|member| members.add(member));
     state.removed.into_iter().for_each(|id| members.remove(id));
     if let Some(version) = state.cluster_version {
@@ -184,11 +183,12 @@ impl<D: Disk> EtcdDatabaseExporter<'_, D> {
     }
 
     /// Writes the database, without syncing it.
-    fn write(&mut self, path: &Path, length: u64, progress: Progress<'_>) -> Result<(), ConversionError> {
-        let (mut file, mut written) = (create_file(path)?, 0);
+    fn write(&mut self, staging: &SnapAndWalDirs, length: u64, progress: Progress<'_>) -> Result<(), ConversionError> {
+        let path = &staging.database();
+        let (mut file, mut written) = (staging.files.create(path)?, 0);
         loop {
             match self.step()? {
-                EtcdDbExportProgress::End => return Ok(()),
+                EtcdDbExportProgress::End => return file.finish(0).map_err(failed("write", path)),
                 EtcdDbExportProgress::Chunk(chunk) => {
                     file.write_all(&chunk).map_err(failed("write", path))?;
                     written += chunk.len() as u64;

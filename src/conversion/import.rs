@@ -5,24 +5,24 @@
 //! wins, and the import notices the changed files and gives way.
 
 use super::checks::{self, ConfiguredMember};
-use super::directories::{Progress, SnapAndWalDirs, exists, files_in, sync};
+use super::directories::{Progress, SnapAndWalDirs};
 use super::error::{ConversionError, failed, invalid};
 use super::etcd_database::EtcdDatabase;
 use super::etcd_wal::{EtcdWal, WalAfterAppliedIndex};
-use super::membership::Membership;
+use super::membership::{Membership, MembershipSources, updated_learner};
+use super::membership_log::{find_updated_learner, published_members};
 use super::page_file::{self, EtcdImportInputs};
 use super::raft_log::RaftLog;
 use super::switch::{ImportExportSummary, ImportOrExport, convert};
 use super::{origin, snapshot_file};
+use crate::io::file_system::FileLock;
 use crate::limits::conversion::LOCK_RETRY_INTERVAL;
 use crate::log_core::boot::directory::PAGE_FILE;
 use crate::pages::CompressionOptions;
 use crate::state::legacy::V2Store;
 use crate::state::version::{MIN_STORAGE_VERSION, MinorVersion};
 use crate::wal::{SegmentName, Snapshot};
-use std::fs::{self, File, TryLockError};
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 /// The parameters of an import.
@@ -43,7 +43,7 @@ pub enum EtcdImportOutcome {
     Empty,
 }
 
-/// Imports a directory that belongs to etcd and has no interrupted import or export. After an error it is either
+/// Imports a directory that needs it and has no interrupted import or export. After an error it is either
 /// unchanged, or the next [`super::recover`] completes the import.
 pub fn import(
     directories: &SnapAndWalDirs,
@@ -51,7 +51,10 @@ pub fn import(
     progress: Progress<'_>,
 ) -> Result<EtcdImportOutcome, ConversionError> {
     checks::check_not_linked(directories)?;
-    let locked = lock(&directories.database(), options.lock_timeout)?;
+    if !directories.files.exists(&directories.database())? {
+        create_empty_database(directories, options)?;
+    }
+    let locked = lock(directories, options.lock_timeout)?;
     checks::check_stray_database(directories)?;
     checks::wait_for_unlocked_wal(directories, options.lock_timeout)?;
     let segments = directories.segments()?;
@@ -61,7 +64,7 @@ pub fn import(
     let before = file_versions(directories)?;
     drop(locked);
     let verify = || {
-        let locked = lock(&directories.database(), Duration::ZERO)?;
+        let locked = lock(directories, Duration::ZERO)?;
         checks::wait_for_unlocked_wal(directories, Duration::ZERO)?;
         match file_versions(directories)? == before {
             true => Ok(locked),
@@ -72,7 +75,7 @@ pub fn import(
     };
     let imported = EtcdMember::read(directories, &segments).and_then(|member| {
         if let Some(configured) = options.member {
-            checks::check_wal_owner(directories, &member.membership, member.log.identity.node_id, configured)?;
+            member.check_owner(directories, configured)?;
         }
         member.convert(directories, options.compression, progress, verify)
     });
@@ -83,17 +86,46 @@ pub fn import(
     })
 }
 
+/// Creates a database of zero length in place of a lost one, if the WAL can be imported. That changes nothing for etcd,
+/// and gives the import a file to lock and to replace.
+fn create_empty_database(directories: &SnapAndWalDirs, options: EtcdImportOptions<'_>) -> Result<(), ConversionError> {
+    let SnapAndWalDirs { files, data, snap, wal } = directories;
+    checks::wait_for_unlocked_wal(directories, options.lock_timeout)?;
+    let segments = directories.segments()?;
+    let Some(segment) = segments.first() else {
+        return Err(invalid(&directories.database(), "it is missing, and so is the WAL"));
+    };
+    let found = EtcdMember::read(directories, &segments)?;
+    if let Some(configured) = options.member {
+        found.check_owner(directories, configured)?;
+    }
+    let member = data.join("member");
+    for (parent, directory) in [(data, &member), (&member, snap)] {
+        if !files.exists(directory)? {
+            files.create_directory(directory)?;
+            files.copy_ownership(wal, directory, 0o700)?;
+        }
+        files.sync_directory(parent)?;
+    }
+    // Unlike a write, this leaves the length alone: an etcd that starts now may already have initialized the file.
+    drop(files.create(&directories.database())?);
+    files.copy_ownership(&wal.join(segment.file_name()), &directories.database(), 0o600)
+}
+
 /// Takes the lock that bbolt holds while etcd runs.
-fn lock(path: &Path, timeout: Duration) -> Result<File, ConversionError> {
-    let began = Instant::now();
+fn lock(directories: &SnapAndWalDirs, timeout: Duration) -> Result<FileLock, ConversionError> {
+    let (path, began) = (directories.database(), Instant::now());
     loop {
         // etcd replaces the file when it defragments, so it is opened again each time.
-        let file = File::open(path).map_err(failed("open", path))?;
-        match file.try_lock() {
-            Ok(()) => return Ok(file),
-            Err(TryLockError::WouldBlock) if began.elapsed() < timeout => std::thread::sleep(LOCK_RETRY_INTERVAL),
-            Err(TryLockError::WouldBlock) => return Err(ConversionError::Locked { path: path.into() }),
-            Err(TryLockError::Error(error)) => return Err(failed("lock", path)(error)),
+        match directories
+            .files
+            .system
+            .try_lock(&path)
+            .map_err(failed("lock", &path))?
+        {
+            Some(lock) => return Ok(lock),
+            None if began.elapsed() < timeout => std::thread::sleep(LOCK_RETRY_INTERVAL),
+            None => return Err(ConversionError::Locked { path }),
         }
     }
 }
@@ -104,10 +136,10 @@ type FileVersion = (PathBuf, u64, u64, Option<SystemTime>);
 fn file_versions(directories: &SnapAndWalDirs) -> Result<Vec<FileVersion>, ConversionError> {
     let segments = directories.segments()?.into_iter();
     let segments = segments.map(|name| directories.wal.join(name.file_name()));
-    let others = files_in(&directories.snap)?.into_iter();
+    let others = directories.files.files_in(&directories.snap)?.into_iter();
     let version = |path: PathBuf| {
-        let found = fs::metadata(&path).map_err(failed("stat", &path))?;
-        Ok((path, found.ino(), found.len(), found.modified().ok()))
+        let found = directories.files.status(&path)?;
+        Ok((path, found.inode, found.length, found.modified))
     };
     let paths = segments.chain(others.map(|name| directories.snap.join(name)));
     paths.map(version).collect()
@@ -116,19 +148,16 @@ fn file_versions(directories: &SnapAndWalDirs) -> Result<Vec<FileVersion>, Conve
 /// etcd creates its database before it contacts its peers, so a failed bootstrap leaves an empty one.
 fn remove_empty_database(directories: &SnapAndWalDirs) -> Result<(), ConversionError> {
     let path = directories.database();
-    if fs::metadata(&path).map_err(failed("stat", &path))?.len() > 0 {
-        let database = EtcdDatabase::open(&path)?;
-        if database.state.index > 0 || database.has_records()? {
-            let problem = format!(
-                "it is etcd's database, but {} holds no WAL; check --wal-dir and that its volume is mounted. If the \
-                 WAL is lost, `ringctl snapshot restore --skip-hash-check` makes a new cluster from the database",
-                directories.wal.display()
-            );
-            return Err(invalid(&path, problem));
-        }
+    if !EtcdDatabase::open(&directories.files, &path)?.is_empty()? {
+        let problem = format!(
+            "it is etcd's database, but {} holds no WAL; check --wal-dir and that its volume is mounted. If the WAL is \
+             lost, `ringctl snapshot restore --skip-hash-check` makes a new cluster from the database",
+            directories.wal.display()
+        );
+        return Err(invalid(&path, problem));
     }
-    fs::remove_file(&path).map_err(failed("remove", &path))?;
-    sync(&directories.snap)
+    directories.files.remove(&path)?;
+    directories.files.sync_directory(&directories.snap)
 }
 
 /// The validated state of an etcd member.
@@ -154,24 +183,9 @@ impl EtcdMember {
             0 => Membership::default(),
             _ => membership(directories, &database, &wal, &continuation)?,
         };
-        let mut warnings = Vec::new();
-        if wal.end.torn_bytes > 0 {
-            let (bytes, offset) = (wal.end.torn_bytes, wal.end.offset);
-            warnings.push(format!(
-                "ignored a torn write of {bytes} bytes at offset {offset} of the last WAL segment"
-            ));
-        }
+        let warnings = warnings(directories, &database, &wal, &continuation)?;
         if continuation.is_database_ahead {
             wal.entries.clear();
-            warnings.push(format!(
-                "the database holds entry {}, which etcd had not yet written to its WAL; the log continues from there",
-                state.index
-            ));
-        }
-        if exists(&directories.snap.join(PAGE_FILE))? {
-            warnings.push(format!(
-                "etcd's database has replaced the guard file of a ringd directory; {PAGE_FILE} is saved and not used"
-            ));
         }
         let start = Snapshot {
             index: state.index,
@@ -187,8 +201,12 @@ impl EtcdMember {
             return Err(invalid(&database.path, problem));
         }
         let version = cluster_version.or(state.storage_version);
+        let version = version.map_or(MIN_STORAGE_VERSION, |version| version.max(MIN_STORAGE_VERSION));
+        if version == MIN_STORAGE_VERSION {
+            check_unapplied_changes(directories, &membership, &log)?;
+        }
         Ok(EtcdMember {
-            version: version.map_or(MIN_STORAGE_VERSION, |version| version.max(MIN_STORAGE_VERSION)),
+            version,
             database,
             membership,
             log,
@@ -198,12 +216,24 @@ impl EtcdMember {
         })
     }
 
+    fn check_owner(
+        &self,
+        directories: &SnapAndWalDirs,
+        configured: ConfiguredMember<'_>,
+    ) -> Result<(), ConversionError> {
+        let members = match self.log.start.index {
+            0 => published_members(&self.log.entries).map_err(|problem| invalid(&directories.wal, problem))?,
+            _ => self.membership.members.clone(),
+        };
+        checks::check_wal_owner(directories, &members, self.log.identity.node_id, configured)
+    }
+
     fn convert(
         mut self,
         directories: &SnapAndWalDirs,
         compression: CompressionOptions,
         progress: Progress<'_>,
-        verify: impl FnOnce() -> Result<File, ConversionError>,
+        verify: impl FnOnce() -> Result<FileLock, ConversionError>,
     ) -> Result<ImportExportSummary, ConversionError> {
         // Measuring the database's contents takes time, so do it only if an estimate from its length does not fit.
         let entry_bytes = self.log.entry_bytes();
@@ -220,12 +250,10 @@ impl EtcdMember {
             compression,
         };
         let build = |staging: &SnapAndWalDirs| {
-            self.log.write(&staging.wal, &self.segments, self.wal_end)?;
-            origin::write(&staging.snap, self.version)?;
+            self.log.write(staging, &self.segments, self.wal_end)?;
+            origin::write(staging, self.version)?;
             let imported = source.write(&staging.snap, progress)?;
-            let path = staging.snap.join(PAGE_FILE);
-            let length = fs::metadata(&path).map_err(failed("stat", &path))?.len();
-            Ok((imported, length))
+            Ok((imported, staging.files.status(&staging.snap.join(PAGE_FILE))?.length))
         };
         let ((imported, database_bytes), saved) = convert(directories, ImportOrExport::Import, build, verify)?;
         if !imported.skipped.is_empty() {
@@ -247,22 +275,61 @@ impl EtcdMember {
 /// Opens the database and reads the WAL. If etcd stopped while it installed a snapshot from the leader, the WAL already
 /// continues that snapshot's database, which is then the one to import.
 fn open(directories: &SnapAndWalDirs, segments: &[SegmentName]) -> Result<(EtcdDatabase, EtcdWal), ConversionError> {
-    let path = directories.database();
-    if fs::metadata(&path).is_ok_and(|found| found.len() == 0) {
-        let problem = "it is empty; if the WAL is complete, start etcd once, which rebuilds the database from it";
-        return Err(invalid(&path, problem));
-    }
-    let database = EtcdDatabase::open(&path)?;
+    let database = EtcdDatabase::open(&directories.files, &directories.database())?;
     let wal = EtcdWal::read(directories, segments, database.state.index)?;
     let received = (wal.ahead.as_ref()).map(|ahead| directories.snap.join(format!("{:016x}.snap.db", ahead.index)));
     match received {
-        Some(path) if exists(&path)? => {
+        Some(path) if directories.files.exists(&path)? => {
             drop(wal);
-            let database = EtcdDatabase::open(&path)?;
+            let database = EtcdDatabase::open(&directories.files, &path)?;
             let wal = EtcdWal::read(directories, segments, database.state.index)?;
             Ok((database, wal))
         }
         _ => Ok((database, wal)),
+    }
+}
+
+/// What is unusual about a directory that can be imported.
+fn warnings(
+    directories: &SnapAndWalDirs,
+    database: &EtcdDatabase,
+    wal: &EtcdWal,
+    continuation: &WalAfterAppliedIndex,
+) -> Result<Vec<String>, ConversionError> {
+    let mut warnings = Vec::new();
+    if wal.end.torn_bytes > 0 {
+        let (bytes, offset) = (wal.end.torn_bytes, wal.end.offset);
+        warnings.push(format!(
+            "ignored a torn write of {bytes} bytes at offset {offset} of the last WAL segment"
+        ));
+    }
+    if continuation.is_database_ahead {
+        warnings.push(format!(
+            "the database holds entry {}, which etcd had not yet written to its WAL; the log continues from there",
+            database.state.index
+        ));
+    }
+    if database.state.index == 0 && !wal.entries.is_empty() {
+        warnings.push("etcd's database is missing or empty; the data is rebuilt from the WAL".to_string());
+    }
+    if directories.files.exists(&directories.snap.join(PAGE_FILE))? {
+        warnings.push(format!(
+            "etcd's database has replaced the guard file of a ringd directory; {PAGE_FILE} is saved and not used"
+        ));
+    }
+    Ok(warnings)
+}
+
+/// Refuses unapplied entries from which etcd 3.5 may compute another membership than ringd will.
+fn check_unapplied_changes(
+    directories: &SnapAndWalDirs,
+    membership: &Membership,
+    log: &RaftLog,
+) -> Result<(), ConversionError> {
+    match find_updated_learner(&membership.conf_state().learners, &log.entries) {
+        Ok(None) => Ok(()),
+        Ok(Some(id)) => Err(invalid(&directories.wal, updated_learner(id))),
+        Err(problem) => Err(invalid(&directories.wal, problem)),
     }
 }
 
@@ -276,7 +343,7 @@ fn membership(
     let (state, base) = (&database.state, &continuation.base);
     // From 3.6 on etcd refuses v2 keys, and reads nothing from the v2 store.
     let file = match state.storage_version.is_none() || base.conf_state.is_none() {
-        true => snapshot_file::read(&directories.snap, base)?,
+        true => snapshot_file::read(directories, base)?,
         false => None,
     };
     let (stored_conf_state, store) =
@@ -287,16 +354,16 @@ fn membership(
         true => wal.hard_state.commit,
         false => state.index,
     };
-    let derive = || {
-        let mut membership = Membership::of_snapshot(&conf_state, store, state)?;
-        for entry in wal.entries.iter().take_while(|entry| entry.index <= last) {
-            membership.apply(entry, state)?;
-        }
-        membership.merge(state, continuation.is_database_ahead)?;
-        Ok(membership)
+    let sources = MembershipSources {
+        database: state,
+        conf_state: &conf_state,
+        store: &store,
+        entries: &wal.entries[..wal.entries.partition_point(|entry| entry.index <= last)],
+        is_database_ahead: continuation.is_database_ahead,
     };
-    derive().map_err(|problem: String| {
-        let problem = format!("the WAL does not match {}: {problem}", database.path.display());
+    sources.resolve().map_err(|problem| {
+        let database = database.path.display();
+        let problem = format!("cannot determine the membership from this WAL and {database}: {problem}");
         invalid(&directories.wal, problem)
     })
 }

@@ -1,19 +1,29 @@
-//! Derives the membership at the applied index of etcd's database.
+//! Determines the membership at the applied index of etcd's database, as etcd would at a restart.
 //!
-//! Voters and learners come from the log: a snapshot record and the changes after it. The database cannot be trusted
-//! with them. Its `confState` still lists the old cluster after `etcdutl snapshot restore`, and etcd 3.5, which reads
-//! its members from the v2 store, has left promotions and removals out of the `members` bucket. The log in turn holds
-//! changes that every member rejected, which the database identifies. Names and URLs come from the database.
+//! | storage version | member list | raft's voters and learners |
+//! |---|---|---|
+//! | 3.5 | the v2 store of the last snapshot, then the log | the last snapshot, then the log |
+//! | 3.6 | the `members` bucket | the last snapshot, then the log |
+//! | 3.7 | the `members` bucket | the `members` bucket |
+//!
+//! Under 3.5 the database is only a witness. Its buckets can lack promotions and updates, and after a restore by
+//! etcdctl 3.4 they describe the old cluster, so that a live member can be in `members_removed`. Its `confState` lists
+//! the old cluster after any restore, until the next change.
+//!
+//! ringd has one list for both columns, so a directory in which they differ is refused.
 
 use super::etcd_database::EtcdDatabaseMetadata;
-use crate::consensus::convert::kind;
+use super::membership_log::{self, ReplayedMembership};
 use crate::state::legacy::V2Store;
 use crate::state::members::Member;
+use crate::state::version::MinorVersion;
 use crate::wal::{ConfState, Entry};
-use prost::Message;
-use raft::eraftpb::{ConfChange, EntryType};
-use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The first storage version at which etcd builds raft's configuration from the `members` bucket.
+const BUCKET_ONLY_VERSION: &str = "3.7";
+const REPLACE_REMEDY: &str =
+    "start etcd, remove that member (`etcdctl member remove`), and add it again if it is needed";
 
 /// The members, with their roles in raft, and the IDs of removed members.
 #[derive(Debug, Default, PartialEq)]
@@ -22,114 +32,124 @@ pub(super) struct Membership {
     pub removed: BTreeSet<u64>,
 }
 
-#[derive(Deserialize)]
-struct ConfChangeContext {
-    #[serde(flatten)]
-    member: Member,
-    #[serde(rename = "isPromote", default)]
-    is_promote: bool,
+/// What an etcd directory records about its membership.
+pub(super) struct MembershipSources<'a> {
+    pub database: &'a EtcdDatabaseMetadata,
+    /// The configuration of the last snapshot that the database has applied.
+    pub conf_state: &'a ConfState,
+    /// That snapshot's v2 store, which is empty unless etcd 3.5 relies on it.
+    pub store: &'a V2Store,
+    /// The entries after that snapshot that the database has applied.
+    pub entries: &'a [Entry],
+    /// Whether the database has also applied entries that the WAL lacks.
+    pub is_database_ahead: bool,
+}
+
+impl MembershipSources<'_> {
+    /// The membership, or why it cannot be determined.
+    pub fn resolve(&self) -> Result<Membership, String> {
+        let database = self.database;
+        if !self.conf_state.voters_outgoing.is_empty() || !self.conf_state.learners_next.is_empty() {
+            return Err("its last snapshot has a joint consensus configuration, which is not supported".to_string());
+        }
+        let mut candidates = membership_log::replay(self.conf_state, self.store, self.entries, database)?;
+        let mut ids = candidates.iter().flat_map(|candidate| candidate.listed.keys());
+        if !database.members.is_empty() && !ids.any(|id| database.knows(*id)) {
+            return Err("it shares no member with the database, so it belongs to another cluster".to_string());
+        }
+        if database.storage_version >= MinorVersion::parse_short(BUCKET_ONLY_VERSION) {
+            return Membership::new(database.members.clone(), database.removed.clone());
+        }
+        let best = candidates.iter().map(|candidate| self.agreement(candidate)).max();
+        candidates.retain(|candidate| Some(self.agreement(candidate)) == best);
+        let mut results = candidates.into_iter().map(|candidate| self.complete(candidate));
+        let first = results.next().unwrap_or_else(|| Ok(Membership::default()));
+        match results.all(|other| other == first) {
+            true => first,
+            false => Err(
+                "the database does not show which of its membership changes etcd rejected; run etcd once \
+                          with --snapshot-count=1, write a few keys, and stop it with SIGTERM"
+                    .to_string(),
+            ),
+        }
+    }
+
+    /// How well the database confirms a candidate: by its `confState`, and then by the roles and URLs in its bucket.
+    fn agreement(&self, candidate: &ReplayedMembership) -> (bool, usize) {
+        let rows = candidate.listed.values().filter_map(|member| {
+            let row = self.database.members.get(&member.id)?;
+            Some(usize::from(row.is_learner == member.is_learner) + usize::from(row.peer_urls == member.peer_urls))
+        });
+        (candidate.is_learner == self.database.is_learner, rows.sum())
+    }
+
+    /// Combines the result of the log with the database.
+    fn complete(&self, mut replayed: ReplayedMembership) -> Result<Membership, String> {
+        let database = self.database;
+        if self.is_database_ahead {
+            self.apply_missing_changes(&mut replayed);
+        }
+        let lists_bucket = database.storage_version.is_some();
+        let mut members = BTreeMap::new();
+        for (id, is_learner) in replayed.is_learner {
+            let listed = match (replayed.listed.remove(&id), database.members.get(&id)) {
+                (Some(listed), row) if !lists_bucket => with_attributes(listed, row),
+                (_, Some(row)) => row.clone(),
+                (_, None) => return Err(format!("it has the member {id:x}, which the database lacks")),
+            };
+            // The opposite mismatch is a promotion that 3.5 left out of the bucket, which 3.6 repairs at startup.
+            if is_learner && !listed.is_learner {
+                return Err(updated_learner(id));
+            }
+            members.insert(id, Member { is_learner, ..listed });
+        }
+        replayed.removed.extend(&database.removed);
+        let is_stale = |id: &&u64| !members.contains_key(id) && !replayed.removed.contains(id);
+        match database.members.keys().find(is_stale).filter(|_| lists_bucket) {
+            Some(id) => Err(format!(
+                "the database has the member {id:x}, which is not in raft's configuration; {REPLACE_REMEDY}"
+            )),
+            None => Membership::new(members, replayed.removed),
+        }
+    }
+
+    /// Takes the effect of the entries that the WAL lacks from the database's `confState`. One that contradicts the log
+    /// or the buckets dates from before a restore, and so shows that nothing has changed since.
+    fn apply_missing_changes(&self, replayed: &mut ReplayedMembership) {
+        let (database, roles) = (self.database, &self.database.is_learner);
+        let is_known = |id| database.members.contains_key(id) || replayed.listed.contains_key(id);
+        let is_explained = |id| roles.contains_key(id) || database.removed.contains(id);
+        if roles.is_empty() || !roles.keys().all(is_known) || !replayed.listed.keys().all(is_explained) {
+            return;
+        }
+        replayed.is_learner.clone_from(roles);
+    }
+}
+
+/// Completes a member of etcd 3.5 from its row in the database, which etcd 3.6 keeps current at any cluster version.
+fn with_attributes(mut member: Member, row: Option<&Member>) -> Member {
+    if let Some(row) = row.filter(|row| member.client_urls.is_empty() && !row.client_urls.is_empty()) {
+        member.name.clone_from(&row.name);
+        member.client_urls.clone_from(&row.client_urls);
+    }
+    member
+}
+
+/// Why a learner whose peer URLs an old etcd has updated cannot be imported.
+pub(super) fn updated_learner(id: u64) -> String {
+    format!("member {id:x} is a learner, but etcd lists it as a voter after `member update`; {REPLACE_REMEDY}")
 }
 
 impl Membership {
-    /// The membership of a snapshot. `store` is its v2 store, which is empty unless etcd 3.5 relies on it.
-    pub fn of_snapshot(
-        conf_state: &ConfState,
-        store: V2Store,
-        database: &EtcdDatabaseMetadata,
-    ) -> Result<Membership, String> {
-        if !conf_state.voters_outgoing.is_empty() || !conf_state.learners_next.is_empty() {
-            return Err("its last snapshot has a joint consensus configuration, which is not supported".to_string());
-        }
-        let member = |id: &u64| {
-            let known = store.members.get(id).or(database.members.get(id));
-            let member = Member {
-                id: *id,
-                is_learner: conf_state.learners.contains(id),
-                ..known.cloned().unwrap_or_default()
-            };
-            (*id, member)
-        };
-        let members = conf_state
-            .voters
-            .iter()
-            .chain(&conf_state.learners)
-            .map(member)
-            .collect();
-        let removed = store.removed;
-        Ok(Membership { members, removed })
-    }
-
-    /// Updates the membership with a log entry that etcd's database has already applied.
-    pub fn apply(&mut self, entry: &Entry, database: &EtcdDatabaseMetadata) -> Result<(), String> {
-        if entry.kind != EntryType::EntryConfChange as u64 {
-            return Ok(());
-        }
-        let malformed = |error: String| format!("entry {} is an invalid membership change: {error}", entry.index);
-        let change = ConfChange::decode(entry.data.clone()).map_err(|error| malformed(error.to_string()))?;
-        let id = change.node_id;
-        if id == 0 || self.removed.contains(&id) {
-            return Ok(());
-        }
-        if change.change_type == kind::REMOVE {
-            self.removed.extend(self.members.remove(&id).map(|member| member.id));
-            return Ok(());
-        }
-        let context: ConfChangeContext =
-            serde_json::from_slice(&change.context).map_err(|error| malformed(error.to_string()))?;
-        let others = self.members.values().filter(|member| member.id != id);
-        let has_learner = others.clone().any(|member| member.is_learner);
-        let is_url_taken =
-            (others.flat_map(|member| &member.peer_urls)).any(|url| context.member.peer_urls.contains(url));
-        let is_learner = change.change_type == kind::ADD_LEARNER;
-        match (change.change_type, self.members.get_mut(&id)) {
-            (kind::ADD, Some(member)) if context.is_promote => member.is_learner = false,
-            (kind::UPDATE, Some(member)) if !is_url_taken => member.peer_urls = context.member.peer_urls,
-            (kind::ADD | kind::ADD_LEARNER, None) if !context.is_promote => {
-                let is_stored = database.members.contains_key(&id) || database.removed.contains(&id);
-                // etcd 3.5 can omit an accepted member from the database, so repeat its checks for adding a member.
-                let is_valid_for_3_5 = !(is_url_taken || is_learner && has_learner);
-                if is_stored || database.storage_version.is_none() && is_valid_for_3_5 {
-                    let member = Member {
-                        id,
-                        is_learner,
-                        ..context.member
-                    };
-                    self.members.insert(id, member);
-                }
-            }
-            (kind::ADD | kind::ADD_LEARNER | kind::UPDATE, _) => {}
-            (other, _) => return Err(malformed(format!("unknown type {other}"))),
-        }
-        Ok(())
-    }
-
-    /// Completes the members from the database's bucket entries. If the database is ahead of the WAL, it also provides
-    /// the changes that the WAL lacks.
-    pub fn merge(&mut self, database: &EtcdDatabaseMetadata, is_database_ahead: bool) -> Result<(), String> {
-        let is_stored = |id| database.members.contains_key(id) || database.removed.contains(id);
-        if !database.members.is_empty() && !self.members.keys().any(is_stored) {
-            return Err("it shares no member with the database, so it belongs to another cluster".to_string());
-        }
-        self.removed.extend(&database.removed);
-        for (id, stored) in &database.members {
-            let is_learner = match self.members.get(id) {
-                Some(derived) => derived.is_learner && (stored.is_learner || !is_database_ahead),
-                None if is_database_ahead => stored.is_learner,
-                None => continue,
-            };
-            let member = Member {
-                is_learner,
-                ..stored.clone()
-            };
-            self.members.insert(*id, member);
-        }
-        self.members.retain(|id, _| !self.removed.contains(id));
-        if let Some(member) = self.members.values().find(|member| member.peer_urls.is_empty()) {
+    /// A member of raft's configuration stays one, even if `removed` has its ID.
+    fn new(members: BTreeMap<u64, Member>, mut removed: BTreeSet<u64>) -> Result<Membership, String> {
+        removed.retain(|id| !members.contains_key(id));
+        if let Some(member) = members.values().find(|member| member.peer_urls.is_empty()) {
             return Err(format!("it has the member {:x}, which the database lacks", member.id));
         }
-        match self.conf_state().voters.is_empty() {
+        match members.values().all(|member| member.is_learner) {
             true => Err("it has no voting member".to_string()),
-            false => Ok(()),
+            false => Ok(Membership { members, removed }),
         }
     }
 

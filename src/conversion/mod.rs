@@ -5,7 +5,8 @@
 //! after any restart. The new files are built beside the old ones, and `switch` exchanges them so that a crash at any
 //! point leaves one complete state. `docs/import.md` describes the states of a directory.
 //!
-//! Everything here blocks. The caller holds ringd's lock on the data directory.
+//! Everything here blocks, and reaches files only through `io::file_system`, so that it also runs on the simulated
+//! disk. The caller holds ringd's lock on the data directory.
 
 mod checks;
 mod directories;
@@ -13,8 +14,10 @@ mod error;
 mod etcd_database;
 mod etcd_wal;
 mod export;
+mod files;
 mod import;
 mod membership;
+mod membership_log;
 mod origin;
 mod page_file;
 mod raft_log;

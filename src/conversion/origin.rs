@@ -1,7 +1,8 @@
 //! The marker file that shows that a member was imported from etcd, `member/snap/imported.json`.
 
-use super::directories::{is_absent, write_file};
-use super::error::{ConversionError, failed, invalid};
+use super::directories::SnapAndWalDirs;
+use super::error::{ConversionError, invalid};
+use crate::limits::conversion::JSON_FILE_BYTES_MAX;
 use crate::state::version::MinorVersion;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -19,10 +20,10 @@ struct EtcdImportMarker {
 
 /// The cluster version at which the member in `data_directory` was imported from etcd, or `None` if it was not.
 pub fn imported_from(data_directory: &Path) -> Result<Option<MinorVersion>, ConversionError> {
-    let path = data_directory.join("member").join("snap").join(IMPORTED_FILE);
-    let text = match std::fs::read(&path) {
-        Err(error) if is_absent(&error) => return Ok(None),
-        read => read.map_err(failed("read", &path))?,
+    let SnapAndWalDirs { files, snap, .. } = SnapAndWalDirs::new(data_directory, data_directory);
+    let path = snap.join(IMPORTED_FILE);
+    let Some(text) = files.read(&path, JSON_FILE_BYTES_MAX)? else {
+        return Ok(None);
     };
     let origin: EtcdImportMarker = serde_json::from_slice(&text).map_err(|error| invalid(&path, error))?;
     if origin.format != FORMAT {
@@ -35,11 +36,13 @@ pub fn imported_from(data_directory: &Path) -> Result<Option<MinorVersion>, Conv
     }
 }
 
-pub(super) fn write(directory: &Path, version: MinorVersion) -> Result<(), ConversionError> {
+pub(super) fn write(directories: &SnapAndWalDirs, version: MinorVersion) -> Result<(), ConversionError> {
     let origin = EtcdImportMarker {
         format: FORMAT,
         etcd_version: version.short(),
     };
     let text = serde_json::to_string(&origin).expect("a number and a string are JSON") + "\n";
-    write_file(&directory.join(IMPORTED_FILE), text.as_bytes())
+    directories
+        .files
+        .write(&directories.snap.join(IMPORTED_FILE), text.as_bytes())
 }

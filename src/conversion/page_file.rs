@@ -10,14 +10,11 @@ use super::etcd_database::EtcdDatabase;
 use super::membership::Membership;
 use super::raft_log::RaftLog;
 use crate::consensus::replica::Identity;
-use crate::limits::conversion::{CHUNK_BYTES, CHUNKS_QUEUED, PREFETCH_BYTES};
+use crate::limits::conversion::{CHUNK_BYTES, CHUNKS_QUEUED};
 use crate::limits::pages::{EXTENT_PACK_BYTES, OPERATIONS, PAGE_BYTES};
 use crate::log_core::boot::directory::{PAGE_FILE, make_guard};
 use crate::log_core::boot::encode_membership;
 use crate::pages::{CompressionOptions, KeyVersionToStore, Options};
-use crate::reactor::Doorbell;
-use crate::reactor::disk::file_system::prefetch;
-use crate::reactor::disk::{DiskOptions, ThreadPoolDisk};
 use crate::state::backend::{EtcdDbImportSummary, KeyBucketDecoder, PageFileBuilder, Row, names};
 use raft::eraftpb::ConfState;
 use std::path::Path;
@@ -75,10 +72,8 @@ impl EtcdImportInputs<'_> {
     }
 
     fn prefetch(&self, is_read: &AtomicBool) {
-        let offsets = (0..self.database.length()).step_by(PREFETCH_BYTES as usize);
-        for offset in offsets.take_while(|_| !is_read.load(Ordering::Relaxed)) {
-            prefetch(&self.database.file, offset, PREFETCH_BYTES);
-        }
+        let EtcdDatabase { files, path, .. } = self.database;
+        files.system.prefetch(path, &|| !is_read.load(Ordering::Relaxed));
     }
 
     fn read_records(
@@ -114,7 +109,7 @@ impl EtcdImportInputs<'_> {
         chunks: Receiver<Vec<KeyVersionToStore>>,
         decoder: &Receiver<KeyBucketDecoder>,
     ) -> Result<EtcdDbImportSummary, ConversionError> {
-        let disk = Doorbell::new("import").and_then(|doorbell| ThreadPoolDisk::new(DiskOptions::default(), &doorbell));
+        let disk = self.database.files.system.concurrent_disk();
         let disk = &mut disk.map_err(failed("set up the disk for", directory))?;
         let options = Options {
             compression: self.compression,

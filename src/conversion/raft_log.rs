@@ -4,19 +4,17 @@
 //! over the current one and removes nothing. The old segments then replace the new ones, whereas a mixture of both
 //! would be a corrupt WAL.
 
-use super::directories::create_file;
+use super::directories::SnapAndWalDirs;
 use super::error::{ConversionError, failed};
 use crate::io::buffer::ALIGNMENT;
-use crate::limits::{WAL_PIECE_BYTES, WAL_SEGMENT_BYTES};
+use crate::limits::WAL_SEGMENT_BYTES;
 use crate::proto::etcdserverpb::InternalRaftRequest;
-use crate::reactor::disk::file_system::preallocate;
 use crate::state::depth::decode_entry;
 use crate::state::version::MinorVersion;
 use crate::wal::offline::SegmentWriter;
 use crate::wal::{Entry, HardState, Metadata, SegmentName, Snapshot};
 use raft::eraftpb::EntryType;
-use std::io::{self, BufWriter};
-use std::path::Path;
+use std::io;
 
 /// A member's raft state from its database's applied index on.
 #[derive(Debug)]
@@ -65,11 +63,11 @@ impl RaftLog {
         self.entries.iter().filter(is_normal).filter_map(version).max()
     }
 
-    /// Writes the WAL into `directory`, without syncing it. `old` lists the segments that it replaces.
+    /// Writes the WAL into `staging`, without syncing it. `old` lists the segments that it replaces.
     ///
     /// The last segment is padded to `old_end`, where the records of its namesake end. A server may still be running
     /// when the older copy is written over its files, and its next batch must not overwrite the copy's records.
-    pub fn write(&self, directory: &Path, old: &[SegmentName], old_end: u64) -> Result<(), ConversionError> {
+    pub fn write(&self, staging: &SnapAndWalDirs, old: &[SegmentName], old_end: u64) -> Result<(), ConversionError> {
         let names = self.segment_names(old);
         let at_start = HardState {
             commit: self.start.index,
@@ -81,26 +79,27 @@ impl RaftLog {
             let count = rest.partition_point(|entry| next.is_none_or(|next| entry.index < next.first_index));
             let entries;
             (entries, rest) = rest.split_at(count);
-            let path = directory.join(name.file_name());
-            let file = create_file(&path)?;
+            let path = staging.wal.join(name.file_name());
+            let mut file = staging.files.create(&path)?;
             let write = || -> io::Result<u32> {
-                let output = BufWriter::with_capacity(WAL_PIECE_BYTES, &file);
                 // Recovery starts the log at a snapshot record only if that is ahead of the commit index.
                 let head_state = if number == 0 { HardState::default() } else { at_start };
-                let mut writer = SegmentWriter::begin(output, *name, crc, &self.identity, &head_state, rand::random())?;
+                let mut writer =
+                    SegmentWriter::begin(&mut file, *name, crc, &self.identity, &head_state, rand::random())?;
                 if number == 0 && self.start.index > 0 {
                     writer.snapshot(&self.start)?;
                     writer.hard_state(&at_start)?;
                 }
                 entries.iter().try_for_each(|entry| writer.entry(entry))?;
                 if next.is_some() {
-                    return Ok(writer.finish(0)?.crc);
+                    let end = writer.finish(0)?;
+                    return file.finish(0).map(|()| end.crc);
                 }
                 if !self.hard_state.is_empty() {
                     writer.hard_state(&self.hard_state)?;
                 }
                 let end = writer.finish(old_end.min(WAL_SEGMENT_BYTES) + ALIGNMENT as u64)?;
-                preallocate(&file, WAL_SEGMENT_BYTES.max(end.offset + ALIGNMENT as u64))?;
+                file.finish(WAL_SEGMENT_BYTES.max(end.offset + ALIGNMENT as u64))?;
                 Ok(end.crc)
             };
             crc = write().map_err(failed("write", &path))?;

@@ -1,15 +1,13 @@
 //! etcd's `.snap` files. Each holds a raft snapshot whose data is the v2 store, where etcd 3.5 keeps the membership.
 //! etcd 3.5 and 3.6 ignore a snapshot record in the WAL that has no such file.
 
-use super::directories::{is_absent, write_file};
-use super::error::{ConversionError, failed, invalid};
+use super::directories::SnapAndWalDirs;
+use super::error::{ConversionError, invalid};
 use crate::limits::conversion::SNAPSHOT_FILE_BYTES_MAX;
 use crate::state::legacy::{self, V2Store};
 use crate::state::members::Members;
 use crate::wal::{ConfState, Snapshot};
 use prost::Message;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// `snappb.Snapshot`.
@@ -54,11 +52,10 @@ fn path(directory: &Path, snapshot: &Snapshot) -> PathBuf {
 }
 
 /// Reads the file of a snapshot record, if there is one. Fails if it holds v2 keys, which the import would lose.
-pub(super) fn read(directory: &Path, snapshot: &Snapshot) -> Result<Option<SnapshotFile>, ConversionError> {
-    let (path, mut bytes) = (path(directory, snapshot), Vec::new());
-    match File::open(&path).and_then(|file| file.take(SNAPSHOT_FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
-        Err(error) if is_absent(&error) => return Ok(None),
-        read => read.map_err(failed("read", &path))?,
+pub(super) fn read(directories: &SnapAndWalDirs, snapshot: &Snapshot) -> Result<Option<SnapshotFile>, ConversionError> {
+    let path = path(&directories.snap, snapshot);
+    let Some(bytes) = directories.files.read(&path, SNAPSHOT_FILE_BYTES_MAX + 1)? else {
+        return Ok(None);
     };
     let v2_data = || invalid(&path, format!("it holds keys of the v2 store, {}", legacy::V2_REMEDY));
     if bytes.len() as u64 > SNAPSHOT_FILE_BYTES_MAX {
@@ -79,7 +76,11 @@ pub(super) fn read(directory: &Path, snapshot: &Snapshot) -> Result<Option<Snaps
 }
 
 /// Writes the file for a snapshot record, without syncing it.
-pub(super) fn write(directory: &Path, snapshot: &Snapshot, members: &Members) -> Result<(), ConversionError> {
+pub(super) fn write(
+    directories: &SnapAndWalDirs,
+    snapshot: &Snapshot,
+    members: &Members,
+) -> Result<(), ConversionError> {
     let mut conf_state = Vec::new();
     snapshot.conf_state.clone().unwrap_or_default().encode(&mut conf_state);
     let contents = RaftSnapshot {
@@ -92,8 +93,8 @@ pub(super) fn write(directory: &Path, snapshot: &Snapshot, members: &Members) ->
     };
     let data = contents.encode_to_vec();
     let crc = Some(crc32c::crc32c(&data));
-    write_file(
-        &path(directory, snapshot),
+    directories.files.write(
+        &path(&directories.snap, snapshot),
         &SnapshotFileEnvelope { crc, data }.encode_to_vec(),
     )
 }

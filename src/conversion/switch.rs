@@ -14,15 +14,14 @@
 //! Between steps 2 and 4 the guard stops etcd, and [`recover`] resumes. Before and after, `converting/` holds nothing
 //! of value and is discarded. That matters because etcd may have run in the meantime: a plan is never trusted alone.
 
-use super::directories::{SnapAndWalDirs, exists, files_in, is_absent, names_in, sync, write_file};
-use super::error::{ConversionError, failed, invalid};
+use super::directories::SnapAndWalDirs;
+use super::error::{ConversionError, invalid};
+use super::files::unless_absent;
 use crate::config::cluster::CONVERSION_DIRECTORY;
+use crate::limits::conversion::JSON_FILE_BYTES_MAX;
 use crate::log_core::boot::directory::{GUARD_FILE, PAGE_FILE};
 use crate::wal::Metadata;
 use serde::{Deserialize, Serialize};
-use std::fs::{self, DirBuilder, Permissions};
-use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 /// The file names of the import or export plan: while it is written, until the old files are saved, and afterwards.
@@ -70,6 +69,13 @@ pub struct ImportExportSummary {
     pub warnings: Vec<String>,
 }
 
+impl ImportExportSummary {
+    /// Whether the new page file or database takes 90 % of a quota, or more.
+    pub fn is_near_quota(&self, quota_bytes: u64) -> bool {
+        self.database_bytes >= quota_bytes - quota_bytes / 10
+    }
+}
+
 /// What [`recover`] did about an interrupted import or export of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImportExportRecovery {
@@ -81,33 +87,56 @@ pub enum ImportExportRecovery {
     Completed,
 }
 
+/// How far an import or export with a plan has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// Before the commit: the old files are in use.
+    Staged,
+    /// After the commit: some files may not have moved yet.
+    Committed,
+    /// The directory is in use again, and `converting/` is a leftover.
+    Done,
+}
+
+fn phase(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result<Phase, ConversionError> {
+    let files = &directories.files;
+    // An import stages the guard under the database's name.
+    let has_staged_database = files.exists(&directories.below(CONVERSION_DIRECTORY).database())?;
+    let belongs_to_etcd = directories.belongs_to_etcd()?;
+    Ok(match direction {
+        ImportOrExport::Import if has_staged_database => Phase::Staged,
+        // An older copy of the directory was written over it.
+        ImportOrExport::Import if belongs_to_etcd => Phase::Done,
+        ImportOrExport::Import => Phase::Committed,
+        ImportOrExport::Export if !has_staged_database || belongs_to_etcd => Phase::Done,
+        ImportOrExport::Export if files.exists(&directories.snap.join(PAGE_FILE))? => Phase::Staged,
+        ImportOrExport::Export => Phase::Committed,
+    })
+}
+
 /// Completes or undoes an interrupted import or export.
 pub fn recover(directories: &SnapAndWalDirs) -> Result<ImportExportRecovery, ConversionError> {
     if !directories.has_interrupted_conversion() {
         return Ok(ImportExportRecovery::Nothing);
     }
     let staging = directories.below(CONVERSION_DIRECTORY);
-    let Some(plan) = read_plan(&staging)? else {
-        return remove_staging(&staging).map(|()| ImportExportRecovery::Discarded);
-    };
-    let belongs_to_etcd = directories.belongs_to_etcd()?;
-    let has_staged_database = exists(&staging.database())?;
-    let is_committed = !belongs_to_etcd
-        && match plan.direction {
-            ImportOrExport::Import => !has_staged_database,
-            ImportOrExport::Export => has_staged_database && !exists(&directories.snap.join(PAGE_FILE))?,
-        };
-    if is_committed {
-        return complete(directories, &plan).map(|()| ImportExportRecovery::Completed);
-    }
-    let saved = directories.below(&plan.saved);
-    if plan.direction == ImportOrExport::Import && belongs_to_etcd && has_staged_database {
-        // Remove the extra hard link to the database, which etcd still uses.
-        unless_absent(fs::remove_file(saved.database())).map_err(failed("remove", &saved.database()))?;
-    }
-    for directory in saved.both() {
-        // This removes the directory only if it is empty, so saved old files are kept.
-        let _ = fs::remove_dir(directory);
+    // The previous process may have been killed before the renames that decide the phase were durable.
+    sync_existing(&[&staging, directories])?;
+    if let Some(plan) = read_plan(&staging)? {
+        let phase = phase(directories, plan.direction)?;
+        if phase == Phase::Committed {
+            return complete(directories, &plan).map(|()| ImportExportRecovery::Completed);
+        }
+        let saved = directories.below(&plan.saved);
+        if phase == Phase::Staged && plan.direction == ImportOrExport::Import && directories.belongs_to_etcd()? {
+            // Remove the extra hard link to the database, which etcd still uses.
+            directories.files.remove(&saved.database())?;
+        }
+        for directory in saved.both() {
+            // This removes the directory only if it is empty, so saved old files are kept.
+            let _ = directories.files.remove_directory(directory);
+        }
+        sync_existing(&[directories])?;
     }
     remove_staging(&staging).map(|()| ImportExportRecovery::Discarded)
 }
@@ -143,32 +172,32 @@ pub(super) fn convert<T, L>(
 /// Gives the new files the owner and mode of the old database, makes them durable, and writes the import or export
 /// plan.
 fn prepare(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result<DataFileSwapPlan, ConversionError> {
-    let staging = directories.below(CONVERSION_DIRECTORY);
+    let (files, staging) = (&directories.files, directories.below(CONVERSION_DIRECTORY));
     let is_wal_file = |name: &String| [".wal", ".tmp", ".broken"].iter().any(|end| name.ends_with(end));
     let mut plan = DataFileSwapPlan {
         format: PLAN_FORMAT,
         direction,
         saved: saved_name(directories, direction)?,
         wal_directory: directories.wal.display().to_string(),
-        snap_files: files_in(&directories.snap)?,
-        wal_files: files_in(&directories.wal)?.into_iter().filter(is_wal_file).collect(),
+        snap_files: files.files_in(&directories.snap)?,
+        wal_files: files
+            .files_in(&directories.wal)?
+            .into_iter()
+            .filter(is_wal_file)
+            .collect(),
     };
     plan.snap_files.retain(|name| name != GUARD_FILE);
     let text = serde_json::to_vec(&plan).expect("a plan is JSON");
-    write_file(&staging.snap.join(PLAN_TEMPORARY), &text)?;
-    let model = match exists(&directories.database())? {
-        true => directories.database(),
-        false => directories.snap.join(PAGE_FILE),
-    };
+    files.write(&staging.snap.join(PLAN_TEMPORARY), &text)?;
     for directory in staging.both() {
-        for name in files_in(directory)? {
-            copy_ownership(&model, &directory.join(&name), 0o600)?;
-            sync(&directory.join(name))?;
+        for path in files.files_in(directory)?.iter().map(|name| directory.join(name)) {
+            files.sync_file(&path)?;
+            files.copy_ownership(&directories.database(), &path, 0o600)?;
         }
     }
     sync_all(&[&staging, directories])?;
-    rename(&staging.snap.join(PLAN_TEMPORARY), &staging.snap.join(PLAN_SAVING))?;
-    sync(&staging.snap)?;
+    files.rename(&staging.snap.join(PLAN_TEMPORARY), &staging.snap.join(PLAN_SAVING))?;
+    files.sync_directory(&staging.snap)?;
     Ok(plan)
 }
 
@@ -177,7 +206,7 @@ fn saved_name(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result
     let number = |name: &String| name.strip_prefix(SAVED_PREFIX)?.split('-').next()?.parse::<u32>().ok();
     let mut highest = 0;
     for directory in directories.both() {
-        let names = names_in(directory, |_| true)?;
+        let names = directories.files.names_in(directory)?;
         highest = names.iter().filter_map(number).fold(highest, u32::max);
     }
     let server = match direction {
@@ -188,50 +217,53 @@ fn saved_name(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result
 }
 
 fn commit(directories: &SnapAndWalDirs, plan: &DataFileSwapPlan) -> Result<(), ConversionError> {
+    let files = &directories.files;
     let (staging, saved) = (directories.below(CONVERSION_DIRECTORY), directories.below(&plan.saved));
     create_subdirectories(directories, &saved)?;
     sync_all(&[directories])?;
     if plan.direction == ImportOrExport::Export {
-        return rename(&directories.snap.join(PAGE_FILE), &saved.snap.join(PAGE_FILE));
+        return files.rename(&directories.snap.join(PAGE_FILE), &saved.snap.join(PAGE_FILE));
     }
     // The database's path must always exist, or etcd would create an empty database.
-    let (database, link) = (directories.database(), saved.database());
-    if fs::hard_link(&database, &link).is_err() {
-        fs::copy(&database, &link).map_err(failed("copy etcd's database to", &link))?;
-        sync(&link)?;
-    }
-    sync(&saved.snap)?;
-    rename(&staging.database(), &database)
+    files.link_or_copy(&directories.database(), &saved.database())?;
+    files.sync_directory(&saved.snap)?;
+    files.rename(&staging.database(), &directories.database())
 }
 
 /// Saves the old files, moves the converted ones into place and removes the staging directory. Each step is idempotent.
 fn complete(directories: &SnapAndWalDirs, plan: &DataFileSwapPlan) -> Result<(), ConversionError> {
+    let files = &directories.files;
     let (staging, saved) = (directories.below(CONVERSION_DIRECTORY), directories.below(&plan.saved));
-    if !exists(&staging.wal)? {
+    if !files.exists(&staging.wal)? {
         let problem = format!(
             "the files of an interrupted import or export are missing; set --wal-dir to the directory that it used, {}",
             plan.wal_directory
         );
         return Err(invalid(&staging.wal, problem));
     }
+    // A file may already have moved, before a crash.
+    let move_files = |from: &Path, to: &Path, names: &[String]| {
+        let rename = |name| unless_absent(files.rename(&from.join(name), &to.join(name))).map(drop);
+        names.iter().try_for_each(rename)
+    };
     create_subdirectories(directories, &saved)?;
-    // The previous process may have crashed before its last renames were durable.
+    // The commit must be durable before any other file moves.
     let all = [&saved, &staging, directories];
     sync_all(&all)?;
-    if exists(&staging.snap.join(PLAN_SAVING))? {
+    if files.exists(&staging.snap.join(PLAN_SAVING))? {
         move_files(&directories.snap, &saved.snap, &plan.snap_files)?;
         move_files(&directories.wal, &saved.wal, &plan.wal_files)?;
         sync_all(&all)?;
-        rename(&staging.snap.join(PLAN_SAVING), &staging.snap.join(PLAN_INSTALLING))?;
-        sync(&staging.snap)?;
+        files.rename(&staging.snap.join(PLAN_SAVING), &staging.snap.join(PLAN_INSTALLING))?;
+        files.sync_directory(&staging.snap)?;
     }
-    let mut new_files = files_in(&staging.snap)?;
+    let mut new_files = files.files_in(&staging.snap)?;
     new_files.retain(|name| ![PLAN_INSTALLING, GUARD_FILE].contains(&name.as_str()));
     move_files(&staging.snap, &directories.snap, &new_files)?;
-    move_files(&staging.wal, &directories.wal, &files_in(&staging.wal)?)?;
+    move_files(&staging.wal, &directories.wal, &files.files_in(&staging.wal)?)?;
     sync_all(&all)?;
     if plan.direction == ImportOrExport::Export {
-        rename(&staging.database(), &directories.database())?;
+        files.rename(&staging.database(), &directories.database())?;
         sync_all(&all)?;
     }
     remove_staging(&staging)
@@ -240,9 +272,8 @@ fn complete(directories: &SnapAndWalDirs, plan: &DataFileSwapPlan) -> Result<(),
 fn read_plan(staging: &SnapAndWalDirs) -> Result<Option<DataFileSwapPlan>, ConversionError> {
     for name in [PLAN_INSTALLING, PLAN_SAVING] {
         let path = staging.snap.join(name);
-        let text = match fs::read(&path) {
-            Err(error) if is_absent(&error) => continue,
-            read => read.map_err(failed("read", &path))?,
+        let Some(text) = staging.files.read(&path, JSON_FILE_BYTES_MAX)? else {
+            continue;
         };
         let plan: DataFileSwapPlan = serde_json::from_slice(&text).map_err(|error| invalid(&path, error))?;
         if plan.format != PLAN_FORMAT {
@@ -261,67 +292,43 @@ fn read_plan(staging: &SnapAndWalDirs) -> Result<Option<DataFileSwapPlan>, Conve
 /// Removes the staging directory, starting with the import or export plan: without the staged files, that plan would
 /// describe a committed import.
 fn remove_staging(staging: &SnapAndWalDirs) -> Result<(), ConversionError> {
-    if exists(&staging.snap)? {
-        for path in [PLAN_SAVING, PLAN_INSTALLING].map(|name| staging.snap.join(name)) {
-            unless_absent(fs::remove_file(&path)).map_err(failed("remove", &path))?;
+    let files = &staging.files;
+    if files.exists(&staging.snap)? {
+        for name in [PLAN_SAVING, PLAN_INSTALLING] {
+            files.remove(&staging.snap.join(name))?;
         }
-        sync(&staging.snap)?;
+        files.sync_directory(&staging.snap)?;
     }
     for directory in [&staging.wal, &staging.snap] {
-        unless_absent(fs::remove_dir_all(directory)).map_err(failed("remove", directory))?;
+        for name in files.names_in(directory)? {
+            files.remove(&directory.join(name))?;
+        }
+        files.remove_directory(directory)?;
     }
     Ok(())
 }
 
 fn create_subdirectories(parents: &SnapAndWalDirs, children: &SnapAndWalDirs) -> Result<(), ConversionError> {
     for (parent, child) in parents.both().into_iter().zip(children.both()) {
-        match DirBuilder::new().mode(0o700).create(child) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            created => created.map_err(failed("create directory", child))?,
-        }
-        copy_ownership(parent, child, 0o700)?;
+        parents.files.create_directory(child)?;
+        parents.files.copy_ownership(parent, child, 0o700)?;
     }
     Ok(())
-}
-
-/// Gives `path` the owner, group and mode of `model`, as far as this process may: root often converts the directory of
-/// a service user, whereas a service user may have access only through its group.
-fn copy_ownership(model: &Path, path: &Path, mode_min: u32) -> Result<(), ConversionError> {
-    let model = fs::metadata(model).map_err(failed("stat", model))?;
-    let unless_denied = |result: io::Result<()>| match result {
-        Err(error)
-            if matches!(
-                error.raw_os_error(),
-                Some(libc::EPERM | libc::EINVAL | libc::EOPNOTSUPP)
-            ) =>
-        {
-            Ok(())
-        }
-        other => other.map_err(failed("set the owner and mode of", path)),
-    };
-    unless_denied(chown(path, None, Some(model.gid())))?;
-    let mode = model.mode() & 0o2777 | mode_min;
-    unless_denied(fs::set_permissions(path, Permissions::from_mode(mode)))?;
-    unless_denied(chown(path, Some(model.uid()), None))
-}
-
-/// Moves the files in `names` that are still in `from` to `to`.
-fn move_files(from: &Path, to: &Path, names: &[String]) -> Result<(), ConversionError> {
-    for name in names {
-        let path = from.join(name);
-        unless_absent(fs::rename(&path, to.join(name))).map_err(failed("rename", &path))?;
-    }
-    Ok(())
-}
-
-fn rename(from: &Path, to: &Path) -> Result<(), ConversionError> {
-    fs::rename(from, to).map_err(failed("rename", from))
 }
 
 fn sync_all(pairs: &[&SnapAndWalDirs]) -> Result<(), ConversionError> {
-    pairs.iter().flat_map(|pair| pair.both()).try_for_each(sync)
+    for pair in pairs {
+        (pair.both().into_iter()).try_for_each(|directory| pair.files.sync_directory(directory))?;
+    }
+    Ok(())
 }
 
-fn unless_absent(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if is_absent(&error) { Ok(()) } else { Err(error) })
+/// Like `sync_all`, but skips directories that a crash has left missing.
+fn sync_existing(pairs: &[&SnapAndWalDirs]) -> Result<(), ConversionError> {
+    for pair in pairs {
+        for directory in pair.both() {
+            unless_absent(pair.files.sync_directory(directory))?;
+        }
+    }
+    Ok(())
 }

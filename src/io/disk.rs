@@ -3,8 +3,8 @@
 //! Ordering: operations of one `Disk` may complete in any order; a caller that needs B after A submits B when A has
 //! completed. Durability: a write is durable when it completed with `durable: true`, or when a later `Sync` of the same
 //! file, submitted after its completion, has completed. A created, renamed or removed name is durable after a
-//! `SyncDirectory` of its directory submitted afterwards. An operation can't be cancelled: its buffer belongs to the
-//! disk until the completion hands it back.
+//! `SyncDirectory` of its directory submitted afterwards; a rename between two directories is atomic, and durable once
+//! both are synced. An operation can't be cancelled: its buffer belongs to the disk until the completion hands it back.
 
 use super::buffer::AlignedBuffer;
 use std::fmt;
@@ -59,10 +59,14 @@ pub enum Operation {
     ShrinkRemoved { file: FileId, length: u64 },
     /// Renames within one file system, replacing `to`.
     Rename { from: PathBuf, to: PathBuf },
+    /// Gives the file `from` the second name `to`, which must not exist.
+    Link { from: PathBuf, to: PathBuf },
     /// Removes a file.
     Remove { path: PathBuf },
     /// Creates a directory, mode 0700; succeeds if it exists.
     CreateDirectory { path: PathBuf },
+    /// Removes an empty directory.
+    RemoveDirectory { path: PathBuf },
     /// fsync of a directory.
     SyncDirectory { path: PathBuf },
     /// Names of the entries of a directory, sorted; completes with `DiskOpOutcome::Listed`.
@@ -83,8 +87,10 @@ impl Operation {
             Operation::Truncate { .. } => "truncate",
             Operation::ShrinkRemoved { .. } => "shrink",
             Operation::Rename { .. } => "rename",
+            Operation::Link { .. } => "link",
             Operation::Remove { .. } => "remove",
             Operation::CreateDirectory { .. } => "create directory",
+            Operation::RemoveDirectory { .. } => "remove directory",
             Operation::SyncDirectory { .. } => "sync directory",
             Operation::List { .. } => "list",
         }
@@ -109,9 +115,11 @@ impl Operation {
     pub fn path(&self) -> Option<&Path> {
         match self {
             Operation::Rename { from: path, .. }
+            | Operation::Link { from: path, .. }
             | Operation::Open { path, .. }
             | Operation::Remove { path }
             | Operation::CreateDirectory { path }
+            | Operation::RemoveDirectory { path }
             | Operation::SyncDirectory { path }
             | Operation::List { path } => Some(path),
             _ => None,
@@ -267,5 +275,19 @@ pub trait Disk {
             DiskOpOutcome::Listed { names } => Ok(names),
             other => unreachable!("list returned {other:?}"),
         }
+    }
+}
+
+impl Disk for Box<dyn Disk> {
+    fn submit(&mut self, token: u64, operation: Operation) {
+        (**self).submit(token, operation);
+    }
+
+    fn poll(&mut self, completions: &mut Vec<DiskCompletion>) {
+        (**self).poll(completions);
+    }
+
+    fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
+        (**self).wait(completions);
     }
 }

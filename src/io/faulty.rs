@@ -383,6 +383,7 @@ impl FaultyDisk {
                     .change_name(parent, SimulatedDirectoryOp::Insert { name, inode });
             }
             DurabilityEffect::Name { parent, change } => self.medium.change_name(parent, change),
+            DurabilityEffect::Move { from, to, inode } => self.medium.move_name(from, to, inode),
             DurabilityEffect::Change { inode, change, durable } => {
                 self.medium.change(inode, change, durable && !self.syncs_lie);
             }
@@ -433,7 +434,7 @@ impl FaultyDisk {
             },
             Operation::Open { path, mode } if *mode == super::disk::OpenMode::CreateNew => self.creates(path, false),
             Operation::CreateDirectory { path } if self.volume.resolve(path).is_err() => self.creates(path, true),
-            Operation::Remove { path } => match self.volume.parent(path) {
+            Operation::Remove { path } | Operation::RemoveDirectory { path } => match self.volume.parent(path) {
                 Ok((parent, name)) => DurabilityEffect::Name {
                     parent,
                     change: SimulatedDirectoryOp::Remove { name },
@@ -441,6 +442,13 @@ impl FaultyDisk {
                 Err(_) => DurabilityEffect::Nothing,
             },
             Operation::Rename { from, to } => self.renames(from, to),
+            Operation::Link { from, to } => match (self.volume.resolve(from), self.volume.parent(to)) {
+                (Ok(inode), Ok((parent, name))) => DurabilityEffect::Name {
+                    parent,
+                    change: SimulatedDirectoryOp::Insert { name, inode },
+                },
+                _ => DurabilityEffect::Nothing,
+            },
             _ => DurabilityEffect::Nothing,
         }
     }
@@ -462,6 +470,7 @@ impl FaultyDisk {
             self.volume.parent(to),
             self.volume.resolve(from),
         ) {
+            (Ok(from), Ok(to), Ok(inode)) if from.0 != to.0 => DurabilityEffect::Move { from, to, inode },
             (Ok((parent, from)), Ok((_, to)), Ok(inode)) => {
                 let change = SimulatedDirectoryOp::Rename { from, to, inode };
                 DurabilityEffect::Name { parent, change }
@@ -482,6 +491,12 @@ enum DurabilityEffect {
     Name {
         parent: InodeId,
         change: SimulatedDirectoryOp,
+    },
+    /// A rename between two directories, each given with the name in it.
+    Move {
+        from: (InodeId, String),
+        to: (InodeId, String),
+        inode: InodeId,
     },
     Change {
         inode: InodeId,

@@ -5,6 +5,7 @@
 //! patterns: all, none, a prefix of the changes with the last one torn, random whole changes, or random sectors.
 //! Unsynced writes are thus dropped, torn and reordered, but a sector is never a mix of old and new bytes. Directory
 //! entries created, renamed or removed since the last directory sync are kept or lost likewise. A rename is atomic.
+//! One between two directories can be lost until both are synced, which is the least that a file system may promise.
 
 use super::buffer::is_zero;
 use super::volume::{Inode, InodeId, ROOT, SparseFileContents};
@@ -159,6 +160,8 @@ struct DirectoryDurability {
 pub struct DurabilityModel {
     files: BTreeMap<InodeId, FileDurability>,
     directories: BTreeMap<InodeId, DirectoryDurability>,
+    /// The unsynced renames between directories, by change number, with the directories that still need a sync.
+    moves: BTreeMap<u64, BTreeSet<InodeId>>,
     changes: u64,
 }
 
@@ -174,6 +177,7 @@ impl DurabilityModel {
         DurabilityModel {
             files: BTreeMap::new(),
             directories: BTreeMap::from([(ROOT, DirectoryDurability::default())]),
+            moves: BTreeMap::new(),
             changes: 0,
         }
     }
@@ -238,6 +242,18 @@ impl DurabilityModel {
     /// Records a directory change that has reached the volatile cache.
     pub fn change_name(&mut self, directory: InodeId, change: SimulatedDirectoryOp) {
         self.changes += 1;
+        self.add_name_change(directory, change);
+    }
+
+    /// Records a rename between two directories, as a removal and an insertion that share a change number.
+    pub fn move_name(&mut self, from: (InodeId, String), to: (InodeId, String), inode: InodeId) {
+        self.changes += 1;
+        self.moves.insert(self.changes, BTreeSet::from([from.0, to.0]));
+        self.add_name_change(from.0, SimulatedDirectoryOp::Remove { name: from.1 });
+        self.add_name_change(to.0, SimulatedDirectoryOp::Insert { name: to.1, inode });
+    }
+
+    fn add_name_change(&mut self, directory: InodeId, change: SimulatedDirectoryOp) {
         let pending = UnsyncedChange {
             number: self.changes,
             durable: false,
@@ -263,10 +279,16 @@ impl DurabilityModel {
 
     /// Makes a directory's names up to change number `covered` durable.
     pub fn sync_directory(&mut self, inode: InodeId, covered: u64) {
-        let directory = self.directories.entry(inode).or_default();
-        fold(&mut directory.pending, covered, |change| {
-            change.apply(&mut directory.durable)
-        });
+        let is_complete = |_: &u64, unsynced: &mut BTreeSet<InodeId>| unsynced.remove(&inode) && unsynced.is_empty();
+        let moved: BTreeMap<_, _> = self.moves.extract_if(..=covered, is_complete).collect();
+        for (id, directory) in &mut self.directories {
+            for pending in &mut directory.pending {
+                let is_covered = *id == inode && pending.number <= covered;
+                pending.durable |=
+                    moved.contains_key(&pending.number) || is_covered && !self.moves.contains_key(&pending.number);
+            }
+            fold(&mut directory.pending, 0, |change| change.apply(&mut directory.durable));
+        }
     }
 
     /// Drops the files that have no durable or pending directory entry, unless `in_use` returns true for them.
@@ -293,8 +315,9 @@ impl DurabilityModel {
         for (inode, file) in &self.files {
             inodes.insert(*inode, Inode::File(file.survivors(random)));
         }
+        let mut is_kept = BTreeMap::new();
         for (inode, directory) in &self.directories {
-            inodes.insert(*inode, Inode::Directory(directory.survivors(random)));
+            inodes.insert(*inode, Inode::Directory(directory.survivors(random, &mut is_kept)));
         }
         inodes
     }
@@ -341,7 +364,8 @@ impl FileDurability {
 }
 
 impl DirectoryDurability {
-    fn survivors(&self, random: &mut SeededRng) -> BTreeMap<String, InodeId> {
+    /// `is_kept` has the fate of each change so far, by number, so that both halves of a rename share theirs.
+    fn survivors(&self, random: &mut SeededRng, is_kept: &mut BTreeMap<u64, bool>) -> BTreeMap<String, InodeId> {
         let mut entries = self.durable.clone();
         let mode = random.below(4);
         let prefix = random.below(self.pending.len() as u64 + 1);
@@ -352,7 +376,7 @@ impl DirectoryDurability {
                 2 => (position as u64) < prefix,
                 _ => random.coin(),
             };
-            if kept {
+            if pending.durable || *is_kept.entry(pending.number).or_insert(kept) {
                 pending.change.apply(&mut entries);
             }
         }

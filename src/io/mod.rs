@@ -3,6 +3,7 @@
 //! `wal` and `pages` are driven through [`disk::Disk`]: an operation is submitted with a token, and a completion with
 //! the same token arrives later. Nothing here blocks unless documented, and nothing knows what is stored. The real
 //! implementations are in `reactor`; `memory` and `faulty` are for tests and the simulator.
+//! `file_system` provides disks to blocking, multi-threaded jobs.
 //! `crc` and `ordered_slab` are utilities for the modules above.
 
 pub mod buffer;
@@ -10,6 +11,7 @@ pub mod corruption;
 pub mod crc;
 pub mod disk;
 pub mod faulty;
+pub mod file_system;
 pub mod medium;
 pub mod memory;
 pub mod ordered_slab;

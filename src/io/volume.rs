@@ -341,7 +341,9 @@ impl InMemoryFileSystem {
             Operation::PunchHole { file, offset, length } => self.writable(file)?.punch(offset, length),
             Operation::Truncate { file, length } => self.writable(file)?.truncate(length),
             Operation::Rename { from, to } => self.rename(&from, &to)?,
+            Operation::Link { from, to } => self.link(&from, &to)?,
             Operation::Remove { path } => self.remove(&path)?,
+            Operation::RemoveDirectory { path } => self.remove_directory(&path)?,
             Operation::CreateDirectory { path } => self.create_directory(&path)?,
             Operation::SyncDirectory { path } => drop(self.directory(self.resolve(&path)?)?),
             Operation::List { path } => {
@@ -408,13 +410,10 @@ impl InMemoryFileSystem {
     fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let (from_parent, from_name) = self.parent(from)?;
         let (to_parent, to_name) = self.parent(to)?;
-        if from_parent != to_parent {
-            return Err(errno(libc::EXDEV));
-        }
         let entries = self.directory_mut(from_parent)?;
         let inode = *entries.get(&from_name).ok_or_else(|| errno(libc::ENOENT))?;
         entries.remove(&from_name);
-        entries.insert(to_name, inode);
+        self.directory_mut(to_parent)?.insert(to_name, inode);
         for handle in self.handles.values_mut() {
             if let Ok(rest) = handle.path.strip_prefix(from) {
                 handle.path = if rest == Path::new("") {
@@ -433,6 +432,27 @@ impl InMemoryFileSystem {
         let inode = *self.directory(parent)?.get(&name).ok_or_else(|| errno(libc::ENOENT))?;
         if self.directory(inode).is_ok() {
             return Err(errno(libc::EISDIR));
+        }
+        self.directory_mut(parent)?.remove(&name);
+        self.drop_unreachable();
+        Ok(())
+    }
+
+    fn link(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+        let inode = self.resolve(from)?;
+        self.contents(inode)?;
+        let (parent, name) = self.parent(to)?;
+        if self.directory(parent)?.contains_key(&name) {
+            return Err(errno(libc::EEXIST));
+        }
+        self.directory_mut(parent)?.insert(name, inode);
+        Ok(())
+    }
+
+    fn remove_directory(&mut self, path: &Path) -> io::Result<()> {
+        let (parent, name) = self.parent(path)?;
+        if !self.directory(self.resolve(path)?)?.is_empty() {
+            return Err(errno(libc::ENOTEMPTY));
         }
         self.directory_mut(parent)?.remove(&name);
         self.drop_unreachable();

@@ -8,6 +8,14 @@ pub const CHUNK_BYTES: usize = 256 << 10;
 pub const CHUNKS_QUEUED: usize = 16;
 /// Bytes of one read-ahead request. The kernel truncates a request to the device's largest transfer.
 pub const PREFETCH_BYTES: u64 = 128 << 10;
+/// Bytes of one write of a WAL segment, a database or another file that a conversion writes sequentially.
+pub const WRITE_BYTES: usize = 256 << 10;
+/// Largest plan or import marker that is read.
+pub const JSON_FILE_BYTES_MAX: u64 = 16 << 20;
+/// Most memberships that an import tracks while it is unknown which changes etcd rejected.
+pub const MEMBERSHIP_CANDIDATES_MAX: usize = 256;
+/// etcd's default `--quota-backend-bytes`.
+pub const ETCD_QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 /// Largest `.snap` file that an import reads. One without v2 data has a few KiB.
 pub const SNAPSHOT_FILE_BYTES_MAX: u64 = 64 << 20;
 /// Disk space that an import or export requires beyond its estimate.

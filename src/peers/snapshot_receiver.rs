@@ -13,8 +13,8 @@ use crate::limits::{
     self, SNAPSHOT_REMOVE_BYTES, SNAPSHOT_REMOVE_PAUSE_MAX, SNAPSHOT_REMOVE_PAUSES, SNAPSHOT_WRITE_BYTES,
 };
 use crate::pages;
-use crate::state::backend::{EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter};
-use raft::eraftpb::Message;
+use crate::state::backend::{ConfState, EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter};
+use raft::eraftpb::{Message, Snapshot};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -93,7 +93,7 @@ impl SnapshotReceiver {
             self.abandon(disk);
             return Err(error.to_string());
         }
-        let imported = import_database(disk, &self.directory, compression);
+        let imported = import_database(disk, &self.directory, self.message.get_snapshot(), compression);
         // An error is ignored: the next startup deletes a leftover snapshot file.
         let _ = remove(disk, &self.directory, SNAPSHOT_FILE);
         let fields = imported?.fields;
@@ -140,6 +140,7 @@ impl SnapshotReceiver {
 fn import_database<D: Disk>(
     disk: &mut D,
     directory: &Path,
+    snapshot: &Snapshot,
     compression: pages::CompressionOptions,
 ) -> Result<EtcdDbImportSummary, String> {
     let options = pages::Options {
@@ -149,9 +150,17 @@ fn import_database<D: Disk>(
     let (database, pages) = (directory.join(SNAPSHOT_FILE), directory.join(RECEIVED_FILE));
     let import = EtcdDbImporter::new(disk, &database, &pages, options);
     let mut import = import.map_err(|error| error.to_string())?;
+    let metadata = snapshot.get_metadata();
+    let conf_state = ConfState {
+        voters: metadata.get_conf_state().voters.clone(),
+        learners: metadata.get_conf_state().learners.clone(),
+        ..Default::default()
+    };
+    let prepared = import.use_snapshot_membership(disk, metadata.index, conf_state, &snapshot.data);
+    let mut progress = prepared.map(|()| EtcdDbImportProgress::More(0));
     loop {
-        match import.step(disk) {
-            Ok(EtcdDbImportProgress::More(_)) => {}
+        match progress {
+            Ok(EtcdDbImportProgress::More(_)) => progress = import.step(disk),
             Ok(EtcdDbImportProgress::Done(imported)) => return Ok(imported),
             Err(error) => {
                 // If this cleanup fails, the next startup deletes the partly imported file.

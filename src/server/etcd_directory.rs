@@ -20,7 +20,7 @@ pub fn prepare(
 ) -> Result<ControlFlow<()>, ServerError> {
     let directories = SnapAndWalDirs::new(&config.data_directory, &config.wal_directory);
     // If the data directory cannot be read, skip the import; opening the store later reports the error.
-    if !directories.has_interrupted_conversion() && !directories.belongs_to_etcd().unwrap_or(false) {
+    if !directories.has_interrupted_conversion() && !directories.needs_import().unwrap_or(false) {
         return Ok(ControlFlow::Continue(()));
     }
     let _locks = lock(config)?;
@@ -31,7 +31,7 @@ pub fn prepare(
         }
         ImportExportRecovery::Completed => tracing::info!("completed an interrupted etcd data import or export"),
     }
-    if !directories.belongs_to_etcd()? {
+    if !directories.needs_import()? {
         return Ok(ControlFlow::Continue(()));
     }
     if !config.import_etcd_data {
@@ -77,7 +77,7 @@ fn log_outcome(outcome: &EtcdImportOutcome, quota_bytes: Option<u64>, took: Dura
     for warning in &summary.warnings {
         tracing::warn!(warning, "the import of etcd's data succeeded with a warning");
     }
-    if let Some(quota_bytes) = quota_bytes.filter(|quota| summary.database_bytes >= quota - quota / 10) {
+    if let Some(quota_bytes) = quota_bytes.filter(|quota| summary.is_near_quota(*quota)) {
         tracing::warn!(
             page_file_bytes = summary.database_bytes,
             quota_bytes,

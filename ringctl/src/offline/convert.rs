@@ -8,6 +8,7 @@ use ringd::config::values;
 use ringd::conversion::{
     self, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, ImportExportSummary, SnapAndWalDirs,
 };
+use ringd::limits::conversion::ETCD_QUOTA_BYTES_DEFAULT;
 use ringd::server::budget::offline_compression;
 use ringd::state::version::{MIN_STORAGE_VERSION, MinorVersion};
 use std::error::Error;
@@ -31,6 +32,9 @@ pub struct ExportArguments {
     /// Version of the etcd that will start on the directory: 3.5, 3.6 or 3.7
     #[arg(long, value_name = "VERSION", value_parser = etcd_version)]
     etcd_version: MinorVersion,
+    /// etcd's flag of this name, to warn if the database is near or above it; 0 is etcd's default, 2 GiB
+    #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_name = "BYTES")]
+    quota_backend_bytes: i64,
 }
 
 /// Also accepts a release or an image tag, such as `v3.6.4` or `3.5.21-0`.
@@ -43,13 +47,13 @@ fn etcd_version(text: &str) -> Result<MinorVersion, String> {
 pub fn import(arguments: &ImportArguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
     let (directory, directories) = open(&arguments.directory, timeout)?;
     let data = directory.data.display();
-    if !directories.belongs_to_etcd()? {
+    if !directories.needs_import()? {
         if !directory.page_file.exists() {
             let database = directories.database();
             let problem = format!(
-                "{data}: not etcd's data directory: {} is missing; if etcd's WAL is complete, start etcd once, which \
-                 rebuilds the database from it",
-                database.display()
+                "{data}: not etcd's data directory: found neither its database, {}, nor its WAL in {}",
+                database.display(),
+                directory.wal.display()
             );
             return Err(problem.into());
         }
@@ -81,13 +85,30 @@ pub fn export(arguments: &ExportArguments, timeout: Duration) -> Result<(), Box<
         return Err(DirectoryError::NoPageFile { path: directory.data }.into());
     }
     let mut disk = ReadOnlyDisk::open()?;
-    let summary = conversion::export(&mut disk, &directories, target, &mut progress_bar("exporting"))?;
+    let mut summary = conversion::export(&mut disk, &directories, target, &mut progress_bar("exporting"))?;
+    let warning = quota_warning(&summary, arguments.quota_backend_bytes);
+    summary.warnings.extend(warning);
     report(
         &format!("exported {data} for etcd {}", target.short()),
         "ringd",
         &summary,
     );
     Ok(())
+}
+
+/// etcd does not compress values, so data that fitted ringd's quota can exceed the same quota in etcd.
+fn quota_warning(summary: &ImportExportSummary, flag: i64) -> Option<String> {
+    let quota = match u64::try_from(flag).ok()? {
+        0 => ETCD_QUOTA_BYTES_DEFAULT,
+        quota => quota,
+    };
+    summary.is_near_quota(quota).then(|| {
+        format!(
+            "etcd's database has {} bytes, which is near or above a quota of {quota}; etcd needs a \
+             --quota-backend-bytes above the new size, or its writes raise NOSPACE",
+            summary.database_bytes
+        )
+    })
 }
 
 /// Locks the directory, and completes or undoes an interrupted import or export.

@@ -102,7 +102,9 @@ impl Disk for ReadOnlyDisk {
             | Operation::Truncate { .. }
             | Operation::ShrinkRemoved { .. }
             | Operation::Rename { .. }
+            | Operation::Link { .. }
             | Operation::Remove { .. }
+            | Operation::RemoveDirectory { .. }
             | Operation::CreateDirectory { .. }
             | Operation::SyncDirectory { .. } => self.complete(token, Ok(DiskOpOutcome::Done)),
         }

@@ -115,7 +115,7 @@ pub enum BootError {
     #[error(
         "{wal} holds a WAL but {pages} is missing: it is etcd's directory, or ringd's database was lost; \
          ringd leaves it untouched: choose another --data-dir; if only etcd's database is missing and its WAL is \
-         complete, start etcd once; if ringd's database was lost, {}",
+         complete, let ringd import it; if ringd's database was lost, {}",
         REMEDY
     )]
     LogWithoutPages {

@@ -60,7 +60,9 @@ pub(super) fn execute(job: DiskJob, options: DiskOptions) -> io::Result<DiskJobO
         Operation::ShrinkRemoved { length, .. } if open().is_unreachable() => file().set_len(length)?,
         Operation::ShrinkRemoved { .. } => {}
         Operation::Rename { from, to } => fs::rename(from, to)?,
+        Operation::Link { from, to } => fs::hard_link(from, to)?,
         Operation::Remove { path } => fs::remove_file(path)?,
+        Operation::RemoveDirectory { path } => fs::remove_dir(path)?,
         Operation::CreateDirectory { path } => create_directory(&path)?,
         Operation::SyncDirectory { .. } if options.no_fsync => {}
         Operation::SyncDirectory { path } => File::open(path)?.sync_all()?,

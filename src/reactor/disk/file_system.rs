@@ -1,44 +1,106 @@
-//! Blocking file system calls that the standard library lacks, for work before the event loops start.
+//! The operating system's implementation of [`FileSystem`], for work before the event loops start.
 
-use std::fs::File;
+use super::DiskOptions;
+use super::inline_disk::InlineDisk;
+use super::thread_disk::ThreadPoolDisk;
+use crate::io::disk::Disk;
+use crate::io::file_system::{FileLock, FileStatus, FileSystem};
+use crate::limits::conversion::PREFETCH_BYTES;
+use crate::reactor::Doorbell;
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::Path;
 
-/// The bytes that an unprivileged process can still write to the file system of `file`.
-pub fn available_bytes(file: &File) -> io::Result<u64> {
-    let mut status = MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: the descriptor is open, and `status` is large enough for the result.
-    if unsafe { libc::fstatvfs(file.as_raw_fd(), status.as_mut_ptr()) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the call succeeded, so it initialized `status`.
-    let status = unsafe { status.assume_init() };
-    Ok(status.f_bavail.saturating_mul(status.f_frsize))
-}
+/// The machine's real files.
+#[derive(Debug)]
+pub struct OsFileSystem;
 
-/// Extends the file to `length` bytes, with allocated blocks where the file system supports that.
-pub fn preallocate(file: &File, length: u64) -> io::Result<()> {
-    // SAFETY: the descriptor is open; the call takes no pointer.
-    if unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length as libc::off_t) } == 0 {
-        return Ok(());
+impl FileSystem for OsFileSystem {
+    fn disk(&self) -> Box<dyn Disk> {
+        Box::new(InlineDisk::default())
     }
-    match io::Error::last_os_error() {
-        error if error.raw_os_error() == Some(libc::EOPNOTSUPP) => file.set_len(length),
-        error => Err(error),
-    }
-}
 
-/// Starts reading a range into the kernel's page cache. This is only a hint, so failures are ignored.
-pub fn prefetch(file: &File, offset: u64, length: u64) {
-    let (offset, length) = (offset as libc::off_t, length as libc::off_t);
-    // SAFETY: the descriptor is open; the call takes no pointer.
-    unsafe { libc::posix_fadvise(file.as_raw_fd(), offset, length, libc::POSIX_FADV_WILLNEED) };
+    fn concurrent_disk(&self) -> io::Result<Box<dyn Disk>> {
+        let doorbell = Doorbell::new("import")?;
+        Ok(Box::new(ThreadPoolDisk::new(DiskOptions::default(), &doorbell)?))
+    }
+
+    fn status(&self, path: &Path) -> io::Result<FileStatus> {
+        let own = fs::symlink_metadata(path)?;
+        let target = own.is_symlink().then(|| fs::metadata(path).ok()).flatten();
+        let found = target.as_ref().unwrap_or(&own);
+        Ok(FileStatus {
+            is_directory: own.is_dir(),
+            is_link: own.is_symlink(),
+            device: found.dev(),
+            inode: found.ino(),
+            length: found.len(),
+            modified: found.modified().ok(),
+        })
+    }
+
+    fn available_bytes(&self, directory: &Path) -> io::Result<u64> {
+        let file = File::open(directory)?;
+        let mut status = MaybeUninit::<libc::statvfs>::uninit();
+        // SAFETY: the descriptor is open, and `status` is large enough for the result.
+        if unsafe { libc::fstatvfs(file.as_raw_fd(), status.as_mut_ptr()) } != 0 {
+            return Err(io::Error::last_os_error());
+        }
+        // SAFETY: the call succeeded, so it initialized `status`.
+        let status = unsafe { status.assume_init() };
+        Ok(status.f_bavail.saturating_mul(status.f_frsize))
+    }
+
+    fn try_lock(&self, path: &Path) -> io::Result<Option<FileLock>> {
+        let file = File::open(path)?;
+        match file.try_lock() {
+            Ok(()) => Ok(Some(Box::new(file))),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+
+    fn is_locked(&self, path: &Path) -> io::Result<bool> {
+        let file = File::open(path)?;
+        // etcd falls back to `flock` where it finds no open file description locks.
+        Ok(is_write_locked(&file) || matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+    }
+
+    /// Root often converts the directory of a service user, whereas a service user may have access only through its
+    /// group. So each part of the ownership is attempted separately.
+    fn copy_ownership(&self, model: &Path, path: &Path, mode_min: u32) -> io::Result<()> {
+        let model = fs::metadata(model)?;
+        let file = File::open(path)?;
+        let unless_denied = |result: io::Result<()>| {
+            result.or_else(|error| match error.raw_os_error() {
+                Some(libc::EPERM | libc::EINVAL | libc::EOPNOTSUPP) => Ok(()),
+                _ => Err(error),
+            })
+        };
+        unless_denied(fchown(&file, None, Some(model.gid())))?;
+        unless_denied(file.set_permissions(Permissions::from_mode(model.mode() & 0o2777 | mode_min)))?;
+        unless_denied(fchown(&file, Some(model.uid()), None))?;
+        // A disk's `Sync` is an fdatasync, which leaves out these attributes.
+        file.sync_all()
+    }
+
+    fn prefetch(&self, path: &Path, is_needed: &dyn Fn() -> bool) {
+        let Ok(file) = File::open(path) else { return };
+        let length = file.metadata().map_or(0, |found| found.len());
+        for offset in (0..length).step_by(PREFETCH_BYTES as usize).take_while(|_| is_needed()) {
+            let (offset, length) = (offset as libc::off_t, PREFETCH_BYTES as libc::off_t);
+            // SAFETY: the descriptor is open; the call takes no pointer.
+            unsafe { libc::posix_fadvise(file.as_raw_fd(), offset, length, libc::POSIX_FADV_WILLNEED) };
+        }
+    }
 }
 
 /// Whether another open file description holds an `fcntl` write lock on any part of `file`. A file system without such
 /// locks has none.
-pub fn is_write_locked(file: &File) -> bool {
+fn is_write_locked(file: &File) -> bool {
     // SAFETY: `flock` consists of integers, for which zero is valid. A start and length of zero mean the whole file.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     lock.l_type = libc::F_RDLCK as libc::c_short;

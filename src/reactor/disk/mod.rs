@@ -8,14 +8,16 @@
 mod attempt;
 mod blocking;
 mod dsync;
-pub mod file_system;
+mod file_system;
 mod files;
+mod inline_disk;
 mod pending;
 mod ring_disk;
 mod thread_disk;
 mod workers;
 
 pub(super) use blocking::{IoProgress, after_read, read as read_at};
+pub use file_system::OsFileSystem;
 pub(super) use files::{OpenFile, open};
 pub use ring_disk::{DurableWriteMethod, IoUringDisk};
 pub use thread_disk::ThreadPoolDisk;

@@ -7,6 +7,8 @@
 //!
 //! Each step blocks while it reads and writes a batch, so this must not run in the raft loop.
 
+mod sender;
+
 use super::names;
 use super::row::{ConfState, Row};
 use crate::bbolt::{self, Bucket, Cursor, DiskFile, ReadError, ValueOrBucket};

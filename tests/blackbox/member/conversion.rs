@@ -1,15 +1,22 @@
 //! Import and export of a single member's data directory, with the real etcd binaries on the other side.
 
 mod kills;
+mod lost_database;
+mod membership_histories;
+mod power_cuts;
 mod refused;
+mod restored;
 mod round_trips;
 
+use crate::ringctl::{save, text};
 use crate::support::conversion::LAZY_COMMITS;
+use crate::support::exited::ProcessOutput;
 use crate::support::grpc::Channel;
-use crate::support::server::{Program, Server};
+use crate::support::server::{InitialCluster, Program, Server, tool};
 use crate::support::{block_on, etcd};
 use ringd::proto::etcdserverpb as pb;
 use std::path::PathBuf;
+use std::process::Command;
 
 const FIRST_SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
@@ -51,6 +58,27 @@ fn killed_etcd(program: Program, flags: &[&str]) -> Server {
     put_keys(&server, 10..20, 100);
     server.kill();
     server.set_arguments(flags);
+    server
+}
+
+/// An unstarted ringd on the directory into which `etcdutl` has restored a backup of `program` with 20 keys.
+fn restored_by_etcdutl(program: Program, etcdutl: &str) -> Server {
+    let (source, directory) = (Server::start(program, &[]), tempfile::tempdir().expect("a directory"));
+    put_keys(&source, 0..20, 100);
+    let mut server = Server::prepare(Program::Ringd, &[]);
+    let (name, url) = ("restored".to_string(), server.peer_url());
+    let members = format!("{name}={url}");
+    let mut restore = Command::new(tool(etcdutl));
+    restore.args(["snapshot", "restore", text(&save(&source, directory.path()))]);
+    restore.args(["--name", &name, "--initial-cluster", &members]);
+    restore.args(["--initial-advertise-peer-urls", &url]);
+    restore.arg("--data-dir").arg(server.data_directory());
+    ProcessOutput::of(restore).expect(0, &[]);
+    server.set_initial_cluster(InitialCluster {
+        name,
+        members,
+        joins: false,
+    });
     server
 }
 

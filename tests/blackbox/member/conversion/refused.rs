@@ -19,7 +19,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-fn expect_import_fails(server: &Server, expected: &[&str]) {
+pub fn expect_import_fails(server: &Server, expected: &[&str]) {
     let before = contents(&server.data_directory());
     ProcessOutput::of(server.command(Program::Ringd)).expect(1, expected);
     ProcessOutput::of(ringctl(server, &["import"])).expect(1, expected);
@@ -306,13 +306,10 @@ fn empty_database_beside_the_page_file_is_refused_until_it_is_removed() {
 }
 
 #[test]
-fn linked_or_zero_length_database_is_refused() {
+fn linked_database_is_refused() {
     let mut server = Server::start(Program::Reference, &[]);
     server.stop();
     let (database, moved) = (member_path(&server, "snap/db"), member_path(&server, "moved"));
-    with_changed_file(&database, Vec::clear, || {
-        expect_import_fails(&server, &["start etcd once"])
-    });
     fs::rename(&database, &moved).expect("the database moves");
     symlink(&moved, &database).expect("a link");
     expect_import_fails(&server, &["member/snap/db: it is a symbolic link"]);

@@ -1,20 +1,22 @@
 //! Data directories that convert between etcd and ringd, in both directions and repeatedly.
 
-use super::{FIRST_SEGMENT, count_keys, killed_etcd, member_path, put_keys, restart_as, restart_with_lazy_commits};
+use super::{
+    FIRST_SEGMENT, count_keys, killed_etcd, member_path, put_keys, restart_as, restart_with_lazy_commits,
+    restored_by_etcdutl,
+};
 use crate::data_directory::contents;
-use crate::ringctl::{save, text};
+use crate::ringctl::text;
 use crate::support::conversion::{
     LAZY_COMMITS, RootUserConnection, copy_over, describe, expect_keys, expect_same, export, kill_under_load, populate,
     ringctl, version_of,
 };
 use crate::support::exited::ProcessOutput;
-use crate::support::server::{InitialCluster, Program, Server, tool};
+use crate::support::server::{Program, Server};
 use crate::support::{block_on, skipped};
 use ringd::conversion::imported_from;
 use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Starts `program` on a copy of a stopped server's directory, and describes its state.
@@ -100,26 +102,7 @@ fn directory_restored_by_etcdutl_starts_as_the_new_cluster() {
         (Program::Etcd36, "etcd-3.6/etcdutl"),
         (Program::Reference, "reference/etcdutl"),
     ] {
-        let (source, directory) = (Server::start(program, &[]), tempfile::tempdir().expect("a directory"));
-        put_keys(&source, 0..20, 100);
-        let mut server = Server::prepare(Program::Ringd, &[]);
-        let (name, url) = ("restored".to_string(), server.peer_url());
-        let members = format!("{name}={url}");
-        let mut restore = Command::new(tool(etcdutl));
-        restore.args(["snapshot", "restore", text(&save(&source, directory.path()))]);
-        restore.args(["--name", &name, "--initial-cluster", &members]);
-        restore.args([
-            "--initial-advertise-peer-urls",
-            &url,
-            "--data-dir",
-            text(&server.data_directory()),
-        ]);
-        ProcessOutput::of(restore).expect(0, &[]);
-        server.set_initial_cluster(InitialCluster {
-            name,
-            members,
-            joins: false,
-        });
+        let mut server = restored_by_etcdutl(program, etcdutl);
         server.restart();
         put_keys(&server, 20..21, 100);
         assert_eq!(count_keys(&server), 21, "{program:?}");
@@ -301,10 +284,21 @@ fn restore_of_etcds_database_warns_of_the_wal_beside_it() {
 }
 
 #[test]
+fn export_far_below_the_quota_does_not_warn() {
+    let mut server = Server::start(Program::Ringd, &[]);
+    put_keys(&server, 0..60, 100_000);
+    server.stop();
+    let exported = ProcessOutput::of(ringctl(&server, &["export", "--etcd-version=3.7"]));
+    exported.expect(0, &["exported"]);
+    assert!(!exported.output.contains("Warning"), "{}", exported.output);
+}
+
+#[test]
 fn both_conversions_warn_of_the_quota() {
     let mut server = killed_etcd(Program::Reference, &[]);
     ProcessOutput::of(ringctl(&server, &["import"])).expect(0, &[]);
-    let exported = ProcessOutput::of(ringctl(&server, &["export", "--etcd-version=3.7"]));
+    let export = ["export", "--etcd-version=3.7", "--quota-backend-bytes=1000000"];
+    let exported = ProcessOutput::of(ringctl(&server, &export));
     let length = fs::metadata(member_path(&server, "snap/db")).expect("a database").len();
     exported.expect(
         0,
