@@ -3,12 +3,14 @@
 use super::error::{ConversionError, failed};
 use super::files::Files;
 use crate::config::cluster::CONVERSION_DIRECTORY;
+use crate::io::buffer::ALIGNMENT;
 use crate::io::file_system::FileSystem;
 use crate::limits::WAL_SEGMENT_BYTES;
 use crate::limits::conversion::SPACE_MARGIN_BYTES;
 use crate::log_core::boot::directory::{GUARD_FILE, GUARD_MARK, PAGE_FILE};
 use crate::reactor::disk::OsFileSystem;
-use crate::wal::{SegmentName, TRACKER_PREFIX};
+use crate::wal::SegmentName;
+use crate::wal::offline::is_created_by_ringd;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,13 +53,17 @@ impl SnapAndWalDirs {
         Ok(start.is_some_and(|start| start != GUARD_MARK.as_bytes()))
     }
 
-    /// Whether there is something to import: etcd's database, or a WAL from which etcd would rebuild a lost one.
+    /// Whether there is something to import: etcd's database, or etcd's WAL, from which it would rebuild a lost one.
+    /// ringd's own WAL does not count: its page file may only be on a volume that is not mounted.
     pub fn needs_import(&self) -> Result<bool, ConversionError> {
-        let is_ringds = |name: &String| name.starts_with(PAGE_FILE) || name.starts_with(TRACKER_PREFIX);
-        if self.files.exists(&self.database())? {
+        if self.files.exists(&self.database())? || self.files.exists(&self.snap.join(PAGE_FILE))? {
             return self.belongs_to_etcd();
         }
-        Ok(!self.files.names_in(&self.snap)?.iter().any(is_ringds) && !self.segments()?.is_empty())
+        let Some(last) = self.segments()?.pop() else {
+            return Ok(false);
+        };
+        let head = self.files.read(&self.wal.join(last.file_name()), ALIGNMENT as u64)?;
+        Ok(head.is_some_and(|head| !is_created_by_ringd(last, &head)))
     }
 
     /// Whether an import or export was begun and not cleaned up.

@@ -28,7 +28,7 @@ pub use record::{ConfState, Entry, HardState, Metadata, ProtobufError, Snapshot}
 pub use recovery::repair::TailRepair;
 pub use recovery::{RecoveredWal, WalRecordPayload, create, exists, recover, recover_all};
 pub use segment::SegmentName;
-pub use tracker::{IncompleteWalError, NewestSegmentFile, PREFIX as TRACKER_PREFIX};
+pub use tracker::{IncompleteWalError, NewestSegmentFile};
 pub use writer::{AppendDurabilityTicket, PersistedBatch, Writer};
 
 use crate::limits;

@@ -5,9 +5,10 @@
 use super::frame::{BatchMarkerSecret, FRAME_OVERHEAD_MAX, FrameWriter, claimed_length};
 use super::record::{Entry, HardState, Metadata, RecordKind, Snapshot};
 use super::recovery::{WalRecordPayload, decode_payload};
-use super::segment::{HEAD_MAX, SegmentByteChunk, SegmentName, SegmentScanner, write_head};
+use super::segment::{HEAD_MAX, SegmentByteChunk, SegmentName, SegmentScanner, scan, write_head};
 use crate::io::buffer::ALIGNMENT;
 use crate::limits::{WAL_PIECE_BYTES, WAL_READ_BYTES, WAL_SEGMENT_READ_BYTES_MAX};
+use std::convert::Infallible;
 use std::io::{self, Read, Write};
 
 /// Why a segment cannot be read.
@@ -27,6 +28,12 @@ pub struct SegmentEnd {
     pub crc: u32,
     /// The length of the torn write after the valid records, or 0.
     pub torn_bytes: u64,
+}
+
+/// Whether the segment that starts with the block `head` was created by ringd, and not by etcd.
+pub fn is_created_by_ringd(name: SegmentName, head: &[u8]) -> bool {
+    let Ok(scanned) = scan(head, name.sequence, None, |_, _, _| Ok::<_, Infallible>(()));
+    scanned.key.is_some()
 }
 
 /// Reads one WAL segment sequentially, holding only a part of it in memory.

@@ -17,8 +17,7 @@ use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operatio
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 
-/// The start of the tracker's file name.
-pub const PREFIX: &str = "last-wal-";
+const PREFIX: &str = "last-wal-";
 
 /// Why the WAL found at startup is not the complete WAL that the member last wrote to.
 #[derive(Debug, thiserror::Error)]

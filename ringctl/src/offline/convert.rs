@@ -51,7 +51,7 @@ pub fn import(arguments: &ImportArguments, timeout: Duration) -> Result<(), Box<
         if !directory.page_file.exists() {
             let database = directories.database();
             let problem = format!(
-                "{data}: not etcd's data directory: found neither its database, {}, nor its WAL in {}",
+                "{data}: not etcd's data directory: found neither its database, {}, nor a WAL of etcd in {}",
                 database.display(),
                 directory.wal.display()
             );

@@ -2,6 +2,7 @@
 
 use super::refused::expect_import_fails;
 use super::{FIRST_SEGMENT, count_keys, member_path, put_keys, restart_as, restored_by_etcdutl};
+use crate::data_directory::contents;
 use crate::support::block_on;
 use crate::support::conversion::{describe, expect_same, export, populate, ringctl, version_of};
 use crate::support::exited::ProcessOutput;
@@ -50,13 +51,25 @@ fn missing_snap_directory_of_etcd_3_7_is_rebuilt() {
     });
 }
 
+/// Expects the import to refuse a database of zero length.
 fn expect_no_rebuild(server: &Server, cause: &str) {
-    let database = member_path(server, "snap/db");
-    let expected = ["member/snap/db: it is missing or empty", "is not complete", cause];
-    fs::write(&database, "").expect("the database is emptied");
-    expect_import_fails(server, &expected);
-    fs::remove_file(&database).expect("the database is removed");
-    expect_import_fails(server, &expected);
+    fs::write(member_path(server, "snap/db"), "").expect("the database is emptied");
+    expect_import_fails(
+        server,
+        &["member/snap/db: it is missing or empty", "is not complete", cause],
+    );
+}
+
+#[test]
+fn complete_wal_of_ringd_is_not_imported() {
+    let mut server = Server::start(Program::Ringd, &[]);
+    put_keys(&server, 0..5, 100);
+    server.kill();
+    fs::remove_dir_all(member_path(&server, "snap")).expect("the directory is removed");
+    let before = contents(&server.data_directory());
+    ProcessOutput::of(server.command(Program::Ringd)).expect(1, &["db.ringd is missing"]);
+    ProcessOutput::of(ringctl(&server, &["import"])).expect(1, &["not etcd's data directory"]);
+    assert_eq!(contents(&server.data_directory()), before);
 }
 
 /// This WAL starts at entry 1, and replaying it would give an empty store.
@@ -67,6 +80,8 @@ fn lost_database_of_a_restored_member_is_refused() {
     put_keys(&server, 20..25, 100);
     server.kill();
     expect_no_rebuild(&server, "restored from a backup");
+    fs::remove_dir_all(member_path(&server, "snap")).expect("the directory is removed");
+    expect_import_fails(&server, &["restored from a backup"]);
 }
 
 #[test]
