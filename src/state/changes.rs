@@ -1,8 +1,8 @@
 //! Connects the state to the page store: the changes that a checkpoint writes, and restoring the state at startup.
 //!
 //! The trees hold etcd's keys and values: leases, alarms, members and removed member IDs. The `Meta` tree holds what
-//! etcd keeps in its `cluster` and `meta` buckets, under the same keys, and the bump marker. The revision, applied index
-//! and term are in the page store's own commit fields.
+//! etcd keeps in its `cluster` and `meta` buckets, under the same keys, and the bump marker. The revision, applied
+//! index and term are in the page store's own commit fields.
 
 use crate::auth::{AccountChange, Accounts};
 use crate::io::corruption::REMEDY;
