@@ -46,6 +46,23 @@ pub const AUDIT_BATCH_BYTES: usize = 64 << 10;
 /// The length to which a key or name in an audit line is truncated, and the operations listed for a transaction.
 pub const AUDIT_TEXT_BYTES_MAX: usize = 1024;
 pub const AUDIT_OPERATIONS_MAX: usize = 256;
+/// The length of an audit line. Its texts are truncated further if they would not fit.
+pub const AUDIT_LINE_BYTES_MAX: usize = 128 << 10;
+/// The length of a refusal's audit line, and the operations that it lists for a transaction.
+pub const AUDIT_REFUSAL_BYTES_MAX: usize = 4 << 10;
+pub const AUDIT_REFUSAL_OPERATIONS_MAX: usize = 8;
+/// The bytes of an audit line for its time, address, call and result, and for each other field apart from its text.
+pub const AUDIT_HEAD_BYTES_MAX: usize = 256;
+pub const AUDIT_FIELD_BYTES_MAX: usize = 48;
+// An operation has at most four fields. Half of a line remains for the texts.
+const _: () = assert!(AUDIT_OPERATIONS_MAX * 4 * AUDIT_FIELD_BYTES_MAX < AUDIT_LINE_BYTES_MAX / 2);
+const _: () = assert!(AUDIT_REFUSAL_OPERATIONS_MAX * 4 * AUDIT_FIELD_BYTES_MAX < AUDIT_REFUSAL_BYTES_MAX / 2);
+/// Refusals may take one byte of the audit log for this many bytes of other lines.
+pub const AUDIT_BYTES_PER_REFUSAL_BYTE: u64 = 8;
+/// The bytes of refusals that the audit log takes in a row, unless its files are so small that their share is less.
+pub const AUDIT_REFUSAL_BURST_BYTES: u64 = 1 << 20;
+/// The further bytes of refusals per second in an audit log that is no regular file, and so has no overflow file.
+pub const AUDIT_REFUSAL_BYTES_PER_SECOND: u64 = 256;
 /// Minimum interval between warnings about dropped audit lines.
 pub const AUDIT_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long shutdown waits for the last audit lines to be written.

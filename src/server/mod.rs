@@ -5,6 +5,7 @@
 //! request-serving threads, and only then accept connections. Shutdown runs in reverse and ends with a checkpoint.
 
 mod audit_log;
+mod audit_refusals;
 mod bootstrap;
 pub mod budget;
 mod compression;

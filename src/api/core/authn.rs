@@ -132,6 +132,13 @@ impl Authenticator {
         principal.may_administer().map_err(error::auth)
     }
 
+    /// Verifies a token, so that [`Credentials::known_user`] names its user although no permission was checked.
+    pub(super) fn verify_token(&self, credentials: &Credentials, view: &View) {
+        if let Some(permissions) = &view.permissions {
+            let _ = self.identify(credentials, permissions);
+        }
+    }
+
     fn identify<'a>(
         &'a self,
         credentials: &'a Credentials,
@@ -244,6 +251,15 @@ impl<'a> CallAuth<'a> {
                 .and_then(|credentials| credentials.common_name.as_deref()),
         };
         name.unwrap_or_default().to_string()
+    }
+
+    /// The caller's name for logs: its user, or else the name in its certificate, which no metadata can hide.
+    pub fn logged_name(self) -> String {
+        let (user, state) = (self.user_name(), self.calls.get(self.caller));
+        match state.and_then(|state| state.certificate.as_deref()) {
+            Some(certificate) if user.is_empty() => certificate.to_string(),
+            _ => user,
+        }
     }
 
     /// The user's name and the auth revision, for a permission check that the raft thread makes. `None` if no check is

@@ -64,6 +64,8 @@ pub(in crate::api) struct CallState {
     pub(super) progress: RaftWaitProgress,
     /// The client's address; `None` on a Unix socket. Kept here, because a call can outlive its connection.
     pub(super) address: Option<SocketAddr>,
+    /// The common name of the connection's client certificate. Only for logs: `credentials` decide what is allowed.
+    pub(super) certificate: Option<Rc<str>>,
     /// The size of the latest request message.
     pub(super) request_length: usize,
     /// The size of a response that is being sent in parts, or the total size of the messages a stream has sent so far.
@@ -98,6 +100,7 @@ impl CallState {
             times: CallTimestamps::new(now),
             progress: RaftWaitProgress::Pending,
             address: None,
+            certificate: None,
             request_length: 0,
             response_length: 0,
             deadline: None,
@@ -111,9 +114,12 @@ impl CallState {
         }
     }
 
-    /// The user's name for logs and load reports; empty if the caller is anonymous or its token has not been verified.
+    /// The caller's name for logs and load reports: its user if that has been verified, or else its certificate's name.
     pub(super) fn known_user(&self) -> &str {
-        self.credentials.known_user()
+        match self.credentials.known_user() {
+            "" => self.certificate.as_deref().unwrap_or_default(),
+            user => user,
+        }
     }
 }
 

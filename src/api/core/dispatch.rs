@@ -6,6 +6,7 @@ use super::caller::Caller;
 use super::calls::{CallState, RequestState};
 use super::credentials::Credentials;
 use super::delayed::{Awaited, DelayedRequest};
+use super::observe::RefusedCall;
 use super::spans::SpanContext;
 use crate::api::error;
 use crate::api::http::response::ListenerRole;
@@ -30,8 +31,8 @@ use std::time::Duration;
 pub enum ParsedHeaders {
     /// A call of a known method that has passed the checks on its headers.
     Known(AcceptedCallHeaders),
-    /// A call that is rejected with this status.
-    Refused(Status),
+    /// A call that is rejected with this status. If its method is known, that and its credentials are audited.
+    Refused(Status, Option<RefusedCall>),
 }
 
 /// The fields of a [`CallState`] that come from the request headers.
@@ -86,25 +87,28 @@ impl RequestHandler for ApiCore {
     fn head(&mut self, request: &GrpcRequest<'_>, peer: &ClientInfo) -> ParsedHeaders {
         let method = match Method::of(request) {
             Ok(method) => method,
-            Err(status) => return ParsedHeaders::Refused(status),
+            Err(status) => return ParsedHeaders::Refused(status, None),
         };
-        if let Some(status) = request.refused_encoding() {
-            return self.refuse(method, peer.address, status);
-        }
         let CallMetadata {
             version,
             leader,
             token,
             gateway,
         } = CallMetadata::parse(&request.metadata());
+        let by_certificate = self.settings.auth.users_by_certificate && gateway.is_none();
+        let common_name = peer.common_name.as_ref().filter(|_| by_certificate);
+        let credentials = self.authenticator.credentials(token, common_name);
+        if let Some(status) = request.refused_encoding() {
+            return refuse(method, credentials, status);
+        }
         let has_version = version.is_none_or(|version| std::str::from_utf8(version).is_ok());
         let wants_leader = leader == Some(b"true");
         if !method.is_unary() {
             if let Err(status) = self.admission.check_learner(method, None) {
-                return self.refuse(method, peer.address, status);
+                return refuse(method, credentials, status);
             }
             if !has_version {
-                return self.refuse(method, peer.address, error::unknown_version());
+                return refuse(method, credentials, error::unknown_version());
             }
         }
         if has_version {
@@ -116,11 +120,8 @@ impl RequestHandler for ApiCore {
             && self.admission.is_ready()
             && let Err(status) = self.admission.check_leader(wants_leader)
         {
-            return self.refuse(method, peer.address, status);
+            return refuse(method, credentials, status);
         }
-        let by_certificate = self.settings.auth.users_by_certificate && gateway.is_none();
-        let common_name = peer.common_name.as_ref().filter(|_| by_certificate);
-        let credentials = self.authenticator.credentials(token, common_name);
         let tracer = self.calls.tracer.as_ref();
         ParsedHeaders::Known(AcceptedCallHeaders {
             method,
@@ -142,7 +143,7 @@ impl RequestHandler for ApiCore {
     }
 
     fn started(&mut self, net: &mut Net, call: Call, head: ParsedHeaders, timeout: Option<Duration>) -> u64 {
-        let status = match head {
+        let (status, refused) = match head {
             ParsedHeaders::Known(AcceptedCallHeaders {
                 method,
                 has_version,
@@ -162,6 +163,7 @@ impl RequestHandler for ApiCore {
                     is_go_client,
                     wants_leader,
                     address,
+                    certificate: net.peer(call.connection).and_then(|peer| peer.common_name.clone()),
                     span_context,
                     ..CallState::new(call, method, now, credentials)
                 });
@@ -171,12 +173,14 @@ impl RequestHandler for ApiCore {
                 }
                 return caller.tag;
             }
-            ParsedHeaders::Known(AcceptedCallHeaders { method, address, .. }) => {
-                self.refuse(method, address, error::stopped());
-                error::stopped()
-            }
-            ParsedHeaders::Refused(status) => status,
+            ParsedHeaders::Known(AcceptedCallHeaders {
+                method, credentials, ..
+            }) => (error::stopped(), Some(RefusedCall { method, credentials })),
+            ParsedHeaders::Refused(status, refused) => (status, refused),
         };
+        if let Some((refused, client)) = refused.zip(net.peer(call.connection)) {
+            self.observe_refusal(&refused, client, &status);
+        }
         let _ = net.finish(call, &status);
         REFUSED
     }
@@ -350,16 +354,13 @@ impl RequestHandler for ApiCore {
     }
 }
 
-impl ApiCore {
-    /// Rejects a call because of its headers, before it has a `CallState`.
-    #[cold]
-    fn refuse(&mut self, method: Method, address: Option<SocketAddr>, status: Status) -> ParsedHeaders {
-        if let Some(auditor) = &mut self.observers.auditor {
-            auditor.rejected(method, address, &status);
-        }
-        ParsedHeaders::Refused(status)
-    }
+/// Rejects a call because of its headers, before it has a `CallState`.
+#[cold]
+fn refuse(method: Method, credentials: Rc<Credentials>, status: Status) -> ParsedHeaders {
+    ParsedHeaders::Refused(status, Some(RefusedCall { method, credentials }))
+}
 
+impl ApiCore {
     /// Authorizes a request message and passes it to its handler.
     fn dispatch(&mut self, net: &mut Net, caller: Caller, method: Method, message: Bytes) {
         self.follow_store();
@@ -378,6 +379,9 @@ impl ApiCore {
                 .push(Awaited::Login(index), net.now(), caller, method, &message)
         {
             return;
+        }
+        if self.observers.auditor.is_some() {
+            self.observe_dispatch(caller, method);
         }
         let services = self.services;
         let result = match self.auth(caller).authorize(method.permission()) {

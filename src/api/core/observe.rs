@@ -4,19 +4,28 @@
 use super::ApiCore;
 use super::caller::Caller;
 use super::calls::address_text;
+use super::credentials::Credentials;
 use super::observers::audit::{Auditor, is_audited};
 use super::observers::load::{LoadMeasurementRequest, LoadReport};
 use crate::api::method::Method;
 use crate::grpc::Status;
 use crate::limits::diagnostics::{LOAD_WATCHES_MAX, PREFIX_BYTES_MAX, USER_NAME_BYTES_MAX};
 use crate::metrics::PerCoreKeyPrefixMetrics;
+use crate::net::ClientInfo;
 use crate::proto::keys::truncated;
 use crate::proto::ringdpb::LaggingWatch;
 use crate::reactor::serve;
 use bytes::Bytes;
+use std::rc::Rc;
 use std::sync::Weak;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
+
+/// A call that is refused because of its headers, and so never has a `CallState`.
+pub struct RefusedCall {
+    pub(super) method: Method,
+    pub(super) credentials: Rc<Credentials>,
+}
 
 impl ApiCore {
     /// Connects this thread to its queue of load measurement requests, and to the audit log if there is one.
@@ -41,6 +50,26 @@ impl ApiCore {
             auditor.received(state, &user, message, self.settings.max_txn_operations);
         }
         self.observers.received(state, message);
+    }
+
+    /// Passes a call that was refused because of its headers to the audit log.
+    #[cold]
+    pub(super) fn observe_refusal(&mut self, call: &RefusedCall, client: &ClientInfo, status: &Status) {
+        if let Some(auditor) = self.observers.auditor.as_mut().filter(|_| is_audited(call.method)) {
+            self.authenticator
+                .verify_token(&call.credentials, self.reads.index.pin().view());
+            auditor.rejected(call.method, call.credentials.known_user(), client, status);
+        }
+    }
+
+    /// Notifies the audit log that a request reaches its handler. If it was delayed, its user may be known only now.
+    pub(super) fn observe_dispatch(&mut self, caller: Caller, method: Method) {
+        let auditor = self.observers.auditor.as_mut().filter(|_| is_audited(method));
+        if let (Some(auditor), Some(state)) = (auditor, self.calls.get(caller)) {
+            let pinned = self.reads.index.pin();
+            self.authenticator.verify_token(&state.credentials, pinned.view());
+            auditor.dispatched(state, pinned.view().permissions.is_some());
+        }
     }
 
     /// Starts the load measurements that were requested, and expires audit records. Called periodically.
@@ -69,6 +98,11 @@ impl ApiCore {
     #[inline]
     pub(super) fn observe_completion(&mut self, caller: Caller, now: Duration, result: Result<usize, &Status>) {
         if self.observers.sees_every_call() {
+            if let Some(state) = self.calls.get(caller).filter(|_| result.is_err()) {
+                // The call may have failed before anything needed its user.
+                self.authenticator
+                    .verify_token(&state.credentials, self.reads.index.pin().view());
+            }
             self.observers.completed(&self.calls, caller, now, result);
         }
         let Some(state) = self.calls.get(caller) else { return };

@@ -42,7 +42,7 @@ async fn change(
     request: InternalRaftRequest,
     log: impl FnOnce(&str),
 ) -> Result<Option<ResponseHeader>, Status> {
-    let user = cx.connections.with(|core, _| core.auth(cx.caller).user_name());
+    let user = cx.connections.with(|core, _| core.auth(cx.caller).logged_name());
     let (header, _) = propose(cx, request).await?;
     log(&user);
     Ok(header)

@@ -1,6 +1,8 @@
 //! Space and load diagnostics: `ringctl usage`, `ringctl top`, the metrics by prefix, and the logs that name clients.
 
+mod audit_identity;
 mod audit_log;
+mod audit_refusals;
 mod request_logs;
 mod top;
 mod usage;

@@ -2,6 +2,9 @@
 //!
 //! A write takes effect even if its client hangs up, so a record outlives its call: it is completed by the result of
 //! apply or of the handler. Records go to the writer thread through a mailbox, and are dropped if that is full.
+//!
+//! A *refusal* is the record of a failed call that cannot have changed anything. Anybody who can connect can cause any
+//! number of them, so they are shorter than other records, and get only a share of the queue and of the file.
 
 use super::audit_record::{
     AuditFields, AuditLogFieldValue, AuditRecord, TxnWrites, administrative_fields, key_range, keyed_request, text,
@@ -12,8 +15,8 @@ use crate::api::error;
 use crate::api::method::Method;
 use crate::auth::AuthError;
 use crate::grpc::{Code, Status};
-use crate::limits::diagnostics::AUDIT_QUEUE_BYTES;
-use crate::net::Call;
+use crate::limits::diagnostics::{AUDIT_OPERATIONS_MAX, AUDIT_QUEUE_BYTES, AUDIT_REFUSAL_OPERATIONS_MAX};
+use crate::net::{Call, ClientInfo};
 use crate::proto::etcdserverpb::TxnRequest;
 use crate::proto::interval::RangeEnd;
 use crate::reactor::mailbox::Sender;
@@ -34,8 +37,17 @@ pub struct AuditCounters {
     pub queued_bytes: AtomicUsize,
     /// Lines written to the audit log.
     pub written: AtomicU64,
-    /// Audit lines lost to a full queue or a failed write.
-    pub dropped: AtomicU64,
+    /// Audit lines lost to a full queue or a failed write, other than refusals.
+    pub dropped_records: AtomicU64,
+    /// Refusals that were lost in the same ways, or exceeded their share of a log that cannot be rotated.
+    pub dropped_refusals: AtomicU64,
+}
+
+impl AuditCounters {
+    /// The number of all lost audit lines.
+    pub fn dropped(&self) -> u64 {
+        self.dropped_records.load(Ordering::Relaxed) + self.dropped_refusals.load(Ordering::Relaxed)
+    }
 }
 
 /// Whether calls of this method go into the audit log whatever their result. New methods do, unless listed here.
@@ -68,10 +80,29 @@ impl PrefixFilter {
 /// An audited call without a result yet.
 struct PendingAuditRecord {
     record: AuditRecord,
+    /// The common name of the client's certificate.
+    certificate: Option<Box<str>>,
+    /// Whether the request has reached its handler, with a user if authentication is enabled.
+    is_admitted: bool,
     /// The request of a transaction. Its writes are added to the audit record once the executed branch is known.
     txn: Option<Box<TxnRequest>>,
     /// When the client canceled the call.
     canceled_at: Option<Duration>,
+}
+
+impl PendingAuditRecord {
+    /// Whether the call may have taken effect although it failed with `status`.
+    fn may_have_taken_effect(&self, status: &Status) -> bool {
+        let is_interrupted = matches!(status.code, Code::Canceled | Code::DeadlineExceeded | Code::Unavailable);
+        self.is_admitted && is_interrupted && *status != error::no_leader()
+    }
+
+    /// Fills in the user, which is missing if the request arrived before this member applied the login.
+    fn identify(&mut self, state: &CallState) {
+        if !self.record.has_user() {
+            self.record.user = text(state.credentials.known_user());
+        }
+    }
 }
 
 /// Builds the audit records of one serving thread's calls, and sends them to the audit log's writer.
@@ -112,6 +143,8 @@ impl Auditor {
         }
         let pending = PendingAuditRecord {
             record: new_record(state.method, state.address, user, fields),
+            certificate: state.certificate.as_deref().map(Box::from),
+            is_admitted: false,
             txn,
             canceled_at: None,
         };
@@ -119,9 +152,16 @@ impl Auditor {
     }
 
     /// Writes an audit record for a call that was rejected because of its headers.
-    pub(in crate::api::core) fn rejected(&mut self, method: Method, address: Option<SocketAddr>, status: &Status) {
-        if is_audited(method) {
-            self.send(new_record(method, address, "", Vec::new()), Some(status));
+    pub(in crate::api::core) fn rejected(&mut self, method: Method, user: &str, client: &ClientInfo, status: &Status) {
+        let record = new_record(method, client.address, user, Vec::new());
+        self.send_refusal(record, client.common_name.as_deref(), status);
+    }
+
+    /// A call's request is passed to its handler. `requires_user` is whether authentication is enabled.
+    pub(in crate::api::core) fn dispatched(&mut self, state: &CallState, requires_user: bool) {
+        if let Some(pending) = self.pending.get_mut(&state.call) {
+            pending.identify(state);
+            pending.is_admitted = pending.record.has_user() || !requires_user;
         }
     }
 
@@ -142,7 +182,8 @@ impl Auditor {
             }
             ApplyResponse::Txn(outcome) => {
                 if let Some(txn) = pending.txn.take() {
-                    let writes = TxnWrites::of(&txn, Some(outcome), &|key, end| self.filter.passes(key, end));
+                    let passes = |key: &[u8], end: &[u8]| self.filter.passes(key, end);
+                    let writes = TxnWrites::of(&txn, Some(outcome), AUDIT_OPERATIONS_MAX, &passes);
                     if writes.is_empty() {
                         self.pending.remove(&call);
                         return;
@@ -156,7 +197,7 @@ impl Auditor {
         if matches!(pending.record.method, Method::Put | Method::DeleteRange | Method::Txn)
             && let Some(pending) = self.pending.remove(&call)
         {
-            self.send(pending.record, None);
+            self.send(pending.record, pending.certificate.as_deref(), None);
         }
     }
 
@@ -177,11 +218,10 @@ impl Auditor {
         error: Option<&Status>,
     ) {
         if let Some(pending) = self.pending.get_mut(&call) {
-            // Fill in the user name, which is missing if the request arrived before this member applied the login.
-            if let (Some(state), AuditLogFieldValue::Text(_, 0)) = (state, &pending.record.user) {
-                pending.record.user = text(state.known_user());
-            }
             let is_cancellation = pending.canceled_at.is_some() && state.is_some();
+            if let Some(state) = state {
+                pending.identify(state);
+            }
             if !is_cancellation && let Some(pending) = self.pending.remove(&call) {
                 self.finish(pending, error);
             }
@@ -199,10 +239,8 @@ impl Auditor {
         let range = request.and_then(|start| first_range(state.method, start));
         if is_logged && range.is_none_or(|(key, range_end)| self.filter.passes(key, range_end)) {
             let fields = range.map_or_else(Vec::new, |(key, range_end)| key_range(key, range_end));
-            self.send(
-                new_record(state.method, state.address, state.known_user(), fields),
-                error,
-            );
+            let record = new_record(state.method, state.address, state.credentials.known_user(), fields);
+            self.send_refusal(record, state.certificate.as_deref(), status);
         }
     }
 
@@ -216,31 +254,51 @@ impl Auditor {
     }
 
     /// Writes a call's audit record, unless the call only lists alarms or writes no key that passes the prefix filter.
-    fn finish(&mut self, PendingAuditRecord { mut record, txn, .. }: PendingAuditRecord, error: Option<&Status>) {
+    fn finish(&mut self, pending: PendingAuditRecord, error: Option<&Status>) {
+        let is_refusal = error.is_some_and(|status| status.code != Code::Ok && !pending.may_have_taken_effect(status));
+        let mut record = AuditRecord {
+            is_refusal,
+            ..pending.record
+        };
         let mut is_omitted = matches!(record.fields.first(), Some(("action", AuditLogFieldValue::Word("GET"))));
-        if let Some(txn) = txn {
-            let writes = TxnWrites::of(&txn, None, &|key, end| self.filter.passes(key, end));
+        if let Some(txn) = pending.txn {
+            let listed_max = if is_refusal {
+                AUDIT_REFUSAL_OPERATIONS_MAX
+            } else {
+                AUDIT_OPERATIONS_MAX
+            };
+            let writes = TxnWrites::of(&txn, None, listed_max, &|key, end| self.filter.passes(key, end));
             is_omitted = writes.is_empty();
             writes.append_to(&mut record.fields);
         }
         if !is_omitted {
-            self.send(record, error);
+            self.send(record, pending.certificate.as_deref(), error);
         }
     }
 
-    fn send(&mut self, mut record: AuditRecord, error: Option<&Status>) {
+    fn send_refusal(&mut self, mut record: AuditRecord, certificate: Option<&str>, status: &Status) {
+        record.is_refusal = true;
+        self.send(record, certificate, Some(status));
+    }
+
+    fn send(&mut self, mut record: AuditRecord, certificate: Option<&str>, error: Option<&Status>) {
         record.time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        if let Some(name) = certificate {
+            record.add_certificate(name);
+        }
         if let Some(status) = error.filter(|status| status.code != Code::Ok) {
             record.code = status.code;
             record.fields.push(("error", text(status.message.as_bytes())));
         }
-        // Anybody can cause failed calls, so their records get only half of the queue and cannot crowd out writes.
-        let limit = AUDIT_QUEUE_BYTES / if record.code == Code::Ok { 1 } else { 2 };
+        let (limit, dropped) = match record.is_refusal {
+            true => (AUDIT_QUEUE_BYTES / 2, &self.counters.dropped_refusals),
+            false => (AUDIT_QUEUE_BYTES, &self.counters.dropped_records),
+        };
         let (bytes, queued) = (record.bytes(), &self.counters.queued_bytes);
         // The writer thread polls the mailbox, so there is no need to wake it.
         if queued.fetch_add(bytes, Ordering::Relaxed) + bytes > limit || self.records.push(0, record.into()).is_err() {
             queued.fetch_sub(bytes, Ordering::Relaxed);
-            self.counters.dropped.fetch_add(1, Ordering::Relaxed);
+            dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -260,6 +318,7 @@ fn new_record(method: Method, address: Option<SocketAddr>, user: &str, fields: A
         method,
         fields,
         code: Code::Ok,
+        is_refusal: false,
     }
 }
 

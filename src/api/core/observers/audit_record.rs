@@ -7,7 +7,9 @@ use crate::api::core::calls::address_text;
 use crate::api::method::Method;
 use crate::grpc::Code;
 use crate::http::date::timestamp;
-use crate::limits::diagnostics::{AUDIT_OPERATIONS_MAX, AUDIT_TEXT_BYTES_MAX};
+use crate::limits::diagnostics::{
+    AUDIT_FIELD_BYTES_MAX, AUDIT_HEAD_BYTES_MAX, AUDIT_LINE_BYTES_MAX, AUDIT_REFUSAL_BYTES_MAX, AUDIT_TEXT_BYTES_MAX,
+};
 use crate::metrics::CODES;
 use crate::proto::authpb::permission::Type as PermissionType;
 use crate::proto::etcdserverpb::request_op::Request;
@@ -60,9 +62,37 @@ pub struct AuditRecord {
     pub(super) method: Method,
     pub(super) fields: AuditFields,
     pub(super) code: Code,
+    /// Whether the call failed and cannot have changed anything.
+    pub is_refusal: bool,
 }
 
 impl AuditRecord {
+    pub(super) fn has_user(&self) -> bool {
+        !matches!(self.user, AuditLogFieldValue::Text(_, 0))
+    }
+
+    /// Names the client's certificate: as the user if the call has none, and otherwise next to a user of another name.
+    pub(super) fn add_certificate(&mut self, name: &str) {
+        match &self.user {
+            AuditLogFieldValue::Text(_, 0) => self.user = text(name),
+            AuditLogFieldValue::Text(user, _) if name.is_empty() || **user == *name.as_bytes() => {}
+            _ => self.fields.insert(0, ("certificate", text(name))),
+        }
+    }
+
+    /// The bytes of the line that each text may take. The texts get equal shares, so that a long one hides no other.
+    fn text_bytes_max(&self) -> usize {
+        let line_max = if self.is_refusal {
+            AUDIT_REFUSAL_BYTES_MAX
+        } else {
+            AUDIT_LINE_BYTES_MAX
+        };
+        // The user is one more text.
+        let fields = 1 + count_values(&self.fields, |_| true);
+        let texts = 1 + count_values(&self.fields, |value| matches!(value, AuditLogFieldValue::Text(..)));
+        line_max.saturating_sub(AUDIT_HEAD_BYTES_MAX + fields * AUDIT_FIELD_BYTES_MAX) / texts
+    }
+
     /// The approximate memory use of the audit record, in bytes.
     pub fn bytes(&self) -> usize {
         size_of::<AuditRecord>() + value_bytes(&self.user) + fields_bytes(&self.fields)
@@ -70,9 +100,10 @@ impl AuditRecord {
 
     /// Appends the record as a line of JSON.
     pub fn write(&self, out: &mut String) {
+        let text_max = self.text_bytes_max();
         // Writing to a `String` cannot fail.
         let _ = write!(out, r#"{{"time":"{}","#, timestamp(self.time));
-        write_field(out, "user", &self.user);
+        write_field(out, "user", &self.user, text_max);
         let (address, call, result) = (
             address_text(self.address),
             self.method.name(),
@@ -81,7 +112,7 @@ impl AuditRecord {
         let _ = write!(out, r#","address":"{address}","call":"{call}","result":"{result}""#);
         for (name, value) in &self.fields {
             out.push(',');
-            write_field(out, name, value);
+            write_field(out, name, value, text_max);
         }
         out.push_str("}\n");
     }
@@ -100,7 +131,34 @@ fn value_bytes(value: &AuditLogFieldValue) -> usize {
     }
 }
 
-fn write_field(out: &mut String, name: &str, value: &AuditLogFieldValue) {
+/// The number of values that match, including those of nested objects.
+fn count_values(fields: &AuditFields, is_counted: fn(&AuditLogFieldValue) -> bool) -> usize {
+    let count = |value: &AuditLogFieldValue| {
+        let nested = match value {
+            AuditLogFieldValue::Objects(objects) => objects.iter().map(|fields| count_values(fields, is_counted)).sum(),
+            _ => 0,
+        };
+        usize::from(is_counted(value)) + nested
+    };
+    fields.iter().map(|(_, value)| count(value)).sum()
+}
+
+/// The start of `text` that takes at most `bytes_max` bytes once it is made printable and escaped for JSON.
+fn fitting_start(text: &[u8], bytes_max: usize) -> &[u8] {
+    let mut escaped = 0;
+    let exceeds = |byte: &u8| {
+        escaped += match byte {
+            b'"' => r#"\""#.len(),
+            b'\\' => r"\\\\".len(),
+            b' '..=b'~' => 1,
+            _ => r"\\xff".len(),
+        };
+        escaped > bytes_max
+    };
+    &text[..text.iter().position(exceeds).unwrap_or(text.len())]
+}
+
+fn write_field(out: &mut String, name: &str, value: &AuditLogFieldValue, text_max: usize) {
     let _ = write!(out, "\"{name}\":");
     let _ = match value {
         AuditLogFieldValue::Number(number) => write!(out, "{number}"),
@@ -108,6 +166,7 @@ fn write_field(out: &mut String, name: &str, value: &AuditLogFieldValue) {
         AuditLogFieldValue::Id(id) => write!(out, "\"{id:x}\""),
         AuditLogFieldValue::Word(word) => write!(out, "\"{word}\""),
         AuditLogFieldValue::Text(start, length) => {
+            let start = fitting_start(start, text_max);
             write_string(&printable(start), out);
             match *length > start.len() {
                 true => write!(out, ",\"{name}_length\":{length}"),
@@ -120,7 +179,7 @@ fn write_field(out: &mut String, name: &str, value: &AuditLogFieldValue) {
                 out.push_str(if position == 0 { "{" } else { ",{" });
                 for (position, (name, value)) in fields.iter().enumerate() {
                     out.push_str(if position == 0 { "" } else { "," });
-                    write_field(out, name, value);
+                    write_field(out, name, value, text_max);
                 }
                 out.push('}');
             }
@@ -241,16 +300,26 @@ fn auth_fields(method: Method, message: &Bytes) -> Option<AuditFields> {
 }
 
 /// The writes of a transaction whose keys pass the prefix filter.
-#[derive(Default)]
 pub(super) struct TxnWrites {
     listed: Vec<AuditFields>,
+    listed_max: usize,
     omitted: i64,
 }
 
 impl TxnWrites {
     /// The writes that `txn` has executed according to `outcome`; without an outcome, those of all its branches.
-    pub fn of(txn: &TxnRequest, outcome: Option<&TxnOutcome>, passes: &impl Fn(&[u8], &[u8]) -> bool) -> TxnWrites {
-        let mut writes = TxnWrites::default();
+    /// Those after the first `listed_max` are only counted.
+    pub fn of(
+        txn: &TxnRequest,
+        outcome: Option<&TxnOutcome>,
+        listed_max: usize,
+        passes: &impl Fn(&[u8], &[u8]) -> bool,
+    ) -> TxnWrites {
+        let mut writes = TxnWrites {
+            listed: Vec::new(),
+            listed_max,
+            omitted: 0,
+        };
         writes.add(txn, outcome, passes);
         writes
     }
@@ -280,7 +349,7 @@ impl TxnWrites {
             if !passes(key, range_end) {
                 continue;
             }
-            if self.listed.len() == AUDIT_OPERATIONS_MAX {
+            if self.listed.len() == self.listed_max {
                 self.omitted += 1;
                 continue;
             }

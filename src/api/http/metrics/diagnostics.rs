@@ -21,8 +21,9 @@ pub(super) fn put(text: &mut MetricsText, settings: &ApiServerSettings) {
             "Calls written to the audit log.",
             written,
         );
-        let help = "Calls missing from the audit log because its queue was full or a write failed.";
-        let dropped = counters.dropped.load(Ordering::Relaxed) as f64;
+        let help =
+            "Calls missing from the audit log because its queue was full, a write failed, or too many were refused.";
+        let dropped = counters.dropped() as f64;
         text.single("ringd_audit_dropped_lines_total", Counter, help, dropped);
     }
 }

@@ -14,7 +14,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::{fs, process::Command};
 
-fn start(path: &Path, flags: &[&str]) -> Server {
+pub(super) fn start(path: &Path, flags: &[&str]) -> Server {
     let log = format!("--audit-log={}", path.display());
     Server::start(
         Program::Ringd,
@@ -23,7 +23,7 @@ fn start(path: &Path, flags: &[&str]) -> Server {
 }
 
 /// Stops the server, which must flush the log, and returns the lines without their time and address.
-fn final_lines(mut server: Server, path: &Path) -> Vec<Value> {
+pub(super) fn final_lines(mut server: Server, path: &Path) -> Vec<Value> {
     assert!(server.stop().success());
     let text = fs::read_to_string(path).expect("the audit log");
     assert!(!text.contains("secret"), "{text}");
@@ -37,7 +37,7 @@ fn final_lines(mut server: Server, path: &Path) -> Vec<Value> {
     text.lines().map(parse).collect()
 }
 
-fn expect_lines(lines: &[Value], expected: Value) {
+pub(super) fn expect_lines(lines: &[Value], expected: Value) {
     for line in expected.as_array().expect("a list") {
         assert!(lines.contains(line), "{line} is missing from {:#}", json!(lines));
     }
@@ -139,7 +139,7 @@ fn gateway_locks_and_elections_are_recorded() {
     expect_lines(&final_lines(server, &path), expected);
 }
 
-fn txn(success: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
+pub(super) fn txn(success: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
     pb::TxnRequest {
         success: success.into_iter().map(etcd::operation).collect(),
         ..Default::default()

@@ -1,0 +1,100 @@
+//! Keeps refusals, which anybody who can connect can cause, from rotating the other records out of the audit log.
+//!
+//! A rate limit would only postpone that, and a hard limit would let one client hide all later refusals. So refusals
+//! get a share of the log that grows only with its other lines, and the excess goes to a file with its own rotation.
+
+use super::log_file::LogFile;
+use crate::config::diagnostics::AuditConfig;
+use crate::config::log::LogRotation;
+use crate::limits::diagnostics::{AUDIT_BYTES_PER_REFUSAL_BYTE, AUDIT_REFUSAL_BURST_BYTES};
+use std::io;
+use std::path::PathBuf;
+
+/// The bytes of refusals that the audit log still takes.
+pub struct RefusalAllowance {
+    bytes: u64,
+    bytes_max: u64,
+}
+
+impl RefusalAllowance {
+    /// The full allowance of a log that is rotated at `file_bytes`.
+    pub fn new(file_bytes: u64) -> RefusalAllowance {
+        let bytes = AUDIT_REFUSAL_BURST_BYTES.min(file_bytes / AUDIT_BYTES_PER_REFUSAL_BYTE);
+        RefusalAllowance {
+            bytes,
+            bytes_max: bytes,
+        }
+    }
+
+    pub fn add(&mut self, bytes: u64) {
+        self.bytes = self.bytes_max.min(self.bytes + bytes);
+    }
+
+    /// Whether a line of this length goes into the audit log. Refusals use up the allowance, and other lines renew it.
+    pub fn admit(&mut self, is_refusal: bool, length: u64) -> bool {
+        if !is_refusal {
+            self.add(length / AUDIT_BYTES_PER_REFUSAL_BYTE);
+        } else if length <= self.bytes {
+            self.bytes -= length;
+        } else {
+            return false;
+        }
+        true
+    }
+}
+
+/// The file for the refusals that exceed the allowance: `audit-refused.log` next to `audit.log`.
+pub struct RefusalOverflowFile {
+    path: PathBuf,
+    rotation: LogRotation,
+    /// Opened on first use, because most members never need it.
+    file: Option<LogFile>,
+    error: Option<io::Error>,
+}
+
+impl RefusalOverflowFile {
+    pub fn new(config: &AuditConfig) -> RefusalOverflowFile {
+        let mut name = config.path.file_stem().unwrap_or_default().to_owned();
+        name.push("-refused");
+        if let Some(extension) = config.path.extension() {
+            name.push(".");
+            name.push(extension);
+        }
+        RefusalOverflowFile {
+            path: config.path.with_file_name(name),
+            // Small, so that refusals cannot fill the disk of the audit log either.
+            rotation: LogRotation {
+                bytes_max: config.rotation.bytes_max / AUDIT_BYTES_PER_REFUSAL_BYTE,
+                backups_max: Some(1),
+                ..config.rotation
+            },
+            file: None,
+            error: None,
+        }
+    }
+
+    /// Appends lines. Returns whether they were written.
+    pub fn write(&mut self, lines: &str) -> bool {
+        self.error = self.try_write(lines).err();
+        self.error.is_none()
+    }
+
+    /// The error of the last write.
+    pub fn error(&self) -> Option<&io::Error> {
+        self.error.as_ref()
+    }
+
+    fn try_write(&mut self, lines: &str) -> io::Result<()> {
+        let file = match &mut self.file {
+            Some(file) => file,
+            closed => closed.insert(LogFile::open_private(&self.path, Some(self.rotation))?),
+        };
+        // If the path cannot be opened, the lines go to the file that is still open.
+        let _ = file.follow_path();
+        if self.error.is_some() {
+            // The failed write may have left a partial line.
+            file.write(b"\n")?;
+        }
+        file.write(lines.as_bytes())
+    }
+}
