@@ -10,7 +10,7 @@ pub const FILE_BYTES_MAX: u64 = 64 << 20;
 pub const FILE_SETTLED: Duration = Duration::from_secs(1);
 /// Signature checks allowed while building one certificate chain. Same as Go.
 pub const CHAIN_SIGNATURES_MAX: usize = 100;
-/// How often open connections are checked against a reloaded CRL.
+/// How often open connections are checked against the CRL.
 pub const CRL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of a TLS record, including encryption overhead.
 pub const RECORD_BYTES_MAX: usize = (16 << 10) + 2048;

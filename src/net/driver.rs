@@ -418,7 +418,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             .connections
             .iter()
             .filter(|(_, each)| uses_config(each.info.listener));
-        let revoked = secured.filter(|(_, each)| revocations.contains_any(&each.stream.certificates()));
+        let revoked = secured.filter(|(_, each)| each.stream.is_revoked(revocations));
         let revoked: Vec<usize> = revoked.map(|(slot, _)| slot).collect();
         for slot in revoked {
             let peer = self.net.connections[slot].info.address;

@@ -1,6 +1,7 @@
 //! Stall detection: any wait longer than `limits::STALL_REPORT` is logged with the name of the resource.
 
 use crate::limits;
+use std::cell::Cell;
 use std::fmt::Display;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,6 +9,22 @@ use std::time::{Duration, Instant};
 
 static REPORTED: AtomicU64 = AtomicU64::new(0);
 static LAST_REPORT_NS: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    /// When this thread's event loop began to run, if it had operations in flight before.
+    static RESUMED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Ends a deliberate pause of the calling thread's event loop. Its waits count from now at the earliest, because during
+/// the pause nothing submitted operations or collected their results.
+pub fn resume() {
+    RESUMED_AT.set(Some(Instant::now()));
+}
+
+/// The part of a wait that followed the last [`resume`].
+fn since_resume(waited: Duration) -> Duration {
+    RESUMED_AT.get().map_or(waited, |at| waited.min(at.elapsed()))
+}
 
 /// Monotonic nanoseconds since the first call. Never 0.
 pub(super) fn now_ns() -> u64 {
@@ -19,9 +36,11 @@ pub(super) fn now_ns() -> u64 {
 /// Logs a stall if `waited` exceeds the limit, rate-limited to `limits::STALL_REPORTS_PER_SECOND`. `resource` names the
 /// queue, disk operation or loop iteration.
 pub fn report(waited: Duration, resource: &dyn Display) {
-    if waited < limits::STALL_REPORT {
+    // Most waits are short, and need no clock reading.
+    if waited < limits::STALL_REPORT || since_resume(waited) < limits::STALL_REPORT {
         return;
     }
+    let waited = since_resume(waited);
     REPORTED.fetch_add(1, Ordering::Relaxed);
     let (now, last) = (now_ns(), LAST_REPORT_NS.load(Ordering::Relaxed));
     let interval_ns = 1_000_000_000 / limits::STALL_REPORTS_PER_SECOND;
@@ -56,7 +75,7 @@ impl StalledWaitMonitor {
 
     /// Updates the duration of the current wait. A shorter duration than before starts a new wait.
     pub fn report(&mut self, waited: Duration, resource: &dyn Display) {
-        if self.should_log(waited) {
+        if self.should_log(since_resume(waited)) {
             report(waited, resource);
         }
     }

@@ -342,25 +342,21 @@ impl ServeCoreStartupInputs {
     }
 }
 
-/// Starts the enabled initial and periodic corruption checks. The raft endpoints are served only after the initial
-/// check has passed.
+/// Starts the enabled initial and periodic corruption checks. The transport holds raft requests until the log core
+/// runs, which is after the initial check has passed.
 fn start_corruption_checks(
     connections: &net::Connections<ApiCore>,
     transport: Transport,
     corruption_checks: CorruptionChecks,
     first: Option<(Vec<members::Member>, mpsc::Sender<MainThreadEvent>)>,
 ) {
+    connections.with(|core, _| core.serve_peers(transport));
     if let Some((members, events)) = first {
         let connections = connections.clone();
         serve::spawn(async move {
             let result = initial_check::run(&connections, &members).await;
-            if result.is_ok() {
-                connections.with(|core, _| core.serve_peers(transport));
-            }
             let _ = events.send(MainThreadEvent::InitialCheck(result));
         });
-    } else {
-        connections.with(|core, _| core.serve_peers(transport));
     }
     if let Some(interval) = corruption_checks.periodic {
         serve::spawn(corruption::monitor(connections.clone(), interval));

@@ -24,7 +24,7 @@ use crate::reactor::allocator::{self, WorkBurstEndDetector};
 use crate::reactor::disk::DiskOptions;
 use crate::reactor::log::{DiskBackend, LogReactor};
 use crate::reactor::mailbox::{Receiver, ReservedMailboxSlot, SendError, Sender};
-use crate::reactor::{Doorbell, huge_page, roles, time_slice};
+use crate::reactor::{Doorbell, huge_page, roles, stall, time_slice};
 use crate::state::members;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -172,6 +172,8 @@ impl LogThread {
             activity: activity.clone(),
         }));
         let Ok(mut ports) = ports.recv() else { return Ok(()) };
+        // That wait includes the initial corruption check.
+        stall::resume();
         loop {
             // Start a new compression thread after each snapshot installation, so that no stale result arrives.
             ports.compression = self.start_compression(&mut core);

@@ -23,6 +23,12 @@ pub fn common_name(certificate: &CertificateDer<'static>) -> Option<String> {
     Some(parsed.common_name)
 }
 
+/// The serial numbers of a chain's certificates, by which CRLs name them.
+pub fn serial_numbers(chain: &[CertificateDer<'_>]) -> Vec<Vec<u8>> {
+    let parsed = chain.iter().filter_map(|der| Certificate::parse(der).ok());
+    parsed.map(|certificate| certificate.serial).collect()
+}
+
 /// A parsed X.509 certificate.
 #[derive(Clone, Debug)]
 pub(super) struct Certificate {

@@ -4,7 +4,6 @@ use super::certificate::{Certificate, plain_serial};
 use super::chain::TrustedCas;
 use super::files::{LoadedTlsFile, TlsError};
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
-use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 use std::collections::HashSet;
 use x509_parser::asn1_rs::FromDer;
@@ -58,10 +57,14 @@ pub struct RevokedSerialNumbers {
 }
 
 impl RevokedSerialNumbers {
-    /// Whether one of these certificates was revoked.
-    pub fn contains_any(&self, chain: &[CertificateDer<'_>]) -> bool {
-        let mut parsed = chain.iter().filter_map(|der| Certificate::parse(der).ok());
-        !self.serials.is_empty() && parsed.any(|certificate| self.serials.contains(&certificate.serial))
+    /// Whether no certificate is revoked.
+    pub fn is_empty(&self) -> bool {
+        self.serials.is_empty()
+    }
+
+    /// Whether one of the certificates with these serial numbers was revoked.
+    pub fn contains_any(&self, serials: &[Vec<u8>]) -> bool {
+        serials.iter().any(|serial| self.serials.contains(serial))
     }
 }
 

@@ -23,7 +23,7 @@ mod security;
 mod sni;
 mod verifier;
 
-pub use certificate::common_name;
+pub use certificate::{common_name, serial_numbers};
 pub use files::{LoadedTlsFile, TlsError};
 pub use hosts::CertificateHostsToResolve;
 pub use material::RevokedSerialNumbers;

@@ -131,7 +131,7 @@ impl TlsContext {
             return Ok(config.clone());
         }
         let authorities = (!self.settings.insecure_skip_verify).then(|| state.authorities());
-        let verifier = self.verifier(&state, authorities, Arc::default());
+        let verifier = self.verifier(&state, authorities);
         let builder = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&protocol::versions(&self.settings.protocol))?
             .dangerous()
@@ -163,7 +163,7 @@ impl TlsContext {
         let builder = match self.settings.client_cert_auth || self.settings.trusted_ca.is_some() {
             false => builder.with_no_client_auth(),
             true => {
-                let verifier = self.verifier(state, Some(state.authorities()), state.revoked());
+                let verifier = self.verifier(state, Some(state.authorities()));
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }
         };
@@ -173,18 +173,13 @@ impl TlsContext {
         Ok(config)
     }
 
-    fn verifier(
-        &self,
-        state: &TlsMaterial,
-        authorities: Option<Arc<TrustedCas>>,
-        revocations: Arc<RevokedSerialNumbers>,
-    ) -> CertificateVerifier {
+    fn verifier(&self, state: &TlsMaterial, authorities: Option<Arc<TrustedCas>>) -> CertificateVerifier {
         let allowed = match authorities {
             Some(_) => self.settings.allowed.clone(),
             None => AllowedNames::All,
         };
         let algorithms = self.provider.signature_verification_algorithms;
-        CertificateVerifier::new(authorities, revocations, allowed, algorithms, state.expiry.clone())
+        CertificateVerifier::new(authorities, state.revoked(), allowed, algorithms, state.expiry.clone())
     }
 }
 

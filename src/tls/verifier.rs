@@ -1,6 +1,6 @@
 //! Implements rustls's verifier traits for client and server certificates.
 
-use super::certificate::Certificate;
+use super::certificate::{Certificate, serial_numbers};
 use super::chain::{ChainSearch, TrustedCas};
 use super::extensions::CertificateRole;
 use super::hosts::is_valid_for_host;
@@ -31,7 +31,7 @@ pub(super) struct CertificateVerifier {
 }
 
 impl CertificateVerifier {
-    /// If `cas` is `None`, every well-formed certificate is accepted.
+    /// If `cas` is `None`, every well-formed certificate is accepted unless it is revoked.
     pub fn new(
         cas: Option<Arc<TrustedCas>>,
         revocations: Arc<RevokedSerialNumbers>,
@@ -63,6 +63,10 @@ impl CertificateVerifier {
     ) -> Result<Certificate, CertificateError> {
         let parse = |der| Certificate::parse(der).map_err(|error| certificate_error(VerifyError::Malformed(error)));
         let certificate = parse(leaf)?;
+        let is_revoked = |chain: &[CertificateDer<'_>]| self.revocations.contains_any(&serial_numbers(chain));
+        if !self.revocations.is_empty() && (is_revoked(std::slice::from_ref(leaf)) || is_revoked(intermediates)) {
+            return Err(CertificateError::Revoked);
+        }
         let Some(cas) = &self.cas else {
             return Ok(certificate);
         };
@@ -137,9 +141,6 @@ impl ClientCertVerifier for CertificateVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.verify(leaf, intermediates, CertificateRole::Client, now)?;
-        if self.revocations.contains_any(std::slice::from_ref(leaf)) || self.revocations.contains_any(intermediates) {
-            return Err(CertificateError::Revoked.into());
-        }
         Ok(ClientCertVerified::assertion())
     }
 

@@ -14,7 +14,6 @@ use crate::limits::transport::LEASE_REQUEST_BYTES_MAX;
 use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
 use crate::log_core::mailbox::rpc;
 use crate::net::{Connections, HttpExchangeId, Net};
-use crate::peers::transport::Transport;
 use crate::proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader,
 };
@@ -99,11 +98,6 @@ pub(in crate::api) fn try_handle(
     }
     let cluster_id = core.settings.identity.cluster_id;
     let respond_text = move |net: &mut Net, response| respond(net, exchange, &None, &response);
-    if Transport::serves(request.path()) {
-        // Raft requests get here only before the raft transport has started; later it takes over their connections.
-        respond_text(net, Response::error(503, "the initial corruption check is in progress"));
-        return true;
-    }
     let parsed = match parse(request, body) {
         None => return false,
         Some(Ok(parsed)) => parsed,

@@ -34,10 +34,11 @@ pub async fn accept_tls(stream: SocketStream, acceptor: &Arc<Acceptor>) -> io::R
     {
         peer_address::verify(&presented, address.ip()).await?;
     }
-    // Recheck revocation: the CRL may have been reloaded mid-handshake, and a reload checks only open connections.
+    // Recheck revocation: the CRL may have been reloaded mid-handshake, which the client can drag out.
     if acceptor.security.can_revoke() {
-        let (security, chain) = (acceptor.security.clone(), stream.certificates());
-        if run_handshake(move || security.revocations().contains_any(&chain)).await {
+        let security = acceptor.security.clone();
+        let revocations = run_handshake(move || security.revocations()).await;
+        if !revocations.is_empty() && stream.is_revoked(&revocations) {
             return Err(handshake_error(&CertificateError::Revoked.into()));
         }
     }
@@ -75,22 +76,21 @@ pub async fn connect_tls(stream: SocketStream, host: &str, security: &Arc<TlsCon
     .await
 }
 
-/// Calls `on_change` whenever the CRL is reloaded, so that `owner` can close revoked connections. Runs until `owner` is
-/// dropped.
+/// Calls `close_revoked` periodically while the CRL names any certificate. Runs until `owner` is dropped.
+///
+/// One call per reload would miss a connection that is in its handshake then, or on its way from one owner to another.
 pub async fn watch_revocations<T>(
     owner: Weak<T>,
     security: Arc<TlsContext>,
-    on_change: impl Fn(Rc<T>, &RevokedSerialNumbers),
+    close_revoked: impl Fn(Rc<T>, &RevokedSerialNumbers),
 ) {
-    let mut known = Arc::default();
     loop {
         super::sleep(CRL_CHECK_INTERVAL).await;
         let shared = security.clone();
         let revocations = run_blocking(move || shared.revocations()).await;
         let Some(owner) = owner.upgrade() else { return };
-        if !Arc::ptr_eq(&known, &revocations) {
-            on_change(owner, &revocations);
-            known = revocations;
+        if !revocations.is_empty() {
+            close_revoked(owner, &revocations);
         }
     }
 }

@@ -2,10 +2,11 @@
 
 use super::sockets::{receive_from, send_to};
 use crate::limits::tls::{CIPHERTEXT_BYTES_MAX, RECORD_BYTES_MAX};
+use crate::tls::{RevokedSerialNumbers, serial_numbers};
 use bytes::Bytes;
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::os::fd::OwnedFd;
 
@@ -24,6 +25,8 @@ pub(super) struct TlsSession {
     encrypted: usize,
     /// The peer has closed its side.
     is_eof: bool,
+    /// The serial numbers of the peer's chain, kept because every open connection is checked against the CRL often.
+    serials: OnceCell<Vec<Vec<u8>>>,
 }
 
 /// A non-blocking writer for a socket.
@@ -52,12 +55,18 @@ impl TlsSession {
             early: Some(early),
             encrypted: 0,
             is_eof: false,
+            serials: OnceCell::new(),
         }
     }
 
     /// The peer's certificate chain.
     pub fn certificates(&self) -> &[CertificateDer<'static>] {
         self.connection.peer_certificates().unwrap_or_default()
+    }
+
+    /// Whether a certificate of the peer's chain is revoked.
+    pub fn is_revoked(&self, revocations: &RevokedSerialNumbers) -> bool {
+        revocations.contains_any(self.serials.get_or_init(|| serial_numbers(self.certificates())))
     }
 
     /// Whether data received with the TLS handshake may still be buffered, which polling the socket would not report.

@@ -10,6 +10,7 @@ use crate::config::values::NetAddress;
 use crate::limits::{self, tls::RECORD_BYTES_MAX};
 use crate::reactor::lookup;
 use crate::reactor::socket::{stagger, start_connect};
+use crate::tls::RevokedSerialNumbers;
 use bytes::{Bytes, BytesMut};
 use rustls::pki_types::CertificateDer;
 use socket2::{SockAddr, SockRef};
@@ -61,6 +62,12 @@ impl SocketStream {
             .as_ref()
             .map(|session| session.borrow().certificates().to_vec());
         session.unwrap_or_default()
+    }
+
+    /// Whether the peer has presented a certificate that is revoked.
+    pub fn is_revoked(&self, revocations: &RevokedSerialNumbers) -> bool {
+        let session = self.session.as_ref();
+        session.is_some_and(|session| session.borrow().is_revoked(revocations))
     }
 
     /// Connects to the first address of `target` that accepts, waiting at most `bound` after name resolution. An

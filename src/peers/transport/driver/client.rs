@@ -90,10 +90,15 @@ impl Drop for PermitWaitGuard<'_> {
 impl PeerClient {
     /// Creates a client for use on the calling thread.
     pub fn new(local: LocalMemberIdentity) -> PeerClient {
+        let open = Rc::<ConnectionRegistry>::default();
+        if let Some(security) = local.security.clone().filter(|security| security.can_revoke()) {
+            let close = |open: Rc<ConnectionRegistry>, revocations: &_| open.close_revoked(revocations);
+            serve::spawn(serve::watch_revocations(Rc::downgrade(&open), security, close));
+        }
         PeerClient {
             shared: Rc::new(PeerClientState {
                 local,
-                open: Rc::default(),
+                open,
                 idle: RefCell::default(),
                 in_flight: Cell::new(0),
                 waiting: RefCell::default(),

@@ -72,11 +72,15 @@ impl ConnectionRegistry {
 
     /// Closes the connections whose certificates were revoked.
     pub fn close_revoked(&self, revocations: &RevokedSerialNumbers) {
-        let open = self.open.borrow();
-        let revoked = open
-            .values()
-            .filter(|stream| revocations.contains_any(&stream.certificates()));
-        revoked.for_each(|stream| stream.shutdown(Shutdown::Both));
+        let mut open = self.open.borrow_mut();
+        for (_, stream) in open.extract_if(.., |_, stream| stream.is_revoked(revocations)) {
+            let address = stream.peer_address().map(|address| address.to_string());
+            tracing::warn!(
+                "remote-addr" = address,
+                "closed connection: peer certificate was revoked"
+            );
+            stream.shutdown(Shutdown::Both);
+        }
     }
 
     /// Closes all connections and rejects new ones.

@@ -18,6 +18,7 @@ mod read;
 mod serve;
 mod served;
 mod snapshot;
+mod startup;
 mod wait;
 mod write;
 
@@ -26,6 +27,7 @@ pub use served::SnapshotBody;
 
 use self::connections::ConnectionRegistry;
 use self::peer::Peer;
+use self::startup::StartupGate;
 use super::counters::TransportMetrics;
 use super::identity::LocalMemberIdentity;
 use super::outbox::{PeerChannelKind, split_append};
@@ -85,6 +87,8 @@ struct TransportState {
     /// Senders that are not yet known as members but can be sent messages (etcd's "remotes").
     remotes: RefCell<BTreeMap<u64, Rc<Peer>>>,
     removed: RefCell<BTreeSet<u64>>,
+    /// Holds incoming requests until the members are known.
+    startup: StartupGate,
     /// Incoming connections.
     served: Rc<ConnectionRegistry>,
     /// Memory held by request bodies that are still being received.
@@ -222,6 +226,7 @@ impl Transport {
                 members: RefCell::default(),
                 remotes: RefCell::default(),
                 removed: RefCell::default(),
+                startup: StartupGate::default(),
                 served: Rc::default(),
                 body_bytes: Cell::new(0),
                 last_warnings: RefCell::default(),
@@ -233,10 +238,9 @@ impl Transport {
         if let Some(security) = security.filter(|security| security.can_revoke()) {
             let end = |inner: Rc<TransportState>, revocations: &_| {
                 inner.served.close_revoked(revocations);
-                let members = inner.members.borrow();
-                members
-                    .values()
-                    .for_each(|peer| peer.connections.close_revoked(revocations));
+                for peer in inner.members.borrow().values().chain(inner.remotes.borrow().values()) {
+                    peer.connections.close_revoked(revocations);
+                }
             };
             core::spawn(core::watch_revocations(Rc::downgrade(&transport.inner), security, end));
         }
@@ -282,7 +286,7 @@ impl Transport {
     }
 
     /// Sets the members (which may include this one) with their peer URLs, and the removed IDs. Closes the connections
-    /// of former members and dials new ones.
+    /// of former members and dials new ones. No request is served before the first call.
     pub fn set_members(&self, members: Vec<(u64, Vec<String>)>, removed: Vec<u64>) {
         let inner = &self.inner;
         *inner.removed.borrow_mut() = removed.into_iter().collect();
@@ -330,6 +334,7 @@ impl Transport {
             }
             stays
         });
+        inner.startup.open();
     }
 
     /// Whether a request's path is one that the transport serves.

@@ -41,6 +41,9 @@ pub(super) async fn run(
     let Some(registration) = inner.served.register(&stream) else {
         return;
     };
+    if !inner.startup.wait().await {
+        return;
+    }
     let mut served = IncomingConnection::new(stream, connection);
     let mut next = request;
     loop {

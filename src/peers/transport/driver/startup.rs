@@ -1,0 +1,36 @@
+//! Holds the requests of peers while this member starts, which includes its initial corruption check.
+//!
+//! Until the log core has named the members, every response would be a rejection, which the peer logs as a fault. A
+//! starting etcd leaves the same requests in its listen queue.
+
+use crate::limits::transport as limits;
+use crate::reactor::serve::{self, Notify};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+/// A gate that opens once.
+#[derive(Default)]
+pub(super) struct StartupGate {
+    is_open: Cell<bool>,
+    /// Oldest first, so that a peer's newest stream replaces those that it has given up.
+    waiting: RefCell<Vec<Rc<Notify>>>,
+}
+
+impl StartupGate {
+    pub fn open(&self) {
+        self.is_open.set(true);
+        self.waiting.take().iter().for_each(|waiter| waiter.notify());
+    }
+
+    /// Waits until the gate is open. Returns false if the request should be dropped: the peer has timed out by then, or
+    /// too many are waiting.
+    pub async fn wait(&self) -> bool {
+        if !self.is_open.get() && self.waiting.borrow().len() < limits::SERVED_CONNECTIONS_MAX {
+            let waiter = Rc::new(Notify::new());
+            self.waiting.borrow_mut().push(waiter.clone());
+            serve::timeout(limits::CONNECTION_IO_TIMEOUT, waiter.notified()).await;
+            self.waiting.borrow_mut().retain(|other| !Rc::ptr_eq(other, &waiter));
+        }
+        self.is_open.get()
+    }
+}
