@@ -7,6 +7,7 @@ use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{self, CryptoProvider};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
 use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
@@ -79,16 +80,15 @@ impl TlsOptions {
             .with_safe_default_protocol_versions()
             .map_err(invalid("TLS versions"))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(TlsServerVerifier { trust, provider }));
+            .with_custom_certificate_verifier(Arc::new(TlsServerVerifier {
+                trust,
+                provider: provider.clone(),
+            }));
         let mut config = match &self.identity {
             None => builder.with_no_client_auth(),
             Some((chain, key)) => {
-                let chain = certificates(chain, "client certificate")?;
-                let key = PrivateKeyDer::from_pem_slice(without_bom(key))
-                    .map_err(invalid("client key (expected an unencrypted private key in PEM)"))?;
-                builder
-                    .with_client_auth_cert(chain, key)
-                    .map_err(invalid("client certificate and key"))?
+                let identity = SingleCertAndKey::from(identity(chain, key, &provider)?);
+                builder.with_client_cert_resolver(Arc::new(identity))
             }
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
@@ -168,6 +168,22 @@ fn certificates(pem: &[u8], subject: &str) -> Result<Vec<CertificateDer<'static>
     Ok(certificates)
 }
 
+/// Loads the client's certificate chain and key. Judging the certificate is left to the server: rustls's own check that
+/// the two match rejects whatever webpki cannot parse, such as the X.509 v1 certificates of `openssl x509 -req`.
+fn identity(chain: &[u8], key: &[u8], provider: &CryptoProvider) -> Result<CertifiedKey> {
+    const SUBJECT: &str = "client certificate and key";
+    let chain = certificates(chain, "client certificate")?;
+    let key = PrivateKeyDer::from_pem_slice(without_bom(key))
+        .map_err(invalid("client key (expected an unencrypted private key in PEM)"))?;
+    let key = provider.key_provider.load_private_key(key).map_err(invalid(SUBJECT))?;
+    // A certificate of any version contains the DER encoding of its public key.
+    let is_certified = |public: &[u8]| chain[0].windows(public.len()).any(|part| part == public);
+    if key.public_key().is_some_and(|public| !is_certified(&public)) {
+        return Err(invalid(SUBJECT)("the key does not match the first certificate"));
+    }
+    Ok(CertifiedKey::new(chain, key))
+}
+
 #[derive(Debug)]
 struct TrustedRoots {
     chains: Arc<WebPkiServerVerifier>,
@@ -177,7 +193,8 @@ struct TrustedRoots {
 
 #[derive(Debug)]
 struct TlsServerVerifier {
-    /// The CAs to verify the server's certificate against; `None` accepts every certificate.
+    /// The CAs to verify the server's certificate against; `None` accepts every certificate. Its signature then proves
+    /// nothing, and is not checked, which would reject an X.509 v1 certificate.
     trust: Option<TrustedRoots>,
     provider: Arc<CryptoProvider>,
 }
@@ -214,6 +231,9 @@ impl ServerCertVerifier for TlsServerVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        if self.trust.is_none() {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
         crypto::verify_tls12_signature(
             message,
             leaf,
@@ -228,6 +248,9 @@ impl ServerCertVerifier for TlsServerVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        if self.trust.is_none() {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
         crypto::verify_tls13_signature(
             message,
             leaf,

@@ -6,7 +6,11 @@ use super::print::Printer;
 use super::{go, terminal};
 use ringd::reactor::lookup::dns::Resolver;
 use ringd_client::{Client, ClientBuilder, Error, TlsOptions};
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::os::unix::fs::MetadataExt;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+use std::{fs, io};
 
 /// gRPC for Go raises shorter keepalive intervals to this.
 const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(10);
@@ -224,7 +228,24 @@ impl TlsFlags {
 }
 
 fn read_file(path: &str) -> Result<Vec<u8>> {
-    std::fs::read(path).map_err(|error| Failure::bad_arguments(format!("open {path}: {}", go::os_error(&error))))
+    read_repeatably(path).map_err(|error| Failure::bad_arguments(format!("open {path}: {}", go::os_error(&error))))
+}
+
+/// Reads a file, and remembers the content of a pipe such as `<(…)`, which can be read only once. A command may
+/// connect several times, and several flags may name the same pipe.
+fn read_repeatably(path: &str) -> io::Result<Vec<u8>> {
+    /// The contents by device and inode.
+    static PIPES: Mutex<BTreeMap<(u64, u64), Vec<u8>>> = Mutex::new(BTreeMap::new());
+    let metadata = fs::metadata(path)?;
+    if metadata.is_file() {
+        return fs::read(path);
+    }
+    let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
+    let content = match pipes.entry((metadata.dev(), metadata.ino())) {
+        Entry::Occupied(known) => known.into_mut(),
+        Entry::Vacant(unread) => unread.insert(fs::read(path)?),
+    };
+    Ok(content.clone())
 }
 
 /// The endpoints from DNS if there are any, otherwise those of `--endpoints`.

@@ -38,6 +38,7 @@ mod quiet_start;
 mod quota;
 mod read_only;
 mod replace;
+mod replace_endpoints;
 mod restarts;
 mod snapshots;
 mod tls;

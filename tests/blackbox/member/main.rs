@@ -35,6 +35,7 @@ mod overload;
 mod program;
 mod quota;
 mod ringctl;
+mod ringctl_tls;
 mod settings;
 mod shutdown;
 mod slow_compaction;

@@ -135,7 +135,7 @@ impl MemberReplacement {
         if let Some(old) = members.iter().find(|member| member.id == old_id) {
             self.has_seen_old = true;
             self.check_removal(old, &members, roles.as_ref())?;
-            self.check_endpoints().await?;
+            self.check_endpoints(&members).await?;
             self.move_leadership_from(old, &members).await;
             self.client.cluster().remove_member(old_id).await?;
             self.report(format!("Removed member {old_id:x}"))?;
@@ -193,20 +193,26 @@ impl MemberReplacement {
         }
     }
 
-    /// Refuses to remove the old member if the command could not reach the cluster afterwards.
-    async fn check_endpoints(&self) -> Result<(), ReplacementStepError> {
-        let mut result = refusal(format!(
-            "--endpoints names only member {:x}, which is to be removed; add another member's client URL",
-            self.old_id
-        ));
+    /// Refuses to remove the old member unless an endpoint is another voter: a learner accepts no membership changes.
+    async fn check_endpoints(&self, members: &[Member]) -> Result<(), ReplacementStepError> {
+        let old_id = self.old_id;
+        let (mut others, mut unreachable) = ("", None);
         for endpoint in self.client.endpoints() {
-            match self.status_of(&endpoint).await {
-                Ok(status) if status.header.unwrap_or_default().member_id == self.old_id => {}
-                Ok(_) => return Ok(()),
-                Err(error) => result = Err(error.into()),
+            let responder = self.status_of(&endpoint).await;
+            match responder.map(|status| status.header.unwrap_or_default().member_id) {
+                Ok(id) if id == old_id => {}
+                Ok(id) if members.iter().any(|member| member.id == id && !member.is_learner) => return Ok(()),
+                Ok(_) => others = ", and learners or members of another cluster",
+                Err(error) => unreachable = Some(error),
             }
         }
-        result
+        match unreachable {
+            Some(error) => Err(error.into()),
+            None => refusal(format!(
+                "--endpoints names only member {old_id:x}, which is to be removed{others}; \
+                 add another voter's client URL"
+            )),
+        }
     }
 
     async fn status_of(&self, endpoint: &str) -> Result<StatusResponse, Error> {
