@@ -56,6 +56,8 @@ struct DictionaryRegistry {
     new: NewDictionaries,
     /// The memory that the stored and the new dictionaries use, in bytes.
     bytes: usize,
+    /// The memory that is kept for planned dictionaries which no value has needed yet.
+    reserved: usize,
     bytes_max: usize,
     /// The id of the next dictionary; `None` once the ids are used up.
     next_id: Option<u32>,
@@ -77,7 +79,7 @@ impl DictionaryRegistry {
         };
         let name = name.into();
         let (dictionary, mut block) = (Dictionary { id, name, content }, Vec::new());
-        if self.bytes + dictionary.bytes() > limit
+        if self.bytes + self.reserved + dictionary.bytes() > limit
             || !compressor.compress(&dictionary.content, Lz4DictionarySource::None, &mut block)
         {
             return None;
@@ -90,7 +92,7 @@ impl DictionaryRegistry {
     }
 
     fn has_space(&self, bytes: usize) -> bool {
-        self.bytes + bytes <= family_limit(self.bytes_max)
+        self.bytes + self.reserved + bytes <= family_limit(self.bytes_max)
     }
 }
 
@@ -118,6 +120,7 @@ impl ValueCompressor {
             current: HashMap::new(),
             new: NewDictionaries::new(),
             bytes: stored.bytes(),
+            reserved: 0,
             bytes_max,
             next_id: sorted.last().map_or(NO_DICTIONARY, |newest| newest.id).checked_add(1),
         };
@@ -139,6 +142,7 @@ impl ValueCompressor {
 
     /// Makes the encoder use the dictionaries that a survey chose.
     pub fn follow(&mut self, plan: DictionaryPlan) {
+        self.registry.reserved = plan.bytes();
         self.plan = Some(plan);
     }
 
@@ -150,7 +154,10 @@ impl ValueCompressor {
     /// Updates the encoder after a commit. Dictionaries that the commit deleted or did not need are never used again,
     /// and neither are candidate or planned ones: they may hold deleted data.
     pub fn committed(&mut self, stored: &Dictionaries, deleted: Vec<Dictionary>) {
-        self.plan.take_if(|_| !deleted.is_empty());
+        if !deleted.is_empty() {
+            self.plan = None;
+            self.registry.reserved = 0;
+        }
         let new = std::mem::take(&mut self.registry.new).into_values();
         let unused = (new.map(|(dictionary, _)| dictionary)).filter(|new| stored.content(new.id).is_none());
         for Dictionary { id, name, .. } in unused.chain(deleted) {
@@ -241,6 +248,8 @@ impl ValueCompressor {
         if let Some(content) = self.plan.as_ref().and_then(|plan| plan.content(name))
             && !self.registry.current.contains_key(name)
         {
+            let bytes = Dictionary::bytes_of(name, &content);
+            self.registry.reserved = self.registry.reserved.saturating_sub(bytes);
             self.registry.adopt(name, content, &mut self.compressor);
         }
     }

@@ -1,5 +1,6 @@
 //! The result of a survey: the dictionaries that the encoder of a copy adopts as soon as a value needs them.
 
+use super::dictionaries::Dictionary;
 use rustc_hash::{FxBuildHasher, FxHashMap, FxHashSet};
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -22,6 +23,15 @@ impl DictionaryPlan {
             contents,
             large_families,
         }
+    }
+
+    /// The memory that all the dictionaries take.
+    pub fn bytes(&self) -> usize {
+        (self
+            .contents
+            .iter()
+            .map(|(name, content)| Dictionary::bytes_of(name, content)))
+        .sum()
     }
 
     /// The dictionary of a key family or class.

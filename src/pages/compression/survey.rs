@@ -13,7 +13,7 @@ use super::encoder::{family_for, family_limit, may_sample};
 use super::lz4::{Compressor, Lz4DictionarySource, PreparedDictionary};
 use super::plan::{DictionaryPlan, name_hash};
 use super::samples::{SampleLimits, Samples};
-use super::training::Training;
+use super::training::{TrainedDictionary, Training};
 use crate::limits::pages::{
     SURVEY_CLASS_SAMPLE_BYTES, SURVEY_CLASS_SAMPLES, SURVEY_FAMILY_SAMPLES, SURVEY_GROUPS_MAX, SURVEY_LEARNING_VALUES,
     SURVEY_PASSES_MAX, SURVEY_SAMPLE_BYTES_MIN, UNCOMPRESSED_VALUE_MAX_BYTES,
@@ -49,11 +49,10 @@ struct Group {
     state: GroupState,
 }
 
-/// A dictionary that pays for its size.
+/// The dictionary of a group, and the number of its values.
 struct Choice {
-    content: Arc<[u8]>,
+    dictionary: TrainedDictionary,
     values: u32,
-    saved_bytes: u64,
 }
 
 /// Chooses the dictionaries of a new store. [Observe](Self::observe) all its records, in the same order each time,
@@ -189,7 +188,8 @@ impl DictionarySurvey {
             group.state = GroupState::Trained;
             let is_family = class_of(&name) != &*name;
             let fallback = match self.chosen.get(class_of(&name)).filter(|_| is_family) {
-                Some(Choice { content, .. }) => {
+                Some(choice) => {
+                    let content = &choice.dictionary.content;
                     class.take_if(|class| !Arc::ptr_eq(class.content(), content));
                     Lz4DictionarySource::Prepared(class.get_or_insert_with(|| PreparedDictionary::new(content.clone())))
                 }
@@ -201,15 +201,10 @@ impl DictionarySurvey {
                 is_family,
                 fallback,
             };
-            if let Some((content, saved_bytes)) = training.run(&mut self.compressor) {
+            if let Some(dictionary) = training.run(&mut self.compressor) {
                 let values = group.values;
-                let choice = Choice {
-                    content,
-                    values,
-                    saved_bytes,
-                };
-                self.chosen_bytes += Dictionary::bytes_of(&name, &choice.content);
-                self.chosen.insert(name, choice);
+                self.chosen_bytes += Dictionary::bytes_of(&name, &dictionary.content);
+                self.chosen.insert(name, Choice { dictionary, values });
             }
             if self.chosen_bytes > self.dictionary_bytes_max {
                 self.drop_excess();
@@ -217,29 +212,50 @@ impl DictionarySurvey {
         }
     }
 
-    /// Drops the dictionaries that save the least for their memory, until the encoder can adopt all others.
+    /// Drops what saves the least for its memory, until the encoder can adopt all dictionaries: either the later
+    /// samples of a dictionary, or all of it.
     fn drop_excess(&mut self) {
-        let limit = family_limit(self.dictionary_bytes_max);
-        let rank = |(name, choice): (&Arc<[u8]>, &Choice)| {
-            let bytes = Dictionary::bytes_of(name, &choice.content);
-            (choice.saved_bytes * 256 / bytes as u64, name.clone(), bytes)
-        };
-        let mut ranked: Vec<_> = self.chosen.iter().map(rank).collect();
-        ranked.sort_unstable();
-        for (_, name, bytes) in ranked {
-            if self.chosen_bytes <= limit {
+        let mut parts = Vec::new();
+        for (name, Choice { dictionary, .. }) in &self.chosen {
+            let (first, later) = dictionary.content.split_at(dictionary.first_length);
+            let whole_rank = dictionary.saved_bytes * 256 / Dictionary::bytes_of(name, &dictionary.content) as u64;
+            let first_rank = dictionary.first_saved_bytes * 256 / Dictionary::bytes_of(name, first) as u64;
+            let later_saved = dictionary.saved_bytes - dictionary.first_saved_bytes;
+            let later_rank = (later_saved * 256).checked_div(later.len() as u64);
+            parts.extend(
+                later_rank
+                    .filter(|rank| *rank < first_rank)
+                    .map(|rank| (rank, name.clone(), true)),
+            );
+            parts.push((first_rank.max(whole_rank), name.clone(), false));
+        }
+        parts.sort_unstable();
+        for (_, name, keeps_first) in parts {
+            if self.chosen_bytes <= family_limit(self.dictionary_bytes_max) {
                 return;
             }
-            self.chosen.remove(&name);
-            self.chosen_bytes -= bytes;
-            self.is_full = true;
+            let Some(Choice { dictionary, .. }) = self.chosen.get_mut(&name) else {
+                continue;
+            };
+            if keeps_first {
+                self.chosen_bytes -= dictionary.content.len() - dictionary.first_length;
+                dictionary.content = dictionary.content[..dictionary.first_length].into();
+                dictionary.saved_bytes = dictionary.first_saved_bytes;
+            } else {
+                self.chosen_bytes -= Dictionary::bytes_of(&name, &dictionary.content);
+                self.chosen.remove(&name);
+                self.is_full = true;
+            }
         }
     }
 
     /// The plan for the store's encoder.
     pub(in crate::pages) fn into_plan(self) -> DictionaryPlan {
         let large = (self.groups.into_iter()).filter(|(_, group)| group.values >= SURVEY_LEARNING_VALUES);
-        let contents = self.chosen.into_iter().map(|(name, choice)| (name, choice.content));
+        let contents = self
+            .chosen
+            .into_iter()
+            .map(|(name, choice)| (name, choice.dictionary.content));
         DictionaryPlan::new(contents.collect(), large.map(|(hash, _)| hash).collect())
     }
 }

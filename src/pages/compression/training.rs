@@ -36,9 +36,18 @@ struct Estimate {
     total: u64,
 }
 
+/// A dictionary that pays for its stored size.
+pub struct TrainedDictionary {
+    pub content: Arc<[u8]>,
+    pub saved_bytes: u64,
+    /// The length of the first sample in `content`, and what that alone saves.
+    pub first_length: usize,
+    pub first_saved_bytes: u64,
+}
+
 impl Training<'_> {
-    /// The best dictionary found, and the bytes that it saves. `None` if none pays for its size.
-    pub fn run(&self, compressor: &mut Compressor) -> Option<(Arc<[u8]>, u64)> {
+    /// The best dictionary found. `None` if none pays for its size.
+    pub fn run(&self, compressor: &mut Compressor) -> Option<TrainedDictionary> {
         let (trials, gain_percent) = if self.is_family {
             (SURVEY_FAMILY_TRIALS, SURVEY_FAMILY_GAIN_PERCENT)
         } else {
@@ -53,6 +62,7 @@ impl Training<'_> {
             sizes: plain.clone(),
             total: plain_total,
         };
+        let mut first = None;
         // A trial compresses all samples, so a small class gets fewer.
         let mut trials = trials.min(SURVEY_FAMILY_TRIALS + self.values / 8);
         for (index, sample) in self.samples.iter().enumerate() {
@@ -62,17 +72,28 @@ impl Training<'_> {
             }
             trials -= 1;
             // The first choice may be an outlier, so it can be replaced as well as extended.
-            let alone = (best.chosen.len() <= 1).then(|| vec![index]);
-            let can_extend = !best.chosen.is_empty() && best.content.len() + sample.len() <= DICTIONARY_TARGET_BYTES;
-            let extended = can_extend.then(|| [&best.chosen[..], &[index]].concat());
-            for chosen in alone.into_iter().chain(extended) {
+            for extends in [false, true] {
+                let fits = best.content.len() + sample.len() <= DICTIONARY_TARGET_BYTES;
+                let chosen = match best.chosen[..] {
+                    [] | [_] if !extends => vec![index],
+                    [.., last] if extends && fits && last != index => [&best.chosen[..], &[index]].concat(),
+                    _ => continue,
+                };
                 let required = best.total - best.total / 100 * gain_percent;
                 if let Some(estimate) = self.estimate(chosen, &plain, required, compressor) {
                     best = estimate;
+                    if best.chosen.len() == 1 {
+                        first = Some((best.content.len(), plain_total - best.total));
+                    }
                 }
             }
         }
-        (!best.chosen.is_empty()).then(|| (best.content, plain_total - best.total))
+        first.map(|(first_length, first_saved_bytes)| TrainedDictionary {
+            content: best.content,
+            saved_bytes: plain_total - best.total,
+            first_length,
+            first_saved_bytes,
+        })
     }
 
     /// The effect of the dictionary that consists of the samples `chosen`, if the total is below `required`. `plain`

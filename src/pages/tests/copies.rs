@@ -147,6 +147,27 @@ fn a_copy_is_as_small_as_its_source_when_not_all_dictionaries_fit_in_memory() {
 }
 
 #[test]
+fn further_samples_of_one_family_do_not_displace_the_dictionary_of_another() {
+    let shape = Shape {
+        families: 40,
+        members: 40,
+        dictionary_bytes: 170_000,
+        ..PODS
+    };
+    let mut rng = StdRng::seed_from_u64(1);
+    let new = |number: u64| {
+        let (key, value) = shape.object(number, &mut rng);
+        // Each half of a family shares a further part, for which a second sample would pay.
+        let value = [&value[..2700], &noise(!(number / 20) - 1, 300)].concat().into();
+        let empty = record(number as i64 + 2, "", 0);
+        KeyVersionToStore { key, value, ..empty }
+    };
+    let records: Vec<_> = (0..1600).map(new).collect();
+    let size = shape.copy(&records).0.size_in_use();
+    assert!(size < 1600 * 600, "{size}");
+}
+
+#[test]
 fn a_family_whose_samples_found_no_memory_is_sampled_in_another_pass() {
     let shape = Shape {
         length: 16_000,

@@ -28,7 +28,11 @@ async fn fill(server: &Server) {
     let mut revision = 0;
     for version in 0..2 {
         let write = |pod: &usize| {
-            let value = [incompressible((pod, version), 100), incompressible(pod / PODS, 3000)].concat();
+            let value = [
+                incompressible((pod, version), 100),
+                incompressible(pod / PODS, 1500).repeat(2),
+            ]
+            .concat();
             let key = format!("/registry/pods/shop/web{}-{pod}", pod / PODS);
             operation(Request::RequestPut(put(key, value)))
         };
@@ -81,6 +85,10 @@ fn restored_imported_and_replicated_copies_are_as_small_as_their_source() {
     let mut cluster = start(&[Program::Ringd], |_| vec![BUDGET]);
     block_on(fill(&cluster.members[0]));
     let source = size(&cluster, 0);
+    assert!(
+        source < (FAMILIES * PODS * 1000) as i64,
+        "the source has dictionaries: {source}"
+    );
     let directory = tempfile::tempdir().expect("a temporary directory");
     let [backup, pages] = ["backup.db", "db.ringd"].map(|name| directory.path().join(name));
     let saved = cluster.etcdctl(&[0], &["snapshot", "save", backup.to_str().expect("UTF-8")]);
