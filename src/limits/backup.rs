@@ -1,8 +1,18 @@
-//! Limits for backups and defragmentation.
+//! Limits for backups, other scans of the whole store, and defragmentation.
 
 /// Maximum database bytes in one `Snapshot` response. Each export chunk becomes one message, which is cheaper for the
-/// client than etcd's 32 KiB messages. Clients accept up to 4 MiB.
-pub const API_SNAPSHOT_PART_BYTES: usize = 1 << 20;
+/// client than etcd's 32 KiB messages. Only large values are split, so that unread calls queue little.
+pub const API_SNAPSHOT_PART_BYTES: usize = 2 * super::EXPORT_CHUNK_BYTES;
+/// The same over JSON. The gateway sends messages of up to `API_PART_BYTES` without waiting for read memory.
+pub const API_SNAPSHOT_JSON_PART_BYTES: usize = super::API_PART_BYTES / 2;
+/// The part (1/N) of the limit for buffered reads that a backup's page cache takes.
+pub const BACKUP_CACHE_PART: usize = 4;
+/// The least time that a backup waits for its client before it gives way to another, and how often it checks.
+pub const BACKUP_YIELD_AFTER: std::time::Duration = std::time::Duration::from_millis(50);
+/// Read memory that a scan reserves for values: four copies of the largest that a default request can write.
+pub const SCAN_VALUES_BYTES: usize = 6 << 20;
+/// Scans of one kind that run at once, however large the memory budget is.
+pub const SCANS_RUNNING_MAX: usize = 8;
 /// Rate limit of a backup. Twice the rate of a snapshot to a follower, since a client waits for only one backup.
 pub const API_SNAPSHOT_BYTES_PER_SECOND: u64 = 256 << 20;
 /// Free space that defragmentation may leave in the page file, in addition to 2% of the bytes in use.

@@ -11,8 +11,8 @@ pub const USAGE_PREFIXES_MAX: usize = 8192;
 /// The length of a usage scan's lists of keys, and of each key in them.
 pub const USAGE_KEYS_MAX: usize = 100;
 pub const USAGE_KEY_BYTES_MAX: usize = 512;
-/// Read memory that a usage scan reserves for its table and its response.
-pub const USAGE_MEMORY_BYTES: usize = USAGE_PREFIXES_MAX * (PREFIX_BYTES_MAX + 192);
+// A usage scan's table and response fit the memory that a scan reserves.
+const _: () = assert!(USAGE_PREFIXES_MAX * (PREFIX_BYTES_MAX + 192) <= super::backup::SCAN_VALUES_BYTES);
 
 /// Load measurements that may run at once, and the bounds of their duration.
 pub const LOAD_MEASUREMENTS_MAX: usize = 8;

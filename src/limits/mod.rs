@@ -126,6 +126,8 @@ pub const RECEIVE_EXTRA_READS: usize = 48;
 pub const GRPC_SEND_BYTES_MAX: usize = i32::MAX as usize;
 /// Maximum buffers in one vectored send.
 pub const WRITE_PARTS: usize = 512;
+/// A write starts in the log core's own thread only this soon after the last write to its file has completed.
+pub const DISK_INLINE_WRITE_GAP_MAX: std::time::Duration = std::time::Duration::from_millis(10);
 /// Reads of the database file that each serving thread may have in flight.
 pub const PAGE_READS_IN_FLIGHT: usize = 64;
 /// Length of the kernel's queue of connections not yet accepted.
@@ -553,7 +555,9 @@ pub const SNAPSHOT_BYTES_PER_SECOND: u64 = 128 << 20;
 pub const SNAPSHOT_STEP_RECORDS: usize = 256;
 /// Pages of the page file that are read ahead while a snapshot is sent to a follower.
 pub const SNAPSHOT_READS_AHEAD: usize = 16;
-/// Size of the page cache used while a snapshot is sent to a follower.
+/// Page cache misses within one step of sending a snapshot after which it stops reading ahead.
+pub const SNAPSHOT_READ_AHEAD_MISSES_MAX: usize = 2 * SNAPSHOT_STEP_RECORDS / SNAPSHOT_READS_AHEAD;
+/// Size of the page cache used while a snapshot is sent to a follower, and at most for a backup.
 pub const SNAPSHOT_CACHE_BYTES: usize = 8 << 20;
 /// Write size for a received snapshot.
 pub const SNAPSHOT_WRITE_BYTES: usize = 1 << 20;
@@ -632,6 +636,10 @@ pub const METRICS_CLIENT_VERSIONS: usize = 16;
 /// How often the leader fetches all members' versions (same as etcd), and how often the monitor polls for leadership.
 pub const VERSION_MONITOR_INTERVAL: std::time::Duration = std::time::Duration::from_secs(4);
 pub const VERSION_MONITOR_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
+/// Election timeouts after which a corrupt member proposes its alarm again, or tries another leadership transfer.
+pub const CORRUPT_ALARM_RETRY_ELECTIONS: u32 = 2;
+/// Election timeouts for which a member keeps running after apply has needed a corrupt page: enough for one retry.
+pub const CORRUPT_EXIT_ELECTIONS: u32 = CORRUPT_ALARM_RETRY_ELECTIONS + 1;
 /// Concurrent hash computations for peers, per serving thread.
 pub const PEER_HASHES_MAX: usize = 4;
 /// Compaction hashes retained. Same as etcd.

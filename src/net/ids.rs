@@ -26,6 +26,13 @@ pub struct Call {
     pub(super) id: GrpcCallLocator,
 }
 
+impl Call {
+    /// Whether a task of this thread has made the call, rather than a client.
+    pub fn is_in_process(self) -> bool {
+        matches!(self.id, GrpcCallLocator::Local(_))
+    }
+}
+
 /// Identifies a gRPC call among the HTTP/2 streams of its connection, or among the thread's in-process calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) enum GrpcCallLocator {

@@ -4,7 +4,7 @@
 
 use super::merged_read::MergedPageRead;
 use super::node::Node;
-use super::page::{PageAddress, TreeId};
+use super::page::{Corrupt, PageAddress, TreeId};
 use super::page_bytes::VerifiedPageBytes;
 use super::record::RecordId;
 use super::resident::SharedResidentPages;
@@ -54,16 +54,20 @@ impl PagePreloadProgress {
         Some(MergedPageRead::of(pages))
     }
 
-    /// Makes the pages of a completed read resident. A corrupt page is skipped: the request that needs it reports it.
-    pub fn insert(&mut self, root: &Root, read: &MergedPageRead, bytes: &[u8]) {
+    /// Makes the pages of a completed read resident. Skips corrupt pages, and returns one of them.
+    pub fn insert(&mut self, root: &Root, read: &MergedPageRead, bytes: &[u8]) -> Option<Corrupt> {
+        let mut corrupt = None;
         for (page, bytes) in read
             .pages(bytes)
             .filter(|(page, _)| !root.inner.resident.contains(page))
         {
-            if let Ok(block) = VerifiedPageBytes::verified(page, bytes) {
-                self.is_done |= !root.inner.resident.insert_if_free(*page, block);
+            match VerifiedPageBytes::verified(page, bytes) {
+                Ok(block) => self.is_done |= !root.inner.resident.insert_if_free(*page, block),
+                Err(found) => corrupt = Some(found),
             }
         }
+        // The pages of an expired commit may have been overwritten.
+        corrupt.filter(|_| !root.is_expired())
     }
 
     /// The pages to preload next: an inner node that is missing on the path to the next leaf, or else that leaf, its

@@ -1,7 +1,9 @@
 //! Runs the peer transport on a client-facing thread, and connects it to the raft thread through mailboxes.
 
 use super::snapshots::{self, SnapshotSender};
-use crate::limits::{PEER_LANE, SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT, SNAPSHOT_BYTES_PER_SECOND};
+use crate::limits::{
+    PEER_LANE, SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT, SNAPSHOT_BYTES_PER_SECOND, SNAPSHOT_CACHE_BYTES,
+};
 use crate::pages::{CompressionOptions, Root};
 use crate::peers::messages::{SnapshotInstallDecision, SnapshotStagingResult, TransportCommand, TransportEvent};
 use crate::peers::transport::counters::TransportMetrics;
@@ -246,7 +248,12 @@ impl RaftTransportBridge {
             match PageFileReader::open(&path).await {
                 Ok((file, _)) => transport.send_snapshot(
                     message,
-                    Box::new(SnapshotSender::new(root, file, SNAPSHOT_BYTES_PER_SECOND)),
+                    Box::new(SnapshotSender::new(
+                        root,
+                        file,
+                        SNAPSHOT_CACHE_BYTES,
+                        SNAPSHOT_BYTES_PER_SECOND,
+                    )),
                 ),
                 Err(error) => {
                     tracing::warn!("failed to open the database file to send a snapshot: {error}");

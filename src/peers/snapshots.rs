@@ -8,7 +8,9 @@
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::DiskError;
-use crate::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_READS_AHEAD, SNAPSHOT_STEP_RECORDS, SNAPSHOT_WRITE_BYTES};
+use crate::limits::{
+    SNAPSHOT_READ_AHEAD_MISSES_MAX, SNAPSHOT_READS_AHEAD, SNAPSHOT_STEP_RECORDS, SNAPSHOT_WRITE_BYTES,
+};
 use crate::pages::{CompressionOptions, PageAddress, PageCache, ReadFailure, Root};
 use crate::peers::messages::{ReceivedSnapshot, SnapshotStagingResult};
 use crate::peers::snapshot_receiver::{self, SnapshotReceiver};
@@ -25,27 +27,45 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// Streams a consistent snapshot of the on-disk store to a peer, in etcd's database format.
+/// Why a snapshot could not be produced.
+#[derive(Debug, thiserror::Error)]
+pub enum SnapshotReadError {
+    /// The page file is corrupt. That has been reported, which raises the CORRUPT alarm.
+    #[error("{0}")]
+    Corrupt(String),
+    /// An I/O error. It does not imply that the stored data is bad.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The checkpoint's pages were released, or its contents do not fit etcd's format.
+    #[error(transparent)]
+    Export(EtcdDbExportError),
+}
+
+/// Streams a consistent snapshot of the on-disk store to a peer, in etcd's database format. The bytes depend
+/// only on the checkpoint.
 pub struct SnapshotSender {
     export: EtcdDbExporter,
     cache: PageCache,
     file: PageFileReader,
     /// The background read of upcoming pages that is in flight, if any.
     read_ahead: Option<SnapshotPagePrefetch>,
+    /// Page cache misses since the export last completed a step.
+    misses: usize,
     bytes_per_second: u64,
     started: Instant,
     sent: u64,
 }
 
 impl SnapshotSender {
-    /// Streams the store's contents as of the B-tree root `root` from the page file `file`, at no more than
-    /// `bytes_per_second`.
-    pub fn new(root: Root, file: PageFileReader, bytes_per_second: u64) -> SnapshotSender {
+    /// Streams the store's contents as of the B-tree root `root` from the page file `file`, through a page cache of
+    /// `cache_bytes` and at no more than `bytes_per_second`.
+    pub fn new(root: Root, file: PageFileReader, cache_bytes: usize, bytes_per_second: u64) -> SnapshotSender {
         SnapshotSender {
             export: EtcdDbExporter::new(root),
-            cache: PageCache::new(SNAPSHOT_CACHE_BYTES),
+            cache: PageCache::new(cache_bytes),
             file,
             read_ahead: None,
+            misses: 0,
             bytes_per_second,
             started: Instant::now(),
             sent: 0,
@@ -57,9 +77,12 @@ impl SnapshotSender {
         self.export.length()
     }
 
-    async fn next(&mut self) -> io::Result<Option<Bytes>> {
+    /// The next bytes of the snapshot; `None` at its end.
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, SnapshotReadError> {
         loop {
-            match self.export.step(&mut self.cache, SNAPSHOT_STEP_RECORDS) {
+            let step = self.export.step(&mut self.cache, SNAPSHOT_STEP_RECORDS);
+            self.misses = if step.is_ok() { 0 } else { self.misses + 1 };
+            match step {
                 Ok(EtcdDbExportProgress::Chunk(chunk)) => {
                     self.throttle(chunk.len()).await;
                     return Ok(Some(chunk.into()));
@@ -68,13 +91,22 @@ impl SnapshotSender {
                 Ok(EtcdDbExportProgress::Measured(length)) => tracing::info!(bytes = length, "streaming snapshot"),
                 Ok(EtcdDbExportProgress::Measuring | EtcdDbExportProgress::Writing) => serve::yield_now().await,
                 Err(EtcdDbExportError::Page(ReadFailure::Missing(address))) => self.load(address).await?,
-                Err(error) => return Err(io::Error::other(error.to_string())),
+                Err(error) => return Err(self.failed(error)),
             }
         }
     }
 
+    fn failed(&self, error: EtcdDbExportError) -> SnapshotReadError {
+        match error {
+            EtcdDbExportError::Page(ReadFailure::Corrupt(_)) | EtcdDbExportError::Metadata(_) => {
+                SnapshotReadError::Corrupt(serve::report_corruption(&self.file, &error))
+            }
+            _ => SnapshotReadError::Export(error),
+        }
+    }
+
     /// Loads a page that is not cached and starts read-ahead, so that disk reads overlap with the snapshot export.
-    async fn load(&mut self, missing: PageAddress) -> io::Result<()> {
+    async fn load(&mut self, missing: PageAddress) -> Result<(), SnapshotReadError> {
         if let Some(read_ahead) = self.read_ahead.take() {
             self.insert(read_ahead.pages().await)?;
         }
@@ -94,22 +126,27 @@ impl SnapshotSender {
 
     /// The pages that the snapshot export will read next, limited so that they do not evict the pages in use.
     fn upcoming_pages(&mut self) -> Vec<PageAddress> {
+        // Next to a value larger than the cache, any page that is read ahead may evict one that the step needs.
+        if self.misses > SNAPSHOT_READ_AHEAD_MISSES_MAX {
+            return Vec::new();
+        }
+        let bytes_max = self.cache.usage().capacity / 4;
         let mut bytes = 0;
         let mut ahead = self.export.read_ahead_pages(&mut self.cache, SNAPSHOT_READS_AHEAD);
         ahead.retain(|address| {
             bytes += address.length();
-            bytes <= SNAPSHOT_CACHE_BYTES / 4
+            bytes <= bytes_max
         });
         ahead
     }
 
-    fn insert(&mut self, pages: Vec<PageRead>) -> io::Result<()> {
+    fn insert(&mut self, pages: Vec<PageRead>) -> Result<(), SnapshotReadError> {
         let root = self.export.root().clone();
         for (address, read) in pages {
-            let (buffer, length) = read.map_err(|error| error.source)?;
+            let (buffer, length) = read?;
             let bytes = &buffer[..length.min(address.length())];
             root.insert(&mut self.cache, &address, bytes)
-                .map_err(|failure| io::Error::other(failure.to_string()))?;
+                .map_err(|failure| self.failed(failure.into()))?;
         }
         Ok(())
     }
@@ -166,7 +203,7 @@ impl SnapshotPagePrefetch {
 
 impl SnapshotSource for SnapshotSender {
     fn next_part(&mut self) -> LocalFuture<'_, io::Result<Option<Bytes>>> {
-        Box::pin(self.next())
+        Box::pin(async { self.next_chunk().await.map_err(io::Error::other) })
     }
 }
 

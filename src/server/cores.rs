@@ -317,6 +317,7 @@ impl ServeCoreStartupInputs {
         serve::spawn(async move { accepting.accept_all(accepted, waiter).await });
         let done = Rc::new(Notify::new());
         serve::spawn(run_timers(connections.clone(), done.clone()));
+        serve::spawn(api::core::forward_corruption(connections.clone()));
         serve::spawn(api::read::version_eviction::run(connections.clone()));
         let waiter = DoorbellWaiter::new(&self.doorbell);
         let peers = self.peers.map(|(local, mailboxes)| {

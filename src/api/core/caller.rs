@@ -41,6 +41,11 @@ impl Caller {
         net.finish(self.call, status)
     }
 
+    /// Whether a task of this thread has made the call, as the JSON gateway does.
+    pub fn is_in_process(self) -> bool {
+        self.call.is_in_process()
+    }
+
     /// Whether the call is still open.
     pub fn is_open(self, net: &Net) -> bool {
         net.is_open(self.call)

@@ -17,8 +17,9 @@ use super::submit::{propose, query, read_index};
 use super::waiter::TaskRequestKind;
 use crate::api::error;
 use crate::api::method::{Method, Permission};
-use crate::api::read::memory::{MemoryReserveResult, ReadMemoryBudget, ReadMemoryReservation};
+use crate::api::read::memory::{MemoryReserveResult, ReadMemoryBudget, ReadMemoryReservation, ScanKind};
 use crate::api::read::records::{KeyValueReadError, PageReader, Records};
+use crate::api::read::scan_queue::ScanPermit;
 use crate::auth::Permissions;
 use crate::grpc::Status;
 use crate::limits::{
@@ -61,6 +62,12 @@ pub struct Context {
     overdue: Rc<Cell<i64>>,
 }
 
+/// The turn of a scan of the whole store, and the read memory that it has reserved.
+pub struct ScanTurn {
+    pub(in crate::api) memory: ReadMemoryReservation,
+    pub(in crate::api) permit: ScanPermit,
+}
+
 /// The scheduling class of a task.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum TaskPriority {
@@ -76,8 +83,6 @@ pub enum TaskExit {
     CallClosed,
     /// The call is to fail with this status.
     Failed(Status),
-    /// A page is corrupt: the call fails and the CORRUPT alarm is raised.
-    Corrupt(String),
     /// The call was completed elsewhere, or another task continues it.
     HandedOver,
 }
@@ -91,7 +96,7 @@ impl From<Status> for TaskExit {
 impl From<KeyValueReadError> for TaskExit {
     fn from(failure: KeyValueReadError) -> TaskExit {
         match failure {
-            KeyValueReadError::Corrupt(description) => TaskExit::Corrupt(description),
+            KeyValueReadError::Corrupt(_) => TaskExit::Failed(error::corrupt()),
             KeyValueReadError::Disk(description) => {
                 tracing::error!("failed to read a database page: {description}");
                 TaskExit::Failed(error::page_read_failed(&description))
@@ -129,10 +134,6 @@ impl ApiCore {
             Ok(()) => self.complete_ok(net, caller, 0),
             Err(TaskExit::CallClosed | TaskExit::HandedOver) => {}
             Err(TaskExit::Failed(status)) => self.fail(net, caller, &status),
-            Err(TaskExit::Corrupt(description)) => {
-                self.log.post(Request::Corrupt { description });
-                self.fail(net, caller, &error::corrupt());
-            }
         }
     }
 
@@ -197,6 +198,19 @@ impl ApiCore {
         }
     }
 
+    /// Calls `start` when it is the turn of a hash or usage scan. Until then the call holds no view.
+    pub(in crate::api) fn queue_scan(
+        &mut self,
+        caller: Caller,
+        start: impl FnOnce(&mut ApiCore, &mut Net, ScanTurn) -> Result<(), Status> + 'static,
+    ) {
+        self.spawn_task(caller, TaskPriority::Background, None, |cx| async move {
+            let turn = cx.scan_turn(ScanKind::Summary).await?;
+            cx.connections.with(|core, net| start(core, net, turn))?;
+            Err(TaskExit::HandedOver)
+        });
+    }
+
     /// If the newest compaction waits for reads on this thread, starts the deadline for those reads.
     pub(in crate::api) fn start_read_deadline(&mut self) {
         let compacted = self.reads.compact_revision();
@@ -255,6 +269,14 @@ where
         Err(TaskExit::HandedOver)
     });
     Ok(())
+}
+
+/// Forwards the corruption that this serve core's readers find to the log core, which raises the CORRUPT alarm.
+pub async fn forward_corruption(connections: Connections<ApiCore>) {
+    loop {
+        let description = serve::next_corruption().await;
+        connections.with(|core, _| core.log.post(Request::Corrupt { description }));
+    }
 }
 
 impl Context {
@@ -428,6 +450,23 @@ impl Context {
             }
             self.check_open()?;
         }
+    }
+
+    /// Waits for the turn to scan the whole store. The wait does not count towards the task's time limit.
+    pub(in crate::api) async fn scan_turn(&self, kind: ScanKind) -> Result<ScanTurn, TaskExit> {
+        let queue = self.connections.with(|core, _| core.reads.scans[kind as usize].clone());
+        let check_open = || {
+            self.reset_deadline();
+            self.check_open()
+        };
+        let permit = queue.acquire(&self.writable, check_open).await?;
+        let mut memory = self.grant();
+        // Unlike `grow`, this outlasts reads whose clients do not read: a backup may be half sent.
+        while memory.grow(self.memory.scan_bytes()) != MemoryReserveResult::Granted {
+            serve::sleep(API_MEMORY_POLL).await;
+            self.check_open()?;
+        }
+        Ok(ScanTurn { memory, permit })
     }
 
     /// Fetches records from the page store, reserving memory for each first.

@@ -46,7 +46,7 @@ pub use authn::{KeyReadingRequest, all_readable};
 pub use backpressure::WriteLimits;
 pub use caller::Caller;
 pub(super) use calls::RequestState;
-pub use context::{Context, TaskExit, TaskPriority, unary};
+pub use context::{Context, ScanTurn, TaskExit, TaskPriority, forward_corruption, unary};
 pub(super) use log_client::Proposal;
 pub use slow_log::RaftWaitProgress;
 pub use submit::{query, read_index};
@@ -271,7 +271,7 @@ impl ApiCore {
             watches: Watches::new(&settings, number, revision),
             renewers: LeaseRenewers::default(),
             observers: CallObservers::new(settings.max_txn_operations),
-            reads: ReadPath::new(store, pages),
+            reads: ReadPath::new(store, pages, &settings.read_memory),
             pins: ReadPins::new(readers, number, metrics.clone()),
             compaction_hasher: None,
             spare_txn: TxnRequest::default(),

@@ -3,8 +3,10 @@
 use super::caller::Caller;
 use super::horizon::OldestCachedRevision;
 use super::store::MvccStoreHandle;
+use crate::api::read::memory::{ReadMemoryBudget, ScanKind};
 use crate::api::read::pagination::ListRemainders;
 use crate::api::read::records::PageReader;
+use crate::api::read::scan_queue::ScanQueue;
 use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::RangeRequest;
@@ -19,18 +21,21 @@ pub(in crate::api) struct ReadPath {
     pub pages: PageReader,
     pub horizon: OldestCachedRevision,
     pub remainders: ListRemainders,
+    /// By [`ScanKind`].
+    pub scans: [ScanQueue; 2],
     /// Gets that arrived in this loop iteration, to be served as a batch.
     pub gets: Vec<(Caller, RangeRequest)>,
 }
 
 impl ReadPath {
-    pub(super) fn new(store: Arc<MvccStoreHandle>, pages: PageReader) -> ReadPath {
+    pub(super) fn new(store: Arc<MvccStoreHandle>, pages: PageReader, memory: &ReadMemoryBudget) -> ReadPath {
         ReadPath {
             index: store.index().clone(),
             store,
             pages,
             horizon: OldestCachedRevision::default(),
             remainders: ListRemainders::default(),
+            scans: [ScanKind::Backup, ScanKind::Summary].map(|kind| ScanQueue::new(memory.scan_tickets(kind))),
             gets: Vec::new(),
         }
     }

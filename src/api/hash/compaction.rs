@@ -5,7 +5,7 @@
 //! no hash for a compaction that was in progress at startup or when a snapshot was installed.
 
 use super::pacer::HashPacer;
-use super::{KvHistoryReader, ValueReadMode, report_corruption};
+use super::{KvHistoryReader, ValueReadMode};
 use crate::api::core::store::MvccStoreHandle;
 use crate::api::core::{ApiCore, TaskExit};
 use crate::api::error;
@@ -143,7 +143,6 @@ pub(in crate::api) fn poll(core: &mut ApiCore) {
             pacer: HashPacer::new(next.revision, store.index().pin().view().revision, started_at),
         };
         let hashed = hash(hasher, survivors, next).await;
-        report_corruption(&connections, &hashed);
         connections.with(|core, _| compaction_hashed(core, &store, next.revision, hashed));
     });
 }

@@ -5,20 +5,19 @@ pub mod compaction;
 mod pacer;
 
 use super::core::store::MvccStoreHandle;
-use super::core::{ApiCore, Caller, TaskExit, TaskPriority, all_readable};
+use super::core::{ApiCore, Caller, ScanTurn, TaskExit, TaskPriority, all_readable};
 use super::encode::encode;
 use super::error;
 use super::read::read_ahead::ScanReadAhead;
 use super::read::records::PageReader;
 use crate::grpc::Status;
 use crate::limits::API_SLICE_ROWS;
-use crate::log_core::mailbox::messages::Request;
 use crate::mvcc::compactions::KvHash;
 use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::net::{Connections, Net};
+use crate::net::Net;
 use crate::pages::{KeyVersionHeader, KeyVersionScan, RecordId, TreeScanProgress};
 use crate::proto::etcdserverpb::{HashKvRequest, HashKvResponse, HashRequest, HashResponse, ResponseHeader};
 use crate::reactor::serve;
@@ -43,18 +42,24 @@ pub(super) fn hash_kv(core: &mut ApiCore, net: &mut Net, caller: Caller, message
         core.respond(net, caller, &response(Some(header), stored_hash));
         return Ok(());
     }
-    hash_history(core, net, caller, request.revision, move |header, hash| {
-        encode(&response(header, hash))
-    })
+    core.queue_scan(caller, move |core, net, turn| {
+        hash_history(core, net, caller, turn, request.revision, move |header, hash| {
+            encode(&response(header, hash))
+        })
+    });
+    Ok(())
 }
 
 /// Hashes only the key-value history. etcd also hashes the leases, members and alarms in its file, but ringd stores
 /// these later than they change, so a member's hash would differ after a restart.
-pub(super) fn hash(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+pub(super) fn hash(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let _: HashRequest = decode(message).map_err(|error| error::status(&error))?;
-    hash_history(core, net, caller, 0, |header, KvHash { hash, .. }| {
-        encode(&HashResponse { header, hash })
-    })
+    core.queue_scan(caller, move |core, net, turn| {
+        hash_history(core, net, caller, turn, 0, |header, KvHash { hash, .. }| {
+            encode(&HashResponse { header, hash })
+        })
+    });
+    Ok(())
 }
 
 /// The current store, with this thread's page reader for it.
@@ -67,6 +72,7 @@ fn hash_history(
     core: &mut ApiCore,
     net: &mut Net,
     caller: Caller,
+    turn: ScanTurn,
     revision: i64,
     encode_response: impl FnOnce(Option<ResponseHeader>, KvHash) -> Bytes + 'static,
 ) -> Result<(), Status> {
@@ -85,6 +91,7 @@ fn hash_history(
             let check_open = || cx.check_open();
             let history = KvHistoryReader::new(&cx.pages, &cx.index, &check_open);
             let hash = history.hash_kv(&view, hasher).await?;
+            drop((view, turn));
             cx.send_whole(encode_response(header, hash)).await
         },
     );
@@ -93,14 +100,6 @@ fn hash_history(
 
 /// A store and the reader of its page file.
 pub(super) type StoreReader = (Arc<MvccStoreHandle>, PageReader);
-
-/// Reports a corrupt page to the raft thread, which raises the CORRUPT alarm.
-pub(super) fn report_corruption<T>(connections: &Connections<ApiCore>, read: &Result<T, TaskExit>) {
-    if let Err(TaskExit::Corrupt(description)) = read {
-        let description = description.clone();
-        connections.with(|core, _| core.log.post(Request::Corrupt { description }));
-    }
-}
 
 /// How a scan of the key-value history treats values in the page file.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use crate::api::core::{ApiCore, TaskExit, all_readable};
 use crate::api::error;
-use crate::api::hash::{KvHistoryReader, StoreReader, report_corruption, source};
+use crate::api::hash::{KvHistoryReader, StoreReader, source};
 use crate::api::http::response::{Response, respond};
 use crate::http::http1;
 use crate::limits::PIN_AGE_MAX;
@@ -77,9 +77,7 @@ async fn read(
         Ok(())
     };
     let history = KvHistoryReader::new(pages, store.index(), &check_open);
-    let hashed = history.hash_kv(view, hasher).await;
-    report_corruption(connections, &hashed);
-    hashed
+    history.hash_kv(view, hasher).await
 }
 
 /// Parses the requested revision as Go's JSON decoder does. `None` if the body is invalid.

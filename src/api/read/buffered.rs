@@ -85,7 +85,7 @@ fn serve_read_txn(
                 caller,
                 view,
                 (address, id),
-                |_, ended| ended,
+                std::convert::identity,
                 move |core, net, _| {
                     if let Err(status) = serve_read_txn(core, net, caller, request, loads - 1) {
                         core.fail(net, caller, &status);
@@ -121,7 +121,7 @@ fn after_load(
     caller: Caller,
     view: &View,
     (address, id): (PageAddress, RecordId),
-    failure: fn(&Context, TaskExit) -> TaskExit,
+    failure: fn(TaskExit) -> TaskExit,
     resume: impl FnOnce(&mut ApiCore, &mut Net, &View) + 'static,
 ) {
     let view = view.clone();
@@ -131,9 +131,7 @@ fn after_load(
             .load_with_read_ahead(&view, &address, id)
             .await
             .map_err(TaskExit::from);
-        loaded
-            .and_then(|()| cx.check_open())
-            .map_err(|ended| failure(&cx, ended))?;
+        loaded.and_then(|()| cx.check_open()).map_err(failure)?;
         cx.connections.with(|core, net| resume(core, net, &view));
         Err(TaskExit::HandedOver)
     });
@@ -205,10 +203,7 @@ fn respond_to_write_within(
     core.start_read_deadline();
     let response = WriteResponse::new(&write.payload, write.answer, core.settings.identity, view.term);
     core.spawn_task(caller, TaskPriority::Background, reads_at, move |cx| async move {
-        response
-            .send(&cx)
-            .await
-            .map_err(|ended| failure_after_apply(&cx, ended))
+        response.send(&cx).await.map_err(failure_after_apply)
     });
 }
 

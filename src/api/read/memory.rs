@@ -4,7 +4,13 @@
 //! while the others wait, so that reads cannot deadlock on each other's memory. A read that alone needs more than the
 //! budget is rejected. Together, reads therefore hold at most twice the budget, so `server` sets the budget to half of
 //! the memory allotted to reads.
+//!
+//! Scans of the whole store reserve a fixed amount each. Backups may take half of the budget, and so may the other
+//! scans; further ones wait in their `scan_queue`.
 
+use super::scan_queue::ScanTickets;
+use crate::limits::SNAPSHOT_CACHE_BYTES;
+use crate::limits::backup::{BACKUP_CACHE_PART, SCAN_VALUES_BYTES, SCANS_RUNNING_MAX};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -20,6 +26,25 @@ struct ReadMemoryBudgetState {
     used: AtomicUsize,
     /// Whether a read is currently overdrawing the budget.
     exceeded: AtomicBool,
+    /// By [`ScanKind`].
+    scans: [Arc<ScanTickets>; 2],
+}
+
+/// The kinds of scans that wait in separate queues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScanKind {
+    /// A `Snapshot` call, which can last as long as its client takes to read it.
+    Backup,
+    /// `Hash`, `HashKV` or `Usage`, which respond only after the scan.
+    Summary,
+}
+
+fn backup_cache_bytes(max: usize) -> usize {
+    (max / BACKUP_CACHE_PART).min(SNAPSHOT_CACHE_BYTES)
+}
+
+fn scan_bytes(max: usize) -> usize {
+    (backup_cache_bytes(max) + SCAN_VALUES_BYTES).min(max / 2)
 }
 
 /// The result of [`ReadMemoryReservation::grow`].
@@ -44,11 +69,13 @@ pub struct ReadMemoryReservation {
 impl ReadMemoryBudget {
     /// Creates a read memory budget of `max` bytes.
     pub fn new(max: usize) -> ReadMemoryBudget {
+        let running_max = (max / 2 / scan_bytes(max).max(1)).clamp(1, SCANS_RUNNING_MAX);
         ReadMemoryBudget {
             shared: Arc::new(ReadMemoryBudgetState {
                 max,
                 used: AtomicUsize::new(0),
                 exceeded: AtomicBool::new(false),
+                scans: [ScanTickets::new(running_max), ScanTickets::new(running_max)],
             }),
         }
     }
@@ -67,6 +94,21 @@ impl ReadMemoryBudget {
         self.shared.max
     }
 
+    /// The tickets of the queue for scans of one kind.
+    pub(in crate::api) fn scan_tickets(&self, kind: ScanKind) -> Arc<ScanTickets> {
+        self.shared.scans[kind as usize].clone()
+    }
+
+    /// The bytes that a scan reserves.
+    pub fn scan_bytes(&self) -> usize {
+        scan_bytes(self.shared.max)
+    }
+
+    /// The part of a backup's reservation that is for its page cache.
+    pub fn backup_cache_bytes(&self) -> usize {
+        backup_cache_bytes(self.shared.max)
+    }
+
     /// Total bytes reserved by all reads.
     pub fn used(&self) -> usize {
         self.shared.used.load(Ordering::Relaxed)
@@ -76,7 +118,9 @@ impl ReadMemoryBudget {
 impl ReadMemoryReservation {
     /// Tries to reserve `bytes` more, without waiting.
     pub fn grow(&mut self, bytes: usize) -> MemoryReserveResult {
-        let ReadMemoryBudgetState { max, used, exceeded } = &*self.shared;
+        let ReadMemoryBudgetState {
+            max, used, exceeded, ..
+        } = &*self.shared;
         if self.bytes.saturating_add(bytes) > *max {
             return MemoryReserveResult::TooLarge;
         }
@@ -96,8 +140,13 @@ impl ReadMemoryReservation {
     pub fn shrink(&mut self, bytes: usize) {
         let released = self.bytes.saturating_sub(bytes);
         self.bytes -= released;
-        let used = self.shared.used.fetch_sub(released, Ordering::Relaxed) - released;
-        if self.exceeds && used <= self.shared.max {
+        self.shared.used.fetch_sub(released, Ordering::Relaxed);
+        self.end_overdraft();
+    }
+
+    /// Lets another read overdraw the budget, if this one did and the total is within the budget again.
+    pub fn end_overdraft(&mut self) {
+        if self.exceeds && self.shared.used.load(Ordering::Relaxed) <= self.shared.max {
             self.exceeds = false;
             self.shared.exceeded.store(false, Ordering::Relaxed);
         }

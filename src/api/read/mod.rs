@@ -6,7 +6,8 @@
 //! * `buffered`: responses that are encoded whole: read-only transactions, and small responses to writes.
 //! * `write_response`: large responses to writes, which are streamed.
 //!
-//! They get their records from `records` and `read_ahead`, within the budget of `memory`.
+//! They get their records from `records` and `read_ahead`, within the budget of `memory`. Backups, hashes and usage
+//! reports read the whole store, and take turns in a `scan_queue`.
 
 pub(super) mod buffered;
 pub(super) mod long_range;
@@ -18,6 +19,7 @@ pub mod preload;
 pub(super) mod read_ahead;
 pub mod records;
 pub(super) mod rows;
+pub(super) mod scan_queue;
 pub(super) mod short_range;
 mod value_order;
 pub mod version_eviction;

@@ -29,7 +29,9 @@ async fn run(store: Arc<MvccStoreHandle>) {
                     Ok(result) => result,
                     Err(error) => return tracing::warn!("stopped preloading database pages into memory: {error}"),
                 };
-                preload.insert(&root, read, &buffer[..length]);
+                if let Some(corrupt) = preload.insert(&root, read, &buffer[..length]) {
+                    serve::report_corruption(&file, &corrupt);
+                }
                 bytes += length;
             }
         }

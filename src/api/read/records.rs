@@ -18,12 +18,14 @@ use crate::reactor::serve::{self, PageFile, PageFileReader};
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use std::cell::{RefCell, RefMut};
+use std::fmt::Display;
 use std::rc::Rc;
 
 /// Why a record could not be read.
 #[derive(Debug)]
 pub enum KeyValueReadError {
-    /// The page is corrupt or lacks a record that the index refers to. Raises the CORRUPT alarm.
+    /// The page is corrupt or lacks a record that the index refers to. It has been reported, which raises the
+    /// CORRUPT alarm.
     Corrupt(String),
     /// An I/O error, with its location. It does not imply that the stored data is bad.
     Disk(String),
@@ -100,7 +102,7 @@ impl PageReader {
         }
     }
 
-    /// Loads pages concurrently, merging adjacent reads. Ignores errors: a read that needs the page will report them.
+    /// Loads pages concurrently, merging adjacent reads. Returns no error: a read that needs the page gets it again.
     pub async fn prefetch(&self, view: &View, pages: Vec<PageAddress>) {
         let reads = MergedPageRead::of(pages);
         let results = serve::join(reads.iter().map(|read| self.file.read(read.offset(), read.length()))).await;
@@ -139,7 +141,7 @@ impl PageReader {
             rest = after;
             match self.keep(view, page, bytes)? {
                 Err(corrupt) if page == address => return Err(self.corrupt(&corrupt)),
-                // Ignore corruption of a page that was only read ahead: a read that needs that page will report it.
+                // A corrupt page that was only read ahead does not fail this read.
                 Err(_) | Ok(()) => {}
             }
         }
@@ -193,13 +195,16 @@ impl PageReader {
         match view.pages.insert(&mut self.cache.borrow_mut(), address, bytes) {
             Ok(()) | Err(ReadFailure::Missing(_)) => Ok(Ok(())),
             Err(ReadFailure::Expired { .. }) => Err(KeyValueReadError::Expired),
-            Err(ReadFailure::Corrupt(corrupt)) => Ok(Err(corrupt)),
+            Err(ReadFailure::Corrupt(corrupt)) => {
+                serve::report_corruption(&self.file, &corrupt);
+                Ok(Err(corrupt))
+            }
         }
     }
 
-    /// A corruption error that includes the file's path.
-    pub fn corrupt(&self, corrupt: &Corrupt) -> KeyValueReadError {
-        KeyValueReadError::Corrupt(format!("database file {}: {corrupt}", self.file.path().display()))
+    /// Reports corruption, and returns the error for the read that found it.
+    pub fn corrupt(&self, problem: &dyn Display) -> KeyValueReadError {
+        KeyValueReadError::Corrupt(serve::report_corruption(&self.file, problem))
     }
 
     /// Evicts a batch of pages from the page cache after the store has shrunk, and returns the memory to the OS after
@@ -220,7 +225,7 @@ impl PageReader {
     pub async fn record(&self, view: &View, revision: Revision) -> Result<StoredKeyVersion, KeyValueReadError> {
         let id = record_id(revision);
         let found = self.retry(view, |cache| view.pages.record(cache, id)).await?;
-        found.ok_or_else(|| KeyValueReadError::Corrupt(missing(revision)))
+        found.ok_or_else(|| self.corrupt(&missing(revision)))
     }
 
     /// The encoded length of a record of the page store, without reading its value.
@@ -235,7 +240,7 @@ impl PageReader {
         let length = self
             .retry(view, |cache| LeafCursor::default().head(&view.pages, cache, id, of))
             .await?;
-        length.ok_or_else(|| KeyValueReadError::Corrupt(missing(revision)))
+        length.ok_or_else(|| self.corrupt(&missing(revision)))
     }
 }
 
@@ -248,7 +253,7 @@ pub(super) fn record_id(revision: Revision) -> RecordId {
 }
 
 fn missing(revision: Revision) -> String {
-    format!("the key-value at {revision:?} is in the key index but missing from the database file")
+    format!("the key-value at {revision:?} is in the key index but missing from the file")
 }
 
 /// The encoded length of a record if its value had this length.
@@ -413,9 +418,12 @@ mod tests {
                 KeyValueReadError::Disk(text) => format!("disk: {text}"),
                 KeyValueReadError::Expired => "expired".to_string(),
             };
+            if let KeyValueReadError::Corrupt(text) = &failure {
+                assert_eq!(serve::next_corruption().await, *text);
+            }
             let code = match TaskExit::from(failure) {
                 TaskExit::Failed(status) => Some(status.code),
-                TaskExit::Corrupt(_) | TaskExit::CallClosed | TaskExit::HandedOver => None,
+                TaskExit::CallClosed | TaskExit::HandedOver => None,
             };
             sender.send((description, code)).unwrap();
         })
@@ -561,6 +569,6 @@ mod tests {
             description.starts_with(&begin) && description.contains(" at byte offset "),
             "{description}"
         );
-        assert_eq!(code, None, "the alarm is raised when the task exits");
+        assert_eq!(code, Some(Code::DataLoss));
     }
 }

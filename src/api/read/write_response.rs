@@ -12,7 +12,6 @@ use crate::api::read::output::ResponsePartWriter;
 use crate::api::read::value_order;
 use crate::api::read::walk::{EncodedRangeSize, RangeIterator, measure, row_size};
 use crate::limits::API_SLICE_ROWS;
-use crate::log_core::mailbox::messages::Request as LogRequest;
 use crate::mvcc::index::KeyIndexReader;
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader, TxnRequest, request_op::Request};
@@ -255,16 +254,10 @@ async fn walk(
 
 /// The failure to report for a write that has taken effect. Any other status could be mistaken for a rejection; after a
 /// timeout, clients know that the outcome is unknown.
-pub(super) fn failure_after_apply(cx: &Context, ended: TaskExit) -> TaskExit {
+pub(super) fn failure_after_apply(ended: TaskExit) -> TaskExit {
     let reason = match ended {
         TaskExit::CallClosed | TaskExit::HandedOver => return ended,
         TaskExit::Failed(status) => status.message.into_owned(),
-        TaskExit::Corrupt(description) => {
-            let reason = description.clone();
-            cx.connections
-                .with(|core, _| core.log.post(LogRequest::Corrupt { description }));
-            reason
-        }
     };
     tracing::warn!(
         reason,

@@ -1,25 +1,26 @@
 //! `Maintenance.Snapshot`, which streams the state in etcd's database format, and `Maintenance.Defragment`.
 
-use crate::api::core::{ApiCore, Caller, Context, TaskExit, TaskPriority};
+use crate::api::core::{ApiCore, Caller, Context, ScanTurn, TaskExit, TaskPriority};
 use crate::api::error;
 use crate::api::method::Method;
+use crate::api::read::memory::ScanKind;
 use crate::grpc::Status;
 use crate::limits::backup::{
-    API_SNAPSHOT_BYTES_PER_SECOND, API_SNAPSHOT_PART_BYTES, DEFRAGMENT_COMPACTION_POLL, DEFRAGMENT_COMPACTION_WAIT,
-    DEFRAGMENT_NO_PROGRESS_MAX, DEFRAGMENT_SLACK_BYTES,
+    API_SNAPSHOT_BYTES_PER_SECOND, API_SNAPSHOT_JSON_PART_BYTES, API_SNAPSHOT_PART_BYTES, BACKUP_YIELD_AFTER,
+    DEFRAGMENT_COMPACTION_POLL, DEFRAGMENT_COMPACTION_WAIT, DEFRAGMENT_NO_PROGRESS_MAX, DEFRAGMENT_SLACK_BYTES,
 };
 use crate::log_core::mailbox::rpc;
 use crate::net::Net;
 use crate::pages::Root;
-use crate::peers::snapshots::SnapshotSender;
-use crate::peers::transport::SnapshotSource;
+use crate::peers::snapshots::{SnapshotReadError, SnapshotSender};
 use crate::proto::etcdserverpb::{DefragmentRequest, DefragmentResponse, SnapshotRequest, SnapshotResponse};
-use crate::reactor::serve::{self, PageFileReader};
+use crate::reactor::serve::{self, Either, PageFileReader};
 use crate::state::depth::decode;
 use crate::state::version::storage_version;
 use aws_lc_rs::digest::{self, SHA256};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use prost::Message;
+use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 pub(super) fn snapshot(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
@@ -29,63 +30,122 @@ pub(super) fn snapshot(core: &mut ApiCore, _: &mut Net, caller: Caller, message:
     Ok(())
 }
 
-/// Returns the page tree root of a checkpoint that contains everything applied before this call.
-async fn checkpointed_root(cx: &Context) -> Result<Root, TaskExit> {
+/// Waits until the published checkpoint contains everything applied before this call.
+async fn wait_for_checkpoint(cx: &Context) -> Result<(), TaskExit> {
     let wanted = cx.view().applied_index;
-    loop {
-        let root = cx.view().pages.clone();
-        if root.fields().applied_index >= wanted {
-            return Ok(root);
-        }
+    while cx.view().pages.fields().applied_index < wanted {
         cx.query(rpc::Checkpoint { shrink: false }).await?;
         // Readers see the checkpoint only once the entry that is being applied has finished, so wait a moment.
         serve::sleep(Duration::from_millis(1)).await;
         cx.check_open()?;
     }
+    Ok(())
 }
 
 /// Streams the database file, followed by its SHA-256 as the last message.
 async fn send(cx: Context, file: PageFileReader) -> Result<(), TaskExit> {
-    let status = cx.query(rpc::Status {}).await?;
-    let version = storage_version(status.cluster_version.as_deref());
-    let mut source = SnapshotSender::new(checkpointed_root(&cx).await?, file, API_SNAPSHOT_BYTES_PER_SECOND);
-    let (mut hasher, mut sent) = (digest::Context::new(&SHA256), 0);
-    while let Some(mut chunk) = source.next_part().await.map_err(|error| failed(&error))? {
-        hasher.update(&chunk);
-        while !chunk.is_empty() {
-            let part = chunk.split_to(chunk.len().min(API_SNAPSHOT_PART_BYTES));
-            sent += part.len() as u64;
-            let remaining_bytes = source.length().unwrap_or_default().saturating_sub(sent);
-            send_part(&cx, &version, remaining_bytes, part).await?;
-        }
+    let version = storage_version(cx.query(rpc::Status {}).await?.cluster_version.as_deref());
+    wait_for_checkpoint(&cx).await?;
+    let mut turn = cx.scan_turn(ScanKind::Backup).await?;
+    let mut backup = Box::new(Backup {
+        root: cx.view().pages,
+        file,
+        version,
+        sent: 0,
+        hasher: digest::Context::new(&SHA256),
+    });
+    // Boxed, so that a call that only waits is small.
+    while Box::pin(backup.send_during(&cx, turn)).await?.is_continue() {
+        cx.wait_writable().await?;
+        turn = cx.scan_turn(ScanKind::Backup).await?;
     }
-    let hash = Bytes::copy_from_slice(hasher.finish().as_ref());
-    send_part(&cx, &version, 0, hash).await?;
-    tracing::info!("total-bytes" = sent, "successfully sent database snapshot to client");
+    let hash = Bytes::copy_from_slice(backup.hasher.clone().finish().as_ref());
+    cx.wait_writable().await?;
+    backup.send_part(&cx, 0, hash)?;
+    tracing::info!(
+        "total-bytes" = backup.sent,
+        "successfully sent database snapshot to client"
+    );
     cx.finish()
 }
 
-/// Sends a part of the snapshot under flow control. Each part restarts the time limit, so only a stalled download times
-/// out.
-async fn send_part(cx: &Context, version: &str, remaining_bytes: u64, part: Bytes) -> Result<(), TaskExit> {
-    cx.wait_writable().await?;
-    cx.reset_deadline();
-    let response = SnapshotResponse {
-        header: None,
-        remaining_bytes,
-        blob: part,
-        version: version.to_string(),
-    };
-    let length = response.encoded_len();
-    cx.send(|net, caller| caller.send_message(net, length, |out| response.encode_raw(out)))?;
-    cx.connections
-        .with(|core, _| core.calls.count_streamed(cx.caller, Method::Snapshot, length));
-    Ok(())
+/// What a backup keeps between its turns.
+///
+/// A backup whose client is slow gives up its turn, and with it all its buffers, when another backup waits. In its next
+/// turn it exports the same checkpoint again and skips what it has sent. It gives way only after it has waited for its
+/// client as long as it has worked, so the repeated work at most doubles its duration.
+struct Backup {
+    root: Root,
+    file: PageFileReader,
+    version: String,
+    sent: u64,
+    /// The hash of the bytes sent.
+    hasher: digest::Context,
 }
 
-fn failed(error: &std::io::Error) -> TaskExit {
+impl Backup {
+    /// Sends the database file from where the last turn ended. Returns `Continue` if it gave way before the end.
+    async fn send_during(&mut self, cx: &Context, mut turn: ScanTurn) -> Result<ControlFlow<()>, TaskExit> {
+        let cache_bytes = cx
+            .connections
+            .with(|core, _| core.settings.read_memory.backup_cache_bytes());
+        let (root, file) = (self.root.clone(), self.file.clone());
+        let mut source = SnapshotSender::new(root, file, cache_bytes, API_SNAPSHOT_BYTES_PER_SECOND);
+        let part_bytes = if cx.caller.is_in_process() {
+            API_SNAPSHOT_JSON_PART_BYTES
+        } else {
+            API_SNAPSHOT_PART_BYTES
+        };
+        let (began, mut waited, mut to_skip) = (Instant::now(), Duration::ZERO, self.sent);
+        while let Some(mut chunk) = source.next_chunk().await.map_err(|error| failed(&error))? {
+            cx.check_open()?;
+            let skipped = to_skip.min(chunk.len() as u64);
+            to_skip -= skipped;
+            chunk.advance(skipped as usize);
+            while !chunk.is_empty() {
+                turn.memory.end_overdraft();
+                let worked = began.elapsed().saturating_sub(waited);
+                if waited >= worked.max(BACKUP_YIELD_AFTER) && turn.permit.is_wanted() {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                let since = Instant::now();
+                let woken = serve::either(cx.wait_writable(), serve::sleep(BACKUP_YIELD_AFTER)).await;
+                waited += since.elapsed();
+                let Either::Left(writable) = woken else { continue };
+                writable?;
+                let part = chunk.split_to(chunk.len().min(part_bytes));
+                self.hasher.update(&part);
+                self.sent += part.len() as u64;
+                let remaining_bytes = source.length().unwrap_or_default().saturating_sub(self.sent);
+                self.send_part(cx, remaining_bytes, part)?;
+            }
+        }
+        Ok(ControlFlow::Break(()))
+    }
+
+    /// Sends one message. Each restarts the time limit, so only a stalled download times out.
+    fn send_part(&self, cx: &Context, remaining_bytes: u64, part: Bytes) -> Result<(), TaskExit> {
+        cx.reset_deadline();
+        let response = SnapshotResponse {
+            header: None,
+            remaining_bytes,
+            blob: part,
+            version: self.version.clone(),
+        };
+        let length = response.encoded_len();
+        cx.send(|net, caller| caller.send_message(net, length, |out| response.encode_raw(out)))?;
+        cx.connections
+            .with(|core, _| core.calls.count_streamed(cx.caller, Method::Snapshot, length));
+        Ok(())
+    }
+}
+
+fn failed(error: &SnapshotReadError) -> Status {
     tracing::error!("failed to send database snapshot to client: {error}");
-    TaskExit::Failed(error::page_read_failed(&error.to_string()))
+    match error {
+        SnapshotReadError::Corrupt(_) => error::corrupt(),
+        SnapshotReadError::Disk(_) | SnapshotReadError::Export(_) => error::page_read_failed(&error.to_string()),
+    }
 }
 
 /// Runs checkpoints that move pages from the end of the page file into free space, until the file is about the size of

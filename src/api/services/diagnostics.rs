@@ -1,13 +1,12 @@
 //! ringd's Diagnostics service: the store's usage by prefix, and the member's load.
 
 use crate::api::core::observers::load::{LoadMeasurementRequest, LoadReport, PerCoreCallLoad};
-use crate::api::core::{ApiCore, Caller, Context, TaskExit, TaskPriority};
+use crate::api::core::{ApiCore, Caller, Context, ScanTurn, TaskExit, TaskPriority};
 use crate::api::error;
 use crate::grpc::{Code, Status};
 use crate::limits::API_SLICE_ROWS;
 use crate::limits::diagnostics::{
     LOAD_DURATION_MAX, LOAD_DURATION_MIN, LOAD_MEASUREMENTS_MAX, LOAD_POLL, LOAD_WATCHES_MAX, PREFIX_DEPTH_MAX,
-    USAGE_MEMORY_BYTES,
 };
 use crate::log_core::mailbox::messages::Status as MemberStatus;
 use crate::log_core::mailbox::rpc;
@@ -28,18 +27,29 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) fn usage(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+pub(super) fn usage(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let request: UsageRequest = decode(message).map_err(|error| error::status(&error))?;
-    let mut tally = KeyspaceUsageTotals::new(&request).map_err(|error| invalid(&error.to_string()))?;
+    core.queue_scan(caller, move |core, net, turn| {
+        start_usage(core, net, caller, turn, &request)
+    });
+    Ok(())
+}
+
+fn start_usage(
+    core: &mut ApiCore,
+    net: &mut Net,
+    caller: Caller,
+    turn: ScanTurn,
+    request: &UsageRequest,
+) -> Result<(), Status> {
+    let mut tally = KeyspaceUsageTotals::new(request).map_err(|error| invalid(&error.to_string()))?;
     let view = core.reads.index.pin().view().clone();
     let header = Some(core.settings.identity.header_of(&view));
     let db_size_quota = core.settings.quota_reported;
     // Pin the compact revision: the scan needs the key index to tell which records the last compaction kept.
     let at_main = view.compact_revision.max(0);
     let respond = move |cx: Context, view: View| async move {
-        let mut grant = cx.grant();
-        let most = cx.connections.with(|core, _| core.settings.read_memory.max());
-        cx.grow(&mut grant, USAGE_MEMORY_BYTES.min(most)).await?;
+        let (mut memory, permit) = (turn.memory, turn.permit);
         scan_pages(&cx, &view, &mut tally).await?;
         scan_window(&cx, &view, &mut tally).await?;
         drop(view);
@@ -52,7 +62,8 @@ pub(super) fn usage(core: &mut ApiCore, net: &mut Net, caller: Caller, message: 
             ..tally.finish()
         };
         let encoded = response.encode_to_vec();
-        drop(response);
+        drop((response, permit));
+        memory.shrink(encoded.len());
         cx.send_whole(encoded.into()).await
     };
     core.spawn_read(net, caller, view, at_main, TaskPriority::Background, respond);

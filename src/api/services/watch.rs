@@ -10,7 +10,6 @@ use crate::api::read::records::{KeyValueReadError, PageReader};
 use crate::auth::{AuthError, Permissions};
 use crate::grpc::Status;
 use crate::limits::WATCH_READ_RETRY;
-use crate::log_core::mailbox::messages::Request;
 use crate::mvcc::view::View;
 use crate::mvcc::watch::{CreateRequest, EventHistoryReadError, WatchOptions};
 use crate::net::Net;
@@ -77,10 +76,8 @@ fn advance_hub(core: &mut ApiCore, net: &mut Net) {
         .watches
         .advance(net, &view, &core.reads.index, &core.reads.pages, metrics);
     for failure in &advance.failures {
-        if let EventHistoryReadError::Read(ReadFailure::Corrupt(corrupt)) = failure
-            && let KeyValueReadError::Corrupt(description) = core.reads.pages.corrupt(corrupt)
-        {
-            core.log.post(Request::Corrupt { description });
+        if let EventHistoryReadError::Read(ReadFailure::Corrupt(corrupt)) = failure {
+            core.reads.pages.corrupt(corrupt);
         }
     }
     for stream in &advance.aborted {

@@ -7,6 +7,7 @@ use crate::io::disk::Disk;
 use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_SLICE_BYTES};
 use crate::log_core::apply::compaction::CompactionStep;
 use crate::log_core::apply::entry::{DecodedEntry, prefetch_committed_keys};
+use crate::log_core::fatal::PageFileLoadError;
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::changes::count_promotion;
@@ -20,6 +21,9 @@ use std::time::Duration;
 impl LogCore {
     /// Applies up to one batch of entries. Returns true if more can be applied without waiting.
     pub(super) fn apply_some<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
+        if self.corruption.is_apply_halted() {
+            return Ok(false);
+        }
         if !self.is_up_to_date() {
             self.outcomes.begin(now);
         }
@@ -51,7 +55,10 @@ impl LogCore {
                 }
             }
             let (state, checkpoints) = (&mut self.state, &mut self.checkpoints);
-            let applied = self.applier.step(disk, state, checkpoints, &mut self.loader, now)?;
+            let applied = match self.applier.step(disk, state, checkpoints, &mut self.loader, now) {
+                Ok(applied) => applied,
+                Err(error) => return self.apply_failed(error, now).map(|()| true),
+            };
             let Some((entry, outcome)) = applied else { break };
             changed = true;
             self.entry_applied(&entry, outcome, now);
@@ -67,6 +74,21 @@ impl LogCore {
         Ok(self
             .applier
             .has_more(&mut self.replica, &self.checkpoints, &self.loader))
+    }
+
+    /// Handles an entry that can't be applied. That is fatal, but a member with a corrupt page first reports it to the
+    /// other voters. It can't apply the alarm itself, whose entry follows the failed one.
+    fn apply_failed(&mut self, error: FatalError, now: Duration) -> Result<(), FatalError> {
+        let FatalError::Load(problem @ (PageFileLoadError::Corrupt(_) | PageFileLoadError::Missing(_))) = &error else {
+            return Err(error);
+        };
+        let path = self.checkpoints.store().path().display();
+        self.raise_corrupt(&format!("database file {path}: {problem}"), now);
+        if self.checkpoints.is_replaying || self.replica.node_ref().is_sole_voter() {
+            return Err(error);
+        }
+        self.corruption.halt_apply(error, now);
+        Ok(())
     }
 
     /// Starts applying an entry. Returns false if the entry needs no further steps.

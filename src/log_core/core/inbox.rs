@@ -133,12 +133,9 @@ impl LogCore {
         admission == WriteSpaceVerdict::Accepted
     }
 
+    /// Handles corruption of the page file. The reports of all readers, on every core, end here.
     pub(super) fn raise_corrupt(&mut self, description: &str, now: Duration) {
-        tracing::error!("{description}; raising the CORRUPT alarm");
-        if !self.state.alarms().is_raised(AlarmType::Corrupt) {
-            let alarm = space::alarm(AlarmType::Corrupt, self.member_id());
-            self.proposals.add_internal(alarm, now);
-        }
+        self.corruption.report(description, self.state.alarms(), now);
     }
 
     /// Queues a client's membership change, unless it fails the checks that etcd makes before proposing.
@@ -247,6 +244,8 @@ impl LogCore {
             ..self.counters.clone()
         };
         let (size, size_in_use) = space::sizes(&self.state, &self.checkpoints);
+        let mut alarms = self.state.alarms().list(AlarmType::None as i32);
+        alarms.extend(self.corruption.pending(self.state.alarms()));
         let members = self.state.members();
         let node = self.replica.node_ref();
         Status {
@@ -260,7 +259,7 @@ impl LogCore {
             applied_index: self.state.applied_index(),
             size,
             size_in_use,
-            alarms: self.state.alarms().list(AlarmType::None as i32),
+            alarms,
             members: members.iter().cloned().collect(),
             membership: self.autopilot.status(members),
             cluster_version: members.version().map(str::to_string),

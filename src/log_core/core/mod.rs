@@ -40,6 +40,7 @@ use super::replication::snapshot_install::SnapshotInstall;
 use super::replication::ticker::RaftTickSchedule;
 use super::storage::checkpoint::{CheckpointEvent, CheckpointScheduler};
 use super::storage::compression::CheckpointCompression;
+use super::storage::corruption::CorruptionAlarm;
 use super::storage::space::{self, StorageSpaceTracker};
 use super::storage::views::MvccReadViewPublisher;
 use crate::auth::ROOT;
@@ -73,6 +74,7 @@ pub struct LogCore {
     checkpoints: CheckpointScheduler,
     compaction: Compaction,
     space: StorageSpaceTracker,
+    corruption: CorruptionAlarm,
     stall: ApplyStallDetector,
     /// The peak of the tracked memory usage during startup, in bytes.
     startup_bytes: usize,
@@ -128,6 +130,7 @@ impl LogCore {
             checkpoints: CheckpointScheduler::new(store, &options),
             compaction: Compaction::new(&options),
             space,
+            corruption: CorruptionAlarm::new(&options, member_id),
             stall: ApplyStallDetector::default(),
             startup_bytes,
             views: MvccReadViewPublisher::new(readers),
@@ -184,6 +187,7 @@ impl LogCore {
         if self.snapshot_install.is_in_progress() {
             return Ok(false);
         }
+        self.corruption.check(now)?;
         self.tick(now);
         if !self.shutdown.is_stopping() {
             self.propose_maintenance(now);
@@ -227,8 +231,11 @@ impl LogCore {
             self.update_fitness();
             self.leadership.transfer_if_wal_stalled(&mut self.replica, now);
             let is_full = self.space.are_pages_full() && self.checkpoints.is_over_limit();
-            self.leadership
-                .transfer_if_out_of_space(is_full, self.replica.node(), now);
+            let (node, alarms) = (self.replica.node(), self.state.alarms());
+            self.leadership.transfer_if_out_of_space(is_full, node, alarms, now);
+            if self.corruption.is_corrupt(alarms) {
+                self.leadership.transfer_for_corruption(node, alarms, now);
+            }
             self.poll_autopilot(now);
             let is_applying = !self.is_up_to_date();
             self.stall
@@ -275,7 +282,7 @@ impl LogCore {
         lessor.set_delegating(is_established && is_sole_voter);
     }
 
-    /// Makes the member's own proposals: lease expiry, auto compaction, disarming NOSPACE and publishing attributes.
+    /// Makes the member's own proposals: lease expiry, auto compaction, alarms and publishing attributes.
     fn propose_maintenance(&mut self, now: Duration) {
         let (node, is_established) = (self.replica.node_ref(), self.leadership.is_established_leader());
         let proposals = &mut self.proposals;
@@ -294,6 +301,9 @@ impl LogCore {
         let own = node.id();
         if let Some(disarmed) = self.space.disarm(own, &self.state, &self.checkpoints, now) {
             proposals.add_internal(disarmed, now);
+        }
+        if let Some(alarm) = self.corruption.poll(self.state.alarms(), node.leader() != 0, now) {
+            proposals.add_internal(alarm, now);
         }
         let members = self.state.members();
         self.attribute_publisher

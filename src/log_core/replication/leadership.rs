@@ -4,11 +4,14 @@ use super::connectivity::ConnectedPeers;
 use crate::config::membership::LearnerRole;
 use crate::consensus::node::{Node, quorum};
 use crate::consensus::replica::RaftNodeWithWal;
+use crate::limits::CORRUPT_ALARM_RETRY_ELECTIONS;
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::mailbox::messages::{LeaderAddress, MoveLeaderError, Reply, RequestDropReason};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
+use crate::proto::etcdserverpb::AlarmType;
+use crate::state::alarm::Alarms;
 use crate::state::members::Members;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +39,8 @@ pub struct Leadership {
     transfer: Option<LeadershipTransfer>,
     /// Since when apply has been waiting for a checkpoint that lacks disk space.
     cannot_apply_since: Option<Duration>,
+    /// The transferee of the last attempt to hand over because of corruption, and when the next attempt may start.
+    corruption_transfer: (u64, Duration),
     /// During shutdown, how long to wait for the transferee to take over.
     shutdown_deadline: Option<Duration>,
 }
@@ -54,6 +59,7 @@ impl Leadership {
             is_established_leader: false,
             transfer: None,
             cannot_apply_since: None,
+            corruption_transfer: (0, Duration::ZERO),
             shutdown_deadline: None,
         }
     }
@@ -213,7 +219,7 @@ impl Leadership {
     /// Transfers leadership if apply is blocked for lack of space. The WAL may have space for a long time, so forwarded
     /// proposals would pile up here. The transferee is the next fit member by ID, so that leadership rotates if all
     /// are full.
-    pub fn transfer_if_out_of_space(&mut self, is_full: bool, node: &mut Node, now: Duration) {
+    pub fn transfer_if_out_of_space(&mut self, is_full: bool, node: &mut Node, alarms: &Alarms, now: Duration) {
         if !is_full {
             self.cannot_apply_since = None;
             return;
@@ -222,15 +228,29 @@ impl Leadership {
         if now < since + self.election_timeout || !node.is_leader() || node.transferee().is_some() {
             return;
         }
-        let (own, committed) = (self.member_id, node.commit_index());
-        let others = followers(node).filter(|(matched, _)| *matched >= committed);
-        let next = others.min_by_key(|(_, id)| (!node.is_fit(*id), *id < own, *id));
-        if let Some((_, to)) = next {
+        if let Some(to) = next_intact_follower(node, alarms, self.member_id) {
             tracing::warn!(
                 to = format_args!("{to:x}"),
                 "transferring leadership: no disk space to apply more entries"
             );
             node.transfer_leader(to);
+        }
+    }
+
+    /// Transfers leadership away from this corrupt member, which could not send a snapshot to a lagging follower. After
+    /// an attempt that fails, the next member by ID is tried.
+    pub fn transfer_for_corruption(&mut self, node: &mut Node, alarms: &Alarms, now: Duration) {
+        let (last_tried, retry_at) = self.corruption_transfer;
+        if now < retry_at || !node.is_leader() || node.transferee().is_some() {
+            return;
+        }
+        if let Some(to) = next_intact_follower(node, alarms, last_tried) {
+            tracing::warn!(
+                to = format_args!("{to:x}"),
+                "transferring leadership: this member's data is corrupt"
+            );
+            node.transfer_leader(to);
+            self.corruption_transfer = (to, now + CORRUPT_ALARM_RETRY_ELECTIONS * self.election_timeout);
         }
     }
 
@@ -259,6 +279,15 @@ impl Leadership {
 fn best_successor(node: &Node, followers: impl Iterator<Item = (u64, u64)>) -> Option<u64> {
     let best = followers.max_by_key(|(matched, id)| (node.is_fit(*id), *matched, *id));
     best.map(|(_, id)| id)
+}
+
+/// On a leader: the first voter after `after`, in ID order with wraparound, that has all committed entries and no
+/// CORRUPT alarm. Fit voters come first, and `after` itself last.
+fn next_intact_follower(node: &Node, alarms: &Alarms, after: u64) -> Option<u64> {
+    let caught_up = followers(node).filter(|(matched, _)| *matched >= node.commit_index());
+    let ids = caught_up.map(|(_, id)| id);
+    ids.filter(|id| !alarms.is_raised_for(AlarmType::Corrupt, *id))
+        .min_by_key(|id| (*id == after, !node.is_fit(*id), *id <= after, *id))
 }
 
 /// On a leader: (match index, ID) of each other voter that was recently active.

@@ -3,6 +3,7 @@
 pub mod checkpoint;
 pub mod compression;
 pub mod conf_state;
+pub mod corruption;
 mod cut;
 mod retention;
 mod shrink;

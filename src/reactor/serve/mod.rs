@@ -7,6 +7,7 @@
 mod background;
 mod blocking;
 mod core;
+mod corruption;
 mod deadline;
 mod doorbell_waiter;
 mod driver;
@@ -27,6 +28,7 @@ mod timers;
 mod waits;
 
 pub use self::core::{ReactorThreadOptions, ServeCore};
+pub use self::corruption::{next_corruption, report_corruption};
 pub use self::deadline::DeadlineTimer;
 pub use self::doorbell_waiter::DoorbellWaiter;
 pub use self::either::{Either, either};

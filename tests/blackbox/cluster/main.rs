@@ -14,6 +14,7 @@ mod cluster_faults;
 mod compaction_hashes;
 mod conversion;
 mod copies;
+mod corrupt_pages;
 mod corruption;
 mod discovery;
 mod etcdctl;

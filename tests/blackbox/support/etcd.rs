@@ -20,6 +20,7 @@ pub const LEASE_LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
 pub const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 pub const HASH: &str = "/etcdserverpb.Maintenance/Hash";
 pub const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
+pub const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 pub const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
 pub const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 pub const MOVE_LEADER: &str = "/etcdserverpb.Maintenance/MoveLeader";

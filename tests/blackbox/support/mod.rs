@@ -11,6 +11,7 @@ pub mod cli;
 pub mod cluster;
 pub mod confined;
 pub mod conversion;
+pub mod corruption;
 pub mod etcd;
 pub mod exited;
 pub mod failover;

@@ -1,0 +1,93 @@
+//! Stores values that a member can read only from its page file, and corrupts them there.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::time::{Duration, Instant};
+
+use ringd::proto::etcdserverpb as pb;
+
+use super::grpc::Channel;
+use super::server::Server;
+use super::{etcd, incompressible};
+
+/// With this budget, only a few MiB of values stay in memory.
+pub const SMALL_BUDGET: &str = "--memory-budget=64MiB";
+/// The number of keys that `fill` writes.
+pub const KEYS: usize = 240;
+/// A key whose value is neither among the oldest nor among the newest.
+pub const KEY_ON_DISK: usize = KEYS / 4;
+const VALUE_BYTES: usize = 100_000;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Writes the keys `0`, `1` and so on.
+pub async fn fill(server: &Server) {
+    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    for key in 0..KEYS {
+        let put = etcd::put(key.to_string(), incompressible(key, VALUE_BYTES));
+        let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+    }
+}
+
+/// A transaction that apply can decide only with the value of `key`.
+pub fn compare_value(key: usize) -> pb::TxnRequest {
+    let compare = pb::Compare {
+        key: key.to_string().into(),
+        target: pb::compare::CompareTarget::Value as i32,
+        target_union: Some(pb::compare::TargetUnion::Value(incompressible(key, VALUE_BYTES).into())),
+        ..Default::default()
+    };
+    let put = pb::request_op::Request::RequestPut(etcd::put("compared", "equal"));
+    pb::TxnRequest {
+        compare: vec![compare],
+        success: vec![etcd::operation(put)],
+        failure: Vec::new(),
+    }
+}
+
+/// Flips one bit in the value of `key`, once a checkpoint has written it.
+pub async fn flip_bit(server: &Server, key: usize) {
+    let path = server.data_directory().join("member/snap/db.ringd");
+    let value = incompressible(key, VALUE_BYTES);
+    let mut offset = None;
+    eventually("the value is in the page file", async || {
+        let bytes = fs::read(&path).expect("the page file");
+        let mut blocks = (0..bytes.len().saturating_sub(16)).step_by(VALUE_BYTES / 2);
+        offset = blocks.find(|at| is_part_of(&bytes[*at..at + 16], &value));
+        offset.is_some()
+    })
+    .await;
+    let file = fs::File::options()
+        .read(true)
+        .write(true)
+        .open(&path)
+        .expect("the page file");
+    let (offset, mut byte) = (offset.expect("it was found") as u64, [0]);
+    file.read_exact_at(&mut byte, offset).expect("a read");
+    file.write_all_at(&[byte[0] ^ 1], offset).expect("a write");
+    file.sync_all().expect("a sync");
+}
+
+fn is_part_of(part: &[u8], whole: &[u8]) -> bool {
+    // SAFETY: both pointers are valid for their lengths. A search in Rust would take seconds without optimization.
+    !unsafe { libc::memmem(whole.as_ptr().cast(), whole.len(), part.as_ptr().cast(), part.len()) }.is_null()
+}
+
+/// The IDs of the members that have a CORRUPT alarm in the replicated state; `None` if the call fails.
+pub async fn alarmed(server: &Server) -> Option<Vec<u64>> {
+    let channel = Channel::connect(&server.address()).await.ok()?;
+    let list = pb::AlarmRequest {
+        alarm: pb::AlarmType::Corrupt as i32,
+        ..Default::default()
+    };
+    let listed: pb::AlarmResponse = channel.call(etcd::ALARM, &list).await.ok()?;
+    Some(listed.alarms.iter().map(|alarm| alarm.member_id).collect())
+}
+
+/// Waits until `condition` holds.
+pub async fn eventually(expected: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let began = Instant::now();
+    while !condition().await {
+        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {expected}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
