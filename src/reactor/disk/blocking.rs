@@ -151,7 +151,7 @@ fn write(open: &OpenFile, offset: u64, buffer: &[u8], durable: bool) -> io::Resu
             return Err(error);
         };
         match after_write(done, moved, buffer.len()) {
-            IoProgress::Complete(_) if durable && !open.honours_dsync => return file.sync_data(),
+            IoProgress::Complete(_) if durable && !open.guarantees.honours_dsync => return file.sync_data(),
             IoProgress::Complete(_) => return Ok(()),
             IoProgress::Continue(reached) => done = reached,
             IoProgress::Stuck => break,

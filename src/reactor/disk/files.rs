@@ -1,10 +1,11 @@
 //! Opens files, with O_DIRECT where possible, and maps `FileId`s to open files.
 
-use super::dsync;
+use super::guarantees::{self, FileSystemGuarantees};
 use crate::io::disk::{FileId, OpenMode, Operation};
 use slab::Slab;
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::mem::ManuallyDrop;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -17,10 +18,23 @@ const F_SETSIG: i32 = 10;
 /// An open file and the path that it was opened with.
 #[derive(Debug)]
 pub(in crate::reactor) struct OpenFile {
-    pub(in crate::reactor) file: File,
+    pub(in crate::reactor) file: ManuallyDrop<File>,
     pub(in crate::reactor) path: PathBuf,
-    /// Whether a write with RWF_DSYNC is durable when it returns.
-    pub(super) honours_dsync: bool,
+    pub(in crate::reactor) guarantees: FileSystemGuarantees,
+    /// Set if an event loop may drop the last reference. A close waits for the server of a FUSE or network file system,
+    /// and for the blocks of a removed file to be freed.
+    pub(in crate::reactor) closes_in_background: bool,
+}
+
+impl Drop for OpenFile {
+    fn drop(&mut self) {
+        // SAFETY: the field is not used again.
+        let file = unsafe { ManuallyDrop::take(&mut self.file) };
+        if self.closes_in_background {
+            // If the thread cannot be spawned, the closure is dropped here, which closes the file too.
+            let _ = std::thread::Builder::new().name("close".into()).spawn(|| drop(file));
+        }
+    }
 }
 
 impl OpenFile {
@@ -68,13 +82,26 @@ pub(in crate::reactor) fn open(path: &Path, mode: OpenMode, direct: bool) -> io:
     } else {
         options.open(path)?
     };
+    stop_access_time_updates(&file);
     let length = file.metadata()?.len();
     let open = OpenFile {
-        honours_dsync: dsync::is_honoured(&file, path)?,
+        guarantees: guarantees::of(&file, path)?,
         path: path.to_path_buf(),
-        file,
+        file: ManuallyDrop::new(file),
+        closes_in_background: false,
     };
     Ok((open, length))
+}
+
+/// A read that updates the access time waits for the file system's journal, in the thread that submits it. Only the
+/// file's owner may turn that off, so a failure is ignored.
+fn stop_access_time_updates(file: &File) {
+    // SAFETY: the command takes no argument, and the descriptor is open.
+    let flags = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETFL) };
+    if flags >= 0 {
+        // SAFETY: the command takes an integer, and the descriptor is open.
+        unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, flags | libc::O_NOATIME) };
+    }
 }
 
 fn warn_of_buffering(path: &Path) {

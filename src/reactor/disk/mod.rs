@@ -1,17 +1,18 @@
 //! The real disks behind `io::disk::Disk`: [`IoUringDisk`] on an io_uring ring, [`ThreadPoolDisk`] on blocking threads.
 //!
 //! Both open files with O_DIRECT, and fall back to buffered I/O with one warning where it is unsupported. A durable
-//! write uses RWF_DSYNC, or is followed by an fdatasync where the file system may ignore that flag (`dsync`). A failed
-//! operation is reported once and never retried. Only interrupted and short transfers are continued, and operations
-//! that the kernel cancelled without running them go to a helper thread (`attempt`).
+//! write uses RWF_DSYNC, or is followed by an fdatasync where the file system may ignore that flag (`guarantees`). A
+//! failed operation is reported once and never retried. Only interrupted and short transfers are continued, and
+//! operations that the kernel cancelled without running them go to a helper thread (`attempt`).
 
 mod attempt;
 mod blocking;
-mod dsync;
 mod file_system;
 mod files;
+mod guarantees;
 mod inline_disk;
 mod pending;
+mod recent_writes;
 mod ring_disk;
 mod thread_disk;
 mod workers;

@@ -3,12 +3,16 @@
 //! Reads, writes, syncs and fallocate go through the ring. The rare metadata operations (open, close, rename, list, …)
 //! run on helper threads that ring the owner's doorbell. The ring polls the doorbell's eventfd, so a single wait covers
 //! disk completions, helpers, mailboxes and a timeout.
+//!
+//! The kernel always runs syncs and fallocate on its workers. It tries reads and writes in the submitting thread, which
+//! is allowed only on file systems that do not block it (`guarantees`, `recent_writes`).
 
 use super::DiskOptions;
 use super::attempt::{IoUringAttemptOutcome, IoUringSubmissionState};
 use super::blocking::{self, DiskJob, IoProgress, PUNCH_HOLE};
 use super::files::{FileTable, OpenFile};
 use super::pending::PendingOperation;
+use super::recent_writes::RecentWrites;
 use super::workers::DiskWorkerThreads;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, Operation};
@@ -46,9 +50,10 @@ pub struct IoUringDisk {
     options: DiskOptions,
     method: DurableWriteMethod,
     /// The kernel has cancelled an io_uring operation for lack of a worker thread. Such cancellations are slow, so from
-    /// then on only reads go through io_uring.
+    /// then on only reads that need no worker go through io_uring.
     lacks_workers: bool,
     files: FileTable,
+    recent_writes: RecentWrites,
     workers: DiskWorkerThreads,
     in_flight: Slab<InFlightDiskOperation>,
     /// Keys of operations that wait for space in the submission queue.
@@ -104,6 +109,7 @@ impl IoUringDisk {
             method,
             lacks_workers: false,
             files: FileTable::default(),
+            recent_writes: RecentWrites::default(),
             workers: DiskWorkerThreads::start(options, doorbell)?,
             in_flight: Slab::new(),
             backlog: VecDeque::new(),
@@ -155,10 +161,11 @@ impl IoUringDisk {
         }
     }
 
-    fn uses_ring(&self, operation: &Operation) -> bool {
+    fn uses_ring(&self, operation: &Operation, file: Option<&OpenFile>) -> bool {
         match operation {
-            Operation::Read { .. } => true,
+            Operation::Read { .. } if file.is_some_and(|file| file.guarantees.submits_without_blocking) => true,
             _ if self.lacks_workers => false,
+            Operation::Read { .. } => true,
             Operation::Write { durable: true, .. } => self.method != DurableWriteMethod::Thread,
             Operation::Sync { .. } => !self.options.no_fsync,
             Operation::Write { .. } | Operation::Allocate { .. } | Operation::PunchHole { .. } => true,
@@ -188,17 +195,19 @@ impl IoUringDisk {
     /// The submission entries for the remainder of an operation: one, or two linked ones.
     fn entries_of(&mut self, key: usize) -> Vec<squeue::Entry> {
         let (method, syncs) = (self.method, !self.options.no_fsync);
-        let Some(IoUringFileOperation { file, kind, .. }) = &mut self.in_flight[key].transfer else {
+        let since = self.in_flight[key].pending.since;
+        let Some(IoUringFileOperation { id, file, kind }) = &mut self.in_flight[key].transfer else {
             unreachable!("the disk operation belongs to a helper thread, not io_uring")
         };
         let fd = types::Fd(file.file.as_raw_fd());
         let user_data = key as u64 * 2;
+        let mut entry_flags = file.guarantees.entry_flags();
         let fdatasync = opcode::Fsync::new(fd).flags(types::FsyncFlags::DATASYNC).build();
         match kind {
             IoUringFileOpKind::Read { offset, buffer, done } => {
                 let (position, rest) = (*offset + *done as u64, &mut buffer[*done..]);
                 let read = opcode::Read::new(fd, rest.as_mut_ptr(), length_of(rest)).offset(position);
-                vec![read.build().user_data(user_data)]
+                vec![read.build().user_data(user_data).flags(entry_flags)]
             }
             IoUringFileOpKind::Write {
                 offset,
@@ -208,13 +217,19 @@ impl IoUringDisk {
             } => {
                 let (position, rest) = (*offset + *done as u64, &buffer[*done..]);
                 let durable = *durable && syncs;
+                if !self.recent_writes.is_responsive(*id, since) {
+                    entry_flags |= squeue::Flags::ASYNC;
+                }
                 let write = opcode::Write::new(fd, rest.as_ptr(), length_of(rest)).offset(position);
-                if durable && (method == DurableWriteMethod::LinkedSync || !file.honours_dsync) {
-                    let write = write.build().user_data(user_data).flags(squeue::Flags::IO_LINK);
+                if durable && (method == DurableWriteMethod::LinkedSync || !file.guarantees.honours_dsync) {
+                    let write = write
+                        .build()
+                        .user_data(user_data)
+                        .flags(entry_flags | squeue::Flags::IO_LINK);
                     return vec![write, fdatasync.user_data(user_data + 1)];
                 }
                 let flags = if durable { libc::RWF_DSYNC } else { 0 };
-                vec![write.rw_flags(flags).build().user_data(user_data)]
+                vec![write.rw_flags(flags).build().user_data(user_data).flags(entry_flags)]
             }
             IoUringFileOpKind::Sync => vec![fdatasync.user_data(user_data + 1)],
             IoUringFileOpKind::Fallocate { mode, offset, length } => {
@@ -306,6 +321,9 @@ impl IoUringDisk {
         let Some(transfer) = transfer else {
             unreachable!("the disk operation belongs to a helper thread, not io_uring")
         };
+        if matches!(transfer.kind, IoUringFileOpKind::Write { .. }) {
+            self.recent_writes.completed(transfer.id, Instant::now());
+        }
         self.ready.push_back(DiskCompletion {
             token: pending.token,
             result: outcome(transfer.kind).map_err(|source| pending.error(source)),
@@ -401,7 +419,7 @@ impl Disk for IoUringDisk {
             attempt: IoUringSubmissionState::default(),
             continuations: 0,
         };
-        if !self.uses_ring(&operation) {
+        if !self.uses_ring(&operation, file.as_deref()) {
             let key = self.in_flight.insert(entry);
             return self.workers.send(key, DiskJob { operation, file });
         }

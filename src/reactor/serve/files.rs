@@ -22,11 +22,12 @@ pub struct PageFile(Arc<OpenFile>);
 impl PageFile {
     /// Opens `path` for reading, with O_DIRECT where supported, and also returns its length. Blocks.
     pub fn open(path: &Path) -> Result<(PageFile, u64), DiskError> {
-        let (file, length) = open(path, OpenMode::ReadOnly, true).map_err(|source| DiskError {
+        let (mut file, length) = open(path, OpenMode::ReadOnly, true).map_err(|source| DiskError {
             operation: "open",
             path: path.to_path_buf(),
             source,
         })?;
+        file.closes_in_background = true;
         Ok((PageFile(Arc::new(file)), length))
     }
 }
@@ -87,9 +88,15 @@ impl PageFileReader {
             let moved = match usize::try_from(result) {
                 Ok(moved) => moved,
                 Err(_) if matches!(-result, libc::EINTR | libc::EAGAIN) => continue,
-                // The kernel could not create a worker thread, so neither can we. Do a blocking read here.
+                // The kernel could not create a worker thread. A helper thread may exist already.
                 Err(_) if -result == libc::ECANCELED => {
-                    let read = read_at(&self.file.file, offset + done as u64, &mut buffer[done..]);
+                    let file = self.file.clone();
+                    let read;
+                    (buffer, read) = waits::run_blocking(move || {
+                        let read = read_at(&file.file, offset + done as u64, &mut buffer[done..]);
+                        (buffer, read)
+                    })
+                    .await;
                     read.map_err(|error| self.failed(error))?
                 }
                 Err(_) => return Err(self.failed(io::Error::from_raw_os_error(-result))),

@@ -44,6 +44,7 @@ mod slow_readers;
 mod small_budget;
 mod soak;
 mod spans;
+mod stalled_disk;
 mod start_failures;
 mod stored_formats;
 mod stored_reads;

@@ -131,8 +131,8 @@ fn puts_succeed(parent: &Path, after_each: impl Fn()) {
     assert!(noticed == 1 || !workers(limited.0.id()).is_empty(), "{log}");
 }
 
-/// With direct I/O a WAL write needs no io_uring worker thread, so it succeeds at the thread limit. The kernel cancels
-/// only the sync that is linked to it.
+/// With direct I/O a WAL write that closely follows another needs no io_uring worker thread, so it succeeds at the
+/// thread limit. The kernel cancels only the sync that is linked to it.
 #[test]
 fn cancelled_linked_sync_is_noticed() {
     puts_succeed(&std::env::temp_dir(), || {});

@@ -1,5 +1,6 @@
 //! A FUSE file system that forwards everything to a directory, and tracks which files were written since their last
-//! sync, and so could lose data in a power cut. It ignores write flags, as virtiofs does, and can delay syncs.
+//! sync, and so could lose data in a power cut. It ignores write flags, as virtiofs does, and can delay syncs or
+//! stall altogether.
 
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenFlags, Owner,
@@ -13,7 +14,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, DirEntryExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, SystemTime};
 use tempfile::TempDir;
@@ -82,6 +83,11 @@ impl PassThroughFuseMount {
         lock(&self.table).sync_time = time;
     }
 
+    /// Answers no request until the result is dropped, like a file system whose server hangs.
+    pub fn stall(&self) -> impl Sized {
+        lock(&self.table)
+    }
+
     /// Names of the files that were written and not synced since.
     pub fn unsynced(&self) -> Vec<String> {
         let table = lock(&self.table);
@@ -93,7 +99,8 @@ impl PassThroughFuseMount {
 }
 
 fn lock(table: &Mutex<FuseInodeTable>) -> MutexGuard<'_, FuseInodeTable> {
-    table.lock().expect("no request panics")
+    // A test may fail during a stall, and its server can be killed only if the file system still responds.
+    table.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The FUSE request handler.
@@ -353,6 +360,8 @@ impl Filesystem for FuseHandler {
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
+        // Wait out a stall.
+        drop(lock(&self.table));
         reply.ok();
     }
 

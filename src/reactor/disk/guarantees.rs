@@ -1,6 +1,7 @@
-//! Determines whether a write with RWF_DSYNC is durable when it returns. The kernel accepts the flag for all file
-//! systems, but leaves the implementation to each.
+//! What a file system guarantees beyond the system calls' common contract. The kernel accepts RWF_DSYNC and io_uring
+//! requests for all file systems, but leaves it to each whether the write is durable and the submission does not block.
 
+use io_uring::squeue;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -18,9 +19,32 @@ const HONOURING: [libc::c_long; 4] = [
     libc::TMPFS_MAGIC,
 ];
 
-/// Whether the file system of `file` is known to honor RWF_DSYNC. If not, each durable write is followed by an
-/// fdatasync, and this is logged once.
-pub(super) fn is_honoured(file: &File, path: &Path) -> io::Result<bool> {
+/// File systems on which io_uring may try a read or write in the submitting thread, because they return EAGAIN instead
+/// of waiting for the device. FUSE, for one, claims to be ready and then waits for its server inside `io_uring_enter`.
+const NON_BLOCKING: [libc::c_long; 3] = [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC, libc::TMPFS_MAGIC];
+
+/// The guarantees of one file's file system.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::reactor) struct FileSystemGuarantees {
+    /// Whether a write with RWF_DSYNC is durable when it returns. If not, an fdatasync follows each durable write.
+    pub(super) honours_dsync: bool,
+    /// Whether io_uring can submit a read or write without blocking.
+    pub(super) submits_without_blocking: bool,
+}
+
+impl FileSystemGuarantees {
+    /// The flags of an io_uring entry for the file. They send it straight to a kernel worker if it could block.
+    pub(in crate::reactor) fn entry_flags(self) -> squeue::Flags {
+        if self.submits_without_blocking {
+            squeue::Flags::empty()
+        } else {
+            squeue::Flags::ASYNC
+        }
+    }
+}
+
+/// The guarantees for `file`. The first file system that may ignore RWF_DSYNC is logged.
+pub(super) fn of(file: &File, path: &Path) -> io::Result<FileSystemGuarantees> {
     let kind = file_system(file)?;
     let honoured = HONOURING.contains(&kind);
     static LOGGED: AtomicBool = AtomicBool::new(false);
@@ -31,7 +55,10 @@ pub(super) fn is_honoured(file: &File, path: &Path) -> io::Result<bool> {
             "the file system is not known to honour RWF_DSYNC: an fdatasync follows each durable write"
         );
     }
-    Ok(honoured)
+    Ok(FileSystemGuarantees {
+        honours_dsync: honoured,
+        submits_without_blocking: NON_BLOCKING.contains(&kind),
+    })
 }
 
 /// The magic number of the file system that contains `file`.
