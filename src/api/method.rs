@@ -29,7 +29,7 @@ macro_rules! methods {
             MemberPromote = "etcdserverpb.Cluster" "MemberPromote" root unary cluster::promote;
             Alarm = "etcdserverpb.Maintenance" "Alarm" user unary maintenance::alarm;
             Status = "etcdserverpb.Maintenance" "Status" user unary maintenance::status;
-            Defragment = "etcdserverpb.Maintenance" "Defragment" root unary backup::defragment;
+            Defragment = "etcdserverpb.Maintenance" "Defragment" root unary defragment::defragment;
             Hash = "etcdserverpb.Maintenance" "Hash" root direct hash::hash;
             HashKv = "etcdserverpb.Maintenance" "HashKV" root direct hash::hash_kv;
             Snapshot = "etcdserverpb.Maintenance" "Snapshot" root direct backup::snapshot;

@@ -217,6 +217,33 @@ pub const PREALLOCATE_OPERATIONS: usize = 1024;
 /// are exchanged for one long range. Values of that length waste at most a fifth of a longer range.
 pub const SCATTERED_RUN_FACTOR: u32 = 4;
 
+/// A step of a defragmentation rewrites this part (1/N) of the pages in use, within these bounds. It borrows disk space
+/// for about three steps.
+pub const DEFRAGMENT_STEP_PART: u32 = 16;
+pub const DEFRAGMENT_STEP_PAGES_MIN: u32 = 64;
+pub const DEFRAGMENT_STEP_PAGES_MAX: u32 = 1024;
+/// A phase of a defragmentation gives up when this many of its steps have run out of space.
+pub const DEFRAGMENT_ABORTS_MAX: u32 = 8;
+/// How long a step of a defragmentation waits for the readers of an old commit, such as a backup.
+pub const DEFRAGMENT_READER_WAIT_MS: u64 = 60_000;
+/// The work of a sweep, in bytes written: a value that is compressed again counts with this part (1/N) of its length,
+/// and finding an extent's place counts as this many bytes.
+pub const SWEEP_DECODED_PART: usize = 4;
+pub const SWEEP_EXTENT_OVERHEAD_BYTES: usize = 256;
+/// A defragmentation packs the file until its free pages are at most this percentage of those in use, plus a few.
+pub const PACK_FREE_PERCENT: u32 = 3;
+pub const PACK_SLACK_PAGES: u32 = 2;
+/// The start of the file is not moved while its holes add up to at most this percentage of the pages in use.
+pub const PACK_KEPT_FREE_PERCENT: u32 = 1;
+/// The most times that a defragmentation slides the file's pages. Concurrent writes can keep making holes.
+pub const PACK_SLIDES_MAX: u32 = 3;
+/// A step moves at most one extent for every N pages in use, but may always move a few.
+pub const PACK_EXTENTS_PART: u32 = 64;
+pub const PACK_EXTENTS_MIN: u32 = 8;
+/// Free pages that a defragmentation reads at once to erase them, and such reads between two checkpoints.
+pub const ERASE_READ_PAGES: u32 = 64;
+pub const ERASE_READS: u32 = 32;
+
 /// Leaves per batch when the index is rebuilt at startup: the default, and the minimum for a small memory budget.
 pub const BOOT_LEAVES: usize = 1024;
 pub const BOOT_LEAVES_MIN: usize = 64;
@@ -242,6 +269,7 @@ const _: () = assert!(EXTENT_PACK_BYTES / PAGE_BYTES <= CHUNK_PAGES as usize);
 const _: () = assert!(WRITE_BYTES == CHUNK_PAGES as usize * PAGE_BYTES);
 const _: () = assert!(IN_FLIGHT_BYTES >= 4 * WRITE_BYTES);
 const _: () = assert!(WRITING_BYTES < IN_FLIGHT_BYTES);
+const _: () = assert!(PACK_KEPT_FREE_PERCENT < PACK_FREE_PERCENT);
 const _: () = assert!(READ_AHEAD < OPERATIONS);
 const _: () = assert!(WRITER_CACHE_BYTES >= WRITER_CACHE_BYTES_MIN);
 const _: () = assert!(BOOT_READ_BYTES.is_multiple_of(PAGE_BYTES) && (BOOT_READ_BYTES / PAGE_BYTES).is_power_of_two());

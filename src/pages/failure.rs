@@ -80,6 +80,20 @@ pub enum CheckpointAbortReason {
     Read(DiskError),
 }
 
+/// Why a defragmentation ended early. The store is intact, but the file may still have deleted data and free pages.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DefragmentationError {
+    /// Even the smallest step found no space.
+    #[error("{0}; free some disk space and try again")]
+    NoSpace(String),
+    /// A reader has held an old commit for too long.
+    #[error("a backup, a snapshot or another long read still uses old pages; try again when it has finished")]
+    Readers,
+    /// A page is corrupt, or could not be read or erased.
+    #[error("{0}")]
+    Io(String),
+}
+
 /// Why a checkpoint's input is rejected: the file format cannot represent it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointInputError {

@@ -8,6 +8,7 @@ use super::codec::{put_varint, take_varint};
 use super::page::FIRST_DATA_PAGE;
 use super::runs::PageRangeSet;
 use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES};
+use std::ops::Range;
 
 /// Page numbers are 32-bit, which limits the file to 32 TiB.
 const FILE_PAGES_MAX: u32 = u32::MAX - 1;
@@ -60,6 +61,16 @@ pub(super) struct FreeSpace {
     pub full: bool,
 }
 
+/// The allocation policy of a defragmentation: the lowest free pages that fit. It may use the reserve, because it frees
+/// as many pages as it takes.
+#[derive(Debug)]
+pub(super) struct PackedPlacement {
+    /// Free runs that begin inside this range, after its first page, are not used.
+    pub avoided: Option<Range<u32>>,
+    /// The longest run for nodes. Long runs keep leaves together, but their unused rest is a hole.
+    pub node_run_pages: u32,
+}
+
 /// A checkpoint's allocations, which are undone if it aborts.
 #[derive(Debug)]
 pub(super) struct PageAllocationUndoLog {
@@ -77,6 +88,7 @@ pub(super) struct PageAllocationUndoLog {
     urgent: bool,
     /// While pages are moved to shrink the file, allocations prefer page numbers below this one.
     pub below: Option<u32>,
+    pub packed: Option<PackedPlacement>,
 }
 
 impl PageAllocationUndoLog {
@@ -98,6 +110,7 @@ impl FreeSpace {
             unplaced_pages: 0,
             urgent,
             below,
+            packed: None,
         }
     }
 
@@ -158,6 +171,9 @@ impl FreeSpace {
 
     /// Allocates exactly `pages` consecutive pages.
     pub fn take(&mut self, journal: &mut PageAllocationUndoLog, pages: u32) -> Result<u32, FileSizeLimitReached> {
+        if journal.packed.is_some() {
+            return self.take_packed(journal, pages, pages).map(|(start, _)| start);
+        }
         self.track_backed(journal);
         if let Some(backed) = &journal.backed
             && backed.pages() >= pages
@@ -181,6 +197,9 @@ impl FreeSpace {
         journal: &mut PageAllocationUndoLog,
         pages: u32,
     ) -> Result<(u32, u32), FileSizeLimitReached> {
+        if let Some(most) = journal.packed.as_ref().map(|packed| packed.node_run_pages) {
+            return self.take_packed(journal, 1, most.min(pages));
+        }
         self.track_backed(journal);
         let halves = || std::iter::successors(Some(pages), |length| Some(length / 2)).take_while(|&length| length > 0);
         let below = journal.below.unwrap_or(0);
@@ -198,6 +217,35 @@ impl FreeSpace {
         }
         let length = if self.growth_left() >= pages { pages } else { 1 };
         self.grow(journal, length).map(|start| (start, length))
+    }
+
+    /// Allocates from `least` to `most` consecutive pages by the journal's [`PackedPlacement`].
+    fn take_packed(
+        &mut self,
+        journal: &mut PageAllocationUndoLog,
+        least: u32,
+        most: u32,
+    ) -> Result<(u32, u32), FileSizeLimitReached> {
+        let avoided = journal.packed.as_mut().and_then(|packed| packed.avoided.as_mut());
+        let mut found = self.available.lowest_fit(least);
+        if let Some(avoided) = avoided
+            .as_ref()
+            .filter(|avoided| found.is_some_and(|start| start > avoided.start))
+        {
+            let mut after = self.available.within(avoided.end.min(self.file_pages)..self.file_pages);
+            found = after.find(|run| run.len() >= least as usize).map(|run| run.start);
+        }
+        let Some(start) = found else {
+            return self.grow(journal, least).map(|start| (start, least));
+        };
+        let run = self.available.within(start..start.saturating_add(most)).next();
+        let length = run.map_or(least, |run| run.end - start);
+        // The rest of a run that was allowed stays allowed.
+        if let Some(avoided) = avoided.filter(|avoided| start <= avoided.start) {
+            avoided.start = avoided.start.max(start + length);
+        }
+        self.take_at(journal, start, length);
+        Ok((start, length))
     }
 
     /// Lengthens the last allocated run to `pages` if it grew the file and the limit allows. Returns the run's length.

@@ -4,7 +4,9 @@
 //! written with few operations.
 
 use super::compression::CheckpointValueWriter;
+use super::defragmentation::{DefragmentationWork, PageOwner};
 use super::free::{FileSizeLimitReached, FreeSpace, FreedPageRange, PageAllocationUndoLog};
+use super::node::Node;
 use super::page::{ExtentRef, PageAddress, StoredPageKind, pages_for};
 use super::resident::SharedResidentPages;
 use crate::io::buffer::AlignedBuffer;
@@ -46,6 +48,9 @@ pub(super) struct CheckpointPageWriter {
     pub merges_extents: bool,
     /// Whether checkpoints fall behind, so that extents grow the file with long writes.
     pub is_catching_up: bool,
+    pub defragmentation: DefragmentationWork,
+    /// The nodes written so far, and their extents. Listed only during a defragmentation.
+    pub owners: Option<Vec<(u32, PageOwner)>>,
     nodes: Option<PageWriteBuffer>,
     extents: Option<PageWriteBuffer>,
     queue: VecDeque<QueuedPageWrite>,
@@ -75,6 +80,8 @@ impl CheckpointPageWriter {
             relocate_budget: 0,
             merges_extents: false,
             is_catching_up: false,
+            defragmentation: DefragmentationWork::None,
+            owners: None,
             nodes: None,
             extents: None,
             queue: VecDeque::new(),
@@ -126,6 +133,9 @@ impl CheckpointPageWriter {
             kind,
         };
         self.resident.insert(address, bytes);
+        if let (Some(owners), StoredPageKind::Node { tree, level }) = (&mut self.owners, kind) {
+            PageOwner::list(page, tree, level, Node::new(bytes), owners);
+        }
         self.pages_written += 1;
         Ok((page, checksum))
     }
@@ -138,7 +148,9 @@ impl CheckpointPageWriter {
         if pages > CHUNK_PAGES {
             return self.long_extent(bytes, pages);
         }
-        if self
+        if self.journal.packed.is_some() {
+            self.extend_packed(pages)?;
+        } else if self
             .extents
             .as_ref()
             .is_none_or(|chunk| chunk.length - chunk.used < pages)
@@ -160,6 +172,25 @@ impl CheckpointPageWriter {
         };
         self.resident.insert(extent.address(), buffer);
         Ok(extent)
+    }
+
+    /// Allocates exactly `pages` pages for an extent. They share a write with the last extent if they follow it.
+    fn extend_packed(&mut self, pages: u32) -> Result<(), FileSizeLimitReached> {
+        let start = self.space.take(&mut self.journal, pages)?;
+        match &mut self.extents {
+            Some(chunk) if chunk.start + chunk.length == start && chunk.length + pages <= CHUNK_PAGES => {
+                chunk.length += pages;
+            }
+            _ => {
+                let full = self.extents.take();
+                self.finish_chunk(full);
+                self.extents = Some(PageWriteBuffer {
+                    length: pages,
+                    ..self.write_buffer(start, CHUNK_PAGES)
+                });
+            }
+        }
+        Ok(())
     }
 
     fn long_extent(&mut self, bytes: &[u8], pages: u32) -> Result<ExtentRef, FileSizeLimitReached> {

@@ -5,7 +5,7 @@
 
 use super::codec::{take_u32, take_u64};
 use crate::io::crc::crc32c;
-use crate::limits::pages::PAGE_BYTES;
+use crate::limits::pages::{EXTENT_PACK_BYTES, PAGE_BYTES};
 use std::fmt;
 
 /// Pages 0 and 1 are the meta pages.
@@ -112,6 +112,11 @@ pub(super) struct ExtentRef {
 }
 
 impl ExtentRef {
+    /// Whether this extent of `tree` may have been written with several values.
+    pub fn may_be_shared(&self, tree: TreeId) -> bool {
+        tree.shares_extents() && self.pages as usize * PAGE_BYTES <= EXTENT_PACK_BYTES
+    }
+
     pub fn encode(&self) -> [u8; EXTENT_REF_BYTES] {
         let mut out = [0; EXTENT_REF_BYTES];
         out[..4].copy_from_slice(&self.page.to_le_bytes());

@@ -6,14 +6,16 @@
 use super::builder::BTreeBuilder;
 use super::cache::PageCache;
 use super::changes::{PendingTreeChanges, TreeKeyChange};
+use super::defragmentation::DefragmentationWork;
 use super::free::FileSizeLimitReached;
 use super::migration::{FileFormatMigration, is_unencoded};
 use super::node::{LeafEntry, Node, OverflowLocation};
 use super::output::CheckpointPageWriter;
-use super::page::{ExtentRef, NodeRef, PageAddress, TreeId, pages_for};
+use super::page::{Corrupt, ExtentRef, NodeRef, PageAddress, TreeId, pages_for};
 use super::page_bytes::VerifiedPageBytes;
 use super::record::{KeyVersionToStore, ParsedKeyVersion, RecordId, parse};
 use super::root::TreeRef;
+use crate::io::crc::crc32c;
 use crate::limits::pages::{
     APPEND_UNIT_RECORDS, COMPRESS_UNIT_BYTES, EXTENT_PACK_BYTES, PAGE_BYTES, READ_AHEAD_LEAVES, SCAN_CACHE_BYTES,
     SCAN_READ_AHEAD_CACHE_PART,
@@ -25,6 +27,8 @@ pub(super) enum TreeRewriteInterruption {
     Missing(Vec<PageAddress>),
     /// The file may not grow.
     LimitReached,
+    /// A value does not decode.
+    Corrupt(Corrupt),
 }
 
 impl From<FileSizeLimitReached> for TreeRewriteInterruption {
@@ -71,7 +75,10 @@ struct OverflowExtentPlan {
     extent: ExtentRef,
     live_bytes: usize,
     live: usize,
-    migrates: bool,
+    /// The index of the extent's first entry in its leaf.
+    first: usize,
+    /// Whether a value changes its format, or a defragmentation drops the bytes of deleted values.
+    must_repack: bool,
     action: OverflowExtentAction,
     moved: Option<ExtentRef>,
 }
@@ -79,14 +86,14 @@ struct OverflowExtentPlan {
 impl OverflowExtentPlan {
     /// Whether the extent can hold several values, and less than half of it is live.
     fn is_sparse(&self, tree: TreeId) -> bool {
-        let bytes = self.extent.pages as usize * PAGE_BYTES;
-        tree.shares_extents() && bytes <= EXTENT_PACK_BYTES && self.live_bytes * 2 < bytes
+        self.extent.may_be_shared(tree) && self.live_bytes * 2 < self.extent.pages as usize * PAGE_BYTES
     }
 }
 
 /// A leaf that is being merged with its changes. The merge needs only one extent of overflow pages at a time, so it
 /// makes progress with a cache of any size.
 struct LeafChangeMerger {
+    address: PageAddress,
     block: VerifiedPageBytes,
     upper: Option<Vec<u8>>,
     plans: Vec<OverflowExtentPlan>,
@@ -94,6 +101,16 @@ struct LeafChangeMerger {
     next: usize,
     /// The index in `plans` for the overflow pages of the leaf entry that is being merged.
     plan: usize,
+}
+
+impl LeafChangeMerger {
+    /// Frees the extents that the merged leaf no longer uses.
+    fn free_extents(&self, cache: &mut PageCache, out: &mut CheckpointPageWriter) {
+        for plan in (self.plans.iter()).filter(|plan| plan.action != OverflowExtentAction::Keep) {
+            out.free(plan.extent.page, plan.extent.pages, plan.extent.generation);
+            cache.release(&plan.extent.address());
+        }
+    }
 }
 
 /// The page from the resident pages shared by all threads, or else from the checkpoint's cache.
@@ -189,7 +206,9 @@ impl BTreeRewriter {
         match &mut self.state {
             TreeRewriteState::Start(start) => {
                 let start = *start;
-                let is_unchanged = !self.changes.any_below(None) && self.migration.is_empty();
+                let is_unchanged = !self.changes.any_below(None)
+                    && self.migration.is_empty()
+                    && !out.defragmentation.visits(self.tree, &[], None);
                 match start.root {
                     None => self.state = TreeRewriteState::Tail { upper: None },
                     Some(root) if is_unchanged && !out.wants_move(root.highest) => return Ok(Some(start)),
@@ -220,9 +239,10 @@ impl BTreeRewriter {
         let level = frame.level - 1;
         let (key, child, upper) = frame.child(frame.next);
         // The first child's separator key is not a lower bound.
-        let migrates = self.migration.overlaps(if frame.next == 0 { &[] } else { key }, upper);
+        let low = if frame.next == 0 { &[] } else { key };
         if !self.changes.any_below(upper)
-            && !migrates
+            && !self.migration.overlaps(low, upper)
+            && !out.defragmentation.visits(self.tree, low, upper)
             && !out.wants_move(child.highest)
             && !self.builder.underfull(level)
         {
@@ -259,10 +279,12 @@ impl BTreeRewriter {
             });
             self.state = TreeRewriteState::Walk;
         } else {
-            let plans = self.plan(&block, out);
             let node = Node::new(block.bytes());
+            out.defragmentation.enter_leaf(self.tree, node, upper.as_deref());
+            let plans = self.plan(&block, out);
             self.changes.set_last_stored(node.leaf_entry(node.count() - 1).key);
             self.state = TreeRewriteState::Leaf(LeafChangeMerger {
+                address,
                 block,
                 upper,
                 plans,
@@ -292,6 +314,7 @@ impl BTreeRewriter {
             self.changes.any_in_range(key, upper)
                 || self.migration.overlaps(key, upper)
                 || out.wants_move(child.highest)
+                || out.defragmentation.visits(self.tree, key, upper)
         });
         let addresses = changed.map(|(_, child, _)| child.address(self.tree as u8, frame.level - 1));
         addresses.take(READ_AHEAD_LEAVES).collect()
@@ -312,7 +335,8 @@ impl BTreeRewriter {
         };
         let later = leaf.plans[leaf.plan + 1..].iter().copied();
         let later = later.chain(siblings.iter().flat_map(|sibling| self.plan(sibling, out)));
-        let repacked = later.filter(|plan| plan.action == OverflowExtentAction::Repack);
+        let repacked =
+            later.filter(|plan| plan.action == OverflowExtentAction::Repack || out.defragmentation.moves(&plan.extent));
         let needed = leaf.plans[leaf.plan].extent.address();
         with_read_ahead(needed, repacked.map(|plan| plan.extent.address()), cache, out)
     }
@@ -322,6 +346,10 @@ impl BTreeRewriter {
         let node = Node::new(block.bytes());
         let mut plans: Vec<OverflowExtentPlan> = Vec::new();
         let mut deleted_bytes = 0;
+        let sweep = out.defragmentation.sweep();
+        let swept = sweep
+            .map(|sweep| sweep.entries(self.tree, node))
+            .filter(|swept| !swept.is_empty());
         for index in 0..node.count() {
             let entry = node.leaf_entry(index);
             let is_live = !self.changes.contains_key(entry.key);
@@ -335,14 +363,21 @@ impl BTreeRewriter {
                     extent,
                     live_bytes: 0,
                     live: 0,
-                    migrates: false,
+                    first: index,
+                    must_repack: false,
                     action: OverflowExtentAction::Keep,
                     moved: None,
                 });
             }
             if let Some(plan) = plans.last_mut().filter(|_| is_live) {
                 plan.live += 1;
-                plan.migrates |= to_migrate(&entry, &self.migration).is_some();
+                // An extent that only surrounds the swept entries counts too: an inline value may overflow now.
+                let is_swept = swept
+                    .as_ref()
+                    .is_some_and(|swept| plan.first < swept.end && index >= swept.start);
+                plan.must_repack |= is_swept && extent.may_be_shared(self.tree)
+                    || to_migrate(&entry, &self.migration).is_some()
+                    || sweep.is_some_and(|sweep| sweep.to_recompress(self.tree, &entry).is_some());
                 plan.live_bytes += overflow.length as usize;
             }
         }
@@ -353,9 +388,9 @@ impl BTreeRewriter {
             let saves_pages = can_merge || pages_for(plan.live_bytes) < plan.extent.pages;
             plan.action = if plan.live == 0 {
                 OverflowExtentAction::Drop
-            } else if plan.migrates || plan.is_sparse(self.tree) && saves_pages {
+            } else if plan.must_repack || plan.is_sparse(self.tree) && saves_pages {
                 OverflowExtentAction::Repack
-            } else if out.wants_move(plan.extent.last()) {
+            } else if out.wants_move(plan.extent.last()) || out.defragmentation.moves(&plan.extent) {
                 OverflowExtentAction::Move
             } else {
                 OverflowExtentAction::Keep
@@ -413,21 +448,23 @@ impl BTreeRewriter {
             }
             if !replaced {
                 let moved = entry.overflow.and_then(|_| leaf.plans[leaf.plan].moved);
-                keep(&entry, values.as_ref(), moved, &self.migration, &mut self.builder, out)?;
+                if !recompress(
+                    self.tree,
+                    &leaf.address,
+                    &entry,
+                    values.as_ref(),
+                    &mut self.builder,
+                    out,
+                )? {
+                    keep(&entry, values.as_ref(), moved, &self.migration, &mut self.builder, out)?;
+                }
             } else if self.tree == TreeId::Records
                 && let Some(dictionary) = parse(&entry).and_then(|parsed| parsed.dictionary)
             {
                 out.values.release(dictionary);
             }
         }
-        for plan in leaf
-            .plans
-            .iter()
-            .filter(|plan| plan.action != OverflowExtentAction::Keep)
-        {
-            out.free(plan.extent.page, plan.extent.pages, plan.extent.generation);
-            cache.release(&plan.extent.address());
-        }
+        leaf.free_extents(cache, out);
         let upper = leaf.upper.take();
         self.state = TreeRewriteState::Tail { upper };
         Ok(())
@@ -459,6 +496,48 @@ impl BTreeRewriter {
         }
         Ok(())
     }
+}
+
+/// If a defragmentation replaces the dictionary of this entry of `leaf`, adds the entry to the new tree with its value
+/// compressed again, and returns true. `extent` holds its overflow pages.
+fn recompress(
+    tree: TreeId,
+    leaf: &PageAddress,
+    entry: &LeafEntry<'_>,
+    extent: Option<&VerifiedPageBytes>,
+    builder: &mut BTreeBuilder,
+    out: &mut CheckpointPageWriter,
+) -> Result<bool, TreeRewriteInterruption> {
+    let DefragmentationWork::Sweep(sweep) = &out.defragmentation else {
+        return Ok(false);
+    };
+    let Some((parsed, dictionary)) =
+        (sweep.to_recompress(tree, entry)).and_then(|parsed| Some((parsed, parsed.dictionary?)))
+    else {
+        return Ok(false);
+    };
+    let overflow = (entry.overflow).map_or(&[][..], |overflow| extent.expect("it is repacked").overflow(&overflow));
+    let (mut value, mut head) = (Vec::new(), Vec::new());
+    let record = parsed.decode(overflow, &sweep.stored, leaf, &mut value);
+    let record = KeyVersionToStore::from(record.map_err(TreeRewriteInterruption::Corrupt)?);
+    // The new checksum would make a value that decoded wrongly look valid.
+    if parsed.head.value_checksum != Some(crc32c(&record.value)) && !cfg!(fuzzing) {
+        let reason = format!("the value of revision {} does not match its checksum", record.id.main);
+        return Err(TreeRewriteInterruption::Corrupt(leaf.corrupt(reason)));
+    }
+    // A family that has earned a dictionary keeps one. Trials would miss it among thousands of interleaved families.
+    if let Some(encoder) = out
+        .values
+        .encoder
+        .as_mut()
+        .filter(|_| sweep.retired.is_family(dictionary))
+    {
+        encoder.seed_family(&record.key, &record.value);
+    }
+    out.values.release(dictionary);
+    let payload = out.values.compress(&record, &mut head);
+    builder.push_new(entry.key, &head, payload.as_deref(), out)?;
+    Ok(true)
 }
 
 /// Adds an entry of an old leaf to the new tree. `repacked` holds its overflow pages if their values are being copied,

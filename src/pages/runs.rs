@@ -158,16 +158,27 @@ impl PageRangeSet {
     /// Finds at least `length` contiguous pages near the start of the file, and returns the first. Not always the
     /// lowest such run: only the first run of each size class is considered.
     pub fn fit(&self, length: u32) -> Option<u32> {
+        self.sure_fit(length).or_else(|| self.close_fit(length))
+    }
+
+    /// Like `fit`, but also takes a run that is barely long enough if it comes first.
+    pub fn lowest_fit(&self, length: u32) -> Option<u32> {
+        self.sure_fit(length).into_iter().chain(self.close_fit(length)).min()
+    }
+
+    fn sure_fit(&self, length: u32) -> Option<u32> {
         let sure = class(length) + usize::from(!length.is_power_of_two());
         let firsts = self
             .classes
             .iter()
             .skip(sure)
             .filter_map(|class| class.first().copied());
-        firsts.min().or_else(|| {
-            let close = self.classes[class(length)].iter().take(FIT_TRIES);
-            close.copied().find(|start| self.runs[start] >= length)
-        })
+        firsts.min()
+    }
+
+    fn close_fit(&self, length: u32) -> Option<u32> {
+        let close = self.classes[class(length)].iter().take(FIT_TRIES);
+        close.copied().find(|start| self.runs[start] >= length)
     }
 }
 

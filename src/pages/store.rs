@@ -6,7 +6,9 @@
 mod blocking;
 pub(super) mod check;
 pub(super) mod checkpoint;
+pub(super) mod defragment;
 mod dictionaries;
+mod erase;
 pub(super) mod space;
 
 use super::cache::{CacheUsage, PageCache};
@@ -26,6 +28,8 @@ use crate::limits::pages::{
     WRITER_CACHE_BYTES, WRITER_CACHE_BYTES_MIN,
 };
 use checkpoint::Checkpoint;
+use defragment::Defragmentation;
+use erase::Erasure;
 use space::SpaceManagement;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -95,16 +99,22 @@ pub(super) enum StoreActivity {
     Idle,
     Checkpoint(Box<Checkpoint>),
     SpaceManagement(SpaceManagement),
+    Erasure(Erasure),
 }
 
 /// A disk operation in flight.
 #[derive(Debug)]
 pub(super) enum InFlightDiskOperation {
-    Write { page: u32, bytes: usize },
+    Write {
+        page: u32,
+        bytes: usize,
+    },
     Read(MergedPageRead),
     Sync,
     Meta,
     Space,
+    /// A read or a write of free pages.
+    Erase(Range<u32>),
 }
 
 /// The page file and its state.
@@ -144,6 +154,7 @@ pub struct PageStore {
     /// disk.
     pub(super) unplaced_pages: u32,
     pub(super) recent_writes: space::RecentWrites,
+    pub(super) defragmentation: Option<Box<Defragmentation>>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -270,6 +281,7 @@ impl PageStore {
             was_urgent: false,
             unplaced_pages: 0,
             recent_writes: space::RecentWrites::default(),
+            defragmentation: None,
             warnings: Vec::from_iter(note.map(|note| format!("database file {}: {note}", path.display()))),
         };
         store.publish(0);
@@ -472,6 +484,9 @@ impl PageStore {
         let reserved = space.reserve.saturating_sub(tail).min(space.available.pages() - tail);
         let bytes = |pages: u32| u64::from(pages) * PAGE_BYTES as u64;
         self.sizes = (bytes(space.file_pages - tail - reserved), space.used_bytes());
+        if let Some(job) = &self.defragmentation {
+            self.sizes.0 = self.sizes.0.min(self.sizes.1 + job.free_bytes_max);
+        }
     }
 }
 

@@ -1,12 +1,11 @@
-//! `defrag`: shrinks ringd's database file to the size of its contents. A running server does this on its own.
+//! `defrag`: erases what is compacted from the page file, and shrinks the file to the size of its contents.
 
 use super::directory::{self, LockMode, LockedDataDirectory};
-use super::{defrag_etcd, disk, output};
+use super::{defrag_etcd, disk, log, output};
 use crate::progress::Progress;
-use ringd::io::disk::{Disk, Operation};
-use ringd::limits::backup::DEFRAGMENT_NO_PROGRESS_MAX;
 use ringd::limits::pages::OPERATIONS;
-use ringd::pages::{CheckpointInput, Options, PageStore};
+use ringd::log_core::boot::defragment::defragment;
+use ringd::pages::{Options, PageStore};
 use std::error::Error;
 use std::time::Duration;
 
@@ -28,25 +27,19 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     };
     let mut store = PageStore::open(&mut disk, &directory.page_file, options)?;
     let before = store.size();
-    let mut progress = Progress::of("moving pages", before.saturating_sub(store.size_in_use()));
-    let (mut size, mut idle_rounds) = (before, 0);
-    // Freed pages become reusable only two checkpoints later, so a single round may not shrink the file.
-    while idle_rounds < DEFRAGMENT_NO_PROGRESS_MAX {
-        let cut = CheckpointInput {
-            shrink: true,
-            ..CheckpointInput::new(store.root().fields().clone(), 0)
-        };
-        store.run(&mut disk, cut)??;
-        idle_rounds = if store.size() < size { 0 } else { idle_rounds + 1 };
-        size = size.min(store.size());
-        progress.set_position(before - size);
-    }
+    let mut progress = Progress::of("rewriting pages", store.size_in_use());
+    defragment(&mut disk, &mut store, |bytes| progress.advance(bytes))??;
     drop(progress);
-    // Truncate the space preallocated after the last used page; the next startup allocates it again.
-    let (file, length) = (store.file(), store.size());
-    for operation in [Operation::Truncate { file, length }, Operation::Sync { file }] {
-        disk.call(operation)?;
+    for warning in store.take_warnings() {
+        stderr_line!("Warning: {warning}");
     }
-    output::defragmented(&directory.page_file, before, length);
+    // The WAL is not needed here, so its problems are left to `verify`.
+    if log::read(&directory.wal).is_ok_and(|log| log::last(&log) > store.root().fields().applied_index) {
+        stderr_line!(
+            "Warning: the WAL has entries after the last checkpoint, and what they compact is still in the page file; \
+             start the member and defragment it online"
+        );
+    }
+    output::defragmented(&directory.page_file, before, store.size());
     Ok(())
 }

@@ -13,7 +13,7 @@ use super::caller::Caller;
 use super::confirm::confirm_permission;
 use super::slow_log::RaftWaitProgress;
 use super::store::MvccStoreHandle;
-use super::submit::{propose, query, read_index};
+use super::submit::{long_query, propose, query, read_index};
 use super::waiter::TaskRequestKind;
 use crate::api::error;
 use crate::api::method::{Method, Permission};
@@ -300,6 +300,11 @@ impl Context {
     /// Sends a query to the raft thread and waits for the reply.
     pub(in crate::api) async fn query<Q: RaftLoopRequest>(&self, question: Q) -> Result<Q::Response, Status> {
         query(&self.connections, question).await
+    }
+
+    /// Like [`Self::query`], without the request timeout.
+    pub(in crate::api) async fn long_query<Q: RaftLoopRequest>(&self, question: Q) -> Result<Q::Response, Status> {
+        long_query(&self.connections, question).await
     }
 
     /// Waits for a ReadIndex round: afterwards the published store view contains everything committed before this call.

@@ -18,6 +18,14 @@ pub async fn query<Q: RaftLoopRequest>(connections: &Connections<ApiCore>, quest
     round_trip(connections, question, TaskRequestKind::Query).await
 }
 
+/// Like [`query`], without the request timeout.
+pub(super) async fn long_query<Q: RaftLoopRequest>(
+    connections: &Connections<ApiCore>,
+    question: Q,
+) -> Result<Q::Response, Status> {
+    round_trip(connections, question, TaskRequestKind::LongQuery).await
+}
+
 /// Proposes an entry and waits until it is applied.
 pub(super) async fn propose(
     connections: &Connections<ApiCore>,

@@ -29,6 +29,8 @@ pub(in crate::api) enum Waiter {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::api) enum TaskRequestKind {
     Query,
+    /// A query for work whose duration grows with the store.
+    LongQuery,
     Proposal,
     /// A compaction whose reply waits until its records are removed.
     PhysicalCompaction {
@@ -40,19 +42,20 @@ impl Waiter {
     pub(super) fn is_write(&self) -> bool {
         match self {
             Waiter::Write { .. } => true,
-            Waiter::Task { kind, .. } => *kind != TaskRequestKind::Query,
+            Waiter::Task { kind, .. } => !matches!(kind, TaskRequestKind::Query | TaskRequestKind::LongQuery),
             Waiter::KeepAlive { .. } | Waiter::Reads { .. } => false,
         }
     }
 
-    /// Whether the request timeout applies. As in etcd, it does not cover the removal of a physical compaction, which
-    /// begins when the store is compacted to its revision.
+    /// Whether the request timeout applies. As in etcd, it does not cover a defragmentation, or the removal of a
+    /// physical compaction, which begins when the store is compacted to its revision.
     pub(super) fn can_time_out(&self, compact_revision: i64) -> bool {
         match self {
             Waiter::Task {
                 kind: TaskRequestKind::PhysicalCompaction { revision },
                 ..
             } => compact_revision < *revision,
+            Waiter::Task { kind, .. } => *kind != TaskRequestKind::LongQuery,
             _ => true,
         }
     }

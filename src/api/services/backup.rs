@@ -1,4 +1,4 @@
-//! `Maintenance.Snapshot`, which streams the state in etcd's database format, and `Maintenance.Defragment`.
+//! `Maintenance.Snapshot`, which streams the state in etcd's database format.
 
 use crate::api::core::{ApiCore, Caller, Context, ScanTurn, TaskExit, TaskPriority};
 use crate::api::error;
@@ -7,13 +7,12 @@ use crate::api::read::memory::ScanKind;
 use crate::grpc::Status;
 use crate::limits::backup::{
     API_SNAPSHOT_BYTES_PER_SECOND, API_SNAPSHOT_JSON_PART_BYTES, API_SNAPSHOT_PART_BYTES, BACKUP_YIELD_AFTER,
-    DEFRAGMENT_COMPACTION_POLL, DEFRAGMENT_COMPACTION_WAIT, DEFRAGMENT_NO_PROGRESS_MAX, DEFRAGMENT_SLACK_BYTES,
 };
 use crate::log_core::mailbox::rpc;
 use crate::net::Net;
 use crate::pages::Root;
 use crate::peers::snapshots::{SnapshotReadError, SnapshotSender};
-use crate::proto::etcdserverpb::{DefragmentRequest, DefragmentResponse, SnapshotRequest, SnapshotResponse};
+use crate::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use crate::reactor::serve::{self, Either, PageFileReader};
 use crate::state::depth::decode;
 use crate::state::version::storage_version;
@@ -34,7 +33,7 @@ pub(super) fn snapshot(core: &mut ApiCore, _: &mut Net, caller: Caller, message:
 async fn wait_for_checkpoint(cx: &Context) -> Result<(), TaskExit> {
     let wanted = cx.view().applied_index;
     while cx.view().pages.fields().applied_index < wanted {
-        cx.query(rpc::Checkpoint { shrink: false }).await?;
+        cx.query(rpc::Checkpoint {}).await?;
         // Readers see the checkpoint only once the entry that is being applied has finished, so wait a moment.
         serve::sleep(Duration::from_millis(1)).await;
         cx.check_open()?;
@@ -146,28 +145,4 @@ fn failed(error: &SnapshotReadError) -> Status {
         SnapshotReadError::Corrupt(_) => error::corrupt(),
         SnapshotReadError::Disk(_) | SnapshotReadError::Export(_) => error::page_read_failed(&error.to_string()),
     }
-}
-
-/// Runs checkpoints that move pages from the end of the page file into free space, until the file is about the size of
-/// its contents. The member keeps serving.
-pub(super) async fn defragment(cx: &Context, _: DefragmentRequest) -> Result<DefragmentResponse, Status> {
-    // A compaction that is not physical responds before it has removed anything. Leave time for the checkpoints.
-    let wait = (cx.time_left().unwrap_or(Duration::MAX) / 2).min(DEFRAGMENT_COMPACTION_WAIT);
-    let until = Instant::now() + wait;
-    while Instant::now() < until && cx.query(rpc::Status {}).await?.is_compacting {
-        serve::sleep(DEFRAGMENT_COMPACTION_POLL).await;
-    }
-    let (mut least, mut fruitless) = (u64::MAX, 0);
-    while fruitless < DEFRAGMENT_NO_PROGRESS_MAX {
-        let file = cx.query(rpc::Checkpoint { shrink: true }).await?;
-        let slack = file.size_in_use / 50 + DEFRAGMENT_SLACK_BYTES;
-        if file.size <= file.size_in_use + slack && !file.is_removing {
-            break;
-        }
-        // Freed space is reusable only two checkpoints later, so measure progress by file size plus size in use.
-        let extent = file.size + file.size_in_use;
-        fruitless = if extent < least { 0 } else { fruitless + 1 };
-        least = least.min(extent);
-    }
-    Ok(DefragmentResponse { header: None })
 }

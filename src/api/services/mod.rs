@@ -4,6 +4,7 @@ mod admin;
 mod auth;
 mod backup;
 mod cluster;
+mod defragment;
 mod diagnostics;
 mod downgrade;
 mod election;

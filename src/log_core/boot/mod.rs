@@ -4,6 +4,7 @@
 //! rule 1). A WAL without ringd's page file, or etcd's own data, is refused and left untouched.
 
 pub mod backup;
+pub mod defragment;
 pub mod directory;
 pub(super) mod install;
 mod restore;

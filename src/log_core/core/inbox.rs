@@ -46,7 +46,8 @@ impl LogCore {
                 let (waiter, node) = (Waiter { core, token }, self.replica.node());
                 self.leadership.move_to(to, waiter, node, &mut self.replies, now);
             }
-            Request::Checkpoint { token, shrink } => self.checkpoints.request(Waiter { core, token }, shrink),
+            Request::Checkpoint { token } => self.checkpoints.request(Waiter { core, token }),
+            Request::Defragment { token } => self.checkpoints.request_defragmentation(Waiter { core, token }),
             Request::Renew { token, id } => self.renew(Waiter { core, token }, id, now),
             Request::TimeToLive { token, id, keys } => self.time_to_live(Waiter { core, token }, id, keys, now),
             Request::CheckLease {

@@ -23,7 +23,7 @@ use super::apply::outcomes::ApplyBatchOutcomes;
 use super::apply::stall::ApplyStallDetector;
 use super::counters::RaftLoopCounters;
 use super::leases::Leases;
-use super::mailbox::messages::{DbSize, Reply};
+use super::mailbox::messages::Reply;
 use super::mailbox::raft_status::SharedRaftStatus;
 use super::mailbox::replies::{Replies, Waiter};
 use super::membership::attributes::{AttributePublisher, MemberAttributes};
@@ -333,6 +333,10 @@ impl LogCore {
         self.space.update(self.replica.wal(), &self.checkpoints);
         let pressure = self.space.pressure(self.replica.wal(), &self.state, &self.checkpoints);
         let is_apply_idle = self.applier.is_idle();
+        if self.checkpoints.is_defragmenting() {
+            // Old views hold the pages that its next step waits for.
+            self.state.collect();
+        }
         let (replica, state) = (&mut self.replica, &mut self.state);
         self.checkpoints
             .cut_if_due(disk, replica, state, is_apply_idle, pressure, now);
@@ -344,14 +348,14 @@ impl LogCore {
                 let views = is_apply_idle.then_some(&mut self.views);
                 self.checkpoints
                     .conclude(&committed, views, replica, state, pressure, now)?;
-                let (size, size_in_use) = space::sizes(&self.state, &self.checkpoints);
-                let file = DbSize {
-                    size,
-                    size_in_use,
-                    is_removing: self.has_removed(),
-                };
                 for Waiter { core, token } in committed.waiters {
-                    self.replies.send(core, Reply::Checkpointed { token, file });
+                    self.replies.send(core, Reply::Checkpointed { token });
+                }
+            }
+            CheckpointEvent::Defragmented(waiters, result) => {
+                for Waiter { core, token } in waiters {
+                    let result = result.clone();
+                    self.replies.send(core, Reply::Defragmented { token, result });
                 }
             }
             CheckpointEvent::NoSpace(reason) => {

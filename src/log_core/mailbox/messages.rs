@@ -11,6 +11,7 @@ use crate::log_core::memory::MemoryUse;
 use crate::mvcc::readers::CompactionGuard;
 use crate::mvcc::view::View;
 use crate::mvcc::watch::WatchedPrefixFilter;
+use crate::pages::DefragmentationError;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
 use crate::state::lease::{DelegatedRenewer, TimeToLive};
 use crate::state::members::{DowngradeInfo, Member};
@@ -85,11 +86,9 @@ pub enum Request {
         reachable: Option<Vec<u64>>,
     },
     /// Checkpoint everything applied. Reply: `Checkpointed`.
-    Checkpoint {
-        token: u64,
-        /// Whether to shrink the page file, even by a small amount.
-        shrink: bool,
-    },
+    Checkpoint { token: u64 },
+    /// Erase what is compacted from the page file, and shrink it. Reply: `Defragmented`.
+    Defragment { token: u64 },
     /// Transfer leadership. Reply: `LeaderMoved`.
     MoveLeader {
         token: u64,
@@ -144,17 +143,6 @@ pub enum StoreUpdateSubscription {
     EveryView,
     /// Wake the subscribed thread for the store updates in which one of these keys changed.
     Keys(WatchedPrefixFilter),
-}
-
-/// The database size, as etcd reports it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DbSize {
-    /// The database size as the quota counts it, in bytes.
-    pub size: u64,
-    /// `size` without the free pages.
-    pub size_in_use: u64,
-    /// Whether the next checkpoint will delete compacted records.
-    pub is_removing: bool,
 }
 
 /// A reply from the raft thread.
@@ -220,10 +208,12 @@ pub enum Reply {
         status: Box<Status>,
     },
     /// A checkpoint that started after the request is durable.
-    Checkpointed {
+    Checkpointed { token: u64 },
+    /// A defragmentation that started after the request has ended.
+    Defragmented {
         token: u64,
-        /// The database size after the checkpoint.
-        file: DbSize,
+        /// The error if it ended early.
+        result: Result<(), DefragmentationError>,
     },
     /// The published store view has reached the read index.
     ReadIndexConfirmed { token: u64 },
@@ -260,7 +250,8 @@ impl Reply {
             | Reply::Leases { token, .. }
             | Reply::Leader { token, .. }
             | Reply::ReadIndexConfirmed { token }
-            | Reply::Checkpointed { token, .. }
+            | Reply::Checkpointed { token }
+            | Reply::Defragmented { token, .. }
             | Reply::Members { token, .. }
             | Reply::MemberChangeChecked { token, .. }
             | Reply::LeaderMoved { token, .. }

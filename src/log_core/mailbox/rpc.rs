@@ -1,12 +1,12 @@
 //! Typed calls to the raft thread: each request type is paired with its response type.
 
 use super::messages::{
-    DbSize, LeaderAddress, MemberChange, MemberChangeError, MoveLeaderError, NotPrimary, Reply, Request,
-    RequestDropReason,
+    LeaderAddress, MemberChange, MemberChangeError, MoveLeaderError, NotPrimary, Reply, Request, RequestDropReason,
 };
 use crate::auth::AuthError;
 use crate::mvcc::readers::CompactionGuard;
 use crate::mvcc::view::View;
+use crate::pages::DefragmentationError;
 use crate::state::lease::{DelegatedRenewer, TimeToLive as LeaseTimeToLive};
 use crate::state::members::Member;
 use crate::state::outcome::Outcome;
@@ -117,8 +117,10 @@ rpcs! {
     CheckMemberChange { change: MemberChange, reachable: Option<Vec<u64>> } -> Result<(), MemberChangeError> {
         MemberChangeChecked { result } => result
     }
-    /// Checkpoints everything applied, optionally shrinking the page file.
-    Checkpoint { shrink: bool } -> DbSize { Checkpointed { file } => file }
+    /// Checkpoints everything applied.
+    Checkpoint {} -> () { Checkpointed {} => () }
+    /// Erases what is compacted from the page file, and shrinks it.
+    Defragment {} -> Result<(), DefragmentationError> { Defragmented { result } => result }
     /// Transfers leadership to another member.
     MoveLeader { to: u64 } -> Result<(), MoveLeaderError> { LeaderMoved { result } => result }
 }

@@ -12,6 +12,7 @@
 //! checkpoint repeats the stored state and frees what it can, so that freeing space never depends on storing more.
 
 mod backpressure;
+mod defragment;
 mod schedule;
 
 use super::compression::{CheckpointCompression, migration_step_bytes};
@@ -33,13 +34,14 @@ use crate::log_core::options::Options;
 use crate::mvcc::index::NEWEST;
 use crate::mvcc::removed::RemovedRecord;
 use crate::pages::{
-    CheckpointAbortReason, CheckpointInput, CheckpointProgress, DurableCheckpoint, FatalStoreError,
-    FileFormatMigration, PageStore, Root,
+    CheckpointAbortReason, CheckpointInput, CheckpointProgress, DefragmentationError, DurableCheckpoint,
+    FatalStoreError, FileFormatMigration, PageStore, Root,
 };
 use crate::proto::interval::RangeEnd;
 use crate::state::{CheckpointChanges, State};
 use crate::wal::AppendDurabilityTicket;
 use bytes::Bytes;
+use defragment::Defragmentations;
 use std::time::Duration;
 
 /// Which kind of space is running out, if any: the backend quota or the disk.
@@ -67,6 +69,8 @@ pub enum CheckpointEvent {
     Corrupt(String),
     /// Reading a page that the checkpoint needed failed; a retry may succeed.
     Unreadable(String),
+    /// The defragmentation that these requests waited for has ended.
+    Defragmented(Vec<Waiter>, Result<(), DefragmentationError>),
 }
 
 /// A durable checkpoint.
@@ -111,8 +115,7 @@ pub struct CheckpointScheduler {
     /// Requests that wait for the next checkpoint, and for the running one.
     next_waiters: Vec<Waiter>,
     running_waiters: Vec<Waiter>,
-    /// Whether the next checkpoint should shrink the file, even by a small amount.
-    shrink: bool,
+    defragmentations: Defragmentations,
     background_shrink: BackgroundShrink,
     pending: Option<PendingCheckpoint>,
     running: Option<EntryIndexAndTerm>,
@@ -161,7 +164,7 @@ impl CheckpointScheduler {
             is_wanted: false,
             next_waiters: Vec::new(),
             running_waiters: Vec::new(),
-            shrink: false,
+            defragmentations: Defragmentations::default(),
             background_shrink: BackgroundShrink::default(),
             pending: None,
             running: None,
@@ -226,14 +229,14 @@ impl CheckpointScheduler {
     }
 
     /// Requests a checkpoint as soon as possible; `waiter` gets a reply when it is durable.
-    pub fn request(&mut self, waiter: Waiter, shrink: bool) {
+    pub fn request(&mut self, waiter: Waiter) {
         self.next_waiters.push(waiter);
-        self.shrink |= shrink;
     }
 
     /// Removes and returns the requests that wait for a checkpoint, so that the caller can fail them.
     pub fn take_waiters(&mut self) -> impl Iterator<Item = Waiter> {
-        self.next_waiters.drain(..).chain(self.running_waiters.drain(..))
+        let waiters = self.next_waiters.drain(..).chain(self.running_waiters.drain(..));
+        waiters.chain(self.defragmentations.take_waiters())
     }
 
     /// Requests an early checkpoint of any uncheckpointed changes, which frees their memory.
@@ -295,6 +298,7 @@ impl CheckpointScheduler {
             changes.updates = earlier.updates;
             changes.removed.append(earlier.removed);
         }
+        self.defragmentations.cut(changes.compact_revision);
         (self.compression).cut(&changes, state.window().large_bytes(), &mut self.store);
         let quota_left = (self.quota_bytes).saturating_sub(self.size() + state.keys().bytes() as u64);
         self.pending = Some(PendingCheckpoint {
@@ -332,7 +336,7 @@ impl CheckpointScheduler {
             {
                 Some(pending) => self.begin(pending, now, pressure),
                 None if self.is_reclaim_due && self.pending.is_none() => self.begin_reclaim(now),
-                None => return Ok(CheckpointEvent::None),
+                None => return Ok(self.defragment(now, pressure)),
             }
         }
         // The next checkpoint is due before this one has finished.
@@ -344,8 +348,17 @@ impl CheckpointScheduler {
             self.committing_since.get_or_insert(now);
         }
         Ok(match progress {
+            CheckpointProgress::Idle if self.is_defragmenting() || self.defragmentations.needs_checkpoint() => {
+                CheckpointEvent::Busy
+            }
             CheckpointProgress::Idle | CheckpointProgress::Waiting => CheckpointEvent::None,
             CheckpointProgress::Busy => CheckpointEvent::Busy,
+            CheckpointProgress::Committed(commit) if self.defragmentations.is_step_running() => {
+                self.step_committed(commit, now)
+            }
+            CheckpointProgress::Aborted(reason) if self.defragmentations.is_step_running() => {
+                self.step_aborted(&reason)
+            }
             CheckpointProgress::Committed(commit) if self.is_reclaim_running => self.reclaimed(commit, now),
             CheckpointProgress::Aborted(_) if self.is_reclaim_running => {
                 // The regular checkpoint that is retried next hits the same failure, and reports it.
@@ -373,7 +386,6 @@ impl CheckpointScheduler {
             0
         };
         self.compression.begin(&mut cut, migration_bytes);
-        cut.shrink = std::mem::take(&mut self.shrink);
         cut.now_ms = now.as_millis() as u64;
         self.running = Some(EntryIndexAndTerm {
             index: changes.applied_index,
@@ -429,6 +441,7 @@ impl CheckpointScheduler {
             self.background_shrink.start();
         }
         self.deletions.committed(&commit.remaining_deletes);
+        self.defragmentations.committed(&self.deletions);
         self.last_at = now;
         (self.failures, self.last_failure, self.is_out_of_space) = (0, None, false);
         self.expire_pins(now);
@@ -506,6 +519,7 @@ impl CheckpointScheduler {
         self.running = None;
         self.next_waiters.append(&mut self.running_waiters);
         self.deletions.aborted();
+        self.defragmentations.aborted();
         if matches!(
             reason,
             CheckpointAbortReason::Corrupt(_) | CheckpointAbortReason::Read(_)

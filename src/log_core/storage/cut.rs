@@ -39,6 +39,11 @@ impl PendingCompactionDeletes {
         self.queued.len()
     }
 
+    /// Whether a record up to this revision waits for deletion.
+    pub fn has_queued_through(&self, main: i64) -> bool {
+        self.queued.iter().next().is_some_and(|(first, _)| first.main <= main)
+    }
+
     /// Whether a compaction has added records before those of an earlier one were deleted. Deleting is then not paced.
     pub fn is_behind(&self) -> bool {
         self.queued_since < self.queued_until
@@ -166,7 +171,7 @@ fn revision(id: RecordId) -> Revision {
 }
 
 /// The IDs of the first `limit` records, in the strictly ascending order that the page store requires.
-fn record_ids(records: &RemovedRecords, limit: usize) -> Vec<RecordId> {
+pub fn record_ids(records: &RemovedRecords, limit: usize) -> Vec<RecordId> {
     let mut ids = Vec::from_iter(records.iter().take(limit).map(|(revision, _)| record_id(revision)));
     ids.dedup();
     ids

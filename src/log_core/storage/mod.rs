@@ -4,7 +4,7 @@ pub mod checkpoint;
 pub mod compression;
 pub mod conf_state;
 pub mod corruption;
-mod cut;
+pub(super) mod cut;
 mod retention;
 mod shrink;
 pub mod space;

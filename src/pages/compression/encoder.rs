@@ -332,3 +332,18 @@ impl ValueCompressor {
         self.classes.insert(name.into(), class);
     }
 }
+
+/// What a defragmentation needs to replace the dictionaries.
+impl ValueCompressor {
+    /// Changes the memory limit for all dictionaries.
+    pub fn set_limit(&mut self, bytes_max: usize) {
+        self.registry.bytes_max = bytes_max;
+    }
+
+    /// Makes `value` the dictionary of its family if that has none, without a trial.
+    pub fn seed_family(&mut self, key: &[u8], value: &[u8]) {
+        if let Some(family) = family_for(key, value).filter(|family| !self.registry.current.contains_key(*family)) {
+            self.registry.adopt(family, value.into(), &mut self.compressor);
+        }
+    }
+}

@@ -1,8 +1,9 @@
 //! Drives the store to completion on a disk that nothing else uses: for startup, tests and tools.
 
 use crate::io::disk::Disk;
-use crate::pages::failure::{CheckpointAbortReason, FatalStoreError};
+use crate::pages::failure::{CheckpointAbortReason, DefragmentationError, FatalStoreError};
 use crate::pages::store::checkpoint::{CheckpointInput, CheckpointProgress, DurableCheckpoint};
+use crate::pages::store::defragment::DefragmentationProgress;
 use crate::pages::store::{PageStore, StoreActivity};
 
 impl PageStore {
@@ -31,6 +32,33 @@ impl PageStore {
         if let Err(error) = self.begin(cut) {
             panic!("invalid checkpoint input: {error}");
         }
+        self.finish_checkpoint(disk)
+    }
+
+    /// Runs a whole defragmentation with a disk on which nothing else is in flight, and calls `progress` with the bytes
+    /// that each step wrote. Nobody may hold an older commit.
+    pub fn run_defragmentation(
+        &mut self,
+        disk: &mut dyn Disk,
+        mut progress: impl FnMut(u64),
+    ) -> Result<Result<(), DefragmentationError>, FatalStoreError> {
+        loop {
+            match self.defragment(0, false) {
+                DefragmentationProgress::Checkpoint => {
+                    progress(self.finish_checkpoint(disk)?.map_or(0, |commit| commit.written_bytes));
+                }
+                DefragmentationProgress::FreePages => self.settle(disk)?,
+                DefragmentationProgress::WaitsForReaders => return Ok(Err(DefragmentationError::Readers)),
+                DefragmentationProgress::Finished(result) => return Ok(result),
+            }
+        }
+    }
+
+    /// Drives the checkpoint that has begun, and the space management after it.
+    pub(in crate::pages) fn finish_checkpoint(
+        &mut self,
+        disk: &mut dyn Disk,
+    ) -> Result<Result<DurableCheckpoint, CheckpointAbortReason>, FatalStoreError> {
         let mut outcome = None;
         let mut completions = Vec::new();
         loop {

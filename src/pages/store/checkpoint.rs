@@ -52,7 +52,7 @@ pub struct CheckpointInput {
     /// Whether this checkpoint only frees space so that an aborted one can be retried, and leaves out that one's
     /// changes. The freed space is not returned to the file system.
     pub reclaims_only: bool,
-    /// Whether to relocate pages towards the start of the file even if little is free there.
+    /// Whether free space goes back to the file system afterwards, even under heavy writes.
     pub shrink: bool,
     /// The current time in milliseconds of any monotonic clock, used to tell how long readers hold old commits.
     pub now_ms: u64,
@@ -153,7 +153,7 @@ enum CheckpointPhase {
 
 /// A running checkpoint.
 pub(in crate::pages) struct Checkpoint {
-    out: CheckpointPageWriter,
+    pub(super) out: CheckpointPageWriter,
     phase: CheckpointPhase,
     trees: [TreeRef; TREE_COUNT],
     rewriter: BTreeRewriter,
@@ -262,6 +262,7 @@ impl Checkpoint {
                 self.delete_reads_left = self.delete_reads_left.saturating_sub(self.wanted.len());
             }
             Err(TreeRewriteInterruption::LimitReached) => self.abort(CheckpointAbortReason::Limit { limit_bytes }),
+            Err(TreeRewriteInterruption::Corrupt(corrupt)) => self.abort(CheckpointAbortReason::Corrupt(corrupt)),
         }
     }
 }
@@ -306,7 +307,7 @@ impl PageStore {
         let below = if cut.urgent && (self.has_aborted || !cut.deletes.is_empty()) {
             None
         } else {
-            self.relocation_start(cut.shrink)
+            self.relocation_start()
         };
         let delete_pages = match (cut.deletes_all, cut.urgent) {
             (true, _) => u32::MAX,
@@ -322,6 +323,7 @@ impl PageStore {
         let mut out = CheckpointPageWriter::new(self.next_generation, space, journal, values, resident);
         // The page that made the last checkpoint abort may be one that only merging reads.
         out.merges_extents = !cut.urgent && !self.has_aborted;
+        out.owners = self.defragmentation.is_some().then(Vec::new);
         if let Some(below) = below {
             (out.relocate_from, out.relocate_budget) = (below, RELOCATE_PAGES);
         }
@@ -351,17 +353,16 @@ impl PageStore {
         Ok(())
     }
 
-    /// The page from which to relocate, if many pages below the highest used page are free (with `shrink`, if at
-    /// least 1% are). The disk space reserve counts as free here, because it belongs after the used pages.
-    fn relocation_start(&self, shrink: bool) -> Option<u32> {
-        if self.space_return_off {
+    /// The page from which to relocate, if many pages below the highest used page are free. The disk space reserve
+    /// counts as free here, because it belongs after the used pages.
+    fn relocation_start(&self) -> Option<u32> {
+        if self.space_return_off || self.defragmentation.is_some() {
             return None;
         }
         let roots = self.root.inner.trees.iter().filter_map(|tree| tree.root);
         let highest = roots.map(|root| root.highest).max()?;
         let holes = self.space.available.count_in(0..highest);
-        let percent = if shrink { 1 } else { RELOCATE_FREE_PERCENT };
-        if u64::from(holes) * 100 < u64::from(highest) * u64::from(percent) {
+        if u64::from(holes) * 100 < u64::from(highest) * u64::from(RELOCATE_FREE_PERCENT) {
             return None;
         }
         // A relocated page takes twice its space until the old copy is free, and must not use the full-disk reserve.
@@ -394,6 +395,7 @@ impl PageStore {
         match &self.activity {
             StoreActivity::Idle => Ok(CheckpointProgress::Idle),
             StoreActivity::SpaceManagement(_) => Ok(self.step_space_return(disk)),
+            StoreActivity::Erasure(_) => Ok(self.step_erasure(disk)),
             StoreActivity::Checkpoint(checkpoint) if checkpoint.aborted.is_some() => Ok(self.step_abort()),
             StoreActivity::Checkpoint(_) => Ok(self.step_checkpoint(disk)),
         }
@@ -585,7 +587,11 @@ impl PageStore {
                     Err(error) => ("writing pages", error),
                 }
             }
-            (InFlightDiskOperation::Sync, StoreActivity::Checkpoint(_)) => match completion.result {
+            (InFlightDiskOperation::Erase(pages), StoreActivity::Erasure(erasure)) => {
+                erasure.completed(pages, completion.result);
+                return Ok(());
+            }
+            (InFlightDiskOperation::Sync, _) => match completion.result {
                 Ok(_) => return Ok(()),
                 Err(error) => ("syncing pages", error),
             },
@@ -633,9 +639,11 @@ impl PageStore {
         }
         self.space = space;
         self.has_aborted = true;
+        let reason = checkpoint.aborted.expect("called when aborted");
+        self.defragmentation_aborted(&reason);
         self.update_sizes();
         self.begin_space_return(grown);
-        CheckpointProgress::Aborted(checkpoint.aborted.expect("called when aborted"))
+        CheckpointProgress::Aborted(reason)
     }
 
     /// Installs the new state once its meta page is durable.
@@ -679,6 +687,7 @@ impl PageStore {
         self.meta_slot = 1 - self.meta_slot;
         self.free_list = Some(free_list);
         self.publish(now_ms);
+        self.defragmentation_committed(out.defragmentation, out.owners.unwrap_or_default());
         self.update_sizes();
         self.begin_space_return(false);
         let written_bytes = (u64::from(out.pages_written) + 1) * PAGE_BYTES as u64;

@@ -13,8 +13,9 @@
 
 use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use crate::limits::pages::{
-    HEADROOM_PAGES, PAGE_BYTES, PREALLOCATE_OPERATIONS, PUNCH_MIN_PAGES, PUNCH_OPERATIONS, PUNCH_OPERATIONS_URGENT,
-    PUNCH_PAGES, PUNCH_SKIP_BYTES, PUNCH_SKIP_HALF_LIFE_MS, RECLAIM_UNIT_RUNS, SCATTERED_RUN_FACTOR, STEP_UNITS,
+    DEFRAGMENT_STEP_PAGES_MAX, HEADROOM_PAGES, PAGE_BYTES, PREALLOCATE_OPERATIONS, PUNCH_MIN_PAGES, PUNCH_OPERATIONS,
+    PUNCH_OPERATIONS_URGENT, PUNCH_PAGES, PUNCH_SKIP_BYTES, PUNCH_SKIP_HALF_LIFE_MS, RECLAIM_UNIT_RUNS,
+    SCATTERED_RUN_FACTOR, STEP_UNITS,
 };
 use crate::pages::failure::FatalStoreError;
 use crate::pages::free::PageReclaimCursor;
@@ -148,9 +149,15 @@ impl PageStore {
         }
         if self.missing_pages() > HEADROOM_PAGES / 2 {
             self.plan_allocation(steps);
-        } else if !self.recent_writes.is_heavy || self.has_aborted {
+        } else if !self.recent_writes.is_heavy && !self.is_kept_for_defragmentation() || self.has_aborted {
             self.plan_release(steps);
         }
+    }
+
+    /// Whether the spare pages are no more than the next steps of a defragmentation will write.
+    fn is_kept_for_defragmentation(&self) -> bool {
+        self.defragmentation.as_ref().is_some_and(|job| job.reuses_pages())
+            && self.space.backed_pages() <= self.space.reserve + HEADROOM_PAGES + 2 * DEFRAGMENT_STEP_PAGES_MAX
     }
 
     /// Tests which free pages below `end` have disk blocks, one range at a time: all of them for the retry of an

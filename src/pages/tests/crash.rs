@@ -52,7 +52,7 @@ pub(super) fn drive_cut(
     drive_running(disk, store, inspect_disk)
 }
 
-fn drive_running(
+pub(super) fn drive_running(
     disk: &mut FaultyDisk,
     store: &mut PageStore,
     mut inspect_disk: impl FnMut(&FaultyDisk, bool),

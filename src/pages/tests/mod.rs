@@ -5,6 +5,7 @@ pub(super) mod compression;
 mod copies;
 mod corruption;
 mod crash;
+mod defragment;
 mod history;
 pub(super) mod model;
 mod resident;

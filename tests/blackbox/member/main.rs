@@ -12,6 +12,7 @@ mod conversion;
 mod corrupt_pages;
 mod crash;
 mod data_directory;
+mod defragment;
 mod diagnostics;
 mod full_disk;
 mod grpc_health;

@@ -73,6 +73,8 @@ pub(super) struct SimulationRun {
     pub swarm: Option<(SeedDerivedConfig, MemoryBudgetChecker)>,
     /// Whether the disk stays full across restarts.
     pub is_disk_stuck_full: bool,
+    /// Whether defragmentations run beside the requests.
+    pub defragments: bool,
     pub report: SimulationRunStats,
 }
 
@@ -133,6 +135,7 @@ fn run_with(
         earlier: None,
         canary_fired: false,
         errors_injected: false,
+        defragments: canary == InjectedBug::None && seed % 7 == 5,
         swarm: swarm.map(|swarm| (swarm, swarm.memory_checker())),
         is_disk_stuck_full: false,
         report: SimulationRunStats::default(),

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod compaction;
+mod defragment;
 mod full_disk;
 mod full_disk_recovery;
 mod leases;

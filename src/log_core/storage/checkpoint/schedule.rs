@@ -20,7 +20,8 @@ impl CheckpointScheduler {
             return false;
         }
         match pressure {
-            _ if !self.next_waiters.is_empty() => return true,
+            _ if self.defragmentations.is_step_due() && self.failures == 0 => return false,
+            _ if !self.next_waiters.is_empty() || self.defragmentations.needs_checkpoint() => return true,
             _ if self.store.is_release_deferred() && now >= self.last_at + CHECKPOINT_INTERVAL => return true,
             _ if self.migrates(pressure) && now >= self.last_at + MIGRATION_PAUSE => return true,
             StorageSpaceShortage::None

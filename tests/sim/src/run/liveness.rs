@@ -61,8 +61,7 @@ impl SimulationRun {
                 return self.run_until_idle(core);
             }
             if requested_after.replace(root.generation()) != Some(root.generation()) {
-                let (token, shrink) = (NO_WAITER, false);
-                core.handle(0, Request::Checkpoint { token, shrink }, self.now());
+                core.handle(0, Request::Checkpoint { token: NO_WAITER }, self.now());
             }
             self.turn(core)?;
         }

@@ -23,6 +23,8 @@ use std::time::Duration;
 
 /// The token of requests whose response is ignored.
 pub(super) const NO_WAITER: u64 = 0;
+/// One request in this many comes with a defragmentation.
+const DEFRAGMENT_PERIOD: u64 = 100;
 
 /// A request in flight. These are kept in log order.
 pub(crate) struct InFlightRequest {
@@ -64,6 +66,9 @@ impl SimulationRun {
         if self.canary == InjectedBug::AnswerBeforePersist && matches!(op, Op::Grant { .. }) {
             // The injected bug must be detected by a lost write, not by a lease that appears too early.
             op = Op::Revoke { id: 1 };
+        }
+        if self.defragments && self.next_token % DEFRAGMENT_PERIOD == DEFRAGMENT_PERIOD - 1 {
+            core.handle(0, Request::Defragment { token: NO_WAITER }, self.now());
         }
         self.propose(core, op);
     }

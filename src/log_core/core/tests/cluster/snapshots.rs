@@ -223,7 +223,7 @@ fn pending_requests_complete_after_a_snapshot_is_installed() {
     let read = cluster.request(3, |token| Request::ReadIndex { token });
     install_snapshot(&mut cluster, leader);
     let late = cluster.begin_put(3, "asked meanwhile");
-    let checkpoint = cluster.request(3, |token| Request::Checkpoint { token, shrink: false });
+    let checkpoint = cluster.request(3, |token| Request::Checkpoint { token });
     cluster.restart_after_install(3);
     let follower = cluster.up.get_mut(&3).unwrap();
     assert_eq!(follower.core.leader(), leader);

@@ -1,0 +1,34 @@
+//! `Maintenance.Defragment`.
+
+use crate::api::core::Context;
+use crate::grpc::{Code, Status};
+use crate::limits::backup::{DEFRAGMENT_COMPACTION_POLL, DEFRAGMENT_COMPACTION_WAIT};
+use crate::log_core::mailbox::rpc;
+use crate::pages::DefragmentationError;
+use crate::proto::etcdserverpb::{DefragmentRequest, DefragmentResponse};
+use crate::reactor::serve;
+use std::time::{Duration, Instant};
+
+/// Erases what is compacted from the page file, and shrinks the file to about the size of its contents. The member
+/// keeps serving, and finishes even if the client gives up.
+pub(super) async fn defragment(cx: &Context, _: DefragmentRequest) -> Result<DefragmentResponse, Status> {
+    // A compaction that is not physical responds before it has removed anything. Leave time for the checkpoints.
+    let wait = (cx.time_left().unwrap_or(Duration::MAX) / 2).min(DEFRAGMENT_COMPACTION_WAIT);
+    let until = Instant::now() + wait;
+    while cx.query(rpc::Status {}).await?.is_compacting {
+        if Instant::now() >= until {
+            tracing::warn!("defragmenting during a compaction; what it has not removed yet stays in the page file");
+            break;
+        }
+        serve::sleep(DEFRAGMENT_COMPACTION_POLL).await;
+    }
+    cx.long_query(rpc::Defragment {}).await?.map_err(|error| {
+        let code = match error {
+            DefragmentationError::NoSpace(_) => Code::ResourceExhausted,
+            DefragmentationError::Readers => Code::FailedPrecondition,
+            DefragmentationError::Io(_) => Code::Internal,
+        };
+        Status::new(code, format!("etcdserver: failed to defragment: {error}"))
+    })?;
+    Ok(DefragmentResponse { header: None })
+}

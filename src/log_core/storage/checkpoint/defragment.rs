@@ -1,0 +1,168 @@
+//! Runs a defragmentation for the requests that wait for one. Checkpoints first delete the records that are compacted;
+//! then the page store's steps take turns with them.
+
+use super::{CheckpointEvent, CheckpointScheduler, CommittedCheckpoint, StorageSpaceShortage};
+use crate::consensus::position::EntryIndexAndTerm;
+use crate::limits::CHECKPOINT_NO_PROGRESS_MAX;
+use crate::log_core::mailbox::replies::Waiter;
+use crate::log_core::storage::cut::PendingCompactionDeletes;
+use crate::pages::{CheckpointAbortReason, DefragmentationError, DefragmentationProgress, DurableCheckpoint};
+use std::time::Duration;
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Idle,
+    /// Checkpoints delete the records that were compacted up to this revision.
+    Deleting {
+        compact_revision: i64,
+    },
+    /// The next step goes before the next checkpoint, or heavy writes would starve it.
+    StepDue,
+    StepRunning,
+    /// The next step begins unless a checkpoint is due.
+    BetweenSteps,
+}
+
+/// The requests for a defragmentation, and the progress of the running one.
+#[derive(Default)]
+pub(super) struct Defragmentations {
+    stage: Stage,
+    running: Vec<Waiter>,
+    /// These came too late for the running one: more may have been compacted since it began.
+    next: Vec<Waiter>,
+    began_at: Option<Duration>,
+    /// The checkpoints of changes that have aborted in a row while requests waited.
+    aborts: u32,
+}
+
+impl Defragmentations {
+    pub fn needs_checkpoint(&self) -> bool {
+        matches!(self.stage, Stage::Deleting { .. }) || self.stage == Stage::Idle && !self.next.is_empty()
+    }
+
+    pub fn is_step_due(&self) -> bool {
+        self.stage == Stage::StepDue
+    }
+
+    pub fn is_step_running(&self) -> bool {
+        self.stage == Stage::StepRunning
+    }
+
+    pub fn take_waiters(&mut self) -> impl Iterator<Item = Waiter> {
+        self.running.drain(..).chain(self.next.drain(..))
+    }
+
+    /// Records that the changes for a checkpoint were captured.
+    pub fn cut(&mut self, compact_revision: i64) {
+        if self.stage == Stage::Idle && !self.next.is_empty() {
+            self.running.append(&mut self.next);
+            self.stage = Stage::Deleting { compact_revision };
+        }
+    }
+
+    /// Records that a checkpoint of changes has aborted.
+    pub fn aborted(&mut self) {
+        self.aborts += u32::from(!self.running.is_empty() || !self.next.is_empty());
+    }
+
+    /// Records that a checkpoint of changes has committed.
+    pub fn committed(&mut self, deletions: &PendingCompactionDeletes) {
+        self.aborts = 0;
+        self.stage = match self.stage {
+            Stage::Deleting { compact_revision } if deletions.has_queued_through(compact_revision) => return,
+            Stage::Idle => return,
+            _ => Stage::StepDue,
+        };
+    }
+}
+
+impl CheckpointScheduler {
+    /// Requests a defragmentation; `waiter` gets a reply when one that began after this call has ended.
+    pub fn request_defragmentation(&mut self, waiter: Waiter) {
+        self.defragmentations.next.push(waiter);
+    }
+
+    /// Whether a defragmentation is running.
+    pub fn is_defragmenting(&self) -> bool {
+        self.defragmentations.stage != Stage::Idle
+    }
+
+    /// Begins the next step of the defragmentation, if it may run. The store must be idle.
+    pub(super) fn defragment(&mut self, now: Duration, pressure: StorageSpaceShortage) -> CheckpointEvent {
+        // No step runs while checkpoints fail, and the requests have no timeout. The work resumes without them.
+        if self.defragmentations.aborts >= CHECKPOINT_NO_PROGRESS_MAX {
+            self.defragmentations.aborts = 0;
+            let reason = self.last_failure.clone().unwrap_or_default();
+            let error = match self.is_out_of_space {
+                true => DefragmentationError::NoSpace(reason),
+                false => DefragmentationError::Io(reason),
+            };
+            return CheckpointEvent::Defragmented(self.defragmentations.take_waiters().collect(), Err(error));
+        }
+        let is_between_steps = matches!(self.defragmentations.stage, Stage::StepDue | Stage::BetweenSteps);
+        if !is_between_steps || self.pending.is_some() || self.failures > 0 {
+            return CheckpointEvent::None;
+        }
+        let began_at = *self.defragmentations.began_at.get_or_insert_with(|| {
+            tracing::info!(
+                path = %self.store.path().display(),
+                "current-db-size-bytes" = self.store.size(),
+                "current-db-size-in-use-bytes" = self.store.size_in_use(),
+                "defragmenting"
+            );
+            now
+        });
+        self.defragmentations.stage = Stage::BetweenSteps;
+        match (self.store).defragment(now.as_millis() as u64, pressure == StorageSpaceShortage::Disk) {
+            DefragmentationProgress::Checkpoint => {
+                let fields = self.store.root().fields();
+                self.running = Some(EntryIndexAndTerm {
+                    index: fields.applied_index,
+                    term: fields.term,
+                });
+                self.defragmentations.stage = Stage::StepRunning;
+                CheckpointEvent::Busy
+            }
+            DefragmentationProgress::FreePages => CheckpointEvent::Busy,
+            DefragmentationProgress::WaitsForReaders => CheckpointEvent::None,
+            DefragmentationProgress::Finished(result) => {
+                match &result {
+                    Ok(()) => tracing::info!(
+                        path = %self.store.path().display(),
+                        "current-db-size-bytes" = self.store.size(),
+                        "current-db-size-in-use-bytes" = self.store.size_in_use(),
+                        took = ?now.saturating_sub(began_at),
+                        "finished defragmenting directory"
+                    ),
+                    Err(error) => tracing::warn!(%error, "failed to defragment"),
+                }
+                self.defragmentations.stage = Stage::Idle;
+                self.defragmentations.began_at = None;
+                CheckpointEvent::Defragmented(std::mem::take(&mut self.defragmentations.running), result)
+            }
+        }
+    }
+
+    pub(super) fn step_committed(&mut self, commit: DurableCheckpoint, now: Duration) -> CheckpointEvent {
+        self.defragmentations.stage = Stage::BetweenSteps;
+        CheckpointEvent::Committed(CommittedCheckpoint {
+            root: commit.root,
+            position: self.running.take().expect("a checkpoint was running"),
+            waiters: Vec::new(),
+            took: now.saturating_sub(self.committing_since.take().unwrap_or(now)),
+        })
+    }
+
+    /// A step has no changes to retry, so its lack of space is no reason to refuse writes.
+    pub(super) fn step_aborted(&mut self, reason: &CheckpointAbortReason) -> CheckpointEvent {
+        self.defragmentations.stage = Stage::BetweenSteps;
+        self.running = None;
+        match reason {
+            CheckpointAbortReason::Corrupt(_) => {
+                CheckpointEvent::Corrupt(format!("database file {}: {reason}", self.store.path().display()))
+            }
+            _ => CheckpointEvent::Busy,
+        }
+    }
+}
