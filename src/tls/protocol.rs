@@ -30,3 +30,12 @@ pub(super) fn versions(protocol: &TlsProtocolSettings) -> Vec<&'static Supported
         .filter(|(version, _)| (protocol.min_version..=protocol.max_version).contains(version));
     enabled.map(|(_, version)| version).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    /// Fails if `.cargo/config.toml` is not applied, or if a new aws-lc-sys ignores its setting.
+    #[test]
+    fn random_numbers_are_not_seeded_from_cpu_jitter() {
+        assert!(::aws_lc_rs::try_fips_cpu_jitter_entropy().is_err());
+    }
+}
