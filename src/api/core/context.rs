@@ -206,6 +206,8 @@ impl ApiCore {
     ) {
         self.spawn_task(caller, TaskPriority::Background, None, |cx| async move {
             let turn = cx.scan_turn(ScanKind::Summary).await?;
+            // The view may have advanced past a change of permissions during the wait.
+            cx.authorize(Permission::Root)?;
             cx.connections.with(|core, net| start(core, net, turn))?;
             Err(TaskExit::HandedOver)
         });

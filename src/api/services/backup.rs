@@ -2,7 +2,7 @@
 
 use crate::api::core::{ApiCore, Caller, Context, ScanTurn, TaskExit, TaskPriority};
 use crate::api::error;
-use crate::api::method::Method;
+use crate::api::method::{Method, Permission};
 use crate::api::read::memory::ScanKind;
 use crate::grpc::Status;
 use crate::limits::backup::{
@@ -46,6 +46,8 @@ async fn send(cx: Context, file: PageFileReader) -> Result<(), TaskExit> {
     let version = storage_version(cx.query(rpc::Status {}).await?.cluster_version.as_deref());
     wait_for_checkpoint(&cx).await?;
     let mut turn = cx.scan_turn(ScanKind::Backup).await?;
+    // The checkpoint may be newer than the permissions that admitted the call.
+    cx.authorize(Permission::Root)?;
     let mut backup = Box::new(Backup {
         root: cx.view().pages,
         file,

@@ -12,6 +12,10 @@ use std::time::{Duration, Instant};
 /// Erases what is compacted from the page file, and shrinks the file to about the size of its contents. The member
 /// keeps serving, and finishes even if the client gives up.
 pub(super) async fn defragment(cx: &Context, _: DefragmentRequest) -> Result<DefragmentResponse, Status> {
+    // As in etcd, a member without a quorum can be defragmented: that changes no replicated state.
+    if cx.connections.with(|core, _| core.settings.raft_status.leader() != 0) {
+        cx.confirm_permission().await?;
+    }
     // A compaction that is not physical responds before it has removed anything. Leave time for the checkpoints.
     let wait = (cx.time_left().unwrap_or(Duration::MAX) / 2).min(DEFRAGMENT_COMPACTION_WAIT);
     let until = Instant::now() + wait;

@@ -110,6 +110,27 @@ async fn served(member: &Server, token: Option<&str>, voter: u64, timeout: &str)
     futures::future::join_all(calls).await.into_iter().flatten().collect()
 }
 
+/// Calls every method on a member that lags. Only reads of its own state may be served.
+async fn assert_serves_only_local_reads(member: &Server, token: Option<&str>, voter: u64) {
+    use Method::*;
+    let mut served = served(member, token, voter, "1S").await;
+    served.retain(|method| {
+        !matches!(
+            method,
+            Range | RangeStream | Watch | LeaseLeases | MemberList | MemberRoles
+        )
+    });
+    served.retain(|method| !matches!(method, Status | Hash | HashKv | Snapshot | Usage | Load));
+    if member
+        .http_body("/metrics")
+        .expect("metrics")
+        .contains("etcd_server_has_leader 0")
+    {
+        served.retain(|method| *method != Defragment);
+    }
+    assert_eq!(served, []);
+}
+
 fn is_healthy(member: &Server) -> bool {
     let health = member.http_body("/health");
     health.is_ok_and(|health| health.contains(r#""health":"true""#))
@@ -311,7 +332,7 @@ fn lagging_member_authorizes_no_change() {
         cut();
         let root = users::enable(&channel).await;
         let before = state(leader, &root).await;
-        served(lagging, None, voter, "1S").await;
+        assert_serves_only_local_reads(lagging, None, voter).await;
         proxies.heal();
         eventually("it catches up", || is_healthy(lagging));
         assert_eq!(state(leader, &root).await, before);
@@ -330,7 +351,7 @@ fn lagging_member_authorizes_no_change() {
         changed.await.expect("a new password");
         let root = AuthTokenClient::login(&channel, "root", "new").await.expect("a login");
         let before = state(leader, &root).await;
-        served(lagging, Some(&login.token), voter, "1S").await;
+        assert_serves_only_local_reads(lagging, Some(&login.token), voter).await;
         assert_eq!(state(leader, &root).await, before);
 
         for number in 0..200 {
