@@ -5,7 +5,7 @@
 use crate::api::error;
 use crate::api::method::Method;
 use crate::grpc::Status;
-use crate::limits::{LEADERLESS_ELECTIONS, STARTUP_REDIRECT_DELAY};
+use crate::limits::{LEADERLESS_ELECTIONS, STARTUP_LEADERLESS_REDIRECT_DELAY, STARTUP_REDIRECT_DELAY};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmRequest, RangeRequest};
@@ -74,7 +74,11 @@ impl CallAdmission {
     /// probes, and would otherwise delay a share of each client's calls for as long as it takes to join.
     pub fn should_redirect(&self, method: Method, waited: Duration) -> bool {
         let is_retried = method.is_unary() || method.streams_requests();
-        is_retried && self.raft_status.leader() != 0 && waited >= STARTUP_REDIRECT_DELAY
+        let delay = match self.raft_status.leader() {
+            0 => STARTUP_LEADERLESS_REDIRECT_DELAY,
+            _ => STARTUP_REDIRECT_DELAY,
+        };
+        is_retried && waited >= delay
     }
 
     /// Fails if this member is a learner and learners do not serve the call. `message` is a unary call's request.

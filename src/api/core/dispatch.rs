@@ -195,7 +195,9 @@ impl RequestHandler for ApiCore {
         let Some(state) = self.calls.get_mut(caller) else {
             return;
         };
-        let (method, has_version, wants_leader) = (state.method, state.has_version, state.wants_leader);
+        let (method, has_version) = (state.method, state.has_version);
+        // etcd's Go client never gets "no leader" from a starting etcd, and ends a watch whose login fails that way.
+        let wants_leader = state.wants_leader && (!state.is_go_client || self.admission.may_serve(method, now));
         (state.times.received, state.request_length) = (now, message.len());
         let is_first = state.request.receive();
         if !is_first && !method.streams_requests() {

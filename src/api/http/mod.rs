@@ -171,10 +171,15 @@ fn misdirected(host: &[u8]) -> Response {
 
 /// Queries the raft thread for the member's status, then responds to the HTTP request.
 async fn query_and_respond(connections: Connections<ApiCore>, pending: HttpRequestAwaitingStatus) {
-    // Without a leader, /health reports that instead of attempting ReadIndex.
+    // The probes report that the member is starting, and /health that it has no leader, without attempting ReadIndex.
     let has_leader = connections.with(|core, _| core.settings.raft_status.leader() != 0);
-    let reports_no_leader = matches!(pending.endpoint, StatusEndpoint::Health { .. }) && !has_leader;
-    let read_index_error = match pending.endpoint.is_linearizable() && !reports_no_leader {
+    let is_ready = connections.with(|core, _| core.settings.raft_status.is_ready());
+    let fails_anyway = match pending.endpoint {
+        StatusEndpoint::Health { .. } => !has_leader || !is_ready,
+        StatusEndpoint::Checks { .. } => !is_ready,
+        _ => false,
+    };
+    let read_index_error = match pending.endpoint.is_linearizable() && !fails_anyway {
         true => read_index(&connections).await.err(),
         false => None,
     };

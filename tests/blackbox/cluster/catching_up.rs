@@ -294,7 +294,9 @@ fn restarted_member_without_a_quorum_gives_only_its_status_and_a_backup() {
         });
         // Without a deadline, every other call waits for the request timeout.
         assert_eq!(served(member, None, voter, "1M").await, ALLOWED);
-        assert!(member.http_get("/readyz").expect("a response").contains(" 503 "));
+        let readiness = member.http_get("/readyz").expect("a response");
+        assert!(readiness.contains(" 503 "), "{readiness}");
+        assert!(readiness.contains("no leader"), "it waited for a read: {readiness}");
         let metrics = member.http_body("/metrics").expect("metrics");
         assert!(metrics.contains("etcd_server_has_leader 0"));
         let restarted = Channel::connect(&member.address()).await.expect("a connection");
@@ -302,6 +304,16 @@ fn restarted_member_without_a_quorum_gives_only_its_status_and_a_backup() {
             .unary("/grpc.health.v1.Health/Check", Default::default(), &[])
             .await;
         assert_eq!(probe.status.code, 0);
+        // etcd's Go client is sent to its next endpoint before the deadline. It would not retry after "no leader".
+        let go_client = [
+            ("client-api-version", "3.7.4"),
+            ("hasleader", "true"),
+            ("grpc-timeout", "6S"),
+        ];
+        for path in [etcd::PUT, etcd::AUTHENTICATE] {
+            let reply = restarted.unary(path, Default::default(), &go_client).await;
+            assert_eq!(reply.status.message, "there is no connection available", "{path}");
+        }
         cluster.members[..2].iter().for_each(|member| member.signal("CONT"));
         assert_refused_until_healthy(member, voter, &ALLOWED).await;
         assert_eq!(state(&cluster.members[0], &root).await, before);
