@@ -81,14 +81,16 @@ impl Connection {
             .streams
             .iter_mut()
             .filter(|(_, stream)| (stream.queued > 0 || stream.wants_writable) && now >= stream.progressed + stall)
-            .map(|(key, _)| key)
+            .map(|(key, stream)| (key, stream.remote_open))
             .collect();
-        for stream in expired {
-            self.reset(stream, ErrorCode::CANCEL);
-            self.pending.push_back(Event::Reset {
-                stream,
-                code: ErrorCode::CANCEL,
-            });
+        for (stream, is_bidirectional) in expired {
+            // etcd's Go client resumes a stream's watches after INTERNAL_ERROR, but ends them all after CANCEL.
+            let code = match is_bidirectional {
+                true => ErrorCode::INTERNAL_ERROR,
+                false => ErrorCode::CANCEL,
+            };
+            self.reset(stream, code);
+            self.pending.push_back(Event::Reset { stream, code });
         }
     }
 

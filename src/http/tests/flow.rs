@@ -408,6 +408,20 @@ fn stalled_response_is_reset() {
 }
 
 #[test]
+fn stalled_bidirectional_stream_is_reset_with_a_code_that_clients_resume_after() {
+    let mut client = Client::new();
+    client.settings(&[(setting::INITIAL_WINDOW_SIZE, 100)]);
+    let stream = client.open(1, false);
+    client.server.respond(stream, 200, &[], false).unwrap();
+    client.server.send_data(stream, bulk(500), false).unwrap();
+    client.events();
+    client.read();
+    client.server.on_timer(client.now + Duration::from_secs(30));
+    let code = ErrorCode::INTERNAL_ERROR;
+    assert_eq!(client.events(), [Event::Reset { stream, code }]);
+}
+
+#[test]
 fn peer_that_reads_nothing_is_closed() {
     let mut client = Client::new();
     let stream = respond(&mut client, 1);
