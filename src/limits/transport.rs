@@ -14,6 +14,8 @@ pub const CONFIGURATION_MEMBERS_MAX: usize = 1024;
 /// Highest accepted term or index. Far from overflow, and unreachable by counting.
 pub const POSITION_MAX: u64 = 1 << 62;
 
+/// How long a joining peer may take to learn about this member before its rejections are logged.
+pub const JOINING_PEER_GRACE: Duration = Duration::from_secs(3);
 /// Minimum delay before a failed snapshot is retried.
 pub const SNAPSHOT_RETRY: Duration = Duration::from_secs(1);
 /// Read and write timeout of a stream. Same as etcd's default.

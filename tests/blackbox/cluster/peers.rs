@@ -77,6 +77,7 @@ fn rejecting_peer_is_distinguished_from_unreachable_peer() {
         members: format!("one=http://{},two=http://{other}", server.peer_address()),
         joins: false,
     });
+    let started = Instant::now();
     server.spawn().expect("it starts");
     wait_for(
         &server,
@@ -84,6 +85,10 @@ fn rejecting_peer_is_distinguished_from_unreachable_peer() {
             "peer is reachable but rejects this member",
             "peer does not know this member",
         ],
+    );
+    assert!(
+        started.elapsed().as_secs() >= 3,
+        "a joining peer gets time to learn the members"
     );
     ends.store(true, Ordering::SeqCst);
     let _ = TcpStream::connect(other);

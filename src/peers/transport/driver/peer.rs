@@ -34,6 +34,8 @@ pub(super) struct Peer {
     active_since: Cell<Option<Instant>>,
     /// The last failure reason that was logged.
     last_failure: RefCell<String>,
+    /// When the peer first reported that it does not know this member, since it last became active.
+    unknown_since: Cell<Option<Instant>>,
     /// Whether messages to the peer are being dropped and that has been logged.
     dropping: Cell<bool>,
     unreachable_reported: Cell<Option<Instant>>,
@@ -52,6 +54,7 @@ impl Peer {
             workers: Cell::new(0),
             active_since: Cell::new(None),
             last_failure: RefCell::default(),
+            unknown_since: Cell::new(None),
             dropping: Cell::new(false),
             unreachable_reported: Cell::new(None),
         })
@@ -124,6 +127,7 @@ impl Peer {
         if self.active_since.get().is_none() && !self.is_stopped() {
             self.active_since.set(Some(Instant::now()));
             self.last_failure.borrow_mut().clear();
+            self.unknown_since.set(None);
             self.counters().active.set(1);
             self.inner.sink.connected(self.id, true);
             tracing::info!("peer-id" = format!("{:x}", self.id), "peer became active");
@@ -133,8 +137,13 @@ impl Peer {
     /// Records that a request to the peer failed or was rejected.
     pub fn dial_failed(&self, source: &str, action: &str, error: &DialError) {
         // A joining peer accepts messages, but rejects stream requests until it knows this member. That is no failure.
-        if matches!(error, DialError::Unknown) && self.active_since().is_some() {
-            return;
+        // Only the leader sends it messages, so the other members give it some time.
+        if matches!(error, DialError::Unknown) {
+            let since = self.unknown_since.get().unwrap_or_else(Instant::now);
+            self.unknown_since.set(Some(since));
+            if self.active_since().is_some() || since.elapsed() < limits::JOINING_PEER_GRACE {
+                return;
+            }
         }
         let text = if error.is_rejection() {
             "peer is reachable but rejects this member"
