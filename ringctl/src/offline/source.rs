@@ -47,14 +47,15 @@ impl Source {
             absolute(path)
         };
         let pages = guard.map_err(unreadable)?.with_file_name(PAGE_FILE);
-        if !pages.exists() {
-            let path = path.to_path_buf();
-            return Err(DirectoryError::LoneGuard { path });
-        }
+        // Check this first: in the middle of a conversion the guard has no page file beside it.
         if let Some(path) = data_directory(&pages)
             && SnapAndWalDirs::new(&path, &path.join("member/wal")).has_interrupted_conversion()
         {
             return Err(DirectoryError::Converting { path });
+        }
+        if !pages.exists() {
+            let path = path.to_path_buf();
+            return Err(DirectoryError::LoneGuard { path });
         }
         let member = [pages.clone(), pages.canonicalize().map_err(unreadable)?];
         let mut wals = member

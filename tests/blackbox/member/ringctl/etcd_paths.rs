@@ -139,6 +139,11 @@ fn guard_file_without_its_data_is_explained() {
     bump::restore(&restored, &path, None, &["--skip-hash-check"]);
     restored.restart();
     assert_eq!(put(&restored, "a", "2"), 3);
+    // As in an import that was killed after its commit.
+    let staging = path.with_file_name("converting");
+    fs::create_dir(&staging).expect("a directory");
+    fs::rename(path.with_file_name("db.ringd"), staging.join("db.ringd")).expect("the page file is moved");
+    refuses(&["snapshot", "status", text(&path)], 1, &["was interrupted"]);
 }
 
 #[test]
