@@ -525,14 +525,13 @@ fn recompress(
         let reason = format!("the value of revision {} does not match its checksum", record.id.main);
         return Err(TreeRewriteInterruption::Corrupt(leaf.corrupt(reason)));
     }
-    // A family that has earned a dictionary keeps one. Trials would miss it among thousands of interleaved families.
-    if let Some(encoder) = out
-        .values
-        .encoder
-        .as_mut()
-        .filter(|_| sweep.retired.is_family(dictionary))
-    {
-        encoder.seed_family(&record.key, &record.value);
+    // A family or class that has earned a dictionary keeps one. Trials would miss it among many interleaved others.
+    if let Some(encoder) = out.values.encoder.as_mut() {
+        if sweep.retired.is_family(dictionary) {
+            encoder.seed_family(&record.key, &record.value);
+        } else {
+            encoder.seed_class(&record.key, &record.value);
+        }
     }
     out.values.release(dictionary);
     let payload = out.values.compress(&record, &mut head);

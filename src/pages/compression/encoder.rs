@@ -346,4 +346,18 @@ impl ValueCompressor {
             self.registry.adopt(family, value.into(), &mut self.compressor);
         }
     }
+
+    /// Makes `value` the dictionary of its class if that has none. Trials then improve it as for a new class.
+    pub fn seed_class(&mut self, key: &[u8], value: &[u8]) {
+        let name = class_of(key);
+        if self.registry.current.contains_key(name) || !may_sample(key, value) {
+            return;
+        }
+        self.add_class(name);
+        if let Some(class) = self.classes.get_mut(name)
+            && let Some(dictionary) = self.registry.adopt(name, value.into(), &mut self.compressor)
+        {
+            class.set_dictionary(&dictionary);
+        }
+    }
 }

@@ -9,13 +9,17 @@ use rustc_hash::FxHashSet;
 pub struct RetiredDictionaries {
     last_id: u32,
     families: FxHashSet<u32>,
+    /// The limit for all dictionaries under which those of the families, or those of the classes, just fit.
+    bytes_needed: usize,
 }
 
 impl RetiredDictionaries {
     pub fn new(stored: &Dictionaries) -> RetiredDictionaries {
         let all = stored.sorted();
         let families = (all.iter()).filter(|dictionary| *class_of(&dictionary.name) != *dictionary.name);
+        let family_bytes: usize = families.clone().map(|dictionary| dictionary.bytes()).sum();
         RetiredDictionaries {
+            bytes_needed: (family_bytes + family_bytes / 7).max(stored.bytes() - family_bytes),
             last_id: all.last().map_or(NO_DICTIONARY, |newest| newest.id),
             families: families.map(|dictionary| dictionary.id).collect(),
         }
@@ -42,10 +46,11 @@ impl RetiredDictionaries {
     }
 
     /// The limit for all dictionaries that lets the new ones have `bytes_max` beside the retired ones. Otherwise a
-    /// store whose dictionaries are at their limit would lose its compression.
+    /// store whose dictionaries are at their limit would lose its compression. So would one that was written with more
+    /// memory than `bytes_max`, unless the new ones may take what the retired ones did.
     pub fn limit(&self, stored: &Dictionaries, bytes_max: usize) -> usize {
         let retired: usize = self.among(stored).map(Dictionary::bytes).sum();
         // Families may fill only seven eighths of a limit.
-        bytes_max.saturating_add((retired + retired / 7).min(bytes_max))
+        bytes_max.max(self.bytes_needed).saturating_add(retired + retired / 7)
     }
 }

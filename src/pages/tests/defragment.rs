@@ -275,6 +275,42 @@ fn interleaved_families_keep_their_compression_at_the_dictionary_limit() {
     );
 }
 
+/// Creates `members` objects in each of 200 groups, updates them in random order, and deletes the first versions.
+fn with_interleaved_groups(members: u64, length: usize, key: impl Fn(u64, u64) -> String) -> Fixture<MemoryDisk> {
+    let mut fixture = Fixture::new(MemoryDisk::new(), compressing());
+    let pair = |number: u64, seed: u64| (key(number / members, number), object(number / members, seed, length));
+    let mut numbers: Vec<u64> = (0..200 * members).collect();
+    fixture.put(numbers.iter().map(|number| pair(*number, *number)));
+    let created = fixture.model.fields.revision;
+    numbers.shuffle(&mut StdRng::seed_from_u64(1));
+    fixture.put(numbers.iter().map(|number| pair(*number, *number + 100_000)));
+    fixture.delete(|record| record.id.main <= created);
+    fixture
+}
+
+fn assert_compression_is_kept(mut fixture: Fixture<MemoryDisk>) {
+    let before = fixture.store.size_in_use();
+    fixture.defragment(|_| ()).unwrap();
+    let after = fixture.store.size_in_use();
+    assert!(after <= before + before / 10, "{after} bytes, {before} before");
+}
+
+#[test]
+fn more_interleaved_classes_than_the_encoder_tracks_keep_their_compression() {
+    let key = |class: u64, number: u64| format!("/tenants/{class}/{number}");
+    assert_compression_is_kept(with_interleaved_groups(30, 1500, key));
+}
+
+#[test]
+fn families_keep_their_compression_when_their_dictionaries_exceed_the_limit() {
+    let key = |family: u64, number: u64| format!("/registry/pods/{family}-{number}");
+    let mut fixture = with_interleaved_groups(10, 3000, key);
+    let mut options = compressing();
+    options.compression.dictionary_bytes = 100_000;
+    fixture.store = PageStore::open(&mut fixture.disk, Path::new(PATH), options).unwrap();
+    assert_compression_is_kept(fixture);
+}
+
 #[test]
 fn a_power_cut_at_any_moment_keeps_the_state_and_afterwards_the_erasure() {
     let mut rng = StdRng::seed_from_u64(1);
