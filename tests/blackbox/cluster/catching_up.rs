@@ -376,7 +376,7 @@ fn lagging_member_authorizes_no_change() {
         tokio::time::sleep(Duration::from_secs(7)).await;
         proxies.heal();
         let deadline = Instant::now() + CLUSTER_TIMEOUT;
-        while served(lagging, Some(&login.token), voter, "300m").await != [] {
+        while !served(lagging, Some(&login.token), voter, "300m").await.is_empty() {
             assert!(Instant::now() < deadline, "the old token stays valid");
         }
         eventually("it catches up", || is_healthy(lagging));

@@ -308,6 +308,8 @@ impl SimWatchClient {
         let id = response.watch_id;
         if response.compact_revision > 0 {
             let mut watch = self.watches.remove(&id).ok_or("a watch was canceled twice")?;
+            // A compaction can end a watch between two fragments. Like etcd's Go client, drop those received.
+            watch.partial.clear();
             let result = watch.on_compaction(state, response.compact_revision);
             result.map_err(|reason| format!("{watch:?} {reason}"))?;
             if self.canceling.contains(&id) {
