@@ -21,21 +21,23 @@ pub(super) async fn confirm_permission(connections: &Connections<ApiCore>, calle
     if method.permission() == Permission::Anybody {
         return Ok(());
     }
+    let had_leader = connections.with(|core, _| core.settings.raft_status.leader() != 0);
     let confirmed = read_index(connections).await;
     connections.with(|core, _| match confirmed {
         Ok(()) => core.auth(caller).authorize(method.permission()),
         Err(status) if status == error::timed_out() && core.settings.raft_status.leader() == 0 => {
-            Err(leaderless_error(method))
+            Err(leaderless_error(method, had_leader))
         }
         Err(status) => Err(status),
     })
 }
 
-/// etcd's error for a call that has waited for a leader in vain.
-fn leaderless_error(method: Method) -> Status {
+/// etcd's error for a call that has waited for a leader in vain. `had_leader` is whether there was one when it arrived.
+fn leaderless_error(method: Method, had_leader: bool) -> Status {
     match method {
         // etcd forwards these over HTTP, and proposes the others.
         Method::LeaseTimeToLive | Method::MemberPromote => error::no_leader(),
+        _ if had_leader => error::timed_out(),
         _ => error::dropped(RequestDropReason::Deadline),
     }
 }

@@ -133,3 +133,18 @@ impl<T> Oneshot<T> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn physical_compaction_can_time_out_until_it_is_applied() {
+        let waiter = Waiter::Task {
+            result: Oneshot::new(),
+            kind: TaskRequestKind::PhysicalCompaction { revision: 8 },
+        };
+        assert!(waiter.can_time_out(5));
+        assert!(!waiter.can_time_out(8));
+    }
+}
