@@ -49,7 +49,7 @@ use std::time::Duration;
 use values::{AutoCompaction, Url};
 
 /// The etcd version whose behavior and file formats ringd implements.
-pub const ETCD_VERSION: &str = "3.7.4";
+pub const ETCD_VERSION: &str = "3.7.5";
 /// The cluster and storage version that corresponds to `ETCD_VERSION`.
 pub const CLUSTER_VERSION: &str = "3.7.0";
 

@@ -334,7 +334,7 @@ mod tests {
                 let request = String::from_utf8_lossy(&request);
                 let body = match request.split(' ').nth(1) {
                     Some("/members") => &members[..],
-                    Some("/version") => r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0"}"#,
+                    Some("/version") => r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0"}"#,
                     _ => "false",
                 };
                 let length = format!("Content-Length: {}", body.len());

@@ -191,16 +191,16 @@ mod tests {
             let decided = decide(current.map(minor), &members, None).unwrap();
             decided.map(|version| version.to_string())
         };
-        let all = [Some("3.7.4"), Some("3.6.14"), Some("3.7.4")];
+        let all = [Some("3.7.5"), Some("3.6.14"), Some("3.7.5")];
         assert_eq!(decide(None, &all), Some("3.6.0".into()));
-        assert_eq!(decide(None, &[Some("3.7.4"), None]), Some("3.0.0".into()));
+        assert_eq!(decide(None, &[Some("3.7.5"), None]), Some("3.0.0".into()));
         assert_eq!(decide(Some("3.0"), &all), Some("3.6.0".into()));
         assert_eq!(
-            decide(Some("3.6"), &[Some("3.7.4"), Some("3.7.0")]),
+            decide(Some("3.6"), &[Some("3.7.5"), Some("3.7.0")]),
             Some("3.7.0".into())
         );
         // The version stays while any member's version is unknown, and never falls without a downgrade.
-        assert_eq!(decide(Some("3.6"), &[Some("3.7.4"), None]), None);
+        assert_eq!(decide(Some("3.6"), &[Some("3.7.5"), None]), None);
         assert_eq!(decide(Some("3.7"), &all), None);
         assert_eq!(decide(Some("3.6"), &all), None);
         assert_eq!(decide(Some("3.6"), &[Some("4.0.0")]), None);

@@ -158,7 +158,7 @@ mod tests {
             member_id: 1,
             cluster_id: 0xabc,
             peer_urls: vec!["http://a:1".into(), "http://b:2".into()],
-            version: "3.7.4",
+            version: "3.7.5",
             security: None,
         };
         let names: Vec<_> = local.fields().iter().map(|(name, _)| *name).collect();
@@ -176,7 +176,7 @@ mod tests {
             ])
         };
         for (version, minimum) in [
-            ("3.7.4", "3.0.0"),
+            ("3.7.5", "3.0.0"),
             ("3.0.0", "3.7.9"),
             ("4.0.0", "3.6.0"),
             ("3.5.0-rc.1", "3.0.0"),
@@ -200,14 +200,14 @@ mod tests {
     #[test]
     fn other_clusters_are_refused() {
         let with = |id| {
-            let fields = [(field::CLUSTER_ID, id), (field::VERSION, "3.7.4")];
+            let fields = [(field::CLUSTER_ID, id), (field::VERSION, "3.7.5")];
             check_compatible(&fields)
         };
         assert_eq!(with("abc"), Ok(()));
         for id in ["abd", "0abc", "", "ABC"] {
             assert_eq!(with(id).unwrap_err().text(), "cluster ID mismatch", "{id}");
         }
-        assert!(check_compatible(&[(field::VERSION, "3.7.4")]).is_err());
+        assert!(check_compatible(&[(field::VERSION, "3.7.5")]).is_err());
     }
 
     #[test]

@@ -306,7 +306,7 @@ fn restarted_member_without_a_quorum_gives_only_its_status_and_a_backup() {
         assert_eq!(probe.status.code, 0);
         // etcd's Go client is sent to its next endpoint before the deadline. It would not retry after "no leader".
         let go_client = [
-            ("client-api-version", "3.7.4"),
+            ("client-api-version", "3.7.5"),
             ("hasleader", "true"),
             ("grpc-timeout", "6S"),
         ];

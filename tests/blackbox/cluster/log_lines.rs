@@ -70,7 +70,7 @@ fn stream_lines_equal_etcds() {
         assert_eq!(complete, Some(expected), "{:?}", server.program());
 
         let line = format!("GET /raft/stream/message/{remote}");
-        let request = http::peer_request(&line, remote, &cluster_id, "3.7.4", "X-Raft-To: abc\r\n\r\n");
+        let request = http::peer_request(&line, remote, &cluster_id, "3.7.5", "X-Raft-To: abc\r\n\r\n");
         assert_eq!(http::send_raw(&server.peer_address(), "GET", &request).status, 412);
         let expected = json!({
             "level": "warn", "msg": ID_MISMATCH, "local-member-id": local, "remote-peer-id-stream-handler": local,

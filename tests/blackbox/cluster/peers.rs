@@ -16,7 +16,7 @@ fn peer_port_serves_version_and_members() {
     let version = request(&peers, "GET", "/version");
     assert_eq!(
         version.body,
-        r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#
+        r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#
     );
     let members = request(&peers, "GET", "/members");
     assert_eq!(members.status, 200);

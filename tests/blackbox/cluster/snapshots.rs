@@ -336,7 +336,7 @@ fn begin_snapshot(address: &str, to: &pb::ResponseHeader) -> TcpStream {
     encode_message(&message, &mut envelope).expect("a message");
     let rest = format!("Content-Length: {}\r\n\r\n", envelope.len() + 5000);
     let cluster = format!("{:x}", to.cluster_id);
-    let head = peer_request("POST /raft/snapshot", "77", &cluster, "3.7.4", &rest);
+    let head = peer_request("POST /raft/snapshot", "77", &cluster, "3.7.5", &rest);
     let mut stream = TcpStream::connect(address).expect("a connection");
     stream.write_all(&[head, envelope].concat()).expect("it is sent");
     stream

@@ -60,7 +60,7 @@ fn one_imported_member_holds_the_version_under_an_etcd_leader() {
     );
     let reported = |address: String| http::request(&address, "GET", "/version").body;
     assert!(reported(cluster.members[0].peer_address()).contains(r#""etcdserver":"3.6.0""#));
-    assert!(reported(cluster.members[0].address()).contains(r#""etcdserver":"3.7.4""#));
+    assert!(reported(cluster.members[0].address()).contains(r#""etcdserver":"3.7.5""#));
     expect_refusal(&cluster, "runs etcd 3.6.14");
 
     switch(&mut cluster, 1, Program::Reference);

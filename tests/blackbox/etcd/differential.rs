@@ -1,4 +1,4 @@
-//! Sends the same requests to the program under test and to etcd 3.7.4. The responses must match byte for byte.
+//! Sends the same requests to the program under test and to etcd 3.7.5. The responses must match byte for byte.
 //!
 //! Each test uses one fixed and one random seed. `RINGD_DIFFERENTIAL=seed:count[,seed:count...]` repeats or lengthens
 //! runs; a failure prints the value to use.
@@ -20,7 +20,7 @@ use crate::support::{block_on, four_serve_cores, server::Program};
 
 /// Default number of requests in a random run.
 const QUICK_COUNT: u64 = 3000;
-/// Seed and request count for etcd 3.5.1, chosen to trigger every known difference from 3.7.4.
+/// Seed and request count for etcd 3.5.1, chosen to trigger every known difference from 3.7.5.
 const VERSION_SEED: u64 = 6;
 const VERSION_COUNT: u64 = 1500;
 const FIXED_SEED: u64 = 1;
@@ -69,7 +69,7 @@ fn compare_random(runs: &[(u64, u64)], flags: &[&str], connections: usize) {
     });
 }
 
-/// The listed exceptions describe exactly how etcd 3.5.1 differs from 3.7.4: it passes with them, and needs each one.
+/// The listed exceptions describe exactly how etcd 3.5.1 differs from 3.7.5: it passes with them, and needs each one.
 #[test]
 fn version_3_5_1_differs_as_listed() {
     block_on(async {

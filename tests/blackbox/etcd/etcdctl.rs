@@ -1,4 +1,4 @@
-//! Runs etcdctl 3.5.1 and 3.7.4 against the program under test and against etcd. Output and exit codes must match.
+//! Runs etcdctl 3.5.1 and 3.7.5 against the program under test and against etcd. Output and exit codes must match.
 //! The same commands run with ringctl in etcdctl's place; the submodules compare those two in more detail.
 //!
 //! Masked: the endpoint, times, lease ids that the server chose, raft's term and index, sizes.

@@ -1,4 +1,4 @@
-//! Compares the JSON gateway with etcd 3.7.4. Status, headers and body must match, except for member-specific ids,
+//! Compares the JSON gateway with etcd 3.7.5. Status, headers and body must match, except for member-specific ids,
 //! sizes and log positions.
 
 use crate::support::{

@@ -1,5 +1,5 @@
 //! The identity of a caller on every path: each method over gRPC, JSON and websockets, with tokens, certificates, both
-//! and neither. ringd admits and refuses the same callers as etcd 3.7.4.
+//! and neither. ringd admits and refuses the same callers as etcd 3.7.5.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

@@ -1,5 +1,5 @@
 //! Locks and elections of etcd's client library (through etcdctl), of ringctl and of the gRPC services exclude each
-//! other, on both ringd and etcd 3.7.4.
+//! other, on both ringd and etcd 3.7.5.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};

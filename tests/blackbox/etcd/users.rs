@@ -1,4 +1,4 @@
-//! Sends random user, role, permission and data requests to ringd and etcd 3.7.4 with authentication enabled. All
+//! Sends random user, role, permission and data requests to ringd and etcd 3.7.5 with authentication enabled. All
 //! responses must match. `RINGD_USERS=seed:count` repeats or lengthens a run.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! Calls over WebSockets: the received messages must match those of etcd 3.7.4.
+//! Calls over WebSockets: the received messages must match those of etcd 3.7.5.
 
 use super::gateway::normalize_text;
 use crate::support::server::{Program, Server};

@@ -1,4 +1,4 @@
-//! Sends raw HTTP/2 frames to the program under test and to etcd 3.7.4. The responses must match frame for frame.
+//! Sends raw HTTP/2 frames to the program under test and to etcd 3.7.5. The responses must match frame for frame.
 //!
 //! Only what a client can observe is compared: header fields, trailers versus trailers-only responses, messages,
 //! resets, and connection close. Settings, window updates and acknowledgements are ignored.
@@ -38,7 +38,7 @@ fn header_lists() {
         ("hasleader", "true"),
         ("hasleader", "no"),
         ("token", "abc"),
-        ("client-api-version", "3.7.4"),
+        ("client-api-version", "3.7.5"),
         ("user-agent", "x/1"),
         ("user-agent", "x\x1b[31m"),
         ("client-api-version", "3\x017"),

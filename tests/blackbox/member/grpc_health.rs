@@ -1,4 +1,4 @@
-//! `grpc.health.v1` on ringd and etcd 3.7.4: a watch gets one initial status, an alarm does not change it, and shutdown
+//! `grpc.health.v1` on ringd and etcd 3.7.5: a watch gets one initial status, an alarm does not change it, and shutdown
 //! ends the stream. In etcd only a defragmentation changes the status, behind a feature gate; in ringd nothing does.
 
 use crate::support;

@@ -29,7 +29,7 @@ fn version_and_health_endpoints_respond() {
     let version = get(&server, "/version");
     assert_eq!(
         version.body,
-        r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#
+        r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#
     );
     assert_eq!(version.field("content-type"), Some("application/json"));
     assert!(version.field("date").is_some_and(|date| date.ends_with(" GMT")));
@@ -361,7 +361,7 @@ fn metrics_count_requests() {
         ("etcd_server_is_leader", 1.0),
         ("etcd_server_is_learner", 0.0),
         ("etcd_server_proposals_pending", 0.0),
-        (r#"etcd_server_version{server_version="3.7.4"}"#, 1.0),
+        (r#"etcd_server_version{server_version="3.7.5"}"#, 1.0),
         (r#"etcd_cluster_version{cluster_version="3.7"}"#, 1.0),
         ("etcd_debugging_mvcc_compact_revision", 4.0),
         ("etcd_debugging_mvcc_db_compaction_keys_total", 1.0),

@@ -8,7 +8,7 @@ use ringd::proto::etcdserverpb as pb;
 use ringd::proto::etcdserverpb::request_op::Request;
 use std::time::{Duration, Instant};
 
-/// The families of etcd 3.7.4, with their types. Omitted on purpose: those of Go's runtime, `etcd_server_go_version`,
+/// The families of etcd 3.7.5, with their types. Omitted on purpose: those of Go's runtime, `etcd_server_go_version`,
 /// and `etcd_server_apply_duration_seconds` (applying an entry takes about a microsecond, and reading the clock would
 /// add noticeably to that).
 const FAMILIES: &[(&str, &str)] = &[

@@ -14,7 +14,7 @@ const UNIMPLEMENTED: i32 = 12;
 /// Flags whose default only looks different: ringd derives it from another flag, or it has no effect.
 const DERIVED: [&str; 2] = ["initial-cluster", "log-rotation-config-json"];
 
-/// etcd 3.7.4's flags and their defaults, parsed from its help text.
+/// etcd 3.7.5's flags and their defaults, parsed from its help text.
 fn flags_of_etcd() -> BTreeMap<String, String> {
     let mut command = Command::new(Program::Reference.path());
     command.arg("--help");
@@ -71,7 +71,7 @@ fn version_prints_the_same_four_lines_as_etcd() {
     let (ours, etcds) = (reported(Program::Ringd), reported(Program::Etcd351));
     let names = |lines: &[(String, String)]| lines.iter().map(|(name, _)| name.clone()).collect::<Vec<_>>();
     assert_eq!(names(&ours), names(&etcds));
-    assert_eq!(ours[0].1, "3.7.4");
+    assert_eq!(ours[0].1, "3.7.5");
     assert_eq!(ours[1].1, format!("ringd-{}", env!("CARGO_PKG_VERSION")));
     assert_eq!(ours[3], etcds[3]);
 }

@@ -9,7 +9,7 @@ pub const RINGCTL: &str = env!("CARGO_BIN_EXE_ringctl-under-test");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CliProgram {
-    /// etcdctl 3.7.4.
+    /// etcdctl 3.7.5.
     Etcdctl,
     Etcdctl351,
     /// ringctl, started under the name `etcdctl`.

@@ -136,7 +136,7 @@ impl Cluster {
         self.members.iter().map(Server::address).collect()
     }
 
-    /// Runs etcdctl 3.7.4 against these members, or against all if the list is empty.
+    /// Runs etcdctl 3.7.5 against these members, or against all if the list is empty.
     pub fn etcdctl(&self, members: &[usize], arguments: &[&str]) -> CommandOutput {
         self.run_cli(CliProgram::Etcdctl, members, arguments)
     }

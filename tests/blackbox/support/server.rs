@@ -1,4 +1,4 @@
-//! Servers as child processes: ringd, the reference etcd 3.7.4, and older etcds, all started with the same flags.
+//! Servers as child processes: ringd, the reference etcd 3.7.5, and older etcds, all started with the same flags.
 //!
 //! Every server has its own temporary directory and loopback ports. Single-node servers all advertise the same
 //! addresses, so the cluster and member ids, which derive from them, are the same everywhere. Dropping a server kills
@@ -40,7 +40,7 @@ const DEFAULT_SUBJECT: Program = Program::Ringd;
 pub enum Program {
     /// The ringd binary.
     Ringd,
-    /// etcd 3.7.4, started by `tests/reference`.
+    /// etcd 3.7.5, started by `tests/reference`.
     Reference,
     /// etcd 3.6.14, started by `tests/reference`, too.
     Etcd36,
@@ -231,7 +231,7 @@ impl Server {
         Self::subject(&[&[&*cores, &*budget], arguments].concat())
     }
 
-    /// Starts the reference etcd 3.7.4.
+    /// Starts the reference etcd 3.7.5.
     pub fn reference(arguments: &[&str]) -> Self {
         Self::start(Program::Reference, arguments)
     }

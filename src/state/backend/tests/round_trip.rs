@@ -82,7 +82,7 @@ fn rows() -> Vec<(TreeId, Vec<u8>, Vec<u8>)> {
         ),
         (TreeId::Members, Row::RemovedMember(8)),
         (TreeId::Members, Row::RemovedMember(0xffff_ffff_ffff_ffff)),
-        (TreeId::Meta, Row::ClusterVersion("3.7.4".into())),
+        (TreeId::Meta, Row::ClusterVersion("3.7.5".into())),
         (
             TreeId::Meta,
             Row::Downgrade(DowngradeInfo {
@@ -151,7 +151,7 @@ fn export_writes_etcd_buckets() {
         r"authUsers",
         r"authUsers root=\n\x04root\x12\x04hash\x1a\x04root\xa0\x06\x02",
         r"cluster",
-        r"cluster clusterVersion=3.7.4",
+        r"cluster clusterVersion=3.7.5",
         r#"cluster downgrade={\"target-version\":\"3.6.0\",\"enabled\":true}"#,
         r"key",
         r"key \x00\x00\x00\x00\x00\x00\x00\x02_\x00\x00\x00\x00\x00\x00\x00\x00=\n\x01k\x10\x02\x18\x02 \x01",

@@ -120,12 +120,12 @@ fn invalid_requests() -> Vec<Vec<u8>> {
         b"GET / HTTP/1.1\r\nX: ".to_vec(),
         [b"GET / HTTP/1.1\r\nX: ".to_vec(), vec![b'x'; 1_000_000]].concat(),
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
-        peer_request("GET /raft/stream/message/1", "77", "c2", "3.7.4", "\r\n"),
+        peer_request("GET /raft/stream/message/1", "77", "c2", "3.7.5", "\r\n"),
         peer_request("POST /raft", "78", "c2", "2.3.0", "\r\n"),
-        peer_request("POST /raft", "79", "c2", "3.7.4", huge),
-        peer_request("POST /raft/snapshot", "79", "c2", "3.7.4", huge),
+        peer_request("POST /raft", "79", "c2", "3.7.5", huge),
+        peer_request("POST /raft/snapshot", "79", "c2", "3.7.5", huge),
         [
-            peer_request("POST /raft/snapshot", "79", "c2", "3.7.4", &snapshot_head),
+            peer_request("POST /raft/snapshot", "79", "c2", "3.7.5", &snapshot_head),
             snapshot,
         ]
         .concat(),

@@ -74,7 +74,7 @@ pub fn request(line: &str, cluster: u64, fields: &[(&str, &str)], body: &[u8]) -
         ("Host", "peer"),
         ("X-Etcd-Cluster-ID", cluster.as_str()),
         ("X-Server-From", "77"),
-        ("X-Server-Version", "3.7.4"),
+        ("X-Server-Version", "3.7.5"),
         ("X-Min-Cluster-Version", "3.0.0"),
     ];
     for (name, value) in fields {
@@ -337,6 +337,15 @@ fn unfinished_requests_do_not_lock_members_out() {
     member.wait("for all connections to close", |state| state.served == 0);
 }
 
+fn read_request_head(stream: &mut TcpStream) -> String {
+    let mut head = Vec::new();
+    let mut byte = [0];
+    while !head.ends_with(b"\r\n\r\n") && matches!(stream.read(&mut byte), Ok(1)) {
+        head.push(byte[0]);
+    }
+    String::from_utf8_lossy(&head).into_owned()
+}
+
 /// A mock peer that responds to each request with the result of `answer`. Returns its URL and a request counter.
 fn mock_peer(answer: impl Fn(&str) -> Vec<u8> + Send + 'static) -> (String, Arc<AtomicUsize>) {
     let (listener, url): (TcpListener, _) = listener();
@@ -345,12 +354,8 @@ fn mock_peer(answer: impl Fn(&str) -> Vec<u8> + Send + 'static) -> (String, Arc<
     std::thread::spawn(move || {
         let mut kept = Vec::new();
         while let Ok((mut stream, _)) = listener.accept() {
-            let mut head = Vec::new();
-            let mut byte = [0];
-            while !head.ends_with(b"\r\n\r\n") && matches!(stream.read(&mut byte), Ok(1)) {
-                head.push(byte[0]);
-            }
-            let _ = stream.write_all(&answer(&String::from_utf8_lossy(&head)));
+            let head = read_request_head(&mut stream);
+            let _ = stream.write_all(&answer(&head));
             counted.fetch_add(1, Ordering::SeqCst);
             kept.push(stream);
             // This mock peer keeps recent connections open after responding, so that the member has to close them.
@@ -363,7 +368,7 @@ fn mock_peer(answer: impl Fn(&str) -> Vec<u8> + Send + 'static) -> (String, Arc<
 }
 
 fn stream_of(chunk: &[u8]) -> Vec<u8> {
-    let head = "HTTP/1.1 200 OK\r\nX-Server-Version: 3.7.4\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let head = "HTTP/1.1 200 OK\r\nX-Server-Version: 3.7.5\r\nTransfer-Encoding: chunked\r\n\r\n";
     let size = format!("{:x}\r\n", chunk.len());
     [head.as_bytes(), size.as_bytes(), chunk, b"\r\n"].concat()
 }
@@ -435,6 +440,35 @@ fn truncated_or_silent_stream_is_dialed_again() {
         began.elapsed()
     );
     assert!(Instant::now() < until);
+}
+
+/// A peer whose host has failed sends neither data nor a FIN, so only the member's read timeout can end the stream.
+#[test]
+fn half_open_stream_is_closed_and_dialed_again() {
+    let (peer, url) = listener();
+    let (_member, _) = member(url);
+    let accept_message_stream = || {
+        let until = Instant::now() + BOUND;
+        loop {
+            // Probes keep arriving, so this does not block for long.
+            let (mut stream, _) = peer.accept().expect("a connection");
+            if read_request_head(&mut stream).contains("/stream/message/") {
+                return stream;
+            }
+            assert!(Instant::now() < until, "the stream was not dialed");
+        }
+    };
+    let mut stream = accept_message_stream();
+    let mut heartbeat = Vec::new();
+    encode_heartbeat(&mut heartbeat);
+    stream.write_all(&stream_of(&heartbeat)).expect("a heartbeat is sent");
+    stream.set_read_timeout(Some(BOUND)).expect("a timeout");
+    let end = stream.read(&mut [0]).map_err(|error| error.kind());
+    assert!(
+        matches!(end, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)),
+        "{end:?}"
+    );
+    drop(accept_message_stream());
 }
 
 /// A member that learns from a peer that it was removed reports this only once.

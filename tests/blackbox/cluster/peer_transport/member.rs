@@ -351,7 +351,7 @@ fn local(setup: &MemberConfig) -> LocalMemberIdentity {
         member_id: setup.id,
         cluster_id: setup.cluster_id,
         peer_urls: own.map(|(_, url)| url.clone()).into_iter().collect(),
-        version: "3.7.4",
+        version: "3.7.5",
         ..LocalMemberIdentity::default()
     }
 }

@@ -120,7 +120,7 @@ fn manually_raised_alarms_match_etcd() {
     });
 }
 
-/// An unknown action crashes etcd 3.7.4 with a nil dereference after the entry is in its WAL. ringd keeps serving, also
+/// An unknown action crashes etcd 3.7.5 with a nil dereference after the entry is in its WAL. ringd keeps serving, also
 /// after a restart.
 #[test]
 fn unknown_alarm_action_does_not_crash() {
@@ -147,7 +147,7 @@ fn unknown_alarm_action_does_not_crash() {
     }
 }
 
-/// One revision deletes and re-creates a key, and is then compacted. etcd 3.7.4 removes the record that its index still
+/// One revision deletes and re-creates a key, and is then compacted. etcd 3.7.5 removes the record that its index still
 /// refers to, and crashes when the key is read, so this runs on ringd only.
 #[test]
 fn compaction_keeps_a_key_changed_twice_in_its_revision() {

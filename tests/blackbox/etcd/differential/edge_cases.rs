@@ -165,7 +165,33 @@ fn txn_may_put_a_key_inside_its_from_key_delete() {
     });
 }
 
-/// etcd 3.7.4 panics on a put with `ignore_value` or `ignore_lease` of a key that the same txn deleted earlier, so this
+/// Encoders omit an empty `range_end`, but a request may carry one. It selects one key, not all keys from that one on.
+#[test]
+fn explicitly_empty_range_end_selects_one_key() {
+    // `range_end` is field 2 of a range and of a delete, and field 64 of a compare.
+    let only_a = b"\x0a\x01a\x12\x00";
+    let compare = [&etcd::mod_revision_is("a", 2).encode_to_vec()[..], b"\x82\x04\x00"].concat();
+    let field = |tag: u8, body: &[u8]| [&[tag, body.len() as u8][..], body].concat();
+    let txn = [field(0x0a, &compare), field(0x12, &field(0x0a, only_a))].concat();
+    block_on(async {
+        let mut pair = ComparedServers::start(Program::Ringd).await;
+        for key in ["a", "b"] {
+            expect_same(pair.check(etcd::PUT, &etcd::put(key, "value")).await);
+        }
+        for (method, request) in [
+            (etcd::RANGE, &only_a[..]),
+            (etcd::TXN, &txn[..]),
+            (etcd::DELETE_RANGE, &only_a[..]),
+        ] {
+            expect_same(pair.check_bytes(method, Bytes::copy_from_slice(request)).await);
+        }
+        let reply = pair.check(etcd::RANGE, &etcd::get("b")).await;
+        let reply = reply.unwrap_or_else(|difference| panic!("{difference}"));
+        assert_eq!(reply.message::<pb::RangeResponse>().expect("a range").count, 1);
+    });
+}
+
+/// etcd 3.7.5 panics on a put with `ignore_value` or `ignore_lease` of a key that the same txn deleted earlier, so this
 /// runs on ringd only. ringd uses the value or lease from before the txn, and has the same state after a restart.
 #[test]
 fn ignore_value_of_a_key_deleted_in_the_same_txn() {

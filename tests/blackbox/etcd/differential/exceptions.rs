@@ -1,4 +1,4 @@
-//! Known differences from etcd 3.7.4, for etcd 3.5.1 and for ringd.
+//! Known differences from etcd 3.7.5, for etcd 3.5.1 and for ringd.
 //!
 //! A difference that an exception explains is ignored. A request that would make the two etcd versions' states diverge
 //! is not sent.
@@ -12,15 +12,15 @@ use super::requests::GeneratedAction;
 use super::responses::{each_range, normalize_all_ties};
 use crate::support::{etcd, grpc::Reply, server::Program};
 
-/// One known difference from etcd 3.7.4.
+/// One known difference from etcd 3.7.5.
 struct KnownEtcdDifference {
-    /// A description of the change in etcd's or ringd's behaviour that causes this difference from etcd 3.7.4.
+    /// A description of the change in etcd's or ringd's behaviour that causes this difference from etcd 3.7.5.
     change: &'static str,
-    /// Rewrites the tested server's reply to what etcd 3.7.4 would return. Takes method, request and both replies.
+    /// Rewrites the tested server's reply to what etcd 3.7.5 would return. Takes method, request and both replies.
     explain: fn(&str, &[u8], &mut Reply, &Reply),
 }
 
-/// The differences of etcd 3.5.1, found by running it against 3.7.4.
+/// The differences of etcd 3.5.1, found by running it against 3.7.5.
 const SINCE_3_5_1: &[KnownEtcdDifference] = &[
     KnownEtcdDifference {
         change: "3.7 adds KV.RangeStream",
@@ -65,14 +65,14 @@ const OWN_EXCEPTIONS: &[KnownEtcdDifference] = &[KnownEtcdDifference {
     explain: sorted_stream,
 }];
 
-/// The known differences from etcd 3.7.4 that apply to the program under test.
+/// The known differences from etcd 3.7.5 that apply to the program under test.
 pub struct KnownEtcdDifferences {
     subject: Program,
     list: &'static [KnownEtcdDifference],
 }
 
 impl KnownEtcdDifferences {
-    /// Returns the known differences of `subject` from etcd 3.7.4.
+    /// Returns the known differences of `subject` from etcd 3.7.5.
     pub fn of(subject: Program) -> Self {
         let list = match subject {
             Program::Etcd351 => SINCE_3_5_1,
@@ -83,12 +83,12 @@ impl KnownEtcdDifferences {
         Self { subject, list }
     }
 
-    /// The number of known differences from etcd 3.7.4.
+    /// The number of known differences from etcd 3.7.5.
     pub fn count(&self) -> usize {
         self.list.len()
     }
 
-    /// Rewrites the tested server's reply to what 3.7.4 would return, and tallies the exceptions that changed it.
+    /// Rewrites the tested server's reply to what 3.7.5 would return, and tallies the exceptions that changed it.
     pub fn apply(
         &self,
         method: &str,
@@ -210,7 +210,7 @@ fn hash_revision(method: &str, _request: &[u8], subject: &mut Reply, reference: 
     }
 }
 
-/// A known HashKV difference: the requested revision is compacted on the server under test, while etcd 3.7.4 returned a
+/// A known HashKV difference: the requested revision is compacted on the server under test, while etcd 3.7.5 returned a
 /// retained compaction hash, recognizable by a compact revision below the requested one.
 fn compaction_hash(method: &str, request: &[u8], subject: &mut Reply, reference: &Reply) {
     let (Ok(theirs), Ok(request)) = (

@@ -1,6 +1,6 @@
 //! Generates malformed requests, and filters out requests that would break etcd itself.
 //!
-//! Some valid requests crash etcd 3.7.4 or make it lose data. Random runs skip them; separate tests send them to ringd
+//! Some valid requests crash etcd 3.7.5 or make it lose data. Random runs skip them; separate tests send them to ringd
 //! only.
 
 use std::collections::BTreeSet;
@@ -140,7 +140,7 @@ pub fn deletes(txn: &pb::TxnRequest) -> bool {
         })
 }
 
-/// Avoids a panic in etcd 3.7.4 that leaves the offending entry in its WAL: a put with `ignore_value` or `ignore_lease`
+/// Avoids a panic in etcd 3.7.5 that leaves the offending entry in its WAL: a put with `ignore_value` or `ignore_lease`
 /// of a key that the same txn deleted earlier. etcd's duplicate-key check misses this for a from-key delete, because it
 /// treats the range end `\0` as a literal byte, which makes the range empty.
 pub fn avoid_panics(txn: &mut pb::TxnRequest) {

@@ -187,7 +187,7 @@ fn sentinel_watch() -> pb::WatchRequest {
 /// until it returns true.
 pub type TamperFn = fn(&str, &mut Reply) -> bool;
 
-/// The program under test (the subject) and etcd 3.7.4 (the reference).
+/// The program under test (the subject) and etcd 3.7.5 (the reference).
 pub struct ComparedServers {
     subject: ServerWithStreams,
     reference: ServerWithStreams,
@@ -243,7 +243,7 @@ impl ComparedServers {
         &self.tally
     }
 
-    /// Number of known differences from etcd 3.7.4 that apply to the server under test.
+    /// Number of known differences from etcd 3.7.5 that apply to the server under test.
     pub fn exceptions(&self) -> usize {
         self.exceptions.count()
     }

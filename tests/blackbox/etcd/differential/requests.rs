@@ -53,7 +53,7 @@ pub struct RequestGenerator {
     pub revision: i64,
     /// The last compact revision.
     pub compacted: i64,
-    /// Revisions in which one key may have changed twice. Compacting at such a revision makes etcd 3.7.4 remove a
+    /// Revisions in which one key may have changed twice. Compacting at such a revision makes etcd 3.7.5 remove a
     /// record that its index still refers to (it removes by the ended generation), and crash when the key is read.
     pub double_write_revisions: BTreeSet<i64>,
     /// Ids of the watches of each stream.

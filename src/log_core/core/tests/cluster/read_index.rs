@@ -180,6 +180,20 @@ fn renewal_waiting_for_a_revocation_fails_when_leadership_is_lost() {
     });
 }
 
+/// Waiting for a ReadIndex round, which cannot succeed here, would use up the lease's TTL.
+#[test]
+fn deposed_leader_returns_a_renewal_without_a_read_index() {
+    let mut cluster = Cluster::new(&[1, 2, 3]);
+    let leader = cluster.elect();
+    grant(&mut cluster, leader, 77);
+    cluster.isolate(leader);
+    cluster.wait("the leader steps down", |cluster| !cluster.leaders().contains(&leader));
+    let renewal = cluster.request(leader, |token| Request::Renew { token, id: 77 });
+    cluster.settle();
+    let reply = cluster.take_reply(renewal);
+    assert!(matches!(reply, Some(Reply::Renewed { ttl_s: None, .. })), "{reply:?}");
+}
+
 /// A partitioned leader can't confirm its leadership, so it must not expire or renew leases.
 #[test]
 fn rule_20_partitioned_leader_neither_expires_nor_renews() {
