@@ -8,18 +8,34 @@ import unittest
 from xml.etree import ElementTree
 
 from .large_cluster import report
+from .large_cluster.__main__ import PERF_PLOT, publish
+from .large_cluster.results import merged, publishable
 from .large_cluster.search import RESOLUTION, bracket, is_sustained, search
 from .machine import ROOT, TARGET, Failure
+from .network import ISOLATED
 from .objects import Json
+
+RINGDS = ("ringd", "ringd on epoll")
 
 
 def model_run(nodes: int, capacity: int) -> Json:
     latency = {"calls": 1, "p99_us": 5_000 if nodes <= capacity else 500_000}
-    return {"node_count": nodes, "heartbeats": latency, "event_delay": latency, "aborted": None, "watches_cancelled": 0}
+    run = {"node_count": nodes, "seconds": 10, "planned_seconds": 10, "aborted": None, "watches_cancelled": 0}
+    return run | {"heartbeats": latency, "event_delay": latency}
+
+
+def model_rounds(capacity: int, *sizes: int) -> list[Json]:
+    return [model_run(nodes, capacity) for nodes in sizes for _ in range(3)]
 
 
 def model_search(capacity: int, first_nodes: int, steps_max: int) -> list[Json]:
-    return list(search(lambda nodes: model_run(nodes, capacity), first_nodes, steps_max))
+    return search(lambda nodes: model_rounds(capacity, nodes), first_nodes, steps_max)
+
+
+def model_results(network: str = ISOLATED, **parts: Json) -> Json:
+    machine = {"commit": "0" * 40, "changed": False, "cpu": "a CPU", "cores": 2}
+    invocation = {"command": "scripts/large-cluster", "machine": machine, "memory_budget": "1GiB", "network": network}
+    return {"invocations": [invocation], "rounds": 3, "failures": [], "skipped": [], **parts}
 
 
 class SearchTest(unittest.TestCase):
@@ -31,6 +47,9 @@ class SearchTest(unittest.TestCase):
     def test_search_ends_without_a_bracket(self) -> None:
         self.assertEqual(bracket(model_search(0, 10, 100)), (None, 3))
         self.assertEqual(bracket(model_search(10**9, 1000, 3)), (2250, None))
+
+    def test_one_failed_round_fails_its_size_and_all_larger_ones(self) -> None:
+        self.assertEqual(bracket([*model_rounds(300, 100, 200, 300), model_run(200, 0)]), (100, 200))
 
     def test_any_symptom_of_overload_fails_a_step(self) -> None:
         good = model_run(1, 1)
@@ -51,10 +70,61 @@ class ReportTest(unittest.TestCase):
         with self.assertRaisesRegex(Failure, "end of large-cluster"):
             report.with_section("no marks", "new")
 
-    def test_merging_keeps_the_last_measurement_of_each_server(self) -> None:
-        empty: Json = {"invocations": [], "failures": [], "skipped": []}
-        runs = [empty | {"search": {"ringd": [1], "etcd": [2]}}, empty | {"search": {"ringd": [3]}}]
-        self.assertEqual(report.merged(runs)["search"], {"ringd": [3], "etcd": [2]})
+    def test_merging_keeps_the_last_search_of_each_server_and_all_fixed_sizes(self) -> None:
+        first, second = {"ringd": model_rounds(0, 10, 20), "etcd": model_rounds(0, 5)}, {"ringd": model_rounds(99, 20)}
+        both = merged([model_results(search=first, fixed=first), model_results(search=second, fixed=second)])
+        self.assertEqual(both["search"], first | second)
+        self.assertEqual(both["fixed"]["ringd"], model_rounds(0, 10) + second["ringd"])
+
+    def test_file_without_rounds_is_reported_as_single_runs(self) -> None:
+        old = model_results(heartbeats=model_run(10, 10), scaling={"400": {"pods": 400, "restart_seconds": 2}})
+        del old["rounds"]
+        text = report.markdown(merged([old]), None)
+        for expected in ("Not for publication", "| rounds sustained | 1 of 1 |", "first read | 2 s |"):
+            self.assertIn(expected, text)
+
+    def test_ratio_is_the_interval_that_the_brackets_give(self) -> None:
+        ours, theirs = model_rounds(1000, 1000, 1500), model_rounds(70, 70, 90)
+        self.assertEqual(report.ratio_text(ours, theirs), "between 11.1 and 21.5 times")
+        self.assertEqual(report.ratio_text(ours[:3], theirs), "more than 11.1 times")
+        self.assertEqual(report.ratio_text(ours, theirs[:3]), "less than 21.5 times")
+        self.assertEqual(report.ratio_text(ours[:3], theirs[:3]), "unknown")
+
+    def test_figure_is_a_median_with_its_range_unless_a_round_was_aborted(self) -> None:
+        rounds: list[Json] = [{"gets": {"p99_us": p99}} for p99 in (9000, 1000, 2000)]
+        self.assertEqual(report.cell(rounds, "gets.p99_us", "ms"), "2 ms (1–9)")
+        self.assertEqual(report.cell([*rounds, rounds[0] | {"aborted": "late"}], "gets.p99_us", "ms"), "–")
+
+
+class PublicationTest(unittest.TestCase):
+    def test_too_little_is_refused(self) -> None:
+        rounds = model_rounds(10, 10)
+        for results in (
+            model_results(fixed=dict.fromkeys(RINGDS, rounds[:2])),
+            model_results(fixed=dict.fromkeys(RINGDS, [run | {"planned_seconds": 9} for run in rounds])),
+            model_results(fixed={"ringd": rounds}),
+            model_results("the host's loopback", fixed=dict.fromkeys(RINGDS, rounds)),
+        ):
+            with self.assertRaisesRegex(Failure, "--update-perf"):
+                publishable(results)
+
+    def test_short_rounds_are_refused_before_measuring(self) -> None:
+        for flag in ("--rounds=2", "--step-seconds=9", "--minutes=0.1"):
+            command = [str(ROOT / "scripts/large-cluster"), "--update-perf", "--ringd=/nonexistent", flag]
+            run = subprocess.run(command, capture_output=True, text=True, check=False)
+            self.assertIn("needs at least 3 rounds of at least 10 s", run.stderr)
+
+    def test_earlier_figures_the_plot_and_sizes_with_too_few_rounds_are_dropped(self) -> None:
+        fixed = dict.fromkeys(RINGDS, [*model_rounds(10, 10), model_run(777, 777)])
+        with tempfile.TemporaryDirectory() as path:
+            perf, image = pathlib.Path(path, "PERF.md"), pathlib.Path(path, PERF_PLOT)
+            perf.write_text(f"{report.BEGIN_MARK}\nstale ![]({PERF_PLOT})\n{report.END_MARK}\n")
+            image.parent.mkdir()
+            image.touch()
+            publish(model_results(fixed=fixed, steady=dict.fromkeys(RINGDS, [model_run(888, 888)])), perf)
+            self.assertFalse(image.exists())
+            self.assertIn("| ringd, 10 nodes | ringd on epoll, 10 nodes |", perf.read_text())
+            self.assertNotRegex(perf.read_text(), "stale|svg|777|888|Not for publication")
 
 
 class SmokeTest(unittest.TestCase):
@@ -70,16 +140,19 @@ class SmokeTest(unittest.TestCase):
         self.assertEqual(len(image.findall("{*}g")), 3)
         self.assertIn("| a new member's catch-up |", run.stdout)
         self.assertNotIn(path, run.stdout)
-        self.assertEqual([len(steps) for steps in results["search"].values()], [2, 2])
+        self.assertEqual([len(steps) for steps in results["search"].values()], [2, 2, 2])
+        self.assertEqual([len(rounds) for rounds in results["fixed"].values()], [1, 1, 1])
+        parts = ("steady", "relist", "faulty", "heartbeats", "scaling")
+        self.assertEqual({tuple(results[part]) for part in parts}, {RINGDS})
+        steady, relist, faulty, heartbeats, scaling = (results[part]["ringd"][0] for part in parts)
         # Every request that is due in the measured period is sent, however slow the machine is.
-        steady = results["steady"]
         self.assertEqual([steady[calls]["calls"] for calls in ("heartbeats", "pods")], [120, 12])
         self.assertEqual(steady["heartbeats"]["event_delay"]["calls"], 3 * 120)
         self.assertEqual(steady["load"]["adopted"], 3000)
         self.assertEqual(steady["conflicts"], 1)
         # Each apiserver lists 3 000 objects, less the pods that are being replaced.
-        self.assertGreater(results["relist"]["relist"]["keys"], 3 * 2990)
-        self.assertEqual(set(results["faulty"]["faulty"]), set(report.FAULTY_TITLES))
-        self.assertNotIn("pods", results["heartbeats"])
-        self.assertGreater(results["scaling"]["400"]["backup_bytes"], 400 * 10_000)
-        self.assertGreater(results["scaling"]["400"]["catch_up_seconds"], 0)
+        self.assertGreater(relist["relist"]["keys"], 3 * 2990)
+        self.assertEqual(set(faulty["faulty"]), set(report.FAULTY_TITLES))
+        self.assertNotIn("pods", heartbeats)
+        self.assertGreater(scaling["backup_bytes"], 400 * 10_000)
+        self.assertGreater(scaling["catch_up_seconds"], 0)

@@ -6,7 +6,10 @@ Each module uses only those before it:
   store     a server with a store that grows from run to run
   scaling   restart, backup, catch-up and compaction at one size
   parts     the order of the measurements, and the stores that they share
+  results   merging results, and selecting those that may be published
   report    Markdown tables
   plot      SVG
   __main__  the command line
+
+Results hold, for each part and each server, a list of rounds. Every round has its `node_count` and `planned_seconds`.
 """

@@ -1,7 +1,8 @@
-"""Runs the parts in the order that lets one store grow through all of them. Only one server has load at a time."""
+"""Runs the parts in the order that lets a server's store grow through them. Only one server has load at a time."""
 
 import argparse
 import contextlib
+import dataclasses
 import json
 import os
 import pathlib
@@ -11,12 +12,14 @@ from collections.abc import Iterator
 from .. import grpc
 from ..machine import Failure
 from ..objects import Json
+from ..server import settle
 from . import scaling
 from .search import is_sustained, search
 from .store import PODS_PER_NODE, DiskTooSmall, Program, StoreServer, log, open_store, temporary_store
 
 PHASES = ("steady", "relist", "faulty")
-PARTS = ("scaling", *PHASES, "search", "heartbeats")
+RINGD, RINGD_ON_EPOLL, ETCD = "ringd", "ringd on epoll", "etcd"
+PARTS = ("fixed", "scaling", *PHASES, "search", "heartbeats")
 # The uncompacted history of two compaction intervals in the page file, per node.
 HISTORY_BYTES_PER_NODE = 32_000
 # The history, and with it the cost of deleting it, reaches its steady size only after the third compaction.
@@ -27,6 +30,9 @@ HEARTBEAT_WARM_UP_SECONDS = 20
 KUBERNETES_COMPACTION_SECONDS = 300
 # A search step that is this late has failed, and waiting for its backlog would only take time.
 STEP_ABORT_SECONDS = 2
+# At a fixed size the latencies of an overloaded server are of interest too.
+FIXED_ABORT_SECONDS = 10
+ROUND_WARM_UP_SECONDS = 3
 SERIES_POINTS = 240
 STEAL_FIELD = 8
 
@@ -36,31 +42,44 @@ def stolen_seconds() -> float:
     return int(pathlib.Path("/proc/stat").read_text().split()[STEAL_FIELD]) / os.sysconf("SC_CLK_TCK")
 
 
+def title(server: StoreServer) -> str:
+    """The server's name in the results."""
+    return f"{ETCD} {grpc.status(server.address)['version']}" if server.spec.name == ETCD else server.spec.name
+
+
 class Measurement:
-    """Fills `results`, and saves it after every run."""
+    """Fills `results`, and saves it after every round."""
 
     def __init__(self, arguments: argparse.Namespace, folder: pathlib.Path, results: Json) -> None:
         self.arguments, self.folder, self.results = arguments, folder, results
-        settle_seconds = 0 if arguments.quick else 10
+        self.settle_seconds = 0 if arguments.quick else 10
+        self.etcd = Program(
+            ETCD, arguments.etcd, (), arguments.loader, self.settle_seconds, arguments.cores, arguments.kubernetes
+        )
         flags = (f"--memory-budget={arguments.memory_budget}", *arguments.ringd_flag)
-        self.ringd = Program("ringd", arguments.ringd, flags, arguments.loader, settle_seconds, arguments.cores)
-        self.etcd = Program("etcd", arguments.etcd, (), arguments.loader, settle_seconds, arguments.cores)
+        self.ringds = [
+            dataclasses.replace(self.etcd, name=name, binary=arguments.ringd, flags=(*flags, *driver))
+            for name, driver in ((RINGD, ()), (RINGD_ON_EPOLL, ("--io-driver=epoll",)))
+        ]
 
     def run(self) -> None:
         parts = self.arguments.only
-        if set(parts) - {"heartbeats"}:
-            with self.attempt("ringd's store"), self.shared_store() as server:
+        if "fixed" in parts:
+            with self.attempt("fixed"):
+                self.fixed()
+        for ringd in self.ringds if set(parts) - {"fixed", "heartbeats"} else []:
+            with self.attempt(f"the store of {ringd.name}"), self.shared_store(ringd) as server:
                 self.run_on_shared_store(server)
         if "search" in parts and not self.arguments.no_etcd:
             with self.attempt("search on etcd"), temporary_store(self.etcd, self.folder) as server:
-                self.search(server, f"etcd {grpc.status(server.address)['version']}", self.arguments.etcd_nodes)
-        if "heartbeats" in parts:
-            with self.attempt("heartbeats"), temporary_store(self.ringd, self.folder) as server:
+                self.search(server, self.arguments.etcd_nodes)
+        for ringd in self.ringds if "heartbeats" in parts else []:
+            with self.attempt(f"heartbeats on {ringd.name}"), temporary_store(ringd, self.folder) as server:
                 self.heartbeats(server)
 
-    def shared_store(self) -> contextlib.AbstractContextManager[StoreServer]:
+    def shared_store(self, ringd: Program) -> contextlib.AbstractContextManager[StoreServer]:
         kept = self.arguments.keep_store
-        return open_store(self.ringd, kept.resolve()) if kept else temporary_store(self.ringd, self.folder)
+        return open_store(ringd, kept.resolve()) if kept else temporary_store(ringd, self.folder)
 
     def run_on_shared_store(self, server: StoreServer) -> None:
         parts, nodes = self.arguments.only, self.arguments.nodes
@@ -68,11 +87,11 @@ class Measurement:
         for pods in (size for size in sizes if size <= nodes * PODS_PER_NODE):
             self.scaling(server, pods)
         for phase in (phase for phase in PHASES if phase in parts):
-            with self.attempt(phase):
+            with self.attempt(f"{phase} on {server.spec.name}"):
                 self.phase(server, phase)
         if "search" in parts:
-            with self.attempt("search on ringd"):
-                self.search(server, self.ringd.name, nodes)
+            with self.attempt(f"search on {server.spec.name}"):
+                self.search(server, nodes)
         for pods in (size for size in sizes if size > nodes * PODS_PER_NODE):
             self.scaling(server, pods)
 
@@ -93,19 +112,52 @@ class Measurement:
     def save(self) -> None:
         (self.folder / "results.json").write_text(json.dumps(self.results))
 
+    def record(self, part: str, server: StoreServer, run: Json) -> Json:
+        self.results.setdefault(part, {}).setdefault(title(server), []).append(run)
+        self.save()
+        return run
+
     def load(self, server: StoreServer, name: str, nodes: int, seconds: float, *flags: object) -> Json:
         quick_flags = ("--warm-up", 0.2, "--limit", 100, "--event-ttl", 1, "--abort-after", 120)
         flags += quick_flags if self.arguments.quick else ()
         stolen, began = stolen_seconds(), time.monotonic()
         run = server.control_plane(nodes, seconds, *flags)
         run["stolen"] = (stolen_seconds() - stolen) / (time.monotonic() - began)
+        run["planned_seconds"] = seconds
         verdict = "sustained" if is_sustained(run) else run["aborted"] or "not sustained"
         log(
-            f"{name}, {nodes} nodes: heartbeat p99 {run['heartbeats']['p99_us'] / 1e3:.1f} ms, event delay p99 "
-            f"{run['event_delay']['p99_us'] / 1e3:.1f} ms, server {run.get('server_busy', 0):.0%} busy, generator "
-            f"{run.get('client_busy', 0):.0%}, stolen {run['stolen']:.0%}: {verdict}"
+            f"{name} on {server.spec.name}, {nodes} nodes: heartbeat p99 {run['heartbeats']['p99_us'] / 1e3:.1f} ms, "
+            f"event delay p99 {run['event_delay']['p99_us'] / 1e3:.1f} ms, server {run.get('server_busy', 0):.0%} "
+            f"busy, generator {run.get('client_busy', 0):.0%}, stolen {run['stolen']:.0%}: {verdict}"
         )
         return run
+
+    def step(self, part: str, servers: list[StoreServer], nodes: int, abort_seconds: float) -> list[Json]:
+        """The rounds at one size. The servers take turns, so that a slow minute of the machine affects all of them."""
+
+        def load(server: StoreServer, name: str) -> Json:
+            settle(servers, self.settle_seconds)
+            flags = ("--warm-up", ROUND_WARM_UP_SECONDS, "--abort-after", abort_seconds)
+            return self.load(server, name, nodes, self.arguments.step_seconds, *flags)
+
+        for server in servers:
+            server.grow(nodes)
+            # On a new store the first run has no revision to compact to, which would make it easier than the others.
+            load(server, "warm-up")
+        return [
+            self.record(part, server, load(server, part)) for _ in range(self.arguments.rounds) for server in servers
+        ]
+
+    def fixed(self) -> None:
+        """Each server has a new store, which holds only the objects of the size that is measured."""
+        sizes = dict.fromkeys(self.ringds, self.arguments.fixed_nodes)
+        sizes |= {} if self.arguments.no_etcd else {self.etcd: self.arguments.fixed_etcd_nodes}
+        with contextlib.ExitStack() as stack:
+            servers = [stack.enter_context(temporary_store(program, self.folder)) for program in sizes]
+            for nodes in sorted({nodes for counts in sizes.values() for nodes in counts}):
+                with self.attempt(f"fixed with {nodes} nodes"):
+                    measured = [server for server in servers if nodes in sizes[server.spec]]
+                    self.step("fixed", measured, nodes, FIXED_ABORT_SECONDS)
 
     def phase(self, server: StoreServer, phase: str) -> None:
         arguments = self.arguments
@@ -115,19 +167,13 @@ class Measurement:
         flags = ["--sample-interval", max(0.2 if arguments.quick else 1, seconds / SERIES_POINTS)]
         flags += [] if phase == "steady" else [f"--{phase}"]
         flags += ["--compact-interval", KUBERNETES_COMPACTION_SECONDS] if phase == "relist" else []
-        self.results[phase] = self.load(server, phase, arguments.nodes, seconds, *flags)
+        for _ in range(arguments.rounds):
+            self.record(phase, server, self.load(server, phase, arguments.nodes, seconds, *flags))
 
-    def search(self, server: StoreServer, name: str, first_nodes: int) -> None:
-        def step(nodes: int) -> Json:
-            server.grow(nodes)
-            server.settle()
-            flags = ("--warm-up", 3, "--abort-after", STEP_ABORT_SECONDS)
-            return self.load(server, f"search on {name}", nodes, self.arguments.step_seconds, *flags)
-
-        steps = self.results.setdefault("search", {}).setdefault(name, [])
-        for run in search(step, first_nodes, self.arguments.steps):
-            steps.append(run)
-            self.save()
+    def search(self, server: StoreServer, first_nodes: int) -> None:
+        search(
+            lambda nodes: self.step("search", [server], nodes, STEP_ABORT_SECONDS), first_nodes, self.arguments.steps
+        )
 
     def heartbeats(self, server: StoreServer) -> None:
         nodes, seconds = self.arguments.heartbeat_nodes, 2 * self.arguments.seconds
@@ -136,12 +182,14 @@ class Measurement:
         server.settle()
         interval = seconds / HEARTBEAT_COMPACTIONS
         flags = ("--heartbeats-only", "--warm-up", HEARTBEAT_WARM_UP_SECONDS, "--compact-interval", interval)
-        self.results["heartbeats"] = self.load(server, "heartbeats", nodes, seconds, *flags)
+        for _ in range(self.arguments.rounds):
+            self.record("heartbeats", server, self.load(server, "heartbeats", nodes, seconds, *flags))
 
     def scaling(self, shared: StoreServer, pods: int) -> None:
-        with self.attempt(f"scaling with {pods} pods"), contextlib.ExitStack() as stack:
+        name = f"scaling on {shared.spec.name} with {pods} pods"
+        with self.attempt(name), contextlib.ExitStack() as stack:
             # A store cannot shrink, so a kept one may be too large.
-            server = shared if shared.pods() <= pods else stack.enter_context(temporary_store(self.ringd, self.folder))
-            result = scaling.measure(server, pods, self.arguments.step_seconds)
-            self.results.setdefault("scaling", {})[str(pods)] = result
-            log(f"scaling: {result}")
+            server = shared if shared.pods() <= pods else stack.enter_context(temporary_store(shared.spec, self.folder))
+            for _ in range(self.arguments.rounds):
+                run = self.record("scaling", server, scaling.measure(server, pods, self.arguments.step_seconds))
+                log(f"{name}: {run}")

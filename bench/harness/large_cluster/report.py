@@ -1,20 +1,28 @@
 """The results as Markdown: one table per part, with its conditions above it. Pure functions."""
 
+import math
 import re
+from collections.abc import Callable
 from statistics import fmean
 
+from ..figures import ROUNDS_MIN, SECONDS_MIN, digits, median_and_range
 from ..machine import Failure
-from ..objects import Json, shown
-from .parts import PARTS, PHASES
-from .search import P99_LIMIT_US, bracket, is_sustained
+from ..objects import Json
+from .parts import ETCD, PARTS
+from .results import has_enough_rounds
+from .search import P99_LIMIT_US, bracket, by_size, is_sustained, ratio_bounds
+from .store import PODS_PER_NODE
 
 BEGIN_MARK = "<!-- large-cluster: written by scripts/large-cluster --update-perf -->"
 END_MARK = "<!-- end of large-cluster -->"
-RUN_TITLES = {
-    "steady": "steady",
-    "relist": "apiservers list again",
-    "faulty": "with faulty clients",
-    "heartbeats": "heartbeats only",
+SCALES = {"ms": 1e-3, "MiB": 2**-20, "%": 100}
+RUN_TEXTS = {
+    "fixed": "Fixed sizes. Each round begins with a compaction, but is too short for memory and disk to level off.",
+    "steady": "A steady load.",
+    "relist": "Three apiservers list all resources at once, in pages, then watch them. A round lasts at least until "
+    "they have caught up.",
+    "faulty": "Beside faulty clients.",
+    "heartbeats": "Only heartbeats and their watches, without pods.",
 }
 FAULTY_TITLES = {
     "lists": "lists everything every second",
@@ -25,20 +33,23 @@ FAULTY_TITLES = {
 }
 # A row's title, the dotted path of its figure, and its unit.
 RUN_ROWS = (
-    ("nodes", "node_count", ""),
-    ("pods", "pod_count", ""),
-    ("measured", "seconds", "s"),
+    ("length of a round", "seconds", "s"),
     ("calls", "rate", "/s"),
     ("watch events", "event_delay.rate", "/s"),
     ("heartbeat p99", "heartbeats.p99_us", "ms"),
     ("event delay p99", "event_delay.p99_us", "ms"),
-    ("get p99", "gets.p99_us", "ms"),
+    ("get or revision probe p99", "gets.p99_us", "ms"),
     ("watches cancelled", "watches_cancelled", ""),
     ("peak RSS", "rss_bytes", "MiB"),
     ("peak data directory", "data_bytes", "MiB"),
     ("server CPU", "server_busy", "%"),
     ("load generator CPU", "client_busy", "%"),
     ("CPU stolen by the hypervisor", "stolen", "%"),
+)
+RELIST_ROWS = (
+    ("keys listed", "relist.keys", ""),
+    ("values listed", "relist.bytes", "MiB"),
+    ("until the lists end", "relist.list_seconds", "s"),
 )
 SCALING_ROWS = (
     ("on disk, without the WAL", "store_bytes", "MiB"),
@@ -53,22 +64,33 @@ SCALING_ROWS = (
 )
 
 
-def merged(runs: list[Json]) -> Json:
-    """Several results as one. Of a part, a searched server or a store size, the last measurement counts."""
-    result: Json = {"invocations": [], "failures": [], "skipped": []}
-    for run in runs:
-        for field in ("invocations", "failures", "skipped"):
-            result[field] += run[field]
-        for part in (part for part in PARTS if part in run):
-            result[part] = {**result.get(part, {}), **run[part]} if part in ("search", "scaling") else run[part]
-    return result
+def figure(rounds: list[Json], value: Callable[[Json], float | None], unit: str) -> str:
+    """The median and range of the rounds; a dash unless all of them ran to their end and have the value."""
+    values = [None if run.get("aborted") else value(run) for run in rounds]
+    scaled = [each * SCALES.get(unit, 1) for each in values if each is not None]
+    return median_and_range(scaled if len(scaled) == len(rounds) else [], unit)
 
 
-def cell(run: Json, path: str, unit: str) -> str:
+def cell(rounds: list[Json], path: str, unit: str) -> str:
     *parents, field = path.split(".")
-    for parent in parents:
-        run = run.get(parent, {})
-    return shown(run.get(field), unit)
+
+    def value(run: Json) -> float | None:
+        for parent in parents:
+            run = run.get(parent, {})
+        return run.get(field)
+
+    return figure(rounds, value, unit)
+
+
+def columns(servers: Json, objects: str = "nodes", per_node: int = 1) -> dict[str, list[Json]]:
+    """The rounds of each server and size under their heading, ordered by size."""
+    sizes = sorted({run["node_count"] for runs in servers.values() for run in runs})
+    return {
+        f"{name}, {digits(nodes * per_node)} {objects}": rounds
+        for nodes in sizes
+        for name, runs in servers.items()
+        if (rounds := by_size(runs).get(nodes))
+    }
 
 
 def table(headings: list[str], rows: list[list[str]]) -> str:
@@ -83,103 +105,127 @@ def conditions(results: Json) -> list[str]:
         commit = machine["commit"][:7] + (" with changes" if machine["changed"] else "")
         hardware = f"{machine['cpu']}, {machine['cores']} cores"
         cores = str(invocation.get("server_cores", 1))
-        rows.append([f"`{invocation['command']}`", commit, hardware, cores, invocation["memory_budget"]])
+        budget, shape = invocation["memory_budget"], invocation.get("kubernetes", "1.37")
+        network = invocation.get("network", "the host's loopback")
+        rows.append([f"`{invocation['command']}`", commit, hardware, cores, budget, shape, network])
+    measured = [rounds for part in PARTS for rounds in columns(results.get(part, {})).values()]
+    warning = f"**Not for publication**: some figures have fewer than {ROUNDS_MIN} rounds of {SECONDS_MIN:g} s."
     return [
-        "One member, and a load generator on the next core or, if none is left, on the member's first. CPU use is in % "
-        "of one core. A load is *sustained* if the p99 of heartbeats and of the "
-        f"event delay are below {P99_LIMIT_US // 1000} ms, no request fails and no watch is cancelled.",
-        table(["command", "commit", "machine", "server cores", "`--memory-budget`"], rows),
+        "One member without TLS, and a load generator on the next core or, if none is left, on the member's first. A "
+        "figure is the median of its rounds, with their range. CPU use is in % of one core, and latencies count from "
+        "the time at which a request was due. A round is *sustained* if the p99 of heartbeats and of the event delay "
+        f"are below {P99_LIMIT_US // 1000} ms, no request fails and no watch is cancelled.",
+        table(["command", "commit", "machine", "server cores", "`--memory-budget`", "Kubernetes", "network"], rows),
+        *([] if all(map(has_enough_rounds, measured)) else [warning]),
     ]
 
 
-def search_section(searches: Json) -> list[str]:
+def sustained_rounds(rounds: list[Json]) -> str:
+    return f"{sum(map(is_sustained, rounds))} of {len(rounds)}"
+
+
+def ratio_text(ours: list[Json], theirs: list[Json]) -> str:
+    """The ratio of two capacities as an interval, rounded outwards."""
+    lower, upper = ratio_bounds(ours, theirs)
+    low = f"{math.floor(lower * 10) / 10:g}" if lower else None
+    high = f"{math.ceil(upper * 10) / 10:g}" if upper else None
+    if low and high:
+        return f"between {low} and {high} times"
+    return f"more than {low} times" if low else f"less than {high} times" if high else "unknown"
+
+
+def capacity_section(servers: Json, source: str) -> list[str]:
+    etcd = next((name for name in servers if name.startswith(ETCD)), None)
     rows = []
-    for name, steps in searches.items():
-        passed, failed = bracket(steps)
-        run: Json = next((step for step in steps if step["node_count"] == passed), {})
-        figures = [cell(run, f"{latency}.p99_us", "ms") for latency in ("heartbeats", "event_delay")]
-        busy = [cell(run, field, "%") for field in ("server_busy", "client_busy")]
-        rows.append([name, shown(passed, ""), *figures, *busy, shown(failed, "")])
-    headings = ["server", "nodes sustained", "heartbeat p99", "event delay p99", "server CPU", "generator CPU"]
-    seconds = max((step["seconds"] for steps in searches.values() for step in steps), default=0)
-    text = f"The largest cluster, in steps of {seconds:g} s that each begin with a compaction."
-    ours, _ = bracket(searches.get("ringd", []))
-    for name, steps in searches.items():
-        theirs, their_limit = bracket(steps)
-        # Without a failed step, the other server's capacity is unknown.
-        if name != "ringd" and ours and theirs and their_limit:
-            text += f" ringd sustains {ours / theirs:.1f} times the nodes of {name}."
-    return [text, table([*headings, "nodes not sustained"], rows)]
-
-
-def runs_section(runs: dict[str, Json]) -> list[str]:
-    rows = [[title, *(cell(run, path, unit) for run in runs.values())] for title, path, unit in RUN_ROWS]
-    rows.append(["sustained", *("yes" if is_sustained(run) else "NO" for run in runs.values())])
-    text = "ringd at a fixed number of nodes. Latencies count from the time at which a request was due."
-    aborts = [
-        f"The run *{RUN_TITLES[name]}* was aborted: {run['aborted']}." for name, run in runs.items() if run["aborted"]
-    ]
-    return [text, table(["", *(RUN_TITLES[name] for name in runs)], rows), *aborts]
-
-
-def quarters_section(run: Json) -> list[str]:
-    series = run["series"]
-    quarters = [series[len(series) * index // 4 : len(series) * (index + 1) // 4] for index in range(4)]
-    rows = [
-        [title, *(shown(fmean(point[field] for point in part) if part else None, "MiB") for part in quarters)]
-        for title, field in (("RSS", "rss_bytes"), ("data directory", "data_bytes"))
-    ]
-    return ["The means in each quarter of the steady run.", table(["", "first", "second", "third", "last"], rows)]
-
-
-def relist_section(run: Json) -> list[str]:
-    figures = (
-        ("keys listed", "keys", ""),
-        ("values listed", "bytes", "MiB"),
-        ("until the lists end", "list_seconds", "s"),
-    )
-    row = [cell(run.get("relist", {}), path, unit) for _, path, unit in figures]
-    text = "Three apiservers list all resources at once, in pages, then watch them. The run ends when they catch up."
-    return [text, table([title for title, _, _ in figures], [row])]
-
-
-def faulty_section(run: Json) -> list[str]:
-    rows = []
-    for name, title in FAULTY_TITLES.items():
-        client = run["faulty"][name]
-        errors = "; ".join(f"{count} × `{error}`" for error, count in client["errors"].items())
-        rows.append([title, cell(client, "attempts", ""), cell(client, "succeeded", ""), errors or "none"])
-    text = "The faulty clients. Their other attempts were still pending at the end."
-    return [text, table(["client", "attempts", "completed", "errors"], rows)]
-
-
-def scaling_section(sizes: Json) -> list[str]:
-    runs = sorted(sizes.values(), key=lambda run: run["pods"])
-    rows = [[title, *(cell(run, path, unit) for run in runs)] for title, path, unit in SCALING_ROWS]
+    for name, runs in servers.items():
+        passed, failed = bracket(runs)
+        rounds = by_size(runs)
+        row = [name, digits(passed) if passed else "none"]
+        row.append(
+            f"{digits(failed)} ({sustained_rounds(rounds[failed])} rounds sustained)" if failed else "none tried"
+        )
+        row += [cell(rounds.get(passed or 0, []), f"{kind}.p99_us", "ms") for kind in ("heartbeats", "event_delay")]
+        row += [cell(rounds.get(passed or 0, []), field, "%") for field in ("server_busy", "client_busy")]
+        if etcd:
+            row.append("" if name == etcd else ratio_text(runs, servers[etcd]))
+        rows.append(row)
+    headings = ["server", "nodes sustained", "nodes not sustained", "heartbeat p99", "event delay p99"]
+    headings += ["server CPU", "generator CPU", *([f"limit relative to {etcd}"] if etcd else [])]
+    seconds = min(run.get("planned_seconds", run["seconds"]) for runs in servers.values() for run in runs)
     text = (
-        "ringd without load, with a Node and a Lease for every four pods. The compaction removes "
-        f"{runs[-1]['history_seconds']:g} s of that cluster's writes. The new member has the generator's core."
+        f"The limit of each server lies between two {source}. A size is sustained only if all its rounds of "
+        f"{seconds:g} s are. Latencies and CPU use are those at the sustained size."
     )
-    skipped = [f"Not measured: {run['skipped']}." for run in runs if "skipped" in run]
-    return [text, table(["", *(f"{shown(run['pods'], '')} pods" for run in runs)], rows), *skipped]
+    return [text, table(headings, rows)]
+
+
+def runs_section(part: str, servers: Json) -> list[str]:
+    measured = columns(servers)
+    rows = [["rounds sustained", *map(sustained_rounds, measured.values())]]
+    for title, path, unit in (*RUN_ROWS, *(RELIST_ROWS if part == "relist" else ())):
+        rows.append([title, *(cell(rounds, path, unit) for rounds in measured.values())])
+    aborts = [
+        f"No figures for {heading}, because a round was aborted: {reason}."
+        for heading, rounds in measured.items()
+        if (reason := next((run["aborted"] for run in rounds if run["aborted"]), None))
+    ]
+    return [RUN_TEXTS[part], table(["", *measured], rows), *aborts]
+
+
+def quarter_mean(rounds: list[Json], field: str, quarter: int) -> str:
+    def mean(run: Json) -> float | None:
+        series = run["series"]
+        points = series[len(series) * quarter // 4 : len(series) * (quarter + 1) // 4]
+        return fmean(point[field] for point in points) if points else None
+
+    return figure(rounds, mean, "MiB")
+
+
+def quarters_section(servers: Json) -> list[str]:
+    rows = [
+        [f"{name}: {title}", *(quarter_mean(rounds, field, quarter) for quarter in range(4))]
+        for title, field in (("RSS", "rss_bytes"), ("data directory", "data_bytes"))
+        for name, rounds in servers.items()
+    ]
+    text = "The means in each quarter of a steady round. The rounds follow each other on one store."
+    return [text, table(["", "first", "second", "third", "last"], rows)]
+
+
+def faulty_section(servers: Json) -> list[str]:
+    rows = []
+    for client, title in FAULTY_TITLES.items():
+        for name, rounds in servers.items():
+            counts = [cell(rounds, f"faulty.{client}.{field}", "") for field in ("attempts", "succeeded")]
+            errors = sorted({f"`{error}`" for run in rounds for error in run["faulty"][client]["errors"]})
+            rows.append([title, name, *counts, "; ".join(errors) or "none"])
+    text = "The faulty clients. Their other attempts failed, or were still pending at the end."
+    return [text, table(["client", "server", "attempts", "completed", "errors"], rows)]
+
+
+def scaling_section(servers: Json) -> list[str]:
+    measured = columns(servers, "pods", PODS_PER_NODE)
+    rows = [[title, *(cell(rounds, path, unit) for rounds in measured.values())] for title, path, unit in SCALING_ROWS]
+    rows.insert(
+        0, ["history before the compaction", *(cell(each, "planned_seconds", "s") for each in measured.values())]
+    )
+    text = "Without load, with a Node and a Lease for every four pods. The new member has the generator's core."
+    skipped = {f"Not measured: {run['skipped']}." for rounds in measured.values() for run in rounds if "skipped" in run}
+    return [text, table(["", *measured], rows), *sorted(skipped)]
 
 
 def markdown(results: Json, plot_path: str | None) -> str:
     blocks = conditions(results)
     if "search" in results:
-        blocks += search_section(results["search"])
-    if runs := {name: results[name] for name in (*PHASES, "heartbeats") if name in results}:
-        blocks += runs_section(runs)
+        blocks += capacity_section(results["search"], "steps of the search")
+    elif "fixed" in results:
+        blocks += capacity_section(results["fixed"], "of the fixed sizes below, or beyond them")
+    details = {"steady": quarters_section, "faulty": faulty_section}
+    for part in (part for part in RUN_TEXTS if part in results):
+        blocks += runs_section(part, results[part])
+        blocks += details[part](results[part]) if part in details else []
     if plot_path:
         blocks.append(f"![Latency, memory and disk of the large cluster]({plot_path})")
-    sections = {
-        "steady": quarters_section,
-        "relist": relist_section,
-        "faulty": faulty_section,
-        "scaling": scaling_section,
-    }
-    for part, section in sections.items():
-        blocks += section(results[part]) if part in results else []
+    blocks += scaling_section(results["scaling"]) if "scaling" in results else []
     blocks += [f"Not measured: {reason}." for reason in results["skipped"]]
     blocks += [f"**Failed**: {failure.splitlines()[0]}" for failure in results["failures"]]
     return "\n\n".join(blocks) + "\n"

@@ -23,7 +23,7 @@ MESSAGE_PREFIX_BYTES = 5
 def measure(server: StoreServer, pods: int, history_seconds: float) -> Json:
     nodes = pods // PODS_PER_NODE
     server.grow(nodes)
-    result: Json = {"pods": pods, "history_seconds": history_seconds}
+    result: Json = {"node_count": nodes, "planned_seconds": history_seconds}
     # The first compaction removes the history of earlier runs, so that the timed one has a known amount.
     first_revision, _ = compact(server)
     flags = ("--warm-up", 0, "--compact-interval", 0, "--events-per-write", 0, "--abort-after", TIMEOUT_SECONDS)

@@ -1,7 +1,7 @@
 """The search for the largest number of nodes that a server sustains."""
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 from ..objects import Json
 
@@ -18,11 +18,24 @@ def is_sustained(run: Json) -> bool:
     return is_fast and not run["aborted"] and not run["watches_cancelled"]
 
 
-def bracket(steps: list[Json]) -> tuple[int | None, int | None]:
-    """The most nodes that were sustained, and the fewest that were not."""
-    passed = [step["node_count"] for step in steps if is_sustained(step)]
-    failed = [step["node_count"] for step in steps if not is_sustained(step)]
-    return max(passed, default=None), min(failed, default=None)
+def by_size(runs: list[Json]) -> dict[int, list[Json]]:
+    """The rounds at each number of nodes, in ascending order."""
+    sizes = sorted({run["node_count"] for run in runs})
+    return {nodes: [run for run in runs if run["node_count"] == nodes] for nodes in sizes}
+
+
+def bracket(runs: list[Json]) -> tuple[int | None, int | None]:
+    """The most nodes up to which every round was sustained, and the fewest at which a round was not."""
+    failed = min((run["node_count"] for run in runs if not is_sustained(run)), default=None)
+    return max((nodes for nodes in by_size(runs) if failed is None or nodes < failed), default=None), failed
+
+
+def ratio_bounds(ours: list[Json], theirs: list[Json]) -> tuple[float | None, float | None]:
+    """The interval in which the ratio of two servers' capacities lies. None is an end that the brackets leave open."""
+    (our_passed, our_failed), (their_passed, their_failed) = bracket(ours), bracket(theirs)
+    lower = our_passed / their_failed if our_passed and their_failed else None
+    upper = our_failed / their_passed if our_failed and their_passed else None
+    return lower, upper
 
 
 def next_nodes(passed: int | None, failed: int | None) -> int | None:
@@ -37,11 +50,13 @@ def next_nodes(passed: int | None, failed: int | None) -> int | None:
     return None if rounded in (passed, failed) else rounded
 
 
-def search(measure: Callable[[int], Json], first_nodes: int, steps_max: int) -> Iterator[Json]:
-    """Yields the run of each step."""
-    steps: list[Json] = []
+def search(measure: Callable[[int], list[Json]], first_nodes: int, steps_max: int) -> list[Json]:
+    """Returns the rounds of all steps. `measure` runs the rounds of one."""
+    runs: list[Json] = []
     nodes: int | None = first_nodes
-    while nodes is not None and len(steps) < steps_max:
-        steps.append(measure(nodes))
-        yield steps[-1]
-        nodes = next_nodes(*bracket(steps))
+    for _ in range(steps_max):
+        if nodes is None:
+            break
+        runs += measure(nodes)
+        nodes = next_nodes(*bracket(runs))
+    return runs

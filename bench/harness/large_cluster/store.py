@@ -48,6 +48,7 @@ class Program:
     loader: pathlib.Path
     settle_seconds: float
     cores: int
+    kubernetes: str
 
 
 class StoreServer(Server):
@@ -95,6 +96,7 @@ class StoreServer(Server):
 
     def control_plane(self, nodes: int, seconds: float, *flags: object) -> Json:
         flags = ("--nodes", nodes, "--seconds", seconds, "--data-dir", self.data, *flags)
+        flags += ("--kubernetes", self.spec.kubernetes)
         return dict(self.load("control-plane", *flags, seconds_max=seconds + OVERRUN_SECONDS_MAX))
 
 

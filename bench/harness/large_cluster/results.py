@@ -1,0 +1,56 @@
+"""Merges the results of several invocations, and selects the figures that may be published. Pure functions."""
+
+from ..figures import ROUNDS_MIN, SECONDS_MIN
+from ..machine import Failure
+from ..network import ISOLATED
+from ..objects import Json
+from .parts import PARTS, RINGD, RINGD_ON_EPOLL
+from .search import by_size
+from .store import PODS_PER_NODE
+
+# Parts whose sizes are independent measurements.
+SIZED_PARTS = ("fixed", "scaling")
+
+
+def rounds_by_server(results: Json, part: str) -> Json:
+    """A part's rounds, also from a file without `rounds`, which has single runs of ringd except in the search."""
+    if "rounds" in results or part == "search":
+        return dict(results[part])
+    if part == "scaling":
+        return {RINGD: [run | {"node_count": run["pods"] // PODS_PER_NODE} for run in results[part].values()]}
+    return {RINGD: [results[part]]}
+
+
+def merged(files: list[Json]) -> Json:
+    """Several results as one. Of a server in a part, or at one of the part's sizes, the last measurement counts."""
+    result: Json = {"invocations": [], "failures": [], "skipped": []}
+    for file in files:
+        for field in ("invocations", "failures", "skipped"):
+            result[field] += file[field]
+        for part in (part for part in PARTS if part in file):
+            servers = result.setdefault(part, {})
+            for name, rounds in rounds_by_server(file, part).items():
+                earlier, sizes = servers.get(name, []) if part in SIZED_PARTS else [], by_size(rounds)
+                servers[name] = [run for run in earlier if run["node_count"] not in sizes] + rounds
+    return result
+
+
+def has_enough_rounds(rounds: list[Json]) -> bool:
+    return len(rounds) >= ROUNDS_MIN and all(run.get("planned_seconds", 0) >= SECONDS_MIN for run in rounds)
+
+
+def publishable(results: Json) -> Json:
+    """The results without the sizes that have too few or too short rounds, and without the parts that lack epoll."""
+    if any(invocation.get("network") != ISOLATED for invocation in results["invocations"]):
+        raise Failure("--update-perf takes only figures from a network namespace of the benchmark's own")
+    kept = {field: value for field, value in results.items() if field not in PARTS}
+    for part in (part for part in PARTS if part in results):
+        servers = {
+            name: [run for rounds in by_size(runs).values() if has_enough_rounds(rounds) for run in rounds]
+            for name, runs in results[part].items()
+        }
+        if servers.get(RINGD) and servers.get(RINGD_ON_EPOLL):
+            kept[part] = {name: runs for name, runs in servers.items() if runs}
+    if not any(part in kept for part in PARTS):
+        raise Failure(f"--update-perf needs {ROUNDS_MIN} rounds of {SECONDS_MIN:g} s of {RINGD} and {RINGD_ON_EPOLL}")
+    return kept
