@@ -1,20 +1,27 @@
-"""What `scripts/bench` and `scripts/compare.sh` share: servers under load, the scenarios, the goals, the report.
+"""What `scripts/bench` and `scripts/compare.sh` share: servers under load, the scenarios, the report.
 
 Python's standard library only. Modules, each using only those before it:
 
   machine    what is measured on: processor, kernel, disk, commit
+  network    the network namespace that servers and loads run in
+  figures    what a published figure is: the median of enough rounds, with its range
   grpc       one unary call to a server, for checks that need no load
   server     a server process on its core: start, load, stop, what it takes of memory and disk
   steady     puts at a steady pace at one member, for what a client sees while the leader is gone
   cluster    three servers as one, and what its leader's end costs
-  scenarios  the tables: what is run, on whom, and what is aimed at
-  objects    the first table, of Kubernetes-sized objects: workloads, aims, rows
-  summary    from results.json to figures: medians, ratios, goals
-  tables     the figures as text and as Markdown
+  cloud      a cluster with a delay between its members and limited disks
+  certificates  mutual TLS for servers and clients
+  scenarios  the workloads with small values
+  summary    from results.json to figures: medians, ratios
+  runs       the runs themselves, in turn, with their checks
+  apiserver  the first table, of reads through Kubernetes' watch cache: cases, runs, rows
+  objects    the tables of Kubernetes-sized objects: workloads, rows
+  object_runs   their runs
+  tables     the figures of one run as text and as Markdown
   charts     SVG
   report     the HTML page
-  runs       the runs themselves, in turn, with their checks
-  certificates  mutual TLS for servers and clients
-  object_runs   the runs of the first table
+  small_values  the published tables of small values
+  headlines  the tables of README.md
+  publish    which results may be published, and the documents with them
   compare    the command line of scripts/compare.sh
 """

@@ -27,6 +27,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from .change import ROUNDS_MIN, Change, estimate_change
 from .machine import TARGET, Failure
+from .network import enter_namespace
 from .scenarios import DEEP
 from .server import Server, exit_code, settle
 
@@ -152,6 +153,7 @@ def print_table(rounds: list[RoundTimes]) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
+    enter_namespace()
     rounds: list[RoundTimes] = []
     deadline = time.monotonic() + (0 if arguments.rounds else arguments.seconds)
     while len(rounds) < max(arguments.rounds or 0, ROUNDS_MIN) or time.monotonic() < deadline:

@@ -18,11 +18,12 @@ import time
 
 from . import tables
 from .compare import build
-from .machine import ROOT, TARGET, Failure, command_line, machine, results_folder
+from .machine import ROOT, TARGET, Failure, command_line, results_folder
+from .network import isolated_machine
 from .runs import TemporaryDirectory
 from .server import Server, exit_code, settle
 
-OURS, THEIRS = "ringd", "etcd 3.7.4"
+OURS, THEIRS = "ringd", "etcd 3.7.5"
 TOOLS = TARGET / "reference"
 IN_MEMORY = pathlib.Path("/dev/shm")
 VALUE_BYTES, WINDOW_SECONDS, WINDOWS_BEFORE = 4096, 5, 3
@@ -135,7 +136,7 @@ def run(arguments):
     work = TARGET / "tmp"
     work.mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory(work) as directory, TemporaryDirectory(IN_MEMORY if IN_MEMORY.is_dir() else work) as other:
-        results = {"machine": machine(directory), "ours": OURS, "references": [*programs][1:]}
+        results = {"machine": isolated_machine(directory), "ours": OURS, "references": [*programs][1:]}
         results["settings"] = {
             "form": "quick" if arguments.quick else "default",
             "seconds": WINDOW_SECONDS,

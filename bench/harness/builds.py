@@ -17,6 +17,7 @@ import tempfile
 
 from .change import ROUNDS_MIN, Change, estimate_change
 from .machine import TARGET
+from .network import enter_namespace
 from .scenarios import DEEP, SHALLOW
 from .server import Server, exit_code, settle
 
@@ -111,6 +112,7 @@ def table(rounds: list[RoundResults]) -> str:
 
 
 def run(arguments: argparse.Namespace) -> int:
+    enter_namespace()
     rounds = [run_round(arguments, SIDES[:: -1 if number % 2 else 1]) for number in range(arguments.rounds)]
     print(table(rounds))
     slower = slower_workloads(rounds)

@@ -184,20 +184,5 @@ def bars(title, groups, own_scale=False):
     return svg(title, top - GROUP_GAP + 4, "".join(parts))
 
 
-def reach(better, wanted, most, tip):
-    """One goal as a bar on a log scale: how many times better than the reference, and where the goal is."""
-    span = math.log10(most)
-    place = lambda times: 2 + max(0, math.log10(max(times, 1e-9))) / span * 196  # noqa: E731
-    met = "met" if better >= wanted else "missed"
-    width = max(2, place(better) - 2)
-    goal = place(wanted)
-    return (
-        f'<svg class="reach" viewBox="0 0 200 14" preserveAspectRatio="none" role="img" aria-label="{escape(tip)}" '
-        f'data-tip="{escape(tip)}"><rect class="track" x="2" y="4" width="196" height="6"/>'
-        f'<rect class="{met}" x="2" y="4" width="{width:.1f}" height="6"/>'
-        f'<line class="goal" x1="{goal:.1f}" x2="{goal:.1f}" y1="0" y2="14"/></svg>'
-    )
-
-
 def svg(title, height, inside):
     return f'<svg class="chart" viewBox="0 0 {WIDTH} {height}" role="img" aria-label="{escape(title)}">{inside}</svg>'

@@ -53,11 +53,11 @@ class Failover:
 class Cluster:
     """As a `Server` to those who measure. Its figures are its members' together."""
 
-    def __init__(self, name, program, directory, loader=TARGET / "release/ringd-bench", peer=None, cores=1):
+    def __init__(self, name, program, directory, loader=TARGET / "release/ringd-bench", peer=None, cores=1, members=None):
         ports = free_ports(2 * len(NAMES))
         peers = dict(zip(NAMES, ports[len(NAMES) :], strict=True))
         self.name, self.program = name, program
-        self.members = [
+        self.members = members or [
             Server(f"{name} {member}", program, directory, loader, cores=cores, place=Place(member, port, peers))
             for member, port in zip(NAMES, ports, strict=False)
         ]
@@ -67,6 +67,10 @@ class Cluster:
     @property
     def address(self):
         return self.leader.address
+
+    @property
+    def follower(self):
+        return next(member for member in self.members if member is not self.leader)
 
     def await_ready(self, seconds=READY_SECONDS):
         """Waits until every member answers linearizable reads, and looks who leads."""
@@ -93,9 +97,7 @@ class Cluster:
 
     def load(self, command, *flags, seconds_max=None, follower=False):
         self.look_who_leads()
-        asked = self.leader
-        if follower:
-            asked = next(member for member in self.members if member is not self.leader)
+        asked = self.follower if follower else self.leader
         processes = ",".join(str(member.process.pid) for member in self.members)
         return asked.load(command, *flags, seconds_max=seconds_max, processes=processes)
 

@@ -1,13 +1,15 @@
 """Compares ringd with etcd on this machine: the same load on each server in turn, and a report with pictures.
 
-Servers run on core 0 and the load on core 1, with the same flags and the same durability, in rounds A B A B. That
-the work was really done is checked on every server: revisions, counts, hashes, nothing failed. Without --etcd the
-references are etcd 3.5.1 (from PyPI) and, where Go is installed, etcd 3.7.4 (built from its module).
+Servers run on core 0 and the load on core 1, in a network namespace of their own, with the same flags and the same
+durability, in rounds A B A B A B. That the work was really done is checked on every server: revisions, counts, hashes,
+nothing failed. Without --etcd the reference is etcd 3.7.5, built from its Go module; --quick and --full add etcd 3.5.1
+from PyPI.
+
+Without options it measures what PERF.md shows, in about an hour. The groups can run separately: --only apiserver,
+--only objects, --only small. A group runs its default workloads, marked with * below, or with --full all of them.
 
 What comes out, in target/compare/<time>/: report.html, tables.md, results.json, and hdr/ with each run's latencies.
-The first table, of Kubernetes-sized objects, takes about nine minutes; `--only objects` prints it alone, as Markdown.
-The rest takes less than twenty: when the builds took much of them, there are fewer rounds and shorter runs.
-Ends with 1 when a check failed; goals that are missed are shown, and are no failure.
+Ends with 1 when a check failed.
 """
 
 import argparse
@@ -22,25 +24,31 @@ import subprocess
 import sys
 import time
 
-from . import grpc, objects, replica, report, scenarios, tables
-from .machine import ROOT, TARGET, Failure, command_line, disk, machine, memory_bytes, results_folder
+from . import apiserver, grpc, network, objects, publish, replica, report, scenarios, tables
+from .figures import OURS, OURS_ON_EPOLL, ROUNDS_MIN, SECONDS_MIN
+from .machine import ROOT, TARGET, Failure, command_line, disk, memory_bytes, results_folder
 from .object_runs import Extent, ObjectRuns
 from .runs import Comparison, Settings, TemporaryDirectory, probe
 from .server import ONE_CORE
 
 FORMS = {
-    # Seconds of a run, rounds, seconds to wait for quiet before a run, minutes for all of it, the builds included.
-    "quick": (0.3, 1, 0.5, None),
-    "default": (2.5, 2, 4.0, 19),
-    "full": (5.0, 3, 10.0, None),
+    # Seconds of a run, rounds, and the most seconds to wait for quiet before a run.
+    "quick": (0.3, 1, 0.5),
+    "default": (SECONDS_MIN, ROUNDS_MIN, 4.0),
+    "full": (SECONDS_MIN, ROUNDS_MIN, 10.0),
 }
 FREE_BYTES = {"quick": 2 << 30, "default": 12 << 30, "full": 20 << 30}
-OURS, OURS_ON_EPOLL = "ringd", "ringd on epoll"
+
+
+def listed(workloads):
+    return ", ".join(each.name + "*" * each.is_default for each in workloads)
 
 
 def parse():
-    epilog = f"{objects.NAME}: " + ", ".join(each.name for each in objects.WORKLOADS)
-    epilog += "\nscenarios: " + ", ".join(each.name for stage in scenarios.STAGES for each in stage.scenarios)
+    epilog = f"{apiserver.NAME}: " + ", ".join(f"{each.name}*" for each in apiserver.TOPOLOGIES)
+    epilog += f"\n{objects.NAME}: {listed(objects.WORKLOADS)}"
+    epilog += f"\n{scenarios.SMALL_NAME}: the groups " + ", ".join(stage.name for stage in scenarios.STAGES)
+    epilog += "".join(f"\n{stage.name}: {listed(stage.scenarios)}" for stage in scenarios.STAGES)
     epilog += f"\n{scenarios.FAILOVER_NAME}: kills of the leader of three members, a part of {scenarios.CLUSTER.name}"
     epilog += f"\n{replica.NAME}: the leader's CPU with watchers on it and on a read-only replica; runs only alone"
     epilog += "\nsweeps: " + ", ".join(f"{each.name}-sweep" for each in scenarios.SWEEPS)
@@ -53,20 +61,20 @@ def parse():
     form = parser.add_mutually_exclusive_group()
     form.add_argument("--quick", action="store_true", help="a smoke run of about a minute; its figures mean nothing")
     form.add_argument(
-        "--full", action="store_true", help="with sweeps of keys, values, clients, watchers, history, cores: hours"
+        "--full", action="store_true", help="all workloads, more keys, and the sweeps: many hours"
     )
     parser.add_argument(
         "--etcd", action="append", type=pathlib.Path, metavar="PATH", help="a reference; may be repeated"
     )
-    parser.add_argument("--seconds", type=float, help="of each run (2.5; full: 5; objects: 16)")
-    parser.add_argument("--rounds", type=int, help="of each server in turn (2; objects: 1; full: 3)")
-    parser.add_argument("--keys", type=int, help="at most so many keys (1000000)")
+    parser.add_argument("--seconds", type=float, help="of each run (10)")
+    parser.add_argument("--rounds", type=int, help="of each server in turn (3)")
+    parser.add_argument("--keys", type=int, help="at most so many keys or pods")
     parser.add_argument(
-        "--minutes", type=float, help="for all but objects and sweeps, builds included (19; full: as long as it takes)"
+        "--minutes", type=float, help="shortens the runs of small values to fit; shortened runs are not published"
     )
     parser.add_argument("--sweep-minutes", type=float, default=45, help="for each sweep, at most (45)")
     parser.add_argument(
-        "--only", action="append", default=[], metavar="NAME", help="a scenario, a stage or a sweep; may be repeated"
+        "--only", action="append", default=[], metavar="NAME", help="a group, a workload or a sweep; may be repeated"
     )
     parser.add_argument("--output", type=pathlib.Path, help="folder for the results instead of target/compare/<time>")
     parser.add_argument("--tls", action="store_true", help="clients and servers speak TLS")
@@ -74,23 +82,24 @@ def parse():
     parser.add_argument("--debug", action="store_true", help="debug builds, for a smoke run without a release build")
     parser.add_argument("--ringd", type=pathlib.Path, metavar="PATH", help="instead of building it")
     parser.add_argument("--loader", type=pathlib.Path, metavar="PATH", help="a ringd-bench instead of building it")
+    parser.add_argument("--apiserver-bench", type=pathlib.Path, metavar="PATH", help="instead of building it")
     parser.add_argument(
         "--render", type=pathlib.Path, metavar="RESULTS", help="only the report of an earlier results.json"
     )
     parser.add_argument(
-        "--update-perf", action="store_true", help="only write the results of the commit compared last into PERF.md"
+        "--update-perf", action="store_true", help="only write the stored results into PERF.md and README.md"
     )
     arguments = parser.parse_args()
     if arguments.tls and arguments.one_core:
         parser.error("--tls and --one-core make a table each: run one after the other")
-    for path in [*(arguments.etcd or []), arguments.ringd, arguments.loader]:
+    for path in [*(arguments.etcd or []), arguments.ringd, arguments.loader, arguments.apiserver_bench]:
         if path is not None and not os.access(path, os.X_OK):
             parser.error(f"{path} is not a program that can be run")
     names = {stage.name for stage in scenarios.STAGES}
     names |= {each.name for stage in scenarios.STAGES for each in stage.scenarios}
     names |= {f"{each.name}-curve" for stage in scenarios.STAGES for each in stage.curves}
     names |= {f"{each.name}-sweep" for each in scenarios.SWEEPS} | {scenarios.FAILOVER_NAME} | objects.NAMES
-    names.add(replica.NAME)
+    names |= {replica.NAME, scenarios.SMALL_NAME} | apiserver.NAMES
     if replica.NAME in arguments.only and (len(arguments.only) > 1 or arguments.tls):
         parser.error(f"--only {replica.NAME} prints a table of its own: run it alone, and without --tls")
     for name in arguments.only:
@@ -101,16 +110,17 @@ def parse():
 
 def settings_of(arguments):
     form = "quick" if arguments.quick else "full" if arguments.full else "default"
-    seconds, rounds, quiet, minutes = FORMS[form]
+    seconds, rounds, quiet = FORMS[form]
+    small = [stage.name for stage in scenarios.STAGES] if scenarios.SMALL_NAME in arguments.only else []
     return Settings(
         form=form,
         seconds=arguments.seconds or seconds,
         rounds=arguments.rounds or rounds,
         keys=arguments.keys,
         settle_seconds=quiet,
-        only=tuple(arguments.only),
+        only=(*arguments.only, *small),
         sweep_minutes=arguments.sweep_minutes,
-        minutes=arguments.minutes or minutes,
+        minutes=arguments.minutes,
     )
 
 
@@ -125,15 +135,28 @@ def build(arguments):
     say(f"building ringd and its load generator ({'debug' if arguments.debug else 'release'})")
     command = ["cargo", "build", "--quiet", "--locked", *([] if arguments.debug else ["--release"])]
     command += ["-p", "ringd", "-p", "ringd-bench", "--bin", "ringd", "--bin", "ringd-bench", "--bin", "disk_latency"]
-    command += ["--bin", "floor"]
+    command += ["--bin", "floor", "--bin", "delay_proxy"]
     if subprocess.run(command, cwd=ROOT).returncode != 0:
         raise Failure("the build failed; what cargo said is above")
     ringd, loader = arguments.ringd or folder / "ringd", arguments.loader or folder / "ringd-bench"
     return ringd.resolve(), loader.resolve(), folder / "disk_latency"
 
 
-def wants_only_objects(arguments: argparse.Namespace) -> bool:
-    return bool(arguments.only) and set(arguments.only) <= objects.NAMES
+def build_apiserver_bench(arguments, settings):
+    """The Go benchmark, or None if no workload uses it. A smoke run does not build it."""
+    if arguments.apiserver_bench:
+        return arguments.apiserver_bench.resolve()
+    is_used = apiserver.selected(settings.only) or objects.CLOUD in objects.selected(settings.only, settings.form)
+    if not is_used or arguments.quick and not apiserver.NAMES & set(settings.only):
+        return None
+    if not shutil.which("go"):
+        if apiserver.NAMES & set(settings.only):
+            raise Failure("the apiserver benchmark is built with Go: install it, or pass --apiserver-bench PATH")
+        say("Go is not installed: the apiserver benchmark is left out")
+        return None
+    if subprocess.run([ROOT / "scripts/setup-tests", "apiserver-bench"]).returncode != 0:
+        raise Failure("failed to build the apiserver benchmark; see above, or pass --apiserver-bench PATH")
+    return TARGET / "apiserver-bench/apiserver-bench"
 
 
 def references(arguments):
@@ -141,18 +164,18 @@ def references(arguments):
     if arguments.etcd:
         return [path.resolve() for path in arguments.etcd]
     old, new = TARGET / "etcd-3.5.1/etcd", TARGET / "reference/reference"
-    if new.exists() and wants_only_objects(arguments):
+    if shutil.which("go") and subprocess.run([ROOT / "scripts/setup-tests", "reference"]).returncode != 0:
+        say("etcd 3.7.5 could not be built")
+    if new.exists() and not arguments.quick and not arguments.full:
         return [new]
     if subprocess.run([ROOT / "scripts/setup-tests", "etcd-3.5.1"]).returncode != 0:
         raise Failure("etcd 3.5.1 could not be fetched; pass an etcd of yours with --etcd PATH")
-    if shutil.which("go") and subprocess.run([ROOT / "scripts/setup-tests", "reference"]).returncode != 0:
-        say("etcd 3.7.4 could not be built: compared with 3.5.1 only")
     if not new.exists():
-        say("Go is not installed, so etcd 3.7.4 is not built: compared with 3.5.1 only")
+        say("etcd 3.7.5 is not built, which needs Go: compared with 3.5.1 only")
     # The load speaks TLS 1.3, and etcd 3.5.1 no more than 1.2.
     found = [path for path in ((new,) if arguments.tls else (old, new)) if path.exists()]
     if not found:
-        raise Failure("with --tls etcd 3.7.4 is needed: install Go, or pass an etcd of yours with --etcd PATH")
+        raise Failure("with --tls etcd 3.7.5 is needed: install Go, or pass an etcd of yours with --etcd PATH")
     return found
 
 
@@ -197,7 +220,7 @@ def prepare(work, form):
 
 
 def about(settings, arguments, directory, latency):
-    facts = machine(directory)
+    facts = network.isolated_machine(directory)
     facts.update({"disk": disk(directory), "memory_bytes": memory_bytes()[0], "python": platform.python_version()})
     core = "1" if arguments.one_core else "0"
     facts["write_alone_us"], facts["bare_server_us"] = write_alone(latency, directory, core)
@@ -221,14 +244,16 @@ def write(results, output):
     (output / "report.html").write_text(report.page(results))
 
 
-def compare_objects(comparison: Comparison, arguments: argparse.Namespace) -> None:
-    """Runs the first table, whose time does not count against the minutes of the rest."""
-    if workloads := objects.selected(comparison.settings.only):
-        began = time.monotonic()
-        extent = Extent.of(comparison.settings.form, arguments.seconds, arguments.rounds, arguments.keys)
-        ObjectRuns(comparison, extent).run(workloads)
-        comparison.deadline += time.monotonic() - began
-        comparison.progress.began = time.monotonic()
+def compare_kubernetes(comparison, apiserver_bench):
+    """Runs the groups apiserver and objects, whose time does not count against the minutes of the rest."""
+    settings, began = comparison.settings, time.monotonic()
+    if apiserver_bench and (topologies := apiserver.selected(settings.only)):
+        apiserver.run(comparison, apiserver_bench, topologies, settings.rounds, settings.seconds)
+    if workloads := objects.selected(settings.only, settings.form):
+        extent = Extent(settings.seconds, settings.rounds, settings.keys, settings.form == "quick")
+        ObjectRuns(comparison, extent, apiserver_bench).run(workloads)
+    comparison.deadline += time.monotonic() - began
+    comparison.progress.began = time.monotonic()
 
 
 def compare(arguments):
@@ -237,15 +262,17 @@ def compare(arguments):
     prepare(work, settings.form)
     ringd, loader, latency = build(arguments)
     if replica.NAME in arguments.only:
+        network.enter_namespace()
         with TemporaryDirectory(work) as directory:
             return replica.run(arguments, ringd, loader, directory)
     others = references(arguments)
+    apiserver_bench = build_apiserver_bench(arguments, settings)
     output = results_folder("compare", arguments.output)
     (output / "hdr").mkdir(exist_ok=True)
     with TemporaryDirectory(work) as directory:
         results = about(settings, arguments, directory, latency)
     programs, versions = name_all(ringd, others, work, loader)
-    results["ours"], results["also_ours"] = OURS, [] if wants_only_objects(arguments) else [OURS_ON_EPOLL]
+    results["ours"], results["also_ours"] = OURS, [OURS_ON_EPOLL]
     results["references"] = [name for name in programs if name not in (OURS, OURS_ON_EPOLL)]
     results["servers"] = {name: {"version": version} for name, version in versions.items()}
     say(f"comparing {', '.join([*results['references'], OURS, *results['also_ours']])}; results in {output}")
@@ -255,7 +282,10 @@ def compare(arguments):
     # Set first, because results are saved after every step and a killed run has no chance to set it.
     results["unfinished"] = True
     try:
-        compare_objects(comparison, arguments)
+        compare_kubernetes(comparison, apiserver_bench)
+        if settings.form == "default":
+            # Only Kubernetes' tables have a column for epoll.
+            del programs[OURS_ON_EPOLL]
         comparison.run()
         del results["unfinished"]
     except (Failure, KeyboardInterrupt):
@@ -288,7 +318,7 @@ def main():
         os.environ[ONE_CORE] = "1"
     try:
         if arguments.update_perf:
-            print("PERF.md and docs/measurements.md have the figures of:", *tables.update_perf(), sep="\n")
+            print(*publish.update(), sep="\n")
             return 0
         return compare(arguments)
     except Failure as failure:

@@ -31,7 +31,8 @@ from dataclasses import dataclass
 
 from . import grpc, others
 from .compare import build as build_ringd
-from .machine import TARGET, Failure, command_line, machine, results_folder
+from .machine import TARGET, Failure, command_line, results_folder
+from .network import isolated_machine
 from .runs import TemporaryDirectory
 from .server import NotAvailable, Server, settle
 
@@ -303,7 +304,7 @@ def check(arguments):
     ringd, loader, _ = build_ringd(arguments)
     programs = {"etcd": arguments.etcd or TARGET / "etcd-3.5.1/etcd", "ringd": ringd}
     with TemporaryDirectory(work) as directory:
-        about = machine(directory)
+        about = isolated_machine(directory)
         servers = []
         try:
             for name, program in programs.items():

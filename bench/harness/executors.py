@@ -19,7 +19,8 @@ import sys
 import time
 
 from . import tables
-from .machine import ROOT, TARGET, Failure, command_line, machine, results_folder
+from .machine import ROOT, TARGET, Failure, command_line, results_folder
+from .network import isolated_machine
 from .runs import TemporaryDirectory
 from .server import SERVER_CORE
 
@@ -151,7 +152,7 @@ def run(arguments):
     work_directory.mkdir(parents=True, exist_ok=True)
     program = build(arguments.debug)
     with TemporaryDirectory(work_directory) as directory:
-        about = machine(directory)
+        about = isolated_machine(directory)
     found, missing = compare(program, [arguments.only] if arguments.only else RUNTIMES, arguments, work_directory)
     settings = {
         "form": "quick" if arguments.quick else "default",

@@ -2,8 +2,34 @@
 
 import statistics
 from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+Json = dict[str, Any]
+# The runs of one workload by server, one for each round.
+Runs = dict[str, list[Json]]
 
 ROUNDS_MIN, SECONDS_MIN = 3, 10.0
+OURS, OURS_ON_EPOLL = "ringd", "ringd on epoll"
+# From the units of results.json: µs, bytes and shares of one.
+SCALES = {"ms": 1e-3, "MiB": 2**-20, "MiB/s": 2**-20, "%": 100}
+
+
+@dataclass(frozen=True)
+class Figure:
+    """One row of a table. `path` is a dotted path into a run."""
+
+    title: str
+    path: str
+    unit: str
+
+
+@dataclass(frozen=True)
+class Table:
+    title: str
+    method: str
+    headings: list[str]
+    rows: list[list[str]]
 
 
 def digits(value: float) -> str:
@@ -17,3 +43,62 @@ def median_and_range(rounds: Sequence[float], unit: str = "") -> str:
         return "–"
     median = digits(statistics.median(rounds)) + (unit if unit[:1] in ("", "/", "×") else f" {unit}")
     return median if len(rounds) == 1 else f"{median} ({digits(min(rounds))}–{digits(max(rounds))})"
+
+
+def values(runs: list[Json], path: str) -> list[float]:
+    """A figure of each round; empty unless every round has it."""
+    found: list[Any] = list(runs)
+    for key in path.split("."):
+        found = [(value or {}).get(key) for value in found]
+    return [] if None in found else found
+
+
+def cell(runs: list[Json], figure: Figure) -> str:
+    return median_and_range([value * SCALES.get(figure.unit, 1) for value in values(runs, figure.path)], figure.unit)
+
+
+def ratio(ours: list[Json], theirs: list[Json], path: str) -> str:
+    """Of the medians."""
+    above, below = values(ours, path), values(theirs, path)
+    if not above or not below or statistics.median(below) == 0:
+        return "–"
+    return f"{digits(statistics.median(above) / statistics.median(below))}×"
+
+
+def headings(servers: list[str]) -> list[str]:
+    return ["workload", "figure", *servers, "ratio"]
+
+
+def rows(title: str, figures: Sequence[Figure], runs: Runs, servers: list[str]) -> list[list[str]]:
+    """A row for each figure. The ratio is that of the first server to the last."""
+    ours, theirs = runs.get(servers[0], []), runs.get(servers[-1], [])
+    return [
+        [
+            title,
+            figure.title,
+            *(cell(runs.get(server, []), figure) for server in servers),
+            "–" if figure.unit in ("", "%") else ratio(ours, theirs, figure.path),
+        ]
+        for figure in figures
+    ]
+
+
+def problem_rows(title: str, problems: list[str], servers: list[str]) -> list[list[str]]:
+    return [[title, each.splitlines()[0].replace("|", "/"), *["–"] * (len(servers) + 1)] for each in problems]
+
+
+def extent(workloads: Sequence[Json]) -> str:
+    """`3 rounds of 10 s`, with alternatives if the workloads differ."""
+    counts = {len(runs) for each in workloads for runs in each["runs"].values() if runs}
+    seconds = {each["seconds"] for each in workloads if "seconds" in each}
+    rounds = "1 round" if counts == {1} else f"{' or '.join(map(str, sorted(counts))) or 'no'} rounds"
+    return f"{rounds} of {' or '.join(f'{each:g}' for each in sorted(seconds))} s" if seconds else rounds
+
+
+def shortfall(rounds: int, seconds: float | None) -> str | None:
+    """Why a measurement is too short to be published. A size or a one-off duration has no `seconds`."""
+    if rounds < ROUNDS_MIN:
+        return f"{rounds} of at least {ROUNDS_MIN} rounds"
+    if seconds is not None and seconds < SECONDS_MIN:
+        return f"rounds of {seconds:.3g} s instead of at least {SECONDS_MIN:g}"
+    return None

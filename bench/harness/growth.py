@@ -15,11 +15,12 @@ import sys
 
 from . import tables
 from .compare import build
-from .machine import ROOT, TARGET, command_line, machine, results_folder
+from .machine import ROOT, TARGET, command_line, results_folder
+from .network import isolated_machine
 from .runs import TemporaryDirectory
 from .server import Server, exit_code, settle
 
-OURS, THEIRS = "ringd", "etcd 3.7.4"
+OURS, THEIRS = "ringd", "etcd 3.7.5"
 TOOLS = TARGET / "reference"
 KEYS, QUICK_KEYS = (1_000_000, 10_000_000, 30_000_000), (1_000, 5_000)
 VALUE_BYTES = 256
@@ -102,7 +103,7 @@ def run(arguments):
     work = TARGET / "tmp"
     work.mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory(work) as directory:
-        results = {"machine": machine(directory), "ours": OURS, "references": [THEIRS], "found": {}}
+        results = {"machine": isolated_machine(directory), "ours": OURS, "references": [THEIRS], "found": {}}
     results["settings"] = {
         "form": "quick" if arguments.quick else "default",
         "seconds": arguments.seconds,

@@ -8,8 +8,9 @@ import shutil
 import socket
 import subprocess
 import sys
+from typing import Any
 
-from .machine import Failure
+from .machine import Failure, machine
 
 CLONE_NEWUSER, CLONE_NEWNET = 0x1000_0000, 0x4000_0000
 # The default of most distributions.
@@ -45,6 +46,11 @@ def enter_namespace() -> str:
     if (found := congestion_controls()) != {CONGESTION_CONTROL}:
         raise Failure(f"connections in the new network namespace use {sorted(found)}, not {CONGESTION_CONTROL}")
     return ISOLATED
+
+
+def isolated_machine(directory: pathlib.Path) -> dict[str, Any]:
+    """Enters the namespace, and returns the facts of `machine` together with the network."""
+    return {**machine(directory), "network": enter_namespace()}
 
 
 def ip_command() -> list[str]:

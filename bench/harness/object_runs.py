@@ -1,37 +1,40 @@
-"""The runs of the table of Kubernetes-sized objects. Each has a fresh server, and only one server runs at a time."""
+"""The runs of the tables of Kubernetes-sized objects. Only one server runs at a time."""
 
 import contextlib
+import functools
 import json
 import os
 import pathlib
 import shutil
 import signal
-import statistics
 import subprocess
 import sys
 import time
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from . import grpc, objects
+from . import apiserver, cloud, figures, grpc, objects
 from .certificates import mutual_tls
 from .cluster import Cluster
+from .figures import Json
 from .machine import Failure
-from .objects import Json, Workload
+from .objects import Workload
 from .runs import Comparison
 from .server import ONE_CORE, RESTART_SECONDS, SERVER_CORE, NotAvailable, Server, place_of_load, settle
 
 PODS = b"/registry/pods/"
-# Two compaction intervals. The warm-up covers the first compaction that removes anything, at 16 s: until then the store
-# grows, and both servers spend much of their time on new memory and disk blocks.
-SECONDS, WARM_UP_SECONDS = 16.0, 18.0
-FLOOR_SECONDS = 5.0
+# The warm-up covers the first compaction that removes anything, after two intervals: until then the store grows, and
+# the servers spend much of their time on new memory and disk blocks. Three compactions fall into the next 10 s.
+COMPACT_SECONDS, WARM_UP_SECONDS = 3.0, 7.0
+COMPACT_SECONDS_MIN = 0.1
 QUICK_KEYS = 200
-RESTARTS = 3
 # Lighter, so that a debug build keeps up.
-QUICK_FLAGS = ("--streams", "4", "--heartbeat-rate", "20", "--compact-interval", "0.1")
+QUICK_FLAGS = ("--streams", "4", "--heartbeat-rate", "20")
 # The longest that a list or the gets may take, and that a whole run may exceed its duration.
 READ_SECONDS_MAX, OVERRUN_SECONDS_MAX = 120, 900
+# They measure restarts, and share one loaded data directory for each server.
+STORED = (objects.STORE, objects.IMPORT)
 
 
 @dataclass(frozen=True)
@@ -41,91 +44,115 @@ class Extent:
     keys_max: int | None
     quick: bool
 
-    @staticmethod
-    def of(form: str, seconds: float | None, rounds: int | None, keys: int | None) -> "Extent":
-        """The form's defaults, unless the command line overrides them."""
-        quick = form == "quick"
-        return Extent(
-            seconds or (0.3 if quick else SECONDS),
-            rounds or (3 if form == "full" else 1),
-            keys or (QUICK_KEYS if quick else None),
-            quick,
-        )
-
     @property
     def warm_up(self) -> float:
-        return WARM_UP_SECONDS * min(1.0, self.seconds / SECONDS)
+        return WARM_UP_SECONDS * min(1.0, self.seconds / figures.SECONDS_MIN)
+
+    @property
+    def compact_interval(self) -> float:
+        return max(COMPACT_SECONDS_MIN, COMPACT_SECONDS * self.warm_up / WARM_UP_SECONDS)
 
     def keys(self, workload: Workload) -> int:
-        return min(workload.keys, self.keys_max or workload.keys)
+        return min(workload.keys, self.keys_max or (QUICK_KEYS if self.quick else workload.keys))
 
 
 class ObjectRuns:
-    """Measures ringd and the last reference in turn, into `comparison.results["objects"]`."""
+    """Measures ringd, ringd on epoll and the last reference in turn, into `comparison.results["objects"]`."""
 
-    def __init__(self, comparison: Comparison, extent: Extent) -> None:
-        self.comparison, self.extent = comparison, extent
-        self.ours, self.reference = comparison.results["ours"], comparison.results["references"][-1]
+    def __init__(self, comparison: Comparison, extent: Extent, apiserver_bench: pathlib.Path | None) -> None:
+        self.comparison, self.extent, self.apiserver_bench = comparison, extent, apiserver_bench
+        self.group = apiserver.new_group(comparison, objects.NAME)
+        self.reference = self.group["servers"][-1]
         self.floor = pathlib.Path(comparison.loader).with_name("floor")
+        self.proxy = pathlib.Path(comparison.loader).with_name("delay_proxy")
+        # The stopped servers of the `STORED` workloads, by name.
+        self.loaded: dict[str, Server] = {}
 
     def run(self, workloads: list[Workload]) -> None:
+        with self.comparison.directory() as shared:
+            for workload in workloads:
+                names = ["floor"] if workload.name in objects.FLOORS else self.group["servers"]
+                about = self.group["workloads"][workload.name] = self.describe(workload, names)
+                for name in [] if about["problems"] else names * self.extent.rounds:
+                    self.record(workload, name, about, functools.partial(self.measure, workload, name, shared))
+                    self.comparison.save()
+
+    def describe(self, workload: Workload, names: list[str]) -> Json:
         extent = self.extent
-        table: Json = {"ours": self.ours, "reference": self.reference, "workloads": {}}
-        table.update(seconds=extent.seconds, warm_up=extent.warm_up, rounds=extent.rounds, quick=extent.quick)
-        self.comparison.results[objects.NAME] = table
-        for workload in workloads:
-            about: Json = {"keys": extent.keys(workload), "runs": {}, "problems": []}
-            table["workloads"][workload.name] = about
-            if obstacle := self.obstacle(workload):
-                about["problems"].append(f"not measured: {obstacle}")
-                continue
-            names = ["floor"] if workload.name in objects.FLOORS else [self.reference, self.ours]
-            if workload is objects.IMPORT:
-                # One run measures both servers.
-                names = [self.ours]
-            for name in names * extent.rounds:
-                self.record(workload, name, about)
-                self.comparison.save()
+        about: Json = {"keys": extent.keys(workload), "runs": {name: [] for name in names}, "problems": []}
+        if workload not in STORED:
+            about.update(seconds=extent.seconds, warm_up=extent.warm_up, interval=extent.compact_interval)
+        if obstacle := self.obstacle(workload):
+            about["problems"].append(f"not measured: {obstacle}")
+        elif workload is objects.CLOUD:
+            added = objects.shown(cloud.added_round_trip_us(self.proxy), "ms")
+            about["conditions"] = (
+                f"Three members with mutual TLS. A proxy adds {added} to the round trip between members, measured "
+                f"without load. Each member's disk is limited to {cloud.BYTES_PER_SECOND / 1e6:g} MB/s and "
+                f"{figures.digits(cloud.IOPS)} IOPS."
+            )
+        return about
 
     def obstacle(self, workload: Workload) -> str | None:
         if workload.name in objects.FLOORS and not self.floor.exists():
             return "there is no program floor beside ringd-bench"
-        if workload is objects.CLUSTER and not shutil.which("openssl"):
-            return "openssl is not installed"
-        version = self.comparison.results["servers"][self.reference]["version"]
-        if workload is objects.CLUSTER and tuple(map(int, version.split(".")[:2])) < (3, 6):
-            return "TLS 1.3 needs etcd 3.6 or newer"
-        return None
+        if workload is objects.CLOUD:
+            if not self.proxy.exists():
+                return "there is no program delay_proxy beside ringd-bench"
+            try:
+                with cloud.limited_disk(self.comparison.work, "trial"):
+                    pass
+            except NotAvailable as lack:
+                return str(lack)
+        return apiserver.mutual_tls_obstacle(self.comparison) if workload in (objects.CLUSTER, objects.CLOUD) else None
 
-    def record(self, workload: Workload, name: str, about: Json) -> None:
+    def record(self, workload: Workload, name: str, about: Json, measure: Callable[[], Json]) -> None:
         """One run. A failure is a failed check, and the other runs go on."""
         began = time.monotonic()
         try:
-            with self.comparison.directory() as directory:
-                if workload.name in objects.FLOORS:
-                    run = self.measure_floor(workload, directory)
-                elif workload is objects.IMPORT:
-                    run, reference_run = self.measure_import(workload, directory)
-                    about["runs"].setdefault(self.reference, []).append(reference_run)
-                else:
-                    run = self.measure_server(workload, name, directory)
+            run = measure()
         except NotAvailable as lack:
             about["problems"].append(f"not measured on {name}: {lack}")
         except (Failure, grpc.CallFailed, subprocess.SubprocessError) as failure:
             about["problems"].append(f"failed on {name}: {failure}")
             self.comparison.check(f"{workload.name} on {name}: {failure}", False)
         else:
-            about["runs"].setdefault(name, []).append(run)
-            took = time.monotonic() - began
-            figure = f"{run['rate']:.0f}/s" if "rate" in run else f"started in {run['start_seconds']:.1f} s"
+            about["runs"][name].append(run)
+            figure, took = figures.cell([run], workload.figures[0]), time.monotonic() - began
             print(f"{workload.name}: {name}: {figure} ({took:.0f} s)", file=sys.stderr, flush=True)
-        # The deleted files' writeback must not fall into the next run.
+        self.sync()
+
+    def sync(self) -> None:
+        """The writeback of copied or deleted files must not fall into the next run."""
         if not self.extent.quick:
             os.sync()
 
+    def verify(self, text: str, holds: bool) -> None:
+        if not holds:
+            raise Failure(f"this check failed: {text}")
+        self.comparison.check(text, True)
+
+    def verify_pods(self, workload: Workload, name: str, address: str) -> None:
+        found, keys = grpc.count(address, PODS)["keys"], self.extent.keys(workload)
+        self.verify(f"{workload.name}: {name} holds {found} of {keys} pods", found == keys)
+
+    def flags(self, workload: Workload) -> list[str]:
+        flags = ["--keys", str(self.extent.keys(workload)), "--value-bytes", str(workload.value_bytes), *workload.flags]
+        return [*flags, *(QUICK_FLAGS if self.extent.quick else ())]
+
+    def measure(self, workload: Workload, name: str, shared: pathlib.Path) -> Json:
+        if workload is objects.STORE:
+            return self.measure_store(name, self.loaded_server(name, shared))
+        with self.comparison.directory() as directory:
+            if workload is objects.IMPORT:
+                return self.measure_import(name, self.loaded_server(self.reference, shared), directory)
+            if workload.name in objects.FLOORS:
+                return self.measure_floor(workload, directory)
+            return self.measure_load(workload, name, directory)
+
     def measure_floor(self, workload: Workload, directory: pathlib.Path) -> Json:
         load_core = place_of_load(1, os.cpu_count())[0]
-        command = [str(self.floor), str(directory), "--seconds", str(min(FLOOR_SECONDS, self.extent.seconds))]
+        command = [str(self.floor), str(directory), "--seconds", str(self.extent.seconds)]
         command += ["--load-cpu", load_core, "--server-cpu", load_core if ONE_CORE in os.environ else SERVER_CORE]
         command += workload.flags
         run = subprocess.run(command, capture_output=True, text=True, timeout=OVERRUN_SECONDS_MAX, check=False)
@@ -133,68 +160,86 @@ class ObjectRuns:
             raise Failure(run.stderr.strip())
         return dict(json.loads(run.stdout))
 
-    def measure_server(self, workload: Workload, name: str, directory: pathlib.Path) -> Json:
-        comparison, keys = self.comparison, self.extent.keys(workload)
-        flags = ["--keys", str(keys), "--value-bytes", str(workload.value_bytes), *workload.flags]
-        flags += ["--device-of", str(directory)]
-        flags += QUICK_FLAGS if self.extent.quick else ()
+    def measure_load(self, workload: Workload, name: str, directory: pathlib.Path) -> Json:
+        extent, is_cluster = self.extent, workload in (objects.CLUSTER, objects.CLOUD)
+        arguments = (name, self.comparison.programs[name], directory, self.comparison.loader)
         with contextlib.ExitStack() as stack:
-            server: Any
-            if workload is objects.CLUSTER:
+            if is_cluster:
                 stack.enter_context(mutual_tls(directory))
-                server = Cluster(name, comparison.programs[name], directory, comparison.loader)
-                # Like an apiserver, the load uses every member.
-                flags += ["--endpoints", ",".join(member.address for member in server.members)]
+            server: Any
+            if workload is objects.CLOUD:
+                server = stack.enter_context(cloud.cluster(*arguments, self.proxy))
             else:
-                server = Server(name, comparison.programs[name], directory, comparison.loader)
-            stack.callback(server.stop, signal.SIGKILL)
+                server = (Cluster if is_cluster else Server)(*arguments)
+                stack.callback(server.stop, signal.SIGKILL)
             server.await_ready()
-            if workload is objects.STORE:
-                run = self.measure_store(server, keys, flags)
-            else:
-                flags += ["--warm-up", str(self.extent.warm_up), "--seconds", str(self.extent.seconds)]
-                run = server.load("objects", *flags, seconds_max=self.extent.seconds + OVERRUN_SECONDS_MAX)
-            found = grpc.count(server.address, PODS)["keys"]
-            comparison.check(f"{workload.name}: {name} holds {found} of {keys} pods", found == keys)
+            # Like an apiserver, the load uses every member.
+            endpoints = [member.address for member in (server.members if is_cluster else [server])]
+            run = {}
+            if workload is objects.CLOUD and self.apiserver_bench:
+                run["apiserver"] = apiserver.measure(self.apiserver_bench, endpoints, "get", extent.seconds)
+            flags = [*self.flags(workload), "--endpoints", ",".join(endpoints), "--device-of", directory]
+            flags += ["--warm-up", extent.warm_up, "--seconds", extent.seconds]
+            flags += ["--compact-interval", extent.compact_interval]
+            run |= server.load("objects", *flags, seconds_max=extent.seconds + OVERRUN_SECONDS_MAX)
+            self.verify_pods(workload, name, server.address)
             return run
 
-    def measure_import(self, workload: Workload, directory: pathlib.Path) -> tuple[Json, Json]:
-        """Restarts etcd on its own data, then starts ringd on that directory. Returns ringd's run and etcd's."""
-        comparison, keys = self.comparison, self.extent.keys(workload)
-        # No load runs during a start, so both servers get the load generator's core too.
-        cores = min(2, os.cpu_count() or 1)
-        with contextlib.ExitStack() as stack:
-            etcd = Server("member", comparison.programs[self.reference], directory, comparison.loader, cores=cores)
-            stack.callback(etcd.stop, signal.SIGKILL)
-            etcd.await_ready()
-            flags = ("--keys", keys, "--value-bytes", workload.value_bytes, *workload.flags)
-            etcd.load("objects-load", *flags, seconds_max=OVERRUN_SECONDS_MAX)
-            # etcd fast-forwards a random part of its election timeout, so one restart is not representative.
-            restart_seconds = statistics.median(etcd.restart() for _ in range(1 if self.extent.quick else RESTARTS))
-            hashes = etcd.hashes()
-            etcd.stop()
-            began = time.monotonic()
-            ringd = Server("member", comparison.programs[self.ours], directory, comparison.loader, etcd.peer, cores)
-            stack.callback(ringd.stop, signal.SIGKILL)
-            ringd.await_ready(RESTART_SECONDS)
-            import_seconds = time.monotonic() - began
-            comparison.check(f"{workload.name}: the revision and hash are etcd's", ringd.hashes() == hashes)
-            return {"start_seconds": import_seconds}, {"start_seconds": restart_seconds}
+    def loaded_server(self, name: str, shared: pathlib.Path) -> Server:
+        """A stopped server whose data directory has the pods of the `STORED` workloads."""
+        if name not in self.loaded:
+            with self.stopped_afterwards(
+                Server(name, self.comparison.programs[name], shared, self.comparison.loader)
+            ) as server:
+                server.await_ready()
+                server.load("objects-load", *self.flags(objects.STORE), seconds_max=OVERRUN_SECONDS_MAX)
+                settle([server], 2 * self.comparison.settings.settle_seconds)
+            self.loaded[name] = server
+            self.sync()
+        return self.loaded[name]
 
-    def measure_store(self, server: Server, keys: int, flags: list[str]) -> Json:
+    @staticmethod
+    @contextlib.contextmanager
+    def stopped_afterwards(server: Server) -> Iterator[Server]:
+        try:
+            yield server
+        finally:
+            server.stop()
+
+    def measure_store(self, name: str, server: Server) -> Json:
         def load(scenario: str, *more: object) -> Json:
-            limit = ("--seconds", READ_SECONDS_MAX)
-            return dict(server.load(scenario, *flags, *limit, *more, seconds_max=OVERRUN_SECONDS_MAX))
+            flags = (*self.flags(objects.STORE), "--seconds", READ_SECONDS_MAX, *more)
+            run = dict(server.load(scenario, *flags, seconds_max=OVERRUN_SECONDS_MAX))
+            if run["seconds"] >= READ_SECONDS_MAX:
+                raise Failure(f"{scenario} did not finish within {READ_SECONDS_MAX} s")
+            return run
 
-        # A fixed number of gets, so that both servers meet the same share of keys for the first time.
-        gets = ("objects-get", "--total", max(1, keys // 4))
-        run = load("objects-load")
-        settle([server], 2 * self.comparison.settings.settle_seconds)
-        run["restart_seconds"] = server.restart()
-        run.update(server.file_bytes())
-        run["get"] = load(*gets)
-        server.restart()
-        run["list"] = load("objects-list")
-        load(*gets)
-        run.update(server.memory())
+        # A fixed number of gets, so that all servers meet the same share of keys for the first time.
+        gets = ("objects-get", "--total", max(1, self.extent.keys(objects.STORE) // 4))
+        with self.stopped_afterwards(server):
+            run: Json = {"start_seconds": server.restart(), **server.file_bytes()}
+            run["get"] = load(*gets)
+            server.restart()
+            run["list"] = load("objects-list")
+            load(*gets)
+            run |= server.memory()
+            self.verify_pods(objects.STORE, name, server.address)
+            return run
+
+    def measure_import(self, name: str, etcd: Server, directory: pathlib.Path) -> Json:
+        """Starts a server on a copy of etcd's data directory."""
+        shutil.copytree(etcd.data, directory / etcd.data.name)
+        self.sync()
+        # No load runs during a startup, so the server gets the load generator's core too.
+        cores = min(2, os.cpu_count() or 1)
+        began = time.monotonic()
+        server = Server(etcd.name, self.comparison.programs[name], directory, self.comparison.loader, etcd.peer, cores)
+        try:
+            server.await_ready(RESTART_SECONDS)
+            run = {"start_seconds": time.monotonic() - began, "hashes": server.hashes()}
+        finally:
+            server.stop(signal.SIGKILL)
+        earlier = self.group["workloads"][objects.IMPORT.name]["runs"].values()
+        is_same = all(each["hashes"] == run["hashes"] for runs in earlier for each in runs)
+        self.verify(f"{objects.IMPORT.name}: {name} has the other servers' revision and hash", is_same)
         return run

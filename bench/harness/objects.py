@@ -1,26 +1,15 @@
-"""The table of Kubernetes-sized objects: its workloads, its aims, and its rows as text. Pure functions."""
+"""The tables of Kubernetes-sized objects: their workloads and their rows as text. Pure functions."""
 
-import statistics
+import dataclasses
 from dataclasses import dataclass
-from typing import Any
 
-Json = dict[str, Any]
+from . import figures
+from .figures import SCALES, Figure, Table
+from .figures import Json as Json
 
 NAME = "objects"
 TITLE = "Kubernetes-sized objects"
-MIB = 2**20
-
-
-@dataclass(frozen=True)
-class Figure:
-    """One row of the table. `path` is a dotted path into a run; the aim is a ratio to etcd or a limit for ringd."""
-
-    title: str
-    path: str
-    unit: str
-    ratio_min: float | None = None
-    ratio_max: float | None = None
-    limit: float | None = None
+CLOUD_TITLE = "As in a cloud"
 
 
 @dataclass(frozen=True)
@@ -31,175 +20,160 @@ class Workload:
     keys: int = 30_000
     value_bytes: int = 10_000
     flags: tuple[str, ...] = ()
+    # Whether it runs without `--full` or its name.
+    is_default: bool = True
 
 
-def full_load(ratio_min: float | None = None, has_limits: bool = True) -> tuple[Figure, ...]:
-    limit_us = 100_000 if has_limits else None
-    return (
-        Figure("updates", "rate", "/s", ratio_min=ratio_min),
-        Figure("update p99", "p99_us", "ms"),
-        Figure("event delay p99", "event_delay.p99_us", "ms", limit=limit_us),
-        Figure("heartbeat p99", "heartbeats.p99_us", "ms", limit=limit_us),
-        Figure("watches cancelled", "watches_cancelled", "", limit=0),
-    )
-
-
+UPDATES = Figure("updates", "rate", "/s")
+UPDATE_P50, UPDATE_P99 = Figure("update p50", "p50_us", "ms"), Figure("update p99", "p99_us", "ms")
+HEARTBEAT_P99 = Figure("heartbeat p99", "heartbeats.p99_us", "ms")
 CPU = Figure("CPU per update", "server_cpu_us", "µs")
-LOAD_BUSY = Figure("load generator's core busy", "client_busy", "%")
-FULL = Workload("objects-full", "{keys} pods of {size}, full load", (*full_load(8), CPU, LOAD_BUSY))
-FLOOR = Workload("objects-floor", "The floor: the same bytes only received, written and sent", ())
-PACED_FLOOR = Workload("objects-paced-floor", "The floor at 1 000 updates/s", (), flags=("--rate", "1000"))
-# Each floor, by name, with the workload and the figures that are compared with it.
-FLOORS = {FLOOR.name: (FULL.name, (FULL.figures[0], CPU)), PACED_FLOOR.name: ("objects-paced", (CPU,))}
+LOAD_BUSY = Figure("load generator's CPU, of one core", "client_busy", "%")
+FULL_LOAD = (
+    UPDATES,
+    UPDATE_P99,
+    Figure("event delay p99", "event_delay.p99_us", "ms"),
+    HEARTBEAT_P99,
+    Figure("watches cancelled", "watches_cancelled", ""),
+)
+STORE_BYTES = Figure("on disk, without the WAL", "store_bytes", "MiB")
+RESIDENT = Figure("resident memory after reads", "rss_bytes", "MiB")
+FIRST_READ = Figure("startup to first read: ringd imports, etcd restarts", "start_seconds", "s")
+# Of the apiserver benchmark's case `get`, which runs on the members in the cloud before the pods are loaded.
+CLOUD_READS = (
+    Figure("read p50", "apiserver.read_p50_us", "ms"),
+    Figure("read p90", "apiserver.read_p90_us", "ms"),
+    Figure("update p50", "apiserver.update_p50_us", "ms"),
+    Figure("update p90", "apiserver.update_p90_us", "ms"),
+)
+
+ONE_MEMBER = "One member, {keys} pods of {size}"
+CLUSTER = Workload(
+    "objects-cluster",
+    "Three members, mutual TLS, {keys} pods of {size}, full load",
+    (*FULL_LOAD, CPU, LOAD_BUSY),
+    keys=10_000,
+)
+CLOUD = Workload(
+    "objects-cloud", "{keys} pods of {size}, full load", (UPDATES, UPDATE_P99, HEARTBEAT_P99), keys=CLUSTER.keys
+)
+FULL = Workload("objects-full", f"{ONE_MEMBER}, full load", (*FULL_LOAD, CPU, LOAD_BUSY))
+PACED = Workload(
+    "objects-paced",
+    f"{ONE_MEMBER}, 1 000 updates/s offered",
+    (
+        UPDATES,
+        UPDATE_P50,
+        UPDATE_P99,
+        CPU,
+        Figure("written to disk per update", "disk_written_bytes_per_call", "B"),
+        Figure("the same, counted at the device", "device_written_bytes_per_call", "B"),
+        Figure("read from disk per update", "disk_read_bytes_per_call", "B"),
+    ),
+    flags=("--rate", "1000"),
+)
+FLOOR = Workload(
+    "objects-floor", "The floor: the same bytes only received, written and sent", (UPDATES, CPU), is_default=False
+)
+PACED_FLOOR = Workload(
+    "objects-paced-floor", "The floor at 1 000 updates/s", (CPU,), flags=PACED.flags, is_default=False
+)
+# Each floor, by name, with the workload that is compared with it.
+FLOORS = {FLOOR.name: FULL.name, PACED_FLOOR.name: PACED.name}
 STORE = Workload(
     "objects-store",
-    "{keys} pods of {size}",
+    ONE_MEMBER,
     (
-        Figure("store on disk, without the WAL", "store_bytes", "MiB", ratio_max=1 / 4),
-        Figure("resident after reads", "rss_bytes", "MiB", ratio_max=1 / 2),
-        Figure("pages of 500 just after a restart", "list.rate", "/s", ratio_min=4),
-        Figure("random gets just after a restart", "get.rate", "/s", ratio_min=8),
+        STORE_BYTES,
+        RESIDENT,
+        Figure("restart to first read", "start_seconds", "s"),
+        Figure("first list after a restart, in pages of 500", "list.seconds", "s"),
+        Figure("random gets of a quarter as many pods after a restart", "get.seconds", "s"),
     ),
-    keys=200_000,
+    keys=100_000,
 )
-IMPORT = Workload(
-    "objects-import",
-    "etcd's directory with {keys} pods of {size}",
-    (Figure("from start to first read, with ringd's import", "start_seconds", "s", ratio_max=2),),
-    keys=200_000,
-)
-CLUSTER = Workload(
-    "objects-cluster", "Three members, mutual TLS, {keys} pods of {size}, full load", full_load(has_limits=False)
-)
+IMPORT = Workload("objects-import", "etcd's data directory with {keys} pods of {size}", (FIRST_READ,), keys=STORE.keys)
 WORKLOADS = (
+    CLUSTER,
+    CLOUD,
     FULL,
     FLOOR,
     Workload(
+        "objects-1.37",
+        f"{ONE_MEMBER}, full load in the shape of Kubernetes 1.37",
+        (*FULL_LOAD, CPU),
+        flags=("--kubernetes", "1.37"),
+    ),
+    Workload(
         "objects-incompressible",
-        "{keys} incompressible pods of {size}, full load",
-        full_load(5),
+        "One member, {keys} incompressible pods of {size}, full load",
+        FULL_LOAD,
         flags=("--incompressible", "1"),
     ),
-    Workload("objects-20k", "{keys} pods of {size}, full load", full_load(6), keys=20_000, value_bytes=20_000),
-    Workload("objects-6k", "{keys} pods of {size}, full load", full_load(), value_bytes=6_000),
-    Workload(
-        "objects-paced",
-        "{keys} pods of {size}, 1 000 updates/s",
-        (
-            Figure("updates", "rate", "/s"),
-            Figure("update p50", "p50_us", "ms"),
-            Figure("update p99", "p99_us", "ms"),
-            Figure("CPU per update", "server_cpu_us", "µs", ratio_max=1 / 3),
-            Figure("written to disk per update", "disk_written_bytes_per_call", "B", ratio_max=1 / 2),
-            Figure("the same, counted at the device", "device_written_bytes_per_call", "B", ratio_max=1 / 2),
-            # "About nothing": a hundredth of a pod.
-            Figure("read from disk per update", "disk_read_bytes_per_call", "B", limit=100),
-        ),
-        flags=("--rate", "1000"),
-    ),
+    Workload("objects-20k", FULL.title, FULL_LOAD, keys=20_000, value_bytes=20_000, is_default=False),
+    Workload("objects-6k", FULL.title, FULL_LOAD, value_bytes=6_000, is_default=False),
+    PACED,
     PACED_FLOOR,
     STORE,
     IMPORT,
-    CLUSTER,
 )
 NAMES = {NAME, *(workload.name for workload in WORKLOADS)}
-SCALES = {"ms": 1e-3, "MiB": 1 / MIB, "%": 100}
 
 
-def selected(only: tuple[str, ...]) -> list[Workload]:
-    return [workload for workload in WORKLOADS if not only or NAME in only or workload.name in only]
-
-
-def is_alone(results: Json) -> bool:
-    """Whether a comparison has this table and no other."""
-    return NAME in results and not results["scenarios"] and not results["sweeps"]
-
-
-def median(runs: list[Json], path: str) -> float | None:
-    """The median of a figure over the rounds; None unless every round has it."""
-    values: list[Any] = list(runs)
-    for key in path.split("."):
-        values = [(value or {}).get(key) for value in values]
-    return statistics.median(values) if values and None not in values else None
+def selected(only: tuple[str, ...], form: str) -> list[Workload]:
+    has_group = not only or NAME in only
+    return [each for each in WORKLOADS if each.name in only or has_group and (each.is_default or form != "default")]
 
 
 def shown(value: float | None, unit: str) -> str:
-    if value is None:
-        return "–"
-    value *= SCALES.get(unit, 1)
-    digits = f"{value:,.0f}".replace(",", " ") if value >= 100 else f"{value:.3g}"
-    return f"{digits}{'' if unit in ('', '/s', '×') else ' '}{unit}"
+    return figures.median_and_range([] if value is None else [value * SCALES.get(unit, 1)], unit)
 
 
-def ratio(ours: float | None, theirs: float | None) -> float | None:
-    return ours / theirs if ours is not None and theirs else None
+def title_of(workload: Workload, about: Json) -> str:
+    return workload.title.format(keys=shown(about["keys"], ""), size=f"{workload.value_bytes // 1000} KB")
 
 
-def aim(figure: Figure, ours: float | None, theirs: float | None) -> str:
-    """The aim of a row, and whether ringd meets it."""
-    times = ratio(ours, theirs)
-    if figure.ratio_min is not None:
-        text, met = f"≥ {figure.ratio_min:g}×", None if times is None else times >= figure.ratio_min
-    elif figure.ratio_max is not None:
-        text = f"≤ {figure.ratio_max:g}×" if figure.ratio_max > 1 else f"≤ 1/{1 / figure.ratio_max:g}"
-        met = None if times is None else times <= figure.ratio_max
-    elif figure.limit is not None:
-        text = f"≤ {shown(figure.limit, figure.unit)}" if figure.limit else "0"
-        met = None if ours is None else ours <= figure.limit
-    else:
-        return ""
-    return text if met is None else f"{text}: {'met' if met else 'MISSED'}"
+def rows(group: Json, workload: Workload) -> list[list[str]]:
+    about, servers = group["workloads"][workload.name], group["servers"]
+    title, found = title_of(workload, about), []
+    if any(about["runs"].values()):
+        is_floor = workload.name in FLOORS
+        found = (
+            floor_rows(group, workload) if is_floor else figures.rows(title, workload.figures, about["runs"], servers)
+        )
+    if any("apiserver" in run for runs in about["runs"].values() for run in runs):
+        found += figures.rows("Consistent GET through the watch cache", CLOUD_READS, about["runs"], servers)
+    return found + figures.problem_rows(title, about["problems"], servers)
 
 
-def headings(table: Json) -> list[str]:
-    return ["work", "figure", table["ours"], table["reference"], "ratio", "aim"]
-
-
-def rows(table: Json) -> list[list[str]]:
-    """The rows of `results["objects"]`, in the order of `WORKLOADS`."""
-    found = []
-    for workload in WORKLOADS:
-        about = table["workloads"].get(workload.name)
-        if about is None:
-            continue
-        title = workload.title.format(keys=shown(about["keys"], ""), size=f"{workload.value_bytes // 1000} KB")
-        if workload.name in FLOORS and about["runs"]:
-            found += floor_rows(table, workload, about["runs"]["floor"])
-        for figure in workload.figures if about["runs"] else ():
-            servers = (table["ours"], table["reference"])
-            ours, theirs = (median(about["runs"].get(server, []), figure.path) for server in servers)
-            times = None if figure.unit in ("", "%") else ratio(ours, theirs)
-            cells = [shown(ours, figure.unit), shown(theirs, figure.unit), shown(times, "×")]
-            verdict = "" if table.get("quick") else aim(figure, ours, theirs)
-            found.append([title, figure.title, *cells, verdict])
-        for problem in about["problems"]:
-            found.append([title, problem.splitlines()[0].replace("|", "/"), "–", "–", "–", ""])
-    return found
-
-
-def floor_rows(table: Json, workload: Workload, runs: list[Json]) -> list[list[str]]:
+def floor_rows(group: Json, workload: Workload) -> list[list[str]]:
     """The floor's figures, and each server's on the same load as a multiple of them."""
-    compared, figures = FLOORS[workload.name]
-    measured = table["workloads"].get(compared, {}).get("runs", {})
+    floor = group["workloads"][workload.name]["runs"]["floor"]
+    measured = group["workloads"].get(FLOORS[workload.name], {}).get("runs", {})
     found = []
-    for figure in figures:
-        floor = median(runs, figure.path)
-        servers = (table["ours"], table["reference"])
-        multiples = [ratio(median(measured.get(server, []), figure.path), floor) for server in servers]
-        cells = ["–" if times is None else f"{shown(times, '×')} the floor" for times in multiples]
-        found.append([workload.title, f"{figure.title}: {shown(floor, figure.unit)}", *cells, "–", ""])
+    for figure in workload.figures:
+        multiples = [figures.ratio(measured.get(server, []), floor, figure.path) for server in group["servers"]]
+        cells = [times if times == "–" else f"{times} the floor" for times in multiples]
+        found.append([workload.title, f"{figure.title}: {figures.cell(floor, figure)}", *cells, "–"])
     return found
 
 
-def method(table: Json) -> str:
-    rounds = "1 round" if table["rounds"] == 1 else f"Medians of {table['rounds']} rounds"
-    return f"{rounds} on fresh servers; {table['seconds']:g} s measured after {table['warm_up']:.3g} s of warm-up."
+def table(group: Json, title: str, workloads: list[Workload]) -> Table:
+    measured = [group["workloads"][workload.name] for workload in workloads]
+    method = f"{figures.extent(measured)}."
+    for warm_up, interval in sorted({(each["warm_up"], each["interval"]) for each in measured if "warm_up" in each}):
+        method += f" Loads run on fresh servers after {warm_up:.3g} s of warm-up, and compact every {interval:.3g} s."
+    if STORE in workloads or IMPORT in workloads:
+        method += " For sizes and startup times, each server is loaded once and restarted in every round."
+    found = [row for workload in workloads for row in rows(group, workload)]
+    return Table(title, method, figures.headings(group["servers"]), found)
 
 
-def merged(runs: list[Json]) -> Json | None:
-    """The tables of several comparisons as one, oldest first: a workload counts as it was measured last."""
-    tables = [results[NAME] for results in runs if NAME in results]
-    if not tables:
-        return None
-    same = [table for table in tables if table["reference"] == tables[-1]["reference"]]
-    return {**tables[-1], "workloads": {name: each for table in same for name, each in table["workloads"].items()}}
+def tables(group: Json) -> list[Table]:
+    """Of `results["objects"]`, with the rows in the order of `WORKLOADS`."""
+    local = [each for each in WORKLOADS if each.name in group["workloads"] and each is not CLOUD]
+    found = [table(group, TITLE, local)] if local else []
+    if about := group["workloads"].get(CLOUD.name):
+        cloud = table(group, CLOUD_TITLE, [CLOUD])
+        found.append(dataclasses.replace(cloud, method=f"{about.get('conditions', '')} {cloud.method}".strip()))
+    return found

@@ -21,12 +21,13 @@ import sys
 from . import grpc, report
 from .charts import Axis, Line, lines
 from .compare import build
-from .machine import ROOT, TARGET, Failure, command_line, machine, results_folder
+from .machine import ROOT, TARGET, Failure, command_line, results_folder
+from .network import isolated_machine
 from .runs import TemporaryDirectory
 from .server import NotAvailable, Server, settle
 
 KEYS, VALUE_BYTES = 100_000, 256
-OURS, THEIRS = "ringd", "etcd 3.7.4"
+OURS, THEIRS = "ringd", "etcd 3.7.5"
 # Of what a server carries.
 SHARES = (0.5, 0.9, 1.5, 2.0, 3.0, 5.0)
 FULL, OVERLOADED = 0.9, 5.0
@@ -62,7 +63,7 @@ def parse():
     parser.add_argument("--quick", action="store_true", help="a smoke run: nothing is judged but that it works")
     parser.add_argument("--seconds", type=float, help="of each run (5)")
     parser.add_argument("--only", choices=[load.name for load in LOADS], help="one kind of load")
-    parser.add_argument("--etcd", type=pathlib.Path, metavar="PATH", help="instead of etcd 3.7.4")
+    parser.add_argument("--etcd", type=pathlib.Path, metavar="PATH", help="instead of etcd 3.7.5")
     parser.add_argument("--no-etcd", action="store_true", help="ringd alone")
     parser.add_argument("--ringd", type=pathlib.Path, metavar="PATH", help="instead of building it")
     parser.add_argument("--loader", type=pathlib.Path, metavar="PATH", help="a ringd-bench instead of building it")
@@ -198,7 +199,7 @@ def run(arguments):
     output = results_folder("overload", arguments.output)
     found = {}
     with TemporaryDirectory(work) as directory:
-        results = {"machine": machine(directory), "ours": OURS, "references": [*programs][1:], "found": found}
+        results = {"machine": isolated_machine(directory), "ours": OURS, "references": [*programs][1:], "found": found}
         results["settings"] = {
             "form": "quick" if arguments.quick else "default",
             "seconds": arguments.seconds,

@@ -18,7 +18,8 @@ from typing import Any
 
 from . import grpc, tables
 from .compare import build
-from .machine import ROOT, TARGET, Failure, command_line, machine, results_folder
+from .machine import ROOT, TARGET, Failure, command_line, results_folder
+from .network import isolated_machine
 from .runs import TemporaryDirectory
 from .server import SERVER_CORE, Server, exit_code
 
@@ -128,7 +129,7 @@ def rows(found: Json) -> list[list[str]]:
             f"{found['stored_bytes'] / 1e6:.0f} MB, {share:.3f} of the values' bytes",
             f"at most {SIZE_RATIO_MAX}",
         ],
-        ["etcd 3.7.4 applies", f"{etcd_rate:.0f} revisions/s", ""],
+        ["etcd 3.7.5 applies", f"{etcd_rate:.0f} revisions/s", ""],
     ]
     for name, title in (("history", "restore with all history"), ("compacted", "restore after a compaction")):
         seconds, megabytes = found[name]["seconds"], found[name]["file_bytes"] / 1e6
@@ -147,7 +148,7 @@ def run(arguments: argparse.Namespace) -> int:
     arguments.ringctl = arguments.ringctl.resolve()
     (TARGET / "tmp").mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory(TARGET / "tmp") as directory:
-        results = {"machine": machine(directory), "command": command_line("scripts/point-in-time")}
+        results = {"machine": isolated_machine(directory), "command": command_line("scripts/point-in-time")}
         etcd_rate = measure_etcd(arguments, directory)
         server = Server("ringd", ringd, directory, arguments.loader)
         backup = BackupRun(arguments.ringctl, server, directory)

@@ -2,10 +2,9 @@
 
 import pathlib
 from html import escape
-from math import log10
 
-from . import objects, scenarios, summary, tables
-from .charts import Axis, Line, bars, lines, reach
+from . import scenarios, summary, tables
+from .charts import Axis, Line, bars, lines
 from .scenarios import METRICS
 from .tables import number, show
 
@@ -29,8 +28,7 @@ def page(results):
     """The whole page of a results.json."""
     sections = [
         opening(results),
-        objects_section(results),
-        goals(results),
+        *(kubernetes_section(results, table) for table in tables.kubernetes_tables(results)),
         throughput(results),
         distributions(results),
         curves(results),
@@ -130,75 +128,9 @@ def tile_values(results):
             yield summary.reached(ratio), f"{first}’s {text}"
 
 
-def objects_section(results: objects.Json) -> str:
-    table = results.get(objects.NAME)
-    if not table:
-        return ""
-    about = f'<h2>{objects.TITLE}</h2>\n<p class="soft">{escape(objects.method(table))}</p>\n'
-    return about + sheet(results, objects.headings(table), objects.rows(table))
-
-
-def goals(results):
-    judged = [goal for goal in summary.goals(results) if goal["against"]]
-    alone = summary.write_alone(results)
-    if not judged:
-        return ""
-    most = 10 ** max(0.7, 0.1 + max(place(goal) for goal in judged))
-    head = "".join(f'<th class="text wide" colspan="2">{escape(name)}</th>' for name in results["references"])
-    named = [
-        goal["title"] if at == 0 or goal["title"] != judged[at - 1]["title"] else "" for at, goal in enumerate(judged)
-    ]
-    body = "".join(goal_row(results, goal, name, most) for goal, name in zip(judged, named, strict=True))
-    if alone:
-        verdict = said(alone["met"])
-        body += (
-            f'<tr><td class="text">Durable puts, one at a time</td><td class="text">p50 over the floor’s '
-            f"({number(alone['floor_us'])} µs)</td><td>≤ {alone['at_most']:g} ×</td>"
-            f"<td>{summary.reached(alone['ratio'])} {verdict}</td>"
-            + "<td></td>" * (2 * len(results["references"]) - 1)
-            + "</tr>"
-        )
-    missing = sum(not goal["against"] for goal in summary.goals(results))
-    left = f" {missing} goals have no figure in this run." if missing else ""
-    return (
-        '<h2>Goals</h2>\n<p class="soft">ringd’s figure over the reference’s. Bars show on a log scale how many times '
-        f"better ringd is, from 1 × to {number(most, 2)} ×; the upright line is the goal.{left}</p>\n"
-        '<div class="sheet"><table><tr><th class="text">work</th><th class="text">figure</th><th>goal</th>'
-        f"{head}</tr>{body}</table></div>"
-    )
-
-
-def place(goal):
-    """How far right a goal's bars reach, as a power of ten."""
-    values = [better(goal, each["ratio"]) for each in goal["against"].values()] + [wanted(goal)]
-    return max(log10(max(value, 1)) for value in values)
-
-
-def better(goal, ratio):
-    return ratio if goal["at_least"] else 1 / max(ratio, 1e-6)
-
-
-def wanted(goal):
-    return goal["at_least"] or 1 / goal["at_most"]
-
-
-def said(met):
-    return '<span class="met-text">met</span>' if met else '<span class="missed-text">missed</span>'
-
-
-def goal_row(results, goal, name, most):
-    cells = f'<td class="text">{escape(name)}</td><td class="text">{escape(goal["metric"])}</td>'
-    cells += f"<td>{escape(summary.asked(goal))}</td>"
-    for server in results["references"]:
-        against = goal["against"].get(server)
-        if not against:
-            cells += "<td>–</td><td></td>"
-            continue
-        reached = summary.reached(against["ratio"])
-        tip = f"{goal['title']}, {goal['metric']}: {reached} that of {server}, {summary.asked(goal)} asked"
-        bar = reach(better(goal, against["ratio"]), wanted(goal), most, tip)
-        cells += f'<td>{reached} {said(against["met"])}</td><td class="wide">{bar}</td>'
-    return f"<tr>{cells}</tr>"
+def kubernetes_section(results, table):
+    about = f'<h2>{escape(table.title)}</h2>\n<p class="soft">{escape(table.method)}</p>\n'
+    return about + sheet(results, table.headings, table.rows)
 
 
 def titles(results):
@@ -502,7 +434,7 @@ def all_figures(results):
 def checks(results):
     held = [check["check"] for check in results["checks"] if check["holds"]]
     failed = [check["check"] for check in results["checks"] if not check["holds"]]
-    listed = "".join(f'<li class="missed-text">{escape(text)}</li>' for text in failed)
+    listed = "".join(f'<li class="failed-text">{escape(text)}</li>' for text in failed)
     good = "".join(f"<li>{escape(text)}</li>" for text in held)
     commands = escape("\n".join(tables.commands(results)))
     return (

@@ -1,10 +1,12 @@
 """The runs: servers in turn under the same load, and the checks that the work was really done on each."""
 
+import contextlib
 import dataclasses
 import json
 import math
 import shutil
 import signal
+import statistics
 import sys
 import tempfile
 import threading
@@ -30,7 +32,7 @@ LONG_SECONDS = 10
 # Copying a data directory and starting on it a few times, as planned.
 RESTARTS_SECONDS = 4
 # Kills of a cluster's leader, by the form, and what one takes, as planned.
-FAILOVERS = {"quick": 1, "default": 10, "full": 20}
+FAILOVERS = {"quick": 1, "default": 5, "full": 20}
 FAILOVER_SECONDS = 4
 # A member that has just come back has little to do before the next kill.
 FAILOVER_SETTLE_SECONDS = 0.5
@@ -85,7 +87,7 @@ class Comparison:
         self.deadline = settings.began + 60 * minutes if minutes else math.inf
         self.servers = []
         self.histograms = False
-        results.update({"scenarios": [], "curves": [], "sweeps": [], "checks": [], "loaded": {}, "restarts": {}})
+        results.update({"scenarios": [], "curves": [], "sweeps": [], "checks": [], "loaded": {}})
 
     # The whole of it.
 
@@ -104,7 +106,8 @@ class Comparison:
                 self.run_stage(stage)
         for sweep in scenarios.SWEEPS:
             if f"{sweep.name}-sweep" in self.settings.only or self.settings.form == "full" and not self.settings.only:
-                sweeps.run(self, sweep)
+                with self.noting_failed_checks(f"{sweep.name}-sweep"):
+                    sweeps.run(self, sweep)
 
     def fit(self, stages):
         """Plans the stages. What would take longer than there is time for gets shorter runs, then fewer rounds; in the
@@ -149,7 +152,7 @@ class Comparison:
 
     def plan(self, stage):
         per_run, servers = self.seconds_of_run(self.settings.seconds), len(self.programs)
-        self.progress.plan(self.fill_seconds(stage) * servers)
+        self.progress.plan(self.fill_seconds(stage) * servers * self.fills(stage))
         for scenario in stage.scenarios:
             if self.is_run(stage, scenario):
                 rounds, seconds = self.extent(scenario)
@@ -157,7 +160,7 @@ class Comparison:
         for curve in filter(self.is_drawn, stage.curves):
             self.progress.plan(per_run * len(self.shares_of(curve)) * servers)
         if stage.measures_store:
-            self.progress.plan(RESTARTS_SECONDS * servers)
+            self.progress.plan(RESTARTS_SECONDS * servers * self.fills(stage))
         if self.is_killed(stage):
             self.progress.plan(FAILOVER_SECONDS * FAILOVERS[self.settings.form] * servers)
 
@@ -170,7 +173,8 @@ class Comparison:
 
     def is_run(self, stage, scenario):
         only = self.settings.only
-        if not only or scenario.name in only or stage.name in only:
+        has_stage = not only or stage.name in only
+        if scenario.name in only or has_stage and (scenario.is_default or self.settings.form != "default"):
             return True
         # What arrives at a share of a maximum needs the maximum.
         bases = {each.share_of for each in stage.scenarios if each.name in only}
@@ -178,7 +182,12 @@ class Comparison:
         return scenario.name in bases
 
     def is_drawn(self, curve):
-        return not self.settings.only or f"{curve.name}-curve" in self.settings.only
+        only = self.settings.only
+        return f"{curve.name}-curve" in only or not only and self.settings.form != "default"
+
+    def fills(self, stage):
+        """How often a stage's servers are started and filled."""
+        return self.settings.rounds if stage.measures_store else 1
 
     def is_killed(self, stage):
         only = set(self.settings.only)
@@ -188,13 +197,9 @@ class Comparison:
         """Rounds and seconds: the form's, unless the scenario has its own; a smoke run has none of its own."""
         if self.settings.form == "quick":
             return self.settings.rounds, self.settings.seconds
-        if self.settings.form == "full":
-            if scenario.full_seconds:
-                return 1, scenario.full_seconds
-            return self.settings.rounds, scenario.seconds or self.settings.seconds
-        return min(scenario.rounds or self.settings.rounds, self.settings.rounds), (
-            scenario.seconds or self.settings.seconds
-        )
+        if self.settings.form == "full" and scenario.full_seconds:
+            return 1, scenario.full_seconds
+        return self.settings.rounds, scenario.seconds or self.settings.seconds
 
     def shares_of(self, curve):
         return curve.shares[1::2] if self.settings.form == "quick" else curve.shares
@@ -202,7 +207,8 @@ class Comparison:
     def keys_of(self, stage):
         if self.settings.form == "quick":
             return stage.quick_keys
-        return min(stage.keys, self.settings.keys or stage.keys)
+        usual = stage.default_keys if self.settings.form == "default" else None
+        return min(stage.keys, self.settings.keys or usual or stage.keys)
 
     # Stages.
 
@@ -213,30 +219,47 @@ class Comparison:
         keys = self.keys_of(stage)
         if not self.has_time(self.fill_seconds(stage) * len(self.programs)):
             return self.leave_out(stage)
-        with self.directory() as path, self.started(path, kind=Cluster if stage.members > 1 else Server):
-            if stage.measures_store or stage.members > 1:
-                self.check_hashes(stage.value_bytes)
-            loaded = self.fill(keys, stage.value_bytes, self.fill_seconds(stage))
-            if stage.members > 1:
-                self.check_counts()
-            if stage.measures_store:
-                self.results["loaded"] = loaded
-                self.measure_restarts(path)
-            for scenario in stage.scenarios:
-                if self.is_run(stage, scenario):
-                    self.run_scenario(stage, scenario, keys)
-            for curve in filter(self.is_drawn, stage.curves):
-                self.run_curve(stage, curve, keys)
+        with self.noting_failed_checks(stage.name):
+            for number in range(self.fills(stage)):
+                with self.directory() as path, self.started(path, kind=Cluster if stage.members > 1 else Server):
+                    self.run_on_fresh_servers(stage, keys, path, number)
             if stage.measures_store and self.settings.form == "full" and not self.settings.only:
                 self.measure_versions(keys, stage.value_bytes)
-            if stage.members > 1:
-                self.check_members()
-            if self.is_killed(stage):
-                self.measure_failovers()
+
+    @contextlib.contextmanager
+    def noting_failed_checks(self, name):
+        """A group with a failed check is not published."""
+        before = len(self.results["checks"])
+        try:
+            yield
+        finally:
+            if not all(check["holds"] for check in self.results["checks"][before:]):
+                self.results.setdefault("failed_stages", []).append(name)
+
+    def run_on_fresh_servers(self, stage, keys, path, number):
+        """One round of the stage that measures the store, or all rounds of another."""
+        if stage.measures_store or stage.members > 1:
+            self.check_hashes(stage.value_bytes)
+        loaded = self.fill(keys, stage.value_bytes, self.fill_seconds(stage), rests=stage.measures_store)
+        if stage.members > 1:
+            self.check_counts()
+        if stage.measures_store:
+            self.measure_store(path, loaded, keys, stage.value_bytes)
+        for scenario in stage.scenarios:
+            if self.is_run(stage, scenario):
+                self.run_scenario(stage, scenario, keys, number if stage.measures_store else None)
+        if number == self.fills(stage) - 1:
+            for curve in filter(self.is_drawn, stage.curves):
+                self.run_curve(stage, curve, keys)
+        if stage.members > 1:
+            self.check_members()
+        if self.is_killed(stage):
+            self.measure_failovers()
 
     def leave_out(self, stage):
         left_out = {"stage": stage.name, "status": "left out", "reason": NO_TIME, "runs": {}}
-        self.results["scenarios"] += [{"name": e.name, "title": e.title, **left_out} for e in stage.scenarios]
+        wanted = [each for each in stage.scenarios if self.is_run(stage, each)]
+        self.results["scenarios"] += [{"name": e.name, "title": e.title, **left_out} for e in wanted]
 
     def directory(self):
         return TemporaryDirectory(self.work)
@@ -245,7 +268,7 @@ class Comparison:
         """All servers, or those of some names, each on so many cores."""
         return Started(self, path, names or list(self.programs), cores, kind)
 
-    def fill(self, keys, value_bytes, estimate=0.0, depth=scenarios.DEEP):
+    def fill(self, keys, value_bytes, estimate=0.0, depth=scenarios.DEEP, rests=True):
         """Puts all keys once on each server; what it took, and the store's size."""
         found = {}
         for server in self.servers:
@@ -260,7 +283,7 @@ class Comparison:
             self.progress.step(estimate, f"{keys} keys into {server.name}: {seen['rate']:.0f}/s")
         settle(self.servers, 2 * self.settings.settle_seconds)
         # Each may give back what only the load needed.
-        time.sleep(self.settings.settle_seconds)
+        time.sleep(self.settings.settle_seconds if rests else 0)
         for server in self.servers:
             found[server.name].update(server.memory())
             found[server.name].update(server.file_bytes())
@@ -285,7 +308,9 @@ class Comparison:
         first = next(iter(counts.values()))
         self.check(f"keys after the same requests: {said}", all(each == first for each in counts.values()))
 
-    def measure_restarts(self, path):
+    def measure_store(self, path, loaded, keys, value_bytes):
+        """Adds a round of the loaded store's figures, with its restarts."""
+        rounds = self.results.setdefault("loaded_rounds", {"keys": keys, "value_bytes": value_bytes, "runs": {}})["runs"]
         for server in self.servers:
             expected = grpc.count(server.address)
             other, after_kill = server.copy(path / "copy")
@@ -294,7 +319,7 @@ class Comparison:
                     f"{server.name} has all its keys and its revision after kill -9",
                     grpc.count(other.address) == expected,
                 )
-                times = [other.restart() for _ in range(self.settings.rounds)]
+                restart = other.restart()
                 self.check(
                     f"{server.name} has all its keys and its revision after a restart",
                     grpc.count(other.address) == expected,
@@ -302,10 +327,11 @@ class Comparison:
             finally:
                 other.stop(signal.SIGKILL)
                 shutil.rmtree(path / "copy", ignore_errors=True)
-            found = {"restart_seconds": times, "restart_after_kill_seconds": [after_kill]}
-            self.results["restarts"][server.name] = found
+            runs = rounds.setdefault(server.name, [])
+            runs.append({**loaded[server.name], "restart_seconds": restart, "restart_after_kill_seconds": after_kill})
+            self.results["loaded"][server.name] = {key: statistics.median(run[key] for run in runs) for key in runs[0]}
             self.progress.step(
-                RESTARTS_SECONDS, f"{server.name} restarts in {min(times):.2f} s, after kill -9 in {after_kill:.2f} s"
+                RESTARTS_SECONDS, f"{server.name} restarts in {restart:.2f} s, after kill -9 in {after_kill:.2f} s"
             )
         self.save()
 
@@ -333,7 +359,6 @@ class Comparison:
 
     def measure_versions(self, keys, value_bytes):
         """Memory with more versions of each key: on the same servers after the rest would be unequal, so anew."""
-        self.stop()
         with self.directory() as path, self.started(path):
             for _ in range(scenarios.VERSIONS):
                 loaded = self.fill(keys, value_bytes)
@@ -341,13 +366,20 @@ class Comparison:
 
     # Scenarios.
 
-    def run_scenario(self, stage, scenario, keys):
+    def run_scenario(self, stage, scenario, keys, only_round=None):
+        """All its rounds, or one more."""
         rounds, seconds = self.extent(scenario)
-        runs = {server.name: [] for server in self.servers}
-        about = {"name": scenario.name, "title": scenario.title, "stage": stage.name, "keys": keys, "runs": runs}
-        about.update({"value_bytes": stage.value_bytes, "seconds": seconds, "status": "measured"})
-        self.results["scenarios"].append(about)
-        rate = self.offered(scenario)
+        numbers = [number for number in range(rounds) if only_round in (None, number)]
+        rounds = len(numbers)
+        about = next((each for each in self.results["scenarios"] if each["name"] == scenario.name), None)
+        if about is None:
+            about = {"name": scenario.name, "title": scenario.title, "stage": stage.name, "keys": keys}
+            about.update(value_bytes=stage.value_bytes, seconds=seconds, status="measured", offered=self.offered(scenario))
+            about["runs"] = {server.name: [] for server in self.servers_of(scenario)}
+            self.results["scenarios"].append(about)
+        if about["status"] != "measured":
+            return self.skip(scenario, rounds, seconds, about)
+        runs, rate = about["runs"], about["offered"]
         if scenario.share_of and rate is None:
             about.update(status="not available", reason=f"{scenario.share_of} was not measured")
             return self.skip(scenario, rounds, seconds, about)
@@ -357,12 +389,12 @@ class Comparison:
         flags = (*scenario.flags, *(("--rate", rate) if rate else ()))
         if self.settings.form == "full":
             flags = (*flags, *scenario.full_flags)
-        about.update(offered=rate, command=command_line(scenario, keys, stage.value_bytes, seconds, flags))
+        about.update(command=command_line(scenario, keys, stage.value_bytes, seconds, flags))
         try:
             for server in self.servers_of(scenario):
                 for command, prepare in scenario.prepare:
                     server.load(command, "--keys", keys, "--value-bytes", stage.value_bytes, *prepare)
-            for number in range(rounds):
+            for number in numbers:
                 for server in self.servers_of(scenario):
                     run = self.measure(server, scenario, keys, stage.value_bytes, seconds, number, flags)
                     runs[server.name].append(run)

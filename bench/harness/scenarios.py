@@ -1,4 +1,4 @@
-"""What is run, on whom, and what is aimed at: tables, so that a scenario is a row.
+"""What is run, and on whom: tables, so that a scenario is a row.
 
 A scenario names what the load generator is asked (`ringd-bench COMMAND FLAGS`). One that the load generator at hand
 does not know, or whose flag it lacks, is reported as not available; nothing else depends on it.
@@ -16,17 +16,6 @@ STEADY_SHARE = 0.9
 
 
 @dataclass(frozen=True)
-class Goal:
-    """A ratio of ringd's figure to the reference's: at least or at most that much, one of the two."""
-
-    metric: str
-    at_least: float | None = None
-    at_most: float | None = None
-    # What else than a scenario's run it is judged by, for people.
-    title: str = ""
-
-
-@dataclass(frozen=True)
 class Scenario:
     """One row. `share` fixes the arrivals at that share of the first reference's rate in the scenario `share_of`."""
 
@@ -34,7 +23,8 @@ class Scenario:
     title: str
     command: str
     flags: tuple = DEEP
-    goals: tuple = ()
+    # Whether it runs without `--full` or its name.
+    is_default: bool = False
     # Runs of the load generator that come first, once on each server: (command, flags).
     prepare: tuple = ()
     # The etcd version that the call came with.
@@ -43,9 +33,8 @@ class Scenario:
     share: float = 0.0
     # Whether the command takes the usual flags beside its own: keys, seed, histogram.
     usual_flags: bool = True
-    # Instead of the form's; the full form has its own rounds for all.
+    # Instead of the form's.
     seconds: float | None = None
-    rounds: int | None = None
     # In the full form: flags that come behind the others, and how long its one run takes.
     full_flags: tuple = ()
     full_seconds: float | None = None
@@ -78,10 +67,12 @@ class Stage:
     quick_keys: int
     scenarios: tuple
     curves: tuple = ()
-    # The stage that memory, file size and restart are taken from.
+    # The stage that memory, file size and restart are taken from. It has fresh servers in each round.
     measures_store: bool = False
     # More than one are a cluster, whose leader is killed in the end.
     members: int = 1
+    # Without `--full` or `--keys`, where loading `keys` into etcd would take too long.
+    default_keys: int | None = None
 
 
 @dataclass(frozen=True)
@@ -98,22 +89,16 @@ class Sweep:
     usual: dict = field(default_factory=dict)
 
 
-PUT = Scenario(
-    "put",
-    "Durable puts, 512 in flight",
-    "put",
-    goals=(Goal("rate", at_least=20), Goal("server_cpu_us", at_most=1 / 20)),
+PUT = Scenario("put", "Durable puts, 512 in flight", "put", is_default=True)
+GET = Scenario("get", "Linearizable gets, 512 in flight", "get", is_default=True)
+WATCH_GET = Scenario(
+    "watch-get",
+    "10 000 watchers catch up beside serializable gets",
+    "watch-get",
+    ("--watchers", 10_000),
+    usual_flags=False,
 )
-GET = Scenario(
-    "get",
-    "Linearizable gets, 512 in flight",
-    "get",
-    goals=(Goal("rate", at_least=20), Goal("server_cpu_us", at_most=1 / 40)),
-)
-# Of ringd without io_uring.
-EPOLL_GOALS = ((PUT, Goal("rate", at_least=6)), (GET, Goal("rate", at_least=6)))
 MANY_WATCHERS = 50_000
-WATCH_GOALS = (Goal("event_rate", at_least=10), Goal("p99_us", at_most=1 / 10))
 
 
 def watchers(number):
@@ -137,6 +122,7 @@ POINTS = Stage(
     keys=1_000_000,
     value_bytes=VALUE_BYTES,
     quick_keys=5_000,
+    default_keys=200_000,
     measures_store=True,
     scenarios=(
         PUT,
@@ -146,35 +132,28 @@ POINTS = Stage(
             "Serializable gets, 512 in flight",
             "get",
             (*DEEP, "--consistency", "s"),
-            goals=(Goal("rate", at_least=12), Goal("server_cpu_us", at_most=1 / 15)),
         ),
         Scenario(
             "mixed",
             "Half puts, half linearizable gets",
             "mixed",
             (*DEEP, "--read-share", 50),
-            goals=(Goal("rate", at_least=8),),
         ),
-        Scenario("txn-put", "Transactions of one put", "txn-put", rounds=1),
+        Scenario("txn-put", "Transactions of one put", "txn-put"),
         Scenario(
-            "txn-mixed", "Half transactions that put, half that get", "txn-mixed", (*DEEP, "--read-share", 50), rounds=1
+            "txn-mixed", "Half transactions that put, half that get", "txn-mixed", (*DEEP, "--read-share", 50)
         ),
-        Scenario("stm", "Software transactions of two keys, one written", "stm", rounds=1),
-        Scenario("put-1", "Durable puts, one at a time", "put", SHALLOW, goals=(Goal("p50_us", at_most=1),)),
-        Scenario("get-1", "Linearizable gets, one at a time", "get", SHALLOW, goals=(Goal("p50_us", at_most=1),)),
+        Scenario("stm", "Software transactions of two keys, one written", "stm"),
+        Scenario("put-1", "Durable puts, one at a time", "put", SHALLOW, is_default=True),
+        Scenario("get-1", "Linearizable gets, one at a time", "get", SHALLOW, is_default=True),
         Scenario(
             "put-same-load",
-            "Durable puts arriving near etcd's peak rate",
+            "Durable puts at a fixed rate",
             "put",
             share_of="put",
             share=STEADY_SHARE,
-            goals=(
-                Goal("p50_us", at_most=1 / 6),
-                Goal("p90_us", at_most=1 / 20),
-                Goal("p99_us", at_most=1 / 4),
-            ),
         ),
-        Scenario("put-long", "Durable puts, 512 in flight, over a longer time", "put", seconds=15, rounds=1),
+        Scenario("put-long", "Durable puts, 512 in flight, for 30 s", "put", seconds=30),
     ),
     curves=(
         Curve("put", "Durable puts arriving on a schedule", "put", "put"),
@@ -194,28 +173,25 @@ LISTS = Stage(
             "Lists of all keys in one Range",
             "range",
             SHALLOW,
-            goals=(Goal("byte_rate", at_least=5), Goal("extra_memory_bytes", at_most=1 / 20)),
         ),
         Scenario(
             "list-pages",
             "Lists in pages of 500 keys",
             "range",
             ("--connections", 4, "--streams", 1, "--limit", 500),
-            rounds=1,
+            is_default=True,
         ),
         Scenario(
             "list-prefix",
             "Lists of the 1 000 keys with a common prefix",
             "range",
             ("--connections", 4, "--streams", 1, "--prefix-digits", 3),
-            rounds=1,
         ),
         Scenario(
             "list-paginated",
             "Lists of all keys by pages of 10 000 at one revision",
             "range",
             (*SHALLOW, "--paginate", 1),
-            rounds=1,
         ),
         Scenario(
             "list-stream",
@@ -223,14 +199,12 @@ LISTS = Stage(
             "range",
             (*SHALLOW, "--stream", 1),
             since=(3, 7),
-            goals=(Goal("byte_rate", at_least=5), Goal("extra_memory_bytes", at_most=1 / 20)),
         ),
         Scenario(
             "apiserver-restart",
             "An apiserver restarts: 20 resources listed by pages of 500 and watched, with 500 puts a second",
             "apiserver-restart",
             ("--connections", 1, "--streams", 20, "--limit", 500, "--put-rate", 500),
-            rounds=1,
         ),
     ),
 )
@@ -243,14 +217,13 @@ WATCHES = Stage(
     quick_keys=1_000,
     scenarios=(
         Scenario(
-            "watch", "One write to 1 000 watchers", "watch", watchers(1_000), goals=WATCH_GOALS, usual_flags=False
+            "watch", "One write to 1 000 watchers", "watch", watchers(1_000), usual_flags=False, is_default=True
         ),
         Scenario(
             "watch-10k",
             "One write to 10 000 watchers",
             "watch",
             watchers(10_000),
-            goals=WATCH_GOALS,
             usual_flags=False,
             light_flags=("--depth", 1),
         ),
@@ -261,38 +234,29 @@ WATCHES = Stage(
             (*watchers(1_000), "--watches", 1, "--rate", 20),
             usual_flags=False,
         ),
+        WATCH_GET,
+        Scenario("lease-grant", "Lease grants", "lease-grant", is_default=True),
         Scenario(
-            "watch-get",
-            "Serializable gets while 10 000 watchers catch up",
-            "watch-get",
-            ("--watchers", 10_000),
-            usual_flags=False,
-            rounds=1,
+            "lease-churn", "Leases granted, a key attached, revoked", "lease-churn"
         ),
-        Scenario("lease-grant", "Leases granted", "lease-grant"),
-        Scenario(
-            "lease-churn", "Leases granted, a key attached, revoked", "lease-churn", goals=(Goal("rate", at_least=5),)
-        ),
-        Scenario("lease-keepalive", "Leases kept alive", "lease-keepalive", goals=(Goal("rate", at_least=10),)),
+        Scenario("lease-keepalive", "Leases kept alive", "lease-keepalive"),
         Scenario(
             "lease-flood",
             "2 000 leases with a key each, left to expire",
             "lease-flood",
             (*DEEP, "--leases", 2_000),
             light_flags=("--leases", 200),
-            rounds=1,
         ),
         # In the full form as many nodes as a test of a few seconds can make first.
         Scenario("heartbeats", "Kubernetes nodes' heartbeats", "heartbeats", full_flags=("--nodes", 200_000)),
         Scenario(
             "heartbeats-same-load",
-            "Kubernetes nodes' heartbeats arriving near etcd's peak rate",
+            "Kubernetes nodes' heartbeats at a fixed rate",
             "heartbeats",
             share_of="heartbeats",
             share=STEADY_SHARE,
-            rounds=1,
         ),
-        Scenario("churn", "Kubernetes pods' churn, ten watches", "churn", goals=(Goal("rate", at_least=8),)),
+        Scenario("churn", "Kubernetes pods' churn, ten watches", "churn"),
         Scenario(
             "churn-compacted",
             "Kubernetes pods' churn, the history compacted all the while",
@@ -301,15 +265,13 @@ WATCHES = Stage(
             # As an apiserver does it.
             full_flags=("--compact-interval", 300),
             full_seconds=660,
-            rounds=1,
         ),
         Scenario(
             "list-storm",
-            "Four clients list all keys during pods' churn at half of etcd's peak rate",
+            "Four clients list all keys during pods' churn at a fixed rate",
             "list-storm",
             share_of="churn",
             share=0.5,
-            rounds=1,
         ),
     ),
     curves=(
@@ -323,17 +285,17 @@ WATCHES = Stage(
     ),
 )
 
-CLUSTER_GOALS = (Goal("rate", at_least=6), Goal("server_cpu_us", at_most=1 / 8))
 CLUSTER = Stage(
     "cluster",
     "Three members on one machine",
     keys=50_000,
     value_bytes=VALUE_BYTES,
     quick_keys=2_000,
+    default_keys=10_000,
     members=3,
     scenarios=(
-        Scenario("cluster-put", "Three members: durable puts, 512 in flight", "put", goals=CLUSTER_GOALS),
-        Scenario("cluster-get", "Three members: linearizable gets, 512 in flight", "get", goals=CLUSTER_GOALS),
+        Scenario("cluster-put", "Three members: durable puts, 512 in flight", "put", is_default=True),
+        Scenario("cluster-get", "Three members: linearizable gets, 512 in flight", "get"),
         Scenario(
             "cluster-get-follower", "Three members: linearizable gets at a follower, 512 in flight", "get", follower=True
         ),
@@ -342,29 +304,17 @@ CLUSTER = Stage(
             "Three members: durable puts, one at a time",
             "put",
             SHALLOW,
-            goals=(Goal("p50_us", at_most=1),),
         ),
     ),
 )
 # What the kills of the leader of each cluster are asked for by.
 FAILOVER_NAME = "failover"
-FAILOVER = "no writes after the leader's kill -9"
-FAILOVER_GOALS = (
-    Goal("failover_seconds", at_most=1, title=FAILOVER),
-    Goal("failover_longest_seconds", at_most=1, title=FAILOVER),
-)
 
 STAGES = (POINTS, LISTS, WATCHES, CLUSTER)
+# What all of them are asked for by.
+SMALL_NAME = "small"
 
-# Of the stage that measures the store.
-LOADED_GOALS = (
-    Goal("rss_bytes", at_most=1 / 2, title="memory with the keys loaded"),
-    Goal("restart_seconds", at_most=1 / 5, title="restart with the keys loaded"),
-)
 VERSIONS = 5
-VERSIONS_GOAL = Goal("rss_bytes", at_most=1 / 3, title="memory with five versions of each key")
-# The p50 of a put at concurrency 1, over that of a server that only receives a byte, writes and sends a byte.
-SINGLE_PUT_OVER_FLOOR = 1.3
 
 BASIC = (PUT, GET)
 SWEEPS = (
@@ -416,7 +366,7 @@ OF_SOME = (
 # For people: what a figure is called, its unit, and whether more is better.
 METRICS = {
     "rate": ("calls per second", "/s", True),
-    "event_rate": ("events per second", "/s", True),
+    "event_rate": ("events per second", "events/s", True),
     "byte_rate": ("bytes per second", "B/s", True),
     "server_cpu_us": ("server CPU per call", "µs", False),
     "p50_us": ("p50", "µs", False),

@@ -30,11 +30,13 @@ class NotAvailable(Exception):
 
 @dataclasses.dataclass(frozen=True)
 class Place:
-    """Where a member of a cluster is: its name, its client port, and every member's peer port by name."""
+    """Where a member of a cluster is: its name, its client port, and every member's peer port by name. Behind a
+    proxy, it listens on another port than the one that its peers use."""
 
     member: str
     client: int
     peers: dict
+    listen: int | None = None
 
 
 class Server:
@@ -50,11 +52,11 @@ class Server:
         if place is None:
             client, listen = free_ports(2)
             place = Place("default", client, {"default": listen})
-        listen = place.peers[place.member]
+        listen = place.listen or place.peers[place.member]
         self.address = f"127.0.0.1:{place.client}"
         peer_host = f"{'https' if grpc.CERT in os.environ else 'http'}://127.0.0.1"
         # What a member is known by: a copy of a data directory has to keep it.
-        self.peer = peer or f"{peer_host}:{listen}"
+        self.peer = peer or f"{peer_host}:{place.peers[place.member]}"
         urls = {member: f"{peer_host}:{port}" for member, port in place.peers.items()} | {place.member: self.peer}
         scheme = "https" if grpc.TLS in os.environ else "http"
         core = self.load_core if ONE_CORE in os.environ else SERVER_CORE

@@ -13,7 +13,8 @@ import subprocess
 import sys
 import tempfile
 
-from .machine import ROOT, TARGET, Failure, command_line, machine, results_folder
+from .machine import ROOT, TARGET, Failure, command_line, results_folder
+from .network import isolated_machine
 from .server import NotAvailable, Server, settle
 
 # What a sample belongs to: the first whose pattern is found in the symbol. Behind them come the kernel's.
@@ -112,7 +113,7 @@ def main():
         subprocess.run(["cargo", "build", "--quiet", "--release", "-p", "ringd", "-p", "ringd-bench"], cwd=ROOT, check=True)
         with tempfile.TemporaryDirectory(prefix="stages-", dir=TARGET) as path:
             directory = pathlib.Path(path)
-            about = machine(directory)
+            about = isolated_machine(directory)
             server = Server("ringd", arguments.ringd or TARGET / "release/ringd", directory)
             try:
                 server.await_ready()

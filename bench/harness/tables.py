@@ -1,30 +1,8 @@
-"""The figures as text for the terminal, as Markdown, and in the marked regions of PERF.md and docs/measurements.md."""
+"""The figures of one run, as text for the terminal and as Markdown."""
 
-import json
-import re
-
-from . import objects, stages, summary
-from .machine import ROOT, TARGET, Failure
-from .scenarios import METRICS, OF_SOME, POINTS, STAGES
-from .summary import asked, reached
-
-PERF = ROOT / "PERF.md"
-MEASUREMENTS = ROOT / "docs" / "measurements.md"
-COMMAND_HEADINGS = ["command", "commit", "rounds", "cores busy before", "checks that hold"]
-OVER_FLOOR = "p50 over the floor's"
-# The tables of docs/measurements.md, by a string that only their command contains.
-OWN_TABLES = {
-    "--tls": "Calls with TLS",
-    "--one-core": "Server and load on one core",
-    "scripts/cross-check": "Calls by h2load",
-    "scripts/overload": "Overload",
-    "scripts/backup": "A backup during puts",
-    "scripts/growth": "One, ten and thirty million keys",
-    "scripts/stages": "CPU by stage",
-    "scripts/executors": "One job on several runtimes",
-}
-# The scripts whose results it shows, by the folder in target/ that they are in.
-MEASURED_BY = ("compare", "cross-check", "overload", "backup", "growth", "stages", "executors")
+from . import apiserver, objects, summary
+from .scenarios import METRICS, OF_SOME
+from .summary import reached
 
 
 def number(value, digits=3):
@@ -151,25 +129,6 @@ STORED_HEADINGS = [
 ]
 
 
-def goal_rows(results):
-    """Scenario, metric, asked, then for each reference what was reached and whether that is enough."""
-    found = []
-    for goal in summary.goals(results):
-        row = [goal["title"], goal["metric"], asked(goal)]
-        for server in results["references"]:
-            against = goal["against"].get(server)
-            row.append(
-                f"{reached(against['ratio'])} {'met' if against['met'] else 'MISSED'}" if against else "not measured"
-            )
-        found.append(row)
-    alone = summary.write_alone(results)
-    if alone:
-        said = f"{reached(alone['ratio'])} {'met' if alone['met'] else 'MISSED'}"
-        row = ["Durable puts, one at a time", OVER_FLOOR, f"≤ {alone['at_most']:g} ×"]
-        found.append([*row, said, *["–"] * (len(results["references"]) - 1)])
-    return found
-
-
 def hardware_lines(results):
     machine = results["machine"]
     memory = f"{machine['memory_bytes'] / 2**30:.0f} GiB"
@@ -178,6 +137,8 @@ def hardware_lines(results):
         f"disk: {machine['disk']['file_system']} on {machine['disk']['device']}; 4 KiB and fdatasync "
         f"{machine['sync']['p50_us']:.0f} µs at p50, {machine['sync']['p99_us']:.0f} µs at p99",
     ]
+    if machine.get("network"):
+        lines.append(f"network: {machine['network']}")
     if machine.get("write_alone_us"):
         way = "4 KiB alone by ringd's own way of writing (RWF_DSYNC, a ring)"
         lines.append(f"{way}: {machine['write_alone_us']:.0f} µs at p50")
@@ -201,7 +162,7 @@ def machine_lines(results):
     return [
         *hardware_lines(results),
         f"{machine['time']}, {commit_of(results)}{build}, {busy}",
-        ", ".join(server_names(results)) + ("" if objects.is_alone(results) else f"; {rounds}"),
+        ", ".join(server_names(results)) + (f"; {rounds}" if results["scenarios"] else ""),
     ]
 
 
@@ -230,17 +191,18 @@ def markdown_table(headings, lines):
     return "\n".join(text)
 
 
-def objects_table(table: objects.Json) -> str:
-    return f"{objects.method(table)}\n\n{markdown_table(objects.headings(table), objects.rows(table))}"
+def kubernetes_tables(results):
+    return [table for group in (apiserver, objects) if group.NAME in results for table in group.tables(results[group.NAME])]
+
+
+def titled(table, level):
+    return f"{level} {table.title}\n\n{table.method}\n\n{markdown_table(table.headings, table.rows)}"
 
 
 def markdown(results):
     parts = ["\n".join(f"* {line}" for line in machine_lines(results))]
-    if objects.NAME in results:
-        parts.append(f"## {objects.TITLE}\n\n{objects_table(results[objects.NAME])}")
-    if not objects.is_alone(results):
-        parts.append("## Goals\n\nRingd's figure over the reference's.\n")
-        parts.append(markdown_table(["work", "figure", "goal", *results["references"]], goal_rows(results)))
+    parts += [titled(table, "##") for table in kubernetes_tables(results)]
+    if results["scenarios"]:
         parts.append("## Figures\n\nMedians of the rounds.\n")
         parts.append(markdown_table(["work", "server", *HEADINGS], rows(results)))
     if more_rows(results):
@@ -270,256 +232,6 @@ def markdown(results):
     parts.append("## Checks\n\n" + "\n".join([said, *(f"* FAILED: {text}" for text in failed)]))
     parts.append("## Commands\n\n```sh\n" + "\n".join(commands(results)) + "\n```")
     return "\n\n".join(part.rstrip("\n") for part in parts) + "\n"
-
-
-# PERF.md: a row for each workload, and one value in each cell.
-
-
-def update_perf(perf=PERF, target=TARGET, measurements=MEASUREMENTS):
-    """Writes the last compared commit's figures into PERF.md, and the supplementary tables into docs/measurements.md.
-    Returns the commands that they are from."""
-    found = latest_results(target)
-    runs = compared(found)
-    if runs and all(map(objects.is_alone, runs)):
-        perf.write_text(with_objects_table(perf.read_text(), runs))
-    elif runs:
-        text = replaced(perf.read_text(), "machine", machine_part(runs))
-        perf.write_text(replaced(text, "figures", figures_part(runs)))
-    measurements.write_text(with_supplementary_tables(measurements.read_text(), found))
-    return [results["settings"]["command"] for every in found.values() for results in every]
-
-
-def with_objects_table(text: str, comparisons: list[objects.Json]) -> str:
-    """PERF.md with a new table of Kubernetes-sized objects and its commands; all other tables are kept."""
-    text = re.sub(rf"^### {objects.TITLE}\n.*?(?=^### |^<!-- end of)", "", text, flags=re.MULTILINE | re.DOTALL)
-    # A command that also measured other tables is still their source.
-    text = re.sub(r"^\| `(?![^`]*--only (?!objects))[^`]*--only objects.*\n", "", text, flags=re.MULTILINE)
-    table = f"### {objects.TITLE}\n\n{objects_table(objects.merged(comparisons))}\n\n"
-    commands = "".join(f"| {' | '.join(run_row(results))} |\n" for results in comparisons)
-    text = re.sub(r"^<!-- figures: .*\n\n", lambda mark: mark[0] + table, text, flags=re.MULTILINE)
-    commands_header = r"^\| command \| commit \| rounds .*\n.*\n"
-    return re.sub(commands_header, lambda header: header[0] + commands, text, flags=re.MULTILINE)
-
-
-def with_supplementary_tables(text: str, found: objects.Json) -> str:
-    """docs/measurements.md with the tables that were measured; the others are kept, with their commands."""
-    tables = supplementary_tables(found)
-    commands, kept = not_measured_again(text, "\n\n".join(tables))
-    sources = [results for every in found.values() for results in every if results not in compared(found)]
-    commands_table = "\n".join([markdown_table(COMMAND_HEADINGS, list(map(run_row, sources))), *commands])
-    return replaced(text, "tables", "\n\n".join([commands_table, *tables, *kept]))
-
-
-def not_measured_again(text, figures):
-    """The tables of a document that the new figures lack, and before them the rows of their commands."""
-    commands, kept = [], []
-    for mark, title in OWN_TABLES.items():
-        table = re.search(rf"^### {title}\n(\n[^|#<\n].*|\n(?=\n))*(\n\|.*)+", text, re.MULTILINE)
-        if table and f"### {title}\n" not in figures:
-            commands += re.findall(rf"^\| `[^`]*{mark}.*", text, re.MULTILINE)
-            kept.append(table[0])
-    return commands, kept
-
-
-def latest_results(target):
-    """All comparisons of the commit that was compared last, oldest first, and the newest results of each other script, of
-    whatever commit: the table of commands names it. Smoke runs, debug builds and runs that were broken off don't count."""
-    found = {}
-    for script in MEASURED_BY:
-        every = [json.loads(path.read_text()) for path in (target / script).glob("*/results.json")]
-        found[script] = sorted(filter(counts, every), key=lambda results: results["machine"]["time"])
-    if not found["compare"]:
-        raise Failure(f"{target / 'compare'} has no results that count: run scripts/compare.sh first")
-    commit = found["compare"][-1]["machine"]["commit"]
-    others = {script: every[-1:] for script, every in found.items() if script != "compare"}
-    return {"compare": [each for each in found["compare"] if each["machine"]["commit"] == commit], **others}
-
-
-def counts(results):
-    # Overloads were once kept without their settings.
-    settings = results.get("settings", {"form": "unknown", "debug": True})
-    return settings["form"] != "quick" and not settings["debug"] and not results.get("unfinished")
-
-
-def replaced(text, name, part):
-    """The text with another part between the two marks of a region."""
-    begin, end = f"<!-- {name}: written by scripts/compare.sh --update-perf -->", f"<!-- end of {name} -->"
-    before, begun, rest = text.partition(begin)
-    _, ended, after = rest.partition(end)
-    if not begun or not ended:
-        raise Failure(f"the document has no region from {begin!r} to {end!r}")
-    return f"{before}{begin}\n\n{part}\n\n{end}{after}"
-
-
-def machine_part(runs):
-    whole = summary.merged(runs)
-    lines = [*hardware_lines(whole), f"{whole['machine']['time'][:10]}, {commit_of(whole)}", ", ".join(server_names(whole))]
-    table = markdown_table(COMMAND_HEADINGS, list(map(run_row, runs)))
-    return "\n".join(f"* {line}" for line in lines) + "\n\n" + table
-
-
-def run_row(results):
-    settings, checks = results["settings"], results.get("checks", [])
-    held = sum(check["holds"] for check in checks)
-    extent = results[objects.NAME] if objects.is_alone(results) else settings
-    rounds = f"{extent['rounds']} of {extent['seconds']:g} s"
-    busy = f"{results['machine']['load_at_start']:.1f}"
-    command = re.sub(r" --\S+ /\S+", "", settings["command"])
-    return [f"`{command}`", commit_of(results).removeprefix("commit "), rounds, busy, f"{held} of {len(checks)}" if checks else "–"]
-
-
-def compared(found, *options):
-    """The comparisons with just these of the options that have a table of their own."""
-    return [
-        results
-        for results in found["compare"]
-        if tuple(option for option in ("tls", "one_core") if results["settings"].get(option)) == options
-    ]
-
-
-def figures_part(runs):
-    whole = summary.merged(runs)
-    parts = titled_tables([*stage_tables(whole), *beside_calls(whole)])
-    if table := objects.merged(runs):
-        parts.insert(0, f"### {objects.TITLE}\n\n{objects_table(table)}")
-    return "\n\n".join(parts)
-
-
-def titled_tables(tables: list[tuple[str, list[str], list[list[str]]]]) -> list[str]:
-    return [f"### {title}\n\n{markdown_table(headings, lines)}" for title, headings, lines in tables if lines]
-
-
-def supplementary_tables(found: objects.Json) -> list[str]:
-    tables = []
-    if runs := compared(found, "tls"):
-        whole = summary.merged(runs)
-        title = with_conditions(OWN_TABLES["--tls"], whole["scenarios"])
-        tables.append((title, work_headings(whole), work_rows(whole)))
-    if runs := compared(found, "one_core"):
-        whole = summary.merged(runs)
-        title = with_conditions(OWN_TABLES["--one-core"], whole["scenarios"])
-        tables.append((title, ["work", "server", *HEADINGS], rows(whole)))
-    for results in found["cross-check"]:
-        tables.append((OWN_TABLES["scripts/cross-check"], h2load_headings(results), h2load_rows(results)))
-    for results in found["overload"]:
-        tables.append((OWN_TABLES["scripts/overload"], ["", *summary.servers(results)], overload_rows(results)))
-    for results in found["backup"]:
-        tables.append((OWN_TABLES["scripts/backup"], ["", *results["found"]], backup_rows(results)))
-    for results in found["growth"]:
-        tables.append((OWN_TABLES["scripts/growth"], GROWTH_HEADINGS, growth_rows(results)))
-    parts = titled_tables(tables)
-    parts += [f"### {OWN_TABLES['scripts/stages']}\n\n{stages.table(results['found'])}" for results in found["stages"]]
-    parts += [f"### {OWN_TABLES['scripts/executors']}\n\n{executors_table(results)}" for results in found["executors"]]
-    return parts
-
-
-def with_conditions(title: str, scenarios: list[objects.Json]) -> str:
-    """A table's title, followed by a paragraph with the data sets of its workloads."""
-    sets = dict.fromkeys((each["keys"], each["value_bytes"]) for each in scenarios if each["status"] == "measured")
-    conditions = "; ".join(f"{number(keys)} keys with values of {number(size)} bytes" for keys, size in sets)
-    return f"{title}\n\n{conditions}." if conditions else title
-
-
-def stage_tables(results: objects.Json) -> list[tuple[str, list[str], list[list[str]]]]:
-    """A table for each group of workloads that share their servers and keys."""
-    tables = []
-    for stage in STAGES:
-        part = {**results, "scenarios": [each for each in results["scenarios"] if each["stage"] == stage.name]}
-        tables.append((with_conditions(stage.title, part["scenarios"]), work_headings(part), work_rows(part)))
-    return tables
-
-
-def beside_calls(results):
-    """The tables of what else was compared: title, headings, lines."""
-    judged = [row for row in goal_rows(results) if any(cell not in ("not measured", "–") for cell in row[3:])]
-    # Missed goals are listed without figures, so that none appears twice; the run's tables.md has them all.
-    single_put = [[row[1], row[3], row[2]] for row in judged if row[1] == OVER_FLOOR]
-    floor = ("A single durable put", ["figure", "ringd", "goal"], single_put)
-    judged = [row for row in judged if row[1] != OVER_FLOOR]
-    missed = [row[:3] for row in judged if any("MISSED" in cell for cell in row[3:])]
-    title = f"Goals missed with small values: {len(missed)} of {len(judged)}"
-    goals = (title, ["work", "figure", "goal, relative to etcd"], missed)
-    points = [each for each in results["scenarios"] if each["stage"] == POINTS.name]
-    title = with_conditions("Memory, disk, restart and failover", points)
-    store = (title, ["", *summary.servers(results)], store_rows(results))
-    sweeps = [
-        (sweep["title"], work_headings(results, sweep["unit"]), sweep_work_rows(results, sweep))
-        for sweep in results["sweeps"]
-    ]
-    lacking = ("Not measured", ["reason and work"], [[line] for line in missing(results)])
-    return [store, *sweeps, floor, goals, lacking]
-
-
-def work_headings(results, first="work"):
-    pair = [results["ours"], results["references"][-1]]
-    others = [f"{server}: {figure}" for figure in ("p99", "CPU per call") for server in pair]
-    return [first, *pair, "ratio", *others, *results.get("also_ours", ())]
-
-
-def work_rows(results):
-    measured = summary.figures(results)
-    return [
-        work_row(results, scenario["title"], measured[scenario["name"]], is_paced(scenario))
-        for scenario in results["scenarios"]
-        if scenario["name"] in measured
-    ]
-
-
-def is_paced(scenario):
-    """Whether its calls arrive at a fixed rate."""
-    return bool(scenario["offered"]) or " --rate " in scenario["command"]
-
-
-def work_row(results, title, runs, paced=False):
-    """The figures of ringd and the newest etcd. The ratio is that of their throughput, or at a fixed rate of their p99."""
-    ours, theirs = pair = [runs.get(server) for server in (results["ours"], results["references"][-1])]
-    ratio = summary.ratio(ours, theirs, "p99_us" if paced else main_rate(theirs)) if ours and theirs else None
-    ratio = "–" if ratio is None else reached(ratio) + (" (p99)" if paced else "")
-    others = [show(run.get(key), key) if run else "–" for key in ("p99_us", "server_cpu_us") for run in pair]
-    variants = [runs.get(server) for server in results.get("also_ours", ())]
-    return [title, *map(throughput, pair), ratio, *others, *map(throughput, variants)]
-
-
-def throughput(run: objects.Json | None) -> str:
-    return show(run.get(main_rate(run)), main_rate(run)) if run else "–"
-
-
-def sweep_work_rows(results, sweep):
-    found = []
-    for row in sweep["rows"]:
-        every = {server: about.get("runs", {}) for server, about in row["servers"].items()}
-        for name in dict.fromkeys(name for runs in every.values() for name in runs):
-            runs = {server: summary.median(each[name]) for server, each in every.items() if each.get(name)}
-            found.append(work_row(results, f"{number(row['value'])}: {name}", runs))
-        if row.get("reason"):
-            said = [f"left out: {row['reason'].splitlines()[0]}", *["–"] * (len(work_headings(results)) - 2)]
-            found.append([number(row["value"]), *said])
-    return found
-
-
-def store_rows(results):
-    """What the tables of the store and of kills have a row of for each server, turned."""
-    found = turned(results, STORED_HEADINGS, stored_rows(results))
-    measured = summary.figures(results)
-    last = [each["name"] for each in results["scenarios"] if each["stage"] == POINTS.name and each["name"] in measured]
-    if last:
-        runs = measured[last[-1]]
-        resident = [show(runs.get(server, {}).get("rss_bytes"), "rss_bytes") for server in summary.servers(results)]
-        found.insert(2, ["resident after the calls", *resident])
-    # Of the kills the median and the longest.
-    kills = turned(results, FAILOVER_HEADINGS[1:], failover_rows(results))[-2:]
-    return found + [[f"no writes after the leader's kill -9, {title}", *cells] for title, *cells in kills]
-
-
-def turned(results, headings, lines):
-    """A table of a row to a server as one of a column to each."""
-    by_server = {line[0]: line[1:] for line in lines}
-    servers = summary.servers(results)
-    return [
-        [heading, *(by_server[server][at] if server in by_server else "–" for server in servers)]
-        for at, heading in enumerate(headings)
-        if by_server
-    ]
 
 
 def h2load_headings(results):
@@ -641,19 +353,15 @@ def text_table(headings, lines):
 
 def terminal(results):
     parts = ["\n".join(machine_lines(results))]
-    if objects.NAME in results:
-        parts.append(objects_table(results[objects.NAME]))
-    if not objects.is_alone(results):
+    parts += [titled(table, "##") for table in kubernetes_tables(results)]
+    if results["scenarios"]:
         parts.append(text_table(["work", "server", *HEADINGS], rows(results)))
     if results["loaded"]:
         parts.append(text_table(["server", *STORED_HEADINGS], stored_rows(results)))
     if failover_rows(results):
         parts.append(text_table(FAILOVER_HEADINGS, failover_rows(results)))
-    measured = [row for row in goal_rows(results) if any(cell not in ("not measured", "–") for cell in row[3:])]
     if results["settings"]["form"] == "quick":
-        parts.append("a smoke run: its figures mean nothing, and the goals are not judged")
-    elif measured:
-        parts.append(text_table(["work", "figure", "goal", *results["references"]], measured))
+        parts.append("a smoke run: its figures mean nothing")
     if missing(results):
         parts.append("\n".join(missing(results)))
     checks = results["checks"]

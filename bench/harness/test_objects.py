@@ -9,7 +9,7 @@ import tempfile
 import unittest
 from unittest import mock
 
-from . import grpc, objects, report, server, tables
+from . import cloud, grpc, objects, report, server, tables
 from .certificates import mutual_tls
 from .machine import Failure
 from .object_runs import Extent, ObjectRuns
@@ -27,89 +27,100 @@ def run(rate: float, delay_us: float = 5000, cancelled: int = 0) -> Json:
     }
 
 
-def table(**workloads: Json) -> Json:
+def group(**workloads: Json) -> Json:
     about = {f"objects-{name}": {"keys": 30_000, "runs": runs, "problems": []} for name, runs in workloads.items()}
-    return {"ours": "ringd", "reference": "etcd", "workloads": about, "seconds": 16, "warm_up": 10, "rounds": 1}
+    return {"servers": ["ringd", "ringd on epoll", "etcd"], "workloads": about}
 
 
 def cells(found: Json) -> dict[str, list[str]]:
-    return {row[1]: row[2:] for row in objects.rows(found)}
+    return {row[1]: row[2:] for table in objects.tables(found) for row in table.rows}
 
 
 class Rows(unittest.TestCase):
-    def test_aims_are_judged_on_medians(self) -> None:
-        ours = [run(rate, 150_000, 3) for rate in (1, 18_000, 20_000)]
-        found = cells(table(full={"ringd": ours, "etcd": [run(2000)]}))
-        self.assertEqual(found["updates"], ["18 000/s", "2 000/s", "9×", "≥ 8×: met"])
-        self.assertEqual(found["event delay p99"], ["150 ms", "5 ms", "30×", "≤ 100 ms: MISSED"])
-        self.assertEqual(found["watches cancelled"], ["3", "0", "–", "0: MISSED"])
-
-    def test_upper_bound_on_a_ratio(self) -> None:
-        for rate, verdict in ((4000, "met"), (2000, "MISSED")):
-            found = cells(table(paced={"ringd": [run(rate)], "etcd": [run(1000)]}))
-            self.assertEqual(found["CPU per update"][3], f"≤ 1/3: {verdict}")
-
-    def test_missing_figure_is_not_judged(self) -> None:
-        found = cells(table(full={"ringd": [run(9000)]}))
-        self.assertEqual(found["updates"], ["9 000/s", "–", "–", "≥ 8×"])
-        self.assertEqual(found["heartbeat p99"], ["–", "–", "–", "≤ 100 ms"])
+    def test_cells_have_median_and_range_and_the_ratio_is_of_medians(self) -> None:
+        ours = [run(rate, 150_000, 3) for rate in (1, 20_000, 18_000)]
+        found = cells(group(full={"ringd": ours, "ringd on epoll": [run(7)], "etcd": [run(2000)]}))
+        self.assertEqual(found["updates"], ["18 000/s (1–20 000)", "7/s", "2 000/s", "9×"])
+        self.assertEqual(found["event delay p99"], ["150 ms (150–150)", "5 ms", "5 ms", "30×"])
+        self.assertEqual(found["watches cancelled"], ["3 (3–3)", "0", "0", "–"])
+        self.assertEqual(found["heartbeat p99"], ["–"] * 4)
 
     def test_floor_is_compared_with_full_load(self) -> None:
-        found = cells(table(full={"ringd": [run(10_000)]}, floor={"floor": [run(20_000)]}))
+        found = cells(group(full={"ringd": [run(10_000)]}, floor={"floor": [run(20_000)]}))
         self.assertEqual(found["CPU per update: 50 µs"][:2], ["2× the floor", "–"])
 
-    def test_later_comparison_replaces_only_its_workloads(self) -> None:
-        first = table(full={"ringd": [run(1)]}, paced={"ringd": [run(2)]})
-        merged = objects.merged([{"objects": first}, {}, {"objects": table(full={"ringd": [run(3)]})}])
-        assert merged is not None
-        self.assertEqual([each["runs"]["ringd"][0]["rate"] for each in merged["workloads"].values()], [3, 2])
+    def test_three_members_come_first_and_the_cloud_has_a_table_of_its_own(self) -> None:
+        runs = {"ringd": [run(9000)]}
+        in_cloud = {"ringd": [run(9000) | {"apiserver": {"read_p50_us": 2500}}]}
+        local, remote = objects.tables(group(full=runs, cloud=in_cloud, cluster=runs))
+        self.assertTrue(local.rows[0][0].startswith("Three members, mutual TLS"))
+        self.assertIn(["read p50", "2.5 ms"], [row[1:3] for row in remote.rows])
 
-    def test_table_comes_first_in_every_output(self) -> None:
-        results = json.loads(STORED.read_text()) | {"objects": table(full={"ringd": [run(9000)]})}
-        self.assertTrue(tables.figures_part([results]).startswith(f"### {objects.TITLE}\n"))
-        self.assertTrue(tables.markdown(results).split("## ")[1].startswith(objects.TITLE))
+    def test_table_precedes_small_values_in_every_output(self) -> None:
+        results = json.loads(STORED.read_text()) | {"objects": group(full={"ringd": [run(9000)]})}
+        for text in (tables.markdown(results), tables.terminal(results)):
+            self.assertTrue(text.split("## ")[1].startswith(objects.TITLE))
         self.assertTrue(report.page(results).split("<h2>")[1].startswith(objects.TITLE))
-        conditions, first_table = tables.terminal(results).split("\n\n")[1:3]
-        self.assertIn("on fresh servers", conditions)
-        self.assertTrue(first_table.startswith("| work | figure | ringd | etcd |"))
 
-    def test_objects_alone_replace_only_their_table_in_perf_md(self) -> None:
-        def updated(text: str, rate: float) -> str:
-            results = json.loads(STORED.read_text()) | {"scenarios": [], "sweeps": []}
-            results["settings"]["command"] = "scripts/compare.sh --only objects"
-            return tables.with_objects_table(text, [results | {"objects": table(full={"ringd": [run(rate)]})}])
 
-        before = tables.PERF.read_text()
-        text = updated(updated(before, 9001), 9002)
-        self.assertEqual(text, updated(before, 9002))
-        self.assertIn("| updates | 9 002/s |", text)
-        self.assertEqual(text.count("| `scripts/compare.sh --only objects` |"), 1)
-        following = "### Puts, gets and transactions\n"
-        self.assertEqual(text.split(following)[1], before.split(following)[1])
-        mixed = "| `scripts/compare.sh --only objects-full --only points` | c0ffee | 1 | 0.0 | – |\n"
-        self.assertIn(mixed, updated(before + mixed, 9002))
+class Cloud(unittest.TestCase):
+    V1 = "cgroup /sys/fs/cgroup/cpu cgroup rw,cpu 0 0\ncgroup /sys/fs/cgroup/blkio cgroup rw,blkio 0 0\n"
+    V2 = "cgroup2 /sys/fs/cgroup cgroup2 rw 0 0\n"
+
+    def test_cgroup_v1_is_used_where_it_has_the_controller(self) -> None:
+        parent, limits = cloud.throttle(self.V2 + self.V1, "2:cpu:/other\n1:blkio:/own\n0::/\n", "8:0")
+        self.assertEqual(parent, pathlib.Path("/sys/fs/cgroup/blkio/own"))
+        self.assertEqual(limits["blkio.throttle.write_bps_device"], "8:0 125000000")
+        self.assertEqual(limits["blkio.throttle.read_iops_device"], "8:0 3000")
+
+    def test_cgroup_v2_gets_all_limits_in_one_line(self) -> None:
+        limits = cloud.throttle(self.V2, "0::/own\n", "8:0")[1]
+        self.assertEqual(limits, {"io.max": "8:0 rbps=125000000 wbps=125000000 riops=3000 wiops=3000"})
+
+    def test_cgroup_without_the_controller_is_reported_and_removed(self) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            parent = pathlib.Path(directory)
+            patches = {"throttle": lambda *_: (parent, {"missing/io.max": ""}), "disk_device": lambda _: "8:0"}
+            with mock.patch.multiple(cloud, **patches), self.assertRaisesRegex(server.NotAvailable, "limit the disk"):
+                with cloud.limited_disk(parent, "one"):
+                    pass
+            self.assertEqual(list(parent.iterdir()), [])
+
+    def test_member_behind_a_proxy_advertises_the_proxy(self) -> None:
+        with mock.patch.object(server.Server, "start"):
+            place = server.Place("one", 1, {"one": 2}, listen=3)
+            command = server.Server("ringd", "ringd", pathlib.Path("unused"), place=place).command
+        flags = dict(zip(command, command[1:], strict=False))
+        self.assertEqual(flags["--initial-advertise-peer-urls"], "http://127.0.0.1:2")
+        self.assertEqual(flags["--listen-peer-urls"], "http://127.0.0.1:3")
 
 
 class Runs(unittest.TestCase):
     def test_selection(self) -> None:
-        self.assertEqual(objects.selected(()), list(objects.WORKLOADS))
-        self.assertEqual(objects.selected(("objects",)), list(objects.WORKLOADS))
-        self.assertEqual(objects.selected(("put", "objects-store")), [objects.STORE])
-        self.assertEqual(objects.selected(("put",)), [])
+        self.assertEqual(objects.selected((), "full"), list(objects.WORKLOADS))
+        self.assertEqual(objects.selected(("objects",), "default"), objects.selected((), "default"))
+        self.assertNotIn(objects.FLOOR, objects.selected((), "default"))
+        self.assertEqual(objects.selected(("put", "objects-floor"), "default"), [objects.FLOOR])
+        self.assertEqual(objects.selected(("put",), "default"), [])
 
-    def test_command_line_shortens_the_runs(self) -> None:
-        extent = Extent.of("default", 4, None, 50_000)
-        self.assertEqual((extent.warm_up, extent.rounds), (4.5, 1))
+    def test_warm_up_includes_the_first_compaction_that_removes_history(self) -> None:
+        for seconds in (2, 10, 60):
+            extent = Extent(seconds, 3, None, False)
+            self.assertGreater(extent.warm_up, 2 * extent.compact_interval)
+            self.assertLess(extent.compact_interval, seconds / 3)
+
+    def test_keys_option_is_a_cap(self) -> None:
+        extent = Extent(10, 3, 50_000, False)
         self.assertEqual((extent.keys(objects.FULL), extent.keys(objects.STORE)), (30_000, 50_000))
 
     def test_servers_alternate_and_a_failure_does_not_stop_the_rest(self) -> None:
         comparison = mock.MagicMock(loader="ringd-bench")
         comparison.directory.return_value.__exit__.return_value = False
         comparison.results = {"ours": "ringd", "references": ["etcd"], "servers": {"etcd": {"version": "3.5.1"}}}
-        outcomes = [run(1), Failure("lost an event"), run(3), run(4)]
-        with mock.patch.object(ObjectRuns, "measure_server", side_effect=outcomes) as measure:
-            ObjectRuns(comparison, Extent.of("quick", None, 2, None)).run([objects.FULL, objects.CLUSTER])
-        self.assertEqual([call.args[1] for call in measure.call_args_list], ["etcd", "ringd"] * 2)
+        outcomes = [Failure("lost an event"), *map(run, range(1, 6))]
+        with mock.patch.object(ObjectRuns, "measure_load", side_effect=outcomes) as measure:
+            ObjectRuns(comparison, Extent(0.3, 2, None, True), None).run([objects.FULL, objects.CLUSTER])
+        self.assertEqual([call.args[1] for call in measure.call_args_list], ["ringd", "ringd on epoll", "etcd"] * 2)
         comparison.check.assert_called_once_with("objects-full on ringd: lost an event", False)
         found = cells(comparison.results["objects"])
         self.assertIn("failed on ringd: lost an event", found)

@@ -1,4 +1,4 @@
-"""Tests of the report and the tables, from stored results: figures, goals, pictures, and how a browser takes the page.
+"""Tests of the report and the tables, from stored results: figures, pictures, and how a browser takes the page.
 
 The browser is Chromium or Chrome, headless. Where there is none the page is parsed only, and the test says so.
 """
@@ -13,9 +13,7 @@ import subprocess
 import tempfile
 import unittest
 
-from . import compare, charts, grpc, report, runs, scenarios, stages, summary, tables
-from .machine import Failure
-from .scenarios import Goal
+from . import compare, charts, grpc, report, runs, scenarios, summary, tables
 
 STORED = pathlib.Path(__file__).resolve().parent / "testdata/results.json"
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
@@ -163,7 +161,7 @@ class Report(unittest.TestCase):
         self.assertIn("<h1>", report.page(results))
         self.assertNotIn("Failover", report.page(results))
         self.assertEqual(tables.failover_rows(results), [])
-        self.assertIn("## Goals", tables.markdown(results))
+        self.assertIn("## Checks", tables.markdown(results))
         self.assertTrue(tables.terminal(results))
 
     def test_figures_of_an_older_load_generator_make_a_page(self):
@@ -196,38 +194,12 @@ def large(tag, attributes):
 
 
 class Figures(unittest.TestCase):
-    def test_a_single_put_is_held_against_the_floor_of_its_own_run(self):
-        first, later = json.loads(STORED.read_text()), json.loads(STORED.read_text())
-        later["scenarios"] = [each for each in later["scenarios"] if each["name"] != "put-1"]
-        later["machine"]["bare_server_us"] += 100
-        self.assertEqual(summary.write_alone(summary.merged([first, later]))["floor_us"], 303)
-
     def test_disk_latency_prints_the_rows_that_are_read(self):
-        source = (tables.ROOT / "bench/src/bin/disk_latency.rs").read_text()
+        source = (runs.ROOT / "bench/src/bin/disk_latency.rs").read_text()
         for row in compare.DISK_LATENCY_ROWS:
             self.assertIn(f'"{row}"', source)
 
-    def test_a_single_put_may_take_1_3_times_the_floor(self):
-        results = json.loads(STORED.read_text())
-        put = summary.write_alone(results)["put_us"]
-        for ratio, met in ((1.29, True), (1.31, False)):
-            results["machine"]["bare_server_us"] = put / ratio
-            self.assertEqual(summary.write_alone(results)["met"], met)
-
-    def test_goals_go_by_the_ratio_in_their_direction(self):
-        results = {"ours": "ringd", "references": ["etcd"]}
-        for goal, ours, met in (
-            (Goal("rate", at_least=12), 120, True),
-            (Goal("rate", at_least=12), 119, False),
-            (Goal("p99_us", at_most=1 / 4), 2.5, True),
-            (Goal("p99_us", at_most=1 / 4), 2.6, False),
-        ):
-            found = {"ringd": {goal.metric: ours}, "etcd": {goal.metric: 10}}
-            verdict = summary.verdict("name", "title", goal, found, results)
-            self.assertEqual(verdict["against"]["etcd"]["met"], met, (goal, ours))
-        self.assertEqual(summary.verdict("name", "title", goal, {}, results)["against"], {})
-
-    def test_ringd_on_epoll_has_a_colour_and_goals_of_its_own(self):
+    def test_ringd_on_epoll_has_a_colour_of_its_own(self):
         results = stored()
         ours, other = results["ours"], "ringd on epoll"
         results["also_ours"], results["servers"][other] = [other], results["servers"][ours]
@@ -237,11 +209,6 @@ class Figures(unittest.TestCase):
                 scenario["runs"][other] = slower
         colours = [report.style(results, server) for server in summary.servers(results)]
         self.assertEqual(colours, list(range(len(colours))))
-        judged = {goal["title"]: goal["against"] for goal in summary.goals(results)}
-        reference = results["references"][0]
-        with_ring, without = (judged[title][reference] for title in (scenarios.PUT.title, f"{scenarios.PUT.title}, {other}"))
-        self.assertFalse(without["met"])
-        self.assertGreater(with_ring["ratio"], 0)
         self.assertIn(other, report.page(results))
 
     def test_rounds_become_medians(self):
@@ -262,25 +229,6 @@ class Figures(unittest.TestCase):
         self.assertEqual(summary.derive({"seconds": 2.0, "rate": 30, "puts_rate": 3})["event_rate"], 30)
         self.assertEqual(summary.derive({"seconds": 2.0, "bytes": 40})["byte_rate"], 20)
 
-    def test_of_kills_the_median_and_the_longest_are_judged(self):
-        results = stored()
-
-        def against():
-            goals = [goal for goal in summary.goals(results) if goal["name"] == "failover"]
-            return {goal["metric"]: goal["against"].get("etcd 3.5.1") for goal in goals}
-
-        told = against()
-        self.assertEqual(set(told), {"median of the kills", "longest of the kills"})
-        self.assertAlmostEqual(told["median of the kills"]["ratio"], 1.025 / 1.3)
-        self.assertAlmostEqual(told["longest of the kills"]["ratio"], 1.25 / 1.8)
-        self.assertTrue(all(each["met"] for each in told.values()))
-        # One long gap is enough.
-        results["failovers"]["ringd"][0] = 1.81
-        self.assertTrue(against()["median of the kills"]["met"])
-        self.assertFalse(against()["longest of the kills"]["met"])
-        results["failovers"] = {server: [] for server in results["failovers"]}
-        self.assertEqual(list(against().values()), [None, None])
-
     def test_kills_are_told_with_their_spread_and_drawn_one_by_one(self):
         results = stored()
         self.assertIn(["ringd", "4", "0.99 s", "1.02 s", "1.25 s"], tables.failover_rows(results))
@@ -297,12 +245,11 @@ class Figures(unittest.TestCase):
             [summary.reached(value) for value in (12.34, 1, 0.25, 1234)], ["12.3 ×", "1 ×", "1/4", "1 234 ×"]
         )
 
-    def test_tables_name_the_machine_the_goals_and_what_is_missing(self):
+    def test_tables_name_the_machine_and_what_is_missing(self):
         text = tables.markdown(stored())
         for wanted in (
             "A machine that was made up",
             "| Durable puts, 512 in flight |",
-            "≥ 12 ×",
             "not in this ringd-bench",
         ):
             self.assertIn(wanted, text)
@@ -330,8 +277,6 @@ class Figures(unittest.TestCase):
     def test_names_are_given_once(self):
         names = [each.name for stage in scenarios.STAGES for each in stage.scenarios]
         self.assertEqual(len(names), len(set(names)))
-        metrics = {goal.metric for stage in scenarios.STAGES for each in stage.scenarios for goal in each.goals}
-        self.assertLessEqual(metrics, set(scenarios.METRICS))
 
 
 class Checks(unittest.TestCase):
@@ -347,139 +292,6 @@ class Checks(unittest.TestCase):
         self.assertTrue(runs.verify(run, 10)[0])
         self.assertFalse(runs.verify(run, 9)[0])
         self.assertFalse(runs.verify({**run, "puts_rate": 0}, 0)[0])
-
-
-class PerfMd(unittest.TestCase):
-    """The regions of PERF.md, of results in a folder that stands for target/."""
-
-    def setUp(self):
-        folder = tempfile.TemporaryDirectory()
-        self.addCleanup(folder.cleanup)
-        self.target = pathlib.Path(folder.name)
-        self.perf = self.target / "PERF.md"
-        # The document itself, so that its marks are tested too.
-        self.perf.write_text(tables.PERF.read_text())
-        self.measurements = self.target / "measurements.md"
-        self.measurements.write_text(tables.MEASUREMENTS.read_text())
-
-    def keep(self, results, script="compare", **changes):
-        """Puts results where the script would, with other settings; a run each day."""
-        number = sum(1 for _ in self.target.glob("*/*"))
-        results["machine"]["time"] = f"2026-01-{number + 1:02}T00:00:00+00:00"
-        results["settings"].update(changes)
-        folder = self.target / script / str(number)
-        folder.mkdir(parents=True)
-        (folder / "results.json").write_text(json.dumps(results))
-
-    def written(self):
-        tables.update_perf(self.perf, self.target, self.measurements)
-        return self.perf.read_text()
-
-    def supplement(self):
-        self.written()
-        return self.measurements.read_text()
-
-    def test_a_row_to_a_work_and_a_column_to_a_server_between_text_that_stays(self):
-        self.keep(stored())
-        before, text = self.perf.read_text(), self.written()
-        conditions = "### Puts, gets and transactions\n\n1 000 000 keys with values of 256 bytes.\n\n"
-        self.assertIn(f"{conditions}| work | ringd | etcd 3.7.1 | ratio | ringd: p99 | etcd 3.7.1: p99 |", text)
-        row = "| Durable puts, 512 in flight | 190 994/s | 19 386/s | 9.85 × | 5 064 µs | 70.1 ms | 4.1 µs | 47.2 µs |"
-        self.assertIn(row, text)
-        self.assertIn("| restart | 0.71 s | 5.2 s | 4.75 s |", text)
-        self.assertIn("| no writes after the leader's kill -9, longest | 1.25 s | 1.8 s | 1.6 s |", text)
-        self.assertIn("| `scripts/compare.sh --full` | 000000000000 | 2 of 3 s | 0.1 | 40 of 40 |", text)
-        self.assertIn("| 10 000 000 | left out: ", text)
-        region = re.compile(r"<!-- (\w+): .*?<!-- end of \1 -->", re.DOTALL)
-        self.assertEqual(region.sub("", text), region.sub("", before))
-        self.assertEqual(self.written(), text)
-
-    def test_of_calls_at_a_fixed_rate_the_p99_is_compared(self):
-        rows = {row[0]: row[3] for row in tables.work_rows(stored())}
-        self.assertEqual(rows["Durable puts arriving near etcd's peak rate"], "1/26.2 (p99)")
-
-    def test_parts_of_a_comparison_come_together_and_the_last_run_of_a_work_counts(self):
-        whole, again = stored(), stored()
-        points = [each for each in whole["scenarios"] if each["stage"] == "points"]
-        self.keep({**stored(), "scenarios": points})
-        others = [each for each in again["scenarios"] if each["stage"] != "points"]
-        get = next(each for each in again["scenarios"] if each["name"] == "get")
-        for run in (run for every in get["runs"].values() for run in every):
-            run["rate"] = 77
-        failed = {"name": "put", "title": "Puts", "stage": "points", "status": "failed", "reason": "no", "runs": {}}
-        self.keep({**again, "scenarios": [*others, get, failed], "loaded": {}, "restarts": {}})
-        text = self.written()
-        self.assertIn("| Durable puts, 512 in flight | 190 994/s", text)
-        self.assertIn("| Linearizable gets, 512 in flight | 77/s", text)
-        self.assertIn("| Leases granted | ", text)
-        self.assertIn("| restart | 0.71 s |", text)
-
-    def test_only_whole_runs_of_release_builds_of_the_last_commit_count(self):
-        old = stored()
-        old["machine"]["commit"] = "1" * 40
-        self.keep(old, command="old")
-        self.keep(stored(), command="last")
-        self.keep(stored(), command="smoke", form="quick")
-        self.keep(stored(), command="slow", debug=True)
-        self.keep({**stored(), "unfinished": True}, command="broken off")
-        base = {"machine": dict(old["machine"]), "settings": dict(old["settings"]), "ours": "ringd", "references": []}
-        self.keep({**base, "found": {}}, "backup", command="of another commit")
-        self.assertEqual(tables.update_perf(self.perf, self.target, self.measurements), ["last", "of another commit"])
-        self.assertIn("| `of another commit` | 111111111111 |", self.measurements.read_text())
-        self.assertNotIn("of another commit", self.perf.read_text())
-        self.assertNotIn("`last`", self.measurements.read_text())
-
-    def test_tls_overload_stages_and_executors_have_tables_of_their_own(self):
-        self.keep(stored())
-        self.keep(stored(), tls=True)
-        point = {"share": 5.0, "rate": 900, "renewals_p99_us": 20_000}
-        found = {"ringd": {"most": 1000, "points": [point]}, "etcd": {"most": 100, "points": [{**point, "share": 0.9}]}}
-        base = {"machine": stored()["machine"], "settings": stored()["settings"]}
-        self.keep({**base, "ours": "ringd", "references": ["etcd"], "found": {"puts": found}}, "overload")
-        self.keep({**base, "found": {"put": [stages.shares("9% [.] ringd::mvcc::index::get"), 1.0]}}, "stages")
-        ran = {"Durable writes": {"ringd": {"rate": 5000}}}
-        self.keep({**base, "found": ran, "missing": {}}, "executors")
-        text = self.supplement()
-        self.assertIn("### Calls with TLS", text)
-        self.assertIn("| puts: with 5 × the peak offered | 900/s | broke down above 0.9 × |", text)
-        self.assertIn("| puts: p99 of keep-alives meanwhile | 20 ms | – |", text)
-        self.assertIn("| index | 1.00 |", text)
-        self.assertIn("| Durable writes | ringd | 5 000/s |", text)
-
-    def test_a_run_on_one_core_changes_no_other_table(self):
-        self.keep(stored())
-        shared = stored()
-        shared["scenarios"][0]["title"] = "Only on one core"
-        self.keep(shared, one_core=True)
-        self.assertNotIn("Only on one core", self.written())
-        self.assertIn("| Only on one core | etcd 3.5.1 |", self.supplement())
-
-    def test_missed_goals_repeat_no_figure(self):
-        self.keep(stored())
-        missed = self.written().split("### Goals missed")[1]
-        self.assertIn("| Durable puts, 512 in flight | calls per second | ≥ 20 × |\n", missed)
-
-    def test_a_table_that_was_not_measured_again_stays_with_its_command(self):
-        self.keep(stored())
-        found = {"put": [stages.shares("9% [.] ringd::mvcc::index::get"), 1.0]}
-        self.keep({**stored(), "found": found}, "stages", command="scripts/stages --keys 7")
-        self.written()
-        next(self.target.glob("stages/*/results.json")).unlink()
-        text = self.supplement()
-        self.assertIn("| index | 1.00 |", text)
-        self.assertEqual(re.findall(r"^\| `(scripts/stages.*)`", text, re.MULTILINE), ["scripts/stages --keys 7"])
-
-    def test_a_kept_table_keeps_its_conditions(self):
-        table = "### Overload\n\n100 keys,\nsmall ones.\n\n|  | ringd |\n|---|---|\n| puts | 1 |"
-        self.assertEqual(tables.not_measured_again(f"{table}\n\n### Other\n\n| a |\n", "")[1], [table])
-
-    def test_nothing_measured_and_no_region_are_told(self):
-        with self.assertRaisesRegex(Failure, "run scripts/compare.sh first"):
-            self.written()
-        self.keep(stored())
-        self.perf.write_text("# Performance\n")
-        with self.assertRaisesRegex(Failure, "no region"):
-            self.written()
 
 
 class Axes(unittest.TestCase):

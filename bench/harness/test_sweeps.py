@@ -9,11 +9,11 @@ from . import compare, runs, scenarios, sweeps
 from .server import place_of_load
 
 
-def planned(servers, minutes_used=0.0, form="default"):
+def planned(servers, minutes_used=0.0, form="default", minutes=19, only=()):
     """A comparison of so many servers, planned but not run."""
-    seconds, rounds, quiet, minutes = compare.FORMS[form]
+    seconds, rounds, quiet = compare.FORMS[form]
     began = time.monotonic() - 60 * minutes_used
-    settings = runs.Settings(form, seconds, rounds, None, quiet, minutes=minutes, began=began)
+    settings = runs.Settings(form, seconds, rounds, None, quiet, only, minutes=minutes, began=began)
     comparison = runs.Comparison.__new__(runs.Comparison)
     comparison.settings, comparison.programs = settings, dict.fromkeys(map(str, range(servers)))
     comparison.progress, comparison.results = runs.Progress(), {"settings": {}, "loaded": {}, "scenarios": []}
@@ -36,7 +36,7 @@ class Cores(unittest.TestCase):
 
 
 class Minutes(unittest.TestCase):
-    def test_the_default_form_fits_into_twenty_minutes_with_builds_of_eight(self):
+    def test_the_default_form_is_fitted_into_its_minutes(self):
         for servers in (2, 3):
             for used in (0, 1, 4, 8):
                 comparison = planned(servers, used)
@@ -45,7 +45,7 @@ class Minutes(unittest.TestCase):
                 self.assertGreaterEqual(comparison.settings.seconds, runs.SECONDS_MIN)
 
     def test_the_last_stages_are_left_out_when_nothing_else_helps(self):
-        comparison = planned(3, 18)
+        comparison = planned(3, 18.9)
         stages = comparison.fit(scenarios.STAGES)
         self.assertEqual(stages, [scenarios.POINTS])
         left_out = {each["stage"] for each in comparison.results["scenarios"]}
@@ -53,7 +53,7 @@ class Minutes(unittest.TestCase):
 
     def test_stages_that_were_left_out_come_if_there_is_time_in_the_end(self):
         for more_seconds, expected in ((0, 1), (3600, len(scenarios.STAGES))):
-            comparison, run = planned(3, 18), []
+            comparison, run = planned(3, 18.9), []
 
             def take_less(stage, comparison=comparison, run=run, more_seconds=more_seconds):
                 run.append(stage)
@@ -72,11 +72,32 @@ class Minutes(unittest.TestCase):
         self.assertEqual((comparison.settings.seconds, comparison.settings.rounds), compare.FORMS["default"][:2])
 
     def test_the_full_form_is_not_made_shorter(self):
-        comparison = planned(3, form="full")
+        comparison = planned(3, form="full", minutes=None)
         comparison.fit(scenarios.STAGES)
         self.assertEqual((comparison.settings.seconds, comparison.settings.rounds), compare.FORMS["full"][:2])
         compacted = next(e for stage in scenarios.STAGES for e in stage.scenarios if e.full_seconds)
         self.assertEqual(comparison.extent(compacted), (1, compacted.full_seconds))
+
+
+class Selection(unittest.TestCase):
+    def names(self, form, *only):
+        comparison = planned(2, form=form, only=only)
+        return [each.name for each in scenarios.POINTS.scenarios if comparison.is_run(scenarios.POINTS, each)]
+
+    def test_a_group_runs_its_default_workloads_and_the_others_by_name_or_in_full(self):
+        self.assertEqual(self.names("default"), ["put", "get", "put-1", "get-1"])
+        self.assertEqual(self.names("default", "points"), self.names("default"))
+        self.assertEqual(self.names("default", "put-same-load"), ["put", "put-same-load"])
+        self.assertEqual(len(self.names("full", "points")), len(scenarios.POINTS.scenarios))
+
+    def test_the_store_is_measured_on_fresh_servers_in_every_round(self):
+        comparison = planned(2)
+        comparison.results["checks"] = []
+        comparison.directory, comparison.started = mock.MagicMock(), mock.MagicMock()
+        comparison.run_on_fresh_servers = lambda *_: comparison.results["checks"].append({"holds": False})
+        comparison.run_stage(scenarios.POINTS)
+        self.assertEqual(comparison.started.call_count, 3)
+        self.assertEqual(comparison.results["failed_stages"], ["points"])
 
 
 class Sweeps(unittest.TestCase):
@@ -104,7 +125,7 @@ class Sweeps(unittest.TestCase):
         sweep = types.SimpleNamespace(scenarios=(1, 2))
         extent = {"keys": 1_000_000, "versions": 2}
         seconds = sweeps.seconds_of(comparison, sweep, extent, [], 3)
-        self.assertTrue(600 < seconds < 700, seconds)
+        self.assertTrue(800 < seconds < 900, seconds)
 
     def test_a_smoke_run_takes_two_values_of_few_keys(self):
         settings = types.SimpleNamespace(form="quick", keys=None)
