@@ -2,6 +2,7 @@ package k8s
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path"
 	"reflect"
@@ -18,39 +19,62 @@ import (
 	gatetesting "k8s.io/component-base/featuregate/testing"
 )
 
-// run runs a test on a server of its own.
-func run(t *testing.T, name string, test func(*testing.T, *fixture)) {
-	t.Run(name, func(t *testing.T) { test(t, newFixture(t)) })
+type plainTest = func(context.Context, *testing.T, storage.Interface)
+
+// run runs a test on a fixture of its own, in parallel with its siblings.
+func (s setup) run(t *testing.T, name string, test func(*testing.T, *fixture)) {
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		test(t, newFixture(t, s))
+	})
 }
 
-// runPlain runs tests of the suite that need only the store.
-func runPlain(t *testing.T, tests ...func(context.Context, *testing.T, storage.Interface)) {
+// runPlain runs tests of the suite that need no hooks.
+func (s setup) runPlain(t *testing.T, tests ...plainTest) {
 	for _, test := range tests {
-		function := path.Ext(runtime.FuncForPC(reflect.ValueOf(test).Pointer()).Name())
-		name := strings.TrimPrefix(strings.TrimPrefix(function, ".Run"), "Test")
-		run(t, name, func(t *testing.T, f *fixture) { test(t.Context(), t, f) })
+		s.run(t, nameOf(test), func(t *testing.T, f *fixture) { test(t.Context(), t, f) })
 	}
 }
 
-func setGate(t *testing.T, gate featuregate.Feature, enabled bool) {
-	gatetesting.SetFeatureGateDuringTest(t, feature.DefaultFeatureGate, gate, enabled)
+func nameOf(test plainTest) string {
+	function := path.Ext(runtime.FuncForPC(reflect.ValueOf(test).Pointer()).Name())
+	return strings.TrimPrefix(strings.TrimPrefix(function, ".Run"), "Test")
 }
 
-// withAndWithoutRangeStream runs tests for both ways in which an apiserver lists.
-func withAndWithoutRangeStream(t *testing.T, tests func(t *testing.T, streams bool)) {
+// withAndWithoutCache runs tests on the etcd3 store, and on the watch cache above it.
+func withAndWithoutCache(t *testing.T, tests func(*testing.T, setup)) {
+	t.Run("store", func(t *testing.T) { tests(t, setup{}) })
+	t.Run("cacher", func(t *testing.T) { tests(t, setup{cached: true}) })
+}
+
+// withGate runs tests with a feature gate set. Gates are global, so no caller may be a parallel test.
+func withGate(t *testing.T, gate featuregate.Feature, enabled bool, tests func(*testing.T)) {
+	t.Run(fmt.Sprintf("%s=%v", gate, enabled), func(t *testing.T) {
+		gatetesting.SetFeatureGateDuringTest(t, feature.DefaultFeatureGate, gate, enabled)
+		tests(t)
+	})
+}
+
+// withAndWithoutRangeStream runs tests for both ways in which the store lists.
+func withAndWithoutRangeStream(t *testing.T, tests func(*testing.T, setup)) {
 	for _, streams := range []bool{false, true} {
-		t.Run(fmt.Sprintf("RangeStream=%v", streams), func(t *testing.T) {
-			setGate(t, features.EtcdRangeStream, streams)
-			tests(t, streams)
-		})
+		withGate(t, features.EtcdRangeStream, streams, func(t *testing.T) { tests(t, setup{}) })
 	}
 }
 
 func TestObjects(t *testing.T) {
-	runPlain(t,
+	t.Parallel()
+	withAndWithoutCache(t, testObjects)
+	setup{}.runPlain(t, suite.RunTestKeySchema)
+	setup{}.run(t, "TransformationFailure", func(t *testing.T, f *fixture) {
+		suite.RunTestTransformationFailure(t.Context(), t, f)
+	})
+}
+
+func testObjects(t *testing.T, s setup) {
+	s.runPlain(t,
 		suite.RunTestCreateWithTTL,
 		suite.RunTestCreateWithKeyExist,
-		suite.RunTestGet,
 		suite.RunTestUnconditionalDelete,
 		suite.RunTestConditionalDelete,
 		suite.RunTestDeleteWithSuggestion,
@@ -64,124 +88,186 @@ func TestObjects(t *testing.T) {
 		suite.RunTestGuaranteedUpdateWithTTL,
 		suite.RunTestGuaranteedUpdateWithConflict,
 		suite.RunTestGuaranteedUpdateWithSuggestionAndConflict,
-		suite.RunTestKeySchema,
 	)
-	run(t, "Create", func(t *testing.T, f *fixture) {
+	s.run(t, "Create", func(t *testing.T, f *fixture) {
 		suite.RunTestCreate(t.Context(), t, f, f.checkStored)
 	})
-	run(t, "GuaranteedUpdate", func(t *testing.T, f *fixture) {
+	s.run(t, "Get", func(t *testing.T, f *fixture) {
+		suite.RunTestGet(t.Context(), t, f, f.increaseRevision)
+	})
+	s.run(t, "GuaranteedUpdate", func(t *testing.T, f *fixture) {
 		suite.RunTestGuaranteedUpdate(t.Context(), t, f, f.checkStored)
 	})
-	run(t, "GuaranteedUpdateChecksStoredData", func(t *testing.T, f *fixture) {
+	s.run(t, "GuaranteedUpdateChecksStoredData", func(t *testing.T, f *fixture) {
 		suite.RunTestGuaranteedUpdateChecksStoredData(t.Context(), t, f)
 	})
-	run(t, "TransformationFailure", func(t *testing.T, f *fixture) {
-		suite.RunTestTransformationFailure(t.Context(), t, f)
+	s.run(t, "UpdateOnce", func(t *testing.T, f *fixture) {
+		suite.RunTestUpdateOnce(t.Context(), t, f, "", f.codec)
 	})
-	run(t, "Stats", func(t *testing.T, f *fixture) {
-		suite.RunTestStats(t.Context(), t, f, f.codec, f.prefix, false)
+	s.run(t, "DeleteOnce", func(t *testing.T, f *fixture) {
+		suite.RunTestDeleteOnce(t.Context(), t, f, "", f.codec)
 	})
-	run(t, "CompactRevision", func(t *testing.T, f *fixture) {
+	s.run(t, "OptimisticConcurrency", func(t *testing.T, f *fixture) {
+		suite.RunTestOptimisticConcurrency(t.Context(), t, f, f.cached, f.lists)
+	})
+	s.run(t, "Stats", func(t *testing.T, f *fixture) {
+		suite.RunTestStats(t.Context(), t, f, f.codec, f.prefix, f.cached)
+	})
+	s.run(t, "CompactRevision", func(t *testing.T, f *fixture) {
 		suite.RunTestCompactRevision(t.Context(), t, f, f.increaseRevision, f.compact)
 	})
 }
 
 func TestLists(t *testing.T) {
 	withAndWithoutRangeStream(t, testLists)
+	t.Run("cacher", func(t *testing.T) { testLists(t, setup{cached: true, indexed: true}) })
 }
 
-func testLists(t *testing.T, streams bool) {
-	runPlain(t,
+func testLists(t *testing.T, s setup) {
+	s.runPlain(t,
 		suite.RunTestGetListRecursivePrefix,
 		suite.RunTestListPaging,
 		suite.RunTestNamespaceScopedList,
 	)
-	run(t, "List", func(t *testing.T, f *fixture) {
-		suite.RunTestList(t.Context(), t, f, f.compact, false, f.lists)
+	s.run(t, "List", func(t *testing.T, f *fixture) {
 		// The store falls back to pages if RangeStream fails, which would hide the failure.
-		if count := f.reads.GetStreamReadsAndReset(); (count > 0) != streams {
-			t.Errorf("%d lists used RangeStream", count)
-		}
+		// The lists are parallel subtests, which end only before the cleanup.
+		t.Cleanup(func() {
+			streams := feature.DefaultFeatureGate.Enabled(features.EtcdRangeStream)
+			if count := f.reads.GetStreamReadsAndReset(); (count > 0) != streams {
+				t.Errorf("%d lists used RangeStream", count)
+			}
+		})
+		suite.RunTestList(t.Context(), t, f, f.compact, f.cached, f.lists)
 	})
-	run(t, "ConsistentList", func(t *testing.T, f *fixture) {
-		suite.RunTestConsistentList(t.Context(), t, f, f.increaseRevision, false, true, false)
+	s.run(t, "ConsistentList", func(t *testing.T, f *fixture) {
+		suite.RunTestConsistentList(t.Context(), t, f, f.increaseRevision, f.cached, true, f.cached)
 	})
-	run(t, "GetListNonRecursive", func(t *testing.T, f *fixture) {
+	s.run(t, "GetListNonRecursive", func(t *testing.T, f *fixture) {
 		suite.RunTestGetListNonRecursive(t.Context(), t, f.increaseRevision, f)
 	})
-	run(t, "ListContinuation", func(t *testing.T, f *fixture) {
+	s.run(t, "ListContinuation", func(t *testing.T, f *fixture) {
 		suite.RunTestListContinuation(t.Context(), t, f, f.checkDecoded)
 	})
-	run(t, "ListPaginationRareObject", func(t *testing.T, f *fixture) {
+	s.run(t, "ListPaginationRareObject", func(t *testing.T, f *fixture) {
 		suite.RunTestListPaginationRareObject(t.Context(), t, f, f.checkDecoded)
 	})
-	run(t, "ListContinuationWithFilter", func(t *testing.T, f *fixture) {
+	s.run(t, "ListContinuationWithFilter", func(t *testing.T, f *fixture) {
 		suite.RunTestListContinuationWithFilter(t.Context(), t, f, f.checkDecoded)
 	})
-	run(t, "ListInconsistentContinuation", func(t *testing.T, f *fixture) {
+	if s.cached {
+		// Kubernetes runs the rest only on the store.
+		return
+	}
+	s.run(t, "ListInconsistentContinuation", func(t *testing.T, f *fixture) {
 		suite.RunTestListInconsistentContinuation(t.Context(), t, f, f.compact)
 	})
-	run(t, "ListResourceVersionMatch", func(t *testing.T, f *fixture) {
+	s.run(t, "ListResourceVersionMatch", func(t *testing.T, f *fixture) {
 		suite.RunTestListResourceVersionMatch(t.Context(), t, f)
 	})
 }
 
 func TestWatches(t *testing.T) {
-	runPlain(t,
+	t.Parallel()
+	withAndWithoutCache(t, testWatches)
+	setup{cached: true}.runPlain(t, suite.RunTestOptionalWatchBookmarksWithCorrectResourceVersion)
+}
+
+func testWatches(t *testing.T, s setup) {
+	s.runPlain(t,
 		suite.RunTestWatch,
 		suite.RunTestDeleteTriggerWatch,
 		suite.RunTestWatchFromNonZero,
 		suite.RunTestDelayedWatchDelivery,
 		suite.RunTestWatchContextCancel,
 		suite.RunTestWatcherTimeout,
-		suite.RunTestWatchDeleteEventObjectHaveLatestRV,
 		suite.RunTestWatchInitializationSignal,
-		suite.RunTestClusterScopedWatch,
-		suite.RunTestNamespaceScopedWatch,
 		suite.RunSendInitialEventsBackwardCompatibility,
 	)
-	run(t, "WatchFromZero", func(t *testing.T, f *fixture) {
+	setup{cached: s.cached, indexed: true}.runPlain(t, suite.RunTestNamespaceScopedWatch)
+	setup{cached: s.cached, indexed: true, clusterScoped: true}.runPlain(t, suite.RunTestClusterScopedWatch)
+	s.run(t, "WatchDeleteEventObjectHaveLatestRV", func(t *testing.T, f *fixture) {
+		suite.RunTestWatchDeleteEventObjectHaveLatestRV(t.Context(), t, f, true, false, nil)
+	})
+	s.run(t, "WatchMultiKeyTransaction", func(t *testing.T, f *fixture) {
+		suite.RunTestWatchMultiKeyTransaction(t.Context(), t, f, f.client.Client)
+	})
+	s.run(t, "WatchDispatchBookmarkEvents", func(t *testing.T, f *fixture) {
+		suite.RunTestWatchDispatchBookmarkEvents(t.Context(), t, f, f.cached)
+	})
+}
+
+// These tests do not apply to the cache, or would need to trim its history, which it does not export.
+func TestStoreWatches(t *testing.T) {
+	t.Parallel()
+	var s setup
+	s.run(t, "WatchFromZero", func(t *testing.T, f *fixture) {
 		suite.RunTestWatchFromZero(t.Context(), t, f, f.compact)
 	})
-	run(t, "WatchError", func(t *testing.T, f *fixture) {
+	s.run(t, "WatchResync", func(t *testing.T, f *fixture) {
+		suite.RunTestWatchResync(t.Context(), t, newWatchesFirst(t, f), false, false, f.compact, nil, nil)
+	})
+	s.run(t, "WatchError", func(t *testing.T, f *fixture) {
 		suite.RunTestWatchError(t.Context(), t, f)
 	})
-	run(t, "WatchDispatchBookmarkEvents", func(t *testing.T, f *fixture) {
-		suite.RunTestWatchDispatchBookmarkEvents(t.Context(), t, f, false)
-	})
-	run(t, "ProgressNotify", func(t *testing.T, f *fixture) {
+	s.run(t, "ProgressNotify", func(t *testing.T, f *fixture) {
 		suite.RunOptionalTestProgressNotify(t.Context(), t, f, f.increaseRevision)
 	})
-	run(t, "WatchErrorIsBlockingFurtherEvents", func(t *testing.T, f *fixture) {
+	s.run(t, "WatchErrorIsBlockingFurtherEvents", func(t *testing.T, f *fixture) {
 		suite.RunWatchErrorIsBlockingFurtherEvents(t.Context(), t, f)
 	})
-	withAndWithoutRangeStream(t, func(t *testing.T, _ bool) {
-		runPlain(t, suite.RunWatchSemantics, suite.RunWatchSemanticInitialEventsExtended, suite.RunWatchListMatchSingle)
+	for name, s := range map[string]setup{"Namespaced": {}, "ClusterScoped": {clusterScoped: true}} {
+		s.run(t, "WatchWithoutPrevKV"+name, func(t *testing.T, f *fixture) {
+			suite.RunTestWatchDeleteEventObjectHaveLatestRV(t.Context(), t, f, !f.clusterScoped, true, f.watches)
+		})
+	}
+	invalid := errors.New("invalid key")
+	s.reverseKey = func(string) (string, string, error) { return "", "", invalid }
+	s.run(t, "WatchWithoutPrevKVReverseError", func(t *testing.T, f *fixture) {
+		suite.RunTestWatchWithoutPrevKVReverseError(t.Context(), t, f, invalid)
 	})
+}
+
+func TestWatchSemantics(t *testing.T) {
+	// Each of these sets a feature gate, so they run one at a time.
+	tests := func(t *testing.T, s setup) {
+		for _, test := range []plainTest{
+			suite.RunWatchSemantics, suite.RunWatchSemanticInitialEventsExtended, suite.RunWatchListMatchSingle,
+		} {
+			t.Run(nameOf(test), func(t *testing.T) { test(t.Context(), t, visibleCreates{newFixture(t, s)}) })
+		}
+	}
+	withAndWithoutRangeStream(t, tests)
+	t.Run("cacher", func(t *testing.T) { tests(t, setup{cached: true}) })
 }
 
 func TestCorruptObjects(t *testing.T) {
 	corrupt := corruptObjectError(t.Context())
-	setGate(t, features.AllowUnsafeMalformedObjectDeletion, false)
-	run(t, "GetListWithoutErrorAggregation", func(t *testing.T, f *fixture) {
-		suite.RunTestGetListWithoutErrorAggregation(t.Context(), t, f, corrupt)
+	withGate(t, features.AllowUnsafeMalformedObjectDeletion, false, func(t *testing.T) {
+		setup{}.run(t, "GetListWithoutErrorAggregation", func(t *testing.T, f *fixture) {
+			suite.RunTestGetListWithoutErrorAggregation(t.Context(), t, f, corrupt)
+		})
 	})
+	withGate(t, features.AllowUnsafeMalformedObjectDeletion, true, func(t *testing.T) {
+		setup{}.run(t, "GetListWithErrorAggregation", func(t *testing.T, f *fixture) {
+			f.Interface = etcd3.NewStoreWithUnsafeCorruptObjectDeletion(f.Interface, pods)
+			suite.RunTestGetListWithErrorAggregation(t.Context(), t, f, corrupt)
+		})
+		setup{}.run(t, "WatchWithUnsafeDelete", func(t *testing.T, f *fixture) {
+			suite.RunTestWatchWithUnsafeDelete(t.Context(), t, f, corrupt)
+		})
+		withAndWithoutCache(t, testCorruptDeletes)
+	})
+}
 
-	setGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
-	run(t, "GetListWithErrorAggregation", func(t *testing.T, f *fixture) {
-		f.Interface = etcd3.NewStoreWithUnsafeCorruptObjectDeletion(f.Interface, pods)
-		suite.RunTestGetListWithErrorAggregation(t.Context(), t, f, corrupt)
-	})
-	run(t, "WatchWithUnsafeDelete", func(t *testing.T, f *fixture) {
-		suite.RunTestWatchWithUnsafeDelete(t.Context(), t, f, corrupt)
-	})
-	run(t, "DeleteExpectedTransformOrDecodeError", func(t *testing.T, f *fixture) {
+func testCorruptDeletes(t *testing.T, s setup) {
+	s.run(t, "DeleteExpectedTransformOrDecodeError", func(t *testing.T, f *fixture) {
 		suite.RunTestDeleteExpectedTransformOrDecodeError(t.Context(), t, f, f.failReads)
 	})
-	run(t, "DeleteWithConflictAndMissingExpectedTransformOrDecodeError", func(t *testing.T, f *fixture) {
+	s.run(t, "DeleteWithConflictAndMissingExpectedTransformOrDecodeError", func(t *testing.T, f *fixture) {
 		suite.RunTestDeleteWithConflictAndMissingExpectedTransformOrDecodeError(t.Context(), t, f, f.failReads)
 	})
-	run(t, "DeleteWithSuggestionAndMissingExpectedTransformOrDecodeError", func(t *testing.T, f *fixture) {
+	s.run(t, "DeleteWithSuggestionAndMissingExpectedTransformOrDecodeError", func(t *testing.T, f *fixture) {
 		suite.RunTestDeleteWithSuggestionAndMissingExpectedTransformOrDecodeError(t.Context(), t, f)
 	})
 }

@@ -11,10 +11,10 @@ import (
 
 // The cases run in turn, because the counters belong to the process.
 func TestEveryCaseReadsAndUpdatesWithoutErrors(t *testing.T) {
-	endpoints := strings.Join(cluster.Start(t, 1).Addresses(), ",")
+	common := "--seconds 1 --warmup 0.1 --endpoints " + cluster.Start(t, 1)[0].Address
 	for name := range workloads {
 		t.Run(name, func(t *testing.T) {
-			options, err := parseOptions([]string{"--endpoints", endpoints, "--case", name, "--seconds=1", "--warmup=0.1"})
+			options, err := parseOptions(strings.Fields(common + " --case " + name))
 			require.NoError(t, err)
 			result, err := measure(t.Context(), options)
 			require.NoError(t, err)

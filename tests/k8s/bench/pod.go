@@ -24,9 +24,9 @@ func newPod(index int) *corev1.Pod {
 			Name: podName(index), Namespace: namespace, UID: uuid.NewUUID(), CreationTimestamp: now,
 			Labels:      map[string]string{"app.kubernetes.io/name": "shop", "pod-template-hash": "7d9c6b58f4"},
 			Annotations: map[string]string{"prometheus.io/scrape": "true", "prometheus.io/port": "9090"},
-			OwnerReferences: []metav1.OwnerReference{
-				{APIVersion: "apps/v1", Kind: "ReplicaSet", Name: "shop-7d9c6b58f4", UID: types.UID(digest("shop")[:36])},
-			},
+			OwnerReferences: []metav1.OwnerReference{{
+				APIVersion: "apps/v1", Kind: "ReplicaSet", Name: "shop-7d9c6b58f4", UID: types.UID(digest("shop")[:36]),
+			}},
 		},
 		Spec:   corev1.PodSpec{NodeName: fmt.Sprintf("node-%d", index%16), ServiceAccountName: "shop"},
 		Status: corev1.PodStatus{Phase: corev1.PodRunning, PodIP: fmt.Sprintf("10.244.0.%d", index), StartTime: &now},
@@ -72,7 +72,8 @@ func newContainer(name string) corev1.Container {
 func managedFields(container corev1.Container) metav1.ManagedFieldsEntry {
 	var variables []string
 	for _, variable := range container.Env {
-		variables = append(variables, fmt.Sprintf(`"k:{\"name\":\"%s\"}":{".":{},"f:name":{},"f:value":{}}`, variable.Name))
+		field := fmt.Sprintf(`"k:{\"name\":\"%s\"}":{".":{},"f:name":{},"f:value":{}}`, variable.Name)
+		variables = append(variables, field)
 	}
 	fields := fmt.Sprintf(`{"f:spec":{"f:containers":{"k:{\"name\":\"%s\"}":{"f:env":{%s},"f:image":{}}}}}`,
 		container.Name, strings.Join(variables, ","))
