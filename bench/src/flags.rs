@@ -1,5 +1,6 @@
 //! The load generator's flags, including the aliases used by etcd's `benchmark` tool.
 
+use crate::kubernetes::KubernetesVersion;
 use crate::load::connection;
 use crate::load::process::ServerProcessIds;
 use crate::load::template::{KEYS_MAX, KEYS_PER_CALL, ListOptions, ListedFields, NUMBERS_PER_CALL};
@@ -46,6 +47,7 @@ pub struct Flags {
     /// Seconds between a simulated Kubernetes node's heartbeats.
     pub every: f64,
     pub watchers: usize,
+    pub kubernetes: KubernetesVersion,
     /// The number of background clients that list all keys.
     pub lists: usize,
     /// Background puts per second; `renewal_rate` is background lease renewals per second.
@@ -83,6 +85,8 @@ impl Default for Flags {
             write_percent: 50,
             every: 0.0,
             watchers: 0,
+            // The watches of scenarios that do not imitate Kubernetes have `prev_kv`.
+            kubernetes: KubernetesVersion::V1_37,
             lists: 0,
             put_rate: 0.0,
             renewal_rate: 0.0,
@@ -128,6 +132,7 @@ impl Flags {
             "--refusals" => self.refusals = switch(flag, value)?,
             "--deadline" => self.deadline = Some(seconds(flag, value)?),
             "--seconds" => self.seconds = number(flag, value)?,
+            "--kubernetes" => self.kubernetes = KubernetesVersion::parse(value)?,
             "--seed" => self.seed = number(flag, value)?,
             "--histogram" => self.histogram = Some(value.into()),
             _ => return Ok(false),

@@ -4,6 +4,7 @@
 mod channel;
 mod control_plane;
 mod flags;
+mod kubernetes;
 mod load;
 mod noise;
 mod objects;

@@ -1,6 +1,7 @@
 //! Parses the command line into a scenario.
 
 use crate::flags::Flags;
+use crate::kubernetes::KubernetesVersion;
 use crate::load::group::ConnectionGroupConfig;
 use crate::load::template::{ListOptions, RequestTemplate};
 use crate::load::workload::{
@@ -29,8 +30,8 @@ scenarios (random keys and unary calls unless stated otherwise):
                    call; then waits until all have expired
   heartbeats       creates the objects of --keys nodes, then updates them round-robin with a Txn on mod_revision;
                    with --every S each node does so every S seconds (open loop)
-  churn            pods: a create, three updates and a delete, each a Txn on mod_revision, with gets in between;
-                   ten watches (--watchers) receive all events with prev_kv
+  churn            pods: a create, three updates and a delete, each a Txn on mod_revision, with reads in between;
+                   ten watches (--watchers) receive all events
   list-storm       churn while four clients (--lists) repeatedly list all keys
   apiserver-restart  each connection is a restarted apiserver: it lists --streams resources (equal shares of the keys)
                    concurrently, in pages of 500 keys (--limit), then watches them; this counts as one call
@@ -59,8 +60,10 @@ flags, with their defaults and (aliases, such as those of etcd's benchmark tool)
   --read-share 50            percentage of reads in mixed and txn-mixed (--rw-ratio: reads per write)
   --limit 0, --paginate 0, --prefix-digits 0, --stream 0 (1: RangeStream), --keys-only 0, --count-only 0    for lists
   --txn-ops 1, --keys-per-txn 2, --txn-wr-percent 50
+  --kubernetes 1.38          for heartbeats, churn, list-storm and apiserver-restart; with 1.37, reads get the object
+                             instead of the revision, watches have prev_kv, and Txns a get in their failure branch
 background load for any scenario:
-  --watchers N               watches on all keys with prev_kv; each must receive every change
+  --watchers N               watches on all keys, with prev_kv unless --kubernetes is 1.38; each must receive every change
   --lists N                  clients that repeatedly list all keys, using the list flags above
   --put-rate R               puts of random keys per second
   --renewal-rate R           renewals per second among 1000 leases, on a separate connection
@@ -139,6 +142,7 @@ pub fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Scenario, St
             seed: flags.seed,
             process: flags.process,
             watchers: flags.watchers,
+            prev_kv: !flags.kubernetes.reads_from_cache(),
         },
         threads,
         histogram: flags.histogram,
@@ -148,6 +152,9 @@ pub fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Scenario, St
 /// A benchmark scenario's default flags.
 fn defaults(name: &str) -> Flags {
     let mut flags = Flags::default();
+    if ["heartbeats", "churn", "list-storm", "apiserver-restart"].contains(&name) {
+        flags.kubernetes = KubernetesVersion::default();
+    }
     match name {
         "churn" => flags.watchers = 10,
         "list-storm" => (flags.watchers, flags.lists) = (10, 4),
@@ -192,14 +199,14 @@ fn workload(name: &str, flags: &Flags) -> Result<Box<dyn Workload>, String> {
             let (per_txn, write_percent) = (flags.keys_per_txn, flags.write_percent);
             Box::new(StmWorkload::new(slots, keys, per_txn, write_percent, value_bytes))
         }
-        "range" if flags.paginate => Box::new(RelistWorkload::new(slots, 1, keys, flags.list, false)),
+        "range" if flags.paginate => Box::new(RelistWorkload::new(slots, 1, keys, flags.list, None)),
         "range" => Box::new(lists(flags)?),
         "lease-grant" => Box::new(LeaseWorkload::granted()),
         "lease-keepalive" => Box::new(LeaseWorkload::renewed(keys)),
         "lease-churn" => Box::new(GrantRevokeWorkload::new(slots, value_bytes)),
         "lease-flood" => Box::new(LeaseFlood::new(slots, keys, value_bytes)),
-        "heartbeats" => Box::new(NodeHeartbeatWorkload::new(keys, value_bytes)),
-        "churn" | "list-storm" => Box::new(PodChurn::new(slots, value_bytes)),
+        "heartbeats" => Box::new(NodeHeartbeatWorkload::new(keys, value_bytes, flags.kubernetes)),
+        "churn" | "list-storm" => Box::new(PodChurn::new(slots, value_bytes, flags.kubernetes)),
         "apiserver-restart" => {
             let resources = flags.streams as u64;
             if !keys.is_multiple_of(resources) {
@@ -212,7 +219,7 @@ fn workload(name: &str, flags: &Flags) -> Result<Box<dyn Workload>, String> {
                 flags.streams,
                 keys,
                 flags.list,
-                true,
+                Some(flags.kubernetes),
             ))
         }
         _ => return Err(format!("unknown scenario {name:?}")),
@@ -256,7 +263,7 @@ fn background(flags: &Flags) -> Vec<ConnectionGroupConfig> {
         });
     };
     if flags.lists > 0 {
-        let lists = RelistWorkload::new(flags.lists, 1, flags.keys, flags.list, false);
+        let lists = RelistWorkload::new(flags.lists, 1, flags.keys, flags.list, None);
         add("lists", Box::new(lists), flags.lists, 1, None);
     }
     if flags.put_rate > 0.0 {

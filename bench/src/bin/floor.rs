@@ -2,10 +2,11 @@
 //!
 //! It receives fixed-size requests on 3 connections with 64 in flight each, straight into aligned buffers, and
 //! group-commits them to a preallocated file with `O_DIRECT | O_DSYNC`. A second thread acknowledges each batch and
-//! sends every value twice (as `kv` and `prev_kv`) to each of 3 watchers, with ordinary copying sends. There is no
-//! protocol, index, checksum or copy in user space. A fourth connection has 200 small unwatched writes a second, as
-//! heartbeats. Both threads share one CPU; the load has another.
+//! sends every value to each of 3 watchers (twice before Kubernetes 1.38, for `prev_kv`), with ordinary copying sends.
+//! There is no protocol, index, checksum or copy in user space. A fourth connection has 200 small unwatched writes a
+//! second, as heartbeats. Both threads share one CPU; the load has another.
 
+use kubernetes::KubernetesVersion;
 use serde_json::json;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
@@ -17,12 +18,14 @@ use std::process::ExitCode;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
+#[path = "../kubernetes.rs"]
+mod kubernetes;
 #[allow(dead_code)]
 #[path = "../noise.rs"]
 mod noise;
 
 const USAGE: &str = "usage: floor DIRECTORY [--seconds 5] [--value-bytes 10000] [--batch 64] [--rate R] \
-    [--server-cpu 0] [--load-cpu 1]";
+    [--kubernetes 1.38] [--server-cpu 0] [--load-cpu 1]";
 const WRITERS: usize = 3;
 const IN_FLIGHT: usize = 64;
 const WATCHERS: usize = 3;
@@ -47,6 +50,8 @@ struct Options {
     batch: usize,
     /// Updates per second; `None` for full load.
     rate: Option<usize>,
+    /// How often each watcher gets a value.
+    copies: usize,
     server_cpu: usize,
     load_cpu: usize,
 }
@@ -58,6 +63,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
         value_bytes: 10_000,
         batch: 64,
         rate: None,
+        copies: 1,
         server_cpu: 0,
         load_cpu: 1,
     };
@@ -69,6 +75,9 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
             "--value-bytes" => options.value_bytes = within(1..FILE_BYTES / (WRITERS * IN_FLIGHT))?,
             "--batch" => options.batch = within(1..WRITERS * IN_FLIGHT + 1)?,
             "--rate" => options.rate = Some(within(1..1_000_000)?),
+            "--kubernetes" => {
+                options.copies = 2 - usize::from(KubernetesVersion::parse(&value).ok()?.reads_from_cache())
+            }
             "--server-cpu" => options.server_cpu = within(0..libc::CPU_SETSIZE as usize)?,
             "--load-cpu" => options.load_cpu = within(0..libc::CPU_SETSIZE as usize)?,
             _ => return None,
@@ -216,7 +225,7 @@ fn publish(
         let length = batch.requests[..WRITERS].iter().sum::<usize>() * options.value_bytes;
         let values = &batch.aligned()[..length];
         for mut socket in watchers.iter().filter(|_| length > 0) {
-            let mut slices = &mut [IoSlice::new(values); 2][..];
+            let mut slices = &mut [IoSlice::new(values); 2][..options.copies];
             while !slices.is_empty() {
                 let written = socket.write_vectored(slices)?;
                 IoSlice::advance_slices(&mut slices, written);
@@ -232,6 +241,7 @@ struct BaselineLoadGenerator {
     /// The sockets of the writers, the heartbeats and the watchers.
     sockets: Vec<TcpStream>,
     value_bytes: usize,
+    copies: usize,
     /// With a fixed rate: the interval between two updates, and when the first was due.
     pace: Option<(Duration, Instant)>,
     values: Vec<u8>,
@@ -305,7 +315,7 @@ impl BaselineLoadGenerator {
             }
         }
         let slowest = self.received[FIRST_WATCHER..].iter().min();
-        Ok(slowest.map_or(0, |bytes| bytes / (2 * self.value_bytes)))
+        Ok(slowest.map_or(0, |bytes| bytes / (self.copies * self.value_bytes)))
     }
 }
 
@@ -314,6 +324,7 @@ fn measure(options: &Options, sockets: Vec<TcpStream>) -> io::Result<serde_json:
     let mut load = BaselineLoadGenerator {
         sockets,
         value_bytes: options.value_bytes,
+        copies: options.copies,
         pace: (options.rate).map(|rate| (Duration::from_secs(1) / rate as u32, Instant::now())),
         values: vec![0; IN_FLIGHT * options.value_bytes],
         input: vec![0; READ_BYTES],
@@ -340,18 +351,10 @@ fn measure(options: &Options, sockets: Vec<TcpStream>) -> io::Result<serde_json:
     }))
 }
 
-/// Selects Reno, as ringd does on loopback when the default is BBR.
-fn avoid_pacing(listener: &TcpListener) {
-    let (socket, name) = (listener.as_raw_fd(), b"reno");
-    // SAFETY: the pointer and the length describe `name`, which outlives the call.
-    unsafe { libc::setsockopt(socket, libc::IPPROTO_TCP, libc::TCP_CONGESTION, name.as_ptr().cast(), 4) };
-}
-
 fn run(options: &Options) -> io::Result<serde_json::Value> {
     pin(options.server_cpu)?;
     let file = preallocate(&options.directory)?;
     let listener = TcpListener::bind("127.0.0.1:0")?;
-    avoid_pacing(&listener);
     let (mut clients, mut accepted) = (Vec::new(), Vec::new());
     for _ in 0..FIRST_WATCHER + WATCHERS {
         let client = TcpStream::connect(listener.local_addr()?)?;

@@ -3,6 +3,7 @@
 //! Each has a thread of the lowest priority, so that on a shared CPU it does not delay the measuring thread.
 
 use super::options::Options;
+use crate::kubernetes::KubernetesVersion;
 use crate::noise::SeededRng;
 use crate::objects::client::{Client, ConnectionPool};
 use crate::objects::requests;
@@ -192,7 +193,7 @@ impl FaultyClient {
     fn open_watches(&mut self, client: &mut Client<RpcMethod>, count: usize) {
         while client.in_flight() < count {
             client.call(RpcMethod::Watch, RpcMethod::Watch, |out| {
-                requests::watch(out, EVERYTHING, 0)
+                requests::watch(out, EVERYTHING, 0, KubernetesVersion::V1_37)
             });
             self.attempts += 1;
         }

@@ -2,6 +2,7 @@
 
 use super::resource::KubeResourceKind;
 use crate::flags::{number, seconds, switch};
+use crate::kubernetes::KubernetesVersion;
 use crate::load::process::ServerProcessIds;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -9,12 +10,14 @@ use std::path::PathBuf;
 pub const USAGE: &str = "usage: ringd-bench control-plane [FLAG [VALUE]]...
 Creates the objects of a Kubernetes cluster that the store lacks, then behaves as its three apiservers: per node a Lease
 renewal every 10 s and a Node update every 5 minutes, 4 pods per node with one pod write per 100 nodes and second,
-Events on leases, linearizable gets, prev_kv watches with progress requests, and compactions.
+Events on leases, consistent reads, watches with progress requests, and compactions.
 flags:
   --address 127.0.0.1:2379   the server, or three, separated by commas, one for each apiserver (--endpoints)
   --process PID[,PID...]     the server's processes, for CPU time and memory
   --data-dir PATH            the server's data directory, for its size
   --nodes 5000               3 to 3000000
+  --kubernetes 1.38          reads only probe the revision; with 1.37 they get the object, watches have prev_kv, and
+                             each Txn has a get in its failure branch
   --heartbeats-only          only the Leases and their watches
   --relist                   after the warm-up, all apiservers drop their watches, list everything and watch again;
                              the measurement lasts at least until their watches have caught up
@@ -61,6 +64,7 @@ pub struct Options {
     pub max_request_bytes: usize,
     pub incompressible: bool,
     pub seed: u64,
+    pub kubernetes: KubernetesVersion,
 }
 
 impl Options {
@@ -84,6 +88,7 @@ impl Options {
             max_request_bytes: 1_572_864,
             incompressible: false,
             seed: 1,
+            kubernetes: KubernetesVersion::default(),
         };
         let mut arguments = arguments.peekable();
         while let Some(flag) = arguments.next() {
@@ -120,6 +125,7 @@ impl Options {
             "--abort-after" => self.abort_after = seconds(flag, value)?,
             "--max-request-bytes" => self.max_request_bytes = number(flag, value)?,
             "--incompressible" => self.incompressible = switch(flag, value)?,
+            "--kubernetes" => self.kubernetes = KubernetesVersion::parse(value)?,
             "--seed" => self.seed = number(flag, value)?,
             _ => return Err(format!("unknown flag {flag}")),
         }

@@ -93,7 +93,7 @@ impl<'a> ControlPlane<'a> {
     fn new(options: &'a Options, generator: &'a KubeObjectGenerator, store: PreloadedKubeObjects) -> io::Result<Self> {
         let (start, revision) = (nanos(options.warm_up), store.revision);
         let caches = options.resources().iter().flat_map(|&resource| {
-            (0..APISERVERS).map(move |apiserver| WatchCache::new(resource, apiserver, options.limit, revision))
+            (0..APISERVERS).map(move |apiserver| WatchCache::new(resource, apiserver, options, revision))
         });
         Ok(ControlPlane {
             options,
@@ -162,7 +162,12 @@ impl<'a> ControlPlane<'a> {
         let error = match call {
             InFlightCallTag::Write(write) => {
                 if self.traffic.complete_write(write, response)? {
-                    self.audit.acknowledged(response.revision, write.change, write.due)?;
+                    let mut change = write.change;
+                    if self.options.kubernetes.reads_from_cache() {
+                        // The events have no `prev_kv` that would show it.
+                        change.previous_revision = 0;
+                    }
+                    self.audit.acknowledged(response.revision, change, write.due)?;
                     self.metrics.record_write(write.change.resource, write.due, now);
                     if let (Some(relist), KubeResourceKind::Leases) = (&mut self.relist, write.change.resource) {
                         relist.heartbeats.record(&relist.period, write.due, now);

@@ -7,6 +7,7 @@ use super::options::Options;
 use super::resource::{KubeObjectBuffer, KubeResourceKind};
 use super::store::KubeObjectVersion;
 use super::{APISERVERS, InFlightCallTag, Nanos, SECOND};
+use crate::kubernetes::KubernetesVersion;
 use crate::noise::SeededRng;
 use crate::objects::client::Client;
 use crate::objects::generator::KubeObjectGenerator;
@@ -28,7 +29,7 @@ const LEASE_NOT_FOUND: &str = "requested lease not found";
 enum WriteKind {
     /// An update, or a creation if the object does not exist.
     Put,
-    /// An update from a stale cache: the compare fails, and the write is repeated with the revision it returns.
+    /// An update from a stale cache: the compare fails, and the write is repeated with the current revision.
     Conflict,
     Delete,
 }
@@ -87,6 +88,7 @@ fn object_at(resource: KubeResourceKind, position: u32, count: usize) -> u64 {
 }
 
 pub struct KubeTrafficModel<'a> {
+    kubernetes: KubernetesVersion,
     generator: &'a KubeObjectGenerator,
     /// The Kubernetes objects' states, in the order of [`object_at`]. This array and the request schedules are indexed
     /// by [`KubeResourceKind`].
@@ -116,6 +118,7 @@ impl<'a> KubeTrafficModel<'a> {
         revision: i64,
     ) -> Self {
         KubeTrafficModel {
+            kubernetes: options.kubernetes,
             generator,
             objects: KubeResourceKind::ALL.map(|resource| {
                 let states = &objects[resource as usize];
@@ -268,9 +271,9 @@ impl<'a> KubeTrafficModel<'a> {
             .kind
         {
             WriteKind::Put if revision == 0 => requests::create(out, key, value, lease),
-            WriteKind::Put => requests::update(out, key, revision, value),
-            WriteKind::Conflict => requests::update(out, key, revision - 1, value),
-            WriteKind::Delete => requests::delete(out, key, revision),
+            WriteKind::Put => requests::update(out, key, revision, value, self.kubernetes),
+            WriteKind::Conflict => requests::update(out, key, revision - 1, value, self.kubernetes),
+            WriteKind::Delete => requests::delete(out, key, revision, self.kubernetes),
         });
     }
 
@@ -279,7 +282,10 @@ impl<'a> KubeTrafficModel<'a> {
         self.buffer.set_key(self.generator, get.resource, object, 0);
         let client = &mut clients[get.resource.connection(self.gets[get.resource as usize].apiserver())];
         client.call(RpcMethod::Range, InFlightCallTag::Get(get), |out| {
-            requests::get(out, &self.buffer.key)
+            match self.kubernetes.reads_from_cache() {
+                true => requests::probe(out, get.resource.prefix()),
+                false => requests::get(out, &self.buffer.key),
+            }
         });
     }
 
@@ -302,7 +308,11 @@ impl<'a> KubeTrafficModel<'a> {
             self.retries.push(InFlightCallTag::Write(write));
             return Ok(false);
         }
-        if write.kind == WriteKind::Conflict && !response.succeeded && response.row.mod_revision == previous_revision {
+        let is_current = match self.kubernetes.reads_from_cache() {
+            true => response.error.is_none(),
+            false => response.row.mod_revision == previous_revision,
+        };
+        if write.kind == WriteKind::Conflict && !response.succeeded && is_current {
             self.conflicts += 1;
             write.kind = WriteKind::Put;
             self.retries.push(InFlightCallTag::Write(write));
@@ -344,10 +354,11 @@ impl<'a> KubeTrafficModel<'a> {
             known_revision,
             ..
         } = get;
-        let (state, found) = (
-            self.objects[resource as usize][object as usize],
-            response.row.mod_revision,
-        );
+        let state = self.objects[resource as usize][object as usize];
+        let found = match self.kubernetes.reads_from_cache() {
+            true => response.revision,
+            false => response.row.mod_revision,
+        };
         let may_be_deleted = resource == KubeResourceKind::Pods && (state.busy || state.mod_revision != known_revision);
         if response.error.is_none() && found < known_revision && !(found == 0 && may_be_deleted) {
             let object = self.object(resource, object);

@@ -2,8 +2,10 @@
 //! and then watches again.
 
 use super::audit::WatchDeliveryVerifier;
+use super::options::Options;
 use super::resource::KubeResourceKind;
 use super::{InFlightCallTag, Nanos};
+use crate::kubernetes::KubernetesVersion;
 use crate::objects::client::Client;
 use crate::objects::requests;
 use crate::objects::scan::{RpcMethod, ScannedResponse};
@@ -43,6 +45,7 @@ pub struct WatchCache {
     resource: KubeResourceKind,
     apiserver: usize,
     page_keys: u64,
+    kubernetes: KubernetesVersion,
     state: ListWatchPhase,
     /// The HTTP/2 stream ID of the watch, or of the list request in flight.
     stream: Option<u32>,
@@ -54,11 +57,12 @@ pub struct WatchCache {
 
 impl WatchCache {
     /// Creates a cache that is current at `revision`.
-    pub fn new(resource: KubeResourceKind, apiserver: usize, page_keys: u64, revision: i64) -> WatchCache {
+    pub fn new(resource: KubeResourceKind, apiserver: usize, options: &Options, revision: i64) -> WatchCache {
         WatchCache {
             resource,
             apiserver,
-            page_keys,
+            page_keys: options.limit,
+            kubernetes: options.kubernetes,
             state: ListWatchPhase::Watching {
                 listed: revision,
                 newest: revision,
@@ -105,7 +109,8 @@ impl WatchCache {
                 self.stream = Some(client.call(RpcMethod::Range, tag, request));
             }
             (ListWatchPhase::Watching { listed, .. }, None) => {
-                self.stream = Some(client.call(RpcMethod::Watch, tag, |out| requests::watch(out, prefix, listed + 1)));
+                let request = |out: &mut Vec<u8>| requests::watch(out, prefix, listed + 1, self.kubernetes);
+                self.stream = Some(client.call(RpcMethod::Watch, tag, request));
                 self.progress_due = now + PROGRESS_INTERVAL;
             }
             (ListWatchPhase::Watching { .. }, Some(stream)) if now >= self.progress_due => {

@@ -56,6 +56,8 @@ pub struct Options {
     pub process: Option<process::ServerProcessIds>,
     /// The number of background watches on all keys.
     pub watchers: usize,
+    /// Whether those watches have `prev_kv`.
+    pub prev_kv: bool,
 }
 
 /// The results of a benchmark. Times cover the measured period; `finished`, `failed` and `expected` the whole run.
@@ -259,7 +261,7 @@ impl<'a> LoadRun<'a> {
             .enumerate()
             .map(|(at, part)| ConnectionGroup::open(part, options.address, seed + ((at as u64) << 32)));
         let groups = opened.collect::<io::Result<Vec<_>>>()?;
-        let watchers = Watchers::open(options.address, options.watchers)?;
+        let watchers = Watchers::open(options.address, options.watchers, options.prev_kv)?;
         let ready = EpollPoller::new()?;
         let mut sockets_by_token = Vec::new();
         let sockets = groups.iter().enumerate().flat_map(|(group, each)| {

@@ -4,6 +4,7 @@
 //! varints. Each call overwrites them in place.
 
 use super::reply::ParsedResponse;
+use crate::kubernetes::KubernetesVersion;
 use crate::noise::SeededRng;
 use prost::Message;
 use ringd::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -213,13 +214,13 @@ impl RequestTemplate {
 
     /// A template for watches with an apiserver's options; each request supplies the key range and start revision.
     /// A watch stays open once created, and its events are ignored.
-    pub fn watch() -> Self {
+    pub fn watch(kubernetes: KubernetesVersion) -> Self {
         let create = WatchCreateRequest {
             key: key_of(0).into(),
             range_end: key_of(END_MARK).into(),
             start_revision: NUMBER,
             progress_notify: true,
-            prev_kv: true,
+            prev_kv: !kubernetes.reads_from_cache(),
             ..Default::default()
         };
         let request = WatchRequest {
@@ -276,23 +277,35 @@ impl RequestTemplate {
         Self::new("/etcdserverpb.KV/Compact", &request)
     }
 
-    /// Kubernetes' write: puts the call's key if its `mod_revision` is `number` (0 if it must not exist), otherwise
-    /// reads it.
-    pub fn put_if_unchanged(value_bytes: usize) -> Self {
+    /// Kubernetes' write: puts the call's key if its `mod_revision` is `number` (0 if it must not exist).
+    pub fn put_if_unchanged(value_bytes: usize, kubernetes: KubernetesVersion) -> Self {
         let put = Request::RequestPut(put(0, value_bytes, 0));
-        let request = txn(vec![unchanged(0)], vec![put], vec![Request::RequestRange(get(0))]);
+        let request = txn(vec![unchanged(0)], vec![put], on_conflict(kubernetes));
         Self::new("/etcdserverpb.KV/Txn", &request)
             .accept(ResponseCheck::Succeeded)
             .writes()
     }
 
+    /// Kubernetes' consistent read: a get of the call's key or, since 1.38, only a probe of the revision.
+    pub fn consistent_read(value_bytes: usize, kubernetes: KubernetesVersion) -> Self {
+        if !kubernetes.reads_from_cache() {
+            return Self::get(false, value_bytes);
+        }
+        let probe = RangeRequest {
+            key: KEY_PREFIX.into(),
+            limit: 1,
+            ..Default::default()
+        };
+        Self::new("/etcdserverpb.KV/Range", &probe).accept(ResponseCheck::Bytes(1))
+    }
+
     /// Kubernetes' delete: deletes the call's key if its `mod_revision` is `number`.
-    pub fn delete_if_unchanged() -> Self {
+    pub fn delete_if_unchanged(kubernetes: KubernetesVersion) -> Self {
         let delete = Request::RequestDeleteRange(DeleteRangeRequest {
             key: key_of(0).into(),
             ..Default::default()
         });
-        let request = txn(vec![unchanged(0)], vec![delete], vec![Request::RequestRange(get(0))]);
+        let request = txn(vec![unchanged(0)], vec![delete], on_conflict(kubernetes));
         Self::new("/etcdserverpb.KV/Txn", &request)
             .accept(ResponseCheck::Succeeded)
             .writes()
@@ -418,6 +431,11 @@ fn unchanged(which: usize) -> Compare {
     }
 }
 
+/// The failure branch of Kubernetes' transactions.
+fn on_conflict(kubernetes: KubernetesVersion) -> Vec<Request> {
+    Vec::from_iter((!kubernetes.reads_from_cache()).then(|| Request::RequestRange(get(0))))
+}
+
 fn txn(compare: Vec<Compare>, then: Vec<Request>, otherwise: Vec<Request>) -> TxnRequest {
     let operations = |requests: Vec<Request>| {
         let operations = requests.into_iter().map(|request| RequestOp { request: Some(request) });
@@ -505,8 +523,14 @@ mod tests {
 
     #[test]
     fn conditional_put_is_patched_in_compare_and_both_branches() {
-        let request =
-            TxnRequest::decode(&written(&RequestTemplate::put_if_unchanged(64), 999_999_999, 300)[..]).unwrap();
+        let request = TxnRequest::decode(
+            &written(
+                &RequestTemplate::put_if_unchanged(64, KubernetesVersion::V1_37),
+                999_999_999,
+                300,
+            )[..],
+        )
+        .unwrap();
         let key = key_of(999_999_999);
         assert_eq!(request.compare[0].key, key);
         assert_eq!(request.compare[0].target_union, Some(TargetUnion::ModRevision(300)));
@@ -556,7 +580,8 @@ mod tests {
             );
             assert_eq!((request.revision, request.keys_only), (revision, true));
         }
-        let request = WatchRequest::decode(&written(&RequestTemplate::watch(), 20, 78)[..]).unwrap();
+        let request =
+            WatchRequest::decode(&written(&RequestTemplate::watch(KubernetesVersion::V1_37), 20, 78)[..]).unwrap();
         let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
             panic!("{request:?}");
         };

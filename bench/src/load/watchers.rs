@@ -1,4 +1,4 @@
-//! Background watches on all keys with `prev_kv`, each on its own stream. Each must receive every change exactly once
+//! Background watches on all keys, each on its own stream. Each must receive every change exactly once
 //! and in order.
 
 use super::template::{KEYS_END, key_of};
@@ -20,7 +20,7 @@ pub struct Watchers {
 
 impl Watchers {
     /// Connects, and waits until all `count` watches are created.
-    pub fn open(address: SocketAddr, count: usize) -> io::Result<Self> {
+    pub fn open(address: SocketAddr, count: usize, prev_kv: bool) -> io::Result<Self> {
         let mut ready = EpollPoller::new()?;
         let mut connections = Vec::new();
         for which in 0..count.div_ceil(STREAMS) {
@@ -29,7 +29,7 @@ impl Watchers {
                 connection.watch(vec![WatchCreateRequest {
                     key: key_of(0).into(),
                     range_end: KEYS_END.into(),
-                    prev_kv: true,
+                    prev_kv,
                     progress_notify: true,
                     ..Default::default()
                 }]);

@@ -5,6 +5,7 @@ pub mod client;
 pub mod encode;
 pub mod generator;
 mod options;
+mod probes;
 mod reads;
 pub mod requests;
 pub mod scan;

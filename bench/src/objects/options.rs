@@ -2,6 +2,7 @@
 
 use super::generator::MEAN_BYTES;
 use crate::flags::{number, seconds, switch};
+use crate::kubernetes::KubernetesVersion;
 use crate::load::process::ServerProcessIds;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -23,7 +24,9 @@ flags:
   --connections 3            that write or get
   --streams 64               requests in flight on each, and at most on the heartbeats' connection
   --rate R                   updates due per second (an open loop); without it, full load
-  --watchers 3               watches of all pods with prev_kv, each on its own connection
+  --watchers 3               watches of all pods, each on its own connection
+  --kubernetes 1.38          the watches' connections probe the revision once per three updates, and request progress;
+                             1.37 has no probes, but watches with prev_kv and a get in each Txn's failure branch
   --heartbeat-rate 200       updates of Lease objects per second, on their own connection; 0 for none
   --compact-interval 8       seconds between compactions, each to the revision of one interval ago; 0 for none
   --warm-up 18               seconds of updates before the measurement
@@ -44,6 +47,7 @@ pub struct Options {
     pub value_bytes: usize,
     pub incompressible: bool,
     pub seed: u64,
+    pub kubernetes: KubernetesVersion,
     pub connections: usize,
     pub streams: usize,
     pub rate: Option<f64>,
@@ -67,6 +71,7 @@ impl Options {
             value_bytes: 10_000,
             incompressible: false,
             seed: 1,
+            kubernetes: KubernetesVersion::default(),
             connections: 3,
             streams: 64,
             rate: None,
@@ -97,6 +102,7 @@ impl Options {
             "--keys" => self.keys = number(flag, value)?,
             "--value-bytes" => self.value_bytes = number(flag, value)?,
             "--incompressible" => self.incompressible = switch(flag, value)?,
+            "--kubernetes" => self.kubernetes = KubernetesVersion::parse(value)?,
             "--seed" => self.seed = number(flag, value)?,
             "--connections" => self.connections = number(flag, value)?,
             "--streams" => self.streams = number(flag, value)?,

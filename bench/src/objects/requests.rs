@@ -1,6 +1,7 @@
 //! Requests in the shapes that kube-apiserver sends.
 
 use super::encode::ProtobufEncode;
+use crate::kubernetes::KubernetesVersion;
 
 const COMPARE_TARGET_VERSION: u64 = 0;
 const COMPARE_TARGET_MOD: u64 = 2;
@@ -38,11 +39,13 @@ fn prefix_end(out: &mut Vec<u8>, prefix: &[u8]) {
     }
 }
 
-/// A Txn that puts the value if the key's `mod_revision` is as expected, and else gets the key.
-pub fn update(out: &mut Vec<u8>, key: &[u8], mod_revision: i64, value: &[u8]) {
+/// A Txn that puts the value if the key's `mod_revision` is as expected. Before 1.38 it else gets the key.
+pub fn update(out: &mut Vec<u8>, key: &[u8], mod_revision: i64, value: &[u8], kubernetes: KubernetesVersion) {
     compare_mod_revision(out, key, mod_revision);
     then_put(out, key, value, 0);
-    else_get(out, key);
+    if !kubernetes.reads_from_cache() {
+        else_get(out, key);
+    }
 }
 
 /// A Txn that puts the value if the key does not exist. Lease 0 is none.
@@ -51,11 +54,13 @@ pub fn create(out: &mut Vec<u8>, key: &[u8], value: &[u8], lease: i64) {
     then_put(out, key, value, lease);
 }
 
-/// A Txn that deletes the key if its `mod_revision` is as expected, and else gets it.
-pub fn delete(out: &mut Vec<u8>, key: &[u8], mod_revision: i64) {
+/// A Txn that deletes the key if its `mod_revision` is as expected. Before 1.38 it else gets the key.
+pub fn delete(out: &mut Vec<u8>, key: &[u8], mod_revision: i64, kubernetes: KubernetesVersion) {
     compare_mod_revision(out, key, mod_revision);
     out.message(2, |out| out.message(3, |out| out.bytes(1, key)));
-    else_get(out, key);
+    if !kubernetes.reads_from_cache() {
+        else_get(out, key);
+    }
 }
 
 /// A Txn that puts the value if the key's `version` is as expected, and else gets the key.
@@ -83,6 +88,11 @@ pub fn get(out: &mut Vec<u8>, key: &[u8]) {
     out.number(3, 1);
 }
 
+/// A get that only reads the store's revision, before a read from the watch cache of `prefix`.
+pub fn probe(out: &mut Vec<u8>, prefix: &[u8]) {
+    get(out, prefix.strip_suffix(b"/").unwrap_or(prefix));
+}
+
 /// A page of the keys with `prefix`, from `key` on. Limit 0 is none, and revision 0 is the newest.
 pub fn page(out: &mut Vec<u8>, prefix: &[u8], key: &[u8], limit: u64, revision: i64) {
     out.bytes(1, key);
@@ -97,14 +107,16 @@ pub fn key_page(out: &mut Vec<u8>, prefix: &[u8], key: &[u8], limit: u64) {
     out.number(8, 1);
 }
 
-/// A watch of all keys with `prefix`, with `progress_notify` and `prev_kv`.
-pub fn watch(out: &mut Vec<u8>, prefix: &[u8], start_revision: i64) {
+/// A watch of all keys with `prefix`, with `progress_notify`, and before 1.38 with `prev_kv`.
+pub fn watch(out: &mut Vec<u8>, prefix: &[u8], start_revision: i64, kubernetes: KubernetesVersion) {
     out.message(1, |out| {
         out.bytes(1, prefix);
         prefix_end(out, prefix);
         out.number(3, start_revision as u64);
         out.number(4, 1);
-        out.number(6, 1);
+        if !kubernetes.reads_from_cache() {
+            out.number(6, 1);
+        }
     });
 }
 
@@ -127,23 +139,29 @@ mod tests {
     #[test]
     fn update_is_a_canonical_txn_on_mod_revision() {
         let mut bytes = Vec::new();
-        update(&mut bytes, b"key", 300, &[7; 20_000]);
+        update(&mut bytes, b"key", 300, &[7; 20_000], KubernetesVersion::V1_37);
         let txn = TxnRequest::decode(&bytes[..]).unwrap();
         assert_eq!(txn.encode_to_vec(), bytes);
         assert_eq!(txn.compare[0].target, CompareTarget::Mod as i32);
         assert_eq!(txn.compare[0].target_union, Some(TargetUnion::ModRevision(300)));
         assert!(matches!(&txn.success[0].request, Some(Request::RequestPut(put)) if put.value.len() == 20_000));
         assert!(matches!(&txn.failure[0].request, Some(Request::RequestRange(get)) if get.key[..] == *b"key"));
+        bytes.clear();
+        update(&mut bytes, b"key", 300, b"value", KubernetesVersion::V1_38);
+        assert_eq!(TxnRequest::decode(&bytes[..]).unwrap().failure, []);
     }
 
     #[test]
-    fn watch_asks_for_previous_values() {
-        let mut bytes = Vec::new();
-        watch(&mut bytes, b"/pods/", 9);
-        let Some(RequestUnion::CreateRequest(create)) = WatchRequest::decode(&bytes[..]).unwrap().request_union else {
-            panic!("not a create request");
-        };
-        assert!(create.prev_kv && create.progress_notify && create.start_revision == 9);
-        assert_eq!(create.range_end[..], *b"/pods0");
+    fn only_an_older_watch_asks_for_previous_values() {
+        for (version, prev_kv) in [("1.34", true), ("1.38", false)] {
+            let mut bytes = Vec::new();
+            watch(&mut bytes, b"/pods/", 9, KubernetesVersion::parse(version).unwrap());
+            let request = WatchRequest::decode(&bytes[..]).unwrap();
+            let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
+                panic!("not a create request");
+            };
+            assert!(create.prev_kv == prev_kv && create.progress_notify && create.start_revision == 9);
+            assert_eq!(create.range_end[..], *b"/pods0");
+        }
     }
 }

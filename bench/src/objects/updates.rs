@@ -7,9 +7,11 @@ use super::audit::{AcknowledgedWrite, WatchEventVerifier};
 use super::client::{Client, ConnectionPool, TIMEOUT};
 use super::generator::{KubeObjectGenerator, PODS_PREFIX};
 use super::options::Options;
+use super::probes::WatchCacheProbes;
 use super::requests;
 use super::scan::{Event, KeyValueMetadata, RpcMethod, ScannedResponse, key_hash};
 use super::usage::{ResourceUsageSample, percentiles};
+use crate::kubernetes::KubernetesVersion;
 use crate::load::series::histogram;
 use crate::noise::SeededRng;
 use hdrhistogram::Histogram;
@@ -42,6 +44,8 @@ struct Txn {
 enum InFlightCallTag {
     Txn(Txn),
     Watch(usize),
+    /// A revision probe, with the newest revision that was acknowledged when it was sent.
+    Probe(i64),
     Compact,
 }
 
@@ -50,6 +54,7 @@ struct KubeObjectWriter {
     kind: KubeObjectKind,
     clients: Range<usize>,
     rate: Option<f64>,
+    kubernetes: KubernetesVersion,
     rows: Vec<KeyValueMetadata>,
     /// The pods that have no update in flight.
     idle: Vec<usize>,
@@ -74,6 +79,8 @@ impl KubeObjectWriter {
             kind,
             clients,
             rate,
+            // Creations need the failure branch, to adopt the objects that exist.
+            kubernetes: KubernetesVersion::V1_37,
             rows: vec![KeyValueMetadata::default(); objects],
             idle: Vec::with_capacity(objects),
             sent: 0,
@@ -123,7 +130,8 @@ impl KubeObjectWriter {
             due,
             submitted: Instant::now(),
         };
-        let request = |out: &mut Vec<u8>| requests::update(out, &self.key, row.mod_revision, &self.value);
+        let request =
+            |out: &mut Vec<u8>| requests::update(out, &self.key, row.mod_revision, &self.value, self.kubernetes);
         client.call(RpcMethod::Txn, InFlightCallTag::Txn(txn), request);
         self.sent += 1;
     }
@@ -215,6 +223,8 @@ struct PodUpdateLoad {
     /// The pod writer and the Lease writer, indexed by [`KubeObjectKind`].
     writers: [KubeObjectWriter; 2],
     audit: WatchEventVerifier,
+    has_prev_kv: bool,
+    probes: WatchCacheProbes,
     measured: Range<Instant>,
     newest: i64,
     /// For each watch, whether it has to be created.
@@ -236,7 +246,10 @@ impl PodUpdateLoad {
             }
             InFlightCallTag::Txn(txn) => {
                 let (writer, measured) = (&mut self.writers[txn.kind as usize], self.measured.contains(&txn.due));
-                let event = writer.complete(&txn, response);
+                let mut event = writer.complete(&txn, response);
+                if !self.has_prev_kv {
+                    event.previous = KeyValueMetadata::default();
+                }
                 self.newest = self.newest.max(response.revision);
                 if measured {
                     writer.latency_ns.saturating_record((now - txn.due).as_nanos() as u64);
@@ -260,6 +273,7 @@ impl PodUpdateLoad {
                     self.watches_cancelled += 1;
                 }
             }
+            InFlightCallTag::Probe(known) => self.probes.complete(known, response)?,
             InFlightCallTag::Compact if response.refused => self.compactions_refused += 1,
             InFlightCallTag::Compact => self.compactions += 1,
         }
@@ -304,12 +318,15 @@ impl<'a> PodUpdateBenchmark<'a> {
             newest = newest.max(writer.create(&mut pool, generator, options.streams)?);
             writer.latency_ns.reset();
             writer.refused = 0;
+            writer.kubernetes = options.kubernetes;
         }
         let began = Instant::now();
         let start = began + Duration::from_secs_f64(options.warm_up);
         let progress = PodUpdateLoad {
             writers,
             audit: WatchEventVerifier::new(newest + 1, options.watchers)?,
+            has_prev_kv: !options.kubernetes.reads_from_cache(),
+            probes: WatchCacheProbes::new(options.watchers, began),
             measured: start..start + Duration::from_secs_f64(options.seconds),
             newest,
             needs_watch: vec![true; options.watchers],
@@ -335,6 +352,12 @@ impl<'a> PodUpdateBenchmark<'a> {
         let now = Instant::now();
         self.create_watches()?;
         self.compact(now);
+        if self.options.kubernetes.reads_from_cache() {
+            let (progress, first) = (&mut self.progress, self.options.connections);
+            let clients = &mut self.pool.clients[first..first + self.options.watchers];
+            let updates = progress.writers[KubeObjectKind::Pod as usize].sent;
+            (progress.probes).send(clients, updates, InFlightCallTag::Probe(progress.newest), now);
+        }
         let mut wake = deadline.min(now + POLL);
         for writer in &mut self.progress.writers {
             writer.retry(&mut self.pool, self.generator, self.options.streams);
@@ -374,8 +397,8 @@ impl<'a> PodUpdateBenchmark<'a> {
                 progress.audit.check()?;
                 progress.audit.restart(watch, start);
                 client.cancel_all();
-                client.call(RpcMethod::Watch, InFlightCallTag::Watch(watch), |out| {
-                    requests::watch(out, PODS_PREFIX, start)
+                progress.probes.streams[watch] = client.call(RpcMethod::Watch, InFlightCallTag::Watch(watch), |out| {
+                    requests::watch(out, PODS_PREFIX, start, self.options.kubernetes)
                 });
             }
         }
@@ -452,6 +475,7 @@ pub fn run(options: &Options, generator: &KubeObjectGenerator) -> io::Result<Val
         report["event_delay"] = percentiles(&audit.since_submission);
         report["event_delay_after_ack"] = percentiles(&audit.since_acknowledgement);
         report["watches_cancelled"] = json!(run.progress.watches_cancelled);
+        report["probes"] = json!(run.progress.probes.completed);
     }
     Ok(report)
 }

@@ -1,6 +1,7 @@
 //! Workloads that imitate Kubernetes nodes and pods.
 
 use super::{CallCountingMode, FreeCallSlot, Workload, since_epoch};
+use crate::kubernetes::KubernetesVersion;
 use crate::load::reply::ParsedResponse;
 use crate::load::template::{Call, KEYS_MAX, RequestTemplate};
 
@@ -16,11 +17,11 @@ pub struct NodeHeartbeatWorkload {
 }
 
 impl NodeHeartbeatWorkload {
-    pub fn new(nodes: u64, value_bytes: usize) -> Self {
+    pub fn new(nodes: u64, value_bytes: usize, kubernetes: KubernetesVersion) -> Self {
         Self {
             templates: [
                 RequestTemplate::put(value_bytes),
-                RequestTemplate::put_if_unchanged(value_bytes),
+                RequestTemplate::put_if_unchanged(value_bytes, kubernetes),
             ],
             revisions: vec![0; nodes as usize],
             sent: 0,
@@ -70,7 +71,7 @@ impl Workload for NodeHeartbeatWorkload {
 }
 
 /// Each concurrent caller handles one pod at a time: it creates the pod, updates it `UPDATES` times and deletes
-/// it, each by a Txn on its `mod_revision`, with gets in between.
+/// it, each by a Txn on its `mod_revision`, with consistent reads in between.
 pub struct PodChurn {
     templates: [RequestTemplate; 3],
     pods: Vec<Pod>,
@@ -95,12 +96,12 @@ const DELETE: usize = 1;
 const GET: usize = 2;
 
 impl PodChurn {
-    pub fn new(slots: usize, value_bytes: usize) -> Self {
+    pub fn new(slots: usize, value_bytes: usize, kubernetes: KubernetesVersion) -> Self {
         Self {
             templates: [
-                RequestTemplate::put_if_unchanged(value_bytes),
-                RequestTemplate::delete_if_unchanged(),
-                RequestTemplate::get(false, value_bytes),
+                RequestTemplate::put_if_unchanged(value_bytes, kubernetes),
+                RequestTemplate::delete_if_unchanged(kubernetes),
+                RequestTemplate::consistent_read(value_bytes, kubernetes),
             ],
             pods: vec![Pod::default(); slots],
             first: PODS_FROM + since_epoch().as_secs() % 4000 * 100_000,
@@ -162,7 +163,7 @@ mod tests {
 
     #[test]
     fn pod_is_created_read_updated_and_deleted() {
-        let mut churn = PodChurn::new(2, 64);
+        let mut churn = PodChurn::new(2, 64, KubernetesVersion::default());
         let mut seen = Vec::new();
         for revision in 10..18 {
             let call = churn.next(turn(1, 0)).unwrap();
@@ -187,7 +188,7 @@ mod tests {
 
     #[test]
     fn heartbeat_compares_the_previous_revision() {
-        let mut beats = NodeHeartbeatWorkload::new(2, 64);
+        let mut beats = NodeHeartbeatWorkload::new(2, 64, KubernetesVersion::default());
         let first = beats.next(turn(0, 0)).unwrap();
         let second = beats.next(turn(1, 0)).unwrap();
         assert_eq!((first.number, second.number), (0, 0));

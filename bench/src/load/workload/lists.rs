@@ -1,6 +1,7 @@
 //! List workloads: single calls, paginated lists, and the list-then-watch of a restarted apiserver.
 
 use super::{CallCountingMode, FreeCallSlot, Workload};
+use crate::kubernetes::KubernetesVersion;
 use crate::load::reply::ParsedResponse;
 use crate::load::template::{Call, ListOptions, RequestTemplate};
 use std::collections::VecDeque;
@@ -60,7 +61,7 @@ const WATCH: usize = 2;
 
 impl RelistWorkload {
     /// `keys` must be a multiple of `slots`, the number of concurrent callers that share one list of all keys.
-    pub fn new(groups: usize, slots: usize, keys: u64, list: ListOptions, watch: bool) -> Self {
+    pub fn new(groups: usize, slots: usize, keys: u64, list: ListOptions, watch: Option<KubernetesVersion>) -> Self {
         let part = keys / slots as u64;
         let page = if list.limit == 0 { part } else { list.limit.min(part) };
         let list = ListOptions {
@@ -72,12 +73,12 @@ impl RelistWorkload {
             templates: vec![
                 RequestTemplate::list(list, page),
                 RequestTemplate::list(list, (part - 1) % page + 1),
-                RequestTemplate::watch(),
+                RequestTemplate::watch(watch.unwrap_or_default()),
             ],
             slots,
             part,
             page,
-            watch,
+            watch: watch.is_some(),
             groups: vec![
                 RelistRound {
                     began: Instant::now(),
@@ -172,7 +173,7 @@ mod tests {
             limit: 4,
             ..ListOptions::default()
         };
-        let mut relist = RelistWorkload::new(2, 2, 20, list, true);
+        let mut relist = RelistWorkload::new(2, 2, 20, list, Some(KubernetesVersion::default()));
         let due = turn(2, 0);
         let first = relist.next(due).unwrap();
         assert_eq!((first.template, first.key, first.end, first.number), (PAGE, 0, 10, 0));
@@ -205,7 +206,7 @@ mod tests {
 
     #[test]
     fn single_page_partition_uses_the_last_page_template() {
-        let mut relist = RelistWorkload::new(1, 1, 10, ListOptions::default(), false);
+        let mut relist = RelistWorkload::new(1, 1, 10, ListOptions::default(), None);
         let call = relist.next(turn(0, 0)).unwrap();
         assert_eq!((call.template, call.key, call.end), (LAST_PAGE, 0, 10));
         assert!(matches!(relist.done(0, &call, &reply(5)), CallCountingMode::Since(_)));
