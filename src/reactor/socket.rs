@@ -157,21 +157,8 @@ fn bind_one(address: SocketAddr, options: ListenOptions, only_v6: Option<bool>) 
         .with_interval(limits::TCP_KEEPALIVE_INTERVAL)
         .with_retries(limits::TCP_KEEPALIVE_PROBES);
     socket.set_tcp_keepalive(&keepalive)?;
-    if address.ip().is_loopback() {
-        avoid_pacing(&socket);
-    }
     socket.bind(&address.into())?;
     Ok(socket)
-}
-
-/// Replaces BBR by Reno, which every kernel allows, for the connections of a loopback listener. BBR paces its packets
-/// with a timer each, although loopback has no queue to protect. It has to be replaced on the listener, because a
-/// connection that began with BBR keeps pacing.
-fn avoid_pacing(listener: &Socket) {
-    if listener.tcp_congestion().is_ok_and(|name| name.starts_with(b"bbr")) {
-        // A failure costs only speed.
-        let _ = listener.set_tcp_congestion(b"reno");
-    }
 }
 
 /// Binds a Unix socket, replacing a stale socket file.
@@ -297,15 +284,14 @@ mod tests {
     }
 
     #[test]
-    fn only_bbr_on_loopback_is_replaced() {
+    fn listeners_keep_the_default_congestion_control() {
         let algorithm = |socket: Socket| {
             let name = socket.tcp_congestion().unwrap();
             String::from_utf8_lossy(&name).trim_end_matches('\0').to_string()
         };
         let bound = |address: &str| bind_one(address.parse().unwrap(), ListenOptions::default(), None).unwrap();
         let default = algorithm(Socket::new(Domain::IPV4, Type::STREAM, None).unwrap());
-        let on_loopback = if default.starts_with("bbr") { "reno" } else { &default };
-        assert_eq!(algorithm(bound("127.0.0.1:0")), on_loopback);
+        assert_eq!(algorithm(bound("127.0.0.1:0")), default);
         assert_eq!(algorithm(bound("0.0.0.0:0")), default);
     }
 
