@@ -198,6 +198,8 @@ pub struct Config {
     pub wal_pad_batches: bool,
     /// `--import-etcd-data`.
     pub import_etcd_data: bool,
+    /// `--watch-eager-progress`.
+    pub watch_eager_progress: bool,
     /// `--watch-coalesce-interval`.
     pub watch_coalesce_interval: Duration,
     /// `--write-coalesce-interval`.
@@ -281,6 +283,7 @@ impl Config {
             memory_budget: memory_budget(raw.get("memory-budget"))?,
             io_driver: IoDriver::from_text(raw.get("io-driver"))?,
             wal_writer: WalWriteMode::from_text(raw.get("wal-writer"))?,
+            watch_eager_progress: boolean(&raw, "watch-eager-progress")?,
             watch_coalesce_interval: coalesce_interval(&raw, "watch-coalesce-interval")?,
             write_coalesce_interval: coalesce_interval(&raw, "write-coalesce-interval")?,
             value_compression: boolean(&raw, "value-compression")?,

@@ -548,6 +548,10 @@ pub const PUBLISHED_MAILBOX: usize = 2;
 pub const REPLY_LANE: usize = 0;
 /// The index of the queue in a serving thread's mailbox that announces a new read snapshot of the store.
 pub const PUBLISHED_LANE: usize = 1;
+/// Capacity of the queue of progress hints to a serve core; more are dropped.
+pub const PROGRESS_HINT_MAILBOX: usize = 256;
+/// The index of that queue in the serve core's mailbox.
+pub const PROGRESS_HINT_LANE: usize = 2;
 /// Capacity of the message queues between raft and the peer transport.
 pub const PEER_MAILBOX: usize = 4096;
 /// The index of the only queue in the mailboxes between raft and the peer transport.

@@ -9,6 +9,8 @@ pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 pub const MESSAGE_ENTRIES_MAX: usize = 1 << 18;
 /// Maximum size of a message or ReadIndex context. etcd uses 8-byte IDs and strings of up to 16 bytes.
 pub const CONTEXT_BYTES_MAX: usize = 1024;
+/// Encoded progress hints that wait for one peer's message stream; more are dropped.
+pub const PROGRESS_HINT_QUEUE_BYTES: usize = 16 << 10;
 /// Maximum members in a raft configuration.
 pub const CONFIGURATION_MEMBERS_MAX: usize = 1024;
 /// Highest accepted term or index. Far from overflow, and unreachable by counting.

@@ -95,6 +95,19 @@ pub const WATCH_STORED_BYTES_PER_WORK: usize = 1024;
 pub const WATCH_PROGRESS_REQUESTS: u32 = 128;
 /// Shortest interval of progress notifications; a shorter one is raised to it, as in etcd.
 pub const WATCH_PROGRESS_INTERVAL_MIN: std::time::Duration = std::time::Duration::from_millis(100);
+/// How long after a progress request a stream gets eager progress notifications for other connections' hints.
+/// Kubernetes makes no further request for 100 ms; the rest allows for a late timer.
+pub const WATCH_EAGER_PROGRESS_WINDOW: std::time::Duration = std::time::Duration::from_millis(120);
+/// Progress hints in one message between cores or members.
+pub const PROGRESS_HINTS_PER_MESSAGE: usize = 128;
+/// Prefixes of its key, from the longest, for which a failed transaction causes a progress hint.
+pub const PROGRESS_HINT_PARENTS: usize = 6;
+/// Bytes of a key that a progress hint is computed from.
+pub const PROGRESS_HINT_KEY_BYTES: usize = 1024;
+/// How long a serve core or member gets progress hints after it has subscribed.
+pub const PROGRESS_HINT_SUBSCRIPTION: std::time::Duration = std::time::Duration::from_secs(600);
+/// The shortest time between two subscriptions of a serve core. They are repeated for peers that have restarted.
+pub const PROGRESS_HINT_RESUBSCRIBE: std::time::Duration = std::time::Duration::from_millis(500);
 /// A watch response up to this size is copied into the connection's output. A longer one is queued by reference.
 pub const WATCH_COPIED_BYTES_MAX: usize = super::HTTP_DIRECT_FRAMES_BYTES - 64;
 /// Events of at least this many bytes in one message are shared between messages instead of copied.

@@ -138,6 +138,8 @@ pub struct CoreMetrics {
     pub events: Cell,
     /// Watch events that wait to be sent.
     pub pending_events: Cell,
+    /// Eager progress notifications sent.
+    pub eager_progress: Cell,
     /// Send durations of watch responses.
     pub watch_sends: WatchSendDurations,
     /// Memory of unsent responses.
@@ -196,6 +198,7 @@ impl CoreMetrics {
             slow_watches: Cell::default(),
             events: Cell::default(),
             pending_events: Cell::default(),
+            eager_progress: Cell::default(),
             watch_sends: WatchSendDurations::default(),
             answers: MemoryBudgetGauges::default(),
             requests: MemoryBudgetGauges::default(),

@@ -4,6 +4,7 @@ use super::snapshots::{self, SnapshotSender};
 use crate::limits::{
     PEER_LANE, SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT, SNAPSHOT_BYTES_PER_SECOND, SNAPSHOT_CACHE_BYTES,
 };
+use crate::mvcc::watch::ProgressHintMessage;
 use crate::pages::{CompressionOptions, Root};
 use crate::peers::messages::{SnapshotInstallDecision, SnapshotStagingResult, TransportCommand, TransportEvent};
 use crate::peers::transport::counters::TransportMetrics;
@@ -155,6 +156,10 @@ impl PeerMessageSink for LogCoreSink {
         self.0.try_send(TransportEvent::Message(Box::new(message)))
     }
 
+    fn progress_hints(&self, from: u64, message: ProgressHintMessage) {
+        self.0.try_send(TransportEvent::ProgressHints { from, message });
+    }
+
     fn unreachable(&self, id: u64) {
         // The event is safe to drop: the next lost message reports the peer as unreachable again.
         self.0.try_send(TransportEvent::Unreachable(id));
@@ -232,6 +237,7 @@ impl RaftTransportBridge {
         while let Some(command) = self.commands.pop() {
             match command {
                 TransportCommand::Messages(messages) => self.transport.send(messages),
+                TransportCommand::ProgressHints { to, message } => self.transport.send_progress_hints(to, &message),
                 TransportCommand::Snapshot { message, root } => self.send_snapshot(*message, root),
                 TransportCommand::SnapshotDecided(decision) => self.link.decided(decision),
                 TransportCommand::Members { members, removed } => {

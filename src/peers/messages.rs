@@ -1,6 +1,7 @@
 //! Messages between the peer transport and the raft thread.
 
 use crate::consensus::position::EntryIndexAndTerm;
+use crate::mvcc::watch::ProgressHintMessage;
 use crate::pages::Root;
 use crate::state::members::Member;
 use raft::eraftpb::Message;
@@ -41,6 +42,8 @@ pub enum SnapshotStagingResult {
 pub enum TransportEvent {
     /// A raft message from a peer.
     Message(Box<Message>),
+    /// Progress hints from a peer, or its subscription to them.
+    ProgressHints { from: u64, message: ProgressHintMessage },
     /// A message to the peer with this ID was dropped.
     Unreachable(u64),
     /// A peer reports that this member was removed from the cluster.
@@ -66,6 +69,8 @@ pub enum TransportEvent {
 pub enum TransportCommand {
     /// Raft messages that are ready to send.
     Messages(Vec<Message>),
+    /// Progress hints or a subscription, which are dropped unless the peer accepts them.
+    ProgressHints { to: u64, message: ProgressHintMessage },
     /// Sends a `MsgSnap`, followed by the store's contents as of the B-tree root `root`.
     Snapshot { message: Box<Message>, root: Root },
     /// The raft thread's decision on whether to install the most recently received snapshot.

@@ -26,8 +26,8 @@ use crate::consensus::replica::Identity;
 use crate::limits::diagnostics::LOAD_MEASUREMENTS_MAX;
 use crate::limits::overload::{WRITES_IN_FLIGHT_MAX, WRITES_PER_CORE_MIN};
 use crate::limits::{
-    CONNECTIONS_PER_CORE, NET_UNFINISHED_BYTES_MAX, PEER_MAILBOX, PUBLISHED_MAILBOX, REPLY_MAILBOX, REQUEST_MAILBOX,
-    SHUTDOWN_CONNECTIONS, SHUTDOWN_CORE,
+    CONNECTIONS_PER_CORE, NET_UNFINISHED_BYTES_MAX, PEER_MAILBOX, PROGRESS_HINT_MAILBOX, PUBLISHED_MAILBOX,
+    REPLY_MAILBOX, REQUEST_MAILBOX, SHUTDOWN_CONNECTIONS, SHUTDOWN_CORE,
 };
 use crate::log_core::boot::directory::PAGE_FILE;
 use crate::log_core::mailbox::messages::{Reply, Request};
@@ -96,7 +96,7 @@ struct ServeCoreStartupInputs {
     store: Arc<MvccStoreHandle>,
     readers: ActiveReadRevisions,
     requests: Sender<Request, 1>,
-    replies: Receiver<Reply, 2>,
+    replies: Receiver<Reply, 3>,
     peers: Option<(LocalMemberIdentity, TransportMailboxEnds)>,
     /// If the initial corruption check is enabled: the members to compare with, and where to send the result.
     initial_check_job: Option<(Vec<members::Member>, mpsc::Sender<MainThreadEvent>)>,
@@ -179,7 +179,8 @@ impl ServeCores {
             let doorbell = doorbells[number].clone();
             let accept_doorbell = new_doorbell(&role.name)?;
             let (requests, request_receiver) = mailbox([REQUEST_MAILBOX], log_doorbell, &doorbell);
-            let (reply_sender, replies) = mailbox([REPLY_MAILBOX, PUBLISHED_MAILBOX], &doorbell, log_doorbell);
+            let lanes = [REPLY_MAILBOX, PUBLISHED_MAILBOX, PROGRESS_HINT_MAILBOX];
+            let (reply_sender, replies) = mailbox(lanes, &doorbell, log_doorbell);
             let stop = Arc::new(AtomicBool::new(false));
             let (accepted_sender, accepted) = mpsc::channel();
             let init = ServeCoreStartupInputs {
@@ -390,7 +391,7 @@ async fn run_timers(connections: net::Connections<ApiCore>, _done: Rc<Notify>) {
 /// Dispatches the raft thread's replies until this thread is asked to stop, then shuts down its connections.
 async fn dispatch_replies(
     connections: net::Connections<ApiCore>,
-    mut replies: Receiver<Reply, 2>,
+    mut replies: Receiver<Reply, 3>,
     mut peers: Option<RaftTransportBridge>,
     mut waiter: DoorbellWaiter,
     stop: &AtomicBool,
@@ -451,6 +452,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
         version_hold: server.version_hold.clone(),
         request_timeout: Duration::from_secs(5) + 2 * config.election_timeout,
         progress_interval: config.progress_interval,
+        eager_progress: config.watch_eager_progress,
         watch_coalesce_interval: config.watch_coalesce_interval,
         write_coalesce_interval: config.write_coalesce_interval,
         metrics: Arc::new(api::registry(cores, config.extensive_metrics)),

@@ -11,8 +11,8 @@ use crate::api::core::store::MvccStoreHandle;
 use crate::consensus::replica::Identity;
 use crate::io::disk::{Disk, DiskError};
 use crate::limits::{
-    BURST_BYTES, BURST_POLL_INTERVAL, LOG_REQUESTS_PER_TURN, PEER_LANE, PUBLISHED_LANE, REPLY_LANE, SHUTDOWN_LOG,
-    SHUTDOWN_TRANSFER, SHUTDOWN_TRANSFER_POLL_INTERVAL,
+    BURST_BYTES, BURST_POLL_INTERVAL, LOG_REQUESTS_PER_TURN, PEER_LANE, PROGRESS_HINT_LANE, PUBLISHED_LANE, REPLY_LANE,
+    SHUTDOWN_LOG, SHUTDOWN_TRANSFER, SHUTDOWN_TRANSFER_POLL_INTERVAL,
 };
 use crate::log_core::boot::{self, BootError, BootOptions};
 use crate::log_core::core::{FatalError, LogCore};
@@ -36,14 +36,14 @@ pub struct ServeCoreMailboxes {
     /// Requests from the request-serving thread.
     pub requests: Receiver<Request, 1>,
     /// Replies, and notifications of store updates, to the request-serving thread.
-    pub replies: Sender<Reply, 2>,
+    pub replies: Sender<Reply, 3>,
     /// One reserved reply slot per pending request.
     pub reservations: Vec<ReservedMailboxSlot>,
 }
 
 impl ServeCoreMailboxes {
     /// Wraps the queues to one request-serving thread, with no pending requests.
-    pub fn new(requests: Receiver<Request, 1>, replies: Sender<Reply, 2>) -> ServeCoreMailboxes {
+    pub fn new(requests: Receiver<Request, 1>, replies: Sender<Reply, 3>) -> ServeCoreMailboxes {
         ServeCoreMailboxes {
             requests,
             replies,
@@ -330,13 +330,14 @@ fn handle_peer_events(core: &mut LogCore, port: &mut PeerTransportMailboxes, now
 }
 
 /// Sends the raft loop's output to the peer transport. If its queue is full, raft messages are dropped, which raft
-/// tolerates. Other commands, such as membership updates, are retried.
+/// tolerates, and so are progress hints. Other commands, such as membership updates, are retried.
 fn send_to_peers(core: &mut LogCore, port: &mut PeerTransportMailboxes) {
     let mut dropped = Vec::new();
     let waiting = std::mem::take(&mut port.backlog);
     for command in waiting.into_iter().chain(core.take_to_peers()) {
         match port.commands.push(PEER_LANE, command) {
             Err(SendError::Full(TransportCommand::Messages(messages))) => dropped.extend(messages),
+            Err(SendError::Full(TransportCommand::ProgressHints { .. })) => {}
             Err(SendError::Full(command)) => port.backlog.push(command),
             Ok(()) | Err(SendError::Closed(_)) => {}
         }
@@ -380,6 +381,11 @@ fn send_replies(core: &mut LogCore, ports: &mut [ServeCoreMailboxes]) {
         if matches!(reply, Reply::Published) {
             // If the mailbox's notification queue is full, an unread notification covers this store view.
             let _ = port.replies.push(PUBLISHED_LANE, reply);
+            continue;
+        }
+        if matches!(reply, Reply::ProgressHints(_)) {
+            // A lost hint only makes a client wait as long as it does on etcd.
+            let _ = port.replies.push(PROGRESS_HINT_LANE, reply);
             continue;
         }
         let reservation = port.reservations.pop().expect("a reservation exists for every reply");

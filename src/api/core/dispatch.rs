@@ -330,6 +330,7 @@ impl RequestHandler for ApiCore {
         {
             self.log.post(Request::Subscribe(subscription));
         }
+        self.send_hints();
         self.log.flush();
         net.resume_reading(self.log.resumable_connections());
     }

@@ -175,6 +175,13 @@ impl LogClient {
         }
     }
 
+    /// Like `post`, for a request that may be lost: it is dropped if the log core is behind.
+    pub(super) fn post_or_drop(&mut self, request: Request) {
+        if self.backlog.is_empty() {
+            self.post(request);
+        }
+    }
+
     /// Sends the queued writes that need not wait any longer.
     pub(super) fn release_writes(&mut self, now: Duration) {
         self.queue.coalescer.end_turn(now);

@@ -25,6 +25,7 @@ mod log_client;
 mod observe;
 pub mod observers;
 mod peer_link;
+mod progress_hints;
 mod read_index;
 mod read_path;
 mod read_pins;
@@ -89,6 +90,7 @@ use observers::CallObservers;
 use observers::audit::AuditCounters;
 use observers::load::LoadMeasurementRequest;
 use peer_link::PeerLink;
+use progress_hints::ProgressHintOutbox;
 use read_path::ReadPath;
 use read_pins::ReadPins;
 use renewers::LeaseRenewers;
@@ -126,6 +128,8 @@ pub struct ApiServerSettings {
     pub slow_request_threshold: Duration,
     /// Time between progress notifications of a watch.
     pub progress_interval: Duration,
+    /// `--watch-eager-progress`.
+    pub eager_progress: bool,
     /// `--watch-coalesce-interval`.
     pub watch_coalesce_interval: Duration,
     /// `--write-coalesce-interval`.
@@ -225,6 +229,7 @@ pub struct ApiCore {
     pub(super) calls: Calls,
     pub(super) authenticator: Authenticator,
     pub(super) watches: Watches,
+    hints: ProgressHintOutbox,
     pub(super) renewers: LeaseRenewers,
     pub(super) observers: CallObservers,
 
@@ -269,6 +274,7 @@ impl ApiCore {
             calls: Calls::new(settings.slow_request_threshold, metrics.clone()),
             authenticator: Authenticator::new(&settings),
             watches: Watches::new(&settings, number, revision),
+            hints: ProgressHintOutbox::default(),
             renewers: LeaseRenewers::default(),
             observers: CallObservers::new(settings.max_txn_operations),
             reads: ReadPath::new(store, pages, &settings.read_memory),

@@ -14,7 +14,7 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::mvcc::watch::{
     CreateRequest, DeliveryTimeShare, EventCoalescer, EventDeliveryResult, EventDeliveryTime, EventHistorySources,
-    StreamId, WatchDeliveryStats, WatchDispatcher, WatchDispatcherConfig, WatchLag,
+    ProgressHint, StreamId, WatchDeliveryStats, WatchDispatcher, WatchDispatcherConfig, WatchLag,
 };
 use crate::net::Net;
 use crate::pages::{Corrupt, PageAddress, PageCache};
@@ -243,11 +243,40 @@ impl Watches {
         if self.streams == 0 {
             return;
         }
+        if self.hub.has_waiting_clients(now) {
+            self.is_due = true;
+            return;
+        }
         match self.coalescer.published(revision - self.hub.synced_revision(), now) {
             EventDeliveryTime::Now => self.is_due = true,
             EventDeliveryTime::Within(delay) => self.delayed_until = Some(now + delay),
             EventDeliveryTime::WithEarlier => {}
         }
+    }
+
+    /// Whether any watch can get eager progress notifications.
+    pub(super) fn takes_hints(&self) -> bool {
+        self.hub.takes_hints()
+    }
+
+    /// Follows a progress request on the stream. Returns whether progress hints can concern it.
+    pub(super) fn expect_waits(&mut self, caller: Caller, now: Duration) -> bool {
+        self.hub.expect_waits(caller.tag, now)
+    }
+
+    /// Applies progress hints to the watches on the caller's connection. Returns whether they concern any.
+    pub(super) fn hint_own(&mut self, caller: Caller, hints: impl Iterator<Item = ProgressHint>) -> bool {
+        let connection = Some(caller.call.connection);
+        let is_own = |stream: StreamId| self.callers[stream as usize].map(|own| own.call.connection) == connection;
+        let concerned = hints.filter(|hint| self.hub.hint_own(*hint, is_own)).count();
+        self.is_due |= concerned > 0 && self.hub.needs_every_view();
+        concerned > 0
+    }
+
+    /// Applies progress hints that an unknown client has caused.
+    pub fn hint(&mut self, hints: impl Iterator<Item = ProgressHint>, now: Duration) {
+        hints.for_each(|hint| self.hub.hint(hint, now));
+        self.is_due |= self.hub.needs_every_view();
     }
 
     /// When coalesced events must be delivered; `None` if there are none.
@@ -346,6 +375,7 @@ impl Watches {
         metrics.watches.set(watches as u64);
         metrics.slow_watches.set(unsynced as u64);
         metrics.events.set(self.hub.counters().events);
+        metrics.eager_progress.set(self.hub.counters().eager_notifications);
         metrics.pending_events.set(self.hub.pending_events() as u64);
     }
 

@@ -105,6 +105,9 @@ fn try_fast_get(
         false => (pinned.get(&request.key, at_main), None),
     };
     let Some(meta) = meta else {
+        if !request.serializable && request.revision <= 0 {
+            core.hint_probe(caller, &request.key, view.revision, net.now());
+        }
         reply_get(core, net, caller, header.len(), |out| out.extend_from_slice(header));
         return true;
     };

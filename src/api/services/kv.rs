@@ -137,7 +137,14 @@ pub(super) fn applied(
     let payload = match payload {
         WriteRequest::EncodedTxn(message) => {
             let request = decode_txn(message, core.settings.max_txn_operations);
-            WriteRequest::Txn(Box::new(request.expect("it was decoded before it was proposed")))
+            let request = request.expect("it was decoded before it was proposed");
+            // Without a failure branch, the client must get the key's value elsewhere, such as from its watch.
+            if let (ApplyResponse::Txn(txn), [compare], []) = (&answer, &request.compare[..], &request.failure[..])
+                && !txn.succeeded
+            {
+                core.hint_conflict(caller, &compare.key, txn.revision, net.now());
+            }
+            WriteRequest::Txn(Box::new(request))
         }
         payload => payload,
     };

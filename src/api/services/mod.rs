@@ -103,6 +103,9 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
         core.resume_delayed(net);
         return watch::published(core, net);
     }
+    if let Reply::ProgressHints(hints) = reply {
+        return core.watches.hint(hints.into_iter(), net.now());
+    }
     let Some((waiter, reply)) = core.take_waiter(net, reply) else {
         return;
     };

@@ -34,6 +34,9 @@ pub(super) fn message(core: &mut ApiCore, net: &mut Net, caller: Caller, message
         Some(RequestUnion::ProgressRequest(_)) => WatchesRequest::Progress,
         None => return Ok(()),
     };
+    if matches!(request, WatchesRequest::Progress) {
+        core.expect_waits(caller, net.now());
+    }
     let metrics = &core.metrics;
     let view = core.reads.index.pin();
     core.watches.request(net, caller, request, view.view(), metrics);

@@ -10,8 +10,10 @@ use crate::log_core::membership::attributes;
 use crate::log_core::membership::changes::count_promotion;
 use crate::log_core::memory::MemoryUse;
 use crate::log_core::replication::incoming::admit;
+use crate::log_core::replication::progress_hints::HintEndpoint;
 use crate::log_core::replication::read_index::ReadWaiter;
 use crate::log_core::storage::space::{self, WriteSpaceVerdict};
+use crate::mvcc::watch::ProgressHintMessage;
 use crate::peers::messages::{ReceivedSnapshot, SnapshotInstallDecision, TransportEvent};
 use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use bytes::Bytes;
@@ -82,10 +84,23 @@ impl LogCore {
                 }
             }
             Request::Subscribe(subscription) => self.views.subscribe(core, subscription, &mut self.replies),
+            Request::ProgressHints(message) => self.relay_hints(HintEndpoint::Core(core), message, now),
             Request::PeerProfile { profile } => self.on_profile(profile, now),
             // The request only wakes this thread; its next loop iteration checks whether readers block compaction.
             Request::CompactionHashed => {}
         }
+    }
+
+    fn relay_hints(&mut self, from: HintEndpoint, message: ProgressHintMessage, now: Duration) {
+        let own = self.member_id();
+        let peers = self
+            .state
+            .members()
+            .iter()
+            .map(|member| member.id)
+            .filter(|id| *id != own);
+        (self.hints).relay(from, message, peers, &mut self.replies, &mut self.outgoing, now);
+        self.raft_status().set_hint_subscribers(self.hints.has_subscribers());
     }
 
     /// Admits or refuses a client's proposal.
@@ -317,6 +332,7 @@ impl LogCore {
                 self.autopilot.on_message(&message, now);
                 self.incoming.step(*message, node, self.state.members(), now);
             }
+            TransportEvent::ProgressHints { from, message } => self.relay_hints(HintEndpoint::Peer(from), message, now),
             TransportEvent::Unreachable(id) => node.unreachable(id),
             TransportEvent::SnapshotSent { id, received } => {
                 self.checkpoints.track_snapshots(node, now);

@@ -34,6 +34,7 @@ use super::replication::connectivity::ConnectedPeers;
 use super::replication::incoming::RaftMessageValidator;
 use super::replication::leadership::Leadership;
 use super::replication::outgoing::PeerTransportCommands;
+use super::replication::progress_hints::ProgressHintRelay;
 use super::replication::proposals::Proposals;
 use super::replication::read_index::ReadIndexRounds;
 use super::replication::snapshot_install::SnapshotInstall;
@@ -83,6 +84,7 @@ pub struct LogCore {
     views: MvccReadViewPublisher,
     outcomes: ApplyBatchOutcomes,
     replies: Replies,
+    hints: ProgressHintRelay,
     counters: RaftLoopCounters,
 
     // Requests in flight.
@@ -136,6 +138,7 @@ impl LogCore {
             views: MvccReadViewPublisher::new(readers),
             outcomes: ApplyBatchOutcomes::default(),
             replies: Replies::default(),
+            hints: ProgressHintRelay::default(),
             counters: RaftLoopCounters::default(),
             proposals: Proposals::new(&options),
             reads: ReadIndexRounds::new(&options, member_id),
@@ -227,6 +230,8 @@ impl LogCore {
         if self.ticker.next() <= now {
             self.reads.expire_waiters(&mut self.replies, &mut self.counters, now);
             self.expire_forwarded(now);
+            self.hints.expire(now);
+            self.raft_status().set_hint_subscribers(self.hints.has_subscribers());
             self.checkpoints.track_snapshots(self.replica.node_ref(), now);
             self.update_fitness();
             self.leadership.transfer_if_wal_stalled(&mut self.replica, now);

@@ -10,7 +10,7 @@ use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::memory::MemoryUse;
 use crate::mvcc::readers::CompactionGuard;
 use crate::mvcc::view::View;
-use crate::mvcc::watch::WatchedPrefixFilter;
+use crate::mvcc::watch::{ProgressHint, ProgressHintMessage, WatchedPrefixFilter};
 use crate::pages::DefragmentationError;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
 use crate::state::lease::{DelegatedRenewer, TimeToLive};
@@ -97,6 +97,8 @@ pub enum Request {
     },
     /// Choose which store updates wake the sending thread with `Published`. No reply.
     Subscribe(StoreUpdateSubscription),
+    /// Relay progress hints, or subscribe to them. No reply.
+    ProgressHints(ProgressHintMessage),
     /// Raise the CORRUPT alarm because a read found a corrupt page. No reply.
     Corrupt {
         /// The file, page and offset of the corruption, and its kind.
@@ -132,6 +134,7 @@ impl Request {
                 | Request::PeerProfile { .. }
                 | Request::CompactionHashed
                 | Request::Subscribe(_)
+                | Request::ProgressHints(_)
         )
     }
 }
@@ -236,6 +239,8 @@ pub enum Reply {
     },
     /// A new store view was published: watches may have events to send.
     Published,
+    /// Progress hints from another serve core or member.
+    ProgressHints(Vec<ProgressHint>),
 }
 
 impl Reply {
@@ -256,7 +261,7 @@ impl Reply {
             | Reply::MemberChangeChecked { token, .. }
             | Reply::LeaderMoved { token, .. }
             | Reply::Status { token, .. } => Some(*token),
-            Reply::Published => None,
+            Reply::Published | Reply::ProgressHints(_) => None,
         }
     }
 }

@@ -14,6 +14,7 @@ pub struct SharedRaftStatus {
     has_read_only_role: bool,
     /// Whether the peers' automatic-membership flags should be polled once more.
     wants_profiles: AtomicBool,
+    has_hint_subscribers: AtomicBool,
 }
 
 impl SharedRaftStatus {
@@ -68,6 +69,16 @@ impl SharedRaftStatus {
     /// Records that the published view has caught up.
     pub fn set_ready(&self) {
         self.is_ready.store(true, Ordering::Release);
+    }
+
+    /// Whether any serve core or peer wants progress hints.
+    pub fn has_hint_subscribers(&self) -> bool {
+        self.has_hint_subscribers.load(Ordering::Relaxed)
+    }
+
+    /// Records whether any serve core or peer wants progress hints.
+    pub fn set_hint_subscribers(&self, has_any: bool) {
+        self.has_hint_subscribers.store(has_any, Ordering::Relaxed);
     }
 
     /// Requests one poll of the peers' automatic-membership flags.

@@ -5,6 +5,7 @@ pub mod incoming;
 pub mod leadership;
 mod log_loss;
 pub mod outgoing;
+pub mod progress_hints;
 pub mod proposals;
 pub mod read_index;
 pub mod snapshot_install;

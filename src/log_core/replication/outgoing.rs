@@ -3,6 +3,7 @@
 use crate::consensus::node::Node;
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::storage::conf_state;
+use crate::mvcc::watch::ProgressHintMessage;
 use crate::pages::Root;
 use crate::peers::messages::{SnapshotInstallDecision, TransportCommand};
 use crate::state::legacy;
@@ -100,6 +101,11 @@ impl PeerTransportCommands {
                 );
             }
         }
+    }
+
+    /// Queues progress hints, or a subscription to them, for member `to`.
+    pub fn send_hints(&mut self, to: u64, message: ProgressHintMessage) {
+        self.commands.push(TransportCommand::ProgressHints { to, message });
     }
 
     /// Sends the list of peers to the transport.

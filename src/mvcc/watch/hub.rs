@@ -3,6 +3,7 @@
 
 pub(super) mod advance;
 mod backlog;
+mod eager;
 pub(super) mod lagging;
 mod outbox;
 mod progress;
@@ -17,6 +18,7 @@ use super::watch::{CreateRequest, SYNCED, StreamId, Watch, WatchDeliveryState, W
 use crate::limits::{WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS, WATCH_SHARED_BYTES_MIN, WATCH_SLICE_WAIT};
 use crate::mvcc::view::View;
 use bytes::Bytes;
+use eager::EagerProgress;
 use hashbrown::HashMap;
 use outbox::Outbox;
 use slab::Slab;
@@ -62,8 +64,10 @@ pub struct WatchDeliveryStats {
     pub event_messages: u64,
     /// Watch responses sent whose first event is large enough to be shared between them.
     pub large_messages: u64,
-    /// Periodic progress notifications sent.
+    /// Progress notifications sent, periodic or eager.
     pub notifications: u64,
+    /// Eager progress notifications sent.
+    pub eager_notifications: u64,
 }
 
 /// Watches that are at the same position in the history, and so share one scan.
@@ -113,6 +117,7 @@ pub struct WatchDispatcher {
     pub(super) progress_requested: BTreeSet<StreamId>,
     /// Streams that have progress notifications due.
     notifications_due: BTreeSet<StreamId>,
+    eager: EagerProgress,
     outboxes: HashMap<StreamId, Outbox>,
     /// Streams that can take more of a revision too large to buffer, in round-robin order.
     runnable: VecDeque<StreamId>,
@@ -164,6 +169,7 @@ impl WatchDispatcher {
             ticks: BTreeSet::new(),
             progress_requested: BTreeSet::new(),
             notifications_due: BTreeSet::new(),
+            eager: EagerProgress::default(),
             outboxes: HashMap::new(),
             runnable: VecDeque::new(),
             transferred: BTreeSet::new(),
@@ -212,8 +218,8 @@ impl WatchDispatcher {
         self.synced.unsent() + catching_up
     }
 
-    /// A superset of the watched keys. A write that changes none of them needs no call of `advance`, unless a [progress
-    /// request is waiting](Self::needs_every_view).
+    /// A superset of the watched keys. A write that changes none of them needs no call of `advance`, unless a [client
+    /// waits for progress](Self::needs_every_view).
     pub fn key_filter(&self) -> &WatchedPrefixFilter {
         self.key_filter.filter()
     }
@@ -223,9 +229,9 @@ impl WatchDispatcher {
         (self.key_filter).refresh(self.watches.iter().map(|(_, watch)| &watch.span))
     }
 
-    /// Whether a progress request is waiting, so that `advance` must be called after every write, whatever its keys.
+    /// Whether a client waits for progress, so that `advance` must be called after every write, whatever its keys.
     pub fn needs_every_view(&self) -> bool {
-        !self.progress_requested.is_empty()
+        !self.progress_requested.is_empty() || self.eager.is_owed()
     }
 
     /// When the next periodic progress notification is due: `advance` must be called then, even without a write.
@@ -262,12 +268,14 @@ impl WatchDispatcher {
         }
         self.progress_requested.remove(&id);
         self.notifications_due.remove(&id);
+        self.eager.close(id);
         self.remove_outbox(id);
     }
 
     fn remove(&mut self, number: u32) {
         self.leave(number);
         self.key_filter.watch_removed();
+        self.eager.remove(number, &self.watches[number as usize]);
         self.key_bytes -= self.watches.remove(number as usize).span.charged_bytes();
     }
 
@@ -351,6 +359,8 @@ impl WatchDispatcher {
         self.next_serial += 1;
         self.key_bytes = key_bytes;
         stream.watches.insert(watch_id, number);
+        stream.responded = 0;
+        self.eager.add(number, &self.watches[number as usize]);
         if begins <= view.revision {
             stream.progress_floor = stream.progress_floor.max(begins);
         } else {
@@ -387,6 +397,8 @@ impl WatchDispatcher {
         };
         stream.notified.remove(&number);
         stream.notifications_due.remove(&number);
+        stream.awaited.remove(&number);
+        stream.last_hint.take_if(|(hinted, _)| *hinted == number);
         stream.future.remove(&(self.watches[number as usize].start, number));
         self.remove(number);
         let canceled = WatchResponsePrefix {
@@ -552,6 +564,10 @@ impl WatchDispatcher {
         };
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.progress_floor = stream.progress_floor.max(revision);
+            match watch {
+                Some(number) => self.watches[number as usize].next = revision + 1,
+                None => stream.responded = revision,
+            }
         }
         self.send(id, progress, view, sink);
     }

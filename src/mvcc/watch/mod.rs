@@ -34,6 +34,7 @@
 mod batch;
 mod change;
 mod coalescer;
+mod hint;
 mod hub;
 mod interval_tree;
 mod key_filter;
@@ -53,6 +54,7 @@ use super::revision::Revision;
 use crate::pages::{Corrupt, PageAddress, PageCache, ReadFailure};
 use bytes::Bytes;
 pub use coalescer::{EventCoalescer, EventDeliveryTime};
+pub use hint::{ProgressHint, ProgressHintMessage};
 pub use hub::lagging::WatchLag;
 pub use hub::{WatchDeliveryStats, WatchDispatcher, WatchDispatcherConfig};
 pub use key_filter::WatchedPrefixFilter;

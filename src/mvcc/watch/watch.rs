@@ -20,7 +20,7 @@ pub struct WatchOptions {
     pub prev_kv: bool,
     /// Large responses may be split into fragments.
     pub fragment: bool,
-    /// Sends periodic progress notifications while there are no events.
+    /// Sends progress notifications: periodic ones while there are no events, and eager ones.
     pub progress_notify: bool,
 }
 
@@ -99,6 +99,14 @@ pub(super) struct WatchStreamState {
     pub notified: BTreeSet<u32>,
     /// Watches whose notification is due and not yet sent.
     pub notifications_due: BTreeSet<u32>,
+    /// Watches that a client waits for, each with the lowest and the highest awaited revision.
+    pub awaited: BTreeMap<u32, (i64, i64)>,
+    /// Until this time, the client may be waiting without a progress request.
+    pub eager_until: Duration,
+    /// The watch and revision of the last progress hint that arrived after `eager_until`.
+    pub last_hint: Option<(u32, i64)>,
+    /// The revision of the last response to a progress request, if no watch was created since.
+    pub responded: i64,
     /// Pending progress requests.
     pub pending_progress: u32,
     /// The store revision when the first pending progress request was processed: events up to it precede the response.
@@ -133,6 +141,11 @@ impl WatchStreamState {
             self.progress_floor = self.progress_floor.max(start);
         }
         self.future.is_empty()
+    }
+
+    /// The revision that the client knows the watch to have reached, or will know from an event that is queued.
+    pub fn reported_to(&self, watch: &Watch) -> i64 {
+        self.responded.max(watch.next - 1)
     }
 
     /// Whether a progress request is pending and `revision` is a valid response.

@@ -17,7 +17,12 @@ pub mod field {
     pub const MIN_CLUSTER_VERSION: &str = "X-Min-Cluster-Version";
     pub const PEER_URLS: &str = "X-Peerurls";
     pub const RAFT_TO: &str = "X-Raft-To";
+    /// Lists the messages of ringd's own that the reader of a stream understands. etcd ignores it.
+    pub const ACCEPTS: &str = "X-Ringd-Accepts";
 }
+
+/// The name of progress hints in [`field::ACCEPTS`].
+pub const PROGRESS_HINTS: &str = "progress-hints";
 
 /// The body of the 412 response to a peer with an incompatible version.
 pub const INCOMPATIBLE_VERSION: &str = "incompatible version";

@@ -17,6 +17,7 @@ mod copies;
 mod corrupt_pages;
 mod corruption;
 mod discovery;
+mod eager_progress;
 mod etcdctl;
 mod failures;
 mod five_members;

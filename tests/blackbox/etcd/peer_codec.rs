@@ -170,6 +170,7 @@ fn we_read_etcds_messages_as_etcd_does() {
                 known += 1;
             }
             PeerStreamMessage::Heartbeat => panic!("unexpected link heartbeat: every generated message has a sender"),
+            PeerStreamMessage::ProgressHints(hints) => panic!("etcd's message was read as {hints:?}"),
             PeerStreamMessage::Unknown(_) => assert!(
                 [
                     "MsgHup",

@@ -1,12 +1,13 @@
 //! A watch client that checks its responses against the model. Each watch must get every event for its keys from its
 //! start revision, exactly once, in order and in whole revisions, even across restarts of the member. Progress
-//! notifications must neither overtake events nor go backwards.
+//! notifications must neither overtake events nor go backwards, go only to watches that want them, and arrive if the
+//! client waits for one.
 
 use super::load::WorkloadProfile;
 use super::model::{ModelKeyVersion, ReferenceKvStore};
 use prost::Message;
 use ringd::io::medium::SeededRng;
-use ringd::mvcc::watch::{CreateRequest, StreamId, WatchOptions};
+use ringd::mvcc::watch::{CreateRequest, ProgressHint, StreamId, WatchOptions};
 use ringd::proto::etcdserverpb::WatchResponse;
 use ringd::proto::interval::RangeEnd;
 use ringd::proto::mvccpb::{Event, KeyValue};
@@ -20,6 +21,8 @@ pub struct ExpectedWatchState<'a> {
     pub model: &'a ReferenceKvStore,
     /// The compact revision that the member has published to its readers.
     pub compact_revision: i64,
+    /// The revision that the member has applied and published.
+    pub revision: i64,
 }
 
 /// A watch as its client sees it.
@@ -33,6 +36,8 @@ pub struct ClientWatch {
     /// All events up to this revision were received or are not wanted. For a watch from the current revision, `None`
     /// until the member reports that revision.
     seen: Option<i64>,
+    /// The revision that the client waits for, and has hinted at.
+    awaited: i64,
     /// Events of a fragmented response whose last fragment is still missing.
     partial: Vec<Event>,
 }
@@ -78,6 +83,7 @@ impl ClientWatch {
             options,
             start: 0,
             seen,
+            awaited: 0,
             partial: Vec::new(),
         }
     }
@@ -85,6 +91,7 @@ impl ClientWatch {
     /// The request that creates the watch, or resumes it after the last revision seen.
     pub fn request(&mut self) -> CreateRequest<'_> {
         self.start = self.seen.map_or(0, |seen| seen + 1);
+        self.awaited = 0;
         CreateRequest {
             key: &self.key,
             range_end: &self.range_end,
@@ -93,6 +100,15 @@ impl ClientWatch {
             options: self.options,
             refusal: None,
         }
+    }
+
+    /// Probes the watch's prefix at `revision`, and waits for that revision if the watch is one that gets eager
+    /// progress notifications.
+    pub fn probe(&mut self, revision: i64) -> ProgressHint {
+        if self.options.progress_notify && !self.range_end.is_empty() {
+            self.awaited = self.awaited.max(revision);
+        }
+        ProgressHint::of_probe(&self.key, revision)
     }
 
     /// The events that the watch must receive next.
@@ -253,6 +269,9 @@ impl SimWatchClient {
         if revision > state.model.revision() {
             return Err(format!("got revision {revision}, which does not exist"));
         }
+        if revision > state.revision {
+            return Err(format!("got revision {revision}, which the member has not applied"));
+        }
         if response.created {
             let mut watch = self.creating.pop_front().ok_or("an unrequested watch was created")?;
             if response.canceled {
@@ -278,6 +297,9 @@ impl SimWatchClient {
             .get_mut(&id)
             .ok_or_else(|| format!("response for unknown watch {id}"))?;
         if response.events.is_empty() {
+            if !watch.options.progress_notify {
+                return Err(format!("{watch:?} got an unwanted progress notification"));
+            }
             watch
                 .on_progress(state, revision)
                 .map_err(|reason| format!("{watch:?} {reason}"))?;
@@ -353,6 +375,9 @@ impl SimWatchClient {
         for watch in self.watches.values() {
             if let Some(record) = watch.due(model).next() {
                 return Err(format!("{watch:?} never got {record:?}"));
+            }
+            if watch.seen.is_some_and(|seen| seen < watch.awaited) {
+                return Err(format!("{watch:?} still waits for revision {}", watch.awaited));
             }
             if !watch.partial.is_empty() {
                 return Err(format!("{watch:?} never got the last fragment"));

@@ -17,6 +17,10 @@ pub enum InjectedBug {
     RepeatedEvent,
     /// Injected bug: a progress notification overtakes events.
     EarlyProgress,
+    /// Injected bug: a watch that a client waits for gets no eager progress notification.
+    LostProgressHint,
+    /// Injected bug: a watch gets progress notifications that it did not ask for.
+    UnwantedProgress,
     /// Injected bug: a lease is revoked before its TTL has passed.
     EarlyExpiry,
     /// Injected bug: an expired lease is never revoked.

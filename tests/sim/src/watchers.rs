@@ -246,7 +246,9 @@ impl SimulatedWatchers {
             canary: self.canary,
             canary_fired: &self.canary_fired,
         };
-        self.hub.create(stream, watch.request(), view, now, &mut sink);
+        let mut request = watch.request();
+        request.options.progress_notify |= self.canary == InjectedBug::UnwantedProgress;
+        self.hub.create(stream, request, view, now, &mut sink);
         self.clients[at].creating.push_back(watch);
     }
 
@@ -310,12 +312,31 @@ impl SimulatedWatchers {
                     self.cancel(at, id, view);
                 }
             }
-            11..19 => self.hub.request_progress(client.stream),
+            11..16 => self.hub.request_progress(client.stream),
+            // Another member may have served the probe, at a revision that this one has yet to apply.
+            16..19 => self.probe(at, model.revision(), now),
             19 => {
                 self.hub.close(client.stream);
                 self.connect(at, view, now);
             }
             _ => {}
+        }
+    }
+
+    /// Lets a client wait for its watches to reach `revision`, after probes on their connection or on another.
+    fn probe(&mut self, at: usize, revision: i64, now: Duration) {
+        let client = &mut self.clients[at];
+        for watch in client.watches.values_mut() {
+            let hint = watch.probe(revision);
+            if self.canary == InjectedBug::LostProgressHint {
+                continue;
+            }
+            if self.random.coin() {
+                self.hub.hint_own(hint, |stream| stream == client.stream);
+            } else {
+                self.hub.expect_waits(client.stream, now);
+                self.hub.hint(hint, now);
+            }
         }
     }
 
@@ -339,6 +360,7 @@ impl SimulatedWatchers {
             let state = ExpectedWatchState {
                 model,
                 compact_revision: view.compact_revision,
+                revision: view.revision,
             };
             let follow_up = client.receive(state, response);
             match follow_up.map_err(|reason| format!("watch client {at}: {reason}"))? {
@@ -407,6 +429,10 @@ impl SimulatedWatchers {
         self.run_until_idle(core, disk, model, now)?;
         let view = published(core);
         for at in 0..CLIENTS {
+            if self.random.coin() {
+                self.probe(at, view.revision, now);
+                self.run_until_idle(core, disk, model, now)?;
+            }
             let client = &self.clients[at];
             client
                 .check_complete(model)

@@ -178,6 +178,16 @@ fn progress_ahead_of_events_is_detected() {
 }
 
 #[test]
+fn a_missing_eager_progress_notification_is_detected() {
+    assert_detected_as(InjectedBug::LostProgressHint, "still waits for revision");
+}
+
+#[test]
+fn an_unwanted_progress_notification_is_detected() {
+    assert_detected_as(InjectedBug::UnwantedProgress, "unwanted progress notification");
+}
+
+#[test]
 fn early_lease_expiry_is_detected() {
     assert_detected_as(InjectedBug::EarlyExpiry, " early");
 }

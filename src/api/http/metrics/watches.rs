@@ -39,6 +39,12 @@ pub(super) fn put(text: &mut MetricsText, registry: &Registry) {
             registry.sum(|core| &core.pending_events),
         ),
         (
+            "ringd_watch_eager_progress_total",
+            Counter,
+            "Total number of progress notifications sent because a client may have been waiting for one.",
+            registry.sum(|core| &core.eager_progress),
+        ),
+        (
             "etcd_network_client_grpc_received_bytes_total",
             Counter,
             "The total number of bytes received from grpc clients.",

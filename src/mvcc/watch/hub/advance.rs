@@ -66,6 +66,7 @@ impl WatchDispatcher {
         context.outcome.is_overloaded = self.is_overloaded(view.revision, now);
         self.tick(now, &mut context);
         self.respond_to_progress_requests(&mut context);
+        self.notify_awaited(&mut context);
         context.outcome
     }
 

@@ -55,7 +55,7 @@ impl WatchDispatcher {
         }
     }
 
-    fn can_send_progress(&self, id: StreamId, sink: &impl WatchResponseSink) -> bool {
+    pub(super) fn can_send_progress(&self, id: StreamId, sink: &impl WatchResponseSink) -> bool {
         !self.is_busy(id) && sink.can_send_progress(id)
     }
 

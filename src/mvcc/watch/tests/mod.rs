@@ -3,6 +3,7 @@
 mod backlog;
 mod checker;
 mod cost;
+mod eager;
 mod oversized;
 mod progress;
 mod random;

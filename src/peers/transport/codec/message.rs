@@ -1,7 +1,7 @@
 //! The encoder and decoder of rafthttp's message stream: length-prefixed raft messages.
 
 use super::input::InputBuffer;
-use super::{CodecError, PeerStreamMessage};
+use super::{CodecError, PeerStreamMessage, progress_hints};
 use crate::limits::transport::MESSAGE_BYTES_MAX;
 use crate::peers::transport::wire::{self, EncodeError, WireError};
 use bytes::Bytes;
@@ -61,6 +61,9 @@ impl MessageDecoder {
         let Some(bytes) = self.next_bytes()? else {
             return Ok(None);
         };
+        if let Some(message) = progress_hints::decode(&bytes)? {
+            return Ok(Some(PeerStreamMessage::ProgressHints(message)));
+        }
         Ok(Some(match wire::decode(bytes) {
             Ok(message) if is_heartbeat(&message) => PeerStreamMessage::Heartbeat,
             Ok(message) => PeerStreamMessage::Message(Box::new(message)),

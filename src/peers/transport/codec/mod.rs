@@ -12,13 +12,16 @@
 mod append;
 mod input;
 mod message;
+mod progress_hints;
 #[cfg(test)]
 mod tests;
 
 pub use append::{MsgAppStreamDecoder, MsgAppStreamEncoder};
 pub use message::{MessageDecoder, encode_heartbeat, encode_message};
+pub use progress_hints::encode_progress_hints;
 
 use super::wire::WireError;
+use crate::mvcc::watch::ProgressHintMessage;
 use raft::eraftpb::Message;
 
 /// A raft message or link heartbeat decoded from a peer stream.
@@ -28,6 +31,8 @@ pub enum PeerStreamMessage {
     Heartbeat,
     /// A message for raft.
     Message(Box<Message>),
+    /// Progress hints from a ringd member, or its subscription to them.
+    ProgressHints(ProgressHintMessage),
     /// A message of an unknown type. A later etcd version might send one, so it does not close the stream.
     Unknown(u64),
 }

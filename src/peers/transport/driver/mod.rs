@@ -35,6 +35,7 @@ use super::wire;
 use crate::config::values::NetAddress;
 use crate::http::http1::{Connection, Request};
 use crate::limits::transport as limits;
+use crate::mvcc::watch::ProgressHintMessage;
 use crate::reactor::serve::{self as core, SocketStream};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
@@ -57,6 +58,8 @@ pub trait PeerMessageSink {
     /// Delivers a message that passed [`validate::stateless`](super::validate::stateless). Returns false if it was
     /// dropped.
     fn step(&self, message: Message) -> bool;
+    /// Delivers a peer's progress hints, or its subscription to them. They may be dropped.
+    fn progress_hints(&self, _from: u64, _message: ProgressHintMessage) {}
     /// Messages to a peer were lost (raft's `report_unreachable`).
     fn unreachable(&self, id: u64);
     /// A peer became active (reachable) or inactive.
@@ -263,6 +266,13 @@ impl Transport {
                     pipeline::wake(&peer);
                 }
             }
+        }
+    }
+
+    /// Sends progress hints or a subscription to member `to`, if its message stream accepts them.
+    pub fn send_progress_hints(&self, to: u64, message: &ProgressHintMessage) {
+        if let Some(peer) = self.inner.member(to) {
+            peer.queue_progress_hints(message);
         }
     }
 

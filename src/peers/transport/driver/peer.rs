@@ -5,6 +5,8 @@ use super::connections::ConnectionRegistry;
 use super::dial::DialError;
 use super::picker::UrlPicker;
 use crate::limits::transport as limits;
+use crate::mvcc::watch::ProgressHintMessage;
+use crate::peers::transport::codec::encode_progress_hints;
 use crate::peers::transport::counters::PeerCounters;
 use crate::peers::transport::outbox::{PeerChannelKind, PeerSendQueues};
 use crate::peers::transport::wire;
@@ -24,6 +26,8 @@ pub(super) struct Peer {
     pub inner: Rc<TransportState>,
     pub urls: RefCell<UrlPicker>,
     pub outbox: RefCell<PeerSendQueues>,
+    /// Encoded progress hints for the message stream; `None` unless that stream accepts them.
+    pub progress_hints: RefCell<Option<Vec<u8>>>,
     /// For the msgapp stream and the message stream, notified when a message is queued.
     wake: [RefCell<Rc<Notify>>; 2],
     /// For each stream type, the sequence number of the current stream. A newer stream replaces an older one.
@@ -48,6 +52,7 @@ impl Peer {
             inner: inner.clone(),
             urls: RefCell::new(UrlPicker::new(urls)),
             outbox: RefCell::default(),
+            progress_hints: RefCell::default(),
             wake: Default::default(),
             stream_number: Default::default(),
             connections: Rc::default(),
@@ -88,6 +93,16 @@ impl Peer {
             }
         }
         pushed
+    }
+
+    /// Queues progress hints for the message stream, or drops them.
+    pub fn queue_progress_hints(&self, message: &ProgressHintMessage) {
+        if let Some(queued) = &mut *self.progress_hints.borrow_mut()
+            && queued.len() < limits::PROGRESS_HINT_QUEUE_BYTES
+        {
+            encode_progress_hints(message, queued);
+            self.wake[PeerChannelKind::Message as usize].borrow().notify();
+        }
     }
 
     /// The next message queued for a stream or the pipeline, and its encoded length.

@@ -4,7 +4,7 @@ use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use crate::limits::transport as limits;
 use crate::peers::transport::codec::{CodecError, MessageDecoder, MsgAppStreamDecoder, PeerStreamMessage};
-use crate::peers::transport::identity::{Version, field};
+use crate::peers::transport::identity::{PROGRESS_HINTS, Version, field};
 use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::{validate, wire};
 use crate::reactor::serve;
@@ -63,8 +63,11 @@ async fn open_at(peer: &Peer, channel: PeerChannelKind, url: &str) -> Result<Out
         "message"
     };
     let line = format!("GET /raft/stream/{kind}/{:x}", local.member_id);
-    let to = [(field::RAFT_TO, format!("{:x}", peer.id))];
-    exchange.send_head(&line, local, &to).await?;
+    let fields = [
+        (field::RAFT_TO, format!("{:x}", peer.id)),
+        (field::ACCEPTS, PROGRESS_HINTS.to_string()),
+    ];
+    exchange.send_head(&line, local, &fields).await?;
     let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;
     if head.status != 200 {
         return Err(exchange.refusal(&head).await);
@@ -133,6 +136,7 @@ async fn decode(
             match item {
                 PeerStreamMessage::Heartbeat => {}
                 PeerStreamMessage::Message(message) => deliver(peer, *message),
+                PeerStreamMessage::ProgressHints(message) => peer.inner.sink.progress_hints(peer.id, message),
                 PeerStreamMessage::Unknown(number) => {
                     let reason = wire::WireError::MessageType(number);
                     drop_message(peer, &reason);

@@ -7,7 +7,7 @@ use super::{TransportState, write};
 use crate::http::http1::{Connection, Request};
 use crate::limits::transport as limits;
 use crate::peers::transport::codec::{MessageDecoder, PeerStreamMessage};
-use crate::peers::transport::identity::{PeerCompatibilityError, field, parse_id, truncated};
+use crate::peers::transport::identity::{PROGRESS_HINTS, PeerCompatibilityError, field, parse_id, truncated};
 use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::{validate, wire};
 use crate::reactor::serve::SocketStream;
@@ -270,7 +270,9 @@ async fn stream(
     served.begin(&fields).await.ok()?;
     // The connection moves from the registry of incoming connections to that of its peer.
     registration.unregister();
-    write::run(peer, channel, served).await;
+    let mut accepted = header(request, field::ACCEPTS).unwrap_or_default().split(',');
+    let accepts_hints = accepted.any(|name| name.trim() == PROGRESS_HINTS);
+    write::run(peer, channel, accepts_hints, served).await;
     None
 }
 

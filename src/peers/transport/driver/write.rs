@@ -34,7 +34,7 @@ impl PeerStreamEncoder {
 }
 
 /// Writes the peer's messages to a stream whose response has started, until it breaks or is replaced.
-pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind, mut served: IncomingConnection) {
+pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind, accepts_hints: bool, mut served: IncomingConnection) {
     let Some(_registration) = peer.connections.register(&served.stream) else {
         return;
     };
@@ -46,6 +46,9 @@ pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind, mut served: In
         peer.unreachable();
     }
     peer.outbox.borrow_mut().open(channel);
+    if channel == PeerChannelKind::Message {
+        peer.progress_hints.replace(accepts_hints.then(Vec::new));
+    }
     let wake = peer.take_wake(channel);
     peer.activate();
     // A peer can reconnect at any rate, so only its first stream is logged without the log rate limit.
@@ -97,6 +100,12 @@ async fn write_messages(
                     "failed to encode Raft message: {error}"
                 ),
             }
+        }
+        if channel == PeerChannelKind::Message
+            && let Some(hints) = &mut *peer.progress_hints.borrow_mut()
+        {
+            sent += hints.len();
+            out.append(hints);
         }
         if out.is_empty() {
             let waiting = serve::either(wake.notified(), served.stream.receive());

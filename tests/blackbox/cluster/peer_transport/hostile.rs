@@ -5,6 +5,7 @@ use super::{TICK, listener};
 use crate::support::http::{HttpResponse, exchange, send_raw};
 use raft::eraftpb::{Message, MessageType};
 use ringd::limits::transport::SERVED_CONNECTIONS_MAX;
+use ringd::mvcc::watch::{ProgressHint, ProgressHintMessage};
 use ringd::peers::transport::codec::{encode_heartbeat, encode_message};
 use ringd::peers::transport::wire;
 use std::io::{Read, Write};
@@ -304,6 +305,34 @@ fn new_stream_replaces_the_previous_one() {
     second.read_exact(&mut some).unwrap();
     drop(second);
     member.wait("for all connections to close", |state| state.served == 0);
+}
+
+#[test]
+fn progress_hints_are_written_only_to_a_stream_that_accepts_them() {
+    let (member, address) = member(nowhere());
+    let mark = b"hintmark";
+    let revision = i64::from_be_bytes(*mark);
+    let hints = ProgressHintMessage::Hints(vec![ProgressHint { prefix: 1, revision }]);
+    // The peer is replaced by an etcd member in between.
+    for accepts in ["later, progress-hints", "", "progress-hints"] {
+        let fields = [
+            ("X-Raft-To", "a1"),
+            ("X-Server-From", "a2"),
+            ("X-Ringd-Accepts", accepts),
+        ];
+        let mut stream = TcpStream::connect(&address).unwrap();
+        stream.set_read_timeout(Some(BOUND)).unwrap();
+        let bytes = request("GET /raft/stream/message/a2", CLUSTER, &fields, &[]);
+        stream.write_all(&bytes).unwrap();
+        // The stream also carries the member's votes, so it never falls silent.
+        let mut received = [0; 400];
+        for part in received.chunks_mut(25) {
+            member.send(TestMemberCommand::ProgressHints(OTHER, hints.clone()));
+            stream.read_exact(part).unwrap();
+        }
+        let has_hint = received.windows(mark.len()).any(|bytes| bytes == mark);
+        assert_eq!(has_hint, !accepts.is_empty(), "accepts {accepts:?}");
+    }
 }
 
 /// Unfinished peer requests beyond the connection limit lock no member out: the oldest are closed, and raft message

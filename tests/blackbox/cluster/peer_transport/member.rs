@@ -3,6 +3,7 @@
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState, Message, MessageType};
 use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole};
+use ringd::mvcc::watch::ProgressHintMessage;
 use ringd::peers::transport::counters::TransportMetrics;
 use ringd::peers::transport::identity::LocalMemberIdentity;
 use ringd::peers::transport::validate::{RaftState, against_raft_state};
@@ -34,6 +35,7 @@ pub enum TestMemberCommand {
     /// Transfers leadership to the member with this ID.
     Transfer(u64),
     SetMembers(Vec<(u64, String)>, Vec<u64>),
+    ProgressHints(u64, ProgressHintMessage),
     /// Sends a snapshot of `bytes` bytes.
     Snapshot {
         to: u64,
@@ -383,6 +385,7 @@ async fn run(
                     replica.removed = removed.clone();
                     transport.set_members(with_lists(&members), removed);
                 }
+                TestMemberCommand::ProgressHints(to, message) => transport.send_progress_hints(to, &message),
                 TestMemberCommand::Snapshot { to, bytes } => {
                     transport.send_snapshot(snapshot(&replica, to), Box::new(MockSnapshot(bytes)));
                 }

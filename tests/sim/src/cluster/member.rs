@@ -346,7 +346,7 @@ impl Member {
                 TransportCommand::Messages(some) => messages.extend(some),
                 TransportCommand::Snapshot { message, root } => snapshots.push((*message, root)),
                 TransportCommand::SnapshotDecided(decision) => self.decision = Some(decision),
-                TransportCommand::Members { .. } => {}
+                TransportCommand::Members { .. } | TransportCommand::ProgressHints { .. } => {}
             }
         }
         if end.is_some() {

@@ -122,7 +122,9 @@ impl Cluster {
                     match order {
                         TransportCommand::Messages(messages) => self.in_flight.extend(messages),
                         TransportCommand::Snapshot { message, root } => self.snapshots.push((*message, root)),
-                        TransportCommand::SnapshotDecided(_) | TransportCommand::Members { .. } => {}
+                        TransportCommand::SnapshotDecided(_)
+                        | TransportCommand::Members { .. }
+                        | TransportCommand::ProgressHints { .. } => {}
                     }
                 }
             }
