@@ -143,6 +143,8 @@ impl Watches {
         }
         self.callers[slot] = Some(caller);
         self.hub.open(caller.tag, now);
+        self.hub
+            .set_connection(caller.tag, caller.call.connection.slot() as u64);
         self.streams += 1;
         self.count(metrics);
     }
@@ -266,9 +268,8 @@ impl Watches {
 
     /// Applies progress hints to the watches on the caller's connection. Returns whether they concern any.
     pub(super) fn hint_own(&mut self, caller: Caller, hints: impl Iterator<Item = ProgressHint>) -> bool {
-        let connection = Some(caller.call.connection);
-        let is_own = |stream: StreamId| self.callers[stream as usize].map(|own| own.call.connection) == connection;
-        let concerned = hints.filter(|hint| self.hub.hint_own(*hint, is_own)).count();
+        let connection = caller.call.connection.slot() as u64;
+        let concerned = hints.filter(|hint| self.hub.hint_own(*hint, connection)).count();
         self.is_due |= concerned > 0 && self.hub.needs_every_view();
         concerned > 0
     }

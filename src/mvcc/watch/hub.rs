@@ -250,6 +250,7 @@ impl WatchDispatcher {
         let stream = WatchStreamState {
             interval,
             first_tick: now + interval,
+            connection: id,
             ..WatchStreamState::default()
         };
         assert!(self.streams.insert(id, stream).is_none(), "stream {id} is open already");
@@ -275,7 +276,8 @@ impl WatchDispatcher {
     fn remove(&mut self, number: u32) {
         self.leave(number);
         self.key_filter.watch_removed();
-        self.eager.remove(number, &self.watches[number as usize]);
+        let watch = &self.watches[number as usize];
+        self.eager.remove(number, watch, &self.streams[&watch.stream]);
         self.key_bytes -= self.watches.remove(number as usize).span.charged_bytes();
     }
 
@@ -360,7 +362,7 @@ impl WatchDispatcher {
         self.key_bytes = key_bytes;
         stream.watches.insert(watch_id, number);
         stream.responded = 0;
-        self.eager.add(number, &self.watches[number as usize]);
+        self.eager.add(number, &self.watches[number as usize], stream);
         if begins <= view.revision {
             stream.progress_floor = stream.progress_floor.max(begins);
         } else {
@@ -398,7 +400,7 @@ impl WatchDispatcher {
         stream.notified.remove(&number);
         stream.notifications_due.remove(&number);
         stream.awaited.remove(&number);
-        stream.last_hint.take_if(|(hinted, _)| *hinted == number);
+        stream.hinted.remove(&number);
         stream.future.remove(&(self.watches[number as usize].start, number));
         self.remove(number);
         let canceled = WatchResponsePrefix {
@@ -433,6 +435,7 @@ impl WatchDispatcher {
         if !stream.notifications_due.is_empty() {
             self.notifications_due.insert(id);
         }
+        self.eager.writable(id, stream);
         for watch in std::mem::take(&mut stream.parked) {
             self.join_unsynced(watch);
         }

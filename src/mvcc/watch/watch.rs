@@ -101,10 +101,12 @@ pub(super) struct WatchStreamState {
     pub notifications_due: BTreeSet<u32>,
     /// Watches that a client waits for, each with the lowest and the highest awaited revision.
     pub awaited: BTreeMap<u32, (i64, i64)>,
-    /// Until this time, the client may be waiting without a progress request.
-    pub eager_until: Duration,
-    /// The watch and revision of the last progress hint that arrived after `eager_until`.
-    pub last_hint: Option<(u32, i64)>,
+    /// The stream's connection.
+    pub connection: u64,
+    /// Until this time, the client may be waiting without a progress request; `None` if it has never made one.
+    pub eager_until: Option<Duration>,
+    /// By watch, the highest revision of the progress hints that arrived after `eager_until`.
+    pub hinted: BTreeMap<u32, i64>,
     /// The revision of the last response to a progress request, if no watch was created since.
     pub responded: i64,
     /// Pending progress requests.

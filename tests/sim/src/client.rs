@@ -54,14 +54,16 @@ impl fmt::Debug for ClientWatch {
 }
 
 impl ClientWatch {
-    /// A random watch on one key, a range or all keys, starting at the current, a past or a future revision.
+    /// A random watch on one key, a range, a prefix or all keys, from the current, a past or a future revision.
     pub fn draw(random: &mut SeededRng, profile: &WorkloadProfile, model: &ReferenceKvStore) -> ClientWatch {
         let key = |at: u64| format!("key{at:04}").into_bytes();
         let at = random.below(profile.keys);
-        let (key, range_end) = match random.below(4) {
+        let prefix = key(at)[..5 + random.below(3) as usize].to_vec();
+        let (key, range_end) = match random.below(5) {
             0 => (profile.key_at(at).into_bytes(), Vec::new()),
             1 => (key(at), key(at + 1 + random.below(profile.keys))),
             2 => (key(at), b"\0".to_vec()),
+            3 => (prefix.clone(), prefix_end(&prefix)),
             _ => (b"\0".to_vec(), b"\0".to_vec()),
         };
         let options = WatchOptions {
@@ -105,7 +107,7 @@ impl ClientWatch {
     /// Probes the watch's prefix at `revision`, and waits for that revision if the watch is one that gets eager
     /// progress notifications.
     pub fn probe(&mut self, revision: i64) -> ProgressHint {
-        if self.options.progress_notify && !self.range_end.is_empty() {
+        if self.options.progress_notify && self.range_end == prefix_end(&self.key) {
             self.awaited = self.awaited.max(revision);
         }
         ProgressHint::of_probe(&self.key, revision)
@@ -195,6 +197,13 @@ impl ClientWatch {
         self.seen = Some(compact_revision - 1);
         Ok(())
     }
+}
+
+/// The end of the range of all keys with `prefix`, whose last byte is not 0xff.
+fn prefix_end(prefix: &[u8]) -> Vec<u8> {
+    let mut end = prefix.to_vec();
+    *end.last_mut().expect("a prefix is not empty") += 1;
+    end
 }
 
 /// A record as the API returns it, except that a tombstone lacks its mod revision.

@@ -332,7 +332,7 @@ impl SimulatedWatchers {
                 continue;
             }
             if self.random.coin() {
-                self.hub.hint_own(hint, |stream| stream == client.stream);
+                self.hub.hint_own(hint, client.stream);
             } else {
                 self.hub.expect_waits(client.stream, now);
                 self.hub.hint(hint, now);

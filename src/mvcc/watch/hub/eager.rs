@@ -10,38 +10,60 @@ use crate::limits::WATCH_EAGER_PROGRESS_WINDOW;
 use crate::mvcc::watch::WatchResponseSink;
 use crate::mvcc::watch::hint::{ProgressHint, prefix_hash};
 use crate::mvcc::watch::set::WatchedKeyRange;
-use crate::mvcc::watch::watch::{SYNCED, StreamId, Watch, WatchDeliveryState};
+use crate::mvcc::watch::watch::{SYNCED, StreamId, Watch, WatchDeliveryState, WatchStreamState};
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// Whose hints concern a watch.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum HintSource {
+    Connection(u64),
+    /// Any client. Only for streams that have requested progress, so that other watches add nothing to a hint's cost.
+    Unknown,
+}
+
 /// The watches that can get eager progress notifications, and the streams that are owed one.
 #[derive(Default)]
 pub(super) struct EagerProgress {
-    /// The range watches with `progress_notify`, by the hash of their start key.
-    by_prefix: BTreeSet<(u32, u32)>,
-    /// Streams with awaited watches.
+    /// The prefix watches with `progress_notify`, by the hash of their prefix.
+    by_prefix: BTreeSet<(u32, HintSource, u32)>,
+    /// Streams with awaited watches, except those that must become writable first.
     awaited: BTreeSet<StreamId>,
     /// The latest `eager_until` of all streams.
     until: Duration,
 }
 
-/// The prefix whose hints concern the watch, if any do.
+/// The prefix whose hints concern the watch, if any do. A narrower range must not learn of conflicts outside it.
 fn hinted_prefix(watch: &Watch) -> Option<u32> {
-    match &watch.span {
-        WatchedKeyRange::Range(start, _) if watch.options.progress_notify => Some(prefix_hash(start)),
-        _ => None,
-    }
+    let WatchedKeyRange::Range(start, Some(end)) = &watch.span else {
+        return None;
+    };
+    let ((last, head), (end_last, end_head)) = (start.split_last()?, end.split_last()?);
+    let is_prefix = head == end_head && last.checked_add(1) == Some(*end_last);
+    (is_prefix && watch.options.progress_notify).then(|| prefix_hash(start))
 }
 
 impl EagerProgress {
-    pub fn add(&mut self, number: u32, watch: &Watch) {
-        (self.by_prefix).extend(hinted_prefix(watch).map(|prefix| (prefix, number)));
+    pub fn add(&mut self, number: u32, watch: &Watch, stream: &WatchStreamState) {
+        let Some(prefix) = hinted_prefix(watch) else { return };
+        self.by_prefix
+            .insert((prefix, HintSource::Connection(stream.connection), number));
+        if stream.eager_until.is_some() {
+            self.by_prefix.insert((prefix, HintSource::Unknown, number));
+        }
     }
 
-    pub fn remove(&mut self, number: u32, watch: &Watch) {
-        if let Some(prefix) = hinted_prefix(watch) {
-            self.by_prefix.remove(&(prefix, number));
+    pub fn remove(&mut self, number: u32, watch: &Watch, stream: &WatchStreamState) {
+        let Some(prefix) = hinted_prefix(watch) else { return };
+        for source in [HintSource::Connection(stream.connection), HintSource::Unknown] {
+            self.by_prefix.remove(&(prefix, source, number));
+        }
+    }
+
+    pub fn writable(&mut self, id: StreamId, stream: &WatchStreamState) {
+        if !stream.awaited.is_empty() {
+            self.awaited.insert(id);
         }
     }
 
@@ -53,13 +75,22 @@ impl EagerProgress {
         !self.awaited.is_empty()
     }
 
-    fn matching(&self, hint: ProgressHint) -> impl Iterator<Item = u32> {
-        let watches = self.by_prefix.range((hint.prefix, 0)..=(hint.prefix, u32::MAX));
-        watches.map(|(_, number)| *number)
+    fn matching(&self, hint: ProgressHint, source: HintSource) -> SmallVec<[u32; 8]> {
+        let watches = self
+            .by_prefix
+            .range((hint.prefix, source, 0)..=(hint.prefix, source, u32::MAX));
+        watches.map(|(_, _, number)| *number).collect()
     }
 }
 
 impl WatchDispatcher {
+    /// Names the connection of a stream that has no watch yet. By default, that is the stream's own ID.
+    pub fn set_connection(&mut self, id: StreamId, connection: u64) {
+        if let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.watches.is_empty()) {
+            stream.connection = connection;
+        }
+    }
+
     /// Whether any watch can get eager progress notifications.
     pub fn takes_hints(&self) -> bool {
         !self.eager.by_prefix.is_empty()
@@ -67,7 +98,7 @@ impl WatchDispatcher {
 
     /// Whether a client may be waiting for a watch, so that no delivery must be put off.
     pub fn has_waiting_clients(&self, now: Duration) -> bool {
-        now < self.eager.until || self.needs_every_view()
+        now < self.eager.until || self.eager.is_owed()
     }
 
     /// Follows a progress request, after which the stream's client may wait without making another. Returns whether
@@ -76,23 +107,23 @@ impl WatchDispatcher {
         let Some(stream) = self.streams.get_mut(&id).filter(|stream| !stream.notified.is_empty()) else {
             return false;
         };
-        stream.eager_until = now + WATCH_EAGER_PROGRESS_WINDOW;
-        self.eager.until = stream.eager_until;
+        self.eager.until = now + WATCH_EAGER_PROGRESS_WINDOW;
+        if stream.eager_until.replace(self.eager.until).is_none() {
+            for number in &stream.notified {
+                self.eager.add(*number, &self.watches[*number as usize], stream);
+            }
+        }
         // If this member lags, the response to the request is below the revision that the client waits for.
-        if let Some((number, revision)) = stream.last_hint.take() {
+        while let Some((number, revision)) = self.streams.get_mut(&id).and_then(|stream| stream.hinted.pop_first()) {
             self.await_revision(number, revision);
         }
         true
     }
 
-    /// Applies a hint to the watches of the client that caused it, whose streams `is_own` selects. Returns whether it
-    /// has any with that prefix.
-    pub fn hint_own(&mut self, hint: ProgressHint, is_own: impl Fn(StreamId) -> bool) -> bool {
-        let is_own = |number: &u32| {
-            let watch = &self.watches[*number as usize];
-            watch.state != WatchDeliveryState::Canceled && is_own(watch.stream)
-        };
-        let own: SmallVec<[u32; 8]> = self.eager.matching(hint).filter(is_own).collect();
+    /// Applies a hint to the watches on the connection that caused it. Returns whether it has any with that prefix.
+    pub fn hint_own(&mut self, hint: ProgressHint, connection: u64) -> bool {
+        let mut own = self.eager.matching(hint, HintSource::Connection(connection));
+        own.retain(|number| self.watches[*number as usize].state != WatchDeliveryState::Canceled);
         for number in &own {
             self.await_revision(*number, hint.revision);
         }
@@ -101,13 +132,14 @@ impl WatchDispatcher {
 
     /// Applies a hint from an unknown client to the streams that have recently requested progress.
     pub fn hint(&mut self, hint: ProgressHint, now: Duration) {
-        let matching: SmallVec<[u32; 8]> = self.eager.matching(hint).collect();
-        for number in matching {
+        for number in self.eager.matching(hint, HintSource::Unknown) {
             let id = self.watches[number as usize].stream;
             let stream = self.streams.get_mut(&id).expect("a watch has a stream");
-            match now < stream.eager_until {
-                true => self.await_revision(number, hint.revision),
-                false => stream.last_hint = Some((number, hint.revision)),
+            if Some(now) < stream.eager_until {
+                self.await_revision(number, hint.revision);
+            } else {
+                let hinted = stream.hinted.entry(number).or_default();
+                *hinted = hint.revision.max(*hinted);
             }
         }
     }
@@ -134,7 +166,7 @@ impl WatchDispatcher {
         }
     }
 
-    /// Returns whether no watch of the stream is awaited any more.
+    /// Returns whether the stream is owed nothing more until it becomes writable or gets a hint.
     fn notify_stream<H, S: WatchResponseSink>(
         &mut self,
         id: StreamId,
@@ -148,7 +180,7 @@ impl WatchDispatcher {
             let is_due = self.streams[&id].reported_to(watch) < first && first <= sent;
             if is_due && watch.state == WatchDeliveryState::Group(SYNCED) {
                 if !self.can_send_progress(id, context.sink) {
-                    return false;
+                    return true;
                 }
                 self.counters.notifications += 1;
                 self.counters.eager_notifications += 1;
@@ -163,6 +195,7 @@ impl WatchDispatcher {
                 stream.awaited.insert(number, (last, last));
             }
         }
-        self.streams[&id].awaited.is_empty()
+        let stream = &self.streams[&id];
+        stream.awaited.keys().all(|number| stream.parked.contains(number))
     }
 }

@@ -39,11 +39,11 @@ fn a_probe_notifies_only_its_prefix_and_only_once() {
     let mut setup = cached();
     setup.create(pods(false));
     setup.world.write(&[put("/nodes/a", "2")]);
-    assert!(!setup.hub.hint_own(ProgressHint::of_probe(b"/nodes", 3), |_| true));
-    assert!(!setup.hub.hint_own(probe(3), |_| false));
+    assert!(!setup.hub.hint_own(ProgressHint::of_probe(b"/nodes", 3), 1));
+    assert!(!setup.hub.hint_own(probe(3), 2));
     assert_eq!(setup.settle(), []);
     for expected in [vec![(0, 3, 0)], vec![]] {
-        assert!(setup.hub.hint_own(probe(3), |_| true));
+        assert!(setup.hub.hint_own(probe(3), 1));
         assert_eq!(summary(setup.settle()), expected);
     }
     assert_eq!(setup.hub.counters().eager_notifications, 1);
@@ -54,11 +54,11 @@ fn a_probe_notifies_only_its_prefix_and_only_once() {
 fn events_come_first_and_can_replace_the_notification() {
     let mut setup = cached();
     setup.world.write(&[put("/pods/a", "1")]);
-    setup.hub.hint_own(probe(3), |_| true);
+    setup.hub.hint_own(probe(3), 1);
     assert_eq!(summary(setup.settle()), [(0, 3, 1)]);
     setup.world.write(&[put("/pods/a", "2")]);
     setup.world.write(&[put("/nodes/a", "2")]);
-    setup.hub.hint_own(probe(5), |_| true);
+    setup.hub.hint_own(probe(5), 1);
     let sent = summary(setup.settle());
     assert_eq!((sent.len(), sent[0].2, sent[1]), (2, 1, (0, 5, 0)));
 }
@@ -96,11 +96,29 @@ fn other_connections_hints_count_only_after_a_progress_request() {
 #[test]
 fn a_response_below_an_earlier_hint_is_followed_by_a_notification() {
     let mut setup = cached();
-    setup.hub.hint(probe(3), T0);
     setup.hub.expect_waits(1, T0);
+    setup.create(CreateRequest {
+        key: b"/jobs/",
+        range_end: b"/jobs0",
+        ..pods(true)
+    });
+    let later = T0 + WATCH_EAGER_PROGRESS_WINDOW;
+    setup.hub.hint(probe(3), later);
+    setup.hub.hint(ProgressHint::of_probe(b"/jobs", 3), later);
+    setup.hub.expect_waits(1, later);
     assert_eq!(summary(setup.progress()), [(-1, 2, 0)]);
     setup.world.write(&[put("/nodes/a", "2")]);
-    assert_eq!(summary(setup.settle()), [(0, 3, 0)]);
+    assert_eq!(summary(setup.settle()), [(0, 3, 0), (1, 3, 0)]);
+}
+
+#[test]
+fn a_range_that_is_narrower_than_its_prefix_gets_no_hints() {
+    let mut setup = WatchDispatcherFixture::new();
+    setup.create(CreateRequest {
+        range_end: b"/pods/a",
+        ..pods(true)
+    });
+    assert!(!setup.hub.takes_hints());
 }
 
 #[test]
@@ -109,18 +127,26 @@ fn a_full_stream_is_notified_once_it_is_writable() {
     setup.sink.capacity.insert(1, 0);
     setup.world.write(&[put("/pods/a", "1")]);
     setup.world.write(&[put("/nodes/a", "2")]);
-    setup.hub.hint_own(probe(4), |_| true);
+    setup.hub.hint_own(probe(4), 1);
     assert_eq!(setup.settle(), []);
-    setup.sink.capacity.clear();
-    setup.hub.writable(1);
-    assert_eq!(summary(setup.settle()), [(0, 4, 1), (0, 4, 0)]);
+    assert!(
+        !setup.hub.has_waiting_clients(T0),
+        "a stalled client does not hurry others' events"
+    );
+    setup.sink.capacity.insert(1, 1);
+    for expected in [(0, 4, 1), (0, 4, 0)] {
+        setup.hub.writable(1);
+        assert_eq!(summary(setup.settle()), [expected]);
+        assert!(!setup.hub.needs_every_view());
+    }
 }
 
 #[test]
 fn a_canceled_watch_leaves_nothing_to_its_successor() {
     let mut setup = cached();
-    setup.hub.hint(probe(3), T0);
-    setup.hub.hint_own(probe(3), |_| true);
+    setup.hub.expect_waits(1, T0);
+    setup.hub.hint(probe(3), T0 + WATCH_EAGER_PROGRESS_WINDOW);
+    setup.hub.hint_own(probe(3), 1);
     setup.cancel(0);
     assert!(!setup.hub.takes_hints());
     setup.create(pods(true));
