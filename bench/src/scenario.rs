@@ -63,7 +63,8 @@ flags, with their defaults and (aliases, such as those of etcd's benchmark tool)
   --kubernetes 1.38          for heartbeats, churn, list-storm and apiserver-restart; with 1.37, reads get the object
                              instead of the revision, watches have prev_kv, and Txns a get in their failure branch
 background load for any scenario:
-  --watchers N               watches on all keys, with prev_kv unless --kubernetes is 1.38; each must receive every change
+  --watchers N               watches on all keys, each of which must receive every change; they have prev_kv
+                             unless --kubernetes is 1.38
   --lists N                  clients that repeatedly list all keys, using the list flags above
   --put-rate R               puts of random keys per second
   --renewal-rate R           renewals per second among 1000 leases, on a separate connection
