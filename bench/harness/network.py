@@ -13,9 +13,11 @@ from typing import Any
 from .machine import Failure, machine
 
 CLONE_NEWUSER, CLONE_NEWNET = 0x1000_0000, 0x4000_0000
-# The default of most distributions.
-CONGESTION_CONTROL = "cubic"
-ISOLATED = f"loopback in a network namespace of its own, congestion control {CONGESTION_CONTROL}"
+# The default of most distributions. Figures with another algorithm are not published as tables.
+PUBLISHED_CONGESTION_CONTROL = "cubic"
+CONGESTION_CONTROL = os.environ.get("RINGD_BENCH_CONGESTION_CONTROL", PUBLISHED_CONGESTION_CONTROL)
+NAMESPACE = "loopback in a network namespace of its own, congestion control "
+ISOLATED = NAMESPACE + PUBLISHED_CONGESTION_CONTROL
 # Set on the routes: a namespace inherits the host's default, and its sysctl accepts only what the host has listed.
 SETUP = f"""link set lo up
 route replace table local local 127.0.0.0/8 dev lo src 127.0.0.1 congctl {CONGESTION_CONTROL}
@@ -26,7 +28,7 @@ route replace table local local 127.0.0.1 dev lo src 127.0.0.1 congctl {CONGESTI
 @functools.cache
 def enter_namespace() -> str:
     """Moves this process, and all that it starts from now on, into a new network namespace. Returns a description for
-    the report: `ISOLATED`, or the host's network if no namespace can be made, whose figures must not be published.
+    the report. Only figures with `ISOLATED` may be published; without a namespace, it names the host's network.
 
     Call it after builds and downloads, which need the real network, and before starting a thread."""
     try:
@@ -45,7 +47,7 @@ def enter_namespace() -> str:
     subprocess.run(ip_command(), input=SETUP, text=True, check=True)
     if (found := congestion_controls()) != {CONGESTION_CONTROL}:
         raise Failure(f"connections in the new network namespace use {sorted(found)}, not {CONGESTION_CONTROL}")
-    return ISOLATED
+    return NAMESPACE + CONGESTION_CONTROL
 
 
 def isolated_machine(directory: pathlib.Path) -> dict[str, Any]:

@@ -62,7 +62,7 @@ def run_refusal(results: Json) -> str | None:
     if settings["form"] == "quick" or settings["debug"]:
         return "a smoke test or a debug build"
     if results["machine"].get("network") != network.ISOLATED:
-        return "not measured in a network namespace of its own"
+        return "not measured in a network namespace of its own, with cubic"
     return None
 
 
