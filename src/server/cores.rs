@@ -84,6 +84,8 @@ pub struct ServeCores {
 
 /// The index of the request-serving thread that also runs the peer transport.
 const PEER_CORE: usize = 0;
+/// The capacities of the queues from the log core to a serve core.
+const REPLY_LANES: [usize; 3] = [REPLY_MAILBOX, PUBLISHED_MAILBOX, PROGRESS_HINT_MAILBOX];
 
 /// Everything that one request-serving thread needs to start.
 struct ServeCoreStartupInputs {
@@ -179,8 +181,7 @@ impl ServeCores {
             let doorbell = doorbells[number].clone();
             let accept_doorbell = new_doorbell(&role.name)?;
             let (requests, request_receiver) = mailbox([REQUEST_MAILBOX], log_doorbell, &doorbell);
-            let lanes = [REPLY_MAILBOX, PUBLISHED_MAILBOX, PROGRESS_HINT_MAILBOX];
-            let (reply_sender, replies) = mailbox(lanes, &doorbell, log_doorbell);
+            let (reply_sender, replies) = mailbox(REPLY_LANES, &doorbell, log_doorbell);
             let stop = Arc::new(AtomicBool::new(false));
             let (accepted_sender, accepted) = mpsc::channel();
             let init = ServeCoreStartupInputs {
