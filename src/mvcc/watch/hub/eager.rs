@@ -1,4 +1,4 @@
-//! Eager progress notifications: a watch that a client waits for is told at once when it has reached the revision.
+//! Eager progress notifications: sent as soon as a watch reaches the revision that its client may be waiting for.
 //!
 //! Kubernetes requests progress when a read begins to wait, but at most every 100 ms. So a read waits long only on a
 //! stream that has recently requested progress. A [`ProgressHint`] therefore goes to the watches on the connection that
@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Whose hints concern a watch.
+/// The origin of the progress hints that apply to a watch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum HintSource {
     Connection(u64),
