@@ -519,14 +519,18 @@ fn continuous_reads_do_not_livelock_the_core(driver: IoBackendKind) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("pages");
     std::fs::write(&path, vec![7; PAGES * ALIGNMENT]).unwrap();
+    // Otherwise each direct read would first wait for its page's writeback.
+    std::fs::File::open(&path).unwrap().sync_all().unwrap();
     on_core(driver, move || async move {
         let (file, _) = PageFileReader::open(&path).await.unwrap();
         let done = Rc::new(Notify::new());
         let left = Rc::new(RefCell::new(READERS));
+        let began = Instant::now();
         for reader in 0..READERS {
             let (file, done, left) = (file.clone(), done.clone(), left.clone());
             spawn(async move {
-                for read in 0..READS {
+                // A slow disk completes fewer reads, so that only a livelock exceeds the bound.
+                for read in (0..READS).take_while(|_| began.elapsed() < BOUND / 10) {
                     let page = (reader * 31 + read * 7) % PAGES;
                     assert_eq!(
                         file.read((page * ALIGNMENT) as u64, ALIGNMENT).await.unwrap().1,
