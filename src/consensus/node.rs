@@ -295,6 +295,16 @@ impl Node {
         })
     }
 
+    /// On a leader: appends the proposals that a peer has forwarded. Returns false if raft has dropped them.
+    pub fn append_forwarded(&mut self, message: Message) -> bool {
+        self.raw.step(message).is_ok()
+    }
+
+    /// Sends a message that raft need not know of, and that depends on no durable state.
+    pub fn send(&mut self, message: Message) {
+        self.outgoing.push(message);
+    }
+
     /// Starts a ReadIndex request. `context` must never have been used by any member: a late response to the first use
     /// would confirm the second. Without a leader, or before a new leader has committed an entry, raft silently drops
     /// the request; retry with another context (safety rule 15).

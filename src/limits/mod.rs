@@ -552,6 +552,14 @@ pub const PUBLISHED_LANE: usize = 1;
 pub const PROGRESS_HINT_MAILBOX: usize = 256;
 /// The index of that queue in the serve core's mailbox.
 pub const PROGRESS_HINT_LANE: usize = 2;
+/// Bound proposals of one sender that a leader accepts beyond a missing one. Later ones must be sent again.
+pub const BOUND_PROPOSAL_GAPS_MAX: usize = 1 << 16;
+/// Processes of one member whose bound proposals a leader remembers.
+pub const BOUND_PROPOSAL_SENDERS_MAX: usize = 16;
+/// The time between the campaigns of two voters that have found the leader's process gone.
+pub const LEADER_LOSS_TURN: std::time::Duration = std::time::Duration::from_millis(10);
+/// How long such a voter grants pre-votes before it follows that leader again.
+pub const LEADER_LOSS_WINDOW: std::time::Duration = std::time::Duration::from_millis(200);
 /// Capacity of the message queues between raft and the peer transport.
 pub const PEER_MAILBOX: usize = 4096;
 /// The index of the only queue in the mailboxes between raft and the peer transport.

@@ -21,3 +21,4 @@ mod storage;
 
 pub use apply::loader::stored_bytes;
 pub use membership::autopilot::{AutoMembershipAction, MembershipSafetyRule};
+pub use replication::bound_proposals::BoundProposalBug;

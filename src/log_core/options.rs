@@ -4,6 +4,7 @@ use super::memory::MemoryLimits;
 use crate::config::membership::MembershipConfig;
 use crate::config::values::{AutoCompaction, CompactionPace};
 use crate::limits::PROPOSAL_TIMEOUT;
+use crate::state::features::FeatureSet;
 use std::time::Duration;
 
 /// Options of the raft loop, fixed at startup.
@@ -17,6 +18,8 @@ pub struct Options {
     pub first_id: u64,
     /// The most learners that the cluster may have.
     pub learners_max: usize,
+    /// The cluster features that this member supports: all, except in simulations of older members.
+    pub features: FeatureSet,
     /// The flags for automatic membership changes.
     pub membership: MembershipConfig,
     /// Whether membership changes that endanger the quorum are refused.

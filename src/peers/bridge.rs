@@ -12,6 +12,7 @@ use crate::peers::transport::identity::LocalMemberIdentity;
 use crate::peers::transport::{LocalFuture, PeerMessageSink, SnapshotBody, Transport};
 use crate::reactor::mailbox::{Receiver, SendError, Sender};
 use crate::reactor::serve::{self, PageFileReader};
+use crate::state::features::FeatureSet;
 use raft::eraftpb::Message;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -171,6 +172,15 @@ impl PeerMessageSink for LogCoreSink {
 
     fn connected(&self, id: u64, is_connected: bool) {
         self.0.send(TransportEvent::Connected { id, is_connected });
+    }
+
+    fn supports(&self, id: u64, features: FeatureSet) {
+        self.0.send(TransportEvent::Supports { id, features });
+    }
+
+    fn gone(&self, id: u64) {
+        // The event is safe to drop: the next refused dial repeats it.
+        self.0.try_send(TransportEvent::Gone(id));
     }
 
     fn removed(&self, by: u64) {

@@ -3,6 +3,7 @@
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::mvcc::watch::ProgressHintMessage;
 use crate::pages::Root;
+use crate::state::features::FeatureSet;
 use crate::state::members::Member;
 use raft::eraftpb::Message;
 
@@ -50,6 +51,10 @@ pub enum TransportEvent {
     Removed { by: u64 },
     /// A peer became active or inactive.
     Connected { id: u64, is_connected: bool },
+    /// A peer has opened its message stream, and advertised the cluster features that it supports.
+    Supports { id: u64, features: FeatureSet },
+    /// A peer has closed all its streams, and its port refuses connections.
+    Gone(u64),
     /// A snapshot has started to arrive and will need disk space.
     SnapshotStarted,
     /// A snapshot was received and imported into a database file in ringd's format.

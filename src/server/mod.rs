@@ -40,6 +40,7 @@ use crate::reactor::roles::{AvailableCpus, CpuSet, InvalidCpuFlagsError, ThreadP
 use crate::reactor::signals::{self, TerminationSignals};
 use crate::reactor::socket::BindError;
 use crate::reactor::start::{IoBackendKind, ReactorStartError, choose};
+use crate::state::features::FeatureSet;
 use crate::state::lease::LessorConfig;
 use crate::state::members::Member;
 use crate::state::version::ClusterVersionCap;
@@ -456,6 +457,7 @@ fn boot(
         decoders,
         loader_tokens: 900..900 + LOADER_READS,
         options: Options {
+            features: FeatureSet::ALL,
             tick: config.heartbeat_interval,
             election_timeout: config.election_timeout,
             first_id: rand::random(),

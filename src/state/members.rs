@@ -5,6 +5,7 @@
 use crate::proto::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use crate::state::backend::names::REMOVED;
 use crate::state::error::StateError;
+use crate::state::features::FeatureSet;
 use crate::state::identity::member_id;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,9 @@ pub struct Member {
     /// standby's promotion. A ringd extension that etcd ignores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<u64>,
+    /// The cluster features that are on, the same in every record. A ringd extension that etcd ignores.
+    #[serde(default, skip_serializing_if = "FeatureSet::is_empty")]
+    pub features: FeatureSet,
 }
 
 /// The initial members of a new cluster, from their peer URLs by name and the cluster token.
@@ -101,13 +105,28 @@ impl Members {
         self.downgrade.as_ref()
     }
 
-    /// Adds or replaces a member, on a configuration change.
+    /// Adds or replaces a member, on a configuration change. It may be etcd, so this turns all cluster features off.
     pub fn add(&mut self, member: Member) {
         if !member.is_learner {
             self.fill_vacancy();
         }
         self.changed.insert(member.id);
         self.members.insert(member.id, member);
+        self.set_features(FeatureSet::NONE);
+    }
+
+    /// The cluster features that are on.
+    pub fn features(&self) -> FeatureSet {
+        let each = self.iter().map(|member| member.features);
+        each.reduce(FeatureSet::intersection).unwrap_or_default()
+    }
+
+    /// Turns on exactly these cluster features, on a configuration change.
+    pub fn set_features(&mut self, features: FeatureSet) {
+        for member in self.members.values_mut().filter(|member| member.features != features) {
+            member.features = features;
+            self.changed.insert(member.id);
+        }
     }
 
     /// Removes a member, on a configuration change. Its ID cannot be reused.

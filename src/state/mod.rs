@@ -21,6 +21,7 @@ pub mod compaction_hash;
 pub mod compare;
 pub mod depth;
 pub mod error;
+pub mod features;
 pub mod hash;
 pub mod identity;
 mod intervals;

@@ -26,6 +26,15 @@ impl Node {
 
     /// Ticks after the leader's last message at which this member campaigns; `None` to use a random timeout.
     fn staggered_timeout(&self) -> Option<usize> {
+        // One tick more than the leader lease during which voters reject candidates: they last heard from the leader at
+        // the same time, but may tick later.
+        let ticks = self.election_ticks + 1 + STAGGER_TICKS * self.campaign_rank()?;
+        // raft accepts only timeouts below twice the configured election timeout.
+        (ticks < 2 * self.election_ticks).then_some(ticks)
+    }
+
+    /// How many voters campaign before this one if the leader is lost; `None` unless it is a voter that follows one.
+    pub fn campaign_rank(&self) -> Option<usize> {
         let (own, leader) = (self.id(), self.leader());
         let voters = &self.conf_state().voters;
         if leader == 0 || leader == own || !voters.contains(&own) {
@@ -37,11 +46,29 @@ impl Node {
             .iter()
             .filter(|id| (1..distance(own)).contains(&distance(**id)))
             .count();
-        // One tick more than the leader lease during which voters reject candidates: they last heard from the leader at
-        // the same time, but may tick later.
-        let ticks = self.election_ticks + 1 + STAGGER_TICKS * rank;
-        // raft accepts only timeouts below twice the configured election timeout.
-        (ticks < 2 * self.election_ticks).then_some(ticks)
+        Some(rank)
+    }
+
+    /// Makes a follower grant pre-votes at once, like etcd's `ForgetLeader`. Returns false without the pre-vote phase,
+    /// since one member's campaign would then depose a healthy leader.
+    pub fn forget_leader(&mut self) -> bool {
+        let raft = &mut self.raw.raft;
+        let forgets = raft.pre_vote && raft.state == raft::StateRole::Follower;
+        if forgets {
+            raft.leader_id = 0;
+        }
+        forgets
+    }
+
+    /// Undoes `forget_leader` within the same term. The election timeout still counts from the leader's last message.
+    pub fn resume_following(&mut self, leader: u64) {
+        let raft = &mut self.raw.raft;
+        let elapsed = raft.election_elapsed;
+        if elapsed < self.election_ticks {
+            raft.become_follower(raft.term, leader);
+            raft.election_elapsed = elapsed;
+            self.reset_election_timeout();
+        }
     }
 
     fn seeded_timeout(&self, seed: u64) -> usize {

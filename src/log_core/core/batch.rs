@@ -97,6 +97,7 @@ impl LogCore {
             index: entry.index,
             term: entry.term,
         };
+        self.proposals.begin_entry(position.term, &mut self.replies, now);
         let waiter = self.proposals.take_appended(position, &mut self.replies);
         match entry.get_entry_type() {
             EntryType::EntryNormal if entry.data.is_empty() => {

@@ -317,6 +317,7 @@ impl LogCore {
             event,
             TransportEvent::Message(_)
                 | TransportEvent::Unreachable(_)
+                | TransportEvent::Gone(_)
                 | TransportEvent::SnapshotSent { .. }
                 | TransportEvent::Removed { .. }
                 | TransportEvent::SnapshotStarted
@@ -338,6 +339,8 @@ impl LogCore {
                 self.checkpoints.track_snapshots(node, now);
                 node.snapshot_sent(id, received);
             }
+            TransportEvent::Supports { id, features } => self.features.advertised(id, features, self.state.members()),
+            TransportEvent::Gone(id) => self.on_peer_gone(id, now),
             TransportEvent::Removed { by } => self.removal.reported_by(by, now),
             TransportEvent::Connected { id, is_connected: true } => self.connected.on_connect(id, node, now),
             TransportEvent::Connected {

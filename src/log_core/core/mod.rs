@@ -11,6 +11,7 @@
 
 mod autopilot;
 mod batch;
+mod features;
 mod inbox;
 mod shutdown;
 #[cfg(test)]
@@ -29,9 +30,12 @@ use super::mailbox::replies::{Replies, Waiter};
 use super::membership::attributes::{AttributePublisher, MemberAttributes};
 use super::membership::autopilot::AutoMembershipManager;
 use super::membership::changes::MemberChanges;
+use super::membership::features::FeatureSupport;
 use super::membership::removal::SelfRemovalTracker;
+use super::replication::bound_proposals::BoundProposalBug;
 use super::replication::connectivity::ConnectedPeers;
 use super::replication::incoming::RaftMessageValidator;
+use super::replication::leader_loss::LeaderLossDetector;
 use super::replication::leadership::Leadership;
 use super::replication::outgoing::PeerTransportCommands;
 use super::replication::progress_hints::ProgressHintRelay;
@@ -55,6 +59,7 @@ use crate::pages::{FileFormatMigration, PageStore};
 use crate::peers::messages::TransportCommand;
 use crate::proto::etcdserverpb::RequestHeader;
 use crate::state::State;
+use crate::state::features::ClusterFeature;
 use shutdown::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,6 +100,8 @@ pub struct LogCore {
 
     // This member's role in the cluster.
     leadership: Leadership,
+    leader_loss: LeaderLossDetector,
+    features: FeatureSupport,
     autopilot: AutoMembershipManager,
     connected: ConnectedPeers,
     incoming: RaftMessageValidator,
@@ -145,6 +152,8 @@ impl LogCore {
             changes: MemberChanges::new(&options),
             leases: Leases::default(),
             leadership: Leadership::new(&options, member_id),
+            leader_loss: LeaderLossDetector::default(),
+            features: FeatureSupport::new(options.features),
             autopilot: AutoMembershipManager::new(&options, member_id),
             connected: ConnectedPeers::default(),
             incoming: RaftMessageValidator::new(options.tick, options.memory.unapplied_max()),
@@ -230,6 +239,8 @@ impl LogCore {
         if self.ticker.next() <= now {
             self.reads.expire_waiters(&mut self.replies, &mut self.counters, now);
             self.expire_forwarded(now);
+            self.proposals.resend_overdue(self.replica.node(), now);
+            self.update_features(now);
             self.hints.expire(now);
             self.raft_status().set_hint_subscribers(self.hints.has_subscribers());
             self.checkpoints.track_snapshots(self.replica.node_ref(), now);
@@ -251,6 +262,7 @@ impl LogCore {
             // Reclaim old store views and index nodes even while nothing is written.
             self.state.collect();
         }
+        self.leader_loss.poll(self.replica.node(), now);
         self.update_leadership(now);
     }
 
@@ -317,6 +329,7 @@ impl LogCore {
 
     /// Submits queued proposals and ReadIndex requests to raft, drives the WAL, and queues raft's outgoing messages.
     fn drive_raft<D: Disk>(&mut self, disk: &mut D, now: Duration) {
+        self.proposals.set_binding(self.uses(ClusterFeature::Failover));
         let (node, replies) = (self.replica.node(), &mut self.replies);
         self.proposals.submit(node, replies, now);
         self.changes.submit(node, &mut self.proposals, replies, now);
@@ -411,6 +424,7 @@ impl LogCore {
             compaction,
             self.reads.deadline(),
             self.leadership.deadline(),
+            self.leader_loss.deadline(),
         ]
         .into_iter()
         .flatten()
@@ -465,6 +479,11 @@ impl LogCore {
 
 /// Accessors for the raft loop's components and status.
 impl LogCore {
+    /// Injects a bug for canary tests.
+    pub fn inject_bound_proposal_bug(&mut self, bug: BoundProposalBug) {
+        self.incoming.bound.bug = Some(bug);
+    }
+
     /// The state machine, for setting up readers and for tests.
     pub fn state(&self) -> &State {
         &self.state

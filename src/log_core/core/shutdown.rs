@@ -14,6 +14,7 @@ use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::Replies;
 use crate::log_core::membership::autopilot::AutoMembershipManager;
 use crate::log_core::membership::changes::MemberChanges;
+use crate::log_core::membership::features::FeatureSupport;
 use crate::log_core::membership::removal::SelfRemovalTracker;
 use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::log_core::replication::leadership::Leadership;
@@ -60,6 +61,7 @@ pub struct PostSnapshotState {
     leadership: Leadership,
     autopilot: AutoMembershipManager,
     connected: ConnectedPeers,
+    features: FeatureSupport,
     removal: SelfRemovalTracker,
     counters: RaftLoopCounters,
     /// When a shutdown began, if one is in progress.
@@ -125,6 +127,7 @@ impl LogCore {
         self.leases.fail_renewals(replies);
         // Entries that this member appended or began to apply may or may not be in the snapshot.
         replies.fail_all(self.proposals.take_all_appended(), RequestDropReason::LeaderFailed);
+        self.proposals.unbind_all();
         replies.fail_all(self.applier.take_waiter(), RequestDropReason::TimedOut);
         replies.fail_all(self.compaction.take_waiters(), RequestDropReason::TimedOut);
         replies.fail_all(self.checkpoints.take_waiters(), RequestDropReason::TimedOut);
@@ -144,6 +147,7 @@ impl LogCore {
             leadership: self.leadership,
             autopilot: self.autopilot,
             connected: self.connected,
+            features: self.features,
             removal: self.removal,
             counters: self.counters,
             shutdown_since: self.shutdown.since,
@@ -166,6 +170,7 @@ impl LogCore {
         self.compaction.inherit(handoff.compaction);
         self.space.inherit(&handoff.space);
         self.connected = handoff.connected;
+        self.features = handoff.features;
         self.removal = handoff.removal;
         self.counters = handoff.counters;
         self.shutdown.since = handoff.shutdown_since;

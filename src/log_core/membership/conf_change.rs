@@ -7,6 +7,7 @@
 use crate::consensus::convert::kind;
 use crate::consensus::node::Node;
 use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
+use crate::state::features::FeatureSet;
 use crate::state::members::{Member, Members};
 use bytes::Bytes;
 use prost::Message as _;
@@ -24,6 +25,9 @@ struct ConfChangeContext {
     /// could decide differently, as could one that replays its WAL with another value.
     #[serde(rename = "maxLearners", default, skip_serializing_if = "Option::is_none")]
     learners_max: Option<usize>,
+    /// A ringd extension that etcd ignores: the cluster features that an update turns on.
+    #[serde(rename = "clusterFeatures", default, skip_serializing_if = "Option::is_none")]
+    cluster_features: Option<FeatureSet>,
 }
 
 /// The `ConfChange` context of a voter's removal in favor of a standby. A ringd extension: etcd never reads the context
@@ -45,6 +49,26 @@ pub fn encode_replacement(voter: u64, standby: u64, id: u64) -> ConfChange {
     }
 }
 
+/// Encodes a change of the cluster features, as an update that leaves the voter `leader` as it is.
+pub fn encode_features(leader: &Member, features: FeatureSet, id: u64) -> ConfChange {
+    let context = ConfChangeContext {
+        member: Member {
+            id: leader.id,
+            peer_urls: leader.peer_urls.clone(),
+            ..Member::default()
+        },
+        is_promote: false,
+        learners_max: None,
+        cluster_features: Some(features),
+    };
+    ConfChange {
+        change_type: kind::UPDATE,
+        node_id: leader.id,
+        context: serde_json::to_vec(&context).expect("a member is JSON").into(),
+        id,
+    }
+}
+
 fn is_promotion(change: &ConfChange) -> bool {
     let context = serde_json::from_slice::<ConfChangeContext>(&change.context);
     change.change_type == kind::ADD && context.is_ok_and(|context| context.is_promote)
@@ -59,6 +83,7 @@ pub fn encode(change: MemberChange, id: u64, members: &Members, learners_max: us
             member,
             is_promote,
             learners_max: (change_type == kind::ADD_LEARNER).then_some(learners_max),
+            cluster_features: None,
         })
         .expect("a member is JSON")
         .into(),
@@ -218,6 +243,16 @@ fn apply_validated(
             }
         }
         (Some(_), kind::ADD) if members.get(id).is_some() => members.promote(id),
+        (
+            Some(ConfChangeContext {
+                cluster_features: Some(features),
+                ..
+            }),
+            kind::UPDATE,
+        ) => {
+            tracing::info!(features = Vec::from(features).join(","), "updated cluster features");
+            members.set_features(features);
+        }
         (Some(context), kind::UPDATE) => members.set_peer_urls(id, context.member.peer_urls),
         (Some(context), kind) => members.add(Member {
             is_learner: kind == kind::ADD_LEARNER,

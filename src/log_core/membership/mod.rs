@@ -4,4 +4,5 @@ pub mod attributes;
 pub mod autopilot;
 pub mod changes;
 pub mod conf_change;
+pub mod features;
 pub mod removal;

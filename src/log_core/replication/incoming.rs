@@ -3,6 +3,7 @@
 //! Every message is validated first, because raft-rs panics on input that breaks its invariants. A follower whose apply
 //! lags drops further entries as backpressure, but still handles heartbeats and votes (safety rule 19).
 
+use super::bound_proposals::{self, BoundProposalFilter};
 use super::log_loss::LogLossDetector;
 use crate::consensus::node::Node;
 use crate::limits::RAFT_REFUSAL_REPORT;
@@ -20,6 +21,7 @@ pub struct RaftMessageValidator {
     /// When the next rejected message may be logged.
     report_at: Duration,
     log_loss: LogLossDetector,
+    pub bound: BoundProposalFilter,
     unapplied_max: usize,
 }
 
@@ -79,6 +81,7 @@ impl RaftMessageValidator {
             rejected: 0,
             report_at: Duration::ZERO,
             log_loss: LogLossDetector::new(tick),
+            bound: BoundProposalFilter::default(),
             unapplied_max,
         }
     }
@@ -94,6 +97,7 @@ impl RaftMessageValidator {
         let validation = admit(&message, node, members);
         self.log_loss.note(&message, &validation, node, now);
         match validation {
+            Ok(()) if bound_proposals::is_bound(&message) => self.bound.append(message, node),
             Ok(()) => node.step(message),
             Err(refusal) => self.reject(&message, &refusal, now),
         }

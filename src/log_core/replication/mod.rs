@@ -1,7 +1,9 @@
 //! The parts that drive raft: proposals, ReadIndex, peer messages, leadership and snapshot installation.
 
+pub mod bound_proposals;
 pub mod connectivity;
 pub mod incoming;
+pub mod leader_loss;
 pub mod leadership;
 mod log_loss;
 pub mod outgoing;

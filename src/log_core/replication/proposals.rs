@@ -1,7 +1,8 @@
 //! Tracks proposals until they are applied. They are batched into one raft message per loop iteration, held while there
 //! is no leader, and forwarded if another member is the leader.
 
-use super::waiters::ProposalWaiters;
+use super::bound_proposals;
+use super::waiters::{BoundProposal, ProposalWaiters};
 use crate::consensus::node::{Node, ProposeOutcome};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::limits::{PROPOSALS_PENDING_MAX, RAFT_MESSAGE_BYTES_MAX};
@@ -11,29 +12,16 @@ use crate::log_core::options::Options;
 use crate::proto::etcdserverpb::InternalRaftRequest;
 use bytes::Bytes;
 use prost::Message;
+use raft::eraftpb::Entry;
 use std::time::Duration;
 
-/// A request to propose to raft, with its waiter and deadline.
-pub struct Proposal {
-    /// The request that waits for the outcome; `None` for an internal proposal.
-    pub waiter: Option<Waiter>,
-    /// The id in the request's header.
-    pub id: u64,
-    /// The encoded request.
-    pub payload: Bytes,
-    /// When the proposal times out.
-    pub deadline: Duration,
-    /// Whether to drop the proposal, rather than forward it, if this member is no longer the leader.
-    pub leader_only: bool,
-}
+pub use super::waiters::Proposal;
 
 /// All proposals that are not applied yet.
 pub struct Proposals {
     /// Proposals not yet submitted to raft.
     queued: Vec<Proposal>,
     queued_bytes: usize,
-    /// Scratch space for the waiters and lengths of the batch being appended; reused because it is large.
-    appending: Vec<(Option<Waiter>, usize)>,
     /// Proposals submitted to raft and not yet applied.
     in_flight: ProposalWaiters,
     /// Internal proposals have the IDs after `first_id`, up to and including `next_id`.
@@ -43,6 +31,15 @@ pub struct Proposals {
     timeout: Duration,
     /// The most proposal bytes that may wait to be applied.
     bytes_max: usize,
+    /// Whether clients' proposals are bound to a term, and proposed again after it (`bound_proposals`).
+    binds: bool,
+    next_sequence: u64,
+    /// No bound proposal with a lower sequence number is still being forwarded.
+    sequence_floor: u64,
+    /// The time after which a bound proposal is forwarded again.
+    resend_after: Duration,
+    /// The term of the entry that was last begun.
+    applying_term: u64,
 }
 
 impl Proposals {
@@ -51,12 +48,16 @@ impl Proposals {
         Proposals {
             queued: Vec::new(),
             queued_bytes: 0,
-            appending: Vec::new(),
             in_flight: ProposalWaiters::default(),
             first_id: options.first_id,
             next_id: options.first_id,
             timeout: options.proposal_timeout(),
             bytes_max: options.memory.pending_max,
+            binds: false,
+            next_sequence: 0,
+            sequence_floor: 0,
+            resend_after: options.election_timeout / 2,
+            applying_term: 0,
         }
     }
 
@@ -171,34 +172,34 @@ impl Proposals {
 
     fn append(&mut self, node: &mut Node, replies: &mut Replies) {
         let mut proposals = self.take_queued();
-        let mut waiters = std::mem::take(&mut self.appending);
-        let payloads = proposals.drain(..).map(|proposal| {
-            waiters.push((proposal.waiter, proposal.payload.len()));
-            proposal.payload
-        });
-        let proposed = node.propose(payloads);
-        self.queued = proposals;
-        match proposed {
+        self.in_flight.bind_appended(node.term(), &mut self.next_sequence);
+        match node.propose(proposals.iter().map(|proposal| proposal.payload.clone())) {
             ProposeOutcome::Appended(first) => {
                 let mut replaced = Vec::new();
-                for ((waiter, bytes), index) in waiters.drain(..).zip(first.index..) {
-                    let position = EntryIndexAndTerm {
-                        index,
-                        term: first.term,
-                    };
+                for (proposal, index) in proposals.drain(..).zip(first.index..) {
+                    let position = EntryIndexAndTerm { index, ..first };
+                    let (waiter, bytes) = (proposal.waiter, proposal.payload.len());
                     self.in_flight.appended(position, waiter, bytes, &mut replaced);
+                    if self.binds && waiter.is_some() {
+                        self.in_flight.keep_last(proposal);
+                    }
                 }
                 replies.fail_all(replaced, RequestDropReason::NoLeader);
             }
             ProposeOutcome::Forwarded | ProposeOutcome::Dropped => {
-                let waiters = waiters.drain(..).filter_map(|(waiter, _)| waiter);
+                let waiters = proposals.drain(..).filter_map(|proposal| proposal.waiter);
                 replies.fail_all(waiters, RequestDropReason::NoLeader);
             }
         }
-        self.appending = waiters;
+        // The allocation is reused because it is large.
+        self.queued = proposals;
     }
 
-    fn forward(&mut self, proposals: Vec<Proposal>, node: &mut Node, replies: &mut Replies, now: Duration) {
+    fn forward(&mut self, mut proposals: Vec<Proposal>, node: &mut Node, replies: &mut Replies, now: Duration) {
+        // The makers of internal proposals repeat them by their own rules.
+        let bound = proposals.extract_if(.., |proposal| self.binds && proposal.waiter.is_some());
+        let bound = bound.collect();
+        self.forward_bound(bound, node, now);
         if proposals.is_empty() {
             return;
         }
@@ -216,9 +217,87 @@ impl Proposals {
         }
     }
 
+    fn forward_bound(&mut self, proposals: Vec<Proposal>, node: &mut Node, now: Duration) {
+        let mut entries = Vec::with_capacity(proposals.len());
+        for Proposal {
+            waiter,
+            id,
+            payload,
+            deadline,
+            ..
+        } in proposals
+        {
+            let (sequence, resend_at) = (self.next_sequence, now + self.resend_after);
+            self.next_sequence += 1;
+            let bound = BoundProposal {
+                payload,
+                sequence,
+                resend_at,
+            };
+            entries.push(entry_of(&bound));
+            (self.in_flight).forwarded(id, node.term(), waiter, bound.payload.len(), now.max(deadline));
+            self.in_flight.bind(id, bound);
+        }
+        self.send_bound(entries, node);
+    }
+
+    fn send_bound(&self, entries: Vec<Entry>, node: &mut Node) {
+        if !entries.is_empty() {
+            let message = bound_proposals::message(node, self.first_id, self.sequence_floor, entries);
+            node.send(message);
+        }
+    }
+
+    /// Forwards the bound proposals again that are overdue, since the message may have been lost. Call it every tick.
+    pub fn resend_overdue(&mut self, node: &mut Node, now: Duration) {
+        let (mut floor, mut overdue) = (self.next_sequence, Vec::new());
+        // While committed entries wait for apply, the proposal is more likely among them than lost.
+        let may_resend = node.leader() != 0 && !node.is_leader() && !node.is_apply_behind();
+        for bound in self.in_flight.bound_to(node.term()) {
+            floor = floor.min(bound.sequence);
+            if may_resend && bound.resend_at <= now {
+                bound.resend_at = now + self.resend_after;
+                overdue.push(entry_of(bound));
+            }
+        }
+        self.sequence_floor = floor;
+        overdue.sort_unstable_by_key(|entry| entry.index);
+        for entry in overdue {
+            self.send_bound(vec![entry], node);
+        }
+    }
+
+    /// Sets whether new proposals are bound to their term.
+    pub fn set_binding(&mut self, binds: bool) {
+        self.binds = binds;
+    }
+
+    /// Call this before each entry is applied. The first entry of a term follows everything that earlier terms have
+    /// committed, so the proposals that are still bound to those were not, and are queued again (safety rule 33).
+    pub fn begin_entry(&mut self, term: u64, replies: &mut Replies, now: Duration) {
+        if std::mem::replace(&mut self.applying_term, term) == term {
+            return;
+        }
+        self.in_flight.bind_appended(term, &mut self.next_sequence);
+        let (lost, newer) = (self.in_flight.take_bound_before(term), self.take_queued());
+        for proposal in lost {
+            match proposal.deadline > now {
+                true => self.push(proposal),
+                false => replies.fail_all(proposal.waiter, RequestDropReason::Deadline),
+            }
+        }
+        newer.into_iter().for_each(|proposal| self.push(proposal));
+    }
+
+    /// Called when a snapshot replaces the state. It may contain any proposal that was forwarded.
+    pub fn unbind_all(&mut self) {
+        self.in_flight.unbind_all();
+    }
+
     /// Submits a membership change to raft in a message of its own.
     pub fn submit_conf_change(&mut self, change: Proposal, node: &mut Node, replies: &mut Replies) {
         let (waiter, bytes) = (change.waiter, change.payload.len());
+        self.in_flight.bind_appended(node.term(), &mut self.next_sequence);
         match node.propose_conf_change(change.payload) {
             ProposeOutcome::Appended(position) => {
                 let mut replaced = Vec::new();
@@ -268,5 +347,14 @@ impl Proposals {
         waiting.extend(self.in_flight.take_appended());
         waiting.extend(self.in_flight.take_all_forwarded());
         waiting
+    }
+}
+
+/// The entry that forwards a bound proposal.
+fn entry_of(bound: &BoundProposal) -> Entry {
+    Entry {
+        index: bound.sequence,
+        data: bound.payload.clone(),
+        ..Entry::default()
     }
 }

@@ -180,7 +180,7 @@ impl ReadIndexRounds {
         let can_send = if is_leader {
             applied_term == term
         } else {
-            leader_and_term.0 != 0
+            leader_and_term.0 != 0 && node.term_at(node.commit_index()) == Some(term)
         };
         let is_due = self.round.as_ref().map_or(needed, is_overdue);
         if !is_due || !can_send {

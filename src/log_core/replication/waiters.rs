@@ -6,8 +6,34 @@
 
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::log_core::mailbox::replies::Waiter;
+use bytes::Bytes;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
+
+/// A request to propose to raft, with its waiter and deadline.
+#[derive(Debug)]
+pub struct Proposal {
+    /// The request that waits for the outcome; `None` for an internal proposal.
+    pub waiter: Option<Waiter>,
+    /// The id in the request's header.
+    pub id: u64,
+    /// The encoded request.
+    pub payload: Bytes,
+    /// When the proposal times out.
+    pub deadline: Duration,
+    /// Whether to drop the proposal, rather than forward it, if this member is no longer the leader.
+    pub leader_only: bool,
+}
+
+/// A proposal that only the leader of one term can commit, so that it can be proposed again after that term.
+#[derive(Debug)]
+pub struct BoundProposal {
+    pub payload: Bytes,
+    /// Its number among the proposals that this process has bound.
+    pub sequence: u64,
+    /// When to forward it to that leader again.
+    pub resend_at: Duration,
+}
 
 /// A proposal that this member appended as the leader.
 #[derive(Debug)]
@@ -16,9 +42,11 @@ struct AppendedProposal {
     /// The request that waits for the outcome; `None` for an internal proposal.
     waiter: Option<Waiter>,
     bytes: usize,
+    /// The proposal, if it is to be proposed again should another leader replace its entry.
+    kept: Option<Proposal>,
 }
 
-/// A proposal that was forwarded to the leader.
+/// A proposal that was forwarded to the leader, or that this member appended in an earlier term.
 #[derive(Debug)]
 struct ForwardedProposal {
     waiter: Option<Waiter>,
@@ -27,6 +55,7 @@ struct ForwardedProposal {
     deadline: Duration,
     /// The term of the leader that the proposal was forwarded to.
     term: u64,
+    bound: Option<BoundProposal>,
 }
 
 /// The waiters of in-flight proposals.
@@ -62,7 +91,82 @@ impl ProposalWaiters {
             position,
             waiter,
             bytes,
+            kept: None,
         });
+    }
+
+    /// Keeps the proposal that was appended last, to propose it again if its entry is not committed.
+    pub fn keep_last(&mut self, proposal: Proposal) {
+        self.queue.back_mut().expect("a proposal was appended").kept = Some(proposal);
+    }
+
+    /// Makes the kept proposals that were appended before `term` wait for their request ID instead of their position.
+    /// That this member's log has lost an entry does not mean that no later leader commits it.
+    pub fn bind_appended(&mut self, term: u64, next_sequence: &mut u64) {
+        if self.queue.front().is_none_or(|first| first.position.term >= term) {
+            return;
+        }
+        for mut appended in std::mem::take(&mut self.queue) {
+            let Some(proposal) = appended.kept.take_if(|_| appended.position.term < term) else {
+                self.queue.push_back(appended);
+                continue;
+            };
+            self.bytes -= appended.bytes;
+            let (id, term) = (proposal.id, appended.position.term);
+            self.forwarded(id, term, proposal.waiter, appended.bytes, proposal.deadline);
+            let (payload, sequence, resend_at) = (proposal.payload, *next_sequence, Duration::MAX);
+            self.bind(
+                id,
+                BoundProposal {
+                    payload,
+                    sequence,
+                    resend_at,
+                },
+            );
+            *next_sequence += 1;
+        }
+    }
+
+    /// Records that the forwarded request `id` is bound to its term.
+    pub fn bind(&mut self, id: u64, bound: BoundProposal) {
+        self.forwarded.get_mut(&id).expect("the request was forwarded").bound = Some(bound);
+    }
+
+    /// Gives up proposing again what was forwarded so far, since a snapshot may contain it.
+    pub fn unbind_all(&mut self) {
+        self.forwarded.values_mut().for_each(|forwarded| forwarded.bound = None);
+    }
+
+    /// The proposals that are bound to `term`, in no particular order.
+    pub fn bound_to(&mut self, term: u64) -> impl Iterator<Item = &mut BoundProposal> {
+        let of_term = self
+            .forwarded
+            .values_mut()
+            .filter(move |forwarded| forwarded.term == term);
+        of_term.filter_map(|forwarded| forwarded.bound.as_mut())
+    }
+
+    /// Takes the proposals that are bound to terms before `term`, in their order.
+    pub fn take_bound_before(&mut self, term: u64) -> Vec<Proposal> {
+        let lost = (self.forwarded).extract_if(|_, forwarded| forwarded.term < term && forwarded.bound.is_some());
+        let lost = lost.filter_map(|(id, forwarded)| {
+            let BoundProposal { payload, sequence, .. } = forwarded.bound?;
+            let (waiter, deadline, leader_only) = (forwarded.waiter, forwarded.deadline, false);
+            Some((
+                sequence,
+                Proposal {
+                    waiter,
+                    id,
+                    payload,
+                    deadline,
+                    leader_only,
+                },
+            ))
+        });
+        let mut lost: Vec<_> = lost.collect();
+        lost.sort_unstable_by_key(|(sequence, _)| *sequence);
+        self.bytes -= lost.iter().map(|(_, proposal)| proposal.payload.len()).sum::<usize>();
+        lost.into_iter().map(|(_, proposal)| proposal).collect()
     }
 
     /// Adds a proposal with request ID `id` that was forwarded to the leader of `term`.
@@ -73,6 +177,7 @@ impl ProposalWaiters {
             bytes,
             deadline,
             term,
+            bound: None,
         };
         let before = self.forwarded.insert(id, forwarded);
         assert!(before.is_none(), "request id {id:x} is in use");
@@ -125,7 +230,7 @@ impl ProposalWaiters {
     /// Takes the waiters of proposals forwarded before `term`. Those leaders can't commit any more, so the proposals
     /// are most likely lost.
     pub fn expire_before_term(&mut self, term: u64) -> Vec<Waiter> {
-        self.remove_forwarded(|forwarded| forwarded.term < term)
+        self.remove_forwarded(|forwarded| forwarded.term < term && forwarded.bound.is_none())
     }
 
     fn remove_forwarded(&mut self, is_lost: impl Fn(&ForwardedProposal) -> bool) -> Vec<Waiter> {

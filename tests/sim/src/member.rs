@@ -8,6 +8,7 @@ use ringd::log_core::boot::directory::PAGE_FILE;
 use ringd::log_core::core::Options;
 use ringd::log_core::memory::MemoryLimits;
 use ringd::mvcc::readers::ActiveReadRevisions;
+use ringd::state::features::FeatureSet;
 use ringd::state::lease::LessorConfig;
 use ringd::state::members::Member;
 use ringd::{pages, wal};
@@ -82,6 +83,7 @@ pub fn draw(random: &mut SeededRng, value_bytes_max: u64) -> BootOptions {
         decoders: random.below(3) as usize,
         loader_tokens: 10_000..10_000 + limits::LOADER_READS,
         options: Options {
+            features: FeatureSet::ALL,
             tick: Duration::from_millis(100),
             election_timeout: Duration::from_secs(1),
             first_id: MEMBER_ID << 48,

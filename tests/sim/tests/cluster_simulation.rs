@@ -4,7 +4,7 @@
 //! By default this runs as many seeds as fit into a short time. `RINGD_CLUSTER_SEEDS` selects a number of seeds or a
 //! range `from..to`, `RINGD_CLUSTER_SEED` selects one, and `RINGD_CLUSTER_ALL` continues after a failure.
 
-use ringd::log_core::MembershipSafetyRule;
+use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use ringd_sim::cluster::{
     ClusterRunStats, InjectedClusterBug, SimulationFailure, run, run_swarm, run_with_autopilot, run_with_small_index,
 };
@@ -67,6 +67,8 @@ fn cluster_invariants_hold() {
         ("entries", |report| report.entries),
         ("writes acknowledged", |report| report.acknowledged),
         ("requests dropped", |report| report.dropped),
+        ("writes that survived a change of term", |report| report.survived),
+        ("leaders reported gone", |report| report.leaders_gone),
         ("requests timed out", |report| report.unknown),
         ("linearizable reads", |report| report.reads),
         ("serializable reads", |report| report.local_reads),
@@ -203,6 +205,18 @@ fn sending_before_persisting_is_detected() {
         1,
         &["not linearizable", "both lead", "was applied"],
     );
+}
+
+#[test]
+fn appending_a_proposal_of_another_term_is_detected() {
+    let canary = InjectedClusterBug::BoundProposals(BoundProposalBug::IgnoresTerm);
+    assert_detected_as(canary, 1, &["applied twice"]);
+}
+
+#[test]
+fn appending_a_repeated_proposal_is_detected() {
+    let canary = InjectedClusterBug::BoundProposals(BoundProposalBug::IgnoresSequence);
+    assert_detected_as(canary, 1, &["applied twice"]);
 }
 
 #[test]

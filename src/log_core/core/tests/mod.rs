@@ -27,6 +27,7 @@ use crate::proto::etcdserverpb::{
     TxnRequest, compare, request_op,
 };
 use crate::state::StateError;
+use crate::state::features::FeatureSet;
 use crate::state::lease::LessorConfig;
 use crate::state::members::Member;
 use crate::state::outcome::{ApplyResponse, Outcome};
@@ -69,6 +70,7 @@ fn boot() -> BootOptions {
         decoders: 2,
         loader_tokens: 10_000..10_000 + crate::limits::LOADER_READS,
         options: Options {
+            features: FeatureSet::ALL,
             tick: TICK,
             election_timeout: 10 * TICK,
             first_id: 7 << 48,

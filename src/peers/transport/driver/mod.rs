@@ -37,6 +37,7 @@ use crate::http::http1::{Connection, Request};
 use crate::limits::transport as limits;
 use crate::mvcc::watch::ProgressHintMessage;
 use crate::reactor::serve::{self as core, SocketStream};
+use crate::state::features::FeatureSet;
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 use std::cell::{Cell, RefCell};
@@ -64,6 +65,10 @@ pub trait PeerMessageSink {
     fn unreachable(&self, id: u64);
     /// A peer became active (reachable) or inactive.
     fn connected(&self, _id: u64, _is_connected: bool) {}
+    /// A peer has advertised the cluster features that it supports.
+    fn supports(&self, _id: u64, _features: FeatureSet) {}
+    /// A peer has closed all its streams, and its port refuses connections.
+    fn gone(&self, _id: u64) {}
     /// A snapshot transfer succeeded or failed (raft's `report_snapshot`).
     fn snapshot_sent(&self, id: u64, ok: bool);
     /// A sender that is not yet a known member was added as a remote with these URLs, so that it can be sent responses.

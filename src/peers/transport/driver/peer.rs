@@ -11,7 +11,7 @@ use crate::peers::transport::counters::PeerCounters;
 use crate::peers::transport::outbox::{PeerChannelKind, PeerSendQueues};
 use crate::peers::transport::wire;
 use crate::reactor::serve::Notify;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 use std::cell::{Cell, RefCell};
 use std::fmt::Display;
 use std::rc::Rc;
@@ -36,6 +36,8 @@ pub(super) struct Peer {
     /// The number of running pipeline workers, which send one HTTP request per message.
     pub workers: Cell<usize>,
     active_since: Cell<Option<Instant>>,
+    /// Whether the peer's port refused the last dial, and it has not been active since.
+    is_refusing: Cell<bool>,
     /// The last failure reason that was logged.
     last_failure: RefCell<String>,
     /// When the peer first reported that it does not know this member, since it last became active.
@@ -58,6 +60,7 @@ impl Peer {
             connections: Rc::default(),
             workers: Cell::new(0),
             active_since: Cell::new(None),
+            is_refusing: Cell::new(false),
             last_failure: RefCell::default(),
             unknown_since: Cell::new(None),
             dropping: Cell::new(false),
@@ -139,6 +142,7 @@ impl Peer {
 
     /// Records a successful exchange with the peer.
     pub fn activate(&self) {
+        self.is_refusing.set(false);
         if self.active_since.get().is_none() && !self.is_stopped() {
             self.active_since.set(Some(Instant::now()));
             self.last_failure.borrow_mut().clear();
@@ -151,6 +155,9 @@ impl Peer {
 
     /// Records that a request to the peer failed or was rejected.
     pub fn dial_failed(&self, source: &str, action: &str, error: &DialError) {
+        let is_refused = matches!(error, DialError::Io(error) if error.kind() == std::io::ErrorKind::ConnectionRefused);
+        self.is_refusing.set(is_refused);
+        self.report_if_gone();
         // A joining peer accepts messages, but rejects stream requests until it knows this member. That is no failure.
         // Only the leader sends it messages, so the other members give it some time.
         if matches!(error, DialError::Unknown) {
@@ -166,6 +173,15 @@ impl Peer {
             UNREACHABLE
         };
         self.mark_inactive(source, action, error, text);
+    }
+
+    /// Reports that the peer's process is gone, if it has also closed the streams that it dialed. A port that refuses is
+    /// no evidence alone: it may be that of a proxy which restarts.
+    pub fn report_if_gone(&self) {
+        let has_stream = self.outbox.borrow().channel(MessageType::MsgAppend) != PeerChannelKind::Pipeline;
+        if self.is_refusing.get() && !has_stream {
+            self.inner.sink.gone(self.id);
+        }
     }
 
     /// Records a failure on an established connection.

@@ -8,6 +8,7 @@ use crate::peers::transport::identity::{PROGRESS_HINTS, Version, field};
 use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::{validate, wire};
 use crate::reactor::serve;
+use crate::state::features::FeatureSet;
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use std::rc::Rc;
@@ -63,9 +64,10 @@ async fn open_at(peer: &Peer, channel: PeerChannelKind, url: &str) -> Result<Out
         "message"
     };
     let line = format!("GET /raft/stream/{kind}/{:x}", local.member_id);
+    let accepted = Vec::from_iter(FeatureSet::ALL.names().chain([PROGRESS_HINTS]));
     let fields = [
         (field::RAFT_TO, format!("{:x}", peer.id)),
-        (field::ACCEPTS, PROGRESS_HINTS.to_string()),
+        (field::ACCEPTS, accepted.join(", ")),
     ];
     exchange.send_head(&line, local, &fields).await?;
     let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;

@@ -11,6 +11,7 @@ use crate::peers::transport::identity::{PROGRESS_HINTS, PeerCompatibilityError, 
 use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::{validate, wire};
 use crate::reactor::serve::SocketStream;
+use crate::state::features::FeatureSet;
 use raft::eraftpb::{Message, MessageType};
 use std::cell::Cell;
 use std::io;
@@ -270,8 +271,16 @@ async fn stream(
     served.begin(&fields).await.ok()?;
     // The connection moves from the registry of incoming connections to that of its peer.
     registration.unregister();
-    let mut accepted = header(request, field::ACCEPTS).unwrap_or_default().split(',');
-    let accepts_hints = accepted.any(|name| name.trim() == PROGRESS_HINTS);
+    let accepted = || {
+        header(request, field::ACCEPTS)
+            .unwrap_or_default()
+            .split(',')
+            .map(str::trim)
+    };
+    if channel == PeerChannelKind::Message {
+        inner.sink.supports(peer.id, FeatureSet::from_names(accepted()));
+    }
+    let accepts_hints = accepted().any(|name| name == PROGRESS_HINTS);
     write::run(peer, channel, accepts_hints, served).await;
     None
 }

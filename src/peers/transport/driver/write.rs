@@ -67,6 +67,7 @@ pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind, accepts_hints:
             peer.unreachable();
         }
         peer.counters().sent_failures.add(lost as u64);
+        peer.report_if_gone();
     }
     if let Err(error) = result
         && slot.get() == number

@@ -10,6 +10,10 @@ use crate::limits::transport as limits;
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata};
 
+/// The type of a `MsgProp` with bound proposals, whose term is in field 15. etcd and older releases ignore this type, so
+/// they neither append such a proposal nor pass it on.
+const BOUND_PROPOSAL: u64 = 1002;
+
 /// Maps a raftpb message type to raft-rs's. `None` unless members send it to each other.
 pub fn kind_of(number: u64) -> Option<MessageType> {
     Some(match number {
@@ -106,7 +110,15 @@ fn measure(write: impl FnOnce(&mut EncodedLengthCounter)) -> usize {
 }
 
 fn put_message(out: &mut impl ProtobufOutput, message: &Message) {
-    out.field(1, message.msg_type as u64);
+    let is_bound = message.msg_type() == MessageType::MsgPropose && message.commit_term != 0;
+    out.field(
+        1,
+        if is_bound {
+            BOUND_PROPOSAL
+        } else {
+            message.msg_type as u64
+        },
+    );
     out.nonzero(2, message.to);
     out.nonzero(3, message.from);
     out.nonzero(4, message.term);
@@ -124,6 +136,9 @@ fn put_message(out: &mut impl ProtobufOutput, message: &Message) {
     out.nonzero(10, message.reject.into());
     out.nonzero(11, message.reject_hint);
     out.bytes(12, &message.context);
+    if is_bound {
+        out.field(15, message.commit_term);
+    }
 }
 
 fn put_entry(out: &mut impl ProtobufOutput, entry: &Entry) {
@@ -191,8 +206,13 @@ pub fn decode(bytes: Bytes) -> Result<Message, WireError> {
             10 => message.reject = value.number("reject")? != 0,
             11 => message.reject_hint = value.number("rejectHint")?,
             12 => message.context = bounded("context", value, limits::CONTEXT_BYTES_MAX)?,
+            15 if number == BOUND_PROPOSAL => message.commit_term = value.number("bound term")?,
             _ => {}
         }
+    }
+    match number == BOUND_PROPOSAL && message.commit_term != 0 {
+        true => number = MessageType::MsgPropose as u64,
+        false => message.commit_term = 0,
     }
     let kind = kind_of(number).ok_or(WireError::MessageType(number))?;
     message.msg_type = kind as i32;

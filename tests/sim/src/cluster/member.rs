@@ -21,6 +21,7 @@ use ringd::log_core::mailbox::messages::{Reply, Request};
 use ringd::mvcc::readers::ActiveReadRevisions;
 use ringd::pages::Root;
 use ringd::peers::messages::{SnapshotInstallDecision, TransportCommand, TransportEvent};
+use ringd::state::features::FeatureSet;
 use ringd::state::lease::DelegatedRenewer;
 use ringd::state::members::Member as MemberRecord;
 use ringd::wal::offline::SegmentReader;
@@ -121,6 +122,8 @@ pub struct ClusterConfig {
     /// `--strict-reconfig-check`.
     pub strict_reconfiguration: bool,
     pub pre_vote: bool,
+    /// The member that supports no cluster feature, like etcd; 0 for none.
+    pub older_member: u64,
     /// The bug that is injected to test the watch checks.
     pub watch_canary: report::InjectedBug,
     /// The configuration that the seed selects in a swarm run. It overrides `catchup_entries` and the other sizes.
@@ -157,6 +160,9 @@ impl Member {
             boot.options.membership = roles.flags(id);
             boot.options.membership.adds_learners &= !roles.drops_learner_first;
         }
+        if id == plan.older_member {
+            boot.options.features = FeatureSet::NONE;
+        }
         boot.options.quota_bytes = None;
         let readers = boot.readers.clone();
         Member {
@@ -190,6 +196,11 @@ impl Member {
     /// The time since startup, on the member's clock.
     pub fn now(&self, true_us: u64) -> Duration {
         Duration::from_micros(self.clock.at(true_us).saturating_sub(self.started_us))
+    }
+
+    /// The cluster features that the member supports.
+    pub fn features(&self) -> FeatureSet {
+        self.boot.options.features
     }
 
     /// Whether the member is up and not paused.

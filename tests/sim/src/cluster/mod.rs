@@ -26,7 +26,7 @@ mod roles;
 mod world;
 
 pub use super::report::SimulationFailure;
-use ringd::log_core::MembershipSafetyRule;
+use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use world::SimulatedCluster;
 pub use world::{run, run_swarm, run_with_autopilot, run_with_small_index};
 
@@ -53,6 +53,8 @@ pub enum InjectedClusterBug {
     AlteredSnapshot,
     /// Injected bug: automatic membership changes skip one of their safety rules.
     Without(MembershipSafetyRule),
+    /// Injected bug: a leader can append a bound proposal a second time.
+    BoundProposals(BoundProposalBug),
     /// Injected bug: linearizable reads skip ReadIndex on read-only replicas.
     StaleReplicaRead,
     /// Injected bug: `--add-members-as-learners` has no effect.
@@ -74,6 +76,10 @@ pub struct ClusterRunStats {
     pub acknowledged: u64,
     /// Requests that members dropped.
     pub dropped: u64,
+    /// Writes that were acknowledged in a later term than they were sent in.
+    pub survived: u64,
+    /// Reports to a follower that its leader is gone, true or false.
+    pub leaders_gone: u64,
     /// Requests that timed out at the client.
     pub unknown: u64,
     /// Linearizable reads.

@@ -1,7 +1,7 @@
 //! The simulated network: it delays, loses, duplicates and reorders messages, and can be partitioned in one or both
 //! directions.
 //!
-//! Like the real transport, it never duplicates a forwarded proposal.
+//! Like the real transport, it never duplicates a forwarded proposal, unless that is bound to a term.
 
 use raft::eraftpb::{Message, MessageType};
 use ringd::io::medium::SeededRng;
@@ -99,7 +99,8 @@ impl Network {
             self.lost += 1;
             return !is_cut || self.random.coin();
         }
-        if message.get_msg_type() != MessageType::MsgPropose && self.per_thousand(self.conditions.repeated) {
+        let may_repeat = message.get_msg_type() != MessageType::MsgPropose || message.commit_term != 0;
+        if may_repeat && self.per_thousand(self.conditions.repeated) {
             self.put(message.clone(), now_us);
         }
         self.put(message, now_us);

@@ -25,7 +25,7 @@ use crate::swarm::SeedDerivedConfig;
 use clients::Client;
 use nemesis::FaultSchedule;
 use prost::Message as _;
-use raft::eraftpb::Entry;
+use raft::eraftpb::{Entry, MessageType};
 use ringd::io::medium::SeededRng;
 use ringd::log_core::core::FatalError;
 use ringd::log_core::mailbox::messages::MemberChange;
@@ -147,6 +147,8 @@ impl SimulatedCluster {
             has_small_segments: seed.is_multiple_of(3),
             strict_reconfiguration: random.coin(),
             pre_vote: random.below(5) > 0,
+            // Member 4 is a founder of five, or the first to join three.
+            older_member: [0, 0, 0, 0, 0, 2, 4][(seed % 7) as usize],
             watch_canary,
             swarm,
             roles: None,
@@ -265,6 +267,9 @@ impl SimulatedCluster {
         member.disk.set_syncs_lie(self.canary == InjectedClusterBug::SyncsLie);
         let core = member.core.as_mut().expect("the member is up");
         core.node().set_sends_early(early);
+        if let InjectedClusterBug::BoundProposals(bug) = self.canary {
+            core.inject_bound_proposal_bug(bug);
+        }
         if let InjectedClusterBug::Without(safeguard) = self.canary {
             core.autopilot().disable_safeguard(safeguard);
         }
@@ -343,6 +348,11 @@ impl SimulatedCluster {
                 sender.inbox.push(TransportEvent::Removed { by: to });
                 sender.wake(now_us);
             }
+            return;
+        }
+        if message.get_msg_type() == MessageType::MsgPropose && message.commit_term != 0 && member.features().is_empty()
+        {
+            // etcd and older releases ignore the type of a message with bound proposals.
             return;
         }
         self.audit.on_receive(&message, member.clock.at(now_us));

@@ -13,6 +13,7 @@ use ringd::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use ringd::mvcc::readers::CompactionGuard;
 use ringd::mvcc::revision::Revision;
 use ringd::proto::etcdserverpb::RequestHeader;
+use ringd::state::features::ClusterFeature;
 use ringd::state::outcome::Outcome;
 use ringd::state::read::for_each;
 use ringd::state::{StateError, quota};
@@ -26,6 +27,10 @@ struct PendingRequest {
     token: u64,
     member: u64,
     since_us: u64,
+    /// The member's term when the request was sent.
+    term: u64,
+    /// The member's count of startups and snapshot installations at that time, if it could propose writes again.
+    failover_lifetime: Option<u64>,
     kind: RequestKind,
 }
 
@@ -141,7 +146,11 @@ impl SimulatedCluster {
     }
 
     fn send(&mut self, at: usize, member: u64, kind: RequestKind, token: u64, request: Request) {
+        let target = self.members.get_mut(&member).expect("the member is up");
+        let core = target.core.as_mut().expect("the member is up");
         self.clients[at].waiting = Some(PendingRequest {
+            term: core.node().term(),
+            failover_lifetime: core.uses(ClusterFeature::Failover).then_some(target.lifetimes),
             token,
             member,
             since_us: self.now_us,
@@ -348,10 +357,12 @@ impl SimulatedCluster {
             self.run_ranges(member, token, outcome, hold.clone());
             if let Some(PendingRequest {
                 kind: RequestKind::Operation(number),
+                term,
                 ..
             }) = at.and_then(|at| self.clients[at].waiting.take())
             {
                 self.report.acknowledged += 1;
+                self.report.survived += u64::from(view.term > term);
                 let moment = self.moment();
                 if self.history[number].returned.is_none() {
                     self.history[number].returned = Some((moment, output));
@@ -368,6 +379,7 @@ impl SimulatedCluster {
             (RequestKind::Operation(number), Reply::ReadIndexConfirmed { .. }) => self.read_for(number, member),
             (RequestKind::Operation(number), Reply::Dropped { reason, .. }) => {
                 self.report.dropped += 1;
+                self.check_failover(member, waiting.failover_lifetime, token, reason)?;
                 self.report.refused += u64::from(reason == RequestDropReason::NoSpace);
                 let is_refused = matches!(reason, RequestDropReason::TooManyRequests | RequestDropReason::NoSpace);
                 if is_refused && self.ledger.answer(token).is_some() {
@@ -389,6 +401,28 @@ impl SimulatedCluster {
             _ => {}
         }
         Ok(())
+    }
+
+    /// A write that is dropped before the client's timeout must not be so for a change of leader, unless a snapshot or
+    /// a change of the members came in between.
+    fn check_failover(
+        &self,
+        member: u64,
+        lifetime: Option<u64>,
+        token: u64,
+        reason: RequestDropReason,
+    ) -> Result<(), String> {
+        let is_leader_change = matches!(reason, RequestDropReason::NoLeader | RequestDropReason::LeaderFailed);
+        let member = &self.members[&member];
+        let is_installing = member.is_receiving || member.core.is_none();
+        let is_steady = lifetime == Some(member.lifetimes)
+            && !is_installing
+            && !self.nemesis.membership
+            && self.plan.roles.is_none();
+        match self.ledger.op(token).filter(|_| is_leader_change && is_steady) {
+            Some(op) => Err(format!("{op:?} failed with {reason:?} on member {}", member.id)),
+            None => Ok(()),
+        }
     }
 
     /// Queues a transaction's ranges, which are evaluated some time after apply.

@@ -119,6 +119,7 @@ impl SimulatedCluster {
             14 if self.nemesis.clocks => self.disturb_a_clock(),
             15..17 => self.move_watches(),
             17 => self.move_leadership(),
+            22 => self.report_falsely_gone(),
             _ if self.nemesis.membership => self.change_membership(),
             _ => {}
         }
@@ -201,7 +202,32 @@ impl SimulatedCluster {
             self.report.read_back += core.entries_read_back();
         }
         member.crash(seed, is_power_cut);
+        if !is_power_cut {
+            self.up()
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|own| self.report_gone(own, id));
+        }
         self.nemesis.down.insert(id, self.now_us + 1 + down_us);
+    }
+
+    /// Tells member `own` that the connections of member `id` have closed and its port refuses.
+    fn report_gone(&mut self, own: u64, id: u64) {
+        let member = self.members.get_mut(&own).expect("the member exists");
+        let follows = member
+            .core
+            .as_ref()
+            .is_some_and(|core| core.raft_status().leader() == id);
+        self.report.leaders_gone += u64::from(follows);
+        member.inbox.push(TransportEvent::Gone(id));
+        member.wake(self.now_us);
+    }
+
+    /// A firewall makes a living member look gone to another.
+    fn report_falsely_gone(&mut self) {
+        if let (Some(id), Some(own)) = (self.pick_member(), self.pick_member()) {
+            self.report_gone(own, id);
+        }
     }
 
     fn pause_member(&mut self) {
@@ -322,6 +348,7 @@ impl SimulatedCluster {
             for id in ids.iter().filter(|id| *id != own) {
                 let other_is_up = self.members[id].is_awake(now_us);
                 let is_connected = other_is_up && self.network.connects(*id, *own) && self.network.connects(*own, *id);
+                let features = self.members[id].features();
                 let other = self.members[id].core.as_ref();
                 let is_removed = is_connected && other.is_some_and(|core| core.state().members().is_removed(*own));
                 let member = self.members.get_mut(own).expect("the member exists");
@@ -336,6 +363,9 @@ impl SimulatedCluster {
                 }
                 if self.nemesis.connected.insert((*own, *id), is_connected) != Some(is_connected) {
                     member.inbox.push(TransportEvent::Connected { id: *id, is_connected });
+                    if is_connected {
+                        member.inbox.push(TransportEvent::Supports { id: *id, features });
+                    }
                     member.wake(now_us);
                 }
             }

@@ -1,0 +1,51 @@
+//! Switches the cluster features, and uses them.
+
+use super::LogCore;
+use crate::consensus::node::quorum;
+use crate::log_core::membership::conf_change;
+use crate::log_core::replication::proposals::Proposal;
+use crate::state::features::ClusterFeature;
+use prost::Message as _;
+use std::time::Duration;
+
+impl LogCore {
+    /// Whether a cluster feature is on, and no member is known to lack it.
+    pub fn uses(&self, feature: ClusterFeature) -> bool {
+        self.features.usable(self.state.members()).contains(feature)
+    }
+
+    /// On the leader: proposes the features that all members support, if the log has others.
+    pub(super) fn update_features(&mut self, now: Duration) {
+        let (node, members) = (self.replica.node(), self.state.members());
+        // With no change pending, the entry applies to exactly these members.
+        let is_settled = !node.has_pending_conf_change() && node.transferee().is_none();
+        if !node.is_leader() || self.state.applied_term() != node.term() || !is_settled || self.shutdown.has_begun() {
+            return;
+        }
+        let (Some(own), Some(features)) = (members.get(node.id()), self.features.change(members, node.id())) else {
+            return;
+        };
+        let id = self.proposals.next_internal_id();
+        let proposal = Proposal {
+            waiter: None,
+            id,
+            payload: conf_change::encode_features(own, features, id).encode_to_vec().into(),
+            deadline: now,
+            leader_only: true,
+        };
+        self.proposals.submit_conf_change(proposal, node, &mut self.replies);
+    }
+
+    /// Handles the transport's report that a peer's process is gone. A member that has lost more than that peer may
+    /// itself be the one that is cut off.
+    pub(super) fn on_peer_gone(&mut self, id: u64, now: Duration) {
+        let node = self.replica.node_ref();
+        let voters = &node.conf_state().voters;
+        let reached = voters
+            .iter()
+            .filter(|voter| **voter != id && self.connected.is_connected(**voter));
+        if self.uses(ClusterFeature::Failover) && reached.count() + 1 >= quorum(voters.len()) {
+            self.leader_loss.on_gone(id, self.replica.node(), now);
+        }
+    }
+}

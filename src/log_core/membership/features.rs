@@ -1,0 +1,96 @@
+//! Turns cluster features on while every member supports them, and off when one does not.
+//!
+//! Members advertise their features when they open a stream. The leader changes the set by a `ConfChange` that updates
+//! its own record, which etcd and older releases apply as an update without effect. Adding a member turns all features
+//! off at that entry's index, until the new member has advertised its own.
+
+use crate::state::features::FeatureSet;
+use crate::state::members::Members;
+use std::collections::BTreeMap;
+
+/// The features that each member supports.
+pub struct FeatureSupport {
+    own: FeatureSet,
+    /// The last advertisement of each peer, which outlasts its connection.
+    peers: BTreeMap<u64, FeatureSet>,
+}
+
+impl FeatureSupport {
+    pub fn new(own: FeatureSet) -> FeatureSupport {
+        let peers = BTreeMap::new();
+        FeatureSupport { own, peers }
+    }
+
+    /// Records the features that a peer has advertised.
+    pub fn advertised(&mut self, id: u64, features: FeatureSet, members: &Members) {
+        self.peers.retain(|id, _| !members.is_removed(*id));
+        self.peers.insert(id, features);
+    }
+
+    /// The features to use. A member that was replaced in place by an older one lacks some before the log says so.
+    pub fn usable(&self, members: &Members) -> FeatureSet {
+        self.common(members, FeatureSet::ALL).intersection(members.features())
+    }
+
+    /// The features that the leader `own_id` must turn on, and no others; `None` if the log has these.
+    pub fn change(&self, members: &Members, own_id: u64) -> Option<FeatureSet> {
+        let mut peers = members.iter().filter(|member| member.id != own_id).peekable();
+        let are_all_known = peers.peek().is_some() && peers.all(|member| self.peers.contains_key(&member.id));
+        let wanted = self.common(
+            members,
+            if are_all_known {
+                FeatureSet::ALL
+            } else {
+                members.features()
+            },
+        );
+        (wanted != members.features()).then_some(wanted)
+    }
+
+    /// Those of `features` that no member is known to lack.
+    fn common(&self, members: &Members, features: FeatureSet) -> FeatureSet {
+        let advertised = members.iter().filter_map(|member| self.peers.get(&member.id).copied());
+        advertised.fold(features.intersection(self.own), FeatureSet::intersection)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::members::Member;
+
+    #[test]
+    fn features_follow_the_least_capable_member() {
+        let (all, none) = (FeatureSet::ALL, FeatureSet::NONE);
+        let (mut members, mut support) = (Members::default(), FeatureSupport::new(all));
+        let member = |id| Member {
+            id,
+            ..Member::default()
+        };
+        (1..=3).for_each(|id| members.add(member(id)));
+        support.advertised(2, all, &members);
+        assert_eq!(support.change(&members, 1), None, "member 3 is unknown");
+        support.advertised(3, all, &members);
+        assert_eq!(
+            (support.change(&members, 1), support.usable(&members)),
+            (Some(all), none)
+        );
+        members.set_features(all);
+        assert_eq!((support.change(&members, 1), support.usable(&members)), (None, all));
+        assert_eq!(
+            FeatureSupport::new(all).change(&members, 1),
+            None,
+            "a restarted leader keeps them"
+        );
+
+        support.advertised(3, none, &members);
+        assert_eq!(
+            (support.change(&members, 1), support.usable(&members)),
+            (Some(none), none)
+        );
+        members.remove(3);
+        assert_eq!(support.usable(&members), all);
+        members.add(member(4));
+        assert_eq!((members.features(), support.change(&members, 1)), (none, None));
+    }
+}

@@ -1,0 +1,83 @@
+//! Cluster features: behaviour that etcd or an older ringd would not understand.
+
+use serde::{Deserialize, Serialize};
+
+/// A cluster feature.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClusterFeature {
+    /// Writes survive a change of leader, and a leader whose process is gone is replaced at once.
+    Failover,
+}
+
+impl ClusterFeature {
+    /// The features of this release.
+    pub const ALL: [ClusterFeature; 1] = [ClusterFeature::Failover];
+
+    /// The feature's name in the peer protocol, the log, the page file and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            ClusterFeature::Failover => "failover",
+        }
+    }
+}
+
+/// A set of cluster features. Its JSON form is a list of names, of which unknown ones are ignored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<String>", into = "Vec<String>")]
+pub struct FeatureSet(u32);
+
+impl FeatureSet {
+    pub const NONE: FeatureSet = FeatureSet(0);
+    /// The features of this release.
+    pub const ALL: FeatureSet = FeatureSet((1 << ClusterFeature::ALL.len()) - 1);
+
+    /// The known features among `names`.
+    pub fn from_names<'a>(names: impl Iterator<Item = &'a str>) -> FeatureSet {
+        let known = names.filter_map(|name| ClusterFeature::ALL.into_iter().find(|known| known.name() == name));
+        FeatureSet(known.fold(0, |bits, feature| bits | 1 << feature as u32))
+    }
+
+    pub fn names(self) -> impl Iterator<Item = &'static str> {
+        let features = ClusterFeature::ALL.into_iter();
+        features
+            .filter(move |feature| self.contains(*feature))
+            .map(ClusterFeature::name)
+    }
+
+    pub fn contains(self, feature: ClusterFeature) -> bool {
+        self.0 >> feature as u32 & 1 == 1
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self == FeatureSet::NONE
+    }
+
+    pub fn intersection(self, other: FeatureSet) -> FeatureSet {
+        FeatureSet(self.0 & other.0)
+    }
+}
+
+impl From<Vec<String>> for FeatureSet {
+    fn from(names: Vec<String>) -> FeatureSet {
+        FeatureSet::from_names(names.iter().map(String::as_str))
+    }
+}
+
+impl From<FeatureSet> for Vec<String> {
+    fn from(features: FeatureSet) -> Vec<String> {
+        features.names().map(String::from).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_lists_names_and_ignores_those_of_later_releases() {
+        assert_eq!(serde_json::to_string(&FeatureSet::ALL).unwrap(), r#"["failover"]"#);
+        let read = |json| serde_json::from_str::<FeatureSet>(json).unwrap();
+        assert_eq!(read(r#"["later","failover"]"#), FeatureSet::ALL);
+        assert_eq!(read(r#"["later"]"#), FeatureSet::NONE);
+    }
+}
