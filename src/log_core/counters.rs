@@ -13,11 +13,35 @@ static TTL_BOUNDS: [f64; 24] = exponential(1.0, 2.0);
 /// etcd's histogram buckets for compaction durations, in milliseconds.
 static COMPACTION_BOUNDS_MS: [f64; 14] = exponential(100.0, 2.0);
 
+/// Why the leader changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaderChangeCause {
+    /// It is the first leader since this member started.
+    Startup,
+    /// The previous leader handed over.
+    Transfer,
+    /// The previous leader's process is gone.
+    Gone,
+    /// The previous leader was silent for an election timeout.
+    Timeout,
+}
+
+impl LeaderChangeCause {
+    pub const ALL: [LeaderChangeCause; 4] = [Self::Startup, Self::Transfer, Self::Gone, Self::Timeout];
+
+    /// The cause's name in logs and metrics.
+    pub fn name(self) -> &'static str {
+        ["startup", "transfer", "gone", "timeout"][self as usize]
+    }
+}
+
 /// The raft thread's metrics counters, as totals since the process started.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RaftLoopCounters {
     /// Leader changes seen.
     pub leader_changes: u64,
+    /// New leaders seen, indexed by [`LeaderChangeCause`].
+    pub leader_changes_by_cause: [u64; 4],
     /// ReadIndex rounds in which a waiter timed out.
     pub reads_timed_out: u64,
     /// ReadIndex rounds abandoned because the leader changed.
@@ -69,6 +93,7 @@ impl Default for RaftLoopCounters {
     fn default() -> RaftLoopCounters {
         RaftLoopCounters {
             leader_changes: 0,
+            leader_changes_by_cause: [0; 4],
             reads_timed_out: 0,
             reads_failed: 0,
             heartbeats_late: 0,

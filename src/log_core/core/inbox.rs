@@ -277,6 +277,7 @@ impl LogCore {
             size_in_use,
             alarms,
             members: members.iter().cloned().collect(),
+            features: self.features.usable(members),
             membership: self.autopilot.status(members),
             cluster_version: members.version().map(str::to_string),
             downgrade: members.downgrade().cloned(),
@@ -331,6 +332,7 @@ impl LogCore {
         match event {
             TransportEvent::Message(message) => {
                 self.autopilot.on_message(&message, now);
+                self.leadership.evidence.on_message(&message, now);
                 self.incoming.step(*message, node, self.state.members(), now);
             }
             TransportEvent::ProgressHints { from, message } => self.relay_hints(HintEndpoint::Peer(from), message, now),

@@ -212,7 +212,10 @@ impl LogCore {
         let compacting = self.compact_some(disk, now);
         self.views.announce(&self.state, &mut self.replies);
         let (node, members) = (self.replica.node_ref(), self.state.members());
-        self.leadership.publish_raft_status(node, members);
+        // A suspicion must not fail the calls that require a leader.
+        if !self.leader_loss.is_suspecting(node) {
+            self.leadership.publish_raft_status(node, members);
+        }
         self.update_readiness();
         self.complete_reads(now);
         self.leases.reply_to_lists(self.state.lessor(), &mut self.replies);
@@ -283,7 +286,11 @@ impl LogCore {
     /// Starts or stops the leader-only work when leadership changes.
     fn update_leadership(&mut self, now: Duration) {
         let (node, members) = (self.replica.node_ref(), self.state.members());
-        self.leadership.update_leader(node, members, &mut self.counters, now);
+        if self.leader_loss.is_suspecting(node) {
+            self.leadership.evidence.on_gone();
+        } else {
+            self.leadership.update_leader(node, members, &mut self.counters, now);
+        }
         let changed = self.leadership.update_established(node, self.state.applied_term());
         let (is_established, is_sole_voter) = (self.leadership.is_established_leader(), node.is_sole_voter());
         let lessor = self.state.lessor_mut();

@@ -4,6 +4,7 @@
 //! handled in order, but replies may arrive in any order.
 
 use super::profile::{AutoMembershipFlags, MembershipStatus};
+use crate::state::features::FeatureSet;
 use crate::auth::AuthError;
 use crate::consensus::node::status::RaftStatus;
 use crate::log_core::counters::RaftLoopCounters;
@@ -386,6 +387,8 @@ pub struct Status {
     pub members: Vec<Member>,
     /// The members' automatic-membership flags, and the counts of automatic membership changes.
     pub membership: MembershipStatus,
+    /// The cluster features in use.
+    pub features: FeatureSet,
     /// The cluster's version once it is set.
     pub cluster_version: Option<String>,
     /// The current or most recent downgrade.

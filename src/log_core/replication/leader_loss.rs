@@ -57,6 +57,12 @@ impl LeaderLossDetector {
         }
     }
 
+    /// Whether this member has forgotten a leader that it may yet follow again.
+    pub fn is_suspecting(&self, node: &Node) -> bool {
+        let suspicion = self.suspicion.as_ref();
+        suspicion.is_some_and(|suspicion| node.leader() == 0 && node.term() == suspicion.term)
+    }
+
     /// When `poll` must run next.
     pub fn deadline(&self) -> Option<Duration> {
         (self.suspicion.as_ref()).map(|suspicion| suspicion.campaign_at.min(suspicion.until))

@@ -1,6 +1,7 @@
 //! Tracks the current leader and performs leadership transfers.
 
 use super::connectivity::ConnectedPeers;
+use super::leader_change::LeaderChangeEvidence;
 use crate::config::membership::LearnerRole;
 use crate::consensus::node::{Node, quorum};
 use crate::consensus::replica::RaftNodeWithWal;
@@ -34,6 +35,7 @@ pub struct Leadership {
     /// The leader's ID (0 for none), and when it last changed.
     leader: u64,
     since: Duration,
+    pub(in crate::log_core) evidence: LeaderChangeEvidence,
     /// Whether this member is the leader and has applied an entry of its own term.
     is_established_leader: bool,
     transfer: Option<LeadershipTransfer>,
@@ -56,6 +58,7 @@ impl Leadership {
             raft_status: Arc::new(SharedRaftStatus::new(has_read_only_role)),
             leader: 0,
             since: Duration::ZERO,
+            evidence: LeaderChangeEvidence::default(),
             is_established_leader: false,
             transfer: None,
             cannot_apply_since: None,
@@ -92,6 +95,12 @@ impl Leadership {
             self.log_change(leader, node.term(), members);
             self.leader = leader;
             self.since = now;
+        }
+        if leader != 0
+            && let Some((cause, took)) = self.evidence.on_leader(leader, node.term(), self.member_id, now)
+        {
+            counters.leader_changes_by_cause[cause as usize] += 1;
+            tracing::info!(cause = cause.name(), ?took, term = node.term(), "leader changed");
         }
     }
 

@@ -3,6 +3,7 @@
 pub mod bound_proposals;
 pub mod connectivity;
 pub mod incoming;
+pub mod leader_change;
 pub mod leader_loss;
 pub mod leadership;
 mod log_loss;

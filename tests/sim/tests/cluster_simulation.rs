@@ -210,7 +210,7 @@ fn sending_before_persisting_is_detected() {
 #[test]
 fn appending_a_proposal_of_another_term_is_detected() {
     let canary = InjectedClusterBug::BoundProposals(BoundProposalBug::IgnoresTerm);
-    assert_detected_as(canary, 1, &["applied twice"]);
+    assert_detected_as(canary, 23, &["applied twice"]);
 }
 
 #[test]

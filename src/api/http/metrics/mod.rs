@@ -14,6 +14,8 @@ mod ringd;
 mod watches;
 
 use super::health::{self, ProbeKind};
+use crate::log_core::counters::LeaderChangeCause;
+use crate::state::features::ClusterFeature;
 use crate::api::core::ApiCore;
 use crate::api::method::Method;
 use crate::config::feature_gates::FeatureGates;
@@ -63,6 +65,7 @@ pub(super) fn render(core: &ApiCore, status: Option<&Status>) -> String {
     put_handling(&mut text, registry);
     process::put(&mut text, registry);
     ringd::put(&mut text, core, status);
+    put_failover(&mut text, status);
     diagnostics::put(&mut text, &core.settings);
     text.finish()
 }
@@ -112,6 +115,17 @@ fn put_members(core: &ApiCore, text: &mut MetricsText, status: &Status) {
         .any(|member| member.id == own && member.is_learner);
     let help = "Whether or not this member is a learner. 1 if is, 0 otherwise.";
     text.single("etcd_server_is_learner", Gauge, help, flag(learner));
+}
+
+fn put_failover(text: &mut MetricsText, status: &Status) {
+    text.family("ringd_cluster_feature_enabled", Gauge, "Whether a cluster feature is on. 1 if it is, 0 otherwise.");
+    for feature in ClusterFeature::ALL {
+        text.series(&[("name", feature.name())], flag(status.features.contains(feature)));
+    }
+    text.family("ringd_leader_changes_total", Counter, "The number of new leaders seen, by cause.");
+    for (cause, count) in LeaderChangeCause::ALL.into_iter().zip(status.counters.leader_changes_by_cause) {
+        text.series(&[("cause", cause.name())], count as f64);
+    }
 }
 
 fn put_gates(text: &mut MetricsText, gates: &FeatureGates) {
