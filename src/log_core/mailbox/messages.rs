@@ -4,7 +4,6 @@
 //! handled in order, but replies may arrive in any order.
 
 use super::profile::{AutoMembershipFlags, MembershipStatus};
-use crate::state::features::FeatureSet;
 use crate::auth::AuthError;
 use crate::consensus::node::status::RaftStatus;
 use crate::log_core::counters::RaftLoopCounters;
@@ -14,6 +13,7 @@ use crate::mvcc::view::View;
 use crate::mvcc::watch::{ProgressHint, ProgressHintMessage, WatchedPrefixFilter};
 use crate::pages::DefragmentationError;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
+use crate::state::features::FeatureSet;
 use crate::state::lease::{DelegatedRenewer, TimeToLive};
 use crate::state::members::{DowngradeInfo, Member};
 use crate::state::outcome::Outcome;

@@ -40,7 +40,13 @@ impl LeaderChangeEvidence {
 
     /// Notes the current leader, which is `own` if this member leads. If it is new, returns the cause and the time since
     /// the previous one was last heard.
-    pub fn on_leader(&mut self, leader: u64, term: u64, own: u64, now: Duration) -> Option<(LeaderChangeCause, Duration)> {
+    pub fn on_leader(
+        &mut self,
+        leader: u64,
+        term: u64,
+        own: u64,
+        now: Duration,
+    ) -> Option<(LeaderChangeCause, Duration)> {
         let previous = self.last.replace((leader, term));
         let is_new = previous != self.last;
         let took = now.saturating_sub(self.heard_at);
@@ -48,7 +54,9 @@ impl LeaderChangeEvidence {
             self.heard_at = now;
         }
         let cause = self.cause.take_if(|_| is_new);
-        let cause = previous.map_or(LeaderChangeCause::Startup, |_| cause.unwrap_or(LeaderChangeCause::Timeout));
+        let cause = previous.map_or(LeaderChangeCause::Startup, |_| {
+            cause.unwrap_or(LeaderChangeCause::Timeout)
+        });
         is_new.then_some((cause, took))
     }
 }
@@ -61,7 +69,10 @@ mod tests {
     fn a_suspicion_that_the_leader_refutes_is_not_the_cause() {
         let at = Duration::from_millis;
         let mut evidence = LeaderChangeEvidence::default();
-        assert_eq!(evidence.on_leader(2, 1, 1, at(5)), Some((LeaderChangeCause::Startup, at(5))));
+        assert_eq!(
+            evidence.on_leader(2, 1, 1, at(5)),
+            Some((LeaderChangeCause::Startup, at(5)))
+        );
         evidence.on_gone();
         let heartbeat = Message {
             msg_type: MessageType::MsgHeartbeat as i32,
@@ -71,8 +82,14 @@ mod tests {
         };
         evidence.on_message(&heartbeat, at(100));
         assert_eq!(evidence.on_leader(2, 1, 1, at(200)), None);
-        assert_eq!(evidence.on_leader(3, 2, 1, at(1200)), Some((LeaderChangeCause::Timeout, at(1100))));
+        assert_eq!(
+            evidence.on_leader(3, 2, 1, at(1200)),
+            Some((LeaderChangeCause::Timeout, at(1100)))
+        );
         evidence.on_gone();
-        assert_eq!(evidence.on_leader(1, 3, 1, at(1230)), Some((LeaderChangeCause::Gone, at(30))));
+        assert_eq!(
+            evidence.on_leader(1, 3, 1, at(1230)),
+            Some((LeaderChangeCause::Gone, at(30)))
+        );
     }
 }

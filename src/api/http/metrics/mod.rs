@@ -14,16 +14,16 @@ mod ringd;
 mod watches;
 
 use super::health::{self, ProbeKind};
-use crate::log_core::counters::LeaderChangeCause;
-use crate::state::features::ClusterFeature;
 use crate::api::core::ApiCore;
 use crate::api::method::Method;
 use crate::config::feature_gates::FeatureGates;
+use crate::log_core::counters::LeaderChangeCause;
 use crate::log_core::mailbox::messages::Status;
 use crate::metrics::MetricType::{Counter, Gauge, Histogram};
 use crate::metrics::{self, CoreMetrics, MetricsText, Registry, SharedHistogram};
 use crate::proto::etcdserverpb::AlarmType;
 use crate::proto::interval::RangeEnd;
+use crate::state::features::ClusterFeature;
 use requests::{put_clients, put_grpc, put_handling, put_requests};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -118,12 +118,23 @@ fn put_members(core: &ApiCore, text: &mut MetricsText, status: &Status) {
 }
 
 fn put_failover(text: &mut MetricsText, status: &Status) {
-    text.family("ringd_cluster_feature_enabled", Gauge, "Whether a cluster feature is on. 1 if it is, 0 otherwise.");
+    text.family(
+        "ringd_cluster_feature_enabled",
+        Gauge,
+        "Whether a cluster feature is on. 1 if it is, 0 otherwise.",
+    );
     for feature in ClusterFeature::ALL {
         text.series(&[("name", feature.name())], flag(status.features.contains(feature)));
     }
-    text.family("ringd_leader_changes_total", Counter, "The number of new leaders seen, by cause.");
-    for (cause, count) in LeaderChangeCause::ALL.into_iter().zip(status.counters.leader_changes_by_cause) {
+    text.family(
+        "ringd_leader_changes_total",
+        Counter,
+        "The number of new leaders seen, by cause.",
+    );
+    for (cause, count) in LeaderChangeCause::ALL
+        .into_iter()
+        .zip(status.counters.leader_changes_by_cause)
+    {
         text.series(&[("cause", cause.name())], count as f64);
     }
 }
