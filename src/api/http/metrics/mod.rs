@@ -51,6 +51,7 @@ pub(super) fn render(core: &ApiCore, status: Option<&Status>) -> String {
         put_leases(&mut text, status, registry);
         put_alarms(&mut text, status);
         membership::put(&mut text, status);
+        put_failover(&mut text, status);
     }
     put_versions(core, &mut text);
     put_gates(&mut text, &core.settings.gates);
@@ -65,7 +66,6 @@ pub(super) fn render(core: &ApiCore, status: Option<&Status>) -> String {
     put_handling(&mut text, registry);
     process::put(&mut text, registry);
     ringd::put(&mut text, core, status);
-    put_failover(&mut text, status);
     diagnostics::put(&mut text, &core.settings);
     text.finish()
 }
