@@ -3,7 +3,7 @@
 //! Inputs are proposals, peer messages, ticks and notices that a batch is persisted. Outputs are batches to persist,
 //! messages, entries to apply and read indexes. The node has no disk, clock or randomness of its own. It guarantees:
 //!
-//! * An entry is returned for apply only once it is committed and persisted locally, even with a single voter.
+//! * An entry is returned for apply only once it is committed, and persisted locally unless the disk is stalled.
 //! * Proposals that raft drops are reported immediately.
 //! * Batches are acknowledged to raft only by `persisted`, in order.
 //! * A message that implies durable state is released only once that state is persisted.
@@ -11,6 +11,7 @@
 mod catch_up;
 mod conf_changes;
 mod elections;
+mod stalled_disk;
 pub mod status;
 #[cfg(test)]
 mod tests;
@@ -74,14 +75,21 @@ pub struct ReadIndex {
     pub index: u64,
 }
 
+/// A bug to inject, for canary tests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailoverBug {
+    /// A follower that finds the leader's process gone starts an election without a pre-vote.
+    SkipsPreVote,
+    /// A leader counts the receipts of a follower with a stalled disk as acknowledgements.
+    CountsReceipts,
+}
+
 /// A batch that was returned by `next_batch` and is not persisted yet.
 struct UnpersistedReady {
     /// The number of the batch's raft-rs `Ready`.
     number: u64,
     /// Whether the batch has entries; the member must not campaign until they are persisted (safety rule 17).
     has_entries: bool,
-    /// Whether the batch changes the term or the vote.
-    changes_term: bool,
     /// Messages to send once the batch is persisted.
     messages: Vec<Message>,
 }
@@ -93,6 +101,10 @@ pub struct Node {
     unpersisted: VecDeque<UnpersistedReady>,
     /// Committed entries that `next_committed` has not returned yet.
     committed: VecDeque<Entry>,
+    /// The index of the last entry that was added to `committed`.
+    last_committed: u64,
+    /// The applied index. raft's own stays at or below the persisted index.
+    applied: u64,
     /// Messages that are ready to send.
     outgoing: Vec<Message>,
     read_indexes: Vec<ReadIndex>,
@@ -100,6 +112,15 @@ pub struct Node {
     deferred_changes: VecDeque<Message>,
     /// Term and vote as of the last batch that `next_batch` returned.
     voted: (u64, u64),
+    /// The number of the last `Ready` that changed them.
+    voted_in: u64,
+    /// Whether the cluster feature `failover` is in use.
+    uses_failover: bool,
+    is_disk_stalled: bool,
+    /// The receiver, term and index of the last acknowledgement that had to wait for the WAL and has no receipt.
+    held_acknowledgement: Option<(u64, u64, u64)>,
+    /// A `MsgTimeoutNow` that raft refused because a membership change was not applied, and the last index at that time.
+    refused_transfer: Option<(Message, u64)>,
     election_ticks: usize,
     /// The members that are passed over when a leader chooses its successor.
     unfit: Vec<u64>,
@@ -107,6 +128,7 @@ pub struct Node {
     timeout_seed: Option<u64>,
     /// An injected bug for canary tests: send messages before their state is persisted.
     sends_early: bool,
+    bug: Option<FailoverBug>,
 }
 
 impl Node {
@@ -134,14 +156,22 @@ impl Node {
             raw,
             unpersisted: VecDeque::new(),
             committed: VecDeque::new(),
+            last_committed: options.applied,
+            applied: options.applied,
             outgoing: Vec::new(),
             read_indexes: Vec::new(),
             deferred_changes: VecDeque::new(),
             voted,
+            voted_in: 0,
+            uses_failover: false,
+            is_disk_stalled: false,
+            held_acknowledgement: None,
+            refused_transfer: None,
             election_ticks: options.election_ticks,
             unfit: Vec::new(),
             timeout_seed: None,
             sends_early: false,
+            bug: None,
         })
     }
 
@@ -236,9 +266,19 @@ impl Node {
             self.deferred_changes.push_back(message);
             return;
         }
-        // An error only means that raft ignored the message, which the sender detects by itself.
-        let _ = self.raw.step(message);
+        match message.get_msg_type() {
+            MessageType::MsgTimeoutNow => self.step_timeout_now(message),
+            MessageType::MsgRequestPreVote if self.uses_failover => self.step_pre_vote(message),
+            _ if stalled_disk::is_receipt(&message) => self.on_receipt(message),
+            // An error only means that raft ignored the message, which the sender detects by itself.
+            _ => drop(self.raw.step(message)),
+        }
         self.reset_election_timeout();
+    }
+
+    /// Sets whether the cluster feature `failover` is in use.
+    pub fn set_uses_failover(&mut self, uses_failover: bool) {
+        self.uses_failover = uses_failover;
     }
 
     /// Bounds the bytes in flight to a follower, since each of its responses triggers as many appends as allowed. raft
@@ -364,7 +404,9 @@ impl Node {
         let must_sync = ready.must_sync();
         let entries = ready.take_entries();
         let hard_state = ready.hs().cloned();
-        self.committed.extend(ready.take_committed_entries());
+        let (committed, known) = (ready.take_committed_entries(), self.last_committed);
+        self.last_committed = committed.last().map_or(known, |last| last.index.max(known));
+        (self.committed).extend(committed.into_iter().filter(|entry| entry.index > known));
         let confirmed = ready.take_read_states().into_iter();
         self.read_indexes.extend(confirmed.map(|state| ReadIndex {
             context: state.request_ctx.into(),
@@ -377,23 +419,27 @@ impl Node {
             storage.set_hard_state(hard_state.clone());
         }
         let voted = (self.raw.raft.term, self.raw.raft.vote);
-        let changes_term = voted != self.voted;
-        self.voted = voted;
-        let term_is_persisted = !changes_term && !self.unpersisted.iter().any(|batch| batch.changes_term);
+        if std::mem::replace(&mut self.voted, voted) != voted {
+            self.voted_in = ready.number();
+        }
+        let oldest = self.unpersisted.front().map_or(ready.number(), |batch| batch.number);
+        let term_is_persisted = self.voted_in < oldest;
         let mut messages = ready.take_messages();
         messages.extend(ready.take_persisted_messages());
         messages
             .iter_mut()
             .for_each(|message| self.fix_append_prev_index(message));
         let is_leader = self.is_leader();
-        let (mut immediate, after_persist): (Vec<_>, Vec<_>) = messages
-            .into_iter()
-            .partition(|message| self.sends_early || may_send_before_persist(message, term_is_persisted, is_leader));
+        let (mut immediate, after_persist): (Vec<_>, Vec<_>) = messages.into_iter().partition(|message| {
+            self.sends_early
+                || may_send_before_persist(message, term_is_persisted, is_leader)
+                || self.is_disk_stalled && stalled_disk::promises_nothing(message)
+        });
+        self.note_held(&after_persist);
         self.outgoing.append(&mut immediate);
         self.unpersisted.push_back(UnpersistedReady {
             number: ready.number(),
             has_entries: !entries.is_empty(),
-            changes_term,
             messages: after_persist,
         });
         self.raw.advance_append_async(ready);
@@ -429,6 +475,7 @@ impl Node {
         // a quorum; if the member becomes a follower again, the next batch covers them.
         if !self.is_leader() || self.is_member() {
             self.raw.on_persist_ready(batch.number);
+            self.advance_applied();
         }
     }
 
@@ -454,14 +501,24 @@ impl Node {
 
     /// Whether any committed entry is not applied, including those that still wait for this member's WAL.
     pub fn is_apply_behind(&self) -> bool {
-        self.commit_index() > self.raw.raft.raft_log.applied
+        self.commit_index() > self.applied
     }
 
     /// Reports that the state machine has applied everything up to `index`.
     pub fn applied(&mut self, index: u64) {
-        self.raw.advance_apply_to(index);
+        self.applied = index;
         self.raw.mut_store().applied(index);
-        self.step_deferred_changes();
+        self.advance_applied();
+    }
+
+    /// Tells raft what is applied, as far as it is persisted, and retries what has waited for that.
+    fn advance_applied(&mut self) {
+        let index = self.applied.min(self.persisted_index());
+        if index > self.raw.raft.raft_log.applied {
+            self.raw.advance_apply_to(index);
+            self.step_deferred_changes();
+            self.retry_transfer();
+        }
     }
 
     /// Reports that a durable checkpoint holds everything up to `position`, with this membership. `retained` says which
@@ -590,6 +647,11 @@ impl Node {
         self.sends_early = early;
     }
 
+    /// Injects a bug for canary tests.
+    pub fn inject_failover_bug(&mut self, bug: FailoverBug) {
+        self.bug = Some(bug);
+    }
+
     /// An entry of the log that is held in memory.
     pub fn entry(&self, index: u64) -> Option<&Entry> {
         self.raw.store().entry(index)
@@ -605,6 +667,8 @@ fn may_send_before_persist(message: &Message, term_is_persisted: bool, is_leader
         MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot | MessageType::MsgTimeoutNow => {
             is_leader
         }
+        // These carry no term.
+        MessageType::MsgPropose | MessageType::MsgReadIndex => true,
         _ => term_is_persisted,
     }
 }

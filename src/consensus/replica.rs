@@ -4,7 +4,7 @@
 //! Sans-IO: driven by `pump` and `completed` over any `Disk`. It guarantees:
 //!
 //! * Batches become durable in raft's order.
-//! * `next_committed` returns an entry only once it is committed and durable locally.
+//! * `next_committed` returns an entry only once it is committed, and durable locally unless the disk is stalled.
 //! * A new commit index alone causes no write. It is written with the next batch, or by `save_commit` before a
 //!   checkpoint (safety rule 5).
 

@@ -558,8 +558,11 @@ pub const BOUND_PROPOSAL_GAPS_MAX: usize = 1 << 16;
 pub const BOUND_PROPOSAL_SENDERS_MAX: usize = 16;
 /// The time between the campaigns of two voters that have found the leader's process gone.
 pub const LEADER_LOSS_TURN: std::time::Duration = std::time::Duration::from_millis(10);
-/// How long such a voter grants pre-votes before it follows that leader again.
+/// How long such a voter grants pre-votes before it follows that leader again, and how long any member may be without a
+/// leader before it refuses the calls that require one.
 pub const LEADER_LOSS_WINDOW: std::time::Duration = std::time::Duration::from_millis(200);
+/// Entries that a member with a stalled WAL write receives and applies beyond its last durable one.
+pub const STALLED_WAL_ENTRIES_MAX: u64 = 1 << 16;
 /// Capacity of the message queues between raft and the peer transport.
 pub const PEER_MAILBOX: usize = 4096;
 /// The index of the only queue in the mailboxes between raft and the peer transport.
@@ -617,6 +620,8 @@ pub const PAGE_CACHE_BYTES_MIN: usize = 64 << 20;
 pub const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 /// Time allowed at shutdown for connections to close gracefully.
 pub const SHUTDOWN_CONNECTIONS: std::time::Duration = std::time::Duration::from_secs(5);
+/// How long a shutdown waits for a client that reads nothing and is owed no response, such as a stalled watcher.
+pub const SHUTDOWN_SILENT_CLIENT: std::time::Duration = std::time::Duration::from_millis(500);
 /// Time allowed at shutdown for a thread that serves client connections to exit.
 pub const SHUTDOWN_CORE: std::time::Duration = std::time::Duration::from_secs(8);
 /// Time allowed at shutdown for the leadership transfer, and how often it is polled.

@@ -73,7 +73,9 @@ pub const PEER_RESPONSE_BYTES_MAX: u64 = 64 << 20;
 pub const PEER_CLIENT_CONNECTIONS: usize = 16;
 /// Maximum body of a lease request from a peer. Same as etcd.
 pub const LEASE_REQUEST_BYTES_MAX: usize = 64 << 10;
-/// Delay between attempts to forward a request to the leader. Same as etcd.
+/// How often a forwarded request checks for a new leader, and the delay before its second attempt.
+pub const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The longest delay between attempts to forward a request to the leader. Same as etcd.
 pub const LEADER_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum size of the raft message that precedes a snapshot. Same as etcd.
 pub const SNAPSHOT_MESSAGE_BYTES_MAX: usize = 64 << 20;

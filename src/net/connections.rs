@@ -150,16 +150,25 @@ impl<H: RequestHandler> Connections<H> {
     /// Shuts down gracefully: notifies the handler and the peers, waits at most `bound` for calls to complete, and
     /// closes the remaining connections. Stop the acceptor first.
     pub async fn shutdown(&self, bound: Duration) {
-        self.drive(|driver| {
-            driver.handler.shutting_down(&mut driver.net);
+        let began = self.drive(|driver| {
+            // GOAWAY goes first, so that a client whose stream ends opens the next one elsewhere.
             driver.announce_shutdown();
+            driver.handler.shutting_down(&mut driver.net);
+            driver.net.now()
         });
         let until = Instant::now() + bound;
         while Instant::now() < until && !self.shared.driver.borrow().net.connections.is_empty() {
             serve::sleep(Duration::from_millis(5)).await;
+            self.drive(|driver| driver.close_silent(began));
         }
         self.drive(|driver| {
             let slots: Vec<usize> = driver.net.connections.iter().map(|(slot, _)| slot).collect();
+            if !slots.is_empty() {
+                tracing::warn!(
+                    connections = slots.len(),
+                    "graceful shutdown timed out; closing connections"
+                );
+            }
             slots.into_iter().for_each(|slot| driver.disconnect(slot));
         });
         // Let the clients read the final bytes before their sockets close.

@@ -329,7 +329,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
 
     /// Removes a connection. With `Shutdown::Write` the socket lingers, so that the peer can read the final bytes and
     /// close its side: closing a socket with unread input makes the kernel discard the output in flight.
-    fn remove(&mut self, slot: usize, side: Shutdown) {
+    pub(super) fn remove(&mut self, slot: usize, side: Shutdown) {
         let connection = self.net.connections.remove(slot);
         self.net.memory.change(connection.counted, ClientBufferUsage::default());
         connection.stream.shutdown(side);
@@ -424,21 +424,6 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             let peer = self.net.connections[slot].info.address;
             tracing::warn!(?peer, "closed connection: client certificate was revoked");
             self.disconnect(slot);
-        }
-    }
-
-    /// Starts a graceful shutdown of every connection.
-    pub(super) fn announce_shutdown(&mut self) {
-        let now = self.net.tick();
-        self.net.closing = true;
-        let slots: Vec<usize> = self.net.connections.iter().map(|(slot, _)| slot).collect();
-        for slot in slots {
-            self.net.connections[slot].protocol.shutdown(now);
-            if matches!(self.net.connections[slot].protocol, ConnectionProtocol::Unknown(_)) {
-                self.remove(slot, Shutdown::Write);
-            } else {
-                self.net.mark(slot);
-            }
         }
     }
 

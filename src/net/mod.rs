@@ -25,6 +25,7 @@ mod memory;
 mod options;
 mod plain;
 mod protocol;
+mod shutdown;
 mod sink;
 mod table;
 

@@ -27,7 +27,7 @@ use crate::limits::diagnostics::LOAD_MEASUREMENTS_MAX;
 use crate::limits::overload::{WRITES_IN_FLIGHT_MAX, WRITES_PER_CORE_MIN};
 use crate::limits::{
     CONNECTIONS_PER_CORE, NET_UNFINISHED_BYTES_MAX, PEER_MAILBOX, PROGRESS_HINT_MAILBOX, PUBLISHED_MAILBOX,
-    REPLY_MAILBOX, REQUEST_MAILBOX, SHUTDOWN_CONNECTIONS, SHUTDOWN_CORE,
+    REPLY_MAILBOX, REQUEST_MAILBOX, SHUTDOWN_CONNECTIONS, SHUTDOWN_CORE, SHUTDOWN_TRANSFER_POLL_INTERVAL,
 };
 use crate::log_core::boot::directory::PAGE_FILE;
 use crate::log_core::mailbox::messages::{Reply, Request};
@@ -46,7 +46,7 @@ use crate::{grpc, http, net};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -109,6 +109,8 @@ struct ServeCoreStartupInputs {
     token_keys: Option<KeyFiles>,
     doorbell: Doorbell,
     stop: Arc<AtomicBool>,
+    /// The number of serve cores that have not closed their connections for a shutdown.
+    serving: Arc<AtomicUsize>,
     accepted: mpsc::Receiver<(crate::reactor::accept::AcceptedReceiver, Doorbell)>,
 }
 
@@ -177,6 +179,7 @@ impl ServeCores {
         let mut observers = cores.start_observers(config, &doorbells, &mut settings)?.into_iter();
         cores.ports.write_throttle = settings.write_throttle.clone();
         let net = net_options(config, security, budget, roles.serve.len());
+        let serving = Arc::new(AtomicUsize::new(roles.serve.len()));
         for (number, role) in roles.serve.iter().enumerate() {
             let doorbell = doorbells[number].clone();
             let accept_doorbell = new_doorbell(&role.name)?;
@@ -203,6 +206,7 @@ impl ServeCores {
                 observers: observers.next(),
                 doorbell: doorbell.clone(),
                 stop: stop.clone(),
+                serving: serving.clone(),
                 accepted,
             };
             let options = ReactorThreadOptions {
@@ -340,7 +344,8 @@ impl ServeCoreStartupInputs {
             );
             peers
         });
-        dispatch_replies(connections.clone(), self.replies, peers, waiter, &self.stop).await;
+        let replies = (self.replies, waiter);
+        dispatch_replies(&connections, replies, peers, &self.stop, &self.serving).await;
         connections.with(|core, _| core.close_audit_log());
     }
 }
@@ -391,13 +396,13 @@ async fn run_timers(connections: net::Connections<ApiCore>, _done: Rc<Notify>) {
 
 /// Dispatches the raft thread's replies until this thread is asked to stop, then shuts down its connections.
 async fn dispatch_replies(
-    connections: net::Connections<ApiCore>,
-    mut replies: Receiver<Reply, 3>,
+    connections: &net::Connections<ApiCore>,
+    (mut replies, mut waiter): (Receiver<Reply, 3>, DoorbellWaiter),
     mut peers: Option<RaftTransportBridge>,
-    mut waiter: DoorbellWaiter,
     stop: &AtomicBool,
+    serving: &AtomicUsize,
 ) {
-    let mut stopping = false;
+    let (mut stopping, mut is_closed) = (false, false);
     loop {
         connections.with(|core, net| {
             while let Some(reply) = replies.pop() {
@@ -412,23 +417,27 @@ async fn dispatch_replies(
             let ended = connections.clone();
             serve::spawn(async move { ended.shutdown(SHUTDOWN_CONNECTIONS).await });
         }
-        if stopping && connections.with(|_, net| net.statistics().connections == 0) {
+        if stopping && !is_closed && connections.with(|_, net| net.statistics().connections == 0) {
+            is_closed = true;
+            connections.with(|core, _| core.detach());
+            serving.fetch_sub(1, Ordering::AcqRel);
+        }
+        // The other serve cores' last writes need the transport too.
+        if is_closed && (peers.is_none() || serving.load(Ordering::Acquire) == 0) {
             peers.iter().for_each(RaftTransportBridge::stop);
             return;
         }
-        if stopping {
-            if replies.is_closed() {
-                connections.with(|core, net| core.log_core_ended(net));
-            }
-            // Poll, because a closing connection does not wake this task.
-            serve::sleep(Duration::from_millis(2)).await;
-        } else {
-            waiter
-                .wait_unless(|| {
-                    let has_commands = peers.as_mut().is_some_and(RaftTransportBridge::has_commands);
-                    has_commands || !replies.is_empty() || stop.load(Ordering::Acquire)
-                })
-                .await;
+        if stopping && replies.is_closed() {
+            connections.with(|core, net| core.log_core_ended(net));
+        }
+        let rung = waiter.wait_unless(|| {
+            let has_commands = peers.as_mut().is_some_and(RaftTransportBridge::has_commands);
+            has_commands || !replies.is_empty() || !stopping && stop.load(Ordering::Acquire)
+        });
+        match stopping {
+            // A closing connection does not wake this task.
+            true => drop(serve::timeout(SHUTDOWN_TRANSFER_POLL_INTERVAL, rung).await),
+            false => rung.await,
         }
     }
 }

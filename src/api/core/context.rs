@@ -42,6 +42,7 @@ use prost::Message;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 use std::time::Instant;
 
 /// An async task's handle to its gRPC call and to the API state of the thread that serves it.
@@ -344,7 +345,8 @@ impl Context {
                 None => core.auth(self.caller).request_header(id),
             }
         })?;
-        self.propose_with(header, request, quota_bytes).await
+        let deadline = (self.connections).with(|core, net| core.deadline_for_log_core(net, self.caller));
+        self.propose_with(header, request, quota_bytes, deadline).await
     }
 
     /// Proposes a request on behalf of the named user. Works even after the task's gRPC call has closed.
@@ -353,7 +355,7 @@ impl Context {
             let id = core.log.next_request_id();
             request_header_for(core.reads.index.pin().view(), id, name)
         });
-        self.propose_with(header, request, 0).await.map(drop)
+        self.propose_with(header, request, 0, None).await.map(drop)
     }
 
     async fn propose_with(
@@ -361,6 +363,7 @@ impl Context {
         header: RequestHeader,
         mut request: InternalRaftRequest,
         quota_bytes: usize,
+        deadline: Option<Duration>,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
         let id = header.id;
         request.header = Some(header);
@@ -380,6 +383,7 @@ impl Context {
             id,
             payload,
             quota_bytes,
+            deadline,
         };
         let AppliedProposal {
             outcome,

@@ -152,7 +152,7 @@ impl RequestHandler for ApiCore {
                 address,
                 mut span_context,
                 credentials,
-            }) if !self.is_stopping => {
+            }) if self.accepts(method) => {
                 let now = net.now();
                 if let Some(span_context) = &mut span_context {
                     span_context.address = net.local_address(call.connection);
@@ -340,20 +340,19 @@ impl RequestHandler for ApiCore {
     }
 
     fn shutting_down(&mut self, net: &mut Net) {
-        self.is_stopping = true;
-        self.peers.client.stop();
+        self.stopping_since = Some(net.instant());
         self.log.stop_coalescing();
         // Send the coalesced events before their streams are closed.
         self.watches.end_delay();
         let services = self.services;
         services.turn_end(self, net);
         for caller in self.calls.matching(|state| state.method.is_endless()) {
+            net.set_expendable(caller.call);
             self.fail(net, caller, &error::stopped());
         }
         for delayed in self.delayed.take_if(|_| true) {
             self.fail(net, delayed.caller, &self.not_ready(delayed.caller));
         }
-        self.connections = None;
     }
 }
 
@@ -364,6 +363,11 @@ fn refuse(method: Method, credentials: Rc<Credentials>, status: Status) -> Parse
 }
 
 impl ApiCore {
+    /// Whether a new call is served. During a shutdown, clients have calls on the way that GOAWAY does not refuse.
+    fn accepts(&self, method: Method) -> bool {
+        !self.is_stopping() || !method.is_endless() && self.admission.is_ready()
+    }
+
     /// Authorizes a request message and passes it to its handler.
     fn dispatch(&mut self, net: &mut Net, caller: Caller, method: Method, message: Bytes) {
         self.follow_store();

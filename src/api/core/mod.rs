@@ -221,7 +221,7 @@ pub struct ApiCore {
     pub(super) metrics: LocalMetrics,
     /// The handle through which async tasks reach this `ApiCore`. `None` before `attach` and during shutdown.
     connections: Option<Connections<ApiCore>>,
-    is_stopping: bool,
+    stopping_since: Option<Instant>,
 
     // Client calls and their authentication.
     admission: CallAdmission,
@@ -264,7 +264,7 @@ impl ApiCore {
             services,
             number,
             connections: None,
-            is_stopping: false,
+            stopping_since: None,
             admission: CallAdmission::new(
                 settings.raft_status.clone(),
                 settings.election_timeout,
@@ -334,7 +334,18 @@ impl ApiCore {
 
     /// Whether this serving thread is shutting down.
     pub fn is_stopping(&self) -> bool {
-        self.is_stopping
+        self.stopping_since.is_some()
+    }
+
+    /// Whether a shutdown has lasted so long that calls no longer wait for other members.
+    pub fn has_given_up(&self) -> bool {
+        (self.stopping_since).is_some_and(|since| since.elapsed() >= crate::limits::SHUTDOWN_COMMIT)
+    }
+
+    /// Ends a shutdown once the last connection has closed.
+    pub fn detach(&mut self) {
+        self.peers.client.stop();
+        self.connections = None;
     }
 
     /// The handle through which a new async task reaches this `ApiCore`; `None` during shutdown.

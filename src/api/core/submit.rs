@@ -12,6 +12,7 @@ use crate::log_core::mailbox::rpc::{self, AppliedProposal, Propose, RaftLoopRequ
 use crate::net::{Connections, Net};
 use bytes::Bytes;
 use std::ops::Range;
+use std::time::Duration;
 
 /// Sends a query to the raft thread and waits for the reply.
 pub async fn query<Q: RaftLoopRequest>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
@@ -92,16 +93,25 @@ impl ApiCore {
         let entry = self.log.encode_entry(&header, proposal)?;
         let (length, quota_bytes) = (entry.len(), proposal.quota_bytes);
         let payload = payload(&entry, length - proposal.message.len()..length);
+        let deadline = self.deadline_for_log_core(net, caller);
         let request = |token| {
             Propose {
                 id,
                 payload: entry,
                 quota_bytes,
+                deadline,
             }
             .request(token)
         };
         self.send_sized(net, Waiter::Write { caller, payload }, length, request);
         Ok(())
+    }
+
+    /// The deadline of a call on the log core's clock.
+    pub(super) fn deadline_for_log_core(&self, net: &Net, caller: Caller) -> Option<Duration> {
+        let left = self.calls.get(caller)?.deadline?.saturating_sub(net.now());
+        let now = net.instant().saturating_duration_since(self.settings.log_core_epoch);
+        now.checked_add(left)
     }
 
     /// Queues a linearizable read for the next ReadIndex round.

@@ -4,17 +4,19 @@ use crate::api::core::slots::InFlightPermit;
 use crate::api::core::{ApiCore, query};
 use crate::api::error;
 use crate::grpc::Status;
-use crate::limits::transport::LEADER_RETRY_DELAY;
+use crate::limits::transport::{LEADER_POLL_INTERVAL, LEADER_RETRY_DELAY};
 use crate::log_core::mailbox::messages::{LeaderAddress, MemberChangeError, RequestDropReason};
+use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::log_core::mailbox::rpc;
 use crate::net::Connections;
 use crate::peers::transport::{PeerClient, PeerRequest, PeerResponse};
 use crate::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest};
 use crate::proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
-use crate::reactor::serve;
+use crate::reactor::serve::{self, Either};
 use crate::state::lease::TimeToLive;
 use crate::state::members::Member;
 use prost::Message;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The query of a forwarded renewal, before the auth revision that authorized it. etcd ignores it.
@@ -29,6 +31,7 @@ type PromotionResult = Result<Vec<Member>, MemberChangeError>;
 pub(in crate::api) struct ForwardedRequest {
     connections: Connections<ApiCore>,
     client: PeerClient,
+    raft_status: Arc<SharedRaftStatus>,
     deadline: Instant,
     /// The client's auth token, for requests that the leader authorizes itself.
     token: Option<String>,
@@ -39,13 +42,14 @@ impl ForwardedRequest {
     /// Starts forwarding a request to the leader. Fails if this thread is shutting down or has too many forwarded
     /// requests in flight.
     pub fn of_core(core: &ApiCore, connections: &Connections<ApiCore>) -> Result<ForwardedRequest, Status> {
-        if core.is_stopping() {
+        if core.has_given_up() {
             return Err(error::stopped());
         }
         let slot = core.peers.forward_slot();
         Ok(ForwardedRequest {
             connections: connections.clone(),
             client: core.peers.client.clone(),
+            raft_status: core.settings.raft_status.clone(),
             deadline: Instant::now() + core.settings.request_timeout,
             token: None,
             _slot: slot.ok_or_else(|| error::dropped(RequestDropReason::TooManyRequests))?,
@@ -61,24 +65,22 @@ impl ForwardedRequest {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Waits until there is a leader.
-    async fn leader(&self) -> Result<LeaderAddress, Status> {
+    fn has_given_up(&self) -> bool {
+        self.connections.with(|core, _| core.has_given_up())
+    }
+
+    /// Waits until a member other than `previous` leads, or a shutdown gives up the request.
+    async fn leader_changed(&self, previous: u64) {
         loop {
-            if let Some(leader) = query(&self.connections, rpc::Leader {}).await? {
-                return Ok(leader);
+            serve::sleep(LEADER_POLL_INTERVAL).await;
+            if ![0, previous].contains(&self.raft_status.leader()) || self.has_given_up() {
+                return;
             }
-            if self.connections.with(|core, _| core.is_stopping()) {
-                return Err(error::stopped());
-            }
-            if self.remaining().is_zero() {
-                return Err(error::no_leader());
-            }
-            serve::sleep(LEADER_RETRY_DELAY).await;
         }
     }
 
     /// Sends the request to the leader, retrying until `read` accepts a response. If this member has become the leader,
-    /// calls `locally` instead.
+    /// calls `locally` instead. An attempt ends when the leader changes, since a frozen one never responds.
     async fn send_to_leader<T>(
         &self,
         line: &str,
@@ -86,41 +88,63 @@ impl ForwardedRequest {
         read: impl Fn(PeerResponse) -> Option<T>,
         locally: impl AsyncFn() -> Option<T>,
     ) -> Result<T, Status> {
+        let mut delay = LEADER_POLL_INTERVAL;
         loop {
-            let leader = self.leader().await?;
-            if leader.is_self
-                && let Some(response) = locally().await
-            {
-                return Ok(response);
-            }
-            let urls = leader.peer_urls.iter().filter(|_| !leader.is_self);
-            for url in urls {
-                let request = PeerRequest {
-                    url,
-                    line,
-                    content_type: "application/protobuf",
-                    body,
-                    token: self.token.as_deref(),
-                };
-                match self.client.send(&request, self.remaining()).await {
-                    Ok(response) => {
-                        let status = response.status;
-                        if let Some(response) = read(response) {
-                            return Ok(response);
-                        }
-                        tracing::debug!(url, status, line, "the leader rejected a forwarded request; retrying");
+            let leader_id = self.raft_status.leader();
+            let leader = query(&self.connections, rpc::Leader {}).await?;
+            let response = match &leader {
+                None => None,
+                Some(leader) if leader.is_self => locally().await,
+                Some(leader) => {
+                    let attempt = self.send(leader, line, body, &read);
+                    match serve::either(attempt, self.leader_changed(leader.id)).await {
+                        Either::Left(response) => response,
+                        Either::Right(()) => None,
                     }
-                    Err(problem) => tracing::debug!(line, "failed to forward a request to the leader: {problem}"),
                 }
+            };
+            match response {
+                Some(response) => return Ok(response),
+                None if self.has_given_up() => return Err(error::stopped()),
+                None if !self.remaining().is_zero() => {}
+                None => return Err(leader.map_or_else(error::no_leader, |_| error::timed_out())),
             }
-            if self.connections.with(|core, _| core.is_stopping()) {
-                return Err(error::stopped());
-            }
-            if self.remaining().is_zero() {
-                return Err(error::timed_out());
-            }
-            serve::sleep(LEADER_RETRY_DELAY).await;
+            // A new leader refuses requests for one round trip, until it has committed an entry.
+            delay = match serve::timeout(delay, self.leader_changed(leader_id)).await {
+                Some(()) => LEADER_POLL_INTERVAL,
+                None => LEADER_RETRY_DELAY.min(2 * delay),
+            };
         }
+    }
+
+    /// Tries each of the leader's URLs once.
+    async fn send<T>(
+        &self,
+        leader: &LeaderAddress,
+        line: &str,
+        body: &[u8],
+        read: &impl Fn(PeerResponse) -> Option<T>,
+    ) -> Option<T> {
+        for url in &leader.peer_urls {
+            let request = PeerRequest {
+                url,
+                line,
+                content_type: "application/protobuf",
+                body,
+                token: self.token.as_deref(),
+            };
+            match self.client.send(&request, self.remaining()).await {
+                Ok(response) => {
+                    let status = response.status;
+                    if let Some(response) = read(response) {
+                        return Some(response);
+                    }
+                    tracing::debug!(url, status, line, "the leader rejected a forwarded request; retrying");
+                }
+                Err(problem) => tracing::debug!(line, "failed to forward a request to the leader: {problem}"),
+            }
+        }
+        None
     }
 
     /// Renews a lease and returns its TTL, or 0 if it does not exist. `None` if a ringd leader has another auth

@@ -31,6 +31,7 @@ pub(super) async fn member_roles(cx: &Context, _: MemberRolesRequest) -> Result<
         members: status.members.iter().map(message_of).collect(),
         in_use: membership.is_in_use(),
         removed: membership.removed.clone(),
+        cluster_features: status.features.into(),
         max_learners: membership.learners_max as u64,
     })
 }

@@ -7,7 +7,9 @@
 //!
 //! No member campaigns earlier than raft allows, and the rules for voting and winning are unchanged.
 
-use super::Node;
+use super::{FailoverBug, Node};
+use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
 
 /// Ticks between consecutive candidates. Members tick at different moments, which can cost up to one tick; the rest is
 /// time for the earlier candidate's messages to arrive.
@@ -52,8 +54,15 @@ impl Node {
     /// Makes a follower grant pre-votes at once, like etcd's `ForgetLeader`. Returns false without the pre-vote phase,
     /// since one member's campaign would then depose a healthy leader.
     pub fn forget_leader(&mut self) -> bool {
+        if self.bug == Some(FailoverBug::SkipsPreVote) && self.may_campaign() {
+            self.step(Message {
+                msg_type: MessageType::MsgTimeoutNow as i32,
+                term: self.term(),
+                ..Message::default()
+            });
+        }
         let raft = &mut self.raw.raft;
-        let forgets = raft.pre_vote && raft.state == raft::StateRole::Follower;
+        let forgets = raft.pre_vote && raft.state == StateRole::Follower;
         if forgets {
             raft.leader_id = 0;
         }
@@ -62,12 +71,53 @@ impl Node {
 
     /// Undoes `forget_leader` within the same term. The election timeout still counts from the leader's last message.
     pub fn resume_following(&mut self, leader: u64) {
+        if self.raw.raft.election_elapsed < self.election_ticks {
+            self.step_back(leader);
+        }
+    }
+
+    /// Becomes a follower in the same term, without restarting the election timeout.
+    fn step_back(&mut self, leader: u64) {
         let raft = &mut self.raw.raft;
         let elapsed = raft.election_elapsed;
-        if elapsed < self.election_ticks {
-            raft.become_follower(raft.term, leader);
-            raft.election_elapsed = elapsed;
-            self.reset_election_timeout();
+        raft.become_follower(raft.term, leader);
+        raft.election_elapsed = elapsed;
+        self.reset_election_timeout();
+    }
+
+    /// Answers a pre-vote, and avoids the two outcomes that would cost further ticks. Of two pre-candidates whose
+    /// requests cross, one withdraws, or both would vote for themselves. A follower that must refuse because its log is
+    /// longer asks for pre-votes at once, if it has lost the leader too.
+    pub(super) fn step_pre_vote(&mut self, request: Message) {
+        let (log, rival_log) = (&self.raw.raft.raft_log, (request.log_term, request.index));
+        let own_log = (log.last_term(), log.last_index());
+        let (rival, is_for_next_term) = (request.from, request.term.checked_sub(1) == Some(self.term()));
+        let _ = self.raw.step(request);
+        let has_lost_leader = self.leader() == 0 || self.raw.raft.election_elapsed >= self.election_ticks;
+        match self.role() {
+            _ if !is_for_next_term || !self.raw.raft.pre_vote => {}
+            StateRole::PreCandidate if (rival_log, self.id()) > (own_log, rival) => self.step_back(0),
+            StateRole::Follower if own_log > rival_log && has_lost_leader && self.may_campaign() => {
+                let _ = self.campaign();
+            }
+            _ => {}
+        }
+    }
+
+    /// Campaigns at the leader's request. raft refuses while a membership change is committed and not applied.
+    pub(super) fn step_timeout_now(&mut self, request: Message) {
+        let _ = self.raw.step(request.clone());
+        let is_refused = self.role() == StateRole::Follower && self.term() == request.term;
+        self.refused_transfer = is_refused.then(|| (request, self.last_index()));
+    }
+
+    /// Repeats a refused `MsgTimeoutNow`. A leader appends nothing during a transfer, so a longer log means it gave up.
+    pub(super) fn retry_transfer(&mut self) {
+        if let Some((request, last)) = self.refused_transfer.take()
+            && (request.term, last) == (self.term(), self.last_index())
+            && self.may_campaign()
+        {
+            self.step(request);
         }
     }
 

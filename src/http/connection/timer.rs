@@ -6,6 +6,7 @@ use super::{CloseReason, Connection, ConnectionPhase, Event, ShutdownState};
 use crate::http::flow::MAX_WINDOW;
 use crate::http::frame::{self, ErrorCode, HEADER_LENGTH};
 use crate::http::keepalive::KeepaliveAction;
+use crate::http::stream::StreamKey;
 use crate::limits::{HTTP_DRAIN_SECONDS, HTTP_PREFACE_SECONDS};
 
 /// Marks the ping between the two GOAWAY frames of a shutdown; a keepalive ping is all zeros.
@@ -107,6 +108,18 @@ impl Connection {
         let output = self.output();
         frame::write_goaway(output, MAX_WINDOW, ErrorCode::NO_ERROR, &[]);
         frame::write_ping(output, 0, &DRAIN_PING);
+    }
+
+    /// Marks a stream whose remaining output a shutdown need not wait for.
+    pub fn set_expendable(&mut self, stream: StreamKey) {
+        if let Some(stream) = self.streams.get_mut(stream) {
+            stream.is_expendable = true;
+        }
+    }
+
+    /// Whether every open stream is marked so.
+    pub fn is_expendable(&mut self) -> bool {
+        self.streams.iter_mut().all(|(_, stream)| stream.is_expendable)
     }
 
     pub(super) fn on_ping_ack(&mut self, payload: &[u8; 8]) {

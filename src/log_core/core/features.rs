@@ -2,6 +2,7 @@
 
 use super::LogCore;
 use crate::consensus::node::quorum;
+use crate::limits::{LEADER_LOSS_WINDOW, STALLED_WAL_ENTRIES_MAX};
 use crate::log_core::membership::conf_change;
 use crate::log_core::replication::proposals::Proposal;
 use crate::state::features::ClusterFeature;
@@ -34,6 +35,31 @@ impl LogCore {
             leader_only: true,
         };
         self.proposals.submit_conf_change(proposal, node, &mut self.replies);
+    }
+
+    /// Whether this member is to work ahead of a WAL write that has taken a tick (safety rule 35). It stops at a memory
+    /// limit, and on a full disk, where apply would not pause for checkpoints.
+    pub(super) fn should_pass_stalled_wal(&self, now: Duration) -> bool {
+        if self.replica.writing_for(now) < self.ticker.interval() || self.checkpoints.is_out_of_space() {
+            return false;
+        }
+        let (entries, bytes) = self.replica.node_ref().unpersisted_entries();
+        entries <= STALLED_WAL_ENTRIES_MAX && bytes <= self.checkpoints.memory().unapplied_max()
+    }
+
+    /// Publishes the raft status. A change of leader that takes only moments must not fail the calls that require a
+    /// leader, so the previous one stays published that long.
+    pub(super) fn publish_raft_status(&self, now: Duration) {
+        let (node, members) = (self.replica.node_ref(), self.state.members());
+        let is_changing = node.leader() == 0
+            && (self.leader_loss.is_suspecting(node) || now < self.leadership.since() + LEADER_LOSS_WINDOW)
+            && self.uses(ClusterFeature::Failover);
+        let leader = if is_changing {
+            self.raft_status().leader()
+        } else {
+            node.leader()
+        };
+        self.leadership.publish_raft_status(leader, members);
     }
 
     /// Handles the transport's report that a peer's process is gone. A member that has lost more than that peer may

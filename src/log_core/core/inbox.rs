@@ -28,7 +28,11 @@ impl LogCore {
                 id,
                 payload,
                 quota_bytes,
-            } => self.propose(Waiter { core, token }, id, payload, quota_bytes, now),
+                deadline,
+            } => match self.refusal(&payload, quota_bytes, now) {
+                Some(reason) => self.replies.fail(Waiter { core, token }, reason),
+                None => self.proposals.add(Waiter { core, token }, id, payload, deadline, now),
+            },
             Request::ReadIndex { token } => self.reads.add(ReadWaiter::Reader(Waiter { core, token }), now),
             Request::ChangeMembers {
                 token,
@@ -103,22 +107,18 @@ impl LogCore {
         self.raft_status().set_hint_subscribers(self.hints.has_subscribers());
     }
 
-    /// Admits or refuses a client's proposal.
-    fn propose(&mut self, waiter: Waiter, id: u64, payload: Bytes, quota_bytes: usize, now: Duration) {
-        let refused = if self.shutdown.is_stopping() {
+    /// Why a client's proposal must be refused, if it must.
+    fn refusal(&mut self, payload: &Bytes, quota_bytes: usize, now: Duration) -> Option<RequestDropReason> {
+        if self.shutdown.is_stopping() {
             Some(RequestDropReason::Stopping)
         } else if self.proposals.is_full(payload.len()) {
             Some(RequestDropReason::TooManyRequests)
         } else if quota_bytes > 0 && !self.has_space(quota_bytes, now)
-            || self.is_backlog_full() && !space::is_remedy(&payload)
+            || self.is_backlog_full() && !space::is_remedy(payload)
         {
             Some(RequestDropReason::NoSpace)
         } else {
             None
-        };
-        match refused {
-            Some(reason) => self.replies.fail(waiter, reason),
-            None => self.proposals.add(waiter, id, payload, now),
         }
     }
 

@@ -211,11 +211,7 @@ impl LogCore {
         let checkpointing = self.checkpoint(disk, now)?;
         let compacting = self.compact_some(disk, now);
         self.views.announce(&self.state, &mut self.replies);
-        let (node, members) = (self.replica.node_ref(), self.state.members());
-        // A suspicion must not fail the calls that require a leader.
-        if !self.leader_loss.is_suspecting(node) {
-            self.leadership.publish_raft_status(node, members);
-        }
+        self.publish_raft_status(now);
         self.update_readiness();
         self.complete_reads(now);
         self.leases.reply_to_lists(self.state.lessor(), &mut self.replies);
@@ -336,14 +332,18 @@ impl LogCore {
 
     /// Submits queued proposals and ReadIndex requests to raft, drives the WAL, and queues raft's outgoing messages.
     fn drive_raft<D: Disk>(&mut self, disk: &mut D, now: Duration) {
-        self.proposals.set_binding(self.uses(ClusterFeature::Failover));
+        let uses_failover = self.uses(ClusterFeature::Failover);
+        self.proposals.set_binding(uses_failover);
         let (node, replies) = (self.replica.node(), &mut self.replies);
+        node.set_uses_failover(uses_failover);
         self.proposals.submit(node, replies, now);
         self.changes.submit(node, &mut self.proposals, replies, now);
         let applied_term = self.state.applied_term();
         self.reads.submit(node, applied_term, &mut self.counters, now);
         self.replica.pump(disk, now);
+        let is_stalled = self.should_pass_stalled_wal(now);
         let node = self.replica.node();
+        node.set_disk_stalled(is_stalled);
         self.leadership.poll_transfer(node, &mut self.replies, now);
         let (stored, members) = (self.checkpoints.store().root(), self.state.members());
         self.outgoing.send(node, stored, members, &mut self.counters, now);

@@ -35,6 +35,8 @@ pub enum Request {
         payload: Bytes,
         /// The bytes charged against the quota; 0 for requests that the quota never blocks.
         quota_bytes: usize,
+        /// The client's deadline on the log core's clock, after which the request is not proposed again.
+        deadline: Option<Duration>,
     },
     /// Renew a lease. Reply: `Renewed`.
     Renew {
@@ -274,6 +276,8 @@ pub struct NotPrimary;
 /// How to reach the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderAddress {
+    /// The leader's member ID.
+    pub id: u64,
     /// Whether this member is the leader.
     pub is_self: bool,
     /// The leader's peer URLs.

@@ -85,7 +85,7 @@ pub struct AppliedProposal {
 
 rpcs! {
     /// Proposes a request and waits until it is applied.
-    Propose { id: u64, payload: Bytes, quota_bytes: usize } -> AppliedProposal {
+    Propose { id: u64, payload: Bytes, quota_bytes: usize, deadline: Option<Duration> } -> AppliedProposal {
         Applied { outcome, view, hold, apply_time } => AppliedProposal { outcome, view, hold, apply_time }
     }
     /// Renews a lease. Returns the TTL in seconds: 0 if the lease does not exist, `None` on a non-leader.

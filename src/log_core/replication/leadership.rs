@@ -87,6 +87,11 @@ impl Leadership {
         self.is_established_leader
     }
 
+    /// When the leader last changed or was lost.
+    pub fn since(&self) -> Duration {
+        self.since
+    }
+
     /// Logs and counts a change of leader.
     pub fn update_leader(&mut self, node: &Node, members: &Members, counters: &mut RaftLoopCounters, now: Duration) {
         let leader = node.leader();
@@ -129,10 +134,10 @@ impl Leadership {
     }
 
     /// Publishes the leader's ID and the learner flag to the request-serving threads.
-    pub fn publish_raft_status(&self, node: &Node, members: &Members) {
+    pub fn publish_raft_status(&self, leader: u64, members: &Members) {
         let own = members.get(self.member_id);
         let is_learner = own.map(|member| member.is_learner);
-        self.raft_status.set(node.leader(), is_learner);
+        self.raft_status.set(leader, is_learner);
     }
 
     /// The leader's address, if a leader is known.
@@ -140,6 +145,7 @@ impl Leadership {
         let leader = node.leader();
         let member = members.get(leader)?;
         Some(LeaderAddress {
+            id: leader,
             is_self: leader == self.member_id,
             peer_urls: member.peer_urls.clone(),
         })

@@ -77,13 +77,14 @@ impl Proposals {
         self.count() >= PROPOSALS_PENDING_MAX || (bytes > 0 && bytes + length > self.bytes_max)
     }
 
-    /// Queues a client's proposal.
-    pub fn add(&mut self, waiter: Waiter, id: u64, payload: Bytes, now: Duration) {
+    /// Queues a client's proposal. One that may be proposed again times out no later than its client does.
+    pub fn add(&mut self, waiter: Waiter, id: u64, payload: Bytes, client_deadline: Option<Duration>, now: Duration) {
+        let client_deadline = client_deadline.filter(|_| self.binds).unwrap_or(Duration::MAX);
         self.push(Proposal {
             waiter: Some(waiter),
             id,
             payload,
-            deadline: now + self.timeout,
+            deadline: client_deadline.min(now + self.timeout),
             leader_only: false,
         });
     }

@@ -17,6 +17,11 @@ impl RaftTickSchedule {
         }
     }
 
+    /// The time between two ticks.
+    pub fn interval(&self) -> Duration {
+        self.tick
+    }
+
     /// When the next tick is due.
     pub fn next(&self) -> Duration {
         self.next

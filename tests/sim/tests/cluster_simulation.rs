@@ -4,9 +4,11 @@
 //! By default this runs as many seeds as fit into a short time. `RINGD_CLUSTER_SEEDS` selects a number of seeds or a
 //! range `from..to`, `RINGD_CLUSTER_SEED` selects one, and `RINGD_CLUSTER_ALL` continues after a failure.
 
+use ringd::consensus::node::FailoverBug;
 use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use ringd_sim::cluster::{
-    ClusterRunStats, InjectedClusterBug, SimulationFailure, run, run_swarm, run_with_autopilot, run_with_small_index,
+    ClusterRunStats, InjectedClusterBug, SimulationFailure, run, run_failovers, run_swarm, run_with_autopilot,
+    run_with_small_index,
 };
 use ringd_sim::driver::{self, DefaultSeeds, SimulationSuite};
 use std::time::Duration;
@@ -50,6 +52,16 @@ const AUTOPILOT: SimulationSuite = SimulationSuite {
     default_seeds: DefaultSeeds {
         time: Duration::from_secs(6),
         seeds_min: 8,
+        seeds_max: 100,
+        first: &[],
+    },
+};
+const FAILOVERS: SimulationSuite = SimulationSuite {
+    env_prefix: "RINGD_CLUSTER",
+    test: "--test cluster_simulation hardly_notice",
+    default_seeds: DefaultSeeds {
+        time: Duration::from_secs(5),
+        seeds_min: 4,
         seeds_max: 100,
         first: &[],
     },
@@ -150,6 +162,17 @@ fn cluster_invariants_hold_with_the_autopilot() {
         ]);
 }
 
+#[test]
+fn clients_hardly_notice_a_single_fault() {
+    FAILOVERS
+        .run(|seed| run_failovers(seed, InjectedClusterBug::None))
+        .summarize(&[
+            ("writes acknowledged", |report| report.acknowledged),
+            ("writes that survived a change of term", |report| report.survived),
+            ("linearizable reads", |report| report.reads),
+        ]);
+}
+
 /// Guards against a past bug: requests that a deposed leader had appended beyond the end of its successor's log stayed
 /// pending until the next write.
 #[test]
@@ -217,6 +240,19 @@ fn appending_a_proposal_of_another_term_is_detected() {
 fn appending_a_repeated_proposal_is_detected() {
     let canary = InjectedClusterBug::BoundProposals(BoundProposalBug::IgnoresSequence);
     assert_detected_as(canary, 1, &["applied twice"]);
+}
+
+#[test]
+fn election_on_one_members_word_is_detected() {
+    let run = |seed| run_failovers(seed, InjectedClusterBug::Failover(FailoverBug::SkipsPreVote));
+    // The first fault of this seed is the false report.
+    driver::assert_detected("SkipsPreVote", 6..6 + CANARY_SEEDS, &["caused an election"], run);
+}
+
+#[test]
+fn counting_receipts_toward_a_quorum_is_detected() {
+    let run = |seed| run_failovers(seed, InjectedClusterBug::Failover(FailoverBug::CountsReceipts));
+    driver::assert_detected("CountsReceipts", 5..5 + CANARY_SEEDS, &["not durable on a quorum"], run);
 }
 
 #[test]

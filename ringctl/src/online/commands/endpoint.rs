@@ -4,7 +4,9 @@ use crate::online::cli::CommandContext;
 use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::print::{EndpointHash, EndpointHealth, EndpointStatus, Printer};
+use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
+use crate::program::ToolInvocationName;
 use ringd_client::proto::{
     AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, MemberListRequest, RangeRequest, StatusRequest,
 };
@@ -25,6 +27,8 @@ enum EndpointCommand {
     /// Checks that each endpoint serves a linearizable read and that no alarm is active
     Health,
     /// Prints each endpoint's ID, versions, sizes, role, and raft term and indexes
+    ///
+    /// If any cluster feature is on, ringctl adds their names; in the simple format, on stderr.
     Status,
     /// Prints the hash of each endpoint's key history
     Hashkv {
@@ -47,7 +51,7 @@ impl Endpoint {
         let endpoints = select_endpoints(&connector, self.cluster).await?;
         match self.report {
             EndpointCommand::Health => health(&connector, printer, endpoints).await,
-            EndpointCommand::Status => status(&connector, printer, endpoints).await,
+            EndpointCommand::Status => status(&connector, printer, endpoints, invocation.program).await,
             EndpointCommand::Hashkv { rev } => hash(&connector, printer, endpoints, rev).await,
         }
     }
@@ -146,12 +150,28 @@ async fn describe_alarms(client: &Client) -> String {
     format!("Active Alarm(s): {}", names.collect::<String>())
 }
 
-async fn status(connector: &Connector, printer: Printer, endpoints: Vec<String>) -> Result {
+async fn status(
+    connector: &Connector,
+    printer: Printer,
+    endpoints: Vec<String>,
+    program: ToolInvocationName,
+) -> Result {
     let (mut statuses, mut result) = (Vec::new(), Ok(()));
     for endpoint in endpoints {
         let client = connector.to(&endpoint).connect().await?;
         match client.call(StatusRequest {}).await.map_err(describe) {
-            Ok(response) => statuses.push(EndpointStatus { endpoint, response }),
+            Ok(response) => {
+                let roles = match program {
+                    ToolInvocationName::Ringctl => MemberRaftRoles::fetch(&client).await,
+                    _ => None,
+                };
+                let features = roles.map(|roles| roles.0.cluster_features).unwrap_or_default();
+                statuses.push(EndpointStatus {
+                    endpoint,
+                    response,
+                    features,
+                });
+            }
             Err(error) => {
                 stderr_line!("Failed to get the status of endpoint {endpoint} ({error})");
                 result = Err(Failure::silent(exit::ERROR));

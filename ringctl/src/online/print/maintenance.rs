@@ -19,6 +19,8 @@ pub struct EndpointHealth {
 pub struct EndpointStatus {
     pub endpoint: String,
     pub response: StatusResponse,
+    /// The cluster features that are on. Without any, the output equals etcdctl's.
+    pub features: Vec<String>,
 }
 
 pub struct EndpointHash {
@@ -156,13 +158,20 @@ impl Json for EndpointStatus {
         (JsonObjectBuilder::new()
             .field("Endpoint", &self.endpoint)
             .field("Status", &status))
+        .optional("ClusterFeatures", &self.features)
         .finish()
     }
 }
 
 impl Output for Vec<EndpointStatus> {
     fn simple(&self, text: &mut TextOutputBuffer) {
-        self.iter().for_each(|status| text.line(status.row().join(", ")));
+        for status in self {
+            text.line(status.row().join(", "));
+            // Scripts split these lines by position, so they get no further column.
+            if !status.features.is_empty() {
+                stderr_line!("Cluster features of {}: {}", status.endpoint, status.features.join(" "));
+            }
+        }
     }
 
     fn json(&self, _: bool) -> String {
@@ -170,7 +179,12 @@ impl Output for Vec<EndpointStatus> {
     }
 
     fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
-        for EndpointStatus { endpoint, response } in self {
+        for EndpointStatus {
+            endpoint,
+            response,
+            features,
+        } in self
+        {
             let downgrade = response.downgrade_info.clone().unwrap_or_default();
             text.header(&response.header);
             text.quoted_field("Version", &response.version);
@@ -186,15 +200,24 @@ impl Output for Vec<EndpointStatus> {
             text.quoted_field("Endpoint", endpoint);
             text.quoted_field("DowngradeTargetVersion", &downgrade.target_version);
             text.field("DowngradeEnabled", downgrade.enabled);
+            if !features.is_empty() {
+                text.field("ClusterFeatures", go::list(features));
+            }
             text.line("");
         }
         Some(())
     }
 
     fn table(&self) -> Option<Table> {
+        let has_features = self.iter().any(|status| !status.features.is_empty());
+        let row = |status: &EndpointStatus| {
+            let features = has_features.then(|| status.features.join(" "));
+            status.row().into_iter().chain(features).collect()
+        };
+        let heading = has_features.then_some("cluster features");
         Some(Table {
-            headings: STATUS_HEADINGS.to_vec(),
-            rows: self.iter().map(EndpointStatus::row).collect(),
+            headings: STATUS_HEADINGS.into_iter().chain(heading).collect(),
+            rows: self.iter().map(row).collect(),
         })
     }
 }

@@ -39,6 +39,7 @@ fn propose(harness: &mut RaftLoopHarness, request: InternalRaftRequest) {
         id: harness.next_token,
         payload: request.encode_to_vec().into(),
         quota_bytes: 1,
+        deadline: None,
     };
     harness.core.handle(0, request, harness.now);
 }

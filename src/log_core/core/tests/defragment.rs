@@ -93,6 +93,7 @@ fn defragmentation_and_checkpoints_take_turns_under_constant_writes() {
             id: token,
             payload: request.encode_to_vec().into(),
             quota_bytes: 1,
+            deadline: None,
         };
         harness.core.handle(0, propose, harness.now);
         turn(&mut harness)

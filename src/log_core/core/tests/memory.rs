@@ -23,6 +23,7 @@ fn propose(harness: &mut RaftLoopHarness, token: u64, request: &InternalRaftRequ
         id: token,
         payload,
         quota_bytes,
+        deadline: None,
     };
     harness.core.handle(0, request, harness.now);
 }

@@ -174,6 +174,7 @@ impl<D: Disk> RaftLoopHarness<D> {
                 id: token,
                 payload,
                 quota_bytes: 1,
+                deadline: None,
             },
             self.now,
         );
@@ -349,6 +350,7 @@ fn checkpoint_commits_during_a_large_entry() {
                 id: 5,
                 payload: payload.encode_to_vec().into(),
                 quota_bytes: 0,
+                deadline: None,
             };
             harness.core.handle(0, propose, harness.now);
         }
@@ -402,6 +404,7 @@ fn a_full_quota_raises_nospace_and_refuses_writes() {
             id: 1,
             payload,
             quota_bytes: 300,
+            deadline: None,
         },
         harness.now,
     );

@@ -28,6 +28,7 @@ impl RaftLoopHarness {
             id: self.next_token,
             payload: request.encode_to_vec().into(),
             quota_bytes: 0,
+            deadline: None,
         };
         self.core.handle(0, propose, self.now);
         self.next_token

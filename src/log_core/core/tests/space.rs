@@ -40,6 +40,7 @@ impl RaftLoopHarness<FaultyDisk> {
             id: wanted,
             payload,
             quota_bytes,
+            deadline: None,
         };
         self.core.handle(0, propose, self.now);
         let replied = self.settle().into_iter().find_map(|reply| match reply {

@@ -132,6 +132,14 @@ pub struct ClusterConfig {
     pub roles: Option<AutoMembershipFlagPlan>,
 }
 
+impl ClusterConfig {
+    /// Replaces the choices that provoke snapshots, blocked apply and needless elections.
+    pub fn use_server_defaults(&mut self) {
+        (self.catchup_entries, self.checkpoint_at) = (5_000, 32 << 20);
+        (self.has_small_segments, self.pre_vote, self.older_member) = (false, true, 0);
+    }
+}
+
 impl Member {
     /// Creates a member that has never run. `founders` are the initial members, or empty for a member that joins later.
     pub fn new(id: u64, founders: &[u64], plan: &ClusterConfig, random: &mut SeededRng) -> Member {

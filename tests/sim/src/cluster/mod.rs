@@ -26,9 +26,10 @@ mod roles;
 mod world;
 
 pub use super::report::SimulationFailure;
+use ringd::consensus::node::FailoverBug;
 use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use world::SimulatedCluster;
-pub use world::{run, run_swarm, run_with_autopilot, run_with_small_index};
+pub use world::{run, run_failovers, run_swarm, run_with_autopilot, run_with_small_index};
 
 /// A deliberately injected bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +56,8 @@ pub enum InjectedClusterBug {
     Without(MembershipSafetyRule),
     /// Injected bug: a leader can append a bound proposal a second time.
     BoundProposals(BoundProposalBug),
+    /// Injected bug: an early election, or a member with a stalled disk, breaks its safety rule.
+    Failover(FailoverBug),
     /// Injected bug: linearizable reads skip ReadIndex on read-only replicas.
     StaleReplicaRead,
     /// Injected bug: `--add-members-as-learners` has no effect.

@@ -3,6 +3,7 @@
 pub(super) mod admin;
 pub(super) mod autopilot;
 pub(super) mod clients;
+mod failover;
 pub(super) mod finish;
 pub(super) mod nemesis;
 pub(super) mod snapshots;
@@ -79,9 +80,19 @@ pub struct SimulatedCluster {
     pub(super) report: ClusterRunStats,
 }
 
+/// What a run exercises.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scenario {
+    RandomFaults,
+    /// Random faults, among members with the flags for automatic membership changes.
+    Autopilot,
+    /// One fault at a time.
+    Failovers,
+}
+
 /// Runs a seed with small values and files.
 pub fn run(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
-    run_world(seed, SimulatedCluster::new(seed, canary, None, false))
+    run_world(seed, SimulatedCluster::new(seed, canary, None, Scenario::RandomFaults))
 }
 
 /// Runs a seed that also selects the memory budget and request sizes.
@@ -89,26 +100,45 @@ pub fn run_swarm(seed: u64) -> Result<ClusterRunStats, SimulationFailure> {
     let swarm = SeedDerivedConfig::draw(seed, SWARM_BYTES_MAX);
     run_world(
         seed,
-        SimulatedCluster::new(seed, InjectedClusterBug::None, Some(swarm), false),
+        SimulatedCluster::new(seed, InjectedClusterBug::None, Some(swarm), Scenario::RandomFaults),
     )
 }
 
 /// Runs a seed in which the key index keeps filling its share of the memory budget.
 pub fn run_with_small_index(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
     let swarm = SeedDerivedConfig::with_small_index(seed);
-    run_world(seed, SimulatedCluster::new(seed, canary, Some(swarm), false))
+    run_world(
+        seed,
+        SimulatedCluster::new(seed, canary, Some(swarm), Scenario::RandomFaults),
+    )
 }
 
 /// Runs a seed in which members have the flags for automatic membership changes.
 pub fn run_with_autopilot(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
-    let mut world = SimulatedCluster::new(seed, canary, None, true);
+    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Autopilot);
     world.nemesis.make_time_for_the_autopilot();
     world.pause_us = world.pause_us.max(400_000);
     run_world(seed, world)
 }
 
+/// Runs a seed with each of the faults that clients must hardly notice.
+pub fn run_failovers(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
+    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Failovers);
+    world.pause_us = 200_000;
+    let result = world.run_failovers(seed);
+    summarize(seed, world, result)
+}
+
 fn run_world(seed: u64, mut world: SimulatedCluster) -> Result<ClusterRunStats, SimulationFailure> {
     let result = world.run();
+    summarize(seed, world, result)
+}
+
+fn summarize(
+    seed: u64,
+    world: SimulatedCluster,
+    result: Result<(), String>,
+) -> Result<ClusterRunStats, SimulationFailure> {
     let seconds = world.now_us as f64 / 1e6;
     result.map_err(|reason| SimulationFailure {
         seed,
@@ -130,7 +160,7 @@ impl SimulatedCluster {
         seed: u64,
         canary: InjectedClusterBug,
         swarm: Option<SeedDerivedConfig>,
-        has_autopilot: bool,
+        scenario: Scenario,
     ) -> SimulatedCluster {
         let mut random = SeededRng::new(seed);
         let mut profile = WorkloadProfile::draw(&mut random);
@@ -155,8 +185,12 @@ impl SimulatedCluster {
         };
         let drawn = if random.below(3) == 0 { 5 } else { 3 };
         // Some runs start as a single-node cluster that others join.
-        let count = if seed % 8 == 5 { 1 } else { drawn };
-        plan.roles = has_autopilot.then_some(AutoMembershipFlagPlan {
+        let is_alone = seed % 8 == 5 && scenario != Scenario::Failovers;
+        let count = if is_alone { 1 } else { drawn };
+        if scenario == Scenario::Failovers {
+            plan.use_server_defaults();
+        }
+        plan.roles = (scenario == Scenario::Autopilot).then_some(AutoMembershipFlagPlan {
             seed,
             initial_members: count,
             drops_learner_first: canary == InjectedClusterBug::VoterFirst,
@@ -199,11 +233,13 @@ impl SimulatedCluster {
         }
     }
 
-    fn run(&mut self) -> Result<(), String> {
+    fn start_all(&mut self) -> Result<(), String> {
         let ids: Vec<u64> = self.members.keys().copied().collect();
-        for id in ids {
-            self.start(id)?;
-        }
+        ids.into_iter().try_for_each(|id| self.start(id))
+    }
+
+    fn run(&mut self) -> Result<(), String> {
+        self.start_all()?;
         while self.now_us < self.nemesis.ends_us {
             self.step()?;
             self.inject_faults()?;
@@ -269,6 +305,9 @@ impl SimulatedCluster {
         core.node().set_sends_early(early);
         if let InjectedClusterBug::BoundProposals(bug) = self.canary {
             core.inject_bound_proposal_bug(bug);
+        }
+        if let InjectedClusterBug::Failover(bug) = self.canary {
+            core.node().inject_failover_bug(bug);
         }
         if let InjectedClusterBug::Without(safeguard) = self.canary {
             core.autopilot().disable_safeguard(safeguard);

@@ -89,6 +89,7 @@ impl SimulationRun {
             id,
             payload,
             quota_bytes,
+            deadline: None,
         };
         core.handle(0, request, now);
         self.in_flight.push_back(InFlightRequest {

@@ -209,6 +209,7 @@ impl Cluster {
             id: header_id,
             payload: request.encode_to_vec().into(),
             quota_bytes: 1,
+            deadline: None,
         })
     }
 

@@ -61,6 +61,12 @@ impl Client {
         }
     }
 
+    /// The member that has the client's read or write, and since when.
+    pub fn pending_operation(&self) -> Option<(u64, u64)> {
+        let waiting = self.waiting.as_ref()?;
+        matches!(waiting.kind, RequestKind::Operation(_)).then_some((waiting.member, waiting.since_us))
+    }
+
     /// Whether the client has no request in flight.
     pub fn is_idle(&self) -> bool {
         self.waiting.is_none()
@@ -205,6 +211,7 @@ impl SimulatedCluster {
             id: token,
             payload: request.encode_to_vec().into(),
             quota_bytes: quota::entry_bytes(&request),
+            deadline: None,
         };
         self.history.push(RecordedOperation {
             input: OperationInput::Write(op.clone()),

@@ -82,6 +82,11 @@ impl FaultSchedule {
         self.interval_max_us += 2_000_000;
     }
 
+    /// Leaves the choice of faults to the caller.
+    pub fn disable(&mut self) {
+        (self.next_us, self.membership) = (u64::MAX, false);
+    }
+
     /// The time at which the next fault is injected or healed.
     pub fn next_us(&self) -> u64 {
         let over = self.down.values().chain(self.full.values()).min();
@@ -212,7 +217,7 @@ impl SimulatedCluster {
     }
 
     /// Tells member `own` that the connections of member `id` have closed and its port refuses.
-    fn report_gone(&mut self, own: u64, id: u64) {
+    pub(super) fn report_gone(&mut self, own: u64, id: u64) {
         let member = self.members.get_mut(&own).expect("the member exists");
         let follows = member
             .core
