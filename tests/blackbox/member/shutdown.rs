@@ -20,6 +20,7 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(30);
 /// Enough keys for a list that is many times larger than the client's flow-control window.
 const KEYS: usize = 40;
 const VALUE_BYTES: usize = 32 << 10;
+const TIMED_OUT: &str = "graceful shutdown timed out";
 
 async fn fill(server: &Server) -> i64 {
     let channel = Channel::connect(&server.address()).await.expect("a connection");
@@ -130,11 +131,40 @@ fn client_that_does_not_read_does_not_block_shutdown() {
         let began = Instant::now();
         assert!(server.stop().success());
         assert!(began.elapsed() < SHUTDOWN_MAX, "it took {:?}", began.elapsed());
+        assert!(server.log().contains(TIMED_OUT), "the list was not waited for");
         assert!(
             stored_revision(&server) >= acknowledged,
             "the last checkpoint lacks writes"
         );
     });
+}
+
+#[test]
+fn shutdown_does_not_wait_for_a_stalled_watcher() {
+    let mut server = Server::start(Program::Ringd, &[]);
+    block_on(async {
+        fill(&server).await;
+        // The first client's flow-control window is full, and the second one's socket.
+        let mut watches = Vec::new();
+        for window in [64 << 10, 1 << 30] {
+            let channel = Channel::connect_with_windows(&server.address(), window, window).await;
+            let watch = channel.expect("a connection").stream(etcd::WATCH, &[]).await;
+            let mut watch = watch.expect("a call");
+            let create = etcd::create_watch(pb::WatchCreateRequest {
+                key: "key/".into(),
+                range_end: "key0".into(),
+                start_revision: 1,
+                ..Default::default()
+            });
+            (0..20).for_each(|_| watch.send(&create).expect("a watch"));
+            watch.next_piece().await.expect("an open call");
+            watches.push(watch);
+        }
+        // This blocks the runtime, so the clients neither read nor answer the shutdown's ping.
+        std::thread::sleep(Duration::from_millis(500));
+        assert!(server.stop().success());
+    });
+    assert!(!server.log().contains(TIMED_OUT), "{}", server.log());
 }
 
 #[test]

@@ -1,0 +1,143 @@
+//! A cluster feature is on exactly while every member supports it, and stays so through restarts, snapshots and exports.
+
+use std::{
+    process::Command,
+    thread,
+    time::{Duration, Instant},
+};
+
+use ringd::proto::etcdserverpb as pb;
+
+use crate::support::{
+    block_on,
+    cli::{CliProgram, RINGCTL},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
+    conversion::export,
+    etcd::{MEMBER_ADD, MEMBER_REMOVE, PUT, put},
+    failover::FailoverClient,
+    server::Program,
+};
+
+const FAILOVER: &str = r#"ringd_cluster_feature_enabled{name="failover"}"#;
+/// Keeps the log short, so that a lagging member soon needs a snapshot.
+const SHORT_LOG: [&str; 2] = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
+
+/// The sum of a member's series that start with `series`.
+pub fn metric(cluster: &Cluster, member: usize, series: &str) -> u64 {
+    let metrics = cluster.members[member].http_body("/metrics").unwrap_or_default();
+    let lines = metrics.lines().filter(|line| line.starts_with(series));
+    let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+    values.sum::<f64>() as u64
+}
+
+/// Waits until these members report the feature `failover` as on, or as off.
+pub fn await_failover(cluster: &Cluster, members: &[usize], is_on: bool) {
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
+    for member in members {
+        while metric(cluster, *member, FAILOVER) != u64::from(is_on) {
+            assert!(Instant::now() < deadline, "failover is not {is_on} on member {member}");
+            thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+fn call<R: prost::Message + Default>(cluster: &Cluster, method: &str, request: &impl prost::Message) -> R {
+    block_on(FailoverClient::new(cluster.addresses()[..1].to_vec(), 0).call(method, request))
+}
+
+#[test]
+fn feature_is_stored_and_reported() {
+    let mut cluster = Cluster::of_three(Program::Ringd);
+    await_failover(&cluster, &[0, 1, 2], true);
+    let endpoints = format!("--endpoints={}", cluster.members[0].address());
+    let status = |format: &str| {
+        let arguments = [&endpoints, "--command-timeout=60s", "endpoint", "status", "-w", format];
+        let output = Command::new(RINGCTL).args(arguments).output().expect("ringctl runs");
+        [output.stdout, output.stderr].map(|text| String::from_utf8(text).expect("text"))
+    };
+    assert!(status("json")[0].contains(r#""ClusterFeatures":["failover"]"#));
+    assert!(status("table")[0].contains("failover") && status("fields")[0].contains("[failover]"));
+    let [line, note] = status("simple");
+    assert!(
+        line.ends_with(", false\n") && note.contains(": failover"),
+        "{line}{note}"
+    );
+    let as_etcdctl = cluster.run_cli(CliProgram::Ringctl, &[0], &["endpoint", "status", "-w", "table"]);
+    assert!(!as_etcdctl.out.contains("failover"), "{as_etcdctl:?}");
+
+    // No leader could turn it on again without the third member, which has advertised nothing to these processes.
+    assert!(cluster.members[0].stop().success());
+    cluster.members[1..].iter_mut().for_each(|member| member.kill());
+    (cluster.members[..2].iter_mut()).for_each(|member| member.spawn().expect("a member restarts"));
+    cluster.wait();
+    await_failover(&cluster, &[0, 1], true);
+}
+
+#[test]
+fn feature_arrives_in_a_snapshot() {
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &SHORT_LOG);
+    cluster.bootstrap();
+    cluster.wait();
+    await_failover(&cluster, &[0, 1, 2], true);
+    cluster.members[2].kill();
+    for number in 0..200 {
+        let _: pb::PutResponse = call(&cluster, PUT, &put(format!("{number}"), vec![b'v'; 100_000]));
+    }
+    cluster.members[2].restart();
+    block_on(cluster.settle());
+    assert!(metric(&cluster, 2, "etcd_network_snapshot_receive_success") > 0);
+    await_failover(&cluster, &[2], true);
+}
+
+#[test]
+fn feature_is_off_while_etcd_is_a_member() {
+    let mut cluster = Cluster::of_three(Program::Ringd);
+    await_failover(&cluster, &[0, 1, 2], true);
+    let etcd = cluster.prepare(Program::Reference, "four");
+    let add = pb::MemberAddRequest {
+        peer_ur_ls: vec![cluster.members[etcd].peer_url()],
+        is_learner: true,
+    };
+    let added: pb::MemberAddResponse = call(&cluster, MEMBER_ADD, &add);
+    assert_eq!(
+        metric(&cluster, 0, FAILOVER),
+        0,
+        "the addition's own entry turns it off"
+    );
+    cluster.members[etcd].spawn().expect("etcd starts");
+    // etcd replays the entry that turned the feature on.
+    let revision = |member| block_on(cluster.status(member)).and_then(|status| Some(status.header?.revision));
+    let _: pb::PutResponse = call(&cluster, PUT, &put("key", "value"));
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
+    while revision(etcd) != revision(0) {
+        assert!(Instant::now() < deadline, "{}", cluster.members[etcd].log());
+        thread::sleep(Duration::from_millis(50));
+    }
+    await_failover(&cluster, &[0, 1, 2], false);
+
+    let id = added.member.expect("the new member").id;
+    let _: pb::MemberRemoveResponse = call(&cluster, MEMBER_REMOVE, &pb::MemberRemoveRequest { id });
+    await_failover(&cluster, &[0, 1, 2], true);
+}
+
+#[test]
+fn feature_follows_an_export_to_etcd_and_the_way_back() {
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
+    cluster.members[2].set_arguments(&[]);
+    cluster.bootstrap();
+    cluster.wait();
+    await_failover(&cluster, &[0, 1, 2], true);
+    assert!(cluster.members[2].stop().success());
+    export(&mut cluster.members[2], Program::Reference);
+    cluster.members[2].restart();
+    await_failover(&cluster, &[0, 1], false);
+    block_on(cluster.transfer_leadership(2));
+    let _: pb::PutResponse = call(&cluster, PUT, &put("key", "through etcd"));
+    block_on(cluster.settle());
+
+    cluster.members[2].stop();
+    cluster.members[2].set_program(Program::Ringd);
+    cluster.members[2].restart();
+    await_failover(&cluster, &[0, 1, 2], true);
+    block_on(cluster.settle());
+}
