@@ -6,7 +6,8 @@ nothing failed. Without --etcd the reference is etcd 3.7.5, built from its Go mo
 from PyPI.
 
 Without options it measures what PERF.md shows, in about an hour. The groups can run separately: --only apiserver,
---only objects, --only small. A group runs its default workloads, marked with * below, or with --full all of them.
+--only objects, --only leader-faults, --only small. A group runs its default workloads, marked with * below, or with
+--full all of them.
 
 What comes out, in target/compare/<time>/: report.html, tables.md, results.json, and hdr/ with each run's latencies.
 Ends with 1 when a check failed.
@@ -24,7 +25,7 @@ import subprocess
 import sys
 import time
 
-from . import apiserver, grpc, network, objects, publish, replica, report, scenarios, tables
+from . import apiserver, grpc, leader_faults, network, objects, publish, replica, report, scenarios, tables
 from .figures import OURS, OURS_ON_EPOLL, ROUNDS_MIN, SECONDS_MIN
 from .machine import ROOT, TARGET, Failure, command_line, disk, memory_bytes, results_folder
 from .object_runs import Extent, ObjectRuns
@@ -47,6 +48,7 @@ def listed(workloads):
 def parse():
     epilog = f"{apiserver.NAME}: " + ", ".join(f"{each.name}*" for each in apiserver.TOPOLOGIES)
     epilog += f"\n{objects.NAME}: {listed(objects.WORKLOADS)}"
+    epilog += f"\n{leader_faults.NAME}: " + ", ".join(f"{each.workload}*" for each in leader_faults.CLIENTS)
     epilog += f"\n{scenarios.SMALL_NAME}: the groups " + ", ".join(stage.name for stage in scenarios.STAGES)
     epilog += "".join(f"\n{stage.name}: {listed(stage.scenarios)}" for stage in scenarios.STAGES)
     epilog += f"\n{scenarios.FAILOVER_NAME}: kills of the leader of three members, a part of {scenarios.CLUSTER.name}"
@@ -99,7 +101,7 @@ def parse():
     names |= {each.name for stage in scenarios.STAGES for each in stage.scenarios}
     names |= {f"{each.name}-curve" for stage in scenarios.STAGES for each in stage.curves}
     names |= {f"{each.name}-sweep" for each in scenarios.SWEEPS} | {scenarios.FAILOVER_NAME} | objects.NAMES
-    names |= {replica.NAME, scenarios.SMALL_NAME} | apiserver.NAMES
+    names |= {replica.NAME, scenarios.SMALL_NAME} | apiserver.NAMES | leader_faults.NAMES
     if replica.NAME in arguments.only and (len(arguments.only) > 1 or arguments.tls):
         parser.error(f"--only {replica.NAME} prints a table of its own: run it alone, and without --tls")
     for name in arguments.only:
@@ -147,10 +149,11 @@ def build_apiserver_bench(arguments, settings):
     if arguments.apiserver_bench:
         return arguments.apiserver_bench.resolve()
     is_used = apiserver.selected(settings.only) or objects.CLOUD in objects.selected(settings.only, settings.form)
-    if not is_used or arguments.quick and not apiserver.NAMES & set(settings.only):
+    is_named = (apiserver.NAMES | leader_faults.NAMES) & set(settings.only)
+    if not is_named and (not is_used or arguments.quick):
         return None
     if not shutil.which("go"):
-        if apiserver.NAMES & set(settings.only):
+        if is_named:
             raise Failure("the apiserver benchmark is built with Go: install it, or pass --apiserver-bench PATH")
         say("Go is not installed: the apiserver benchmark is left out")
         return None
@@ -245,13 +248,20 @@ def write(results, output):
 
 
 def compare_kubernetes(comparison, apiserver_bench):
-    """Runs the groups apiserver and objects, whose time does not count against the minutes of the rest."""
+    """Runs the groups apiserver, objects and leader-faults, whose time does not count against the minutes of the rest."""
     settings, began = comparison.settings, time.monotonic()
     if apiserver_bench and (topologies := apiserver.selected(settings.only)):
         apiserver.run(comparison, apiserver_bench, topologies, settings.rounds, settings.seconds)
     if workloads := objects.selected(settings.only, settings.form):
         extent = Extent(settings.seconds, settings.rounds, settings.keys, settings.form == "quick")
         ObjectRuns(comparison, extent, apiserver_bench).run(workloads)
+    if apiserver_bench and (faults := leader_faults.selected(settings.only)):
+        client = apiserver_bench.with_name("steady-client")
+        # Its client has no TLS; and a benchmark that was given by its path may come without it.
+        if client.exists() and grpc.TLS not in os.environ:
+            leader_faults.run(comparison, client, faults, settings.rounds, settings.seconds)
+        else:
+            say(f"{leader_faults.NAME} is left out: it needs {client}, and runs without --tls")
     comparison.deadline += time.monotonic() - began
     comparison.progress.began = time.monotonic()
 

@@ -6,11 +6,25 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from . import apiserver, figures, headlines, network, objects, scenarios, small_values, stages, summary, tables
+from . import (
+    apiserver,
+    figures,
+    headlines,
+    leader_faults,
+    network,
+    objects,
+    scenarios,
+    small_values,
+    stages,
+    summary,
+    tables,
+)
 from .figures import OURS, OURS_ON_EPOLL, Json
 from .machine import ROOT, TARGET, Failure
 
 COMMAND_HEADINGS = ["command", "commit", "rounds", "cores busy before", "checks that hold"]
+# The groups that keep their workloads in a part of the results of their own.
+GROUPS = (apiserver.NAME, leader_faults.NAME, objects.NAME)
 # The tables of docs/measurements.md, by a string that only their command contains.
 OWN_TABLES = {
     "--tls": "Calls with TLS",
@@ -74,7 +88,7 @@ def part_refusal(about: Json) -> str | None:
 
 def parts_of(results: Json) -> Iterator[tuple[str, Json]]:
     """Each workload of a comparison by name, with its `runs` by server, its `problems` and, if timed, its `seconds`."""
-    for group in (apiserver.NAME, objects.NAME):
+    for group in GROUPS:
         yield from results.get(group, {}).get("workloads", {}).items()
 
     def problems(stage: str) -> list[str]:
@@ -156,6 +170,7 @@ def update(root: pathlib.Path = ROOT, target: pathlib.Path = TARGET) -> list[str
             readme.read_text(),
             reads=headline_table("through the apiserver's watch cache", headlines.READS, main),
             load=headline_table("workload", headlines.LOAD, main),
+            faults=faults_table(main),
         ),
         measurements: with_supplementary_tables(measurements.read_text(), variants, others),
     }
@@ -179,6 +194,12 @@ def replaced(text: str, **regions: str) -> str:
 def headline_table(heading: str, wanted: tuple[headlines.Headline, ...], selection: Selection) -> str:
     rows = headlines.rows(wanted, selection.parts, selection.servers)
     return str(tables.markdown_table([heading, *selection.servers], rows)) if rows else "Not measured."
+
+
+def faults_table(selection: Selection) -> str:
+    servers = [OURS, selection.servers[-1]]
+    rows = leader_faults.headline_rows(selection.parts, servers)
+    return str(tables.markdown_table(["failed writes; slowest call", *servers], rows)) if rows else "Not measured."
 
 
 def machine_part(selection: Selection) -> str:
@@ -207,7 +228,7 @@ def run_row(results: Json, rounds: str) -> list[str]:
 
 
 def figures_part(selection: Selection) -> str:
-    kubernetes = {group: selection.group(group) for group in (apiserver.NAME, objects.NAME)}
+    kubernetes = {group: selection.group(group) for group in GROUPS}
     taken = {name for group in kubernetes.values() for name in group["workloads"]}
     small = {name: about for name, about in selection.parts.items() if name not in taken}
     found = [*tables.kubernetes_tables(kubernetes), *small_values.tables(small, selection.servers[-1])]

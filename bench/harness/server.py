@@ -44,11 +44,11 @@ class Server:
     people by `name`. `program` is a path, or one with flags behind it. The load has the cores behind them, or the
     machine's last."""
 
-    def __init__(self, name, program, directory, loader=TARGET / "release/ringd-bench", peer=None, cores=1, place=None):
+    def __init__(self, name, program, directory, loader=TARGET / "release/ringd-bench", peer=None, cores=1, place=None, logs=None):
         self.name, self.program, self.loader = name, program, loader
         self.load_core, self.load_threads = place_of_load(cores, os.cpu_count())
         plain = "".join(letter if letter.isalnum() or letter in ".-" else "-" for letter in name)
-        self.log, self.data = directory / f"{plain}.log", directory / plain
+        self.log, self.data = (logs or directory) / f"{plain}.log", directory / plain
         if place is None:
             client, listen = free_ports(2)
             place = Place("default", client, {"default": listen})

@@ -13,7 +13,7 @@ from .machine import ROOT, Failure
 STORED = pathlib.Path(__file__).resolve().parent / "testdata/results.json"
 REGION = "<!-- {0}: written by scripts/compare.sh --update-perf -->\n<!-- end of {0} -->\n"
 DOCUMENTS = {
-    "README.md": f"# ringd\n{REGION.format('reads')}Text between.\n{REGION.format('load')}",
+    "README.md": f"# ringd\n{REGION.format('reads')}Text between.\n{REGION.format('load')}{REGION.format('faults')}",
     **{name: (ROOT / name).read_text() for name in ("PERF.md", "docs/measurements.md")},
 }
 SERVERS = ["ringd", "ringd on epoll", "etcd 3.7.5"]

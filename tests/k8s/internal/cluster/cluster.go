@@ -116,7 +116,17 @@ func (m *Member) Kill() {
 	<-m.exited
 }
 
-// Restart starts a killed member, and waits until it is healthy.
+// Stop sends SIGTERM, and waits for the exit.
+func (m *Member) Stop(t *testing.T) {
+	require.NoError(t, m.process.Signal(syscall.SIGTERM))
+	select {
+	case <-m.exited:
+	case <-time.After(timeout):
+		t.Fatalf("the member at %s did not exit", m.Address)
+	}
+}
+
+// Restart starts a killed or stopped member, and waits until it is healthy.
 func (m *Member) Restart(t *testing.T) {
 	m.spawn(t)
 	m.waitUntilHealthy(t)
@@ -129,7 +139,7 @@ func (m *Member) IsRingd(t *testing.T) bool {
 	return strings.Contains(metrics, "\nringd_")
 }
 
-// Metric returns the value of a metric without labels, or 0 if the member is down or does not have it.
+// Metric returns the value of a series, or 0 if the member is down or does not have it.
 func (m *Member) Metric(name string) float64 {
 	metrics, _ := m.get("/metrics")
 	_, rest, _ := strings.Cut(metrics, "\n"+name+" ")
