@@ -134,6 +134,8 @@ def fresh_cluster(comparison: Comparison, name: str, fault: Fault) -> Iterator[C
     ports = iter(free_ports(2 * len(MEMBERS)))
     peers = {member: next(ports) for member in MEMBERS}
     program, members = comparison.programs[name], []
+    # Otherwise the file system would discard the last round's files during this one.
+    os.sync()
     with comparison.directory() as directory, contextlib.ExitStack() as stack:
         for member in MEMBERS:
             is_stalled = fault.inject is stall_disk
