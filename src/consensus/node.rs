@@ -119,7 +119,8 @@ pub struct Node {
     is_disk_stalled: bool,
     /// The receiver, term and index of the last acknowledgement that had to wait for the WAL and has no receipt.
     held_acknowledgement: Option<(u64, u64, u64)>,
-    /// A `MsgTimeoutNow` that raft refused because a membership change was not applied, and the last index at that time.
+    /// A `MsgTimeoutNow` that raft refused because a membership change was not applied, and the last index at that
+    /// time.
     refused_transfer: Option<(Message, u64)>,
     election_ticks: usize,
     /// The members that are passed over when a leader chooses its successor.

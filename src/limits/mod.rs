@@ -561,6 +561,8 @@ pub const LEADER_LOSS_TURN: std::time::Duration = std::time::Duration::from_mill
 /// How long such a voter grants pre-votes before it follows that leader again, and how long any member may be without a
 /// leader before it refuses the calls that require one.
 pub const LEADER_LOSS_WINDOW: std::time::Duration = std::time::Duration::from_millis(200);
+/// Ticks for which a follower waits for the leader to turn on the cluster features, before it proposes them itself.
+pub const FEATURE_REPAIR_TICKS: u32 = 30;
 /// Entries that a member with a stalled WAL write receives and applies beyond its last durable one.
 pub const STALLED_WAL_ENTRIES_MAX: u64 = 1 << 16;
 /// Capacity of the message queues between raft and the peer transport.
@@ -620,7 +622,7 @@ pub const PAGE_CACHE_BYTES_MIN: usize = 64 << 20;
 pub const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 /// Time allowed at shutdown for connections to close gracefully.
 pub const SHUTDOWN_CONNECTIONS: std::time::Duration = std::time::Duration::from_secs(5);
-/// How long a shutdown waits for a client that reads nothing and is owed no response, such as a stalled watcher.
+/// How long a shutdown waits for a stalled watcher that has no other call in flight.
 pub const SHUTDOWN_SILENT_CLIENT: std::time::Duration = std::time::Duration::from_millis(500);
 /// Time allowed at shutdown for a thread that serves client connections to exit.
 pub const SHUTDOWN_CORE: std::time::Duration = std::time::Duration::from_secs(8);

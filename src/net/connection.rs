@@ -54,6 +54,8 @@ pub(super) struct Connection {
     pub(super) paused: bool,
     /// Wakes the connection's read task when it may read from the socket again.
     pub(super) resume: Rc<Notify>,
+    /// If a shutdown has ended one of its streams: since when it has had no other call.
+    pub(super) expendable_since: Option<Duration>,
 }
 
 impl Connection {

@@ -5,6 +5,7 @@ use super::handler::RequestHandler;
 use super::ids::{ClientInfo, ConnectionKey};
 use super::local_events;
 use super::options::ConnectionOptions;
+use super::shutdown;
 use super::table::Net;
 use crate::limits::{self, tls::HANDSHAKE_TIMEOUT};
 use crate::reactor::accept::{AcceptedConnection, AcceptedReceiver};
@@ -150,16 +151,15 @@ impl<H: RequestHandler> Connections<H> {
     /// Shuts down gracefully: notifies the handler and the peers, waits at most `bound` for calls to complete, and
     /// closes the remaining connections. Stop the acceptor first.
     pub async fn shutdown(&self, bound: Duration) {
-        let began = self.drive(|driver| {
+        self.drive(|driver| {
             // GOAWAY goes first, so that a client whose stream ends opens the next one elsewhere.
-            driver.announce_shutdown();
+            shutdown::announce(driver);
             driver.handler.shutting_down(&mut driver.net);
-            driver.net.now()
         });
         let until = Instant::now() + bound;
         while Instant::now() < until && !self.shared.driver.borrow().net.connections.is_empty() {
             serve::sleep(Duration::from_millis(5)).await;
-            self.drive(|driver| driver.close_silent(began));
+            self.drive(shutdown::close_silent);
         }
         self.drive(|driver| {
             let slots: Vec<usize> = driver.net.connections.iter().map(|(slot, _)| slot).collect();

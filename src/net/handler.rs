@@ -90,7 +90,7 @@ pub trait RequestHandler: 'static {
         None
     }
 
-    /// The server is shutting down. Finish the calls that would not complete by themselves. Calls that clients have sent
-    /// before they learn of it still arrive.
+    /// The server is shutting down. Finish the calls that would not complete by themselves. Calls that clients have
+    /// sent before they learn of it still arrive.
     fn shutting_down(&mut self, net: &mut Net);
 }

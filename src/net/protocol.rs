@@ -32,8 +32,6 @@ pub(super) struct Http1State {
     pub(super) upgrade_input: Option<Rc<Notify>>,
     /// After a protocol upgrade, the bytes of an incomplete message that the reading task has buffered.
     pub(super) unfinished: usize,
-    /// Whether a shutdown has ended the stream that the response carries.
-    pub(super) is_expendable: bool,
 }
 
 /// The state of the response to the current request.
@@ -58,7 +56,6 @@ impl Http1State {
             input_ended: false,
             upgrade_input: None,
             unfinished: 0,
-            is_expendable: false,
         }
     }
 

@@ -308,6 +308,18 @@ impl Net {
         }
     }
 
+    /// Marks a call that the shutdown ends and that its client resumes elsewhere, such as a watch. The shutdown does
+    /// not wait for a client that has stopped reading it.
+    pub fn set_expendable(&mut self, call: Call) {
+        let Some(slot) = self.find(call.connection) else { return };
+        let now = self.now();
+        let connection = &mut self.connections[slot];
+        connection.expendable_since = Some(now);
+        if let (ConnectionProtocol::Grpc(grpc), GrpcCallLocator::Stream(id)) = (&mut connection.protocol, call.id) {
+            grpc.http().set_expendable(id);
+        }
+    }
+
     /// The bytes buffered for all clients: received but not dispatched, queued, or waiting to be sent.
     pub fn buffered_bytes(&self) -> usize {
         self.connections
@@ -382,6 +394,7 @@ impl Net {
             has_backlog: false,
             paused: false,
             resume: resume.clone(),
+            expendable_since: None,
         });
         let slot = u32::try_from(slot).expect("descriptors are fewer than 2^32");
         (ConnectionKey { slot, generation }, resume)

@@ -220,10 +220,8 @@ impl ServeCores {
             let _ = accepted_sender.send((receiver, accept_doorbell));
             cores.serving.push(core);
             cores.targets.push(target);
-            cores
-                .ports
-                .cores
-                .push(ServeCoreMailboxes::new(request_receiver, reply_sender));
+            let mailboxes = ServeCoreMailboxes::new(request_receiver, reply_sender);
+            cores.ports.cores.push(mailboxes);
             cores.stops.push(ServeCoreStopHandle { flag: stop, doorbell });
         }
         let stats = thread_stats::collect(&cores.serving, &member.activity, &cores.ports, &cores.targets);

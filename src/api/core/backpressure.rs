@@ -49,6 +49,8 @@ pub(super) struct WriteBackpressure {
     interval: RecentWriteLatency,
     /// No write completed in the last measurement interval, although some were in flight.
     is_stalled: bool,
+    /// The leader that the latencies were measured with.
+    leader: u64,
 }
 
 /// Write completions and latency since the in-flight limit was last updated.
@@ -71,6 +73,7 @@ impl WriteBackpressure {
             per_connection: Vec::new(),
             interval: RecentWriteLatency::default(),
             is_stalled: false,
+            leader: 0,
         }
     }
 
@@ -138,6 +141,17 @@ impl WriteBackpressure {
         *shortest_wait = Some(shortest_wait.map_or(waited, |shortest| shortest.min(waited)));
     }
 
+    /// Starts measuring anew if the leader has changed: writes that waited for an election say nothing about the log.
+    pub fn set_leader(&mut self, leader: u64, now: Duration) {
+        if leader != 0 && std::mem::replace(&mut self.leader, leader) != leader {
+            (self.current_limit, self.is_stalled) = (self.limits.count, false);
+            self.interval = RecentWriteLatency {
+                end: now + WRITE_LATENCY_INTERVAL,
+                ..RecentWriteLatency::default()
+            };
+        }
+    }
+
     /// Recomputes the limit on writes in flight at the end of a measurement interval.
     pub fn update(&mut self, now: Duration) {
         if now < self.interval.end {
@@ -174,6 +188,19 @@ mod tests {
         bytes: 32 << 20,
     };
     const STEP: Duration = Duration::from_millis(10);
+
+    #[test]
+    fn waiting_for_an_election_does_not_lower_the_limit() {
+        for (next_leader, expected) in [(1, WriteAdmission::Reject), (2, WriteAdmission::Accept)] {
+            let mut writes = WriteBackpressure::new(LIMITS);
+            writes.set_leader(1, Duration::ZERO);
+            (0..200).for_each(|_| writes.add(0, 1));
+            writes.remove(0, 1, WRITE_LATENCY_INTERVAL);
+            writes.set_leader(next_leader, WRITE_LATENCY_INTERVAL);
+            writes.update(WRITE_LATENCY_INTERVAL);
+            assert_eq!(writes.admit(0), expected);
+        }
+    }
 
     /// A simulated raft log that completes a fixed number of writes per step, in order, and clients that try to send
     /// more.

@@ -131,7 +131,8 @@ impl LogClient {
         self.writes.resumable_connections()
     }
 
-    pub(super) fn update_backpressure(&mut self, now: Duration) {
+    pub(super) fn update_backpressure(&mut self, leader: u64, now: Duration) {
+        self.writes.set_leader(leader, now);
         self.writes.update(now);
     }
 

@@ -190,7 +190,7 @@ impl ApiCore {
     /// Fails the requests that have exceeded the request timeout. Called periodically.
     pub fn expire_requests(&mut self, net: &mut Net) {
         let now = net.now();
-        self.log.update_backpressure(now);
+        self.log.update_backpressure(self.settings.raft_status.leader(), now);
         self.resume_delayed(net);
         for key in self.log.expired_keys(now, self.reads.compact_revision()) {
             let waiter = self.log.remove(key, now);

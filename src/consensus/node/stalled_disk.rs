@@ -4,8 +4,8 @@
 //! get ahead of the WAL, since it waits for a write that is queued behind the stalled one.
 //!
 //! A follower can't acknowledge entries meanwhile, and the leader would soon stop sending any. So it sends receipts: a
-//! `MsgHeartbeatResp` whose `index` is that of the acknowledgement it holds back. A receipt only opens the leader's send
-//! window, and never counts toward a quorum.
+//! `MsgHeartbeatResp` whose `index` is that of the acknowledgement it holds back. A receipt only opens the leader's
+//! send window, and never counts toward a quorum.
 
 use super::{FailoverBug, Node};
 use raft::ProgressState;

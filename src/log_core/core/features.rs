@@ -2,7 +2,7 @@
 
 use super::LogCore;
 use crate::consensus::node::quorum;
-use crate::limits::{LEADER_LOSS_WINDOW, STALLED_WAL_ENTRIES_MAX};
+use crate::limits::{FEATURE_REPAIR_TICKS, LEADER_LOSS_WINDOW, STALLED_WAL_ENTRIES_MAX};
 use crate::log_core::membership::conf_change;
 use crate::log_core::replication::proposals::Proposal;
 use crate::state::features::ClusterFeature;
@@ -15,24 +15,30 @@ impl LogCore {
         self.features.usable(self.state.members()).contains(feature)
     }
 
-    /// On the leader: proposes the features that all members support, if the log has others.
+    /// Proposes the features that all members support, if the log has others.
     pub(super) fn update_features(&mut self, now: Duration) {
         let (node, members) = (self.replica.node(), self.state.members());
-        // With no change pending, the entry applies to exactly these members.
         let is_settled = !node.has_pending_conf_change() && node.transferee().is_none();
-        if !node.is_leader() || self.state.applied_term() != node.term() || !is_settled || self.shutdown.has_begun() {
+        if node.leader() == 0 || self.state.applied_term() != node.term() || !is_settled || self.shutdown.has_begun() {
             return;
         }
-        let (Some(own), Some(features)) = (members.get(node.id()), self.features.change(members, node.id())) else {
+        let features = match node.is_leader() {
+            true => self.features.change(members, node.id()),
+            false if node.is_apply_behind() => None,
+            false => (self.features).repair(members, node.id(), FEATURE_REPAIR_TICKS * self.ticker.interval(), now),
+        };
+        let (Some(own), Some(features)) = (members.get(node.id()), features) else {
             return;
         };
         let id = self.proposals.next_internal_id();
         let proposal = Proposal {
             waiter: None,
             id,
-            payload: conf_change::encode_features(own, features, id).encode_to_vec().into(),
+            payload: conf_change::encode_features(own, members, features, id)
+                .encode_to_vec()
+                .into(),
             deadline: now,
-            leader_only: true,
+            leader_only: false,
         };
         self.proposals.submit_conf_change(proposal, node, &mut self.replies);
     }

@@ -27,7 +27,15 @@ struct ConfChangeContext {
     learners_max: Option<usize>,
     /// A ringd extension that etcd ignores: the cluster features that an update turns on.
     #[serde(rename = "clusterFeatures", default, skip_serializing_if = "Option::is_none")]
-    cluster_features: Option<FeatureSet>,
+    cluster_features: Option<FeatureChange>,
+}
+
+/// A change of the cluster features.
+#[derive(Debug, Serialize, Deserialize)]
+struct FeatureChange {
+    names: FeatureSet,
+    /// The IDs of the members that support them. The change has no effect if there is another member by then.
+    members: Vec<u64>,
 }
 
 /// The `ConfChange` context of a voter's removal in favor of a standby. A ringd extension: etcd never reads the context
@@ -49,21 +57,24 @@ pub fn encode_replacement(voter: u64, standby: u64, id: u64) -> ConfChange {
     }
 }
 
-/// Encodes a change of the cluster features, as an update that leaves the voter `leader` as it is.
-pub fn encode_features(leader: &Member, features: FeatureSet, id: u64) -> ConfChange {
+/// Encodes a change of the cluster features, as an update that leaves the member `own` as it is.
+pub fn encode_features(own: &Member, members: &Members, features: FeatureSet, id: u64) -> ConfChange {
     let context = ConfChangeContext {
         member: Member {
-            id: leader.id,
-            peer_urls: leader.peer_urls.clone(),
+            id: own.id,
+            peer_urls: own.peer_urls.clone(),
             ..Member::default()
         },
         is_promote: false,
         learners_max: None,
-        cluster_features: Some(features),
+        cluster_features: Some(FeatureChange {
+            names: features,
+            members: members.iter().map(|member| member.id).collect(),
+        }),
     };
     ConfChange {
         change_type: kind::UPDATE,
-        node_id: leader.id,
+        node_id: own.id,
         context: serde_json::to_vec(&context).expect("a member is JSON").into(),
         id,
     }
@@ -250,8 +261,13 @@ fn apply_validated(
             }),
             kind::UPDATE,
         ) => {
-            tracing::info!(features = Vec::from(features).join(","), "updated cluster features");
-            members.set_features(features);
+            if members.iter().all(|member| features.members.contains(&member.id)) {
+                tracing::info!(
+                    features = Vec::from(features.names).join(","),
+                    "updated cluster features"
+                );
+                members.set_features(features.names);
+            }
         }
         (Some(context), kind::UPDATE) => members.set_peer_urls(id, context.member.peer_urls),
         (Some(context), kind) => members.add(Member {
@@ -260,4 +276,29 @@ fn apply_validated(
         }),
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// WALs hold this context, so later releases must read it.
+    #[test]
+    fn feature_change_keeps_its_stored_form() {
+        let mut members = Members::default();
+        for id in [1, 2] {
+            let peer_urls = vec![format!("http://{id}:2380")];
+            members.add(Member {
+                id,
+                peer_urls,
+                ..Member::default()
+            });
+        }
+        let change = encode_features(members.get(1).unwrap(), &members, FeatureSet::ALL, 7);
+        let context: serde_json::Value = serde_json::from_slice(&change.context).unwrap();
+        assert_eq!((change.change_type, change.node_id), (kind::UPDATE, 1));
+        assert_eq!(context["peerURLs"].to_string(), r#"["http://1:2380"]"#);
+        let stored = serde_json::json!({"names": ["failover"], "members": [1, 2]});
+        assert_eq!(context["clusterFeatures"], stored);
+    }
 }

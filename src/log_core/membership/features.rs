@@ -3,22 +3,32 @@
 //! Members advertise their features when they open a stream. The leader changes the set by a `ConfChange` that updates
 //! its own record, which etcd and older releases apply as an update without effect. Adding a member turns all features
 //! off at that entry's index, until the new member has advertised its own.
+//!
+//! A member that has run as etcd or an older release may have lost the set while the others kept it. It then proposes
+//! the set again.
 
 use crate::state::features::FeatureSet;
 use crate::state::members::Members;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The features that each member supports.
 pub struct FeatureSupport {
     own: FeatureSet,
     /// The last advertisement of each peer, which outlasts its connection.
     peers: BTreeMap<u64, FeatureSet>,
+    /// Since when this follower has lacked features that all members support.
+    lacking_since: Option<Duration>,
 }
 
 impl FeatureSupport {
     pub fn new(own: FeatureSet) -> FeatureSupport {
         let peers = BTreeMap::new();
-        FeatureSupport { own, peers }
+        FeatureSupport {
+            own,
+            peers,
+            lacking_since: None,
+        }
     }
 
     /// Records the features that a peer has advertised.
@@ -45,6 +55,14 @@ impl FeatureSupport {
             },
         );
         (wanted != members.features()).then_some(wanted)
+    }
+
+    /// On a follower: the features to propose, because the leader has not turned them on for `patience`.
+    pub fn repair(&mut self, members: &Members, own_id: u64, patience: Duration, now: Duration) -> Option<FeatureSet> {
+        let current = members.features();
+        let wanted = (self.change(members, own_id)).filter(|wanted| wanted.intersection(current) == current);
+        self.lacking_since = wanted.map(|_| self.lacking_since.unwrap_or(now));
+        self.lacking_since.take_if(|since| now >= *since + patience).and(wanted)
     }
 
     /// Those of `features` that no member is known to lack.
@@ -75,6 +93,8 @@ mod tests {
             (support.change(&members, 1), support.usable(&members)),
             (Some(all), none)
         );
+        let mut repair = |now| support.repair(&members, 1, Duration::from_secs(2), Duration::from_secs(now));
+        assert_eq!([10, 11, 12, 13].map(&mut repair), [None, None, Some(all), None]);
         members.set_features(all);
         assert_eq!((support.change(&members, 1), support.usable(&members)), (None, all));
         assert_eq!(

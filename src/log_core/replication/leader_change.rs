@@ -38,8 +38,8 @@ impl LeaderChangeEvidence {
         self.cause.get_or_insert(LeaderChangeCause::Gone);
     }
 
-    /// Notes the current leader, which is `own` if this member leads. If it is new, returns the cause and the time since
-    /// the previous one was last heard.
+    /// Notes the current leader, which is `own` if this member leads. If it is new, returns the cause and the time
+    /// since the previous one was last heard.
     pub fn on_leader(
         &mut self,
         leader: u64,

@@ -1,4 +1,5 @@
-//! A cluster feature is on exactly while every member supports it, and stays so through restarts, snapshots and exports.
+//! A cluster feature is on exactly while every member supports it, and stays so through restarts, snapshots and
+//! exports.
 
 use std::{
     process::Command,

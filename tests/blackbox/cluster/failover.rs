@@ -111,8 +111,8 @@ async fn use_lease(channel: &Channel) {
     assert!(lease.ttl > 0, "{lease:?}");
 }
 
-/// Runs `fault` on a leader, once or `RINGD_FAULTS` times. It must heal the fault, but only after the clients that it is
-/// given have finished: so none of their calls depends on the healing.
+/// Runs `fault` on a leader, once or `RINGD_FAULTS` times. It must heal the fault, but only after the clients that it
+/// is given have finished: so none of their calls depends on the healing.
 fn run(cluster: &mut Cluster, fault: impl AsyncFn(&mut Cluster, usize, Clients)) {
     cluster.wait();
     block_on(LocalSet::new().run_until(async {

@@ -3,8 +3,10 @@
 
 use crate::support::block_on;
 use crate::support::etcd;
-use crate::support::grpc::{Channel, Stream};
+use crate::support::frames::{END_STREAM, GOAWAY, HEADERS, RawConnection};
+use crate::support::grpc::{self, Channel, Stream};
 use crate::support::server::{Program, Server};
+use prost::Message;
 use ringd::pages::{self, PageStore};
 use ringd::proto::etcdserverpb as pb;
 use ringd::reactor::Doorbell;
@@ -137,6 +139,41 @@ fn client_that_does_not_read_does_not_block_shutdown() {
             "the last checkpoint lacks writes"
         );
     });
+}
+
+#[test]
+fn put_of_a_client_that_is_slow_to_see_goaway_is_served() {
+    let mut server = Server::start(Program::Ringd, &[]);
+    let mut client = RawConnection::connect(&server.address()).expect("a connection");
+    let deadline = Instant::now() + SHUTDOWN_MAX;
+    let next = |client: &mut RawConnection| client.next(deadline).expect("an open connection").expect("a frame");
+    // The server's settings: it has read the preface.
+    next(&mut client);
+    server.signal("TERM");
+    while next(&mut client).kind != GOAWAY {}
+    std::thread::sleep(ringd::limits::SHUTDOWN_SILENT_CLIENT * 3 / 2);
+    let fields: [(&[u8], &[u8]); 4] = [
+        (b":method", b"POST"),
+        (b":scheme", b"http"),
+        (b":path", etcd::PUT.as_bytes()),
+        (b"content-type", b"application/grpc"),
+    ];
+    client.headers(1, &fields, false).expect("a call");
+    let put = grpc::frame(&etcd::put("key", "value").encode_to_vec());
+    client.data(1, &put, true).expect("a request");
+    let mut received = Vec::new();
+    loop {
+        let frame = next(&mut client);
+        if frame.kind == HEADERS {
+            received.extend(client.fields(&frame));
+            if frame.flags & END_STREAM != 0 {
+                break;
+            }
+        }
+    }
+    assert!(received.contains(&("grpc-status".into(), "0".into())), "{received:?}");
+    drop(client);
+    assert!(server.wait_for_exit().success());
 }
 
 #[test]

@@ -175,8 +175,8 @@ impl Peer {
         self.mark_inactive(source, action, error, text);
     }
 
-    /// Reports that the peer's process is gone, if it has also closed the streams that it dialed. A port that refuses is
-    /// no evidence alone: it may be that of a proxy which restarts.
+    /// Reports that the peer's process is gone, if it has also closed the streams that it dialed. A port that refuses
+    /// is no evidence alone: it may be that of a proxy which restarts.
     pub fn report_if_gone(&self) {
         let has_stream = self.outbox.borrow().channel(MessageType::MsgAppend) != PeerChannelKind::Pipeline;
         if self.is_refusing.get() && !has_stream {

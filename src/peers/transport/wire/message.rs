@@ -10,8 +10,8 @@ use crate::limits::transport as limits;
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata};
 
-/// The type of a `MsgProp` with bound proposals, whose term is in field 15. etcd and older releases ignore this type, so
-/// they neither append such a proposal nor pass it on.
+/// The type of a `MsgProp` with bound proposals, whose term is in field 15. etcd and older releases ignore this type,
+/// so they neither append such a proposal nor pass it on.
 const BOUND_PROPOSAL: u64 = 1002;
 
 /// Maps a raftpb message type to raft-rs's. `None` unless members send it to each other.
