@@ -60,12 +60,6 @@ pub fn draw(random: &mut SeededRng, value_bytes_max: u64) -> BootOptions {
         cluster_id: CLUSTER_ID,
         member_id: MEMBER_ID,
     };
-    let member = Member {
-        id: identity.member_id,
-        name: "simulated".into(),
-        peer_urls: vec!["http://127.0.0.1:2380".into()],
-        ..Default::default()
-    };
     BootOptions {
         data_directory: DATA.into(),
         wal_directory: PathBuf::from(DATA).join("member").join("wal"),
@@ -101,10 +95,19 @@ pub fn draw(random: &mut SeededRng, value_bytes_max: u64) -> BootOptions {
             compaction_pace: Default::default(),
         },
         lessor: LessorConfig::default(),
-        member: member.clone(),
-        initial_members: vec![member],
+        member: own_record(),
+        initial_members: vec![own_record()],
         initial_tick_advance: 0,
         cluster_version: "3.7.0".into(),
         readers: ActiveReadRevisions::new(1),
+    }
+}
+
+fn own_record() -> Member {
+    Member {
+        id: MEMBER_ID,
+        name: "simulated".into(),
+        peer_urls: vec!["http://127.0.0.1:2380".into()],
+        ..Default::default()
     }
 }
