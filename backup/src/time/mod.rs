@@ -1,6 +1,8 @@
 //! Wall-clock times.
 
-use chrono::{DateTime, FixedOffset, SecondsFormat};
+mod absolute;
+
+use chrono::{DateTime, Local, SecondsFormat, TimeZone};
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
@@ -13,15 +15,16 @@ impl Timestamp {
         Timestamp(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as i64)
     }
 
-    /// Parses RFC 3339, or a duration before `now` such as `10m ago`.
+    /// Parses a date and time with a zone, or a duration before `now` such as `10m ago`.
     pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp, String> {
         let text = text.trim();
         let parsed = match text.to_ascii_lowercase().strip_suffix("ago") {
             Some(duration) => parse_duration(&text[..duration.len()]).map(|duration| now.minus(duration)),
-            // Unlike strict RFC 3339, this also accepts the zones `+0100` and `UTC`. ISO 8601 allows a decimal comma.
-            None => (text.replace(',', ".").parse::<DateTime<FixedOffset>>())
-                .map(|time| Timestamp(time.timestamp_micros()))
-                .map_err(|error| error.to_string()),
+            None => absolute::parse(text, |time, offset| {
+                Local.offset_from_utc_datetime(&time).local_minus_utc() == offset
+            })
+            .map(Timestamp)
+            .map_err(|error| error.to_string()),
         };
         parsed.map_err(|cause| {
             format!("{cause}; expected a time with a zone such as 2026-01-31T09:30:00Z, or one such as \"10m ago\"")
@@ -31,6 +34,11 @@ impl Timestamp {
     pub fn minus(self, duration: Duration) -> Timestamp {
         let microseconds = i64::try_from(duration.as_micros()).unwrap_or(i64::MAX);
         Timestamp(self.0.saturating_sub(microseconds).max(0))
+    }
+
+    pub fn plus(self, duration: Duration) -> Timestamp {
+        let microseconds = i64::try_from(duration.as_micros()).unwrap_or(i64::MAX);
+        Timestamp(self.0.saturating_add(microseconds))
     }
 
     /// The time since `earlier`; zero if that is later.

@@ -1,0 +1,275 @@
+//! Parses a date and time as other tools print it: RFC 3339 and 2822, PostgreSQL, Go, `date`, git and JavaScript.
+//!
+//! The text is split into words, which are told apart by their shape, so their order does not matter. A spelling that
+//! can mean two moments is refused: one without a zone, or with a date such as 01/02/2026.
+
+use chrono::{DateTime, Datelike, Month, NaiveDate, NaiveDateTime, NaiveTime, Weekday};
+
+const DATE_FORMATS: [&str; 7] = [
+    "%Y-%m-%d", "%Y/%m/%d", "%B %d %Y", "%d %B %Y", "%d.%m.%Y", "%d %B %y", "%d-%B-%y",
+];
+const TIME_FORMATS: [&str; 4] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f %p", "%I:%M %p"];
+
+/// The abbreviations of the time zone database, by their offset from UTC in minutes. Where an abbreviation has several
+/// offsets, the usual one is last.
+const ZONES: [(i32, &str); 26] = [
+    (480, "pst cst awst hkt sgt wita"),
+    (-240, "cdt ast edt"),
+    (-660, "sst"),
+    (-600, "hst"),
+    (-540, "akst hdt"),
+    (-480, "pst akdt"),
+    (-420, "mst pdt"),
+    (-360, "cst mdt"),
+    (-300, "cst cdt est"),
+    (-210, "nst"),
+    (-180, "adt"),
+    (-150, "ndt"),
+    (0, "z ut utc gmt wet"),
+    (60, "ist bst cet met wat west"),
+    (120, "ist cat cest eet mest sast"),
+    (180, "eat eest idt msk"),
+    (300, "pkt"),
+    (330, "ist"),
+    (420, "wib"),
+    (540, "jst kst wit"),
+    (570, "acst"),
+    (600, "aest chst"),
+    (630, "acdt"),
+    (660, "aedt"),
+    (720, "nzst"),
+    (780, "nzdt"),
+];
+/// The abbreviations without a usual offset. They are accepted only if one of their offsets is the local one.
+const AMBIGUOUS_ZONES: [&str; 2] = ["cst", "ist"];
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidTime {
+    #[error("no valid date was found")]
+    Date,
+    #[error("no valid time of day was found")]
+    TimeOfDay,
+    #[error("the day of the week does not match the date")]
+    Weekday,
+    #[error("the time zone is missing; append Z for UTC, or an offset such as +01:00")]
+    MissingZone,
+    #[error("the time zone is invalid or unknown; write its offset, such as +01:00")]
+    UnknownZone,
+    #[error("several time zones have this abbreviation; write the offset, such as +01:00")]
+    AmbiguousZone,
+}
+
+#[derive(Default)]
+struct Words<'a> {
+    date: Vec<&'a str>,
+    time: Vec<&'a str>,
+    weekday: Option<Weekday>,
+    offsets: Vec<&'a str>,
+    abbreviations: Vec<&'a str>,
+}
+
+/// Returns microseconds since the Unix epoch. `is_local` says whether an offset, in seconds, is in use on this machine
+/// at a time in UTC.
+pub fn parse(text: &str, is_local: impl Fn(NaiveDateTime, i32) -> bool) -> Result<i64, InvalidTime> {
+    if let Some(time) = parse_compact(text) {
+        return Ok(time);
+    }
+    let text = normalize(text);
+    let words = Words::split(&text);
+    let (date, time) = (words.date.join(" "), words.time.join(" "));
+    let dates = DATE_FORMATS.map(|format| NaiveDate::parse_from_str(&date, format));
+    let date = dates.into_iter().flatten().find(|date| date.year() >= 1969);
+    let date = date.ok_or(InvalidTime::Date)?;
+    if words.weekday.is_some_and(|weekday| weekday != date.weekday()) {
+        return Err(InvalidTime::Weekday);
+    }
+    let times = TIME_FORMATS.map(|format| NaiveTime::parse_from_str(&time, format));
+    let time = times.into_iter().flatten().next().ok_or(InvalidTime::TimeOfDay)?;
+    let local = date.and_time(time).and_utc().timestamp_micros();
+    let at = |offset: i32| local - i64::from(offset) * 1_000_000;
+    let is_in_use =
+        |offset| DateTime::from_timestamp_micros(at(offset)).is_some_and(|time| is_local(time.naive_utc(), offset));
+    words.offset(is_in_use).map(at)
+}
+
+/// Parses the forms without separators: `date +%s`, with or without `@`, and the basic format of ISO 8601.
+fn parse_compact(text: &str) -> Option<i64> {
+    let whole_digits = text.bytes().take_while(u8::is_ascii_digit).count();
+    let parsed = match text.strip_prefix('@').or(Some(text).filter(|_| whole_digits == 10)) {
+        Some(seconds) => DateTime::parse_from_str(seconds, "%s%.f"),
+        None if whole_digits == 8 => DateTime::parse_from_str(text, "%Y%m%dT%H%M%S%.f%#z"),
+        None => return None,
+    };
+    parsed.ok().map(|time| time.timestamp_micros())
+}
+
+/// Converts to lower case, separates the date from the time, and drops what follows the time: Go's monotonic reading,
+/// and a zone's name in brackets.
+fn normalize(text: &str) -> String {
+    let text = text.to_ascii_lowercase();
+    let end = [" m=", "(", "["].iter().filter_map(|suffix| text.find(suffix)).min();
+    let text = &text[..end.unwrap_or(text.len())];
+    let is_digit = |index: usize| text.as_bytes().get(index).is_some_and(u8::is_ascii_digit);
+    let replace = |(index, character): (usize, char)| {
+        let is_between_digits = index > 0 && is_digit(index - 1) && is_digit(index + 1);
+        match (character, is_between_digits) {
+            (',', true) => '.',
+            (',', false) | ('t', true) => ' ',
+            _ => character,
+        }
+    };
+    text.char_indices().map(replace).collect()
+}
+
+impl<'a> Words<'a> {
+    fn split(text: &'a str) -> Words<'a> {
+        let mut words = Words::default();
+        for word in text.split_whitespace() {
+            if word.starts_with(|c: char| c.is_ascii_digit()) && word.contains(':') {
+                let end = word.find(|c: char| !c.is_ascii_digit() && !":.".contains(c));
+                let (time, rest) = word.split_at(end.unwrap_or(word.len()));
+                words.time.push(time);
+                words.add(rest);
+            } else {
+                words.add(word);
+            }
+        }
+        words
+    }
+
+    fn add(&mut self, word: &'a str) {
+        // JavaScript prints GMT+0100. GMT+1 is not accepted, because POSIX gives it the opposite sign.
+        let offset = word.strip_prefix("gmt").filter(|rest| rest.len() == 5).unwrap_or(word);
+        if offset.starts_with(['+', '-']) {
+            self.offsets.push(offset);
+        } else if word == "am" || word == "pm" {
+            self.time.push(word);
+        } else if let Ok(weekday) = word.parse() {
+            self.weekday = Some(weekday);
+        } else if word.starts_with(|c: char| c.is_ascii_digit()) || word.parse::<Month>().is_ok() {
+            self.date.push(word);
+        } else if !word.is_empty() {
+            self.abbreviations.push(word);
+        }
+    }
+
+    /// The offset from UTC in seconds. Go prints an offset and then the zone's name, which can be an offset too.
+    fn offset(&self, is_in_use: impl Fn(i32) -> bool) -> Result<i32, InvalidTime> {
+        let offsets: Vec<_> = self.offsets.iter().map(|offset| parse_offset(offset)).collect();
+        match (&offsets[..], &self.abbreviations[..]) {
+            ([], []) => Err(InvalidTime::MissingZone),
+            ([], [abbreviation]) => offset_of(abbreviation, is_in_use),
+            ([Some(offset)], [] | [_]) => Ok(*offset),
+            ([Some(offset), Some(name)], []) if offset == name => Ok(*offset),
+            _ => Err(InvalidTime::UnknownZone),
+        }
+    }
+}
+
+/// Parses a sign and hours, optionally with minutes and seconds.
+fn parse_offset(text: &str) -> Option<i32> {
+    let (sign, digits) = text.split_at_checked(1)?;
+    let digits = digits.replace(':', "");
+    if ![2, 4, 6].contains(&digits.len()) || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let time = NaiveTime::parse_from_str(&format!("{digits:0<6}"), "%H%M%S").ok()?;
+    let seconds = (time - NaiveTime::MIN).num_seconds() as i32;
+    Some(if sign == "-" { -seconds } else { seconds })
+}
+
+fn offset_of(abbreviation: &str, is_in_use: impl Fn(i32) -> bool) -> Result<i32, InvalidTime> {
+    let zones = ZONES
+        .iter()
+        .filter(|(_, names)| names.split(' ').any(|name| name == abbreviation));
+    let offsets: Vec<i32> = zones.map(|(minutes, _)| 60 * minutes).collect();
+    match offsets.iter().find(|offset| is_in_use(**offset)) {
+        Some(local) => Ok(*local),
+        None if AMBIGUOUS_ZONES.contains(&abbreviation) => Err(InvalidTime::AmbiguousZone),
+        None => offsets.last().copied().ok_or(InvalidTime::UnknownZone),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 2026-01-31T09:30:00Z, a Saturday.
+    const MOMENT: i64 = 1_769_851_800_000_000;
+
+    fn in_utc(text: &str) -> Result<i64, InvalidTime> {
+        parse(text, |_, offset| offset == 0)
+    }
+
+    #[test]
+    fn spellings_of_other_tools_are_accepted() {
+        for text in [
+            "2026-01-31 09:30:00+00",
+            "2026-01-31 01:30:00-08",
+            "2026-01-31 15:00:00+05:30",
+            "2026-01-31 09:30:00.000 UTC",
+            "Sat Jan 31 01:30:00.00 2026 PST",
+            "31.01.2026 10:30:00.00 CET",
+            "2026-01-31 09:30:00 +0000 UTC",
+            "2026-01-31 10:30:00 +0100 CET m=+0.000012345",
+            "2026-01-31 15:15:00 +0545 +0545",
+            "2026-01-31 06:30:00 -0300 -03",
+            "2026-01-31 17:30:00 +0800 CST",
+            "31 Jan 26 02:30 MST",
+            "Saturday, 31-Jan-26 09:30:00 GMT",
+            "Sat Jan 31 09:30:00 UTC 2026",
+            "Sat Jan 31 06:30:00 -03 2026",
+            "Sat Jan 31 04:30:00 AM EST 2026",
+            "Sat 31 Jan 2026 06:30:00 PM JST",
+            "Sat 31 Jan 10:30:00 CET 2026",
+            "Sat, 31 Jan 2026 10:30:00 +0100",
+            "Sat Jan 31 10:30:00 2026 +0100",
+            "Sat Jan 31 2026 10:30:00 GMT+0100 (Central European Standard Time)",
+            "2026-01-31T10:30+01:00",
+            "2026-01-31T10:30:00+01:00[Europe/Berlin]",
+            "2026/01/31 09:30:00 UTC",
+            "20260131T093000Z",
+            "1769851800",
+            "@1769851800",
+        ] {
+            assert_eq!(in_utc(text), Ok(MOMENT), "{text}");
+        }
+        for text in [
+            "2026-01-31 09:30:00.123456789 +0000 UTC",
+            "2026-01-31T09:30:00,123456789+00:00",
+            "1769851800.123456789",
+        ] {
+            assert_eq!(in_utc(text), Ok(MOMENT + 123_456), "{text}");
+        }
+        assert_eq!(in_utc("Sun Feb  1 09:30:00 UTC 2026"), Ok(MOMENT + 86_400_000_000));
+    }
+
+    #[test]
+    fn abbreviation_with_several_offsets_means_the_local_one() {
+        let at = |text, local| parse(text, |_, offset| offset == local);
+        assert_eq!(at("Sat Jan 31 15:00:00 IST 2026", 19_800), Ok(MOMENT));
+        assert_eq!(at("Sat Jan 31 03:30:00 CST 2026", -21_600), Ok(MOMENT));
+        assert_eq!(at("Sat Jan 31 17:30:00 PST 2026", 28_800), Ok(MOMENT));
+        assert_eq!(at("Sat Jan 31 04:30:00 CDT 2026", 0), Ok(MOMENT));
+        assert_eq!(at("Sat Jan 31 15:00:00 IST 2026", 0), Err(InvalidTime::AmbiguousZone));
+    }
+
+    #[test]
+    fn spellings_that_would_need_a_guess_are_refused() {
+        for (text, error) in [
+            ("2026-01-31 09:30:00", InvalidTime::MissingZone),
+            ("01/02/2026 09:30:00 UTC", InvalidTime::Date),
+            ("2026-02-30 09:30:00 UTC", InvalidTime::Date),
+            ("2026-01-31 UTC", InvalidTime::TimeOfDay),
+            ("2026-01-31 13:30:00 AM UTC", InvalidTime::TimeOfDay),
+            ("Fri Jan 31 09:30:00 UTC 2026", InvalidTime::Weekday),
+            ("2026-01-31 09:30:00 GMT+1", InvalidTime::UnknownZone),
+            ("2026-01-31 09:30:00 +25", InvalidTime::UnknownZone),
+            ("2026-01-31 09:30:00 +01 +02", InvalidTime::UnknownZone),
+            ("2026-01-31 09:30:00é", InvalidTime::UnknownZone),
+            ("1207", InvalidTime::Date),
+        ] {
+            assert_eq!(in_utc(text), Err(error), "{text}");
+        }
+    }
+}
