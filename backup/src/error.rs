@@ -1,5 +1,6 @@
 //! The errors of backups, restores and reverts.
 
+use crate::catalog::PointInTime;
 use std::fmt::Display;
 use std::path::Path;
 
@@ -27,6 +28,13 @@ pub enum Error {
     /// The requested revision or time is not in the backup.
     #[error("{0}")]
     NotRestorable(String),
+    /// Users or roles changed before the requested moment, and no full backup has that change.
+    #[error(
+        "users or roles changed after the last full backup before this moment, so deleted users or permissions could \
+         return; the last moment that can be restored whole is {last_whole}; restore that revision with \
+         --to-revision, or pass --allow-stale-users"
+    )]
+    StaleUsers { last_whole: PointInTime },
     #[error("another `ringctl backup run` took over the backup at {0}; run only one for each backup URL")]
     Superseded(String),
     /// An operation on a local file failed.

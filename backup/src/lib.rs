@@ -13,17 +13,26 @@ mod limits;
 pub mod restore;
 pub mod revert;
 pub mod run;
+mod safeguard;
+mod secret;
+#[cfg(test)]
+mod simulation;
 mod target;
 mod time;
 pub mod verify;
 
 pub use error::{Error, Result};
 pub use format::encryption::{DecryptionKeys, EncryptionPublicKeys};
+pub use secret::hide_private_keys;
 pub use target::{BackupLocation, S3Options};
 pub use time::{Timestamp, parse_duration};
 
 /// Runs work that blocks or computes for long on a thread of its own.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    // A second thread would make the simulation depend on the scheduler.
+    if cfg!(test) {
+        return work();
+    }
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
         Err(error) => std::panic::resume_unwind(error.into_panic()),

@@ -6,6 +6,8 @@ use std::time::Duration;
 pub const BLOCK_BYTES: usize = 16 << 20;
 /// The size of one read from the backup target, and the minimum size of a part of an S3 upload.
 pub const TRANSFER_BYTES: usize = 16 << 20;
+/// The size of the first read from an object of which only the header is needed.
+pub const HEADER_BYTES: usize = 4 << 10;
 /// The number of backup segments that a restore fetches and decodes concurrently.
 pub const PREFETCH_SEGMENTS: usize = 8;
 /// The number of backup segments after the restore point that are searched for the TTLs of leases.
@@ -35,6 +37,22 @@ pub const FULL_RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 pub const INSPECTION_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// The time limit for uploading the queued backup segments after a stop signal.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The keys that prove a cluster's history are read in pages of about this size, and of at most this many keys.
+pub const PROOF_PAGE_BYTES: usize = 8 << 20;
+pub const PROOF_PAGE_KEYS_MAX: usize = 16 << 10;
+pub const PROOF_PAGE_KEYS_FIRST: usize = 64;
+/// A larger difference between the progress of the wall clock and of the monotonic clock is a clock step.
+pub const CLOCK_STEP_MIN: Duration = Duration::from_millis(100);
+
+/// An S3 request fails if it makes no progress for this long.
+pub const S3_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// An S3 request up to this size is sent within the stall timeout on any usable link.
+pub const S3_SMALL_REQUEST_BYTES: usize = 16 << 10;
+/// The wait for the response to an upload doubles after each timeout, at most this often.
+pub const S3_RESPONSE_DOUBLINGS_MAX: u32 = 6;
+/// The number of attempts for one part of an S3 upload, before the whole upload starts again.
+pub const S3_PART_ATTEMPTS: usize = 3;
 
 pub const METRICS_CONNECTIONS: usize = 16;
 pub const METRICS_REQUEST_BYTES: u64 = 16 << 10;

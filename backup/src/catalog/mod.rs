@@ -4,12 +4,14 @@
 //! follow it without a gap. Only object names and each timeline's head object, which records where it ends, are read
 //! here; [`crate::verify`] reads the contents.
 
+pub(crate) mod periods;
 #[cfg(test)]
 mod tests;
+pub(crate) mod users;
 
-use crate::format::BackupHeadMetadata;
-use crate::format::name::{self, FullBackupName, SegmentName};
+use crate::format::name::{self, FullBackupName, NOT_SYNCED, SegmentName};
 use crate::format::object::BackupFileReader;
+use crate::format::{BackupHeadMetadata, BackupPosition, FullBackupMetadata};
 use crate::{BackupLocation, Error, Result, Timestamp};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -60,7 +62,19 @@ pub(crate) struct BackupChain {
     pub full: ListedBackupFile<FullBackupName>,
     pub segments: Vec<ListedBackupFile<SegmentName>>,
     pub last: PointInTime,
+    /// A sequence number in the clock period of `last.time`.
+    pub last_sequence: u64,
     pub gap: Option<String>,
+}
+
+/// The last moment of consecutive objects. Its time is the latest one in the last clock period that has any.
+#[derive(Default)]
+struct ChainEnd {
+    moment: PointInTime,
+    /// A sequence number in the clock period of `moment.time`.
+    time_sequence: u64,
+    /// The first sequence number of the last clock period.
+    period_start: u64,
 }
 
 /// Reads the timelines (unbroken cluster histories) of a backup target, oldest first. Fails if there are none.
@@ -139,6 +153,17 @@ impl BackupTimeline {
         self.head.as_ref().map(|head| head.position.recipients.is_some())
     }
 
+    /// Why the previous timeline ended, if that was recorded.
+    pub fn origin(&self) -> Option<&str> {
+        Some(&self.head.as_ref()?.position.origin.as_ref()?.reason)
+    }
+
+    /// The oldest full backup. If all are missing, it is the one that the head names.
+    pub(crate) fn first_full(&self) -> Option<FullBackupName> {
+        let named = || FullBackupName::parse(&self.id, self.head.as_ref()?.full.as_ref()?);
+        self.fulls.first().map(|full| full.name).or_else(named)
+    }
+
     /// The total size in bytes of this timeline's backup objects.
     pub fn size(&self) -> u64 {
         let fulls = self.fulls.iter().map(|full| full.size);
@@ -147,18 +172,15 @@ impl BackupTimeline {
 
     /// The last revision and time that were backed up, whether or not they can still be restored.
     pub(crate) fn end(&self) -> PointInTime {
-        let head = self
-            .head
-            .iter()
-            .map(|head| (head.position.revision, head.position.synced));
-        let fulls = self.fulls.iter().map(|full| (full.name.revision, full.name.time));
-        let segments = self
-            .segments
-            .iter()
-            .map(|segment| (segment.name.last, segment.name.synced));
-        head.chain(fulls)
-            .chain(segments)
-            .fold(PointInTime::default(), PointInTime::advanced)
+        let newest = self.fulls.last().map(|full| full.name);
+        let mut end = newest.as_ref().map(ChainEnd::of_full).unwrap_or_default();
+        for segment in &self.segments {
+            if newest.is_none_or(|full| segment.name.sequence >= full.sequence) {
+                end.add_segment(&segment.name);
+            }
+        }
+        self.head.iter().for_each(|head| end.add_head(&head.position));
+        end.moment
     }
 
     /// The highest compact revision recorded in the backup that is at or below `revision`, or 0 if there is none.
@@ -182,7 +204,7 @@ impl BackupTimeline {
 
     fn chain(&self, full: ListedBackupFile<FullBackupName>) -> BackupChain {
         let mut next = full.name.sequence;
-        let mut last = PointInTime::of_full(&full.name);
+        let mut end = ChainEnd::of_full(&full.name);
         let mut segments = Vec::new();
         // Where the backup continues after a gap: the next segment's sequence number, and the revision it starts after.
         let mut resumed = self
@@ -196,7 +218,7 @@ impl BackupTimeline {
             .filter(|other| other.name.sequence >= full.name.sequence)
         {
             let name = segment.name;
-            if name.sequence > next || name.after > last.revision {
+            if name.sequence > next || name.after > end.moment.revision {
                 resumed = Some((name.sequence, name.after));
                 break;
             }
@@ -207,18 +229,20 @@ impl BackupTimeline {
                 continue;
             }
             (next, damage) = (name.sequence + 1, None);
-            last = last.advanced((name.last, name.synced));
+            end.add_segment(&name);
             segments.push(*segment);
         }
-        let missing = resumed.filter(|(sequence, after)| *sequence > next || *after > last.revision);
-        let gap = damage.or(missing.map(|(sequence, after)| self.describe_gap(next, sequence, last.revision, after)));
+        let revision = end.moment.revision;
+        let missing = resumed.filter(|(sequence, after)| *sequence > next || *after > revision);
+        let gap = damage.or(missing.map(|(sequence, after)| self.describe_gap(next, sequence, revision, after)));
         if let Some(head) = self.head.as_ref().filter(|_| gap.is_none()) {
-            last.time = last.time.max(head.position.synced);
+            end.add_time(head.position.next_sequence, head.position.synced);
         }
         BackupChain {
             full,
             segments,
-            last,
+            last: end.moment,
+            last_sequence: end.time_sequence,
             gap,
         }
     }
@@ -247,7 +271,7 @@ impl BackupTimeline {
             match spans.last_mut() {
                 Some(span) if span.gap.is_none() || first <= span.last => {
                     span.full_backups += 1;
-                    if chain.last >= span.last {
+                    if chain.last >= span.last || chain.gap.is_none() {
                         (span.last, span.gap) = (chain.last, chain.gap);
                     }
                 }
@@ -292,11 +316,41 @@ impl PointInTime {
             time: name.time,
         }
     }
+}
 
-    fn advanced(self, (revision, time): (i64, Timestamp)) -> PointInTime {
-        PointInTime {
-            revision: self.revision.max(revision),
-            time: self.time.max(time),
+impl ListedBackupFile<FullBackupName> {
+    pub(crate) async fn metadata(&self, target: &BackupLocation, timeline: &str) -> Result<FullBackupMetadata> {
+        BackupFileReader::read_metadata(target, &self.name.path(timeline), self.size).await
+    }
+}
+
+impl ChainEnd {
+    fn of_full(name: &FullBackupName) -> ChainEnd {
+        ChainEnd {
+            moment: PointInTime::of_full(name),
+            time_sequence: name.sequence,
+            period_start: name.sequence,
+        }
+    }
+
+    fn add_segment(&mut self, name: &SegmentName) {
+        self.moment.revision = self.moment.revision.max(name.last);
+        match name.period_start() {
+            Some(_) => self.period_start = name.sequence + 1,
+            None => self.add_time(name.sequence, name.synced),
+        }
+    }
+
+    fn add_head(&mut self, position: &BackupPosition) {
+        self.moment.revision = self.moment.revision.max(position.revision);
+        self.add_time(position.next_sequence, position.synced);
+    }
+
+    /// After a crash the head can be behind the segments, and then its time may be from an earlier clock period.
+    fn add_time(&mut self, sequence: u64, synced: Timestamp) {
+        let is_first_of_period = self.time_sequence < self.period_start;
+        if sequence >= self.period_start && synced > NOT_SYNCED && (is_first_of_period || synced > self.moment.time) {
+            (self.moment.time, self.time_sequence) = (synced, sequence);
         }
     }
 }

@@ -1,8 +1,7 @@
-//! Tests of restorable ranges and retention, on listings of backup objects without contents.
+//! Tests of restorable ranges and clock periods, on listings of backup objects without contents.
 
 use super::*;
-use crate::format::BackupPosition;
-use crate::run::retention::base_of_retention;
+use crate::format::name::PeriodStart;
 
 /// Segment `n` has the revisions above `10 * n`, up to `10 * n + 10`. Times equal revisions.
 fn segment(sequence: u64) -> ListedBackupFile<SegmentName> {
@@ -100,16 +99,47 @@ fn segments_written_during_a_listing_are_not_a_gap() {
     assert_eq!(ranges(&timeline), [(5, 110, 500)]);
 }
 
+/// Sets the clock back by 1000 at segment 5, which marks the new period, and so has no revisions of its own.
+fn timeline_with_a_step_back(missing: &[u64]) -> BackupTimeline {
+    let mut timeline = timeline(&[5], missing);
+    timeline.fulls[0].name.time.0 += 1000;
+    for ListedBackupFile { name, .. } in &mut timeline.segments {
+        match name.sequence {
+            ..5 => (name.synced.0, name.sealed.0) = (name.synced.0 + 1000, name.sealed.0 + 1000),
+            5 => name.synced = Timestamp(PeriodStart::ClockStep as i64),
+            _ => {}
+        }
+    }
+    timeline
+}
+
+fn times_of_periods(timeline: &BackupTimeline) -> Vec<(i64, i64)> {
+    let periods = timeline.periods();
+    periods
+        .iter()
+        .map(|period| (period.first.time.0, period.last.0))
+        .collect()
+}
+
 #[test]
-fn retention_keeps_the_newest_intact_full_backup_before_the_horizon() {
-    let mut timeline = timeline(&[5, 35, 75], &[]);
-    let base = |timeline: &BackupTimeline, horizon| {
-        base_of_retention(timeline, Timestamp(horizon)).map(|full| full.name.revision)
-    };
-    assert_eq!(base(&timeline, 4), None);
-    assert_eq!(base(&timeline, 74), Some(35));
-    assert_eq!(base(&timeline, 9000), Some(75));
-    let newest = timeline.fulls[2].name.path("t");
-    timeline.mark_damaged(Error::corrupt(&newest, "x")).unwrap();
-    assert_eq!(base(&timeline, 9000), Some(35));
+fn times_after_a_step_back_are_a_period_of_their_own() {
+    let timeline = timeline_with_a_step_back(&[]);
+    assert_eq!(times_of_periods(&timeline), [(1005, 1050), (60, 500)]);
+    assert_eq!(ranges(&timeline), [(5, 100, 500)]);
+    assert_eq!(timeline.clock_steps().len(), 1);
+}
+
+#[test]
+fn step_back_is_found_without_the_segment_that_marks_it() {
+    let timeline = timeline_with_a_step_back(&[5]);
+    assert_eq!(times_of_periods(&timeline), [(1005, 1050), (70, 500)]);
+}
+
+#[test]
+fn head_from_before_a_step_does_not_give_the_last_time() {
+    let mut timeline = timeline_with_a_step_back(&[]);
+    let head = &mut timeline.head.as_mut().unwrap().position;
+    (head.next_sequence, head.revision, head.synced) = (5, 50, Timestamp(1050));
+    assert_eq!(times_of_periods(&timeline), [(1005, 1050), (60, 100)]);
+    assert_eq!(ranges(&timeline), [(5, 100, 100)]);
 }

@@ -1,7 +1,7 @@
 //! Encryption with age. The backup process has only public keys, so it cannot read what it wrote.
 
 use super::hexadecimal;
-use crate::{Error, Result};
+use crate::{Error, Result, secret};
 use aws_lc_rs::digest::{Context, SHA256};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -115,17 +115,26 @@ fn parse_recipient(key: &str) -> Result<(String, Recipient)> {
     if let Ok(recipient) = key.parse::<age::pq::Recipient>() {
         return Ok((recipient.to_string(), Box::new(recipient)));
     }
-    Err(Error::Config(
-        match key.to_ascii_uppercase().contains("AGE-SECRET-KEY") {
-            true => "a recipient is a private key; pass its public key, which `age-keygen -y` prints".to_string(),
-            false => format!("invalid recipient {key:?}: expected a public key from age-keygen, age1..."),
-        },
-    ))
+    // Only what looks like a public key is quoted: anything else may be a line of a private key or a password.
+    let expected = "expected a public key from age-keygen, age1...";
+    Err(Error::Config(if secret::has_private_key(key) {
+        "a recipient is a private key; pass its public key, which `age-keygen -y` prints".to_string()
+    } else if key.starts_with("age1") && key.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        format!("invalid recipient {key:?}: {expected}")
+    } else {
+        format!("invalid recipient, which is not shown because it may be a secret: {expected}")
+    }))
 }
 
 /// The lines of a key file, without comments. A file without keys is an error, because it must not disable encryption.
 fn key_lines(file: &Path) -> Result<Vec<String>> {
-    let text = std::fs::read_to_string(file).map_err(|error| Error::file(file, error))?;
+    let text = std::fs::read_to_string(file).map_err(|error| match secret::may_be_key(&file.to_string_lossy()) {
+        true => Error::Config(format!(
+            "failed to read a key file: {error}; its name is not shown because it looks like a key; pass the path of \
+             a file that has the key"
+        )),
+        false => Error::file(file, error),
+    })?;
     let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
     let keys = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
     let keys: Vec<String> = keys.map(str::to_string).collect();

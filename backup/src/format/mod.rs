@@ -1,5 +1,6 @@
 //! The storage format of continuous backups, as described in `docs/backup-format.md`. It is a stable interface.
 
+pub mod digest;
 pub mod encryption;
 pub mod name;
 pub mod object;
@@ -14,14 +15,35 @@ pub struct BackupPosition {
     pub cluster_id: u64,
     pub raft_term: u64,
     pub revision: i64,
-    /// A digest of the puts and deletes of `revision`, used to detect that the cluster's history was replaced.
-    pub witness: Option<String>,
+    /// The [`digest::KeysDigest`] at `revision`. Early backups have none.
+    pub keys: Option<String>,
+    /// The auth status at the last poll. Early backups have none.
+    pub auth: Option<BackedUpAuthStatus>,
+    /// Counts the times that users or roles may have changed. A full backup with a lower count has outdated ones.
+    #[serde(default)]
+    pub auth_changes: u64,
     pub compact_revision: i64,
     /// The time up to which the backup is complete: no revision above `revision` was committed before it.
     pub synced: Timestamp,
+    #[serde(default)]
+    pub runtime: Runtime,
     pub next_sequence: u64,
     /// The fingerprint of the public keys that the backup is encrypted to, or `None` without encryption.
     pub recipients: Option<String>,
+    /// `None` for the first timeline, and in early backups.
+    pub origin: Option<TimelineOrigin>,
+}
+
+/// For how many microseconds backup processes have run on a target, by their monotonic clocks. No step of a wall clock
+/// changes it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Runtime(pub u64);
+
+/// Why and when a timeline replaced the previous one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimelineOrigin {
+    pub reason: String,
+    pub runtime: Runtime,
 }
 
 /// The metadata of the head object, which records where a backup timeline ends and is its only mutable object. It
@@ -34,11 +56,39 @@ pub struct BackupHeadMetadata {
     pub full: Option<String>,
 }
 
-/// The cluster's auth status, stored as the metadata of a full backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct FullBackupMetadata {
+    /// As polled before the snapshot, like `auth_changes`.
+    #[serde(flatten)]
+    pub auth: BackedUpAuthStatus,
+    #[serde(default)]
+    pub auth_changes: u64,
+    /// The digest of the snapshot's users and roles. Early backups have none.
+    pub users: Option<String>,
+    /// When the snapshot was taken. Early backups have none.
+    pub runtime: Option<Runtime>,
+}
+
+/// The cluster's auth status. Within one history it only grows, in the order of its fields: enabling authentication
+/// keeps the auth revision, and every other change increases it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BackedUpAuthStatus {
-    pub auth_enabled: bool,
     pub auth_revision: u64,
+    pub auth_enabled: bool,
+}
+
+impl BackedUpAuthStatus {
+    /// Whether the cluster has ever had a user or a role.
+    pub fn has_had_users(self) -> bool {
+        self.auth_revision > 1
+    }
+}
+
+impl Runtime {
+    /// The runtime since `earlier`; zero if that is later.
+    pub fn since(self, earlier: Runtime) -> std::time::Duration {
+        std::time::Duration::from_micros(self.0.saturating_sub(earlier.0))
+    }
 }
 
 pub fn hexadecimal(bytes: &[u8]) -> String {

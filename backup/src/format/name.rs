@@ -43,7 +43,24 @@ pub struct FullBackupName {
     pub time: Timestamp,
 }
 
+/// Why a clock period starts. Times are in order within a period, but not from one period to the next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeriodStart {
+    /// A process resumed the timeline. It cannot know whether the clock stepped while no process ran.
+    Restart = 0,
+    ClockStep = 1,
+}
+
+/// The `synced` time of a clock period in which no poll has been completed yet. Lower values are a [`PeriodStart`].
+pub const NOT_SYNCED: Timestamp = Timestamp(2);
+
 impl SegmentName {
+    /// Whether the segment marks the start of a clock period. `sealed` is then the period's first time.
+    pub fn period_start(&self) -> Option<PeriodStart> {
+        let mut starts = [PeriodStart::Restart, PeriodStart::ClockStep].into_iter();
+        starts.find(|start| self.synced.0 == *start as i64)
+    }
+
     pub fn path(&self, timeline: &str) -> String {
         format!(
             "{timeline}/{:012}-{}-{}-{}-{}-{}.segment",
@@ -83,6 +100,11 @@ impl FullBackupName {
         };
         (name.path(timeline) == path).then_some(name)
     }
+}
+
+/// Whether a file name has the extension of a segment or a full backup.
+pub fn has_object_extension(name: &str) -> bool {
+    name.ends_with(".segment") || name.ends_with(".full")
 }
 
 /// Parses the numbers in a file name. No number is negative, and each can be incremented without overflow.

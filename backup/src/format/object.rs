@@ -6,7 +6,7 @@
 
 use super::encryption::DecryptionKeys;
 use super::record::{BackupRecord, decode_block};
-use crate::limits::TRANSFER_BYTES;
+use crate::limits::{HEADER_BYTES, TRANSFER_BYTES};
 use crate::{BackupLocation, Error, Result, blocking};
 use bytes::{Buf, Bytes};
 use crc32c::{crc32c, crc32c_append};
@@ -76,6 +76,8 @@ pub struct BackupFileReader<'a> {
     /// The offset of the first byte after `buffer`.
     offset: u64,
     buffer: Bytes,
+    /// The minimum size of a read.
+    read_bytes: usize,
     checksum: u32,
     pub is_encrypted: bool,
 }
@@ -83,7 +85,13 @@ pub struct BackupFileReader<'a> {
 impl<'a> BackupFileReader<'a> {
     /// Opens an immutable object, whose size is known from a listing. Also returns its metadata.
     pub async fn open<M: DeserializeOwned>(target: &'a BackupLocation, path: &str, size: u64) -> Result<(Self, M)> {
-        Self::start(target, path, size, Bytes::new()).await
+        Self::start(target, path, size, Bytes::new(), TRANSFER_BYTES).await
+    }
+
+    /// Returns the metadata of an immutable object, without reading its blocks.
+    pub async fn read_metadata<M: DeserializeOwned>(target: &'a BackupLocation, path: &str, size: u64) -> Result<M> {
+        let (_, metadata) = Self::start(target, path, size, Bytes::new(), HEADER_BYTES).await?;
+        Ok(metadata)
     }
 
     /// Returns the metadata of a backup object that has only a header, or `None` if it does not exist.
@@ -91,7 +99,7 @@ impl<'a> BackupFileReader<'a> {
         let Some(bytes) = target.read(path, None).await? else {
             return Ok(None);
         };
-        let (reader, metadata) = Self::start(target, path, bytes.len() as u64, bytes).await?;
+        let (reader, metadata) = Self::start(target, path, bytes.len() as u64, bytes, 0).await?;
         reader.verify_checksums().await.map(|()| Some(metadata))
     }
 
@@ -100,6 +108,7 @@ impl<'a> BackupFileReader<'a> {
         path: &str,
         size: u64,
         buffer: Bytes,
+        read_bytes: usize,
     ) -> Result<(Self, M)> {
         let mut reader = BackupFileReader {
             target,
@@ -107,6 +116,7 @@ impl<'a> BackupFileReader<'a> {
             size,
             offset: buffer.len() as u64,
             buffer,
+            read_bytes,
             checksum: 0,
             is_encrypted: false,
         };
@@ -179,7 +189,7 @@ impl<'a> BackupFileReader<'a> {
             return Err(truncated());
         }
         if let Some(missing) = length.checked_sub(self.buffer.len() as u64).filter(|count| *count > 0) {
-            let end = self.size.min(self.offset + missing.max(TRANSFER_BYTES as u64));
+            let end = self.size.min(self.offset + missing.max(self.read_bytes as u64));
             let read = self.target.read(&self.path, Some(self.offset..end)).await?;
             let read = read.ok_or_else(|| Error::damaged(&self.path, "missing"))?;
             if read.len() as u64 != end - self.offset {
@@ -204,7 +214,7 @@ mod tests {
     async fn read(bytes: &[u8]) -> Result<Vec<BackupRecord>> {
         let target = BackupLocation::open("unused", &Default::default())?;
         let (size, bytes) = (bytes.len() as u64, Bytes::copy_from_slice(bytes));
-        let (mut reader, ()) = BackupFileReader::start(&target, "a", size, bytes).await?;
+        let (mut reader, ()) = BackupFileReader::start(&target, "a", size, bytes, 0).await?;
         let mut records = Vec::new();
         while let Some(block) = reader.next_block(&DecryptionKeys::default()).await? {
             records.extend(block);

@@ -4,25 +4,28 @@
 //! object, which finds an older full backup or names the gap.
 
 mod database;
+mod goal;
 mod leases;
-mod plan;
+pub(crate) mod plan;
 pub(crate) mod replay;
+mod select;
 
-use crate::catalog::{self, BackupTimeline};
+pub use goal::RestorePoint;
+
+use crate::format::digest::KeysDigest;
 use crate::revert::{Listing, ValueWithLease};
-use crate::{BackupLocation, DecryptionKeys, Result, Timestamp};
+use crate::safeguard::Safeguard;
+use crate::{BackupLocation, DecryptionKeys, EncryptionPublicKeys, Error, Result};
 use bytes::Bytes;
 use plan::RestorePlan;
 use replay::{ReplayedBackupItem, replay};
 use std::path::Path;
 
-/// The point in the cluster's history to restore.
-#[derive(Clone, Copy, Debug)]
-pub enum RestorePoint {
-    /// The end of the newest backup timeline that has a full backup.
-    Latest,
-    Revision(i64),
-    Time(Timestamp),
+/// What a restore does if users or roles changed after the full backup that it uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StaleUsers {
+    Refuse,
+    Warn,
 }
 
 /// A backup to restore from.
@@ -49,13 +52,50 @@ impl SourceBackup {
     pub async fn restore_file(
         &self,
         goal: RestorePoint,
+        stale_users: StaleUsers,
         output: &Path,
         progress: &dyn Fn(u64, u64),
     ) -> Result<RestoreOutcome> {
-        let write = async |plan: &RestorePlan| database::write(self, plan, output, progress).await;
+        let write = async |plan: &RestorePlan| {
+            let warning = self.check_users(plan, stale_users).await?;
+            let mut warnings = database::write(self, plan, output, progress).await?;
+            warnings.extend(warning);
+            Ok(warnings)
+        };
         let (mut restored, warnings) = self.with_plan(goal, write).await?;
         restored.warnings.extend(warnings);
         Ok(restored)
+    }
+
+    /// Returns a warning or an error if the plan's full backup has outdated users or roles.
+    pub(crate) async fn check_users(&self, plan: &RestorePlan, stale_users: StaleUsers) -> Result<Option<String>> {
+        let last_whole = plan.last_whole_moment(self).await?;
+        match (last_whole.filter(|_| Safeguard::WholeRestore.is_enabled()), stale_users) {
+            (None, _) => Ok(None),
+            (Some(last_whole), StaleUsers::Refuse) => Err(Error::StaleUsers { last_whole }),
+            (Some(last_whole), StaleUsers::Warn) => Ok(Some(format!(
+                "users and roles are restored as of {last_whole}; later changes to them are missing"
+            ))),
+        }
+    }
+
+    /// Computes the digest of the keys at `revision`, for an early backup that has not stored it.
+    pub(crate) async fn keys_digest(&self, revision: i64, recipients: &EncryptionPublicKeys) -> Result<String> {
+        let compute = async |plan: &RestorePlan| {
+            let mut keys = KeysDigest::new(recipients);
+            let visit = |item: ReplayedBackupItem<'_>| {
+                if let ReplayedBackupItem::Version(version) = item {
+                    // The marker of `--bump-revision` has an empty key, and no read returns it.
+                    match version.is_tombstone || version.fields.key.is_empty() {
+                        true => keys.delete(version.fields.key),
+                        false => keys.put_fields(&version.fields),
+                    }
+                }
+                Ok(())
+            };
+            replay(self, plan, &|_| {}, visit).await.map(|()| keys.value())
+        };
+        Ok(self.with_plan(RestorePoint::Revision(revision), compute).await?.1)
     }
 
     /// Returns the keys and values under `prefix` as they were at the requested revision or time.
@@ -82,28 +122,23 @@ impl SourceBackup {
         self.with_plan(goal, list).await
     }
 
-    async fn with_plan<T>(
+    pub(crate) async fn with_plan<T>(
         &self,
         goal: RestorePoint,
         restore: impl AsyncFn(&RestorePlan) -> Result<T>,
     ) -> Result<(RestoreOutcome, T)> {
-        let timelines = catalog::load(&self.target).await?;
-        let newest = timelines.last().map(|timeline| timeline.id.clone());
-        let mut timeline: BackupTimeline = plan::select_timeline(timelines, self.timeline.as_deref(), goal)?;
-        let skipped =
-            newest.filter(|id| matches!(goal, RestorePoint::Latest) && self.timeline.is_none() && *id != timeline.id);
-        let warning = skipped.map(|id| format!("the newer timeline {id} has no full backup yet"));
+        let mut selection = select::select(self, goal).await?;
         loop {
             let attempt = async {
-                let plan = RestorePlan::new(self, &timeline, goal).await?;
+                let plan = RestorePlan::new(self, &selection.timeline, selection.goal.clone()).await?;
                 restore(&plan).await.map(|result| (plan.summary, result))
             };
             match attempt.await {
                 Ok((mut restored, result)) => {
-                    restored.warnings.extend(warning);
+                    restored.warnings.extend(selection.warnings);
                     return Ok((restored, result));
                 }
-                Err(error) => timeline.mark_damaged(error)?,
+                Err(error) => selection.timeline.mark_damaged(error)?,
             }
         }
     }

@@ -1,11 +1,12 @@
-//! Chooses the backup timeline, the revision and the backup objects that a restore uses.
+//! Chooses the revision and the backup objects that a restore uses.
 
+use super::goal::{Goal, RestorePoint};
 use super::replay::read_segment;
-use super::{RestoreOutcome, RestorePoint, SourceBackup};
-use crate::catalog::{BackupChain, BackupTimeline, ListedBackupFile, PointInTime};
-use crate::format::name::{FullBackupName, SegmentName, timeline_number};
+use super::{RestoreOutcome, SourceBackup};
+use crate::catalog::{BackupChain, BackupTimeline, ListedBackupFile, PointInTime, users};
+use crate::format::name::{FullBackupName, NOT_SYNCED, SegmentName};
 use crate::format::record::BackupRecord;
-use crate::{Error, Result, Timestamp};
+use crate::{Result, Timestamp};
 use std::time::Duration;
 
 /// A restore by time warns if the next revision may have been committed more than this before that time.
@@ -18,123 +19,40 @@ pub struct RestorePlan {
     /// for lease TTLs.
     pub segments: Vec<ListedBackupFile<SegmentName>>,
     pub required: usize,
-    /// The restore ignores lease grants and revocations recorded after this time.
-    pub time: Timestamp,
-}
-
-impl RestorePoint {
-    fn is_before(self, moment: PointInTime) -> bool {
-        match self {
-            RestorePoint::Latest => false,
-            RestorePoint::Revision(revision) => revision < moment.revision,
-            RestorePoint::Time(time) => time < moment.time,
-        }
-    }
-
-    fn is_after(self, moment: PointInTime) -> bool {
-        match self {
-            RestorePoint::Latest => false,
-            RestorePoint::Revision(revision) => revision > moment.revision,
-            RestorePoint::Time(time) => time > moment.time,
-        }
-    }
-
-    fn describe(self) -> String {
-        match self {
-            RestorePoint::Latest => "the end of the backup".to_string(),
-            RestorePoint::Revision(revision) => format!("revision {revision}"),
-            RestorePoint::Time(time) => time.to_string(),
-        }
-    }
-}
-
-/// Selects the backup timeline to restore from. Gaps are ignored, so that damage never selects another history.
-pub fn select_timeline(
-    mut timelines: Vec<BackupTimeline>,
-    wanted: Option<&str>,
-    goal: RestorePoint,
-) -> Result<BackupTimeline> {
-    if let Some(wanted) = wanted {
-        let number = wanted.parse().ok();
-        timelines.retain(|timeline| timeline.id == wanted || timeline_number(&timeline.id) == number);
-        if timelines.is_empty() {
-            let message = format!("the backup has no timeline {wanted:?}; see `ringctl backup list`");
-            return Err(Error::NotRestorable(message));
-        }
-    }
-    let has_goal = |timeline: &BackupTimeline| {
-        let newest = timeline
-            .head
-            .as_ref()
-            .and_then(|head| FullBackupName::parse(&timeline.id, head.full.as_ref()?));
-        let first = timeline.fulls.first().map(|full| full.name).or(newest);
-        first.is_some_and(|full| !goal.is_before(PointInTime::of_full(&full))) && !goal.is_after(timeline.end())
-    };
-    let matching: Vec<usize> = (0..timelines.len()).filter(|n| has_goal(&timelines[*n])).collect();
-    match (&matching[..], goal) {
-        ([], _) => Err(not_restorable(&timelines, goal)),
-        ([index], _) | ([.., index], RestorePoint::Latest) => Ok(timelines.swap_remove(*index)),
-        _ => {
-            let ids: Vec<&str> = matching.iter().map(|index| timelines[*index].id.as_str()).collect();
-            Err(Error::NotRestorable(format!(
-                "{} is in several timelines ({}); choose one with --timeline, see `ringctl backup list`",
-                goal.describe(),
-                ids.join(", ")
-            )))
-        }
-    }
-}
-
-/// Explains why the requested revision or time cannot be restored, and names the nearest one that can.
-fn not_restorable(timelines: &[BackupTimeline], goal: RestorePoint) -> Error {
-    let spans: Vec<_> = timelines.iter().flat_map(BackupTimeline::spans).collect();
-    let earlier = spans.iter().rfind(|span| !goal.is_before(span.last));
-    let mut reasons = Vec::new();
-    match (earlier, spans.first()) {
-        (Some(span), _) => {
-            reasons.push(span.gap.clone().unwrap_or("the backup does not cover it".to_string()));
-            reasons.push(format!("the last restorable moment before it is {}", span.last));
-        }
-        (None, Some(span)) => reasons.push(format!("the first restorable moment is {}", span.first)),
-        (None, None) => reasons.push("there is no usable full backup".to_string()),
-    }
-    for problem in timelines.iter().flat_map(BackupTimeline::problems) {
-        if !problem.starts_with(&reasons[0]) {
-            reasons.push(format!("also, {problem}"));
-        }
-    }
-    Error::NotRestorable(format!("cannot restore {}: {}", goal.describe(), reasons.join("; ")))
+    /// The restore ignores lease grants and revocations recorded after this goal's time.
+    pub goal: Goal,
 }
 
 impl RestorePlan {
-    pub async fn new(source: &SourceBackup, timeline: &BackupTimeline, goal: RestorePoint) -> Result<RestorePlan> {
-        let has_goal = |chain: &BackupChain| match goal {
-            RestorePoint::Latest => chain.gap.is_none(),
-            _ => !goal.is_before(PointInTime::of_full(&chain.full.name)) && !goal.is_after(chain.last),
-        };
-        let chain = timeline.chains().rfind(has_goal);
-        let chain = chain.ok_or_else(|| not_restorable(std::slice::from_ref(timeline), goal))?;
+    pub async fn new(source: &SourceBackup, timeline: &BackupTimeline, goal: impl Into<Goal>) -> Result<RestorePlan> {
+        let goal = goal.into();
+        let chain = timeline.chains().rfind(|chain| goal.is_in(chain));
+        let chain = chain.ok_or_else(|| goal.point.not_restorable(std::slice::from_ref(timeline)))?;
         let damaged = timeline.damaged.values();
         let mut warnings: Vec<String> = damaged
             .map(|problem| format!("{problem}; restored without it"))
             .collect();
-        if matches!(goal, RestorePoint::Latest) && timeline.head.is_none() {
+        if matches!(goal.point, RestorePoint::Latest) && timeline.head.is_none() {
             warnings.push(format!(
                 "the timeline has no readable head, so revisions later than {} may be missing from it",
                 chain.last.revision
             ));
         }
-        let (revision, time) = match goal {
-            RestorePoint::Latest => (chain.last.revision, Timestamp(i64::MAX)),
-            RestorePoint::Revision(revision) => (revision, Timestamp(i64::MAX)),
-            RestorePoint::Time(time) => (revision_at(source, timeline, &chain, time, &mut warnings).await?, time),
+        let revision = match goal.point {
+            RestorePoint::Latest => chain.last.revision,
+            RestorePoint::Revision(revision) => revision,
+            RestorePoint::Time(time) => {
+                let (revision, unobserved) = revision_at(source, &timeline.id, &chain, &goal).await?;
+                warnings.extend(unobserved.and_then(|unobserved| unobserved.warning(revision, time)));
+                revision
+            }
         };
-        let covers = |segment: &ListedBackupFile<SegmentName>| match goal {
+        let covers = |ListedBackupFile { name, .. }: &ListedBackupFile<SegmentName>| match goal.point {
             RestorePoint::Latest => false,
-            RestorePoint::Revision(_) => segment.name.last >= revision,
-            RestorePoint::Time(_) => segment.name.last >= revision && segment.name.synced >= time,
+            RestorePoint::Revision(_) => name.last >= revision,
+            RestorePoint::Time(_) => name.last >= revision && goal.compare(name.sequence, name.synced).is_ge(),
         };
-        let required = match goal {
+        let required = match goal.point {
             RestorePoint::Revision(_) if revision == chain.full.name.revision => 0,
             _ => (chain.segments.iter().position(covers)).map_or(chain.segments.len(), |index| index + 1),
         };
@@ -150,7 +68,7 @@ impl RestorePlan {
             full: chain.full,
             segments: chain.segments,
             required,
-            time,
+            goal,
         })
     }
 
@@ -159,40 +77,76 @@ impl RestorePlan {
         let segments = self.segments[..self.required].iter().map(|segment| segment.size);
         self.full.size + segments.sum::<u64>()
     }
+
+    /// If users or roles may have changed between the full backup and the goal, the last moment before that.
+    pub async fn last_whole_moment(&self, source: &SourceBackup) -> Result<Option<PointInTime>> {
+        let is_before_goal = |ListedBackupFile { name, .. }: &ListedBackupFile<SegmentName>| {
+            name.after < self.summary.revision || self.goal.compare(name.sequence, name.synced).is_lt()
+        };
+        let count = (self.segments[..self.required].iter().rposition(is_before_goal)).map_or(0, |index| index + 1);
+        users::last_whole_moment(
+            &source.target,
+            &self.summary.timeline,
+            self.full,
+            &self.segments[..count],
+        )
+        .await
+    }
 }
 
-/// The last revision that the backup had received by `time`. A later commit is therefore never included.
+/// A time during which revisions may have been committed that the backup received only at its end.
+struct Unobserved {
+    from: Timestamp,
+    /// `None` if the clock period ended first.
+    to: Option<Timestamp>,
+}
+
+impl Unobserved {
+    fn warning(&self, revision: i64, time: Timestamp) -> Option<String> {
+        let from = match self.from > NOT_SYNCED {
+            true => self.from.to_string(),
+            false => "an unknown time".to_string(),
+        };
+        let to = (self.to).map_or("a restart or a clock step".to_string(), |to| to.to_string());
+        (time.since(self.from) > UNCERTAINTY_MAX).then(|| {
+            format!(
+                "the backup was not following the cluster from {from} to {to}, so revisions after {revision} may be \
+                 older than {time}; they are not included, but can be restored with --to-revision"
+            )
+        })
+    }
+}
+
+/// The last revision that the backup had received by the goal's time. A later commit is therefore never included.
 async fn revision_at(
     source: &SourceBackup,
-    timeline: &BackupTimeline,
+    timeline: &str,
     chain: &BackupChain,
-    time: Timestamp,
-    warnings: &mut Vec<String>,
-) -> Result<i64> {
-    let mut revision = chain.full.name.revision;
-    for segment in &chain.segments {
-        if segment.name.sealed <= time {
-            revision = revision.max(segment.name.last);
-            continue;
-        }
-        for record in read_segment(&source.target, &timeline.id, *segment, &source.identities).await? {
-            let BackupRecord::Revision(next) = record else { continue };
-            if next.time <= time.0 || next.revision <= revision {
+    goal: &Goal,
+) -> Result<(i64, Option<Unobserved>)> {
+    let (mut revision, mut synced) = (chain.full.name.revision, NOT_SYNCED);
+    for segment @ ListedBackupFile { name, .. } in &chain.segments {
+        if goal.compare(name.sequence, name.sealed).is_le() || name.after == name.last {
+            revision = revision.max(name.last);
+        } else {
+            for record in read_segment(&source.target, timeline, *segment, &source.identities).await? {
+                let BackupRecord::Revision(next) = record else { continue };
+                if goal.compare(name.sequence, Timestamp(next.time)).is_gt() && next.revision > revision {
+                    let (from, to) = (Timestamp(next.not_before), Some(Timestamp(next.time)));
+                    return Ok((revision, Some(Unobserved { from, to })));
+                }
                 revision = revision.max(next.revision);
-                continue;
             }
-            let (from, to) = (Timestamp(next.not_before), Timestamp(next.time));
-            if time.since(from) > UNCERTAINTY_MAX {
-                warnings.push(format!(
-                    "the backup was not following the cluster from {from} to {to}, so revisions after {revision} may \
-                     be older than {time}; they are not included, but can be restored with --to-revision"
-                ));
-            }
-            return Ok(revision);
         }
-        if segment.name.synced >= time {
+        if goal.sequences.contains(&name.sequence) {
+            synced = synced.max(name.synced);
+        }
+        if goal.compare(name.sequence, name.synced).is_ge() {
             break;
         }
+        if name.sequence + 1 >= goal.sequences.end {
+            return Ok((revision, Some(Unobserved { from: synced, to: None })));
+        }
     }
-    Ok(revision)
+    Ok((revision, None))
 }

@@ -8,7 +8,7 @@ use crate::format::name::SegmentName;
 use crate::format::object::BackupFileReader;
 use crate::format::record::{BackupRecord, BucketEntry, LeaseChanges, RevisionRecord};
 use crate::limits::{LEASE_LOOKAHEAD_SEGMENTS, PREFETCH_SEGMENTS};
-use crate::{BackupLocation, DecryptionKeys, Error, Result};
+use crate::{BackupLocation, DecryptionKeys, Error, Result, Timestamp};
 use futures_util::{StreamExt, stream};
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
@@ -68,7 +68,7 @@ pub async fn read_segment(
 }
 
 /// Calls `visit` for each item that the restore plan reads from the backup. `progress` gets the bytes read so far.
-pub(super) async fn replay(
+pub(crate) async fn replay(
     source: &SourceBackup,
     plan: &RestorePlan,
     progress: &dyn Fn(u64),
@@ -90,6 +90,11 @@ pub(super) async fn replay(
             _ => break,
         };
         let path = segment.name.path(timeline);
+        let is_later = |changes: &LeaseChanges| {
+            plan.goal
+                .compare(segment.name.sequence, Timestamp(changes.time))
+                .is_gt()
+        };
         for record in &records {
             match record {
                 BackupRecord::Revision(record) if record.revision > plan.summary.revision => is_past = true,
@@ -98,7 +103,7 @@ pub(super) async fn replay(
                     revision = record.revision;
                     replay_revision(&path, record, &mut visit)?;
                 }
-                BackupRecord::Leases(changes) if is_past || changes.time > plan.time.0 => {
+                BackupRecord::Leases(changes) if is_past || is_later(changes) => {
                     is_past = true;
                     visit(ReplayedBackupItem::LaterLeases(changes))?;
                 }

@@ -1,170 +1,217 @@
 //! Streams changes from one member at a time: watches all keys, and polls for what a watch does not show.
 
-use super::journal::{IncrementalBackupWriter, WatchInterruption};
+use super::cluster::{Member, Watch};
+use super::journal::{Change, Interruption, Journal, Poll, check_poll};
 use super::leases::LeasePoller;
-use super::probe::{NonResumingWatch, PolledClusterStatus};
-use super::session::FailureLog;
-use crate::format::BackedUpAuthStatus;
-use crate::format::record::PutOrTombstone;
-use crate::limits::{CALL_TIMEOUT, POLL_INTERVAL, RECONNECT_DELAY, STALL_TIMEOUT};
+use super::proof;
+use super::session::{BackupUploadSession, FailureLog};
+use crate::limits::{POLL_INTERVAL, RECONNECT_DELAY, STALL_TIMEOUT};
 use crate::{Error, Result};
-use prost::Message;
-use ringd_client::Client;
+use ringd_client::proto::WatchCreateRequest;
 use ringd_client::proto::event::EventType;
-use ringd_client::proto::{AuthStatusRequest, Event, KeyValue, WatchCreateRequest};
+use std::cell::{OnceCell, RefCell};
 use std::convert::Infallible;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-/// Backs up the cluster's changes until its history no longer continues the backup, and returns the reason.
-pub async fn run(journal: &IncrementalBackupWriter<'_>) -> String {
-    let (session, context) = (journal.session, journal.session.context);
-    let mut leases = LeasePoller::default();
-    // Rate-limit the two logs separately, so that connection errors cannot hide a rejection such as a wrong password.
-    let (mut rejections, mut failures) = (FailureLog::default(), FailureLog::default());
-    loop {
-        let Err(interruption) = follow(journal, &mut leases).await;
-        journal.seal();
-        if session.state().auth.take().is_some() {
-            (rejections, failures) = Default::default();
-        }
-        match interruption {
-            WatchInterruption::Diverged(reason) => return reason,
-            WatchInterruption::QueueFull => {
-                warn!("the backup upload queue is full; closing the watch until the queue drains");
-                session.wait_until(|state| state.queue.is_empty()).await;
-            }
-            WatchInterruption::Failed(error) => {
-                let log = match error {
-                    Error::Client(ringd_client::Error::Rejected(_)) => &mut rejections,
-                    _ => &mut failures,
-                };
-                if log.is_due() {
-                    warn!(%error, "failed to follow the cluster; trying the endpoints in turn");
-                }
-                context.metrics.cluster_up.set(0);
-                context.metrics.cluster_errors.add(1);
-                context.endpoint.set(context.endpoint.get() + 1);
-                sleep(RECONNECT_DELAY).await;
-            }
+pub struct Follower<'a> {
+    session: &'a BackupUploadSession<'a>,
+    /// Empty until this process has first read the cluster's keys for this timeline.
+    journal: OnceCell<RefCell<Journal<'a>>>,
+}
+
+impl<'a> Follower<'a> {
+    pub fn new(session: &'a BackupUploadSession<'a>) -> Follower<'a> {
+        Follower {
+            session,
+            journal: OnceCell::new(),
         }
     }
-}
 
-async fn follow(
-    journal: &IncrementalBackupWriter<'_>,
-    leases: &mut LeasePoller,
-) -> Result<Infallible, WatchInterruption> {
-    let client = journal.session.context.connect()?.with_timeout(CALL_TIMEOUT);
-    let start = journal.connect(probe(journal, &client).await?)?;
-    let watch = NonResumingWatch::open(&client, WatchCreateRequest::from_key([0]), start).await?;
-    tokio::select! {
-        result = receive(journal, watch) => result,
-        result = poll(journal, &client, leases) => result,
+    /// Backs up the cluster's changes until its history no longer continues the backup, and returns the reason.
+    pub async fn run(&self) -> String {
+        let context = self.session.context;
+        let mut leases = LeasePoller::default();
+        // The two logs are limited separately, so that connection errors cannot hide a rejected password.
+        let (mut rejections, mut failures) = (FailureLog::default(), FailureLog::default());
+        loop {
+            let Err(interruption) = self.follow_member(&mut leases).await;
+            if self.session.state().link.is_some() {
+                (rejections, failures) = Default::default();
+            }
+            self.disconnect();
+            let error = match interruption {
+                Interruption::Diverged(reason) => return reason,
+                Interruption::Failed(error) => error,
+            };
+            let log = match error {
+                Error::Client(ringd_client::Error::Rejected(_)) => &mut rejections,
+                _ => &mut failures,
+            };
+            if log.is_due() {
+                warn!(%error, "failed to follow the cluster; trying the endpoints in turn");
+            }
+            context.metrics.cluster_up.set(0);
+            context.metrics.cluster_errors.add(1);
+            context.endpoint.set(context.endpoint.get() + 1);
+            sleep(RECONNECT_DELAY).await;
+        }
     }
-}
 
-async fn probe(journal: &IncrementalBackupWriter<'_>, client: &Client) -> Result<PolledClusterStatus> {
-    let probe = PolledClusterStatus::take(
-        client,
-        journal.session.context.now(),
-        journal.position().compact_revision,
-    );
-    let timed_out = |_| Error::Cluster("timed out reading the compact revision".to_string());
-    timeout(3 * CALL_TIMEOUT, probe).await.map_err(timed_out)?
-}
+    /// Queues what has been received.
+    pub fn disconnect(&self) {
+        self.session.update(|state| state.link = None);
+        if let Some(journal) = self.journal.get() {
+            journal.borrow_mut().disconnect();
+        }
+    }
 
-/// Appends the watch's events to the open backup segment, in whole revisions only. A revision can span the fragments of
-/// a watch response, but not two responses.
-async fn receive(
-    journal: &IncrementalBackupWriter<'_>,
-    mut watch: NonResumingWatch,
-) -> Result<Infallible, WatchInterruption> {
-    let (mut revision, mut changes) = (0, Vec::new());
-    loop {
-        let was_behind = journal.is_behind();
-        let response = match timeout(STALL_TIMEOUT, watch.next()).await {
-            Ok(response) => response?,
-            Err(_) if was_behind && journal.is_behind() => Err(Error::Cluster("the watch is stalled".to_string()))?,
-            Err(_) => continue,
+    async fn follow_member(&self, leases: &mut LeasePoller) -> Result<Infallible, Interruption> {
+        let member = self.session.context.connect()?;
+        // Calls reconnect unnoticed, but a stream ends with its connection. While this idle watch is open, every
+        // response therefore comes from the process that gave the proof.
+        let mut idle = member.watch(WatchCreateRequest::key([0])).await?;
+        let follow = async {
+            let journal = self.attach(&*member).await?;
+            tokio::select! {
+                biased;
+                result = self.poll_repeatedly(journal, &*member, leases) => result,
+                result = self.receive(journal, &*member) => result,
+            }
         };
-        if response.compact_revision > 0 {
-            // Reconnect; the check on reconnecting decides whether the compaction left a gap in the backup.
-            let message = format!("the watch was compacted at revision {}", response.compact_revision);
-            return Err(Error::Cluster(message).into());
+        tokio::select! {
+            biased;
+            error = closed(&mut *idle) => Err(error.into()),
+            result = follow => result,
         }
-        for event in response.events {
-            let (event_revision, change) = stored_change(event)?;
-            if event_revision != revision && !changes.is_empty() {
+    }
+
+    /// Starts the timeline at the member's revision, or proves that the member continues it.
+    async fn attach(&self, member: &dyn Member) -> Result<&RefCell<Journal<'a>>, Interruption> {
+        let session = self.session;
+        let sealed = session.state().sealed.clone();
+        let Some(position) = sealed.map(|sealed| sealed.position) else {
+            let poll = poll(member, 0).await?;
+            let revision = poll.status.revision;
+            let keys = proof::read_keys(member, revision, &session.context.options.recipients).await?;
+            info!(timeline = session.timeline, revision, "starting a timeline");
+            return Ok(self.journal.get_or_init(|| Journal::start(session, poll, keys).into()));
+        };
+        let poll = poll(member, position.compact_revision).await?;
+        let proof = proof::prove(session, member, &position, &poll).await?;
+        let journal = (self.journal).get_or_init(|| Journal::resume(session, position, proof.keys).into());
+        if !proof.has_same_users {
+            journal.borrow_mut().record_auth_change(poll.auth);
+        }
+        journal.borrow_mut().observe(poll);
+        Ok(journal)
+    }
+
+    /// Keeps a watch of all keys open while the upload queue has space.
+    async fn receive(&self, journal: &RefCell<Journal<'a>>, member: &dyn Member) -> Result<Infallible, Interruption> {
+        loop {
+            if self.session.state().is_queue_full() {
+                warn!("the backup upload queue is full; closing the watch until the queue drains");
+                self.session.wait_until(|state| state.queue.is_empty()).await;
+            }
+            let request = WatchCreateRequest {
+                start_revision: journal.borrow().position().revision + 1,
+                ..WatchCreateRequest::from_key([0])
+            };
+            let mut watch = member.watch(request).await?;
+            self.append_events(journal, &mut *watch).await?;
+        }
+    }
+
+    /// Appends the watch's events to the journal until the upload queue is full, in whole revisions only. A revision
+    /// can span the fragments of a watch response, but not two responses.
+    async fn append_events(&self, journal: &RefCell<Journal<'a>>, watch: &mut dyn Watch) -> Result<(), Interruption> {
+        let (mut revision, mut changes) = (0, Vec::new());
+        // A revision that has begun is completed first, so that one larger than the queue is not read again for ever.
+        while !changes.is_empty() || !self.session.state().is_queue_full() {
+            let was_behind = journal.borrow().is_behind();
+            let Ok(response) = timeout(STALL_TIMEOUT, watch.next()).await else {
+                if was_behind && journal.borrow().is_behind() {
+                    return Err(Error::Cluster("the watch is stalled".to_string()).into());
+                }
+                continue;
+            };
+            let (response, mut journal) = (response?, journal.borrow_mut());
+            if response.compact_revision > 0 {
+                // Reconnect; the proof decides whether the compaction left a gap in the backup.
+                return Err(compacted(response.compact_revision).into());
+            }
+            for event in response.events {
+                let is_delete = event.r#type() == EventType::Delete;
+                let pair = (event.kv).ok_or_else(|| Error::Cluster("a watch event has no key".to_string()))?;
+                if pair.mod_revision != revision && !changes.is_empty() {
+                    journal.append(revision, std::mem::take(&mut changes))?;
+                    if self.session.state().is_queue_full() {
+                        return Ok(());
+                    }
+                }
+                revision = pair.mod_revision;
+                changes.push(Change { is_delete, pair });
+            }
+            if !response.fragment && !changes.is_empty() {
                 journal.append(revision, std::mem::take(&mut changes))?;
             }
-            revision = event_revision;
-            changes.push(change);
         }
-        if !response.fragment && !changes.is_empty() {
-            journal.append(revision, std::mem::take(&mut changes))?;
-        }
-        if journal.session.state().is_queue_full() {
-            return Err(WatchInterruption::QueueFull);
-        }
+        Ok(())
     }
-}
 
-/// An event's revision, and the event as etcd stores it. A stored tombstone has only its key.
-fn stored_change(event: Event) -> Result<(i64, PutOrTombstone)> {
-    let tombstone = event.r#type() == EventType::Delete;
-    let pair = event
-        .kv
-        .ok_or_else(|| Error::Cluster("a watch event has no key".to_string()))?;
-    let revision = pair.mod_revision;
-    let stored = match tombstone {
-        true => KeyValue {
-            key: pair.key,
-            ..Default::default()
-        },
-        false => pair,
-    };
-    let key_value = stored.encode_to_vec().into();
-    Ok((revision, PutOrTombstone { tombstone, key_value }))
-}
-
-async fn poll(
-    journal: &IncrementalBackupWriter<'_>,
-    client: &Client,
-    leases: &mut LeasePoller,
-) -> Result<Infallible, WatchInterruption> {
-    let (session, context) = (journal.session, journal.session.context);
-    let interval = POLL_INTERVAL.min(context.options.flush_interval);
-    let mut next_flush = Instant::now();
-    loop {
-        let (started, received) = (Instant::now(), journal.position().revision);
-        journal.observe(probe(journal, client).await?, received)?;
-        if !journal.is_verified() {
-            sleep(interval.min(RECONNECT_DELAY)).await;
-            continue;
-        }
-        leases.poll(journal, client).await;
-        if started + interval / 2 >= next_flush || session.state().wants_flush {
-            next_flush = started + context.options.flush_interval;
-            journal.seal();
-            let status = client.call(AuthStatusRequest {}).await?;
-            let auth = BackedUpAuthStatus {
-                auth_enabled: status.enabled,
-                auth_revision: status.auth_revision,
-            };
-            if session.state().auth.is_none() {
-                info!(
-                    endpoint = client.endpoints().concat(),
-                    revision = received,
-                    "backing up changes from a member"
-                );
+    async fn poll_repeatedly(
+        &self,
+        journal: &RefCell<Journal<'a>>,
+        member: &dyn Member,
+        leases: &mut LeasePoller,
+    ) -> Result<Infallible, Interruption> {
+        let (session, context) = (self.session, self.session.context);
+        let interval = POLL_INTERVAL.min(context.options.flush_interval);
+        let mut next_flush = Instant::now();
+        loop {
+            // A full queue takes no more segments. The idle watch still shows whether the member is the same.
+            session.wait_until(|state| !state.is_queue_full()).await;
+            let received = journal.borrow().position().clone();
+            let poll = poll(member, received.compact_revision).await?;
+            check_poll(&received, &poll)?;
+            journal.borrow_mut().observe(poll);
+            leases.poll(journal, member).await;
+            let is_wanted = (session.state().wanted_sync).take_if(|wanted| journal.borrow().is_synced_at(*wanted));
+            if poll.started + interval / 2 >= next_flush || is_wanted.is_some() {
+                next_flush = poll.started + context.options.flush_interval;
+                journal.borrow_mut().seal();
             }
-            session.update(|state| state.auth = Some(auth));
-            context.metrics.cluster_up.set(1);
+            if session.state().link.is_none() {
+                let (endpoint, revision) = (member.endpoint(), received.revision);
+                info!(endpoint, revision, "backing up changes from a member");
+                session.open_link();
+                context.metrics.cluster_up.set(1);
+            }
+            tokio::time::sleep_until(poll.started + interval).await;
         }
-        if session.state().is_queue_full() {
-            return Err(WatchInterruption::QueueFull);
-        }
-        tokio::time::sleep_until(started + interval).await;
     }
+}
+
+async fn poll(member: &dyn Member, compact_revision: i64) -> Result<Poll> {
+    Ok(Poll {
+        started: Instant::now(),
+        status: member.status(compact_revision).await?,
+        auth: member.auth_status().await?,
+    })
+}
+
+/// Waits until a watch ends.
+async fn closed(watch: &mut dyn Watch) -> Error {
+    loop {
+        match watch.next().await {
+            Ok(response) if response.compact_revision > 0 => return compacted(response.compact_revision),
+            Ok(_) => {}
+            Err(error) => return error,
+        }
+    }
+}
+
+fn compacted(revision: i64) -> Error {
+    Error::Cluster(format!("the watch was compacted at revision {revision}"))
 }

@@ -1,90 +1,101 @@
 //! Takes a full backup and adds it to the current backup timeline.
 
-use super::session::BackupUploadSession;
+use super::session::{BackupUploadSession, BackupUploadState, BaseFullBackup, SealedPosition};
 use super::snapshot::Snapshot;
+use crate::format::FullBackupMetadata;
 use crate::format::name::FullBackupName;
 use crate::format::object::BackupFileEncoder;
-use crate::format::{BackedUpAuthStatus, BackupPosition};
-use crate::limits::STALL_TIMEOUT;
-use crate::{Error, Result, blocking};
-use std::sync::Arc;
+use crate::{Error, Result};
+use tokio::time::Instant;
 use tracing::info;
 
-/// Takes a full backup. Read the backup position `sealed` and the auth status `auth` before the call, so that the
-/// snapshot is at least as new as both.
-pub async fn take(
-    session: &BackupUploadSession<'_>,
-    sealed: BackupPosition,
-    auth: BackedUpAuthStatus,
-) -> Result<FullBackupName> {
+/// Takes a full backup while the follower has the link `link`, and returns it once it is stored.
+pub async fn take(session: &BackupUploadSession<'_>, link: u64) -> Result<BaseFullBackup> {
     let context = session.context;
-    let client = context.connect()?.with_timeout(STALL_TIMEOUT);
-    let snapshot = Snapshot::download(&client, &context.options.spool_directory, || context.now()).await?;
-    drop(client);
-    if snapshot.revision < sealed.revision {
-        let (found, needed) = (snapshot.revision, sealed.revision);
+    // The position is read before the snapshot is requested, so that the snapshot is at least as new.
+    let sealed = session.state().sealed.clone().unwrap_or_default().position;
+    let member = context.connect()?;
+    let download = member.snapshot().await?;
+    let (taken, runtime) = (context.clock.read(), context.clock.runtime());
+    let (database, ()) = tokio::try_join!(download, confirm(session, link, taken.instant))?;
+    drop(member);
+    let snapshot = Snapshot::open(database, &context.options.recipients).await?;
+    let reached = session.state().sealed.clone().unwrap_or_default().position.revision;
+    if !(sealed.revision..=reached).contains(&snapshot.revision) {
+        let (found, first) = (snapshot.revision, sealed.revision);
         return Err(Error::Cluster(format!(
-            "the snapshot has revision {found}, but {needed} is needed"
+            "the snapshot has revision {found}, but the cluster was at {first} to {reached}"
         )));
     }
-    // The cluster may have been replaced since the backup last checked it. Accept the snapshot only once the backup's
-    // watch has reached the snapshot's revision, which shows that both have the same history.
-    let downloaded = context.now();
-    let is_past = |position: &BackupPosition| position.revision >= snapshot.revision && position.synced >= downloaded;
-    session.state().wants_flush = true;
+    let metadata = FullBackupMetadata {
+        auth: sealed.auth.unwrap_or_default(),
+        auth_changes: sealed.auth_changes,
+        users: Some(snapshot.users.clone()),
+        runtime: Some(runtime),
+    };
+    session.state().newest_snapshot = Some(metadata.clone());
+    let is_stored = |stored: &SealedPosition| stored.is_synced_at(taken.instant) && stored.position.revision >= reached;
     session
-        .wait_until(|state| state.sealed.as_ref().is_some_and(is_past))
-        .await;
-    session.state().wants_flush = false;
-    session
-        .wait_until(|state| state.stored.as_ref().is_some_and(is_past))
+        .wait_until(|state| state.stored.as_ref().is_some_and(is_stored))
         .await;
 
     let name = FullBackupName {
         sequence: sealed.next_sequence,
         revision: snapshot.revision,
         compact_revision: snapshot.compact_revision,
-        time: snapshot.time,
+        time: taken.time,
     };
-    let (path, snapshot) = (name.path(&session.timeline), Arc::new(snapshot));
+    let path = name.path(&session.timeline);
     let bytes = context
-        .retry(async || upload(session, &path, snapshot.clone(), auth).await)
+        .retry(async || upload(session, &path, &snapshot, &metadata).await)
         .await?;
     context.metrics.written_bytes.add(bytes as i64);
     context.metrics.full_backups.add(1);
+    context.metrics.advance_restorable(taken.instant, name.revision);
     info!(object = path, revision = name.revision, bytes, "stored a full backup");
-    Ok(name)
+    Ok(BaseFullBackup {
+        name,
+        metadata,
+        taken: Some(taken.instant),
+    })
+}
+
+/// Waits until the follower has caught up with a poll after `taken`. If its link has held since before the snapshot,
+/// the snapshot has the timeline's history, and its time is in the current clock period.
+async fn confirm(session: &BackupUploadSession<'_>, link: u64, taken: Instant) -> Result<()> {
+    let is_synced = |state: &BackupUploadState| state.sealed.as_ref().is_some_and(|sealed| sealed.is_synced_at(taken));
+    session.state().wanted_sync = Some(taken);
+    session
+        .wait_until(|state| state.link != Some(link) || is_synced(state))
+        .await;
+    match session.state().link == Some(link) {
+        true => Ok(()),
+        false => Err(Error::Cluster(
+            "the backup reconnected or its clock stepped while the snapshot was taken".to_string(),
+        )),
+    }
 }
 
 /// Uploads `snapshot` as a full backup, and returns the stored size in bytes.
 async fn upload(
     session: &BackupUploadSession<'_>,
     path: &str,
-    snapshot: Arc<Snapshot>,
-    auth: BackedUpAuthStatus,
+    snapshot: &Snapshot,
+    metadata: &FullBackupMetadata,
 ) -> Result<usize> {
     let context = session.context;
     let mut upload = context.target.upload(path).await?;
-    let recipients = context.options.recipients.clone();
-    let mut encoder = BackupFileEncoder::new(path, !recipients.is_empty(), &auth);
-    let (sender, mut payloads) = tokio::sync::mpsc::channel(1);
-    let encode = blocking(move || {
-        let abandoned = |_| Error::Cluster("the upload of the full backup was aborted".to_string());
-        snapshot.encode(&recipients, |payload| sender.blocking_send(payload).map_err(abandoned))
-    });
-    let store = async {
-        let mut size = 0;
-        while let Some(payload) = payloads.recv().await {
-            encoder.frame(&payload);
-            let bytes = encoder.take();
-            size += bytes.len();
-            upload = upload.append(bytes).await?;
-        }
-        Ok((upload, size))
-    };
-    let ((), (upload, size)) = tokio::try_join!(encode, store)?;
+    let mut encoder = BackupFileEncoder::new(path, !context.options.recipients.is_empty(), metadata);
+    let (mut next, mut size) = (snapshot.blocks().await?.next().await?, 0);
+    while let Some((payload, rest)) = next {
+        encoder.frame(&payload);
+        drop(payload);
+        let bytes = encoder.take();
+        size += bytes.len();
+        (next, upload) = tokio::try_join!(rest.next(), upload.append(bytes))?;
+    }
     let end = encoder.finish();
-    let size = size + end.len();
+    size += end.len();
     upload.append(end).await?.finish().await?;
     Ok(size)
 }

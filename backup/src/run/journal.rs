@@ -1,236 +1,295 @@
-//! The backup segment that is being filled, and the checks that the cluster's history continues the backup.
+//! The backup segment that is being filled, and the position at its end.
 //!
-//! A restored cluster can have the old ID and a higher revision. So each watch starts at the last stored revision, not
-//! after it, and that revision's changes must match their stored digest before anything else is accepted.
+//! The journal does no I/O: the follower passes in what it reads, and sealed segments go to the session's queue. A
+//! segment has one clock period and one count of auth changes, so a change of either seals it.
 
-use super::probe::PolledClusterStatus;
-use super::session::BackupUploadSession;
-use crate::format::name::SegmentName;
+use super::clock::ClockReading;
+use super::cluster::ClusterStatus;
+use super::session::{BackupUploadSession, SealedPosition};
+use crate::format::digest::KeysDigest;
+use crate::format::name::{NOT_SYNCED, PeriodStart, SegmentName};
 use crate::format::object::BackupFileEncoder;
 use crate::format::record::{BackupBlockBuilder, BackupRecord, LeaseChanges, PutOrTombstone, RevisionRecord};
-use crate::format::{BackupPosition, hexadecimal};
+use crate::format::{BackedUpAuthStatus, BackupPosition};
 use crate::limits::BLOCK_BYTES;
 use crate::{Error, Timestamp};
-use std::cell::RefCell;
-use tracing::info;
+use prost::Message;
+use ringd_client::proto::KeyValue;
+use tokio::time::Instant;
+use tracing::warn;
 
-/// Why the backup stopped watching a member.
-pub enum WatchInterruption {
+/// Why the backup stopped following a member.
+pub enum Interruption {
     /// A transient failure. The backup timeline continues on the next connection.
     Failed(Error),
-    /// The upload queue is full. The backup timeline continues once the queue has drained.
-    QueueFull,
     /// The cluster's history no longer continues the backup timeline, for this reason.
     Diverged(String),
 }
 
-impl<E: Into<Error>> From<E> for WatchInterruption {
-    fn from(error: E) -> WatchInterruption {
-        WatchInterruption::Failed(error.into())
+impl<E: Into<Error>> From<E> for Interruption {
+    fn from(error: E) -> Interruption {
+        Interruption::Failed(error.into())
     }
 }
 
-pub struct IncrementalBackupWriter<'a> {
-    pub session: &'a BackupUploadSession<'a>,
-    state: RefCell<IncrementalBackupState>,
+/// What a poll that began at `started` read.
+#[derive(Clone, Copy)]
+pub struct Poll {
+    pub started: Instant,
+    pub status: ClusterStatus,
+    pub auth: BackedUpAuthStatus,
 }
 
-#[derive(Default)]
-struct IncrementalBackupState {
-    /// The backup position at the end of the segment being filled. Its revision is 0 until a new backup first connects
-    /// to the cluster.
+/// A put or a delete of one key.
+pub struct Change {
+    pub is_delete: bool,
+    pub pair: KeyValue,
+}
+
+pub struct Journal<'a> {
+    session: &'a BackupUploadSession<'a>,
+    /// The end of the segment being filled. Its digest of the keys is brought up to date when that is sealed.
     position: BackupPosition,
+    /// The instant of `position.synced`, if this process set that.
+    synced_at: Option<Instant>,
     block: BackupBlockBuilder,
-    /// The puts and deletes of the last backed-up revision, kept until their digest is computed.
-    last_changes: Option<Vec<PutOrTombstone>>,
-    /// Whether the watch's first revision has matched the digest stored in the backup.
-    is_verified: bool,
-    /// A poll of the cluster's revision that the watch has not caught up with yet.
-    pending: Option<PolledClusterStatus>,
+    keys: KeysDigest,
+    /// A poll that the watch has not caught up with yet.
+    pending: Option<Poll>,
+    /// The last reading of the clock, which is in the timeline's last clock period.
+    clock: ClockReading,
 }
 
-impl<'a> IncrementalBackupWriter<'a> {
-    pub fn new(session: &'a BackupUploadSession<'a>) -> IncrementalBackupWriter<'a> {
-        let state = IncrementalBackupState {
-            position: session.state().sealed.clone().unwrap_or_default(),
+/// Checks a poll for signs that the cluster is not the one that `position` ends with.
+pub fn check_poll(position: &BackupPosition, poll: &Poll) -> Result<(), Interruption> {
+    let (status, auth) = (poll.status, position.auth.unwrap_or_default());
+    let change = if status.cluster_id != position.cluster_id {
+        let (old, new) = (position.cluster_id, status.cluster_id);
+        format!("the cluster ID changed from {old:x} to {new:x}")
+    } else if status.revision < position.revision {
+        format!(
+            "the revision went back from {} to {}",
+            position.revision, status.revision
+        )
+    } else if status.raft_term < position.raft_term {
+        let (old, new) = (position.raft_term, status.raft_term);
+        format!("the raft term went back from {old} to {new}")
+    } else if poll.auth < auth {
+        "users or roles went back to an earlier state".to_string()
+    } else {
+        return Ok(());
+    };
+    Err(Interruption::Diverged(format!("{change}, as after a restore")))
+}
+
+impl<'a> Journal<'a> {
+    /// Starts a timeline at the revision of `poll`, where the cluster has `keys`.
+    pub fn start(session: &'a BackupUploadSession<'a>, poll: Poll, keys: KeysDigest) -> Journal<'a> {
+        let position = BackupPosition {
+            cluster_id: poll.status.cluster_id,
+            revision: poll.status.revision,
+            auth: Some(poll.auth),
+            recipients: session.context.options.recipients.fingerprint(),
+            origin: session.origin(),
             ..Default::default()
         };
-        IncrementalBackupWriter {
+        let mut journal = Journal::new(session, position, keys);
+        journal.pending = Some(poll);
+        journal.settle();
+        journal.publish(None);
+        journal
+    }
+
+    /// Continues the timeline of an earlier process, in a new clock period.
+    pub fn resume(session: &'a BackupUploadSession<'a>, position: BackupPosition, keys: KeysDigest) -> Journal<'a> {
+        let mut journal = Journal::new(session, position, keys);
+        let (last, first) = (journal.position.synced, journal.clock.time);
+        let synced = if last <= first { last } else { NOT_SYNCED };
+        journal.start_period(PeriodStart::Restart, last, first, synced);
+        journal
+    }
+
+    fn new(session: &'a BackupUploadSession<'a>, position: BackupPosition, keys: KeysDigest) -> Journal<'a> {
+        Journal {
             session,
-            state: RefCell::new(state),
+            position,
+            synced_at: None,
+            block: BackupBlockBuilder::default(),
+            keys,
+            pending: None,
+            clock: session.context.clock.read(),
         }
     }
 
-    pub fn position(&self) -> BackupPosition {
-        self.state.borrow().position.clone()
-    }
-
-    pub fn is_verified(&self) -> bool {
-        self.state.borrow().is_verified
+    pub fn position(&self) -> &BackupPosition {
+        &self.position
     }
 
     /// Whether the watch has yet to deliver revisions that the cluster is known to have.
     pub fn is_behind(&self) -> bool {
-        self.state.borrow().pending.is_some()
+        self.pending.is_some()
     }
 
-    /// Prepares the backup for a new connection to a member, and returns the revision at which to start the watch. The
-    /// caller must first close the open backup segment with `seal`.
-    pub fn connect(&self, probe: PolledClusterStatus) -> Result<i64, WatchInterruption> {
-        if self.position().revision == 0 {
-            info!(
-                timeline = self.session.timeline,
-                revision = probe.revision,
-                "starting a timeline"
-            );
-            let position = BackupPosition {
-                cluster_id: probe.cluster_id,
-                revision: probe.revision.max(probe.compact_revision),
-                synced: probe.started,
-                recipients: self.session.context.options.recipients.fingerprint(),
-                ..Default::default()
-            };
-            self.state.borrow_mut().position = position.clone();
-            self.session.update(|state| state.sealed = Some(position));
+    /// Whether a poll that began at or after `instant` has been caught up with.
+    pub fn is_synced_at(&self, instant: Instant) -> bool {
+        self.synced_at >= Some(instant)
+    }
+
+    /// Seals the segment, and forgets the poll of a member that is no longer followed.
+    pub fn disconnect(&mut self) {
+        self.pending = None;
+        self.seal();
+    }
+
+    /// Records a poll that has passed [`check_poll`].
+    pub fn observe(&mut self, poll: Poll) {
+        self.session.context.metrics.cluster_revision.set(poll.status.revision);
+        if self.position.auth != Some(poll.auth) {
+            self.record_auth_change(poll.auth);
         }
-        let revision = self.position().revision;
-        // The watch cannot replay the last backed-up revision if that is revision 1 or may have been compacted.
-        let has_changes = revision > probe.compact_revision.max(1);
-        self.state.borrow_mut().is_verified = !has_changes;
-        self.state.borrow_mut().pending = None;
-        if probe.compact_revision > revision && probe.cluster_id == self.position().cluster_id {
-            return Err(self.overtaken(probe.compact_revision));
-        }
-        self.observe(probe, revision)?;
-        Ok(revision + i64::from(!has_changes))
+        self.pending.get_or_insert(poll);
+        self.settle();
     }
 
-    pub fn overtaken(&self, compact_revision: i64) -> WatchInterruption {
-        let last = self.position().revision;
-        WatchInterruption::Diverged(format!(
-            "the cluster was compacted at revision {compact_revision}, after {last}"
-        ))
-    }
-
-    /// Checks a polled cluster status for signs that the cluster was restored. `received` is the last revision that the
-    /// watch delivered before the poll.
-    pub fn observe(&self, probe: PolledClusterStatus, received: i64) -> Result<(), WatchInterruption> {
-        let mut state = self.state.borrow_mut();
-        let (cluster_id, term) = (state.position.cluster_id, state.position.raft_term);
-        let change = if probe.cluster_id != cluster_id {
-            format!("the cluster ID changed from {cluster_id:x} to {:x}", probe.cluster_id)
-        } else if probe.revision < received {
-            format!("the revision went back from {received} to {}", probe.revision)
-        } else if probe.raft_term < term {
-            format!("the raft term went back from {term} to {}", probe.raft_term)
-        } else {
-            self.session.context.metrics.cluster_revision.set(probe.revision);
-            state.pending.get_or_insert(probe);
-            state.settle();
-            return Ok(());
-        };
-        Err(WatchInterruption::Diverged(format!("{change}, as after a restore")))
+    /// Records that users or roles may have changed since the last poll, so that no later moment counts as whole
+    /// without a new full backup.
+    pub fn record_auth_change(&mut self, auth: BackedUpAuthStatus) {
+        self.seal();
+        self.position.auth = Some(auth);
+        self.position.auth_changes += 1;
+        self.queue_segment(self.position.synced, self.clock.time);
     }
 
     /// Appends all changes of the watch's next revision to the open backup segment.
-    pub fn append(&self, revision: i64, changes: Vec<PutOrTombstone>) -> Result<(), WatchInterruption> {
-        let mut state = self.state.borrow_mut();
-        let expected = state.position.revision + i64::from(state.is_verified);
+    pub fn append(&mut self, revision: i64, changes: Vec<Change>) -> Result<(), Interruption> {
+        let expected = self.position.revision + 1;
         if revision != expected {
             let reason = format!("the watch returned revision {revision} instead of {expected}");
-            return Err(WatchInterruption::Diverged(reason));
+            return Err(Interruption::Diverged(reason));
         }
-        if state.is_verified {
-            let record = RevisionRecord {
-                revision,
-                time: self.session.context.now().0,
-                not_before: state.position.synced.0,
-                changes: changes.clone(),
-            };
-            state.block.push(BackupRecord::Revision(record));
-            (state.position.revision, state.last_changes) = (revision, Some(changes));
-        } else {
-            let witness = self.witness(&changes);
-            if *state.position.witness.get_or_insert(witness.clone()) != witness {
-                let reason = format!("revision {revision} differs from the stored one, as after a restore");
-                return Err(WatchInterruption::Diverged(reason));
-            }
-            state.is_verified = true;
-        }
-        state.settle();
-        if state.block.size() >= BLOCK_BYTES {
-            drop(state);
+        // The clock is read first, because a step seals the segment, which must not have half of the revision.
+        let time = self.now().0;
+        let record = RevisionRecord {
+            revision,
+            time,
+            not_before: self.position.synced.0,
+            changes: changes.into_iter().map(|change| self.apply(change)).collect(),
+        };
+        self.block.push(BackupRecord::Revision(record));
+        self.position.revision = revision;
+        self.settle();
+        if self.block.size() >= BLOCK_BYTES {
             self.seal();
         }
         Ok(())
     }
 
-    pub fn append_leases(&self, changes: LeaseChanges) {
-        let time = self.session.context.now().0;
-        self.state
-            .borrow_mut()
-            .block
-            .push(BackupRecord::Leases(LeaseChanges { time, ..changes }));
-    }
-
-    fn witness(&self, changes: &[PutOrTombstone]) -> String {
-        let mut hash = self.session.context.options.recipients.keyed_hash();
-        for change in changes {
-            hash.update(&(change.key_value.len() as u64).to_le_bytes());
-            hash.update(&change.key_value);
+    /// Updates the digest, and returns the change as etcd stores it. A stored tombstone has only its key.
+    fn apply(&mut self, Change { is_delete, mut pair }: Change) -> PutOrTombstone {
+        if is_delete {
+            self.keys.delete(&pair.key);
+            pair = KeyValue {
+                key: pair.key,
+                ..Default::default()
+            };
+        } else {
+            self.keys.put(&pair);
         }
-        hexadecimal(&hash.finish().as_ref()[..16])
-    }
-
-    /// Queues the open backup segment for upload. If it is empty, only the object that records where the backup ends is
-    /// updated.
-    pub fn seal(&self) {
-        let (session, state) = (self.session, &mut *self.state.borrow_mut());
-        let Some(after) = session.state().sealed.as_ref().map(|sealed| sealed.revision) else {
-            return;
-        };
-        if let Some(changes) = state.last_changes.take() {
-            state.position.witness = Some(self.witness(&changes));
+        PutOrTombstone {
+            tombstone: is_delete,
+            key_value: pair.encode_to_vec().into(),
         }
-        let segment = (state.block.size() > 0).then(|| {
-            let recipients = &session.context.options.recipients;
-            let path = state.next_name(after, session.context.now()).path(&session.timeline);
-            let mut encoder = BackupFileEncoder::new(&path, !recipients.is_empty(), &state.position);
-            encoder.frame(&state.block.seal(recipients));
-            (path, encoder.finish())
-        });
-        session.update(|shared| {
-            shared.queued_bytes += segment.as_ref().map_or(0, |(_, bytes)| bytes.len());
-            shared.queue.extend(segment);
-            shared.sealed = Some(state.position.clone());
-        });
     }
-}
 
-impl IncrementalBackupState {
-    /// Advances the backup position's time, term and compact revision to those of the last cluster poll, once the watch
-    /// has delivered the polled revision.
+    pub fn append_leases(&mut self, changes: LeaseChanges) {
+        let time = self.now().0;
+        self.block.push(BackupRecord::Leases(LeaseChanges { time, ..changes }));
+    }
+
+    /// Queues the open backup segment for upload. If it is empty, only the head is updated.
+    pub fn seal(&mut self) {
+        let now = self.now();
+        match self.block.size() {
+            0 => self.publish(None),
+            _ => self.queue_segment(self.position.synced, now),
+        }
+    }
+
+    /// Advances the position's time, term and compact revision to those of the pending poll, once the watch has
+    /// delivered the polled revision.
     fn settle(&mut self) {
-        let (position, is_verified) = (&mut self.position, self.is_verified);
-        if let Some(probe) = self
-            .pending
-            .take_if(|probe| is_verified && probe.revision <= position.revision)
-        {
-            position.synced = position.synced.max(probe.started);
-            position.raft_term = probe.raft_term;
-            position.compact_revision = position.compact_revision.max(probe.compact_revision);
+        let revision = self.position.revision;
+        if let Some(poll) = self.pending.take_if(|poll| poll.status.revision <= revision) {
+            self.now();
+            self.position.synced = self.position.synced.max(self.clock.time_at(poll.started));
+            self.synced_at = Some(poll.started);
+            self.position.raft_term = poll.status.raft_term;
+            self.position.compact_revision = self.position.compact_revision.max(poll.status.compact_revision);
         }
     }
 
-    fn next_name(&mut self, after: i64, sealed: Timestamp) -> SegmentName {
-        self.position.next_sequence += 1;
-        SegmentName {
-            sequence: self.position.next_sequence - 1,
-            after,
+    /// The wall-clock time. If the clock has stepped, this first starts a clock period.
+    fn now(&mut self) -> Timestamp {
+        let now = self.session.context.clock.read();
+        let before = std::mem::replace(&mut self.clock, now);
+        if before.steps != now.steps {
+            // The step was at any instant between the two readings, so both periods include all of them.
+            let (last, first) = (before.time_at(now.instant), now.time_at(before.instant));
+            warn!(from = %last, to = %now.time, revision = self.position.revision, "the clock stepped");
+            let synced = self.synced_at.map_or(NOT_SYNCED, |instant| now.time_at(instant));
+            self.session.renew_link();
+            self.start_period(PeriodStart::ClockStep, last, first, synced);
+        }
+        now.time
+    }
+
+    /// Ends the clock period at `last`, and starts one at `first`, in which the position's time is `synced`.
+    fn start_period(&mut self, cause: PeriodStart, last: Timestamp, first: Timestamp, synced: Timestamp) {
+        // Even an empty segment is needed, because until now only the head may have had the period's last time.
+        self.queue_segment(self.position.synced, last);
+        self.position.synced = synced;
+        self.queue_segment(Timestamp(cause as i64), first);
+    }
+
+    /// Queues the open segment with these times in its name, even if it is empty.
+    fn queue_segment(&mut self, synced: Timestamp, sealed: Timestamp) {
+        let after = self.session.state().sealed.as_ref().map(|end| end.position.revision);
+        let name = SegmentName {
+            sequence: self.position.next_sequence,
+            after: after.unwrap_or(self.position.revision),
             last: self.position.revision,
             compact_revision: self.position.compact_revision,
-            synced: self.position.synced,
+            synced,
             sealed,
+        };
+        self.position.next_sequence += 1;
+        self.publish(Some(name));
+    }
+
+    /// Hands the position to the uploader, with the open segment if that has a `name`.
+    fn publish(&mut self, name: Option<SegmentName>) {
+        let (session, context) = (self.session, self.session.context);
+        self.position.keys = Some(self.keys.value());
+        let is_published = |sealed: &SealedPosition| sealed.position == self.position;
+        // The runtime alone is no reason to rewrite the head.
+        if !session.state().sealed.as_ref().is_some_and(is_published) {
+            self.position.runtime = context.clock.runtime();
         }
+        let segment = name.map(|name| {
+            let (path, recipients) = (name.path(&session.timeline), &context.options.recipients);
+            let mut encoder = BackupFileEncoder::new(&path, !recipients.is_empty(), &self.position);
+            if self.block.size() > 0 {
+                encoder.frame(&self.block.seal(recipients));
+            }
+            (path, encoder.finish())
+        });
+        session.update(|state| {
+            state.queued_bytes += segment.as_ref().map_or(0, |(_, bytes)| bytes.len());
+            state.queue.extend(segment);
+            state.sealed = Some(SealedPosition {
+                position: self.position.clone(),
+                synced_at: self.synced_at,
+            });
+        });
     }
 }

@@ -1,12 +1,12 @@
 //! Polls the cluster's leases, because no watch reports grants and revocations.
 
-use super::journal::IncrementalBackupWriter;
+use super::cluster::Member;
+use super::journal::Journal;
 use crate::Result;
 use crate::format::record::{Lease, LeaseChanges};
 use crate::limits::{LEASE_LOOKUPS, LEASE_POLL_TIMEOUT};
 use futures_util::{StreamExt, stream};
-use ringd_client::Client;
-use ringd_client::proto::{LeaseLeasesRequest, LeaseTimeToLiveRequest};
+use std::cell::RefCell;
 use std::collections::HashSet;
 use tracing::debug;
 
@@ -21,10 +21,10 @@ pub struct LeasePoller {
 
 impl LeasePoller {
     /// Records the lease changes since the last poll. A lookup that fails or takes too long is left to the next poll.
-    pub async fn poll(&mut self, journal: &IncrementalBackupWriter<'_>, client: &Client) {
+    pub async fn poll(&mut self, journal: &RefCell<Journal<'_>>, member: &dyn Member) {
         // Update `self` only when the lease changes are recorded, because this future can be dropped at any `await`.
         let mut changes = LeaseChanges::default();
-        let result = tokio::time::timeout(LEASE_POLL_TIMEOUT, self.collect(client, &mut changes)).await;
+        let result = tokio::time::timeout(LEASE_POLL_TIMEOUT, self.collect(member, &mut changes)).await;
         if let Ok(Err(error)) = result {
             debug!(%error, "failed to poll the leases");
         }
@@ -36,25 +36,24 @@ impl LeasePoller {
             self.recorded.remove(id);
         }
         self.recorded.extend(changes.granted.iter().map(|lease| lease.id));
-        journal.append_leases(changes);
+        journal.borrow_mut().append_leases(changes);
     }
 
-    async fn collect(&self, client: &Client, changes: &mut LeaseChanges) -> Result<()> {
-        let listed = client.call(LeaseLeasesRequest {}).await?.leases;
-        let alive: HashSet<i64> = listed.iter().map(|lease| lease.id).collect();
+    async fn collect(&self, member: &dyn Member, changes: &mut LeaseChanges) -> Result<()> {
+        let alive: HashSet<i64> = member.leases().await?.into_iter().collect();
         changes.ended = self.recorded.difference(&alive).copied().collect();
         if !self.has_listed {
             (changes.is_complete, changes.alive) = (true, alive.iter().copied().collect());
         }
-        let look_up = |id: &i64| client.call(LeaseTimeToLiveRequest { id: *id, keys: false });
+        let look_up = async |id: &i64| member.granted_ttl(*id).await.map(|ttl| (*id, ttl));
         let mut lookups = stream::iter(alive.difference(&self.recorded))
             .map(look_up)
             .buffer_unordered(LEASE_LOOKUPS);
-        while let Some(response) = lookups.next().await.transpose()? {
-            if response.granted_ttl > 0 {
+        while let Some((id, ttl)) = lookups.next().await.transpose()? {
+            if ttl > 0 {
                 changes.granted.push(Lease {
-                    id: response.id,
-                    ttl: response.granted_ttl,
+                    id,
+                    ttl,
                     remaining_ttl: 0,
                 });
             }

@@ -1,23 +1,29 @@
 //! The metrics of the backup process, and their HTTP endpoint.
 
 use crate::limits::{METRICS_CONNECTIONS, METRICS_REQUEST_BYTES, METRICS_TIMEOUT, TARGET_RETRY_DELAY};
-use crate::{Error, Result, Timestamp};
+use crate::{Error, Result};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 #[derive(Default)]
 pub struct MetricValue(AtomicI64);
 
+/// The instants that ages are counted from, so that a clock step does not change them. `None` is an unknown age.
+#[derive(Clone, Copy, Default)]
+struct Moments {
+    /// The last moment that can be restored whole, and its revision.
+    restorable: Option<(Instant, i64)>,
+    newest_full: Option<Instant>,
+}
+
 #[derive(Default)]
 pub struct Metrics {
-    /// The last restorable time, in microseconds since the Unix epoch; 0 if nothing is known to be restorable.
-    pub restorable_time: MetricValue,
-    pub full_time: MetricValue,
-    pub restorable_revision: MetricValue,
+    moments: Mutex<Moments>,
     pub cluster_revision: MetricValue,
     pub cluster_up: MetricValue,
     pub target_up: MetricValue,
@@ -41,13 +47,49 @@ impl MetricValue {
 }
 
 impl Metrics {
+    fn moments(&self) -> MutexGuard<'_, Moments> {
+        self.moments.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn restorable_at(&self) -> Option<Instant> {
+        self.moments().restorable.map(|(instant, _)| instant)
+    }
+
+    pub fn advance_restorable(&self, instant: Instant, revision: i64) {
+        let mut moments = self.moments();
+        moments.restorable = moments.restorable.max(Some((instant, revision)));
+    }
+
+    /// Sets the last restorable moment, unless an earlier one is known. `None` makes it unknown.
+    pub fn limit_restorable(&self, moment: Option<(Instant, i64)>) {
+        let mut moments = self.moments();
+        moments.restorable = moments.restorable.or(moment).min(moment);
+    }
+
+    pub fn set_newest_full(&self, taken: Option<Instant>) {
+        self.moments().newest_full = taken;
+    }
+
     /// Renders the metrics in the Prometheus text format.
     fn render(&self) -> String {
+        let Moments {
+            restorable,
+            newest_full,
+        } = *self.moments();
+        let age =
+            |since: Option<Instant>| since.map_or("+Inf".into(), |since| since.elapsed().as_secs_f64().to_string());
+        let (restorable_at, revision) = (
+            restorable.map(|moment| moment.0),
+            restorable.map_or(0, |moment| moment.1),
+        );
         #[rustfmt::skip]
-        let metrics = [
-            ("age_seconds", &self.restorable_time, "Time since the last restorable moment."),
-            ("full_age_seconds", &self.full_time, "Time since the newest full backup."),
-            ("revision", &self.restorable_revision, "The last restorable revision."),
+        let moments = [
+            ("age_seconds", age(restorable_at), "Time since the last moment that can be restored whole."),
+            ("full_age_seconds", age(newest_full), "Time since the newest full backup."),
+            ("revision", revision.to_string(), "The revision of the last moment that can be restored whole."),
+        ];
+        #[rustfmt::skip]
+        let values = [
             ("cluster_revision", &self.cluster_revision, "The cluster's revision at the last poll."),
             ("cluster_up", &self.cluster_up, "Whether a member is being followed."),
             ("target_up", &self.target_up, "Whether the last operation on the target succeeded."),
@@ -59,17 +101,13 @@ impl Metrics {
             ("full_backup_errors_total", &self.full_backup_errors, "Failed attempts to read a snapshot."),
             ("timeline_breaks_total", &self.timeline_breaks, "Timelines ended by a compaction or a restore."),
         ];
-        let render = |(name, value, help): (&str, &MetricValue, &str)| {
+        let values = values.map(|(name, value, help)| (name, value.0.load(Relaxed).to_string(), help));
+        let render = |(name, value, help): (&str, String, &str)| {
             let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-            let value = match (name.ends_with("age_seconds"), value.0.load(Relaxed)) {
-                (true, 0) => "+Inf".to_string(),
-                (true, time) => Timestamp::now().since(Timestamp(time)).as_secs_f64().to_string(),
-                (false, value) => value.to_string(),
-            };
             let name = format!("ringd_backup_{name}");
             format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
         };
-        metrics.map(render).concat()
+        moments.into_iter().chain(values).map(render).collect()
     }
 }
 

@@ -5,36 +5,41 @@
 //! takes full backups and applies retention. A full backup therefore never delays the segments, and slow backup storage
 //! never stalls a gRPC stream from the cluster. When the cluster's history no longer continues the timeline, the
 //! session ends and the next one starts a new timeline.
+//!
+//! The tasks reach the cluster, the target and the wall clock only through [`BackupProcessState`], so that the
+//! simulation can replace all three.
 
+pub(crate) mod clock;
+pub(crate) mod cluster;
 mod follower;
 mod full;
+mod grpc;
 mod journal;
 mod leases;
-mod metrics;
-mod probe;
-pub(crate) mod retention;
+pub(crate) mod metrics;
+mod proof;
+mod retention;
 mod scheduler;
-mod session;
+pub(crate) mod session;
 mod snapshot;
+mod spool;
+mod startup;
 mod uploader;
 
-use crate::catalog::{self, BackupTimeline};
-use crate::format::BackupPosition;
-use crate::format::name;
-use crate::format::object::BackupFileReader;
 use crate::limits::SHUTDOWN_TIMEOUT;
-use crate::{BackupLocation, EncryptionPublicKeys, Error, Result};
-use journal::IncrementalBackupWriter;
+use crate::{BackupLocation, EncryptionPublicKeys, Error, Result, Timestamp};
+use clock::Clock;
+use follower::Follower;
+use grpc::GrpcConnection;
 use metrics::Metrics;
 use ringd_client::Client;
 use session::{BackupProcessState, BackupUploadSession};
-use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tracing::{info, warn};
+use std::time::Duration;
+use tracing::warn;
 
 pub struct Options {
     /// The longest time that a revision waits before it is stored.
@@ -42,6 +47,8 @@ pub struct Options {
     pub full_interval: Duration,
     /// How long each point in time stays restorable. `None` keeps everything.
     pub retention: Option<Duration>,
+    /// How long the last state of a timeline is kept after the next timeline has started. `None` keeps it.
+    pub timeline_retention: Option<Duration>,
     pub recipients: EncryptionPublicKeys,
     /// The directory for the temporary copy of the cluster's database.
     pub spool_directory: PathBuf,
@@ -55,22 +62,30 @@ pub async fn run(
     options: Options,
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
-    snapshot::create_spool(&options.spool_directory)?;
+    spool::create(&options.spool_directory)?;
     let metrics = Arc::new(Metrics::default());
     if let Some(address) = options.metrics_address {
         metrics::serve(address, metrics.clone()).await?;
     }
-    let context = BackupProcessState::new(client, target, options, metrics);
+    let cluster = Box::new(GrpcConnection {
+        client,
+        spool_directory: options.spool_directory.clone(),
+    });
+    let context = BackupProcessState::new(cluster, target, Clock::new(Timestamp::now), options, metrics);
+    run_process(&context, stop).await
+}
+
+pub(crate) async fn run_process(context: &BackupProcessState, stop: impl Future<Output = ()>) -> Result<()> {
     let mut stop = pin!(stop);
-    let next_cleanup = Cell::new(Instant::now());
     let mut session = tokio::select! {
-        session = context.retry(async || start(&context, &next_cleanup).await) => session?,
+        biased;
         () = &mut stop => return Ok(()),
+        session = startup::first_session(context) => session?,
     };
     while let Some(reason) = run_session(&session, stop.as_mut()).await? {
         warn!(%reason, timeline = session.timeline, "cannot continue the timeline; starting a new one");
         context.metrics.timeline_breaks.add(1);
-        session = BackupUploadSession::new(&context, next_timeline(Some(&session.timeline)), None);
+        session = BackupUploadSession::after(context, &session.timeline, reason);
     }
     Ok(())
 }
@@ -80,19 +95,22 @@ async fn run_session(
     session: &BackupUploadSession<'_>,
     mut stop: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<Option<String>> {
-    let journal = IncrementalBackupWriter::new(session);
+    let follower = Follower::new(session);
     // The uploader is not cancelled when the other tasks end, so that no upload is abandoned.
     let mut uploads = pin!(uploader::run(session));
     let mut reason = tokio::select! {
-        reason = follower::run(&journal) => Some(reason),
-        error = scheduler::run(session) => return Err(error),
-        result = &mut uploads => return result.map(|()| None),
+        biased;
         () = &mut stop => None,
+        result = &mut uploads => return result.map(|()| None),
+        error = scheduler::run(session) => return Err(error),
+        // The follower is last, because under load it is always ready and would use up the runtime's budget.
+        reason = follower.run() => Some(reason),
     };
-    journal.seal();
+    follower.disconnect();
     session.close();
     if reason.is_some() {
         tokio::select! {
+            biased;
             result = &mut uploads => return result.map(|()| reason),
             () = &mut stop => reason = None,
         }
@@ -106,69 +124,4 @@ async fn run_session(
         .await
         .map_err(timed_out)??;
     Ok(reason)
-}
-
-/// Becomes the backup target's only writer, and resumes its newest timeline if possible.
-async fn start<'a>(context: &'a BackupProcessState, next_cleanup: &Cell<Instant>) -> Result<BackupUploadSession<'a>> {
-    let claimed = context.claim_target().await;
-    // Becoming the backup's writer needs a write, so if the storage is full, remove expired objects to make space.
-    if matches!(claimed, Err(Error::Target { operation: "write", .. })) && Instant::now() >= next_cleanup.get() {
-        next_cleanup.set(Instant::now() + context.inspection_interval());
-        if let Err(error) = scheduler::free_space(context).await {
-            warn!(%error, "failed to remove expired objects; retrying later");
-        }
-    }
-    claimed?;
-    let newest = catalog::load_any(&context.target).await?.pop();
-    if let Some(timeline) = &newest {
-        let (position, is_damaged) = stored_position(&context.target, timeline).await?;
-        match position {
-            Some(position) if position.recipients == context.options.recipients.fingerprint() => {
-                info!(
-                    timeline = timeline.id,
-                    revision = position.revision,
-                    "resuming the timeline"
-                );
-                let session = BackupUploadSession::new(context, timeline.id.clone(), Some(position));
-                session.state().newest_full = timeline.fulls.last().map(|full| full.name);
-                session.state().has_damaged_segment = is_damaged;
-                return Ok(session);
-            }
-            Some(_) => info!("the recipients have changed; starting a new timeline"),
-            None => warn!(
-                timeline = timeline.id,
-                "the end of the timeline is unreadable; starting a new one"
-            ),
-        }
-    }
-    let id = next_timeline(newest.as_ref().map(|timeline| timeline.id.as_str()));
-    Ok(BackupUploadSession::new(context, id, None))
-}
-
-/// Where a backup timeline ends, and whether its last segment is damaged. After a crash, segments can be newer than the
-/// object that records the timeline's end.
-async fn stored_position(target: &BackupLocation, timeline: &BackupTimeline) -> Result<(Option<BackupPosition>, bool)> {
-    let head = timeline.head.as_ref().map(|head| head.position.clone());
-    let Some(segment) = timeline.segments.last() else {
-        return Ok((head, false));
-    };
-    let read = async {
-        let (reader, position) = BackupFileReader::open(target, &segment.name.path(&timeline.id), segment.size).await?;
-        reader.verify_checksums().await.map(|()| position)
-    };
-    match read.await {
-        Ok(position) => {
-            let order = |position: &BackupPosition| (position.next_sequence, position.revision, position.synced);
-            Ok((head.into_iter().chain([position]).max_by_key(order), false))
-        }
-        Err(error @ Error::Damaged { .. }) => {
-            warn!(%error, "the last segment is damaged");
-            Ok((head, true))
-        }
-        Err(error) => Err(error),
-    }
-}
-
-fn next_timeline(previous: Option<&str>) -> String {
-    name::new_timeline(previous.and_then(name::timeline_number).unwrap_or(0).saturating_add(1))
 }

@@ -1,83 +1,108 @@
 //! Removes the backup objects that are not needed to restore any time within the retention period.
+//!
+//! An object expires only if it is old both by the wall clock and by the backup's runtime, which no clock step changes.
+//! The last state of an ended timeline may be the only copy of a lost cluster, so it has a period of its own. That
+//! counts from the start of the next timeline, however long the cluster was down before.
 
 use super::session::BackupProcessState;
 use crate::catalog::{BackupTimeline, ListedBackupFile};
+use crate::format::Runtime;
 use crate::format::name::{self, FullBackupName};
 use crate::format::object::BackupFileReader;
 use crate::limits::PREFETCH_SEGMENTS;
-use crate::{BackupLocation, Result, Timestamp};
+use crate::safeguard::Safeguard;
+use crate::{BackupLocation, Result};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::de::IgnoredAny;
+use std::time::Duration;
 use tracing::{info, warn};
 
-/// Removes expired backup objects. The backup of an earlier cluster history (timeline) is removed entirely only if
-/// there is a `restorable` current one, so that one backup always remains.
-pub(super) async fn apply(
+/// Removes expired backup objects. A timeline is removed entirely only if a later one is `restorable`.
+pub async fn apply(
     context: &BackupProcessState,
-    timelines: Vec<BackupTimeline>,
+    mut timelines: Vec<BackupTimeline>,
     restorable: Option<&str>,
 ) -> Result<()> {
     let Some(retention) = context.options.retention else {
         return Ok(());
     };
-    let (target, horizon) = (&context.target, context.now().minus(retention));
-    for mut timeline in timelines {
-        let is_expired = restorable.is_some_and(|id| id != timeline.id) && timeline.end().time < horizon;
-        let base = match is_expired {
-            true => None,
-            false => match verified_base(target, &mut timeline, horizon).await? {
-                Some(base) => Some(base),
-                None => continue,
-            },
-        };
-        if context.has_claimed.get() {
-            context.check_claim().await?;
+    let restorable = timelines.iter().position(|timeline| Some(&*timeline.id) == restorable);
+    for index in 0..timelines.len() {
+        let is_expired =
+            Some(index) < restorable && has_expired(context, &timelines[index], &timelines[index + 1..], retention);
+        let timeline = &mut timelines[index];
+        if is_expired {
+            remove(context, timeline, None).await?;
+        } else if let Some(base) = verified_base(context, timeline, retention).await? {
+            remove(context, timeline, Some(base)).await?;
         }
-        let (fulls, segments) = objects_before(&timeline, base);
-        // Delete full backups first, so that an interruption leaves no full backup without its segments.
-        let head = Vec::from_iter(is_expired.then(|| name::head(&timeline.id)));
-        for paths in [&fulls, &segments, &head] {
-            let deletions = stream::iter(paths).map(|path| target.delete(path));
-            deletions.buffered(PREFETCH_SEGMENTS).try_collect::<()>().await?;
-        }
-        let (full_backups, segments) = (fulls.len(), segments.len());
-        info!(
-            timeline = timeline.id,
-            full_backups, segments, "removed expired objects"
-        );
     }
     Ok(())
 }
 
-/// The newest intact full backup taken by `horizon`, the start of the retention period. No restore to a later time
-/// needs an older backup object.
-pub fn base_of_retention(timeline: &BackupTimeline, horizon: Timestamp) -> Option<ListedBackupFile<FullBackupName>> {
-    let is_intact =
-        |full: &ListedBackupFile<FullBackupName>| !timeline.damaged.contains_key(&full.name.path(&timeline.id));
-    timeline
-        .fulls
-        .iter()
-        .copied()
-        .rfind(|full| full.name.time <= horizon && is_intact(full))
+/// Whether even the last state of an ended timeline has expired.
+fn has_expired(
+    context: &BackupProcessState,
+    timeline: &BackupTimeline,
+    later: &[BackupTimeline],
+    retention: Duration,
+) -> bool {
+    let end = timeline.end();
+    let auth = timeline.head.as_ref().and_then(|head| head.position.auth);
+    let is_empty = end.revision <= 1 && auth.is_some_and(|auth| !auth.has_had_users());
+    let period = match is_empty || timeline.fulls.is_empty() || !Safeguard::TimelineRetention.is_enabled() {
+        true => retention,
+        false => context
+            .options
+            .timeline_retention
+            .unwrap_or(Duration::MAX)
+            .max(retention),
+    };
+    let Some(next) = later.iter().find_map(|timeline| timeline.head.as_ref()) else {
+        return false;
+    };
+    // A timeline without an origin is from an early backup, and so older than the count of the runtime.
+    let ended = next
+        .position
+        .origin
+        .as_ref()
+        .map_or(Runtime(0), |origin| origin.runtime);
+    context.clock.age_of(ended) >= period && context.clock.read().time.since(end.time) >= period
 }
 
-/// The oldest full backup to retain, if older backup objects exist. Its checksums are verified first, because nothing
-/// can replace it once those are deleted.
+/// The newest intact full backup that is older than the retention period, if there are objects before it. No restore
+/// to a later time needs those. Its checksums are verified first, because nothing can replace it once they are deleted.
 async fn verified_base(
-    target: &BackupLocation,
+    context: &BackupProcessState,
     timeline: &mut BackupTimeline,
-    horizon: Timestamp,
+    retention: Duration,
 ) -> Result<Option<FullBackupName>> {
-    while let Some(base) = base_of_retention(timeline, horizon) {
-        if objects_before(timeline, Some(base.name)) == Default::default() {
-            break;
-        }
-        let verify = async {
-            let (reader, IgnoredAny) = BackupFileReader::open(target, &base.name.path(&timeline.id), base.size).await?;
-            reader.verify_checksums().await
+    let (target, now) = (&context.target, context.clock.read().time);
+    let is_old = |full: &ListedBackupFile<FullBackupName>| now.since(full.name.time) >= retention;
+    let has_older = |timeline: &BackupTimeline, name| objects_before(timeline, Some(name)) != Default::default();
+    if !(timeline.fulls.iter().rfind(|full| is_old(full))).is_some_and(|full| has_older(timeline, full.name)) {
+        return Ok(None);
+    }
+    // Early full backups have no runtime. The newest of them is older than its count, and the others by their times.
+    let mut newest_early = None;
+    for full in timeline.fulls.clone().iter().rev() {
+        let is_base = async {
+            let age = match full.metadata(target, &timeline.id).await?.runtime {
+                Some(runtime) => context.clock.age_of(runtime),
+                None => {
+                    let newest = *newest_early.get_or_insert(full.name.time);
+                    context.clock.age_of(Runtime(0)) + newest.since(full.name.time)
+                }
+            };
+            let is_expired = is_old(full) && (age >= retention || !Safeguard::RuntimeRetention.is_enabled());
+            match is_expired && has_older(timeline, full.name) {
+                true => verify(target, &timeline.id, full).await.map(|()| true),
+                false => Ok(false),
+            }
         };
-        match verify.await {
-            Ok(()) => return Ok(Some(base.name)),
+        match is_base.await {
+            Ok(true) => return Ok(Some(full.name)),
+            Ok(false) => {}
             Err(error) => {
                 warn!(%error, "failed to verify a full backup; keeping the objects before it");
                 timeline.mark_damaged(error)?;
@@ -85,6 +110,31 @@ async fn verified_base(
         }
     }
     Ok(None)
+}
+
+async fn verify(target: &BackupLocation, timeline: &str, full: &ListedBackupFile<FullBackupName>) -> Result<()> {
+    let (reader, IgnoredAny) = BackupFileReader::open(target, &full.name.path(timeline), full.size).await?;
+    reader.verify_checksums().await
+}
+
+/// Removes the objects before the full backup `base`, or the whole timeline if `base` is `None`.
+async fn remove(context: &BackupProcessState, timeline: &BackupTimeline, base: Option<FullBackupName>) -> Result<()> {
+    if context.has_claimed.get() {
+        context.check_claim().await?;
+    }
+    let (fulls, segments) = objects_before(timeline, base);
+    // Delete full backups first, so that an interruption leaves no full backup without its segments.
+    let head = Vec::from_iter(base.is_none().then(|| name::head(&timeline.id)));
+    for paths in [&fulls, &segments, &head] {
+        let deletions = stream::iter(paths).map(|path| context.target.delete(path));
+        deletions.buffered(PREFETCH_SEGMENTS).try_collect::<()>().await?;
+    }
+    let (full_backups, segments) = (fulls.len(), segments.len());
+    info!(
+        timeline = timeline.id,
+        full_backups, segments, "removed expired objects"
+    );
+    Ok(())
 }
 
 /// The paths of the full backups and of the segments that are older than the full backup `base`, or all paths if `base`

@@ -1,23 +1,13 @@
 //! Decides when to take a full backup, and when to list the backup target and remove expired objects.
 
-use super::session::{BackupProcessState, BackupUploadSession, BackupUploadState};
+use super::session::{BackupProcessState, BackupUploadSession, BaseFullBackup};
 use super::{full, retention};
-use crate::catalog::{self, BackupTimeline};
-use crate::format::BackedUpAuthStatus;
-use crate::format::name::FullBackupName;
-use crate::format::object::BackupFileReader;
+use crate::catalog::{self, BackupTimeline, users};
 use crate::limits::{FULL_RETRY_DELAY_MAX, POLL_INTERVAL, TARGET_RETRY_DELAY};
 use crate::{Error, Result};
 use std::convert::Infallible;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
-
-/// The newest full backup from which the latest backed-up revision can be restored.
-#[derive(Clone, Copy)]
-struct BaseFullBackup {
-    name: FullBackupName,
-    auth: BackedUpAuthStatus,
-}
 
 /// Schedules full backups and retention until an error occurs that cannot be retried.
 pub async fn run(session: &BackupUploadSession<'_>) -> Error {
@@ -27,29 +17,27 @@ pub async fn run(session: &BackupUploadSession<'_>) -> Error {
 
 async fn schedule(session: &BackupUploadSession<'_>) -> Result<Infallible> {
     let (context, options) = (session.context, &session.context.options);
-    let (mut base, mut next_inspection, mut retry_delay) = (None, Instant::now(), TARGET_RETRY_DELAY);
+    let (mut next_inspection, mut retry_delay) = (Instant::now(), TARGET_RETRY_DELAY);
     loop {
         if std::mem::take(&mut session.state().needs_inspection) || Instant::now() >= next_inspection {
-            base = inspect(session, base).await?;
+            inspect(session).await?;
             next_inspection = Instant::now() + context.inspection_interval();
         }
-        let (sealed, auth) = {
-            let state = session.state();
-            (state.sealed.clone(), state.auth)
-        };
-        if let (Some(sealed), Some(auth)) = (sealed, auth)
-            && let Some(reason) = reason_for_full(session, base, auth)
+        let link = session.state().link;
+        if let Some(link) = link
+            && let Some(reason) = reason_for_full(session)
         {
             info!(reason, "taking a full backup");
             let taken = tokio::select! {
-                taken = full::take(session, sealed, auth) => taken,
-                result = keep_inspecting(session, base) => return result,
+                biased;
+                taken = full::take(session, link) => taken,
+                result = keep_inspecting(session) => return result,
             };
             match taken {
-                Ok(name) => {
-                    (base, retry_delay) = (Some(BaseFullBackup { name, auth }), TARGET_RETRY_DELAY);
+                Ok(base) => {
+                    retry_delay = TARGET_RETRY_DELAY;
                     session.state().has_damaged_segment = false;
-                    session.update(|state| publish(state, base));
+                    session.set_base(Some(base));
                 }
                 Err(error) => {
                     warn!(%error, retry_in = ?retry_delay, "failed to take a full backup");
@@ -63,60 +51,74 @@ async fn schedule(session: &BackupUploadSession<'_>) -> Result<Infallible> {
     }
 }
 
-fn reason_for_full(
-    session: &BackupUploadSession<'_>,
-    base: Option<BaseFullBackup>,
-    auth: BackedUpAuthStatus,
-) -> Option<&'static str> {
-    let context = session.context;
-    match base {
+fn reason_for_full(session: &BackupUploadSession<'_>) -> Option<&'static str> {
+    let (state, interval) = (session.state(), session.context.options.full_interval);
+    match &state.base {
         None => Some("no full backup leads to the end of the timeline"),
-        Some(base) if base.auth != auth => Some("users or roles have changed"),
-        Some(base) if context.now().since(base.name.time) >= context.options.full_interval => Some("it is due"),
+        Some(base) if !base.has_users_of(&state.sealed.as_ref()?.position) => Some("users or roles have changed"),
+        Some(base) if base.taken.is_none_or(|taken| taken.elapsed() >= interval) => Some("it is due"),
         Some(_) => None,
     }
 }
 
-fn publish(state: &mut BackupUploadState, base: Option<BaseFullBackup>) {
-    state.is_restorable = base.is_some();
-    state.newest_full = base.map(|base| base.name).or(state.newest_full);
-}
-
 /// Lists the backup target to find the newest usable full backup, and removes expired objects.
-async fn inspect(session: &BackupUploadSession<'_>, known: Option<BaseFullBackup>) -> Result<Option<BaseFullBackup>> {
+async fn inspect(session: &BackupUploadSession<'_>) -> Result<()> {
     let context = session.context;
     let read = async || {
         let timelines = catalog::load_any(&context.target).await?;
         let current = timelines.iter().find(|timeline| timeline.id == session.timeline);
+        let known = session.state().base.clone();
         let base = match current.filter(|_| !session.state().has_damaged_segment) {
             Some(timeline) => find_base(context, timeline, known).await?,
             None => None,
         };
+        if base.is_none() || context.metrics.restorable_at().is_none() {
+            correct_age(context, &timelines).await?;
+        }
         Ok((timelines, base))
     };
     let (timelines, base) = context.retry(read).await?;
-    session.update(|state| publish(state, base));
-    match retention::apply(context, timelines, base.map(|_| session.timeline.as_str())).await {
+    let restorable = base.as_ref().map(|_| session.timeline.as_str());
+    session.set_base(base);
+    match retention::apply(context, timelines, restorable).await {
         Err(error @ Error::Target { .. }) => {
             warn!(%error, "failed to remove expired objects; retrying later");
             context.metrics.target_errors.add(1);
+            Ok(())
         }
-        result => result?,
+        result => result,
     }
-    Ok(base)
+}
+
+/// Sets the age metric from what the target holds: at startup, and when objects were lost.
+async fn correct_age(context: &BackupProcessState, timelines: &[BackupTimeline]) -> Result<()> {
+    let newest = (timelines.iter().rev()).find_map(|timeline| Some((&timeline.id, timeline.chains().next_back()?)));
+    let mut moment = None;
+    if let Some((id, chain)) = newest {
+        moment = match users::last_whole_moment(&context.target, id, chain.full, &chain.segments).await {
+            Ok(before_change) => Some(before_change.unwrap_or(chain.last)),
+            Err(Error::Damaged { .. }) => None,
+            Err(error) => return Err(error),
+        };
+    }
+    let now = context.clock.read();
+    let moment = moment.and_then(|moment| Some((now.instant_at(moment.time)?, moment.revision)));
+    context.metrics.limit_restorable(moment);
+    Ok(())
 }
 
 /// Keeps removing expired objects during a full backup, which may be waiting for their space.
-async fn keep_inspecting(session: &BackupUploadSession<'_>, known: Option<BaseFullBackup>) -> Result<Infallible> {
+async fn keep_inspecting(session: &BackupUploadSession<'_>) -> Result<Infallible> {
     loop {
         sleep(session.context.inspection_interval().max(TARGET_RETRY_DELAY)).await;
-        inspect(session, known).await?;
+        inspect(session).await?;
     }
 }
 
 /// Removes expired backup objects at startup, when the storage is too full for this process to register as its writer.
 pub async fn free_space(context: &BackupProcessState) -> Result<()> {
     let timelines = catalog::load_any(&context.target).await?;
+    context.resume_runtime(&timelines);
     let Some(newest) = timelines.last() else { return Ok(()) };
     let restorable = find_base(context, newest, None).await?.map(|_| newest.id.clone());
     retention::apply(context, timelines, restorable.as_deref()).await
@@ -135,15 +137,20 @@ async fn find_base(
         return Ok(None);
     }
     let name = chain.full.name;
-    if known.is_some_and(|base| base.name == name) {
+    if known.as_ref().is_some_and(|base| base.name == name) {
         return Ok(known);
     }
-    match BackupFileReader::open(&context.target, &name.path(&timeline.id), chain.full.size).await {
-        Ok((_, auth)) => Ok(Some(BaseFullBackup { name, auth })),
+    let metadata = match chain.full.metadata(&context.target, &timeline.id).await {
         Err(error @ Error::Damaged { .. }) => {
             warn!(%error, "the newest full backup is damaged");
-            Ok(None)
+            return Ok(None);
         }
-        Err(error) => Err(error),
-    }
+        metadata => metadata?,
+    };
+    // The wall clock also counts the time that no process ran. The runtime is right if the clock was set back.
+    let now = context.clock.read();
+    let by_runtime = metadata.runtime.map(|runtime| context.clock.age_of(runtime));
+    let by_clock = Some(now.time.since(name.time)).filter(|_| name.time <= now.time);
+    let taken = by_runtime.max(by_clock).and_then(|age| now.instant.checked_sub(age));
+    Ok(Some(BaseFullBackup { name, metadata, taken }))
 }

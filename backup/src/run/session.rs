@@ -1,25 +1,30 @@
 //! The state that the tasks of a backup process share.
 
 use super::Options;
+use super::clock::Clock;
+use super::cluster::{Cluster, Member};
 use super::metrics::Metrics;
+use crate::catalog::BackupTimeline;
 use crate::format::name::{self, FullBackupName};
 use crate::format::object::{BackupFileEncoder, BackupFileReader};
-use crate::format::{BackedUpAuthStatus, BackupPosition};
+use crate::format::{BackupPosition, FullBackupMetadata, TimelineOrigin};
 use crate::limits::{FAILURE_LOG_INTERVAL, INSPECTION_INTERVAL_MAX, QUEUE_BYTES, QUEUE_SEGMENTS, TARGET_RETRY_DELAY};
-use crate::{BackupLocation, Error, Result, Timestamp};
+use crate::safeguard::Safeguard;
+use crate::{BackupLocation, Error, Result};
 use bytes::Bytes;
-use ringd_client::Client;
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 /// The state of a backup process that is kept when it starts a new backup timeline.
 pub struct BackupProcessState {
-    pub client: Client,
+    cluster: Box<dyn Cluster>,
     pub target: BackupLocation,
+    pub clock: Clock,
     pub options: Options,
     pub metrics: Arc<Metrics>,
     /// Identifies this process in the `writer` object, which names the only process that may write to the backup.
@@ -28,12 +33,13 @@ pub struct BackupProcessState {
     pub has_claimed: Cell<bool>,
     /// The index of the endpoint that the backup is watching.
     pub endpoint: Cell<usize>,
-    latest_time: Cell<Timestamp>,
 }
 
 pub struct BackupUploadSession<'a> {
     pub context: &'a BackupProcessState,
     pub timeline: String,
+    /// Why the previous timeline ended, if this one is new.
+    reason: Option<String>,
     state: RefCell<BackupUploadState>,
     changed: Notify,
 }
@@ -44,20 +50,52 @@ pub struct BackupUploadState {
     pub queue: VecDeque<(String, Bytes)>,
     pub queued_bytes: usize,
     /// Where the segments queued for upload end. `None` until a new backup timeline first connects to the cluster.
-    pub sealed: Option<BackupPosition>,
+    pub sealed: Option<SealedPosition>,
     /// The end of the backed-up history, as last recorded in the backup storage.
-    pub stored: Option<BackupPosition>,
-    /// The cluster's auth status. `None` unless the backup is watching a member whose history continues the backup.
-    pub auth: Option<BackedUpAuthStatus>,
+    pub stored: Option<SealedPosition>,
+    /// Identifies the time during which one proven member has been followed, within one clock period. `None` while no
+    /// member is followed.
+    pub link: Option<u64>,
+    links: u64,
     pub newest_full: Option<FullBackupName>,
-    /// Whether a stored full backup and the segments after it reach the latest backed-up revision.
-    pub is_restorable: bool,
+    /// The metadata of the newest snapshot of this timeline, which may not be stored yet.
+    pub newest_snapshot: Option<FullBackupMetadata>,
+    /// The newest full backup, if the segments after it reach the latest backed-up revision.
+    pub base: Option<BaseFullBackup>,
     pub has_damaged_segment: bool,
     /// Whether the backup target has lost objects, so that it must be listed again.
     pub needs_inspection: bool,
-    /// Whether a full backup is waiting for the backup segment being filled to be queued for upload.
-    pub wants_flush: bool,
+    /// A full backup is waiting for a sealed position that is synced at this instant.
+    pub wanted_sync: Option<Instant>,
     pub is_closed: bool,
+}
+
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct SealedPosition {
+    pub position: BackupPosition,
+    /// The instant of `position.synced`, if this process set that.
+    pub synced_at: Option<Instant>,
+}
+
+#[derive(Clone)]
+pub struct BaseFullBackup {
+    pub name: FullBackupName,
+    pub metadata: FullBackupMetadata,
+    /// When its snapshot was taken, if that is known.
+    pub taken: Option<Instant>,
+}
+
+impl SealedPosition {
+    /// Whether every revision that was committed before `instant` is included.
+    pub fn is_synced_at(&self, instant: Instant) -> bool {
+        self.synced_at >= Some(instant)
+    }
+}
+
+impl BaseFullBackup {
+    pub fn has_users_of(&self, position: &BackupPosition) -> bool {
+        self.metadata.auth_changes >= position.auth_changes
+    }
 }
 
 /// Limits how often a failure that is retried is logged.
@@ -78,23 +116,30 @@ impl FailureLog {
 }
 
 impl BackupProcessState {
-    pub fn new(client: Client, target: BackupLocation, options: Options, metrics: Arc<Metrics>) -> BackupProcessState {
+    pub fn new(
+        cluster: Box<dyn Cluster>,
+        target: BackupLocation,
+        clock: Clock,
+        options: Options,
+        metrics: Arc<Metrics>,
+    ) -> BackupProcessState {
         BackupProcessState {
-            client,
+            cluster,
             target,
+            clock,
             options,
             metrics,
             writer_id: format!("{:032x}", rand::random::<u128>()),
             has_claimed: Cell::new(false),
             endpoint: Cell::new(0),
-            latest_time: Cell::default(),
         }
     }
 
-    /// The wall-clock time, but never less than at the previous call, so that times are in the order of revisions.
-    pub fn now(&self) -> Timestamp {
-        self.latest_time.set(self.latest_time.get().max(Timestamp::now()));
-        self.latest_time.get()
+    /// Continues from the highest runtime that the target has recorded.
+    pub fn resume_runtime(&self, timelines: &[BackupTimeline]) {
+        for head in timelines.iter().filter_map(|timeline| timeline.head.as_ref()) {
+            self.clock.resume_runtime(head.position.runtime);
+        }
     }
 
     /// The time between two listings of the backup target.
@@ -104,10 +149,8 @@ impl BackupProcessState {
     }
 
     /// Opens a separate connection to the member that the backup is watching.
-    pub fn connect(&self) -> Result<Client> {
-        let endpoints = self.client.endpoints();
-        let endpoint = &endpoints[self.endpoint.get() % endpoints.len()];
-        Ok(self.client.with_endpoint(endpoint)?.with_require_leader(true))
+    pub fn connect(&self) -> Result<Box<dyn Member>> {
+        self.cluster.connect(self.endpoint.get())
     }
 
     /// Makes this process the backup target's writer. The newest process wins, so a restart never waits for a timeout.
@@ -168,23 +211,53 @@ impl BackupProcessState {
 }
 
 impl<'a> BackupUploadSession<'a> {
-    pub fn new(
-        context: &'a BackupProcessState,
-        timeline: String,
-        position: Option<BackupPosition>,
-    ) -> BackupUploadSession<'a> {
-        let synced = position.as_ref().map(|position| position.synced);
-        context.latest_time.set(context.now().max(synced.unwrap_or_default()));
-        let state = BackupUploadState {
-            sealed: position,
-            ..Default::default()
-        };
+    pub fn new(context: &'a BackupProcessState, timeline: String, reason: Option<String>) -> BackupUploadSession<'a> {
         BackupUploadSession {
             context,
             timeline,
-            state: RefCell::new(state),
+            reason,
+            state: RefCell::default(),
             changed: Notify::new(),
         }
+    }
+
+    /// The session of a target's first timeline.
+    pub fn first(context: &'a BackupProcessState) -> BackupUploadSession<'a> {
+        BackupUploadSession::new(context, name::new_timeline(1), None)
+    }
+
+    /// The session of a new timeline, after `previous` has ended for `reason`.
+    pub fn after(context: &'a BackupProcessState, previous: &str, reason: String) -> BackupUploadSession<'a> {
+        let number = name::timeline_number(previous).unwrap_or(0).saturating_add(1);
+        BackupUploadSession::new(context, name::new_timeline(number), Some(reason))
+    }
+
+    /// The origin of this timeline, if it starts now.
+    pub fn origin(&self) -> Option<TimelineOrigin> {
+        let runtime = self.context.clock.runtime();
+        self.reason.clone().map(|reason| TimelineOrigin { reason, runtime })
+    }
+
+    pub fn open_link(&self) {
+        self.update(|state| {
+            state.links += 1;
+            state.link = Some(state.links);
+        });
+    }
+
+    /// Replaces the link, if there is one.
+    pub fn renew_link(&self) {
+        if self.state().link.is_some() {
+            self.open_link();
+        }
+    }
+
+    pub fn set_base(&self, base: Option<BaseFullBackup>) {
+        if let Some(base) = &base {
+            self.context.metrics.set_newest_full(base.taken);
+            self.state().newest_full = Some(base.name);
+        }
+        self.update(|state| state.base = base);
     }
 
     /// Borrows the state that the backup's tasks share, for changes that need not wake any of them.
@@ -197,10 +270,11 @@ impl<'a> BackupUploadSession<'a> {
         let (mut state, metrics) = (self.state(), &self.context.metrics);
         change(&mut state);
         metrics.queued_bytes.set(state.queued_bytes as i64);
-        if let (true, Some(stored), Some(full)) = (state.is_restorable, &state.stored, state.newest_full) {
-            metrics.restorable_time.set(stored.synced.0);
-            metrics.restorable_revision.set(stored.revision);
-            metrics.full_time.set(full.time.0);
+        if let (Some(base), Some(stored)) = (&state.base, &state.stored)
+            && let Some(synced_at) = stored.synced_at
+            && (base.has_users_of(&stored.position) || !Safeguard::WholeAge.is_enabled())
+        {
+            metrics.advance_restorable(synced_at, stored.position.revision);
         }
         self.changed.notify_waiters();
     }

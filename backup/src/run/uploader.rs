@@ -24,13 +24,13 @@ pub async fn run(session: &BackupUploadSession<'_>) -> Result<()> {
 
 async fn store_queue(session: &BackupUploadSession<'_>) -> Result<()> {
     let context = session.context;
-    let (count, position, full) = {
+    let (count, sealed, full) = {
         let state = session.state();
         (state.queue.len(), state.sealed.clone(), state.newest_full)
     };
-    let Some(position) = position else { return Ok(()) };
+    let Some(sealed) = sealed else { return Ok(()) };
     if !context.check_claim().await? {
-        session.update(|state| (state.needs_inspection, state.is_restorable) = (true, false));
+        session.update(|state| (state.needs_inspection, state.base) = (true, None));
     }
     for _ in 0..count {
         let (path, bytes) = session.state().queue[0].clone();
@@ -43,13 +43,13 @@ async fn store_queue(session: &BackupUploadSession<'_>) -> Result<()> {
     }
     let path = name::head(&session.timeline);
     let head = BackupHeadMetadata {
-        position,
+        position: sealed.position.clone(),
         full: full.map(|full| full.path(&session.timeline)),
     };
     context
         .target
         .write(&path, BackupFileEncoder::new(&path, false, &head).finish())
         .await?;
-    session.update(|state| state.stored = Some(head.position));
+    session.update(|state| state.stored = Some(sealed));
     Ok(())
 }

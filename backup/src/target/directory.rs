@@ -1,7 +1,9 @@
 //! A directory as a backup target. Files are private to their owner, and are synced before they get their final names.
 
-use super::unless_missing;
+use super::{Storage, Upload, unless_missing};
 use crate::blocking;
+use crate::format::name::has_object_extension;
+use async_trait::async_trait;
 use bytes::Bytes;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
@@ -16,11 +18,56 @@ const PARTIAL_PREFIX: &str = ".ringctl-partial-";
 #[derive(Clone)]
 pub struct BackupDirectory(PathBuf);
 
-/// A file under a temporary name. It is removed if dropped before `finish`.
-pub struct UnfinishedTempFile {
+/// A file under a temporary name. It is removed if dropped before `persist`.
+struct UnfinishedTempFile {
     file: NamedTempFile,
     root: PathBuf,
     path: PathBuf,
+}
+
+#[async_trait]
+impl Storage for BackupDirectory {
+    async fn prepare(&self) -> io::Result<()> {
+        self.run("", |directory, _| directory.create_root()).await
+    }
+
+    async fn folders(&self) -> io::Result<Vec<String>> {
+        self.run("", |directory, _| directory.list_folders()).await
+    }
+
+    async fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
+        self.run(folder, BackupDirectory::list_files).await
+    }
+
+    async fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
+        self.run(path, |directory, path| directory.read_file(path, range)).await
+    }
+
+    async fn write(&self, path: &str, bytes: Bytes) -> io::Result<()> {
+        self.run(path, move |directory, path| {
+            directory.create(path)?.write(&bytes)?.persist()
+        })
+        .await
+    }
+
+    async fn upload(&self, path: &str) -> io::Result<Box<dyn Upload>> {
+        Ok(Box::new(self.run(path, BackupDirectory::create).await?))
+    }
+
+    async fn delete(&self, path: &str) -> io::Result<()> {
+        self.run(path, BackupDirectory::remove_file).await
+    }
+}
+
+#[async_trait]
+impl Upload for UnfinishedTempFile {
+    async fn append(self: Box<Self>, bytes: Bytes) -> io::Result<Box<dyn Upload>> {
+        Ok(Box::new(blocking(move || self.write(&bytes)).await?))
+    }
+
+    async fn finish(self: Box<Self>) -> io::Result<()> {
+        blocking(move || self.persist()).await
+    }
 }
 
 impl BackupDirectory {
@@ -28,15 +75,15 @@ impl BackupDirectory {
         BackupDirectory(path.into())
     }
 
-    /// Runs an operation on a thread that may block.
-    pub async fn run<T: Send + 'static>(&self, operation: impl FnOnce(&BackupDirectory) -> T + Send + 'static) -> T {
-        let directory = self.clone();
-        blocking(move || operation(&directory)).await
+    /// Runs an operation on a path, on a thread that may block.
+    async fn run<T: Send + 'static>(&self, path: &str, operation: impl FnOnce(&Self, &str) -> T + Send + 'static) -> T {
+        let (directory, path) = (self.clone(), path.to_string());
+        blocking(move || operation(&directory, &path)).await
     }
 
     /// Creates the backup directory and removes leftover partial files. Nothing else creates the directory: if it
     /// disappears later, as with an unmounted volume, writes fail instead of filling another file system.
-    pub fn prepare(&self) -> io::Result<()> {
+    fn create_root(&self) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
         for entry in fs::read_dir(&self.0)? {
             let entry = entry?;
@@ -47,7 +94,7 @@ impl BackupDirectory {
         Ok(())
     }
 
-    pub fn folders(&self) -> io::Result<Vec<String>> {
+    fn list_folders(&self) -> io::Result<Vec<String>> {
         let mut folders = Vec::new();
         for entry in fs::read_dir(&self.0)? {
             let entry = entry?;
@@ -58,18 +105,21 @@ impl BackupDirectory {
         Ok(folders)
     }
 
-    pub fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
+    fn list_files(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
         let mut files = Vec::new();
         for entry in unless_missing(fs::read_dir(self.0.join(folder)))?.into_iter().flatten() {
             let entry = entry?;
-            if let Some(metadata) = unless_missing(fs::metadata(entry.path()))? {
+            // A foreign entry is not examined, because that can fail, as for a link that loops.
+            if has_object_extension(&entry.file_name().to_string_lossy())
+                && let Some(metadata) = unless_missing(fs::metadata(entry.path()))?
+            {
                 files.push((format!("{folder}/{}", entry.file_name().display()), metadata.len()));
             }
         }
         Ok(files)
     }
 
-    pub fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
+    fn read_file(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
         let Some(range) = range else {
             return fs::read(self.0.join(path)).map(Bytes::from);
         };
@@ -80,7 +130,7 @@ impl BackupDirectory {
         Ok(bytes.into())
     }
 
-    pub fn create(&self, path: &str) -> io::Result<UnfinishedTempFile> {
+    fn create(&self, path: &str) -> io::Result<UnfinishedTempFile> {
         Ok(UnfinishedTempFile {
             file: NamedTempFile::with_prefix_in(PARTIAL_PREFIX, &self.0)?,
             root: self.0.clone(),
@@ -88,7 +138,7 @@ impl BackupDirectory {
         })
     }
 
-    pub fn delete(&self, path: &str) -> io::Result<()> {
+    fn remove_file(&self, path: &str) -> io::Result<()> {
         fs::remove_file(self.0.join(path))?;
         if let Some((folder, _)) = path.split_once('/') {
             // Remove the folder if it is now empty; the error for a non-empty one is ignored.
@@ -99,12 +149,12 @@ impl BackupDirectory {
 }
 
 impl UnfinishedTempFile {
-    pub fn append(mut self, bytes: &[u8]) -> io::Result<UnfinishedTempFile> {
+    fn write(mut self, bytes: &[u8]) -> io::Result<UnfinishedTempFile> {
         self.file.write_all(bytes)?;
         Ok(self)
     }
 
-    pub fn finish(self) -> io::Result<()> {
+    fn persist(self) -> io::Result<()> {
         self.file.as_file().sync_all()?;
         let folder = self.path.parent().unwrap_or(&self.root);
         match DirBuilder::new().mode(0o700).create(folder) {

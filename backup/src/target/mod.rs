@@ -7,54 +7,73 @@ mod s3;
 
 pub use s3::S3Options;
 
-use crate::{Error, Result, blocking};
+use crate::{Error, Result, secret};
+use async_trait::async_trait;
 use bytes::Bytes;
-use directory::{BackupDirectory, UnfinishedTempFile};
-use s3::{Bucket, MultipartWriter};
+use directory::BackupDirectory;
+use s3::Bucket;
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 
+#[derive(Clone)]
 pub struct BackupLocation {
     url: String,
-    backend: StorageBackend,
+    storage: Arc<dyn Storage>,
 }
 
-enum StorageBackend {
-    Directory(BackupDirectory),
-    S3(Bucket),
+/// The operations of [`BackupLocation`], for one kind of target. A missing object is [`io::ErrorKind::NotFound`].
+#[async_trait]
+pub(crate) trait Storage: Send + Sync {
+    async fn prepare(&self) -> io::Result<()> {
+        Ok(())
+    }
+    async fn folders(&self) -> io::Result<Vec<String>>;
+    async fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>>;
+    async fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes>;
+    async fn write(&self, path: &str, bytes: Bytes) -> io::Result<()>;
+    async fn upload(&self, path: &str) -> io::Result<Box<dyn Upload>>;
+    async fn delete(&self, path: &str) -> io::Result<()>;
+}
+
+#[async_trait]
+pub(crate) trait Upload: Send {
+    async fn append(self: Box<Self>, bytes: Bytes) -> io::Result<Box<dyn Upload>>;
+    async fn finish(self: Box<Self>) -> io::Result<()>;
 }
 
 /// A backup object that is written in parts. It does not exist until it is finished.
 pub(crate) struct BackupFileUpload<'a> {
     target: &'a BackupLocation,
     path: String,
-    writer: UploadWriter,
-}
-
-enum UploadWriter {
-    File(UnfinishedTempFile),
-    S3(MultipartWriter),
+    writer: Box<dyn Upload>,
 }
 
 impl BackupLocation {
     /// Parses a path, `file:///PATH` or `s3://BUCKET/PREFIX`. Nothing is accessed yet.
     pub fn open(url: &str, options: &S3Options) -> Result<BackupLocation> {
         let url = url.trim_end_matches(['\r', '\n']);
-        let invalid =
-            || format!("invalid backup URL {url:?}: expected a directory, file:///PATH or s3://BUCKET/PREFIX");
-        let backend = match url.split_once("://") {
-            _ if url.contains(char::is_control) => return Err(Error::Config(invalid())),
-            None if !is_mistyped(url) => StorageBackend::Directory(BackupDirectory::new(url)),
-            Some((scheme, path)) if scheme.eq_ignore_ascii_case("file") && path.starts_with('/') => {
-                StorageBackend::Directory(BackupDirectory::new(path))
-            }
-            Some((scheme, path)) if scheme.eq_ignore_ascii_case("s3") => {
-                StorageBackend::S3(Bucket::open(path, options)?)
-            }
-            _ => return Err(Error::Config(invalid())),
+        let invalid = || {
+            let url = secret::hide_credentials(&secret::hide_private_keys(url));
+            Error::Config(format!(
+                "invalid backup URL {url:?}: expected a directory, file:///PATH or s3://BUCKET/PREFIX"
+            ))
         };
+        let storage: Arc<dyn Storage> = match url.split_once("://") {
+            _ if url.contains(char::is_control) || secret::has_private_key(url) => return Err(invalid()),
+            None if !is_mistyped(url) => Arc::new(BackupDirectory::new(url)),
+            Some((scheme, path)) if scheme.eq_ignore_ascii_case("file") && path.starts_with('/') => {
+                Arc::new(BackupDirectory::new(path))
+            }
+            Some((scheme, path)) if scheme.eq_ignore_ascii_case("s3") => Arc::new(Bucket::open(path, options)?),
+            _ => return Err(invalid()),
+        };
+        Ok(BackupLocation::new(url, storage))
+    }
+
+    pub(crate) fn new(url: &str, storage: Arc<dyn Storage>) -> BackupLocation {
         let url = url.to_string();
-        Ok(BackupLocation { url, backend })
+        BackupLocation { url, storage }
     }
 
     pub fn url(&self) -> &str {
@@ -63,80 +82,43 @@ impl BackupLocation {
 
     /// Creates the backup directory, if the target is one, and removes the partial files of a killed process from it.
     pub(crate) async fn prepare(&self) -> Result<()> {
-        let result = match &self.backend {
-            StorageBackend::Directory(directory) => directory.run(BackupDirectory::prepare).await,
-            StorageBackend::S3(_) => Ok(()),
-        };
-        result.map_err(self.failure("create", ""))
+        self.storage.prepare().await.map_err(self.failure("create", ""))
     }
 
     pub(crate) async fn folders(&self) -> Result<Vec<String>> {
-        let result = match &self.backend {
-            StorageBackend::Directory(directory) => directory.run(BackupDirectory::folders).await,
-            StorageBackend::S3(bucket) => bucket.folders().await,
-        };
-        result.map_err(self.failure("list", ""))
+        self.storage.folders().await.map_err(self.failure("list", ""))
     }
 
-    /// The paths and sizes of the objects in a folder.
+    /// The paths and sizes of the objects directly in a folder. Objects with foreign names may be left out.
     pub(crate) async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>> {
-        let owned = folder.to_string();
-        let result = match &self.backend {
-            StorageBackend::Directory(directory) => directory.run(move |directory| directory.list(&owned)).await,
-            StorageBackend::S3(bucket) => bucket.list(folder).await,
-        };
-        result.map_err(self.failure("list", folder))
+        self.storage.list(folder).await.map_err(self.failure("list", folder))
     }
 
     /// Reads an object or a range of it. Returns `None` if it does not exist.
     pub(crate) async fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
-        let owned = path.to_string();
-        let result = match &self.backend {
-            StorageBackend::Directory(directory) => directory.run(move |directory| directory.read(&owned, range)).await,
-            StorageBackend::S3(bucket) => bucket.read(path, range).await,
-        };
-        match unless_missing(result) {
+        match unless_missing(self.storage.read(path, range).await) {
             Err(error) if is_unreadable(&error) => Err(Error::damaged(path, format!("unreadable ({error})"))),
             result => result.map_err(self.failure("read", path)),
         }
     }
 
     pub(crate) async fn write(&self, path: &str, bytes: Bytes) -> Result<()> {
-        let owned = path.to_string();
-        let result = match &self.backend {
-            StorageBackend::Directory(directory) => {
-                let write = move |directory: &BackupDirectory| directory.create(&owned)?.append(&bytes)?.finish();
-                directory.run(write).await
-            }
-            StorageBackend::S3(bucket) => bucket.write(path, bytes).await,
-        };
+        let result = self.storage.write(path, bytes).await;
         result.map_err(self.failure("write", path))
     }
 
     pub(crate) async fn upload(&self, path: &str) -> Result<BackupFileUpload<'_>> {
-        let owned = path.to_string();
-        let writer = match &self.backend {
-            StorageBackend::Directory(directory) => {
-                let created = directory.run(move |directory| directory.create(&owned)).await;
-                created.map(UploadWriter::File)
-            }
-            StorageBackend::S3(bucket) => bucket.upload(path).await.map(UploadWriter::S3),
-        };
         Ok(BackupFileUpload {
             target: self,
             path: path.to_string(),
-            writer: writer.map_err(self.failure("write", path))?,
+            writer: self.storage.upload(path).await.map_err(self.failure("write", path))?,
         })
     }
 
     /// Deletes an object, if it exists.
     pub(crate) async fn delete(&self, path: &str) -> Result<()> {
-        let owned = path.to_string();
-        let result = match &self.backend {
-            StorageBackend::Directory(directory) => directory.run(move |directory| directory.delete(&owned)).await,
-            StorageBackend::S3(bucket) => bucket.delete(path).await,
-        };
-        unless_missing(result).map(drop).map_err(self.failure("delete", path))
+        let result = unless_missing(self.storage.delete(path).await);
+        result.map(drop).map_err(self.failure("delete", path))
     }
 
     fn failure(&self, operation: &'static str, path: &str) -> impl FnOnce(io::Error) -> Error {
@@ -150,19 +132,13 @@ impl BackupLocation {
 
 impl BackupFileUpload<'_> {
     pub async fn append(mut self, bytes: Bytes) -> Result<Self> {
-        let writer = match self.writer {
-            UploadWriter::File(file) => blocking(move || file.append(&bytes)).await.map(UploadWriter::File),
-            UploadWriter::S3(writer) => writer.append(&bytes).await.map(UploadWriter::S3),
-        };
+        let writer = self.writer.append(bytes).await;
         self.writer = writer.map_err(self.target.failure("write", &self.path))?;
         Ok(self)
     }
 
     pub async fn finish(self) -> Result<()> {
-        let result = match self.writer {
-            UploadWriter::File(file) => blocking(move || file.finish()).await,
-            UploadWriter::S3(writer) => writer.finish().await,
-        };
+        let result = self.writer.finish().await;
         result.map_err(self.target.failure("write", &self.path))
     }
 }

@@ -57,6 +57,11 @@ fn report(timelines: &[BackupTimeline], is_json: bool) -> Result {
     } else {
         to_table(timelines)
     })?;
+    for timeline in timelines {
+        for step in timeline.clock_steps() {
+            stderr_line!("Warning: in timeline {}, {step}", timeline.id);
+        }
+    }
     let mut problems: Vec<String> = timelines.iter().flat_map(BackupTimeline::problems).collect();
     if timelines.iter().all(|timeline| timeline.spans().is_empty()) {
         problems.push("nothing can be restored: there is no usable full backup".to_string());
@@ -102,6 +107,8 @@ fn to_json(timelines: &[BackupTimeline]) -> String {
             "id": timeline.id,
             "cluster_id": timeline.cluster_id().map(|id| format!("{id:x}")),
             "encrypted": timeline.is_encrypted(),
+            "origin": timeline.origin(),
+            "clock_steps": timeline.clock_steps(),
             "size": timeline.size(),
             "ranges": ranges.collect::<Vec<_>>(),
             "problems": timeline.problems(),

@@ -66,7 +66,7 @@ pub struct RestorePointFlags {
     /// The revision to go back to
     #[arg(long)]
     to_revision: Option<i64>,
-    /// The time to go back to: RFC 3339, or relative, such as "10m ago"
+    /// The time to go back to: a date and time with a zone, or relative, such as "10m ago"
     #[arg(long)]
     to_time: Option<String>,
     /// Number or ID of the backup timeline, if several contain that revision or time

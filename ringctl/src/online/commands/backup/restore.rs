@@ -6,6 +6,7 @@ use crate::online::commands::extension;
 use crate::online::failure::{Failure, Result, exit};
 use crate::online::terminal::{self, StopSignals};
 use crate::progress::Progress;
+use ringd_backup::restore::StaleUsers;
 use serde_json::json;
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -18,6 +19,9 @@ pub struct Restore {
     /// The file to write; it is replaced if it exists
     #[arg(long)]
     output: Option<PathBuf>,
+    /// Restore although users or roles changed after the last full backup before that moment
+    #[arg(long)]
+    allow_stale_users: bool,
     #[command(flatten)]
     moment: RestorePointFlags,
 }
@@ -36,12 +40,16 @@ impl Restore {
             self.moment.goal()?,
             self.moment.source(url)?,
         );
+        let stale_users = match self.allow_stale_users {
+            true => StaleUsers::Warn,
+            false => StaleUsers::Refuse,
+        };
         let progress = RefCell::new(Progress::of("restoring", PROGRESS_STEPS));
         let report = |done: u64, total: u64| progress.borrow_mut().set_position(done * PROGRESS_STEPS / total.max(1));
         let mut signals = StopSignals::install()?;
         // On a signal, `select!` drops the restore future, which removes its partial file.
         let restored = tokio::select! {
-            restored = source.restore_file(goal, output, &report) => restored?,
+            restored = source.restore_file(goal, stale_users, output, &report) => restored?,
             () = signals.received() => return Err(Failure::new(exit::INTERRUPTED, "interrupted")),
         };
         drop(progress);

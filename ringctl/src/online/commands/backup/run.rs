@@ -16,6 +16,9 @@ pub struct BackupRunArgs {
     /// How long each point in time stays restorable; 0 keeps everything
     #[arg(long, default_value = "7d")]
     retention: String,
+    /// How long the last state of a timeline is kept after a new one has started, if longer; 0 keeps it
+    #[arg(long, default_value = "30d")]
+    timeline_retention: String,
     /// Time between full backups
     #[arg(long, default_value = "24h")]
     full_interval: String,
@@ -45,7 +48,8 @@ impl BackupRunArgs {
         let options = Options {
             flush_interval: interval("flush-interval", &self.flush_interval)?,
             full_interval: interval("full-interval", &self.full_interval)?,
-            retention: Some(duration("retention", &self.retention)?).filter(|retention| !retention.is_zero()),
+            retention: retention("retention", &self.retention)?,
+            timeline_retention: retention("timeline-retention", &self.timeline_retention)?,
             recipients: EncryptionPublicKeys::load(&self.recipient, &self.recipients_file)?,
             spool_directory: self.spool_dir.clone().unwrap_or_else(temporary),
             metrics_address: self.listen_metrics,
@@ -65,6 +69,11 @@ impl BackupRunArgs {
 fn duration(flag: &str, text: &str) -> Result<Duration> {
     let invalid = |cause| format!("invalid --{flag} {text:?}: {cause}; expected a duration such as 30s, 12h or 7d");
     ringd_backup::parse_duration(text).map_err(|cause| Failure::bad_arguments(invalid(cause)))
+}
+
+/// Parses a duration of which 0 means for ever.
+fn retention(flag: &str, text: &str) -> Result<Option<Duration>> {
+    Ok(Some(duration(flag, text)?).filter(|retention| !retention.is_zero()))
 }
 
 fn interval(flag: &str, text: &str) -> Result<Duration> {

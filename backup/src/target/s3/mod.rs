@@ -1,12 +1,19 @@
 //! An S3 bucket as a backup target. It needs no conditional writes, so any compatible server will do.
 
-use crate::limits::TRANSFER_BYTES;
-use crate::{Error, Result};
+mod listing;
+#[cfg(test)]
+mod tests;
+mod transport;
+
+use super::{Storage, Upload};
+use crate::limits::{S3_PART_ATTEMPTS, TRANSFER_BYTES};
+use crate::{Error, Result, secret};
+use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::TryStreamExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{MultipartId, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
 use std::io;
 use std::ops::Range;
 
@@ -24,20 +31,29 @@ pub struct Bucket {
 }
 
 /// A multipart upload. If it is dropped before `finish`, its parts are discarded in the background.
-pub struct MultipartWriter {
-    upload: Option<Box<dyn MultipartUpload>>,
+struct MultipartWriter {
+    store: AmazonS3,
+    path: Path,
+    id: MultipartId,
+    parts: Vec<PartId>,
     buffer: Vec<u8>,
+    is_finished: bool,
 }
 
 impl Bucket {
     /// Opens `BUCKET/PREFIX`.
     pub fn open(location: &str, options: &S3Options) -> Result<Bucket> {
+        Bucket::open_with(builder_from_environment()?, location, options)
+    }
+
+    fn open_with(builder: AmazonS3Builder, location: &str, options: &S3Options) -> Result<Bucket> {
         let invalid = |cause: String| Error::Config(format!("cannot use s3://{location}: {cause}"));
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
-        if bucket.contains([':', '@']) {
+        let has_query = location.split_once('?').is_some_and(|(_, query)| query.contains('='));
+        if bucket.contains([':', '@']) || has_query {
             // The error omits the URL, because it may contain a secret.
-            let message = "an s3:// URL takes no credentials or port; set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and \
-                           AWS_ENDPOINT_URL instead";
+            let message = "an s3:// URL takes no credentials, port or query; set AWS_ACCESS_KEY_ID, \
+                           AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL instead";
             return Err(Error::Config(message.to_string()));
         }
         if !is_plain_name(bucket) {
@@ -45,16 +61,18 @@ impl Bucket {
                 "a bucket name consists of letters, digits, '.', '-' and '_'".to_string(),
             ));
         }
-        let mut builder = builder_from_environment()?.with_bucket_name(bucket);
+        let mut builder = builder.with_bucket_name(bucket);
         check_credentials(&builder, options)?;
         let configured = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
         let configured = configured.iter().find_map(|key| builder.get_config_value(key));
         if let Some(endpoint) = options.endpoint.clone().or(configured) {
             let is_http = endpoint.starts_with("http://");
             let is_uri = endpoint.parse::<http::Uri>().is_ok();
-            if !is_uri || !is_http && !endpoint.starts_with("https://") {
+            // The S3 client's errors quote the endpoint, so it must not hold credentials.
+            let shown = secret::hide_credentials(&endpoint);
+            if !is_uri || shown != endpoint || !is_http && !endpoint.starts_with("https://") {
                 return Err(invalid(format!(
-                    "the endpoint {endpoint:?} is not an http or https URL"
+                    "the endpoint {shown:?} is not an http or https URL without credentials or a query"
                 )));
             }
             builder = builder.with_allow_http(is_http);
@@ -65,6 +83,7 @@ impl Bucket {
             max_retries: 3,
             ..Default::default()
         };
+        let builder = builder.with_http_connector(transport::Connector);
         let store = builder.with_retry(retry).with_disable_bulk_delete(true).build();
         Ok(Bucket {
             store: store.map_err(|error| invalid(error.to_string()))?,
@@ -75,41 +94,50 @@ impl Bucket {
     fn path(&self, relative: &str) -> Path {
         self.prefix.parts().chain(relative.split('/').map(Into::into)).collect()
     }
+}
 
-    pub async fn folders(&self) -> io::Result<Vec<String>> {
+#[async_trait]
+impl Storage for Bucket {
+    async fn folders(&self) -> io::Result<Vec<String>> {
         let listing = self.store.list_with_delimiter(Some(&self.prefix)).await?;
         let names = listing.common_prefixes.iter().filter_map(Path::filename);
         Ok(names.map(str::to_string).collect())
     }
 
-    pub async fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
-        let objects = self.store.list(Some(&self.path(folder))).map_ok(|object| {
+    async fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
+        let listing = self.store.list_with_delimiter(Some(&self.path(folder))).await?;
+        let objects = listing.objects.iter().map(|object| {
             let name = object.location.filename().unwrap_or_default();
             (format!("{folder}/{name}"), object.size)
         });
-        Ok(objects.try_collect().await?)
+        Ok(objects.collect())
     }
 
-    pub async fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
+    async fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
         Ok(match range {
             Some(range) => self.store.get_range(&self.path(path), range).await?,
             None => self.store.get(&self.path(path)).await?.bytes().await?,
         })
     }
 
-    pub async fn write(&self, path: &str, bytes: Bytes) -> io::Result<()> {
+    async fn write(&self, path: &str, bytes: Bytes) -> io::Result<()> {
         self.store.put(&self.path(path), bytes.into()).await?;
         Ok(())
     }
 
-    pub async fn upload(&self, path: &str) -> io::Result<MultipartWriter> {
-        Ok(MultipartWriter {
-            upload: Some(self.store.put_multipart(&self.path(path)).await?),
+    async fn upload(&self, path: &str) -> io::Result<Box<dyn Upload>> {
+        let path = self.path(path);
+        Ok(Box::new(MultipartWriter {
+            store: self.store.clone(),
+            id: self.store.create_multipart(&path).await?,
+            path,
+            parts: Vec::new(),
             buffer: Vec::new(),
-        })
+            is_finished: false,
+        }))
     }
 
-    pub async fn delete(&self, path: &str) -> io::Result<()> {
+    async fn delete(&self, path: &str) -> io::Result<()> {
         Ok(self.store.delete(&self.path(path)).await?)
     }
 }
@@ -124,7 +152,7 @@ fn is_plain_name(name: &str) -> bool {
 /// Like `AmazonS3Builder::from_env`, but trims the values, ignores empty ones, and checks the rest: the S3 client
 /// panics on a value that does not fit into a header or a URL.
 fn builder_from_environment() -> Result<AmazonS3Builder> {
-    let mut builder = AmazonS3Builder::new();
+    let mut builder = AmazonS3Builder::new().with_client_options(transport::default_options());
     for (name, value) in std::env::vars_os() {
         let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
         let value = value.trim_start_matches('\u{feff}').trim();
@@ -162,52 +190,50 @@ fn check_credentials(builder: &AmazonS3Builder, options: &S3Options) -> Result<(
 }
 
 impl MultipartWriter {
-    fn upload(&mut self) -> &mut dyn MultipartUpload {
-        self.upload
-            .as_deref_mut()
-            .expect("only `finish` and `drop` end the upload")
+    /// The S3 client does not retry a request that has taken minutes, as a part does on a slow link. Without attempts
+    /// of its own, one dropped connection would lose all earlier parts.
+    async fn put_part(&mut self, bytes: Vec<u8>) -> io::Result<()> {
+        let (payload, index) = (PutPayload::from(bytes), self.parts.len());
+        let attempt = || self.store.put_part(&self.path, &self.id, index, payload.clone());
+        let mut result = attempt().await;
+        for _ in 1..S3_PART_ATTEMPTS {
+            if let Err(object_store::Error::Generic { .. }) = result {
+                result = attempt().await;
+            }
+        }
+        self.parts.push(result?);
+        Ok(())
     }
+}
 
-    pub async fn append(mut self, bytes: &[u8]) -> io::Result<MultipartWriter> {
-        self.buffer.extend_from_slice(bytes);
+#[async_trait]
+impl Upload for MultipartWriter {
+    async fn append(mut self: Box<Self>, bytes: Bytes) -> io::Result<Box<dyn Upload>> {
+        self.buffer.extend_from_slice(&bytes);
         // Some S3 servers require all parts of a multipart upload but the last to have the same size.
         while self.buffer.len() > TRANSFER_BYTES {
             let rest = self.buffer.split_off(TRANSFER_BYTES);
             let part = std::mem::replace(&mut self.buffer, rest);
-            self.upload().put_part(part.into()).await?;
+            self.put_part(part).await?;
         }
         Ok(self)
     }
 
-    pub async fn finish(mut self) -> io::Result<()> {
+    async fn finish(mut self: Box<Self>) -> io::Result<()> {
         let part = std::mem::take(&mut self.buffer);
-        self.upload().put_part(part.into()).await?;
-        self.upload().complete().await?;
-        self.upload = None;
+        self.put_part(part).await?;
+        let parts = std::mem::take(&mut self.parts);
+        self.store.complete_multipart(&self.path, &self.id, parts).await?;
+        self.is_finished = true;
         Ok(())
     }
 }
 
 impl Drop for MultipartWriter {
     fn drop(&mut self) {
-        if let (Some(mut upload), Ok(runtime)) = (self.upload.take(), tokio::runtime::Handle::try_current()) {
-            runtime.spawn(async move { upload.abort().await });
+        if let (false, Ok(runtime)) = (self.is_finished, tokio::runtime::Handle::try_current()) {
+            let (store, path, id) = (self.store.clone(), self.path.clone(), self.id.clone());
+            runtime.spawn(async move { store.abort_multipart(&path, &id).await });
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Checks only the S3 credential settings; no S3 client is built.
-    #[test]
-    fn both_static_keys_are_required_by_default() {
-        let check = |builder: &AmazonS3Builder| check_credentials(builder, &S3Options::default()).is_ok();
-        let with_id = AmazonS3Builder::new().with_access_key_id("id");
-        assert!(!check(&AmazonS3Builder::new()));
-        assert!(!check(&with_id));
-        assert!(!check(&with_id.clone().with_secret_access_key("")));
-        assert!(check(&with_id.with_secret_access_key("secret")));
     }
 }

@@ -1,0 +1,42 @@
+//! Finds where the users and roles of a full backup stop being the cluster's.
+//!
+//! Only full backups hold users. Each segment's header counts the changes so far, which shows if one came later.
+
+use super::{ListedBackupFile, PointInTime};
+use crate::format::BackupPosition;
+use crate::format::name::{FullBackupName, SegmentName};
+use crate::format::object::BackupFileReader;
+use crate::{BackupLocation, Result};
+
+/// The last moment before users or roles changed, if they did in `segments`, which follow `full`.
+pub async fn last_whole_moment(
+    target: &BackupLocation,
+    timeline: &str,
+    full: ListedBackupFile<FullBackupName>,
+    segments: &[ListedBackupFile<SegmentName>],
+) -> Result<Option<PointInTime>> {
+    let Some(last) = segments.last() else { return Ok(None) };
+    let included = full.metadata(target, timeline).await?.auth_changes;
+    let is_changed = async |segment: &ListedBackupFile<SegmentName>| -> Result<bool> {
+        let path = segment.name.path(timeline);
+        let position: BackupPosition = BackupFileReader::read_metadata(target, &path, segment.size).await?;
+        Ok(position.auth_changes > included)
+    };
+    if !is_changed(last).await? {
+        return Ok(None);
+    }
+    let (mut low, mut first_changed) = (0, segments.len() - 1);
+    while low < first_changed {
+        let middle = low.midpoint(first_changed);
+        match is_changed(&segments[middle]).await? {
+            true => first_changed = middle,
+            false => low = middle + 1,
+        }
+    }
+    // The segment that records a change has no revisions, and the time of the last poll before the change.
+    let mut end = super::ChainEnd::of_full(&full.name);
+    segments[..=first_changed]
+        .iter()
+        .for_each(|segment| end.add_segment(&segment.name));
+    Ok(Some(end.moment))
+}

@@ -1,0 +1,67 @@
+//! The digest of all keys at one revision, by which a cluster proves that it has the history of a backup.
+//!
+//! It is the sum of one hash for each key, so a revision updates it without reading the other keys.
+
+use super::encryption::EncryptionPublicKeys;
+use aws_lc_rs::digest::Context;
+use ringd::mvcc::record::KeyValueView;
+use ringd_client::proto::KeyValue;
+use std::collections::HashMap;
+
+pub struct KeysDigest {
+    keyed_hash: Context,
+    /// The hash of each key's current version, by the hash of its name. A collision can only make a proof fail.
+    versions: HashMap<u64, u64>,
+    sum: u64,
+}
+
+impl KeysDigest {
+    pub fn new(recipients: &EncryptionPublicKeys) -> KeysDigest {
+        KeysDigest {
+            keyed_hash: recipients.keyed_hash(),
+            versions: HashMap::new(),
+            sum: 0,
+        }
+    }
+
+    pub fn put(&mut self, pair: &KeyValue) {
+        self.put_fields(&KeyValueView {
+            key: &pair.key,
+            create_revision: pair.create_revision,
+            mod_revision: pair.mod_revision,
+            version: pair.version,
+            value: &pair.value,
+            lease: pair.lease,
+        });
+    }
+
+    pub fn put_fields(&mut self, pair: &KeyValueView<'_>) {
+        let key_length = pair.key.len() as i64;
+        let numbers = [
+            pair.create_revision,
+            pair.mod_revision,
+            pair.version,
+            pair.lease,
+            key_length,
+        ];
+        let hash = self.hash(&[numbers.map(i64::to_le_bytes).as_flattened(), pair.key, pair.value]);
+        let replaced = self.versions.insert(self.hash(&[pair.key]), hash);
+        self.sum = self.sum.wrapping_add(hash).wrapping_sub(replaced.unwrap_or(0));
+    }
+
+    pub fn delete(&mut self, key: &[u8]) {
+        let removed = self.versions.remove(&self.hash(&[key]));
+        self.sum = self.sum.wrapping_sub(removed.unwrap_or(0));
+    }
+
+    pub fn value(&self) -> String {
+        format!("{:016x}", self.sum)
+    }
+
+    fn hash(&self, parts: &[&[u8]]) -> u64 {
+        let mut hash = self.keyed_hash.clone();
+        parts.iter().for_each(|part| hash.update(part));
+        let first = hash.finish().as_ref().first_chunk().copied();
+        u64::from_le_bytes(first.expect("SHA-256 has 32 bytes"))
+    }
+}

@@ -1,0 +1,167 @@
+//! Reads from a member of ringd or etcd over gRPC.
+
+use super::cluster::{Cluster, ClusterStatus, Download, Member, Watch};
+use super::spool;
+use crate::format::BackedUpAuthStatus;
+use crate::limits::{CALL_TIMEOUT, STALL_TIMEOUT};
+use crate::{Error, Result};
+use async_trait::async_trait;
+use ringd_client::proto::watch_request::RequestUnion;
+use ringd_client::proto::{
+    AuthStatusRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse, WatchCreateRequest,
+    WatchRequest, WatchResponse,
+};
+use ringd_client::{Client, Method, Reason, RequestSender, ResponseStream};
+use std::path::PathBuf;
+use tokio::time::timeout;
+
+const WATCH: Method = Method::read("/etcdserverpb.Watch/Watch");
+
+/// A cluster, or one member if the client has one endpoint.
+pub struct GrpcConnection {
+    pub client: Client,
+    pub spool_directory: PathBuf,
+}
+
+struct GrpcWatch {
+    _requests: RequestSender<WatchRequest>,
+    responses: ResponseStream<WatchResponse>,
+}
+
+impl Cluster for GrpcConnection {
+    fn connect(&self, endpoint: usize) -> Result<Box<dyn Member>> {
+        let endpoints = self.client.endpoints();
+        let client = self.client.with_endpoint(&endpoints[endpoint % endpoints.len()])?;
+        Ok(Box::new(GrpcConnection {
+            client: client.with_require_leader(true).with_timeout(CALL_TIMEOUT),
+            spool_directory: self.spool_directory.clone(),
+        }))
+    }
+}
+
+#[async_trait(?Send)]
+impl Member for GrpcConnection {
+    fn endpoint(&self) -> String {
+        self.client.endpoints().concat()
+    }
+
+    async fn status(&self, compact_revision: i64) -> Result<ClusterStatus> {
+        let response = self.client.get(count_at(0)).await?;
+        let header = response
+            .header
+            .ok_or_else(|| Error::Cluster("a response has no header".to_string()))?;
+        let oldest = compact_revision.max(1);
+        let read_oldest = RangeRequest {
+            serializable: true,
+            ..count_at(oldest)
+        };
+        let compact_revision = match self.client.get(read_oldest).await {
+            Err(error) if error.reason() == Some(Reason::Compacted) => self.compaction_after(oldest).await?,
+            Err(error) if error.reason() != Some(Reason::FutureRevision) => return Err(error.into()),
+            _ => compact_revision,
+        };
+        Ok(ClusterStatus {
+            cluster_id: header.cluster_id,
+            raft_term: header.raft_term,
+            revision: header.revision,
+            compact_revision,
+        })
+    }
+
+    async fn auth_status(&self) -> Result<BackedUpAuthStatus> {
+        let status = self.client.call(AuthStatusRequest {}).await?;
+        Ok(BackedUpAuthStatus {
+            auth_revision: status.auth_revision,
+            auth_enabled: status.enabled,
+        })
+    }
+
+    async fn page(&self, first: &[u8], revision: i64, limit: usize) -> Result<RangeResponse> {
+        let request = RangeRequest {
+            revision,
+            limit: limit as i64,
+            // The member is known to have the revision, and what it holds there never changes.
+            serializable: true,
+            ..RangeRequest::from_key(first)
+        };
+        Ok(self.client.with_timeout(STALL_TIMEOUT).get(request).await?)
+    }
+
+    async fn watch(&self, request: WatchCreateRequest) -> Result<Box<dyn Watch>> {
+        let mut watch = self.open_watch(request).await?;
+        let timed_out = |_| Error::Cluster("timed out creating a watch".to_string());
+        match timeout(CALL_TIMEOUT, watch.next()).await.map_err(timed_out)?? {
+            response if response.created && !response.canceled => Ok(Box::new(watch)),
+            _ => Err(Error::Cluster("the member did not create the watch".to_string())),
+        }
+    }
+
+    async fn leases(&self) -> Result<Vec<i64>> {
+        let response = self.client.call(LeaseLeasesRequest {}).await?;
+        Ok(response.leases.iter().map(|lease| lease.id).collect())
+    }
+
+    async fn granted_ttl(&self, id: i64) -> Result<i64> {
+        let request = LeaseTimeToLiveRequest { id, keys: false };
+        Ok(self.client.call(request).await?.granted_ttl)
+    }
+
+    async fn snapshot(&self) -> Result<Download> {
+        spool::start_download(self.client.with_timeout(STALL_TIMEOUT), self.spool_directory.clone()).await
+    }
+}
+
+impl GrpcConnection {
+    async fn open_watch(&self, request: WatchCreateRequest) -> Result<GrpcWatch> {
+        let create = WatchCreateRequest {
+            fragment: true,
+            ..request
+        };
+        let request = WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
+        };
+        let (_requests, responses) = self.client.bidi_stream(WATCH, &request).await?;
+        Ok(GrpcWatch { _requests, responses })
+    }
+
+    /// No RPC returns the compact revision directly; only a watch that starts before it reports it.
+    async fn compaction_after(&self, start_revision: i64) -> Result<i64> {
+        let read = async {
+            let request = WatchCreateRequest {
+                start_revision,
+                ..WatchCreateRequest::key([0])
+            };
+            let mut watch = self.open_watch(request).await?;
+            loop {
+                let response = watch.next().await?;
+                if response.compact_revision > 0 {
+                    return Ok(response.compact_revision);
+                }
+            }
+        };
+        let timed_out = |_| Error::Cluster("timed out reading the compact revision".to_string());
+        timeout(2 * CALL_TIMEOUT, read).await.map_err(timed_out)?
+    }
+}
+
+fn count_at(revision: i64) -> RangeRequest {
+    RangeRequest {
+        revision,
+        count_only: true,
+        ..RangeRequest::key([0])
+    }
+}
+
+#[async_trait(?Send)]
+impl Watch for GrpcWatch {
+    async fn next(&mut self) -> Result<WatchResponse> {
+        match self.responses.next().await.transpose()? {
+            Some(response) if !response.canceled || response.compact_revision > 0 => Ok(response),
+            Some(response) => Err(Error::Cluster(format!(
+                "the watch was cancelled: {}",
+                response.cancel_reason
+            ))),
+            None => Err(Error::Cluster("the member closed the watch".to_string())),
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Proves, on each new connection, that a member has the history that the timeline ends with.
+//!
+//! A restored cluster can have the old ID, term and auth revision, a higher revision, and even the same last write. So
+//! the proof compares contents: every key at the timeline's last revision, and the users and roles.
+
+use super::cluster::Member;
+use super::journal::{Interruption, Poll, check_poll};
+use super::session::BackupUploadSession;
+use super::snapshot::Snapshot;
+use crate::format::BackupPosition;
+use crate::format::digest::KeysDigest;
+use crate::limits::{PROOF_PAGE_BYTES, PROOF_PAGE_KEYS_FIRST, PROOF_PAGE_KEYS_MAX};
+use crate::safeguard::Safeguard;
+use crate::{EncryptionPublicKeys, Result};
+use ringd_client::{Code, Reason};
+use tracing::warn;
+
+/// A member has the timeline's keys.
+pub struct Proof {
+    pub keys: KeysDigest,
+    /// If false, the users and roles have changed or could not be compared.
+    pub has_same_users: bool,
+}
+
+/// Compares the member that returned `poll` with the end of the timeline.
+pub async fn prove(
+    session: &BackupUploadSession<'_>,
+    member: &dyn Member,
+    position: &BackupPosition,
+    poll: &Poll,
+) -> Result<Proof, Interruption> {
+    let (revision, compact_revision) = (position.revision, poll.status.compact_revision);
+    if compact_revision > revision && poll.status.cluster_id == position.cluster_id {
+        let reason = format!("the cluster was compacted at revision {compact_revision}, after {revision}");
+        return Err(Interruption::Diverged(reason));
+    }
+    check_poll(position, poll)?;
+    let keys = read_keys(member, revision, &session.context.options.recipients).await?;
+    if position.keys != Some(keys.value()) && Safeguard::KeysProof.is_enabled() {
+        let reason = format!("revision {revision} differs from the stored one, as after a restore");
+        return Err(Interruption::Diverged(reason));
+    }
+    let has_same_users = position.auth == Some(poll.auth) && has_same_users(session, member, position).await?;
+    Ok(Proof { keys, has_same_users })
+}
+
+/// Reads all keys at `revision`, in pages whose size follows that of the values.
+pub async fn read_keys(member: &dyn Member, revision: i64, recipients: &EncryptionPublicKeys) -> Result<KeysDigest> {
+    let (mut keys, mut first, mut limit) = (KeysDigest::new(recipients), vec![0], PROOF_PAGE_KEYS_FIRST);
+    loop {
+        let page = match member.page(&first, revision, limit).await {
+            Err(crate::Error::Client(error)) if limit > 1 && may_be_too_large(&error) => {
+                limit = limit.div_ceil(16);
+                continue;
+            }
+            page => page?,
+        };
+        page.kvs.iter().for_each(|pair| keys.put(pair));
+        let Some(last) = page.kvs.last().filter(|_| page.more) else {
+            return Ok(keys);
+        };
+        first = [&last.key[..], &[0]].concat();
+        let bytes: usize = page.kvs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
+        let fitting = PROOF_PAGE_BYTES.saturating_mul(page.kvs.len()) / bytes.max(1);
+        limit = fitting.clamp(1, PROOF_PAGE_KEYS_MAX.min(2 * limit));
+    }
+}
+
+fn may_be_too_large(error: &ringd_client::Error) -> bool {
+    matches!(
+        error.code(),
+        Code::ResourceExhausted | Code::OutOfRange | Code::DeadlineExceeded
+    ) && error.reason() != Some(Reason::Compacted)
+}
+
+/// Compares the users and roles of a member that has the auth status of `position`.
+async fn has_same_users(
+    session: &BackupUploadSession<'_>,
+    member: &dyn Member,
+    position: &BackupPosition,
+) -> Result<bool, Interruption> {
+    if !position.auth.is_some_and(|auth| auth.has_had_users()) || !Safeguard::UsersProof.is_enabled() {
+        return Ok(true);
+    }
+    let newest = session.state().newest_snapshot.clone();
+    let current = newest.filter(|snapshot| snapshot.auth_changes == position.auth_changes);
+    let Some(stored) = current.and_then(|snapshot| snapshot.users) else {
+        return Ok(false);
+    };
+    let read = async { Snapshot::open(member.snapshot().await?.await?, &session.context.options.recipients).await };
+    match read.await {
+        Ok(snapshot) if snapshot.users == stored => Ok(true),
+        Ok(_) if Some(member.auth_status().await?) != position.auth => Ok(false),
+        Ok(_) => Err(Interruption::Diverged(
+            "users or roles differ from the stored ones, as after a restore".to_string(),
+        )),
+        // The keys are proven, so their backup continues. The users count as changed until the next full backup.
+        Err(error) => {
+            warn!(%error, "failed to read the users and roles from a snapshot; taking a full backup");
+            Ok(false)
+        }
+    }
+}

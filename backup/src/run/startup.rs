@@ -1,0 +1,122 @@
+//! Becomes the backup target's only writer, and finds the timeline to resume.
+
+use super::scheduler;
+use super::session::{BackupProcessState, BackupUploadSession, SealedPosition};
+use crate::catalog::{self, BackupTimeline};
+use crate::format::object::BackupFileReader;
+use crate::format::{BackupPosition, FullBackupMetadata};
+use crate::restore::SourceBackup;
+use crate::{BackupLocation, Error, Result};
+use std::cell::Cell;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+/// Returns the session of the newest timeline if that can be resumed, and otherwise of a new one.
+pub async fn first_session(context: &BackupProcessState) -> Result<BackupUploadSession<'_>> {
+    let next_cleanup = Cell::new(Instant::now());
+    let attempt = async || {
+        claim(context, &next_cleanup).await?;
+        let mut timelines = catalog::load_any(&context.target).await?;
+        context.resume_runtime(&timelines);
+        match timelines.pop() {
+            Some(newest) => resume(context, &newest).await,
+            None => Ok(BackupUploadSession::first(context)),
+        }
+    };
+    context.retry(attempt).await
+}
+
+async fn claim(context: &BackupProcessState, next_cleanup: &Cell<Instant>) -> Result<()> {
+    let claimed = context.claim_target().await;
+    // Becoming the backup's writer needs a write, so if the storage is full, remove expired objects to make space.
+    if matches!(claimed, Err(Error::Target { operation: "write", .. })) && Instant::now() >= next_cleanup.get() {
+        next_cleanup.set(Instant::now() + context.inspection_interval());
+        if let Err(error) = scheduler::free_space(context).await {
+            warn!(%error, "failed to remove expired objects; retrying later");
+        }
+    }
+    claimed
+}
+
+async fn resume<'a>(context: &'a BackupProcessState, timeline: &BackupTimeline) -> Result<BackupUploadSession<'a>> {
+    let start_anew = |reason: &str| {
+        warn!(
+            reason,
+            timeline = timeline.id,
+            "cannot continue the timeline; starting a new one"
+        );
+        Ok(BackupUploadSession::after(context, &timeline.id, reason.to_string()))
+    };
+    let (position, has_damaged_segment) = stored_position(&context.target, timeline).await?;
+    let Some(mut position) = position else {
+        return start_anew("the end of the timeline is unreadable");
+    };
+    context.clock.resume_runtime(position.runtime);
+    if position.recipients != context.options.recipients.fingerprint() {
+        return start_anew("the recipients have changed");
+    }
+    let newest_snapshot = newest_full_metadata(&context.target, timeline).await?;
+    position.auth = position.auth.or(newest_snapshot.as_ref().map(|full| full.auth));
+    if position.keys.is_none() {
+        let source = SourceBackup {
+            target: context.target.clone(),
+            identities: Default::default(),
+            timeline: Some(timeline.id.clone()),
+        };
+        match source.keys_digest(position.revision, &context.options.recipients).await {
+            Ok(keys) => position.keys = Some(keys),
+            Err(error @ (Error::Target { .. } | Error::NewerFormat { .. })) => return Err(error),
+            Err(_) => return start_anew("the timeline has no digest of its keys, and they cannot be read"),
+        }
+    }
+    let revision = position.revision;
+    info!(timeline = timeline.id, revision, "resuming the timeline");
+    let session = BackupUploadSession::new(context, timeline.id.clone(), None);
+    session.update(|state| {
+        state.sealed = Some(SealedPosition {
+            position,
+            synced_at: None,
+        });
+        state.newest_full = timeline.fulls.last().map(|full| full.name);
+        state.newest_snapshot = newest_snapshot;
+        state.has_damaged_segment = has_damaged_segment;
+    });
+    Ok(session)
+}
+
+/// Where a backup timeline ends, and whether its last segment is damaged. After a crash, segments can be newer than the
+/// object that records the timeline's end.
+async fn stored_position(target: &BackupLocation, timeline: &BackupTimeline) -> Result<(Option<BackupPosition>, bool)> {
+    let head = timeline.head.as_ref().map(|head| head.position.clone());
+    let Some(segment) = timeline.segments.last() else {
+        return Ok((head, false));
+    };
+    let read = async {
+        let (reader, position) = BackupFileReader::open(target, &segment.name.path(&timeline.id), segment.size).await?;
+        reader.verify_checksums().await.map(|()| position)
+    };
+    match read.await {
+        Ok(position) => {
+            let order = |position: &BackupPosition| (position.next_sequence, position.revision, position.synced);
+            Ok((head.into_iter().chain([position]).max_by_key(order), false))
+        }
+        Err(error @ Error::Damaged { .. }) => {
+            warn!(%error, "the last segment is damaged");
+            Ok((head, true))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+async fn newest_full_metadata(
+    target: &BackupLocation,
+    timeline: &BackupTimeline,
+) -> Result<Option<FullBackupMetadata>> {
+    let Some(full) = timeline.fulls.last() else {
+        return Ok(None);
+    };
+    match full.metadata(target, &timeline.id).await {
+        Err(Error::Damaged { .. }) => Ok(None),
+        metadata => metadata.map(Some),
+    }
+}

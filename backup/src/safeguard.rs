@@ -1,0 +1,37 @@
+//! The rules that the simulation's canaries disable, to show that its checks fail without them. Outside the crate's own
+//! tests, every rule is always enabled.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Safeguard {
+    /// A timeline continues only if the cluster has its keys.
+    KeysProof,
+    /// A timeline continues only if the cluster has its users.
+    UsersProof,
+    /// A clock step starts a new clock period.
+    ClockPeriods,
+    /// Objects expire by the backup's runtime, and not by the wall clock alone.
+    RuntimeRetention,
+    /// The last state of an ended timeline outlives the retention period.
+    TimelineRetention,
+    /// The age metric stops at a change of users that no full backup has.
+    WholeAge,
+    /// A restore refuses users that are out of date.
+    WholeRestore,
+}
+
+#[cfg(test)]
+thread_local! {
+    pub static DISABLED: std::cell::Cell<Option<Safeguard>> = const { std::cell::Cell::new(None) };
+}
+
+impl Safeguard {
+    #[cfg(not(test))]
+    pub const fn is_enabled(self) -> bool {
+        true
+    }
+
+    #[cfg(test)]
+    pub fn is_enabled(self) -> bool {
+        DISABLED.get() != Some(self)
+    }
+}

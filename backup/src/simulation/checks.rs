@@ -1,0 +1,224 @@
+//! Compares what a backup restores, keeps and reports with the model's record.
+
+use super::world::{Keys, State, Users, World};
+use crate::catalog::{self, BackupTimeline};
+use crate::format::name::timeline_number;
+use crate::restore::plan::RestorePlan;
+use crate::restore::replay::{ReplayedBackupItem, replay};
+use crate::restore::{RestorePoint, SourceBackup, StaleUsers};
+use crate::{BackupLocation, Error, Result, Timestamp};
+use prost::Message;
+use rand::Rng;
+use rand::rngs::StdRng;
+use ringd::state::backend::names;
+use ringd_client::proto::KeyValue;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+pub const RETENTION: Duration = Duration::from_secs(100);
+pub const TIMELINE_RETENTION: Duration = Duration::from_secs(250);
+/// Users are polled, so restored users may be this much older than the restored keys.
+const USERS_LAG: Duration = Duration::from_secs(3);
+/// The backup notices a clock step within this time, and counts it to both clock periods.
+const STEP_LAG: Duration = Duration::from_secs(15);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Check {
+    /// A restored revision has keys and users that the cluster had together.
+    Revision,
+    /// A time that was backed up within the retention period gives its state, unless the clock made it ambiguous.
+    Time,
+    /// The last state of an ended timeline is kept.
+    EndedTimeline,
+    /// A restore after a break says so.
+    Break,
+    /// Everything up to the moment of the age metric can be restored.
+    Age,
+    /// Without faults the backup catches up, keeps its timeline, and removes what has expired.
+    Liveness,
+}
+
+#[derive(Debug)]
+pub struct Violation {
+    pub check: Check,
+    #[expect(dead_code, reason = "it is printed")]
+    detail: String,
+}
+
+pub fn ensure(is_met: bool, check: Check, detail: impl FnOnce() -> String) -> Result<(), Violation> {
+    is_met.then_some(()).ok_or_else(|| Violation {
+        check,
+        detail: detail(),
+    })
+}
+
+/// A state that the backup had confirmed while the wall clock showed `time`.
+pub struct Sample {
+    pub instant: Instant,
+    pub time: Timestamp,
+    pub state: State,
+}
+
+/// The target at one instant. Reading it never waits, so the world does not change meanwhile.
+pub struct Inspection {
+    target: BackupLocation,
+    pub timelines: Vec<BackupTimeline>,
+}
+
+/// For each timeline that has held data, the last instant at which it was seen to be the newest.
+#[derive(Default)]
+pub struct SeenTimelines(BTreeMap<String, Instant>);
+
+fn summary(restored: &Result<(State, Vec<String>)>) -> String {
+    match restored {
+        Ok((state, _)) => format!("revision {} with the users {:?}", state.revision, state.users),
+        Err(error) => error.to_string(),
+    }
+}
+
+impl Inspection {
+    pub async fn of(target: BackupLocation) -> Inspection {
+        let timelines = catalog::load_any(&target).await.unwrap();
+        Inspection { target, timelines }
+    }
+
+    fn restorable(&self) -> impl DoubleEndedIterator<Item = &BackupTimeline> {
+        self.timelines.iter().filter(|timeline| !timeline.fulls.is_empty())
+    }
+
+    /// The restored state, and the warnings.
+    async fn restore(
+        &self,
+        timeline: Option<&BackupTimeline>,
+        point: RestorePoint,
+        stale_users: StaleUsers,
+    ) -> Result<(State, Vec<String>)> {
+        let source = SourceBackup {
+            target: self.target.clone(),
+            identities: Default::default(),
+            timeline: timeline.map(|timeline| timeline.id.clone()),
+        };
+        let read = async |plan: &RestorePlan| {
+            source.check_users(plan, stale_users).await?;
+            let (mut keys, mut users) = (Keys::new(), Users::new());
+            let visit = |item: ReplayedBackupItem<'_>| {
+                match item {
+                    ReplayedBackupItem::Row(row) if row.bucket == names::AUTH_USERS => {
+                        users.insert(row.key[0], row.value[0]);
+                    }
+                    ReplayedBackupItem::Version(version) => {
+                        let pair = KeyValue::decode(version.stored).unwrap();
+                        keys.remove(&pair.key);
+                        keys.extend((!version.is_tombstone).then(|| (pair.key.clone(), pair)));
+                    }
+                    _ => {}
+                }
+                Ok(())
+            };
+            replay(&source, plan, &|_| {}, visit)
+                .await
+                .map(|()| (keys.into(), users))
+        };
+        let (outcome, (keys, users)) = source.with_plan(point, read).await?;
+        let revision = outcome.revision;
+        Ok((State { revision, keys, users }, outcome.warnings))
+    }
+
+    pub async fn check_revision(&self, world: &World, random: &mut StdRng) -> Result<(), Violation> {
+        let timelines: Vec<_> = self.restorable().collect();
+        let Some(timeline) = timelines.get(random.random_range(0..timelines.len().max(1))) else {
+            return Ok(());
+        };
+        let (first, last) = (timeline.fulls[0].name.revision, timeline.end().revision);
+        let revision = random.random_range(first..=last).max(random.random_range(first..=last));
+        let restored = self.restore(Some(timeline), RestorePoint::Revision(revision), StaleUsers::Refuse);
+        let restored = restored.await;
+        let is_real = |(state, _): &(State, _)| {
+            let has_keys = |(.., other): &(_, _, &State)| other.revision == revision && other.keys == state.keys;
+            world.lifetimes().filter(has_keys).any(|(start, end, _)| {
+                let mut near = (world.lifetimes()).filter(|(from, to, _)| *from <= end && *to + USERS_LAG >= start);
+                near.any(|(.., other)| other.users == state.users)
+            })
+        };
+        let is_valid = matches!(restored, Err(Error::StaleUsers { .. })) || restored.as_ref().is_ok_and(is_real);
+        ensure(is_valid, Check::Revision, || {
+            format!("revision {revision} gave {}", summary(&restored))
+        })
+    }
+
+    /// `is_caught_up` says that the backup reaches the present.
+    pub async fn check_time(&self, world: &World, sample: &Sample, is_caught_up: bool) -> Result<(), Violation> {
+        let restored = self.restore(None, RestorePoint::Time(sample.time), StaleUsers::Refuse);
+        let restored = restored.await;
+        let is_valid = match &restored {
+            Ok((state, _)) => *state == sample.state,
+            Err(error) => {
+                let is_ambiguous = ["is ambiguous", "several timelines"].map(|text| error.to_string().contains(text));
+                is_ambiguous.contains(&true) && may_be_ambiguous(world, sample, is_caught_up)
+            }
+        };
+        ensure(is_valid, Check::Time, || {
+            let (time, revision) = (sample.time, sample.state.revision);
+            format!("{time} had revision {revision}, but gave {}", summary(&restored))
+        })
+    }
+
+    pub fn check_ended_timelines(&self, seen: &mut SeenTimelines) -> Result<(), Violation> {
+        let newest = self.timelines.last();
+        if let Some(newest) = newest.filter(|newest| !newest.fulls.is_empty() && newest.end().revision > 1) {
+            seen.0.insert(newest.id.clone(), Instant::now());
+        }
+        for (id, _) in seen.0.iter().filter(|(_, seen)| seen.elapsed() < TIMELINE_RETENTION) {
+            let timeline = self.timelines.iter().find(|timeline| timeline.id == *id);
+            let last = timeline.and_then(|timeline| timeline.spans().pop());
+            ensure(
+                last.is_some_and(|span| span.gap.is_none()),
+                Check::EndedTimeline,
+                || format!("timeline {:?} has lost its last state", timeline_number(id)),
+            )?;
+        }
+        Ok(())
+    }
+
+    pub async fn check_break(&self) -> Result<(), Violation> {
+        if self.restorable().count() < 2 {
+            return Ok(());
+        }
+        let said = match self.restore(None, RestorePoint::Latest, StaleUsers::Warn).await {
+            Ok((_, warnings)) => warnings.concat(),
+            Err(error) => error.to_string(),
+        };
+        ensure(said.contains("the history broke"), Check::Break, || said)
+    }
+
+    /// Checks that the backup has keys and users that the cluster had at or after `restorable_at`.
+    pub async fn check_age(&self, world: &World, restorable_at: Instant) -> Result<(), Violation> {
+        let was_reachable = world
+            .partitioned_since
+            .is_none_or(|since| restorable_at <= since + USERS_LAG);
+        let restored = self.restore(self.restorable().next_back(), RestorePoint::Latest, StaleUsers::Warn);
+        let restored = restored.await;
+        // A full backup counts from the arrival of its first bytes.
+        let since = || (world.lifetimes()).filter(|(_, end, _)| *end + Duration::from_secs(1) >= restorable_at);
+        let is_recent = restored.as_ref().is_ok_and(|(state, _)| {
+            since().any(|(.., other)| other.keys == state.keys) && since().any(|(.., other)| other.users == state.users)
+        });
+        ensure(was_reachable && is_recent, Check::Age, || {
+            let age = restorable_at.elapsed();
+            format!("the age is {age:?}, but the backup ends with {}", summary(&restored))
+        })
+    }
+}
+
+/// Whether the clock showed the sample's time at another instant too, or has been set back to before it.
+fn may_be_ambiguous(world: &World, sample: &Sample, is_caught_up: bool) -> bool {
+    let steps = &world.clock_steps;
+    let ends = steps[1..].iter().map(|(instant, _)| *instant).chain([Instant::now()]);
+    let is_passed = is_caught_up && world.wall_clock().since(sample.time) > STEP_LAG;
+    steps.iter().zip(ends).any(|((start, first), end)| {
+        let shown = first.minus(STEP_LAG)..=first.plus(end - *start + STEP_LAG);
+        let is_set_back = *start > sample.instant && *shown.start() < sample.time && !is_passed;
+        !(*start..=end).contains(&sample.instant) && shown.contains(&sample.time) || is_set_back
+    })
+}

@@ -1,0 +1,295 @@
+//! Runs one seed: a backup process, random actions on its world, and the checks after each action.
+
+use super::checks::{Check, Inspection, RETENTION, Sample, SeenTimelines, TIMELINE_RETENTION, Violation, ensure};
+use super::member::ModelMember;
+use super::storage::ModelStorage;
+use super::world::{Operation, World};
+use crate::format::name::timeline_number;
+use crate::limits::FULL_RETRY_DELAY_MAX;
+use crate::run::clock::Clock;
+use crate::run::metrics::Metrics;
+use crate::run::session::BackupProcessState;
+use crate::run::{Options, run_process};
+use futures_util::FutureExt;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+const ACTIONS: usize = 60;
+const FULL_INTERVAL: Duration = Duration::from_secs(30);
+/// The sizes of clock steps, in milliseconds.
+const STEPS: [i64; 4] = [400, 20_000, 3_600_000, 86_400_000];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    Write,
+    Sample,
+    ChangeUser,
+    Compact,
+    Kill,
+    RestartMember,
+    Partition,
+    Replace,
+    FailSnapshots,
+    FailTarget,
+    StepClock,
+    SpikeClock,
+}
+
+/// Each seed uses a random half of these, so that no fault hides the effects of another.
+const OPTIONAL_ACTIONS: [Action; 10] = [
+    Action::ChangeUser,
+    Action::Compact,
+    Action::Kill,
+    Action::RestartMember,
+    Action::Partition,
+    Action::Replace,
+    Action::FailSnapshots,
+    Action::FailTarget,
+    Action::StepClock,
+    Action::SpikeClock,
+];
+
+struct Process {
+    task: JoinHandle<crate::Result<()>>,
+    metrics: Arc<Metrics>,
+    /// The first moment of the age metric. It comes from the wall clock, which may have stepped while no process ran.
+    first_restorable_at: Option<Instant>,
+}
+
+struct Simulation {
+    random: StdRng,
+    world: Rc<RefCell<World>>,
+    storage: ModelStorage,
+    process: Option<Process>,
+    samples: Vec<Sample>,
+    seen: SeenTimelines,
+    /// The number of events that may end a timeline.
+    breaks: u32,
+}
+
+pub async fn run(seed: u64) -> Result<(), Violation> {
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut actions = vec![Action::Write, Action::Write, Action::Sample, Action::Sample];
+    actions.extend(OPTIONAL_ACTIONS.iter().filter(|_| random.random()));
+    let mut simulation = Simulation {
+        world: Rc::new(World::new(StdRng::from_rng(&mut random)).into()),
+        storage: ModelStorage::new(Default::default(), Some(StdRng::from_rng(&mut random))),
+        random,
+        process: None,
+        samples: Vec::new(),
+        seen: SeenTimelines::default(),
+        breaks: 0,
+    };
+    simulation.start();
+    for _ in 0..ACTIONS {
+        let action = *actions.choose(&mut simulation.random).unwrap();
+        simulation.act(action).await;
+        let pause = *[0, 100, 1500, 5000, 15_000].choose(&mut simulation.random).unwrap();
+        sleep(Duration::from_millis(simulation.random.random_range(0..=pause))).await;
+        simulation.check(false)?;
+        if simulation.random.random_ratio(1, 4) {
+            simulation.heal();
+        }
+    }
+    simulation.finish().await
+}
+
+impl Simulation {
+    fn start(&mut self) {
+        let options = Options {
+            flush_interval: Duration::from_secs(2),
+            full_interval: FULL_INTERVAL,
+            retention: Some(RETENTION),
+            timeline_retention: Some(TIMELINE_RETENTION),
+            recipients: Default::default(),
+            spool_directory: Default::default(),
+            metrics_address: None,
+        };
+        let (world, metrics) = (self.world.clone(), Arc::new(Metrics::default()));
+        let cluster = Box::new(ModelMember(world.clone()));
+        let clock = Clock::new(move || world.borrow().wall_clock());
+        let context = BackupProcessState::new(cluster, self.storage.location(), clock, options, metrics.clone());
+        self.process = Some(Process {
+            task: tokio::task::spawn_local(async move { run_process(&context, std::future::pending()).await }),
+            metrics,
+            first_restorable_at: None,
+        });
+    }
+
+    fn heal(&mut self) {
+        let mut world = self.world.borrow_mut();
+        (world.partitioned_since, world.fails_snapshots) = (None, false);
+        world.changed.notify_waiters();
+        drop(world);
+        self.storage.set_failure_rate(0.0);
+        if self.process.is_none() {
+            self.start();
+        }
+    }
+
+    async fn act(&mut self, action: Action) {
+        let step = STEPS.choose(&mut self.random).unwrap() * [1000, -1000].choose(&mut self.random).unwrap();
+        match action {
+            Action::Sample => self.sample().await,
+            Action::Kill => match self.process.take() {
+                Some(process) => process.task.abort(),
+                None => self.start(),
+            },
+            Action::Replace => self.replace(),
+            Action::SpikeClock => {
+                self.world.borrow_mut().step_clock(step);
+                sleep(Duration::from_millis(self.random.random_range(500..15_000))).await;
+                self.world.borrow_mut().step_clock(-step);
+            }
+            Action::StepClock => self.world.borrow_mut().step_clock(step),
+            Action::Write => self.write(),
+            Action::ChangeUser => self.world.borrow_mut().apply(Operation::random_user(&mut self.random)),
+            Action::Compact => self.compact(),
+            Action::RestartMember => self.world.borrow_mut().restart_member(),
+            Action::Partition => _ = self.world.borrow_mut().partitioned_since.get_or_insert(Instant::now()),
+            Action::FailSnapshots => self.world.borrow_mut().fails_snapshots = true,
+            Action::FailTarget => self
+                .storage
+                .set_failure_rate(*[0.2, 1.0].choose(&mut self.random).unwrap()),
+        }
+    }
+
+    fn write(&mut self) {
+        for _ in 0..self.random.random_range(1..5) {
+            self.world.borrow_mut().apply(Operation::random_write(&mut self.random));
+        }
+    }
+
+    fn compact(&mut self) {
+        let history = &mut self.world.borrow_mut().history;
+        let revision = history.revision() - self.random.random_range(0..3);
+        history.compact_revision = history.compact_revision.max(revision);
+        self.breaks += 1;
+    }
+
+    /// Replaces the cluster with an empty one, an older copy, or a copy that repeats all operations but one.
+    fn replace(&mut self) {
+        self.breaks += 1;
+        let mut world = self.world.borrow_mut();
+        let (operations, revision) = (world.history.operations.clone(), world.history.revision());
+        let kept = operations.len().saturating_sub(self.random.random_range(1..8));
+        match self.random.random_range(0..6) {
+            0 => {
+                world.cluster_id += self.random.random_range(0..2);
+                world.restore(0);
+            }
+            1 => world.restore(kept),
+            _ => {
+                let is_user = |operation: &Operation| matches!(operation, Operation::User { .. });
+                let last_user = operations.iter().rposition(is_user).filter(|_| self.random.random());
+                let kept = last_user.unwrap_or(kept);
+                world.restore(kept);
+                for (index, mut operation) in operations[kept..].iter().copied().enumerate() {
+                    match &mut operation {
+                        Operation::Put { value, .. } if index == 0 => *value ^= 1,
+                        Operation::User { password, .. } if index == 0 => *password = Some(self.random.random()),
+                        _ => {}
+                    }
+                    world.apply(operation);
+                }
+                if self.random.random() {
+                    world.history.compact_revision = revision.min(world.history.revision());
+                }
+            }
+        }
+        drop(world);
+        if self.random.random() {
+            self.write();
+        }
+    }
+
+    fn restorable_at(&mut self) -> Option<Instant> {
+        let process = self.process.as_mut()?;
+        let restorable_at = process.metrics.restorable_at()?;
+        Some(restorable_at).filter(|at| *at != *process.first_restorable_at.get_or_insert(restorable_at))
+    }
+
+    /// Waits until the age metric claims the present, for at most `seconds`.
+    async fn wait_for_now(&mut self, seconds: u64) -> bool {
+        let now = Instant::now();
+        for _ in 0..2 * seconds {
+            sleep(Duration::from_millis(500)).await;
+            if self.restorable_at() > Some(now) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Records the present, if the backup has confirmed moments before and after it.
+    async fn sample(&mut self) {
+        // The first claim can be that of a full backup alone, during which users changed.
+        if !self.wait_for_now(8).await || !self.wait_for_now(8).await {
+            return;
+        }
+        let sample = Sample {
+            instant: Instant::now(),
+            time: self.world.borrow().wall_clock(),
+            state: self.world.borrow().history.state(),
+        };
+        if self.wait_for_now(8).await {
+            self.samples.push(sample);
+        }
+    }
+
+    fn check(&mut self, is_caught_up: bool) -> Result<Inspection, Violation> {
+        let has_exited = self.process.as_ref().is_some_and(|process| process.task.is_finished());
+        ensure(!has_exited, Check::Liveness, || "the process has exited".to_string())?;
+        self.samples.retain(|sample| sample.instant.elapsed() < RETENTION);
+        let (restorable_at, world) = (self.restorable_at(), self.world.borrow());
+        let chosen = self.samples.choose(&mut self.random).into_iter();
+        let samples: Vec<_> = match is_caught_up {
+            true => self.samples.iter().collect(),
+            false => chosen.collect(),
+        };
+        let checks = async {
+            let inspection = Inspection::of(self.storage.frozen()).await;
+            inspection.check_ended_timelines(&mut self.seen)?;
+            inspection.check_revision(&world, &mut self.random).await?;
+            inspection.check_break().await?;
+            if let Some(restorable_at) = restorable_at {
+                inspection.check_age(&world, restorable_at).await?;
+            }
+            for sample in samples {
+                inspection.check_time(&world, sample, is_caught_up).await?;
+            }
+            Ok(inspection)
+        };
+        checks.now_or_never().expect("a frozen target never waits")
+    }
+
+    /// Ends all faults, and checks that the backup recovers.
+    async fn finish(mut self) -> Result<(), Violation> {
+        self.heal();
+        let has_recovered = self.wait_for_now(FULL_RETRY_DELAY_MAX.as_secs() + 60).await;
+        ensure(has_recovered, Check::Liveness, || "the age keeps growing".to_string())?;
+        self.sample().await;
+        let newest = self.check(true)?.timelines.pop();
+        let number = newest.and_then(|newest| timeline_number(&newest.id));
+        ensure(number <= Some(self.breaks + 1), Check::Liveness, || {
+            format!("timeline {number:?} follows {} reasons for a new one", self.breaks)
+        })?;
+        // A clock that was set back delays the removal by as much.
+        if self.world.borrow().clock_steps.len() == 1 {
+            sleep(TIMELINE_RETENTION + FULL_INTERVAL).await;
+            let fulls = Vec::from_iter(self.check(true)?.timelines.iter().map(|timeline| timeline.fulls.len()));
+            let fulls_max = (RETENTION.as_secs() / FULL_INTERVAL.as_secs()) as usize + 2;
+            ensure(fulls.len() == 1 && fulls[0] <= fulls_max, Check::Liveness, || {
+                format!("timelines with {fulls:?} full backups remain")
+            })?;
+        }
+        Ok(())
+    }
+}

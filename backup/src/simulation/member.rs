@@ -1,0 +1,195 @@
+//! The model cluster's side of the backup's calls. As with the real client, a call reaches whichever process is
+//! serving, while a stream ends with the process that it was opened on.
+
+use super::world::{History, World};
+use crate::format::BackedUpAuthStatus;
+use crate::format::record::BucketEntry;
+use crate::limits::CALL_TIMEOUT;
+use crate::run::cluster::{Cluster, ClusterStatus, Database, Download, Member, Rows, Watch};
+use crate::{Error, Result};
+use async_trait::async_trait;
+use bytes::Bytes;
+use prost::Message;
+use rand::Rng;
+use ringd::mvcc::revision::Revision;
+use ringd::state::backend::names;
+use ringd_client::proto::{RangeResponse, WatchCreateRequest, WatchResponse};
+use std::cell::{RefCell, RefMut};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+#[derive(Clone)]
+pub struct ModelMember(pub Rc<RefCell<World>>);
+
+struct ModelWatch {
+    member: ModelMember,
+    incarnation: u64,
+    /// The next revision to deliver; `None` for a watch of a key that is never written.
+    next: Option<i64>,
+    /// How many events of that revision have been delivered in fragments.
+    delivered: usize,
+}
+
+fn failure<T>(cause: &str) -> Result<T> {
+    Err(Error::Cluster(cause.to_string()))
+}
+
+impl ModelMember {
+    async fn delay(&self, milliseconds_max: u64) {
+        let delay = self.0.borrow_mut().random.random_range(1..milliseconds_max);
+        sleep(Duration::from_millis(delay)).await;
+    }
+
+    async fn call(&self) -> Result<RefMut<'_, World>> {
+        self.delay(100).await;
+        if self.0.borrow().partitioned_since.is_some() {
+            sleep(CALL_TIMEOUT).await;
+            return failure("timed out");
+        }
+        Ok(self.0.borrow_mut())
+    }
+}
+
+impl Cluster for ModelMember {
+    fn connect(&self, _: usize) -> Result<Box<dyn Member>> {
+        Ok(Box::new(self.clone()))
+    }
+}
+
+#[async_trait(?Send)]
+impl Member for ModelMember {
+    fn endpoint(&self) -> String {
+        "model".to_string()
+    }
+
+    async fn status(&self, _: i64) -> Result<ClusterStatus> {
+        let world = self.call().await?;
+        Ok(ClusterStatus {
+            cluster_id: world.cluster_id,
+            raft_term: 2,
+            revision: world.history.revision(),
+            compact_revision: world.history.compact_revision,
+        })
+    }
+
+    async fn auth_status(&self) -> Result<BackedUpAuthStatus> {
+        Ok(BackedUpAuthStatus {
+            auth_revision: self.call().await?.history.auth_revision,
+            auth_enabled: false,
+        })
+    }
+
+    async fn page(&self, first: &[u8], revision: i64, limit: usize) -> Result<RangeResponse> {
+        let history = &self.call().await?.history;
+        if !(history.compact_revision..=history.revision()).contains(&revision) {
+            return failure("the revision is compacted or in the future");
+        }
+        let mut pairs = history.keys[revision as usize - 1].range(Bytes::copy_from_slice(first)..);
+        Ok(RangeResponse {
+            kvs: pairs.by_ref().take(limit).map(|(_, pair)| pair.clone()).collect(),
+            more: pairs.next().is_some(),
+            ..Default::default()
+        })
+    }
+
+    async fn watch(&self, request: WatchCreateRequest) -> Result<Box<dyn Watch>> {
+        Ok(Box::new(ModelWatch {
+            member: self.clone(),
+            incarnation: self.call().await?.incarnation,
+            next: Some(request.start_revision).filter(|_| !request.range_end.is_empty()),
+            delivered: 0,
+        }))
+    }
+
+    async fn leases(&self) -> Result<Vec<i64>> {
+        self.call().await.map(|_| vec![7])
+    }
+
+    async fn granted_ttl(&self, _: i64) -> Result<i64> {
+        self.call().await.map(|_| 60)
+    }
+
+    async fn snapshot(&self) -> Result<Download> {
+        let rows = match self.call().await? {
+            world if world.fails_snapshots => return failure("the spool directory is full"),
+            world => rows_of(&world.history),
+        };
+        self.delay(1000).await;
+        // The download may well complete from buffers after the member has gone.
+        let member = self.clone();
+        Ok(Box::pin(async move {
+            member.delay(3000).await;
+            Ok(Arc::new(rows) as Arc<dyn Database>)
+        }))
+    }
+}
+
+#[async_trait(?Send)]
+impl Watch for ModelWatch {
+    async fn next(&mut self) -> Result<WatchResponse> {
+        let changed = self.member.0.borrow().changed.clone();
+        if self.next.is_some() {
+            self.member.delay(200).await;
+        }
+        loop {
+            match self.poll() {
+                Some(response) => return response,
+                None => changed.notified().await,
+            }
+        }
+    }
+}
+
+impl ModelWatch {
+    fn poll(&mut self) -> Option<Result<WatchResponse>> {
+        let world = &mut *self.member.0.borrow_mut();
+        if world.partitioned_since.is_some() {
+            return None;
+        }
+        if world.incarnation != self.incarnation {
+            return Some(failure("the connection was reset"));
+        }
+        let (next, mut response) = (self.next?, WatchResponse::default());
+        if self.delivered == 0 && next < world.history.compact_revision {
+            response.compact_revision = world.history.compact_revision;
+            return Some(Ok(response));
+        }
+        let rest = &world.history.events.get(next as usize - 2)?[self.delivered..];
+        response.events = rest[..rest.len().min(20)].to_vec();
+        response.fragment = response.events.len() < rest.len();
+        (self.next, self.delivered) = match response.fragment {
+            true => (Some(next), self.delivered + response.events.len()),
+            false => (Some(next + 1), 0),
+        };
+        Some(Ok(response))
+    }
+}
+
+/// The rows of a database that is compacted at its last revision, which is all that the checks read.
+fn rows_of(history: &History) -> Vec<BucketEntry> {
+    let row = |bucket: &'static [u8], key: &[u8], value: &[u8]| BucketEntry {
+        bucket: bucket.into(),
+        key: Bytes::copy_from_slice(key),
+        value: Bytes::copy_from_slice(value),
+    };
+    let encode = |main, sub| {
+        let (bytes, length) = Revision::new(main, sub).to_bytes(false);
+        bytes[..length].to_vec()
+    };
+    let users = (history.users.iter()).map(|(user, password)| row(names::AUTH_USERS, &[*user], &[*password]));
+    let compaction = row(names::META, names::FINISHED_COMPACTION, &encode(history.revision(), 0));
+    let state = history.state();
+    let mut pairs: Vec<_> = state.keys.values().collect();
+    pairs.sort_by_key(|pair| pair.mod_revision);
+    let versions =
+        ((0..).zip(pairs)).map(|(sub, pair)| row(names::KEY, &encode(pair.mod_revision, sub), &pair.encode_to_vec()));
+    users.chain([compaction]).chain(versions).collect()
+}
+
+impl Database for Vec<BucketEntry> {
+    fn rows(&self) -> Result<Rows> {
+        Ok(Box::new(self.clone().into_iter().map(Ok)))
+    }
+}

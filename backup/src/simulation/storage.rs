@@ -1,0 +1,128 @@
+//! A backup target in memory that is slow, and fails before or after an operation has taken effect.
+
+use crate::BackupLocation;
+use crate::target::{Storage, Upload};
+use async_trait::async_trait;
+use bytes::Bytes;
+use rand::Rng;
+use rand::rngs::StdRng;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+type Objects = BTreeMap<String, Bytes>;
+
+#[derive(Clone)]
+pub struct ModelStorage(Arc<Mutex<Contents>>);
+
+struct Contents {
+    objects: Objects,
+    /// `None` for a target without delays and faults.
+    random: Option<StdRng>,
+    failure_rate: f64,
+}
+
+struct ModelUpload {
+    storage: ModelStorage,
+    path: String,
+    bytes: Vec<u8>,
+}
+
+impl ModelStorage {
+    pub fn new(objects: Objects, random: Option<StdRng>) -> ModelStorage {
+        ModelStorage(Arc::new(Mutex::new(Contents {
+            objects,
+            random,
+            failure_rate: 0.0,
+        })))
+    }
+
+    pub fn location(&self) -> BackupLocation {
+        BackupLocation::new("model", Arc::new(self.clone()))
+    }
+
+    /// The target as it is now. No simulated time passes while it is read.
+    pub fn frozen(&self) -> BackupLocation {
+        ModelStorage::new(self.0.lock().unwrap().objects.clone(), None).location()
+    }
+
+    pub fn set_failure_rate(&self, rate: f64) {
+        self.0.lock().unwrap().failure_rate = rate;
+    }
+
+    async fn operate<T>(&self, operation: impl FnOnce(&mut Objects) -> Option<T>) -> io::Result<T> {
+        let fault = {
+            let contents = &mut *self.0.lock().unwrap();
+            let rate = contents.failure_rate;
+            let draw = |random: &mut StdRng| (random.random_range(1..100), random.random_bool(rate), random.random());
+            contents.random.as_mut().map(draw)
+        };
+        if let Some((delay, fails, takes_effect)) = fault {
+            tokio::time::sleep(Duration::from_millis(delay)).await;
+            if fails {
+                if takes_effect {
+                    operation(&mut self.0.lock().unwrap().objects);
+                }
+                return Err(io::Error::other("injected failure"));
+            }
+        }
+        operation(&mut self.0.lock().unwrap().objects).ok_or(io::ErrorKind::NotFound.into())
+    }
+}
+
+#[async_trait]
+impl Storage for ModelStorage {
+    async fn folders(&self) -> io::Result<Vec<String>> {
+        self.operate(|objects| {
+            let folders = objects.keys().filter_map(|path| Some(path.split_once('/')?.0));
+            Some(BTreeSet::from_iter(folders).into_iter().map(String::from).collect())
+        })
+        .await
+    }
+
+    async fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
+        self.operate(|objects| {
+            let listed = objects.range(format!("{folder}/")..format!("{folder}0"));
+            Some(listed.map(|(path, bytes)| (path.clone(), bytes.len() as u64)).collect())
+        })
+        .await
+    }
+
+    async fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
+        let bytes = self.operate(|objects| objects.get(path).cloned()).await?;
+        Ok(range.map_or(bytes.clone(), |range| {
+            bytes.slice(range.start as usize..range.end as usize)
+        }))
+    }
+
+    async fn write(&self, path: &str, bytes: Bytes) -> io::Result<()> {
+        let insert = |objects: &mut Objects| Some(objects.insert(path.to_string(), bytes));
+        self.operate(insert).await.map(drop)
+    }
+
+    async fn upload(&self, path: &str) -> io::Result<Box<dyn Upload>> {
+        Ok(Box::new(ModelUpload {
+            storage: self.clone(),
+            path: path.to_string(),
+            bytes: Vec::new(),
+        }))
+    }
+
+    async fn delete(&self, path: &str) -> io::Result<()> {
+        self.operate(|objects| objects.remove(path)).await.map(drop)
+    }
+}
+
+#[async_trait]
+impl Upload for ModelUpload {
+    async fn append(mut self: Box<Self>, bytes: Bytes) -> io::Result<Box<dyn Upload>> {
+        self.bytes.extend_from_slice(&bytes);
+        Ok(self)
+    }
+
+    async fn finish(self: Box<Self>) -> io::Result<()> {
+        self.storage.write(&self.path, self.bytes.into()).await
+    }
+}

@@ -1,0 +1,219 @@
+//! The model: a cluster's history, the wall clock, and a record of every state that either has had.
+
+use crate::Timestamp;
+use bytes::Bytes;
+use rand::Rng;
+use rand::rngs::StdRng;
+use ringd_client::proto::event::EventType;
+use ringd_client::proto::{Event, KeyValue};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// 2026-01-31T09:30:00Z.
+const EPOCH: Timestamp = Timestamp(1_769_851_800_000_000);
+/// More keys than the first page of a proof has, so that it needs several.
+const KEYS: u8 = 80;
+const USERS: u8 = 3;
+
+pub type Keys = BTreeMap<Bytes, KeyValue>;
+/// Each user's password.
+pub type Users = BTreeMap<u8, u8>;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Operation {
+    /// Puts `count` consecutive keys in one revision.
+    Put {
+        first: u8,
+        count: u8,
+        value: u8,
+    },
+    Delete {
+        key: u8,
+    },
+    /// Sets a user's password, or deletes the user.
+    User {
+        user: u8,
+        password: Option<u8>,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct State {
+    pub revision: i64,
+    pub keys: Rc<Keys>,
+    pub users: Users,
+}
+
+pub struct History {
+    pub operations: Vec<Operation>,
+    /// The events of each revision from 2 on.
+    pub events: Vec<Vec<Event>>,
+    /// The keys at each revision from 1 on.
+    pub keys: Vec<Rc<Keys>>,
+    pub users: Users,
+    pub auth_revision: u64,
+    pub compact_revision: i64,
+}
+
+pub struct World {
+    pub random: StdRng,
+    pub history: History,
+    pub cluster_id: u64,
+    /// Changes when the member's process is replaced, which ends its streams.
+    pub incarnation: u64,
+    /// Since when calls time out and streams are silent, if they do.
+    pub partitioned_since: Option<Instant>,
+    pub fails_snapshots: bool,
+    /// Every state that the cluster has had, with the instant from which it had it.
+    pub states: Vec<(Instant, State)>,
+    /// The instant of each clock step, with the time that the clock showed right after it. The first is the start.
+    pub clock_steps: Vec<(Instant, Timestamp)>,
+    pub changed: Rc<Notify>,
+}
+
+impl Operation {
+    pub fn random_write(random: &mut StdRng) -> Operation {
+        let (first, value) = (random.random_range(0..KEYS), random.random());
+        match random.random_range(0..10) {
+            0..3 => Operation::Delete { key: first },
+            kind => Operation::Put {
+                first,
+                count: if kind == 3 { 30 } else { 1 },
+                value,
+            },
+        }
+    }
+
+    pub fn random_user(random: &mut StdRng) -> Operation {
+        Operation::User {
+            user: random.random_range(0..USERS),
+            password: random.random_bool(0.7).then(|| random.random()),
+        }
+    }
+}
+
+impl History {
+    fn new() -> History {
+        History {
+            operations: Vec::new(),
+            events: Vec::new(),
+            keys: vec![Rc::default()],
+            users: Users::new(),
+            auth_revision: 1,
+            compact_revision: 0,
+        }
+    }
+
+    pub fn revision(&self) -> i64 {
+        self.keys.len() as i64
+    }
+
+    pub fn state(&self) -> State {
+        State {
+            revision: self.revision(),
+            keys: self.keys[self.keys.len() - 1].clone(),
+            users: self.users.clone(),
+        }
+    }
+
+    fn apply(&mut self, operation: Operation) {
+        self.operations.push(operation);
+        let (revision, mut keys) = (self.revision() + 1, Keys::clone(&self.state().keys));
+        let name = |key: u8| Bytes::from(vec![b'k', key % KEYS]);
+        let mut events = Vec::new();
+        let mut emit = |kind: EventType, key: Bytes, pair: KeyValue| {
+            let pair = KeyValue {
+                key,
+                mod_revision: revision,
+                ..pair
+            };
+            events.push(Event {
+                r#type: kind as i32,
+                kv: Some(pair.clone()),
+                ..Default::default()
+            });
+            pair
+        };
+        match operation {
+            Operation::Put { first, count, value } => {
+                for key in (first..first + count).map(name) {
+                    let pair = KeyValue {
+                        create_revision: keys.get(&key).map_or(revision, |old| old.create_revision),
+                        version: keys.get(&key).map_or(1, |old| old.version + 1),
+                        value: vec![value].into(),
+                        ..Default::default()
+                    };
+                    keys.insert(key.clone(), emit(EventType::Put, key, pair));
+                }
+            }
+            Operation::Delete { key } => {
+                if keys.remove(&name(key)).is_some() {
+                    emit(EventType::Delete, name(key), KeyValue::default());
+                }
+            }
+            Operation::User { user, password } => {
+                self.users.remove(&user);
+                self.users.extend(password.map(|password| (user, password)));
+                self.auth_revision += 1;
+            }
+        }
+        if !events.is_empty() {
+            self.events.push(events);
+            self.keys.push(keys.into());
+        }
+    }
+}
+
+impl World {
+    pub fn new(random: StdRng) -> World {
+        let history = History::new();
+        World {
+            random,
+            states: vec![(Instant::now(), history.state())],
+            history,
+            cluster_id: 1,
+            incarnation: 0,
+            partitioned_since: None,
+            fails_snapshots: false,
+            clock_steps: vec![(Instant::now(), EPOCH)],
+            changed: Rc::default(),
+        }
+    }
+
+    pub fn wall_clock(&self) -> Timestamp {
+        let (instant, time) = self.clock_steps[self.clock_steps.len() - 1];
+        time.plus(instant.elapsed())
+    }
+
+    pub fn step_clock(&mut self, microseconds: i64) {
+        let time = Timestamp(self.wall_clock().0 + microseconds);
+        self.clock_steps.push((Instant::now(), time));
+    }
+
+    pub fn apply(&mut self, operation: Operation) {
+        self.history.apply(operation);
+        self.states.push((Instant::now(), self.history.state()));
+        self.changed.notify_waiters();
+    }
+
+    pub fn restart_member(&mut self) {
+        self.incarnation += 1;
+        self.changed.notify_waiters();
+    }
+
+    /// Restores the cluster to its state after the first `kept` operations. The raft term does not give that away.
+    pub fn restore(&mut self, kept: usize) {
+        let old = std::mem::replace(&mut self.history, History::new());
+        (old.operations[..kept].iter()).for_each(|operation| self.history.apply(*operation));
+        self.states.push((Instant::now(), self.history.state()));
+        self.restart_member();
+    }
+
+    /// Each state with the instants from which and until which the cluster had it.
+    pub fn lifetimes(&self) -> impl Iterator<Item = (Instant, Instant, &State)> {
+        let ends = self.states[1..].iter().map(|(start, _)| *start).chain([Instant::now()]);
+        (self.states.iter().zip(ends)).map(|((start, state), end)| (*start, end, state))
+    }
+}

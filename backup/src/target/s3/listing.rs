@@ -1,0 +1,40 @@
+//! Removes foreign keys from an S3 listing before the S3 client parses it.
+//!
+//! S3 allows any key, but the client fails a whole listing for one with `//`, `..` or a control character. None of
+//! those can be a backup object.
+
+use object_store::path::Path;
+
+/// Returns the XML of a ListObjectsV2 response without the entries that the client cannot represent exactly.
+pub fn without_foreign_keys(response: &[u8]) -> String {
+    let is_exact = |key: &str| Path::parse(key).is_ok_and(|path| path.as_ref() == key);
+    let response = String::from_utf8_lossy(response);
+    let response = retain(&response, "Contents", "Key", is_exact);
+    retain(&response, "CommonPrefixes", "Prefix", |prefix| {
+        prefix.strip_suffix('/').is_some_and(is_exact)
+    })
+}
+
+/// Keeps the `entry` elements whose `field` is valid. A search for tags is enough, because text has `<` escaped.
+fn retain(xml: &str, entry: &str, field: &str, is_valid: impl Fn(&str) -> bool) -> String {
+    let (mut kept, mut rest) = (String::new(), xml);
+    while let Some((before, content, after)) = split_element(rest, entry) {
+        // An entry in an unexpected form is left to the client's parser.
+        let is_kept = split_element(content, field)
+            .is_none_or(|(_, text, _)| quick_xml::escape::unescape(text).is_ok_and(|text| is_valid(&text)));
+        kept += if is_kept {
+            &rest[..rest.len() - after.len()]
+        } else {
+            before
+        };
+        rest = after;
+    }
+    kept + rest
+}
+
+/// The text before, in and after the first element with this name.
+fn split_element<'a>(xml: &'a str, name: &str) -> Option<(&'a str, &'a str, &'a str)> {
+    let (before, rest) = xml.split_once(&format!("<{name}>"))?;
+    let (content, after) = rest.split_once(&format!("</{name}>"))?;
+    Some((before, content, after))
+}

@@ -1,0 +1,134 @@
+//! The HTTP layer under the S3 client: it times out on stalls and not on duration, and filters responses.
+//!
+//! The HTTP library's read timeout also covers the sending of a request, so it cannot apply to an upload. While an
+//! upload is sent, the kernel detects a stall (`TCP_USER_TIMEOUT`). The wait for the response is timed from when the
+//! library has taken the last byte.
+
+use super::listing;
+use crate::limits::{S3_RESPONSE_DOUBLINGS_MAX, S3_SMALL_REQUEST_BYTES, S3_STALL_TIMEOUT};
+use async_trait::async_trait;
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
+};
+use object_store::{ClientConfigKey, ClientOptions, PutPayload};
+use std::io;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+#[derive(Debug)]
+pub struct Connector;
+
+#[derive(Debug)]
+struct Transport {
+    with_read_timeout: HttpClient,
+    for_uploads: HttpClient,
+    stall_timeout: Duration,
+    /// How often the wait for an upload's response is doubled. On a slow link, socket buffers and proxies can hold
+    /// more bytes than pass within `stall_timeout`, and a fixed wait would fail every attempt.
+    doublings: AtomicU32,
+}
+
+/// The bytes of a request body. Dropping the sender signals that the HTTP library is done with them.
+struct TrackedChunk {
+    bytes: Bytes,
+    _released: oneshot::Sender<()>,
+}
+
+impl AsRef<[u8]> for TrackedChunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// The defaults that `AWS_*` variables can override.
+pub fn default_options() -> ClientOptions {
+    let options = ClientOptions::new().with_timeout_disabled();
+    options.with_read_timeout(S3_STALL_TIMEOUT)
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let connector = ReqwestConnector::default();
+        let stall_timeout = options.get_config_value(&ClientConfigKey::ReadTimeout);
+        let stall_timeout = stall_timeout.and_then(|text| humantime::parse_duration(&text).ok());
+        Ok(HttpClient::new(Transport {
+            with_read_timeout: connector.connect(options)?,
+            for_uploads: connector.connect(&options.clone().with_read_timeout_disabled())?,
+            stall_timeout: stall_timeout.unwrap_or(S3_STALL_TIMEOUT),
+            doublings: AtomicU32::new(0),
+        }))
+    }
+}
+
+#[async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let mut parameters = request.uri().query().unwrap_or_default().split('&');
+        let is_listing = parameters.any(|parameter| parameter == "list-type=2");
+        let token = request.headers().get("x-amz-security-token").cloned();
+        let response = match request.body().content_length() > S3_SMALL_REQUEST_BYTES {
+            true => self.upload(request).await?,
+            false => self.with_read_timeout.execute(request).await?,
+        };
+        match (response.status().is_success(), token) {
+            (true, _) if is_listing => rewrite(response, listing::without_foreign_keys).await,
+            // S3 quotes the session token in some errors, and the client puts their text into its own.
+            (false, Some(token)) => {
+                let token = String::from_utf8_lossy(token.as_bytes());
+                rewrite(response, |body| {
+                    String::from_utf8_lossy(body).replace(&*token, "[hidden]")
+                })
+                .await
+            }
+            _ => Ok(response),
+        }
+    }
+}
+
+impl Transport {
+    async fn upload(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let (parts, body) = request.into_parts();
+        let (sender, released) = oneshot::channel();
+        let body = Bytes::from_owner(TrackedChunk {
+            bytes: body.collect().await?.to_bytes(),
+            _released: sender,
+        });
+        let request = HttpRequest::from_parts(parts, PutPayload::from(body).into());
+        let mut exchange = std::pin::pin!(async {
+            let (parts, body) = self.for_uploads.execute(request).await?.into_parts();
+            let body = timeout(self.stall_timeout, body.bytes()).await;
+            let body = body.map_err(|_| stalled(self.stall_timeout))??;
+            Ok(HttpResponse::from_parts(parts, body.into()))
+        });
+        tokio::select! {
+            response = &mut exchange => return response,
+            _ = released => {}
+        }
+        let (sent, doublings) = (Instant::now(), self.doublings.load(Relaxed));
+        let limit = self.stall_timeout.saturating_mul(1 << doublings);
+        let Ok(response) = timeout(limit, exchange).await else {
+            self.doublings
+                .store(S3_RESPONSE_DOUBLINGS_MAX.min(doublings + 1), Relaxed);
+            return Err(stalled(limit));
+        };
+        if response.is_ok() && sent.elapsed() < limit / 4 {
+            self.doublings.store(doublings.saturating_sub(1), Relaxed);
+        }
+        response
+    }
+}
+
+fn stalled(limit: Duration) -> HttpError {
+    let cause = io::Error::other(format!("the upload stalled: no response within {limit:?}"));
+    HttpError::new(HttpErrorKind::Timeout, cause)
+}
+
+async fn rewrite(response: HttpResponse, change: impl FnOnce(&[u8]) -> String) -> Result<HttpResponse, HttpError> {
+    let (parts, body) = response.into_parts();
+    let body = Bytes::from(change(&body.bytes().await?));
+    Ok(HttpResponse::from_parts(parts, body.into()))
+}
