@@ -1,12 +1,17 @@
 //! Continuous backup, point-in-time restore and `ringctl revert`, against ringd and etcd.
 
 mod bumped;
+mod clock;
 mod damage;
 mod encryption;
 mod faults;
 mod harness;
 mod history;
+mod replaced;
 mod revert;
 mod s3;
+mod samples;
+mod secrets;
 mod targets;
 mod timelines;
+mod users;

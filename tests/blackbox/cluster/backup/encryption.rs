@@ -6,10 +6,10 @@ use crate::support::server::{Program, Server};
 use ringd_client::proto::{HashKvRequest, LeaseTimeToLiveRequest};
 use std::fs;
 
-const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/backup-v1");
+pub const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/backup-v1");
 /// The public key of the sample backup's `identity.txt`.
 pub const RECIPIENT: &str = "age1mfv97djaj0cjxdwh5adjwn6m5e07pfqs2xrh8z8mmhgfrpw5jvmqv47zun";
-const OTHER_IDENTITY: &str = "AGE-SECRET-KEY-19N2E8TV2S6R56G66ERA0KJNJ7HJF39UGV5RAXSNPQ5AHCKC2D8DQ5W08SV";
+pub const OTHER_IDENTITY: &str = "AGE-SECRET-KEY-19N2E8TV2S6R56G66ERA0KJNJ7HJF39UGV5RAXSNPQ5AHCKC2D8DQ5W08SV";
 
 #[test]
 fn encrypted_backup_resumes_without_the_private_key_and_restores_only_with_it() {

@@ -269,6 +269,14 @@ pub fn call<R: Request>(server: &Server, request: R) -> R::Response {
     block_on(call).unwrap()
 }
 
+/// Runs a command of ringctl on the server, and returns its output.
+#[track_caller]
+pub fn control(server: &Server, line: &str) -> String {
+    let mut command = ringctl(&line.split(' ').collect::<Vec<_>>());
+    command.args(["--command-timeout=60s", "--endpoints", &server.address()]);
+    assert_succeeds(output(&mut command)).out
+}
+
 /// Puts a key, and returns the revision of the put.
 pub fn put(server: &Server, key: &str, value: impl AsRef<[u8]>) -> i64 {
     put_leased(server, key, value, 0)

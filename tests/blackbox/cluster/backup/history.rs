@@ -118,15 +118,6 @@ fn leases_are_restored_as_they_were_at_the_moment() {
 #[test]
 fn change_of_users_causes_a_full_backup() {
     let mut server = Server::subject(&["--bcrypt-cost=4"]);
-    let control = |server: &Server, line: &str| {
-        let words: Vec<&str> = line.split(' ').collect();
-        assert_succeeds(output(ringctl(&words).args([
-            "--command-timeout=60s",
-            "--endpoints",
-            &server.address(),
-        ])))
-        .out
-    };
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
         control(&server, line);
     }

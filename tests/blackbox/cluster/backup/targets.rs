@@ -61,6 +61,9 @@ fn retention_removes_old_objects_and_keeps_every_moment_within_it() {
     backup.stop();
     let foreign = Path::new(&backup.url).join("notes.txt");
     fs::write(&foreign, "not an object").unwrap();
+    // A foreign entry that cannot even be examined.
+    let link = backup.objects("full")[0].with_file_name("loop");
+    std::os::unix::fs::symlink(&link, &link).unwrap();
     backup.start(&server.address(), &["--retention=3s", "--full-interval=1s"]);
     backup.wait_for_revision(1);
     let first = backup.objects("full").pop().unwrap();

@@ -1,0 +1,50 @@
+//! Stored samples of the backup format restore, and `backup run` continues their timelines.
+//!
+//! Both samples have the same history, with a user, a lease, a compaction and a restart of the backup, and are never
+//! regenerated. `early` was written by commit 0d3650a, and has no digests. In `periods`, the clock was a day ahead at
+//! revision 4.
+
+use super::harness::*;
+use crate::support::server::{Program, Server};
+use std::process::Command;
+
+fn copy_of(sample: &str) -> BackupFixture {
+    let backup = BackupFixture::new();
+    let path = format!("{}/fixtures/backup-v1-{sample}", env!("CARGO_MANIFEST_DIR"));
+    assert_succeeds(output(Command::new("cp").args(["-r", &path, &backup.url])));
+    assert_succeeds(backup.run("verify", &[]));
+    backup
+}
+
+/// Runs a backup of `server` until it has a new write, and returns the restorable revisions.
+fn continue_with(backup: &mut BackupFixture, server: &Server) -> Vec<(i64, i64)> {
+    let revision = put(server, "later", "");
+    backup.start(&server.address(), &["--retention=0"]);
+    backup.wait_for_revision(revision);
+    backup.ranges()
+}
+
+#[test]
+fn samples_restore_and_are_continued() {
+    for (sample, time) in [
+        ("early", "2026-12-29T22:57:12.960Z"),
+        ("periods", "2026-12-29T22:57:26.919Z"),
+    ] {
+        let mut backup = copy_of(sample);
+        let restored = backup.serve(Program::Ringd, &["--to-time", time]);
+        assert_eq!(contents(&restored), ["a=4", "leased=3", "z=5"], "{sample}");
+        let server = backup.serve(Program::Ringd, &[]);
+        assert_eq!(contents(&server), ["a=4", "leased=3"]);
+        assert_eq!(control(&server, "user list"), "ann\n");
+        assert_eq!(continue_with(&mut backup, &server), [(2, 7)], "{sample}");
+        assert_same_history(&server, &backup.serve(Program::Ringd, &[]), 7);
+    }
+}
+
+#[test]
+fn early_sample_is_not_continued_by_another_history() {
+    let mut backup = copy_of("early");
+    let server = backup.serve(Program::Ringd, &["--to-revision=5"]);
+    put(&server, "z", "not deleted");
+    assert_eq!(continue_with(&mut backup, &server), [(2, 6), (7, 7)]);
+}

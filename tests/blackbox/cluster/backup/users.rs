@@ -1,0 +1,35 @@
+//! Users change while full backups fail, so the latest moments cannot be restored whole.
+
+use super::harness::*;
+use crate::support::server::{Program, Server};
+use std::fs;
+
+#[test]
+fn deleted_user_stops_the_age_and_does_not_return_unasked() {
+    let server = Server::subject(&["--bcrypt-cost=4"]);
+    control(&server, "user add ann:secret");
+    let mut backup = BackupFixture::new();
+    let spool = backup.path("spool");
+    fs::create_dir(&spool).unwrap();
+    backup.start(&server.address(), &["--spool-dir", spool.to_str().unwrap()]);
+    backup.wait_for_revision(put(&server, "key", "2"));
+    fs::remove_dir(&spool).unwrap();
+    control(&server, "user delete ann");
+    backup.wait_for_metric("full_backup_errors_total", 1.0);
+    let last = put(&server, "key", "3");
+    wait_for("the segment", || (backup.ranges()[0].1 == last).then_some(()));
+
+    backup.wait_for_metric("age_seconds", 2.0);
+    assert_eq!(backup.metric("revision"), 2.0);
+    for flags in [&[][..], &["--to-revision=3"]] {
+        let texts = ["users or roles changed", "revision 2 at", "--allow-stale-users"];
+        assert_fails(backup.restore(flags), &texts);
+    }
+    assert_succeeds(backup.restore(&["--to-revision=2"]));
+    let warning = assert_succeeds(backup.restore(&["--allow-stale-users"])).error;
+    assert!(warning.contains("later changes to them are missing"), "{warning}");
+
+    fs::create_dir(&spool).unwrap();
+    backup.wait_for_now();
+    assert_eq!(control(&backup.serve(Program::Ringd, &[]), "user list"), "");
+}
