@@ -22,6 +22,10 @@ Third-party notices
 These binaries include the Rust standard library (MIT OR Apache-2.0, copyright
 The Rust Project Contributors) and the crates listed below. The licence texts
 follow the list; a text that several crates share appears once.
+
+ringctl also includes a description of Kubernetes' API types, generated from
+k8s.io/api and k8s.io/apimachinery (copyright The Kubernetes Authors). It is used
+under the Apache License 2.0, which is distributed with this file.
 """
 
 

@@ -9,6 +9,7 @@
 pub mod catalog;
 mod error;
 mod format;
+pub mod history;
 mod limits;
 pub mod restore;
 pub mod revert;
@@ -17,13 +18,16 @@ mod safeguard;
 mod secret;
 #[cfg(test)]
 mod simulation;
+mod selection;
 mod target;
 mod time;
 pub mod verify;
+mod watch;
 
 pub use error::{Error, Result};
 pub use format::encryption::{DecryptionKeys, EncryptionPublicKeys};
 pub use secret::hide_private_keys;
+pub use selection::KeySelection;
 pub use target::{BackupLocation, S3Options};
 pub use time::{Timestamp, parse_duration};
 

@@ -65,3 +65,5 @@ pub const REVERT_BATCH_KEYS: usize = 100;
 pub const REVERT_BATCH_BYTES: usize = 512 << 10;
 /// The number of attempts for a transaction whose outcome is unknown.
 pub const REVERT_ATTEMPTS: usize = 3;
+/// The number of keys in one page of a read without values, which finds the keys that match a pattern.
+pub const KEYS_ONLY_PAGE_KEYS: u32 = 10_000;

@@ -10,6 +10,7 @@ mod stderr;
 
 mod columns;
 mod dispatch;
+mod kubernetes;
 mod offline;
 mod online;
 mod program;

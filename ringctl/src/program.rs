@@ -7,6 +7,9 @@ use ringd::config::{CLUSTER_VERSION, ETCD_VERSION};
 use std::ffi::OsStr;
 use std::path::Path;
 
+const WRITE_OUT_HELP: &str =
+    "Output format: fields, json, protobuf, simple or table; yaml for get, watch, history, dump-db and revert";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ToolInvocationName {
     /// Invoked as `ringctl`, which has the commands of both etcdctl and etcdutl.
@@ -58,6 +61,7 @@ impl ToolInvocationName {
         let tree = match self {
             ToolInvocationName::Ringctl => merge(online::command_tree(), &offline::command_tree())
                 .mut_subcommand("compaction", |command| command.override_usage("<revision | latest>"))
+                .mut_arg("write_out", |flag| flag.help(WRITE_OUT_HELP))
                 .about("Client and offline tool for ringd and etcd"),
             ToolInvocationName::Etcdctl => online::etcdctl_command_tree(),
             ToolInvocationName::Etcdutl => offline::command_tree(),

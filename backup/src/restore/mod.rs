@@ -5,6 +5,7 @@
 
 mod database;
 mod goal;
+mod history;
 mod leases;
 pub(crate) mod plan;
 pub(crate) mod replay;
@@ -15,7 +16,7 @@ pub use goal::RestorePoint;
 use crate::format::digest::KeysDigest;
 use crate::revert::{Listing, ValueWithLease};
 use crate::safeguard::Safeguard;
-use crate::{BackupLocation, DecryptionKeys, EncryptionPublicKeys, Error, Result};
+use crate::{BackupLocation, DecryptionKeys, EncryptionPublicKeys, Error, KeySelection, Result};
 use bytes::Bytes;
 use plan::RestorePlan;
 use replay::{ReplayedBackupItem, replay};
@@ -98,13 +99,13 @@ impl SourceBackup {
         Ok(self.with_plan(RestorePoint::Revision(revision), compute).await?.1)
     }
 
-    /// Returns the keys and values under `prefix` as they were at the requested revision or time.
-    pub async fn restore_prefix(&self, goal: RestorePoint, prefix: &[u8]) -> Result<(RestoreOutcome, Listing)> {
+    /// Returns the selected keys and their values as they were at the requested revision or time.
+    pub async fn restore_keys(&self, goal: RestorePoint, keys: &KeySelection) -> Result<(RestoreOutcome, Listing)> {
         let list = async |plan: &RestorePlan| {
             let mut listing = Listing::new();
             let visit = |item: ReplayedBackupItem<'_>| {
                 if let ReplayedBackupItem::Version(version) = item
-                    && version.fields.key.starts_with(prefix)
+                    && keys.contains(version.fields.key)
                 {
                     // The value is copied, because a `Bytes` slice would keep its whole decoded block in memory.
                     let (key, value) = (version.fields.key, Bytes::copy_from_slice(version.fields.value));

@@ -12,8 +12,23 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
+/// The commands that etcdutl does not have. They drop no flag silently.
+const OWN_COMMANDS: [&str; 5] = ["dump-db", "dump-logs", "export", "import", "verify"];
+
+/// A flag that one of ringctl's own commands would drop, or a format that a command lacks.
+#[derive(Debug, thiserror::Error)]
+pub enum RefusedFlag {
+    #[error("{} is given more than once", .0.display())]
+    Repeated(OsString),
+    #[error("{command} does not support --write-out={}", .format.display())]
+    Format { command: String, format: OsString },
+}
+
+/// A flag's long name with its dashes, and its value.
+type Flag = (OsString, Option<OsString>);
+
 /// Rewrites `arguments`, which exclude the program name. Invalid arguments are passed on for clap to report.
-pub fn normalize(root: &Command, mut arguments: Vec<OsString>) -> Vec<OsString> {
+pub fn normalize(root: &Command, mut arguments: Vec<OsString>) -> Result<Vec<OsString>, RefusedFlag> {
     let mut line = vec![OsString::from(root.get_name())];
     let mut command = root;
     while let Some(position) = first_operand(command, &arguments) {
@@ -24,7 +39,7 @@ pub fn normalize(root: &Command, mut arguments: Vec<OsString>) -> Vec<OsString> 
         line.push(next.get_name().into());
         command = next;
     }
-    let (mut flags, mut operands) = (Vec::<(OsString, Option<OsString>)>::new(), Vec::new());
+    let (mut flags, mut operands) = (Vec::<Flag>::new(), Vec::new());
     let mut arguments = arguments.into_iter();
     while let Some(argument) = arguments.next() {
         if argument == "--" {
@@ -34,7 +49,10 @@ pub fn normalize(root: &Command, mut arguments: Vec<OsString>) -> Vec<OsString> 
         } else if let Some((flag, inline)) = find_flag(command, &argument) {
             let name = OsString::from(format!("--{}", flag.get_long().unwrap_or_default()));
             let value = inline.or_else(|| needs_value(flag).then(|| arguments.next()).flatten());
-            flags.retain(|(earlier, _)| *earlier != name);
+            let earlier: Vec<Flag> = flags.extract_if(.., |(earlier, _)| *earlier == name).collect();
+            if OWN_COMMANDS.contains(&command.get_name()) && earlier.iter().any(|(_, earlier)| *earlier != value) {
+                return Err(RefusedFlag::Repeated(name));
+            }
             match (
                 flag.get_action().takes_values(),
                 value.as_deref().and_then(OsStr::to_str),
@@ -49,11 +67,8 @@ pub fn normalize(root: &Command, mut arguments: Vec<OsString>) -> Vec<OsString> 
             flags.push((argument, None));
         }
     }
-    // etcdutl validates `--write-out` and operands only in the commands that use them.
-    if !["status", "hashkv"].contains(&command.get_name()) {
-        let is_used = |value: &OsString| command.get_name() == "dump-db" && value == "json";
-        flags.retain(|(name, value)| name != "--write-out" || value.as_ref().is_none_or(is_used));
-    }
+    check_format(command.get_name(), &mut flags)?;
+    // etcdutl validates operands only in the commands that use them.
     if command.get_name() == "version" || flags.iter().any(|(name, _)| name == "--help") {
         operands.clear();
     }
@@ -68,7 +83,31 @@ pub fn normalize(root: &Command, mut arguments: Vec<OsString>) -> Vec<OsString> 
         line.push("--".into());
     }
     line.extend(operands);
-    line
+    Ok(line)
+}
+
+/// Refuses a `--write-out` that the command lacks, except where etcdutl ignores the flag.
+fn check_format(command: &str, flags: &mut Vec<Flag>) -> Result<(), RefusedFlag> {
+    let Some(position) = flags
+        .iter()
+        .position(|(name, value)| name == "--write-out" && value.is_some())
+    else {
+        return Ok(());
+    };
+    let format = flags[position].1.clone().unwrap_or_default();
+    let is_supported = match command {
+        "status" | "hashkv" => format != "yaml",
+        "dump-db" => format == "simple" || format == "json" || format == "yaml",
+        _ if OWN_COMMANDS.contains(&command) => format == "simple",
+        _ => {
+            flags.remove(position);
+            true
+        }
+    };
+    let command = command.to_string();
+    is_supported
+        .then_some(())
+        .ok_or(RefusedFlag::Format { command, format })
 }
 
 fn is_flag(argument: &OsStr) -> bool {

@@ -1,7 +1,8 @@
-//! `dump-db`: prints the contents of a database, one line per pair, as text or as a JSON array.
+//! `dump-db`: prints the contents of a database, as lines of text, a JSON array or YAML documents.
 
 use super::database::Database;
 use super::output::{self, Format};
+use crate::kubernetes::stored::Documents;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
@@ -42,11 +43,12 @@ pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(
     for bucket in buckets {
         let name = bucket.escape_ascii();
         database.for_each(&bucket, &mut |key, value| {
-            let text = match bucket == names::KEY {
-                true => record(key, value)?,
-                false => row(&bucket, key, value)?,
-            };
-            output::print(&format!("{name}\t{text}\n"))
+            output::print(&match (format, bucket == names::KEY) {
+                (Format::Yaml, true) => record_yaml(key, value)?,
+                (Format::Yaml, false) => format!("---\n# {name}\t{}\n", row(&bucket, key, value)?),
+                (_, true) => format!("{name}\t{}\n", record(key, value)?),
+                (_, false) => format!("{name}\t{}\n", row(&bucket, key, value)?),
+            })
         })?;
     }
     Ok(())
@@ -68,6 +70,20 @@ fn record(key: &[u8], value: &[u8]) -> Result<String, &'static str> {
     Ok(format!(
         "{main}.{sub}\tput\t{name}\t{value}\tcreated {created}\tversion {version}{lease}"
     ))
+}
+
+/// A record of the `key` bucket as a YAML document.
+fn record_yaml(key: &[u8], value: &[u8]) -> Result<String, &'static str> {
+    let (revision, tombstone) = Revision::from_bytes(key).ok_or("the key is not a valid revision")?;
+    let record = KeyValueView::decode(value).ok_or("the value is not a valid mvccpb.KeyValue")?;
+    let details = format!(
+        "{} at revision {}",
+        if tombstone { "delete" } else { "put" },
+        revision.main
+    );
+    let mut documents = Documents::default();
+    documents.push(record.key, &details, (!tombstone).then_some(record.value));
+    Ok(documents.text)
 }
 
 /// Formats a pair of any bucket but `key`: decoded if possible, otherwise as bytes. Password hashes are omitted.

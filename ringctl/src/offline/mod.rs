@@ -28,6 +28,7 @@ pub mod usage;
 mod verify;
 
 use crate::program::ToolInvocationName;
+use arguments::RefusedFlag;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use output::Format;
@@ -105,7 +106,16 @@ pub fn command_tree() -> clap::Command {
 pub fn main(program: ToolInvocationName, arguments: Vec<OsString>) -> ExitCode {
     let mut root = command_tree().name(program.name());
     root.build();
-    let arguments = arguments::normalize(&root, arguments);
+    let arguments = match arguments::normalize(&root, arguments) {
+        Ok(arguments) => arguments,
+        Err(refused) => {
+            stderr_line!("Error: {refused}");
+            return ExitCode::from(match refused {
+                RefusedFlag::Repeated(_) => BAD_FLAGS,
+                RefusedFlag::Format { .. } => BAD_FORMAT,
+            });
+        }
+    };
     let matches = root.try_get_matches_from(&arguments);
     let line = match matches.and_then(|matches| CommandLine::from_arg_matches(&matches)) {
         Ok(line) => line,

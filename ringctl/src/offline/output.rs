@@ -18,6 +18,8 @@ pub enum Format {
     Fields,
     /// A human-readable table
     Table,
+    /// Stored values as YAML documents; only for dump-db
+    Yaml,
 }
 
 /// A value and its name in each output format.
@@ -40,6 +42,7 @@ pub fn row(format: Format, fields: &[OutputField], json: &impl serde::Serialize)
             format!("{}\n", display.join(", "))
         }
         Format::Json => format!("{}\n", serde_json::to_string(json)?),
+        Format::Yaml => return Err("yaml is only for dump-db".into()),
         Format::Fields => {
             let lines = fields
                 .iter()

@@ -57,7 +57,7 @@ impl CommandContext {
             "" => Credentials::from_flags(&globals.user, &globals.password, "Password: ")?,
             token => Credentials::Token(token.to_string()),
         };
-        let printer = Printer::new(&globals.write_out, globals.hex)?;
+        let printer = self.printer()?;
         let connector = Connector {
             globals,
             endpoints,

@@ -11,7 +11,7 @@ const GROUPS: [(&str, &str); 7] = [
         "Cluster maintenance commands",
         "alarm defrag downgrade endpoint member move-leader snapshot",
     ),
-    ("Continuous backup commands", "backup revert"),
+    ("Continuous backup commands", "backup history revert"),
     ("Concurrency commands", "elect lock"),
     ("Authentication commands", "auth role user"),
     ("Diagnostic commands", "top usage"),

@@ -3,6 +3,7 @@
 mod environment;
 mod globals;
 mod help;
+mod own_flags;
 mod syntax;
 
 pub use globals::GlobalFlags;
@@ -11,6 +12,7 @@ pub use syntax::{PositionalArgs, find_subcommand};
 use super::commands::Command;
 use super::commands::extension::RingdOnlyCommand;
 use super::failure::{Failure, Result, exit};
+use super::print::Printer;
 use super::{go, terminal};
 use crate::program::ToolInvocationName;
 use clap::{CommandFactory, FromArgMatches, Subcommand, ValueEnum};
@@ -21,6 +23,8 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 use syntax::CommandPath;
+
+const YAML_COMMANDS: [&str; 4] = ["get", "history", "revert", "watch"];
 
 /// Command-line client for ringd and etcd
 #[derive(clap::Parser)]
@@ -35,6 +39,8 @@ struct CommandLine {
 /// The input of a command, apart from its own flags.
 pub struct CommandContext {
     pub program: ToolInvocationName,
+    /// Whether the command has the output format `yaml`. The others must refuse it before they write anything.
+    accepts_yaml: bool,
     pub globals: GlobalFlags,
     pub operands: PositionalArgs,
     /// `--command-timeout`, if a flag or an environment variable sets it.
@@ -43,6 +49,16 @@ pub struct CommandContext {
 }
 
 impl CommandContext {
+    pub fn printer(&self) -> Result<Printer> {
+        match self.globals.write_out.as_str() {
+            "yaml" if self.accepts_yaml && self.globals.hex => {
+                Err(Failure::bad_feature("--hex does not apply to --write-out=yaml"))
+            }
+            "yaml" if self.accepts_yaml => Ok(Printer::YAML),
+            format => Printer::new(format, self.globals.hex),
+        }
+    }
+
     pub fn report_environment(&self) -> Result {
         self.environment.print(self.globals.debug)
     }
@@ -93,11 +109,13 @@ pub fn parse(program: ToolInvocationName, mut arguments: Vec<OsString>) -> Resul
         ["completion"] => program.completion(shell(program, &operands.texts()?).map_err(with_usage)?),
         ["help"] => help_topic(program, &root, &operands.values)?.into_bytes(),
         _ => {
+            own_flags::check(&path, &mut scanned)?;
             let environment = environment::apply(&path, &mut scanned);
             let line: CommandLine = convert(path.matches(&scanned)).map_err(Failure::error)?;
             let has_timeout = !scanned.values("command-timeout").is_empty();
             let invocation = CommandContext {
                 program,
+                accepts_yaml: program == ToolInvocationName::Ringctl && YAML_COMMANDS.contains(&path.names()[1]),
                 explicit_timeout: has_timeout.then_some(line.globals.command_timeout),
                 globals: line.globals,
                 operands: scanned.operands,

@@ -8,6 +8,7 @@ use crate::online::go;
 use clap::{Arg, ArgAction, ArgMatches, Command, Subcommand};
 use ringd_client::Bytes;
 use std::any::TypeId;
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::Duration;
@@ -31,6 +32,8 @@ pub struct PositionalArgs {
 pub struct ScannedArgs<'a> {
     /// The flags that are set, with their validated values.
     flags: Vec<(&'a Arg, OsString)>,
+    /// The earlier values of repeated flags that take only one.
+    replaced: Vec<(&'a Arg, OsString)>,
     pub operands: PositionalArgs,
     pub wants_help: bool,
 }
@@ -119,7 +122,7 @@ impl<'a> CommandPath<'a> {
         self.command.get_arguments().chain(self.inherited_flags())
     }
 
-    fn long_flag(&self, name: &[u8]) -> Option<&'a Arg> {
+    pub fn long_flag(&self, name: &[u8]) -> Option<&'a Arg> {
         (self.flags()).find(|flag| flag.get_long().is_some_and(|long| long.as_bytes() == name))
     }
 
@@ -242,7 +245,11 @@ impl<'a> ScannedArgs<'a> {
             )
         })?;
         if flag_type != FlagType::Strings {
-            self.flags.retain(|(earlier, _)| earlier.get_id() != flag.get_id());
+            let earlier = self
+                .flags
+                .extract_if(.., |(earlier, _)| earlier.get_id() == flag.get_id());
+            self.replaced
+                .extend(earlier.filter(|(_, earlier)| *earlier != normalized));
         }
         self.flags.push((flag, normalized));
         Ok(())
@@ -252,6 +259,24 @@ impl<'a> ScannedArgs<'a> {
     pub fn values(&self, long: &str) -> Vec<String> {
         let flags = self.flags.iter().filter(|(flag, _)| flag.get_long() == Some(long));
         flags.map(|(_, value)| value.display().to_string()).collect()
+    }
+
+    /// Whether the flag with this long name is set. A boolean flag that is false by default must be true.
+    pub fn has(&self, long: &str) -> bool {
+        let is_off = |flag: &Arg, value: &OsString| !flag.get_action().takes_values() && value == "false";
+        (self.flags.iter()).any(|(flag, value)| flag.get_long() == Some(long) && !is_off(flag, value))
+    }
+
+    /// The long names of the flags that were repeated with another value.
+    pub fn overridden(&self) -> BTreeSet<&'a str> {
+        self.replaced.iter().filter_map(|(flag, _)| flag.get_long()).collect()
+    }
+
+    /// Unsets a flag, and returns all values that it was given.
+    pub fn remove(&mut self, long: &str) -> Vec<OsString> {
+        let is_named = |(flag, _): &mut (&Arg, OsString)| flag.get_long() == Some(long);
+        let given = (self.replaced.extract_if(.., is_named)).chain(self.flags.extract_if(.., is_named));
+        given.map(|(_, value)| value).collect()
     }
 }
 

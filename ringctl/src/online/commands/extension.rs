@@ -1,7 +1,7 @@
 //! The commands that etcdctl does not have. They exist only under the name `ringctl`, and must be spelled in full, so
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
-use super::{backup, revert, top, usage};
+use super::{backup, history, revert, top, usage};
 use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
 use crate::online::print::{Format, Printer};
@@ -19,10 +19,16 @@ pub enum RingdOnlyCommand {
     /// Keeps a continuous backup, and restores from it to any point in time
     #[command(subcommand)]
     Backup(backup::Backup),
-    /// Puts a prefix back to an earlier revision or time
+    /// Lists the revisions of a key or a prefix
+    ///
+    /// Reads the cluster's history, or with --from a backup, which also has the times. --to-revision or --to-time ends
+    /// the list.
+    #[command(override_usage = "<key>")]
+    History(history::History),
+    /// Puts keys back to an earlier revision or time, or brings back a Kubernetes namespace
     ///
     /// Shows the changes and asks first. A key that is written in the meantime is left as it is.
-    #[command(override_usage = "--prefix <prefix> --to-revision <revision>")]
+    #[command(override_usage = "(--prefix <prefix> --to-revision <revision> | --namespace <name>)")]
     Revert(revert::Revert),
 }
 
@@ -32,6 +38,7 @@ impl RingdOnlyCommand {
             RingdOnlyCommand::Usage(command) => command.run(invocation).await,
             RingdOnlyCommand::Top(command) => command.run(invocation).await,
             RingdOnlyCommand::Backup(command) => command.run(invocation).await,
+            RingdOnlyCommand::History(command) => command.run(invocation).await,
             RingdOnlyCommand::Revert(command) => command.run(invocation).await,
         }
     }
@@ -43,7 +50,7 @@ pub fn is_json(invocation: &CommandContext) -> Result<bool> {
     match Printer::new(name, false)?.format {
         Format::Json => Ok(true),
         Format::Simple | Format::Table => Ok(false),
-        Format::Fields | Format::Protobuf => {
+        Format::Fields | Format::Protobuf | Format::Yaml => {
             Err(Failure::bad_feature(format!("{name} not supported as output format")))
         }
     }

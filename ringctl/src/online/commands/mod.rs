@@ -6,6 +6,7 @@ mod check;
 mod concurrency;
 mod endpoint;
 pub mod extension;
+mod history;
 mod kv;
 mod lease;
 mod maintenance;

@@ -3,7 +3,7 @@
 use super::{kv, words};
 use crate::online::cli::{CommandContext, PositionalArgs, parse_line};
 use crate::online::failure::{Failure, Result, describe, exit};
-use crate::online::print::Printer;
+use crate::online::print::{Format, Printer};
 use crate::online::{exec, go, terminal};
 use ringd_client::proto::{WatchCreateRequest, WatchResponse};
 use ringd_client::{Bytes, Client, Error, Watcher};
@@ -177,7 +177,8 @@ impl WatchEventPrinter {
     async fn print(&self, response: &WatchResponse) -> Result {
         let revision = response.header.unwrap_or_default().revision;
         if response.events.is_empty() {
-            terminal::write_line(format!("progress notify: {revision}"))?;
+            let comment = if self.printer.format == Format::Yaml { "# " } else { "" };
+            terminal::write_line(format!("{comment}progress notify: {revision}"))?;
         }
         self.printer.print(response)?;
         let Some((program, arguments)) = self.command.split_first() else {

@@ -3,7 +3,9 @@
 use super::Output;
 use super::json::{Json, JsonObjectBuilder};
 use super::text::TextOutputBuffer;
+use crate::kubernetes::stored::Documents;
 use prost::Message;
+use ringd_client::proto::event::EventType;
 use ringd_client::proto::response_op::Response;
 use ringd_client::proto::{
     DeleteRangeResponse, Event, KeyValue, PutResponse, RangeResponse, TxnResponse, WatchResponse,
@@ -59,6 +61,18 @@ impl Output for RangeResponse {
     fn protobuf(&self) -> Option<Vec<u8>> {
         Some(self.encode_to_vec())
     }
+
+    fn yaml(&self) -> Option<Documents> {
+        let mut documents = Documents::default();
+        self.kvs.iter().for_each(|kv| push_document(&mut documents, "", kv));
+        Some(documents)
+    }
+}
+
+/// An empty value is left out, because `--keys-only` and deletions give one too.
+fn push_document(documents: &mut Documents, label: &str, kv: &KeyValue) {
+    let value = Some(&kv.value[..]).filter(|value| !value.is_empty());
+    documents.push(&kv.key, &format!("{label}revision {}", kv.mod_revision), value);
 }
 
 impl Output for PutResponse {
@@ -185,5 +199,18 @@ impl Output for WatchResponse {
             ..WatchResponse::default()
         };
         Some(printed.encode_to_vec())
+    }
+
+    fn yaml(&self) -> Option<Documents> {
+        let mut documents = Documents::default();
+        for event in &self.events {
+            let label = match event.r#type() {
+                EventType::Put => "put at ",
+                EventType::Delete => "delete at ",
+            };
+            (event.prev_kv.iter()).for_each(|kv| push_document(&mut documents, "previous value of ", kv));
+            event.kv.iter().for_each(|kv| push_document(&mut documents, label, kv));
+        }
+        Some(documents)
     }
 }

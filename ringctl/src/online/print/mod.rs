@@ -17,6 +17,7 @@ pub use member::{MemberList, MembershipChange};
 
 use super::failure::{Failure, Result};
 use super::terminal;
+use crate::kubernetes::stored::Documents;
 use crate::table::Table;
 use json::JsonObjectBuilder;
 use prost::Message;
@@ -30,6 +31,8 @@ pub enum Format {
     Json,
     Protobuf,
     Table,
+    /// Stored values as YAML documents, which etcdctl does not have.
+    Yaml,
 }
 
 const FORMATS: [(&str, Format); 5] = [
@@ -57,6 +60,10 @@ pub trait Output {
     fn table(&self) -> Option<Table> {
         None
     }
+
+    fn yaml(&self) -> Option<Documents> {
+        None
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -68,6 +75,12 @@ pub struct Printer {
 }
 
 impl Printer {
+    pub const YAML: Printer = Printer {
+        format: Format::Yaml,
+        is_hex: false,
+        is_value_only: false,
+    };
+
     pub fn new(format: &str, is_hex: bool) -> Result<Printer> {
         let known = FORMATS.iter().find(|(name, _)| *name == format);
         let (_, format) = *known.ok_or_else(|| Failure::bad_feature("unsupported output format"))?;
@@ -89,6 +102,13 @@ impl Printer {
             Format::Json => Some((output.json(self.is_hex) + "\n").into_bytes()),
             Format::Protobuf => output.protobuf(),
             Format::Table => output.table().map(|table| table.render().into_bytes()),
+            Format::Yaml => output.yaml().map(|documents| {
+                // kubectl skips the comments that say so.
+                if let count @ 1.. = documents.incomplete {
+                    stderr_line!("Warning: values that cannot be shown in full: {count}; comments give the reasons");
+                }
+                documents.text.into_bytes()
+            }),
         };
         terminal::write(bytes.ok_or_else(|| {
             let name = FORMATS.iter().find(|(_, format)| *format == self.format);

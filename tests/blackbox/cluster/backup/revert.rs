@@ -1,4 +1,10 @@
-//! Tests of `ringctl revert`.
+//! Tests of `ringctl revert`, and of what an operator uses to prepare one: `history` and `-w yaml`.
+
+mod flags;
+mod key_history;
+mod namespace;
+mod selection;
+mod yaml;
 
 use super::harness::*;
 use crate::support::cluster::CommandOutput;
@@ -8,9 +14,37 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Command, Stdio};
 
 fn command(server: &Server, flags: &[&str]) -> Command {
-    let mut command = ringctl(&["revert", "--prefix=/app/", "--command-timeout=60s"]);
+    let mut command = ringctl(&["revert", "--prefix=/app/", "--include-leased", "--command-timeout=60s"]);
     command.args(["--endpoints", &server.address()]).args(flags);
     command
+}
+
+/// Runs ringctl with a command line that is split at spaces.
+fn run(server: &Server, line: &str) -> CommandOutput {
+    let mut command = ringctl(&Vec::from_iter(line.split(' ')));
+    command.env("ETCDCTL_ENDPOINTS", server.address());
+    output(command.env("ETCDCTL_COMMAND_TIMEOUT", "60s"))
+}
+
+#[track_caller]
+fn printed(server: &Server, line: &str) -> String {
+    assert_succeeds(run(server, line)).out
+}
+
+#[track_caller]
+fn assert_contains(text: &str, expected: &[&str]) {
+    for part in expected {
+        assert!(text.contains(part), "{part:?} is missing:\n{text}");
+    }
+}
+
+fn delete(server: &Server, prefix: &str) -> i64 {
+    call(server, DeleteRangeRequest::prefix(prefix)).revision()
+}
+
+fn compact(server: &Server, revision: i64) {
+    let physical = true;
+    call(server, CompactionRequest { revision, physical });
 }
 
 fn revert(server: &Server, flags: &[&str]) -> CommandOutput {
@@ -97,7 +131,10 @@ fn write_during_the_confirmation(server: Server) {
 
 /// Runs a revert, and calls `meanwhile` while it waits for the confirmation.
 fn revert_with_pause(server: &Server, goal: i64, meanwhile: impl FnOnce()) -> CommandOutput {
-    let mut command = command(server, &["--to-revision", &goal.to_string()]);
+    confirm_after(command(server, &["--to-revision", &goal.to_string()]), meanwhile)
+}
+
+fn confirm_after(mut command: Command, meanwhile: impl FnOnce()) -> CommandOutput {
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -192,7 +229,7 @@ fn new_commands_are_absent_from_etcds_tools_and_keep_abbreviations() {
     for name in ["etcdctl", "etcdutl"] {
         let link = directory.path().join(name);
         std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_ringctl-under-test"), &link).unwrap();
-        for command in ["backup", "revert"] {
+        for command in ["backup", "history", "revert"] {
             assert_fails(output(Command::new(&link).arg(command)), &[command, "command"]);
             assert!(
                 !output(Command::new(&link).arg("--help"))

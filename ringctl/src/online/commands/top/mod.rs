@@ -19,6 +19,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
+const ROWS_DEFAULT: u64 = 10;
+
 #[derive(clap::Args)]
 pub struct Top {
     /// Print one measurement and exit; implied without a terminal
@@ -39,9 +41,9 @@ pub struct Top {
     /// Order of the rows: calls, bytes or latency
     #[arg(long, default_value = "calls")]
     sort: String,
-    /// Maximum rows per table in the text output of --once
-    #[arg(long, default_value = "10")]
-    limit: u64,
+    /// Maximum rows per table in the text output of --once (default 10)
+    #[arg(long)]
+    limit: Option<u64>,
 }
 
 impl Top {
@@ -59,13 +61,16 @@ impl Top {
                 .collect(),
         );
         if !self.once && !is_json && stdin().is_terminal() && stdout().is_terminal() {
+            if self.limit.is_some() {
+                return Err(Failure::bad_arguments("--limit needs --once"));
+            }
             return screen::run(&members, request, order).await;
         }
         let report = members.measure(request).await;
         if report.has_responses() {
             terminal::write(match is_json {
                 true => format!("{}\n", report.json(order)),
-                false => report.text(order, self.limit as usize),
+                false => report.text(order, self.limit.unwrap_or(ROWS_DEFAULT) as usize),
             })?;
         }
         report.check()

@@ -1,0 +1,24 @@
+//! The bounds on decoding a stored value, which any client may have written, and the errors that enforce them.
+
+/// Larger values are not decoded. etcd's default limit for a request is 1.5 MiB.
+pub const VALUE_BYTES_MAX: usize = 16 << 20;
+/// The nesting depth of protobuf and CBOR. serde_json has the same limit.
+pub const DEPTH_MAX: usize = 128;
+/// The fields of one decoded protobuf object. An empty message of two bytes expands to the zero values of its fields.
+pub const FIELDS_MAX: usize = 2_000_000;
+
+#[derive(Debug, thiserror::Error)]
+pub enum DecodeError {
+    #[error("larger than {VALUE_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error("nested more than {DEPTH_MAX} levels deep")]
+    TooDeep,
+    #[error("more than {FIELDS_MAX} fields")]
+    TooManyFields,
+    #[error("invalid protobuf: {0}")]
+    Protobuf(&'static str),
+    #[error("invalid CBOR: {0}")]
+    Cbor(&'static str),
+    #[error("invalid JSON: {0}")]
+    Json(#[from] serde_json::Error),
+}

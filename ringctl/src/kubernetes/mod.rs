@@ -1,0 +1,15 @@
+//! What ringctl knows about Kubernetes: how the apiserver names and encodes its objects, and how they depend on each
+//! other. Nothing here contacts a cluster.
+
+mod cbor;
+pub mod cluster_scoped;
+pub mod keys;
+mod limits;
+pub mod object;
+mod protobuf;
+pub mod recovery;
+mod schema;
+pub mod stages;
+pub mod stored;
+mod wire;
+pub mod yaml;

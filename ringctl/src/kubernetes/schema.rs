@@ -1,0 +1,126 @@
+//! The built-in types of Kubernetes, from `schema.txt`, which `tests/k8s/schema` generates. It has three kinds of line:
+//!
+//! * `kind API_VERSION KIND MESSAGE` names the message of a stored object.
+//! * `message NAME` starts a message.
+//! * `NUMBER JSON_NAME SHAPE TYPE [omit]` is a field of that message. With `omit`, JSON leaves out its zero value.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+/// The message of every object's `metadata`.
+pub const OBJECT_META: &str = "meta/v1.ObjectMeta";
+
+pub static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::parse(include_str!("schema.txt")));
+
+#[derive(Default)]
+pub struct Schema {
+    /// The name of the message for each API version and kind.
+    kinds: HashMap<(&'static str, &'static str), &'static str>,
+    messages: HashMap<&'static str, Vec<Field>>,
+}
+
+pub struct Field {
+    pub number: u32,
+    pub name: &'static str,
+    pub shape: Shape,
+    pub element: FieldType,
+    pub omits_zero: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Shape {
+    /// Has its zero value if it is absent.
+    One,
+    /// A pointer in Go: null if it is absent.
+    Optional,
+    List,
+    Map,
+    /// A message whose fields JSON merges into the enclosing object.
+    Inline,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum FieldType {
+    Bool,
+    Int32,
+    Int64,
+    String,
+    Bytes,
+    /// A list of strings that protobuf wraps in a message.
+    Strings,
+    Time,
+    MicroTime,
+    Quantity,
+    IntOrString,
+    /// `RawExtension` or `FieldsV1`: a message that holds JSON or CBOR.
+    Raw,
+    Message(&'static str),
+}
+
+impl Schema {
+    fn parse(text: &'static str) -> Schema {
+        let (mut schema, mut message) = (Schema::default(), "");
+        for line in text.lines().filter(|line| !line.starts_with('#')) {
+            match line.split(' ').collect::<Vec<_>>()[..] {
+                ["kind", api_version, kind, name] => drop(schema.kinds.insert((api_version, kind), name)),
+                ["message", name] => message = name,
+                [number, name, shape, element, ref options @ ..] => {
+                    schema.messages.entry(message).or_default().push(Field {
+                        number: number.parse().expect("a field number in schema.txt"),
+                        name,
+                        shape: Shape::parse(shape),
+                        element: FieldType::parse(element),
+                        omits_zero: options == ["omit"],
+                    });
+                }
+                _ => unreachable!("invalid line in schema.txt: {line}"),
+            }
+        }
+        schema
+    }
+
+    pub fn message_of<'a>(&'a self, api_version: &'a str, kind: &'a str) -> Option<&'a str> {
+        let kinds: &HashMap<(&str, &str), &str> = &self.kinds;
+        kinds.get(&(api_version, kind)).copied()
+    }
+
+    pub fn fields(&self, message: &str) -> &[Field] {
+        self.messages.get(message).map_or(&[], Vec::as_slice)
+    }
+}
+
+impl Shape {
+    fn parse(word: &str) -> Shape {
+        match word {
+            "one" => Shape::One,
+            "optional" => Shape::Optional,
+            "list" => Shape::List,
+            "map" => Shape::Map,
+            "inline" => Shape::Inline,
+            _ => unreachable!("invalid shape in schema.txt: {word}"),
+        }
+    }
+}
+
+impl FieldType {
+    fn parse(word: &'static str) -> FieldType {
+        match word {
+            "bool" => FieldType::Bool,
+            "int32" => FieldType::Int32,
+            "int64" => FieldType::Int64,
+            "string" => FieldType::String,
+            "bytes" => FieldType::Bytes,
+            "strings" => FieldType::Strings,
+            "time" => FieldType::Time,
+            "microtime" => FieldType::MicroTime,
+            "quantity" => FieldType::Quantity,
+            "intorstring" => FieldType::IntOrString,
+            "raw" => FieldType::Raw,
+            message => FieldType::Message(message),
+        }
+    }
+
+    pub fn is_varint(self) -> bool {
+        matches!(self, FieldType::Bool | FieldType::Int32 | FieldType::Int64)
+    }
+}

@@ -1,0 +1,149 @@
+//! Recognizes and decodes the forms in which the apiserver stores an object, and prints them as YAML documents.
+
+use super::limits::{DecodeError, VALUE_BYTES_MAX};
+use super::schema::{OBJECT_META, SCHEMA};
+use super::wire::WireMessage;
+use super::{cbor, protobuf, yaml};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use ringd::proto::keys::printable;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// Precedes a `runtime.Unknown`, the envelope of a protobuf object.
+const PROTOBUF_PREFIX: &[u8] = b"k8s\0";
+/// Precedes `PROVIDER:VERSION:KEY_NAME:` and the ciphertext.
+const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
+/// The part of an encrypted value that is searched for the name of its key.
+const ENCRYPTED_HEADER_BYTES_MAX: usize = 256;
+
+pub enum StoredValue {
+    Object {
+        object: Value,
+        /// The protobuf fields that the object lacks, because the schema does not have them.
+        unknown_fields: BTreeSet<String>,
+    },
+    /// A protobuf object whose type is not in the schema, with only `apiVersion`, `kind` and `metadata`.
+    UnknownType(Value),
+    /// Describes the provider and the key.
+    Encrypted(String),
+    /// Starts like a protobuf or CBOR object, but is not one.
+    Malformed(DecodeError),
+    /// Not a value of Kubernetes.
+    Other,
+}
+
+impl StoredValue {
+    pub fn decode(bytes: &[u8]) -> StoredValue {
+        let decoded = if let Some(rest) = bytes.strip_prefix(ENCRYPTED_PREFIX) {
+            Ok(StoredValue::Encrypted(describe_encryption(rest)))
+        } else if let Some(envelope) = bytes.strip_prefix(PROTOBUF_PREFIX) {
+            check_size(bytes).and_then(|()| decode_envelope(envelope))
+        } else if bytes.starts_with(cbor::PREFIX) {
+            check_size(bytes).and_then(|()| cbor::decode(bytes)).map(from_json)
+        } else if bytes.trim_ascii_start().starts_with(b"{") && check_size(bytes).is_ok() {
+            Ok(serde_json::from_slice(bytes).map_or(StoredValue::Other, from_json))
+        } else {
+            Ok(StoredValue::Other)
+        };
+        decoded.unwrap_or_else(StoredValue::Malformed)
+    }
+
+    /// The object, or as much of it as is known.
+    pub fn into_object(self) -> Option<Value> {
+        match self {
+            StoredValue::Object { object, .. } | StoredValue::UnknownType(object) => Some(object),
+            StoredValue::Encrypted(_) | StoredValue::Malformed(_) | StoredValue::Other => None,
+        }
+    }
+}
+
+fn check_size(bytes: &[u8]) -> Result<(), DecodeError> {
+    (bytes.len() <= VALUE_BYTES_MAX)
+        .then_some(())
+        .ok_or(DecodeError::TooLarge)
+}
+
+fn from_json(object: Value) -> StoredValue {
+    if !(object["apiVersion"].is_string() && object["kind"].is_string()) {
+        return StoredValue::Other;
+    }
+    let unknown_fields = BTreeSet::new();
+    StoredValue::Object { object, unknown_fields }
+}
+
+fn describe_encryption(rest: &[u8]) -> String {
+    let header = &rest[..rest.len().min(ENCRYPTED_HEADER_BYTES_MAX)];
+    match header
+        .splitn(4, |byte| *byte == b':')
+        .map(printable)
+        .collect::<Vec<_>>()[..]
+    {
+        [ref provider, ref version, ref name, _] => format!("{provider} {version}, key {name}"),
+        _ => "an unknown provider".to_string(),
+    }
+}
+
+fn decode_envelope(envelope: &[u8]) -> Result<StoredValue, DecodeError> {
+    let envelope = WireMessage::parse(envelope)?;
+    let (type_meta, raw) = (WireMessage::parse(envelope.bytes(1)?)?, envelope.bytes(2)?);
+    let (api_version, kind) = (type_meta.text(1)?, type_meta.text(2)?);
+    let mut decoder = protobuf::Decoder::default();
+    let Some(message) = SCHEMA.message_of(&api_version, &kind) else {
+        // By convention, every object has its metadata in field 1.
+        let metadata = WireMessage::parse(raw).and_then(|fields| decoder.message(OBJECT_META, fields.bytes(1)?));
+        let known = json!({"apiVersion": api_version, "kind": kind, "metadata": metadata.ok()});
+        return Ok(StoredValue::UnknownType(known));
+    };
+    let mut object = decoder.message(message, raw)?;
+    object.insert("apiVersion".to_string(), api_version.into());
+    object.insert("kind".to_string(), kind.into());
+    Ok(StoredValue::Object {
+        object: object.into(),
+        unknown_fields: decoder.unknown_fields,
+    })
+}
+
+/// A stream of YAML documents, one for each key.
+#[derive(Default)]
+pub struct Documents {
+    pub text: String,
+    /// The number of Kubernetes' values that the documents do not show in full.
+    pub incomplete: usize,
+}
+
+impl Documents {
+    /// Adds a document that starts with a comment on `key`. Without a value, it has only that comment.
+    pub fn push(&mut self, key: &[u8], details: &str, value: Option<&[u8]>) {
+        self.text += &format!("---\n# {}: {details}\n", printable(key));
+        if let Some(value) = value {
+            let (body, is_complete) = render(value);
+            self.text += &body;
+            self.incomplete += usize::from(!is_complete);
+        }
+    }
+}
+
+/// Returns a value as YAML, and whether that shows all of it. An object that cannot be decoded becomes a comment, so
+/// that kubectl never applies a part of it.
+pub fn render(bytes: &[u8]) -> (String, bool) {
+    let comment = |text: String| (format!("# {text} ({} bytes)\n", bytes.len()), false);
+    match StoredValue::decode(bytes) {
+        StoredValue::Object { object, unknown_fields } => {
+            let notes = unknown_fields
+                .iter()
+                .map(|field| format!("# omitted: unknown {field}\n"));
+            let text = notes.collect::<String>() + &yaml::to_string(&object);
+            (text, unknown_fields.is_empty())
+        }
+        StoredValue::UnknownType(known) => {
+            let name = |field: &str| printable(known[field].as_str().unwrap_or_default().as_bytes());
+            comment(format!("unknown type {} {}", name("apiVersion"), name("kind")))
+        }
+        StoredValue::Encrypted(how) => comment(format!("encrypted with {how}")),
+        StoredValue::Malformed(error) => comment(format!("cannot be decoded: {error}")),
+        StoredValue::Other => match str::from_utf8(bytes) {
+            Ok(text) => (yaml::to_string(&json!({ "value": text })), true),
+            Err(_) => (format!("value: !!binary {}\n", BASE64_STANDARD.encode(bytes)), true),
+        },
+    }
+}

@@ -1,0 +1,149 @@
+//! Makes sure that ringctl's own commands drop no flag silently. etcdctl's commands keep etcdctl's behaviour.
+//!
+//! These checks see only the command line. An `ETCDCTL_*` variable is meant for many commands, and applies to those that
+//! can use it.
+
+use super::syntax::{CommandPath, ScannedArgs};
+use crate::online::commands::extension::RingdOnlyCommand;
+use crate::online::failure::{Failure, Result};
+use clap::Subcommand;
+use std::ffi::OsString;
+use std::path::Path;
+
+/// Flags that a wrapper sets and its caller overrides, and that do not select data. The last one wins, with a warning.
+const OVERRIDABLE: &[&str] = &[
+    "command-timeout",
+    "dial-timeout",
+    "flush-interval",
+    "full-interval",
+    "keepalive-time",
+    "keepalive-timeout",
+];
+/// The global flags that are not about the connection.
+const OUTPUT_FLAGS: &[&str] = &["debug", "hex", "write-out"];
+const S3_FLAGS: &[&str] = &["s3-endpoint", "s3-platform-credentials"];
+
+/// A command's flag that has an effect only with one of some others.
+const REQUIREMENTS: &[(&str, &str, &[&str])] = &[
+    ("history", "identity", &["from"]),
+    ("history", "timeline", &["from"]),
+    ("revert", "etcd-prefix", &["namespace"]),
+    ("revert", "identity", &["from"]),
+    ("revert", "stage-pause", &["namespace"]),
+    ("revert", "timeline", &["from"]),
+    ("usage", "quota-backend-bytes", &["data-dir", "file"]),
+];
+
+/// Checks the flags of a command of ringctl's own, and resolves `revert --key`.
+pub fn check<'a>(path: &CommandPath<'a>, scanned: &mut ScannedArgs<'a>) -> Result {
+    let names = path.names();
+    let command = names[1..].join(" ");
+    if !names.get(1).is_some_and(|name| RingdOnlyCommand::has_subcommand(name)) && command != "member replace" {
+        return Ok(());
+    }
+    if command == "revert" {
+        separate_keys(path, scanned)?;
+    }
+    for flag in scanned.overridden() {
+        if !OVERRIDABLE.contains(&flag) {
+            return Err(Failure::bad_arguments(format!("--{flag} is given more than once")));
+        }
+        stderr_line!("Warning: --{flag} is given more than once; the last one applies");
+    }
+    for (_, flag, others) in REQUIREMENTS.iter().filter(|(name, ..)| *name == command) {
+        if scanned.has(flag) && !others.iter().any(|other| scanned.has(other)) {
+            return Err(Failure::bad_arguments(format!(
+                "--{flag} needs --{}",
+                others.join(" or --")
+            )));
+        }
+    }
+    check_s3_flags(&command, scanned)?;
+    check_output_flags(&command, scanned)?;
+    warn_of_connection_flags(&command, path, scanned);
+    Ok(())
+}
+
+fn is_in_environment(flag: &str) -> bool {
+    let name = format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"));
+    std::env::var_os(name).is_some_and(|value| !value.is_empty())
+}
+
+/// `--key` is both the global flag for a private key, which only `--cert` needs, and `revert`'s flag for an exact key.
+/// Moves the values of the second kind to `--exact-key`.
+fn separate_keys<'a>(path: &CommandPath<'a>, scanned: &mut ScannedArgs<'a>) -> Result {
+    let mut keys = scanned.remove("key");
+    let mut private = Vec::new();
+    if (scanned.has("cert") || is_in_environment("cert")) && !is_in_environment("key") {
+        let is_only = keys.len() == 1;
+        let is_file = |key: &OsString| Path::new(key).metadata().is_ok_and(|found| !found.is_dir());
+        private.extend(keys.extract_if(.., |key| is_only || is_file(key)));
+        if private.len() != 1 && private.len() + keys.len() > 0 {
+            let message = "--cert needs exactly one --key that is a file; give the keys to revert with --exact-key";
+            return Err(Failure::bad_arguments(message));
+        }
+    }
+    for (long, values) in [("key", private), ("exact-key", keys)] {
+        if let Some(flag) = path.long_flag(long.as_bytes()) {
+            let set = |value: &OsString| scanned.set(flag, value);
+            values.iter().try_for_each(set).map_err(Failure::error)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_s3_flags(command: &str, scanned: &ScannedArgs) -> Result {
+    let url = match command.starts_with("backup ") {
+        true => (scanned.operands.values.first()).map(|url| String::from_utf8_lossy(url).into_owned()),
+        false => scanned.values("from").pop(),
+    };
+    let is_s3 = url.is_some_and(|url| url.trim_start().to_ascii_lowercase().starts_with("s3:"));
+    match S3_FLAGS.iter().find(|flag| scanned.has(flag)) {
+        Some(flag) if !is_s3 => Err(Failure::bad_arguments(format!(
+            "--{flag} needs a backup at an s3:// URL"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The commands that have several formats check `--write-out` themselves.
+fn check_output_flags(command: &str, scanned: &ScannedArgs) -> Result {
+    let format = scanned.values("write-out").pop().unwrap_or("simple".to_string());
+    let problem = match (command, format.as_str()) {
+        _ if scanned.has("hex") => format!("{command} does not support --hex"),
+        ("revert", "yaml") if scanned.has("dry-run") => return Ok(()),
+        ("revert", "yaml") => "--write-out=yaml needs --dry-run".to_string(),
+        ("revert" | "backup run" | "member replace", format) if format != "simple" => {
+            format!("{command} does not support --write-out={format}")
+        }
+        ("top", "json") if scanned.has("limit") => "--limit does not apply to --write-out=json".to_string(),
+        _ => return Ok(()),
+    };
+    Err(Failure::bad_feature(problem))
+}
+
+/// These are only warnings, because an alias often passes the same connection flags to every command.
+fn warn_of_connection_flags(command: &str, path: &CommandPath, scanned: &ScannedArgs) {
+    let is_set = |flag: &str| scanned.has(flag) || is_in_environment(flag);
+    let is_offline = match command {
+        "backup list" | "backup restore" | "backup verify" => true,
+        "history" => scanned.has("from"),
+        "usage" => scanned.has("data-dir") || scanned.has("file"),
+        _ => false,
+    };
+    let flags = path.root().get_arguments().filter_map(clap::Arg::get_long);
+    for flag in flags.filter(|flag| scanned.has(flag) && !OUTPUT_FLAGS.contains(flag)) {
+        let cause = match flag {
+            // This limits the wait for a file's lock.
+            "command-timeout" if command == "usage" => continue,
+            _ if is_offline => "the cluster is not contacted",
+            "command-timeout" | "dial-timeout" if command == "backup run" => "the backup has its own timeouts",
+            "password" if !is_set("user") => "--user is not set",
+            "user" | "password" if is_set("auth-jwt-token") => "--auth-jwt-token is set",
+            "discovery-srv-name" | "insecure-discovery" if !is_set("discovery-srv") => "--discovery-srv is not set",
+            "endpoints" if is_set("discovery-srv") => "--discovery-srv is set, unless that finds no endpoint",
+            _ => continue,
+        };
+        stderr_line!("Warning: --{flag} has no effect, because {cause}");
+    }
+}

@@ -1,0 +1,214 @@
+//! `history`: the revisions of a key or a prefix, from the cluster or from a backup.
+
+use super::backup::RestorePointFlags;
+use crate::kubernetes::object::Metadata;
+use crate::kubernetes::stored::{self, Documents};
+use crate::online::cli::CommandContext;
+use crate::online::failure::{Failure, Result};
+use crate::online::print::Format;
+use crate::online::{go, terminal};
+use crate::table::size;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use ringd::proto::keys::printable;
+use ringd_backup::KeySelection;
+use ringd_backup::history::{self, HistoryEntry, HistoryExtent, HistorySummary};
+use ringd_backup::restore::{RestorePoint, SourceBackup};
+use serde_json::json;
+use similar::TextDiff;
+use std::collections::HashMap;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+/// After this time, the diff of two versions is completed without looking for the shortest one.
+const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args)]
+pub struct History {
+    /// Show all keys that start with the key, in which * matches within one level
+    #[arg(long)]
+    prefix: bool,
+    /// Show what each revision changed, as a diff of the values in YAML
+    #[arg(long)]
+    diff: bool,
+    /// URL of a continuous backup to read, instead of the cluster's history
+    #[arg(long)]
+    from: Option<String>,
+    #[command(flatten)]
+    moment: RestorePointFlags,
+}
+
+/// Opens the backup that `--from` names, if any.
+pub fn open_backup(url: Option<&str>, flags: &RestorePointFlags, goal: RestorePoint) -> Result<Option<SourceBackup>> {
+    if url.is_none() && matches!(goal, RestorePoint::Time(_)) {
+        let message = "--to-time needs --from URL, because only a backup records the times of revisions";
+        return Err(Failure::bad_arguments(message));
+    }
+    url.map(|url| flags.source(url)).transpose()
+}
+
+impl History {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
+        let (key, keys) = match &invocation.operands.values[..] {
+            [key] if self.prefix => (key, KeySelection::prefix(key)),
+            [key] if !key.is_empty() => (key, KeySelection::key(key)),
+            _ => {
+                return Err(Failure::bad_arguments(
+                    "history needs one key, or one prefix with --prefix",
+                ));
+            }
+        };
+        let mut printer = HistoryPrinter::new(invocation.printer()?.format, self.diff)?;
+        let mut written = Ok(());
+        let visit = &mut |entry: HistoryEntry<'_>| {
+            written = terminal::write(printer.format(entry));
+            if written.is_ok() {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        };
+        let goal = self.moment.goal()?;
+        let summary = match (open_backup(self.from.as_deref(), &self.moment, goal)?, goal) {
+            (Some(backup), _) => backup.read_history(&keys, goal, HistoryExtent::All, visit).await?,
+            (None, RestorePoint::Revision(last)) => {
+                history::read_cluster(&invocation.connect().await?.0, &keys, Some(last), visit).await?
+            }
+            (None, _) => history::read_cluster(&invocation.connect().await?.0, &keys, None, visit).await?,
+        };
+        written?;
+        terminal::write(printer.end())?;
+        if printer.count == 0 {
+            let hint = if self.prefix {
+                ""
+            } else {
+                "; for the keys that start with it, add --prefix"
+            };
+            stderr_line!("No revision of {} was found{hint}", go::quote(key));
+        }
+        report_omissions(&summary)
+    }
+}
+
+fn report_omissions(summary: &HistorySummary) -> Result {
+    for warning in &summary.warnings {
+        stderr_line!("Warning: {warning}");
+    }
+    if let revision @ 2.. = summary.compact_revision {
+        stderr_line!("The history before revision {revision} is compacted; only versions that outlived it are shown");
+    }
+    let causes: Vec<&str> = summary.gaps.iter().map(|gap| gap.cause.as_str()).collect();
+    match causes[..] {
+        [] => Ok(()),
+        _ => Err(Failure::error(format!(
+            "the history is incomplete: {}",
+            causes.join("; ")
+        ))),
+    }
+}
+
+struct HistoryPrinter {
+    format: Format,
+    /// With `--diff`, the last value of each key that exists.
+    previous: Option<HashMap<Vec<u8>, Vec<u8>>>,
+    count: usize,
+}
+
+impl HistoryPrinter {
+    fn new(format: Format, shows_diffs: bool) -> Result<HistoryPrinter> {
+        if matches!(format, Format::Fields | Format::Protobuf) {
+            return Err(Failure::bad_feature("history prints only simple, json and yaml"));
+        }
+        Ok(HistoryPrinter {
+            format,
+            previous: shows_diffs.then(HashMap::new),
+            count: 0,
+        })
+    }
+
+    fn format(&mut self, entry: HistoryEntry<'_>) -> String {
+        let (diff, is_first) = (self.diff(entry), self.count == 0);
+        self.count += 1;
+        match (self.format, diff) {
+            (Format::Json, diff) => format!("{}\n{}", if is_first { "[" } else { "," }, to_json(entry, diff)),
+            (Format::Yaml, None) => {
+                let time = entry.time.map(|time| format!(", {time}")).unwrap_or_default();
+                let details = format!("{} at revision {}{time}", kind_of(entry), entry.revision);
+                let mut documents = Documents::default();
+                documents.push(entry.key, &details, entry.value);
+                documents.text
+            }
+            (_, diff) => {
+                let headings = is_first.then(|| row(["REVISION", "TIME", "KIND", "SIZE", "KEY"]));
+                headings.unwrap_or_default() + &to_row(entry) + &diff.unwrap_or_default()
+            }
+        }
+    }
+
+    fn end(&self) -> &'static str {
+        match (self.format, self.count) {
+            (Format::Json, 0) => "[]\n",
+            (Format::Json, _) => "\n]\n",
+            _ => "",
+        }
+    }
+
+    fn diff(&mut self, entry: HistoryEntry<'_>) -> Option<String> {
+        let previous = self.previous.as_mut()?;
+        let before = match entry.value {
+            Some(value) => previous.insert(entry.key.to_vec(), value.to_vec()),
+            None => previous.remove(entry.key),
+        };
+        let [old, new] = [before.as_deref(), entry.value].map(|value| value.map(|value| stored::render(value).0));
+        let (old, new) = (old.unwrap_or_default(), new.unwrap_or_default());
+        if old == new && before.as_deref() != entry.value {
+            return Some("# only bytes that cannot be shown have changed\n".to_string());
+        }
+        let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&old, &new);
+        Some(diff.unified_diff().to_string())
+    }
+}
+
+fn kind_of(entry: HistoryEntry<'_>) -> &'static str {
+    match (entry.value, entry.version) {
+        (None, _) => "delete",
+        (Some(_), 1) => "create",
+        (Some(_), _) => "update",
+    }
+}
+
+fn row([revision, time, kind, size, key]: [&str; 5]) -> String {
+    format!("{revision:>10}  {time:<27}  {kind:<6}  {size:>7}  {key}\n")
+}
+
+fn to_row(entry: HistoryEntry<'_>) -> String {
+    let mut key = go::quote(entry.key);
+    if let Some(object) = entry.value.and_then(Metadata::read) {
+        key += &format!("  {}", printable(object.kind.as_bytes()));
+        if let Some(time) = object.terminating_since {
+            key += &format!(", terminating ({})", printable(time.as_bytes()));
+        }
+    }
+    let time = entry.time.map_or("-".to_string(), |time| time.to_string());
+    let size = entry.value.map_or("-".to_string(), |value| size(value.len() as u64));
+    row([&entry.revision.to_string(), &time, kind_of(entry), &size, &key])
+}
+
+/// Keys and values are in base64, as in `get -w json`.
+fn to_json(entry: HistoryEntry<'_>, diff: Option<String>) -> serde_json::Value {
+    let mut object = json!({
+        "revision": entry.revision,
+        "time": entry.time.map(|time| time.to_string()),
+        "kind": kind_of(entry),
+        "key": BASE64_STANDARD.encode(entry.key),
+    });
+    if let Some(value) = entry.value {
+        object["size"] = value.len().into();
+        object["value"] = BASE64_STANDARD.encode(value).into();
+        object["version"] = entry.version.into();
+        object["lease"] = entry.lease.into();
+    }
+    if let Some(diff) = diff {
+        object["diff"] = diff.into();
+    }
+    object
+}

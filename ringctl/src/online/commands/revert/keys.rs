@@ -1,0 +1,69 @@
+//! `revert --prefix` and `--key`: makes the selected keys equal to an earlier state, whatever their values mean.
+
+use super::past::Past;
+use super::report::{self, PlanReport, Reporter};
+use crate::kubernetes::object::Metadata;
+use crate::online::failure::{Failure, Result};
+use crate::online::go;
+use ringd_backup::KeySelection;
+use ringd_backup::revert::{CurrentKeys, LeasePolicy, RevertOutcome, RevertPlan, RevertWriter};
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+
+pub async fn run(
+    past: &Past,
+    (prefixes, keys): (&[OsString], &[OsString]),
+    leases: LeasePolicy,
+    reporter: Reporter,
+) -> Result {
+    let parts = || {
+        let prefixes = prefixes
+            .iter()
+            .map(|text| (text, KeySelection::prefix(text.as_bytes())));
+        let keys = keys.iter().map(|text| (text, KeySelection::key(text.as_bytes())));
+        prefixes
+            .chain(keys)
+            .map(|(text, part)| (go::quote(text.as_bytes()), part))
+    };
+    let selection: KeySelection = parts().map(|(_, part)| part).collect();
+    let (revision, earlier) = past.read(&selection).await?;
+    let current = CurrentKeys::read(&past.client, &selection).await?;
+    let mut notes = Vec::new();
+    for (name, part) in parts() {
+        if !earlier.keys().chain(current.keys.keys()).any(|key| part.contains(key)) {
+            let note = format!("key matches {name}, at revision {revision} or now");
+            // An empty prefix is ordinary, but a key or pattern that matches nothing is mistyped.
+            if !part.is_plain_prefix() {
+                return Err(Failure::error(format!("no {note}")));
+            }
+            notes.push(format!("No {note}"));
+        }
+    }
+    let plan = RevertPlan::new(&past.client, &selection, (&earlier, &current), leases).await?;
+    let mut objects = (plan.changes.iter()).filter_map(|change| Metadata::read(&change.wanted.as_ref()?.value));
+    if objects.any(|object| !object.owners.is_empty()) {
+        let note = "Kubernetes' controllers can delete or replace these objects; --namespace takes them into account";
+        notes.push(note.to_string());
+    }
+    let shown = PlanReport {
+        subject: parts().map(|(name, _)| name).collect::<Vec<_>>().join(", "),
+        current_revision: current.revision,
+        earlier_revision: revision,
+        changes: plan.changes.iter().collect(),
+        skipped: &plan.skipped,
+        notes,
+        ..PlanReport::default()
+    };
+    if !reporter.propose(&shown).await? {
+        return Ok(());
+    }
+    let mut outcome = RevertOutcome::default();
+    let written = async {
+        let mut writer = RevertWriter::open(&past.client, &selection, current.revision).await?;
+        writer.write(&plan.changes, &mut outcome).await
+    };
+    let failure = written.await.err();
+    let mut problems = report::print_outcome(&outcome, plan.changes.len(), current.revision)?;
+    problems.extend(failure.map(|error| report::interruption(error.into(), revision)));
+    report::conclude(&problems)
+}

@@ -1,0 +1,119 @@
+//! `revert`: puts keys back to an earlier state, after showing the changes.
+//!
+//! `keys` reverts prefixes and exact keys, and `namespace` brings back a namespace of Kubernetes. Both read the earlier
+//! state through `past`, and print through `report`.
+
+mod deletion;
+mod keys;
+mod namespace;
+mod past;
+mod report;
+
+use super::backup::RestorePointFlags;
+use crate::kubernetes::keys::{DEFAULT_ETCD_PREFIX, Registry, is_namespace_name};
+use crate::kubernetes::recovery::Namespace;
+use crate::online::cli::CommandContext;
+use crate::online::failure::{Failure, Result};
+use crate::online::go;
+use crate::online::print::Format;
+use namespace::NamespaceRevert;
+use past::Past;
+use report::Reporter;
+use ringd_backup::restore::RestorePoint;
+use ringd_backup::revert::LeasePolicy;
+use std::ffi::OsString;
+use std::time::Duration;
+
+#[derive(clap::Args)]
+pub struct Revert {
+    /// Revert the keys with this prefix, in which * matches within one level; '' is all keys; can be repeated
+    #[arg(long)]
+    prefix: Vec<OsString>,
+    /// Revert exactly this key; can be repeated. --key is the same, except for the private key file of --cert
+    #[arg(long)]
+    exact_key: Vec<OsString>,
+    /// Bring back this Kubernetes namespace, by default as it was when its deletion began
+    #[arg(short, long)]
+    namespace: Option<String>,
+    /// kube-apiserver's flag of this name, for --namespace
+    #[arg(long, default_value = DEFAULT_ETCD_PREFIX)]
+    etcd_prefix: String,
+    /// Time that Kubernetes' controllers get to see each stage of --namespace
+    #[arg(long, default_value = "2s", value_parser = go::parse_duration)]
+    stage_pause: Duration,
+    /// URL of a continuous backup to read, instead of the cluster's history
+    #[arg(long)]
+    from: Option<String>,
+    #[command(flatten)]
+    moment: RestorePointFlags,
+    /// Also revert keys that have or had a lease, such as locks
+    #[arg(long)]
+    include_leased: bool,
+    /// Restore keys whose lease has ended, without a lease
+    #[arg(long)]
+    detach_expired: bool,
+    /// List all changes, and make none; with -w yaml, print the values too
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+}
+
+impl Revert {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
+        let [] = (invocation.operands).exactly("revert takes no arguments; use --prefix, --key or --namespace")?;
+        let namespace = self.namespace()?;
+        let goal = self.moment.goal()?;
+        if namespace.is_none() && matches!(goal, RestorePoint::Latest) {
+            return Err(Failure::bad_arguments("--to-revision or --to-time is required"));
+        }
+        let backup = super::history::open_backup(self.from.as_deref(), &self.moment, goal)?;
+        let (client, printer) = invocation.connect().await?;
+        let reporter = Reporter {
+            is_dry_run: self.dry_run,
+            is_yaml: self.dry_run && printer.format == Format::Yaml,
+            is_confirmed: self.yes,
+        };
+        let leases = LeasePolicy {
+            includes_leased: self.include_leased,
+            detaches_expired: self.detach_expired,
+        };
+        let past = Past { client, backup, goal };
+        let Some(namespace) = namespace else {
+            return keys::run(&past, (&self.prefix, &self.exact_key), leases, reporter).await;
+        };
+        let revert = NamespaceRevert {
+            namespace,
+            past,
+            leases,
+            stage_pause: self.stage_pause,
+            reporter,
+        };
+        revert.run().await
+    }
+
+    /// Validates the flags that select keys. Returns `None` for prefixes and exact keys.
+    fn namespace(&self) -> Result<Option<Namespace>> {
+        let has_keys = !self.prefix.is_empty() || !self.exact_key.is_empty();
+        let problem = match &self.namespace {
+            None if !has_keys => "--prefix, --key or --namespace is required".to_string(),
+            None if self.exact_key.iter().any(|key| key.is_empty()) => "--key is empty".to_string(),
+            None => return Ok(None),
+            Some(_) if has_keys => "--namespace cannot be combined with --prefix or --key".to_string(),
+            Some(name) if !is_namespace_name(name) => {
+                format!(
+                    "invalid --namespace {}: expected one name of a-z, 0-9 and -",
+                    go::quote(name)
+                )
+            }
+            Some(name) => {
+                return Ok(Some(Namespace {
+                    registry: Registry::new(&self.etcd_prefix),
+                    name: name.clone(),
+                }));
+            }
+        };
+        Err(Failure::bad_arguments(problem))
+    }
+}

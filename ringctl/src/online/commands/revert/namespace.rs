@@ -1,0 +1,294 @@
+//! `revert --namespace`: brings back a namespace of Kubernetes while its controllers run. `kubernetes::recovery` selects
+//! the objects, and `kubernetes::stages` explains their order.
+
+use super::deletion;
+use super::past::Past;
+use super::report::{self, PlanReport, Reporter};
+use crate::kubernetes::cluster_scoped;
+use crate::kubernetes::object::Metadata;
+use crate::kubernetes::recovery::{Namespace, NamespacePhase, Omission, RecoveryPlan, remove_orphans};
+use crate::kubernetes::stages::{ObjectChange, Stage};
+use crate::online::failure::{Failure, Result};
+use crate::online::{go, terminal};
+use ringd_backup::restore::RestorePoint;
+use ringd_backup::revert::{
+    CurrentKeys, KeyChange, LeasePolicy, Listing, RevertOutcome, RevertPlan, RevertWriter, SkipReason,
+};
+use ringd_client::Bytes;
+use ringd_client::proto::compare::CompareResult;
+use ringd_client::proto::{Compare, DeleteRangeRequest, RangeRequest, TxnRequest};
+use std::collections::HashSet;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// A stopped deletion counts as ended once no key of the namespace has changed for this many stage pauses.
+const QUIET_PAUSES: u32 = 3;
+/// How often the end of a deletion is checked, and how often the deletion of the Namespace's key is attempted.
+const ATTEMPTS_MAX: usize = 20;
+
+pub struct NamespaceRevert {
+    pub namespace: Namespace,
+    pub past: Past,
+    pub leases: LeasePolicy,
+    pub stage_pause: Duration,
+    pub reporter: Reporter,
+}
+
+/// The state to go back to.
+struct Earlier {
+    revision: i64,
+    keys: Listing,
+    /// Whether the operator chose the moment, and so wants the objects that exist to go back too.
+    rolls_back: bool,
+}
+
+struct Plan {
+    current: CurrentKeys,
+    recovery: RecoveryPlan,
+    skipped: Vec<(Bytes, SkipReason)>,
+}
+
+/// What has been written so far.
+#[derive(Default)]
+struct Progress {
+    outcome: RevertOutcome,
+    /// The objects that were written, and must still exist afterwards.
+    written: Vec<ObjectChange>,
+    /// The UIDs of the objects that could not be created.
+    gone: HashSet<String>,
+    orphans: Vec<Bytes>,
+}
+
+impl NamespaceRevert {
+    pub async fn run(mut self) -> Result {
+        let rolls_back = !matches!(self.past.goal, RestorePoint::Latest);
+        let mut notes = Vec::new();
+        if !rolls_back {
+            notes = deletion::select_moment(&mut self.past, &self.namespace).await?;
+        }
+        let earlier = self.read_earlier(rolls_back).await?;
+        let mut plan = self.plan(&earlier).await?;
+        notes.extend(self.notes(&plan, &earlier));
+        if !self.propose(&plan, earlier.revision, notes).await? {
+            let losses = plan.recovery.omitted.iter().filter(|(_, omission)| omission.is_loss());
+            let losses = losses.filter(|_| !self.reporter.is_dry_run).count();
+            return report::conclude(Vec::from_iter(describe_losses(losses)).as_slice());
+        }
+        if self.namespace.phase(&plan.current) == Some(NamespacePhase::Terminating) {
+            let stopped = async {
+                self.stop_deletion(&earlier).await?;
+                self.plan(&earlier).await
+            };
+            let interrupted = |failure| Failure::error(report::interruption(failure, earlier.revision));
+            plan = stopped.await.map_err(interrupted)?;
+        }
+        self.apply(plan, earlier.revision).await
+    }
+
+    async fn read_earlier(&self, rolls_back: bool) -> Result<Earlier> {
+        let (revision, keys) = self.past.read(&self.namespace.keys_with_context()).await?;
+        let (name, key) = (&self.namespace.name, self.namespace.key());
+        let problem = match keys.get(key.as_bytes()).map(|stored| Metadata::read(&stored.value)) {
+            None => format!("did not exist at revision {revision}: there was no key {key}"),
+            Some(Some(metadata)) if metadata.terminating_since.is_some() => format!(
+                "was already being deleted at revision {revision}; without --to-revision and --to-time, revert finds \
+                 the last moment before that"
+            ),
+            Some(_) => {
+                return Ok(Earlier {
+                    revision,
+                    keys,
+                    rolls_back,
+                });
+            }
+        };
+        Err(Failure::error(format!("namespace {name} {problem}")))
+    }
+
+    async fn plan(&self, earlier: &Earlier) -> Result<Plan> {
+        let (client, namespace) = (&self.past.client, &self.namespace);
+        let current = CurrentKeys::read(client, &namespace.keys_with_context()).await?;
+        let states = (&earlier.keys, &current);
+        let RevertPlan { changes, mut skipped } =
+            RevertPlan::new(client, &namespace.keys(), states, self.leases).await?;
+        skipped.retain(|(key, _)| earlier.keys.contains_key(key));
+        let recovery = RecoveryPlan::new(namespace, changes, states, earlier.rolls_back);
+        let is_replaced = recovery.omitted.contains(&(namespace.key().into(), Omission::OtherUid));
+        if is_replaced && namespace.phase(&current) == Some(NamespacePhase::Terminating) {
+            return Err(self.replaced());
+        }
+        Ok(Plan {
+            current,
+            recovery,
+            skipped,
+        })
+    }
+
+    fn replaced(&self) -> Failure {
+        let name = &self.namespace.name;
+        Failure::error(format!(
+            "another namespace {name} is being deleted; wait until it is gone"
+        ))
+    }
+
+    fn notes(&self, plan: &Plan, earlier: &Earlier) -> Vec<String> {
+        let affected = cluster_scoped::affected(&self.namespace, &plan.recovery, (&earlier.keys, &plan.current));
+        let affected = affected
+            .iter()
+            .map(|(key, note)| format!("check  {}: {note}", go::quote(key)));
+        let mut notes: Vec<String> = affected.collect();
+        let mut unreadable = plan.recovery.objects().filter(|object| object.metadata.is_none());
+        let is_data = |object: &ObjectChange| {
+            let key = self.namespace.registry.parse(&object.change.key);
+            key.is_some_and(|key| ["configmaps", "secrets"].contains(&key.resource))
+        };
+        if !unreadable.all(is_data) {
+            notes.push("The owners of encrypted objects are unknown; stop kube-controller-manager first".into());
+        }
+        let has_dependents = (plan.recovery.objects().filter_map(|object| object.metadata.as_ref()))
+            .any(|metadata| !metadata.owners.is_empty());
+        notes.extend(
+            match self.namespace.phase(&plan.current) {
+                Some(NamespacePhase::Terminating) => Some(
+                    "The deletion is in progress. It will be stopped, and what it deletes until then is restored too",
+                ),
+                Some(NamespacePhase::Active) if has_dependents => Some(
+                    "The namespace exists, so running controllers may replace dependents such as Pods with new ones",
+                ),
+                _ => None,
+            }
+            .map(str::to_string),
+        );
+        notes
+    }
+
+    async fn propose(&self, plan: &Plan, earlier_revision: i64, notes: Vec<String>) -> Result<bool> {
+        let omitted = plan.recovery.omitted.iter();
+        let shown = PlanReport {
+            subject: format!("namespace {}", self.namespace.name),
+            current_revision: plan.current.revision,
+            earlier_revision,
+            changes: plan.recovery.objects().map(|object| &object.change).collect(),
+            omitted: omitted.map(|(key, omission)| (key, omission.describe())).collect(),
+            skipped: &plan.skipped,
+            notes,
+        };
+        self.reporter.propose(&shown).await
+    }
+
+    /// Deletes the key of a terminating Namespace, without which the namespace controller starts no further pass over
+    /// its objects, and waits for the end of the current pass.
+    async fn stop_deletion(&self, earlier: &Earlier) -> Result {
+        terminal::write_line("Stopping the deletion")?;
+        self.delete_namespace_key(earlier).await?;
+        let (client, keys) = (&self.past.client, self.namespace.keys());
+        let mut before = CurrentKeys::read(client, &keys).await?;
+        for _ in 0..ATTEMPTS_MAX {
+            sleep(self.stage_pause.saturating_mul(QUIET_PAUSES)).await;
+            let after = CurrentKeys::read(client, &keys).await?;
+            if after.keys == before.keys {
+                return Ok(());
+            }
+            before = after;
+        }
+        Err(Failure::error("the namespace's objects are still being deleted"))
+    }
+
+    async fn delete_namespace_key(&self, earlier: &Earlier) -> Result {
+        let (client, key) = (&self.past.client, self.namespace.key());
+        let wanted = earlier
+            .keys
+            .get(key.as_bytes())
+            .and_then(|stored| Metadata::read(&stored.value));
+        // The namespace controller updates the key's status meanwhile.
+        for _ in 0..ATTEMPTS_MAX {
+            let Some(pair) = client.get(RangeRequest::key(&key)).await?.kvs.pop() else {
+                return Ok(());
+            };
+            match Metadata::read(&pair.value).zip(wanted.as_ref()) {
+                Some((now, _)) if now.terminating_since.is_none() => return Ok(()),
+                Some((now, wanted)) if now.uid == wanted.uid => {}
+                _ => return Err(self.replaced()),
+            }
+            let is_unchanged = Compare::mod_revision(&key, CompareResult::Equal, pair.mod_revision);
+            let request = TxnRequest::new().when(is_unchanged).then(DeleteRangeRequest::key(&key));
+            if client.txn(request).await?.succeeded {
+                return Ok(());
+            }
+        }
+        Err(Failure::error(format!("{key} keeps changing")))
+    }
+
+    async fn apply(&self, plan: Plan, revision: i64) -> Result {
+        let (planned, planned_at) = (plan.recovery.objects().count(), plan.current.revision);
+        let mut progress = Progress::default();
+        let result = self.write_stages(plan.recovery.stages, planned_at, &mut progress).await;
+        let orphans = progress.orphans.iter().map(|key| (key.clone(), Omission::OwnersGone));
+        let mut losses: Vec<_> = plan.recovery.omitted.into_iter().chain(orphans).collect();
+        losses.retain(|(_, omission)| omission.is_loss());
+        for (key, omission) in &losses {
+            terminal::write_line(format!("skip   {}: {}", go::quote(key), omission.describe()))?;
+        }
+        let deleted = result.as_deref().unwrap_or_default();
+        for key in deleted {
+            terminal::write_line(format!("lost   {}: it was deleted again", go::quote(key)))?;
+        }
+        let mut problems = report::print_outcome(&progress.outcome, planned, planned_at)?;
+        problems.extend(describe_losses(losses.len()));
+        if let count @ 1.. = deleted.len() {
+            problems.push(format!("objects that were deleted again: {count}"));
+        }
+        problems.extend(result.err().map(|failure| report::interruption(failure, revision)));
+        report::conclude(&problems)
+    }
+
+    /// Returns the keys of the objects that were written, but are gone one pause after the last stage.
+    async fn write_stages(&self, stages: Vec<Stage>, planned_at: i64, progress: &mut Progress) -> Result<Vec<Bytes>> {
+        let (client, keys, count) = (&self.past.client, self.namespace.keys(), stages.len());
+        let mut writer = RevertWriter::open(client, &keys, planned_at).await?;
+        for (number, stage) in (1..).zip(stages) {
+            let size: usize = stage.iter().map(Vec::len).sum();
+            terminal::write_line(format!("Stage {number} of {count}, keys: {size}"))?;
+            for group in stage {
+                progress.write(&mut writer, group).await?;
+            }
+            sleep(self.stage_pause).await;
+        }
+        let current = CurrentKeys::read(client, &keys).await?;
+        let is_deleted = |object: &&ObjectChange| {
+            let now = current
+                .keys
+                .get(&object.change.key)
+                .map(|pair| Metadata::read(&pair.value));
+            match (&object.metadata, now) {
+                (Some(wanted), _) if wanted.terminating_since.is_some() => false,
+                (Some(wanted), Some(Some(now))) => now.uid != wanted.uid || now.terminating_since.is_some(),
+                (_, now) => now.is_none(),
+            }
+        };
+        let deleted = progress.written.iter().filter(is_deleted);
+        Ok(deleted.map(|object| object.change.key.clone()).collect())
+    }
+}
+
+impl Progress {
+    async fn write(&mut self, writer: &mut RevertWriter<'_>, mut group: Vec<ObjectChange>) -> Result {
+        self.orphans.extend(remove_orphans(&mut group, &mut self.gone));
+        let changes: Vec<KeyChange> = group.iter().map(|object| object.change.clone()).collect();
+        writer.write(&changes, &mut self.outcome).await?;
+        let rejected = self.outcome.rejected.iter().map(|(key, _)| key);
+        let failed: HashSet<&Bytes> = self.outcome.conflicts.iter().chain(rejected).collect();
+        for object in group {
+            if !failed.contains(&object.change.key) {
+                self.written.push(object);
+            } else if object.change.mod_revision == 0 {
+                self.gone.extend(object.uid().cloned());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn describe_losses(count: usize) -> Option<String> {
+    (count > 0).then(|| format!("objects that were not restored: {count}"))
+}

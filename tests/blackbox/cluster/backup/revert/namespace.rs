@@ -1,0 +1,278 @@
+//! `revert --namespace` on objects that the tests write. `tests/k8s/recovery` has the runs with real controllers.
+
+use super::*;
+use serde_json::{Value, json};
+
+const NAMESPACE: &str = "namespaces/shop";
+const REVERT: &str = "revert --namespace shop --stage-pause 1ms --yes";
+const ENCRYPTED: &str = "secrets/shop/password";
+/// The key below `/registry/`, the kind and the owner's UID of each object. Its own UID is its key.
+const OBJECTS: [(&str, &str, Option<&str>); 9] = [
+    (NAMESPACE, "Namespace", None),
+    ("deployments/shop/web", "Deployment", None),
+    ("replicasets/shop/web-1", "ReplicaSet", Some("deployments/shop/web")),
+    ("pods/shop/web-1-a", "Pod", Some("replicasets/shop/web-1")),
+    ("services/specs/shop/web", "Service", None),
+    (
+        "endpointslices/shop/web-a",
+        "EndpointSlice",
+        Some("services/specs/shop/web"),
+    ),
+    ("example.com/widgets/shop/one", "Widget", None),
+    ("configmaps/shop/settings", "ConfigMap", None),
+    ("limitranges/shop/default", "LimitRange", Some(NAMESPACE)),
+];
+
+fn object(kind: &str, uid: &str, owner: Option<&str>) -> Value {
+    let owners = Vec::from_iter(owner.map(|uid| json!({"uid": uid, "controller": true})));
+    json!({"apiVersion": "v1", "kind": kind, "metadata": {"uid": uid, "ownerReferences": owners}})
+}
+
+fn store(server: &Server, path: &str, object: &Value) -> i64 {
+    put(server, &format!("/registry/{path}"), object.to_string())
+}
+
+fn remove(server: &Server, path: &str) {
+    call(server, DeleteRangeRequest::key(format!("/registry/{path}")));
+}
+
+fn find(server: &Server, path: &str) -> Option<(i64, Value)> {
+    let pair = (listing(server, 0).into_iter()).find(|pair| pair.key == format!("/registry/{path}"))?;
+    Some((
+        pair.mod_revision,
+        serde_json::from_slice(&pair.value).unwrap_or_default(),
+    ))
+}
+
+/// Creates the namespace, and returns the last revision.
+fn create(server: &Server) -> i64 {
+    for (path, kind, owner) in OBJECTS {
+        store(server, path, &object(kind, path, owner));
+    }
+    put(
+        server,
+        &format!("/registry/{ENCRYPTED}"),
+        "k8s:enc:aescbc:v1:key:ciphertext",
+    )
+}
+
+fn mark_terminating(server: &Server, path: &str) -> i64 {
+    let (_, mut object) = find(server, path).unwrap();
+    object["metadata"]["deletionTimestamp"] = "2026-01-31T09:30:00Z".into();
+    store(server, path, &object)
+}
+
+/// Deletes the namespace as Kubernetes does, and returns the revision at which that began.
+fn delete_namespace(server: &Server) -> i64 {
+    let began = mark_terminating(server, NAMESPACE);
+    OBJECTS[1..].iter().for_each(|(path, ..)| remove(server, path));
+    remove(server, ENCRYPTED);
+    mark_terminating(server, NAMESPACE);
+    remove(server, NAMESPACE);
+    began
+}
+
+#[test]
+fn owners_precede_dependents_and_the_namespace_follows_them() {
+    for program in [Program::Ringd, Program::Reference] {
+        let server = Server::start(program, &[]);
+        let neighbours = [
+            "namespaces/shop2",
+            "pods/shop2/a",
+            "example.com/shop/name",
+            "example.com/shop/other/name",
+        ];
+        neighbours
+            .iter()
+            .for_each(|path| _ = store(&server, path, &object("Other", path, None)));
+        create(&server);
+        let mut expected = contents(&server);
+        let began = delete_namespace(&server);
+        neighbours.iter().for_each(|path| remove(&server, path));
+        expected.retain(|pair| !pair.contains("Other"));
+
+        assert_contains(&printed(&server, REVERT), &[&format!("began at revision {began}\n")]);
+        assert_eq!(contents(&server), expected);
+        let order = [
+            OBJECTS[1].0,
+            OBJECTS[2].0,
+            OBJECTS[3].0,
+            ENCRYPTED,
+            NAMESPACE,
+            OBJECTS[8].0,
+        ];
+        let revisions = order.map(|path| find(&server, path).unwrap().0);
+        assert!(revisions.is_sorted_by(|a, b| a < b), "{revisions:?}");
+        assert_eq!(find(&server, "endpointslices/shop/web-a").unwrap().0, revisions[2]);
+        assert_contains(&printed(&server, REVERT), &["Nothing to change"]);
+    }
+}
+
+#[test]
+fn other_uid_is_kept_and_the_old_dependents_stay_deleted() {
+    let server = Server::subject(&[]);
+    create(&server);
+    delete_namespace(&server);
+    for (path, kind) in [("deployments/shop/web", "Deployment"), ("pods/shop/newer", "Pod")] {
+        store(&server, path, &object(kind, &format!("new {kind}"), None));
+    }
+    put(
+        &server,
+        &format!("/registry/{ENCRYPTED}"),
+        "k8s:enc:aescbc:v1:key:other",
+    );
+    let newer = contents(&server);
+
+    let result = run(&server, REVERT);
+    assert_contains(
+        &result.out,
+        &["web\": an object with another UID", "web-1-a\": its owners are deleted"],
+    );
+    assert_fails(result, &["not restored: 4"]);
+    assert!(newer.iter().all(|pair| contents(&server).contains(pair)));
+    assert_eq!((find(&server, OBJECTS[2].0), find(&server, OBJECTS[3].0)), (None, None));
+    assert!(find(&server, NAMESPACE).is_some());
+}
+
+#[test]
+fn owner_that_appears_after_the_plan_is_kept_and_gets_no_old_dependents() {
+    let server = Server::subject(&[]);
+    create(&server);
+    delete_namespace(&server);
+    let mut command = ringctl(&["revert", "-n", "shop", "--stage-pause=1ms", "--command-timeout=60s"]);
+    command.args(["--endpoints", &server.address()]);
+    let newer = object("Deployment", "newer", None);
+    let result = confirm_after(command, || _ = store(&server, OBJECTS[1].0, &newer));
+    assert_fails(result, &["written after revision", "not restored: 2"]);
+    assert_eq!(find(&server, OBJECTS[1].0).unwrap().1, newer);
+    assert_eq!((find(&server, OBJECTS[2].0), find(&server, OBJECTS[3].0)), (None, None));
+}
+
+#[test]
+fn deletion_in_progress_is_stopped_and_undone() {
+    let server = Server::subject(&[]);
+    create(&server);
+    store(&server, "clusterroles/r", &object("ClusterRole", "r", Some(NAMESPACE)));
+    let expected = contents(&server);
+    mark_terminating(&server, NAMESPACE);
+    let plan = printed(&server, &format!("{REVERT} --dry-run"));
+    assert_contains(&plan, &["is in progress", "clusterroles/r\": may be deleted"]);
+    mark_terminating(&server, "example.com/widgets/shop/one");
+    let mut command = ringctl(&["revert", "-n", "shop", "--stage-pause=1ms", "--command-timeout=60s"]);
+    command.args(["--endpoints", &server.address()]);
+    assert_succeeds(confirm_after(command, || remove(&server, "pods/shop/web-1-a")));
+    assert_eq!(contents(&server), expected);
+    assert!(find(&server, "pods/shop/web-1-a").unwrap().0 < find(&server, NAMESPACE).unwrap().0);
+}
+
+#[test]
+fn existing_namespace_goes_back_only_to_an_explicit_moment() {
+    let server = Server::subject(&[]);
+    let goal = create(&server);
+    for path in ["configmaps/shop/settings", "endpointslices/shop/web-a"] {
+        let (_, mut changed) = find(&server, path).unwrap();
+        changed["data"] = "changed".into();
+        store(&server, path, &changed);
+    }
+    OBJECTS[1..4].iter().for_each(|(path, ..)| remove(&server, path));
+    assert_fails(run(&server, REVERT), &["it exists", "--to-revision"]);
+
+    printed(&server, &format!("{REVERT} --to-revision {goal}"));
+    let found = |path| find(&server, path).unwrap();
+    assert_eq!(found("configmaps/shop/settings").1["data"], Value::Null);
+    assert_eq!(found("endpointslices/shop/web-a").1["data"], "changed");
+    let [deployment, replica_set, pod] = [1, 2, 3].map(|index| found(OBJECTS[index].0).0);
+    assert!(deployment == replica_set && replica_set < pod);
+
+    remove(&server, OBJECTS[3].0);
+    assert_contains(
+        &printed(&server, &format!("{REVERT} --to-revision {goal}")),
+        &["Nothing to change"],
+    );
+}
+
+#[test]
+fn affected_objects_outside_the_namespace_are_named_but_not_written() {
+    let server = Server::subject(&[]);
+    create(&server);
+    let with = |kind, uid, spec: Value| {
+        let mut object = object(kind, uid, None);
+        object["spec"] = spec;
+        object
+    };
+    let definition = "apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
+    let claim = json!({"claimRef": {"namespace": "shop", "name": "data"}});
+    let service = |uid| with("Service", uid, json!({"clusterIPs": ["10.0.0.7"]}));
+    let outside = [
+        ("persistentvolumes/v", with("PersistentVolume", "v", claim)),
+        ("clusterroles/owned", object("ClusterRole", "r", Some(NAMESPACE))),
+        ("clusterroles/unrelated", object("ClusterRole", "u", None)),
+        (definition, object("CustomResourceDefinition", "d", None)),
+    ];
+    outside
+        .iter()
+        .for_each(|(path, object)| _ = store(&server, path, object));
+    store(&server, OBJECTS[4].0, &service(OBJECTS[4].0));
+    delete_namespace(&server);
+    outside.iter().for_each(|(path, _)| remove(&server, path));
+    store(&server, "services/specs/other/taker", &service("taker"));
+
+    let report = printed(&server, REVERT);
+    let notes = [
+        "volumes/v\": the volume of claim data was deleted",
+        "owned\": was deleted with its owner",
+        "example.com\": was deleted; its custom objects",
+        "taker\": now has the cluster IP 10.0.0.7",
+    ];
+    assert_contains(&report, &notes);
+    assert!(!report.contains("unrelated") && outside.iter().all(|(path, _)| find(&server, path).is_none()));
+}
+
+#[test]
+fn compacted_deletion_is_found_in_a_backup_before_its_last_full_backup() {
+    let server = Server::subject(&[]);
+    let backup = BackupFixture::of(&server, &["--full-interval=1s"]);
+    create(&server);
+    let expected = contents(&server);
+    let began = delete_namespace(&server);
+    assert_fails(
+        run(&server, &format!("{REVERT} --to-revision {began}")),
+        &["already being deleted"],
+    );
+    assert_fails(run(&server, &format!("{REVERT} --to-revision 1")), &["did not exist"]);
+    assert_contains(
+        &printed(&server, "history /registry/namespaces/shop"),
+        &["Namespace, terminating"],
+    );
+    let last = put(&server, "/z", "");
+    backup.wait_for_revision(last);
+    compact(&server, last);
+    delete(&server, "/z");
+    backup.wait_for_metric("full_backups_total", backup.metric("full_backups_total") + 2.0);
+
+    assert_fails(run(&server, REVERT), &["compacted", "--from URL"]);
+    printed(&server, &format!("{REVERT} --from {}", backup.url));
+    assert_eq!(contents(&server), expected);
+}
+
+#[test]
+fn objects_that_own_each_other_are_restored_under_another_etcd_prefix() {
+    let server = Server::subject(&[]);
+    for (path, kind, owner) in [
+        (NAMESPACE, "Namespace", None),
+        ("configmaps/shop/a", "ConfigMap", Some("configmaps/shop/b")),
+        ("configmaps/shop/b", "ConfigMap", Some("configmaps/shop/a")),
+        ("configmaps/shop/c", "ConfigMap", Some("configmaps/shop/c")),
+    ] {
+        put(
+            &server,
+            &format!("/kubernetes.io/{path}"),
+            object(kind, path, owner).to_string(),
+        );
+    }
+    let expected = contents(&server);
+    delete(&server, "/");
+    assert_fails(run(&server, REVERT), &["/registry/namespaces/shop"]);
+    printed(&server, &format!("{REVERT} --etcd-prefix kubernetes.io/"));
+    assert_eq!(contents(&server), expected);
+}
