@@ -40,7 +40,7 @@ type Member struct {
 
 // Start starts the members with the extra flags, and waits until they are healthy.
 func Start(t *testing.T, size int, flags ...string) Cluster {
-	directory, addresses := t.TempDir(), freeAddresses(t, 2*size)
+	directory, addresses := t.TempDir(), FreeAddresses(t, 2*size)
 	var members Cluster
 	var peers []string
 	for index, address := range addresses[size:] {
@@ -70,8 +70,8 @@ func Start(t *testing.T, size int, flags ...string) Cluster {
 	return members
 }
 
-// freeAddresses uses a random loopback address. On 127.0.0.1, any connection could take a killed member's port.
-func freeAddresses(t *testing.T, count int) []string {
+// FreeAddresses uses a random loopback address. On 127.0.0.1, any connection could take a killed member's port.
+func FreeAddresses(t *testing.T, count int) []string {
 	host := fmt.Sprintf("127.%d.%d.%d", 1+rand.IntN(254), rand.IntN(256), 1+rand.IntN(254))
 	var addresses []string
 	for range count {
