@@ -100,8 +100,8 @@ impl Namespace {
 }
 
 impl RecoveryPlan {
-    /// Selects and orders the `changes` that would revert the namespace's keys. `earlier` and `current` have the keys of
-    /// [`Namespace::keys_with_context`]. With `rolls_back`, objects that exist get their earlier state too.
+    /// Selects and orders the `changes` that would revert the namespace's keys. `earlier` and `current` have the keys
+    /// of [`Namespace::keys_with_context`]. With `rolls_back`, objects that exist get their earlier state too.
     pub fn new(
         namespace: &Namespace,
         changes: Vec<KeyChange>,

@@ -107,7 +107,7 @@ fn dependents(objects: &[ObjectChange]) -> Vec<Vec<usize>> {
     dependents
 }
 
-/// Places each object after all its owners. Objects that own each other keep the positions that their other owners give.
+/// Places each object after all its owners. Objects that own each other are placed by their other owners.
 fn positions(objects: &[ObjectChange], dependents: &[Vec<usize>], namespace: Option<usize>) -> Vec<Position> {
     let initial = |(root, object): (usize, &ObjectChange)| {
         let (phase, level) = match object.metadata {

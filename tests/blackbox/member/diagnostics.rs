@@ -38,8 +38,11 @@ fn printed(server: &Server, line: &str) -> String {
 }
 
 fn json(server: &Server, line: &str) -> Value {
-    let text = printed(server, &format!("{line} -w json"));
-    serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
+    let output = command(server, &format!("{line} -w json"))
+        .output()
+        .expect("ringctl starts");
+    assert!(output.status.success(), "{output:?}");
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }
 
 /// The object in a list whose `field` is `name`; null if there is none.

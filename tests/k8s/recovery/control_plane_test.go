@@ -1,6 +1,6 @@
 // Package recovery deletes namespaces on a real control plane, and brings them back with ringctl while the controllers
-// run. It needs kube-apiserver, kube-controller-manager and kubectl in the directory KUBERNETES_BINARIES, and is skipped
-// without that variable.
+// run. It needs kube-apiserver, kube-controller-manager and kubectl in the directory KUBERNETES_BINARIES, and is
+// skipped without that variable.
 package recovery
 
 import (
@@ -152,8 +152,8 @@ type object struct {
 
 // objects returns the Namespace and its objects by kind and name.
 func (p *controlPlane) objects(namespace string) map[string]object {
-	const resources = "configmaps,controllerrevisions,deployments,endpoints,endpointslices,persistentvolumeclaims,pods," +
-		"replicasets,secrets,serviceaccounts,services,statefulsets,widgets"
+	const resources = "configmaps,controllerrevisions,deployments,endpoints,endpointslices,persistentvolumeclaims," +
+		"pods,replicasets,secrets,serviceaccounts,services,statefulsets,widgets"
 	objects := map[string]object{}
 	for _, selection := range [][]string{
 		{"get", resources, "--namespace", namespace},

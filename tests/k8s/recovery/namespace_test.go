@@ -46,7 +46,8 @@ func startWithApplications(t *testing.T, namespaces ...string) *controlPlane {
 			time.Sleep(2 * time.Second)
 			previous := before
 			before = p.objects(namespace)
-			return len(before) == applicationObjects && maps.Equal(versions(previous), versions(before)) && p.isBound(namespace)
+			isSettled := maps.Equal(versions(previous), versions(before))
+			return len(before) == applicationObjects && isSettled && p.isBound(namespace)
 		})
 	}
 	return p
@@ -59,7 +60,8 @@ func readTestdata(t *testing.T, name string) string {
 }
 
 func (p *controlPlane) deploy(namespace string) {
-	p.kubectl(strings.ReplaceAll(readTestdata(p.t, "application.yaml"), "NAMESPACE", namespace), "create", "--filename=-")
+	application := strings.ReplaceAll(readTestdata(p.t, "application.yaml"), "NAMESPACE", namespace)
+	p.kubectl(application, "create", "--filename=-")
 	owned := func(apiVersion, kind, name, owner string) {
 		uid := p.kubectl("", "get", "widget", owner, "--namespace", namespace, "--output=jsonpath={.metadata.uid}")
 		p.kubectl(fmt.Sprintf(dependent, apiVersion, kind, name, namespace, owner, uid), "create", "--filename=-")
@@ -107,14 +109,18 @@ func (p *controlPlane) requireStable(namespace string, expected map[string]objec
 func TestControlPlaneGetsDeletedNamespaceBackFromBackup(t *testing.T) {
 	p := startWithApplications(t, "shop", "shop2")
 	backup := filepath.Join(p.directory, "backup")
-	p.start(ringctl.Command(t, p.endpoint, "backup", "run", backup, "--flush-interval=100ms", "--spool-dir", p.directory))
-	p.waitUntil("there is a backup", func() bool { return ringctl.Run(t, p.endpoint, "backup", "list", backup).Code == 0 })
+	p.start(ringctl.Command(t, p.endpoint, "backup", "run", backup, "--flush-interval=100ms",
+		"--spool-dir", p.directory))
+	p.waitUntil("there is a backup", func() bool {
+		return ringctl.Run(t, p.endpoint, "backup", "list", backup).Code == 0
+	})
 	shop, other := p.objects("shop"), p.objects("shop2")
 
 	p.kubectl("", "delete", "namespace", "shop")
 	require.Empty(t, p.objects("shop"))
 	p.waitUntil("the backup has the deletion", func() bool {
-		return strings.Contains(ringctl.Output(t, p.endpoint, "history", "/registry/namespaces/shop", "--from", backup), "delete")
+		history := ringctl.Output(t, p.endpoint, "history", "/registry/namespaces/shop", "--from", backup)
+		return strings.Contains(history, "delete")
 	})
 	ringctl.Output(t, p.endpoint, "compaction", "latest")
 
@@ -135,7 +141,9 @@ func TestControlPlaneGetsTerminatingNamespaceBack(t *testing.T) {
 		`--patch={"metadata":{"finalizers":["example.com/stuck"]}}`)
 	shop := p.objects("shop")
 	p.kubectl("", "delete", "namespace", "shop", "--wait=false")
-	p.waitUntil("the deletion has begun", func() bool { return !p.succeeds("get", "deployment/web", "--namespace=shop") })
+	p.waitUntil("the deletion has begun", func() bool {
+		return !p.succeeds("get", "deployment/web", "--namespace=shop")
+	})
 
 	t.Log(ringctl.Output(t, p.endpoint, "revert", "--namespace", "shop", "--yes"))
 	p.requireStable("shop", shop)

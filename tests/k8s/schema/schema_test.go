@@ -89,7 +89,8 @@ func TestYAMLKeepsStringsAndNumbersInEveryEncoding(t *testing.T) {
 		"others":  []any{nil, true, map[string]any{}, []any{}},
 	}}
 	values := [][]byte{
-		encode(t, protobufCodec, builtIn), encode(t, cborCodec, builtIn), marshal(t, custom), encode(t, cborCodec, custom),
+		encode(t, protobufCodec, builtIn), encode(t, cborCodec, builtIn),
+		marshal(t, custom), encode(t, cborCodec, custom),
 	}
 	compareYAML(t, values, [][]byte{marshal(t, builtIn), marshal(t, builtIn), marshal(t, custom), marshal(t, custom)})
 }
@@ -110,7 +111,8 @@ func newFiller(seed int64, nilChance float64) *randfill.Filler {
 			*v = resource.MustParse([]string{"0", "2", "100m", "1Gi", "1e3"}[c.Intn(5)])
 		},
 		func(v *intstr.IntOrString, c randfill.Continue) {
-			*v = []intstr.IntOrString{{}, intstr.FromInt32(-80), intstr.FromString("80"), intstr.FromString("")}[c.Intn(4)]
+			choices := []intstr.IntOrString{{}, intstr.FromInt32(-80), intstr.FromString("80"), intstr.FromString("")}
+			*v = choices[c.Intn(len(choices))]
 		},
 	)
 }

@@ -1,7 +1,7 @@
 //! Makes sure that ringctl's own commands drop no flag silently. etcdctl's commands keep etcdctl's behaviour.
 //!
-//! These checks see only the command line. An `ETCDCTL_*` variable is meant for many commands, and applies to those that
-//! can use it.
+//! These checks see only the command line. An `ETCDCTL_*` variable is meant for many commands, and applies to those
+//! that can use it.
 
 use super::syntax::{CommandPath, ScannedArgs};
 use crate::online::commands::extension::RingdOnlyCommand;

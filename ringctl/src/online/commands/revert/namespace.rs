@@ -1,5 +1,5 @@
-//! `revert --namespace`: brings back a namespace of Kubernetes while its controllers run. `kubernetes::recovery` selects
-//! the objects, and `kubernetes::stages` explains their order.
+//! `revert --namespace`: brings back a namespace of Kubernetes while its controllers run. `kubernetes::recovery`
+//! selects the objects, and `kubernetes::stages` explains their order.
 
 use super::deletion;
 use super::past::Past;
