@@ -16,9 +16,9 @@ pub mod revert;
 pub mod run;
 mod safeguard;
 mod secret;
+mod selection;
 #[cfg(test)]
 mod simulation;
-mod selection;
 mod target;
 mod time;
 pub mod verify;

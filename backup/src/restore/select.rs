@@ -157,18 +157,17 @@ async fn select_time(
              intended one"
         ));
     }
-    candidates
-        .pop()
-        .ok_or_else(|| {
-            match periods.around(time, PeriodStart::ClockStep).last() {
+    if let Some(candidate) = candidates.pop() {
+        return Ok(candidate);
+    }
+    Err(match periods.around(time, PeriodStart::ClockStep).last() {
         Some((_, before, after)) if !is_after_end => point.refuse(&format!(
             "the backup's clock never showed this time, because it stepped from {} to {} at revision {}; restore by \
              --to-revision",
             before.last, after.first.time, after.first.revision
         )),
         _ => point.not_restorable(timelines),
-    }
-        })
+    })
 }
 
 /// Fails unless all the moments that a time can mean have the same revision and the same users.
