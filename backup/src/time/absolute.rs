@@ -3,7 +3,8 @@
 //! The text is split into words, which are told apart by their shape, so their order does not matter. A spelling that
 //! can mean two moments is refused: one without a zone, or with a date such as 01/02/2026.
 
-use chrono::{DateTime, Datelike, Month, NaiveDate, NaiveDateTime, NaiveTime, Weekday};
+use super::zone::LocalZone;
+use chrono::{DateTime, Datelike, Month, NaiveDate, NaiveTime, Weekday};
 
 const DATE_FORMATS: [&str; 7] = [
     "%Y-%m-%d", "%Y/%m/%d", "%B %d %Y", "%d %B %Y", "%d.%m.%Y", "%d %B %y", "%d-%B-%y",
@@ -40,7 +41,7 @@ const ZONES: [(i32, &str); 26] = [
     (720, "nzst"),
     (780, "nzdt"),
 ];
-/// The abbreviations without a usual offset. They are accepted only if one of their offsets is the local one.
+/// The abbreviations without a usual offset. They are accepted only on a machine whose zone has that abbreviation.
 const AMBIGUOUS_ZONES: [&str; 2] = ["cst", "ist"];
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -68,9 +69,8 @@ struct Words<'a> {
     abbreviations: Vec<&'a str>,
 }
 
-/// Returns microseconds since the Unix epoch. `is_local` says whether an offset, in seconds, is in use on this machine
-/// at a time in UTC.
-pub fn parse(text: &str, is_local: impl Fn(NaiveDateTime, i32) -> bool) -> Result<i64, InvalidTime> {
+/// Returns microseconds since the Unix epoch. `local_zone` returns this machine's zone at a time in seconds since then.
+pub fn parse(text: &str, local_zone: impl Fn(i64) -> Option<LocalZone>) -> Result<i64, InvalidTime> {
     if let Some(time) = parse_compact(text) {
         return Ok(time);
     }
@@ -87,8 +87,11 @@ pub fn parse(text: &str, is_local: impl Fn(NaiveDateTime, i32) -> bool) -> Resul
     let time = times.into_iter().flatten().next().ok_or(InvalidTime::TimeOfDay)?;
     let local = date.and_time(time).and_utc().timestamp_micros();
     let at = |offset: i32| local - i64::from(offset) * 1_000_000;
-    let is_in_use =
-        |offset| DateTime::from_timestamp_micros(at(offset)).is_some_and(|time| is_local(time.naive_utc(), offset));
+    // The offset alone proves nothing: New York in summer has that of Cuba's CDT, but there CDT means Chicago.
+    let is_in_use = |abbreviation: &str, offset| {
+        local_zone(at(offset).div_euclid(1_000_000))
+            .is_some_and(|zone| zone.offset == offset && zone.abbreviation.eq_ignore_ascii_case(abbreviation))
+    };
     words.offset(is_in_use).map(at)
 }
 
@@ -106,7 +109,7 @@ fn parse_compact(text: &str) -> Option<i64> {
 /// Converts to lower case, separates the date from the time, and drops what follows the time: Go's monotonic reading,
 /// and a zone's name in brackets.
 fn normalize(text: &str) -> String {
-    let text = text.to_ascii_lowercase();
+    let text = text.to_ascii_lowercase().replace("a.m.", "am").replace("p.m.", "pm");
     let end = [" m=", "(", "["].iter().filter_map(|suffix| text.find(suffix)).min();
     let text = &text[..end.unwrap_or(text.len())];
     let is_digit = |index: usize| text.as_bytes().get(index).is_some_and(u8::is_ascii_digit);
@@ -154,12 +157,14 @@ impl<'a> Words<'a> {
     }
 
     /// The offset from UTC in seconds. Go prints an offset and then the zone's name, which can be an offset too.
-    fn offset(&self, is_in_use: impl Fn(i32) -> bool) -> Result<i32, InvalidTime> {
+    fn offset(&self, is_in_use: impl Fn(&str, i32) -> bool) -> Result<i32, InvalidTime> {
         let offsets: Vec<_> = self.offsets.iter().map(|offset| parse_offset(offset)).collect();
         match (&offsets[..], &self.abbreviations[..]) {
             ([], []) => Err(InvalidTime::MissingZone),
             ([], [abbreviation]) => offset_of(abbreviation, is_in_use),
-            ([Some(offset)], [] | [_]) => Ok(*offset),
+            ([Some(offset)], []) => Ok(*offset),
+            // Another word must not be ignored, because it may mean "afternoon".
+            ([Some(offset)], [name]) if name.bytes().all(|byte| byte.is_ascii_alphabetic()) => Ok(*offset),
             ([Some(offset), Some(name)], []) if offset == name => Ok(*offset),
             _ => Err(InvalidTime::UnknownZone),
         }
@@ -178,12 +183,12 @@ fn parse_offset(text: &str) -> Option<i32> {
     Some(if sign == "-" { -seconds } else { seconds })
 }
 
-fn offset_of(abbreviation: &str, is_in_use: impl Fn(i32) -> bool) -> Result<i32, InvalidTime> {
+fn offset_of(abbreviation: &str, is_in_use: impl Fn(&str, i32) -> bool) -> Result<i32, InvalidTime> {
     let zones = ZONES
         .iter()
         .filter(|(_, names)| names.split(' ').any(|name| name == abbreviation));
     let offsets: Vec<i32> = zones.map(|(minutes, _)| 60 * minutes).collect();
-    match offsets.iter().find(|offset| is_in_use(**offset)) {
+    match offsets.iter().find(|offset| is_in_use(abbreviation, **offset)) {
         Some(local) => Ok(*local),
         None if AMBIGUOUS_ZONES.contains(&abbreviation) => Err(InvalidTime::AmbiguousZone),
         None => offsets.last().copied().ok_or(InvalidTime::UnknownZone),
@@ -198,7 +203,14 @@ mod tests {
     const MOMENT: i64 = 1_769_851_800_000_000;
 
     fn in_utc(text: &str) -> Result<i64, InvalidTime> {
-        parse(text, |_, offset| offset == 0)
+        in_zone(text, "UTC", 0)
+    }
+
+    fn in_zone(text: &str, abbreviation: &str, offset: i32) -> Result<i64, InvalidTime> {
+        parse(text, |_| {
+            let abbreviation = abbreviation.to_string();
+            Some(LocalZone { abbreviation, offset })
+        })
     }
 
     #[test]
@@ -221,6 +233,7 @@ mod tests {
             "Sat Jan 31 06:30:00 -03 2026",
             "Sat Jan 31 04:30:00 AM EST 2026",
             "Sat 31 Jan 2026 06:30:00 PM JST",
+            "Sat 31 Jan 2026 03:15:00 p.m. +0545",
             "Sat 31 Jan 10:30:00 CET 2026",
             "Sat, 31 Jan 2026 10:30:00 +0100",
             "Sat Jan 31 10:30:00 2026 +0100",
@@ -246,12 +259,20 @@ mod tests {
 
     #[test]
     fn abbreviation_with_several_offsets_means_the_local_one() {
-        let at = |text, local| parse(text, |_, offset| offset == local);
-        assert_eq!(at("Sat Jan 31 15:00:00 IST 2026", 19_800), Ok(MOMENT));
-        assert_eq!(at("Sat Jan 31 03:30:00 CST 2026", -21_600), Ok(MOMENT));
-        assert_eq!(at("Sat Jan 31 17:30:00 PST 2026", 28_800), Ok(MOMENT));
-        assert_eq!(at("Sat Jan 31 04:30:00 CDT 2026", 0), Ok(MOMENT));
-        assert_eq!(at("Sat Jan 31 15:00:00 IST 2026", 0), Err(InvalidTime::AmbiguousZone));
+        assert_eq!(in_zone("Sat Jan 31 15:00:00 IST 2026", "IST", 19_800), Ok(MOMENT));
+        assert_eq!(in_zone("Sat Jan 31 03:30:00 CST 2026", "CST", -21_600), Ok(MOMENT));
+        assert_eq!(in_zone("Sat Jan 31 17:30:00 PST 2026", "PST", 28_800), Ok(MOMENT));
+        assert_eq!(in_utc("Sat Jan 31 04:30:00 CDT 2026"), Ok(MOMENT));
+        assert_eq!(in_utc("Sat Jan 31 15:00:00 IST 2026"), Err(InvalidTime::AmbiguousZone));
+    }
+
+    #[test]
+    fn local_zone_with_another_abbreviation_does_not_decide() {
+        assert_eq!(in_zone("Sat Jan 31 04:30:00 CDT 2026", "EDT", -14_400), Ok(MOMENT));
+        assert_eq!(in_zone("Sat Jan 31 01:30:00 PST 2026", "CST", 28_800), Ok(MOMENT));
+        let refused = Err(InvalidTime::AmbiguousZone);
+        assert_eq!(in_zone("Sat Jan 31 03:30:00 CST 2026", "EST", -18_000), refused);
+        assert_eq!(in_zone("Sat Jan 31 15:00:00 IST 2026", "CET", 3600), refused);
     }
 
     #[test]
@@ -267,6 +288,7 @@ mod tests {
             ("2026-01-31 09:30:00 +25", InvalidTime::UnknownZone),
             ("2026-01-31 09:30:00 +01 +02", InvalidTime::UnknownZone),
             ("2026-01-31 09:30:00é", InvalidTime::UnknownZone),
+            ("2026-01-31 03:15:00 nachm. +0545", InvalidTime::UnknownZone),
             ("1207", InvalidTime::Date),
         ] {
             assert_eq!(in_utc(text), Err(error), "{text}");

@@ -1,10 +1,12 @@
 //! Wall-clock times.
 
 mod absolute;
+mod zone;
 
-use chrono::{DateTime, Local, SecondsFormat, TimeZone};
+use chrono::{DateTime, SecondsFormat};
 use std::fmt;
 use std::time::{Duration, SystemTime};
+use zone::LocalZone;
 
 /// Microseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
@@ -20,11 +22,9 @@ impl Timestamp {
         let text = text.trim();
         let parsed = match text.to_ascii_lowercase().strip_suffix("ago") {
             Some(duration) => parse_duration(&text[..duration.len()]).map(|duration| now.minus(duration)),
-            None => absolute::parse(text, |time, offset| {
-                Local.offset_from_utc_datetime(&time).local_minus_utc() == offset
-            })
-            .map(Timestamp)
-            .map_err(|error| error.to_string()),
+            None => absolute::parse(text, LocalZone::at)
+                .map(Timestamp)
+                .map_err(|error| error.to_string()),
         };
         parsed.map_err(|cause| {
             format!("{cause}; expected a time with a zone such as 2026-01-31T09:30:00Z, or one such as \"10m ago\"")

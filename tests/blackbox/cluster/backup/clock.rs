@@ -155,7 +155,12 @@ fn times_are_accepted_as_date_postgresql_and_go_print_them() {
             assert_restores(&backup, &date(zone, &[moment, format]), 5);
         }
     }
-    backup.environment.clear();
+    // Singapore has the offset of the Philippines' PST, and New York in summer that of Cuba's CDT.
+    for (local, zone) in [("SGT-8", "PST8"), ("EDT4", "CDT5")] {
+        backup.environment = vec![("TZ", local.to_string())];
+        assert_restores(&backup, &date(zone, &[moment]), 5);
+    }
+    backup.environment = vec![("TZ", "CET-1".to_string())];
     assert_fails(
         backup.restore(&["--to-time", "Sat Dec 26 16:37:31 IST 2026"]),
         &["several time zones"],
