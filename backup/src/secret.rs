@@ -7,10 +7,22 @@ const HIDDEN: &str = "[hidden]";
 const AGE_PREFIXES: [&str; 2] = ["AGE-SECRET-KEY-", "AGE-PLUGIN-"];
 /// The end of the first and the last line of a private key in PEM format.
 const PEM_LABEL: &str = "PRIVATE KEY-----";
+/// The starts of a PEM file, an age key and a file from age-keygen in base64, as a kubeconfig or a Secret holds them.
+const BASE64_PREFIXES: [&str; 3] = ["LS0TLS1CRUDJTI", "QUDFLVNFQ1JFVC1LRVK", "IYBJCMVHDGVKOI"];
+/// What precedes the secret in a PEM file's body: RSA and P-256 in their own formats; RSA, P-256, P-384 and Ed25519 in
+/// PKCS #8.
+const PEM_BODY_MARKS: [&str; 6] = [
+    "IBAAKCA",
+    "MHCCAQEE",
+    "IBADANBGKQ",
+    "MIGHAGEAMB",
+    "MIG2AGEAMB",
+    "MC4CAQAWBQ",
+];
 /// A word of this many letters and digits is taken for encoded key material, not for part of a file name.
 const ENCODED_KEY_CHARACTERS: usize = 40;
 
-/// Replaces the private keys of age and in PEM format.
+/// Replaces the private keys of age and in PEM format, also where they are encoded in base64.
 pub fn hide_private_keys(text: &str) -> Cow<'_, str> {
     let upper = text.to_ascii_uppercase();
     let (mut shown, mut done) = (String::new(), 0);
@@ -36,7 +48,16 @@ fn find_private_key(text: &str) -> Option<(usize, usize)> {
         let length = text[start..].find(PEM_LABEL).map(|length| length + PEM_LABEL.len());
         (start, length.map_or(text.len(), |length| start + length))
     });
-    age.chain(pem).min()
+    let base64 = BASE64_PREFIXES
+        .into_iter()
+        .chain(PEM_BODY_MARKS)
+        .filter_map(after)
+        .map(|start| {
+            // Line breaks are included, also as `\n` in a quoted text.
+            let length = text[start..].find(|c: char| !c.is_ascii_alphanumeric() && !"+/=\r\n\\".contains(c));
+            (start, length.map_or(text.len(), |length| start + length))
+        });
+    age.chain(pem).chain(base64).min()
 }
 
 /// Whether a text has the marks of a private key.
@@ -82,6 +103,11 @@ mod tests {
                 "open -----BEGIN EC PRIVATE KEY-----[hidden]: no",
             ),
             (&pem[..35], "-----BEGIN EC PRIVATE KEY-----[hidden]"),
+            ("open LS0tLS1CRUdJTiBF+/\nQQ==: no", "open LS0tLS1CRUdJTi[hidden]: no"),
+            ("QUdFLVNFQ1JFVC1LRVktMQ==", "QUdFLVNFQ1JFVC1LRVk[hidden]"),
+            ("IyBjcmVhdGVkOiAy", "IyBjcmVhdGVkOi[hidden]"),
+            ("open MIIEpAIBAAKCAQEA/\nQQ==: no", "open MIIEpAIBAAKCA[hidden]: no"),
+            ("MIGHAgEAMBMGByqG", "MIGHAgEAMB[hidden]"),
             ("pass its private key", "pass its private key"),
         ] {
             assert_eq!(hide_private_keys(text), expected);

@@ -38,6 +38,8 @@ fn secrets_in_arguments_and_key_files_are_not_echoed() {
     assert_hidden(&["backup", "restore", "target", "--output=x", "--to-time", OTHER_IDENTITY]);
     assert_hidden(&["backup", "run", "target", "--listen-metrics", OTHER_IDENTITY]);
     assert_hidden(&["get", "key", "--cert=keys", &format!("--key={pem}")]);
+    // A kubeconfig has the PEM file in base64.
+    assert_hidden(&["get", "key", "--cert=keys", &format!("--key=LS0tLS1CRUdJTiBF{SECRET}")]);
     assert_hidden(&["backup", "list", &format!("other://id:{SECRET}@bucket")]);
     assert_hidden(&["backup", "list", &format!("s3://bucket?secret={SECRET}")]);
     assert_hidden(&[
