@@ -5,7 +5,7 @@ use super::replay::read_segment;
 use super::{RestoreOutcome, SourceBackup};
 use crate::catalog::{BackupChain, BackupTimeline, ListedBackupFile, PointInTime, users};
 use crate::format::name::{FullBackupName, NOT_SYNCED, SegmentName};
-use crate::format::record::BackupRecord;
+use crate::format::record::{BackupRecord, RevisionRecord};
 use crate::{Result, Timestamp};
 use std::time::Duration;
 
@@ -42,8 +42,8 @@ impl RestorePlan {
             RestorePoint::Latest => chain.last.revision,
             RestorePoint::Revision(revision) => revision,
             RestorePoint::Time(time) => {
-                let (revision, unobserved) = revision_at(source, &timeline.id, &chain, &goal).await?;
-                warnings.extend(unobserved.and_then(|unobserved| unobserved.warning(revision, time)));
+                let (revision, uncertainty) = revision_at(source, &timeline.id, &chain, &goal).await?;
+                warnings.extend(uncertainty.and_then(|uncertainty| uncertainty.warning(revision, time)));
                 revision
             }
         };
@@ -94,26 +94,42 @@ impl RestorePlan {
     }
 }
 
-/// A time during which revisions may have been committed that the backup received only at its end.
-struct Unobserved {
-    from: Timestamp,
-    /// `None` if the clock period ended first.
-    to: Option<Timestamp>,
+/// Why revisions after the chosen one may have been committed before the goal's time.
+enum Uncertainty {
+    /// The backup received the revisions of this time only at its end. `to` is `None` if the clock period ended first.
+    Unobserved { from: Timestamp, to: Option<Timestamp> },
+    /// After its clock had been ahead, an early backup gave this time to all revisions until the clock reached it.
+    Frozen(Timestamp),
 }
 
-impl Unobserved {
+impl Uncertainty {
+    /// The uncertainty before `next`, the first revision with a time after the goal's.
+    fn before(next: &RevisionRecord, segment: &SegmentName) -> Uncertainty {
+        let (from, to) = (Timestamp(next.not_before), Timestamp(next.time));
+        // A poll takes time, so a running clock shows a later time after it than at its start.
+        match from == to || segment.synced == segment.sealed {
+            true => Uncertainty::Frozen(to),
+            false => Uncertainty::Unobserved { from, to: Some(to) },
+        }
+    }
+
     fn warning(&self, revision: i64, time: Timestamp) -> Option<String> {
-        let from = match self.from > NOT_SYNCED {
-            true => self.from.to_string(),
-            false => "an unknown time".to_string(),
+        let cause = match *self {
+            Uncertainty::Frozen(at) => format!("the backup's times stood still at {at} after its clock was set back"),
+            Uncertainty::Unobserved { from, .. } if time.since(from) <= UNCERTAINTY_MAX => return None,
+            Uncertainty::Unobserved { from, to } => {
+                let from = match from > NOT_SYNCED {
+                    true => from.to_string(),
+                    false => "an unknown time".to_string(),
+                };
+                let to = to.map_or("a restart or a clock step".to_string(), |to| to.to_string());
+                format!("the backup was not following the cluster from {from} to {to}")
+            }
         };
-        let to = (self.to).map_or("a restart or a clock step".to_string(), |to| to.to_string());
-        (time.since(self.from) > UNCERTAINTY_MAX).then(|| {
-            format!(
-                "the backup was not following the cluster from {from} to {to}, so revisions after {revision} may be \
-                 older than {time}; they are not included, but can be restored with --to-revision"
-            )
-        })
+        Some(format!(
+            "{cause}, so revisions after {revision} may be older than {time}; they are not included, but can be \
+             restored with --to-revision"
+        ))
     }
 }
 
@@ -123,7 +139,7 @@ async fn revision_at(
     timeline: &str,
     chain: &BackupChain,
     goal: &Goal,
-) -> Result<(i64, Option<Unobserved>)> {
+) -> Result<(i64, Option<Uncertainty>)> {
     let (mut revision, mut synced) = (chain.full.name.revision, NOT_SYNCED);
     for segment @ ListedBackupFile { name, .. } in &chain.segments {
         if goal.compare(name.sequence, name.sealed).is_le() || name.after == name.last {
@@ -132,8 +148,7 @@ async fn revision_at(
             for record in read_segment(&source.target, timeline, *segment, &source.identities).await? {
                 let BackupRecord::Revision(next) = record else { continue };
                 if goal.compare(name.sequence, Timestamp(next.time)).is_gt() && next.revision > revision {
-                    let (from, to) = (Timestamp(next.not_before), Some(Timestamp(next.time)));
-                    return Ok((revision, Some(Unobserved { from, to })));
+                    return Ok((revision, Some(Uncertainty::before(&next, name))));
                 }
                 revision = revision.max(next.revision);
             }
@@ -145,7 +160,7 @@ async fn revision_at(
             break;
         }
         if name.sequence + 1 >= goal.sequences.end {
-            return Ok((revision, Some(Unobserved { from: synced, to: None })));
+            return Ok((revision, Some(Uncertainty::Unobserved { from: synced, to: None })));
         }
     }
     Ok((revision, None))

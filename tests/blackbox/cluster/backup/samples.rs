@@ -1,8 +1,8 @@
 //! Stored samples of the backup format restore, and `backup run` continues their timelines.
 //!
-//! Both samples have the same history, with a user, a lease, a compaction and a restart of the backup, and are never
-//! regenerated. `early` was written by commit 0d3650a, and has no digests. In `periods`, the clock was a day ahead at
-//! revision 4.
+//! The samples are never regenerated. Two have the same history, with a user, a lease, a compaction and a restart of
+//! the backup: `early` was written by commit 0d3650a, and has no digests; in `periods`, the clock was a day ahead at
+//! revision 4. `frozen` is from 0d3650a too, and its clock was a day ahead for one second before revision 3.
 
 use super::harness::*;
 use crate::support::server::{Program, Server};
@@ -47,4 +47,19 @@ fn early_sample_is_not_continued_by_another_history() {
     let server = backup.serve(Program::Ringd, &["--to-revision=5"]);
     put(&server, "z", "not deleted");
     assert_eq!(continue_with(&mut backup, &server), [(2, 6), (7, 7)]);
+}
+
+#[test]
+fn restore_warns_of_the_frozen_times_of_an_early_backup() {
+    let backup = copy_of("frozen");
+    // The cluster was at revision 3 then.
+    let warning = assert_succeeds(backup.restore(&["--to-time=2026-12-29T23:29:17.238Z"])).error;
+    assert!(
+        warning.contains("stood still") && warning.contains("revisions after 2"),
+        "{warning}"
+    );
+    assert_eq!(
+        assert_succeeds(backup.restore(&["--to-time=2026-12-29T23:29:12.5Z"])).error,
+        ""
+    );
 }
