@@ -19,6 +19,8 @@ struct Moments {
     /// The last moment that can be restored whole, and its revision.
     restorable: Option<(Instant, i64)>,
     newest_full: Option<Instant>,
+    /// When the current timeline replaced another one.
+    last_break: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -70,11 +72,16 @@ impl Metrics {
         self.moments().newest_full = taken;
     }
 
+    pub fn set_last_break(&self, instant: Option<Instant>) {
+        self.moments().last_break = instant;
+    }
+
     /// Renders the metrics in the Prometheus text format.
     fn render(&self) -> String {
         let Moments {
             restorable,
             newest_full,
+            last_break,
         } = *self.moments();
         let age =
             |since: Option<Instant>| since.map_or("+Inf".into(), |since| since.elapsed().as_secs_f64().to_string());
@@ -86,6 +93,7 @@ impl Metrics {
         let moments = [
             ("age_seconds", age(restorable_at), "Time since the last moment that can be restored whole."),
             ("full_age_seconds", age(newest_full), "Time since the newest full backup."),
+            ("break_age_seconds", age(last_break), "Running time since a timeline last ended."),
             ("revision", revision.to_string(), "The revision of the last moment that can be restored whole."),
         ];
         #[rustfmt::skip]

@@ -229,6 +229,7 @@ impl<'a> BackupUploadSession<'a> {
     /// The session of a new timeline, after `previous` has ended for `reason`.
     pub fn after(context: &'a BackupProcessState, previous: &str, reason: String) -> BackupUploadSession<'a> {
         let number = name::timeline_number(previous).unwrap_or(0).saturating_add(1);
+        context.metrics.set_last_break(Some(Instant::now()));
         BackupUploadSession::new(context, name::new_timeline(number), Some(reason))
     }
 

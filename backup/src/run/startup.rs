@@ -71,6 +71,9 @@ async fn resume<'a>(context: &'a BackupProcessState, timeline: &BackupTimeline) 
     }
     let revision = position.revision;
     info!(timeline = timeline.id, revision, "resuming the timeline");
+    let since_break = (position.origin.as_ref()).map(|origin| context.clock.age_of(origin.runtime));
+    let last_break = since_break.and_then(|age| Instant::now().checked_sub(age));
+    context.metrics.set_last_break(last_break);
     let session = BackupUploadSession::new(context, timeline.id.clone(), None);
     session.update(|state| {
         state.sealed = Some(SealedPosition {

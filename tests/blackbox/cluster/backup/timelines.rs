@@ -9,6 +9,7 @@ fn compaction_that_overtakes_the_backup_leaves_a_reported_gap() {
     let server = Server::subject(&[]);
     let mut backup = BackupFixture::of(&server, &[]);
     backup.wait_for_revision(put(&server, "key", "2"));
+    assert_eq!(backup.metric("break_age_seconds"), f64::INFINITY);
     backup.stop();
     let [_, revision, last] = ["3", "4", "5"].map(|value| put(&server, "key", value));
     let physical = true;
@@ -22,6 +23,11 @@ fn compaction_that_overtakes_the_backup_leaves_a_reported_gap() {
             .contains("the cluster was compacted at revision 4, after 2")
     );
     assert_eq!(backup.metric("timeline_breaks_total"), 1.0);
+    // A counter that is 1 at its first scrape shows no increase, and a restart resets it.
+    backup.stop();
+    backup.start(&server.address(), &[]);
+    backup.wait_for_now();
+    assert!(backup.metric("break_age_seconds") < 3600.0);
     assert_eq!(backup.ranges(), [(1, 2), (5, 5)]);
     assert_fails(
         backup.restore(&["--to-revision=3"]),
