@@ -42,6 +42,8 @@ pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 pub const PROOF_PAGE_BYTES: usize = 8 << 20;
 pub const PROOF_PAGE_KEYS_MAX: usize = 16 << 10;
 pub const PROOF_PAGE_KEYS_FIRST: usize = 64;
+/// The revisions that are written during a proof are collected up to this size. The rest is read after the proof.
+pub const BACKLOG_BYTES: usize = 64 << 20;
 /// A larger difference between the progress of the wall clock and of the monotonic clock is a clock step.
 pub const CLOCK_STEP_MIN: Duration = Duration::from_millis(100);
 

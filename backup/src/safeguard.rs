@@ -7,6 +7,8 @@ pub enum Safeguard {
     KeysProof,
     /// A timeline continues only if the cluster has its users.
     UsersProof,
+    /// A compaction while the keys are read does not fail the proof.
+    Backlog,
     /// A clock step starts a new clock period.
     ClockPeriods,
     /// Objects expire by the backup's runtime, and not by the wall clock alone.

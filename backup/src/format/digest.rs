@@ -54,6 +54,10 @@ impl KeysDigest {
         self.sum = self.sum.wrapping_sub(removed.unwrap_or(0));
     }
 
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.versions.contains_key(&self.hash(&[key]))
+    }
+
     pub fn value(&self) -> String {
         format!("{:016x}", self.sum)
     }

@@ -19,8 +19,9 @@ pub trait Member {
     /// A linearizable read of the status. `compact_revision` is the last known compact revision.
     async fn status(&self, compact_revision: i64) -> Result<ClusterStatus>;
     async fn auth_status(&self) -> Result<BackedUpAuthStatus>;
-    /// Reads up to `limit` keys, from `first` on, as they were at `revision`.
-    async fn page(&self, first: &[u8], revision: i64, limit: usize) -> Result<RangeResponse>;
+    /// Reads up to `limit` keys, from `first` on, as they were at `revision`, or as they are if that is 0. Returns
+    /// `None` if the revision is compacted.
+    async fn page(&self, first: &[u8], revision: i64, limit: usize) -> Result<Option<RangeResponse>>;
     /// Returns once the member has created the watch.
     async fn watch(&self, request: WatchCreateRequest) -> Result<Box<dyn Watch>>;
     async fn leases(&self) -> Result<Vec<i64>>;

@@ -1,10 +1,12 @@
 //! Streams changes from one member at a time: watches all keys, and polls for what a watch does not show.
 
+use super::backlog::Backlog;
 use super::cluster::{Member, Watch};
 use super::journal::{Change, Interruption, Journal, Poll, check_poll};
 use super::leases::LeasePoller;
 use super::proof;
 use super::session::{BackupUploadSession, FailureLog};
+use crate::format::BackupPosition;
 use crate::limits::{POLL_INTERVAL, RECONNECT_DELAY, STALL_TIMEOUT};
 use crate::{Error, Result};
 use ringd_client::proto::WatchCreateRequest;
@@ -88,23 +90,53 @@ impl<'a> Follower<'a> {
 
     /// Starts the timeline at the member's revision, or proves that the member continues it.
     async fn attach(&self, member: &dyn Member) -> Result<&RefCell<Journal<'a>>, Interruption> {
-        let session = self.session;
-        let sealed = session.state().sealed.clone();
-        let Some(position) = sealed.map(|sealed| sealed.position) else {
-            let poll = poll(member, 0).await?;
-            let revision = poll.status.revision;
-            let keys = proof::read_keys(member, revision, &session.context.options.recipients).await?;
-            info!(timeline = session.timeline, revision, "starting a timeline");
-            return Ok(self.journal.get_or_init(|| Journal::start(session, poll, keys).into()));
+        let sealed = self.session.state().sealed.clone();
+        let (journal, backlog, poll) = match sealed {
+            Some(sealed) => self.continue_timeline(member, sealed.position).await?,
+            None => self.start_timeline(member).await?,
         };
-        let poll = poll(member, position.compact_revision).await?;
-        let proof = proof::prove(session, member, &position, &poll).await?;
+        // This poll follows the reading of the keys, so that a change of users in that time precedes the backlog.
+        check_poll(journal.borrow().position(), &poll)?;
+        journal.borrow_mut().observe(poll);
+        backlog.append_to(&mut journal.borrow_mut(), self.session)?;
+        Ok(journal)
+    }
+
+    async fn start_timeline(&self, member: &dyn Member) -> Result<(&RefCell<Journal<'a>>, Backlog, Poll)> {
+        let (session, first) = (self.session, poll(member, 0).await?);
+        let backlog = Backlog::after(first.status.revision);
+        let read = async {
+            let keys = proof::read_keys(member, &backlog, &session.context.options.recipients).await?;
+            Ok::<_, Error>((keys, poll(member, first.status.compact_revision).await?))
+        };
+        let (keys, last) = backlog.collect_during(member, read).await?;
+        info!(
+            timeline = session.timeline,
+            revision = backlog.revision,
+            "starting a timeline"
+        );
+        let journal = self.journal.get_or_init(|| Journal::start(session, first, keys).into());
+        Ok((journal, backlog, last))
+    }
+
+    async fn continue_timeline(
+        &self,
+        member: &dyn Member,
+        position: BackupPosition,
+    ) -> Result<(&RefCell<Journal<'a>>, Backlog, Poll), Interruption> {
+        let (session, backlog) = (self.session, Backlog::after(position.revision));
+        let prove = async {
+            let first = poll(member, position.compact_revision).await?;
+            let proof = proof::prove(session, member, &position, &first, &backlog).await?;
+            Ok::<_, Interruption>((first, proof, poll(member, first.status.compact_revision).await?))
+        };
+        let (first, proof, last) = backlog.collect_during(member, prove).await?;
         let journal = (self.journal).get_or_init(|| Journal::resume(session, position, proof.keys).into());
         if !proof.has_same_users {
-            journal.borrow_mut().record_auth_change(poll.auth);
+            journal.borrow_mut().record_auth_change(first.auth);
         }
-        journal.borrow_mut().observe(poll);
-        Ok(journal)
+        journal.borrow_mut().observe(first);
+        Ok((journal, backlog, last))
     }
 
     /// Keeps a watch of all keys open while the upload queue has space.

@@ -8,10 +8,11 @@ use crate::{Error, Result};
 use async_trait::async_trait;
 use ringd_client::proto::watch_request::RequestUnion;
 use ringd_client::proto::{
-    AuthStatusRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse, WatchCreateRequest,
-    WatchRequest, WatchResponse,
+    AuthStatusRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse, StatusRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use ringd_client::{Client, Method, Reason, RequestSender, ResponseStream};
+use std::cell::Cell;
 use std::path::PathBuf;
 use tokio::time::timeout;
 
@@ -19,8 +20,10 @@ const WATCH: Method = Method::read("/etcdserverpb.Watch/Watch");
 
 /// A cluster, or one member if the client has one endpoint.
 pub struct GrpcConnection {
-    pub client: Client,
-    pub spool_directory: PathBuf,
+    client: Client,
+    spool_directory: PathBuf,
+    /// The last auth status, and the raft index up to which it is known to hold.
+    known_auth: Cell<Option<(BackedUpAuthStatus, u64)>>,
 }
 
 struct GrpcWatch {
@@ -32,10 +35,8 @@ impl Cluster for GrpcConnection {
     fn connect(&self, endpoint: usize) -> Result<Box<dyn Member>> {
         let endpoints = self.client.endpoints();
         let client = self.client.with_endpoint(&endpoints[endpoint % endpoints.len()])?;
-        Ok(Box::new(GrpcConnection {
-            client: client.with_require_leader(true).with_timeout(CALL_TIMEOUT),
-            spool_directory: self.spool_directory.clone(),
-        }))
+        let client = client.with_require_leader(true).with_timeout(CALL_TIMEOUT);
+        Ok(Box::new(GrpcConnection::new(client, self.spool_directory.clone())))
     }
 }
 
@@ -68,15 +69,26 @@ impl Member for GrpcConnection {
         })
     }
 
+    /// AuthStatus is a raft entry, which every member syncs to its disk. So that an idle cluster stays idle, it is
+    /// repeated only if the log has grown by more than that entry.
     async fn auth_status(&self) -> Result<BackedUpAuthStatus> {
+        let member = self.client.call(StatusRequest {}).await.ok();
+        let index = member.map(|member| member.raft_index.max(member.raft_applied_index));
+        if let (Some((auth, valid_to)), Some(index)) = (self.known_auth.get(), index)
+            && index == valid_to
+        {
+            return Ok(auth);
+        }
         let status = self.client.call(AuthStatusRequest {}).await?;
-        Ok(BackedUpAuthStatus {
+        let auth = BackedUpAuthStatus {
             auth_revision: status.auth_revision,
             auth_enabled: status.enabled,
-        })
+        };
+        self.known_auth.set(index.map(|index| (auth, index.saturating_add(1))));
+        Ok(auth)
     }
 
-    async fn page(&self, first: &[u8], revision: i64, limit: usize) -> Result<RangeResponse> {
+    async fn page(&self, first: &[u8], revision: i64, limit: usize) -> Result<Option<RangeResponse>> {
         let request = RangeRequest {
             revision,
             limit: limit as i64,
@@ -84,7 +96,10 @@ impl Member for GrpcConnection {
             serializable: true,
             ..RangeRequest::from_key(first)
         };
-        Ok(self.client.with_timeout(STALL_TIMEOUT).get(request).await?)
+        match self.client.with_timeout(STALL_TIMEOUT).get(request).await {
+            Err(error) if error.reason() == Some(Reason::Compacted) => Ok(None),
+            response => Ok(Some(response?)),
+        }
     }
 
     async fn watch(&self, request: WatchCreateRequest) -> Result<Box<dyn Watch>> {
@@ -112,6 +127,14 @@ impl Member for GrpcConnection {
 }
 
 impl GrpcConnection {
+    pub fn new(client: Client, spool_directory: PathBuf) -> GrpcConnection {
+        GrpcConnection {
+            client,
+            spool_directory,
+            known_auth: Cell::new(None),
+        }
+    }
+
     async fn open_watch(&self, request: WatchCreateRequest) -> Result<GrpcWatch> {
         let create = WatchCreateRequest {
             fragment: true,

@@ -9,6 +9,7 @@
 //! The tasks reach the cluster, the target and the wall clock only through [`BackupProcessState`], so that the
 //! simulation can replace all three.
 
+mod backlog;
 pub(crate) mod clock;
 pub(crate) mod cluster;
 mod follower;
@@ -67,10 +68,7 @@ pub async fn run(
     if let Some(address) = options.metrics_address {
         metrics::serve(address, metrics.clone()).await?;
     }
-    let cluster = Box::new(GrpcConnection {
-        client,
-        spool_directory: options.spool_directory.clone(),
-    });
+    let cluster = Box::new(GrpcConnection::new(client, options.spool_directory.clone()));
     let context = BackupProcessState::new(cluster, target, Clock::new(Timestamp::now), options, metrics);
     run_process(&context, stop).await
 }

@@ -3,6 +3,7 @@
 //! A restored cluster can have the old ID, term and auth revision, a higher revision, and even the same last write. So
 //! the proof compares contents: every key at the timeline's last revision, and the users and roles.
 
+use super::backlog::Backlog;
 use super::cluster::Member;
 use super::journal::{Interruption, Poll, check_poll};
 use super::session::BackupUploadSession;
@@ -11,8 +12,8 @@ use crate::format::BackupPosition;
 use crate::format::digest::KeysDigest;
 use crate::limits::{PROOF_PAGE_BYTES, PROOF_PAGE_KEYS_FIRST, PROOF_PAGE_KEYS_MAX};
 use crate::safeguard::Safeguard;
-use crate::{EncryptionPublicKeys, Result};
-use ringd_client::{Code, Reason};
+use crate::{EncryptionPublicKeys, Error, Result};
+use ringd_client::Code;
 use tracing::warn;
 
 /// A member has the timeline's keys.
@@ -28,6 +29,7 @@ pub async fn prove(
     member: &dyn Member,
     position: &BackupPosition,
     poll: &Poll,
+    backlog: &Backlog,
 ) -> Result<Proof, Interruption> {
     let (revision, compact_revision) = (position.revision, poll.status.compact_revision);
     if compact_revision > revision && poll.status.cluster_id == position.cluster_id {
@@ -35,7 +37,7 @@ pub async fn prove(
         return Err(Interruption::Diverged(reason));
     }
     check_poll(position, poll)?;
-    let keys = read_keys(member, revision, &session.context.options.recipients).await?;
+    let keys = read_keys(member, backlog, &session.context.options.recipients).await?;
     if position.keys != Some(keys.value()) && Safeguard::KeysProof.is_enabled() {
         let reason = format!("revision {revision} differs from the stored one, as after a restore");
         return Err(Interruption::Diverged(reason));
@@ -44,19 +46,38 @@ pub async fn prove(
     Ok(Proof { keys, has_same_users })
 }
 
-/// Reads all keys at `revision`, in pages whose size follows that of the values.
-pub async fn read_keys(member: &dyn Member, revision: i64, recipients: &EncryptionPublicKeys) -> Result<KeysDigest> {
+/// Reads all keys at the revision that `backlog` follows, in pages whose size follows that of the values.
+///
+/// If that revision is compacted meanwhile, the remaining pages are read as they are now, and the backlog supplies the
+/// versions that have been replaced.
+pub async fn read_keys(
+    member: &dyn Member,
+    backlog: &Backlog,
+    recipients: &EncryptionPublicKeys,
+) -> Result<KeysDigest> {
     let (mut keys, mut first, mut limit) = (KeysDigest::new(recipients), vec![0], PROOF_PAGE_KEYS_FIRST);
+    let mut revision = backlog.revision;
     loop {
         let page = match member.page(&first, revision, limit).await {
-            Err(crate::Error::Client(error)) if limit > 1 && may_be_too_large(&error) => {
+            Ok(Some(page)) => page,
+            Ok(None) if revision > 0 && Safeguard::Backlog.is_enabled() => {
+                revision = 0;
+                continue;
+            }
+            Ok(None) => return Err(Error::Cluster("the current revision is compacted".to_string())),
+            Err(Error::Client(error)) if limit > 1 && may_be_too_large(&error) => {
                 limit = limit.div_ceil(16);
                 continue;
             }
-            page => page?,
+            Err(error) => return Err(error),
         };
-        page.kvs.iter().for_each(|pair| keys.put(pair));
+        let unchanged = page.kvs.iter().filter(|pair| pair.mod_revision <= backlog.revision);
+        unchanged.for_each(|pair| keys.put(pair));
         let Some(last) = page.kvs.last().filter(|_| page.more) else {
+            if revision == 0 {
+                let header = (page.header).ok_or_else(|| Error::Cluster("a response has no header".to_string()))?;
+                backlog.add_replaced(&mut keys, header.revision).await?;
+            }
             return Ok(keys);
         };
         first = [&last.key[..], &[0]].concat();
@@ -70,7 +91,7 @@ fn may_be_too_large(error: &ringd_client::Error) -> bool {
     matches!(
         error.code(),
         Code::ResourceExhausted | Code::OutOfRange | Code::DeadlineExceeded
-    ) && error.reason() != Some(Reason::Compacted)
+    )
 }
 
 /// Compares the users and roles of a member that has the auth status of `position`.

@@ -34,6 +34,8 @@ enum Action {
     Compact,
     Kill,
     RestartMember,
+    /// A reconnect, during whose proof the cluster is written and compacted.
+    CompactDuringProof,
     Partition,
     Replace,
     FailSnapshots,
@@ -43,11 +45,12 @@ enum Action {
 }
 
 /// Each seed uses a random half of these, so that no fault hides the effects of another.
-const OPTIONAL_ACTIONS: [Action; 10] = [
+const OPTIONAL_ACTIONS: [Action; 11] = [
     Action::ChangeUser,
     Action::Compact,
     Action::Kill,
     Action::RestartMember,
+    Action::CompactDuringProof,
     Action::Partition,
     Action::Replace,
     Action::FailSnapshots,
@@ -78,15 +81,7 @@ pub async fn run(seed: u64) -> Result<(), Violation> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut actions = vec![Action::Write, Action::Write, Action::Sample, Action::Sample];
     actions.extend(OPTIONAL_ACTIONS.iter().filter(|_| random.random()));
-    let mut simulation = Simulation {
-        world: Rc::new(World::new(StdRng::from_rng(&mut random)).into()),
-        storage: ModelStorage::new(Default::default(), Some(StdRng::from_rng(&mut random))),
-        random,
-        process: None,
-        samples: Vec::new(),
-        seen: SeenTimelines::default(),
-        breaks: 0,
-    };
+    let mut simulation = Simulation::new(random);
     simulation.start();
     for _ in 0..ACTIONS {
         let action = *actions.choose(&mut simulation.random).unwrap();
@@ -101,7 +96,35 @@ pub async fn run(seed: u64) -> Result<(), Violation> {
     simulation.finish().await
 }
 
+/// Compacts during every reading of the keys. The backup must start all the same, and keep its timeline.
+pub async fn run_with_compactions_during_proofs(seed: u64) -> Result<(), Violation> {
+    let mut simulation = Simulation::new(StdRng::seed_from_u64(seed));
+    (0..20).for_each(|_| simulation.write());
+    simulation.world.borrow_mut().compacts_before_pages = true;
+    simulation.start();
+    for action in [Action::RestartMember, Action::Kill, Action::RestartMember] {
+        let has_caught_up = simulation.wait_for_now(60).await;
+        ensure(has_caught_up, Check::Liveness, || "the age keeps growing".to_string())?;
+        simulation.check(false)?;
+        simulation.act(action).await;
+        simulation.heal();
+    }
+    simulation.finish().await
+}
+
 impl Simulation {
+    fn new(mut random: StdRng) -> Simulation {
+        Simulation {
+            world: Rc::new(World::new(StdRng::from_rng(&mut random)).into()),
+            storage: ModelStorage::new(Default::default(), Some(StdRng::from_rng(&mut random))),
+            random,
+            process: None,
+            samples: Vec::new(),
+            seen: SeenTimelines::default(),
+            breaks: 0,
+        }
+    }
+
     fn start(&mut self) {
         let options = Options {
             flush_interval: Duration::from_secs(2),
@@ -153,6 +176,13 @@ impl Simulation {
             Action::ChangeUser => self.world.borrow_mut().apply(Operation::random_user(&mut self.random)),
             Action::Compact => self.compact(),
             Action::RestartMember => self.world.borrow_mut().restart_member(),
+            Action::CompactDuringProof => {
+                self.world.borrow_mut().restart_member();
+                sleep(Duration::from_millis(self.random.random_range(400..800))).await;
+                self.write();
+                sleep(Duration::from_millis(self.random.random_range(0..400))).await;
+                self.compact();
+            }
             Action::Partition => _ = self.world.borrow_mut().partitioned_since.get_or_insert(Instant::now()),
             Action::FailSnapshots => self.world.borrow_mut().fails_snapshots = true,
             Action::FailTarget => self

@@ -1,7 +1,7 @@
 //! The model cluster's side of the backup's calls. As with the real client, a call reaches whichever process is
 //! serving, while a stream ends with the process that it was opened on.
 
-use super::world::{History, World};
+use super::world::{History, Operation, World};
 use crate::format::BackedUpAuthStatus;
 use crate::format::record::BucketEntry;
 use crate::limits::CALL_TIMEOUT;
@@ -13,7 +13,7 @@ use prost::Message;
 use rand::Rng;
 use ringd::mvcc::revision::Revision;
 use ringd::state::backend::names;
-use ringd_client::proto::{RangeResponse, WatchCreateRequest, WatchResponse};
+use ringd_client::proto::{RangeResponse, ResponseHeader, WatchCreateRequest, WatchResponse};
 use std::cell::{RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -30,6 +30,7 @@ struct ModelWatch {
     next: Option<i64>,
     /// How many events of that revision have been delivered in fragments.
     delivered: usize,
+    has_prev_kv: bool,
 }
 
 fn failure<T>(cause: &str) -> Result<T> {
@@ -40,6 +41,17 @@ impl ModelMember {
     async fn delay(&self, milliseconds_max: u64) {
         let delay = self.0.borrow_mut().random.random_range(1..milliseconds_max);
         sleep(Duration::from_millis(delay)).await;
+    }
+
+    /// Leaves an open watch the time to receive the writes.
+    async fn write_and_compact(&self) {
+        for _ in 0..4 {
+            let operation = Operation::random_write(&mut self.0.borrow_mut().random);
+            self.0.borrow_mut().apply(operation);
+        }
+        sleep(Duration::from_secs(3)).await;
+        let history = &mut self.0.borrow_mut().history;
+        history.compact_revision = history.revision();
     }
 
     async fn call(&self) -> Result<RefMut<'_, World>> {
@@ -81,17 +93,28 @@ impl Member for ModelMember {
         })
     }
 
-    async fn page(&self, first: &[u8], revision: i64, limit: usize) -> Result<RangeResponse> {
+    async fn page(&self, first: &[u8], revision: i64, limit: usize) -> Result<Option<RangeResponse>> {
+        // Pages are slow, so that writes and compactions fall between them.
+        self.delay(700).await;
+        if self.0.borrow().compacts_before_pages {
+            self.write_and_compact().await;
+        }
         let history = &self.call().await?.history;
-        if !(history.compact_revision..=history.revision()).contains(&revision) {
-            return failure("the revision is compacted or in the future");
+        let revision = if revision == 0 { history.revision() } else { revision };
+        if revision > history.revision() {
+            return failure("the revision is in the future");
         }
         let mut pairs = history.keys[revision as usize - 1].range(Bytes::copy_from_slice(first)..);
-        Ok(RangeResponse {
+        let page = RangeResponse {
+            header: Some(ResponseHeader {
+                revision: history.revision(),
+                ..Default::default()
+            }),
             kvs: pairs.by_ref().take(limit).map(|(_, pair)| pair.clone()).collect(),
             more: pairs.next().is_some(),
             ..Default::default()
-        })
+        };
+        Ok(Some(page).filter(|_| revision >= history.compact_revision))
     }
 
     async fn watch(&self, request: WatchCreateRequest) -> Result<Box<dyn Watch>> {
@@ -100,6 +123,7 @@ impl Member for ModelMember {
             incarnation: self.call().await?.incarnation,
             next: Some(request.start_revision).filter(|_| !request.range_end.is_empty()),
             delivered: 0,
+            has_prev_kv: request.prev_kv,
         }))
     }
 
@@ -158,6 +182,12 @@ impl ModelWatch {
         }
         let rest = &world.history.events.get(next as usize - 2)?[self.delivered..];
         response.events = rest[..rest.len().min(20)].to_vec();
+        if self.has_prev_kv && next > world.history.compact_revision {
+            let before = &world.history.keys[next as usize - 2];
+            for event in &mut response.events {
+                event.prev_kv = event.kv.as_ref().and_then(|pair| before.get(&pair.key)).cloned();
+            }
+        }
         response.fragment = response.events.len() < rest.len();
         (self.next, self.delivered) = match response.fragment {
             true => (Some(next), self.delivered + response.events.len()),

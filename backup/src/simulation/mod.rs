@@ -18,11 +18,15 @@ const SEEDS: u64 = 40;
 /// A canary fails if none of this many seeds detects it.
 const CANARY_SEEDS: u64 = 200;
 
-fn simulate(seed: u64, disabled: Option<Safeguard>) -> Result<(), Violation> {
-    DISABLED.set(disabled);
+fn on_paused_clock<T>(run: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().unwrap();
-    let result = tokio::task::LocalSet::new().block_on(&runtime, driver::run(seed));
+    tokio::task::LocalSet::new().block_on(&runtime, run)
+}
+
+fn simulate(seed: u64, disabled: Option<Safeguard>) -> Result<(), Violation> {
+    DISABLED.set(disabled);
+    let result = on_paused_clock(driver::run(seed));
     DISABLED.set(None);
     result
 }
@@ -42,6 +46,13 @@ fn backup_never_misleads_under_faults() {
         if let Err(violation) = simulate(seed, None) {
             panic!("RINGD_BACKUP_SEEDS={seed}..{}: {violation:?}", seed + 1);
         }
+    }
+}
+
+#[test]
+fn compactions_during_a_proof_neither_block_the_start_nor_end_the_timeline() {
+    for seed in 0..10 {
+        on_paused_clock(driver::run_with_compactions_during_proofs(seed)).unwrap();
     }
 }
 
@@ -66,6 +77,14 @@ fn canary_without_the_proof_of_keys_splices_histories() {
 #[test]
 fn canary_without_the_proof_of_users_claims_a_whole_backup() {
     assert_detected(Safeguard::UsersProof, Check::Age);
+}
+
+#[test]
+fn canary_without_the_backlog_never_starts_under_compactions() {
+    DISABLED.set(Some(Safeguard::Backlog));
+    let result = on_paused_clock(driver::run_with_compactions_during_proofs(0));
+    DISABLED.set(None);
+    assert_eq!(result.unwrap_err().check, Check::Liveness);
 }
 
 #[test]

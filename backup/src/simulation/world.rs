@@ -66,6 +66,8 @@ pub struct World {
     /// Since when calls time out and streams are silent, if they do.
     pub partitioned_since: Option<Instant>,
     pub fails_snapshots: bool,
+    /// Whether every read of a page is preceded by writes, and by a compaction at the last of them.
+    pub compacts_before_pages: bool,
     /// Every state that the cluster has had, with the instant from which it had it.
     pub states: Vec<(Instant, State)>,
     /// The instant of each clock step, with the time that the clock showed right after it. The first is the start.
@@ -177,6 +179,7 @@ impl World {
             incarnation: 0,
             partitioned_since: None,
             fails_snapshots: false,
+            compacts_before_pages: false,
             clock_steps: vec![(Instant::now(), EPOCH)],
             changed: Rc::default(),
         }
