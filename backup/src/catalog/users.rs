@@ -2,11 +2,21 @@
 //!
 //! Only full backups hold users. Each segment's header counts the changes so far, which shows if one came later.
 
-use super::{ListedBackupFile, PointInTime};
+use super::{BackupTimeline, ListedBackupFile, PointInTime};
 use crate::format::BackupPosition;
 use crate::format::name::{FullBackupName, SegmentName};
 use crate::format::object::BackupFileReader;
 use crate::{BackupLocation, Result};
+
+impl BackupTimeline {
+    /// If users or roles changed after the newest full backup, the last moment before that.
+    pub async fn last_moment_with_users(&self, target: &BackupLocation) -> Result<Option<PointInTime>> {
+        match self.chains().next_back() {
+            Some(chain) => last_whole_moment(target, &self.id, chain.full, &chain.segments).await,
+            None => Ok(None),
+        }
+    }
+}
 
 /// The last moment before users or roles changed, if they did in `segments`, which follow `full`.
 pub async fn last_whole_moment(

@@ -2,6 +2,7 @@
 
 use super::harness::*;
 use crate::support::server::{Program, Server};
+use ringd_client::proto::StatusRequest;
 use std::fs;
 
 #[test]
@@ -25,6 +26,10 @@ fn deleted_user_stops_the_age_and_does_not_return_unasked() {
         let texts = ["users or roles changed", "revision 2 at", "--allow-stale-users"];
         assert_fails(backup.restore(flags), &texts);
     }
+    for command in ["list", "verify"] {
+        let warning = assert_succeeds(backup.run(command, &[])).error;
+        assert!(warning.contains("restored whole is revision 2 at"), "{warning}");
+    }
     assert_succeeds(backup.restore(&["--to-revision=2"]));
     let warning = assert_succeeds(backup.restore(&["--allow-stale-users"])).error;
     assert!(warning.contains("later changes to them are missing"), "{warning}");
@@ -32,4 +37,21 @@ fn deleted_user_stops_the_age_and_does_not_return_unasked() {
     fs::create_dir(&spool).unwrap();
     backup.wait_for_now();
     assert_eq!(control(&backup.serve(Program::Ringd, &[]), "user list"), "");
+}
+
+#[test]
+fn polls_of_users_write_nothing_to_an_idle_cluster_and_miss_no_change() {
+    for program in [Program::Ringd, Program::Reference, Program::Etcd351] {
+        let server = Server::start(program, &[]);
+        let backup = BackupFixture::of(&server, &[]);
+        let raft_index = || call(&server, StatusRequest {}).raft_index;
+        wait_for("polls that write nothing", || {
+            let before = raft_index();
+            (0..3).for_each(|_| drop(backup.wait_for_now()));
+            (raft_index() == before).then_some(())
+        });
+        control(&server, "role add reader");
+        backup.wait_for_now();
+        assert_eq!(control(&backup.serve(Program::Ringd, &[]), "role list"), "reader\n");
+    }
 }

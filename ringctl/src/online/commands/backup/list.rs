@@ -7,8 +7,8 @@ use crate::online::failure::{Failure, Result, exit};
 use crate::online::terminal;
 use crate::progress::Progress;
 use crate::table::{self, Table};
-use ringd_backup::DecryptionKeys;
 use ringd_backup::catalog::{self, BackupTimeline, PointInTime};
+use ringd_backup::{BackupLocation, DecryptionKeys};
 use serde_json::json;
 
 #[derive(clap::Args)]
@@ -28,7 +28,8 @@ pub struct BackupVerifyArgs {
 impl List {
     pub async fn run(&self, invocation: &CommandContext, url: &str) -> Result {
         let is_json = extension::is_json(invocation)?;
-        report(&catalog::load(&self.target.open(url)?).await?, is_json)
+        let target = self.target.open(url)?;
+        report(&target, &catalog::load(&target).await?, is_json).await
     }
 }
 
@@ -46,12 +47,12 @@ impl BackupVerifyArgs {
         if is_encrypted && self.identities.identity.is_empty() {
             stderr_line!("Warning: only checksums were verified; pass --identity to decrypt the backup as well");
         }
-        report(&timelines, is_json)
+        report(&target, &timelines, is_json).await
     }
 }
 
 /// Prints the restorable ranges. Fails if a backup object is missing or damaged, or if nothing can be restored.
-fn report(timelines: &[BackupTimeline], is_json: bool) -> Result {
+async fn report(target: &BackupLocation, timelines: &[BackupTimeline], is_json: bool) -> Result {
     terminal::write(if is_json {
         to_json(timelines)
     } else {
@@ -60,6 +61,14 @@ fn report(timelines: &[BackupTimeline], is_json: bool) -> Result {
     for timeline in timelines {
         for step in timeline.clock_steps() {
             stderr_line!("Warning: in timeline {}, {step}", timeline.id);
+        }
+        // An unreadable object must not fail the listing. Finding those is the job of `verify`.
+        if let Ok(Some(last)) = timeline.last_moment_with_users(target).await {
+            stderr_line!(
+                "Warning: in timeline {}, users or roles changed after the newest full backup; the last moment that \
+                 can be restored whole is {last}",
+                timeline.id
+            );
         }
     }
     let mut problems: Vec<String> = timelines.iter().flat_map(BackupTimeline::problems).collect();
