@@ -6,6 +6,8 @@ use std::time::Duration;
 pub const BLOCK_BYTES: usize = 16 << 20;
 /// The size of one read from the backup target, and the minimum size of a part of an S3 upload.
 pub const TRANSFER_BYTES: usize = 16 << 20;
+/// The size of the first read from an object of which only the header is needed.
+pub const HEADER_BYTES: usize = 4 << 10;
 /// The number of backup segments that a restore fetches and decodes concurrently.
 pub const PREFETCH_SEGMENTS: usize = 8;
 /// The number of backup segments after the restore point that are searched for the TTLs of leases.
@@ -36,6 +38,24 @@ pub const INSPECTION_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// The time limit for uploading the queued backup segments after a stop signal.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The keys that prove a cluster's history are read in pages of about this size, and of at most this many keys.
+pub const PROOF_PAGE_BYTES: usize = 8 << 20;
+pub const PROOF_PAGE_KEYS_MAX: usize = 16 << 10;
+pub const PROOF_PAGE_KEYS_FIRST: usize = 64;
+/// The revisions that are written during a proof are collected up to this size. The rest is read after the proof.
+pub const BACKLOG_BYTES: usize = 64 << 20;
+/// A larger difference between the progress of the wall clock and of the monotonic clock is a clock step.
+pub const CLOCK_STEP_MIN: Duration = Duration::from_millis(100);
+
+/// An S3 request fails if it makes no progress for this long.
+pub const S3_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// An S3 request up to this size is sent within the stall timeout on any usable link.
+pub const S3_SMALL_REQUEST_BYTES: usize = 16 << 10;
+/// The wait for the response to an upload doubles after each timeout, at most this often.
+pub const S3_RESPONSE_DOUBLINGS_MAX: u32 = 6;
+/// The number of attempts for one part of an S3 upload, before the whole upload starts again.
+pub const S3_PART_ATTEMPTS: usize = 3;
+
 pub const METRICS_CONNECTIONS: usize = 16;
 pub const METRICS_REQUEST_BYTES: u64 = 16 << 10;
 pub const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,3 +67,5 @@ pub const REVERT_BATCH_KEYS: usize = 100;
 pub const REVERT_BATCH_BYTES: usize = 512 << 10;
 /// The number of attempts for a transaction whose outcome is unknown.
 pub const REVERT_ATTEMPTS: usize = 3;
+/// The number of keys in one page of a read without values, which finds the keys that match a pattern.
+pub const KEYS_ONLY_PAGE_KEYS: u32 = 10_000;
