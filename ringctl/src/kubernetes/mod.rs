@@ -9,6 +9,7 @@ pub mod object;
 mod protobuf;
 pub mod recovery;
 mod schema;
+mod served;
 pub mod stages;
 pub mod stored;
 mod wire;

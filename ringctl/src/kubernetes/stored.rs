@@ -3,7 +3,7 @@
 use super::limits::{DecodeError, VALUE_BYTES_MAX};
 use super::schema::{OBJECT_META, SCHEMA};
 use super::wire::WireMessage;
-use super::{cbor, protobuf, yaml};
+use super::{cbor, protobuf, served, yaml};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ringd::proto::keys::printable;
 use serde_json::{Value, json};
@@ -123,15 +123,25 @@ impl Documents {
     }
 }
 
+/// Reports the values that documents did not show in full, because kubectl skips the comments that say so.
+pub fn warn_of_incomplete(count: usize) {
+    if count > 0 {
+        stderr_line!("Warning: values that cannot be shown in full: {count}; comments give the reasons");
+    }
+}
+
 /// Returns a value as YAML, and whether that shows all of it. An object that cannot be decoded becomes a comment, so
 /// that kubectl never applies a part of it.
 pub fn render(bytes: &[u8]) -> (String, bool) {
     let comment = |text: String| (format!("# {text} ({} bytes)\n", bytes.len()), false);
     match StoredValue::decode(bytes) {
-        StoredValue::Object { object, unknown_fields } => {
-            let notes = unknown_fields
-                .iter()
-                .map(|field| format!("# omitted: unknown {field}\n"));
+        StoredValue::Object {
+            mut object,
+            unknown_fields,
+        } => {
+            let conversion = served::convert(&mut object).map(|stored| format!("# converted from {stored}\n"));
+            let omissions = (unknown_fields.iter()).map(|field| format!("# omitted: unknown {field}\n"));
+            let notes = conversion.into_iter().chain(omissions);
             let text = notes.collect::<String>() + &yaml::to_string(&object);
             (text, unknown_fields.is_empty())
         }

@@ -185,6 +185,7 @@ func TestControlPlaneAcceptsYAMLOfStoredValues(t *testing.T) {
 	require.NotContains(t, documents, "# omitted")
 	for _, key := range []string{
 		"deployments/shop/web", "statefulsets/shop/db", "services/specs/shop/web", "example.com/widgets/shop/parent",
+		"apiextensions.k8s.io/customresourcedefinitions/widgets.example.com",
 	} {
 		documents := ringctl.Output(t, p.endpoint, "get", "/registry/"+key, "-w", "yaml")
 		specs := func() string { return p.kubectl(documents, "get", "--filename=-", "--output=jsonpath={..spec}") }

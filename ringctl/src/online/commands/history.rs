@@ -77,6 +77,7 @@ impl History {
         };
         written?;
         terminal::write(printer.end())?;
+        stored::warn_of_incomplete(printer.incomplete);
         if printer.count == 0 {
             let hint = if self.prefix {
                 ""
@@ -111,6 +112,8 @@ struct HistoryPrinter {
     /// With `--diff`, the last value of each key that exists.
     previous: Option<HashMap<Vec<u8>, Vec<u8>>>,
     count: usize,
+    /// The number of values that `-w yaml` did not show in full.
+    incomplete: usize,
 }
 
 impl HistoryPrinter {
@@ -122,6 +125,7 @@ impl HistoryPrinter {
             format,
             previous: shows_diffs.then(HashMap::new),
             count: 0,
+            incomplete: 0,
         })
     }
 
@@ -135,6 +139,7 @@ impl HistoryPrinter {
                 let details = format!("{} at revision {}{time}", kind_of(entry), entry.revision);
                 let mut documents = Documents::default();
                 documents.push(entry.key, &details, entry.value);
+                self.incomplete += documents.incomplete;
                 documents.text
             }
             (_, diff) => {

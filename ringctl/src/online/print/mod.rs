@@ -17,7 +17,7 @@ pub use member::{MemberList, MembershipChange};
 
 use super::failure::{Failure, Result};
 use super::terminal;
-use crate::kubernetes::stored::Documents;
+use crate::kubernetes::stored::{self, Documents};
 use crate::table::Table;
 use json::JsonObjectBuilder;
 use prost::Message;
@@ -103,10 +103,7 @@ impl Printer {
             Format::Protobuf => output.protobuf(),
             Format::Table => output.table().map(|table| table.render().into_bytes()),
             Format::Yaml => output.yaml().map(|documents| {
-                // kubectl skips the comments that say so.
-                if let count @ 1.. = documents.incomplete {
-                    stderr_line!("Warning: values that cannot be shown in full: {count}; comments give the reasons");
-                }
+                stored::warn_of_incomplete(documents.incomplete);
                 documents.text.into_bytes()
             }),
         };

@@ -1,6 +1,6 @@
 //! Prints the plan and the outcome of a revert, and asks for the confirmation.
 
-use crate::kubernetes::stored::Documents;
+use crate::kubernetes::stored::{self, Documents};
 use crate::online::failure::{Failure, Result};
 use crate::online::{go, terminal};
 use ringd_backup::revert::{KeyChange, RevertOutcome, SkipReason};
@@ -85,6 +85,7 @@ impl PlanReport<'_> {
         for (key, _) in self.skipped {
             documents.push(key, "skip", None);
         }
+        stored::warn_of_incomplete(documents.incomplete);
         let summary: String = self.summary().iter().map(|line| format!("# {line}\n")).collect();
         format!("{}---\n{summary}", documents.text)
     }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::support::cli::CliProgram;
 use prost::encoding::{WireType, encode_key, encode_varint};
+use serde_json::{Value, json};
 
 fn field(number: u32, content: impl AsRef<[u8]>) -> Vec<u8> {
     let mut encoded = Vec::new();
@@ -138,4 +139,48 @@ fn truncated_and_altered_objects_never_crash_the_decoder() {
     }
     let documents = printed(&server, "history /a -w yaml");
     assert_eq!(documents.lines().filter(|line| *line == "---").count(), 2 * valid.len());
+}
+
+#[test]
+fn history_and_revert_warn_of_values_that_kubectl_would_skip() {
+    let server = Server::subject(&[]);
+    put(&server, "/a", "k8s:enc:aescbc:v1:key:ciphertext");
+    delete(&server, "/a");
+    for line in ["history /a", "revert --key /a --to-revision=2 --dry-run"] {
+        let result = assert_succeeds(run(&server, &format!("{line} -w yaml")));
+        assert_contains(&result.error, &["cannot be shown in full: 1"]);
+    }
+}
+
+#[test]
+fn custom_resource_definition_is_printed_in_the_served_version() {
+    let server = Server::subject(&[]);
+    let print = |version: &str, spec: Value| {
+        let version = format!("apiextensions.k8s.io/{version}");
+        let object = json!({"apiVersion": version, "kind": "CustomResourceDefinition", "spec": spec});
+        put(&server, "/a", object.to_string());
+        let text = printed(&server, "get /a -w yaml");
+        text[text.find("apiVersion").unwrap()..].to_string()
+    };
+    let stored = json!({
+        "version": "a",
+        "versions": [{"name": "a", "additionalPrinterColumns": [{"JSONPath": ".x"}]}, {"name": "b"}],
+        "validation": {"openAPIV3Schema": {}},
+        "conversion": {"strategy": "Webhook", "webhookClientConfig": {}, "conversionReviewVersions": ["v1"]},
+    });
+    let schema = json!({"openAPIV3Schema": {}});
+    let served = json!({
+        "versions": [
+            {"name": "a", "additionalPrinterColumns": [{"jsonPath": ".x"}], "schema": schema},
+            {"name": "b", "schema": schema},
+        ],
+        "conversion": {"strategy": "Webhook", "webhook": {"clientConfig": {}, "conversionReviewVersions": ["v1"]}},
+    });
+    assert_eq!(print("v1beta1", stored), print("v1", served));
+    for malformed in [
+        json!(1),
+        json!({"versions": [1, []], "validation": 1, "conversion": []}),
+    ] {
+        print("v1beta1", malformed);
+    }
 }
