@@ -1,6 +1,7 @@
 //! The identity and the owners of a stored object.
 
 use super::stored::StoredValue;
+use chrono::{DateTime, Utc};
 use serde_json::Value;
 
 pub struct Metadata {
@@ -38,6 +39,17 @@ impl Metadata {
             owners: owners.collect(),
         })
     }
+}
+
+/// The latest time in an object's metadata. This version was written then or later, since not every write records one.
+pub fn last_recorded_time(object: &Value) -> Option<DateTime<Utc>> {
+    let metadata = &object["metadata"];
+    // With a grace period, the deletion's timestamp is in the future.
+    let has_grace = metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) != 0;
+    let deletion = (!has_grace).then_some(&metadata["deletionTimestamp"]);
+    let updates = items(&metadata["managedFields"]).iter().map(|entry| &entry["time"]);
+    let times = updates.chain([&metadata["creationTimestamp"]]).chain(deletion);
+    times.filter_map(|time| time.as_str()?.parse().ok()).max()
 }
 
 /// The items of a list; none if the value is something else.

@@ -1,14 +1,15 @@
 //! `history`: the revisions of a key or a prefix, from the cluster or from a backup.
 
 use super::backup::RestorePointFlags;
-use crate::kubernetes::object::Metadata;
-use crate::kubernetes::stored::{self, Documents};
+use crate::kubernetes::object::{Metadata, last_recorded_time};
+use crate::kubernetes::stored::{self, Documents, StoredValue};
 use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
 use crate::online::print::Format;
 use crate::online::{go, terminal};
 use crate::table::size;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use chrono::SecondsFormat;
 use ringd::proto::keys::printable;
 use ringd_backup::KeySelection;
 use ringd_backup::history::{self, HistoryEntry, HistoryExtent, HistorySummary};
@@ -187,13 +188,18 @@ fn row([revision, time, kind, size, key]: [&str; 5]) -> String {
 
 fn to_row(entry: HistoryEntry<'_>) -> String {
     let mut key = go::quote(entry.key);
-    if let Some(object) = entry.value.and_then(Metadata::read) {
+    let object = entry.value.and_then(|value| StoredValue::decode(value).into_object());
+    if let Some(object) = object.as_ref().and_then(Metadata::of) {
         key += &format!("  {}", printable(object.kind.as_bytes()));
         if let Some(time) = object.terminating_since {
             key += &format!(", terminating ({})", printable(time.as_bytes()));
         }
     }
-    let time = entry.time.map_or("-".to_string(), |time| time.to_string());
+    let time = match (entry.time, object.as_ref().and_then(last_recorded_time)) {
+        (Some(time), _) => time.to_string(),
+        (None, Some(time)) => format!(">={}", time.to_rfc3339_opts(SecondsFormat::Secs, true)),
+        (None, None) => "-".to_string(),
+    };
     let size = entry.value.map_or("-".to_string(), |value| size(value.len() as u64));
     row([&entry.revision.to_string(), &time, kind_of(entry), &size, &key])
 }

@@ -1,7 +1,7 @@
 //! Tests of `ringctl history`.
 
 use super::*;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The revision, kind and key of each row.
 fn rows(text: &str) -> Vec<String> {
@@ -91,4 +91,28 @@ fn backup_history_continues_after_a_damaged_segment_and_fails() {
     let result = run(&server, &format!("history /a --from {}", backup.url));
     assert_eq!(rows(&result.out), ["2 create /a", "4 update /a", "5 update /a"]);
     assert_fails(result, &["the history is incomplete", "is corrupt"]);
+}
+
+#[test]
+fn cluster_history_bounds_the_time_of_an_object_by_its_metadata() {
+    let server = Server::subject(&[]);
+    let time = |minute: u32| format!("2026-01-31T09:{minute}:00Z");
+    let metadata = json!({"uid": "a", "creationTimestamp": time(10)});
+    let mut object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata});
+    put(&server, "/a", object.to_string());
+    for (field, value) in [
+        (
+            "managedFields",
+            json!([{"time": time(20)}, {"time": "invalid"}, {"time": time(15)}]),
+        ),
+        ("deletionTimestamp", json!(time(30))),
+        ("deletionGracePeriodSeconds", json!(30)),
+    ] {
+        object["metadata"][field] = value;
+        put(&server, "/a", object.to_string());
+    }
+    let text = printed(&server, "history /a");
+    let times = text.lines().skip(1).filter_map(|line| line.split_whitespace().nth(1));
+    let expected = [10, 20, 30, 20].map(|minute| format!(">={}", time(minute)));
+    assert_eq!(Vec::from_iter(times), expected);
 }
