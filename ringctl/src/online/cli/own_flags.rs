@@ -116,6 +116,7 @@ fn check_output_flags(command: &str, scanned: &ScannedArgs) -> Result {
         ("revert" | "backup run" | "member replace", format) if format != "simple" => {
             format!("{command} does not support --write-out={format}")
         }
+        ("backup restore", "table") => "backup restore does not support --write-out=table".to_string(),
         ("top", "json") if scanned.has("limit") => "--limit does not apply to --write-out=json".to_string(),
         _ => return Ok(()),
     };

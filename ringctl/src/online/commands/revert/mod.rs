@@ -101,6 +101,8 @@ impl Revert {
             None if self.exact_key.iter().any(|key| key.is_empty()) => "--key is empty".to_string(),
             None => return Ok(None),
             Some(_) if has_keys => "--namespace cannot be combined with --prefix or --key".to_string(),
+            // A negative duration is parsed as zero.
+            Some(_) if self.stage_pause.is_zero() => "--stage-pause must be positive".to_string(),
             Some(name) if !is_namespace_name(name) => {
                 format!(
                     "invalid --namespace {}: expected one name of a-z, 0-9 and -",

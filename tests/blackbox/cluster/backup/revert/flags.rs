@@ -44,6 +44,8 @@ const CASES: &[(&str, i32, &str)] = &[
     ("revert --prefix=/a --namespace=a", 128, "cannot be combined"),
     ("revert -n a -n b", 128, "--namespace is given more than once"),
     ("revert -n a,b", 128, "invalid --namespace"),
+    ("revert -n a --stage-pause=-1s", 128, "must be positive"),
+    ("backup restore URL --output=FILE.1 -w table", 4, "does not support"),
     ("history /a --timeline=1", 128, "--timeline needs --from"),
     ("history /a -w fields", 4, "prints only"),
     ("history /a --from=URL --user=ann:secret", 0, "--user has no effect"),
