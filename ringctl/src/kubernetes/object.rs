@@ -13,6 +13,8 @@ pub struct Metadata {
 }
 
 pub struct Owner {
+    pub kind: String,
+    pub name: String,
     pub uid: String,
     pub is_controller: bool,
 }
@@ -28,6 +30,8 @@ impl Metadata {
         let metadata = &object["metadata"];
         let owners = items(&metadata["ownerReferences"]).iter().filter_map(|owner| {
             Some(Owner {
+                kind: text(&owner["kind"]).unwrap_or_default(),
+                name: text(&owner["name"]).unwrap_or_default(),
                 uid: text(&owner["uid"])?,
                 is_controller: owner["controller"] == true,
             })

@@ -3,15 +3,24 @@
 //! Unlike the revert of a prefix, this deletes nothing, because deleting a key would bypass its object's finalizers.
 
 use super::keys::{Registry, SERVICES};
-use super::object::Metadata;
+use super::object::{Metadata, Owner};
 use super::stages::{self, ObjectChange, Stage};
+use super::stored::StoredValue;
 use ringd_backup::KeySelection;
 use ringd_backup::revert::{CurrentKeys, KeyChange, Listing};
 use ringd_client::Bytes;
 use std::collections::{HashMap, HashSet};
 
-/// Objects of these kinds record where something runs or is stored, so an older version would be false.
-const LIVE_STATE_KINDS: [&str; 4] = ["Endpoints", "Lease", "PersistentVolumeClaim", "Pod"];
+/// Objects of these kinds record where something runs or is stored, so an older version would be false. A Job that
+/// has completed since would run again.
+const LIVE_STATE_KINDS: [&str; 6] = [
+    "Endpoints",
+    "Job",
+    "Lease",
+    "PersistentVolumeClaim",
+    "Pod",
+    "ResourceClaim",
+];
 /// A running controller has replaced objects of these kinds under other names.
 const GENERATED_KINDS: [&str; 2] = ["EndpointSlice", "Pod"];
 
@@ -97,6 +106,28 @@ impl Namespace {
             None => NamespacePhase::Active,
         })
     }
+
+    /// Returns an owner of the earlier Namespace if all its owners are deleted or terminating. The garbage collector
+    /// would then delete the Namespace again.
+    pub fn lost_owner(&self, (earlier, current): (&Listing, &CurrentKeys)) -> Option<Owner> {
+        let mut owners = Metadata::read(&earlier.get(self.key().as_bytes())?.value)?.owners;
+        let may_exist = |owner: &Owner| {
+            let suffix = format!("/{}", owner.name);
+            let mut candidates = current.keys.iter().filter(|(key, _)| {
+                let is_cluster_scoped = self.registry.parse(key).is_some_and(|key| key.namespace.is_none());
+                is_cluster_scoped && key.ends_with(suffix.as_bytes())
+            });
+            candidates.any(|(_, pair)| match Metadata::read(&pair.value) {
+                Some(now) => now.uid == owner.uid && now.terminating_since.is_none(),
+                None => matches!(StoredValue::decode(&pair.value), StoredValue::Encrypted(_)),
+            })
+        };
+        if owners.iter().any(may_exist) {
+            None
+        } else {
+            owners.pop()
+        }
+    }
 }
 
 impl RecoveryPlan {
@@ -146,6 +177,10 @@ impl RecoveryPlan {
         omitted.sort_by(|a, b| a.0.cmp(&b.0));
         let stages = stages::arrange(objects, namespace.key().as_bytes());
         RecoveryPlan { stages, omitted }
+    }
+
+    pub fn count_losses(&self) -> usize {
+        self.omitted.iter().filter(|(_, omission)| omission.is_loss()).count()
     }
 
     /// The writes, in their order.

@@ -61,11 +61,13 @@ pub fn arrange(objects: Vec<ObjectChange>, namespace_key: &[u8]) -> Vec<Stage> {
     let positions = positions(&objects, &dependents, namespace);
     let mut stages: BTreeMap<(Phase, usize), BTreeMap<Option<usize>, Vec<ObjectChange>>> = BTreeMap::new();
     for (index, (object, Position { phase, level, root })) in objects.into_iter().zip(positions).enumerate() {
+        // After an interrupted recovery the owner exists already, and its dependent is at level 0.
+        let is_owned = (object.metadata.as_ref()).is_some_and(|metadata| !metadata.owners.is_empty());
         let (stage, group) = match phase {
             Phase::Owners if namespace.is_none() && level <= 1 => {
                 ((phase, 0), Some(root).filter(|root| !dependents[*root].is_empty()))
             }
-            Phase::Owners if level > 0 && dependents[index].is_empty() => ((Phase::Leaves, 0), None),
+            Phase::Owners if is_owned && dependents[index].is_empty() => ((Phase::Leaves, 0), None),
             _ => ((phase, level), None),
         };
         let group = stages.entry(stage).or_default().entry(group).or_default();

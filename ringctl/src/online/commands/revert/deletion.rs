@@ -7,6 +7,7 @@ use crate::online::failure::{Failure, Result};
 use ringd_backup::history::{self, HistoryEntry, HistoryExtent, HistorySummary};
 use ringd_backup::restore::RestorePoint;
 use ringd_backup::{KeySelection, Timestamp};
+use ringd_client::Client;
 use std::ops::ControlFlow;
 
 /// The deletions in the history of a Namespace's key.
@@ -51,6 +52,11 @@ pub async fn select_moment(past: &mut Past, namespace: &Namespace) -> Result<Vec
     if let Some(gap) = summary.gaps.iter().find(|gap| gap.last_revision >= revision) {
         return Err(unknown(&format!("{}; use --to-revision", gap.cause)));
     }
+    if past.backup.is_some() && is_deleted_again(&past.client, namespace, &deletions).await? {
+        return Err(unknown(
+            "the backup ends before its last deletion; wait for the next flush, leave out --from, or use --to-revision",
+        ));
+    }
     past.goal = RestorePoint::Revision(revision - 1);
     if let Some(backup) = &mut past.backup {
         backup.timeline = summary.timeline;
@@ -66,6 +72,14 @@ pub async fn select_moment(past: &mut Past, namespace: &Namespace) -> Result<Vec
         ));
     }
     Ok(notes)
+}
+
+/// Whether the cluster shows a later deletion than the last one in a backup, which lags behind or has stopped.
+async fn is_deleted_again(client: &Client, namespace: &Namespace, in_backup: &Deletions) -> Result<bool> {
+    let (key, mut in_cluster) = (KeySelection::key(namespace.key()), Deletions::default());
+    history::read_cluster(client, &key, None, &mut |entry| in_cluster.visit(entry)).await?;
+    let last = |deletions: &Deletions| deletions.starts.last().map(|(revision, _)| *revision);
+    Ok((in_backup.is_active && !in_cluster.is_active) || last(&in_cluster) > last(in_backup))
 }
 
 async fn read_deletions(past: &Past, key: &KeySelection) -> Result<(Deletions, HistorySummary)> {
@@ -90,7 +104,8 @@ fn explain_absence(deletions: &Deletions, summary: &HistorySummary, namespace: &
     match (&summary.timeline, summary.gaps.last()) {
         (_, Some(gap)) => gap.cause.clone(),
         (Some(_), _) if deletions.is_active => {
-            "it exists at the end of the backup; wait for the next flush, or use --to-revision or --to-time".to_string()
+            let remedy = "wait for the next flush, leave out --from, or use --to-revision or --to-time";
+            format!("it exists at the end of the backup; {remedy}")
         }
         (None, _) if deletions.is_active => "it exists; to go back anyway, use --to-revision or --to-time".to_string(),
         (Some(timeline), _) => format!("timeline {timeline} has no version of {key} from before a deletion"),

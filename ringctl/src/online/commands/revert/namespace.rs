@@ -10,6 +10,7 @@ use crate::kubernetes::recovery::{Namespace, NamespacePhase, Omission, RecoveryP
 use crate::kubernetes::stages::{ObjectChange, Stage};
 use crate::online::failure::{Failure, Result};
 use crate::online::{go, terminal};
+use ringd::proto::keys::printable;
 use ringd_backup::restore::RestorePoint;
 use ringd_backup::revert::{
     CurrentKeys, KeyChange, LeasePolicy, Listing, RevertOutcome, RevertPlan, RevertWriter, SkipReason,
@@ -70,9 +71,8 @@ impl NamespaceRevert {
         let mut plan = self.plan(&earlier).await?;
         notes.extend(self.notes(&plan, &earlier));
         if !self.propose(&plan, earlier.revision, notes).await? {
-            let losses = plan.recovery.omitted.iter().filter(|(_, omission)| omission.is_loss());
-            let losses = losses.filter(|_| !self.reporter.is_dry_run).count();
-            return report::conclude(Vec::from_iter(describe_losses(losses)).as_slice());
+            let losses = describe_losses(plan.recovery.count_losses());
+            return report::conclude(losses.filter(|_| !self.reporter.is_dry_run).as_slice());
         }
         if self.namespace.phase(&plan.current) == Some(NamespacePhase::Terminating) {
             let stopped = async {
@@ -109,6 +109,17 @@ impl NamespaceRevert {
         let (client, namespace) = (&self.past.client, &self.namespace);
         let current = CurrentKeys::read(client, &namespace.keys_with_context()).await?;
         let states = (&earlier.keys, &current);
+        if namespace.phase(&current) != Some(NamespacePhase::Active)
+            && let Some(owner) = namespace.lost_owner(states)
+        {
+            return Err(Failure::error(format!(
+                "Kubernetes would delete namespace {} again, because its owner, {} {}, is deleted; first restore that \
+                 with `ringctl revert --key`",
+                namespace.name,
+                printable(owner.kind.as_bytes()),
+                go::quote(&owner.name),
+            )));
+        }
         let RevertPlan { changes, mut skipped } =
             RevertPlan::new(client, &namespace.keys(), states, self.leases).await?;
         skipped.retain(|(key, _)| earlier.keys.contains_key(key));
@@ -137,6 +148,10 @@ impl NamespaceRevert {
             .iter()
             .map(|(key, note)| format!("check  {}: {note}", go::quote(key)));
         let mut notes: Vec<String> = affected.collect();
+        // In a long plan, the lines of these objects are not shown.
+        if let count @ 1.. = plan.recovery.count_losses() {
+            notes.push(format!("Objects that cannot be restored: {count}"));
+        }
         let mut unreadable = plan.recovery.objects().filter(|object| object.metadata.is_none());
         let is_data = |object: &ObjectChange| {
             let key = self.namespace.registry.parse(&object.change.key);

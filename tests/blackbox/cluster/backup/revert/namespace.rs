@@ -128,6 +128,7 @@ fn other_uid_is_kept_and_the_old_dependents_stay_deleted() {
         &result.out,
         &["web\": an object with another UID", "web-1-a\": its owners are deleted"],
     );
+    assert_contains(&result.out, &["Objects that cannot be restored: 4\nReverting"]);
     assert_fails(result, &["not restored: 4"]);
     assert!(newer.iter().all(|pair| contents(&server).contains(pair)));
     assert_eq!((find(&server, OBJECTS[2].0), find(&server, OBJECTS[3].0)), (None, None));
@@ -275,4 +276,97 @@ fn objects_that_own_each_other_are_restored_under_another_etcd_prefix() {
     assert_fails(run(&server, REVERT), &["/registry/namespaces/shop"]);
     printed(&server, &format!("{REVERT} --etcd-prefix kubernetes.io/"));
     assert_eq!(contents(&server), expected);
+}
+
+#[test]
+fn backup_that_ends_before_the_last_deletion_does_not_undo_an_earlier_one() {
+    // The backup ends before or after the namespace was created again.
+    for has_second_namespace in [false, true] {
+        let server = Server::subject(&[]);
+        let mut backup = BackupFixture::of(&server, &[]);
+        create(&server);
+        delete_namespace(&server);
+        let recreate = || store(&server, NAMESPACE, &object("Namespace", "second", None));
+        if has_second_namespace {
+            recreate();
+        }
+        backup.wait_for_revision(put(&server, "/z", ""));
+        backup.stop();
+        recreate();
+        mark_terminating(&server, NAMESPACE);
+        remove(&server, NAMESPACE);
+        if has_second_namespace {
+            compact(&server, put(&server, "/z", ""));
+        }
+        let result = run(&server, &format!("{REVERT} --from {}", backup.url));
+        assert_fails(result, &["ends before its last deletion"]);
+        assert_eq!(contents(&server), ["/z="]);
+    }
+}
+
+#[test]
+fn namespace_whose_owner_is_deleted_waits_for_that_owner() {
+    const TENANT: &str = "example.com/tenants/team";
+    // A deletion in the foreground removes the owner last, and one in the background first.
+    for is_foreground in [false, true] {
+        let server = Server::subject(&[]);
+        create(&server);
+        let mut owned = object("Namespace", NAMESPACE, None);
+        owned["metadata"]["ownerReferences"] = json!([{"kind": "Tenant", "name": "team", "uid": TENANT}]);
+        store(&server, NAMESPACE, &owned);
+        let goal = store(&server, TENANT, &object("Tenant", TENANT, None));
+        let expected = contents(&server);
+        if !is_foreground {
+            remove(&server, TENANT);
+        }
+        delete_namespace(&server);
+        remove(&server, TENANT);
+
+        assert_fails(run(&server, REVERT), &["its owner, Tenant \"team\", is deleted"]);
+        assert!(contents(&server).is_empty());
+        printed(
+            &server,
+            &format!("revert --key /registry/{TENANT} --to-revision {goal} --yes"),
+        );
+        printed(&server, REVERT);
+        assert_eq!(contents(&server), expected);
+    }
+}
+
+#[test]
+fn second_run_after_an_interruption_writes_endpoint_slices_with_their_pods() {
+    let server = Server::subject(&[]);
+    create(&server);
+    let expected = contents(&server);
+    delete_namespace(&server);
+    let mut command = ringctl(&[
+        "revert",
+        "-n",
+        "shop",
+        "-y",
+        "--stage-pause=1h",
+        "--command-timeout=60s",
+    ]);
+    command.args(["--endpoints", &server.address()]);
+    let mut first = command.stdout(Stdio::null()).spawn().unwrap();
+    wait_for("the first stage", || find(&server, "services/specs/shop/web"));
+    first.kill().unwrap();
+    first.wait().unwrap();
+
+    printed(&server, REVERT);
+    assert_eq!(contents(&server), expected);
+    let [pod, slice] = [3, 5].map(|index| find(&server, OBJECTS[index].0).unwrap().0);
+    assert_eq!(pod, slice);
+}
+
+#[test]
+fn job_that_has_completed_since_is_not_rolled_back() {
+    let server = Server::subject(&[]);
+    create(&server);
+    let mut job = object("Job", "job", None);
+    let goal = store(&server, "jobs/shop/migration", &job);
+    job["status"] = json!({"succeeded": 1});
+    store(&server, "jobs/shop/migration", &job);
+    printed(&server, &format!("{REVERT} --to-revision {goal}"));
+    assert_eq!(find(&server, "jobs/shop/migration").unwrap().1, job);
 }
