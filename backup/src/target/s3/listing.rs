@@ -1,9 +1,20 @@
-//! Removes foreign keys from an S3 listing before the S3 client parses it.
+//! Validates an S3 listing and removes foreign keys from it, before the S3 client parses it.
 //!
 //! S3 allows any key, but the client fails a whole listing for one with `//`, `..` or a control character. None of
 //! those can be a backup object.
 
 use object_store::path::Path;
+
+/// Whether a response is a listing that is complete or can be continued. The client takes any other XML, such as a
+/// proxy's maintenance page, for an empty bucket, and a backup would then start its timelines anew beside the old ones.
+pub fn is_valid(response: &[u8]) -> bool {
+    let response = String::from_utf8_lossy(response);
+    // Compatible servers differ in the exact name of the root element.
+    let last_tag = response.rsplit_once('<').map(|(_, tag)| tag.trim_end());
+    let is_truncated = split_element(&response, "IsTruncated").is_some_and(|(_, text, _)| text == "true");
+    last_tag.is_some_and(|tag| tag.contains("List") && (tag.starts_with('/') || tag.ends_with("/>")))
+        && (!is_truncated || response.contains("<NextContinuationToken>"))
+}
 
 /// Returns the XML of a ListObjectsV2 response without the entries that the client cannot represent exactly.
 pub fn without_foreign_keys(response: &[u8]) -> String {

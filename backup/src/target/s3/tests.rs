@@ -72,6 +72,26 @@ async fn foreign_keys_are_left_out_of_listings() {
     assert_eq!(bucket.list("t").await.unwrap(), expected);
 }
 
+#[tokio::test]
+async fn response_that_is_no_whole_listing_is_not_an_empty_bucket() {
+    for (body, is_valid) in [
+        ("<html><body>maintenance</body></html>", false),
+        ("<Error><Code>InternalError</Code></Error>", false),
+        (
+            "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>",
+            false,
+        ),
+        (
+            "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>\n",
+            true,
+        ),
+        ("<ListBucketResult/>", true),
+    ] {
+        let bucket = bucket(move |connection, _| respond(connection, 200, body));
+        assert_eq!(bucket.folders().await.is_ok(), is_valid, "{body}");
+    }
+}
+
 #[test]
 fn requests_have_no_limit_on_their_duration() {
     let timeout = transport::default_options().get_config_value(&ClientConfigKey::Timeout);

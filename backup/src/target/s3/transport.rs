@@ -75,7 +75,7 @@ impl HttpService for Transport {
             false => self.with_read_timeout.execute(request).await?,
         };
         match (response.status().is_success(), token) {
-            (true, _) if is_listing => rewrite(response, listing::without_foreign_keys).await,
+            (true, _) if is_listing => filter_listing(response).await,
             // S3 quotes the session token in some errors, and the client puts their text into its own.
             (false, Some(token)) => {
                 let token = String::from_utf8_lossy(token.as_bytes());
@@ -125,6 +125,17 @@ impl Transport {
 fn stalled(limit: Duration) -> HttpError {
     let cause = io::Error::other(format!("the upload stalled: no response within {limit:?}"));
     HttpError::new(HttpErrorKind::Timeout, cause)
+}
+
+async fn filter_listing(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let (parts, body) = response.into_parts();
+    let body = body.bytes().await?;
+    if !listing::is_valid(&body) {
+        let cause = io::Error::other("the response is not a whole S3 listing; check the endpoint and any proxy");
+        return Err(HttpError::new(HttpErrorKind::Decode, cause));
+    }
+    let body = Bytes::from(listing::without_foreign_keys(&body));
+    Ok(HttpResponse::from_parts(parts, body.into()))
 }
 
 async fn rewrite(response: HttpResponse, change: impl FnOnce(&[u8]) -> String) -> Result<HttpResponse, HttpError> {
