@@ -265,7 +265,11 @@ impl LogCore {
         let members = self.state.members();
         let node = self.replica.node_ref();
         Status {
-            leader: node.leader(),
+            // Calls that require a leader are admitted by the published one, which outlasts a brief election.
+            leader: match node.leader() {
+                0 => self.raft_status().leader(),
+                leader => leader,
+            },
             is_leader: node.is_leader(),
             is_established_leader: self.leadership.is_established_leader(),
             is_learner: node.conf_state().learners.contains(&node.id()),

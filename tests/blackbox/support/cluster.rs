@@ -129,6 +129,22 @@ impl Cluster {
                 panic!("{problem}\n{}", member.log());
             }
         }
+        self.wait_for_features();
+    }
+
+    /// Gives a cluster of ringd members a moment to turn on its features, so that this proposal races with no test.
+    fn wait_for_features(&self) {
+        let is_started_ringd = |member: &Server| member.program() == Program::Ringd && member.is_started();
+        if self.members.len() < 2 || !self.members.iter().all(is_started_ringd) {
+            return;
+        }
+        let deadline = Instant::now() + Duration::from_secs(2);
+        let is_off = |metrics: String| metrics.contains(r#"ringd_cluster_feature_enabled{name="failover"} 0"#);
+        for member in &self.members {
+            while member.http_body("/metrics").is_ok_and(is_off) && Instant::now() < deadline {
+                thread::sleep(Duration::from_millis(20));
+            }
+        }
     }
 
     /// The client addresses of all members.
