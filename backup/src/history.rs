@@ -32,7 +32,7 @@ pub enum HistoryExtent {
     SinceLastFullBackup,
 }
 
-/// What a history lacks.
+/// The gaps in a history.
 #[derive(Default)]
 pub struct HistorySummary {
     /// Before this revision, the history has only the last version of each key that then existed.

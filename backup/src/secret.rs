@@ -9,7 +9,7 @@ const AGE_PREFIXES: [&str; 2] = ["AGE-SECRET-KEY-", "AGE-PLUGIN-"];
 const PEM_LABEL: &str = "PRIVATE KEY-----";
 /// The starts of a PEM file, an age key and a file from age-keygen in base64, as a kubeconfig or a Secret holds them.
 const BASE64_PREFIXES: [&str; 3] = ["LS0TLS1CRUDJTI", "QUDFLVNFQ1JFVC1LRVK", "IYBJCMVHDGVKOI"];
-/// What precedes the secret in a PEM file's body: RSA and P-256 in their own formats; RSA, P-256, P-384 and Ed25519 in
+/// The prefixes of a private key's PEM body: RSA and P-256 in their own formats; RSA, P-256, P-384 and Ed25519 in
 /// PKCS #8.
 const PEM_BODY_MARKS: [&str; 6] = [
     "IBAAKCA",

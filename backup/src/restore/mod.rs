@@ -22,7 +22,7 @@ use plan::RestorePlan;
 use replay::{ReplayedBackupItem, replay};
 use std::path::Path;
 
-/// What a restore does if users or roles changed after the full backup that it uses.
+/// A restore's policy if users or roles changed after the full backup that it uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StaleUsers {
     Refuse,

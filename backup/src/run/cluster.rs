@@ -1,4 +1,4 @@
-//! What a backup needs from a cluster. `grpc` implements it for real members, and the simulation for a model.
+//! The backup's interface to a cluster. `grpc` implements it for real members, and the simulation for a model.
 
 use crate::Result;
 use crate::format::BackedUpAuthStatus;

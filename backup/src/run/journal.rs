@@ -32,7 +32,7 @@ impl<E: Into<Error>> From<E> for Interruption {
     }
 }
 
-/// What a poll that began at `started` read.
+/// The result of a poll that began at `started`.
 #[derive(Clone, Copy)]
 pub struct Poll {
     pub started: Instant,

@@ -1,6 +1,6 @@
 //! Parses a date and time as other tools print it: RFC 3339 and 2822, PostgreSQL, Go, `date`, git and JavaScript.
 //!
-//! The text is split into words, which are told apart by their shape, so their order does not matter. A spelling that
+//! The text is split into words, which are classified by their shape, so their order does not matter. A spelling that
 //! can mean two moments is refused: one without a zone, or with a date such as 01/02/2026.
 
 use super::zone::LocalZone;

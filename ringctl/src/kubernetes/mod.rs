@@ -1,4 +1,4 @@
-//! What ringctl knows about Kubernetes: how the apiserver names and encodes its objects, and how they depend on each
+//! Kubernetes' storage conventions: how the apiserver names and encodes its objects, and how they depend on each
 //! other. Nothing here contacts a cluster.
 
 mod cbor;

@@ -141,7 +141,7 @@ impl WriteBackpressure {
         *shortest_wait = Some(shortest_wait.map_or(waited, |shortest| shortest.min(waited)));
     }
 
-    /// Starts measuring anew if the leader has changed: writes that waited for an election say nothing about the log.
+    /// Restarts the measurement if the leader has changed, because the wait for an election is not log latency.
     pub fn set_leader(&mut self, leader: u64, now: Duration) {
         if leader != 0 && std::mem::replace(&mut self.leader, leader) != leader {
             (self.current_limit, self.is_stalled) = (self.limits.count, false);

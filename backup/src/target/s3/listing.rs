@@ -6,7 +6,7 @@
 use object_store::path::Path;
 
 /// Whether a response is a listing that is complete or can be continued. The client takes any other XML, such as a
-/// proxy's maintenance page, for an empty bucket, and a backup would then start its timelines anew beside the old ones.
+/// proxy's maintenance page, for an empty bucket, and a backup would then number its timelines from 1 again.
 pub fn is_valid(response: &[u8]) -> bool {
     let response = String::from_utf8_lossy(response);
     // Compatible servers differ in the exact name of the root element.

@@ -80,7 +80,7 @@ pub struct SimulatedCluster {
     pub(super) report: ClusterRunStats,
 }
 
-/// What a run exercises.
+/// The kind of faults and members in a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scenario {
     RandomFaults,

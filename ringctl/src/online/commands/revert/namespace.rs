@@ -49,7 +49,7 @@ struct Plan {
     skipped: Vec<(Bytes, SkipReason)>,
 }
 
-/// What has been written so far.
+/// The results of the stages written so far.
 #[derive(Default)]
 struct Progress {
     outcome: RevertOutcome,

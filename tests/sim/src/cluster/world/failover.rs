@@ -20,7 +20,7 @@ enum Fault {
     FollowerDiskStalled,
     /// Too many disks are stalled for anything to commit.
     QuorumDisksStalled,
-    /// Fewer voters than a quorum are told that the living leader is gone.
+    /// Fewer voters than a quorum get a false report that the leader is gone.
     FalseReports,
 }
 
