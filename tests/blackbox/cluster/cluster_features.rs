@@ -23,19 +23,11 @@ const FAILOVER: &str = r#"ringd_cluster_feature_enabled{name="failover"}"#;
 /// Keeps the log short, so that a lagging member soon needs a snapshot.
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
 
-/// The sum of a member's series that start with `series`.
-pub fn metric(cluster: &Cluster, member: usize, series: &str) -> u64 {
-    let metrics = cluster.members[member].http_body("/metrics").unwrap_or_default();
-    let lines = metrics.lines().filter(|line| line.starts_with(series));
-    let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-    values.sum::<f64>() as u64
-}
-
 /// Waits until these members report the feature `failover` as on, or as off.
 pub fn await_failover(cluster: &Cluster, members: &[usize], is_on: bool) {
     let deadline = Instant::now() + CLUSTER_TIMEOUT;
     for member in members {
-        while metric(cluster, *member, FAILOVER) != u64::from(is_on) {
+        while cluster.sum_series(*member, FAILOVER) != u64::from(is_on) {
             assert!(Instant::now() < deadline, "failover is not {is_on} on member {member}");
             thread::sleep(Duration::from_millis(20));
         }
@@ -86,7 +78,7 @@ fn feature_arrives_in_a_snapshot() {
     }
     cluster.members[2].restart();
     block_on(cluster.settle());
-    assert!(metric(&cluster, 2, "etcd_network_snapshot_receive_success") > 0);
+    assert!(cluster.sum_series(2, "etcd_network_snapshot_receive_success") > 0);
     await_failover(&cluster, &[2], true);
 }
 
@@ -101,7 +93,7 @@ fn feature_is_off_while_etcd_is_a_member() {
     };
     let added: pb::MemberAddResponse = call(&cluster, MEMBER_ADD, &add);
     assert_eq!(
-        metric(&cluster, 0, FAILOVER),
+        cluster.sum_series(0, FAILOVER),
         0,
         "the addition's own entry turns it off"
     );

@@ -9,7 +9,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::cluster_features::{await_failover, metric};
+use super::cluster_features::await_failover;
 use crate::support::{
     block_on,
     cluster::{CLUSTER_TIMEOUT, Cluster},
@@ -141,11 +141,7 @@ async fn outlast(clients: Clients) {
 }
 
 fn changes_by(cluster: &Cluster, cause: &str) -> u64 {
-    metric(
-        cluster,
-        SURVIVOR,
-        &format!("ringd_leader_changes_total{{cause=\"{cause}\"}}"),
-    )
+    cluster.sum_series(SURVIVOR, &format!("ringd_leader_changes_total{{cause=\"{cause}\"}}"))
 }
 
 fn three_members() -> Cluster {

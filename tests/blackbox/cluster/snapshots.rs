@@ -46,15 +46,7 @@ async fn write(client: &mut FailoverClient, round: &str) {
 
 /// How many snapshots this member has sent, by its metrics.
 fn sent_by(cluster: &Cluster, member: usize) -> u64 {
-    sum_series(cluster, member, "etcd_network_snapshot_send_success{")
-}
-
-/// The sum of the series whose names start with `series`.
-fn sum_series(cluster: &Cluster, member: usize, series: &str) -> u64 {
-    let metrics = cluster.members[member].http_body("/metrics").expect("metrics");
-    let lines = metrics.lines().filter(|line| line.starts_with(series));
-    let counts = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-    counts.sum::<f64>() as u64
+    cluster.sum_series(member, "etcd_network_snapshot_send_success{")
 }
 
 /// The third member is down while the others write, compact and delete. It then catches up and can lead.
@@ -288,7 +280,7 @@ fn watches_continue_across_a_snapshot() {
         let end = always.await.expect_err("it never ends by itself");
         assert!(end.is_cancelled(), "{end}");
         assert_eq!(watcher.keys, expected);
-        let received = sum_series(&cluster, 2, "etcd_network_snapshot_receive_success{");
+        let received = cluster.sum_series(2, "etcd_network_snapshot_receive_success{");
         assert!(received >= 2, "{received} counted; a restore must not reset it");
         let read: pb::RangeResponse = channel.call(RANGE, &get_prefix("watched/")).await.expect("a response");
         assert_eq!(read.count, 40);
@@ -304,7 +296,7 @@ fn snapshots_are_received_one_at_a_time() {
     let member = &cluster.members[0];
     let begun = begin_snapshot(&member.peer_address(), &header);
     let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    while sum_series(&cluster, 0, "etcd_network_snapshot_receive_inflights_total{") == 0 {
+    while cluster.sum_series(0, "etcd_network_snapshot_receive_inflights_total{") == 0 {
         assert!(Instant::now() < deadline, "it is not received: {}", member.log());
         std::thread::sleep(Duration::from_millis(10));
     }

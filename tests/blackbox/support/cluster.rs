@@ -147,6 +147,14 @@ impl Cluster {
         }
     }
 
+    /// The sum of a member's series whose names start with `series`.
+    pub fn sum_series(&self, member: usize, series: &str) -> u64 {
+        let metrics = self.members[member].http_body("/metrics").expect("metrics");
+        let lines = metrics.lines().filter(|line| line.starts_with(series));
+        let counts = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+        counts.sum::<f64>() as u64
+    }
+
     /// The client addresses of all members.
     pub fn addresses(&self) -> Vec<String> {
         self.members.iter().map(Server::address).collect()
