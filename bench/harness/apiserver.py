@@ -66,7 +66,7 @@ def selected(only: tuple[str, ...]) -> list[Topology]:
 
 def new_group(comparison: Comparison, name: str) -> Json:
     """The empty results of a group of Kubernetes workloads: ringd, ringd on epoll and the newest etcd."""
-    group = {"servers": [OURS, OURS_ON_EPOLL, comparison.results["references"][-1]], "workloads": {}}
+    group = {"servers": [OURS, OURS_ON_EPOLL, *comparison.results["references"][-1:]], "workloads": {}}
     comparison.results[name] = group
     return group
 
@@ -74,6 +74,8 @@ def new_group(comparison: Comparison, name: str) -> Json:
 def mutual_tls_obstacle(comparison: Comparison) -> str | None:
     if not shutil.which("openssl"):
         return "openssl is not installed"
+    if not comparison.results["references"]:
+        return None
     version = comparison.results["servers"][comparison.results["references"][-1]]["version"]
     return "TLS 1.3 needs etcd 3.6 or newer" if tuple(map(int, version.split(".")[:2])) < (3, 6) else None
 

@@ -5,9 +5,9 @@ durability, in rounds A B A B A B. That the work was really done is checked on e
 nothing failed. Without --etcd the reference is etcd 3.7.5, built from its Go module; --quick and --full add etcd 3.5.1
 from PyPI.
 
-Without options it measures what PERF.md shows, in about an hour. The groups can run separately: --only apiserver,
---only objects, --only leader-faults, --only small. A group runs its default workloads, marked with * below, or with
---full all of them.
+Without options it measures what PERF.md shows, in about 80 minutes. The groups can run separately: --only apiserver,
+--only objects, --only everyday, --only neighbours, --only leader-faults, --only small. A group runs its default
+workloads, marked with * below, or with --full all of them.
 
 What comes out, in target/compare/<time>/: report.html, tables.md, results.json, and hdr/ with each run's latencies.
 Ends with 1 when a check failed.
@@ -25,7 +25,8 @@ import subprocess
 import sys
 import time
 
-from . import apiserver, grpc, leader_faults, network, objects, publish, replica, report, scenarios, tables
+from . import apiserver, everyday, grpc, leader_faults, neighbours, network, objects, publish, replica, report
+from . import scenarios, tables
 from .figures import OURS, OURS_ON_EPOLL, ROUNDS_MIN, SECONDS_MIN
 from .machine import ROOT, TARGET, Failure, command_line, disk, memory_bytes, results_folder
 from .object_runs import Extent, ObjectRuns
@@ -48,6 +49,9 @@ def listed(workloads):
 def parse():
     epilog = f"{apiserver.NAME}: " + ", ".join(f"{each.name}*" for each in apiserver.TOPOLOGIES)
     epilog += f"\n{objects.NAME}: {listed(objects.WORKLOADS)}"
+    epilog += f"\n{everyday.NAME}: {listed(everyday.WORKLOADS)}"
+    epilog += f"\n{neighbours.NAME}: " + ", ".join(f"{neighbours.NAME}-{each}*" for each in neighbours.TOPOLOGIES)
+    epilog += "; for one case, append " + ", ".join(f"-{each.calls}" for each in neighbours.FLOODS)
     epilog += f"\n{leader_faults.NAME}: " + ", ".join(f"{each.workload}*" for each in leader_faults.CLIENTS)
     epilog += f"\n{scenarios.SMALL_NAME}: the groups " + ", ".join(stage.name for stage in scenarios.STAGES)
     epilog += "".join(f"\n{stage.name}: {listed(stage.scenarios)}" for stage in scenarios.STAGES)
@@ -68,6 +72,7 @@ def parse():
     parser.add_argument(
         "--etcd", action="append", type=pathlib.Path, metavar="PATH", help="a reference; may be repeated"
     )
+    parser.add_argument("--no-etcd", action="store_true", help="ringd alone, for the groups everyday and neighbours")
     parser.add_argument("--seconds", type=float, help="of each run (10)")
     parser.add_argument("--rounds", type=int, help="of each server in turn (3)")
     parser.add_argument("--keys", type=int, help="at most so many keys or pods")
@@ -102,6 +107,9 @@ def parse():
     names |= {f"{each.name}-curve" for stage in scenarios.STAGES for each in stage.curves}
     names |= {f"{each.name}-sweep" for each in scenarios.SWEEPS} | {scenarios.FAILOVER_NAME} | objects.NAMES
     names |= {replica.NAME, scenarios.SMALL_NAME} | apiserver.NAMES | leader_faults.NAMES
+    names |= everyday.NAMES | neighbours.NAMES
+    if arguments.no_etcd and (arguments.etcd or not set(arguments.only or [""]) <= everyday.NAMES | neighbours.NAMES):
+        parser.error("--no-etcd needs --only with workloads of everyday or neighbours, and excludes --etcd")
     if replica.NAME in arguments.only and (len(arguments.only) > 1 or arguments.tls):
         parser.error(f"--only {replica.NAME} prints a table of its own: run it alone, and without --tls")
     for name in arguments.only:
@@ -164,6 +172,8 @@ def build_apiserver_bench(arguments, settings):
 
 def references(arguments):
     """The programs to compare with."""
+    if arguments.no_etcd:
+        return []
     if arguments.etcd:
         return [path.resolve() for path in arguments.etcd]
     old, new = TARGET / "etcd-3.5.1/etcd", TARGET / "reference/reference"
@@ -248,13 +258,16 @@ def write(results, output):
 
 
 def compare_kubernetes(comparison, apiserver_bench):
-    """Runs the groups apiserver, objects and leader-faults, whose time does not count against the minutes of the rest."""
+    """Runs all groups but small values. Their time does not count against the minutes of the rest."""
     settings, began = comparison.settings, time.monotonic()
     if apiserver_bench and (topologies := apiserver.selected(settings.only)):
         apiserver.run(comparison, apiserver_bench, topologies, settings.rounds, settings.seconds)
-    if workloads := objects.selected(settings.only, settings.form):
-        extent = Extent(settings.seconds, settings.rounds, settings.keys, settings.form == "quick")
-        ObjectRuns(comparison, extent, apiserver_bench).run(workloads)
+    extent = Extent(settings.seconds, settings.rounds, settings.keys, settings.form == "quick")
+    for group in (objects, everyday):
+        if workloads := group.selected(settings.only, settings.form):
+            ObjectRuns(comparison, extent, apiserver_bench, group.NAME).run(workloads)
+    if cases := neighbours.selected(settings.only, settings.form):
+        neighbours.run(comparison, cases, extent)
     if apiserver_bench and (faults := leader_faults.selected(settings.only)):
         client = apiserver_bench.with_name("steady-client")
         # Its client has no TLS; and a benchmark that was given by its path may come without it.

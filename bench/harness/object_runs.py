@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from . import apiserver, cloud, figures, grpc, objects
+from . import apiserver, cloud, everyday, figures, grpc, objects
 from .certificates import mutual_tls
 from .cluster import Cluster
 from .figures import Json
@@ -35,6 +35,7 @@ QUICK_FLAGS = ("--streams", "4", "--heartbeat-rate", "20")
 READ_SECONDS_MAX, OVERRUN_SECONDS_MAX = 120, 900
 # They measure restarts, and share one loaded data directory for each server.
 STORED = (objects.STORE, objects.IMPORT)
+ON_THREE_MEMBERS = (objects.CLUSTER, objects.CLOUD, *everyday.WORKLOADS)
 
 
 @dataclass(frozen=True)
@@ -57,11 +58,15 @@ class Extent:
 
 
 class ObjectRuns:
-    """Measures ringd, ringd on epoll and the last reference in turn, into `comparison.results["objects"]`."""
+    """Measures ringd, ringd on epoll and the last reference in turn, into `comparison.results[group]`."""
 
-    def __init__(self, comparison: Comparison, extent: Extent, apiserver_bench: pathlib.Path | None) -> None:
+    def __init__(
+        self, comparison: Comparison, extent: Extent, apiserver_bench: pathlib.Path | None, group: str = objects.NAME
+    ) -> None:
         self.comparison, self.extent, self.apiserver_bench = comparison, extent, apiserver_bench
-        self.group = apiserver.new_group(comparison, objects.NAME)
+        self.group = apiserver.new_group(comparison, group)
+        if group == everyday.NAME:
+            self.group["servers"] = objects.without_epoll(self.group["servers"])
         self.reference = self.group["servers"][-1]
         self.floor = pathlib.Path(comparison.loader).with_name("floor")
         self.proxy = pathlib.Path(comparison.loader).with_name("delay_proxy")
@@ -104,7 +109,7 @@ class ObjectRuns:
                     pass
             except NotAvailable as lack:
                 return str(lack)
-        return apiserver.mutual_tls_obstacle(self.comparison) if workload in (objects.CLUSTER, objects.CLOUD) else None
+        return apiserver.mutual_tls_obstacle(self.comparison) if workload in ON_THREE_MEMBERS else None
 
     def record(self, workload: Workload, name: str, about: Json, measure: Callable[[], Json]) -> None:
         """One run. A failure is a failed check, and the other runs go on."""
@@ -161,7 +166,7 @@ class ObjectRuns:
         return dict(json.loads(run.stdout))
 
     def measure_load(self, workload: Workload, name: str, directory: pathlib.Path) -> Json:
-        extent, is_cluster = self.extent, workload in (objects.CLUSTER, objects.CLOUD)
+        extent, is_cluster = self.extent, workload in ON_THREE_MEMBERS
         arguments = (name, self.comparison.programs[name], directory, self.comparison.loader)
         with contextlib.ExitStack() as stack:
             if is_cluster:

@@ -4,7 +4,7 @@ import dataclasses
 from dataclasses import dataclass
 
 from . import figures
-from .figures import SCALES, Figure, Table
+from .figures import OURS_ON_EPOLL, SCALES, Figure, Table
 from .figures import Json as Json
 
 NAME = "objects"
@@ -123,6 +123,10 @@ NAMES = {NAME, *(workload.name for workload in WORKLOADS)}
 def selected(only: tuple[str, ...], form: str) -> list[Workload]:
     has_group = not only or NAME in only
     return [each for each in WORKLOADS if each.name in only or has_group and (each.is_default or form != "default")]
+
+
+def without_epoll(servers: list[str]) -> list[str]:
+    return [name for name in servers if name != OURS_ON_EPOLL]
 
 
 def shown(value: float | None, unit: str) -> str:

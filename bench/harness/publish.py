@@ -8,9 +8,11 @@ from dataclasses import dataclass, field
 
 from . import (
     apiserver,
+    everyday,
     figures,
     headlines,
     leader_faults,
+    neighbours,
     network,
     objects,
     scenarios,
@@ -24,7 +26,7 @@ from .machine import ROOT, TARGET, Failure
 
 COMMAND_HEADINGS = ["command", "commit", "rounds", "cores busy before", "checks that hold"]
 # The groups that keep their workloads in a part of the results of their own.
-GROUPS = (apiserver.NAME, leader_faults.NAME, objects.NAME)
+GROUPS = (apiserver.NAME, leader_faults.NAME, objects.NAME, everyday.NAME, neighbours.NAME)
 # The tables of docs/measurements.md, by a string that only their command contains.
 OWN_TABLES = {
     "--tls": "Calls with TLS",
@@ -77,6 +79,8 @@ def run_refusal(results: Json) -> str | None:
         return "a smoke test or a debug build"
     if results["machine"].get("network") != network.ISOLATED:
         return "not measured in a network namespace of its own, with cubic"
+    if results.get("references") == [] and "scenarios" in results:
+        return "a comparison without etcd"
     return None
 
 

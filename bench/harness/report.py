@@ -120,7 +120,7 @@ def tile(value, text):
 
 def tile_values(results):
     measured, stored = summary.figures(results), summary.stored(results)
-    for name, metric, text in TILES:
+    for name, metric, text in TILES if results["references"] else ():
         found = measured.get(name, {}) if name else stored
         first = results["references"][0]
         ratio = summary.ratio(found.get(results["ours"], {}), found.get(first, {}), metric)

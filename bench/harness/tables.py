@@ -1,6 +1,6 @@
 """The figures of one run, as text for the terminal and as Markdown."""
 
-from . import apiserver, leader_faults, objects, summary
+from . import apiserver, everyday, leader_faults, neighbours, objects, summary
 from .scenarios import METRICS, OF_SOME
 from .summary import reached
 
@@ -192,7 +192,7 @@ def markdown_table(headings, lines):
 
 
 def kubernetes_tables(results):
-    groups = (apiserver, leader_faults, objects)
+    groups = (apiserver, leader_faults, objects, everyday, neighbours)
     return [table for group in groups if group.NAME in results for table in group.tables(results[group.NAME])]
 
 

@@ -4,6 +4,7 @@
 mod channel;
 mod control_plane;
 mod flags;
+mod flow;
 mod kubernetes;
 mod load;
 mod noise;
@@ -27,6 +28,7 @@ fn main() -> ExitCode {
         let usage = match name.starts_with("watch") {
             true => watch::USAGE,
             false if name == control_plane::SCENARIO => control_plane::USAGE,
+            false if name == flow::SCENARIO => flow::USAGE,
             false if is_objects => objects::USAGE,
             false => scenario::USAGE,
         };
@@ -36,6 +38,9 @@ fn main() -> ExitCode {
     }
     if name == control_plane::SCENARIO {
         return control_plane::main(std::env::args().skip(2));
+    }
+    if name == flow::SCENARIO {
+        return flow::main(std::env::args().skip(2));
     }
     if is_objects {
         return objects::main(&name, std::env::args().skip(2));

@@ -38,6 +38,7 @@ scenarios (random keys and unary calls unless stated otherwise):
   watch, watch-latency, watch-get   see ringd-bench watch --help
   objects, objects-load, objects-list, objects-get   Kubernetes-sized pods; see ringd-bench objects --help
   control-plane    the apiservers of a Kubernetes cluster of --nodes nodes; see ringd-bench control-plane --help
+  flow             one resource's calls, as a flood or as its quiet neighbour; see ringd-bench flow --help
 flags, with their defaults and (aliases, such as those of etcd's benchmark tool):
   --address 127.0.0.1:2379   the server (--endpoints)
   --process PID[,PID...]     the server processes whose CPU time and memory are reported

@@ -91,6 +91,15 @@ impl HeaderEncoder {
     }
 }
 
+/// Encodes a field that leaves the dynamic table unchanged, to be appended to a header block.
+pub fn unindexed_field(name: &str, value: &str) -> Vec<u8> {
+    let mut field = Vec::new();
+    push_name(&mut field, 0, false);
+    push_string(&mut field, name);
+    push_string(&mut field, value);
+    field
+}
+
 /// Encodes a reference to `entry` in an HPACK dynamic table of `inserted` entries.
 fn index(inserted: usize, entry: usize) -> u8 {
     let index = NEWEST + (inserted - 1 - entry);
@@ -129,7 +138,9 @@ mod tests {
                 let path = ["/a.B/C", "/d.E/F", "/g.H/I"][which];
                 let mut block = Vec::new();
                 fields.write(&mut block, which, path);
+                block.extend(unindexed_field("grpc-timeout", "5000m"));
                 decoder.decode(&block, &mut list).unwrap();
+                assert_eq!(list.get("grpc-timeout"), Some(&b"5000m"[..]));
                 assert_eq!((list.method(), list.scheme()), (&b"POST"[..], &b"http"[..]));
                 assert_eq!(list.path(), path.as_bytes());
                 assert_eq!(list.authority(), Some(&b"127.0.0.1:2379"[..]));

@@ -2,7 +2,7 @@
 
 use super::scan::{ProtobufScanner, RpcMethod, ScannedResponse};
 use crate::load::connection::TOO_MANY;
-use crate::load::fields::HeaderEncoder;
+use crate::load::fields::{HeaderEncoder, unindexed_field};
 use crate::load::ready::EpollPoller;
 use crate::wire::{Http2Connection, INITIAL_WINDOW, PREFIX_LENGTH, TABLE_BYTES};
 use ringd::http::ErrorCode;
@@ -90,6 +90,8 @@ pub struct Client<T> {
     pub reports_errors: bool,
     /// Never replenishes a stream's window, like an application that stops receiving from a gRPC stream.
     pub withholds_window: bool,
+    /// The `grpc-timeout` header of unary calls, encoded; empty for none.
+    timeout_field: Vec<u8>,
     next_stream: u32,
     send_window: i64,
     initial_stream_window: i64,
@@ -114,6 +116,7 @@ impl<T: Copy> Client<T> {
             spare_scanners: SpareScanners::default(),
             reports_errors: false,
             withholds_window: false,
+            timeout_field: Vec::new(),
             next_stream: 1,
             send_window: INITIAL_WINDOW.into(),
             initial_stream_window: INITIAL_WINDOW.into(),
@@ -137,12 +140,20 @@ impl<T: Copy> Client<T> {
         self.streams.len()
     }
 
+    /// Tells the server how long each unary call may take. Like etcd's Go client, it gives watches no timeout.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout_field = unindexed_field("grpc-timeout", &format!("{}m", timeout.as_millis()));
+    }
+
     /// Starts a call whose request `encode` appends to a buffer. Returns its stream ID.
     pub fn call(&mut self, method: RpcMethod, tag: T, encode: impl FnOnce(&mut Vec<u8>)) -> u32 {
         let (id, mut bytes) = (self.next_stream, std::mem::take(&mut self.scratch));
         self.next_stream += 2;
         bytes.clear();
         self.fields.write(&mut bytes, method as usize, method.path());
+        if method != RpcMethod::Watch {
+            bytes.extend_from_slice(&self.timeout_field);
+        }
         self.wire.frame(kind::HEADERS, flag::END_HEADERS, id, bytes.len());
         self.wire.output.extend_from_slice(&bytes);
         encode_message(&mut bytes, encode);

@@ -1,0 +1,91 @@
+"""Tests of the groups neighbours and everyday, with a script in the place of the load generator."""
+
+import json
+import pathlib
+import signal
+import tempfile
+import unittest
+from unittest import mock
+
+from . import everyday, neighbours, network, publish
+from .figures import Json
+from .object_runs import Extent
+
+OUTPUT = {"rate": 100, "p50_us": 1000, "p99_us": 9000, "gets": {"p99_us": 4000}, "errors": 0, "refused_share": 0.5}
+# Logs its scheduling policy and its arguments.
+SCRIPT = f"""#!/bin/sh
+echo "$(chrt -p $$ | grep -o 'SCHED_[A-Z]*') $*" >>"$0.log"
+echo ready
+sleep 0.1
+echo '{json.dumps(OUTPUT)}'
+"""
+EXTENT = Extent(10, 3, None, False)
+WRITES = neighbours.FLOODS[-1]
+
+
+class Flows(unittest.TestCase):
+    def setUp(self) -> None:
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        loader = pathlib.Path(directory.name, "ringd-bench")
+        loader.write_text(SCRIPT)
+        loader.chmod(0o700)
+        self.log = loader.with_suffix(".log")
+        self.member = mock.Mock(loader=loader, load_core="0", address="127.0.0.1:1")
+        self.member.has_ended.return_value = False
+        self.member.memory.return_value = {"rss_anonymous_bytes": 1, "peak_bytes": 2}
+        self.store = neighbours.Store([self.member], self.member, EXTENT)
+
+    def test_flood_offers_five_times_the_peak_and_yields_its_core(self) -> None:
+        found = self.store.measure(WRITES, 0)
+        peak, quiet, flood = self.log.read_text().splitlines()
+        self.assertNotIn("--rate", peak)
+        self.assertRegex(quiet, "--prefix /registry/pods/ .*--calls quiet --rate 400 ")
+        self.assertRegex(flood, "^SCHED_IDLE .*/widgets/ .*--calls writes --connections 100 .*--rate 500.0 ")
+        self.assertNotIn("SCHED_IDLE", quiet)
+        self.assertEqual((found["offered"], found["flood"]["rate"], found["died"]), (500, 100, 0))
+        self.member.stop.assert_not_called()
+
+    def test_members_that_fill_the_memory_are_killed(self) -> None:
+        self.member.memory.return_value = {"rss_anonymous_bytes": 1 << 50, "peak_bytes": 1 << 50}
+        self.store.measure(neighbours.NO_FLOOD, 0)
+        self.member.stop.assert_called_with(signal.SIGKILL)
+
+
+class Groups(unittest.TestCase):
+    def measured(self, is_healthy: bool) -> tuple[Json, list[str]]:
+        """The results of one member's cases, and the servers that were started."""
+        comparison = mock.MagicMock(results={"references": ["etcd"]})
+        with mock.patch.object(neighbours, "loaded_store") as loaded, mock.patch("sys.stderr"):
+            store = loaded.return_value.__enter__.return_value
+            store.is_healthy.return_value = is_healthy
+            store.measure.return_value = OUTPUT | {"flood": OUTPUT, "died": int(not is_healthy)}
+            neighbours.run(comparison, neighbours.selected(("neighbours-one",), "default"), EXTENT)
+        return comparison.results, [call.args[1] for call in loaded.call_args_list]
+
+    def test_cases_share_healthy_servers_only(self) -> None:
+        self.assertEqual(self.measured(True)[1], ["ringd", "etcd"] * 3)
+        results, started = self.measured(False)
+        self.assertEqual(started, (["ringd"] * 4 + ["etcd"] * 4) * 3)
+        self.assertEqual(neighbours.tables(results["neighbours"])[0].rows[-1][1], neighbours.DIED.title)
+
+    def test_both_groups_are_published_without_epoll_and_only_beside_etcd(self) -> None:
+        runs = {"ringd": [OUTPUT] * 3, "etcd": [OUTPUT | {"p50_us": 2000}] * 3}
+        results = self.measured(True)[0] | {
+            "everyday": {"workloads": {"everyday-500": {"keys": 3000, "seconds": 10, "runs": runs, "problems": []}}},
+            "machine": {"time": "now", "network": network.ISOLATED},
+            "settings": {"form": "default", "debug": False, "command": "compare"},
+            "scenarios": [],
+            "sweeps": [],
+        }
+        text = publish.figures_part(publish.select([results]))
+        self.assertIn("500 updates/s offered | update p50 | 1 ms (1–1) | 2 ms (2–2) | 0.5× |", text)
+        self.assertIn("|  | flood refused | 50 % (50–50) | 50 % (50–50) | – |", text)
+        self.assertNotIn("epoll", text)
+        self.assertEqual(publish.select([results | {"references": []}]).parts, {})
+
+    def test_a_smoke_run_has_them_only_by_name(self) -> None:
+        for group, name, count in ((everyday, "everyday-100", 3), (neighbours, "neighbours-three-lists", 8)):
+            self.assertEqual(group.selected((), "quick"), [])
+            self.assertEqual([each.name for each in group.selected((name,), "quick")], [name])
+            self.assertEqual(len(group.selected((), "default")), count)

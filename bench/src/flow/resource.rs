@@ -1,0 +1,117 @@
+//! The objects of a flow's resource, and the calls for them.
+
+use super::options::{Calls, NAMESPACES, Options};
+use crate::kubernetes::KubernetesVersion;
+use crate::objects::client::{Client, ConnectionPool, TIMEOUT};
+use crate::objects::generator::KubeObjectGenerator;
+use crate::objects::requests;
+use crate::objects::scan::{RpcMethod, ScannedResponse};
+use std::io;
+
+const VALUE_BYTES: usize = 10_000;
+
+pub struct Resource<'a> {
+    options: &'a Options,
+    generator: KubeObjectGenerator,
+    /// By object; only the quiet flow needs them.
+    mod_revisions: Vec<i64>,
+    value: Vec<u8>,
+}
+
+impl<'a> Resource<'a> {
+    pub fn open(options: &'a Options) -> io::Result<Resource<'a>> {
+        let is_quiet = options.calls == Calls::Quiet;
+        Ok(Resource {
+            options,
+            generator: KubeObjectGenerator::new(1, options.keys, VALUE_BYTES, false),
+            mod_revisions: if is_quiet { mod_revisions(options)? } else { Vec::new() },
+            value: Vec::new(),
+        })
+    }
+
+    /// Whether the call with this number is one of the quiet flow's gets.
+    pub fn is_get(&self, call: u64) -> bool {
+        self.options.calls == Calls::Quiet && call % 2 == 1
+    }
+
+    /// Calls take the objects in turn. A get reads the object that is farthest from the last update.
+    fn object(&self, call: u64) -> u64 {
+        let keys = self.options.keys;
+        match self.options.calls {
+            Calls::Quiet => (call / 2 + call % 2 * keys / 2) % keys,
+            _ => call % keys,
+        }
+    }
+
+    /// Starts the call with this number, which is also its tag. Returns its stream ID.
+    pub fn send(&mut self, client: &mut Client<u64>, call: u64) -> u32 {
+        let (object, is_get) = (self.object(call), self.is_get(call));
+        let key = format!("{}ns-{}/{object:08}", self.options.prefix, object % NAMESPACES).into_bytes();
+        let namespace = &key[..key.len() - 8];
+        match self.options.calls {
+            Calls::Lists => client.call(RpcMethod::Range, call, |out| {
+                requests::page(out, namespace, namespace, 0, 0)
+            }),
+            Calls::Watches => client.call(RpcMethod::Watch, call, |out| {
+                requests::watch(out, namespace, 1, KubernetesVersion::V1_38)
+            }),
+            _ if is_get => client.call(RpcMethod::Range, call, |out| requests::get(out, &key)),
+            _ => {
+                self.value.clear();
+                self.generator.value(object, call / self.options.keys, &mut self.value);
+                client.call(RpcMethod::Txn, call, |out| {
+                    match self.mod_revisions.get(object as usize) {
+                        // The failure branch finds the revision again after an update whose outcome is unknown.
+                        Some(&revision) => requests::update(out, &key, revision, &self.value, KubernetesVersion::V1_37),
+                        None => requests::unconditional_put(out, &key, &self.value),
+                    }
+                })
+            }
+        }
+    }
+
+    /// Takes a response without an error, and returns whether its call is complete. Fails if objects are missing.
+    pub fn receive(&mut self, call: u64, response: &ScannedResponse) -> io::Result<bool> {
+        let (object, in_namespace) = (self.object(call) as usize, self.options.keys / NAMESPACES);
+        match self.options.calls {
+            Calls::Watches => return Ok(response.events.len() as u64 >= in_namespace),
+            Calls::Lists if response.rows != in_namespace => return Err(missing_objects()),
+            Calls::Quiet if self.is_get(call) && response.rows != 1 => return Err(missing_objects()),
+            Calls::Quiet if self.is_get(call) => {}
+            Calls::Quiet if response.succeeded => self.mod_revisions[object] = response.revision,
+            Calls::Quiet => self.mod_revisions[object] = response.row.mod_revision,
+            _ => {}
+        }
+        Ok(true)
+    }
+}
+
+fn missing_objects() -> io::Error {
+    io::Error::other("objects are missing: run --calls create with the same --prefix and --keys")
+}
+
+fn mod_revisions(options: &Options) -> io::Result<Vec<i64>> {
+    let (mut pool, prefix) = (
+        ConnectionPool::connect(&[options.address], 1)?,
+        options.prefix.as_bytes(),
+    );
+    let mut revisions = vec![0; options.keys as usize];
+    pool.clients[0].call(RpcMethod::ListKeys, (), |out| {
+        requests::key_page(out, prefix, prefix, 0)
+    });
+    while pool.clients[0].in_flight() > 0 {
+        pool.poll(TIMEOUT, &mut |(), response: &mut ScannedResponse, _| {
+            for key in &response.listed {
+                let object = String::from_utf8_lossy(&key.suffix).parse::<usize>().ok();
+                if let Some(revision) = object.and_then(|object| revisions.get_mut(object)) {
+                    *revision = key.row.mod_revision;
+                }
+            }
+            Ok(())
+        })?;
+    }
+    match revisions.contains(&0) {
+        true => Err(missing_objects()),
+        false => Ok(revisions),
+    }
+}
