@@ -19,6 +19,7 @@ pub mod config;
 pub mod consensus;
 #[cfg(not(fuzzing))]
 pub mod conversion;
+pub mod flow;
 pub mod grpc;
 pub mod http;
 pub mod io;

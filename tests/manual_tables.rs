@@ -67,7 +67,7 @@ fn limits_are_as_listed() {
     let rows = rows("docs/sizing.md");
     for (name, limit) in [
         ("pending proposals", limits::PROPOSALS_PENDING_MAX),
-        ("writes in flight, all clients", limits::overload::WRITES_IN_FLIGHT_MAX),
+        ("writes in flight, all clients", limits::flow::WRITES_IN_FLIGHT_MAX),
         ("connections per serve core", limits::CONNECTIONS_PER_CORE),
         ("concurrent streams per connection", limits::HTTP_STREAMS),
         ("metadata per call", limits::HTTP_HEADER_LIST_BYTES / 1024),

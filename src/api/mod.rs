@@ -21,7 +21,7 @@ pub mod peers;
 pub mod read;
 mod services;
 
-pub use core::{ApiCore, ApiServerSettings, WriteLimits};
+pub use core::{ApiCore, ApiServerSettings};
 pub use encode::Identity;
 pub use http::metrics::registry;
 pub use read::records::PageReader;

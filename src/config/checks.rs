@@ -1,5 +1,6 @@
 //! Validates flag values that are syntactically correct. Collects all problems, so that they are reported together.
 
+use super::flow::FlowConfig;
 use super::cluster;
 use super::diagnostics::DiagnosticsConfig;
 use super::distributed_tracing::DistributedTracing;
@@ -10,7 +11,7 @@ use super::membership::MembershipConfig;
 use super::raw::RawConfig;
 use super::security::{TlsConnectionKind, TlsSettings};
 use super::{
-    ConfigError, WalWriteMode, auto_compaction, coalesce_interval, listen_urls, memory_budget, progress_interval,
+    ConfigError, WalWriteMode, auto_compaction, listen_urls, memory_budget, progress_interval,
     unsigned, urls, values,
 };
 use std::time::Duration;
@@ -40,8 +41,7 @@ pub fn problems(raw: &RawConfig) -> Vec<String> {
             _ => Ok(()),
         },
         |raw| progress_interval(raw).map(drop),
-        |raw| coalesce_interval(raw, "watch-coalesce-interval").map(drop),
-        |raw| coalesce_interval(raw, "write-coalesce-interval").map(drop),
+        |raw| FlowConfig::from_raw(raw).map(drop),
         |raw| memory_budget(raw.get("memory-budget")).map(drop),
         |raw| IoDriver::from_text(raw.get("io-driver")).map(drop),
         |raw| WalWriteMode::from_text(raw.get("wal-writer")).map(drop),

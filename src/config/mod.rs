@@ -14,6 +14,7 @@ pub mod file;
 mod flag;
 pub mod flags;
 mod help;
+pub mod flow;
 pub mod http_access;
 mod io_driver;
 pub mod log;
@@ -200,10 +201,8 @@ pub struct Config {
     pub import_etcd_data: bool,
     /// `--watch-eager-progress`.
     pub watch_eager_progress: bool,
-    /// `--watch-coalesce-interval`.
-    pub watch_coalesce_interval: Duration,
-    /// `--write-coalesce-interval`.
-    pub write_coalesce_interval: Duration,
+    /// `--flow-weights` and `--flow-rate-limits`.
+    pub flow: flow::FlowConfig,
     /// `--value-compression`.
     pub value_compression: bool,
     /// TLS settings for client listeners.
@@ -284,8 +283,7 @@ impl Config {
             io_driver: IoDriver::from_text(raw.get("io-driver"))?,
             wal_writer: WalWriteMode::from_text(raw.get("wal-writer"))?,
             watch_eager_progress: boolean(&raw, "watch-eager-progress")?,
-            watch_coalesce_interval: coalesce_interval(&raw, "watch-coalesce-interval")?,
-            write_coalesce_interval: coalesce_interval(&raw, "write-coalesce-interval")?,
+            flow: flow::FlowConfig::from_raw(&raw)?,
             value_compression: boolean(&raw, "value-compression")?,
             import_etcd_data: boolean(&raw, "import-etcd-data")?,
             wal_pad_batches: boolean(&raw, "wal-pad-batches")?,
@@ -407,14 +405,6 @@ fn progress_interval(raw: &RawConfig) -> Result<Duration, ConfigError> {
 fn streams(raw: &RawConfig) -> Result<u32, ConfigError> {
     u32::try_from(unsigned(raw, "max-concurrent-streams")?)
         .map_err(|_| ConfigError::new("--max-concurrent-streams must be below 2^32".to_string()))
-}
-
-fn coalesce_interval(raw: &RawConfig, name: &str) -> Result<Duration, ConfigError> {
-    let (interval, max) = (duration(raw, name)?, crate::limits::COALESCE_INTERVAL_MAX);
-    match interval <= max {
-        true => Ok(interval),
-        false => Err(ConfigError::new(format!("--{name} must be at most {max:?}"))),
-    }
 }
 
 fn duration(raw: &RawConfig, name: &str) -> Result<Duration, ConfigError> {

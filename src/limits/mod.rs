@@ -9,6 +9,7 @@ pub mod bbolt;
 pub mod client;
 pub mod conversion;
 pub mod diagnostics;
+pub mod flow;
 pub mod overload;
 pub mod pages;
 pub mod spans;
@@ -109,19 +110,12 @@ pub const READ_THREADS: usize = 8;
 pub const READS_PER_THREAD: usize = 2;
 /// Rounds of runnable tasks (which may wake each other) that the async executor runs before it polls for I/O.
 pub const SERVE_ROUNDS: usize = 8;
-/// Scheduling weight of background tasks such as long reads. Foreground tasks have 1000.
-pub const SERVE_BACKGROUND_SHARES: u32 = 250;
 /// Interval of the timer that detects a stall of a serving thread's event loop.
 pub const SERVE_HEARTBEAT: std::time::Duration = std::time::Duration::from_millis(250);
 /// Size of a serving thread's receive buffer, and so the maximum size of one socket read.
 pub const RECEIVE_BYTES: usize = 64 * 1024;
 /// The receive buffer is replaced when less than this remains.
 pub const RECEIVE_BYTES_MIN: usize = 16 * 1024;
-/// In a long loop iteration a socket is read repeatedly, up to this rate and this many bytes.
-pub const RECEIVE_BYTES_PER_MICROSECOND: u128 = 64;
-pub const RECEIVE_BURST_BYTES: usize = 512 * 1024;
-/// Such repeated reads per loop iteration, over all sockets of a serving thread.
-pub const RECEIVE_EXTRA_READS: usize = 48;
 /// The longest response message, as in etcd.
 pub const GRPC_SEND_BYTES_MAX: usize = i32::MAX as usize;
 /// Maximum buffers in one vectored send.
@@ -344,7 +338,7 @@ pub const RESTORE_KEY_BYTES: usize = 8 << 20;
 pub const BOOT_DECODERS_MAX: usize = 4;
 /// Bytes of entries applied since the last checkpoint that trigger the next. A small memory budget lowers it.
 pub const CHECKPOINT_DIRTY_BYTES: u64 = 32 << 20;
-/// Large writes are delayed while the bytes not yet checkpointed exceed this many times the checkpoint trigger size.
+/// Writes are throttled while the bytes not yet checkpointed exceed this many times the checkpoint trigger size.
 pub const CHECKPOINT_LAG_FACTOR: u64 = 3;
 /// The compression thread yields its CPU after this many bytes of values, which take about 0.1 ms.
 pub const COMPRESS_YIELD_BYTES: usize = 128 << 10;
@@ -356,9 +350,6 @@ pub const CHECKPOINT_INTERVAL: std::time::Duration = std::time::Duration::from_s
 pub const CHECKPOINT_REMOVED_MAX: usize = 10_000;
 /// Records that one checkpoint deletes, in addition to twice as many as it has new revisions.
 pub const CHECKPOINT_DELETES_MAX: usize = 64 << 10;
-/// While writes arrive, a checkpoint for deletions waits this many times as long as the last one took, up to a maximum.
-pub const CHECKPOINT_DELETE_PAUSE_FACTOR: u32 = 2;
-pub const CHECKPOINT_DELETE_PAUSE_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 /// Retry delay for a checkpoint that ran out of disk space.
 pub const CHECKPOINT_RETRY: std::time::Duration = std::time::Duration::from_millis(500);
 /// How often the checkpoint retry delay doubles while checkpoints keep failing.
@@ -393,17 +384,6 @@ pub const APPLY_SLICE_BYTES: u64 = 4 << 20;
 pub const APPLY_BATCH_ENTRIES: usize = 1024;
 /// Records visited in one incremental step of an MVCC compaction.
 pub const COMPACTION_SLICE_RECORDS: usize = 1000;
-/// While writes arrive, the steps of a compaction start this far apart, unless another compaction is waiting.
-pub const COMPACTION_SLICE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(2);
-/// That interval grows by this much for each entry applied since the last step, up to etcd's default pause. So it
-/// lengthens above 20 000 writes per second, when the raft thread has the least CPU time to spare.
-pub const COMPACTION_SLICE_INTERVAL_PER_ENTRY: std::time::Duration = std::time::Duration::from_micros(50);
-pub const COMPACTION_SLICE_INTERVAL_MAX: std::time::Duration = std::time::Duration::from_millis(10);
-/// From this many writes per second on, the hash of a compaction pauses for `COMPACTION_HASH_PAUSE` after each
-/// `COMPACTION_HASH_RUN`, unless another compaction is waiting.
-pub const COMPACTION_HASH_PACED_WRITE_RATE: f64 = 10_000.0;
-pub const COMPACTION_HASH_RUN: std::time::Duration = std::time::Duration::from_millis(10);
-pub const COMPACTION_HASH_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
 /// Main revisions whose removed records are sorted together.
 pub const COMPACTION_BUCKET_REVISIONS: i64 = 4096;
 /// A compaction walks all keys instead of looking up the key of each record, if it has at least this many revisions and

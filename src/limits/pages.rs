@@ -1,5 +1,6 @@
 //! Limits of the page store.
 
+
 use std::time::Duration;
 
 /// Size of a page, the unit of allocation and of every tree node. Part of the file format.
@@ -86,9 +87,8 @@ pub const COMPRESS_PREFETCH_LINES: usize = 32;
 pub const COMPRESS_BATCH_VALUES: usize = 8192;
 /// A checkpoint with at least this many bytes of large values has them compressed on the compression thread.
 pub const COMPRESS_OFFLOAD_BYTES: u64 = 256 << 10;
-/// Bytes of values that one checkpoint migrates from file format 1, and the pause between two such checkpoints.
+/// Bytes of values that one checkpoint migrates from file format 1.
 pub const MIGRATION_CHECKPOINT_BYTES: usize = 16 << 20;
-pub const MIGRATION_PAUSE: Duration = Duration::from_millis(100);
 /// One checkpoint migrates at most this part (1/N) of what is left of the backend quota.
 pub const MIGRATION_QUOTA_PART: u64 = 8;
 /// A range of records queued for compression ends at this size, or after this many records that need no compression.
@@ -156,32 +156,6 @@ pub const CACHE_EXCESS_BYTES: usize = 16 << 20;
 /// Pages evicted per step of shrinking a page cache: under 1 ms of work.
 pub const CACHE_SHED_ENTRIES: usize = 2048;
 
-/// Records examined by one step of evicting stale key versions from the page cache: about 200 µs of work.
-pub const EVICTION_STEP_RECORDS: usize = 384;
-/// Pause after a step of version eviction that evicts at least one in [`EVICTION_STEP_DIVISOR`] of its records.
-pub const EVICTION_PAUSE_MIN: Duration = Duration::from_millis(1);
-/// Maximum pause between steps of evicting old key versions from a cache. Doubles after a step that evicts too little.
-pub const EVICTION_PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Evicting old key versions from a page cache examines at most about this many records for each one that it evicts.
-pub const EVICTION_STEP_DIVISOR: usize = 4;
-/// A cached leaf is rebuilt without its stale versions only if that evicts at least 1/N of its records' bytes.
-pub const EVICTION_LEAF_DIVISOR: usize = 8;
-/// Time unit of version eviction. A superseded version stays cached for at least this long.
-pub const EVICTION_PERIOD: Duration = Duration::from_secs(1);
-/// For this many [`EVICTION_PERIOD`]s after a page was loaded or scanned, its stale versions are not evicted.
-pub const EVICTION_GRACE_PERIODS: u32 = 2;
-/// A leaf that was read again after its stale versions were evicted keeps them for this many [`EVICTION_PERIOD`]s. A
-/// leaf without live records is dropped entirely and not remembered, so a watch on old history reads the disk each
-/// time.
-pub const EVICTION_RELOAD_GRACE_PERIODS: u32 = 60;
-/// Versions visible to a historical read stay cached for this many [`EVICTION_PERIOD`]s, for a list's next page.
-pub const EVICTION_OLD_READ_PERIODS: u32 = 10;
-/// Cache overhead charged for a leaf whose stale versions were evicted. It can exceed the remaining leaf's size.
-pub const PARTIAL_LEAF_OVERHEAD_BYTES: usize = 160;
-/// Memory is returned to the OS, at most once per period, when a cache has shrunk by this much. That stalls the thread:
-/// 300 MiB at once would take 50 ms.
-pub const EVICTION_RELEASE_BYTES: usize = 16 << 20;
-
 /// Pages that deletes may write in one checkpoint; the remaining deletes are returned to the caller.
 pub const DELETE_PAGES: u32 = 4096;
 /// Disk reads after which a checkpoint deletes no more, since new records wait for it and gets share the disk.
@@ -202,9 +176,6 @@ pub const RELOCATE_PAGES: u32 = 512;
 pub const RELOCATE_FREE_PERCENT: u32 = 20;
 /// Shortest run of contiguous free pages that is worth punching a hole for.
 pub const PUNCH_MIN_PAGES: u32 = 128;
-/// No holes are punched while checkpoints keep adding values, and this many bytes of them are recent.
-pub const PUNCH_SKIP_BYTES: usize = 16 << 20;
-pub const PUNCH_SKIP_HALF_LIFE_MS: u64 = 5000;
 /// Maximum free pages returned to the file system by hole punching after one checkpoint.
 pub const PUNCH_PAGES: u32 = 8192;
 /// Maximum hole punches after one checkpoint.

@@ -42,16 +42,8 @@ pub const WATCH_ADVANCE_WORK: usize = 4096;
 /// A round of delivery to the synced watches ends after a batch of large events once it has sent this many bytes.
 /// Responses and new writes then go first, and the remaining events are sent while those writes wait for the disk.
 pub const WATCH_ROUND_BYTES: usize = 512 << 10;
-/// Bytes of events sent to unsynced watches in one time slice; that costs about as much as a few RPCs. Messages are
-/// never split to fit.
-pub const WATCH_SLICE_BYTES: usize = 32 << 10;
-/// For each period of this length that their events have waited, unsynced watches may send [`WATCH_SLICE_BYTES`].
-/// Sockets need less time to drain that many bytes.
-pub const WATCH_SLICE_WAIT: std::time::Duration = std::time::Duration::from_micros(100);
-/// On an idle thread, the send budget of unsynced watches grows by [`WATCH_SLICE_BYTES`] every this many iterations.
-pub const WATCH_SLICE_GROWTH_TURNS: usize = 4;
-/// The longest that rounds of event delivery follow each other before the thread reads its sockets again.
-pub const WATCH_TIME_SHARE_MAX: std::time::Duration = std::time::Duration::from_millis(5);
+/// Bytes of past events that one round sends to unsynced watches, in about 0.1 ms. Messages are never split to fit.
+pub const WATCH_SLICE_BYTES: usize = 256 << 10;
 /// Watches that one round of event delivery moves between groups, such as from unsynced to synced.
 pub const WATCH_MOVES: usize = 1024;
 /// A write wakes a serving thread only if it matches a filter of that thread's watched keys. These are the filter's
@@ -116,16 +108,6 @@ pub const WATCH_SHARED_BYTES_MIN: usize = 4096;
 pub const WATCH_SHARED_FACTOR: usize = 8;
 /// Buffers of encoded watch events that unflushed responses may reference, per round of event delivery.
 pub const WATCH_PINNED_BUFFERS: usize = 2;
-
-/// Event delivery is coalesced only after this many large events in quick succession, and only while fewer than this
-/// many revisions wait: more are worth a send of their own.
-pub const WATCH_COALESCE_STREAK: u32 = 16;
-pub const WATCH_COALESCE_REVISIONS: i64 = 32;
-/// The largest `--watch-coalesce-interval` and `--write-coalesce-interval`.
-pub const COALESCE_INTERVAL_MAX: std::time::Duration = std::time::Duration::from_millis(100);
-/// After this many consecutive delays that coalesced nothing, events are not delayed for this long.
-pub const WATCH_COALESCE_MISSES: u32 = 3;
-pub const WATCH_COALESCE_SUSPENSION: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Delay before watches retry a failed page read.
 pub const WATCH_READ_RETRY: std::time::Duration = std::time::Duration::from_secs(1);

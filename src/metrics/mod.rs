@@ -19,7 +19,7 @@ pub use cell::Cell;
 pub use heavy_hitters::{HeavyHitters, WeightedTableRow};
 pub use histogram::{Buckets, Histogram, SharedHistogram, exponential};
 pub use latency::{LatencyHistogram, MergedLatencyHistogram};
-pub use prefixes::{KeyPrefixCounters, KeyPrefixMetrics, PREFIX_METHODS, PerCoreKeyPrefixMetrics};
+pub use prefixes::{KeyPrefixCounters, KeyPrefixMetrics, PREFIX_METHODS, PerCoreKeyPrefixMetrics, matched_prefix};
 pub use process::ProcessStats;
 pub use registry::{CODES, CoreMetrics, MethodMetrics, Registry};
 pub use text::{MetricType, MetricsText};

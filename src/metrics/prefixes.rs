@@ -117,7 +117,7 @@ impl PerCoreKeyPrefixMetrics {
 }
 
 /// The start of `key` that `pattern` matches. A `*` matches up to the next `/`.
-fn matched_prefix<'k>(pattern: &[u8], key: &'k [u8]) -> Option<&'k [u8]> {
+pub fn matched_prefix<'k>(pattern: &[u8], key: &'k [u8]) -> Option<&'k [u8]> {
     let mut literals = pattern.split(|byte| *byte == b'*');
     let mut rest = key.strip_prefix(literals.next()?)?;
     for literal in literals {

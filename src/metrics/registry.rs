@@ -120,6 +120,12 @@ pub struct CoreMetrics {
     pub proposals_failed: Cell,
     /// Requests that exceeded `--warning-apply-duration`.
     pub slow: Cell,
+    /// Waits of requests for their turn, by `flow::WaitReason`.
+    pub waits: [SharedHistogram; 4],
+    /// Requests that exceeded a rate limit.
+    pub rate_limited: Cell,
+    /// Times that backpressure paused a connection.
+    pub pauses: Cell,
     /// Durations of `HashKV`.
     pub hash_kv_times: SharedHistogram,
     /// Durations of `Hash`.
@@ -189,6 +195,9 @@ impl CoreMetrics {
             range_times: [SharedHistogram::new(&RANGE_BOUNDS), SharedHistogram::new(&RANGE_BOUNDS)],
             proposals_failed: Cell::default(),
             slow: Cell::default(),
+            waits: std::array::from_fn(|_| SharedHistogram::new(&SEND_BOUNDS)),
+            rate_limited: Cell::default(),
+            pauses: Cell::default(),
             hash_kv_times: SharedHistogram::new(&HASH_BOUNDS),
             hash_times: SharedHistogram::new(&HASH_BOUNDS),
             long_reads: Cell::default(),

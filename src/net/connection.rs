@@ -50,6 +50,8 @@ pub(super) struct Connection {
     /// Some of the connection's events were deferred to the next loop iteration. Nothing is read until they are
     /// handled.
     pub(super) has_backlog: bool,
+    /// The read task handles that backlog, so that it is charged to the connection's flow. Otherwise the flush does.
+    pub(super) is_input_backlog: bool,
     /// Backpressure: events are deferred until the handler calls `Net::resume_reading`.
     pub(super) paused: bool,
     /// Wakes the connection's read task when it may read from the socket again.

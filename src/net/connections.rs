@@ -9,7 +9,7 @@ use super::shutdown;
 use super::table::Net;
 use crate::limits::{self, tls::HANDSHAKE_TIMEOUT};
 use crate::reactor::accept::{AcceptedConnection, AcceptedReceiver};
-use crate::reactor::serve::{self, DeadlineTimer, DoorbellWaiter, Notify, SocketStream};
+use crate::reactor::serve::{self, DoorbellWaiter, Notify, SocketStream};
 use crate::tls::{Acceptor, HANDSHAKE_RECORD, TlsContext, common_name};
 use std::cell::RefCell;
 use std::io;
@@ -132,7 +132,7 @@ impl<H: RequestHandler> Connections<H> {
             common_name: chain.first().and_then(common_name).map(Rc::from),
         };
         let (key, resume) = net.insert(stream.clone(), info);
-        serve::spawn(self.clone().read(key, stream, resume));
+        serve::spawn_input(self.clone().read(key, stream, resume));
     }
 
     /// The distinct TLS configurations of the listeners that have a certificate revocation list (CRL).
@@ -192,6 +192,10 @@ impl<H: RequestHandler> Connections<H> {
     /// The read task of a connection.
     async fn read(self, key: ConnectionKey, stream: SocketStream, resume: Rc<Notify>) {
         loop {
+            while self.shared.driver.borrow().has_input(key) {
+                serve::yield_now().await;
+                self.drive(|driver| driver.net.find(key).map(|slot| driver.handle_input(slot)));
+            }
             let wants_read = {
                 let driver = &mut *self.shared.driver.borrow_mut();
                 driver.net.find(key).map(|slot| driver.wants_read(slot))
@@ -199,7 +203,6 @@ impl<H: RequestHandler> Connections<H> {
             match wants_read {
                 Some(true) => {}
                 Some(false) => {
-                    stream.pause_receiving();
                     resume.notified().await;
                     continue;
                 }
@@ -257,12 +260,9 @@ impl<H: RequestHandler> Connections<H> {
     /// At the end of every loop iteration, lets the handler send its batched work and then flushes every dirty
     /// connection.
     async fn run_turns(self) {
-        let (mut marked, mut timer, mut deadline) = (Vec::new(), DeadlineTimer::default(), None);
+        let mut marked = Vec::new();
         loop {
-            let repeats = std::mem::take(&mut self.shared.driver.borrow_mut().net.repeats_turn_end);
-            if !repeats {
-                serve::either(self.shared.turn.notified(), timer.wait_until(deadline)).await;
-            }
+            self.shared.turn.notified().await;
             let driver = &mut *self.shared.driver.borrow_mut();
             if driver.net.ended {
                 return;
@@ -270,7 +270,6 @@ impl<H: RequestHandler> Connections<H> {
             driver.net.tick();
             local_events::forget_dropped(driver);
             driver.handler.turn_end(&mut driver.net);
-            deadline = driver.handler.deadline().map(|at| driver.net.instant_at(at));
             std::mem::swap(&mut marked, &mut driver.net.dirty);
             let mut any_events = false;
             for slot in marked.drain(..) {

@@ -67,7 +67,13 @@ impl<H: RequestHandler> ConnectionDriver<H> {
                 }
             }
         }
+        self.handle_input(slot);
+    }
+
+    /// Dispatches the events that the connection's input has caused, as far as one turn of its read task allows.
+    pub(super) fn handle_input(&mut self, slot: usize) {
         self.pump(slot);
+        self.net.connections[slot].is_input_backlog = self.net.connections[slot].has_backlog;
         self.net.mark(slot);
         self.net.recount(slot);
         let connection = &self.net.connections[slot];
@@ -240,7 +246,8 @@ impl<H: RequestHandler> ConnectionDriver<H> {
     pub(super) fn flush(&mut self, slot: usize, any_events: &mut bool) -> SocketFlushOutcome {
         let mut sent = 0;
         loop {
-            *any_events |= self.pump(slot);
+            let is_input_backlog = self.net.connections[slot].is_input_backlog;
+            *any_events |= !is_input_backlog && self.pump(slot);
             let has_backlog = self.net.connections[slot].has_backlog;
             let now = self.net.now();
             let connection = &mut self.net.connections[slot];
@@ -289,7 +296,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             connection.spare = output;
             connection.spare.clear();
             sent += written;
-            let has_more_events = has_backlog && !self.net.connections[slot].paused;
+            let has_more_events = has_backlog && !is_input_backlog && !self.net.connections[slot].paused;
             if sent >= limits::NET_FLUSH_BYTES || has_more_events {
                 self.net.mark(slot);
                 return SocketFlushOutcome::Again;
@@ -308,6 +315,12 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         }
         connection.resume.notify();
         SocketFlushOutcome::Done
+    }
+
+    /// Whether the read task has deferred events to handle.
+    pub(super) fn has_input(&self, key: ConnectionKey) -> bool {
+        let connection = self.net.find(key).map(|slot| &self.net.connections[slot]);
+        connection.is_some_and(|connection| connection.is_input_backlog && !connection.paused)
     }
 
     /// Whether the read task should read. Not reading propagates backpressure to the peer through TCP.

@@ -85,11 +85,6 @@ pub trait RequestHandler: 'static {
     /// Output sent through `net` here is still flushed in this iteration.
     fn turn_end(&mut self, net: &mut Net);
 
-    /// The [`Net::now`] at which `turn_end` must run even if nothing else happens. Read after each `turn_end`.
-    fn deadline(&self) -> Option<Duration> {
-        None
-    }
-
     /// The server is shutting down. Finish the calls that would not complete by themselves. Calls that clients have
     /// sent before they learn of it still arrive.
     fn shutting_down(&mut self, net: &mut Net);

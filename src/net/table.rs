@@ -57,8 +57,6 @@ pub struct Net {
     pub(super) began: Instant,
     /// Extra work charged to the connection whose events are being dispatched, counted as a number of events.
     pub(super) spent: usize,
-    /// Whether the handler has asked for another round of `turn_end` and flush in this loop iteration.
-    pub(super) repeats_turn_end: bool,
     now: Duration,
     generation: u32,
 }
@@ -80,7 +78,6 @@ impl Net {
             handed_off: Vec::new(),
             began: Instant::now(),
             spent: 0,
-            repeats_turn_end: false,
             now: Duration::ZERO,
             generation: 0,
         }
@@ -232,11 +229,6 @@ impl Net {
             && matches!(&connection.protocol, ConnectionProtocol::Grpc(grpc) if grpc.is_flushing(id))
     }
 
-    /// Makes `RequestHandler::turn_end` run again right after the flush, before any socket is read.
-    pub fn repeat_turn_end(&mut self) {
-        self.repeats_turn_end = true;
-    }
-
     /// The bytes queued on a call that its client has not consumed yet.
     pub fn queued(&self, call: Call) -> usize {
         match call.id {
@@ -267,15 +259,15 @@ impl Net {
         }
     }
 
-    /// Resumes up to `count` paused connections, longest paused first.
-    pub fn resume_reading(&mut self, count: usize) {
-        for _ in 0..count {
-            let Some(connection) = self.paused.pop_front() else {
-                return;
-            };
+    /// Resumes the paused connections, longest paused first.
+    pub fn resume_reading(&mut self) {
+        while let Some(connection) = self.paused.pop_front() {
             if let Some(slot) = self.find(connection) {
                 self.connections[slot].paused = false;
-                self.mark(slot);
+                self.connections[slot].resume.notify();
+                if !self.connections[slot].is_input_backlog {
+                    self.mark(slot);
+                }
             }
         }
     }
@@ -392,6 +384,7 @@ impl Net {
             drained: Vec::new(),
             dirty: false,
             has_backlog: false,
+            is_input_backlog: false,
             paused: false,
             resume: resume.clone(),
             expendable_since: None,

@@ -2,16 +2,13 @@
 //!
 //! Entries are keyed by page number and generation, so a rewritten page is a different entry. Eviction uses CLOCK. The
 //! most recently used entries, including two large extents, stay even above the capacity, so that a reader that loads
-//! its missing pages always makes progress. A leaf may be partial (see `version_eviction`): it then counts as missing,
-//! except for the records that it still has.
+//! its missing pages always makes progress.
 
-use super::node::{LeafEntry, Node};
-use super::page::{Corrupt, PageAddress, StoredPageKind, TreeId};
+use super::page::{Corrupt, PageAddress, StoredPageKind};
 use super::page_bytes::VerifiedPageBytes;
 use super::prefetch::{PREFETCH_BATCH, prefetch_all};
 use crate::limits::pages::{
-    CACHE_EXCESS_BYTES, CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, CACHE_SHED_ENTRIES, EVICTION_GRACE_PERIODS,
-    EVICTION_RELOAD_GRACE_PERIODS, EXTENT_PACK_BYTES, PARTIAL_LEAF_OVERHEAD_BYTES,
+    CACHE_EXCESS_BYTES, CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, CACHE_SHED_ENTRIES, EXTENT_PACK_BYTES,
 };
 use rustc_hash::FxHashMap;
 use std::ops::Add;
@@ -33,8 +30,6 @@ struct ClockEvictionEntry {
     used_at: u64,
     /// The CLOCK reference bit.
     referenced: bool,
-    /// The first eviction period in which stale key versions may be evicted from this page.
-    grace_until: u32,
 }
 
 impl ClockEvictionEntry {
@@ -84,7 +79,6 @@ pub struct PageCache {
     map: FxHashMap<Key, CachedPage>,
     entries: Vec<ClockEvictionEntry>,
     is_shedding: bool,
-    period: u32,
 }
 
 impl PageCache {
@@ -101,7 +95,6 @@ impl PageCache {
             map: FxHashMap::default(),
             entries: Vec::new(),
             is_shedding: false,
-            period: 0,
         }
     }
 
@@ -134,42 +127,22 @@ impl PageCache {
         (address.number, address.generation, address.kind, address.pages)
     }
 
-    /// Returns the cached page, unless some of its records were evicted, and marks it as used.
+    /// Returns the cached page and marks it as used.
     pub(super) fn get(&mut self, address: &PageAddress) -> Option<&VerifiedPageBytes> {
-        let Some(slot) = self
-            .map
-            .get(&Self::key(address))
-            .filter(|slot| slot.block.is_complete())
-        else {
+        let Some(slot) = self.map.get(&Self::key(address)) else {
             self.misses += 1;
             return None;
         };
-        let entry = &mut self.entries[slot.index];
-        entry.mark_used(&mut self.uses);
-        entry.grace_until = entry.grace_until.max(self.period + EVICTION_GRACE_PERIODS);
-        Some(&slot.block)
-    }
-
-    /// Returns a leaf (possibly partial) and the index of `key` in it, if present, and marks the leaf as used.
-    pub(super) fn get_partial(&mut self, address: &PageAddress, key: &[u8]) -> Option<(VerifiedPageBytes, usize)> {
-        let slot = self.map.get(&Self::key(address))?;
-        let index = Node::new(slot.block.bytes()).position(key)?;
         self.entries[slot.index].mark_used(&mut self.uses);
-        Some((slot.block.clone(), index))
-    }
-
-    /// Whether the page is cached, even if some of its records were evicted.
-    pub(super) fn contains_partial(&self, address: &PageAddress) -> bool {
-        self.map.contains_key(&Self::key(address))
+        Some(&slot.block)
     }
 
     /// Like `get`, without marking the page as used.
     pub(super) fn peek(&self, address: &PageAddress) -> Option<&VerifiedPageBytes> {
-        Some(&self.map.get(&Self::key(address))?.block).filter(|block| block.is_complete())
+        Some(&self.map.get(&Self::key(address))?.block)
     }
 
-    /// Looks up at most [`PREFETCH_BATCH`] pages (possibly partial) that will be used soon, and prefetches their CLOCK
-    /// entries.
+    /// Looks up at most [`PREFETCH_BATCH`] pages that will be used soon, and prefetches their CLOCK entries.
     pub(super) fn peek_all<'a>(
         &self,
         addresses: impl Iterator<Item = &'a PageAddress>,
@@ -183,7 +156,7 @@ impl PageCache {
         found.map(|slot| Some(&slot?.block))
     }
 
-    /// Whether the page is cached with all of its records.
+    /// Whether the page is cached.
     pub(crate) fn contains(&self, address: &PageAddress) -> bool {
         self.peek(address).is_some()
     }
@@ -197,14 +170,9 @@ impl PageCache {
     /// Caches a verified page.
     pub(super) fn insert_block(&mut self, address: &PageAddress, block: VerifiedPageBytes) {
         let key = Self::key(address);
-        let grace = match self.map.get(&key) {
-            None => EVICTION_GRACE_PERIODS,
-            Some(slot) if slot.block.is_complete() => return,
-            Some(partial) => {
-                self.remove(partial.index);
-                EVICTION_RELOAD_GRACE_PERIODS
-            }
-        };
+        if self.map.contains_key(&key) {
+            return;
+        }
         let length = address.length();
         self.bytes += length;
         let mut evicted = false;
@@ -222,7 +190,6 @@ impl PageCache {
             used_at: self.uses,
             // Scan resistance: a page that is used only once is evicted first.
             referenced: false,
-            grace_until: self.period + grace,
         });
         if evicted {
             self.move_behind_hand();
@@ -282,36 +249,6 @@ impl PageCache {
         if index < self.entries.len() {
             self.update_index(index);
         }
-    }
-
-    /// Starts the next time period for evicting stale key versions. Without this call no versions are evicted.
-    pub fn next_period(&mut self) {
-        self.period += 1;
-    }
-
-    /// The number of cached pages.
-    pub(super) fn page_count(&self) -> usize {
-        self.entries.len()
-    }
-
-    /// The page at index `position`, if it is a record leaf whose grace period for version eviction has passed.
-    pub(super) fn eviction_candidate(&self, position: usize) -> Option<VerifiedPageBytes> {
-        let entry = &self.entries[position];
-        let is_leaf = matches!(entry.key.2, StoredPageKind::Node { tree, level: 0 } if tree == TreeId::Records as u8);
-        (is_leaf && entry.grace_until <= self.period).then(|| self.map[&entry.key].block.clone())
-    }
-
-    /// Replaces the leaf at index `position` by a partial leaf with only the entries `kept`.
-    pub(super) fn retain_entries(&mut self, position: usize, kept: &[LeafEntry<'_>]) {
-        if kept.is_empty() {
-            return self.remove(position);
-        }
-        let block = VerifiedPageBytes::partial_leaf(kept);
-        let entry = &mut self.entries[position];
-        let length = entry.length.min(block.bytes().len() + PARTIAL_LEAF_OVERHEAD_BYTES);
-        self.bytes -= entry.length - length;
-        entry.length = length;
-        self.map.insert(entry.key, CachedPage { block, index: position });
     }
 
     /// Drops a page from the cache.

@@ -34,7 +34,6 @@ mod scan;
 mod store;
 #[cfg(test)]
 pub(crate) mod tests;
-mod version_eviction;
 
 pub use boot::{LeafDecodeOutcome, StartupLeafScan, UnverifiedLeafPages};
 pub use cache::{CacheUsage, PageCache};
@@ -55,4 +54,3 @@ pub use store::check::IntegrityReport;
 pub use store::checkpoint::{CheckpointInput, CheckpointProgress, DurableCheckpoint};
 pub use store::defragment::DefragmentationProgress;
 pub use store::{Options, PageStore, PinnedCommit};
-pub use version_eviction::StaleKeyVersionEvictor;

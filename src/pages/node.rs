@@ -111,7 +111,7 @@ pub(super) struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// Wraps bytes that `check` accepted, or a [`partial_leaf`].
+    /// Wraps bytes that `check` accepted.
     pub fn new(bytes: &'a [u8]) -> Node<'a> {
         debug_assert!(bytes.len() <= PAGE_BYTES);
         Node { bytes }
@@ -362,12 +362,6 @@ pub(super) fn build<'a>(
     let checksum = checksum(StoredPageKind::Node { tree, level }, page);
     page[..4].copy_from_slice(&checksum.to_le_bytes());
     checksum
-}
-
-/// Builds a partial leaf, which exists only in a cache: it ends after its last entry and has no checksum.
-pub(super) fn partial_leaf<'p>(page: &'p mut [u8; PAGE_BYTES], entries: &[LeafEntry<'_>]) -> &'p [u8] {
-    put_entries(page, entries.iter().map(|entry| entry.bytes));
-    &page[..Node::new(page).used()]
 }
 
 fn put_entries<'a>(page: &mut [u8], entries: impl ExactSizeIterator<Item = &'a [u8]>) {

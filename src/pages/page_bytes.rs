@@ -3,7 +3,7 @@
 //! Page sizes are size classes of the allocator. A page with reference counts in front of it would fall into the next
 //! class and take a quarter more memory, so no representation here allocates more than the page's length.
 
-use super::node::{self, LeafEntry, Node, OverflowLocation};
+use super::node::{Node, OverflowLocation};
 use super::page::{Corrupt, PageAddress, StoredPageKind, checksum};
 use crate::limits::pages::PAGE_BYTES;
 use bytes::Bytes;
@@ -17,8 +17,6 @@ const TRIMMED_NODE_BYTES: usize = PAGE_BYTES - 2 * size_of::<usize>();
 pub(super) enum VerifiedPageBytes {
     /// A node, usually without its last unused bytes. The reference count shares a cache line with the node's header.
     Node(Arc<[u8]>),
-    /// A leaf from which stale versions were evicted.
-    PartialLeaf(Arc<[u8]>),
     Extent(Arc<Bytes>),
 }
 
@@ -57,21 +55,11 @@ impl VerifiedPageBytes {
         VerifiedPageBytes::Extent(Arc::new(padded.into()))
     }
 
-    /// A leaf with only these entries.
-    pub fn partial_leaf(entries: &[LeafEntry<'_>]) -> VerifiedPageBytes {
-        VerifiedPageBytes::PartialLeaf(node::partial_leaf(&mut [0; PAGE_BYTES], entries).into())
-    }
-
     pub fn bytes(&self) -> &[u8] {
         match self {
-            VerifiedPageBytes::Node(bytes) | VerifiedPageBytes::PartialLeaf(bytes) => bytes,
+            VerifiedPageBytes::Node(bytes) => bytes,
             VerifiedPageBytes::Extent(bytes) => bytes,
         }
-    }
-
-    /// Whether this is a whole page, rather than a leaf from which stale versions were evicted.
-    pub fn is_complete(&self) -> bool {
-        !matches!(self, VerifiedPageBytes::PartialLeaf(_))
     }
 
     /// The bytes of a leaf entry that are stored in this extent of overflow pages.

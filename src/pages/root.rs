@@ -237,7 +237,7 @@ impl Root {
         let leaf = |index| parent.child(index).1.address(TreeId::Records as u8, 0);
         let can_read_along = |other: &usize| {
             let is_contiguous = leaf(*other).number as usize + index == leaf(index).number as usize + other;
-            let is_loaded = cache.contains_partial(&leaf(*other)) || self.inner.resident.contains(&leaf(*other));
+            let is_loaded = self.is_loaded(cache, &leaf(*other));
             other / count == index / count && is_contiguous && !is_loaded
         };
         let first = (0..index).rev().take_while(can_read_along).last();
@@ -303,7 +303,7 @@ impl Root {
         Ok(Some((leaf, index, extent)))
     }
 
-    /// The leaf at `address`, from which stale versions may have been evicted, and the index of `key` in it.
+    /// The leaf at `address` and the index of `key` in it.
     pub(super) fn entry(
         &self,
         cache: &mut PageCache,
@@ -311,15 +311,8 @@ impl Root {
         key: &[u8],
     ) -> Result<Option<(VerifiedPageBytes, usize)>, ReadFailure> {
         let guard = &epoch::pin();
-        if let Some(leaf) = self.inner.resident.get(address, guard) {
-            cache.count_resident_hit();
-            return Ok(Node::new(leaf.bytes()).position(key).map(|index| (leaf.clone(), index)));
-        }
-        match cache.get_partial(address, key) {
-            // A cached leaf may have had old versions evicted. Only a complete one proves that the key is absent.
-            None => self.get_page(cache, address, guard).map(|_| None),
-            found => Ok(found),
-        }
+        let leaf = self.get_page(cache, address, guard)?;
+        Ok(Node::new(leaf.bytes()).position(key).map(|index| (leaf.clone(), index)))
     }
 
     /// Like `get_page`, but returns an owned reference.

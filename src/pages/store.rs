@@ -153,7 +153,8 @@ pub struct PageStore {
     /// The most contiguous pages that the last checkpoint needed but found only scattered, if it aborted on a full
     /// disk.
     pub(super) unplaced_pages: u32,
-    pub(super) recent_writes: space::RecentWrites,
+    /// [`CheckpointInput::keeps_free_pages`] of the last checkpoint.
+    pub(super) keeps_free_pages: bool,
     pub(super) defragmentation: Option<Box<Defragmentation>>,
     pub(super) warnings: Vec<String>,
 }
@@ -280,7 +281,7 @@ impl PageStore {
             has_aborted: false,
             was_urgent: false,
             unplaced_pages: 0,
-            recent_writes: space::RecentWrites::default(),
+            keeps_free_pages: false,
             defragmentation: None,
             warnings: Vec::from_iter(note.map(|note| format!("database file {}: {note}", path.display()))),
         };

@@ -1,6 +1,7 @@
 //! Starts the serve cores (the threads that serve client requests), connects them to the raft thread, and runs their
 //! main tasks.
 
+use crate::flow::{FlowPolicy, WriteLimits};
 use super::MainThreadEvent;
 use super::Server;
 use super::ServerError;
@@ -20,11 +21,11 @@ use crate::api::core::store::MvccStoreHandle;
 use crate::api::peers::corruption::{self, CorruptionChecks};
 use crate::api::peers::initial_check;
 use crate::api::read::memory::ReadMemoryBudget;
-use crate::api::{self, ApiCore, ApiServerSettings, PageReader, WriteLimits};
+use crate::api::{self, ApiCore, ApiServerSettings, PageReader};
 use crate::config::{Config, ETCD_VERSION};
 use crate::consensus::replica::Identity;
 use crate::limits::diagnostics::LOAD_MEASUREMENTS_MAX;
-use crate::limits::overload::{WRITES_IN_FLIGHT_MAX, WRITES_PER_CORE_MIN};
+use crate::limits::flow::{WRITES_IN_FLIGHT_MAX, WRITES_PER_CORE_MIN};
 use crate::limits::{
     CONNECTIONS_PER_CORE, NET_UNFINISHED_BYTES_MAX, PEER_MAILBOX, PROGRESS_HINT_MAILBOX, PUBLISHED_MAILBOX,
     REPLY_MAILBOX, REQUEST_MAILBOX, SHUTDOWN_CONNECTIONS, SHUTDOWN_CORE, SHUTDOWN_TRANSFER_POLL_INTERVAL,
@@ -177,7 +178,6 @@ impl ServeCores {
         let mut cores = ServeCores::empty(peer_port, acceptor_doorbell, exporter);
         let mut settings = settings(server, member, local);
         let mut observers = cores.start_observers(config, &doorbells, &mut settings)?.into_iter();
-        cores.ports.write_throttle = settings.write_throttle.clone();
         let net = net_options(config, security, budget, roles.serve.len());
         let serving = Arc::new(AtomicUsize::new(roles.serve.len()));
         for (number, role) in roles.serve.iter().enumerate() {
@@ -259,7 +259,6 @@ impl ServeCores {
                 cores: Vec::new(),
                 peers,
                 compression: None,
-                write_throttle: Default::default(),
             },
             stops: Vec::new(),
             acceptor_doorbell,
@@ -290,6 +289,7 @@ fn corruption_checks(config: &Config) -> CorruptionChecks {
 impl ServeCoreStartupInputs {
     /// The main task of a request-serving thread.
     async fn serve(self) {
+        serve::set_background_budget(self.settings.background.clone());
         let pages = PageReader::new(PageFileReader::new(self.store.file()), self.cache_bytes);
         let counters = self.settings.peers.clone();
         let version_hold = self.settings.version_hold.clone();
@@ -322,7 +322,6 @@ impl ServeCoreStartupInputs {
         let done = Rc::new(Notify::new());
         serve::spawn(run_timers(connections.clone(), done.clone()));
         serve::spawn(api::core::forward_corruption(connections.clone()));
-        serve::spawn(api::read::version_eviction::run(connections.clone()));
         let waiter = DoorbellWaiter::new(&self.doorbell);
         let peers = self.peers.map(|(local, mailboxes)| {
             let peers = RaftTransportBridge::start(local, counters, mailboxes, &self.page_file, self.compression);
@@ -461,8 +460,8 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
         request_timeout: Duration::from_secs(5) + 2 * config.election_timeout,
         progress_interval: config.progress_interval,
         eager_progress: config.watch_eager_progress,
-        watch_coalesce_interval: config.watch_coalesce_interval,
-        write_coalesce_interval: config.write_coalesce_interval,
+        flows: Arc::new(FlowPolicy::new(config.flow.clone())),
+        background: member.background.clone(),
         metrics: Arc::new(api::registry(cores, config.extensive_metrics)),
         prefix_metrics: (!prefixes.is_empty()).then(|| Arc::new(KeyPrefixMetrics::new(prefixes.clone(), cores))),
         audit_counters: None,
@@ -478,7 +477,6 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
             count: (WRITES_IN_FLIGHT_MAX / cores).max(WRITES_PER_CORE_MIN),
             bytes: budget.log_core.pending_max / 2 / cores,
         },
-        write_throttle: Default::default(),
         // Reads may temporarily hold twice their limit, so the limit is half of their memory budget share.
         read_memory: ReadMemoryBudget::new(budget.reads / 2),
         watch_key_bytes: (budget.watch_keys / cores).max(config.max_request_bytes),

@@ -4,9 +4,9 @@
 //! After a snapshot from the leader is installed, a new `LogCore` starts from it and takes over from the old one.
 //! Clients and peers only see a pause.
 
+use crate::flow::BackgroundBudget;
 use super::compression::CompressionThread;
 use super::{MainThreadEvent, ServerError};
-use crate::api::core::WriteThrottle;
 use crate::api::core::store::MvccStoreHandle;
 use crate::consensus::replica::Identity;
 use crate::io::disk::{Disk, DiskError};
@@ -70,8 +70,6 @@ pub struct LogCoreMailboxes {
     pub peers: PeerTransportMailboxes,
     /// The compression thread; `None` while checkpoints compress their own values.
     pub compression: Option<CompressionThread>,
-    /// The write throttle, shared with the request-serving threads.
-    pub write_throttle: WriteThrottle,
 }
 
 /// The parameters of the raft thread.
@@ -136,6 +134,8 @@ pub struct LogCoreHandles {
     pub store: Arc<MvccStoreHandle>,
     /// The published raft status.
     pub raft_status: Arc<SharedRaftStatus>,
+    /// The budget for background work.
+    pub background: BackgroundBudget,
     /// The origin of the raft thread's clock.
     pub began: Instant,
     /// The cluster's members, as known locally.
@@ -167,6 +167,7 @@ impl LogThread {
             identity: core.identity(),
             store: store.clone(),
             raft_status: core.raft_status().clone(),
+            background: core.background().clone(),
             began,
             members: core.state().members().iter().cloned().collect(),
             activity: activity.clone(),
@@ -275,7 +276,6 @@ fn serve(
                 return Ok(());
             }
         }
-        ports.write_throttle.set_checkpoint_lag(core.checkpoint_lag_percent());
         busy |= exchange_compression(core, &mut ports.compression);
         if !busy {
             if bursts.is_over(now, core.log_bytes()) {

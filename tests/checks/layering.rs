@@ -10,6 +10,7 @@ const LAYERS: &[&str] = &[
     "config",
     "proto",
     "metrics",
+    "flow",
     "io",
     "tls",
     "reactor",

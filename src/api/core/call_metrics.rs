@@ -8,6 +8,7 @@
 //! Unary latency runs from the loop iteration that received the request to the one that starts sending the response. It
 //! therefore needs no extra clock reads, and does not depend on how fast the client reads.
 
+use crate::flow::Wait;
 use crate::api::method::Method;
 use crate::grpc::Code;
 use crate::metrics::{CoreMetrics, Registry};
@@ -31,6 +32,8 @@ pub(super) struct CallTimestamps {
     pub received: Duration,
     /// When a response that is sent in parts started. `None` if the response was sent as the call completed.
     pub responded: Option<Duration>,
+    /// How long the call has waited for its turn.
+    pub wait: Wait,
 }
 
 impl CallTimestamps {
@@ -40,6 +43,7 @@ impl CallTimestamps {
             started: now,
             received: now,
             responded: None,
+            wait: Wait::default(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The table of a serving thread's open gRPC calls.
 
+use crate::flow::Flow;
 use super::call_metrics::{CallTimestamps, CompletedCall, LocalMetrics};
 use super::caller::Caller;
 use super::credentials::Credentials;
@@ -53,6 +54,8 @@ impl RequestState {
 pub(in crate::api) struct CallState {
     pub(super) call: Call,
     pub method: Method,
+    /// The flow of the latest request message.
+    pub(super) flow: Flow,
     pub request: RequestState,
     /// Lease keep-alive requests that have no response yet.
     pub keep_alives: KeepAlives,
@@ -94,6 +97,7 @@ impl CallState {
             call,
             method,
             request: RequestState::Awaiting,
+            flow: Flow::default(),
             keep_alives: KeepAlives::default(),
             paused: false,
             huge_since: None,
@@ -290,11 +294,6 @@ impl Calls {
             writable.notify();
         }
         Some(method)
-    }
-
-    /// The number of calls completed in this loop iteration so far.
-    pub fn completed_count(&self) -> usize {
-        self.completed.len()
     }
 
     /// Moves the calls completed in this loop iteration into the metrics.

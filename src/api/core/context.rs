@@ -7,6 +7,7 @@
 //! A read pins its revision against compaction, so later views contain the same records as the first. A cloned view
 //! keeps a whole buffer of recent events in memory, so no task holds a view while it waits for its client.
 
+use crate::flow::is_too_late;
 use super::ApiCore;
 use super::authn::request_header_for;
 use super::caller::Caller;
@@ -74,7 +75,7 @@ pub struct ScanTurn {
 pub enum TaskPriority {
     /// The task is scheduled with ordinary short calls, because it does no more work than they do.
     Foreground,
-    /// The task runs in the background queue, with the long reads.
+    /// The task runs in the queue of long tasks, within the share of its flow.
     Background,
 }
 
@@ -150,7 +151,7 @@ impl ApiCore {
         view: View,
         at_main: i64,
         priority: TaskPriority,
-        body: impl FnOnce(Context, View) -> F,
+        body: impl FnOnce(Context, View) -> F + 'static,
     ) where
         F: Future<Output = Result<(), TaskExit>> + 'static,
     {
@@ -162,11 +163,11 @@ impl ApiCore {
             self.pins.unpin(at_main);
             return self.fail(net, caller, &error::status(&StateError::Compacted));
         }
-        // Keep an old revision cached for further reads, except the compact revision, which HashKV reads only once.
-        if view.compact_revision.max(0) < at_main && at_main < view.revision {
-            self.reads.horizon.note_read(at_main);
-        }
-        self.spawn_task(caller, priority, Some(at_main), |task| body(task, view));
+        let start = |task: Context| async move {
+            task.check_in_time()?;
+            body(task, view).await
+        };
+        self.spawn_task(caller, priority, Some(at_main), start);
     }
 
     /// Spawns a task, unless the call is closed or this thread is shutting down. `reads_at` is a revision that the
@@ -190,12 +191,13 @@ impl ApiCore {
             let result = body.await;
             connections.with(|core, net| {
                 reads_at.take().into_iter().for_each(|at_main| core.pins.unpin(at_main));
+                core.add_cpu_wait(caller);
                 core.task_ended(net, caller, result);
             });
         };
         match priority {
             TaskPriority::Foreground => serve::spawn(task),
-            TaskPriority::Background => serve::spawn_background(task),
+            TaskPriority::Background => serve::spawn_long(self.flow_of(caller), task),
         }
     }
 
@@ -379,20 +381,17 @@ impl Context {
             _ => TaskRequestKind::Proposal,
         };
         let payload = request.encode_to_vec().into();
-        let proposal = rpc::Propose {
-            id,
-            payload,
-            quota_bytes,
-            deadline,
+        // Of these requests, only lease grants come in floods. The others must pass even when writes are throttled.
+        let applied = if request.lease_grant.is_some() {
+            let flow = self.connections.with(|core, _| core.flow_of(self.caller));
+            propose(&self.connections, rpc::Write { id, payload, quota_bytes, deadline, flow }, kind).await
+        } else {
+            propose(&self.connections, rpc::Propose { id, payload, quota_bytes, deadline }, kind).await
         };
-        let AppliedProposal {
-            outcome,
-            view,
-            apply_time,
-            ..
-        } = propose(&self.connections, proposal, kind).await?;
+        let AppliedProposal { outcome, view, apply_time, wait, .. } = applied?;
         let header = self.connections.with(|core, net| {
             let at = net.now();
+            core.add_wait(self.caller, wait);
             core.calls
                 .set_progress(self.caller, RaftWaitProgress::Applied { at, apply_time });
             core.observers.applied(self.caller, &outcome);
@@ -507,6 +506,19 @@ impl Context {
             return Err(TaskExit::Failed(error::expired()));
         }
         Ok(())
+    }
+
+    /// Fails if the call has closed, or has waited for most of its client's timeout.
+    fn check_in_time(&self) -> Result<(), TaskExit> {
+        self.connections.with(|core, net| {
+            let state = core.calls.get(self.caller).ok_or(TaskExit::CallClosed)?;
+            match state.deadline {
+                Some(deadline) if is_too_late(state.times.received, deadline, net.now()) => {
+                    Err(error::dropped(RequestDropReason::TooManyRequests).into())
+                }
+                _ => Ok(()),
+            }
+        })
     }
 
     /// The time until the client's deadline, if it has set one.

@@ -1,5 +1,6 @@
 //! Entry point for events from connections: admits calls and dispatches their messages to the services.
 
+use super::request_prefix::{first_key, has_keys};
 use super::ApiCore;
 use super::admission::CallAdmission;
 use super::caller::Caller;
@@ -323,7 +324,9 @@ impl RequestHandler for ApiCore {
         let services = self.services;
         services.turn_end(self, net);
         self.calls.flush_metrics(net.now());
-        self.log.release_writes(net.now());
+        if let Some(pressure) = self.watches.changed_pressure() {
+            self.log.report_watch_pressure(pressure);
+        }
         if let Some(subscription) = self
             .watches
             .changed_subscription(self.admission.is_ready() && !self.delayed.is_empty())
@@ -332,18 +335,14 @@ impl RequestHandler for ApiCore {
         }
         self.send_hints();
         self.log.flush();
-        net.resume_reading(self.log.resumable_connections());
-    }
-
-    fn deadline(&self) -> Option<Duration> {
-        self.log.deadline().into_iter().chain(self.watches.deadline()).min()
+        if self.log.writes.may_resume(net.now()) {
+            net.resume_reading();
+        }
     }
 
     fn shutting_down(&mut self, net: &mut Net) {
         self.stopping_since = Some(net.instant());
-        self.log.stop_coalescing();
-        // Send the coalesced events before their streams are closed.
-        self.watches.end_delay();
+        // Send the published events before their streams are closed.
         let services = self.services;
         services.turn_end(self, net);
         for caller in self.calls.matching(|state| state.method.is_endless()) {
@@ -391,7 +390,16 @@ impl ApiCore {
             self.observe_dispatch(caller, method);
         }
         let services = self.services;
-        let result = match self.auth(caller).authorize(method.permission()) {
+        let mut admitted = self.auth(caller).authorize(method.permission());
+        if has_keys(method) {
+            let key = first_key(method, &message).unwrap_or_default();
+            self.classify(caller, key);
+            admitted = admitted.and_then(|()| self.check_rate(net, caller, key, message.len()));
+        } else if method != Method::Watch {
+            self.classify(caller, b"");
+        }
+        self.add_cpu_wait(caller);
+        let result = match admitted {
             Ok(()) => services.call(self, net, caller, method, message),
             Err(status) => Err(status),
         };

@@ -1,15 +1,13 @@
 //! The client through which a serve core (a client-facing thread) uses the log core (the raft thread). It sends
 //! requests, matches replies to their waiters, and bounds what is in flight.
 
+use crate::flow::{WatchPressure, WriteBacklog};
 use super::ApiServerSettings;
-use super::backpressure::{WriteAdmission, WriteBackpressure};
 use super::read_index::ReadIndexQueue;
 use super::waiter::Waiter;
-use super::write_queue::WriteQueue;
 use crate::api::error;
 use crate::grpc::Status;
 use crate::io::ordered_slab::OrderedSlab;
-use crate::limits::overload::THROTTLE_POLL;
 use crate::limits::{API_LOG_CORE_GRACE, API_MAILBOX_LANE, API_PROPOSALS_BYTES, API_WAITING, API_WAITING_BYTES};
 use crate::log_core::mailbox::messages::Request;
 use crate::pages::prefetch::prefetch_ahead_of;
@@ -57,10 +55,7 @@ pub(in crate::api) struct LogClient {
     generation: u32,
     timeout: Duration,
 
-    writes: WriteBackpressure,
-    queue: WriteQueue<Request>,
-    /// When to poll the write throttle again; `None` unless it delays writes.
-    throttle_poll_at: Option<Duration>,
+    pub(super) writes: WriteBacklog,
     pub(super) read_index: ReadIndexQueue,
 
     member_id: u64,
@@ -79,13 +74,7 @@ impl LogClient {
             in_flight: OrderedSlab::default(),
             generation: 0,
             timeout: settings.request_timeout + API_LOG_CORE_GRACE,
-            writes: WriteBackpressure::new(settings.write_limits),
-            queue: WriteQueue::new(
-                settings.write_throttle.clone(),
-                settings.write_coalesce_interval,
-                settings.write_limits.bytes,
-            ),
-            throttle_poll_at: None,
+            writes: WriteBacklog::new(settings.write_limits),
             read_index: ReadIndexQueue::default(),
             member_id: settings.identity.member_id,
             last_id: settings.first_request_id.wrapping_add((core as u64) << 40),
@@ -121,21 +110,6 @@ impl LogClient {
         Ok(entry.split().freeze())
     }
 
-    /// Decides whether to accept a new write from the connection in `slot`.
-    pub(super) fn admit_write(&self, slot: usize) -> WriteAdmission {
-        self.writes.admit(slot)
-    }
-
-    /// How many of the connections that backpressure has paused may be resumed.
-    pub(super) fn resumable_connections(&self) -> usize {
-        self.writes.resumable_connections()
-    }
-
-    pub(super) fn update_backpressure(&mut self, leader: u64, now: Duration) {
-        self.writes.set_leader(leader, now);
-        self.writes.update(now);
-    }
-
     /// Whether a request of `bytes` bytes may be sent to the raft thread. The limit bounds memory use when that thread
     /// falls behind.
     pub(super) fn has_capacity(&self, bytes: usize) -> bool {
@@ -146,9 +120,8 @@ impl LogClient {
     /// Sends the request that `request` builds from a token. The reply with that token goes to `waiter`.
     pub(super) fn send(&mut self, now: Duration, waiter: Waiter, bytes: usize, request: impl FnOnce(u64) -> Request) {
         self.generation = self.generation.wrapping_add(1);
-        let is_write = matches!(waiter, Waiter::Write { .. });
-        if let Waiter::Write { caller, .. } = &waiter {
-            self.writes.add(caller.call.connection.slot(), bytes);
+        if let Waiter::Write { flow, .. } = &waiter {
+            self.writes.add(*flow, bytes, now);
         }
         let key = self.in_flight.insert(PendingRaftRequest {
             generation: self.generation,
@@ -156,12 +129,13 @@ impl LogClient {
             since: now,
             bytes,
         });
-        let request = request((u64::from(self.generation) << 32) | key as u64);
-        if !is_write {
-            self.post(request);
-        } else if let Some(request) = self.queue.push(request, bytes, now) {
-            self.post(request);
-        }
+        self.post(request((u64::from(self.generation) << 32) | key as u64));
+    }
+
+    /// Reports a change of the watches' lag. It replaces a report that still waits, so that they cannot pile up.
+    pub(super) fn report_watch_pressure(&mut self, pressure: WatchPressure) {
+        self.backlog.retain(|request| !matches!(request, Request::WatchPressure(_)));
+        self.post(Request::WatchPressure(pressure));
     }
 
     /// Sends a request to the raft thread without waiting for a reply.
@@ -181,27 +155,6 @@ impl LogClient {
         if self.backlog.is_empty() {
             self.post(request);
         }
-    }
-
-    /// Sends the queued writes that need not wait any longer.
-    pub(super) fn release_writes(&mut self, now: Duration) {
-        self.queue.coalescer.end_turn(now);
-        while let Some(request) = self.queue.pop(now) {
-            self.post(request);
-        }
-        let scheduled = self.throttle_poll_at.filter(|at| *at > now);
-        self.throttle_poll_at = (self.queue.is_throttled()).then(|| scheduled.unwrap_or(now + THROTTLE_POLL));
-    }
-
-    /// When [`Self::release_writes`] must run again, for coalesced or throttled writes.
-    pub(super) fn deadline(&self) -> Option<Duration> {
-        let coalesced = self.queue.coalescer.deadline();
-        coalesced.into_iter().chain(self.throttle_poll_at).min()
-    }
-
-    /// Ends the coalescing of writes for good, at shutdown.
-    pub(super) fn stop_coalescing(&mut self) {
-        self.queue.coalescer.disable();
     }
 
     /// Moves as many backlogged requests as fit into the raft thread's mailbox, and wakes that thread.
@@ -240,10 +193,8 @@ impl LogClient {
         let PendingRaftRequest {
             waiter, since, bytes, ..
         } = self.in_flight.remove(key).expect("the key of a request in flight");
-        if let Waiter::Write { caller, .. } = &waiter {
-            self.writes
-                .remove(caller.call.connection.slot(), bytes, now.saturating_sub(since));
-            self.queue.completed(bytes);
+        if let Waiter::Write { flow, .. } = &waiter {
+            self.writes.remove(*flow, bytes, since, now);
         }
         waiter
     }

@@ -10,7 +10,6 @@
 
 mod admission;
 mod authn;
-mod backpressure;
 mod call_metrics;
 mod caller;
 mod calls;
@@ -19,7 +18,7 @@ mod context;
 mod credentials;
 mod delayed;
 mod dispatch;
-mod horizon;
+mod flows;
 mod keep_alives;
 mod log_client;
 mod observe;
@@ -40,11 +39,8 @@ mod submit;
 mod waiter;
 mod watch_sink;
 mod watches;
-mod write_coalescer;
-mod write_queue;
 
 pub use authn::{KeyReadingRequest, all_readable};
-pub use backpressure::WriteLimits;
 pub use caller::Caller;
 pub(super) use calls::RequestState;
 pub use context::{Context, ScanTurn, TaskExit, TaskPriority, forward_corruption, unary};
@@ -53,8 +49,8 @@ pub use slow_log::RaftWaitProgress;
 pub use submit::{query, read_index};
 pub(super) use waiter::{PendingRead, Waiter, WriteRequest};
 pub use watches::Request as WatchesRequest;
-pub use write_queue::WriteThrottle;
 
+use crate::flow::{BackgroundBudget, FlowPolicy, WriteLimits};
 use super::auth::jwt::KeyFiles;
 use super::encode::Identity;
 use super::http::response::ListenerRole;
@@ -130,14 +126,12 @@ pub struct ApiServerSettings {
     pub progress_interval: Duration,
     /// `--watch-eager-progress`.
     pub eager_progress: bool,
-    /// `--watch-coalesce-interval`.
-    pub watch_coalesce_interval: Duration,
-    /// `--write-coalesce-interval`.
-    pub write_coalesce_interval: Duration,
     /// Limits on the writes that one serving thread has in flight.
     pub write_limits: WriteLimits,
-    /// The overload signals that delay writes, shared by all serving threads.
-    pub write_throttle: WriteThrottle,
+    /// `--flow-weights` and `--flow-rate-limits`.
+    pub flows: Arc<FlowPolicy>,
+    /// The budget for background work.
+    pub background: BackgroundBudget,
     /// The memory budget of long reads, shared by all serving threads.
     pub read_memory: ReadMemoryBudget,
     /// Memory for the long keys of one serving thread's watches, in bytes.

@@ -1,7 +1,6 @@
 //! A serving thread's state for reads: the current store, with the thread's own page cache for it.
 
 use super::caller::Caller;
-use super::horizon::OldestCachedRevision;
 use super::store::MvccStoreHandle;
 use crate::api::read::memory::{ReadMemoryBudget, ScanKind};
 use crate::api::read::pagination::ListRemainders;
@@ -19,7 +18,6 @@ pub(in crate::api) struct ReadPath {
     pub index: Arc<SharedKeyIndex<View>>,
     /// Reads the page file of `store`.
     pub pages: PageReader,
-    pub horizon: OldestCachedRevision,
     pub remainders: ListRemainders,
     /// By [`ScanKind`].
     pub scans: [ScanQueue; 2],
@@ -33,7 +31,6 @@ impl ReadPath {
             index: store.index().clone(),
             store,
             pages,
-            horizon: OldestCachedRevision::default(),
             remainders: ListRemainders::default(),
             scans: [ScanKind::Backup, ScanKind::Summary].map(|kind| ScanQueue::new(memory.scan_tickets(kind))),
             gets: Vec::new(),

@@ -2,6 +2,7 @@
 //!
 //! A fast call costs one comparison. The log is rate-limited, because a slow disk delays many calls at once.
 
+use crate::flow::WaitReason;
 use super::call_metrics::CallTimestamps;
 use super::request_prefix::{InFlightRequestHeads, has_keys, is_slow_logged};
 use crate::api::method::Method;
@@ -163,6 +164,7 @@ impl SlowLog {
         let is_read = method == Method::Range || matches!(progress, RaftWaitProgress::Readable(_));
         let took = times.took(now);
         let phases = LatencyPhases::of(is_read, times.received, took, progress);
+        let has_waited = !times.wait.time.is_zero();
         tracing::warn!(
             took = ?took,
             "expected-duration" = ?self.threshold,
@@ -176,6 +178,8 @@ impl SlowLog {
             error = result.err().map(|status| &*status.message),
             remote = remote(),
             user = (!user.is_empty()).then(|| printable(truncated(user.as_bytes(), USER_NAME_BYTES_MAX))),
+            waited = has_waited.then(|| field::debug(times.wait.time)),
+            "waited-for" = has_waited.then_some(WaitReason::NAMES[times.wait.reason as usize]),
             "read-index" = phases.read_index.map(field::debug),
             commit = phases.commit.map(field::debug),
             apply = phases.apply.map(field::debug),

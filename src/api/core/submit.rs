@@ -1,14 +1,14 @@
 //! Submits requests to the raft thread on behalf of calls and tasks, and fails them if they are rejected or time out.
 
+use crate::flow::{Backpressure, Flow};
 use super::ApiCore;
-use super::backpressure::WriteAdmission;
 use super::caller::Caller;
 use super::log_client::Proposal;
 use super::waiter::{Oneshot, PendingRead, TaskRequestKind, Waiter, WriteRequest};
 use crate::api::error;
 use crate::grpc::Status;
 use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
-use crate::log_core::mailbox::rpc::{self, AppliedProposal, Propose, RaftLoopRequest};
+use crate::log_core::mailbox::rpc::{self, AppliedProposal, RaftLoopRequest, Write};
 use crate::net::{Connections, Net};
 use bytes::Bytes;
 use std::ops::Range;
@@ -30,7 +30,7 @@ pub(super) async fn long_query<Q: RaftLoopRequest>(
 /// Proposes an entry and waits until it is applied.
 pub(super) async fn propose(
     connections: &Connections<ApiCore>,
-    proposal: Propose,
+    proposal: impl RaftLoopRequest<Response = AppliedProposal>,
     kind: TaskRequestKind,
 ) -> Result<AppliedProposal, Status> {
     round_trip(connections, proposal, kind).await
@@ -82,11 +82,14 @@ impl ApiCore {
         proposal: &Proposal<'_>,
         payload: impl FnOnce(&Bytes, Range<usize>) -> WriteRequest,
     ) -> Result<(), Status> {
-        let connection = caller.call.connection;
-        match self.log.admit_write(connection.slot()) {
-            WriteAdmission::Accept => {}
-            WriteAdmission::AcceptAndPause => net.pause_reading(connection),
-            WriteAdmission::Reject => return Err(error::dropped(RequestDropReason::TooManyRequests)),
+        let flow = self.flow_of(caller);
+        match self.log.writes.check(flow, net.now()) {
+            Backpressure::Accept => {}
+            Backpressure::Pause => {
+                self.metrics.pauses.add(1);
+                net.pause_reading(caller.call.connection);
+            }
+            Backpressure::Refuse => return Err(error::dropped(RequestDropReason::TooManyRequests)),
         }
         let id = self.log.next_request_id();
         let header = self.auth(caller).request_header(id)?;
@@ -95,16 +98,22 @@ impl ApiCore {
         let payload = payload(&entry, length - proposal.message.len()..length);
         let deadline = self.deadline_for_log_core(net, caller);
         let request = |token| {
-            Propose {
+            Write {
                 id,
+ flow,
                 payload: entry,
                 quota_bytes,
                 deadline,
             }
             .request(token)
         };
-        self.send_sized(net, Waiter::Write { caller, payload }, length, request);
+        self.send_sized(net, Waiter::Write { caller, flow, payload }, length, request);
         Ok(())
+    }
+
+    /// The flow of a call.
+    pub(super) fn flow_of(&self, caller: Caller) -> Flow {
+        self.calls.get(caller).map(|state| state.flow).unwrap_or_default()
     }
 
     /// The deadline of a call on the log core's clock.
@@ -190,7 +199,7 @@ impl ApiCore {
     /// Fails the requests that have exceeded the request timeout. Called periodically.
     pub fn expire_requests(&mut self, net: &mut Net) {
         let now = net.now();
-        self.log.update_backpressure(self.settings.raft_status.leader(), now);
+        self.log.writes.set_leader(self.settings.raft_status.leader(), now);
         self.resume_delayed(net);
         for key in self.log.expired_keys(now, self.reads.compact_revision()) {
             let waiter = self.log.remove(key, now);

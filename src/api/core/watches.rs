@@ -1,10 +1,10 @@
 //! The watches of one serving thread: its watch hub (which matches events to watches), and their gRPC streams.
 
+use crate::flow::WatchPressure;
 use super::ApiServerSettings;
 use super::caller::Caller;
 use super::read_pins::ReadPins;
 use super::watch_sink::GrpcWatchSink;
-use super::write_queue::WriteThrottle;
 use crate::api::read::records::PageReader;
 use crate::limits::GRPC_OVERHEAD_BYTES;
 use crate::log_core::mailbox::messages::StoreUpdateSubscription;
@@ -13,12 +13,11 @@ use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::mvcc::watch::{
-    CreateRequest, DeliveryTimeShare, EventCoalescer, EventDeliveryResult, EventDeliveryTime, EventHistorySources,
+    CreateRequest, EventDeliveryResult, EventHistorySources,
     ProgressHint, StreamId, WatchDeliveryStats, WatchDispatcher, WatchDispatcherConfig, WatchLag,
 };
 use crate::net::Net;
 use crate::pages::{Corrupt, PageAddress, PageCache};
-use crate::reactor::serve;
 use std::cell::RefMut;
 use std::time::{Duration, Instant};
 
@@ -32,10 +31,6 @@ pub(in crate::api) struct Watches {
     streams: usize,
     /// Whether watch event delivery must run at the end of this loop iteration.
     is_due: bool,
-    coalescer: EventCoalescer,
-    /// When the coalescer's delay ends.
-    delayed_until: Option<Duration>,
-    time_share: DeliveryTimeShare,
     /// Pages that were found corrupt while loading for unsynced watches, to be passed to the next event delivery.
     corrupt_pages: Vec<(PageAddress, Corrupt)>,
     /// Whether a task is in flight that loads pages for unsynced watches and then resumes event delivery.
@@ -47,9 +42,9 @@ pub(in crate::api) struct Watches {
     /// Compaction keeps all records that are visible from this main revision on, because the watches have pinned a
     /// revision (`reads_at`).
     protected_from: i64,
-    backpressure: WriteThrottle,
-    /// Whether this thread has reported its watches as overloaded, which delays writes.
-    is_overloaded: bool,
+    /// The lag of the watches, and what the log core knows of it.
+    pressure: WatchPressure,
+    reported_pressure: WatchPressure,
     /// Whether this thread has asked the raft thread to notify it of every new store view; `None` if it has sent no
     /// such subscription yet.
     is_subscribed_to_all: Option<bool>,
@@ -119,16 +114,13 @@ impl Watches {
             sent_bytes: Vec::new(),
             streams: 0,
             is_due: false,
-            coalescer: EventCoalescer::new(settings.watch_coalesce_interval),
-            delayed_until: None,
-            time_share: DeliveryTimeShare::default(),
             corrupt_pages: Vec::new(),
             has_task: false,
             permitted_at: None,
             reads_at: None,
             protected_from: i64::MAX,
-            backpressure: settings.write_throttle.clone(),
-            is_overloaded: false,
+            pressure: WatchPressure::None,
+            reported_pressure: WatchPressure::None,
             is_subscribed_to_all: None,
             is_subscribing: false,
         }
@@ -156,17 +148,10 @@ impl Watches {
         self.hub.close(caller.tag);
         self.streams -= 1;
         self.count(metrics);
-        // Clear the overload flag, or it would stay set once no stream is left. Event delivery sets it again if needed.
-        self.set_overloaded(false);
-        serve::set_backlog(false);
-        // The delay of coalesced events must not outlast the last stream, after which its timer has no effect.
-        self.end_delay();
-    }
-
-    /// Makes the coalesced events due, without waiting for the end of their delay.
-    pub(super) fn end_delay(&mut self) {
-        self.coalescer.end_delay();
-        self.is_due |= self.delayed_until.take().is_some();
+        // Otherwise the pressure would last once no stream is left.
+        if self.streams == 0 {
+            self.pressure = WatchPressure::None;
+        }
     }
 
     /// Returns and resets the count of bytes that a watch stream has sent.
@@ -185,10 +170,9 @@ impl Watches {
         self.hub.lagging(revision, limit)
     }
 
-    fn set_overloaded(&mut self, is_overloaded: bool) {
-        if std::mem::replace(&mut self.is_overloaded, is_overloaded) != is_overloaded {
-            self.backpressure.watches_changed(is_overloaded);
-        }
+    /// The lag of the watches, if it has changed since the last call.
+    pub(super) fn changed_pressure(&mut self) -> Option<WatchPressure> {
+        (std::mem::replace(&mut self.reported_pressure, self.pressure) != self.pressure).then_some(self.pressure)
     }
 
     /// Records that a watch stream has send capacity again.
@@ -233,27 +217,10 @@ impl Watches {
         })
     }
 
-    /// Reports the calls completed in this loop iteration, which determine how much CPU time watch event delivery gets.
-    pub fn count_others(&mut self, calls: usize, now: Duration) {
-        let waited = self.time_share.begin_round(now);
-        self.hub.record_other_work(calls, waited);
-    }
-
-    /// Notifies the watches that a new store view has been published, at `revision`.
-    pub fn published(&mut self, revision: i64, now: Duration) {
+    /// Notifies the watches that a new store view has been published.
+    pub fn published(&mut self) {
         self.is_subscribing = false;
-        if self.streams == 0 {
-            return;
-        }
-        if self.hub.has_waiting_clients(now) {
-            self.is_due = true;
-            return;
-        }
-        match self.coalescer.published(revision - self.hub.synced_revision(), now) {
-            EventDeliveryTime::Now => self.is_due = true,
-            EventDeliveryTime::Within(delay) => self.delayed_until = Some(now + delay),
-            EventDeliveryTime::WithEarlier => {}
-        }
+        self.is_due = true;
     }
 
     /// Whether any watch can get eager progress notifications.
@@ -280,11 +247,6 @@ impl Watches {
         self.is_due |= self.hub.needs_every_view();
     }
 
-    /// When coalesced events must be delivered; `None` if there are none.
-    pub(super) fn deadline(&self) -> Option<Duration> {
-        self.delayed_until
-    }
-
     /// When the next timer of this thread's watches is due.
     pub fn next_tick(&self) -> Option<Duration> {
         self.hub.next_tick()
@@ -292,7 +254,8 @@ impl Watches {
 
     /// Schedules watch event delivery if the watch timer has expired.
     pub fn tick(&mut self, now: Duration) {
-        self.is_due |= self.hub.next_tick().is_some_and(|tick| tick <= now);
+        // Reported lag must end even if no write follows.
+        self.is_due |= self.pressure != WatchPressure::None || self.hub.next_tick().is_some_and(|tick| tick <= now);
     }
 
     /// Called when the task that loads pages for unsynced watches has finished; `corrupt_pages` failed to load.
@@ -317,8 +280,7 @@ impl Watches {
     }
 
     /// Whether watch event delivery must run. Called once per loop iteration.
-    pub fn take_due(&mut self, now: Duration) -> bool {
-        self.is_due |= self.delayed_until.take_if(|until| *until <= now).is_some();
+    pub fn take_due(&mut self) -> bool {
         std::mem::take(&mut self.is_due) && self.streams > 0
     }
 
@@ -354,18 +316,8 @@ impl Watches {
         let mut sink = GrpcWatchSink::new(net, &self.callers, &mut self.sent_bytes, metrics);
         let advance = self.hub.advance(view, &mut reads, &mut sink, now);
         sink.request_writable();
-        let took = started_at.elapsed();
-        self.count_sends(metrics, before, took);
-        let has_large_event = self.hub.counters().large_messages > before.large_messages;
-        self.coalescer.delivered(has_large_event, now);
-        self.delayed_until = None;
-        self.set_overloaded(advance.is_overloaded);
-        // Slow long reads down first, since watches that keep falling behind delay all writes.
-        serve::set_backlog(advance.more);
-        if (self.time_share).end_round(advance.more, advance.missing.is_empty(), now + took) {
-            self.is_due = true;
-            net.repeat_turn_end();
-        }
+        self.count_sends(metrics, before, started_at.elapsed());
+        self.pressure = advance.pressure;
         advance
     }
 

@@ -4,12 +4,11 @@
 //! the next one removes nothing until its hash is done or has failed. Later compactions queue up. As in etcd, there is
 //! no hash for a compaction that was in progress at startup or when a snapshot was installed.
 
-use super::pacer::HashPacer;
 use super::{KvHistoryReader, ValueReadMode};
 use crate::api::core::store::MvccStoreHandle;
 use crate::api::core::{ApiCore, TaskExit};
 use crate::api::error;
-use crate::limits::{COMPACTION_HASH_PAUSE, INDEX_SLICE_ENTRIES, PIN_AGE_MAX};
+use crate::limits::{INDEX_SLICE_ENTRIES, PIN_AGE_MAX};
 use crate::log_core::mailbox::messages::Request;
 use crate::mvcc::compactions::{Compaction, KvHash};
 use crate::mvcc::index::{NEWEST, ResumeKey};
@@ -24,18 +23,18 @@ use std::time::Instant;
 /// Reads the key versions that survive compactions, as input for the compaction hash.
 struct RevisionsKeptByCompaction<'a> {
     history: KvHistoryReader<'a>,
-    pacer: HashPacer,
+    compaction: i64,
+    started_at: Instant,
 }
 
 impl RevisionsKeptByCompaction<'_> {
+    /// Pauses must neither let compactions queue up nor make the hash time out.
     async fn pace(&self) {
-        let revisions = || {
-            let pinned = self.history.index.pin();
-            (pinned.view().revision, pinned.view().compact_revision)
-        };
-        if self.pacer.should_pause(Instant::now(), revisions) {
-            serve::sleep(COMPACTION_HASH_PAUSE).await;
-            self.pacer.resume(Instant::now());
+        let is_newest = self.history.index.pin().view().compact_revision == self.compaction;
+        if is_newest && self.started_at.elapsed() < PIN_AGE_MAX / 4 {
+            serve::pace().await;
+        } else {
+            serve::yield_now().await;
         }
     }
 }
@@ -79,7 +78,6 @@ impl CompactionHashSource for RevisionsKeptByCompaction<'_> {
     }
 
     async fn pause(&self) {
-        serve::yield_now().await;
         self.pace().await;
     }
 }
@@ -140,7 +138,8 @@ pub(in crate::api) fn poll(core: &mut ApiCore) {
         };
         let survivors = RevisionsKeptByCompaction {
             history: KvHistoryReader::new(&pages, store.index(), &check_open),
-            pacer: HashPacer::new(next.revision, store.index().pin().view().revision, started_at),
+            compaction: next.revision,
+ started_at,
         };
         let hashed = hash(hasher, survivors, next).await;
         connections.with(|core, _| compaction_hashed(core, &store, next.revision, hashed));

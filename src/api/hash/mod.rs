@@ -2,7 +2,6 @@
 //! the in-memory event window.
 
 pub mod compaction;
-mod pacer;
 
 use super::core::store::MvccStoreHandle;
 use super::core::{ApiCore, Caller, ScanTurn, TaskExit, TaskPriority, all_readable};

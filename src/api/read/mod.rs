@@ -22,6 +22,5 @@ pub(super) mod rows;
 pub(super) mod scan_queue;
 pub(super) mod short_range;
 mod value_order;
-pub mod version_eviction;
 mod walk;
 pub(super) mod write_response;

@@ -101,7 +101,7 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
         hash::compaction::poll(core);
         core.start_read_deadline();
         core.resume_delayed(net);
-        return watch::published(core, net);
+        return core.watches.published();
     }
     if let Reply::ProgressHints(hints) = reply {
         return core.watches.hint(hints.into_iter(), net.now());
@@ -110,16 +110,17 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
         return;
     };
     let outcome = match waiter {
-        Waiter::Write { caller, payload } => match rpc::response::<Propose>(reply) {
+        Waiter::Write { caller, flow, payload } => match rpc::response::<Propose>(reply) {
             Ok(applied) => {
-                let AppliedProposal { apply_time, .. } = applied;
+                let AppliedProposal { apply_time, wait, .. } = applied;
+ core.add_wait(caller, wait);
                 let at = net.now();
                 core.calls
                     .set_progress(caller, RaftWaitProgress::Applied { at, apply_time });
                 core.observers.applied(caller, &applied.outcome);
                 return kv::applied(core, net, caller, payload, applied);
             }
-            Err(reason) => Err((Waiter::Write { caller, payload }, reason)),
+            Err(reason) => Err((Waiter::Write { caller, flow, payload }, reason)),
         },
         Waiter::KeepAlive { caller, nth, id } => match rpc::response::<Renew>(reply) {
             Ok(renewed) => return lease::renewed_by_log_core(core, net, caller, (nth, id), renewed),

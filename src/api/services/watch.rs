@@ -3,6 +3,7 @@
 //! Event delivery runs at the end of a loop iteration, after a new store view, a request, new send capacity or a
 //! timer. A task loads the pages that unsynced watches need, and then schedules event delivery again.
 
+use crate::flow::Flow;
 use crate::api::core::{ApiCore, Caller, WatchesRequest};
 use crate::api::error;
 use crate::api::method::Method;
@@ -23,13 +24,16 @@ use bytes::Bytes;
 use std::sync::Arc;
 
 pub(super) fn message(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+    let length = message.len();
     let request: WatchRequest = decode(message).map_err(|error| error::stream_status(&error))?;
-    let refusal = match &request.request_union {
-        Some(RequestUnion::CreateRequest(create)) => authorize_create(core, caller, &create.key, &create.range_end),
-        _ => None,
-    };
+    let refusal;
     let request = match &request.request_union {
-        Some(RequestUnion::CreateRequest(create)) => WatchesRequest::Create(create_request(create, refusal.as_deref())),
+        Some(RequestUnion::CreateRequest(create)) => {
+            let flow = core.classify(caller, &create.key);
+            refusal = authorize_create(core, caller, &create.key, &create.range_end)
+                .or_else(|| core.check_rate(net, caller, &create.key, length).err().map(go_status));
+            WatchesRequest::Create(create_request(create, refusal.as_deref(), flow))
+        }
         Some(RequestUnion::CancelRequest(cancel)) => WatchesRequest::Cancel(cancel.watch_id),
         Some(RequestUnion::ProgressRequest(_)) => WatchesRequest::Progress,
         None => return Ok(()),
@@ -54,15 +58,9 @@ pub(super) fn writable(core: &mut ApiCore, net: &mut Net, caller: Caller) {
     core.watches.writable(caller);
 }
 
-/// Schedules event delivery for a new store view: at once, or after a delay that coalesces it with the next ones.
-pub(super) fn published(core: &mut ApiCore, net: &Net) {
-    let revision = core.reads.index.pin().view().revision;
-    core.watches.published(revision, net.now());
-}
-
 /// Runs watch event delivery if it has work.
 pub(super) fn advance(core: &mut ApiCore, net: &mut Net) {
-    if core.watches.take_due(net.now()) {
+    if core.watches.take_due() {
         advance_hub(core, net);
     }
     if core.watches.pin_streamed_revisions(&mut core.pins, &core.reads.index) {
@@ -73,7 +71,6 @@ pub(super) fn advance(core: &mut ApiCore, net: &mut Net) {
 fn advance_hub(core: &mut ApiCore, net: &mut Net) {
     let view = core.reads.index.pin().view().clone();
     cancel_unauthorized(core, net, &view);
-    core.watches.count_others(core.calls.completed_count(), net.now());
     let metrics = &core.metrics;
     let advance = core
         .watches
@@ -176,13 +173,16 @@ fn cancel_unauthorized(core: &mut ApiCore, net: &mut Net, view: &View) {
         });
 }
 
-/// Formats an error as Go prints its gRPC status, which is the form that etcd's client library expects.
 fn cancel_reason(error: AuthError) -> String {
-    let Status { code, message } = error::auth(error);
+    go_status(error::auth(error))
+}
+
+/// Formats a status as Go prints it, which is the form that etcd's client library expects.
+fn go_status(Status { code, message }: Status) -> String {
     format!("rpc error: code = {code:?} desc = {message}")
 }
 
-fn create_request<'a>(create: &'a WatchCreateRequest, refusal: Option<&'a str>) -> CreateRequest<'a> {
+fn create_request<'a>(create: &'a WatchCreateRequest, refusal: Option<&'a str>, flow: Flow) -> CreateRequest<'a> {
     let filtered = |filter: FilterType| create.filters.contains(&(filter as i32));
     CreateRequest {
         key: &create.key,
@@ -197,5 +197,6 @@ fn create_request<'a>(create: &'a WatchCreateRequest, refusal: Option<&'a str>) 
             progress_notify: create.progress_notify,
         },
         refusal,
+        flow,
     }
 }

@@ -5,10 +5,9 @@ use super::auto_compaction::{Compactor, CompactorMemberState};
 use super::loader::ApplyPageLoader;
 use crate::config::values::CompactionPace;
 use crate::io::disk::Disk;
-use crate::limits::{
-    COMPACTION_RETRY, COMPACTION_SLICE_INTERVAL, COMPACTION_SLICE_INTERVAL_MAX, COMPACTION_SLICE_INTERVAL_PER_ENTRY,
-    COMPACTION_SLICE_RECORDS,
-};
+use crate::flow::BackgroundBudget;
+use crate::limits::flow::COMPACTION_SLICE_TIME;
+use crate::limits::{COMPACTION_RETRY, COMPACTION_SLICE_RECORDS};
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::fatal::PageFileLoadError;
 use crate::log_core::mailbox::replies::Waiter;
@@ -79,10 +78,6 @@ pub struct Compaction {
     records_in_batch: usize,
     /// The records that the running compaction has removed.
     records_removed: u64,
-    /// The applied index at the last step of the running compaction.
-    stepped_at_index: Option<u64>,
-    /// The pause that the write load called for after that step.
-    write_pause: Duration,
 }
 
 impl Compaction {
@@ -95,8 +90,6 @@ impl Compaction {
             pace: options.compaction_pace,
             records_in_batch: 0,
             records_removed: 0,
-            stepped_at_index: None,
-            write_pause: Duration::ZERO,
         }
     }
 
@@ -155,28 +148,22 @@ impl Compaction {
     }
 
     /// Counts the MVCC records that one step of an unfinished compaction examined, and pauses after a full batch.
-    /// Under write load it pauses after every step, since it may share a CPU with a serving thread.
-    fn end_slice(&mut self, records: usize, state: &State, now: Duration) -> CompactionStep {
+    fn end_slice(&mut self, records: usize, now: Duration) -> CompactionStep {
         self.records_in_batch += records;
         if self.records_in_batch >= self.batch_records() {
             self.records_in_batch = 0;
             self.resume_at = (!self.pace.pause.is_zero()).then(|| now + self.pace.pause);
         }
-        let before = self.stepped_at_index.replace(state.applied_index());
-        let entries = before.map_or(0, |before| state.applied_index().saturating_sub(before));
-        // The pause decays gradually: a busy member applies in large batches, and often nothing between two steps.
-        let for_entries = COMPACTION_SLICE_INTERVAL_PER_ENTRY * u32::try_from(entries).unwrap_or(u32::MAX);
-        self.write_pause = (for_entries.max(self.write_pause / 8 * 7)).min(COMPACTION_SLICE_INTERVAL_MAX);
-        let has_writes = entries > 0 || self.write_pause >= COMPACTION_SLICE_INTERVAL;
-        if has_writes && state.pending_compactions() == 1 {
-            // A client that waits for a physical compaction may time out, so it gets the shortest pause.
-            let pause = match self.waiting.is_empty() {
-                true => self.write_pause.max(COMPACTION_SLICE_INTERVAL),
-                false => COMPACTION_SLICE_INTERVAL,
-            };
-            self.resume_at = (self.resume_at).max(Some(now + pause));
-        }
         CompactionStep::More
+    }
+
+    /// Charges a slice to the budget for background work, and pauses as that requires. Compactions must not queue up,
+    /// so none pauses while another waits.
+    pub fn pace(&mut self, state: &State, background: &BackgroundBudget, now: Duration) {
+        if state.pending_compactions() == 1 {
+            let pause = background.charge(COMPACTION_SLICE_TIME);
+            self.resume_at = self.resume_at.max((!pause.is_zero()).then(|| now + pause));
+        }
     }
 
     /// Counts the MVCC records removed since the key index held `before` revisions.
@@ -206,13 +193,13 @@ impl Compaction {
                 counters.compaction_began = None;
                 CompactionStep::Idle
             }
-            CompactionProgress::More => self.end_slice(slice, state, now),
+            CompactionProgress::More => self.end_slice(slice, now),
             CompactionProgress::NeedsRecords { from, through } => {
                 let keys = loader.keys(disk, store.root(), from, through, slice);
                 self.compact_keys(keys, state, store, counters, now)
             }
             CompactionProgress::Finished(revision) => {
-                (self.records_in_batch, self.stepped_at_index, self.write_pause) = (0, None, Duration::ZERO);
+                self.records_in_batch = 0;
                 let summary = CompactionSummary {
                     revision,
                     took: counters.compacted(now),
@@ -239,7 +226,7 @@ impl Compaction {
                 let (before, records) = (state.keys().revisions(), keys.len());
                 state.compact_records(&keys, next);
                 self.count_removed(before, state, counters);
-                self.end_slice(records, state, now)
+                self.end_slice(records, now)
             }
             Ok(None) => CompactionStep::Idle,
             Err(error) => {

@@ -79,6 +79,7 @@ impl ApplyBatchOutcomes {
                 view: view.clone(),
                 hold: hold.clone(),
                 apply_time,
+                wait: Default::default(),
             };
             replies.send(waiter.core, reply);
         }

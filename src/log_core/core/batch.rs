@@ -244,7 +244,10 @@ impl LogCore {
             .step(disk, state, store, loader, &mut self.counters, now)
         {
             CompactionStep::Idle => false,
-            CompactionStep::More => true,
+            CompactionStep::More => {
+ self.compaction.pace(&self.state, self.writes.background(), now);
+ true
+}
             CompactionStep::Finished(summary, mut done) => {
                 let sizes = space::sizes(&self.state, &self.checkpoints);
                 summary.log(self.views.compaction_hash(summary.revision), sizes);

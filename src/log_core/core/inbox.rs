@@ -12,27 +12,18 @@ use crate::log_core::memory::MemoryUse;
 use crate::log_core::replication::incoming::admit;
 use crate::log_core::replication::progress_hints::HintEndpoint;
 use crate::log_core::replication::read_index::ReadWaiter;
-use crate::log_core::storage::space::{self, WriteSpaceVerdict};
+use crate::log_core::storage::space;
 use crate::mvcc::watch::ProgressHintMessage;
 use crate::peers::messages::{ReceivedSnapshot, SnapshotInstallDecision, TransportEvent};
 use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest};
-use bytes::Bytes;
 use std::time::Duration;
 
 impl LogCore {
     /// Handles a request from the request-serving thread with index `core`.
     pub fn handle(&mut self, core: usize, request: Request, now: Duration) {
         match request {
-            Request::Propose {
-                token,
-                id,
-                payload,
-                quota_bytes,
-                deadline,
-            } => match self.refusal(&payload, quota_bytes, now) {
-                Some(reason) => self.replies.fail(Waiter { core, token }, reason),
-                None => self.proposals.add(Waiter { core, token }, id, payload, deadline, now),
-            },
+            Request::Propose { .. } | Request::Write { .. } => self.handle_proposal(core, request, now),
+            Request::WatchPressure(pressure) => self.set_watch_pressure(core, pressure),
             Request::ReadIndex { token } => self.reads.add(ReadWaiter::Reader(Waiter { core, token }), now),
             Request::ChangeMembers {
                 token,
@@ -107,46 +98,9 @@ impl LogCore {
         self.raft_status().set_hint_subscribers(self.hints.has_subscribers());
     }
 
-    /// Why a client's proposal must be refused, if it must.
-    fn refusal(&mut self, payload: &Bytes, quota_bytes: usize, now: Duration) -> Option<RequestDropReason> {
-        if self.shutdown.is_stopping() {
-            Some(RequestDropReason::Stopping)
-        } else if self.proposals.is_full(payload.len()) {
-            Some(RequestDropReason::TooManyRequests)
-        } else if quota_bytes > 0 && !self.has_space(quota_bytes, now)
-            || self.is_backlog_full() && !space::is_remedy(payload)
-        {
-            Some(RequestDropReason::NoSpace)
-        } else {
-            None
-        }
-    }
-
-    /// Whether the applied entries that can't be checkpointed on a full disk have reached their memory limit.
-    fn is_backlog_full(&self) -> bool {
-        self.checkpoints.is_out_of_space()
-            && self.replica.node_ref().entry_bytes() > self.checkpoints.memory().full_disk_admission_max()
-    }
-
     /// Proposes an internal request, which has no waiter. A follower forwards it to the leader.
     pub fn propose_internal(&mut self, request: InternalRaftRequest, now: Duration) {
         self.proposals.add_internal(request, now);
-    }
-
-    /// Whether disk, quota and memory budget allow the write. Raises NOSPACE if the quota or the budget is exhausted,
-    /// but only on a voter: the alarm stops all writes, and no write depends on a learner or a member that is joining.
-    pub(super) fn has_space(&mut self, quota_bytes: usize, now: Duration) -> bool {
-        let node = self.replica.node_ref();
-        if !node.conf_state().voters.contains(&node.id()) {
-            return self.space.report(&self.state, &self.checkpoints).lacks.is_none();
-        }
-        let (log, state) = (self.replica.wal(), &self.state);
-        let admission = self.space.admit_write(quota_bytes, log, state, &self.checkpoints, now);
-        if admission == WriteSpaceVerdict::Exhausted {
-            let alarm = space::alarm(AlarmType::Nospace, self.member_id());
-            self.proposals.add_internal(alarm, now);
-        }
-        admission == WriteSpaceVerdict::Accepted
     }
 
     /// Handles corruption of the page file. The reports of all readers, on every core, end here.
@@ -265,6 +219,8 @@ impl LogCore {
         let members = self.state.members();
         let node = self.replica.node_ref();
         Status {
+            write_window_bytes: self.writes.window_bytes(),
+            load_percent: self.background().load_percent(),
             // Calls that require a leader are admitted by the published one, which outlasts a brief election.
             leader: match node.leader() {
                 0 => self.raft_status().leader(),

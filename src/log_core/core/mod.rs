@@ -6,8 +6,8 @@
 //! blocks, so a slow disk, a large entry or a checkpoint does not delay other work.
 //!
 //! [`LogCore`] is a list of parts. Each part owns its state and borrows only what it needs. The code that connects the
-//! parts is here and in four submodules: `inbox` (requests and peer events), `batch` (committed entries),
-//! `autopilot` (automatic membership changes) and `shutdown`.
+//! parts is here and in submodules: `inbox` (requests and peer events), `writes` (flow control), `batch` (committed
+//! entries), `autopilot` (automatic membership changes) and `shutdown`.
 
 mod autopilot;
 mod batch;
@@ -16,7 +16,9 @@ mod inbox;
 mod shutdown;
 #[cfg(test)]
 mod tests;
+mod writes;
 
+use crate::flow::{WatchPressure, WriteScheduler};
 use super::apply::compaction::Compaction;
 use super::apply::entry::EntryApplier;
 use super::apply::loader::ApplyPageLoader;
@@ -39,7 +41,7 @@ use super::replication::leader_loss::LeaderLossDetector;
 use super::replication::leadership::Leadership;
 use super::replication::outgoing::PeerTransportCommands;
 use super::replication::progress_hints::ProgressHintRelay;
-use super::replication::proposals::Proposals;
+use super::replication::proposals::{ClientProposal, Proposals};
 use super::replication::read_index::ReadIndexRounds;
 use super::replication::snapshot_install::SnapshotInstall;
 use super::replication::ticker::RaftTickSchedule;
@@ -93,6 +95,9 @@ pub struct LogCore {
     counters: RaftLoopCounters,
 
     // Requests in flight.
+    writes: WriteScheduler<ClientProposal>,
+    /// The last report of each serve core.
+    watch_pressures: Vec<WatchPressure>,
     proposals: Proposals,
     reads: ReadIndexRounds,
     changes: MemberChanges,
@@ -147,6 +152,8 @@ impl LogCore {
             replies: Replies::default(),
             hints: ProgressHintRelay::default(),
             counters: RaftLoopCounters::default(),
+            writes: WriteScheduler::default(),
+            watch_pressures: Vec::new(),
             proposals: Proposals::new(&options),
             reads: ReadIndexRounds::new(&options, member_id),
             changes: MemberChanges::new(&options),
@@ -206,6 +213,7 @@ impl LogCore {
         }
         self.drive_raft(disk, now);
         let applying = self.apply_some(disk, now)?;
+        self.release_writes(now);
         // Send the raft messages for anything that apply proposed or committed in this loop iteration.
         self.drive_raft(disk, now);
         let checkpointing = self.checkpoint(disk, now)?;
@@ -265,11 +273,12 @@ impl LogCore {
         self.update_leadership(now);
     }
 
-    /// Fails forwarded proposals that have timed out, or whose leader was replaced (an entry of a later term is
-    /// applied).
+    /// Fails queued writes and forwarded proposals that have timed out, and proposals whose leader was replaced (an
+    /// entry of a later term is applied).
     fn expire_forwarded(&mut self, now: Duration) {
         let node = self.replica.node_ref();
-        let expired = self.proposals.take_expired(now);
+        let mut expired = self.proposals.take_expired(now);
+        expired.extend(self.writes.expire(now).map(|proposal| proposal.waiter));
         if !expired.is_empty() {
             let reason = self.leadership.timeout_reason(node, &self.connected, now);
             self.replies.fail_all(expired, reason);
@@ -365,7 +374,8 @@ impl LogCore {
         let (replica, state) = (&mut self.replica, &mut self.state);
         self.checkpoints
             .cut_if_due(disk, replica, state, is_apply_idle, pressure, now);
-        match self.checkpoints.step(disk, replica.wal().durable(), now, pressure)? {
+        let background = self.writes.background();
+        match self.checkpoints.step(disk, replica.wal().durable(), now, pressure, background)? {
             CheckpointEvent::None => return Ok(false),
             CheckpointEvent::Busy => {}
             CheckpointEvent::Committed(committed) => {
@@ -430,17 +440,13 @@ impl LogCore {
             log,
             compaction,
             self.reads.deadline(),
+            self.writes.deadline(),
             self.leadership.deadline(),
             self.leader_loss.deadline(),
         ]
         .into_iter()
         .flatten()
         .fold(self.ticker.next(), Duration::min)
-    }
-
-    /// How strongly large writes should be delayed so that checkpoints keep up, from 0 to 100.
-    pub fn checkpoint_lag_percent(&self) -> u32 {
-        self.checkpoints.lag_percent()
     }
 
     /// Whether the running checkpoint should finish as soon as possible.
@@ -460,6 +466,7 @@ impl LogCore {
 
     /// Drains the queued replies, each with the index of the thread that sent the request.
     pub fn take_replies(&mut self) -> std::vec::Drain<'_, (usize, Reply)> {
+        self.complete_writes();
         self.replies.take()
     }
 
@@ -552,7 +559,7 @@ impl LogCore {
 
     /// The number of proposals that are not applied yet.
     pub fn pending(&self) -> usize {
-        self.proposals.count()
+        self.proposals.count() + self.writes.queued().0
     }
 
     /// Whether the entry that publishes this member's name and client URLs is applied.

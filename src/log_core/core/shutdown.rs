@@ -6,6 +6,7 @@
 //! After a snapshot is installed (`replication::snapshot_install`), a new `LogCore` replaces this one in the same
 //! process and takes over its pending requests, known leader and counters. Clients and peers see only a pause.
 
+use crate::flow::{WatchPressure, WriteScheduler};
 use super::{LogCore, RaftLoopCounters};
 use crate::limits::SHUTDOWN_COMMIT;
 use crate::log_core::apply::compaction::Compaction;
@@ -18,7 +19,7 @@ use crate::log_core::membership::features::FeatureSupport;
 use crate::log_core::membership::removal::SelfRemovalTracker;
 use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::log_core::replication::leadership::Leadership;
-use crate::log_core::replication::proposals::Proposals;
+use crate::log_core::replication::proposals::{ClientProposal, Proposals};
 use crate::log_core::replication::read_index::ReadIndexRounds;
 use crate::log_core::storage::space::StorageSpaceTracker;
 use std::time::Duration;
@@ -51,6 +52,8 @@ impl Shutdown {
 ///
 /// As in etcd, a request whose entry is contained in the snapshot times out, since this member never applies it.
 pub struct PostSnapshotState {
+    writes: WriteScheduler<ClientProposal>,
+    watch_pressures: Vec<WatchPressure>,
     proposals: Proposals,
     reads: ReadIndexRounds,
     changes: MemberChanges,
@@ -91,6 +94,8 @@ impl LogCore {
         }
         self.shutdown.is_stopping = true;
         let replies = &mut self.replies;
+        let queued = self.writes.expire(Duration::MAX);
+        replies.fail_all(queued.map(|proposal| proposal.waiter), RequestDropReason::Stopping);
         replies.fail_all(self.proposals.take_waiters(), RequestDropReason::Stopping);
         replies.fail_all(self.reads.take_waiters(), RequestDropReason::Stopping);
         replies.fail_all(self.changes.take_waiters(), RequestDropReason::Stopping);
@@ -118,7 +123,7 @@ impl LogCore {
 
     /// Whether every proposal is applied, so that the final checkpoint can start.
     pub fn is_drained(&mut self) -> bool {
-        self.proposals.count() == 0 && self.applier.is_idle() && self.replica.wal().is_idle()
+        self.pending() == 0 && self.applier.is_idle() && self.replica.wal().is_idle()
     }
 
     /// Stops this raft loop after a snapshot installation, and returns its pending requests for the next one.
@@ -137,6 +142,8 @@ impl LogCore {
         let node = self.replica.node();
         PostSnapshotState {
             leader_and_term: (node.leader(), node.term()),
+            writes: self.writes,
+            watch_pressures: self.watch_pressures,
             proposals: self.proposals,
             reads: self.reads,
             changes: self.changes,
@@ -162,6 +169,8 @@ impl LogCore {
         *self.replica.group_commits() = handoff.counters.group_commits.clone();
         self.leadership.inherit(handoff.leadership, leader);
         self.autopilot = handoff.autopilot;
+        self.writes = handoff.writes;
+        self.watch_pressures = handoff.watch_pressures;
         self.proposals = handoff.proposals;
         self.reads = handoff.reads;
         self.changes = handoff.changes;

@@ -3,6 +3,7 @@
 //! The sender chooses each request's `token`, which comes back in the single reply. Requests from one thread are
 //! handled in order, but replies may arrive in any order.
 
+use crate::flow::{Flow, Wait, WatchPressure};
 use super::profile::{AutoMembershipFlags, MembershipStatus};
 use crate::auth::AuthError;
 use crate::consensus::node::status::RaftStatus;
@@ -38,6 +39,17 @@ pub enum Request {
         /// The client's deadline on the log core's clock, after which the request is not proposed again.
         deadline: Option<Duration>,
     },
+    /// Like `Propose`, for a client's write, which waits for the turn of its flow.
+    Write {
+        token: u64,
+        id: u64,
+        payload: Bytes,
+        quota_bytes: usize,
+        deadline: Option<Duration>,
+        flow: Flow,
+    },
+    /// Reports that the lag of the sender's watches has changed. It has no reply.
+    WatchPressure(WatchPressure),
     /// Renew a lease. Reply: `Renewed`.
     Renew {
         token: u64,
@@ -137,6 +149,7 @@ impl Request {
                 | Request::PeerProfile { .. }
                 | Request::CompactionHashed
                 | Request::Subscribe(_)
+                | Request::WatchPressure(_)
                 | Request::ProgressHints(_)
         )
     }
@@ -168,6 +181,8 @@ pub enum Reply {
         hold: Option<CompactionGuard>,
         /// How long the entry's batch took to apply.
         apply_time: Duration,
+        /// How long flow control held the write.
+        wait: Wait,
     },
     /// The request failed or its result is unknown.
     Dropped {
@@ -365,6 +380,9 @@ pub enum RequestDropReason {
 /// A member's status, for `Maintenance.Status`, the health endpoints and the metrics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Status {
+    /// The size of the write window, and the load that slows background work.
+    pub write_window_bytes: u64,
+    pub load_percent: u32,
     /// The leader's id; 0 for none.
     pub leader: u64,
     /// Whether this member is the leader.

@@ -15,6 +15,8 @@ pub struct Waiter {
 #[derive(Default)]
 pub(in crate::log_core) struct Replies {
     waiting: Vec<(usize, Reply)>,
+    /// How many of them `unseen` has returned.
+    seen: usize,
 }
 
 impl Replies {
@@ -43,7 +45,14 @@ impl Replies {
 
     /// Drains the queued replies, each with the index of the thread that sent the request.
     pub fn take(&mut self) -> std::vec::Drain<'_, (usize, Reply)> {
+        self.seen = 0;
         self.waiting.drain(..)
+    }
+
+    /// The replies that were queued since the last call.
+    pub fn unseen(&mut self) -> &mut [(usize, Reply)] {
+        let seen = std::mem::replace(&mut self.seen, self.waiting.len());
+        &mut self.waiting[seen..]
     }
 
     /// Takes over the replies that were not sent before a snapshot installation.

@@ -1,5 +1,6 @@
 //! Typed calls to the raft thread: each request type is paired with its response type.
 
+use crate::flow::{Flow, Wait};
 use super::messages::{
     LeaderAddress, MemberChange, MemberChangeError, MoveLeaderError, NotPrimary, Reply, Request, RequestDropReason,
 };
@@ -81,12 +82,18 @@ pub struct AppliedProposal {
     pub hold: Option<CompactionGuard>,
     /// How long the entry's batch took to apply.
     pub apply_time: Duration,
+    /// How long flow control held the write.
+    pub wait: Wait,
 }
 
 rpcs! {
     /// Proposes a request and waits until it is applied.
     Propose { id: u64, payload: Bytes, quota_bytes: usize, deadline: Option<Duration> } -> AppliedProposal {
-        Applied { outcome, view, hold, apply_time } => AppliedProposal { outcome, view, hold, apply_time }
+        Applied { outcome, view, hold, apply_time, wait } => AppliedProposal { outcome, view, hold, apply_time, wait }
+    }
+    /// Proposes an entry when it is the turn of its flow, and waits until it is applied.
+    Write { id: u64, payload: Bytes, quota_bytes: usize, deadline: Option<Duration>, flow: Flow } -> AppliedProposal {
+        Applied { outcome, view, hold, apply_time, wait } => AppliedProposal { outcome, view, hold, apply_time, wait }
     }
     /// Renews a lease. Returns the TTL in seconds: 0 if the lease does not exist, `None` on a non-leader.
     Renew { id: i64 } -> (Option<i64>, Option<DelegatedRenewer>) {

@@ -17,6 +17,18 @@ use std::time::Duration;
 
 pub use super::waiters::Proposal;
 
+/// A client's request for a log entry.
+pub struct ClientProposal {
+    pub waiter: Waiter,
+    pub id: u64,
+    pub payload: Bytes,
+    /// Its cost against the backend quota; 0 if the quota does not apply.
+    pub quota_bytes: usize,
+    /// When the log core received it, and the client's own deadline.
+    pub since: Duration,
+    pub deadline: Option<Duration>,
+}
+
 /// All proposals that are not applied yet.
 pub struct Proposals {
     /// Proposals not yet submitted to raft.
@@ -77,14 +89,19 @@ impl Proposals {
         self.count() >= PROPOSALS_PENDING_MAX || (bytes > 0 && bytes + length > self.bytes_max)
     }
 
+    /// When a proposal times out, here or at its client.
+    pub fn client_deadline(&self, proposal: &ClientProposal) -> Duration {
+        (proposal.deadline.unwrap_or(Duration::MAX)).min(proposal.since + self.timeout)
+    }
+
     /// Queues a client's proposal. One that may be proposed again times out no later than its client does.
-    pub fn add(&mut self, waiter: Waiter, id: u64, payload: Bytes, client_deadline: Option<Duration>, now: Duration) {
-        let client_deadline = client_deadline.filter(|_| self.binds).unwrap_or(Duration::MAX);
+    pub fn add(&mut self, mut proposal: ClientProposal) {
+        proposal.deadline.take_if(|_| !self.binds);
         self.push(Proposal {
-            waiter: Some(waiter),
-            id,
-            payload,
-            deadline: client_deadline.min(now + self.timeout),
+            waiter: Some(proposal.waiter),
+            id: proposal.id,
+            deadline: self.client_deadline(&proposal),
+            payload: proposal.payload,
             leader_only: false,
         });
     }

@@ -15,6 +15,8 @@ mod backpressure;
 mod defragment;
 mod schedule;
 
+use crate::flow::BackgroundBudget;
+use crate::limits::flow::KEEP_FREE_PAGES_LOAD_PERCENT;
 use super::compression::{CheckpointCompression, migration_step_bytes};
 use super::conf_state;
 use super::cut::PendingCompactionDeletes;
@@ -129,6 +131,8 @@ pub struct CheckpointScheduler {
     /// When the last checkpoint began, and when the last one committed.
     began_at: Duration,
     last_at: Duration,
+    /// Until when no checkpoint begins only to delete, migrate or move pages.
+    paced_until: Duration,
     /// When the last write of the running checkpoint was handed to the disk.
     committing_since: Option<Duration>,
     retry_at: Duration,
@@ -175,6 +179,7 @@ impl CheckpointScheduler {
             uncommitted: None,
             began_at: Duration::ZERO,
             last_at: Duration::ZERO,
+            paced_until: Duration::ZERO,
             committing_since: None,
             retry_at: Duration::ZERO,
             failures: 0,
@@ -327,6 +332,7 @@ impl CheckpointScheduler {
         durable: AppendDurabilityTicket,
         now: Duration,
         pressure: StorageSpaceShortage,
+        background: &BackgroundBudget,
     ) -> Result<CheckpointEvent, FatalStoreError> {
         log_warnings(&mut self.store);
         if self.store.is_idle() {
@@ -334,7 +340,7 @@ impl CheckpointScheduler {
                 .pending
                 .take_if(|pending| pending.ticket <= durable && self.compression.is_ready())
             {
-                Some(pending) => self.begin(pending, now, pressure),
+                Some(pending) => self.begin(pending, now, pressure, background),
                 None if self.is_reclaim_due && self.pending.is_none() => self.begin_reclaim(now),
                 None => return Ok(self.defragment(now, pressure)),
             }
@@ -365,12 +371,15 @@ impl CheckpointScheduler {
                 (self.running, self.is_reclaim_running) = (None, false);
                 CheckpointEvent::Busy
             }
-            CheckpointProgress::Committed(commit) => self.committed(commit, now),
+            CheckpointProgress::Committed(commit) => {
+ self.pace(background, now);
+ self.committed(commit, now)
+}
             CheckpointProgress::Aborted(reason) => self.aborted(reason, now),
         })
     }
 
-    fn begin(&mut self, pending: PendingCheckpoint, now: Duration, pressure: StorageSpaceShortage) {
+    fn begin(&mut self, pending: PendingCheckpoint, now: Duration, pressure: StorageSpaceShortage, background: &BackgroundBudget) {
         self.track_reclaimed_space(pressure);
         self.is_reclaim_due = false;
         let (mut changes, stored) = (pending.changes, self.store.root().fields());
@@ -387,6 +396,7 @@ impl CheckpointScheduler {
         };
         self.compression.begin(&mut cut, migration_bytes);
         cut.now_ms = now.as_millis() as u64;
+        cut.keeps_free_pages = background.load_percent() >= KEEP_FREE_PAGES_LOAD_PERCENT;
         self.running = Some(EntryIndexAndTerm {
             index: changes.applied_index,
             term: changes.applied_term,

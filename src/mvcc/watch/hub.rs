@@ -7,15 +7,17 @@ mod eager;
 pub(super) mod lagging;
 mod outbox;
 mod progress;
+mod waiting;
 
+use crate::flow::Flow;
+use waiting::WaitingGroups;
 use super::WatchResponseSink;
 use super::batch::{EventBatchLimits, WatchEventBatch};
 use super::key_filter::{PrefixFilterUpdater, WatchedPrefixFilter};
 use super::message::{Message, WatchResponsePrefix};
 use super::set::{WatchSet, WatchedKeyRange};
-use super::slice_budget::UnsyncedWatchWorkLimit;
 use super::watch::{CreateRequest, SYNCED, StreamId, Watch, WatchDeliveryState, WatchStreamState, span};
-use crate::limits::{WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS, WATCH_SHARED_BYTES_MIN, WATCH_SLICE_WAIT};
+use crate::limits::{WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS};
 use crate::mvcc::view::View;
 use bytes::Bytes;
 use eager::EagerProgress;
@@ -62,8 +64,6 @@ pub struct WatchDeliveryStats {
     pub messages: u64,
     /// Watch responses sent that contain events.
     pub event_messages: u64,
-    /// Watch responses sent whose first event is large enough to be shared between them.
-    pub large_messages: u64,
     /// Progress notifications sent, periodic or eager.
     pub notifications: u64,
     /// Eager progress notifications sent.
@@ -79,6 +79,9 @@ pub(super) struct SameRevisionWatches {
     /// group would never sync if new writes were sent more slowly than they arrive.
     pub backlog_until: Option<i64>,
     pub backlog: backlog::Backlog,
+    /// The flow in which the group catches up, and the bytes that its current batch has sent.
+    pub flow: Flow,
+    pub batch_bytes: usize,
 }
 
 impl SameRevisionWatches {
@@ -88,6 +91,8 @@ impl SameRevisionWatches {
             set,
             backlog_until: None,
             backlog: backlog::Backlog::default(),
+            flow: Flow::default(),
+            batch_bytes: 0,
         }
     }
 }
@@ -103,16 +108,12 @@ pub struct WatchDispatcher {
     /// The watch groups: `SYNCED`, which is never removed, and the groups of unsynced watches.
     pub(super) groups: Slab<SameRevisionWatches>,
     pub(super) synced: WatchEventBatch,
-    /// Groups of unsynced watches that wait to catch up, ordered by their next revision.
-    pub(super) waiting: BTreeSet<(i64, usize)>,
+    /// Groups of unsynced watches that wait to catch up.
+    pub(super) waiting: WaitingGroups,
     /// The group of unsynced watches that is catching up now, with its batch of events.
     pub(super) catching_up: Option<(usize, WatchEventBatch)>,
     /// An event batch kept to reuse its allocations.
     pub(super) spare: Option<WatchEventBatch>,
-    /// The number of batches begun for unsynced watches, and the revision below which their round robin continues.
-    pub(super) catch_up_turn: u64,
-    pub(super) round_robin_below: i64,
-    pub(super) slice_budget: UnsyncedWatchWorkLimit,
     pub(super) ticks: BTreeSet<(Duration, StreamId)>,
     pub(super) progress_requested: BTreeSet<StreamId>,
     /// Streams that have progress notifications due.
@@ -160,12 +161,9 @@ impl WatchDispatcher {
             next_serial: 0,
             groups,
             synced: WatchEventBatch::new(revision + 1, bounds),
-            waiting: BTreeSet::new(),
+            waiting: WaitingGroups::default(),
             catching_up: None,
             spare: None,
-            catch_up_turn: 0,
-            round_robin_below: 0,
-            slice_budget: UnsyncedWatchWorkLimit::default(),
             ticks: BTreeSet::new(),
             progress_requested: BTreeSet::new(),
             notifications_due: BTreeSet::new(),
@@ -179,17 +177,6 @@ impl WatchDispatcher {
             active: 0,
             unsynced: 0,
             head: Vec::new(),
-        }
-    }
-
-    /// Reports how many RPCs this thread has served, and how long pending watch events have waited. The busier the
-    /// thread, the more is sent to unsynced watches per call.
-    pub fn record_other_work(&mut self, calls: usize, waited: Duration) {
-        match self.unsynced {
-            0 => self.slice_budget = UnsyncedWatchWorkLimit::default(),
-            _ => self
-                .slice_budget
-                .count(calls.max(waited.div_duration_f32(WATCH_SLICE_WAIT) as usize)),
         }
     }
 
@@ -347,6 +334,7 @@ impl WatchDispatcher {
             stream: id,
             id: watch_id,
             span,
+            flow: request.flow,
             options: request.options,
             start,
             next: if is_unsynced {
@@ -456,18 +444,22 @@ impl WatchDispatcher {
         }
     }
 
+    /// The flow in which a group of `flow` waits at `next`. One that has caught up waits in the default flow, from
+    /// which it joins the synced watches.
+    fn flow_at(&self, next: i64, flow: Flow) -> Flow {
+        if next < self.groups[SYNCED].next { flow } else { Flow::default() }
+    }
+
     /// Adds a watch that is in no group to the unsynced group at its cursor, creating one if needed.
     fn join_unsynced(&mut self, number: u32) {
-        let next = self.watches[number as usize].next;
-        let known = self.waiting.range((next, 0)..=(next, usize::MAX)).next();
-        let group = match known {
-            Some((_, group)) => *group,
-            None => {
-                let group = self.groups.insert(SameRevisionWatches::new(next, WatchSet::new()));
-                self.waiting.insert((next, group));
-                group
-            }
-        };
+        let Watch { next, flow, .. } = self.watches[number as usize];
+        let flow = self.flow_at(next, flow);
+        let group = self.waiting.at(flow, next).unwrap_or_else(|| {
+            let group = self.groups.insert(SameRevisionWatches::new(next, WatchSet::new()));
+            self.groups[group].flow = flow;
+            self.waiting.insert(flow, next, group);
+            group
+        });
         self.join(number, group);
     }
 
@@ -484,7 +476,7 @@ impl WatchDispatcher {
             let group = &mut self.groups[id];
             group.set.remove(number, &watch.span);
             // The watch group now catching up is not in `waiting`; it is removed when its event batch is done.
-            if id != SYNCED && group.set.members().is_empty() && self.waiting.remove(&(group.next, id)) {
+            if id != SYNCED && group.set.members().is_empty() && self.waiting.remove(group.flow, group.next, id) {
                 self.groups.remove(id);
             }
         }
@@ -601,10 +593,6 @@ impl WatchDispatcher {
         self.counters.messages += 1;
         self.counters.events += events.len() as u64;
         self.counters.event_messages += u64::from(!events.is_empty());
-        let is_large = events
-            .first()
-            .is_some_and(|event| event.len() >= WATCH_SHARED_BYTES_MIN);
-        self.counters.large_messages += u64::from(is_large);
         if events.is_empty() && self.defer_response(stream) {
             return;
         }

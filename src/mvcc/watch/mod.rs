@@ -28,12 +28,10 @@
 //! The dispatcher does no I/O, has no clock and pins no view between calls. The owner calls
 //! [`WatchDispatcher::advance`] with the newest view after requests, after each published view, when a stream becomes
 //! writable and when [`WatchDispatcher::next_tick`] is due. The result says which pages to load first and whether to
-//! call again immediately. Each call does a bounded amount of work; calling [`WatchDispatcher::record_other_work`]
-//! first raises that bound on a busy thread.
+//! call again immediately. Each call does a bounded amount of work.
 
 mod batch;
 mod change;
-mod coalescer;
 mod hint;
 mod hub;
 mod interval_tree;
@@ -41,8 +39,6 @@ mod key_filter;
 mod message;
 mod retries;
 mod set;
-mod slice_budget;
-mod time_share;
 mod transfer;
 #[expect(clippy::module_inception, reason = "the module defines `Watch`")]
 mod watch;
@@ -50,16 +46,15 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
+use crate::flow::WatchPressure;
 use super::revision::Revision;
 use crate::pages::{Corrupt, PageAddress, PageCache, ReadFailure};
 use bytes::Bytes;
-pub use coalescer::{EventCoalescer, EventDeliveryTime};
 pub use hint::{ProgressHint, ProgressHintMessage};
 pub use hub::lagging::WatchLag;
 pub use hub::{WatchDeliveryStats, WatchDispatcher, WatchDispatcherConfig};
 pub use key_filter::WatchedPrefixFilter;
 pub use message::{DISCARDED_WATCH_ID, Message};
-pub use time_share::DeliveryTimeShare;
 pub use watch::{CreateRequest, StreamId, WatchOptions};
 
 /// The destination of watch responses: the gRPC streams of one serving thread.
@@ -130,8 +125,8 @@ pub struct EventDeliveryResult {
     pub missing: Vec<PageAddress>,
     /// More watch events are ready to send; the caller yields and calls again.
     pub more: bool,
-    /// Writes arrive faster than their watch events are delivered: the caller should apply backpressure to writes.
-    pub is_overloaded: bool,
+    /// Whether writes arrive faster than their watch events are delivered. The caller reports it to flow control.
+    pub pressure: WatchPressure,
     /// Parts of the history that could not be read; the watches that needed them were canceled with this as the reason.
     pub failures: Vec<EventHistoryReadError>,
     /// Watch streams with a partly sent revision that has become unreadable. The caller resets and closes them; their

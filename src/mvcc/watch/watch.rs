@@ -1,5 +1,6 @@
 //! The state of each watch and each watch stream.
 
+use crate::flow::Flow;
 use super::set::WatchedKeyRange;
 use crate::proto::interval::RangeEnd;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,6 +47,8 @@ pub struct CreateRequest<'a> {
     pub options: WatchOptions,
     /// The caller's reason to reject the watch (permission, token), checked on the raw `range_end`.
     pub refusal: Option<&'a str>,
+    /// The flow whose share the watch uses to catch up.
+    pub flow: Flow,
 }
 
 /// The slab index of the group of synced watches.
@@ -55,6 +58,7 @@ pub(super) struct Watch {
     pub stream: StreamId,
     pub id: i64,
     pub span: WatchedKeyRange,
+    pub flow: Flow,
     pub options: WatchOptions,
     /// `start_revision` of the request.
     pub start: i64,

@@ -73,7 +73,7 @@ impl RequestHandler for EchoHandler {
                 0
             }
             "/echo/Resume" => {
-                net.resume_reading(1);
+                net.resume_reading();
                 net.finish(call, &Status::OK).unwrap();
                 0
             }
@@ -319,7 +319,6 @@ fn request(path: &str) -> http_types::Request<()> {
 
 use ::http as http_types;
 
-mod handler_deadline;
 mod http1;
 mod local;
 mod memory;

@@ -52,8 +52,9 @@ pub struct CheckpointInput {
     /// Whether this checkpoint only frees space so that an aborted one can be retried, and leaves out that one's
     /// changes. The freed space is not returned to the file system.
     pub reclaims_only: bool,
-    /// Whether free space goes back to the file system afterwards, even under heavy writes.
-    pub shrink: bool,
+    /// Whether new records will soon fill the free pages. Punching holes is then wasted, and costly: it locks the file
+    /// against reads, and the discards that follow can stall the whole disk.
+    pub keeps_free_pages: bool,
     /// The current time in milliseconds of any monotonic clock, used to tell how long readers hold old commits.
     pub now_ms: u64,
 }
@@ -72,7 +73,7 @@ impl CheckpointInput {
             fields,
             urgent: false,
             reclaims_only: false,
-            shrink: false,
+            keeps_free_pages: false,
             now_ms,
         }
     }
@@ -161,7 +162,7 @@ pub(in crate::pages) struct Checkpoint {
     fields: StateMachineMetadata,
     now_ms: u64,
     reclaims_only: bool,
-    shrink: bool,
+    keeps_free_pages: bool,
     /// Reads that are not yet submitted, the number in flight, and how many more may begin before deletes stop.
     wanted: Vec<MergedPageRead>,
     reads: usize,
@@ -339,7 +340,7 @@ impl PageStore {
             fields: cut.fields,
             now_ms: cut.now_ms,
             reclaims_only: cut.reclaims_only,
-            shrink: cut.shrink,
+            keeps_free_pages: cut.keeps_free_pages,
             wanted: Vec::new(),
             reads: 0,
             delete_reads_left: cut.delete_reads_max.unwrap_or(usize::MAX),
@@ -657,14 +658,14 @@ impl PageStore {
             fields,
             now_ms,
             reclaims_only,
-            shrink,
+            keeps_free_pages,
             remaining_deletes,
             ..
         } = *checkpoint;
         self.older_generation = self.root.generation();
         self.older_applied_index = self.root.fields().applied_index;
         self.format = self.format_after(&out);
-        self.recent_writes.record(out.values.appended_bytes, now_ms, shrink);
+        self.keeps_free_pages = keeps_free_pages;
         self.encoder = out.values.committed(&mut self.dictionaries);
         let dictionaries = self.dictionaries.dictionaries.clone();
         out.freed

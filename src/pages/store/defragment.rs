@@ -115,7 +115,7 @@ impl PageStore {
             }
             Phase::Release if is_settled => {
                 job.phase = Phase::Erase { from: 0 };
-                self.recent_writes.record(0, now_ms, true);
+                self.keeps_free_pages = false;
                 self.begin_space_return(false);
             }
             Phase::Erase { from } => self.activity = StoreActivity::Erasure(Erasure::new(from)),
@@ -180,7 +180,6 @@ impl PageStore {
         self.defragmentation = Some(job);
         let cut = CheckpointInput {
             urgent: is_space_short,
-            shrink: true,
             ..CheckpointInput::new(self.root.fields().clone(), now_ms)
         };
         if let Err(error) = self.begin(cut) {

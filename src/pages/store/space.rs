@@ -14,7 +14,7 @@
 use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use crate::limits::pages::{
     DEFRAGMENT_STEP_PAGES_MAX, HEADROOM_PAGES, PAGE_BYTES, PREALLOCATE_OPERATIONS, PUNCH_MIN_PAGES, PUNCH_OPERATIONS,
-    PUNCH_OPERATIONS_URGENT, PUNCH_PAGES, PUNCH_SKIP_BYTES, PUNCH_SKIP_HALF_LIFE_MS, RECLAIM_UNIT_RUNS,
+    PUNCH_OPERATIONS_URGENT, PUNCH_PAGES, RECLAIM_UNIT_RUNS,
     SCATTERED_RUN_FACTOR, STEP_UNITS,
 };
 use crate::pages::failure::FatalStoreError;
@@ -60,29 +60,10 @@ pub(in crate::pages) struct SpaceManagement {
     running: Option<DiskSpaceOperation>,
 }
 
-/// Tells whether new records will soon fill the free pages. Punching holes is then wasted, and costly: it locks the
-/// file against reads, and the discards that follow can stall the whole disk.
-#[derive(Default)]
-pub(in crate::pages) struct RecentWrites {
-    /// The bytes of new values, decaying exponentially.
-    bytes: f64,
-    updated_at_ms: u64,
-    is_heavy: bool,
-}
-
-impl RecentWrites {
-    /// Counts the values that a checkpoint added. A `shrink` checkpoint never counts as heavy.
-    pub fn record(&mut self, bytes: usize, now_ms: u64, shrink: bool) {
-        let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.updated_at_ms, now_ms));
-        self.bytes = self.bytes * 0.5f64.powf(elapsed_ms as f64 / PUNCH_SKIP_HALF_LIFE_MS as f64) + bytes as f64;
-        self.is_heavy = !shrink && bytes > 0 && self.bytes >= PUNCH_SKIP_BYTES as f64;
-    }
-}
-
 impl PageStore {
     /// Whether the last checkpoint kept spare pages because of heavy writes. An empty one would release them.
     pub fn is_release_deferred(&self) -> bool {
-        self.recent_writes.is_heavy
+        self.keeps_free_pages
             && self.space.backed_pages() >= self.space.reserve + HEADROOM_PAGES + PUNCH_MIN_PAGES
     }
 
@@ -149,7 +130,7 @@ impl PageStore {
         }
         if self.missing_pages() > HEADROOM_PAGES / 2 {
             self.plan_allocation(steps);
-        } else if !self.recent_writes.is_heavy && !self.is_kept_for_defragmentation() || self.has_aborted {
+        } else if !self.keeps_free_pages && !self.is_kept_for_defragmentation() || self.has_aborted {
             self.plan_release(steps);
         }
     }

@@ -3,7 +3,7 @@
 use super::compression::noise;
 use super::*;
 use crate::io::disk::{DiskCompletion, Operation};
-use crate::limits::pages::{DELETE_READS, PAGE_BYTES, PUNCH_SKIP_BYTES, PUNCH_SKIP_HALF_LIFE_MS};
+use crate::limits::pages::{DELETE_READS, PAGE_BYTES};
 use std::ops::Range;
 
 const POD_INTERVAL: i64 = 10;
@@ -113,24 +113,22 @@ fn a_checkpoint_stops_deleting_after_a_bounded_number_of_reads() {
 #[test]
 fn no_holes_are_punched_until_heavy_writes_end() {
     let (mut disk, mut store) = created();
-    let end = 4 * PUNCH_SKIP_BYTES as i64 / 500;
+    let end = (64 << 20) / 500;
     store
         .run(&mut disk, heartbeats_and_pods(2..end).cut())
         .unwrap()
         .unwrap();
     let mut main = end;
-    let mut checkpoint = |now_ms: u64, shrink: bool| {
+    let mut checkpoint = |keeps_free_pages: bool| {
         main += 1;
         let mut cut = heartbeats_and_pods(main..main + 1).cut();
-        (cut.deletes, cut.now_ms, cut.shrink) = (deleting(2..end / 2).deletes, now_ms, shrink);
+        (cut.deletes, cut.keeps_free_pages) = (deleting(2..end / 2).deletes, keeps_free_pages);
         let (_, _, punches) = run_counted(&mut disk, &mut store, cut);
         (punches > 0, store.is_release_deferred())
     };
-    assert!((0..3).all(|now_ms| !checkpoint(now_ms, false).0));
-    assert_eq!(checkpoint(3, false), (false, true));
-    assert_eq!(checkpoint(4, true), (true, false), "defragmentation does not wait");
-    assert!(!checkpoint(5, false).0);
-    assert!(!checkpoint(3 * PUNCH_SKIP_HALF_LIFE_MS, false).1);
+    assert!((0..3).all(|_| !checkpoint(true).0));
+    assert_eq!(checkpoint(true), (false, true));
+    assert_eq!(checkpoint(false), (true, false));
 }
 
 #[test]

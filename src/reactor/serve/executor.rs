@@ -8,7 +8,9 @@ use super::blocking::BlockingThreadPool;
 use super::operations::IoOperationTable;
 use super::tasks::{AsyncTaskTable, TaskRunQueueKind};
 use super::timers::Timers;
-use crate::limits::{RECEIVE_EXTRA_READS, SERVE_BACKGROUND_SHARES, SERVE_ROUNDS};
+use crate::flow::{BackgroundBudget, Flow};
+use crate::limits::SERVE_ROUNDS;
+use crate::limits::flow::{LONG_TASK_PART, TURN_INPUT_TIME};
 use crate::reactor::activity::ThreadActivity;
 use crate::reactor::{Doorbell, start};
 use std::cell::{Cell, RefCell};
@@ -33,12 +35,9 @@ pub(super) struct AsyncTaskExecutor {
     mailbox_waiters: RefCell<Vec<(Doorbell, Option<Waker>)>>,
     /// Tasks that resume in the next event loop iteration.
     deferred: RefCell<Vec<Waker>>,
-    /// CPU time that background tasks may use even though foreground tasks are waiting.
+    /// CPU time that long tasks may use even though other tasks are waiting.
     credit: Cell<Duration>,
-    /// Whether foreground work is falling behind. Background tasks then get at most one time slice per iteration.
-    pub has_backlog: Cell<bool>,
-    /// The repeated socket reads of this iteration.
-    extra_reads: Cell<usize>,
+    pub background: RefCell<BackgroundBudget>,
 }
 
 /// Calls `act` with the calling thread's executor.
@@ -66,8 +65,7 @@ impl AsyncTaskExecutor {
             mailbox_waiters: RefCell::default(),
             deferred: RefCell::default(),
             credit: Cell::default(),
-            has_backlog: Cell::default(),
-            extra_reads: Cell::default(),
+            background: RefCell::default(),
         })
     }
 
@@ -75,7 +73,7 @@ impl AsyncTaskExecutor {
     pub fn run(self, main: impl Future<Output = ()> + 'static) {
         let ended = Rc::new(Cell::new(false));
         let end = ended.clone();
-        self.tasks.spawn(TaskRunQueueKind::Foreground, async move {
+        self.tasks.spawn(TaskRunQueueKind::Foreground, Flow::default(), async move {
             main.await;
             end.set(true);
         });
@@ -108,14 +106,8 @@ impl AsyncTaskExecutor {
         self.deferred.borrow_mut().push(task.clone());
     }
 
-    /// Whether a socket may be read once more in this iteration.
-    pub fn take_extra_read(&self) -> bool {
-        self.extra_reads.replace(self.extra_reads.get() + 1) < RECEIVE_EXTRA_READS
-    }
-
     fn turn(&self) {
         self.activity.turns.add(1);
-        self.extra_reads.set(0);
         self.poll_mailboxes();
         self.deferred.borrow_mut().drain(..).for_each(Waker::wake);
         self.run_due();
@@ -145,43 +137,45 @@ impl AsyncTaskExecutor {
 
     fn is_idle(&self) -> bool {
         self.tasks.collect();
-        self.tasks.due(TaskRunQueueKind::Foreground) == 0
-            && self.tasks.due(TaskRunQueueKind::Background) == 0
-            && self.deferred.borrow().is_empty()
+        !self.has_short_work() && self.tasks.due(TaskRunQueueKind::Long) == 0
     }
 
-    /// Runs the runnable foreground tasks, those that they wake, and then background tasks.
+    fn has_short_work(&self) -> bool {
+        let due = self.tasks.due(TaskRunQueueKind::Foreground) + self.tasks.due(TaskRunQueueKind::Input);
+        due > 0 || !self.deferred.borrow().is_empty()
+    }
+
+    /// Reads connections for a bounded time, so that a flow with many of them cannot make the iteration long. Then runs
+    /// the runnable foreground tasks, those that they wake, and long tasks.
     fn run_due(&self) {
-        let background_waits = self.tasks.due(TaskRunQueueKind::Background) > 0;
-        let began = background_waits.then(Instant::now);
-        for _ in 0..SERVE_ROUNDS {
-            let due = self.tasks.due(TaskRunQueueKind::Foreground);
-            if due == 0 {
-                break;
-            }
-            (0..due).for_each(|_| self.tasks.run_next());
+        let long_tasks_wait = self.tasks.due(TaskRunQueueKind::Long) > 0;
+        let began = Instant::now();
+        let mut now = began;
+        while self.tasks.due(TaskRunQueueKind::Input) > 0 && now < began + *TUNE_INPUT {
+            now = self.tasks.run_next(TaskRunQueueKind::Input, now);
         }
-        if let Some(began) = began {
-            self.run_background(began);
+        for _ in 0..SERVE_ROUNDS {
+            for _ in 0..self.tasks.due(TaskRunQueueKind::Foreground) {
+                now = self.tasks.run_next(TaskRunQueueKind::Foreground, now);
+            }
+        }
+        if long_tasks_wait {
+            self.run_long(now - began, now);
         }
     }
 
-    /// Runs time slices of background tasks while they have time credit, or one if nothing else is runnable. They earn
-    /// credit in proportion to the foreground time since `began`, so long iterations do not starve short slices.
-    fn run_background(&self, began: Instant) {
-        let mut now = Instant::now();
-        let mut credit = (self.credit.get() + (now - began) * SERVE_BACKGROUND_SHARES / 1000).min(CREDIT_MAX);
-        let others_wait = self.tasks.due(TaskRunQueueKind::Foreground) > 0 || !self.deferred.borrow().is_empty();
-        let mut is_due = !others_wait || !credit.is_zero();
+    /// Runs slices of long tasks while they have credit, or one if nothing else is runnable. They earn credit in
+    /// proportion to the time that the other tasks `took`, so long iterations do not starve short slices.
+    fn run_long(&self, took: Duration, mut now: Instant) {
+        let mut credit = (self.credit.get() + took / LONG_TASK_PART).min(2 * TURN_INPUT_TIME);
+        let mut is_due = !self.has_short_work() || !credit.is_zero();
         while is_due {
-            self.tasks.run_background(now);
-            let slice_began = std::mem::replace(&mut now, Instant::now());
+            let slice_began = now;
+            now = self.tasks.run_next(TaskRunQueueKind::Long, now);
             credit = credit.saturating_sub(now - slice_began);
-            is_due = !credit.is_zero() && !self.has_backlog.get() && self.tasks.due(TaskRunQueueKind::Background) > 0;
+            is_due = !credit.is_zero() && self.tasks.due(TaskRunQueueKind::Long) > 0;
         }
         self.credit.set(credit);
     }
 }
-
-/// The maximum unused run time that background tasks can accumulate as credit against foreground tasks.
-const CREDIT_MAX: Duration = Duration::from_millis(1);
+static TUNE_INPUT: std::sync::LazyLock<Duration> = std::sync::LazyLock::new(|| std::env::var("TUNE_INPUT").ok().and_then(|v| v.parse().ok()).map_or(TURN_INPUT_TIME, Duration::from_micros)); // TUNE

@@ -4,11 +4,9 @@
 //! Other modules see only this public interface, so the executor can be replaced. Everything except [`ServeCore`] works
 //! only on a thread started by [`ServeCore::start`], and must stay on it.
 
-mod background;
 mod blocking;
 mod core;
 mod corruption;
-mod deadline;
 mod doorbell_waiter;
 mod driver;
 mod either;
@@ -19,7 +17,6 @@ mod notify;
 mod operations;
 mod peer_address;
 mod race;
-mod read_allowance;
 mod session;
 mod sockets;
 mod stream;
@@ -29,7 +26,6 @@ mod waits;
 
 pub use self::core::{ReactorThreadOptions, ServeCore};
 pub use self::corruption::{next_corruption, report_corruption};
-pub use self::deadline::DeadlineTimer;
 pub use self::doorbell_waiter::DoorbellWaiter;
 pub use self::either::{Either, either};
 pub use self::files::{PageFile, PageFileReader};
@@ -38,6 +34,8 @@ pub use self::notify::Notify;
 pub use self::stream::SocketStream;
 pub use self::waits::{run_blocking, run_heavy, run_long};
 
+use crate::flow::{BackgroundBudget, Flow};
+use crate::limits::flow::WAIT_MIN;
 use self::tasks::TaskRunQueueKind;
 use self::waits::Sleep;
 use std::future::{Future, poll_fn};
@@ -48,24 +46,56 @@ use std::time::Duration;
 /// Spawns a detached task on the calling thread. It is queued after the runnable tasks, never run inline, and runs
 /// until it completes or the thread exits.
 pub fn spawn(task: impl Future<Output = ()> + 'static) {
-    executor::with(|core| core.tasks.spawn(core.tasks.current(), task));
+    executor::with(|core| {
+        let running = core.tasks.running.get();
+        let is_long = running.queue == TaskRunQueueKind::Long;
+        let queue = if is_long { running.queue } else { TaskRunQueueKind::Foreground };
+        core.tasks.spawn(queue, running.flow, task);
+    });
 }
 
-/// Spawns a long-running background task, which must call [`yield_now`] between time slices. However many there are,
-/// foreground tasks get their share of CPU time (see [`crate::limits::SERVE_BACKGROUND_SHARES`]) and wait for at most
-/// one or two time slices. Tasks spawned by a background task also run in the background.
+/// Spawns the task that reads a connection. It is scheduled in the flow that it has last [set](set_flow).
+pub fn spawn_input(task: impl Future<Output = ()> + 'static) {
+    executor::with(|core| core.tasks.spawn(TaskRunQueueKind::Input, Flow::default(), task));
+}
+
+/// Spawns a long task of `flow`, which must call [`yield_now`] between slices. However many there are, other tasks
+/// wait for only a few slices. The tasks that it spawns are long tasks too.
+pub fn spawn_long(flow: Flow, task: impl Future<Output = ()> + 'static) {
+    executor::with(|core| core.tasks.spawn(TaskRunQueueKind::Long, flow, task));
+}
+
+/// Spawns a long task for the member's own work. It should call [`pace`] between slices.
 pub fn spawn_background(task: impl Future<Output = ()> + 'static) {
-    executor::with(|core| core.tasks.spawn(TaskRunQueueKind::Background, task));
+    spawn_long(Flow::default(), task);
+}
+
+/// Charges the CPU time of the running task to `flow`, if that task reads a connection.
+pub fn set_flow(flow: Flow) {
+    executor::try_with(|core| core.tasks.set_flow(flow));
+}
+
+/// How long the running task has waited for the CPU: a long task in total, a connection's before its current run.
+pub fn waited() -> Duration {
+    executor::try_with(|core| core.tasks.running.get().waited).unwrap_or_default()
+}
+
+/// Sets the budget that [`pace`] charges on this thread.
+pub fn set_background_budget(budget: BackgroundBudget) {
+    executor::with(|core| core.background.replace(budget));
+}
+
+/// Charges the running task's CPU time to the budget for background work. Then pauses as that requires, or yields.
+pub async fn pace() {
+    match executor::with(|core| core.background.borrow().charge(core.tasks.take_unpaced())) {
+        pause if pause >= WAIT_MIN => sleep(pause).await,
+        _ => yield_now().await,
+    }
 }
 
 /// Waits for at least `duration`.
 pub async fn sleep(duration: Duration) {
     Sleep::new(duration).await;
-}
-
-/// Reports whether foreground work has a backlog, during which background tasks get less than their share.
-pub fn set_backlog(has_backlog: bool) {
-    executor::try_with(|core| core.has_backlog.set(has_backlog));
 }
 
 /// Lets every other runnable task of this thread run once.

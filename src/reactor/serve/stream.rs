@@ -1,10 +1,9 @@
 //! An async connected socket, with or without TLS. One task may read while another writes.
 
 use super::race::first_ok;
-use super::read_allowance::ReadAllowance;
 use super::session::TlsSession;
 use super::sockets::{peek_from, receive_into_capacity, send_to};
-use super::timeout;
+use super::{timeout, yield_now};
 use super::waits::ready;
 use crate::config::values::NetAddress;
 use crate::limits::{self, tls::RECORD_BYTES_MAX};
@@ -19,7 +18,7 @@ use std::io::{self, IoSlice};
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 thread_local! {
     /// The receive buffer that this thread's connections share. Received bytes are split off, so an idle connection
@@ -32,7 +31,8 @@ thread_local! {
 pub struct SocketStream {
     socket: Rc<OwnedFd>,
     session: Option<Rc<RefCell<TlsSession>>>,
-    allowance: Cell<ReadAllowance>,
+    /// Whether the last read was long, so that the socket probably has more.
+    has_more: Cell<bool>,
 }
 
 impl SocketStream {
@@ -43,7 +43,7 @@ impl SocketStream {
         SocketStream {
             socket: Rc::new(socket),
             session: None,
-            allowance: Cell::default(),
+            has_more: Cell::default(),
         }
     }
 
@@ -107,24 +107,18 @@ impl SocketStream {
                 .session
                 .as_ref()
                 .is_some_and(|session| session.borrow().has_early());
-            let mut allowance = self.allowance.get();
-            if !has_early && !allowance.take_read() {
+            if self.has_more.take() {
+                yield_now().await;
+            } else if !has_early {
                 ready(&self.socket, libc::POLLIN).await?;
-                allowance.renew(Instant::now());
             }
             let received = RECEIVE.with_borrow_mut(|buffer| self.take_received(buffer));
-            allowance.count(received.as_ref().map_or(0, Bytes::len));
-            self.allowance.set(allowance);
+            (self.has_more).set(received.as_ref().is_ok_and(|bytes| bytes.len() >= limits::RECEIVE_BYTES_MIN));
             match received {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 other => return other,
             }
         }
-    }
-
-    /// Makes the next [`Self::receive`] wait for the event loop, even if the socket has more data.
-    pub fn pause_receiving(&self) {
-        self.allowance.take();
     }
 
     /// Waits for the next byte on the socket without consuming it. Returns `None` at end of stream.

@@ -3,7 +3,8 @@
 //! A task is polled only when it is runnable ("due"): newly spawned, or woken since its last poll. Wakers work on any
 //! thread. On the task's own thread they enqueue it directly; elsewhere they send its key to that thread and wake it.
 
-use super::background::BackgroundTaskQueue;
+use crate::flow::{FairQueue, Flow};
+use crate::limits::flow::LONG_TASK_DEMOTION;
 use crate::reactor::Doorbell;
 use slab::Slab;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -14,7 +15,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Wake, Waker};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 thread_local! {
     /// The calling thread's tasks, if it runs an executor. Used for local wakeups.
@@ -22,28 +23,43 @@ thread_local! {
 }
 
 /// The run queue of a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum TaskRunQueueKind {
-    /// Short, latency-sensitive work.
+    /// Short, latency-sensitive work, in order of wakeup.
+    #[default]
     Foreground,
-    /// Long-running work that yields between time slices.
-    Background,
+    /// The tasks that read client connections, fairly among flows.
+    Input,
+    /// Long-running work that yields between slices, fairly among flows.
+    Long,
 }
 
-/// All async tasks of one thread. Spawning, waking and polling take constant time.
+/// A task's place in the schedule, and its times.
+#[derive(Clone, Copy, Default)]
+pub(super) struct TaskAccount {
+    pub queue: TaskRunQueueKind,
+    pub flow: Flow,
+    /// A long task's order within its flow, in nanoseconds.
+    rank: u64,
+    pub waited: Duration,
+    /// CPU time that was not charged to the budget for background work.
+    unpaced: Duration,
+}
+
+/// All async tasks of one thread.
 pub(super) struct AsyncTaskTable {
     all: RefCell<Slab<AsyncTask>>,
     foreground: RefCell<VecDeque<usize>>,
-    background: RefCell<BackgroundTaskQueue>,
-    /// The run queue of the running task, which the tasks that it spawns inherit.
-    current: Cell<TaskRunQueueKind>,
+    /// The runnable tasks of `Input` and of `Long`, each with the time at which it became runnable.
+    fair: [RefCell<FairQueue<(usize, Instant)>>; 2],
+    pub running: Cell<TaskAccount>,
+    began: Instant,
     woken_elsewhere: mpsc::Receiver<usize>,
     remote: Arc<CrossThreadWakeups>,
 }
 
 struct AsyncTask {
-    queue: TaskRunQueueKind,
-    has_started: bool,
+    account: TaskAccount,
     /// The task's future and waker; `None` while the task is polled.
     work: Option<TaskFuture>,
 }
@@ -95,8 +111,9 @@ impl AsyncTaskTable {
         let tasks = Rc::new(AsyncTaskTable {
             all: RefCell::new(Slab::new()),
             foreground: RefCell::default(),
-            background: RefCell::default(),
-            current: Cell::new(TaskRunQueueKind::Foreground),
+            fair: Default::default(),
+            running: Cell::default(),
+            began: Instant::now(),
             woken_elsewhere,
             remote: Arc::new(CrossThreadWakeups { woken, doorbell }),
         });
@@ -105,13 +122,28 @@ impl AsyncTaskTable {
         tasks
     }
 
-    /// The run queue (foreground or background) of the running task.
-    pub fn current(&self) -> TaskRunQueueKind {
-        self.current.get()
+    /// Moves the running task to `flow`, if it reads a connection.
+    pub fn set_flow(&self, flow: Flow) {
+        let running = self.running.get();
+        if running.queue == TaskRunQueueKind::Input {
+            self.running.set(TaskAccount { flow, ..running });
+        }
+    }
+
+    /// Returns and resets the CPU time of the running task's earlier runs.
+    pub fn take_unpaced(&self) -> Duration {
+        let mut running = self.running.get();
+        let unpaced = std::mem::take(&mut running.unpaced);
+        self.running.set(running);
+        unpaced
+    }
+
+    fn fair_queue(&self, queue: TaskRunQueueKind) -> &RefCell<FairQueue<(usize, Instant)>> {
+        &self.fair[usize::from(queue == TaskRunQueueKind::Long)]
     }
 
     /// Adds a runnable task to `queue`.
-    pub fn spawn(&self, queue: TaskRunQueueKind, future: impl Future<Output = ()> + 'static) {
+    pub fn spawn(&self, queue: TaskRunQueueKind, flow: Flow, future: impl Future<Output = ()> + 'static) {
         let mut all = self.all.borrow_mut();
         let slot = all.vacant_entry();
         let key = slot.key();
@@ -125,11 +157,15 @@ impl AsyncTaskTable {
             waker: Waker::from(is_due.clone()),
             is_due,
         };
-        slot.insert(AsyncTask {
+        let is_long = queue == TaskRunQueueKind::Long;
+        let account = TaskAccount {
             queue,
-            has_started: false,
-            work: Some(work),
-        });
+            flow,
+            rank: if is_long { self.began.elapsed().as_nanos() as u64 } else { 0 },
+            ..TaskAccount::default()
+        };
+        let work = Some(work);
+        slot.insert(AsyncTask { account, work });
         drop(all);
         self.enqueue(key);
     }
@@ -138,7 +174,7 @@ impl AsyncTaskTable {
     pub fn due(&self, queue: TaskRunQueueKind) -> usize {
         match queue {
             TaskRunQueueKind::Foreground => self.foreground.borrow().len(),
-            TaskRunQueueKind::Background => self.background.borrow().len(),
+            queue => self.fair_queue(queue).borrow().len(),
         }
     }
 
@@ -149,30 +185,20 @@ impl AsyncTaskTable {
         }
     }
 
-    /// Polls the foreground task that has been runnable the longest.
-    pub fn run_next(&self) {
-        let next = self.foreground.borrow_mut().pop_front();
-        next.into_iter()
-            .for_each(|key| self.run(TaskRunQueueKind::Foreground, key));
-    }
-
-    /// Polls one background task.
-    pub fn run_background(&self, now: Instant) {
-        let next = self.background.borrow_mut().pop(now);
-        next.into_iter()
-            .for_each(|key| self.run(TaskRunQueueKind::Background, key));
-    }
-
-    fn run(&self, queue: TaskRunQueueKind, key: usize) {
-        let begin = |task: &mut AsyncTask| {
-            task.has_started = true;
-            task.work.take()
+    /// Polls the next task of `queue`, if there is one. Takes and returns the current time.
+    pub fn run_next(&self, queue: TaskRunQueueKind, began: Instant) -> Instant {
+        let next = match queue {
+            TaskRunQueueKind::Foreground => self.foreground.borrow_mut().pop_front().map(|key| (key, began)),
+            queue => self.fair_queue(queue).borrow_mut().pop_if(|_| true).map(|(_, next)| next),
         };
+        let Some((key, due_since)) = next else { return began };
+        let begin = |task: &mut AsyncTask| Some((task.work.take()?, task.account));
         // The task may have finished and been removed since another thread woke it.
-        let Some(mut work) = self.all.borrow_mut().get_mut(key).and_then(begin) else {
-            return;
+        let Some((mut work, mut account)) = self.all.borrow_mut().get_mut(key).and_then(begin) else {
+            return began;
         };
-        self.current.set(queue);
+        account.waited += began.saturating_duration_since(due_since);
+        self.running.set(account);
         // A swap, not a store, so that the task sees the writes of the threads that woke it.
         work.is_due.is_due.swap(false, Ordering::AcqRel);
         let is_finished = work
@@ -180,15 +206,31 @@ impl AsyncTaskTable {
             .as_mut()
             .poll(&mut Context::from_waker(&work.waker))
             .is_ready();
+        let now = Instant::now();
+        let account = self.charge(self.running.get(), now - began);
         if is_finished {
             work.is_due.is_due.store(true, Ordering::Release);
             self.all.borrow_mut().remove(key);
             // Drop the future after the borrow has ended: dropping it may wake and spawn other tasks.
             drop(work);
         } else {
-            self.all.borrow_mut()[key].work = Some(work);
+            let work = Some(work);
+            self.all.borrow_mut()[key] = AsyncTask { account, work };
         }
-        self.current.set(TaskRunQueueKind::Foreground);
+        self.running.take();
+        now
+    }
+
+    /// Charges a run to the task and its flow.
+    fn charge(&self, mut account: TaskAccount, took: Duration) -> TaskAccount {
+        account.unpaced += took;
+        match account.queue {
+            TaskRunQueueKind::Foreground => return account,
+            TaskRunQueueKind::Input => account.waited = Duration::ZERO,
+            TaskRunQueueKind::Long => account.rank += (took * LONG_TASK_DEMOTION).as_nanos() as u64,
+        }
+        (self.fair_queue(account.queue).borrow_mut()).charge(account.flow, took.as_nanos() as u64);
+        account
     }
 
     /// Drops all tasks, including those spawned while dropping.
@@ -205,9 +247,10 @@ impl AsyncTaskTable {
     fn enqueue(&self, key: usize) {
         let all = self.all.borrow();
         let Some(task) = all.get(key) else { return };
-        match task.queue {
+        let TaskAccount { queue, flow, rank, .. } = task.account;
+        match queue {
             TaskRunQueueKind::Foreground => self.foreground.borrow_mut().push_back(key),
-            TaskRunQueueKind::Background => self.background.borrow_mut().push(key, task.has_started),
+            queue => (self.fair_queue(queue).borrow_mut()).push(flow, rank, (key, Instant::now())),
         }
     }
 }

@@ -41,13 +41,13 @@ macro_rules! with_each_driver {
 mod sockets;
 mod tls;
 use sockets::{
-    a_backlog_is_read_in_one_long_iteration, a_reader_and_a_writer_wait_for_one_socket, spawn_with_result,
+    a_backlog_is_read_in_one_iteration, a_reader_and_a_writer_wait_for_one_socket, spawn_with_result,
     thousands_of_sockets_with_cancelled_waits, until,
 };
 use tls::{data_sent_with_the_handshake_is_received, tls_transfers_all_data_in_both_directions};
 
 with_each_driver!(
-    a_backlog_is_read_in_one_long_iteration,
+    a_backlog_is_read_in_one_iteration,
     a_reader_and_a_writer_wait_for_one_socket,
     thousands_of_sockets_with_cancelled_waits,
     tls_transfers_all_data_in_both_directions,
@@ -59,12 +59,12 @@ with_each_driver!(
     blocking_calls_keep_their_order,
     background_tasks_do_not_starve_foreground_tasks,
     long_iterations_do_not_starve_short_background_slices,
+    more_tasks_gain_a_flow_nothing,
     timers_blocking_calls_and_timeouts,
     a_notification_is_kept_for_its_waiter,
     core_is_pinned_to_the_requested_cpus,
     mailboxes_wake_a_core_and_are_woken,
     mailbox_task_is_not_polled_until_its_doorbell_rings,
-    deadline_timer_follows_the_latest_deadline,
     connections_are_spread_over_cores_and_echoed,
     a_stream_reads_and_writes_at_the_same_time,
     page_files_are_read_by_position_and_many_at_once,
@@ -200,26 +200,50 @@ fn background_tasks_do_not_starve_foreground_tasks(driver: IoBackendKind) {
 
 fn long_iterations_do_not_starve_short_background_slices(driver: IoBackendKind) {
     const TURNS: usize = 10;
-    let [slices, with_backlog] = [false, true].map(|has_backlog| {
-        on_core(driver, move || async move {
-            let slices = Rc::new(std::cell::Cell::new(0));
-            let counter = slices.clone();
-            spawn_background(async move {
-                loop {
-                    counter.set(counter.get() + 1);
-                    yield_now().await;
-                }
-            });
-            set_backlog(has_backlog);
-            for _ in 0..TURNS {
-                let began = Instant::now();
-                while began.elapsed() < Duration::from_millis(4) {}
+    let slices = on_core(driver, move || async move {
+        let slices = Rc::new(std::cell::Cell::new(0));
+        let counter = slices.clone();
+        spawn_background(async move {
+            loop {
+                counter.set(counter.get() + 1);
+                yield_now().await;
+            }
+        });
+        for _ in 0..TURNS {
+            let began = Instant::now();
+            while began.elapsed() < Duration::from_millis(4) {}
+            next_turn().await;
+        }
+        slices.get()
+    });
+    assert!(slices > 3 * TURNS, "{slices}");
+}
+
+/// Round robin would give the flow with one task a hundredth of the time of the flow with a hundred.
+fn more_tasks_gain_a_flow_nothing(driver: IoBackendKind) {
+    for is_input in [true, false] {
+        let [few, many] = on_core(driver, move || async move {
+            let used = Rc::new([(); 2].map(|()| std::cell::Cell::new(Duration::ZERO)));
+            for number in (0..=100).map(|task: usize| task.min(1)) {
+                let (used, flow) = (used.clone(), crate::flow::Flow { id: number as u64 + 1, weight: 1 });
+                let task = async move {
+                    set_flow(flow);
+                    loop {
+                        yield_now().await;
+                        let began = Instant::now();
+                        while began.elapsed() < Duration::from_micros(200) {}
+                        used[number].set(used[number].get() + began.elapsed());
+                    }
+                };
+                if is_input { spawn_input(task) } else { spawn_long(flow, task) }
+            }
+            while used[1].get() < Duration::from_millis(400) {
                 next_turn().await;
             }
-            slices.get()
-        })
-    });
-    assert!(with_backlog <= TURNS && slices > 3 * TURNS, "{with_backlog}, {slices}");
+            [used[0].get(), used[1].get()]
+        });
+        assert!(few > many / 10, "{few:?}, {many:?}");
+    }
 }
 
 fn timers_blocking_calls_and_timeouts(driver: IoBackendKind) {
@@ -325,29 +349,6 @@ fn mailbox_task_is_not_polled_until_its_doorbell_rings(driver: IoBackendKind) {
         log.take()
     });
     assert_eq!(log, ["polled", "rung", "woken"]);
-}
-
-fn deadline_timer_follows_the_latest_deadline(driver: IoBackendKind) {
-    const STEP: Duration = Duration::from_millis(5);
-    on_core(driver, || async {
-        let mut timer = DeadlineTimer::default();
-        // Each abandoned wait leaves its deadline registered: an earlier one, the same one, or a later one.
-        for abandoned in [STEP, 4 * STEP, 2 * BOUND] {
-            let now = Instant::now();
-            either(timer.wait_until(Some(now + abandoned)), async {}).await;
-            timer.wait_until(Some(now + 4 * STEP)).await;
-            assert!(now.elapsed() >= 4 * STEP, "{abandoned:?}");
-        }
-        // A deadline that passed between two waits ends both later ones.
-        let deadline = Some(Instant::now() + STEP);
-        either(timer.wait_until(deadline), async {}).await;
-        sleep(2 * STEP).await;
-        timer.wait_until(deadline).await;
-        timer.wait_until(deadline).await;
-
-        either(timer.wait_until(Some(Instant::now() + STEP)), async {}).await;
-        assert_eq!(timeout(4 * STEP, timer.wait_until(None)).await, None);
-    });
 }
 
 /// Echo servers on `count` threads behind one acceptor, and the address they listen on.

@@ -20,11 +20,6 @@ impl Timers {
         number
     }
 
-    /// Whether a timer has neither fired nor been cancelled.
-    pub fn is_pending(&self, until: Instant, number: u64) -> bool {
-        self.waiting.borrow().contains_key(&(until, number))
-    }
-
     /// Cancels a timer.
     pub fn cancel(&self, until: Instant, number: u64) {
         self.waiting.borrow_mut().remove(&(until, number));

@@ -324,37 +324,10 @@ fn only_the_wal_buffer_requests_a_huge_page() {
     assert!(read("status").contains("THP_enabled:\t0"));
 }
 
-/// The events of the last puts are followed by no other write, so only the timer can deliver them.
 #[test]
-fn coalesced_events_all_arrive_in_order() {
-    const OBJECTS: usize = 50;
-    let server = Server::start(
-        Program::Ringd,
-        &["--unsafe-no-fsync", "--watch-coalesce-interval=100ms"],
-    );
-    block_on(async {
-        let channel = connect(&server).await;
-        let mut revision = write(&channel, 0..OBJECTS, 0).await;
-        for version in 1..6 {
-            let mut stream = watch(&channel, revision + 1).await;
-            for number in 0..OBJECTS {
-                revision = write(&channel, number..number + 1, version).await;
-            }
-            assert_updates(&events_until(&mut stream, revision).await, OBJECTS, version);
-            // Close the only stream while an event is delayed.
-            revision = write(&channel, OBJECTS..OBJECTS + 1, version).await;
-        }
-    });
-}
-
-#[test]
-fn shutdown_sends_coalesced_events_before_closing_their_stream() {
-    // A few more than the events that pass undelayed.
-    const OBJECTS: usize = ringd::limits::WATCH_COALESCE_STREAK as usize + 6;
-    let server = Server::start(
-        Program::Ringd,
-        &["--unsafe-no-fsync", "--watch-coalesce-interval=100ms"],
-    );
+fn shutdown_sends_published_events_before_closing_their_stream() {
+    const OBJECTS: usize = 22;
+    let server = Server::start(Program::Ringd, &["--unsafe-no-fsync"]);
     block_on(async {
         let channel = connect(&server).await;
         let mut revision = write(&channel, 0..OBJECTS, 0).await;
@@ -364,43 +337,6 @@ fn shutdown_sends_coalesced_events_before_closing_their_stream() {
         }
         server.signal("TERM");
         assert_updates(&events_until(&mut stream, revision).await, OBJECTS, 1);
-    });
-}
-
-/// On a loaded machine a stall can suspend coalescing, so rounds repeat until one is coalesced.
-#[test]
-fn steady_large_writes_share_wal_batches() {
-    const OBJECTS: usize = 100;
-    let server = Server::start(
-        Program::Ringd,
-        &["--unsafe-no-fsync", "--write-coalesce-interval=100ms"],
-    );
-    let batches = || {
-        let metrics = server.http_body("/metrics").expect("metrics");
-        let mut counts = metrics
-            .lines()
-            .filter_map(|line| line.strip_prefix("ringd_wal_batch_entries_count "));
-        counts.next().expect("a series").parse::<usize>().expect("a count")
-    };
-    block_on(async {
-        let channel = &connect(&server).await;
-        let mut revision = write(channel, 0..OBJECTS, 0).await;
-        let (mut stream, deadline) = (watch(channel, revision + 1).await, Instant::now() + TIMEOUT);
-        for version in 1.. {
-            let before = batches();
-            let writes = (0..OBJECTS).map(|number| async move {
-                tokio::time::sleep(Duration::from_millis(10 * number as u64)).await;
-                write(channel, number..number + 1, version).await
-            });
-            let revisions = futures::future::join_all(writes).await;
-            revision += OBJECTS as i64;
-            assert_eq!(revisions.iter().max(), Some(&revision));
-            assert_eq!(events_until(&mut stream, revision).await.len(), OBJECTS);
-            if version > 1 && batches() - before < OBJECTS / 3 {
-                break;
-            }
-            assert!(Instant::now() < deadline, "writes were never coalesced");
-        }
     });
 }
 

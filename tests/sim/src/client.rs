@@ -100,7 +100,7 @@ impl ClientWatch {
             start_revision: self.start,
             watch_id: 0,
             options: self.options,
-            refusal: None,
+            ..CreateRequest::default()
         }
     }
 

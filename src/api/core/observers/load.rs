@@ -4,6 +4,7 @@
 //! requested time, and returns them. So threads share nothing while they count, and count nothing while no measurement
 //! runs. The per-prefix metrics are fed from the same samples, permanently.
 
+use crate::flow::WaitReason;
 use super::sampler::CallSampler;
 use crate::api::core::calls::{CallState, address_text};
 use crate::api::method::Method;
@@ -12,7 +13,7 @@ use crate::limits::diagnostics::{
 };
 use crate::metrics::{HeavyHitters, PREFIX_METHODS, PerCoreKeyPrefixMetrics, WeightedTableRow};
 use crate::proto::keys::{prefixes, truncated};
-use crate::proto::ringdpb::{LaggingWatch, LoadRow};
+use crate::proto::ringdpb::{LaggingWatch, LoadRow, LoadWait};
 use bytes::Bytes;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::mpsc::Receiver;
@@ -29,6 +30,8 @@ pub(super) struct CallLoadTotals {
     pub timed_calls: u64,
     pub latency_sum_us: u64,
     pub latency_max_us: u64,
+    /// The sum of the waits, by `WaitReason`.
+    pub waits_us: [u64; WaitReason::NAMES.len()],
 }
 
 impl CallLoadTotals {
@@ -40,6 +43,7 @@ impl CallLoadTotals {
         self.timed_calls += other.timed_calls;
         self.latency_sum_us += other.latency_sum_us;
         self.latency_max_us = self.latency_max_us.max(other.latency_max_us);
+        (self.waits_us.iter_mut().zip(other.waits_us)).for_each(|(sum, wait)| *sum += wait);
     }
 
     fn row(&self, name: &[u8], user: &[u8], other: bool) -> LoadRow {
@@ -54,6 +58,10 @@ impl CallLoadTotals {
             timed_calls: self.timed_calls,
             latency_sum_us: self.latency_sum_us,
             latency_max_us: self.latency_max_us,
+            waits: (WaitReason::NAMES.into_iter().zip(self.waits_us))
+                .filter(|(_, sum_us)| *sum_us > 0)
+                .map(|(reason, sum_us)| LoadWait { reason: reason.to_string(), sum_us })
+                .collect(),
         }
     }
 }

@@ -131,6 +131,7 @@ impl CallObservers {
         if has_latency(state.method) {
             totals.latency_max_us = state.times.took(now).as_micros() as u64;
             (totals.timed_calls, totals.latency_sum_us) = (weight, weight * totals.latency_max_us);
+            totals.waits_us[state.times.wait.reason as usize] = weight * state.times.wait.time.as_micros() as u64;
         }
         let key = keyed_request(calls, caller).and_then(|(start, _)| first_key(state.method, start));
         self.load.record(&SampledGrpcCall::new(state, key, totals));

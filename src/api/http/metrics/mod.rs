@@ -5,6 +5,7 @@
 //! exists because the buckets of etcd's equivalent start at one millisecond.
 
 mod diagnostics;
+mod flow;
 mod membership;
 mod peers;
 mod placeholders;

@@ -24,6 +24,7 @@ pub(super) fn put(text: &mut MetricsText, core: &ApiCore, status: Option<&Status
         return;
     };
     put_cores(text, activities);
+    super::flow::put(text, &settings.metrics, status);
     put_mailboxes(text, &activities.mailboxes);
     if let Some(status) = status {
         put_group_commits(text, status);

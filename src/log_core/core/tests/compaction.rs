@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::limits::{
-    CHECKPOINT_DELETES_MAX, CHECKPOINT_INTERVAL, COMPACTION_SLICE_INTERVAL, COMPACTION_SLICE_INTERVAL_MAX,
+    CHECKPOINT_DELETES_MAX, CHECKPOINT_INTERVAL,
 };
 
 const KEYS: usize = 5000;
@@ -79,40 +79,22 @@ fn propose_put(harness: &mut RaftLoopHarness) {
     propose(harness, request);
 }
 
-/// Starts a compaction during writes, which pause it, and then applies `puts` more. The next step follows its pause.
-fn compact_during_writes(puts: usize) -> RaftLoopHarness {
-    let mut harness = with_history(2);
-    let request = compaction(&harness);
-    propose(&mut harness, request);
-    for _ in 0..20 {
-        propose_put(&mut harness);
-        turn(&mut harness);
+#[test]
+fn removal_pauses_only_on_a_busy_member() {
+    use crate::limits::flow::LOAD_INTERVAL;
+    for (puts, pauses) in [(1, false), (2000, true)] {
+        let mut harness = with_history(2);
+        (0..10).for_each(|_| pass(&mut harness, LOAD_INTERVAL));
+        (0..puts).for_each(|_| propose_put(&mut harness));
+        harness.settle();
+        pass(&mut harness, LOAD_INTERVAL);
+        let request = compaction(&harness);
+        propose(&mut harness, request);
+        harness.settle();
+        assert_eq!(harness.core.state().compaction_target().is_some(), pauses);
+        (0..10).for_each(|_| pass(&mut harness, LOAD_INTERVAL));
+        assert_eq!(harness.core.state().compaction_target(), None);
     }
-    (0..puts).for_each(|_| propose_put(&mut harness));
-    harness.settle();
-    assert!(harness.core.deadline() <= harness.now + COMPACTION_SLICE_INTERVAL);
-    pass(&mut harness, COMPACTION_SLICE_INTERVAL);
-    assert!(harness.core.state().compaction_target().is_some());
-    harness
-}
-
-#[test]
-fn removal_pauses_only_while_writes_arrive() {
-    let mut harness = compact_during_writes(1);
-    pass(&mut harness, COMPACTION_SLICE_INTERVAL);
-    assert_eq!(harness.core.state().compaction_target(), None);
-}
-
-#[test]
-fn removal_pauses_longer_under_heavy_writes() {
-    let mut harness = compact_during_writes(500);
-    pass(&mut harness, COMPACTION_SLICE_INTERVAL_MAX / 2);
-    assert!(harness.core.state().compaction_target().is_some());
-    // No write was applied during this pause, as happens between two large batches.
-    pass(&mut harness, COMPACTION_SLICE_INTERVAL_MAX / 2);
-    assert!(harness.core.state().compaction_target().is_some());
-    (0..16).for_each(|_| pass(&mut harness, COMPACTION_SLICE_INTERVAL_MAX));
-    assert_eq!(harness.core.state().compaction_target(), None);
 }
 
 #[test]

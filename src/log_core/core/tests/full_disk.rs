@@ -3,7 +3,6 @@
 
 use super::*;
 use crate::io::faulty::{DiskFaultRule, FaultyDisk};
-use crate::limits::COMPACTION_SLICE_INTERVAL;
 use crate::limits::overload::APPLY_STALL;
 
 const KEYS: usize = 4000;
@@ -160,7 +159,7 @@ fn a_store_of_nothing_but_tombstones_accepts_the_put_that_a_compaction_needs() {
         assert!(small_put(&mut harness));
         assert!(!small_put(&mut harness), "one revision is enough");
         harness.compact().unwrap().result.unwrap();
-        harness.pass(COMPACTION_SLICE_INTERVAL);
+        harness.pass(crate::limits::flow::LOAD_INTERVAL);
         assert_eq!(harness.core.state().keys().keys(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! Bounds the memory of uncheckpointed changes: delays large writes while checkpoints lag, then pauses apply.
+//! Bounds the memory of uncheckpointed changes: throttles writes while checkpoints lag, then pauses apply.
 
 use super::CheckpointScheduler;
 use crate::consensus::node::Node;
@@ -22,8 +22,8 @@ impl CheckpointScheduler {
         self.is_over_limit() && !self.may_overrun
     }
 
-    /// How strongly large writes should be delayed because checkpoints succeed, but more slowly than writes arrive.
-    /// It reaches 100 halfway between the threshold for delays and the limit at which apply stalls.
+    /// How strongly writes should be throttled because checkpoints succeed, but more slowly than writes arrive.
+    /// It reaches 100 halfway between the threshold for that and the limit at which apply stalls.
     pub fn lag_percent(&self) -> u32 {
         let threshold = (CHECKPOINT_LAG_FACTOR * self.memory.checkpoint_at).min(self.memory.unstored_max / 8 * 7);
         if self.failures > 0 || self.unstored_bytes() <= threshold {

@@ -1,9 +1,9 @@
 //! Decides when a checkpoint is due, and paces those that only delete, migrate or free space.
 
 use super::{CheckpointScheduler, PendingCheckpoint, StorageSpaceShortage};
-use crate::limits::pages::MIGRATION_PAUSE;
+use crate::flow::BackgroundBudget;
 use crate::limits::{
-    CHECKPOINT_DELETE_PAUSE_FACTOR, CHECKPOINT_DELETE_PAUSE_MAX, CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL,
+    CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL,
     CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE, CHECKPOINT_SPACE_RETRY,
 };
 use crate::state::State;
@@ -23,9 +23,10 @@ impl CheckpointScheduler {
             _ if self.defragmentations.is_step_due() && self.failures == 0 => return false,
             _ if !self.next_waiters.is_empty() || self.defragmentations.needs_checkpoint() => return true,
             _ if self.store.is_release_deferred() && now >= self.last_at + CHECKPOINT_INTERVAL => return true,
-            _ if self.migrates(pressure) && now >= self.last_at + MIGRATION_PAUSE => return true,
+            _ if self.migrates(pressure) && now >= self.paced_until => return true,
+            // Readers need time to release the pages that the last checkpoint has moved.
             StorageSpaceShortage::None
-                if self.background_shrink.is_active() && now >= self.last_at + MIGRATION_PAUSE =>
+                if self.background_shrink.is_active() && now >= self.paced_until.max(self.last_at + CHECKPOINT_QUOTA_PAUSE) =>
             {
                 return true;
             }
@@ -42,16 +43,15 @@ impl CheckpointScheduler {
         let due_bytes = if self.is_wanted { 0 } else { self.memory.checkpoint_at };
         (!self.covers(state) || self.has_removed(state))
             && (self.dirty_bytes >= due_bytes
-                || self.deletions.needs_checkpoint() && now >= self.last_at + self.delete_pause(state)
+                || self.deletions.needs_checkpoint() && (now >= self.paced_until || self.deletions.is_behind())
                 || now >= self.last_at + CHECKPOINT_INTERVAL)
     }
 
-    /// The pause before a checkpoint that is due only for its deletions. It leaves the CPU and the disk to new writes.
-    fn delete_pause(&self, state: &State) -> Duration {
-        if self.covers(state) || self.deletions.is_behind() {
-            return Duration::ZERO;
+    /// Charges a checkpoint that has committed `now` to the budget for background work, unless writes made it due.
+    pub(super) fn pace(&mut self, background: &BackgroundBudget, now: Duration) {
+        if self.cut_bytes < self.memory.checkpoint_at {
+            self.paced_until = now + background.charge(now.saturating_sub(self.began_at));
         }
-        (self.last_at.saturating_sub(self.began_at) * CHECKPOINT_DELETE_PAUSE_FACTOR).min(CHECKPOINT_DELETE_PAUSE_MAX)
     }
 
     /// Whether the next checkpoint continues compressing old values. That needs space, and must not be why checkpoints

@@ -1,6 +1,7 @@
 //! Event delivery: sends new events to the synced watches, lets unsynced ones catch up, and reports progress.
 
-use crate::limits::{WATCH_CONCURRENT_LOADS_CACHE_BYTES, WATCH_MERGE_LAG_PART};
+use crate::flow::Flow;
+use crate::limits::{WATCH_CONCURRENT_LOADS_CACHE_BYTES, WATCH_SLICE_BYTES};
 use crate::mvcc::view::View;
 use crate::mvcc::watch::batch::{EventBatchProgress, EventBatchStage, EventCollectionInputs, WatchEventBatch};
 use crate::mvcc::watch::hub::{SameRevisionWatches, WatchDispatcher};
@@ -56,14 +57,11 @@ impl WatchDispatcher {
             outcome: EventDeliveryResult::default(),
             bytes_left: self.bounds.round_bytes,
         };
-        let (sent, messages) = (self.synced_revision(), self.counters.messages);
         let is_idle = self.advance_synced(&mut context);
-        let synced = self.synced_revision().abs_diff(sent) + (self.counters.messages - messages);
-        self.slice_budget.count(synced as usize);
-        context.bytes_left = self.slice_budget.take().saturating_mul(self.bounds.slice_bytes);
+        context.bytes_left = self.bounds.slice_bytes;
         context.load_in_turn(|context| self.catch_up(is_idle, context));
         context.load_in_turn(|context| self.drain_outboxes(context));
-        context.outcome.is_overloaded = self.is_overloaded(view.revision, now);
+        context.outcome.pressure = self.pressure(view.revision, now);
         self.tick(now, &mut context);
         self.respond_to_progress_requests(&mut context);
         self.notify_awaited(&mut context);
@@ -134,7 +132,7 @@ impl WatchDispatcher {
         if self.groups[group].set.members().is_empty() {
             self.groups.remove(group);
         } else {
-            self.waiting.insert((next, group));
+            self.waiting.insert(Flow::default(), next, group);
         }
     }
 
@@ -154,11 +152,16 @@ impl WatchDispatcher {
                 .take()
                 .or_else(|| self.next_to_catch_up(&mut work, context));
             let Some((group, mut batch)) = current else { return };
+            let (work_before, bytes_before) = (work, self.groups[group].batch_bytes);
             let progress = if self.groups[group].set.members().is_empty() {
                 EventBatchProgress::Done
             } else {
                 self.process_batch(group, &mut batch, &mut work, context)
             };
+            // A round allows a slice of bytes or its units of work, which gives their rate of exchange.
+            let work_bytes = (work_before - work) * self.bounds.slice_bytes / self.bounds.work;
+            let SameRevisionWatches { flow, batch_bytes, .. } = self.groups[group];
+            (self.waiting.flows).charge(flow, (1 + work_bytes + batch_bytes - bytes_before) as u64);
             match progress {
                 EventBatchProgress::Done => {
                     self.requeue(group, batch.end(), &mut work);
@@ -180,25 +183,6 @@ impl WatchDispatcher {
         }
     }
 
-    /// Rotates among the newest waiting group, which must not wait for long replays; the oldest, which a compaction
-    /// would reach first; and all groups in descending order, which no group can overtake by advancing. A group just
-    /// behind the chosen one goes first, so that the two merge and share their events.
-    fn choose_waiting_group(&mut self, revision: i64) -> Option<(i64, usize)> {
-        let last_below = |end: i64| self.waiting.range(..(end, 0)).next_back().map(|(next, _)| *next);
-        let newest = last_below(revision + 1)?;
-        self.catch_up_turn += 1;
-        let chosen = match self.catch_up_turn % 3 {
-            0 => newest,
-            1 => return self.waiting.first().copied(),
-            _ => {
-                self.round_robin_below = last_below(self.round_robin_below.min(newest + 1)).unwrap_or(newest);
-                self.round_robin_below
-            }
-        };
-        let from = chosen - (revision - chosen) / WATCH_MERGE_LAG_PART;
-        self.waiting.range((from, 0)..).next().copied()
-    }
-
     /// Picks the next group of unsynced watches, and cancels its watches whose history is compacted.
     fn next_to_catch_up<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
@@ -206,8 +190,7 @@ impl WatchDispatcher {
         context: &mut EventDeliveryContext<'_, H, S>,
     ) -> Option<(usize, WatchEventBatch)> {
         loop {
-            let (next, group) = self.choose_waiting_group(context.view.revision)?;
-            self.waiting.remove(&(next, group));
+            let group = self.waiting.pop(context.view.revision)?;
             let next = self.cancel_compacted(group, context);
             if next > context.view.revision || self.groups[group].set.members().is_empty() {
                 self.requeue(group, next, work);
@@ -215,7 +198,7 @@ impl WatchDispatcher {
             }
             self.groups[group].backlog_until.get_or_insert(context.view.revision);
             // Stop at the revision where the next watch group waits, so that the two groups can merge.
-            let until = match self.waiting.range((next + 1, 0)..).next() {
+            let until = match self.waiting.first_from(self.groups[group].flow, next + 1) {
                 Some((other, _)) => context.view.revision.min(other - 1),
                 None => context.view.revision,
             };
@@ -258,12 +241,20 @@ impl WatchDispatcher {
     /// Requeues a group of unsynced watches at revision `next`, merging it with a group that waits there.
     fn requeue(&mut self, group: usize, next: i64, work: &mut usize) {
         self.groups[group].next = next;
-        if self.groups[group].set.members().is_empty() {
+        let Some(member) = self.groups[group].set.members().iter().next() else {
             self.groups.remove(group);
             return;
-        }
-        let other = self.waiting.range((next, 0)..=(next, usize::MAX)).next().copied();
-        if let Some((_, other)) = other {
+        };
+        let own = self.watches[*member as usize].flow;
+        let is_light = std::mem::take(&mut self.groups[group].batch_bytes) < WATCH_SLICE_BYTES;
+        let flow = match self.groups[group].flow {
+            flow if self.waiting.at(flow, next).is_some() => flow,
+            _ if is_light => Flow::default(),
+            _ => own,
+        };
+        let flow = self.flow_at(next, flow);
+        self.groups[group].flow = flow;
+        if let Some(other) = self.waiting.at(flow, next) {
             let length = |group: usize| self.groups[group].set.members().len();
             let (small, large) = if length(group) < length(other) {
                 (group, other)
@@ -271,28 +262,28 @@ impl WatchDispatcher {
                 (other, group)
             };
             if length(small) <= self.bounds.moves {
-                self.waiting.remove(&(next, other));
+                self.waiting.remove(flow, next, other);
                 *work = work.saturating_sub(self.move_members(small, large, self.bounds.moves));
                 self.groups.remove(small);
-                self.waiting.insert((next, large));
+                self.waiting.insert(flow, next, large);
                 return;
             }
         }
-        self.waiting.insert((next, group));
+        self.waiting.insert(flow, next, group);
     }
 
     /// Moves watches that have caught up into the synced group, which must be at the current store revision.
     fn sync_caught_up<H, S>(&mut self, context: &mut EventDeliveryContext<'_, H, S>) {
         let next = self.groups[SYNCED].next;
         let mut moves = self.bounds.moves;
-        while let Some((_, group)) = self.waiting.range((next, 0)..=(next, usize::MAX)).next().copied() {
+        while let Some(group) = self.waiting.at(Flow::default(), next) {
             if moves == 0 {
                 context.outcome.more = true;
                 return;
             }
             moves -= self.move_members(group, SYNCED, moves);
             if self.groups[group].set.members().is_empty() {
-                self.waiting.remove(&(next, group));
+                self.waiting.remove(Flow::default(), next, group);
                 self.groups.remove(group);
             }
         }
@@ -471,7 +462,9 @@ impl WatchDispatcher {
                 continue;
             }
             let events = batch.parts(&send);
-            context.bytes_left = context.bytes_left.saturating_sub(events.iter().map(Range::len).sum());
+            let bytes = events.iter().map(Range::len).sum();
+            context.bytes_left = context.bytes_left.saturating_sub(bytes);
+            self.groups[group].batch_bytes = self.groups[group].batch_bytes.wrapping_add(bytes);
             self.send_fragmented(stream, head, fragment, batch, events, context);
         }
         EventBatchProgress::Paused

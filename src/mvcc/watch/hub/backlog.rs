@@ -4,6 +4,7 @@
 //! it resumes, it starts a new group with its lag as the baseline. So a slow client never triggers backpressure, and
 //! neither does a replay of old history that gains on the writes.
 
+use crate::flow::WatchPressure;
 use super::WatchDispatcher;
 use crate::limits::{
     WATCH_BACKLOG_BRIEF, WATCH_BACKLOG_GROUPS, WATCH_BACKLOG_LAG_PART, WATCH_BACKLOG_STUCK, WATCH_BACKLOG_SYNCED,
@@ -46,19 +47,24 @@ impl Backlog {
 
 impl WatchDispatcher {
     /// Whether writes arrive faster than their watch events are delivered, with the store at `revision`.
-    pub(super) fn is_overloaded(&mut self, revision: i64, now: Duration) -> bool {
+    pub(super) fn pressure(&mut self, revision: i64, now: Duration) -> WatchPressure {
         let synced = &mut self.groups[SYNCED];
         synced.backlog.smallest = Some(0);
         synced.backlog.forget_if_brief(synced.next, now);
-        let mut is_overloaded = synced.backlog.sample(synced.next, revision, WATCH_BACKLOG_SYNCED, now);
-        let waiting = self.waiting.iter().map(|(_, group)| *group).take(WATCH_BACKLOG_GROUPS);
+        let mut pressure = WatchPressure::None;
+        if synced.backlog.sample(synced.next, revision, WATCH_BACKLOG_SYNCED, now) {
+            pressure = WatchPressure::Synced;
+        }
+        let waiting = self.waiting.iter().take(WATCH_BACKLOG_GROUPS);
         let unsynced = waiting.chain(self.catching_up.as_ref().map(|(group, _)| *group));
         let baselines = unsynced.clone().filter_map(|group| self.groups[group].backlog.smallest);
         let slack = WATCH_BACKLOG_UNSYNCED.max(baselines.max().unwrap_or(0) / WATCH_BACKLOG_LAG_PART);
         for group in unsynced {
             let group = &mut self.groups[group];
-            is_overloaded |= group.backlog.sample(group.next, revision, slack, now);
+            if group.backlog.sample(group.next, revision, slack, now) {
+                pressure = pressure.max(WatchPressure::Unsynced);
+            }
         }
-        is_overloaded
+        pressure
     }
 }

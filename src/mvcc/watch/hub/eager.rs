@@ -30,8 +30,6 @@ pub(super) struct EagerProgress {
     by_prefix: BTreeSet<(u32, HintSource, u32)>,
     /// Streams with awaited watches, except those that must become writable first.
     awaited: BTreeSet<StreamId>,
-    /// The latest `eager_until` of all streams.
-    until: Duration,
 }
 
 /// The prefix whose hints concern the watch, if any do. A narrower range must not learn of conflicts outside it.
@@ -96,19 +94,13 @@ impl WatchDispatcher {
         !self.eager.by_prefix.is_empty()
     }
 
-    /// Whether a client may be waiting for a watch, so that no delivery must be put off.
-    pub fn has_waiting_clients(&self, now: Duration) -> bool {
-        now < self.eager.until || self.eager.is_owed()
-    }
-
     /// Follows a progress request, after which the stream's client may wait without making another. Returns whether
     /// hints can concern the stream.
     pub fn expect_waits(&mut self, id: StreamId, now: Duration) -> bool {
         let Some(stream) = self.streams.get_mut(&id).filter(|stream| !stream.notified.is_empty()) else {
             return false;
         };
-        self.eager.until = now + WATCH_EAGER_PROGRESS_WINDOW;
-        if stream.eager_until.replace(self.eager.until).is_none() {
+        if stream.eager_until.replace(now + WATCH_EAGER_PROGRESS_WINDOW).is_none() {
             for number in &stream.notified {
                 self.eager.add(*number, &self.watches[*number as usize], stream);
             }

@@ -42,12 +42,12 @@ fn a_stream_that_waits_for_a_flush_stays_synced_and_causes_backpressure() {
     setup.sink.capacity.insert(1, 10);
     setup.sink.flushing.push(1);
     let (first, mut received) = turn(&mut setup, 0, 100);
-    assert!(first.more && !first.is_overloaded, "a burst is not yet an overload");
+    assert!(first.more && !first.is_overloaded(), "a burst is not yet an overload");
     let mut overloaded = Vec::new();
     for number in 1..12 {
         let (advance, events) = turn(&mut setup, number, 0);
         assert_eq!(setup.hub.sizes().2, 0, "the watch is synced");
-        overloaded.push(advance.is_overloaded);
+        overloaded.push(advance.is_overloaded());
         received.extend(events);
     }
     assert!(overloaded[0] && !overloaded[10], "{overloaded:?}");
@@ -80,7 +80,7 @@ fn a_constant_lag_causes_backpressure_only_if_its_events_are_late() {
         turn(&mut setup, 0, 20 + lag);
         for number in 1..30 {
             assert_eq!(
-                turn(&mut setup, number, 20).0.is_overloaded,
+                turn(&mut setup, number, 20).0.is_overloaded(),
                 expected,
                 "{lag}, {number}"
             );
@@ -95,7 +95,7 @@ fn a_slow_client_causes_no_backpressure() {
     for number in 0..20 {
         setup.sink.capacity.insert(1, usize::from(number % 2 == 0));
         setup.hub.writable(1);
-        assert!(!turn(&mut setup, number, 1100).0.is_overloaded, "turn {number}");
+        assert!(!turn(&mut setup, number, 1100).0.is_overloaded(), "turn {number}");
     }
     assert_eq!(setup.hub.sizes().2, 1, "the watch is unsynced");
 }
@@ -110,10 +110,10 @@ fn a_replay_causes_backpressure_only_while_it_loses_ground() {
     };
     turn(&mut setup, 0, 2000);
     setup.create(from("k", 2));
-    assert!((1..20).all(|number| !turn(&mut setup, number, 1).0.is_overloaded));
+    assert!((1..20).all(|number| !turn(&mut setup, number, 1).0.is_overloaded()));
     turn(&mut setup, 20, 400);
-    assert!(turn(&mut setup, 21, 0).0.is_overloaded);
-    assert!((22..1000).any(|number| !turn(&mut setup, number, 0).0.is_overloaded));
+    assert!(turn(&mut setup, 21, 0).0.is_overloaded());
+    assert!((22..1000).any(|number| !turn(&mut setup, number, 0).0.is_overloaded()));
     assert_eq!(setup.hub.sizes().2, 1, "writes resume long before the replay ends");
 }
 
@@ -129,9 +129,9 @@ fn a_long_replay_may_lose_some_ground() {
     setup.create(from("k", 2));
     turn(&mut setup, 1, 0);
     turn(&mut setup, 2, 600);
-    assert!(!turn(&mut setup, 3, 0).0.is_overloaded);
+    assert!(!turn(&mut setup, 3, 0).0.is_overloaded());
     turn(&mut setup, 4, 600);
-    assert!(turn(&mut setup, 5, 0).0.is_overloaded);
+    assert!(turn(&mut setup, 5, 0).0.is_overloaded());
 }
 
 #[test]
@@ -143,8 +143,8 @@ fn a_group_that_is_stuck_stops_causing_backpressure() {
     setup.create(from("k", 2));
     assert!(!turn(&mut setup, 1, 0).0.missing.is_empty());
     turn(&mut setup, 2, 400);
-    assert!(turn(&mut setup, 3, 1).0.is_overloaded);
-    assert!(!turn(&mut setup, 1000, 1).0.is_overloaded);
+    assert!(turn(&mut setup, 3, 1).0.is_overloaded());
+    assert!(!turn(&mut setup, 1000, 1).0.is_overloaded());
 }
 
 #[test]
@@ -184,4 +184,10 @@ fn a_replay_advances_between_a_longer_one_and_constant_newcomers() {
         received.extend(turn(&mut setup, number, 0).1);
     }
     assert!(received.contains(&5000) && !received.contains(&4999));
+}
+
+impl EventDeliveryResult {
+    fn is_overloaded(&self) -> bool {
+        self.pressure != crate::flow::WatchPressure::None
+    }
 }

@@ -278,38 +278,30 @@ fn first_watch_does_not_scan_earlier_revisions() {
     }
 }
 
-/// An RPC waits for at most one chunk of catch-up events. Unsynced watches get more on a busy or an idle thread.
+/// One watch replays as fast as a hundred of another flow together, and an RPC waits for at most one slice.
 #[test]
-fn unsynced_slice_budget_grows_with_other_work() {
+fn flows_share_the_catch_up_equally() {
+    const EVENTS: u64 = 200;
     let mut world = TestStore::new();
-    // Four of these events fill one catch-up chunk (`WATCH_SLICE_BYTES`).
-    world.write(&[put("k", &"x".repeat(crate::limits::WATCH_SLICE_BYTES / 4))]);
+    let value = "x".repeat(crate::limits::WATCH_SLICE_BYTES / 4);
+    (0..EVENTS).for_each(|_| drop(world.write(&[put("k", &value)])));
     let (mut hub, mut sink) = (
         WatchDispatcher::new(CONFIG, world.revision),
         MockWatchStreams::default(),
     );
-    hub.open(1, now());
-    for _ in 0..200 {
-        hub.create(1, setup::from("k", 2), &world.view(), now(), &mut sink);
+    for stream in 0..=100 {
+        hub.open(stream, now());
+        let flow = crate::flow::Flow { id: 1 + stream.min(1), weight: 1 };
+        let request = CreateRequest { flow, ..setup::from("k", 2 + stream as i64) };
+        hub.create(stream, request, &world.view(), now(), &mut sink);
     }
-    let mut sent_during = |(calls, writes)| {
-        for _ in 0..writes {
-            world.write(&[put("other", "x")]);
-        }
+    while !hub.streams[&0].unsynced.is_empty() {
         let before = hub.counters().events;
-        hub.record_other_work(calls, Duration::ZERO);
         assert!(world.step(&mut hub, &mut sink, now()));
-        hub.counters().events - before
-    };
-    assert_eq!([(1, 0), (10, 0), (0, 5), (1, 0)].map(&mut sent_during), [4, 40, 20, 4]);
-    assert_eq!([(0, 0); 8].map(&mut sent_during), [4, 4, 4, 8, 8, 8, 8, 12]);
-    assert_eq!(sent_during((1, 0)), 4);
-    let before = hub.counters().events;
-    hub.record_other_work(0, crate::limits::WATCH_SLICE_WAIT * 7 / 2);
-    world.step(&mut hub, &mut sink, now());
-    assert_eq!(hub.counters().events - before, 12);
-    world.settle(&mut hub, &mut sink, now());
-    assert_eq!((hub.counters().events, hub.sizes()), (200, (1, 200, 0)));
+        assert!(hub.counters().events - before <= 20, "a slice, and the rest of a message");
+    }
+    let others = hub.counters().events - EVENTS;
+    assert!((EVENTS / 2..2 * EVENTS).contains(&others), "{others}");
 }
 
 #[test]

@@ -81,13 +81,11 @@ fn other_connections_hints_count_only_after_a_progress_request() {
     let mut setup = cached();
     setup.hub.hint(probe(2), T0);
     assert_eq!(setup.settle(), []);
-    assert!(!setup.hub.has_waiting_clients(T0));
     assert!(setup.hub.expect_waits(1, T0));
     assert_eq!(summary(setup.progress()), [(-1, 2, 0)], "the response is enough");
     let end = T0 + WATCH_EAGER_PROGRESS_WINDOW;
     for (now, expected) in [(end / 2, vec![(0, 3, 0)]), (end, vec![])] {
         let revision = setup.world.write(&[put("/nodes/a", "2")]);
-        assert_eq!(setup.hub.has_waiting_clients(now), now < end);
         setup.hub.hint(probe(revision), now);
         assert_eq!(summary(setup.settle()), expected);
     }
@@ -130,8 +128,8 @@ fn a_full_stream_is_notified_once_it_is_writable() {
     setup.hub.hint_own(probe(4), 1);
     assert_eq!(setup.settle(), []);
     assert!(
-        !setup.hub.has_waiting_clients(T0),
-        "a stalled client does not hurry others' events"
+        !setup.hub.needs_every_view(),
+        "a stalled client does not wake its core for every write"
     );
     setup.sink.capacity.insert(1, 1);
     for expected in [(0, 4, 1), (0, 4, 0)] {

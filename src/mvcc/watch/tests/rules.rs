@@ -293,7 +293,7 @@ fn closing_a_stream_removes_all_its_state() {
     setup.world.write(&[put("a", "1")]);
     assert_eq!(setup.settle(), []);
     assert_eq!((setup.hub.sizes(), setup.hub.next_tick()), ((0, 0, 0), None));
-    assert_eq!((setup.hub.groups.len(), setup.hub.waiting.len()), (1, 0));
+    assert_eq!((setup.hub.groups.len(), setup.hub.waiting.iter().count()), (1, 0));
     let view = setup.world.view();
     setup.hub.create(1, key("a"), &view, T0, &mut setup.sink);
     setup.hub.writable(1);

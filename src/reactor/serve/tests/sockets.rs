@@ -63,23 +63,19 @@ pub(super) fn a_reader_and_a_writer_wait_for_one_socket(driver: IoBackendKind) {
     });
 }
 
-/// A backlog from a long iteration is read in the next one, even if it exceeds the receive buffer.
-pub(super) fn a_backlog_is_read_in_one_long_iteration(driver: IoBackendKind) {
+/// A backlog is read without polling the socket again, even if it exceeds the receive buffer.
+pub(super) fn a_backlog_is_read_in_one_iteration(driver: IoBackendKind) {
     const BACKLOG: usize = 2 * crate::limits::RECEIVE_BYTES;
     on_core(driver, || async {
         let (stream, mut peer) = pair();
-        peer.write_all(b"first").unwrap();
-        stream.receive().await.unwrap();
         peer.write_all(&[1; BACKLOG]).unwrap();
-        std::thread::sleep(Duration::from_millis(10));
+        let turn = || executor::with(|core| core.activity.turns.get());
         let mut received = stream.receive().await.unwrap().len();
+        let first = turn();
         while received < BACKLOG {
-            let read = futures::FutureExt::now_or_never(stream.receive());
-            received += read.expect("no wait for the event loop").unwrap().len();
+            received += stream.receive().await.unwrap().len();
         }
-        peer.write_all(b"last").unwrap();
-        stream.pause_receiving();
-        assert!(futures::FutureExt::now_or_never(stream.receive()).is_none());
+        assert_eq!(turn(), first);
     });
 }
 

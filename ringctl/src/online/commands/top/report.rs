@@ -193,10 +193,10 @@ impl LoadReport {
                 .iter()
                 .zip([7, 5, 6, 6, 6, 6])
                 .map(|(cell, width)| format!("{cell:>width$}"));
-            [name].into_iter().chain(cells).collect()
+            [name].into_iter().chain(cells).chain([wait(&row)]).collect()
         });
         table(
-            &[title, "CALLS/S", "ERR/S", "  IN/S", " OUT/S", "  MEAN", "   MAX"],
+            &[title, "CALLS/S", "ERR/S", "  IN/S", " OUT/S", "  MEAN", "   MAX", "WAIT"],
             rows,
         )
     }
@@ -257,10 +257,26 @@ fn add_row(sum: &mut LoadRow, row: &LoadRow) {
     sum.timed_calls += row.timed_calls;
     sum.latency_sum_us += row.latency_sum_us;
     sum.latency_max_us = sum.latency_max_us.max(row.latency_max_us);
+    for wait in &row.waits {
+        match sum.waits.iter_mut().find(|known| known.reason == wait.reason) {
+            Some(known) => known.sum_us += wait.sum_us,
+            None => sum.waits.push(wait.clone()),
+        }
+    }
+}
+
+/// How long a call has waited for its turn on average, and what it waited for most.
+fn wait(row: &LoadRow) -> String {
+    let mean = (row.waits.iter().map(|wait| wait.sum_us).sum::<u64>()).checked_div(row.timed_calls);
+    match row.waits.iter().max_by_key(|wait| wait.sum_us) {
+        Some(longest) => format!("{} {}", latency(mean), printable(longest.reason.as_bytes())),
+        None => latency(None),
+    }
 }
 
 fn row_json(name: &str, row: &LoadRow) -> Value {
     let mean = mean_latency_us(row);
+    let waits = (row.waits.iter()).map(|wait| (printable(wait.reason.as_bytes()), json!(wait.sum_us)));
     let mut object = json!({
         "calls": row.calls,
         "errors": row.errors,
@@ -268,6 +284,7 @@ fn row_json(name: &str, row: &LoadRow) -> Value {
         "sent_bytes": row.sent_bytes,
         "latency_mean_us": mean,
         "latency_max_us": mean.map(|_| row.latency_max_us),
+        "waited_us": serde_json::Map::from_iter(waits),
     });
     object[name] = json!((!row.other).then(|| printable(&row.name)));
     if !row.user.is_empty() {

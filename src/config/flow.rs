@@ -1,0 +1,80 @@
+//! `--flow-weights` and `--flow-rate-limits`.
+
+use super::raw::RawConfig;
+use super::{ConfigError, values};
+use crate::limits::diagnostics::PREFIX_BYTES_MAX;
+use crate::limits::flow::{FLOW_RULES_MAX, FLOW_WEIGHT_MAX};
+
+/// The requests that a weight or a rate limit applies to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FlowSelector {
+    Prefix(String),
+    User(String),
+}
+
+/// A limit per second, above zero.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rate {
+    Calls(u64),
+    /// Bytes of requests.
+    Bytes(u64),
+}
+
+/// The operator's settings of flow control.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FlowConfig {
+    pub weights: Vec<(FlowSelector, u32)>,
+    pub rate_limits: Vec<(FlowSelector, Rate)>,
+}
+
+impl FlowConfig {
+    pub(super) fn from_raw(raw: &RawConfig) -> Result<FlowConfig, ConfigError> {
+        Ok(FlowConfig {
+            weights: rules(raw, "flow-weights", weight)?,
+            rate_limits: rules(raw, "flow-rate-limits", rate)?,
+        })
+    }
+}
+
+type ParseValue<T> = fn(&FlowSelector, &str) -> Result<T, String>;
+
+fn rules<T>(raw: &RawConfig, flag: &str, parse: ParseValue<T>) -> Result<Vec<(FlowSelector, T)>, ConfigError> {
+    let entries = values::list(raw.get(flag));
+    if entries.len() > FLOW_RULES_MAX {
+        return Err(ConfigError::new(format!("--{flag} has more than {FLOW_RULES_MAX} entries")));
+    }
+    let rule = |entry: &str| {
+        let (name, value) = entry.rsplit_once('=').ok_or("expected PREFIX=VALUE or user:NAME=VALUE")?;
+        let selector = match name.trim().split_at_checked("user:".len()) {
+            Some((tag, user)) if tag.eq_ignore_ascii_case("user:") => FlowSelector::User(user.trim().to_string()),
+            _ if name.len() > PREFIX_BYTES_MAX => return Err(format!("a prefix has at most {PREFIX_BYTES_MAX} bytes")),
+            _ => FlowSelector::Prefix(name.trim().to_string()),
+        };
+        parse(&selector, value.trim()).map(|value| (selector, value))
+    };
+    let named = |entry: &String| rule(entry).map_err(|why| ConfigError::new(format!("--{flag}: {entry:?}: {why}")));
+    entries.iter().map(named).collect()
+}
+
+fn weight(selector: &FlowSelector, text: &str) -> Result<u32, String> {
+    if matches!(selector, FlowSelector::Prefix(pattern) if !pattern.split('*').skip(1).all(|rest| rest.starts_with('/'))) {
+        return Err("a * must be followed by /, as in /tenants/*/".to_string());
+    }
+    let weight = text.parse().ok().filter(|weight| (1..=FLOW_WEIGHT_MAX).contains(weight));
+    weight.ok_or_else(|| format!("a weight is a whole number from 1 to {FLOW_WEIGHT_MAX}"))
+}
+
+fn rate(selector: &FlowSelector, text: &str) -> Result<Rate, String> {
+    if matches!(selector, FlowSelector::Prefix(prefix) if prefix.contains('*')) {
+        return Err("a rate limit takes no *; name each prefix".to_string());
+    }
+    let text = text.to_ascii_lowercase();
+    let text = text.strip_suffix("/s").unwrap_or(&text);
+    // A size needs its B, because `10k` could mean either.
+    let rate = match text.parse() {
+        Ok(calls) => Some(Rate::Calls(calls)),
+        Err(_) => values::bytes(text).ok().filter(|_| text.ends_with('b')).map(Rate::Bytes),
+    };
+    let rate = rate.filter(|rate| !matches!(rate, Rate::Calls(0) | Rate::Bytes(0)));
+    rate.ok_or_else(|| "a rate is above 0: calls per second, such as 500, or bytes, such as 10MiB".to_string())
+}

@@ -1,0 +1,66 @@
+//! The write throttle: limits the rate of writes while checkpoints or watches do not keep up with them.
+//!
+//! Its level is the number of times that the rate is halved. A checkpoint backlog changes slowly, and sets the level in
+//! proportion. Watch lag reacts at once, so the level rises while it lasts and falls afterwards, which finds the rate
+//! that the watches sustain.
+
+use super::wait::WaitReason;
+use crate::limits::flow::{
+    THROTTLE_BYTES_PER_SECOND, THROTTLE_LEVEL_CHECKPOINT, THROTTLE_LEVEL_SYNCED, THROTTLE_LEVEL_TIME,
+    THROTTLE_LEVEL_UNSYNCED, WINDOW_BYTES_MIN,
+};
+use std::time::Duration;
+
+/// Which watches fall behind although their clients read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WatchPressure {
+    #[default]
+    None,
+    /// Watches that are catching up. Any client can cause that, so it slows only heavy writes.
+    Unsynced,
+    Synced,
+}
+
+#[derive(Default)]
+pub(super) struct WriteThrottle {
+    watches: WatchPressure,
+    watch_level: f64,
+    checkpoint_level: f64,
+    /// The cost of the writes that were admitted ahead of the rate.
+    debt: f64,
+}
+
+impl WriteThrottle {
+    /// Lets `elapsed` pass under the previous signals, and takes the new ones.
+    pub fn update(&mut self, elapsed: Duration, checkpoint_lag_percent: u32, watches: WatchPressure) {
+        self.debt = match self.rate() {
+            Some(rate) => (self.debt - rate * elapsed.as_secs_f64()).max(-(WINDOW_BYTES_MIN as f64)),
+            None => 0.0,
+        };
+        let goal = match std::mem::replace(&mut self.watches, watches) {
+            WatchPressure::None => 0.0,
+            WatchPressure::Unsynced => THROTTLE_LEVEL_UNSYNCED,
+            WatchPressure::Synced => THROTTLE_LEVEL_SYNCED,
+        };
+        let step = elapsed.div_duration_f64(THROTTLE_LEVEL_TIME);
+        self.watch_level = goal.clamp(self.watch_level - step, self.watch_level + step);
+        self.checkpoint_level = THROTTLE_LEVEL_CHECKPOINT * f64::from(checkpoint_lag_percent) / 100.0;
+    }
+
+    /// The cost that may be admitted per second; `None` if there is no limit.
+    pub fn rate(&self) -> Option<f64> {
+        let level = self.watch_level.max(self.checkpoint_level);
+        (level > 0.0).then(|| THROTTLE_BYTES_PER_SECOND / level.exp2())
+    }
+
+    /// Why no write may be admitted now, if that is so.
+    pub fn reason(&self) -> Option<WaitReason> {
+        let is_watches = self.watch_level > self.checkpoint_level;
+        let reason = if is_watches { WaitReason::Watches } else { WaitReason::Checkpoint };
+        (self.debt > 0.0 && self.rate().is_some()).then_some(reason)
+    }
+
+    pub fn admitted(&mut self, cost: u64) {
+        self.debt += cost as f64;
+    }
+}

@@ -1,0 +1,75 @@
+//! The write window: how much the log may have in flight.
+//!
+//! Whatever is in the log stays in order, so it delays every later write. The window therefore holds only what the log
+//! completes within a target latency, which is enough to keep the disk, the network and the CPU busy. As in TCP Vegas,
+//! the target is the lowest latency seen plus an allowance for queueing, and the window is adjusted once per round trip.
+
+use crate::limits::flow::{WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_QUEUE_DELAY};
+use std::time::Duration;
+
+static TUNE_DELAY: std::sync::LazyLock<Duration> = std::sync::LazyLock::new(|| std::env::var("TUNE_DELAY").ok().and_then(|v| v.parse().ok()).map_or(WINDOW_QUEUE_DELAY, Duration::from_micros)); // TUNE
+
+/// The writes that have completed since the window was last adjusted.
+#[derive(Default)]
+struct Round {
+    began: Duration,
+    writes: u32,
+    latencies: Duration,
+    peak_in_flight: u64,
+}
+
+pub(super) struct WriteWindow {
+    pub size: u64,
+    pub in_flight: u64,
+    /// The latency of a write that does not queue.
+    base_latency: Duration,
+    round: Round,
+}
+
+impl Default for WriteWindow {
+    fn default() -> WriteWindow {
+        WriteWindow {
+            size: WINDOW_BYTES_MIN,
+            in_flight: 0,
+            base_latency: Duration::MAX,
+            round: Round::default(),
+        }
+    }
+}
+
+impl WriteWindow {
+    pub fn admitted(&mut self, cost: u64) {
+        self.in_flight += cost;
+        self.round.peak_in_flight = self.round.peak_in_flight.max(self.in_flight);
+    }
+
+    /// Records the latency of a write that was applied. The caller has subtracted it from `in_flight`.
+    pub fn measure(&mut self, admitted_at: Duration, now: Duration) {
+        let latency = now.saturating_sub(admitted_at);
+        self.base_latency = self.base_latency.min(latency);
+        self.round.writes += 1;
+        self.round.latencies += latency;
+        if admitted_at < self.round.began || latency.is_zero() {
+            return;
+        }
+        let next = Round {
+            began: now,
+            peak_in_flight: self.in_flight,
+            ..Round::default()
+        };
+        let round = std::mem::replace(&mut self.round, next);
+        // The latency says nothing about a window that was hardly used.
+        if round.peak_in_flight < self.size / 2 {
+            return;
+        }
+        let mean = round.latencies / round.writes;
+        let target = self.base_latency + self.base_latency.max(*TUNE_DELAY);
+        if mean > target && self.size == WINDOW_BYTES_MIN {
+            // This member no longer queues anything, so the disk or the network has become slower.
+            self.base_latency = mean;
+        }
+        // Half of the correction damps the noise of a single round.
+        let factor = f64::midpoint(1.0, target.div_duration_f64(mean).clamp(0.5, 2.0));
+        self.size = ((self.size as f64 * factor) as u64).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+    }
+}

@@ -1,0 +1,186 @@
+//! Decides when each client write enters the log. It runs on the log core, so shares hold across all serve cores.
+
+use crate::limits::PROPOSALS_PENDING_MAX;
+use super::background::{BackgroundBudget, LoadMeter};
+use super::policy::Flow;
+use super::queue::FairQueue;
+use super::throttle::{WatchPressure, WriteThrottle};
+use super::wait::{Wait, WaitReason, is_too_late};
+use super::window::WriteWindow;
+use crate::limits::flow::{CALL_COST_BYTES, THROTTLE_DELAY_MAX, THROTTLE_POLL, WRITE_QUEUE_BYTES_MAX};
+use rustc_hash::FxHashMap;
+use std::time::Duration;
+
+/// The member's state, as far as flow control depends on it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Signals {
+    /// The leader's ID; 0 if there is none.
+    pub leader: u64,
+    /// The checkpoint backlog, from 0 (harmless) to 100.
+    pub checkpoint_lag_percent: u32,
+    pub watches: WatchPressure,
+    /// Running totals of the entries that were applied, and of their bytes.
+    pub applied: (u64, u64),
+}
+
+/// A write that has stopped waiting.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Verdict<T> {
+    /// Propose it, and report its end to [`WriteScheduler::completed`].
+    Admit(T),
+    /// Refuse it with "too many requests".
+    Refuse(T),
+}
+
+/// Identifies a write: the serve core, and its token there.
+type WriteId = (usize, u64);
+
+/// A write, with what flow control needs to know about it.
+pub struct PendingWrite<T> {
+    pub id: WriteId,
+    pub write: T,
+    pub bytes: usize,
+    pub since: Duration,
+    pub deadline: Duration,
+}
+
+impl<T> PendingWrite<T> {
+    fn cost(&self) -> u64 {
+        CALL_COST_BYTES + self.bytes as u64
+    }
+}
+
+/// The writes of one member's clients that wait or are in flight.
+pub struct WriteScheduler<T> {
+    queue: FairQueue<PendingWrite<T>>,
+    queued_cost: u64,
+    /// The cost of each write in flight, the time of its admission, and its wait.
+    in_flight: FxHashMap<WriteId, (u64, Duration, Wait)>,
+    window: WriteWindow,
+    throttle: WriteThrottle,
+    /// What has last held the queue.
+    reason: WaitReason,
+    load: LoadMeter,
+    leader: u64,
+    now: Duration,
+}
+
+impl<T> Default for WriteScheduler<T> {
+    fn default() -> WriteScheduler<T> {
+        WriteScheduler {
+            queue: FairQueue::default(),
+            queued_cost: 0,
+            in_flight: FxHashMap::default(),
+            window: WriteWindow::default(),
+            throttle: WriteThrottle::default(),
+            reason: WaitReason::Wal,
+            load: LoadMeter::default(),
+            leader: 0,
+            now: Duration::ZERO,
+        }
+    }
+}
+
+impl<T> WriteScheduler<T> {
+    /// Advances the time. Call it in every loop iteration.
+    pub fn update(&mut self, signals: Signals, now: Duration) {
+        let elapsed = now.saturating_sub(std::mem::replace(&mut self.now, now));
+        (self.throttle).update(elapsed, signals.checkpoint_lag_percent, signals.watches);
+        let (entries, bytes) = signals.applied;
+        let is_throttled = self.throttle.rate().is_some();
+        (self.load).update(entries * CALL_COST_BYTES + bytes, is_throttled, elapsed);
+        // The wait for an election is no latency of the log, and the new leader may be nearer or further away.
+        if signals.leader != 0 && std::mem::replace(&mut self.leader, signals.leader) != signals.leader {
+            self.window = WriteWindow::default();
+            self.in_flight.clear();
+        }
+    }
+
+    /// Takes a new write. Returns `None` if it has to wait. Unless `has_capacity`, the log takes no write now.
+    pub fn arrive(&mut self, flow: Flow, write: PendingWrite<T>, has_capacity: bool) -> Option<Verdict<T>> {
+        // A flow with nothing queued is below its share. It has headroom in the window and in the queue.
+        let is_light = !self.queue.contains(flow);
+        let is_below = |used: u64, limit: u64| used < limit + u64::from(is_light) * limit / 2;
+        let is_open = has_capacity && self.throttle.reason().is_none();
+        if is_open && is_light && is_below(self.window.in_flight, self.window.size) {
+            self.throttle.admitted(write.cost());
+            return Some(self.admit(write.since, write));
+        }
+        let has_space = is_below(self.queue.len() as u64, PROPOSALS_PENDING_MAX as u64 / 2);
+        if !has_space || !is_below(self.queued_cost, WRITE_QUEUE_BYTES_MAX) {
+            return Some(Verdict::Refuse(write.write));
+        }
+        self.queued_cost += write.cost();
+        self.queue.push(flow, 0, write);
+        None
+    }
+
+    /// The next queued write that has stopped waiting.
+    pub fn poll(&mut self) -> Option<Verdict<T>> {
+        if self.window.in_flight >= self.window.size {
+            self.reason = WaitReason::Wal;
+            return None;
+        }
+        let (now, throttled) = (self.now, self.throttle.reason());
+        let popped = (self.queue).pop_if(|write| throttled.is_none() || now >= write.since + THROTTLE_DELAY_MAX);
+        let Some((flow, write)) = popped else {
+            self.reason = throttled.unwrap_or(self.reason);
+            return None;
+        };
+        self.queued_cost -= write.cost();
+        if is_too_late(write.since, write.deadline, now) {
+            return Some(Verdict::Refuse(write.write));
+        }
+        self.queue.charge(flow, write.cost());
+        match throttled {
+            // A write that has waited the longest time leaves the rate to the other flows.
+            Some(reason) => self.reason = reason,
+            None => self.throttle.admitted(write.cost()),
+        }
+        Some(self.admit(now, write))
+    }
+
+    fn admit(&mut self, now: Duration, write: PendingWrite<T>) -> Verdict<T> {
+        let wait = Wait { time: now.saturating_sub(write.since), reason: self.reason };
+        self.window.admitted(write.cost());
+        self.in_flight.insert(write.id, (write.cost(), now, wait));
+        Verdict::Admit(write.write)
+    }
+
+    /// Records the end of a request, and returns its wait if it is a write that was admitted here.
+    pub fn completed(&mut self, id: WriteId, is_applied: bool) -> Option<Wait> {
+        let (cost, admitted_at, wait) = self.in_flight.remove(&id)?;
+        self.window.in_flight -= cost;
+        if is_applied {
+            self.window.measure(admitted_at, self.now);
+        }
+        Some(wait)
+    }
+
+    /// Removes queued writes whose deadline is not after `now`.
+    pub fn expire(&mut self, now: Duration) -> impl Iterator<Item = T> + use<T> {
+        let expired = self.queue.expire(|write| write.deadline <= now);
+        self.queued_cost -= expired.iter().map(|write| write.cost()).sum::<u64>();
+        expired.into_iter().map(|write| write.write)
+    }
+
+    /// When to poll again, if no completion will cause that.
+    pub fn deadline(&self) -> Option<Duration> {
+        (!self.queue.is_empty() && self.window.in_flight < self.window.size).then(|| self.now + THROTTLE_POLL)
+    }
+
+    /// The number of writes that wait, and their cost in bytes.
+    pub fn queued(&self) -> (usize, u64) {
+        (self.queue.len(), self.queued_cost)
+    }
+
+    /// The size of the write window, in bytes.
+    pub fn window_bytes(&self) -> u64 {
+        self.window.size
+    }
+
+    /// The budget that this member's load leaves for background work.
+    pub fn background(&self) -> &BackgroundBudget {
+        &self.load.budget
+    }
+}

@@ -1,0 +1,130 @@
+//! Passes clients' writes through flow control, and refuses the proposals that the member has no space for.
+
+use super::LogCore;
+use crate::flow::{BackgroundBudget, Flow, PendingWrite, Signals, Verdict, WatchPressure};
+use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
+use crate::log_core::mailbox::replies::Waiter;
+use crate::log_core::replication::proposals::ClientProposal;
+use crate::log_core::storage::space::{self, WriteSpaceVerdict};
+use crate::proto::etcdserverpb::AlarmType;
+use std::time::Duration;
+
+impl LogCore {
+    /// Handles a `Propose` or a `Write`.
+    pub(super) fn handle_proposal(&mut self, core: usize, request: Request, now: Duration) {
+        let flow = if let Request::Write { flow, .. } = request { Some(flow) } else { None };
+        let (Request::Propose { token, id, payload, quota_bytes, deadline }
+        | Request::Write { token, id, payload, quota_bytes, deadline, .. }) = request
+        else {
+            return;
+        };
+        let waiter = Waiter { core, token };
+        let proposal = ClientProposal { waiter, id, payload, quota_bytes, since: now, deadline };
+        match flow {
+            _ if self.shutdown.is_stopping() => self.replies.fail(waiter, RequestDropReason::Stopping),
+            Some(flow) => self.schedule(proposal, flow, now),
+            None if self.proposals.is_full(proposal.payload.len()) => self.follow(Verdict::Refuse(proposal), now),
+            None => self.propose(proposal, now),
+        }
+    }
+
+    /// Proposes a client's write, now or when it is the turn of its flow.
+    fn schedule(&mut self, proposal: ClientProposal, flow: Flow, now: Duration) {
+        let write = PendingWrite {
+            id: (proposal.waiter.core, proposal.waiter.token),
+            bytes: proposal.payload.len(),
+            since: now,
+            deadline: self.proposals.client_deadline(&proposal),
+            write: proposal,
+        };
+        let verdict = self.writes.arrive(flow, write, self.has_proposal_capacity());
+        verdict.into_iter().for_each(|verdict| self.follow(verdict, now));
+    }
+
+    /// Whether a scheduled write may be proposed. Half of the memory for proposals is left to those that cannot wait.
+    fn has_proposal_capacity(&self) -> bool {
+        !self.proposals.is_full(self.checkpoints.memory().pending_max / 2)
+    }
+
+    fn follow(&mut self, verdict: Verdict<ClientProposal>, now: Duration) {
+        match verdict {
+            Verdict::Admit(proposal) => self.propose(proposal, now),
+            Verdict::Refuse(proposal) => self.replies.fail(proposal.waiter, RequestDropReason::TooManyRequests),
+        }
+    }
+
+    /// Proposes a client's request at once, unless the member has no space for it.
+    fn propose(&mut self, proposal: ClientProposal, now: Duration) {
+        let is_backlog_full = self.checkpoints.is_out_of_space()
+            && self.replica.node_ref().entry_bytes() > self.checkpoints.memory().full_disk_admission_max();
+        if proposal.quota_bytes > 0 && !self.has_space(proposal.quota_bytes, now)
+            || is_backlog_full && !space::is_remedy(&proposal.payload)
+        {
+            return self.replies.fail(proposal.waiter, RequestDropReason::NoSpace);
+        }
+        self.proposals.add(proposal);
+    }
+
+    /// Whether disk, quota and memory budget allow the write. Raises NOSPACE if the quota or the budget is exhausted,
+    /// but only on a voter: the alarm stops all writes, and no write depends on a learner or a member that is joining.
+    pub(super) fn has_space(&mut self, quota_bytes: usize, now: Duration) -> bool {
+        let node = self.replica.node_ref();
+        if !node.conf_state().voters.contains(&node.id()) {
+            return self.space.report(&self.state, &self.checkpoints).lacks.is_none();
+        }
+        let (log, state) = (self.replica.wal(), &self.state);
+        let admission = self.space.admit_write(quota_bytes, log, state, &self.checkpoints, now);
+        if admission == WriteSpaceVerdict::Exhausted {
+            let alarm = space::alarm(AlarmType::Nospace, self.member_id());
+            self.proposals.add_internal(alarm, now);
+        }
+        admission == WriteSpaceVerdict::Accepted
+    }
+
+    pub(super) fn set_watch_pressure(&mut self, core: usize, pressure: WatchPressure) {
+        (self.watch_pressures).resize(self.watch_pressures.len().max(core + 1), WatchPressure::None);
+        self.watch_pressures[core] = pressure;
+    }
+
+    /// Passes the member's state to flow control, and proposes the queued writes whose turn it is.
+    pub(super) fn release_writes(&mut self, now: Duration) {
+        let signals = Signals {
+            leader: self.replica.node_ref().leader(),
+            checkpoint_lag_percent: self.checkpoints.lag_percent(),
+            watches: self.watch_pressures.iter().copied().max().unwrap_or_default(),
+            applied: (self.state.applied_index(), self.state.window().appended_bytes()),
+        };
+        if !self.checkpoints.is_replaying {
+            self.writes.update(signals, now);
+        }
+        self.complete_writes();
+        while self.has_proposal_capacity()
+            && let Some(verdict) = self.writes.poll()
+        {
+            self.follow(verdict, now);
+        }
+    }
+
+    /// Reports the writes that have got a reply to flow control, and adds their waits to the replies.
+    pub(super) fn complete_writes(&mut self) {
+        for (core, reply) in self.replies.unseen() {
+            match reply {
+                Reply::Applied { token, wait, .. } => {
+                    *wait = self.writes.completed((*core, *token), true).unwrap_or_default();
+                }
+                Reply::Dropped { token, .. } => drop(self.writes.completed((*core, *token), false)),
+                _ => {}
+            }
+        }
+    }
+
+    /// The budget that all background work of this member shares.
+    pub fn background(&self) -> &BackgroundBudget {
+        self.writes.background()
+    }
+
+    /// The number of writes that wait for their turn, and their cost in bytes.
+    pub fn queued_writes(&self) -> (usize, u64) {
+        self.writes.queued()
+    }
+}
