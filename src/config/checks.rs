@@ -1,9 +1,9 @@
 //! Validates flag values that are syntactically correct. Collects all problems, so that they are reported together.
 
-use super::flow::FlowConfig;
 use super::cluster;
 use super::diagnostics::DiagnosticsConfig;
 use super::distributed_tracing::DistributedTracing;
+use super::flow::FlowConfig;
 use super::http_access::BrowserAccessPolicy;
 use super::io_driver::IoDriver;
 use super::log::LogConfig;
@@ -11,8 +11,7 @@ use super::membership::MembershipConfig;
 use super::raw::RawConfig;
 use super::security::{TlsConnectionKind, TlsSettings};
 use super::{
-    ConfigError, WalWriteMode, auto_compaction, listen_urls, memory_budget, progress_interval,
-    unsigned, urls, values,
+    ConfigError, WalWriteMode, auto_compaction, listen_urls, memory_budget, progress_interval, unsigned, urls, values,
 };
 use std::time::Duration;
 

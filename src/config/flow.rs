@@ -41,10 +41,14 @@ type ParseValue<T> = fn(&FlowSelector, &str) -> Result<T, String>;
 fn rules<T>(raw: &RawConfig, flag: &str, parse: ParseValue<T>) -> Result<Vec<(FlowSelector, T)>, ConfigError> {
     let entries = values::list(raw.get(flag));
     if entries.len() > FLOW_RULES_MAX {
-        return Err(ConfigError::new(format!("--{flag} has more than {FLOW_RULES_MAX} entries")));
+        return Err(ConfigError::new(format!(
+            "--{flag} has more than {FLOW_RULES_MAX} entries"
+        )));
     }
     let rule = |entry: &str| {
-        let (name, value) = entry.rsplit_once('=').ok_or("expected PREFIX=VALUE or user:NAME=VALUE")?;
+        let (name, value) = entry
+            .rsplit_once('=')
+            .ok_or("expected PREFIX=VALUE or user:NAME=VALUE")?;
         let selector = match name.trim().split_at_checked("user:".len()) {
             Some((tag, user)) if tag.eq_ignore_ascii_case("user:") => FlowSelector::User(user.trim().to_string()),
             _ if name.len() > PREFIX_BYTES_MAX => return Err(format!("a prefix has at most {PREFIX_BYTES_MAX} bytes")),
@@ -57,10 +61,14 @@ fn rules<T>(raw: &RawConfig, flag: &str, parse: ParseValue<T>) -> Result<Vec<(Fl
 }
 
 fn weight(selector: &FlowSelector, text: &str) -> Result<u32, String> {
-    if matches!(selector, FlowSelector::Prefix(pattern) if !pattern.split('*').skip(1).all(|rest| rest.starts_with('/'))) {
+    if matches!(selector, FlowSelector::Prefix(pattern) if !pattern.split('*').skip(1).all(|rest| rest.starts_with('/')))
+    {
         return Err("a * must be followed by /, as in /tenants/*/".to_string());
     }
-    let weight = text.parse().ok().filter(|weight| (1..=FLOW_WEIGHT_MAX).contains(weight));
+    let weight = text
+        .parse()
+        .ok()
+        .filter(|weight| (1..=FLOW_WEIGHT_MAX).contains(weight));
     weight.ok_or_else(|| format!("a weight is a whole number from 1 to {FLOW_WEIGHT_MAX}"))
 }
 
@@ -73,8 +81,59 @@ fn rate(selector: &FlowSelector, text: &str) -> Result<Rate, String> {
     // A size needs its B, because `10k` could mean either.
     let rate = match text.parse() {
         Ok(calls) => Some(Rate::Calls(calls)),
-        Err(_) => values::bytes(text).ok().filter(|_| text.ends_with('b')).map(Rate::Bytes),
+        Err(_) => values::bytes(text)
+            .ok()
+            .filter(|_| text.ends_with('b'))
+            .map(Rate::Bytes),
     };
     let rate = rate.filter(|rate| !matches!(rate, Rate::Calls(0) | Rate::Bytes(0)));
     rate.ok_or_else(|| "a rate is above 0: calls per second, such as 500, or bytes, such as 10MiB".to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(argument: &str) -> Result<FlowConfig, String> {
+        let read = crate::config::parse::read([argument], Vec::new()).map_err(|error| error.to_string())?;
+        let crate::config::parse::CommandLineAction::Start(raw) = read else {
+            panic!("{argument}")
+        };
+        FlowConfig::from_raw(&raw).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn rules_parse_in_any_case_and_with_spaces() {
+        let (prefix, user) = (
+            |text: &str| FlowSelector::Prefix(text.into()),
+            FlowSelector::User("Ann".into()),
+        );
+        let weights = parse("--flow-weights=/t/*/=2, User:Ann = 100,/a=b/=1").unwrap().weights;
+        assert_eq!(
+            weights,
+            [(prefix("/t/*/"), 2), (user.clone(), 100), (prefix("/a=b/"), 1)]
+        );
+        let limits = parse("--flow-rate-limits=/a/=500/s,user:Ann=1.5mib")
+            .unwrap()
+            .rate_limits;
+        assert_eq!(
+            limits,
+            [(prefix("/a/"), Rate::Calls(500)), (user, Rate::Bytes(3 << 19))]
+        );
+    }
+
+    #[test]
+    fn invalid_rules_are_named() {
+        for (argument, expected) in [
+            ("--flow-weights=/a/", "\"/a/\": expected PREFIX=VALUE"),
+            ("--flow-weights=/a/=0", "from 1 to 100"),
+            ("--flow-weights=/a*=1", "followed by /"),
+            ("--flow-rate-limits=/*/=1", "takes no *"),
+            ("--flow-rate-limits=/a/=0", "above 0"),
+            ("--flow-rate-limits=/a/=10k", "such as 10MiB"),
+        ] {
+            let error = parse(argument).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
 }

@@ -60,7 +60,11 @@ impl LoadMeter {
         let percent = (100.0 * cost as f64 / elapsed.as_secs_f64() / BUSY_BYTES_PER_SECOND) as u32;
         // The load halves in each idle interval, because a busy member applies in bursts.
         let decayed = f64::from(self.budget.load_percent()) / elapsed.div_duration_f64(LOAD_INTERVAL).exp2();
-        let percent = if is_throttled { 100 } else { percent.clamp(decayed as u32, 100) };
+        let percent = if is_throttled {
+            100
+        } else {
+            percent.clamp(decayed as u32, 100)
+        };
         shared.load_percent.store(percent, Relaxed);
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backpressure {
     Accept,
-    /// Accept it, and stop reading from its connection until [`WriteBacklog::may_resume`].
+    /// Accept it, and stop reading from its connection until [`WriteBacklog::resume`] names that.
     Pause,
     /// Refuse it with "too many requests".
     Refuse,
@@ -27,45 +27,70 @@ pub struct WriteLimits {
     pub bytes: usize,
 }
 
-/// The incomplete writes of one serve core.
-pub struct WriteBacklog {
+/// The incomplete writes of one serve core. `C` identifies a connection.
+pub struct WriteBacklog<C> {
     limits: WriteLimits,
     count: usize,
     bytes: usize,
+    /// The cost of each flow's writes.
     costs: FxHashMap<u64, u64>,
+    /// Each flow's paused connections, and the size of its last write.
+    paused: FxHashMap<u64, (Vec<C>, usize)>,
+    /// Whether a write has ended since `resume` last looked at the flows.
+    has_shrunk: bool,
     /// When the log was last known not to be slow.
     fast_at: Duration,
     leader: u64,
 }
 
-impl WriteBacklog {
-    pub fn new(limits: WriteLimits) -> WriteBacklog {
-        WriteBacklog { limits, count: 0, bytes: 0, costs: FxHashMap::default(), fast_at: Duration::ZERO, leader: 0 }
+impl<C> WriteBacklog<C> {
+    pub fn new(limits: WriteLimits) -> WriteBacklog<C> {
+        WriteBacklog {
+            limits,
+            count: 0,
+            bytes: 0,
+            costs: FxHashMap::default(),
+            paused: FxHashMap::default(),
+            has_shrunk: false,
+            fast_at: Duration::ZERO,
+            leader: 0,
+        }
     }
 
-    pub fn check(&self, flow: Flow, now: Duration) -> Backpressure {
-        if !self.exceeds(1) {
+    /// Decides on a new write of `bytes`. Unless it is refused, the caller adds it.
+    pub fn check(&mut self, flow: Flow, bytes: usize, connection: C, now: Duration) -> Backpressure {
+        if !self.is_over_share(flow.id, bytes) {
             return Backpressure::Accept;
         }
-        let total = self.count as u64 * CALL_COST_BYTES + self.bytes as u64;
-        let is_heavy = (self.costs.get(&flow.id)).is_some_and(|cost| cost * self.costs.len() as u64 >= total);
         // Each paused connection adds one write. The rest of the hard limit is left to the other flows.
-        if is_heavy && (self.is_slow(now) || self.bytes >= API_WAITING_BYTES / 8 * 7) {
-            Backpressure::Refuse
-        } else if is_heavy || self.exceeds(2) && !self.is_slow(now) {
-            Backpressure::Pause
-        } else {
-            Backpressure::Accept
+        if self.is_slow(now) || self.bytes >= API_WAITING_BYTES / 8 * 7 {
+            return Backpressure::Refuse;
+        }
+        let (connections, last_bytes) = self.paused.entry(flow.id).or_default();
+        connections.push(connection);
+        *last_bytes = bytes;
+        Backpressure::Pause
+    }
+
+    /// Calls `resume` for the paused connections that are to be read again.
+    pub fn resume(&mut self, now: Duration, mut resume: impl FnMut(C)) {
+        let is_slow = self.is_slow(now);
+        if !self.paused.is_empty() && (std::mem::take(&mut self.has_shrunk) || is_slow) {
+            let mut paused = std::mem::take(&mut self.paused);
+            let resumed = paused.extract_if(|id, (_, bytes)| is_slow || !self.is_over_share(*id, *bytes));
+            resumed
+                .flat_map(|(_, (connections, _))| connections)
+                .for_each(&mut resume);
+            self.paused = paused;
         }
     }
 
-    /// Whether paused connections are read again.
-    pub fn may_resume(&self, now: Duration) -> bool {
-        !self.exceeds(1) || self.is_slow(now)
-    }
-
-    fn exceeds(&self, factor: usize) -> bool {
-        self.count >= factor * self.limits.count || self.bytes >= factor * self.limits.bytes
+    /// Whether the limit is reached, and one more write would give a flow at least half as much as the average.
+    fn is_over_share(&self, id: u64, bytes: usize) -> bool {
+        let total = self.count as u64 * CALL_COST_BYTES + self.bytes as u64;
+        let own = || self.costs.get(&id).unwrap_or(&0) + CALL_COST_BYTES + bytes as u64;
+        (self.count >= self.limits.count || self.bytes >= self.limits.bytes)
+            && 2 * own() * self.costs.len() as u64 >= total
     }
 
     fn is_slow(&self, now: Duration) -> bool {
@@ -92,6 +117,7 @@ impl WriteBacklog {
         if *cost == 0 {
             self.costs.remove(&flow.id);
         }
+        self.has_shrunk = true;
         self.count -= 1;
         self.bytes -= bytes;
         if now < since + SLOW_LOG_LATENCY {

@@ -1,1 +1,358 @@
-//! Tests of flow control.
+//! Tests of flow control's parts. `tests/sim` runs them together with the log core.
+
+use super::policy::resource_prefix;
+use super::*;
+use crate::config::flow::{FlowConfig, FlowSelector, Rate};
+use crate::io::medium::SeededRng;
+use crate::limits::flow::*;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+fn flow(id: u64) -> Flow {
+    Flow { id, weight: 1 }
+}
+
+#[test]
+fn resource_prefix_names_the_resource() {
+    for (key, prefix) in [
+        ("/registry/pods/default/a", "/registry/pods/"),
+        ("/registry/minions/node.example.com", "/registry/minions/"),
+        (
+            "/registry/example.com/widgets/default/a",
+            "/registry/example.com/widgets/",
+        ),
+        ("/tenant/registry/pods/default/a", "/tenant/registry/pods/"),
+        ("/tenant/pods/default/a", "/tenant/pods/"),
+        ("jobs/1", "jobs/"),
+        ("/key", ""),
+        ("", ""),
+    ] {
+        assert_eq!(resource_prefix(key.as_bytes()), prefix.as_bytes(), "{key}");
+    }
+}
+
+#[test]
+fn weighted_prefix_defines_the_flow_and_multiplies_the_weight_of_the_user() {
+    let prefix = |text: &str| FlowSelector::Prefix(text.into());
+    let weights = vec![
+        (prefix("/t/*/"), 2),
+        (prefix("/t/a/leases/"), 5),
+        (FlowSelector::User("root".into()), 3),
+    ];
+    let policy = FlowPolicy::new(FlowConfig {
+        weights,
+        rate_limits: Vec::new(),
+    });
+    let of = |user, key: &str| policy.classify(user, key.as_bytes());
+    assert_eq!(of("", "/t/a/pods/1"), of("", "/t/a/events/2"));
+    assert_ne!(of("", "/t/a/pods/1").id, of("", "/t/b/pods/1").id);
+    assert_ne!(of("", "/t/a/pods/1").id, of("bob", "/t/a/pods/1").id);
+    let weights = [
+        of("", "/u"),
+        of("", "/t/a/pods/1"),
+        of("", "/t/a/leases/1"),
+        of("root", "/t/a/leases/1"),
+    ];
+    assert_eq!(weights.map(|flow| flow.weight), [1, 2, 5, 15]);
+}
+
+#[test]
+fn rate_limits_allow_a_burst_and_then_their_rate() {
+    let rate_limits = vec![
+        (FlowSelector::Prefix("/a/".into()), Rate::Calls(10)),
+        (FlowSelector::User("bob".into()), Rate::Bytes(1000)),
+    ];
+    let policy = FlowPolicy::new(FlowConfig {
+        weights: Vec::new(),
+        rate_limits,
+    });
+    let admitted = |user, key: &str, now| {
+        (0..100)
+            .filter(|_| policy.admit(user, key.as_bytes(), 250, now))
+            .count()
+    };
+    assert_eq!(admitted("", "/b/1", SECOND), 100);
+    assert_eq!(admitted("bob", "/a/1", SECOND), 4);
+    assert_eq!(admitted("", "/a/1", SECOND), 6, "refused calls count for nothing");
+    assert_eq!(admitted("", "/a/1", SECOND + 300 * MS), 3);
+    assert_eq!(
+        admitted("", "/a/1", 100 * SECOND),
+        10,
+        "an idle limit saves up one second"
+    );
+}
+
+#[test]
+fn backlogged_flows_are_served_by_weight_whatever_their_item_sizes() {
+    for seed in 0..50 {
+        let mut random = SeededRng::new(seed);
+        let flows: Vec<(Flow, u64)> = (0..2 + random.below(6))
+            .map(|id| {
+                (
+                    Flow {
+                        id,
+                        weight: 1 + random.below(10) as u32,
+                    },
+                    1000 + random.below(50_000),
+                )
+            })
+            .collect();
+        let mut queue = FairQueue::default();
+        for (flow, cost) in &flows {
+            (0..1 + random.below(100)).for_each(|_| queue.push(*flow, 0, *cost));
+        }
+        let mut served = vec![0; flows.len()];
+        for _ in 0..5000 {
+            let (flow, cost) = queue.pop_if(|_| true).unwrap();
+            queue.charge(flow, cost);
+            queue.push(flow, 0, cost);
+            served[flow.id as usize] += cost.div_ceil(flow.weight.into());
+            let spread = served.iter().max().unwrap() - served.iter().min().unwrap();
+            assert!(spread <= 2 * 51_000, "seed {seed}: {served:?}");
+        }
+    }
+}
+
+#[test]
+fn new_flow_goes_first_and_a_stream_of_them_starves_nobody() {
+    let mut queue = FairQueue::default();
+    let serve = |queue: &mut FairQueue<()>| {
+        let (flow, ()) = queue.pop_if(|_| true).unwrap();
+        queue.charge(flow, 1000);
+        flow.id
+    };
+    (0..1000).for_each(|_| queue.push(flow(0), 0, ()));
+    serve(&mut queue);
+    queue.push(flow(1), 0, ());
+    assert_eq!(serve(&mut queue), 1);
+    let of_old_flow = (2..1000).filter(|id| {
+        queue.push(flow(*id), 0, ());
+        serve(&mut queue) == 0
+    });
+    assert!(of_old_flow.count() > 20);
+}
+
+#[test]
+fn ranks_order_a_flow_and_expiry_keeps_the_rest() {
+    let mut queue = FairQueue::default();
+    for (id, rank, item) in [(1, 5, 'c'), (1, 2, 'a'), (1, 5, 'd'), (1, 2, 'b'), (2, 0, 'a')] {
+        queue.push(flow(id), rank, item);
+    }
+    assert_eq!(queue.expire(|item| *item == 'a'), ['a', 'a']);
+    assert!(!queue.contains(flow(2)) && queue.len() == 3);
+    let rest: String = std::iter::from_fn(|| Some(queue.pop_if(|_| true)?.1)).collect();
+    assert_eq!(rest, "bcd");
+}
+
+/// A log with a fixed delay and a fixed rate, flooded with writes of 10 KB.
+struct FloodedLog {
+    scheduler: WriteScheduler<u64>,
+    signals: Signals,
+    delay: Duration,
+    /// Each write in flight, with the time of its admission and of its completion.
+    in_flight: VecDeque<(u64, Duration, Duration)>,
+    busy_until: Duration,
+    now: Duration,
+    token: u64,
+}
+
+impl FloodedLog {
+    const WRITE_TIME: Duration = Duration::from_micros(100);
+
+    fn new(delay: Duration) -> FloodedLog {
+        FloodedLog {
+            scheduler: WriteScheduler::default(),
+            signals: Signals {
+                leader: 1,
+                ..Signals::default()
+            },
+            delay,
+            in_flight: VecDeque::new(),
+            busy_until: Duration::ZERO,
+            now: Duration::ZERO,
+            token: 0,
+        }
+    }
+
+    fn arrive(&mut self, flow: Flow) -> Option<Verdict<u64>> {
+        self.token += 1;
+        let (write, since) = (self.token, self.now);
+        let write = PendingWrite {
+            id: (0, write),
+            write,
+            bytes: 10_000,
+            since,
+            deadline: since + 5 * SECOND,
+        };
+        self.scheduler.arrive(flow, write, true)
+    }
+
+    /// Runs for a second, with `queued` writes waiting. Returns the writes completed, and their longest time in flight.
+    fn run(&mut self, queued: usize) -> (u32, Duration) {
+        let (mut completed, mut longest) = (0, Duration::ZERO);
+        for _ in 0..10_000 {
+            self.now += Self::WRITE_TIME;
+            self.scheduler.update(self.signals, self.now);
+            while let Some((token, since, _)) = self.in_flight.pop_front_if(|write| write.2 <= self.now) {
+                self.scheduler.completed((0, token), true).unwrap();
+                (completed, longest) = (completed + 1, longest.max(self.now - since));
+            }
+            let mut verdicts = Vec::from_iter(std::iter::from_fn(|| self.scheduler.poll()));
+            while self.scheduler.queued().0 < queued {
+                verdicts.extend(self.arrive(flow(1)));
+            }
+            for verdict in verdicts {
+                let Verdict::Admit(token) = verdict else { continue };
+                self.busy_until = self.busy_until.max(self.now) + Self::WRITE_TIME;
+                self.in_flight
+                    .push_back((token, self.now, self.busy_until + self.delay));
+            }
+        }
+        (completed, longest)
+    }
+}
+
+#[test]
+fn window_keeps_the_log_busy_and_short_at_any_distance() {
+    for delay in [MS / 5, 5 * MS, 50 * MS] {
+        let mut log = FloodedLog::new(delay);
+        for _ in 0..3 {
+            log.run(1000);
+        }
+        let (completed, longest) = log.run(1000);
+        assert!(completed > 9900, "{delay:?}: {completed}");
+        assert!(
+            longest < (delay + delay.max(WINDOW_QUEUE_DELAY)) * 5 / 4,
+            "{delay:?}: {longest:?}"
+        );
+        assert!(
+            matches!(log.arrive(flow(2)), Some(Verdict::Admit(_))),
+            "another flow does not wait"
+        );
+    }
+}
+
+#[test]
+fn window_recovers_when_the_disk_becomes_slower_and_faster() {
+    let mut log = FloodedLog::new(MS);
+    log.run(1000);
+    for (delay, longest_max) in [(40 * MS, 100 * MS), (MS, 60 * MS)] {
+        log.delay = delay;
+        for _ in 0..3 {
+            log.run(1000);
+        }
+        let (completed, longest) = log.run(1000);
+        assert!(
+            completed > 9900 && longest < longest_max,
+            "{delay:?}: {completed}, {longest:?}"
+        );
+    }
+}
+
+#[test]
+fn throttle_follows_its_signals_and_never_stops_writes() {
+    let mut log = FloodedLog::new(MS);
+    for (checkpoint_lag_percent, watches, expected) in [
+        (50, WatchPressure::None, 6000..6200),
+        (100, WatchPressure::None, 370..400),
+        (0, WatchPressure::Unsynced, 1500..1550),
+        // The longest delay lets the queue of 50 pass 2.5 times a second.
+        (0, WatchPressure::Synced, 100..180),
+        (0, WatchPressure::None, 9900..10_100),
+    ] {
+        log.signals = Signals {
+            checkpoint_lag_percent,
+            watches,
+            ..log.signals
+        };
+        log.run(50);
+        let (completed, _) = log.run(50);
+        assert!(
+            expected.contains(&completed),
+            "{checkpoint_lag_percent}, {watches:?}: {completed}"
+        );
+    }
+}
+
+#[test]
+fn writes_near_their_deadline_are_refused_and_a_new_leader_empties_the_window() {
+    let mut log = FloodedLog::new(100 * SECOND);
+    for _ in 0..4 {
+        log.run(3);
+    }
+    assert_eq!(log.scheduler.poll(), None);
+    log.scheduler.update(
+        Signals {
+            leader: 2,
+            ..log.signals
+        },
+        log.now,
+    );
+    assert!((0..3).all(|_| matches!(log.scheduler.poll(), Some(Verdict::Refuse(_)))));
+    assert!(matches!(log.arrive(flow(1)), Some(Verdict::Admit(_))));
+}
+
+#[test]
+fn background_jobs_share_one_budget_that_follows_the_load() {
+    let mut scheduler = WriteScheduler::<()>::default();
+    let budget = scheduler.background().clone();
+    let mut update = |intervals: u32, bytes: f64| {
+        let applied = (0, (bytes * LOAD_INTERVAL.as_secs_f64()).ceil() as u64);
+        scheduler.update(
+            Signals {
+                applied,
+                ..Signals::default()
+            },
+            intervals * LOAD_INTERVAL,
+        );
+    };
+    update(1, 0.0);
+    assert_eq!(budget.charge(MS), Duration::ZERO);
+    update(2, BUSY_BYTES_PER_SECOND);
+    assert_eq!([budget.charge(MS), budget.charge(MS)], [3 * MS, 6 * MS]);
+    update(3, BUSY_BYTES_PER_SECOND);
+    assert_eq!(budget.charge(2 * MS), 3 * MS);
+    update(20, BUSY_BYTES_PER_SECOND);
+    assert_eq!(budget.charge(MS), Duration::ZERO);
+}
+
+#[test]
+fn backpressure_pauses_only_heavy_flows_and_refuses_them_while_the_log_is_slow() {
+    let mut backlog = WriteBacklog::new(WriteLimits {
+        count: 100,
+        bytes: 1 << 20,
+    });
+    let resumed = |backlog: &mut WriteBacklog<char>, now| {
+        let mut resumed = String::new();
+        backlog.resume(now, |connection| resumed.push(connection));
+        resumed
+    };
+    (0..100).for_each(|_| backlog.add(flow(1), 10, SECOND));
+    assert_eq!(backlog.check(flow(1), 10, 'a', SECOND), Backpressure::Pause);
+    assert_eq!(backlog.check(flow(2), 10, 'b', SECOND), Backpressure::Accept);
+    assert_eq!(resumed(&mut backlog, SECOND), "");
+    backlog.remove(flow(1), 10, SECOND, SECOND);
+    assert_eq!(resumed(&mut backlog, SECOND), "a");
+
+    backlog.add(flow(1), 10, SECOND);
+    assert_eq!(backlog.check(flow(1), 10, 'a', SECOND), Backpressure::Pause);
+    let later = SECOND + SLOW_LOG_LATENCY;
+    assert_eq!(resumed(&mut backlog, later), "a");
+    assert_eq!(backlog.check(flow(1), 10, 'a', later), Backpressure::Refuse);
+    assert_eq!(backlog.check(flow(2), 10, 'b', later), Backpressure::Accept);
+    backlog.set_leader(2, later);
+    assert_eq!(backlog.check(flow(1), 10, 'a', later), Backpressure::Pause);
+}
+
+#[test]
+fn a_flow_for_each_write_does_not_evade_backpressure() {
+    let mut backlog = WriteBacklog::new(WriteLimits {
+        count: 100,
+        bytes: 1 << 20,
+    });
+    (0..100).for_each(|id| backlog.add(flow(id), 10, SECOND));
+    assert_eq!(backlog.check(flow(100), 10, (), SECOND), Backpressure::Pause);
+}

@@ -56,7 +56,11 @@ impl WriteThrottle {
     /// Why no write may be admitted now, if that is so.
     pub fn reason(&self) -> Option<WaitReason> {
         let is_watches = self.watch_level > self.checkpoint_level;
-        let reason = if is_watches { WaitReason::Watches } else { WaitReason::Checkpoint };
+        let reason = if is_watches {
+            WaitReason::Watches
+        } else {
+            WaitReason::Checkpoint
+        };
         (self.debt > 0.0 && self.rate().is_some()).then_some(reason)
     }
 

@@ -7,8 +7,6 @@
 use crate::limits::flow::{WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_QUEUE_DELAY};
 use std::time::Duration;
 
-static TUNE_DELAY: std::sync::LazyLock<Duration> = std::sync::LazyLock::new(|| std::env::var("TUNE_DELAY").ok().and_then(|v| v.parse().ok()).map_or(WINDOW_QUEUE_DELAY, Duration::from_micros)); // TUNE
-
 /// The writes that have completed since the window was last adjusted.
 #[derive(Default)]
 struct Round {
@@ -43,6 +41,11 @@ impl WriteWindow {
         self.round.peak_in_flight = self.round.peak_in_flight.max(self.in_flight);
     }
 
+    /// How long a write takes that finds another ahead of it in the log. A single stall does not change it.
+    pub fn expected_latency(&self) -> Duration {
+        self.base_latency.checked_mul(2).unwrap_or_default()
+    }
+
     /// Records the latency of a write that was applied. The caller has subtracted it from `in_flight`.
     pub fn measure(&mut self, admitted_at: Duration, now: Duration) {
         let latency = now.saturating_sub(admitted_at);
@@ -63,7 +66,7 @@ impl WriteWindow {
             return;
         }
         let mean = round.latencies / round.writes;
-        let target = self.base_latency + self.base_latency.max(*TUNE_DELAY);
+        let target = self.base_latency + self.base_latency.max(WINDOW_QUEUE_DELAY);
         if mean > target && self.size == WINDOW_BYTES_MIN {
             // This member no longer queues anything, so the disk or the network has become slower.
             self.base_latency = mean;

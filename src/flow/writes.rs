@@ -1,12 +1,12 @@
 //! Decides when each client write enters the log. It runs on the log core, so shares hold across all serve cores.
 
-use crate::limits::PROPOSALS_PENDING_MAX;
 use super::background::{BackgroundBudget, LoadMeter};
 use super::policy::Flow;
 use super::queue::FairQueue;
 use super::throttle::{WatchPressure, WriteThrottle};
 use super::wait::{Wait, WaitReason, is_too_late};
 use super::window::WriteWindow;
+use crate::limits::PROPOSALS_PENDING_MAX;
 use crate::limits::flow::{CALL_COST_BYTES, THROTTLE_DELAY_MAX, THROTTLE_POLL, WRITE_QUEUE_BYTES_MAX};
 use rustc_hash::FxHashMap;
 use std::time::Duration;
@@ -47,6 +47,10 @@ pub struct PendingWrite<T> {
 impl<T> PendingWrite<T> {
     fn cost(&self) -> u64 {
         CALL_COST_BYTES + self.bytes as u64
+    }
+
+    fn is_too_late(&self, latency: Duration, now: Duration) -> bool {
+        is_too_late(self.since, self.deadline.saturating_sub(latency), now)
     }
 }
 
@@ -128,7 +132,7 @@ impl<T> WriteScheduler<T> {
             return None;
         };
         self.queued_cost -= write.cost();
-        if is_too_late(write.since, write.deadline, now) {
+        if write.is_too_late(self.window.expected_latency(), now) {
             return Some(Verdict::Refuse(write.write));
         }
         self.queue.charge(flow, write.cost());
@@ -141,7 +145,10 @@ impl<T> WriteScheduler<T> {
     }
 
     fn admit(&mut self, now: Duration, write: PendingWrite<T>) -> Verdict<T> {
-        let wait = Wait { time: now.saturating_sub(write.since), reason: self.reason };
+        let wait = Wait {
+            time: now.saturating_sub(write.since),
+            reason: self.reason,
+        };
         self.window.admitted(write.cost());
         self.in_flight.insert(write.id, (write.cost(), now, wait));
         Verdict::Admit(write.write)
@@ -157,11 +164,21 @@ impl<T> WriteScheduler<T> {
         Some(wait)
     }
 
-    /// Removes queued writes whose deadline is not after `now`.
-    pub fn expire(&mut self, now: Duration) -> impl Iterator<Item = T> + use<T> {
-        let expired = self.queue.expire(|write| write.deadline <= now);
+    /// Removes the queued writes that are to be refused, because they would hardly complete in time.
+    pub fn take_late(&mut self) -> Vec<T> {
+        let (latency, now) = (self.window.expected_latency(), self.now);
+        self.take_if(|write| write.is_too_late(latency, now))
+    }
+
+    /// Removes the queued writes whose deadline is not after `now`.
+    pub fn take_expired(&mut self, now: Duration) -> Vec<T> {
+        self.take_if(|write| write.deadline <= now)
+    }
+
+    fn take_if(&mut self, is_taken: impl Fn(&PendingWrite<T>) -> bool) -> Vec<T> {
+        let expired = self.queue.expire(is_taken);
         self.queued_cost -= expired.iter().map(|write| write.cost()).sum::<u64>();
-        expired.into_iter().map(|write| write.write)
+        expired.into_iter().map(|write| write.write).collect()
     }
 
     /// When to poll again, if no completion will cause that.

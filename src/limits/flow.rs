@@ -60,5 +60,5 @@ pub const FLOW_RULES_MAX: usize = 256;
 pub const FLOW_WEIGHT_MAX: u32 = 100;
 
 const _: () = assert!(THROTTLE_DELAY_MAX.as_millis() < SLOW_LOG_LATENCY.as_millis() / 2);
-const _: () = assert!(2 * WRITES_IN_FLIGHT_MAX < super::PROPOSALS_PENDING_MAX);
+const _: () = assert!(WRITES_IN_FLIGHT_MAX < super::PROPOSALS_PENDING_MAX / 2);
 const _: () = assert!(2 * WINDOW_BYTES_MAX <= super::PROPOSALS_PENDING_BYTES_MAX as u64);

@@ -1,6 +1,5 @@
 //! Limits of the page store.
 
-
 use std::time::Duration;
 
 /// Size of a page, the unit of allocation and of every tree node. Part of the file format.

@@ -16,7 +16,6 @@ use crate::limits;
 use crate::reactor::serve::{Notify, SocketStream};
 use bytes::Bytes;
 use slab::Slab;
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -38,8 +37,6 @@ pub struct TrafficStatistics {
 pub struct Net {
     pub(super) connections: Slab<Connection>,
     pub(super) dirty: Vec<usize>,
-    /// Connections paused by [`Net::pause_reading`], in FIFO order.
-    paused: VecDeque<ConnectionKey>,
     /// The in-process gRPC calls made by this thread's own tasks.
     pub(super) locals: InProcessGrpcCalls,
     pub(super) statistics: TrafficStatistics,
@@ -66,7 +63,6 @@ impl Net {
         Net {
             connections: Slab::new(),
             dirty: Vec::new(),
-            paused: VecDeque::new(),
             locals: InProcessGrpcCalls::default(),
             statistics: TrafficStatistics::default(),
             memory: ConnectionMemoryBudget::new(options.response_bytes_max, options.request_bytes_max),
@@ -253,22 +249,18 @@ impl Net {
     /// Applies backpressure to a connection: nothing is read or dispatched until [`Net::resume_reading`]. Output is
     /// still sent.
     pub fn pause_reading(&mut self, connection: ConnectionKey) {
-        let Some(slot) = self.find(connection) else { return };
-        if !std::mem::replace(&mut self.connections[slot].paused, true) {
-            self.paused.push_back(connection);
+        if let Some(slot) = self.find(connection) {
+            self.connections[slot].paused = true;
         }
     }
 
-    /// Resumes the paused connections, longest paused first.
-    pub fn resume_reading(&mut self) {
-        while let Some(connection) = self.paused.pop_front() {
-            if let Some(slot) = self.find(connection) {
-                self.connections[slot].paused = false;
-                self.connections[slot].resume.notify();
-                if !self.connections[slot].is_input_backlog {
-                    self.mark(slot);
-                }
-            }
+    /// Resumes a paused connection.
+    pub fn resume_reading(&mut self, connection: ConnectionKey) {
+        let Some(slot) = self.find(connection) else { return };
+        self.connections[slot].paused = false;
+        self.connections[slot].resume.notify();
+        if !self.connections[slot].is_input_backlog {
+            self.mark(slot);
         }
     }
 

@@ -204,8 +204,9 @@ impl SnapshotPagePrefetch {
 impl SnapshotSource for SnapshotSender {
     fn next_part(&mut self) -> LocalFuture<'_, io::Result<Option<Bytes>>> {
         Box::pin(async {
- serve::pace().await;
- self.next_chunk().await.map_err(io::Error::other) })
+            serve::pace().await;
+            self.next_chunk().await.map_err(io::Error::other)
+        })
     }
 }
 

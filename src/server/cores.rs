@@ -1,7 +1,6 @@
 //! Starts the serve cores (the threads that serve client requests), connects them to the raft thread, and runs their
 //! main tasks.
 
-use crate::flow::{FlowPolicy, WriteLimits};
 use super::MainThreadEvent;
 use super::Server;
 use super::ServerError;
@@ -24,6 +23,7 @@ use crate::api::read::memory::ReadMemoryBudget;
 use crate::api::{self, ApiCore, ApiServerSettings, PageReader};
 use crate::config::{Config, ETCD_VERSION};
 use crate::consensus::replica::Identity;
+use crate::flow::{FlowPolicy, WriteLimits};
 use crate::limits::diagnostics::LOAD_MEASUREMENTS_MAX;
 use crate::limits::flow::{WRITES_IN_FLIGHT_MAX, WRITES_PER_CORE_MIN};
 use crate::limits::{

@@ -4,11 +4,11 @@
 //! After a snapshot from the leader is installed, a new `LogCore` starts from it and takes over from the old one.
 //! Clients and peers only see a pause.
 
-use crate::flow::BackgroundBudget;
 use super::compression::CompressionThread;
 use super::{MainThreadEvent, ServerError};
 use crate::api::core::store::MvccStoreHandle;
 use crate::consensus::replica::Identity;
+use crate::flow::BackgroundBudget;
 use crate::io::disk::{Disk, DiskError};
 use crate::limits::{
     BURST_BYTES, BURST_POLL_INTERVAL, LOG_REQUESTS_PER_TURN, PEER_LANE, PROGRESS_HINT_LANE, PUBLISHED_LANE, REPLY_LANE,

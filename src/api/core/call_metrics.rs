@@ -8,8 +8,8 @@
 //! Unary latency runs from the loop iteration that received the request to the one that starts sending the response. It
 //! therefore needs no extra clock reads, and does not depend on how fast the client reads.
 
-use crate::flow::Wait;
 use crate::api::method::Method;
+use crate::flow::Wait;
 use crate::grpc::Code;
 use crate::metrics::{CoreMetrics, Registry};
 use std::ops::Deref;

@@ -1,6 +1,5 @@
 //! The table of a serving thread's open gRPC calls.
 
-use crate::flow::Flow;
 use super::call_metrics::{CallTimestamps, CompletedCall, LocalMetrics};
 use super::caller::Caller;
 use super::credentials::Credentials;
@@ -8,6 +7,7 @@ use super::keep_alives::KeepAlives;
 use super::slow_log::{RaftWaitProgress, SlowCall, SlowLog};
 use super::spans::{SpanContext, Tracer};
 use crate::api::method::Method;
+use crate::flow::Flow;
 use crate::grpc::{Code, Status};
 use crate::io::ordered_slab::OrderedSlab;
 use crate::limits::API_HELD_BYTES;

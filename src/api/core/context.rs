@@ -7,7 +7,6 @@
 //! A read pins its revision against compaction, so later views contain the same records as the first. A cloned view
 //! keeps a whole buffer of recent events in memory, so no task holds a view while it waits for its client.
 
-use crate::flow::is_too_late;
 use super::ApiCore;
 use super::authn::request_header_for;
 use super::caller::Caller;
@@ -22,6 +21,7 @@ use crate::api::read::memory::{MemoryReserveResult, ReadMemoryBudget, ReadMemory
 use crate::api::read::records::{KeyValueReadError, PageReader, Records};
 use crate::api::read::scan_queue::ScanPermit;
 use crate::auth::Permissions;
+use crate::flow::is_too_late;
 use crate::grpc::Status;
 use crate::limits::{
     API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, COMPACTION_READER_GRACE, FETCHED_RECORD_BYTES, PIN_AGE_MAX,
@@ -384,11 +384,38 @@ impl Context {
         // Of these requests, only lease grants come in floods. The others must pass even when writes are throttled.
         let applied = if request.lease_grant.is_some() {
             let flow = self.connections.with(|core, _| core.flow_of(self.caller));
-            propose(&self.connections, rpc::Write { id, payload, quota_bytes, deadline, flow }, kind).await
+            propose(
+                &self.connections,
+                rpc::Write {
+                    id,
+                    payload,
+                    quota_bytes,
+                    deadline,
+                    flow,
+                },
+                kind,
+            )
+            .await
         } else {
-            propose(&self.connections, rpc::Propose { id, payload, quota_bytes, deadline }, kind).await
+            propose(
+                &self.connections,
+                rpc::Propose {
+                    id,
+                    payload,
+                    quota_bytes,
+                    deadline,
+                },
+                kind,
+            )
+            .await
         };
-        let AppliedProposal { outcome, view, apply_time, wait, .. } = applied?;
+        let AppliedProposal {
+            outcome,
+            view,
+            apply_time,
+            wait,
+            ..
+        } = applied?;
         let header = self.connections.with(|core, net| {
             let at = net.now();
             core.add_wait(self.caller, wait);

@@ -1,6 +1,5 @@
 //! Entry point for events from connections: admits calls and dispatches their messages to the services.
 
-use super::request_prefix::{first_key, has_keys};
 use super::ApiCore;
 use super::admission::CallAdmission;
 use super::caller::Caller;
@@ -8,6 +7,7 @@ use super::calls::{CallState, RequestState};
 use super::credentials::Credentials;
 use super::delayed::{Awaited, DelayedRequest};
 use super::observe::RefusedCall;
+use super::request_prefix::{first_key, has_keys};
 use super::spans::SpanContext;
 use crate::api::error;
 use crate::api::http::response::ListenerRole;
@@ -335,9 +335,9 @@ impl RequestHandler for ApiCore {
         }
         self.send_hints();
         self.log.flush();
-        if self.log.writes.may_resume(net.now()) {
-            net.resume_reading();
-        }
+        self.log
+            .writes
+            .resume(net.now(), |connection| net.resume_reading(connection));
     }
 
     fn shutting_down(&mut self, net: &mut Net) {

@@ -1,15 +1,16 @@
 //! The client through which a serve core (a client-facing thread) uses the log core (the raft thread). It sends
 //! requests, matches replies to their waiters, and bounds what is in flight.
 
-use crate::flow::{WatchPressure, WriteBacklog};
 use super::ApiServerSettings;
 use super::read_index::ReadIndexQueue;
 use super::waiter::Waiter;
 use crate::api::error;
+use crate::flow::{WatchPressure, WriteBacklog};
 use crate::grpc::Status;
 use crate::io::ordered_slab::OrderedSlab;
 use crate::limits::{API_LOG_CORE_GRACE, API_MAILBOX_LANE, API_PROPOSALS_BYTES, API_WAITING, API_WAITING_BYTES};
 use crate::log_core::mailbox::messages::Request;
+use crate::net::ConnectionKey;
 use crate::pages::prefetch::prefetch_ahead_of;
 use crate::proto::etcdserverpb::RequestHeader;
 use crate::proto::wire::{put_varint, varint_length};
@@ -55,7 +56,7 @@ pub(in crate::api) struct LogClient {
     generation: u32,
     timeout: Duration,
 
-    pub(super) writes: WriteBacklog,
+    pub(super) writes: WriteBacklog<ConnectionKey>,
     pub(super) read_index: ReadIndexQueue,
 
     member_id: u64,
@@ -134,7 +135,8 @@ impl LogClient {
 
     /// Reports a change of the watches' lag. It replaces a report that still waits, so that they cannot pile up.
     pub(super) fn report_watch_pressure(&mut self, pressure: WatchPressure) {
-        self.backlog.retain(|request| !matches!(request, Request::WatchPressure(_)));
+        self.backlog
+            .retain(|request| !matches!(request, Request::WatchPressure(_)));
         self.post(Request::WatchPressure(pressure));
     }
 

@@ -50,7 +50,6 @@ pub use submit::{query, read_index};
 pub(super) use waiter::{PendingRead, Waiter, WriteRequest};
 pub use watches::Request as WatchesRequest;
 
-use crate::flow::{BackgroundBudget, FlowPolicy, WriteLimits};
 use super::auth::jwt::KeyFiles;
 use super::encode::Identity;
 use super::http::response::ListenerRole;
@@ -60,6 +59,7 @@ use super::read::records::PageReader;
 use crate::config::auth::{AuthConfig, JwtConfig, TokenKind};
 use crate::config::feature_gates::FeatureGates;
 use crate::config::http_access::BrowserAccessPolicy;
+use crate::flow::{BackgroundBudget, FlowPolicy, WriteLimits};
 use crate::grpc::Status;
 use crate::http::http1;
 use crate::log_core::mailbox::messages::Request;

@@ -2,10 +2,10 @@
 //!
 //! A fast call costs one comparison. The log is rate-limited, because a slow disk delays many calls at once.
 
-use crate::flow::WaitReason;
 use super::call_metrics::CallTimestamps;
 use super::request_prefix::{InFlightRequestHeads, has_keys, is_slow_logged};
 use crate::api::method::Method;
+use crate::flow::WaitReason;
 use crate::grpc::Status;
 use crate::limits::API_SLOW_LINES_PER_SECOND;
 use crate::limits::diagnostics::USER_NAME_BYTES_MAX;

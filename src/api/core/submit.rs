@@ -1,11 +1,11 @@
 //! Submits requests to the raft thread on behalf of calls and tasks, and fails them if they are rejected or time out.
 
-use crate::flow::{Backpressure, Flow};
 use super::ApiCore;
 use super::caller::Caller;
 use super::log_client::Proposal;
 use super::waiter::{Oneshot, PendingRead, TaskRequestKind, Waiter, WriteRequest};
 use crate::api::error;
+use crate::flow::{Backpressure, Flow};
 use crate::grpc::Status;
 use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use crate::log_core::mailbox::rpc::{self, AppliedProposal, RaftLoopRequest, Write};
@@ -83,7 +83,11 @@ impl ApiCore {
         payload: impl FnOnce(&Bytes, Range<usize>) -> WriteRequest,
     ) -> Result<(), Status> {
         let flow = self.flow_of(caller);
-        match self.log.writes.check(flow, net.now()) {
+        match self
+            .log
+            .writes
+            .check(flow, proposal.message.len(), caller.call.connection, net.now())
+        {
             Backpressure::Accept => {}
             Backpressure::Pause => {
                 self.metrics.pauses.add(1);
@@ -100,7 +104,7 @@ impl ApiCore {
         let request = |token| {
             Write {
                 id,
- flow,
+                flow,
                 payload: entry,
                 quota_bytes,
                 deadline,

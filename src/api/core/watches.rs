@@ -1,11 +1,11 @@
 //! The watches of one serving thread: its watch hub (which matches events to watches), and their gRPC streams.
 
-use crate::flow::WatchPressure;
 use super::ApiServerSettings;
 use super::caller::Caller;
 use super::read_pins::ReadPins;
 use super::watch_sink::GrpcWatchSink;
 use crate::api::read::records::PageReader;
+use crate::flow::WatchPressure;
 use crate::limits::GRPC_OVERHEAD_BYTES;
 use crate::log_core::mailbox::messages::StoreUpdateSubscription;
 use crate::metrics::CoreMetrics;
@@ -13,8 +13,8 @@ use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::mvcc::watch::{
-    CreateRequest, EventDeliveryResult, EventHistorySources,
-    ProgressHint, StreamId, WatchDeliveryStats, WatchDispatcher, WatchDispatcherConfig, WatchLag,
+    CreateRequest, EventDeliveryResult, EventHistorySources, ProgressHint, StreamId, WatchDeliveryStats,
+    WatchDispatcher, WatchDispatcherConfig, WatchLag,
 };
 use crate::net::Net;
 use crate::pages::{Corrupt, PageAddress, PageCache};

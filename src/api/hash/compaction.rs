@@ -139,7 +139,7 @@ pub(in crate::api) fn poll(core: &mut ApiCore) {
         let survivors = RevisionsKeptByCompaction {
             history: KvHistoryReader::new(&pages, store.index(), &check_open),
             compaction: next.revision,
- started_at,
+            started_at,
         };
         let hashed = hash(hasher, survivors, next).await;
         connections.with(|core, _| compaction_hashed(core, &store, next.revision, hashed));

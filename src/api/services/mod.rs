@@ -113,7 +113,7 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
         Waiter::Write { caller, flow, payload } => match rpc::response::<Propose>(reply) {
             Ok(applied) => {
                 let AppliedProposal { apply_time, wait, .. } = applied;
- core.add_wait(caller, wait);
+                core.add_wait(caller, wait);
                 let at = net.now();
                 core.calls
                     .set_progress(caller, RaftWaitProgress::Applied { at, apply_time });

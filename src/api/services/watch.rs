@@ -3,12 +3,12 @@
 //! Event delivery runs at the end of a loop iteration, after a new store view, a request, new send capacity or a
 //! timer. A task loads the pages that unsynced watches need, and then schedules event delivery again.
 
-use crate::flow::Flow;
 use crate::api::core::{ApiCore, Caller, WatchesRequest};
 use crate::api::error;
 use crate::api::method::Method;
 use crate::api::read::records::{KeyValueReadError, PageReader};
 use crate::auth::{AuthError, Permissions};
+use crate::flow::Flow;
 use crate::grpc::Status;
 use crate::limits::WATCH_READ_RETRY;
 use crate::mvcc::view::View;

@@ -4,8 +4,8 @@
 use super::auto_compaction::{Compactor, CompactorMemberState};
 use super::loader::ApplyPageLoader;
 use crate::config::values::CompactionPace;
-use crate::io::disk::Disk;
 use crate::flow::BackgroundBudget;
+use crate::io::disk::Disk;
 use crate::limits::flow::COMPACTION_SLICE_TIME;
 use crate::limits::{COMPACTION_RETRY, COMPACTION_SLICE_RECORDS};
 use crate::log_core::counters::RaftLoopCounters;

@@ -245,9 +245,9 @@ impl LogCore {
         {
             CompactionStep::Idle => false,
             CompactionStep::More => {
- self.compaction.pace(&self.state, self.writes.background(), now);
- true
-}
+                self.compaction.pace(&self.state, self.writes.background(), now);
+                true
+            }
             CompactionStep::Finished(summary, mut done) => {
                 let sizes = space::sizes(&self.state, &self.checkpoints);
                 summary.log(self.views.compaction_hash(summary.revision), sizes);

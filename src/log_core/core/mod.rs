@@ -18,7 +18,6 @@ mod shutdown;
 mod tests;
 mod writes;
 
-use crate::flow::{WatchPressure, WriteScheduler};
 use super::apply::compaction::Compaction;
 use super::apply::entry::EntryApplier;
 use super::apply::loader::ApplyPageLoader;
@@ -26,7 +25,7 @@ use super::apply::outcomes::ApplyBatchOutcomes;
 use super::apply::stall::ApplyStallDetector;
 use super::counters::RaftLoopCounters;
 use super::leases::Leases;
-use super::mailbox::messages::Reply;
+use super::mailbox::messages::{Reply, RequestDropReason};
 use super::mailbox::raft_status::SharedRaftStatus;
 use super::mailbox::replies::{Replies, Waiter};
 use super::membership::attributes::{AttributePublisher, MemberAttributes};
@@ -53,6 +52,7 @@ use super::storage::views::MvccReadViewPublisher;
 use crate::auth::ROOT;
 use crate::consensus::node::Node;
 use crate::consensus::replica::{Identity, RaftNodeWithWal};
+use crate::flow::{WatchPressure, WriteScheduler};
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskCompletion};
 use crate::limits::SNAPSHOT_ACCEPT_TIMEOUT;
@@ -278,7 +278,11 @@ impl LogCore {
     fn expire_forwarded(&mut self, now: Duration) {
         let node = self.replica.node_ref();
         let mut expired = self.proposals.take_expired(now);
-        expired.extend(self.writes.expire(now).map(|proposal| proposal.waiter));
+        expired.extend(self.writes.take_expired(now).iter().map(|write| write.waiter));
+        if node.leader() != 0 {
+            let late = self.writes.take_late().into_iter().map(|write| write.waiter);
+            self.replies.fail_all(late, RequestDropReason::TooManyRequests);
+        }
         if !expired.is_empty() {
             let reason = self.leadership.timeout_reason(node, &self.connected, now);
             self.replies.fail_all(expired, reason);
@@ -375,7 +379,10 @@ impl LogCore {
         self.checkpoints
             .cut_if_due(disk, replica, state, is_apply_idle, pressure, now);
         let background = self.writes.background();
-        match self.checkpoints.step(disk, replica.wal().durable(), now, pressure, background)? {
+        match self
+            .checkpoints
+            .step(disk, replica.wal().durable(), now, pressure, background)?
+        {
             CheckpointEvent::None => return Ok(false),
             CheckpointEvent::Busy => {}
             CheckpointEvent::Committed(committed) => {

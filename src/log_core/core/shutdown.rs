@@ -6,8 +6,8 @@
 //! After a snapshot is installed (`replication::snapshot_install`), a new `LogCore` replaces this one in the same
 //! process and takes over its pending requests, known leader and counters. Clients and peers see only a pause.
 
-use crate::flow::{WatchPressure, WriteScheduler};
 use super::{LogCore, RaftLoopCounters};
+use crate::flow::{WatchPressure, WriteScheduler};
 use crate::limits::SHUTDOWN_COMMIT;
 use crate::log_core::apply::compaction::Compaction;
 use crate::log_core::leases::Leases;
@@ -94,7 +94,7 @@ impl LogCore {
         }
         self.shutdown.is_stopping = true;
         let replies = &mut self.replies;
-        let queued = self.writes.expire(Duration::MAX);
+        let queued = self.writes.take_expired(Duration::MAX).into_iter();
         replies.fail_all(queued.map(|proposal| proposal.waiter), RequestDropReason::Stopping);
         replies.fail_all(self.proposals.take_waiters(), RequestDropReason::Stopping);
         replies.fail_all(self.reads.take_waiters(), RequestDropReason::Stopping);

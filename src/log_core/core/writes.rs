@@ -12,14 +12,38 @@ use std::time::Duration;
 impl LogCore {
     /// Handles a `Propose` or a `Write`.
     pub(super) fn handle_proposal(&mut self, core: usize, request: Request, now: Duration) {
-        let flow = if let Request::Write { flow, .. } = request { Some(flow) } else { None };
-        let (Request::Propose { token, id, payload, quota_bytes, deadline }
-        | Request::Write { token, id, payload, quota_bytes, deadline, .. }) = request
+        let flow = if let Request::Write { flow, .. } = request {
+            Some(flow)
+        } else {
+            None
+        };
+        let (Request::Propose {
+            token,
+            id,
+            payload,
+            quota_bytes,
+            deadline,
+        }
+        | Request::Write {
+            token,
+            id,
+            payload,
+            quota_bytes,
+            deadline,
+            ..
+        }) = request
         else {
             return;
         };
         let waiter = Waiter { core, token };
-        let proposal = ClientProposal { waiter, id, payload, quota_bytes, since: now, deadline };
+        let proposal = ClientProposal {
+            waiter,
+            id,
+            payload,
+            quota_bytes,
+            since: now,
+            deadline,
+        };
         match flow {
             _ if self.shutdown.is_stopping() => self.replies.fail(waiter, RequestDropReason::Stopping),
             Some(flow) => self.schedule(proposal, flow, now),

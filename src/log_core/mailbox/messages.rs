@@ -3,10 +3,10 @@
 //! The sender chooses each request's `token`, which comes back in the single reply. Requests from one thread are
 //! handled in order, but replies may arrive in any order.
 
-use crate::flow::{Flow, Wait, WatchPressure};
 use super::profile::{AutoMembershipFlags, MembershipStatus};
 use crate::auth::AuthError;
 use crate::consensus::node::status::RaftStatus;
+use crate::flow::{Flow, Wait, WatchPressure};
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::memory::MemoryUse;
 use crate::mvcc::readers::CompactionGuard;

@@ -1,10 +1,10 @@
 //! Typed calls to the raft thread: each request type is paired with its response type.
 
-use crate::flow::{Flow, Wait};
 use super::messages::{
     LeaderAddress, MemberChange, MemberChangeError, MoveLeaderError, NotPrimary, Reply, Request, RequestDropReason,
 };
 use crate::auth::AuthError;
+use crate::flow::{Flow, Wait};
 use crate::mvcc::readers::CompactionGuard;
 use crate::mvcc::view::View;
 use crate::pages::DefragmentationError;

@@ -15,8 +15,6 @@ mod backpressure;
 mod defragment;
 mod schedule;
 
-use crate::flow::BackgroundBudget;
-use crate::limits::flow::KEEP_FREE_PAGES_LOAD_PERCENT;
 use super::compression::{CheckpointCompression, migration_step_bytes};
 use super::conf_state;
 use super::cut::PendingCompactionDeletes;
@@ -26,7 +24,9 @@ use super::views::MvccReadViewPublisher;
 use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::RaftNodeWithWal;
+use crate::flow::BackgroundBudget;
 use crate::io::disk::{Disk, DiskCompletion};
+use crate::limits::flow::KEEP_FREE_PAGES_LOAD_PERCENT;
 use crate::limits::pages::{RESERVE_TOMBSTONES_BYTES_MAX, TOMBSTONE_OVERHEAD_BYTES};
 use crate::limits::{CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS, PIN_AGE_MAX, PIN_BYTES_MAX, PIN_OLD_BYTES_MAX};
 use crate::log_core::fatal::FatalError;
@@ -372,14 +372,20 @@ impl CheckpointScheduler {
                 CheckpointEvent::Busy
             }
             CheckpointProgress::Committed(commit) => {
- self.pace(background, now);
- self.committed(commit, now)
-}
+                self.pace(background, now);
+                self.committed(commit, now)
+            }
             CheckpointProgress::Aborted(reason) => self.aborted(reason, now),
         })
     }
 
-    fn begin(&mut self, pending: PendingCheckpoint, now: Duration, pressure: StorageSpaceShortage, background: &BackgroundBudget) {
+    fn begin(
+        &mut self,
+        pending: PendingCheckpoint,
+        now: Duration,
+        pressure: StorageSpaceShortage,
+        background: &BackgroundBudget,
+    ) {
         self.track_reclaimed_space(pressure);
         self.is_reclaim_due = false;
         let (mut changes, stored) = (pending.changes, self.store.root().fields());

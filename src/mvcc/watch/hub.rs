@@ -9,14 +9,13 @@ mod outbox;
 mod progress;
 mod waiting;
 
-use crate::flow::Flow;
-use waiting::WaitingGroups;
 use super::WatchResponseSink;
 use super::batch::{EventBatchLimits, WatchEventBatch};
 use super::key_filter::{PrefixFilterUpdater, WatchedPrefixFilter};
 use super::message::{Message, WatchResponsePrefix};
 use super::set::{WatchSet, WatchedKeyRange};
 use super::watch::{CreateRequest, SYNCED, StreamId, Watch, WatchDeliveryState, WatchStreamState, span};
+use crate::flow::Flow;
 use crate::limits::{WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS};
 use crate::mvcc::view::View;
 use bytes::Bytes;
@@ -26,6 +25,7 @@ use outbox::Outbox;
 use slab::Slab;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
+use waiting::WaitingGroups;
 
 /// The watch id of messages that concern no single watch: rejections, and stream-wide progress.
 const NO_WATCH: i64 = -1;
@@ -447,7 +447,11 @@ impl WatchDispatcher {
     /// The flow in which a group of `flow` waits at `next`. One that has caught up waits in the default flow, from
     /// which it joins the synced watches.
     fn flow_at(&self, next: i64, flow: Flow) -> Flow {
-        if next < self.groups[SYNCED].next { flow } else { Flow::default() }
+        if next < self.groups[SYNCED].next {
+            flow
+        } else {
+            Flow::default()
+        }
     }
 
     /// Adds a watch that is in no group to the unsynced group at its cursor, creating one if needed.

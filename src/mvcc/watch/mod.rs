@@ -46,8 +46,8 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
-use crate::flow::WatchPressure;
 use super::revision::Revision;
+use crate::flow::WatchPressure;
 use crate::pages::{Corrupt, PageAddress, PageCache, ReadFailure};
 use bytes::Bytes;
 pub use hint::{ProgressHint, ProgressHintMessage};

@@ -1,7 +1,7 @@
 //! The state of each watch and each watch stream.
 
-use crate::flow::Flow;
 use super::set::WatchedKeyRange;
+use crate::flow::Flow;
 use crate::proto::interval::RangeEnd;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -73,7 +73,7 @@ impl RequestHandler for EchoHandler {
                 0
             }
             "/echo/Resume" => {
-                net.resume_reading();
+                self.open.iter().for_each(|call| net.resume_reading(call.connection));
                 net.finish(call, &Status::OK).unwrap();
                 0
             }

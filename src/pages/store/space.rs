@@ -14,8 +14,7 @@
 use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use crate::limits::pages::{
     DEFRAGMENT_STEP_PAGES_MAX, HEADROOM_PAGES, PAGE_BYTES, PREALLOCATE_OPERATIONS, PUNCH_MIN_PAGES, PUNCH_OPERATIONS,
-    PUNCH_OPERATIONS_URGENT, PUNCH_PAGES, RECLAIM_UNIT_RUNS,
-    SCATTERED_RUN_FACTOR, STEP_UNITS,
+    PUNCH_OPERATIONS_URGENT, PUNCH_PAGES, RECLAIM_UNIT_RUNS, SCATTERED_RUN_FACTOR, STEP_UNITS,
 };
 use crate::pages::failure::FatalStoreError;
 use crate::pages::free::PageReclaimCursor;
@@ -63,8 +62,7 @@ pub(in crate::pages) struct SpaceManagement {
 impl PageStore {
     /// Whether the last checkpoint kept spare pages because of heavy writes. An empty one would release them.
     pub fn is_release_deferred(&self) -> bool {
-        self.keeps_free_pages
-            && self.space.backed_pages() >= self.space.reserve + HEADROOM_PAGES + PUNCH_MIN_PAGES
+        self.keeps_free_pages && self.space.backed_pages() >= self.space.reserve + HEADROOM_PAGES + PUNCH_MIN_PAGES
     }
 
     /// Starts the work that follows a checkpoint. `grown` is true if the checkpoint aborted after growing the file.

@@ -73,10 +73,11 @@ impl AsyncTaskExecutor {
     pub fn run(self, main: impl Future<Output = ()> + 'static) {
         let ended = Rc::new(Cell::new(false));
         let end = ended.clone();
-        self.tasks.spawn(TaskRunQueueKind::Foreground, Flow::default(), async move {
-            main.await;
-            end.set(true);
-        });
+        self.tasks
+            .spawn(TaskRunQueueKind::Foreground, Flow::default(), async move {
+                main.await;
+                end.set(true);
+            });
         EXECUTOR.set(Some(self));
         with(|core| {
             while !ended.get() {
@@ -151,7 +152,7 @@ impl AsyncTaskExecutor {
         let long_tasks_wait = self.tasks.due(TaskRunQueueKind::Long) > 0;
         let began = Instant::now();
         let mut now = began;
-        while self.tasks.due(TaskRunQueueKind::Input) > 0 && now < began + *TUNE_INPUT {
+        while self.tasks.due(TaskRunQueueKind::Input) > 0 && now < began + TURN_INPUT_TIME {
             now = self.tasks.run_next(TaskRunQueueKind::Input, now);
         }
         for _ in 0..SERVE_ROUNDS {
@@ -178,4 +179,3 @@ impl AsyncTaskExecutor {
         self.credit.set(credit);
     }
 }
-static TUNE_INPUT: std::sync::LazyLock<Duration> = std::sync::LazyLock::new(|| std::env::var("TUNE_INPUT").ok().and_then(|v| v.parse().ok()).map_or(TURN_INPUT_TIME, Duration::from_micros)); // TUNE

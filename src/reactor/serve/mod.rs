@@ -34,10 +34,10 @@ pub use self::notify::Notify;
 pub use self::stream::SocketStream;
 pub use self::waits::{run_blocking, run_heavy, run_long};
 
-use crate::flow::{BackgroundBudget, Flow};
-use crate::limits::flow::WAIT_MIN;
 use self::tasks::TaskRunQueueKind;
 use self::waits::Sleep;
+use crate::flow::{BackgroundBudget, Flow};
+use crate::limits::flow::WAIT_MIN;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
@@ -49,7 +49,11 @@ pub fn spawn(task: impl Future<Output = ()> + 'static) {
     executor::with(|core| {
         let running = core.tasks.running.get();
         let is_long = running.queue == TaskRunQueueKind::Long;
-        let queue = if is_long { running.queue } else { TaskRunQueueKind::Foreground };
+        let queue = if is_long {
+            running.queue
+        } else {
+            TaskRunQueueKind::Foreground
+        };
         core.tasks.spawn(queue, running.flow, task);
     });
 }

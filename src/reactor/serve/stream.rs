@@ -3,8 +3,8 @@
 use super::race::first_ok;
 use super::session::TlsSession;
 use super::sockets::{peek_from, receive_into_capacity, send_to};
-use super::{timeout, yield_now};
 use super::waits::ready;
+use super::{timeout, yield_now};
 use crate::config::values::NetAddress;
 use crate::limits::{self, tls::RECORD_BYTES_MAX};
 use crate::reactor::lookup;
@@ -113,7 +113,11 @@ impl SocketStream {
                 ready(&self.socket, libc::POLLIN).await?;
             }
             let received = RECEIVE.with_borrow_mut(|buffer| self.take_received(buffer));
-            (self.has_more).set(received.as_ref().is_ok_and(|bytes| bytes.len() >= limits::RECEIVE_BYTES_MIN));
+            (self.has_more).set(
+                received
+                    .as_ref()
+                    .is_ok_and(|bytes| bytes.len() >= limits::RECEIVE_BYTES_MIN),
+            );
             match received {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 other => return other,

@@ -161,7 +161,11 @@ impl AsyncTaskTable {
         let account = TaskAccount {
             queue,
             flow,
-            rank: if is_long { self.began.elapsed().as_nanos() as u64 } else { 0 },
+            rank: if is_long {
+                self.began.elapsed().as_nanos() as u64
+            } else {
+                0
+            },
             ..TaskAccount::default()
         };
         let work = Some(work);
@@ -189,7 +193,11 @@ impl AsyncTaskTable {
     pub fn run_next(&self, queue: TaskRunQueueKind, began: Instant) -> Instant {
         let next = match queue {
             TaskRunQueueKind::Foreground => self.foreground.borrow_mut().pop_front().map(|key| (key, began)),
-            queue => self.fair_queue(queue).borrow_mut().pop_if(|_| true).map(|(_, next)| next),
+            queue => self
+                .fair_queue(queue)
+                .borrow_mut()
+                .pop_if(|_| true)
+                .map(|(_, next)| next),
         };
         let Some((key, due_since)) = next else { return began };
         let begin = |task: &mut AsyncTask| Some((task.work.take()?, task.account));

@@ -225,7 +225,13 @@ fn more_tasks_gain_a_flow_nothing(driver: IoBackendKind) {
         let [few, many] = on_core(driver, move || async move {
             let used = Rc::new([(); 2].map(|()| std::cell::Cell::new(Duration::ZERO)));
             for number in (0..=100).map(|task: usize| task.min(1)) {
-                let (used, flow) = (used.clone(), crate::flow::Flow { id: number as u64 + 1, weight: 1 });
+                let (used, flow) = (
+                    used.clone(),
+                    crate::flow::Flow {
+                        id: number as u64 + 1,
+                        weight: 1,
+                    },
+                );
                 let task = async move {
                     set_flow(flow);
                     loop {
@@ -235,7 +241,11 @@ fn more_tasks_gain_a_flow_nothing(driver: IoBackendKind) {
                         used[number].set(used[number].get() + began.elapsed());
                     }
                 };
-                if is_input { spawn_input(task) } else { spawn_long(flow, task) }
+                if is_input {
+                    spawn_input(task)
+                } else {
+                    spawn_long(flow, task)
+                }
             }
             while used[1].get() < Duration::from_millis(400) {
                 next_turn().await;

@@ -3,6 +3,7 @@
 mod audit_identity;
 mod audit_log;
 mod audit_refusals;
+mod flows;
 mod request_logs;
 mod top;
 mod usage;

@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 /// Puts that the flooding client always has in flight.
-const IN_FLIGHT: usize = 1000;
+const IN_FLIGHT: usize = ringd::limits::flow::WRITES_IN_FLIGHT_MAX + 500;
 /// A slow WAL sync, relative to the usual client timeout of five seconds.
 const SYNC: Duration = Duration::from_millis(1500);
 /// A generous timeout for steps that take a few seconds.
@@ -65,7 +65,7 @@ async fn check_other_requests(flooded: &Channel, other: &Channel) {
     let read: pb::RangeResponse = flooded.call(etcd::RANGE, &etcd::get("key")).await.expect("gets pass");
     assert_eq!(read.count, 1);
     let put = etcd::put("key", "other");
-    let _: pb::PutResponse = other.call(etcd::PUT, &put).await.expect("few writes pass");
+    let _: pb::PutResponse = other.call(etcd::PUT, &put).await.expect("other flows pass");
     let revoke = pb::LeaseRevokeRequest { id: 8 };
     let _: pb::LeaseRevokeResponse = flooded.call(etcd::LEASE_REVOKE, &revoke).await.expect("revokes pass");
 }
@@ -96,7 +96,7 @@ fn slow_wal_sheds_only_excess_writes() {
                 if refused.replace(flood.refused.get()) != flood.refused.get() {
                     since.set(flood.accepted.get());
                 }
-                flood.accepted.get() > since.get() + 10 * IN_FLIGHT
+                flood.accepted.get() > since.get() + 3 * IN_FLIGHT
             };
             flood.wait_until("all writes are accepted", has_recovered).await;
             flood.is_over.set(true);

@@ -7,7 +7,8 @@
 //! determines the run exactly. A [`InjectedBug`] injects a deliberate bug to show that the checks detect it.
 //!
 //! [`run`] uses small values and files, so that each seed sees many faults. With [`run_swarm`] the seed also selects
-//! the configuration and the sizes, and the memory and liveness checkers run.
+//! the configuration and the sizes, and the memory and liveness checkers run. [`overload`] offers a member more than it
+//! can take.
 //!
 //! A *lifetime* is the span from one startup of a member to its exit or crash. In names, a *turn* is one iteration of a
 //! thread's event loop.
@@ -23,6 +24,7 @@ pub mod member;
 mod memory;
 pub mod model;
 pub mod observe;
+pub mod overload;
 mod reads;
 pub mod report;
 pub mod run;

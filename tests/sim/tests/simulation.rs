@@ -4,7 +4,9 @@
 //! By default this runs as many seeds as fit into a short time. `RINGD_SIM_SEEDS` selects a number of seeds or a range
 //! `from..to`, and `RINGD_SIM_SEED` selects one.
 
+use ringd::flow::WaitReason;
 use ringd_sim::driver::{self, DefaultSeeds, SimulationSuite};
+use ringd_sim::overload::{self, OverloadBug};
 use ringd_sim::{InjectedBug, SimulationFailure, SimulationRunStats, run, run_swarm};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -31,6 +33,16 @@ const SWARM: SimulationSuite = SimulationSuite {
         // Regressions: watches evicted the pages that they were waiting for, by read-ahead and from each other.
         // The last two exhaust the quota, which few seeds do.
         first: &[27, 1_049_932_425, 1_049_932_865, 1_049_932_869, 25, 31],
+    },
+};
+const OVERLOAD: SimulationSuite = SimulationSuite {
+    env_prefix: "RINGD_SIM",
+    test: "--test simulation under_overload",
+    default_seeds: DefaultSeeds {
+        time: Duration::from_secs(5),
+        seeds_min: 12,
+        seeds_max: 100,
+        first: &[],
     },
 };
 /// Every injected bug must be detected within this many seeds.
@@ -232,4 +244,28 @@ fn a_checkpoint_that_hangs_fails_the_liveness_check() {
 fn an_ignored_budget_fails_the_memory_check() {
     let run = |seed| run_swarm(seed, InjectedBug::BudgetIgnored);
     driver::assert_detected("BudgetIgnored", 1..CANARY_SEEDS, &["memory: "], run);
+}
+
+#[test]
+fn flows_get_their_shares_under_overload() {
+    OVERLOAD.run(|seed| overload::run(seed, OverloadBug::None)).summarize(&[
+        ("writes applied", |report| report.applied),
+        ("connections paused", |report| report.pauses),
+        ("waits for the WAL", |report| report.waits[WaitReason::Wal as usize]),
+        ("waits for watches", |report| report.waits[WaitReason::Watches as usize]),
+    ]);
+}
+
+#[test]
+fn each_overload_checker_detects_its_bug() {
+    for (bug, expected) in [
+        (OverloadBug::FlowPerConnection, "fairness: weights"),
+        (OverloadBug::OneFlow, "fairness: the light flow"),
+        (OverloadBug::NeverResumed, "liveness: "),
+        (OverloadBug::PauseIgnored, "memory: "),
+    ] {
+        driver::assert_detected(&format!("{bug:?}"), 1..CANARY_SEEDS, &[expected], |seed| {
+            overload::run(seed, bug)
+        });
+    }
 }

@@ -4,10 +4,10 @@
 //! requested time, and returns them. So threads share nothing while they count, and count nothing while no measurement
 //! runs. The per-prefix metrics are fed from the same samples, permanently.
 
-use crate::flow::WaitReason;
 use super::sampler::CallSampler;
 use crate::api::core::calls::{CallState, address_text};
 use crate::api::method::Method;
+use crate::flow::WaitReason;
 use crate::limits::diagnostics::{
     LOAD_MEASUREMENTS_MAX, LOAD_ROWS_MAX, UNSAMPLED_BYTES, UNSAMPLED_LATENCY, USER_NAME_BYTES_MAX,
 };
@@ -60,7 +60,10 @@ impl CallLoadTotals {
             latency_max_us: self.latency_max_us,
             waits: (WaitReason::NAMES.into_iter().zip(self.waits_us))
                 .filter(|(_, sum_us)| *sum_us > 0)
-                .map(|(reason, sum_us)| LoadWait { reason: reason.to_string(), sum_us })
+                .map(|(reason, sum_us)| LoadWait {
+                    reason: reason.to_string(),
+                    sum_us,
+                })
                 .collect(),
         }
     }

@@ -15,13 +15,28 @@ pub(super) fn put(text: &mut MetricsText, registry: &Registry, status: Option<&S
         }
     }
     let help = "Requests that were refused because of --flow-rate-limits.";
-    text.single("ringd_flow_rate_limited_total", Counter, help, registry.sum(|core| &core.rate_limited) as f64);
+    text.single(
+        "ringd_flow_rate_limited_total",
+        Counter,
+        help,
+        registry.sum(|core| &core.rate_limited) as f64,
+    );
     let help = "Times that a connection was no longer read because its flow had too many incomplete writes.";
-    text.single("ringd_flow_pauses_total", Counter, help, registry.sum(|core| &core.pauses) as f64);
+    text.single(
+        "ringd_flow_pauses_total",
+        Counter,
+        help,
+        registry.sum(|core| &core.pauses) as f64,
+    );
     if let Some(status) = status {
         let help = "Size of the write window: the cost of the writes that may be in flight in the log.";
         text.single("ringd_flow_window_bytes", Gauge, help, status.write_window_bytes as f64);
         let help = "The load that slows background work, from 0 to 1.";
-        text.single("ringd_flow_load_ratio", Gauge, help, f64::from(status.load_percent) / 100.0);
+        text.single(
+            "ringd_flow_load_ratio",
+            Gauge,
+            help,
+            f64::from(status.load_percent) / 100.0,
+        );
     }
 }

@@ -1,9 +1,7 @@
 //! Tests that a large compaction is spread over time while writes arrive.
 
 use super::*;
-use crate::limits::{
-    CHECKPOINT_DELETES_MAX, CHECKPOINT_INTERVAL,
-};
+use crate::limits::{CHECKPOINT_DELETES_MAX, CHECKPOINT_INTERVAL};
 
 const KEYS: usize = 5000;
 

@@ -3,8 +3,8 @@
 use super::{CheckpointScheduler, PendingCheckpoint, StorageSpaceShortage};
 use crate::flow::BackgroundBudget;
 use crate::limits::{
-    CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL,
-    CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE, CHECKPOINT_SPACE_RETRY,
+    CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL, CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE,
+    CHECKPOINT_SPACE_RETRY,
 };
 use crate::state::State;
 use std::time::Duration;
@@ -26,7 +26,8 @@ impl CheckpointScheduler {
             _ if self.migrates(pressure) && now >= self.paced_until => return true,
             // Readers need time to release the pages that the last checkpoint has moved.
             StorageSpaceShortage::None
-                if self.background_shrink.is_active() && now >= self.paced_until.max(self.last_at + CHECKPOINT_QUOTA_PAUSE) =>
+                if self.background_shrink.is_active()
+                    && now >= self.paced_until.max(self.last_at + CHECKPOINT_QUOTA_PAUSE) =>
             {
                 return true;
             }

@@ -4,8 +4,8 @@
 //! it resumes, it starts a new group with its lag as the baseline. So a slow client never triggers backpressure, and
 //! neither does a replay of old history that gains on the writes.
 
-use crate::flow::WatchPressure;
 use super::WatchDispatcher;
+use crate::flow::WatchPressure;
 use crate::limits::{
     WATCH_BACKLOG_BRIEF, WATCH_BACKLOG_GROUPS, WATCH_BACKLOG_LAG_PART, WATCH_BACKLOG_STUCK, WATCH_BACKLOG_SYNCED,
     WATCH_BACKLOG_TIME, WATCH_BACKLOG_UNSYNCED,

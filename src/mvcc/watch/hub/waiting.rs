@@ -50,7 +50,8 @@ impl WaitingGroups {
 
     /// A group of `flow` that waits at `next`.
     pub fn at(&self, flow: Flow, next: i64) -> Option<usize> {
-        self.first_from(flow, next).and_then(|(found, group)| (found == next).then_some(group))
+        self.first_from(flow, next)
+            .and_then(|(found, group)| (found == next).then_some(group))
     }
 
     fn last_below(&self, flow: Flow, end: i64) -> Option<i64> {

@@ -284,21 +284,32 @@ fn flows_share_the_catch_up_equally() {
     const EVENTS: u64 = 200;
     let mut world = TestStore::new();
     let value = "x".repeat(crate::limits::WATCH_SLICE_BYTES / 4);
-    (0..EVENTS).for_each(|_| drop(world.write(&[put("k", &value)])));
+    for _ in 0..EVENTS {
+        world.write(&[put("k", &value)]);
+    }
     let (mut hub, mut sink) = (
         WatchDispatcher::new(CONFIG, world.revision),
         MockWatchStreams::default(),
     );
     for stream in 0..=100 {
         hub.open(stream, now());
-        let flow = crate::flow::Flow { id: 1 + stream.min(1), weight: 1 };
-        let request = CreateRequest { flow, ..setup::from("k", 2 + stream as i64) };
+        let flow = crate::flow::Flow {
+            id: 1 + stream.min(1),
+            weight: 1,
+        };
+        let request = CreateRequest {
+            flow,
+            ..setup::from("k", 2 + stream as i64)
+        };
         hub.create(stream, request, &world.view(), now(), &mut sink);
     }
     while !hub.streams[&0].unsynced.is_empty() {
         let before = hub.counters().events;
         assert!(world.step(&mut hub, &mut sink, now()));
-        assert!(hub.counters().events - before <= 20, "a slice, and the rest of a message");
+        assert!(
+            hub.counters().events - before <= 20,
+            "a slice, and the rest of a message"
+        );
     }
     let others = hub.counters().events - EVENTS;
     assert!((EVENTS / 2..2 * EVENTS).contains(&others), "{others}");

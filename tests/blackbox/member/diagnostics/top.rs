@@ -17,7 +17,7 @@ use std::process::Stdio;
 const LOAD: &str = "/ringdpb.Diagnostics/Load";
 
 /// Repeats `work` during measurements of `top`, until one of them satisfies `is_complete`.
-async fn top_during(
+pub(super) async fn top_during(
     server: &Server,
     flags: &str,
     mut work: impl AsyncFnMut(),

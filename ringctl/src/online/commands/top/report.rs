@@ -196,7 +196,9 @@ impl LoadReport {
             [name].into_iter().chain(cells).chain([wait(&row)]).collect()
         });
         table(
-            &[title, "CALLS/S", "ERR/S", "  IN/S", " OUT/S", "  MEAN", "   MAX", "WAIT"],
+            &[
+                title, "CALLS/S", "ERR/S", "  IN/S", " OUT/S", "  MEAN", "   MAX", "WAIT",
+            ],
             rows,
         )
     }
