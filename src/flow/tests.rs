@@ -225,7 +225,7 @@ fn window_keeps_the_log_busy_and_short_at_any_distance() {
         let (completed, longest) = log.run(1000);
         assert!(completed > 9900, "{delay:?}: {completed}");
         assert!(
-            longest < (delay + delay.max(WINDOW_QUEUE_DELAY)) * 5 / 4,
+            longest < (delay + delay.max(WINDOW_DELAY_MAX)) * 5 / 4,
             "{delay:?}: {longest:?}"
         );
         assert!(
@@ -256,8 +256,8 @@ fn window_recovers_when_the_disk_becomes_slower_and_faster() {
 fn throttle_follows_its_signals_and_never_stops_writes() {
     let mut log = FloodedLog::new(MS);
     for (checkpoint_lag_percent, watches, expected) in [
-        (50, WatchPressure::None, 6000..6200),
-        (100, WatchPressure::None, 370..400),
+        (75, WatchPressure::None, 4250..4350),
+        (100, WatchPressure::None, 1500..1550),
         (0, WatchPressure::Unsynced, 1500..1550),
         // The longest delay lets the queue of 50 pass 2.5 times a second.
         (0, WatchPressure::Synced, 100..180),

@@ -6,8 +6,8 @@
 
 use super::wait::WaitReason;
 use crate::limits::flow::{
-    THROTTLE_BYTES_PER_SECOND, THROTTLE_LEVEL_CHECKPOINT, THROTTLE_LEVEL_SYNCED, THROTTLE_LEVEL_TIME,
-    THROTTLE_LEVEL_UNSYNCED, WINDOW_BYTES_MIN,
+    THROTTLE_BYTES_PER_SECOND, THROTTLE_DELAY_MAX, THROTTLE_LEVEL_MODERATE, THROTTLE_LEVEL_SYNCED, THROTTLE_LEVEL_TIME,
+    WINDOW_BYTES_MIN,
 };
 use std::time::Duration;
 
@@ -39,12 +39,12 @@ impl WriteThrottle {
         };
         let goal = match std::mem::replace(&mut self.watches, watches) {
             WatchPressure::None => 0.0,
-            WatchPressure::Unsynced => THROTTLE_LEVEL_UNSYNCED,
+            WatchPressure::Unsynced => THROTTLE_LEVEL_MODERATE,
             WatchPressure::Synced => THROTTLE_LEVEL_SYNCED,
         };
         let step = elapsed.div_duration_f64(THROTTLE_LEVEL_TIME);
         self.watch_level = goal.clamp(self.watch_level - step, self.watch_level + step);
-        self.checkpoint_level = THROTTLE_LEVEL_CHECKPOINT * f64::from(checkpoint_lag_percent) / 100.0;
+        self.checkpoint_level = THROTTLE_LEVEL_MODERATE * f64::from(checkpoint_lag_percent) / 100.0;
     }
 
     /// The cost that may be admitted per second; `None` if there is no limit.
@@ -62,6 +62,11 @@ impl WriteThrottle {
             WaitReason::Checkpoint
         };
         (self.debt > 0.0 && self.rate().is_some()).then_some(reason)
+    }
+
+    /// Whether a write passes regardless. A very low rate must slow clients down, not make their writes time out.
+    pub fn is_overdue(&self, waited: Duration) -> bool {
+        self.watch_level > THROTTLE_LEVEL_MODERATE && waited >= THROTTLE_DELAY_MAX
     }
 
     pub fn admitted(&mut self, cost: u64) {

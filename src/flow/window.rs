@@ -4,7 +4,9 @@
 //! completes within a target latency, which is enough to keep the disk, the network and the CPU busy. As in TCP Vegas,
 //! the target is the lowest latency seen plus an allowance for queueing, and the window is adjusted once per round trip.
 
-use crate::limits::flow::{WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_QUEUE_DELAY};
+use crate::limits::flow::{
+    WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_DELAY_FACTOR, WINDOW_DELAY_MAX, WINDOW_DELAY_MIN, WINDOW_REBASE_TIME,
+};
 use std::time::Duration;
 
 /// The writes that have completed since the window was last adjusted.
@@ -21,6 +23,8 @@ pub(super) struct WriteWindow {
     pub in_flight: u64,
     /// The latency of a write that does not queue.
     base_latency: Duration,
+    /// Since when the smallest window has missed the target, and the lowest latency since.
+    too_slow: Option<(Duration, Duration)>,
     round: Round,
 }
 
@@ -30,6 +34,7 @@ impl Default for WriteWindow {
             size: WINDOW_BYTES_MIN,
             in_flight: 0,
             base_latency: Duration::MAX,
+            too_slow: None,
             round: Round::default(),
         }
     }
@@ -66,13 +71,16 @@ impl WriteWindow {
             return;
         }
         let mean = round.latencies / round.writes;
-        let target = self.base_latency + self.base_latency.max(WINDOW_QUEUE_DELAY);
-        if mean > target && self.size == WINDOW_BYTES_MIN {
+        let delay = (self.base_latency * WINDOW_DELAY_FACTOR).clamp(WINDOW_DELAY_MIN, WINDOW_DELAY_MAX);
+        let target = self.base_latency + self.base_latency.max(delay);
+        let (since, lowest) = self.too_slow.unwrap_or((admitted_at, mean));
+        self.too_slow = (mean > target && self.size == WINDOW_BYTES_MIN).then_some((since, lowest.min(mean)));
+        if let Some((_, lowest)) = self.too_slow.take_if(|_| now >= since + WINDOW_REBASE_TIME) {
             // This member no longer queues anything, so the disk or the network has become slower.
-            self.base_latency = mean;
+            self.base_latency = lowest;
         }
-        // Half of the correction damps the noise of a single round.
-        let factor = f64::midpoint(1.0, target.div_duration_f64(mean).clamp(0.5, 2.0));
+        // Half of the correction damps the noise of a single round. A stall must not empty the window.
+        let factor = f64::midpoint(1.0, target.div_duration_f64(mean).clamp(0.75, 2.0));
         self.size = ((self.size as f64 * factor) as u64).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
     }
 }

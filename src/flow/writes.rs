@@ -7,7 +7,7 @@ use super::throttle::{WatchPressure, WriteThrottle};
 use super::wait::{Wait, WaitReason, is_too_late};
 use super::window::WriteWindow;
 use crate::limits::PROPOSALS_PENDING_MAX;
-use crate::limits::flow::{CALL_COST_BYTES, THROTTLE_DELAY_MAX, THROTTLE_POLL, WRITE_QUEUE_BYTES_MAX};
+use crate::limits::flow::{CALL_COST_BYTES, THROTTLE_POLL, WRITE_QUEUE_BYTES_MAX};
 use rustc_hash::FxHashMap;
 use std::time::Duration;
 
@@ -126,7 +126,8 @@ impl<T> WriteScheduler<T> {
             return None;
         }
         let (now, throttled) = (self.now, self.throttle.reason());
-        let popped = (self.queue).pop_if(|write| throttled.is_none() || now >= write.since + THROTTLE_DELAY_MAX);
+        let popped = (self.queue)
+            .pop_if(|write| throttled.is_none() || self.throttle.is_overdue(now.saturating_sub(write.since)));
         let Some((flow, write)) = popped else {
             self.reason = throttled.unwrap_or(self.reason);
             return None;

@@ -5,22 +5,27 @@ use std::time::Duration;
 /// A write costs its size plus this many bytes, which take about as much CPU time as handling a call.
 pub const CALL_COST_BYTES: u64 = 1024;
 
-/// The bounds of the write window, and how long a write may queue in the log because of the window's size.
+/// The bounds of the write window.
 pub const WINDOW_BYTES_MIN: u64 = 128 << 10;
 pub const WINDOW_BYTES_MAX: u64 = 16 << 20;
-pub const WINDOW_QUEUE_DELAY: Duration = Duration::from_millis(8);
+/// Writes may queue in the log for this many times its base latency, within these bounds. That latency is mostly the
+/// fixed cost of a batch, which then takes a small part of the time.
+pub const WINDOW_DELAY_FACTOR: u32 = 20;
+pub const WINDOW_DELAY_MIN: Duration = Duration::from_millis(4);
+pub const WINDOW_DELAY_MAX: Duration = Duration::from_millis(16);
+/// The base latency is raised once the smallest window has missed the target for this long.
+pub const WINDOW_REBASE_TIME: Duration = Duration::from_secs(1);
 /// The cost of the writes that wait for the window, above which flows that have some there are refused more.
 pub const WRITE_QUEUE_BYTES_MAX: u64 = 2 * super::API_WAITING_BYTES as u64;
 
 /// The rate of writes at level 0 of the write throttle. Each level halves it.
 pub const THROTTLE_BYTES_PER_SECOND: f64 = (1 << 30) as f64;
-/// The highest levels: 16 MiB/s for unsynced watches, 4 MiB/s for checkpoints, and 128 KiB/s for synced watches.
-pub const THROTTLE_LEVEL_UNSYNCED: f64 = 6.0;
-pub const THROTTLE_LEVEL_CHECKPOINT: f64 = 8.0;
+/// The highest levels: 16 MiB/s for checkpoints and unsynced watches, and 128 KiB/s for synced watches.
+pub const THROTTLE_LEVEL_MODERATE: f64 = 6.0;
 pub const THROTTLE_LEVEL_SYNCED: f64 = 13.0;
 /// The time in which watch lag raises the throttle by one level, and its absence lowers it.
 pub const THROTTLE_LEVEL_TIME: Duration = Duration::from_millis(10);
-/// A write that is next in the queue passes the throttle once it has waited this long, so that writes never stop.
+/// Above the moderate level, the next write passes the throttle once it has waited this long.
 pub const THROTTLE_DELAY_MAX: Duration = Duration::from_millis(400);
 /// How often throttled writes are released.
 pub const THROTTLE_POLL: Duration = Duration::from_millis(1);
