@@ -61,8 +61,8 @@ fn rules<T>(raw: &RawConfig, flag: &str, parse: ParseValue<T>) -> Result<Vec<(Fl
 }
 
 fn weight(selector: &FlowSelector, text: &str) -> Result<u32, String> {
-    if matches!(selector, FlowSelector::Prefix(pattern) if !pattern.split('*').skip(1).all(|rest| rest.starts_with('/')))
-    {
+    let is_valid = |pattern: &str| pattern.split('*').skip(1).all(|rest| rest.starts_with('/'));
+    if matches!(selector, FlowSelector::Prefix(pattern) if !is_valid(pattern)) {
         return Err("a * must be followed by /, as in /tenants/*/".to_string());
     }
     let weight = text

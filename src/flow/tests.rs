@@ -102,7 +102,7 @@ fn backlogged_flows_are_served_by_weight_whatever_their_item_sizes() {
             .collect();
         let mut queue = FairQueue::default();
         for (flow, cost) in &flows {
-            (0..1 + random.below(100)).for_each(|_| queue.push(*flow, 0, *cost));
+            (0..2 + random.below(100)).for_each(|_| queue.push(*flow, 0, *cost));
         }
         let mut served = vec![0; flows.len()];
         for _ in 0..5000 {
@@ -223,7 +223,7 @@ fn window_keeps_the_log_busy_and_short_at_any_distance() {
             log.run(1000);
         }
         let (completed, longest) = log.run(1000);
-        assert!(completed > 9900, "{delay:?}: {completed}");
+        assert!(completed > 9000, "{delay:?}: {completed}");
         assert!(
             longest < (delay + delay.max(WINDOW_DELAY_MAX)) * 5 / 4,
             "{delay:?}: {longest:?}"
@@ -239,14 +239,14 @@ fn window_keeps_the_log_busy_and_short_at_any_distance() {
 fn window_recovers_when_the_disk_becomes_slower_and_faster() {
     let mut log = FloodedLog::new(MS);
     log.run(1000);
-    for (delay, longest_max) in [(40 * MS, 100 * MS), (MS, 60 * MS)] {
+    for (delay, longest_max) in [(40 * MS, 100 * MS), (MS, 25 * MS)] {
         log.delay = delay;
-        for _ in 0..3 {
+        for _ in 0..21 {
             log.run(1000);
         }
         let (completed, longest) = log.run(1000);
         assert!(
-            completed > 9900 && longest < longest_max,
+            completed > 9000 && longest < longest_max,
             "{delay:?}: {completed}, {longest:?}"
         );
     }

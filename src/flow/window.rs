@@ -2,10 +2,11 @@
 //!
 //! Whatever is in the log stays in order, so it delays every later write. The window therefore holds only what the log
 //! completes within a target latency, which is enough to keep the disk, the network and the CPU busy. As in TCP Vegas,
-//! the target is the lowest latency seen plus an allowance for queueing, and the window is adjusted once per round trip.
+//! the target is the lowest latency seen plus an allowance for queueing, and the size changes once per round trip.
 
 use crate::limits::flow::{
-    WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_DELAY_FACTOR, WINDOW_DELAY_MAX, WINDOW_DELAY_MIN, WINDOW_REBASE_TIME,
+    WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_DELAY_FACTOR, WINDOW_DELAY_MAX, WINDOW_DELAY_MIN, WINDOW_PROBE_INTERVAL,
+    WINDOW_REBASE_TIME,
 };
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ pub(super) struct WriteWindow {
     base_latency: Duration,
     /// Since when the smallest window has missed the target, and the lowest latency since.
     too_slow: Option<(Duration, Duration)>,
+    probed_at: Duration,
     round: Round,
 }
 
@@ -35,6 +37,7 @@ impl Default for WriteWindow {
             in_flight: 0,
             base_latency: Duration::MAX,
             too_slow: None,
+            probed_at: Duration::ZERO,
             round: Round::default(),
         }
     }
@@ -80,7 +83,12 @@ impl WriteWindow {
             self.base_latency = lowest;
         }
         // Half of the correction damps the noise of a single round. A stall must not empty the window.
-        let factor = f64::midpoint(1.0, target.div_duration_f64(mean).clamp(0.75, 2.0));
+        let mut factor = f64::midpoint(1.0, target.div_duration_f64(mean).clamp(0.75, 2.0));
+        if now >= self.probed_at + WINDOW_PROBE_INTERVAL && mean > target / 2 {
+            // Its own queue would hide it if the disk or the network had become faster.
+            self.probed_at = now;
+            factor = 0.25;
+        }
         self.size = ((self.size as f64 * factor) as u64).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
     }
 }

@@ -15,6 +15,8 @@ pub const WINDOW_DELAY_MIN: Duration = Duration::from_millis(4);
 pub const WINDOW_DELAY_MAX: Duration = Duration::from_millis(16);
 /// The base latency is raised once the smallest window has missed the target for this long.
 pub const WINDOW_REBASE_TIME: Duration = Duration::from_secs(1);
+/// How often a full window shrinks to a quarter, to measure the base latency again.
+pub const WINDOW_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The cost of the writes that wait for the window, above which flows that have some there are refused more.
 pub const WRITE_QUEUE_BYTES_MAX: u64 = 2 * super::API_WAITING_BYTES as u64;
 

@@ -1,9 +1,9 @@
 //! A member under overload: the production log core and flow control, on a slow CPU and a disk of varying latency.
 //!
-//! Two flows write without end, one on many connections to all serve cores and one on a single connection. A third stays
-//! far below its share. Three checkers run:
+//! Two flows write without end, one on many connections to all serve cores and one on a single connection. A third
+//! stays far below its share. Three checkers run:
 //!
-//! * fairness: the heavy flows are served in proportion to their weights, and the light one is neither refused nor slow;
+//! * fairness: the heavy flows are served by their weights, and the light one is neither refused nor slow;
 //! * liveness: every write gets a reply in time, also while watches lag for good;
 //! * memory: the log core stays within its budget, and the queue of writes within what backpressure allows.
 
