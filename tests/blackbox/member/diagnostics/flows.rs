@@ -66,18 +66,14 @@ fn denied_calls_use_up_no_rate_and_users_have_their_own() {
     enable_auth(&server);
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
-        let login = async |name: &str| {
-            let password = format!("{name}-secret");
-            AuthTokenClient::login(&channel, name, &password)
-                .await
-                .expect("a login")
-        };
+        let login =
+            async |name: &str, password: &str| AuthTokenClient::login(&channel, name, password).await.expect("a login");
         let put = async |user: &AuthTokenClient, key: &str| {
             let put = etcd::put(key, vec![0; LARGE_BYTES]);
             let result = user.call::<pb::PutResponse>(&channel, etcd::PUT, &put).await;
             result.err().map(|status| status.message)
         };
-        let (ann, root) = (login("ann").await, login("root").await);
+        let (ann, root) = (login("ann", "ann-secret").await, login("root", "root").await);
         assert_eq!(
             put(&ann, "/bob/a").await.as_deref(),
             Some("etcdserver: permission denied")
@@ -107,7 +103,7 @@ fn waits_for_the_wal_show_in_metrics_log_and_top() {
             let mut rows = report["prefixes"].as_array().into_iter().flatten();
             rows.any(|row| row["waited_us"]["wal"].as_u64() > Some(0))
         };
-        top_during(&server, "", work, has_waited).await;
+        top_during(&server, "--depth=1", work, has_waited).await;
     });
     assert!(metric(&server, "ringd_flow_wait_seconds_count{reason=\"wal\"}") > Some(0.0));
     assert!(server.log().contains("\"waited-for\":\"wal\""), "{}", server.log());
