@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, env, error::Error, fmt::Write, fs, path::PathBu
 
 /// Large, rarely used fields of a log entry are boxed. Every entry is decoded into the same type, which is allocated
 /// and moved per entry, and the allocator is slow above 1 KiB.
-const BOXED: [&str; 8] = [
+const BOXED: [&str; 9] = [
     "authenticate",
     "auth_user_add",
     "auth_user_change_password",
@@ -16,6 +16,7 @@ const BOXED: [&str; 8] = [
     "auth_role_grant_permission",
     "auth_role_revoke_permission",
     "cluster_member_attr_set",
+    "prefix_quota",
 ];
 
 /// The field number with which `state::depth` overwrites fields of the wrong wire type. No message may use it.

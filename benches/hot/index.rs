@@ -47,7 +47,7 @@ impl PrefilledKeyIndex {
 
     fn put(&mut self, key: &str) {
         let revision = self.next();
-        black_box(self.writer.put(key.as_bytes(), revision, 0));
+        black_box(self.writer.put(key.as_bytes(), revision, 0, 0));
     }
 
     fn delete(&mut self, key: &str) {

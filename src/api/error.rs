@@ -6,6 +6,7 @@ use crate::auth::AuthError;
 use crate::grpc::{Code, Status};
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::state::StateError;
+use crate::state::prefix_quotas::QuotaChangeError;
 
 /// The member has not caught up with its cluster since startup. The call had no effect.
 pub fn not_ready() -> Status {
@@ -37,7 +38,10 @@ pub fn status(error: &StateError) -> Status {
         | StateError::InvalidSortOption => Code::InvalidArgument,
         StateError::StreamSortOrder | StateError::StreamRevisionFilter => Code::Unimplemented,
         StateError::Compacted | StateError::FutureRevision | StateError::LeaseTtlTooLarge => Code::OutOfRange,
-        StateError::NoSpace => Code::ResourceExhausted,
+        StateError::NoSpace | StateError::QuotaExceeded(_) => Code::ResourceExhausted,
+        StateError::QuotaChange(QuotaChangeError::Pattern(_)) => Code::InvalidArgument,
+        StateError::QuotaChange(QuotaChangeError::NotFound(_)) => Code::NotFound,
+        StateError::QuotaChange(_) => Code::FailedPrecondition,
         StateError::Corrupt => Code::DataLoss,
         StateError::Access(error) => access_code(*error),
         StateError::LeaseNotFound => Code::NotFound,

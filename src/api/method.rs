@@ -68,6 +68,9 @@ macro_rules! methods {
             OldReflection = "grpc.reflection.v1alpha.ServerReflection" "ServerReflectionInfo" anybody
                 direct reflection::old_info;
             MemberRoles = "ringdpb.Admin" "MemberRoles" user unary admin::member_roles;
+            QuotaSet = "ringdpb.Admin" "QuotaSet" root unary quotas::set;
+            QuotaDelete = "ringdpb.Admin" "QuotaDelete" root unary quotas::delete;
+            QuotaList = "ringdpb.Admin" "QuotaList" root unary quotas::list;
         }
     };
 }

@@ -530,6 +530,16 @@ impl Node {
         storage.release_to(position.index, retained);
     }
 
+    /// Stops offering the entries up to `index`, which a durable checkpoint must hold. A follower that lacks them gets
+    /// a snapshot.
+    pub fn release_to(&mut self, index: u64) {
+        let retained = RetainedEntries {
+            on_disk_after: index,
+            ..RetainedEntries::NOTHING
+        };
+        self.raw.mut_store().release_to(index, retained);
+    }
+
     /// Whether a follower needs a new checkpoint as its snapshot. Clears the flag.
     pub fn take_snapshot_wanted(&self) -> bool {
         self.raw.store().take_snapshot_wanted()

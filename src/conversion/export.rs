@@ -56,6 +56,7 @@ pub fn export<D: Disk>(
     if let Some(cluster) = cluster.filter(|cluster| *cluster > target) {
         return Err(ConversionError::VersionTooNew { path, cluster, target });
     }
+    let warnings = check_quotas(exporter.meta(names::QUOTAS)?.is_some(), &log).map_err(|problem| invalid(&path, problem))?;
     let length = exporter.measure()?;
     directories.check_space(length, log.entry_bytes())?;
     // Only the guard keeps etcd out while the files are exchanged.
@@ -81,8 +82,24 @@ pub fn export<D: Disk>(
         entries: log.entries.len(),
         database_bytes: length,
         saved,
-        warnings: Vec::new(),
+        warnings,
     })
+}
+
+/// Fails if etcd, which ignores quotas, would accept a write that they refuse here or on another member. Returns the
+/// warnings.
+fn check_quotas(has_quotas: bool, log: &RaftLog) -> Result<Vec<String>, &'static str> {
+    let members = (log.start.conf_state.as_ref()).map_or(0, |state| state.voters.len() + state.learners.len());
+    if has_quotas && members > 1 {
+        return Err("the cluster has quotas, which etcd cannot enforce; start this member again, and delete them \
+                    (`ringctl quota delete`) before the export");
+    }
+    if has_quotas && !log.entries.is_empty() || log.requests().any(|request| request.prefix_quota.is_some()) {
+        return Err("the WAL may end with writes that a quota has refused, which etcd would accept; start ringd on \
+                    this directory, and stop it with SIGTERM before the export");
+    }
+    let warning = "the quotas by prefix end with this export: etcd ignores them, and an import drops them";
+    Ok(Vec::from_iter(has_quotas.then(|| warning.to_string())))
 }
 
 /// Checks that a directory that already belongs to etcd has a database that etcd `target` accepts.
@@ -160,13 +177,15 @@ struct EtcdDatabaseExporter<'a, D> {
 
 impl<D: Disk> EtcdDatabaseExporter<'_, D> {
     fn cluster_version(&mut self) -> Result<Option<MinorVersion>, ConversionError> {
+        let text = self.meta(names::CLUSTER_VERSION)?;
+        Ok(text.and_then(|text| MinorVersion::parse(&String::from_utf8_lossy(&text))))
+    }
+
+    /// A value of the `Meta` tree.
+    fn meta(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, ConversionError> {
         loop {
-            match self
-                .store
-                .root()
-                .get(&mut self.cache, TreeId::Meta, names::CLUSTER_VERSION)
-            {
-                Ok(text) => return Ok(text.and_then(|text| MinorVersion::parse(&String::from_utf8_lossy(&text)))),
+            match self.store.root().get(&mut self.cache, TreeId::Meta, key) {
+                Ok(value) => return Ok(value.map(|value| value.to_vec())),
                 Err(ReadFailure::Missing(address)) => self.load(&[address])?,
                 Err(failure) => return Err(invalid(self.store.path(), failure)),
             }

@@ -16,6 +16,7 @@ use crate::log_core::boot::directory::{PAGE_FILE, make_guard};
 use crate::log_core::boot::encode_membership;
 use crate::pages::{CompressionOptions, KeyVersionToStore, Options};
 use crate::state::backend::{EtcdDbImportSummary, KeyBucketDecoder, PageFileBuilder, Row, names};
+use crate::state::members::Member;
 use raft::eraftpb::ConfState;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -118,7 +119,9 @@ impl EtcdImportInputs<'_> {
             ..Options::new(0..OPERATIONS as u64)
         };
         let mut builder = PageFileBuilder::new(disk, &self.database.path, &directory.join(PAGE_FILE), options)?;
-        let members = self.membership.members.values().cloned().map(Row::Member);
+        // etcd has not enforced the quotas that an exported or restored database may still hold.
+        let members = self.membership.members.values().cloned();
+        let members = members.map(|member| Row::Member(Member { quotas: None, ..member }));
         let removed = self.membership.removed.iter().copied().map(Row::RemovedMember);
         let start = &self.log.start;
         builder.set_membership(

@@ -54,13 +54,18 @@ impl RaftLog {
 
     /// The highest cluster version that an entry sets.
     pub fn highest_version(&self) -> Option<MinorVersion> {
-        let version = |entry: &Entry| {
+        let version = |request: InternalRaftRequest| MinorVersion::parse(&request.cluster_version_set?.ver);
+        self.requests().filter_map(version).max()
+    }
+
+    /// The requests in the entries.
+    pub fn requests(&self) -> impl Iterator<Item = InternalRaftRequest> {
+        let decode = |entry: &Entry| {
             let mut request = InternalRaftRequest::default();
-            decode_entry(&entry.data, &mut request).ok()?;
-            MinorVersion::parse(&request.cluster_version_set?.ver)
+            decode_entry(&entry.data, &mut request).ok().map(|()| request)
         };
         let is_normal = |entry: &&Entry| entry.kind == EntryType::EntryNormal as u64;
-        self.entries.iter().filter(is_normal).filter_map(version).max()
+        self.entries.iter().filter(is_normal).filter_map(decode)
     }
 
     /// Writes the WAL into `staging`, without syncing it. `old` lists the segments that it replaces.

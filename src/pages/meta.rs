@@ -17,8 +17,13 @@ const PAYLOAD: usize = SECTOR - SECTOR_HEADER;
 const MAGIC: &[u8; 8] = b"ringdpgs";
 /// The format of a file that has never held a record with a value checksum or a compressed value.
 pub(super) const FORMAT_PLAIN: u32 = 1;
-/// The newest file format, which adds value checksums and compression.
+/// The file format that adds value checksums and compression.
 pub(super) const FORMAT_COMPRESSED: u32 = 2;
+/// Format 2 while the `Meta` tree has [`FORMAT_3_KEY`].
+pub(super) const FORMAT_QUOTAS: u32 = 3;
+/// The key of the quotas by prefix. Older releases would ignore it and replay the WAL wrongly, so they must not open
+/// the file.
+pub const FORMAT_3_KEY: &[u8] = b"ringdQuotas";
 /// The highest accepted commit number: far above any real one, and low enough that incrementing never overflows.
 const GENERATION_MAX: u64 = u64::MAX / 2;
 
@@ -97,9 +102,9 @@ impl MetaPageContents {
             return Err("it is not a ringd page file".into());
         }
         let format = take_u32(bytes).ok_or_else(short)?;
-        if !(FORMAT_PLAIN..=FORMAT_COMPRESSED).contains(&format) {
+        if !(FORMAT_PLAIN..=FORMAT_QUOTAS).contains(&format) {
             return Err(format!(
-                "it has format {format}, this program reads formats {FORMAT_PLAIN} to {FORMAT_COMPRESSED}"
+                "it has format {format}, this program reads formats {FORMAT_PLAIN} to {FORMAT_QUOTAS}"
             ));
         }
         let page_bytes = take_u32(bytes).ok_or_else(short)?;

@@ -251,6 +251,8 @@ impl RaftTransportBridge {
                 TransportCommand::Snapshot { message, root } => self.send_snapshot(*message, root),
                 TransportCommand::SnapshotDecided(decision) => self.link.decided(decision),
                 TransportCommand::Members { members, removed } => {
+                    let has_quotas = members.iter().any(|member| member.quotas.is_some());
+                    self.transport.require_quotas(has_quotas);
                     let members = members.into_iter().map(|member| (member.id, member.peer_urls));
                     self.transport.set_members(members.collect(), removed);
                 }

@@ -152,6 +152,12 @@ impl State {
         if let Some(response) = self.accounts.apply(request, self.applied_index, entry.now) {
             return Ok(ApplyStartResult::Done(ApplyResponse::Access(response?)));
         }
+        if let Some(change) = &request.prefix_quota {
+            return Ok(match self.change_quotas(request, change, entry.index)? {
+                Some(count) => ApplyStartResult::Work(PendingApplyWork::CountQuota(count)),
+                None => ApplyStartResult::Done(ApplyResponse::Cluster),
+            });
+        }
         self.check_alarms(request)?;
         self.check_permission(request)?;
         if let Some(range) = &request.range {
@@ -238,6 +244,7 @@ impl State {
         let inherited = self.planner(&records, &TxnRangeCompareEvaluator::default(), |planner| {
             planner.check_put(put)
         })?;
+        self.admit_put(put, inherited.as_ref())?;
         Ok(self.run_one_put(put, inherited.as_ref(), wants_response))
     }
 
@@ -260,6 +267,7 @@ impl State {
         if comparing.is_done() {
             if let Some(put) = self.planner(&records, &comparing, |planner| planner.guarded_put(txn))? {
                 let inherited = self.planner(&records, &comparing, |planner| planner.check_put(put))?;
+                self.admit_put(put, inherited.as_ref())?;
                 let outcome = self.run_one_put(put, inherited.as_ref(), wants_response);
                 return Ok(ApplyStartResult::Done(ApplyResponse::Txn(TxnOutcome {
                     revision: self.revision,
@@ -268,6 +276,7 @@ impl State {
                 })));
             }
             let steps = self.planner(&records, &comparing, |planner| planner.plan(txn))?;
+            let steps = self.admit_steps(steps)?;
             return Ok(ApplyStartResult::Work(PendingApplyWork::Txn(PendingTxn::execute(
                 steps,
             ))));

@@ -1,8 +1,8 @@
 //! Connects the state to the page store: the changes that a checkpoint writes, and restoring the state at startup.
 //!
 //! The trees hold etcd's keys and values: leases, alarms, members and removed member IDs. The `Meta` tree holds what
-//! etcd keeps in its `cluster` and `meta` buckets, under the same keys, and the bump marker. The revision, applied
-//! index and term are in the page store's own commit fields.
+//! etcd keeps in its `cluster` and `meta` buckets, under the same keys, the bump marker and the quotas. The
+//! revision, applied index and term are in the page store's own commit fields.
 
 use crate::auth::{AccountChange, Accounts};
 use crate::io::corruption::REMEDY;
@@ -24,6 +24,7 @@ use crate::state::backend::names::{
 use crate::state::compaction::Compaction;
 use crate::state::lease::{Lessor, LessorConfig};
 use crate::state::members::Members;
+use crate::state::prefix_quotas::PrefixQuotas;
 use crate::state::read::for_each;
 use prost::Message;
 use std::ops::ControlFlow;
@@ -98,6 +99,9 @@ impl State {
             };
             add(tree, key, value);
         }
+        for (key, value) in self.quotas.take_changes() {
+            add(TreeId::Meta, key, value);
+        }
         if let Some((scheduled, finished)) = self.compaction.take_marks() {
             add(TreeId::Meta, SCHEDULED_COMPACTION.to_vec(), encode_revision(scheduled));
             add(TreeId::Meta, FINISHED_COMPACTION.to_vec(), encode_revision(finished));
@@ -149,6 +153,7 @@ pub struct StateRestorer {
     alarms: Alarms,
     members: Members,
     accounts: Accounts,
+    quotas: PrefixQuotas,
     scheduled: i64,
     finished: i64,
     marker: Option<Revision>,
@@ -167,6 +172,7 @@ impl StateRestorer {
             alarms: Alarms::default(),
             members: Members::default(),
             accounts: Accounts::default(),
+            quotas: PrefixQuotas::default(),
             scheduled: -1,
             finished: -1,
             marker: None,
@@ -216,8 +222,7 @@ impl StateRestorer {
             SCHEDULED_COMPACTION => self.scheduled = revision()?,
             FINISHED_COMPACTION => self.finished = revision()?,
             BUMP_MARKER => self.marker = Some(decode_marker(value)?),
-            // Other keys of the page store's `Meta` tree are not part of the state machine.
-            _ => {}
+            _ => self.quotas.restore(key, value)?,
         }
         Ok(())
     }
@@ -238,6 +243,7 @@ impl StateRestorer {
     /// Returns the restored state, already published. No lease expires before [`Lessor::promote`].
     pub fn finish(mut self) -> State {
         self.accounts.restored();
+        self.quotas.restored(&self.keys);
         if self.has_leases {
             for_each(&self.keys, b"", b"\0", NEWEST, |key, meta| {
                 if meta.lease != 0 {
@@ -275,6 +281,7 @@ impl StateRestorer {
             alarms: self.alarms,
             members: self.members,
             accounts: self.accounts,
+            quotas: self.quotas,
             running: None,
         }
     }

@@ -5,6 +5,7 @@
 
 use crate::auth::AuthError;
 use crate::mvcc::revision::Revision;
+use crate::state::prefix_quotas::{QuotaChangeError, QuotaExceeded};
 
 /// Why a request failed. The same request on the same state fails the same way on every member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,6 +46,12 @@ pub enum StateError {
     /// A NOSPACE alarm is active.
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
+    /// A write would exceed the quota of a prefix.
+    #[error(transparent)]
+    QuotaExceeded(#[from] Box<QuotaExceeded>),
+    /// A quota cannot be set or deleted.
+    #[error(transparent)]
+    QuotaChange(#[from] QuotaChangeError),
     /// A CORRUPT alarm is active.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,

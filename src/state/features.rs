@@ -7,16 +7,20 @@ use serde::{Deserialize, Serialize};
 pub enum ClusterFeature {
     /// Writes survive a change of leader, and a leader whose process is gone is replaced at once.
     Failover,
+    /// Quotas by prefix. Apply does not depend on this being on: a single member has no features, and an added one
+    /// turns them off. What counts is each member's [`QuotaSupport`](super::members::QuotaSupport).
+    Quotas,
 }
 
 impl ClusterFeature {
     /// The features of this release.
-    pub const ALL: [ClusterFeature; 1] = [ClusterFeature::Failover];
+    pub const ALL: [ClusterFeature; 2] = [ClusterFeature::Failover, ClusterFeature::Quotas];
 
     /// The feature's name in the peer protocol, the log, the page file and metrics.
     pub fn name(self) -> &'static str {
         match self {
             ClusterFeature::Failover => "failover",
+            ClusterFeature::Quotas => "quotas",
         }
     }
 }
@@ -75,9 +79,9 @@ mod tests {
 
     #[test]
     fn json_lists_names_and_ignores_those_of_later_releases() {
-        assert_eq!(serde_json::to_string(&FeatureSet::ALL).unwrap(), r#"["failover"]"#);
+        assert_eq!(serde_json::to_string(&FeatureSet::ALL).unwrap(), r#"["failover","quotas"]"#);
         let read = |json| serde_json::from_str::<FeatureSet>(json).unwrap();
-        assert_eq!(read(r#"["later","failover"]"#), FeatureSet::ALL);
+        assert_eq!(read(r#"["quotas","later","failover"]"#), FeatureSet::ALL);
         assert_eq!(read(r#"["later"]"#), FeatureSet::NONE);
     }
 }

@@ -35,6 +35,19 @@ pub struct Member {
     /// The cluster features that are on, the same in every record. A ringd extension that etcd ignores.
     #[serde(default, skip_serializing_if = "FeatureSet::is_empty")]
     pub features: FeatureSet,
+    /// Present in every record exactly while the cluster has quotas. A ringd extension that etcd drops when it restores
+    /// a backup, which shows that the backup's quotas are no longer in force.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quotas: Option<QuotaSupport>,
+}
+
+/// What the log says about a member's ability to enforce quotas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum QuotaSupport {
+    /// The member was added or restored while there were quotas, and may be etcd.
+    Unknown,
+    Confirmed,
 }
 
 /// The initial members of a new cluster, from their peer URLs by name and the cluster token.
@@ -106,7 +119,9 @@ impl Members {
     }
 
     /// Adds or replaces a member, on a configuration change. It may be etcd, so this turns all cluster features off.
-    pub fn add(&mut self, member: Member) {
+    pub fn add(&mut self, mut member: Member) {
+        let has_quotas = self.iter().any(|other| other.quotas.is_some());
+        member.quotas = has_quotas.then_some(QuotaSupport::Unknown);
         if !member.is_learner {
             self.fill_vacancy();
         }
@@ -126,6 +141,19 @@ impl Members {
         for member in self.members.values_mut().filter(|member| member.features != features) {
             member.features = features;
             self.changed.insert(member.id);
+        }
+    }
+
+    /// Confirms that `supporters` enforce quotas; `None` if the cluster has no quotas.
+    pub(crate) fn set_quota_support(&mut self, supporters: Option<&[u64]>) {
+        for member in self.members.values_mut() {
+            let support = supporters.map(|supporters| match supporters.contains(&member.id) {
+                true => QuotaSupport::Confirmed,
+                false => member.quotas.unwrap_or(QuotaSupport::Unknown),
+            });
+            if std::mem::replace(&mut member.quotas, support) != support {
+                self.changed.insert(member.id);
+            }
         }
     }
 

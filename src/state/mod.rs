@@ -12,6 +12,7 @@
 
 pub mod alarm;
 pub mod apply;
+mod apply_quotas;
 pub mod authz;
 pub mod backend;
 mod changes;
@@ -32,6 +33,7 @@ pub mod outcome;
 pub mod placeholder;
 pub mod plan;
 pub mod prefetch;
+pub mod prefix_quotas;
 pub mod quota;
 pub mod range;
 pub mod read;
@@ -54,6 +56,7 @@ use alarm::Alarms;
 use compaction::Compaction;
 use lease::{Lessor, LessorConfig};
 use members::Members;
+use prefix_quotas::PrefixQuotas;
 use range::ReadableRevisions;
 use run::PartlyAppliedEntry;
 use std::sync::Arc;
@@ -73,6 +76,7 @@ pub struct State {
     alarms: Alarms,
     members: Members,
     accounts: Accounts,
+    quotas: PrefixQuotas,
     /// The log entry that is partly applied because the work budget of the apply call ran out.
     running: Option<Box<PartlyAppliedEntry>>,
 }
@@ -155,6 +159,11 @@ impl State {
     /// The members, for applying configuration changes, which the caller decodes.
     pub fn members_mut(&mut self) -> &mut Members {
         &mut self.members
+    }
+
+    /// The quotas by prefix.
+    pub fn quotas(&self) -> &PrefixQuotas {
+        &self.quotas
     }
 
     /// Users and roles.

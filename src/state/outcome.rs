@@ -106,7 +106,7 @@ pub enum ApplyResponse {
     LeaseCheckpoint,
     /// `Alarm`: the alarms of the response. `None` for an unknown action, for which etcd returns nothing.
     Alarm(Option<Vec<AlarmMember>>),
-    /// The response to a cluster version, member attribute or downgrade request.
+    /// The response to a cluster version, member attribute, downgrade or quota request.
     Cluster,
     /// The response to an auth request.
     Access(auth::AuthResponse),

@@ -46,6 +46,14 @@ pub(crate) struct InheritedPutFields {
     pub value: Bytes,
 }
 
+/// The value that a put writes.
+pub(crate) fn value_of<'a>(request: &'a PutRequest, inherited: Option<&'a InheritedPutFields>) -> &'a Bytes {
+    match inherited {
+        Some(inherited) if request.ignore_value => &inherited.value,
+        _ => &request.value,
+    }
+}
+
 /// The store state against which a transaction's compares and checks are evaluated.
 pub(crate) struct TxnPlanner<'a, K, R> {
     pub keys: &'a K,

@@ -13,7 +13,8 @@ use crate::proto::interval::RangeEnd;
 use crate::state::State;
 use crate::state::error::StateError;
 use crate::state::outcome::{ApplyResponse, DeleteOutcome, PutOutcome};
-use crate::state::plan::InheritedPutFields;
+use crate::state::plan::{InheritedPutFields, value_of};
+use crate::state::prefix_quotas::{QuotaCount, SizedVersion};
 use crate::state::run::txn::PendingTxn;
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -30,6 +31,8 @@ pub(crate) struct WriteRevisionTracker {
     pub begin: i64,
     /// The number of keys that the log entry has written so far.
     changes: u32,
+    /// Whether the entry writes one key and nothing else.
+    is_one_put: bool,
     /// Whether a client of this member is waiting for the response.
     pub wants_response: bool,
 }
@@ -38,6 +41,7 @@ pub(crate) struct WriteRevisionTracker {
 pub(crate) enum PendingApplyWork {
     Delete(RunningDeleteRange),
     Txn(PendingTxn),
+    CountQuota(QuotaCount),
     Revoke {
         id: i64,
         keys: Box<dyn Iterator<Item = Box<[u8]>> + Send>,
@@ -80,6 +84,7 @@ impl WriteRevisionTracker {
         WriteRevisionTracker {
             begin,
             changes: 0,
+            is_one_put: false,
             wants_response,
         }
     }
@@ -116,6 +121,10 @@ impl State {
             PendingApplyWork::Txn(txn) => self
                 .run_txn(writing, txn, &mut budget)
                 .map(|outcome| outcome.map(ApplyResponse::Txn)),
+            PendingApplyWork::CountQuota(count) => {
+                let is_done = self.quotas.count_some(count, self.index.tree(), budget);
+                is_done.then_some(Ok(ApplyResponse::Cluster))
+            }
             PendingApplyWork::Revoke { id, keys } => self.run_revoke(writing, *id, keys, budget).map(Ok),
         };
         if response.is_some() {
@@ -132,6 +141,7 @@ impl State {
         wants_response: bool,
     ) -> PutOutcome {
         let mut writing = WriteRevisionTracker::new(self.revision, wants_response);
+        writing.is_one_put = true;
         let outcome = self.run_put(&mut writing, request, inherited);
         self.revision = writing.revision();
         outcome
@@ -149,12 +159,11 @@ impl State {
         } else {
             request.lease
         };
-        let value = match inherited {
-            Some(inherited) if request.ignore_value => &inherited.value,
-            _ => &request.value,
-        };
+        let value = value_of(request, inherited);
         let revision = writing.next_record();
-        let put = self.index.put(&request.key, revision, lease);
+        let value_length = value.len();
+        self.count_write(&request.key, Some(SizedVersion { revision, value_length }), writing);
+        let put = self.index.put(&request.key, revision, lease, value_length);
         let previous = put.previous.map(|previous| previous.revision);
         let record = KeyValueView {
             key: &request.key,
@@ -176,9 +185,20 @@ impl State {
         }
     }
 
+    /// Updates the quotas' usage for a write that is about to reach the index. `new` is `None` for a delete.
+    #[inline]
+    fn count_write(&mut self, key: &[u8], new: Option<SizedVersion>, writing: &WriteRevisionTracker) {
+        if !self.quotas.is_empty() {
+            let old = self.keys().live_value(key);
+            let old = old.map(|(revision, value_length)| SizedVersion { revision, value_length });
+            self.quotas.written(key, old, new, writing.is_one_put);
+        }
+    }
+
     /// Deletes a key if it exists, and returns the revision of the deleted version.
     fn run_delete(&mut self, writing: &mut WriteRevisionTracker, key: &[u8]) -> Option<Revision> {
         let revision = Revision::new(writing.begin + 1, writing.changes);
+        self.count_write(key, None, writing);
         let previous = self.index.delete(key, revision)?;
         writing.next_record();
         let event = KeyValueView {

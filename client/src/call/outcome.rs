@@ -7,6 +7,8 @@ use crate::{Code, Error, Reason, Status};
 
 /// ringd's refusal of a call that waited in vain for a starting member to catch up.
 const NOT_READY: &str = "etcdserver: member has not caught up with its cluster yet";
+/// The start of ringd's refusal of a write that exceeds the quota of a prefix.
+const PREFIX_QUOTA_EXCEEDED: &str = "etcdserver: mvcc: database space exceeded: prefix ";
 
 #[derive(Debug)]
 pub(super) enum RetryDecision {
@@ -83,7 +85,10 @@ fn is_refusal(status: &Status) -> bool {
             | Code::OutOfRange
             | Code::Unimplemented
             | Code::Unauthenticated => true,
-            Code::ResourceExhausted => status.message().starts_with("grpc: received message larger than max"),
+            // Unlike etcd's error for a full database, ringd's for the quota of a prefix never follows a write.
+            Code::ResourceExhausted => ["grpc: received message larger than max", PREFIX_QUOTA_EXCEEDED]
+                .iter()
+                .any(|start| status.message().starts_with(start)),
             _ => false,
         },
     }
@@ -118,6 +123,12 @@ mod tests {
                 "etcdserver: mvcc: database space exceeded",
                 "rejected",
                 "unknown",
+            ),
+            (
+                Code::ResourceExhausted,
+                r#"etcdserver: mvcc: database space exceeded: prefix "/a/" would exceed its quota of 1 keys"#,
+                "rejected",
+                "rejected",
             ),
             (Code::Unknown, "auth: invalid auth token", "rejected", "rejected"),
             (

@@ -16,7 +16,8 @@ use super::peers::leader_requests;
 use super::peers::profiles::VersionQuery;
 use crate::grpc::{Status, quote};
 use crate::http::http1;
-use crate::log_core::mailbox::messages::Status as MemberStatus;
+use crate::limits::quotas::QUOTA_METRICS_PREFIXES_MAX;
+use crate::log_core::mailbox::messages::{QuotaReport, Status as MemberStatus};
 use crate::log_core::mailbox::rpc;
 use crate::net::{Connections, HttpExchangeId, Net};
 use crate::reactor::serve;
@@ -93,6 +94,8 @@ struct HttpRequestAwaitingStatus {
     allowed_origin: AllowedOrigin,
     endpoint: StatusEndpoint,
     role: ListenerRole,
+    /// Only for `/metrics`.
+    quotas: QuotaReport,
 }
 
 /// Whether the request is a gateway call with a stream of request messages.
@@ -134,6 +137,7 @@ pub(super) fn handle(
         allowed_origin,
         endpoint,
         role,
+        quotas: QuotaReport::default(),
     };
     match core.connections().filter(|_| needs_status) {
         Some(connections) => serve::spawn(query_and_respond(connections, pending)),
@@ -170,7 +174,7 @@ fn misdirected(host: &[u8]) -> Response {
 }
 
 /// Queries the raft thread for the member's status, then responds to the HTTP request.
-async fn query_and_respond(connections: Connections<ApiCore>, pending: HttpRequestAwaitingStatus) {
+async fn query_and_respond(connections: Connections<ApiCore>, mut pending: HttpRequestAwaitingStatus) {
     // The probes report that the member is starting, and /health that it has no leader, without attempting ReadIndex.
     let has_leader = connections.with(|core, _| core.settings.raft_status.leader() != 0);
     let is_ready = connections.with(|core, _| core.settings.raft_status.is_ready());
@@ -188,6 +192,11 @@ async fn query_and_respond(connections: Connections<ApiCore>, pending: HttpReque
         Some(failure) if !matches!(pending.endpoint, StatusEndpoint::Checks { .. }) => Err(failure.clone()),
         _ => query(&connections, rpc::Status {}).await,
     };
+    let has_quotas = |status: &MemberStatus| status.members.iter().any(|member| member.quotas.is_some());
+    if matches!(pending.endpoint, StatusEndpoint::Metrics) && status.as_deref().is_ok_and(has_quotas) {
+        let (within, limit) = (Default::default(), QUOTA_METRICS_PREFIXES_MAX);
+        pending.quotas = query(&connections, rpc::Quotas { within, limit }).await.unwrap_or_default();
+    }
     connections.with(|core, net| pending.respond(core, net, status.as_deref(), read_index_error.as_ref()));
 }
 
@@ -203,7 +212,7 @@ impl HttpRequestAwaitingStatus {
         let cluster_id = core.settings.identity.cluster_id;
         let response = match (self.endpoint, status) {
             (StatusEndpoint::Metrics, status) => {
-                let body = metrics::render(core, status.ok());
+                let body = metrics::render(core, status.ok(), &self.quotas);
                 // As in etcd, a scrape does not include itself in the count.
                 core.metrics.scrapes.add(1);
                 Response::new(200, METRICS, body)

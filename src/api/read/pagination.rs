@@ -70,7 +70,7 @@ mod tests {
     fn later_pages_have_exact_counts_without_counting_again() {
         let mut writer = IndexWriter::new(KeyIndexTree::new(), ());
         for number in 0..KEYS {
-            writer.put(key(number).as_bytes(), Revision::new(2, number as u32), 0);
+            writer.put(key(number).as_bytes(), Revision::new(2, number as u32), 0, 0);
         }
         for number in (0..KEYS).step_by(10) {
             writer.delete(key(number).as_bytes(), Revision::new(3, number as u32));

@@ -12,6 +12,7 @@ mod kv;
 mod lease;
 mod lock;
 mod maintenance;
+mod quotas;
 mod reflection;
 mod wait_queue;
 mod watch;

@@ -154,7 +154,8 @@ fn push(records: &mut IndexRebuildBatch, head: &KeyVersionHeader<'_>) -> Result<
         value: &[],
         lease: head.lease,
     };
-    records.push(Revision::new(head.id.main, head.id.sub), &fields, head.tombstone)
+    let revision = Revision::new(head.id.main, head.id.sub);
+    records.push_head(revision, &fields, head.value_length, head.tombstone)
 }
 
 /// The pipeline that rebuilds the key index from all MVCC records in the page file.

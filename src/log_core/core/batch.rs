@@ -185,6 +185,11 @@ impl LogCore {
         if let Ok(ApplyResponse::LeaseRevoke { id, .. }) = outcome.result {
             self.leases.revoked(id, &mut self.replies);
         }
+        if request.prefix_quota.is_some() && outcome.result.is_ok() {
+            // The page file's format keeps older releases out, and the transport refuses their streams.
+            self.checkpoints.request_checkpoint(&self.state);
+            self.update_peers();
+        }
         let Some(waiter) = *waiter else { return };
         match request.compaction {
             Some(compaction) if compaction.physical && outcome.result.is_ok() => {

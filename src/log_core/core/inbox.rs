@@ -76,6 +76,10 @@ impl LogCore {
                 let status = Box::new(self.status(now));
                 self.replies.send(core, Reply::Status { token, status });
             }
+            Request::Quotas { token, within, limit } => {
+                let report = Box::new(self.quota_report(&within, limit));
+                self.replies.send(core, Reply::Quotas { token, report });
+            }
             Request::Corrupt { description } => self.raise_corrupt(&description, now),
             Request::RaiseCorrupt { member } => {
                 self.proposals
@@ -332,6 +336,9 @@ impl LogCore {
             // replaced.
             return;
         }
+        if matches!(&event, TransportEvent::Message(message) if self.is_excluded_by_quotas(message.from)) {
+            return;
+        }
         let node = self.replica.node();
         match event {
             TransportEvent::Message(message) => {
@@ -366,10 +373,13 @@ impl LogCore {
     /// validation is discarded. Otherwise this member stops using its current state.
     fn handle_snapshot(&mut self, received: ReceivedSnapshot, now: Duration) {
         let EntryIndexAndTerm { index, term } = received.position;
+        let is_excluded = self.is_excluded_by_quotas(received.message.from);
         let (node, members) = (self.replica.node(), self.state.members());
         let is_known = index <= node.commit_index() || node.term_at(index) == Some(term);
         let decision = if self.snapshot_install.is_in_progress() {
             Err("another snapshot is being installed".to_string())
+        } else if is_excluded {
+            Err("the sender is not known to enforce this cluster's quotas".to_string())
         } else if is_known {
             // raft advances its commit index to the snapshot, or replies that it already has the entries.
             self.incoming.step(*received.message, node, members, now);

@@ -13,6 +13,7 @@ mod autopilot;
 mod batch;
 mod features;
 mod inbox;
+mod quotas;
 mod shutdown;
 #[cfg(test)]
 mod tests;
@@ -60,6 +61,7 @@ use crate::peers::messages::TransportCommand;
 use crate::proto::etcdserverpb::RequestHeader;
 use crate::state::State;
 use crate::state::features::ClusterFeature;
+use quotas::QuotaGate;
 use shutdown::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,6 +104,7 @@ pub struct LogCore {
     leadership: Leadership,
     leader_loss: LeaderLossDetector,
     features: FeatureSupport,
+    quota_gate: QuotaGate,
     autopilot: AutoMembershipManager,
     connected: ConnectedPeers,
     incoming: RaftMessageValidator,
@@ -154,6 +157,7 @@ impl LogCore {
             leadership: Leadership::new(&options, member_id),
             leader_loss: LeaderLossDetector::default(),
             features: FeatureSupport::new(options.features),
+            quota_gate: QuotaGate::default(),
             autopilot: AutoMembershipManager::new(&options, member_id),
             connected: ConnectedPeers::default(),
             incoming: RaftMessageValidator::new(options.tick, options.memory.unapplied_max()),
@@ -240,6 +244,7 @@ impl LogCore {
             self.expire_forwarded(now);
             self.proposals.resend_overdue(self.replica.node(), now);
             self.update_features(now);
+            self.check_quota_support(now);
             self.hints.expire(now);
             self.raft_status().set_hint_subscribers(self.hints.has_subscribers());
             self.checkpoints.track_snapshots(self.replica.node_ref(), now);
@@ -345,6 +350,8 @@ impl LogCore {
         let node = self.replica.node();
         node.set_disk_stalled(is_stalled);
         self.leadership.poll_transfer(node, &mut self.replies, now);
+        self.withhold_quota_entries();
+        let node = self.replica.node();
         let (stored, members) = (self.checkpoints.store().root(), self.state.members());
         self.outgoing.send(node, stored, members, &mut self.counters, now);
     }

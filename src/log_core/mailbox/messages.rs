@@ -13,6 +13,7 @@ use crate::mvcc::view::View;
 use crate::mvcc::watch::{ProgressHint, ProgressHintMessage, WatchedPrefixFilter};
 use crate::pages::DefragmentationError;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
+use crate::proto::ringdpb::QuotaStatus;
 use crate::state::features::FeatureSet;
 use crate::state::lease::{DelegatedRenewer, TimeToLive};
 use crate::state::members::{DowngradeInfo, Member};
@@ -68,6 +69,8 @@ pub enum Request {
     Leader { token: u64 },
     /// Get the member's status. Reply: `Status`.
     Status { token: u64 },
+    /// List the quotas, with the `limit` fullest prefixes that overlap `within`. Reply: `Quotas`.
+    Quotas { token: u64, within: Bytes, limit: usize },
     /// Wait until the published store view contains everything that was committed when this request was made. Reply:
     /// `ReadIndexConfirmed` or `Dropped`.
     ReadIndex { token: u64 },
@@ -213,6 +216,8 @@ pub enum Reply {
         /// The member's status.
         status: Box<Status>,
     },
+    /// The quotas by prefix.
+    Quotas { token: u64, report: Box<QuotaReport> },
     /// A checkpoint that started after the request is durable.
     Checkpointed { token: u64 },
     /// A defragmentation that started after the request has ended.
@@ -263,6 +268,7 @@ impl Reply {
             | Reply::Members { token, .. }
             | Reply::MemberChangeChecked { token, .. }
             | Reply::LeaderMoved { token, .. }
+            | Reply::Quotas { token, .. }
             | Reply::Status { token, .. } => Some(*token),
             Reply::Published | Reply::ProgressHints(_) => None,
         }
@@ -360,6 +366,16 @@ pub enum RequestDropReason {
     NoSpace,
     /// The member is stopping.
     Stopping,
+}
+
+/// The quotas by prefix, and the members' support for them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct QuotaReport {
+    pub quotas: Vec<QuotaStatus>,
+    /// This member, and the connected ones that have advertised quotas.
+    pub supporters: Vec<u64>,
+    /// The members that run etcd or an older ringd.
+    pub unsupported: Vec<u64>,
 }
 
 /// A member's status, for `Maintenance.Status`, the health endpoints and the metrics.

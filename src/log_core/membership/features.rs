@@ -7,7 +7,7 @@
 //! A member that has run as etcd or an older release may have lost the set while the others kept it. It then proposes
 //! the set again.
 
-use crate::state::features::FeatureSet;
+use crate::state::features::{ClusterFeature, FeatureSet};
 use crate::state::members::Members;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,6 +35,16 @@ impl FeatureSupport {
     pub fn advertised(&mut self, id: u64, features: FeatureSet, members: &Members) {
         self.peers.retain(|id, _| !members.is_removed(*id));
         self.peers.insert(id, features);
+    }
+
+    /// Whether this member supports a feature.
+    pub fn has(&self, feature: ClusterFeature) -> bool {
+        self.own.contains(feature)
+    }
+
+    /// Whether a peer supports a feature; `None` until it has advertised its features.
+    pub fn supports(&self, id: u64, feature: ClusterFeature) -> Option<bool> {
+        self.peers.get(&id).map(|features| features.contains(feature))
     }
 
     /// The features to use. A member that was replaced in place by an older one lacks some before the log says so.

@@ -1,7 +1,7 @@
 //! An entry: a key and the address of its revision list, in one allocation that never moves.
 //!
 //! A key keeps its entry until it is pruned, even when it moves between leaves. The separators of inner nodes are
-//! entries too, without a list. An entry costs 12 bytes plus the key.
+//! entries too, without a list. An entry costs 16 bytes plus the key.
 
 use super::list::{KeyRevisions, RevisionList, RevisionListHeader};
 use super::sync::{AtomicPtr, Ordering};
@@ -13,6 +13,8 @@ use std::ptr::null_mut;
 struct IndexEntryHeader {
     /// The key's revision list; null in a separator.
     list: AtomicPtr<RevisionListHeader>,
+    /// The length of the key's newest value, for quotas. Only the writer reads and writes it.
+    value_length: u32,
     key_length: u32,
 }
 
@@ -49,6 +51,7 @@ impl Entry {
         // padded head, so the fields are written one by one.
         unsafe {
             (&raw mut (*head).list).write(AtomicPtr::new(list));
+            (&raw mut (*head).value_length).write(0);
             (&raw mut (*head).key_length).write(key_length);
             head.cast::<u8>()
                 .add(KEY)
@@ -100,6 +103,27 @@ impl Entry {
     pub unsafe fn set_list(self, list: RevisionList) {
         // SAFETY: the caller guarantees that the entry is alive.
         unsafe { self.list_field() }.store(list.address(), Ordering::Release);
+    }
+
+    /// The length of the key's newest value.
+    ///
+    /// # Safety
+    /// The entry must not be freed; writer only.
+    pub unsafe fn value_length(self) -> usize {
+        // SAFETY: the caller guarantees that the entry is alive, and no other thread accesses this field.
+        unsafe { (&raw const (*self.0).value_length).read() as usize }
+    }
+
+    /// # Safety
+    /// As [`Entry::value_length`].
+    pub unsafe fn set_value_length(self, length: usize) {
+        // SAFETY: the caller guarantees that the entry is alive, and no other thread accesses this field.
+        unsafe {
+            // Readers share the entry's cache line, which an unchanged length should not take from them.
+            if self.value_length() != length {
+                (&raw mut (*self.0).value_length).write(u32::try_from(length).unwrap_or(u32::MAX));
+            }
+        }
     }
 
     /// The size of the entry's allocation, in bytes.

@@ -255,8 +255,8 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
     }
 
     /// See [`KeyIndexTree::put`].
-    pub fn put(&mut self, key: &[u8], revision: Revision, lease: i64) -> IndexPutResult {
-        self.tree.put(key, revision, lease)
+    pub fn put(&mut self, key: &[u8], revision: Revision, lease: i64, value_length: usize) -> IndexPutResult {
+        self.tree.put(key, revision, lease, value_length)
     }
 
     /// See [`KeyIndexTree::delete`].

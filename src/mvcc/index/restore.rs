@@ -24,6 +24,7 @@ pub struct IndexRebuildBatch {
 struct RestoredKeyVersion {
     key_start: usize,
     key_length: u32,
+    value_length: usize,
     tombstone: bool,
     revision: Revision,
     create_revision: i64,
@@ -34,6 +35,17 @@ struct RestoredKeyVersion {
 impl IndexRebuildBatch {
     /// Adds a record to the batch. Its revision must be higher than those added before.
     pub fn push(&mut self, revision: Revision, record: &KeyValueView<'_>, tombstone: bool) -> Result<(), RestoreError> {
+        self.push_head(revision, record, record.value.len(), tombstone)
+    }
+
+    /// Like [`IndexRebuildBatch::push`], for a record whose value was not read.
+    pub fn push_head(
+        &mut self,
+        revision: Revision,
+        record: &KeyValueView<'_>,
+        value_length: usize,
+        tombstone: bool,
+    ) -> Result<(), RestoreError> {
         assert!(self.order.is_empty(), "cannot push to a sorted batch");
         match self.rows.last() {
             Some(row) if row.revision >= revision => {
@@ -46,6 +58,7 @@ impl IndexRebuildBatch {
         self.rows.push(RestoredKeyVersion {
             key_start: self.keys.len(),
             key_length: u32::try_from(record.key.len()).expect("a key is far shorter than 4 GiB: requests are bounded"),
+            value_length,
             tombstone,
             revision,
             create_revision: record.create_revision,
@@ -93,8 +106,8 @@ impl IndexRebuildBatch {
         self.rows.iter().any(|row| row.lease != 0)
     }
 
-    /// The records by key and revision, and whether each is a tombstone.
-    pub(super) fn sorted(&self) -> impl Iterator<Item = (Revision, KeyValueView<'_>, bool)> {
+    /// The records by key and revision, each with the length of its value and whether it is a tombstone.
+    pub(super) fn sorted(&self) -> impl Iterator<Item = (Revision, KeyValueView<'_>, usize, bool)> {
         assert_eq!(
             self.order.len(),
             self.rows.len(),
@@ -110,7 +123,7 @@ impl IndexRebuildBatch {
                 value: &[],
                 lease: row.lease,
             };
-            (row.revision, record, row.tombstone)
+            (row.revision, record, row.value_length, row.tombstone)
         })
     }
 

@@ -161,6 +161,29 @@ impl KeyIndexTree {
         unsafe { self.entry(key)?.revisions() }.meta_at(at_main)
     }
 
+    /// The revision of a key's newest version and the length of its value; `None` if the key does not exist.
+    pub fn live_value(&self, key: &[u8]) -> Option<(Revision, usize)> {
+        let entry = self.entry(key)?;
+        // SAFETY: the entry was found in the writer's tree, which is not modified while it is borrowed.
+        unsafe { Some((entry.revisions().newest()?.revision, entry.value_length())) }
+    }
+
+    /// Visits the live ones among `budget` keys from `start` on, each with the length of its value. Returns the next
+    /// key, if there is one.
+    pub fn walk_value_lengths(
+        &self,
+        start: &[u8],
+        budget: usize,
+        mut visit: impl FnMut(&[u8], usize),
+    ) -> Option<ResumeKey> {
+        self.root().walk(start, budget, |entry, revisions| {
+            if revisions.newest().is_some() {
+                // SAFETY: the entry is in the writer's tree, which is not modified while it is borrowed.
+                unsafe { visit(entry.key(), entry.value_length()) };
+            }
+        })
+    }
+
     /// Like [`super::PinnedIndex::get_before`], including unpublished changes.
     pub fn get_before(&self, key: &[u8], revision: Revision) -> Option<KeyVersionMetadata> {
         self.root().get_before(key, revision)
@@ -187,11 +210,11 @@ impl KeyIndexTree {
         self.root().is_kept(key, revision, compact_main)
     }
 
-    /// Records that `key` was written at `revision` with `lease` (0: none).
+    /// Records that `key` was written at `revision` with `lease` (0: none) and a value of `value_length` bytes.
     ///
     /// # Panics
     /// When `revision` is not above the newest change of the tree: revisions are made by the one writer, in order.
-    pub fn put(&mut self, key: &[u8], revision: Revision, lease: i64) -> IndexPutResult {
+    pub fn put(&mut self, key: &[u8], revision: Revision, lease: i64, value_length: usize) -> IndexPutResult {
         let found = self.entry(key);
         self.advance(revision);
         let previous = match found {
@@ -199,15 +222,18 @@ impl KeyIndexTree {
             Some(entry) => unsafe { entry.revisions() }.newest(),
             None => None,
         };
-        match found {
+        let entry = match found {
             None => self.create(key, revision, lease),
             Some(entry) => {
                 self.append(entry, revision, false, lease);
                 if previous.is_none() {
                     self.set_live(key, true, revision.main);
                 }
+                entry
             }
-        }
+        };
+        // SAFETY: the entry is in the writer's tree.
+        unsafe { entry.set_value_length(value_length) };
         if previous.is_none() {
             self.live_key_bytes += key.len();
         }
@@ -299,6 +325,8 @@ impl KeyIndexTree {
             // SAFETY: the list is in the tree, and `obsolete` is below its length.
             let kept = unsafe { list.suffix(obsolete, spare) };
             let copy = Entry::new(key, kept);
+            // SAFETY: the copy is new, and the entry is not retired yet.
+            unsafe { copy.set_value_length(entry.value_length()) };
             self.account_entry(copy);
             self.account_list(kept);
             let (leaf, at) = self.writable_leaf(key, None);
@@ -339,9 +367,10 @@ impl KeyIndexTree {
     }
 
     /// Inserts a key that is not in the tree.
-    fn create(&mut self, key: &[u8], revision: Revision, lease: i64) {
+    fn create(&mut self, key: &[u8], revision: Revision, lease: i64) -> Entry {
         let entry = self.new_entry(key, revision, false, None, lease);
         self.insert_entry(entry, true, revision.main);
+        entry
     }
 
     /// The entry of a key with its first revision, to be put into the tree.

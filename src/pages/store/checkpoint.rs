@@ -16,7 +16,7 @@ use crate::pages::compression::{CheckpointValueWriter, CompressedValues, Diction
 use crate::pages::failure::{CheckpointAbortReason, CheckpointInputError, FatalStoreError};
 use crate::pages::free::{FreeSpace, PageReclaimCursor, PagesFreedByCommit};
 use crate::pages::merged_read::MergedPageRead;
-use crate::pages::meta::{FORMAT_COMPRESSED, MetaPageContents};
+use crate::pages::meta::{FORMAT_3_KEY, FORMAT_COMPRESSED, FORMAT_QUOTAS, MetaPageContents};
 use crate::pages::migration::FileFormatMigration;
 use crate::pages::output::{CheckpointPageWriter, QueuedPageWrite};
 use crate::pages::page::{ExtentRef, PageAddress, TREE_COUNT, TreeId};
@@ -158,6 +158,8 @@ pub(in crate::pages) struct Checkpoint {
     trees: [TreeRef; TREE_COUNT],
     rewriter: BTreeRewriter,
     updates: BTreeMap<TreeId, TreeUpdates>,
+    /// Whether the checkpoint stores or deletes [`FORMAT_3_KEY`]; `None` if it does neither.
+    has_format_3_key: Option<bool>,
     fields: StateMachineMetadata,
     now_ms: u64,
     reclaims_only: bool,
@@ -330,7 +332,9 @@ impl PageStore {
         self.next_generation += 1;
         let trees = self.root.inner.trees;
         let changes = PendingTreeChanges::records(cut.deletes, cut.records);
+        let meta = cut.trees.get(&TreeId::Meta);
         self.activity = StoreActivity::Checkpoint(Box::new(Checkpoint {
+            has_format_3_key: meta.and_then(|meta| meta.get(FORMAT_3_KEY)).map(Option::is_some),
             out,
             phase: CheckpointPhase::Reclaim { live, cursor },
             trees,
@@ -509,11 +513,15 @@ impl PageStore {
         }
     }
 
-    fn format_after(&self, out: &CheckpointPageWriter) -> u32 {
-        if out.values.has_encoded {
-            FORMAT_COMPRESSED
-        } else {
-            self.format
+    fn format_after(&self, checkpoint: &Checkpoint) -> u32 {
+        let format = match checkpoint.has_format_3_key {
+            Some(true) => FORMAT_QUOTAS,
+            Some(false) => self.format.min(FORMAT_COMPRESSED),
+            None => self.format,
+        };
+        match checkpoint.out.values.has_encoded {
+            true => format.max(FORMAT_COMPRESSED),
+            false => format,
         }
     }
 
@@ -522,7 +530,7 @@ impl PageStore {
             unreachable!("a checkpoint must be running");
         };
         let meta = MetaPageContents {
-            format: self.format_after(&checkpoint.out),
+            format: self.format_after(checkpoint),
             generation: checkpoint.out.generation,
             trees: checkpoint.trees,
             fields: checkpoint.fields.clone(),
@@ -651,6 +659,7 @@ impl PageStore {
         let StoreActivity::Checkpoint(checkpoint) = std::mem::replace(&mut self.activity, StoreActivity::Idle) else {
             unreachable!("a checkpoint must be running");
         };
+        self.format = self.format_after(&checkpoint);
         let Checkpoint {
             out,
             trees,
@@ -663,7 +672,6 @@ impl PageStore {
         } = *checkpoint;
         self.older_generation = self.root.generation();
         self.older_applied_index = self.root.fields().applied_index;
-        self.format = self.format_after(&out);
         self.recent_writes.record(out.values.appended_bytes, now_ms, shrink);
         self.encoder = out.values.committed(&mut self.dictionaries);
         let dictionaries = self.dictionaries.dictionaries.clone();

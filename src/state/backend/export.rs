@@ -87,9 +87,8 @@ struct BucketScanPosition {
 /// The entries of a bucket that are not exported yet.
 #[derive(Debug)]
 enum UnexportedBucketRows {
-    /// A scan of a page store metadata tree. `Some(true)` selects only the removed-member markers, `Some(false)` only
-    /// the other bucket entries.
-    Tree(MetadataTreeScan, Option<bool>),
+    /// A scan of a page store metadata tree, and the test for the keys and values that belong in the bucket.
+    Tree(MetadataTreeScan, fn(&[u8], &[u8]) -> bool),
     Records(KeyVersionScan, PendingMarker),
     None,
 }
@@ -196,10 +195,10 @@ impl EtcdDbExporter {
         };
         let scanned = match rows {
             UnexportedBucketRows::None => TreeScanProgress::End,
-            UnexportedBucketRows::Tree(scan, removed) => {
-                scan.step(root, cache, budget, |key, value| match removed {
-                    Some(removed) if (value == names::REMOVED) != *removed => ControlFlow::Continue(()),
-                    _ => flow(pass.put(key, value)),
+            UnexportedBucketRows::Tree(scan, belongs) => {
+                scan.step(root, cache, budget, |key, value| match belongs(key, value) {
+                    true => flow(pass.put(key, value)),
+                    false => ControlFlow::Continue(()),
                 })?
             }
             UnexportedBucketRows::Records(scan, marker) => {
@@ -254,15 +253,16 @@ impl EtcdDbExporter {
         for (key, value) in fixed {
             self.pass.put(&key, &value)?;
         }
-        let tree = |tree, removed| UnexportedBucketRows::Tree(MetadataTreeScan::new(tree, b""), removed);
+        let tree = |tree, belongs: fn(&[u8], &[u8]) -> bool| UnexportedBucketRows::Tree(MetadataTreeScan::new(tree, b""), belongs);
         self.position.rows = Some(match name {
-            names::ALARM => tree(TreeId::Alarms, None),
-            names::AUTH_ROLES => tree(TreeId::Roles, None),
-            names::AUTH_USERS => tree(TreeId::Users, None),
+            names::ALARM => tree(TreeId::Alarms, |_, _| true),
+            names::AUTH_ROLES => tree(TreeId::Roles, |_, _| true),
+            names::AUTH_USERS => tree(TreeId::Users, |_, _| true),
+            names::CLUSTER => tree(TreeId::Meta, |key, _| key.starts_with(names::QUOTA_GROWTH)),
             names::KEY => UnexportedBucketRows::Records(KeyVersionScan::new(RecordId::ZERO), marker),
-            names::LEASE => tree(TreeId::Leases, None),
-            names::MEMBERS => tree(TreeId::Members, Some(false)),
-            names::MEMBERS_REMOVED => tree(TreeId::Members, Some(true)),
+            names::LEASE => tree(TreeId::Leases, |_, _| true),
+            names::MEMBERS => tree(TreeId::Members, |_, value| value != names::REMOVED),
+            names::MEMBERS_REMOVED => tree(TreeId::Members, |_, value| value == names::REMOVED),
             _ => UnexportedBucketRows::None,
         });
         Ok(())
@@ -278,7 +278,7 @@ pub fn fixed_rows(
 ) -> Result<Vec<KeyValuePair>, EtcdDbExportError> {
     let stored: &[&[u8]] = match bucket {
         names::AUTH => &[names::AUTH_ENABLED, names::AUTH_REVISION],
-        names::CLUSTER => &[names::CLUSTER_VERSION, names::DOWNGRADE],
+        names::CLUSTER => &[names::CLUSTER_VERSION, names::DOWNGRADE, names::QUOTAS],
         names::META => &[names::FINISHED_COMPACTION, names::SCHEDULED_COMPACTION],
         _ => &[],
     };

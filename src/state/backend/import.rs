@@ -22,7 +22,8 @@ use crate::pages::{
     CheckpointAbortReason, CheckpointInput, FatalStoreError, KeyVersionToStore, Options, PageStore, RecordId, Records,
     StateMachineMetadata, TreeId, TreeUpdates,
 };
-use crate::state::members::{Member, parse_version};
+use crate::state::members::{Member, QuotaSupport, parse_version};
+use crate::state::prefix_quotas::{decode_growth, decode_quotas};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -142,6 +143,12 @@ struct ImportedStoreMetadata {
     replaces_membership: bool,
     /// The amount to add to the revision at the end (`--bump-revision`).
     bump: i64,
+    /// The members of the new cluster, if a backup is being restored.
+    new_members: Option<Vec<Member>>,
+    /// The stored quotas by prefix.
+    quotas: Option<Bytes>,
+    /// Whether the members' records show that the quotas are in force. etcd keeps their row, but not that mark.
+    enforces_quotas: bool,
 }
 
 /// The imported MVCC records and metadata that are buffered until the next checkpoint writes them.
@@ -307,6 +314,7 @@ impl PageFileBuilder {
         self.metadata.membership = membership(&conf_state).map_err(|reason| self.new_cluster_error(reason))?;
         (self.metadata.index, self.metadata.term) = (members.len() as u64, 1);
         (self.metadata.replaces_membership, self.metadata.bump) = (true, bump);
+        self.metadata.new_members = Some(members.to_vec());
         for member in members {
             self.batch.put(TreeId::Members, &Row::Member(member.clone()));
         }
@@ -326,7 +334,10 @@ impl PageFileBuilder {
         }
         (self.metadata.index, self.metadata.term) = (index, term);
         (self.metadata.membership, self.metadata.replaces_membership) = (membership, true);
-        rows.for_each(|row| self.batch.put(TreeId::Members, &row));
+        for row in rows {
+            self.metadata.enforces_quotas |= has_quotas(&row);
+            self.batch.put(TreeId::Members, &row);
+        }
         Ok(())
     }
 
@@ -390,6 +401,19 @@ impl PageFileBuilder {
         Ok(())
     }
 
+    /// Stores the quotas if they are in force, after all key-value pairs have been imported.
+    fn keep_quotas(&mut self) {
+        let Some(quotas) = self.metadata.quotas.take().filter(|_| self.metadata.enforces_quotas) else {
+            return;
+        };
+        let meta = self.batch.trees.entry(TreeId::Meta).or_default();
+        meta.insert(names::QUOTAS.to_vec(), Some(quotas));
+        for member in self.metadata.new_members.take().unwrap_or_default() {
+            let quotas = Some(QuotaSupport::Unknown);
+            self.batch.put(TreeId::Members, &Row::Member(Member { quotas, ..member }));
+        }
+    }
+
     /// Adds a key-value pair of etcd's `bucket`. Pairs of the `key` bucket must come in revision order.
     pub fn put(
         &mut self,
@@ -409,6 +433,7 @@ impl PageFileBuilder {
     /// Makes the imported store durable and closes the page file.
     pub fn finish(&mut self, disk: &mut dyn Disk) -> Result<EtcdDbImportSummary, EtcdDbImportError> {
         self.bump_revision()?;
+        self.keep_quotas();
         if let Some(marker) = self.metadata.decoder.marker {
             let (bytes, length) = marker.to_bytes(false);
             let meta = self.batch.trees.entry(TreeId::Meta).or_default();
@@ -507,6 +532,19 @@ impl EtcdDbImportBatch {
             }
             return Ok(());
         }
+        if bucket == names::CLUSTER && key == names::QUOTAS {
+            decode_quotas(value)?;
+            metadata.quotas = Some(Bytes::copy_from_slice(value));
+            return Ok(());
+        }
+        if bucket == names::CLUSTER && key.starts_with(names::QUOTA_GROWTH) {
+            decode_growth(key, value)?;
+            // A restore resets every key's allowance. A continuous backup has these rows from before its later writes.
+            if metadata.new_members.is_none() {
+                self.insert(TreeId::Meta, key, value);
+            }
+            return Ok(());
+        }
         let Some(row) = Row::decode(bucket, key, value)? else {
             metadata.skip(bucket, key);
             return Ok(());
@@ -518,10 +556,14 @@ impl EtcdDbImportBatch {
         if key.len() > KEY_MAX_BYTES {
             return Err("a key that is too long for a page file");
         }
+        self.insert(tree, key, value);
+        Ok(())
+    }
+
+    fn insert(&mut self, tree: TreeId, key: &[u8], value: &[u8]) {
         self.bytes += 2 * key.len() + value.len();
         let value = Some(Bytes::copy_from_slice(value));
         self.trees.entry(tree).or_default().insert(key.to_vec(), value);
-        Ok(())
     }
 }
 
@@ -533,6 +575,9 @@ impl ImportedStoreMetadata {
             row,
             Row::Member(_) | Row::RemovedMember(_) | Row::ConsistentIndex(_) | Row::Term(_) | Row::ConfState(_)
         );
+        if self.new_members.is_some() || !self.replaces_membership {
+            self.enforces_quotas |= has_quotas(&row);
+        }
         if self.replaces_membership && describes_old_cluster {
             return Ok(None);
         }
@@ -625,6 +670,10 @@ impl KeyBucketDecoder {
             value: Bytes::copy_from_slice(fields.value),
         }))
     }
+}
+
+fn has_quotas(row: &Row) -> bool {
+    matches!(row, Row::Member(member) if member.quotas.is_some())
 }
 
 fn membership(conf_state: &ConfState) -> Result<Bytes, &'static str> {

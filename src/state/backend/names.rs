@@ -50,5 +50,12 @@ pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 pub const TERM: &[u8] = b"term";
 /// Not one of etcd's: the key in the page store's `Meta` tree that stores the bump marker's key in the `key` bucket.
 pub const BUMP_MARKER: &[u8] = b"bumpMarker";
+/// Not one of etcd's: the key in the `cluster` bucket that stores the quotas by prefix.
+pub const QUOTAS: &[u8] = crate::pages::FORMAT_3_KEY;
+/// Not one of etcd's: with a revision appended, the keys in the `cluster` bucket that store how much a key has grown
+/// over its quota.
+pub const QUOTA_GROWTH: &[u8] = b"ringdQuotas/";
+/// Not one of etcd's: the key in the page store's `Meta` tree that stores the index at which the last quota was deleted.
+pub const QUOTAS_ENDED: &[u8] = b"ringdQuotasEnded";
 /// The value of every ID in the `members_removed` bucket.
 pub const REMOVED: &[u8] = b"removed";

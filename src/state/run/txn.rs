@@ -107,7 +107,8 @@ impl State {
                     return None;
                 }
             }
-            match self.planner(records, comparing, |planner| planner.plan(request)) {
+            let steps = self.planner(records, comparing, |planner| planner.plan(request));
+            match steps.and_then(|steps| self.admit_steps(steps)) {
                 Ok(steps) => *run = PendingTxn::execute(steps),
                 Err(error) => return Some(Err(error)),
             }

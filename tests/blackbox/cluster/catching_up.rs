@@ -120,7 +120,7 @@ async fn assert_serves_only_local_reads(member: &Server, token: Option<&str>, vo
             Range | RangeStream | Watch | LeaseLeases | MemberList | MemberRoles
         )
     });
-    served.retain(|method| !matches!(method, Status | Hash | HashKv | Snapshot | Usage | Load));
+    served.retain(|method| !matches!(method, Status | Hash | HashKv | Snapshot | Usage | Load | QuotaList));
     if member
         .http_body("/metrics")
         .expect("metrics")

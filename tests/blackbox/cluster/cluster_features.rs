@@ -48,8 +48,8 @@ fn feature_is_stored_and_reported() {
         let output = Command::new(RINGCTL).args(arguments).output().expect("ringctl runs");
         [output.stdout, output.stderr].map(|text| String::from_utf8(text).expect("text"))
     };
-    assert!(status("json")[0].contains(r#""ClusterFeatures":["failover"]"#));
-    assert!(status("table")[0].contains("failover") && status("fields")[0].contains("[failover]"));
+    assert!(status("json")[0].contains(r#""ClusterFeatures":["failover","quotas"]"#));
+    assert!(status("table")[0].contains("failover") && status("fields")[0].contains("[failover"));
     let [line, note] = status("simple");
     assert!(
         line.ends_with(", false\n") && note.contains(": failover"),

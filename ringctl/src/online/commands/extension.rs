@@ -1,7 +1,7 @@
 //! The commands that etcdctl does not have. They exist only under the name `ringctl`, and must be spelled in full, so
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
-use super::{backup, history, revert, top, usage};
+use super::{backup, history, quota, revert, top, usage};
 use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
 use crate::online::print::{Format, Printer};
@@ -16,6 +16,9 @@ pub enum RingdOnlyCommand {
     Usage(usage::PrefixUsageArgs),
     /// Shows the request load on the members, by key prefix, method and client
     Top(top::Top),
+    /// Manages the quotas of key prefixes
+    #[command(subcommand)]
+    Quota(quota::Quota),
     /// Keeps a continuous backup, and restores from it to any point in time
     #[command(subcommand)]
     Backup(backup::Backup),
@@ -37,6 +40,7 @@ impl RingdOnlyCommand {
         match self {
             RingdOnlyCommand::Usage(command) => command.run(invocation).await,
             RingdOnlyCommand::Top(command) => command.run(invocation).await,
+            RingdOnlyCommand::Quota(command) => command.run(invocation).await,
             RingdOnlyCommand::Backup(command) => command.run(invocation).await,
             RingdOnlyCommand::History(command) => command.run(invocation).await,
             RingdOnlyCommand::Revert(command) => command.run(invocation).await,

@@ -12,6 +12,7 @@ mod lease;
 mod maintenance;
 mod member;
 mod mirror;
+mod quota;
 mod replace;
 mod revert;
 mod role;

@@ -1,6 +1,7 @@
 //! `usage`: what fills the database, as a tree of key prefixes and lists of keys.
 
 use super::extension::{call_failure, is_json};
+use super::quota;
 use crate::columns::align;
 use crate::offline::usage as files;
 use crate::online::cli::CommandContext;
@@ -9,8 +10,8 @@ use crate::online::terminal;
 use crate::table::size;
 use ringd::mvcc::usage::KeyspaceUsageTotals;
 use ringd::proto::keys::printable;
-use ringd::proto::ringdpb::{KeyUsage, PrefixUsage, UsageRequest, UsageResponse};
-use ringd_client::{Bytes, Method};
+use ringd::proto::ringdpb::{KeyUsage, PrefixUsage, QuotaListRequest, QuotaListResponse, QuotaStatus, UsageRequest, UsageResponse};
+use ringd_client::{Bytes, Code, Method};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
@@ -57,9 +58,9 @@ impl PrefixUsageArgs {
             key_limit: self.limit.try_into().unwrap_or(u32::MAX),
         };
         let tally = KeyspaceUsageTotals::new(&request).map_err(|error| Failure::bad_arguments(error.to_string()))?;
-        let response = match (&self.data_dir, &self.file) {
+        let (response, quotas) = match (&self.data_dir, &self.file) {
             (None, None) => query(invocation, &request).await?,
-            (Some(path), None) | (None, Some(path)) => self.read(path, tally, invocation)?,
+            (Some(path), None) | (None, Some(path)) => (self.read(path, tally, invocation)?, Vec::new()),
             (Some(_), Some(_)) => return Err(Failure::bad_arguments("--data-dir and --file exclude each other")),
         };
         let report = UsageTree::new(response)?;
@@ -68,8 +69,17 @@ impl PrefixUsageArgs {
             stderr_line!("No key has this prefix. To read a file or a directory, use --file or --data-dir.");
         }
         terminal::write(match is_json {
-            true => format!("{}\n", report.json()),
-            false => report.text(self.limit as usize),
+            true => {
+                let mut json = report.json();
+                if !quotas.is_empty() {
+                    json["prefix_quotas"] = quota::json(&quotas);
+                }
+                format!("{json}\n")
+            }
+            false => {
+                let quotas = quota::table(&quotas).map(|table| format!("\n{table}\n"));
+                report.text(self.limit as usize) + &quotas.unwrap_or_default()
+            }
         })
     }
 
@@ -88,7 +98,7 @@ impl PrefixUsageArgs {
     }
 }
 
-async fn query(invocation: &CommandContext, request: &UsageRequest) -> Result<UsageResponse> {
+async fn query(invocation: &CommandContext, request: &UsageRequest) -> Result<(UsageResponse, Vec<QuotaStatus>)> {
     let (client, _) = invocation.connect().await?;
     let method = || Method::read("/ringdpb.Diagnostics/Usage").local();
     let failure = |error| call_failure(error, "save a backup with `snapshot save` and read it with --file");
@@ -96,7 +106,18 @@ async fn query(invocation: &CommandContext, request: &UsageRequest) -> Result<Us
     let status = ringd_client::proto::StatusRequest {};
     client.call(status).await?;
     let client = client.with_timeout(invocation.explicit_timeout.unwrap_or(SCAN_TIMEOUT));
-    client.unary(method(), request).await.map_err(failure)
+    let usage = client.unary(method(), request).await.map_err(failure)?;
+    let list = QuotaListRequest {
+        prefix: request.prefix.clone(),
+        limit: request.key_limit,
+        linearizable: false,
+    };
+    let quotas = match client.unary(quota::QUOTA_LIST.local(), &list).await {
+        Ok(QuotaListResponse { quotas, .. }) => quota::overlapping(quotas, &request.prefix),
+        Err(error) if error.code() == Code::Unimplemented => Vec::new(),
+        Err(error) => return Err(error.into()),
+    };
+    Ok((usage, quotas))
 }
 
 /// A usage response, with its key prefixes arranged as a tree.

@@ -17,7 +17,7 @@ use crate::proto::etcdserverpb::{self as pb, RequestOp, TxnRequest};
 use crate::proto::json::write_string;
 use crate::proto::keys::{printable, truncated};
 use crate::proto::schema::HasSchema;
-use crate::proto::{v3electionpb as election, v3lockpb as lock};
+use crate::proto::{ringdpb, v3electionpb as election, v3lockpb as lock};
 use crate::state::depth::decode;
 use crate::state::outcome::{TxnOperationOutcome, TxnOutcome};
 use bytes::Bytes;
@@ -259,6 +259,13 @@ pub(super) fn administrative_fields(method: Method, message: &Bytes) -> Option<A
             let action = downgrade.action().as_str_name();
             vec![("action", Word(action)), ("version", text(downgrade.version))]
         }
+        Method::QuotaSet => {
+            let quota = decoded::<ringdpb::QuotaSetRequest>(message)?.quota?;
+            let limit = |max: u64| Number(max.try_into().unwrap_or(i64::MAX));
+            let limits = [("max_bytes", limit(quota.max_bytes)), ("max_keys", limit(quota.max_keys))];
+            [("prefix", text(quota.prefix))].into_iter().chain(limits).collect()
+        }
+        Method::QuotaDelete => vec![("prefix", text(decoded::<ringdpb::QuotaDeleteRequest>(message)?.prefix))],
         _ => auth_fields(method, message)?,
     })
 }

@@ -9,6 +9,7 @@ mod membership;
 mod peers;
 mod placeholders;
 mod process;
+mod quotas;
 mod requests;
 mod ringd;
 mod watches;
@@ -18,7 +19,7 @@ use crate::api::core::ApiCore;
 use crate::api::method::Method;
 use crate::config::feature_gates::FeatureGates;
 use crate::log_core::counters::LeaderChangeCause;
-use crate::log_core::mailbox::messages::Status;
+use crate::log_core::mailbox::messages::{QuotaReport, Status};
 use crate::metrics::MetricType::{Counter, Gauge, Histogram};
 use crate::metrics::{self, CoreMetrics, MetricsText, Registry, SharedHistogram};
 use crate::proto::etcdserverpb::AlarmType;
@@ -37,7 +38,7 @@ fn flag(value: bool) -> f64 {
 }
 
 /// Renders all metrics. If the raft thread did not reply, the metrics that need its `status` are omitted.
-pub(super) fn render(core: &ApiCore, status: Option<&Status>) -> String {
+pub(super) fn render(core: &ApiCore, status: Option<&Status>, quotas: &QuotaReport) -> String {
     let mut text = MetricsText::default();
     let registry = &*core.settings.metrics;
     if let Some(status) = status {
@@ -53,6 +54,7 @@ pub(super) fn render(core: &ApiCore, status: Option<&Status>) -> String {
         membership::put(&mut text, status);
         put_failover(&mut text, status);
     }
+    quotas::put(&mut text, quotas);
     put_versions(core, &mut text);
     put_gates(&mut text, &core.settings.gates);
     peers::put(&mut text, core.settings.identity.member_id, &core.settings.peers);

@@ -107,7 +107,7 @@ mod tests {
             for key in 0..keys {
                 main += 1;
                 let key = name(key);
-                writer.put(key.as_bytes(), Revision::new(main, 0), 0);
+                writer.put(key.as_bytes(), Revision::new(main, 0), 0, 0);
                 if main % 11 == 0 {
                     main += 1;
                     writer.delete(key.as_bytes(), Revision::new(main, 0));

@@ -106,7 +106,7 @@ fn write(
         for (sub, (number, meta)) in changes.iter().enumerate() {
             let revision = Revision::new(main, sub as u32);
             match meta {
-                Some(meta) => assert_eq!(writer.put(&key(*number), revision, meta.lease).current, *meta),
+                Some(meta) => assert_eq!(writer.put(&key(*number), revision, meta.lease, 0).current, *meta),
                 None => assert!(writer.delete(&key(*number), revision).is_some()),
             }
         }
@@ -238,7 +238,7 @@ fn writer_frees_views_and_replaced_trees_incrementally() {
     let alive = Arc::new(AtomicUsize::new(0));
     let mut tree = KeyIndexTree::new();
     for number in 0..120_000 {
-        tree.put(&key(number), Revision::new(2, number as u32), 0);
+        tree.put(&key(number), Revision::new(2, number as u32), 0, 0);
     }
     let mut writer = IndexWriter::new(tree, CountedRevisions::new(2, 0, &alive));
     let index = Arc::clone(writer.index());
@@ -274,7 +274,7 @@ fn readers_see_planned_states_only() {
 fn slices_in_new_pins_show_one_revision() {
     let mut writer = IndexWriter::new(KeyIndexTree::new(), 1);
     for number in 0..2000 {
-        writer.put(&key(number), Revision::new(2, number as u32), 0);
+        writer.put(&key(number), Revision::new(2, number as u32), 0, 0);
     }
     writer.publish(2);
     let mut next = Some(Vec::new());
@@ -295,7 +295,7 @@ fn slices_in_new_pins_show_one_revision() {
             let (key, revision) = (key(number), Revision::new(main, sub as u32));
             match main % 3 {
                 0 => drop(writer.delete(&key, revision)),
-                _ => drop(writer.put(&key, revision, 0)),
+                _ => drop(writer.put(&key, revision, 0, 0)),
             }
         }
         writer.publish(main);

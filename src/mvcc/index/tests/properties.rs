@@ -83,7 +83,7 @@ impl IndexAndModel {
     fn put(&mut self, key: &[u8], lease: i64) {
         let (previous, current) = self.model.put(key, self.revision, lease);
         assert_eq!(
-            self.writer.put(key, self.revision, lease),
+            self.writer.put(key, self.revision, lease, 0),
             IndexPutResult { previous, current }
         );
         self.revision.sub += 1;
@@ -247,7 +247,7 @@ fn grows_and_shrinks() {
         }
         for (number, key) in keys.iter().enumerate() {
             main += 1;
-            writer.put(key, Revision::new(main, 0), 0);
+            writer.put(key, Revision::new(main, 0), 0, 0);
             if number % 997 == 0 {
                 writer.publish(main);
             }

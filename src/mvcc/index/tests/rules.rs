@@ -17,10 +17,10 @@ fn at(main: i64, sub: u32) -> Revision {
 /// A tree with one key's history: put at 2, put at 3, delete at 4, put at 5, delete at 6.
 fn two_generations() -> KeyIndexTree {
     let mut tree = KeyIndexTree::new();
-    tree.put(b"k", at(2, 0), 0);
-    tree.put(b"k", at(3, 0), 7);
+    tree.put(b"k", at(2, 0), 0, 0);
+    tree.put(b"k", at(3, 0), 7, 0);
     tree.delete(b"k", at(4, 0));
-    tree.put(b"k", at(5, 0), 0);
+    tree.put(b"k", at(5, 0), 0, 0);
     tree.delete(b"k", at(6, 0));
     tree
 }
@@ -93,23 +93,23 @@ fn tombstone_at_compact_revision_is_removed_by_next_compaction() {
     tree.prune(b"k", 7, &mut removed);
     assert_eq!(removed, [(at(6, 0), true)]);
     assert_eq!((tree.keys(), tree.revisions()), (0, 0));
-    assert_eq!(tree.put(b"k", at(8, 0), 0).current.version, 1);
+    assert_eq!(tree.put(b"k", at(8, 0), 0, 0).current.version, 1);
 }
 
 #[test]
 fn version_survives_compaction_of_generation_start() {
     let mut tree = KeyIndexTree::new();
     for main in 2..12 {
-        tree.put(b"k", at(main, 0), i64::from(main == 4));
+        tree.put(b"k", at(main, 0), i64::from(main == 4), 0);
     }
     tree.prune(b"k", 6, &mut Vec::new());
     tree.prune(b"k", 9, &mut Vec::new());
     let meta = tree.get(b"k", 10).unwrap();
     assert_eq!((meta.create_revision, meta.version, meta.lease), (2, 9, 0));
-    let put = tree.put(b"k", at(12, 0), 5);
+    let put = tree.put(b"k", at(12, 0), 5, 0);
     assert_eq!((put.current.create_revision, put.current.version), (2, 11));
     tree.delete(b"k", at(13, 0));
-    assert_eq!(tree.put(b"k", at(14, 0), 0).current.create_revision, 14);
+    assert_eq!(tree.put(b"k", at(14, 0), 0, 0).current.create_revision, 14);
     assert_eq!(tree.get(b"k", 12).unwrap().lease, 5);
 }
 
@@ -118,7 +118,7 @@ fn deleting_a_missing_key_changes_nothing() {
     let mut tree = KeyIndexTree::new();
     assert_eq!(tree.delete(b"k", at(2, 0)), None);
     assert_eq!((tree.keys(), tree.last_revision()), (0, Revision::ZERO));
-    tree.put(b"k", at(2, 0), 0);
+    tree.put(b"k", at(2, 0), 0, 0);
     assert!(tree.delete(b"k", at(3, 0)).is_some());
     assert_eq!(tree.delete(b"k", at(4, 0)), None);
     assert_eq!(tree.revisions(), 2);
@@ -128,17 +128,17 @@ fn deleting_a_missing_key_changes_nothing() {
 #[should_panic(expected = "is out of order")]
 fn out_of_order_change_panics() {
     let mut tree = KeyIndexTree::new();
-    tree.put(b"a", at(3, 1), 0);
-    tree.put(b"b", at(3, 1), 0);
+    tree.put(b"a", at(3, 1), 0, 0);
+    tree.put(b"b", at(3, 1), 0, 0);
 }
 
 #[test]
 fn put_returns_previous_and_current_lease() {
     let mut tree = KeyIndexTree::new();
-    tree.put(b"k", at(2, 0), 4);
-    let put = tree.put(b"k", at(3, 0), 5);
+    tree.put(b"k", at(2, 0), 4, 0);
+    let put = tree.put(b"k", at(3, 0), 5, 0);
     assert_eq!((put.previous.unwrap().lease, put.current.lease), (4, 5));
-    let put = tree.put(b"k", at(4, 0), 0);
+    let put = tree.put(b"k", at(4, 0), 0, 0);
     assert_eq!((put.previous.unwrap().lease, put.current.lease), (5, 0));
     assert_eq!(tree.delete(b"k", at(5, 0)).unwrap().lease, 0);
 }
@@ -220,7 +220,7 @@ fn enormous_keys_work() {
         key.push(number);
         key.extend(vec![0; usize::from(number) % 5]);
         let revision = at(2 + i64::from(number), 0);
-        tree.put(&key, revision, 0);
+        tree.put(&key, revision, 0, 0);
         model.put(&key, revision, 0);
     }
     check_invariants(&tree);
@@ -235,16 +235,16 @@ fn enormous_keys_work() {
 #[test]
 fn a_pin_sees_neither_later_changes_nor_prunings() {
     let mut writer = IndexWriter::new(KeyIndexTree::new(), 1);
-    writer.put(b"a", at(2, 0), 0);
-    writer.put(b"b", at(2, 1), 0);
+    writer.put(b"a", at(2, 0), 0, 0);
+    writer.put(b"b", at(2, 1), 0, 0);
     assert_eq!(writer.index().pin().get(b"a", NEWEST), None, "not published yet");
     assert!(writer.tree().get(b"a", NEWEST).is_some(), "the writer sees its own");
     writer.publish(2);
     let index = Arc::clone(writer.index());
     let before = index.pin();
-    writer.put(b"a", at(3, 0), 0);
+    writer.put(b"a", at(3, 0), 0, 0);
     writer.delete(b"b", at(3, 1));
-    writer.put(b"c", at(3, 2), 0);
+    writer.put(b"c", at(3, 2), 0, 0);
     writer.publish(3);
     writer.prune(b"a", 3, &mut Vec::new());
     writer.prune(b"b", 4, &mut Vec::new());
@@ -266,14 +266,14 @@ fn readers_outlive_the_writer_and_a_replacement() {
     let index = Arc::clone(writer.index());
     let old = index.pin();
     let mut tree = KeyIndexTree::new();
-    tree.put(b"new", at(2, 0), 0);
+    tree.put(b"new", at(2, 0), 0, 0);
     writer.replace(tree);
     assert_eq!(*index.pin().view(), 6);
     writer.publish(2);
     assert!(index.pin().get(b"new", NEWEST).is_some() && index.pin().get(b"k", 5).is_none());
     assert!(old.get(b"k", 5).is_some() && old.get(b"new", NEWEST).is_none());
-    writer.put(b"never published", at(3, 0), 0);
-    writer.put(b"new", at(4, 0), 0);
+    writer.put(b"never published", at(3, 0), 0, 0);
+    writer.put(b"new", at(4, 0), 0, 0);
     drop(writer);
     assert_eq!(index.pin().get(b"new", NEWEST).unwrap().revision, at(2, 0));
     assert_eq!(index.pin().count_all(b"", RangeEnd::Unbounded, NEWEST), 1);
@@ -334,11 +334,11 @@ fn a_node_that_has_lost_its_last_long_key_can_be_searched() {
     unsafe { separator.free() };
 
     let mut tree = KeyIndexTree::new();
-    tree.put(&key, at(2, 0), 0);
+    tree.put(&key, at(2, 0), 0, 0);
     tree.delete(&key, at(3, 0));
     tree.prune(&key, 4, &mut Vec::new());
     assert_eq!((tree.keys(), tree.get(&key, NEWEST)), (0, None));
-    assert_eq!(tree.put(&key, at(5, 0), 0).current.version, 1);
+    assert_eq!(tree.put(&key, at(5, 0), 0, 0).current.version, 1);
 }
 
 /// Enough keys for several levels, ordered so that batches hit old and new leaves, both full and not.

@@ -169,7 +169,7 @@ mod tests {
     fn write_all(tree: &mut KeyIndexTree) {
         for key in (0..KEYS).map(key) {
             tree.prefetch(&[&key, &key]);
-            tree.put(&key, Revision::new(tree.last_revision().main + 1, 0), 0);
+            tree.put(&key, Revision::new(tree.last_revision().main + 1, 0), 0, 0);
         }
     }
 
@@ -207,7 +207,7 @@ mod tests {
         let mut tree = KeyIndexTree::new();
         let empty = tree.bytes();
         for main in 1..=200 {
-            tree.put(b"key", Revision::new(main, 0), 0);
+            tree.put(b"key", Revision::new(main, 0), 0, 0);
         }
         let before = tree.bytes() - empty;
         tree.prune(b"key", 100, &mut Vec::new());

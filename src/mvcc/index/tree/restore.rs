@@ -40,7 +40,7 @@ impl KeyIndexTree {
             tree: self,
             cursor: None,
         };
-        for (revision, record, tombstone) in batch.sorted() {
+        for (revision, record, value_length, tombstone) in batch.sorted() {
             if revision.main <= compact_main {
                 loader.discard_key(record.key, removed);
                 if tombstone && revision.main < compact_main {
@@ -48,7 +48,9 @@ impl KeyIndexTree {
                     continue;
                 }
             }
-            loader.restore_record(revision, &record, tombstone)?;
+            let entry = loader.restore_record(revision, &record, tombstone)?;
+            // SAFETY: the entry is in the writer's tree.
+            unsafe { entry.set_value_length(value_length) };
         }
         loader.leave_leaf();
         self.last = last;
@@ -131,13 +133,13 @@ impl IndexBatchLoader<'_> {
         self.tree.retire_list(list);
     }
 
-    /// Restores a record that is newer than all other records of its key.
+    /// Restores a record that is newer than all other records of its key, and returns the key's entry.
     fn restore_record(
         &mut self,
         revision: Revision,
         record: &KeyValueView<'_>,
         tombstone: bool,
-    ) -> Result<(), RestoreError> {
+    ) -> Result<Entry, RestoreError> {
         let keys = &self.leaf(record.key).keys;
         let position = keys.search(record.key);
         let found = position.map(|at| keys.entries()[at]);
@@ -158,6 +160,7 @@ impl IndexBatchLoader<'_> {
                 if previous.is_none() != tombstone {
                     self.changed_leaf(record.key, revision.main).set_live(at, !tombstone);
                 }
+                Ok(entry)
             }
             (Err(at), _) | (_, Err(at)) => {
                 let origin = match tombstone {
@@ -172,9 +175,9 @@ impl IndexBatchLoader<'_> {
                     self.changed_leaf(record.key, revision.main)
                         .insert(at, entry, !tombstone);
                 }
+                Ok(entry)
             }
         }
-        Ok(())
     }
 }
 

@@ -95,6 +95,8 @@ struct TransportState {
     /// Senders that are not yet known as members but can be sent messages (etcd's "remotes").
     remotes: RefCell<BTreeMap<u64, Rc<Peer>>>,
     removed: RefCell<BTreeSet<u64>>,
+    /// Whether streams are refused to peers that do not advertise quotas.
+    requires_quotas: Cell<bool>,
     /// Holds incoming requests until the members are known.
     startup: StartupGate,
     /// Incoming connections.
@@ -237,6 +239,7 @@ impl Transport {
                 startup: StartupGate::default(),
                 served: Rc::default(),
                 body_bytes: Cell::new(0),
+                requires_quotas: Cell::new(false),
                 last_warnings: RefCell::default(),
                 warning_window: Cell::new(None),
                 removed_by: RefCell::default(),
@@ -298,6 +301,11 @@ impl Transport {
     fn find(&self, id: u64) -> Option<Rc<Peer>> {
         let learned = || self.inner.remotes.borrow().get(&id).cloned();
         self.inner.member(id).or_else(learned)
+    }
+
+    /// Sets whether peers that cannot enforce quotas are refused their streams, which gives them the reason.
+    pub fn require_quotas(&self, is_required: bool) {
+        self.inner.requires_quotas.set(is_required);
     }
 
     /// Sets the members (which may include this one) with their peer URLs, and the removed IDs. Closes the connections

@@ -11,7 +11,7 @@ use crate::peers::transport::identity::{PROGRESS_HINTS, PeerCompatibilityError, 
 use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::{validate, wire};
 use crate::reactor::serve::SocketStream;
-use crate::state::features::FeatureSet;
+use crate::state::features::{ClusterFeature, FeatureSet};
 use raft::eraftpb::{Message, MessageType};
 use std::cell::Cell;
 use std::io;
@@ -271,18 +271,18 @@ async fn stream(
     served.begin(&fields).await.ok()?;
     // The connection moves from the registry of incoming connections to that of its peer.
     registration.unregister();
-    let accepted = || {
-        header(request, field::ACCEPTS)
-            .unwrap_or_default()
-            .split(',')
-            .map(str::trim)
-    };
     if channel == PeerChannelKind::Message {
-        inner.sink.supports(peer.id, FeatureSet::from_names(accepted()));
+        inner.sink.supports(peer.id, FeatureSet::from_names(accepted(request)));
     }
-    let accepts_hints = accepted().any(|name| name == PROGRESS_HINTS);
+    let accepts_hints = accepted(request).any(|name| name == PROGRESS_HINTS);
     write::run(peer, channel, accepts_hints, served).await;
     None
+}
+
+/// The extensions of the protocol that a peer advertises.
+fn accepted(request: &Request) -> impl Iterator<Item = &str> {
+    let names = header(request, field::ACCEPTS).unwrap_or_default();
+    names.split(',').map(str::trim)
 }
 
 fn admit_stream(
@@ -318,6 +318,12 @@ fn admit_stream(
     if to != format!("{:x}", inner.local.member_id) {
         log_id_mismatch(inner, id, &truncated(to));
         return Err(ShortHttpResponse::error(412, "to field mismatch"));
+    }
+    let features = FeatureSet::from_names(accepted(request));
+    if inner.requires_quotas.get() && !features.contains(ClusterFeature::Quotas) {
+        inner.sink.supports(id, features);
+        let text = "this cluster has quotas; run a ringd that enforces them, or delete them";
+        return refuse(412, text, "rejected stream from remote peer because it cannot enforce quotas");
     }
     Ok((channel, peer))
 }

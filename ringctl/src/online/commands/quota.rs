@@ -1,0 +1,211 @@
+//! The `quota` commands, and the table of use against quota that `usage` shows too.
+
+use super::extension::{call_failure, is_json};
+use crate::columns::align;
+use crate::online::cli::CommandContext;
+use crate::online::failure::{Failure, Result};
+use crate::online::terminal;
+use ringd::config::values;
+use ringd::proto::keys::printable;
+use ringd::proto::ringdpb::{
+    self as pb, QuotaDeleteRequest, QuotaDeleteResponse, QuotaListRequest, QuotaListResponse, QuotaPrefixUsage,
+    QuotaSetRequest, QuotaSetResponse, QuotaStatus,
+};
+use ringd::state::prefix_quotas::Pattern;
+use ringd_client::{Bytes, Error, Method};
+use serde_json::{Value, json};
+
+pub const QUOTA_LIST: Method = Method::read("/ringdpb.Admin/QuotaList");
+
+#[derive(clap::Subcommand)]
+pub enum Quota {
+    /// Limits the live bytes or keys under a prefix
+    ///
+    /// A * stands for one path segment, and gives each match a quota of its own; quote it for the shell. Setting a
+    /// quota again replaces both of its limits.
+    #[command(override_usage = "<prefix>")]
+    Set {
+        /// Maximum size of the keys and values, such as 500MiB; M, Mi and MiB are powers of 1024, MB is one of 1000
+        #[arg(long)]
+        bytes: Option<String>,
+        /// Maximum number of keys
+        #[arg(long)]
+        keys: Option<String>,
+    },
+    /// Lists the quotas and their use
+    #[command(override_usage = "[prefix]")]
+    List {
+        /// Maximum prefixes shown; the fullest come first
+        #[arg(long, default_value = "100")]
+        limit: u64,
+    },
+    /// Deletes a quota, but none of its keys
+    #[command(override_usage = "<prefix>")]
+    Delete,
+}
+
+impl Quota {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
+        let is_json = is_json(invocation)?;
+        let (text, json) = match self {
+            Quota::Set { bytes, keys } => set(invocation, bytes.as_deref(), keys.as_deref()).await?,
+            Quota::List { limit } => list(invocation, *limit).await?,
+            Quota::Delete => {
+                let request = QuotaDeleteRequest {
+                    prefix: prefix_operand(invocation, "delete")?,
+                };
+                let (client, _) = invocation.connect().await?;
+                let deleted = client.unary(Method::write("/ringdpb.Admin/QuotaDelete"), &request);
+                let _: QuotaDeleteResponse = deleted.await.map_err(failure)?;
+                let prefix = printable(&request.prefix);
+                (format!("Quota of {prefix} deleted"), json!({ "quota": prefix }))
+            }
+        };
+        terminal::write_line(if is_json { json.to_string() } else { text })
+    }
+}
+
+fn failure(error: Error) -> Failure {
+    call_failure(error, "quotas need this release of ringd on every member")
+}
+
+fn prefix_operand(invocation: &CommandContext, command: &str) -> Result<Bytes> {
+    let [prefix] = &invocation.operands.values[..] else {
+        let message = format!("quota {command} takes one prefix; quote it if it has a *");
+        return Err(Failure::bad_arguments(message));
+    };
+    let pattern = Pattern::parse(prefix).map_err(|error| Failure::bad_arguments(error.to_string()))?;
+    Ok(pattern.text().clone())
+}
+
+/// The value of a limit's flag; 0, which is no limit, if the flag is absent.
+fn limit(flag: &str, text: Option<&str>, parse: fn(&str) -> std::result::Result<u64, String>) -> Result<u64> {
+    match text.map(parse) {
+        None => Ok(0),
+        Some(Ok(0)) => Err(Failure::bad_arguments(format!("--{flag} must be at least 1; omit it for no limit"))),
+        Some(parsed) => parsed.map_err(|error| Failure::bad_arguments(format!("--{flag}: {error}"))),
+    }
+}
+
+async fn set(invocation: &CommandContext, bytes: Option<&str>, keys: Option<&str>) -> Result<(String, Value)> {
+    let count = |text: &str| {
+        let parsed = text.replace('_', "").parse();
+        parsed.map_err(|_| format!("{text:?} is not a whole number such as 100000"))
+    };
+    let quota = pb::Quota {
+        prefix: prefix_operand(invocation, "set")?,
+        max_bytes: limit("bytes", bytes, values::bytes)?,
+        max_keys: limit("keys", keys, count)?,
+    };
+    let limits = match (quota.max_bytes, quota.max_keys) {
+        (0, 0) => return Err(Failure::bad_arguments("quota set needs --bytes, --keys or both")),
+        (bytes, 0) => format!("{}, any number of keys", size(bytes)),
+        (0, keys) => format!("any size, {keys} keys"),
+        (bytes, keys) => format!("{}, {keys} keys", size(bytes)),
+    };
+    let output = (format!("Quota of {} set: {limits}", printable(&quota.prefix)), limits_json(&quota));
+    let (client, _) = invocation.connect().await?;
+    let request = QuotaSetRequest { quota: Some(quota) };
+    let set = client.unary(Method::write("/ringdpb.Admin/QuotaSet"), &request);
+    let _: QuotaSetResponse = set.await.map_err(failure)?;
+    Ok(output)
+}
+
+async fn list(invocation: &CommandContext, limit: u64) -> Result<(String, Value)> {
+    let prefix = match &invocation.operands.values[..] {
+        [] => Bytes::new(),
+        // The matches of a `*` all begin with the part before it.
+        [prefix] => prefix.slice(..prefix.iter().position(|byte| *byte == b'*').unwrap_or(prefix.len())),
+        _ => return Err(Failure::bad_arguments("quota list takes at most one prefix")),
+    };
+    let request = QuotaListRequest {
+        prefix,
+        limit: limit.try_into().unwrap_or(u32::MAX),
+        linearizable: true,
+    };
+    let (client, _) = invocation.connect().await?;
+    let response: QuotaListResponse = client.unary(QUOTA_LIST, &request).await.map_err(failure)?;
+    let members = response.unsupported_members.iter().map(|id| format!("{id:x}"));
+    let members = Vec::from_iter(members);
+    for id in members.iter().filter(|_| !response.quotas.is_empty()) {
+        stderr_line!(
+            "Member {id} is kept out of the cluster: it runs etcd or an older ringd, which cannot enforce quotas. Run \
+             this release of ringd there, remove the member, or delete all quotas."
+        );
+    }
+    let quotas = overlapping(response.quotas, &request.prefix);
+    let text = table(&quotas).unwrap_or_else(|| "No quotas".to_string());
+    Ok((text, json!({ "quotas": json(&quotas), "unsupported_members": members })))
+}
+
+/// The quotas that may limit keys under `prefix`.
+pub fn overlapping(mut quotas: Vec<QuotaStatus>, prefix: &[u8]) -> Vec<QuotaStatus> {
+    quotas.retain(|status| {
+        let pattern = status.quota.as_ref().and_then(|quota| Pattern::parse(&quota.prefix).ok());
+        status.prefixes > 0 || pattern.is_some_and(|pattern| pattern.head().starts_with(prefix))
+    });
+    quotas
+}
+
+/// A size in powers of 1024, the units in which quotas are usually set.
+fn size(bytes: u64) -> String {
+    let power = bytes.max(1).ilog(1024);
+    let unit = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"][power as usize];
+    let number = format!("{:.1}", bytes as f64 / 1024f64.powi(power as i32));
+    format!("{} {unit}", number.trim_end_matches(".0"))
+}
+
+fn row(name: String, quota: &pb::Quota, usage: Option<&QuotaPrefixUsage>) -> Vec<String> {
+    let none = || "-".to_string();
+    let limit = |max: u64, format: fn(u64) -> String| if max == 0 { none() } else { format(max) };
+    let share = |used: u64, max: u64| if max == 0 { 0.0 } else { used as f64 / max as f64 };
+    let fullness = |usage: &QuotaPrefixUsage| share(usage.bytes, quota.max_bytes).max(share(usage.keys, quota.max_keys));
+    vec![
+        name,
+        usage.map_or_else(none, |usage| size(usage.bytes)),
+        limit(quota.max_bytes, size),
+        usage.map_or_else(none, |usage| usage.keys.to_string()),
+        limit(quota.max_keys, |keys| keys.to_string()),
+        usage.map_or_else(none, |usage| format!("{:.1}%", 100.0 * fullness(usage))),
+    ]
+}
+
+/// One line for each quota, and below a quota with a `*` one for each listed match. `None` without quotas.
+pub fn table(quotas: &[QuotaStatus]) -> Option<String> {
+    let titles = ["QUOTA", "BYTES", "MAX BYTES", "KEYS", "MAX KEYS", "USED"];
+    let mut rows = vec![titles.map(String::from).to_vec()];
+    let mut omitted = 0;
+    for status in quotas {
+        let quota = status.quota.clone().unwrap_or_default();
+        let has_wildcard = quota.prefix.contains(&b'*');
+        let own = status.fullest.first().filter(|_| !has_wildcard);
+        rows.push(row(printable(&quota.prefix), &quota, own));
+        let matches = status.fullest.iter().filter(|_| has_wildcard);
+        rows.extend(matches.map(|usage| row(format!("  {}", printable(&usage.prefix)), &quota, Some(usage))));
+        omitted += status.prefixes.saturating_sub(status.fullest.len() as u64);
+    }
+    let mut lines = align(&rows, None);
+    lines.extend((omitted > 0).then(|| format!("Emptier prefixes not shown: {omitted}. Name a prefix or raise --limit.")));
+    (!quotas.is_empty()).then(|| lines.join("\n"))
+}
+
+fn limits_json(quota: &pb::Quota) -> Value {
+    json!({
+        "quota": printable(&quota.prefix),
+        "max_bytes": (quota.max_bytes > 0).then_some(quota.max_bytes),
+        "max_keys": (quota.max_keys > 0).then_some(quota.max_keys),
+    })
+}
+
+pub fn json(quotas: &[QuotaStatus]) -> Value {
+    let usage = |usage: &QuotaPrefixUsage| {
+        json!({ "prefix": printable(&usage.prefix), "bytes": usage.bytes, "keys": usage.keys })
+    };
+    let status = |status: &QuotaStatus| {
+        let mut object = limits_json(&status.quota.clone().unwrap_or_default());
+        object["prefixes"] = status.prefixes.into();
+        object["fullest"] = status.fullest.iter().map(usage).collect();
+        object
+    };
+    quotas.iter().map(status).collect()
+}

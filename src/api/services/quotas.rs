@@ -1,0 +1,74 @@
+//! The calls of `ringdpb.Admin` that set, delete and list the quotas by prefix.
+
+use crate::api::core::Context;
+use crate::api::error;
+use crate::api::method::Method;
+use crate::grpc::{Code, Status};
+use crate::limits::quotas::QUOTA_LIST_PREFIXES_MAX;
+use crate::log_core::mailbox::rpc;
+use crate::proto::etcdserverpb::ResponseHeader;
+use crate::proto::keys::printable;
+use crate::proto::ringdpb::{
+    Quota, QuotaDeleteRequest, QuotaDeleteResponse, QuotaListRequest, QuotaListResponse, QuotaSetRequest,
+    QuotaSetResponse,
+};
+use crate::state::prefix_quotas::{self, Pattern, QuotaChangeError};
+use bytes::Bytes;
+
+fn refusal(error: impl Into<QuotaChangeError>) -> Status {
+    error::status(&error.into().into())
+}
+
+/// Proposes a quota, or its deletion if it has no limit.
+async fn change(cx: &Context, quota: Quota) -> Result<Option<ResponseHeader>, Status> {
+    Pattern::parse(&quota.prefix).map_err(refusal)?;
+    // The members and quotas below must be current.
+    cx.confirm_permission().await?;
+    let within = Bytes::new();
+    let report = cx.query(rpc::Quotas { within, limit: 0 }).await?;
+    // Apply makes the same decisions. These spare the log an entry, and know more about the member at fault.
+    if report.quotas.is_empty() {
+        if quota.max_bytes == 0 && quota.max_keys == 0 {
+            return Err(refusal(QuotaChangeError::NotFound(printable(&quota.prefix))));
+        }
+        if let Some(id) = report.unsupported.first() {
+            return Err(refusal(QuotaChangeError::Unsupported(*id)));
+        }
+    }
+    let (header, _) = cx.propose(prefix_quotas::entry(Some(quota), report.supporters), 0).await?;
+    Ok(Some(header))
+}
+
+pub(super) async fn set(cx: &Context, request: QuotaSetRequest) -> Result<QuotaSetResponse, Status> {
+    let quota = request.quota.filter(|quota| quota.max_bytes > 0 || quota.max_keys > 0);
+    let no_limit = || Status::new(Code::InvalidArgument, "a quota must limit the bytes, the keys or both");
+    let header = change(cx, quota.ok_or_else(no_limit)?).await?;
+    Ok(QuotaSetResponse { header })
+}
+
+pub(super) async fn delete(cx: &Context, request: QuotaDeleteRequest) -> Result<QuotaDeleteResponse, Status> {
+    let quota = Quota {
+        prefix: request.prefix,
+        ..Quota::default()
+    };
+    let header = change(cx, quota).await?;
+    Ok(QuotaDeleteResponse { header })
+}
+
+pub(super) async fn list(cx: &Context, request: QuotaListRequest) -> Result<QuotaListResponse, Status> {
+    if request.linearizable {
+        cx.read_index().await?;
+        cx.authorize(Method::QuotaList.permission())?;
+    }
+    let limit = match request.limit as usize {
+        0 => QUOTA_LIST_PREFIXES_MAX,
+        limit => limit.min(QUOTA_LIST_PREFIXES_MAX),
+    };
+    let within = request.prefix;
+    let report = cx.query(rpc::Quotas { within, limit }).await?;
+    Ok(QuotaListResponse {
+        header: Some(cx.header()),
+        quotas: report.quotas,
+        unsupported_members: report.unsupported,
+    })
+}

@@ -1,0 +1,71 @@
+//! Connects the quotas by prefix to apply: the entry that changes them, and the checks of writes.
+
+use crate::proto::etcdserverpb::{InternalQuotaRequest, InternalRaftRequest, PutRequest};
+use crate::state::State;
+use crate::state::error::StateError;
+use crate::state::plan::{InheritedPutFields, TxnStep, value_of};
+use crate::state::prefix_quotas::{PlannedWrite, QuotaChangeError, QuotaCount};
+
+impl State {
+    /// Applies a change of the quotas at `index`. The keys of a new quota remain to be counted.
+    pub(super) fn change_quotas(
+        &mut self,
+        request: &InternalRaftRequest,
+        change: &InternalQuotaRequest,
+        index: u64,
+    ) -> Result<Option<QuotaCount>, StateError> {
+        if let Some(permissions) = self.accounts.permissions().filter(|_| change.quota.is_some()) {
+            permissions.proposer(request).may_administer()?;
+        }
+        let mut ids = self.members.iter().map(|member| member.id);
+        let unconfirmed = ids.find(|id| !change.supporters.contains(id));
+        drop(ids);
+        let count = match (&change.quota, unconfirmed) {
+            (None, _) => None,
+            (Some(quota), _) if quota.max_bytes == 0 && quota.max_keys == 0 => {
+                self.quotas.delete(&quota.prefix, index)?;
+                None
+            }
+            // Once there are quotas, such a member is kept out of the cluster instead.
+            (Some(_), Some(id)) if self.quotas.is_empty() => return Err(QuotaChangeError::Unconfirmed(id).into()),
+            (Some(quota), _) => self.quotas.set(quota)?,
+        };
+        let supporters = (!self.quotas.is_empty()).then_some(&change.supporters[..]);
+        self.members.set_quota_support(supporters);
+        Ok(count)
+    }
+
+    /// Checks a put that is the only write of its entry against the quotas.
+    #[inline]
+    pub(super) fn admit_put(
+        &mut self,
+        put: &PutRequest,
+        inherited: Option<&InheritedPutFields>,
+    ) -> Result<(), StateError> {
+        if self.quotas.is_empty() {
+            return Ok(());
+        }
+        let put = (&put.key[..], value_of(put, inherited).len());
+        Ok(self.quotas.admit_put(self.index.tree(), put).map_err(Box::new)?)
+    }
+
+    /// Checks a planned transaction against the quotas.
+    pub(super) fn admit_steps(&mut self, steps: Vec<TxnStep>) -> Result<Vec<TxnStep>, StateError> {
+        if self.quotas.is_empty() {
+            return Ok(steps);
+        }
+        let writes = steps.iter().filter_map(|step| match step {
+            TxnStep::Put { request, inherited } => Some(PlannedWrite::Put {
+                key: &request.key,
+                value_length: value_of(request, inherited.as_ref()).len(),
+            }),
+            TxnStep::Delete(request) => Some(PlannedWrite::Delete {
+                key: &request.key,
+                range_end: &request.range_end,
+            }),
+            _ => None,
+        });
+        self.quotas.admit_txn(self.index.tree(), writes).map_err(Box::new)?;
+        Ok(steps)
+    }
+}

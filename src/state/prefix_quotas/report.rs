@@ -1,0 +1,57 @@
+//! Lists the quotas and their fullest prefixes, for `QuotaList` and the metrics.
+
+use super::{PrefixQuotas, TrackedQuota, Usage};
+use crate::limits::quotas::QUOTA_PREFIX_BYTES_MAX;
+use crate::proto::keys::truncated;
+use crate::proto::ringdpb::{QuotaPrefixUsage, QuotaStatus};
+use bytes::Bytes;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+impl TrackedQuota {
+    /// The used share of the tighter limit, in a form that orders as the share does.
+    fn fullness(&self, usage: Usage) -> u64 {
+        let share = |used: u64, max: u64| if max == 0 { 0.0 } else { used as f64 / max as f64 };
+        let shares = [share(usage.bytes, self.max_bytes), share(usage.keys, self.max_keys)];
+        shares[0].max(shares[1]).to_bits()
+    }
+}
+
+impl PrefixQuotas {
+    /// Every quota, with the usage of the `limit` fullest prefixes among all that overlap `within`, fullest first.
+    pub fn report(&self, within: &[u8], limit: usize) -> Vec<QuotaStatus> {
+        let mut statuses = Vec::with_capacity(self.quotas.len());
+        // The top of the heap is the emptiest prefix.
+        let mut fullest = BinaryHeap::new();
+        for (position, quota) in self.quotas.iter().enumerate() {
+            let unused = (!quota.pattern.has_wildcard() && quota.usage.is_empty())
+                .then(|| (&quota.pattern.text()[..], Usage::default()));
+            let used = quota.usage.iter().map(|(prefix, usage)| (&prefix[..], *usage));
+            let mut prefixes = 0;
+            for (prefix, usage) in used.chain(unused) {
+                if !(prefix.starts_with(within) || within.starts_with(prefix)) || self.is_overridden(quota, prefix) {
+                    continue;
+                }
+                prefixes += 1;
+                let row = (Reverse(quota.fullness(usage)), position, prefix);
+                if fullest.len() < limit {
+                    fullest.push(row);
+                } else if let Some(mut emptiest) = fullest.peek_mut().filter(|emptiest| row < **emptiest) {
+                    *emptiest = row;
+                }
+            }
+            statuses.push(QuotaStatus {
+                quota: Some(quota.message()),
+                prefixes,
+                fullest: Vec::new(),
+                refusals: quota.refusals,
+            });
+        }
+        for (_, position, prefix) in fullest.into_sorted_vec() {
+            let Usage { bytes, keys } = self.quotas[position].usage_of(prefix);
+            let prefix = Bytes::copy_from_slice(truncated(prefix, QUOTA_PREFIX_BYTES_MAX));
+            (statuses[position].fullest).push(QuotaPrefixUsage { prefix, bytes, keys });
+        }
+        statuses
+    }
+}

@@ -1,0 +1,81 @@
+//! The quotas' rows in the page file's `Meta` tree. `docs/pages.md` describes them.
+
+use super::{Pattern, PrefixQuotas, TrackedQuota};
+use crate::limits::quotas::{QUOTA_COUNT_KEYS, QUOTA_KEY_GROWTH_BYTES, QUOTAS_MAX};
+use crate::mvcc::index::KeyIndexTree;
+use crate::mvcc::revision::Revision;
+use crate::proto::etcdserverpb::StoredQuotas;
+use crate::proto::ringdpb::Quota;
+use crate::state::backend::names::{QUOTA_GROWTH, QUOTAS, QUOTAS_ENDED};
+use prost::Message;
+
+/// Decodes and validates the value of [`QUOTAS`].
+pub fn decode_quotas(value: &[u8]) -> Result<Vec<Quota>, &'static str> {
+    let quotas = StoredQuotas::decode(value).map_err(|_| "an invalid list of quotas")?;
+    let is_valid = |quota: &Quota| Pattern::parse(&quota.prefix).is_ok();
+    match (1..=QUOTAS_MAX).contains(&quotas.quotas.len()) && quotas.quotas.iter().all(is_valid) {
+        true => Ok(quotas.quotas),
+        false => Err("an invalid quota"),
+    }
+}
+
+/// Decodes a row whose key begins with [`QUOTA_GROWTH`].
+pub fn decode_growth(key: &[u8], value: &[u8]) -> Result<(Revision, u32), &'static str> {
+    let revision = key.strip_prefix(QUOTA_GROWTH).and_then(Revision::from_bytes);
+    match (revision, value.try_into().map(u32::from_be_bytes)) {
+        (Some((revision, false)), Ok(bytes @ 1..=QUOTA_KEY_GROWTH_BYTES)) => Ok((revision, bytes)),
+        _ => Err("an invalid growth of a key over its quota"),
+    }
+}
+
+impl PrefixQuotas {
+    /// The rows that changed since the last call; `None` deletes one.
+    pub(in crate::state) fn take_changes(&mut self) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
+        let mut rows = Vec::new();
+        if std::mem::take(&mut self.has_changed) {
+            let quotas = self.quotas.iter().map(TrackedQuota::message).collect();
+            let value = (!self.is_empty()).then(|| StoredQuotas { quotas }.encode_to_vec());
+            rows.push((QUOTAS.to_vec(), value));
+            rows.push((QUOTAS_ENDED.to_vec(), Some(self.ended_at.to_be_bytes().to_vec())));
+        }
+        for revision in std::mem::take(&mut self.changed_growth) {
+            let (bytes, length) = revision.to_bytes(false);
+            let value = self.growth.get(&revision).map(|used| used.to_be_bytes().to_vec());
+            rows.push(([QUOTA_GROWTH, &bytes[..length]].concat(), value));
+        }
+        rows
+    }
+
+    /// Restores a row of the `Meta` tree, if it belongs to the quotas.
+    pub(in crate::state) fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
+        if key == QUOTAS {
+            for quota in decode_quotas(value)? {
+                self.set(&quota).map_err(|_| "an invalid quota")?;
+            }
+            self.has_changed = false;
+        } else if key == QUOTAS_ENDED {
+            self.ended_at = u64::from_be_bytes(value.try_into().map_err(|_| "an invalid log index")?);
+        } else if key.starts_with(QUOTA_GROWTH) {
+            self.growth.extend([decode_growth(key, value)?]);
+        }
+        Ok(())
+    }
+
+    /// Counts the usage of all quotas, after the rows and the index are restored. Each key is visited at most once.
+    pub(in crate::state) fn restored(&mut self, keys: &KeyIndexTree) {
+        if self.is_empty() {
+            self.forget_growth();
+        }
+        let outermost = self.quotas.iter().filter(|quota| quota.parent.is_none());
+        for head in Vec::from_iter(outermost.map(|quota| quota.pattern.head().to_vec())) {
+            let mut next = Some(head.clone());
+            while let Some(start) = next.filter(|start| start.starts_with(&head)) {
+                next = keys.walk_value_lengths(&start, QUOTA_COUNT_KEYS, |key, length| {
+                    if key.starts_with(&head) {
+                        self.count(key, None, Some(length));
+                    }
+                });
+            }
+        }
+    }
+}
