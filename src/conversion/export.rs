@@ -56,7 +56,8 @@ pub fn export<D: Disk>(
     if let Some(cluster) = cluster.filter(|cluster| *cluster > target) {
         return Err(ConversionError::VersionTooNew { path, cluster, target });
     }
-    let warnings = check_quotas(exporter.meta(names::QUOTAS)?.is_some(), &log).map_err(|problem| invalid(&path, problem))?;
+    let warnings =
+        check_quotas(exporter.meta(names::QUOTAS)?.is_some(), &log).map_err(|problem| invalid(&path, problem))?;
     let length = exporter.measure()?;
     directories.check_space(length, log.entry_bytes())?;
     // Only the guard keeps etcd out while the files are exchanged.
@@ -91,12 +92,16 @@ pub fn export<D: Disk>(
 fn check_quotas(has_quotas: bool, log: &RaftLog) -> Result<Vec<String>, &'static str> {
     let members = (log.start.conf_state.as_ref()).map_or(0, |state| state.voters.len() + state.learners.len());
     if has_quotas && members > 1 {
-        return Err("the cluster has quotas, which etcd cannot enforce; start this member again, and delete them \
-                    (`ringctl quota delete`) before the export");
+        return Err(
+            "the cluster has quotas, which etcd cannot enforce; start this member again, and delete them \
+                    (`ringctl quota delete`) before the export",
+        );
     }
     if has_quotas && !log.entries.is_empty() || log.requests().any(|request| request.prefix_quota.is_some()) {
-        return Err("the WAL may end with writes that a quota has refused, which etcd would accept; start ringd on \
-                    this directory, and stop it with SIGTERM before the export");
+        return Err(
+            "the WAL may end with writes that a quota has refused, which etcd would accept; start ringd on \
+                    this directory, and stop it with SIGTERM before the export",
+        );
     }
     let warning = "the quotas by prefix end with this export: etcd ignores them, and an import drops them";
     Ok(Vec::from_iter(has_quotas.then(|| warning.to_string())))

@@ -79,7 +79,10 @@ mod tests {
 
     #[test]
     fn json_lists_names_and_ignores_those_of_later_releases() {
-        assert_eq!(serde_json::to_string(&FeatureSet::ALL).unwrap(), r#"["failover","quotas"]"#);
+        assert_eq!(
+            serde_json::to_string(&FeatureSet::ALL).unwrap(),
+            r#"["failover","quotas"]"#
+        );
         let read = |json| serde_json::from_str::<FeatureSet>(json).unwrap();
         assert_eq!(read(r#"["quotas","later","failover"]"#), FeatureSet::ALL);
         assert_eq!(read(r#"["later"]"#), FeatureSet::NONE);

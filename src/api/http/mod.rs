@@ -195,7 +195,9 @@ async fn query_and_respond(connections: Connections<ApiCore>, mut pending: HttpR
     let has_quotas = |status: &MemberStatus| status.members.iter().any(|member| member.quotas.is_some());
     if matches!(pending.endpoint, StatusEndpoint::Metrics) && status.as_deref().is_ok_and(has_quotas) {
         let (within, limit) = (Default::default(), QUOTA_METRICS_PREFIXES_MAX);
-        pending.quotas = query(&connections, rpc::Quotas { within, limit }).await.unwrap_or_default();
+        pending.quotas = query(&connections, rpc::Quotas { within, limit })
+            .await
+            .unwrap_or_default();
     }
     connections.with(|core, net| pending.respond(core, net, status.as_deref(), read_index_error.as_ref()));
 }

@@ -35,7 +35,9 @@ async fn change(cx: &Context, quota: Quota) -> Result<Option<ResponseHeader>, St
             return Err(refusal(QuotaChangeError::Unsupported(*id)));
         }
     }
-    let (header, _) = cx.propose(prefix_quotas::entry(Some(quota), report.supporters), 0).await?;
+    let (header, _) = cx
+        .propose(prefix_quotas::entry(Some(quota), report.supporters), 0)
+        .await?;
     Ok(Some(header))
 }
 

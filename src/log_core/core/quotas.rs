@@ -87,7 +87,9 @@ impl LogCore {
         let own = self.member_id();
         let supports = |id: &u64| match *id == own {
             true => self.features.has(ClusterFeature::Quotas),
-            false => self.features.supports(*id, ClusterFeature::Quotas) == Some(true) && self.connected.is_connected(*id),
+            false => {
+                self.features.supports(*id, ClusterFeature::Quotas) == Some(true) && self.connected.is_connected(*id)
+            }
         };
         let ids = self.state.members().iter().map(|member| member.id);
         ids.filter(supports).collect()
@@ -127,7 +129,8 @@ impl LogCore {
         let mut known = supporters.iter().filter_map(|id| self.state.members().get(*id));
         let is_any_new = known.any(|member| member.quotas != Some(QuotaSupport::Confirmed));
         if is_any_new && self.leadership.is_established_leader() && !self.shutdown.has_begun() {
-            self.proposals.add_leader_only(prefix_quotas::entry(None, supporters), now);
+            self.proposals
+                .add_leader_only(prefix_quotas::entry(None, supporters), now);
             self.quota_gate.next_check = now + FEATURE_REPAIR_TICKS * self.ticker.interval();
         }
     }

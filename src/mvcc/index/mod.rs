@@ -17,7 +17,7 @@
 //!
 //! With n keys: `get`, `put`, `delete`, `prune` O(log n); `range` O(log n) and a step per key; `count` O(log n) at the
 //! newest revision, at older ones O(log n) and a step per key in leaves where keys were created or deleted since.
-//! A key with one revision takes about 90 bytes plus its own length, measured at a million keys: 16 for the entry, 24
+//! A key with one revision takes about 95 bytes plus its own length, measured at a million keys: 16 for the entry, 24
 //! for the list, 18 to 26 in its leaf, and the rest is allocator rounding. Each further revision takes 16 bytes, or 24
 //! if the key ever had a lease, and a full list grows by half, or by at least two revisions. `bytes` reports the actual
 //! usage. Replaced memory and views return to the writer when their readers are gone, and are freed in bounded steps

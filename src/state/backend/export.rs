@@ -253,7 +253,9 @@ impl EtcdDbExporter {
         for (key, value) in fixed {
             self.pass.put(&key, &value)?;
         }
-        let tree = |tree, belongs: fn(&[u8], &[u8]) -> bool| UnexportedBucketRows::Tree(MetadataTreeScan::new(tree, b""), belongs);
+        let tree = |tree, belongs: fn(&[u8], &[u8]) -> bool| {
+            UnexportedBucketRows::Tree(MetadataTreeScan::new(tree, b""), belongs)
+        };
         self.position.rows = Some(match name {
             names::ALARM => tree(TreeId::Alarms, |_, _| true),
             names::AUTH_ROLES => tree(TreeId::Roles, |_, _| true),

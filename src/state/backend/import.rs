@@ -410,7 +410,8 @@ impl PageFileBuilder {
         meta.insert(names::QUOTAS.to_vec(), Some(quotas));
         for member in self.metadata.new_members.take().unwrap_or_default() {
             let quotas = Some(QuotaSupport::Unknown);
-            self.batch.put(TreeId::Members, &Row::Member(Member { quotas, ..member }));
+            self.batch
+                .put(TreeId::Members, &Row::Member(Member { quotas, ..member }));
         }
     }
 

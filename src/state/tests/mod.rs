@@ -3,6 +3,7 @@
 mod compaction_hashes;
 mod harness;
 mod model;
+mod prefix_quotas;
 mod random;
 mod requests;
 mod rules_kv;

@@ -75,6 +75,8 @@ fn leader_changes_and_member_loss_fire_alerts() {
     let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &flags);
     cluster.bootstrap();
     cluster.wait();
+    // And some need a quota.
+    crate::prefix_quotas::ringctl(&cluster.members[0], "quota set key/ --bytes 1GiB --keys 1000").expect(0, &[]);
     block_on(async {
         expect(&cluster.members, &[], async || {
             for member in &cluster.members {

@@ -37,6 +37,7 @@ mod peer_revocation;
 mod peer_transport;
 mod peers;
 mod physical_compaction;
+mod prefix_quotas;
 mod promotion;
 mod quiet_start;
 mod quota;

@@ -2,8 +2,11 @@
 //!
 //! It keeps the entire history and scans it. It shares no logic with the code under test, only the `Revision` type.
 
+pub mod quotas;
+
 use crc32c::crc32c_append;
 use prost::Message;
+use quotas::{QuotaModel, ValueLengths};
 use ringd::mvcc::revision::Revision;
 use ringd::proto::mvccpb::KeyValue;
 use std::collections::{BTreeMap, BTreeSet};
@@ -154,6 +157,7 @@ pub struct ReferenceKvStore {
     /// The members whose NOSPACE alarm is raised.
     alarms: BTreeSet<u64>,
     bytes: u64,
+    quotas: QuotaModel,
 }
 
 impl Default for ReferenceKvStore {
@@ -167,6 +171,7 @@ impl Default for ReferenceKvStore {
             compact_revision: -1,
             alarms: BTreeSet::new(),
             bytes: 0,
+            quotas: QuotaModel::default(),
         }
     }
 }
@@ -190,6 +195,39 @@ impl ReferenceKvStore {
     /// The members whose NOSPACE alarm is raised.
     pub fn alarms(&self) -> &BTreeSet<u64> {
         &self.alarms
+    }
+
+    /// The quotas by prefix.
+    pub fn quotas(&self) -> &QuotaModel {
+        &self.quotas
+    }
+
+    pub fn quotas_mut(&mut self) -> &mut QuotaModel {
+        &mut self.quotas
+    }
+
+    pub fn value_lengths(&self) -> ValueLengths {
+        let live = self.live.iter();
+        live.map(|(key, record)| (key.clone(), record.value.len() as i64))
+            .collect()
+    }
+
+    /// Whether the quotas by prefix allow these operations.
+    fn admit(&mut self, ops: &[Op]) -> bool {
+        if self.quotas.limits.is_empty() {
+            return true;
+        }
+        let before = self.value_lengths();
+        let mut after = before.clone();
+        for op in ops {
+            match op {
+                Op::Put(put) => drop(after.insert(put.key.clone(), put.value.len() as i64)),
+                Op::Delete { key, end: None } => drop(after.remove(key)),
+                Op::Delete { key, end: Some(end) } => after.retain(|other, _| !(key..end).contains(&other)),
+                _ => {}
+            }
+        }
+        self.quotas.admit(&before, &after)
     }
 
     /// All keys ever written.
@@ -281,9 +319,10 @@ impl ReferenceKvStore {
         let (is_ok, detail, previous) = match op {
             _ if self.is_full() && op.uses_quota() => (false, 0, None),
             Op::Put(put) if put.lease != 0 && !self.leases.contains_key(&put.lease) => (false, 0, None),
+            Op::Put(_) if !self.admit(std::slice::from_ref(op)) => (false, 0, None),
             Op::Put(put) => {
                 let previous = self.live.get(&put.key).map(|record| record.revision);
-                self.put(put, main, &mut sub);
+                self.put(put, main, &mut sub, true);
                 (true, 0, previous)
             }
             Op::Delete { key, end } => (true, self.delete(key, end.as_deref(), main, &mut sub), None),
@@ -295,11 +334,14 @@ impl ReferenceKvStore {
             } => {
                 let holds = self.holds(key, condition);
                 let branch = if holds { then } else { otherwise };
-                let is_readable = branch.iter().all(|op| self.is_readable(op));
-                for op in branch.iter().filter(|_| is_readable) {
-                    self.run_in_txn(op, main, &mut sub, &mut found);
+                let is_ok = branch.iter().all(|op| self.is_readable(op)) && self.admit(branch);
+                for op in branch.iter().filter(|_| is_ok) {
+                    match op {
+                        Op::Put(put) => self.put(put, main, &mut sub, holds && branch.len() == 1),
+                        _ => self.run_in_txn(op, main, &mut sub, &mut found),
+                    }
                 }
-                (is_readable, i64::from(is_readable && holds), None)
+                (is_ok, i64::from(is_ok && holds), None)
             }
             Op::Get { .. } => unreachable!("{op:?} outside of a transaction"),
             Op::Alarm { member } => {
@@ -341,7 +383,6 @@ impl ReferenceKvStore {
 
     fn run_in_txn(&mut self, op: &Op, main: i64, sub: &mut u32, found: &mut Vec<Vec<Revision>>) {
         match op {
-            Op::Put(put) => self.put(put, main, sub),
             Op::Delete { key, end } => drop(self.delete(key, end.as_deref(), main, sub)),
             Op::Get { key, end, revision } => {
                 let at_main = if *revision == 0 { main } else { *revision };
@@ -376,7 +417,7 @@ impl ReferenceKvStore {
         true
     }
 
-    fn put(&mut self, put: &Put, main: i64, sub: &mut u32) {
+    fn put(&mut self, put: &Put, main: i64, sub: &mut u32, is_only_write: bool) {
         let before = self.live.get(&put.key).cloned();
         let revision = Revision::new(main, *sub);
         *sub += 1;
@@ -395,6 +436,10 @@ impl ReferenceKvStore {
         });
         self.live.insert(put.key.clone(), record.clone());
         self.append(record);
+        if !self.quotas.limits.is_empty() {
+            let (old, after) = (before.map(|before| before.value.len() as i64), self.value_lengths());
+            self.quotas.put(&put.key, old, &after, is_only_write);
+        }
     }
 
     fn append(&mut self, record: Arc<ModelKeyVersion>) {

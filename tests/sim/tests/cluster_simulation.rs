@@ -8,7 +8,7 @@ use ringd::consensus::node::FailoverBug;
 use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use ringd_sim::cluster::{
     ClusterRunStats, InjectedClusterBug, SimulationFailure, run, run_failovers, run_swarm, run_with_autopilot,
-    run_with_small_index,
+    run_with_quotas, run_with_small_index,
 };
 use ringd_sim::driver::{self, DefaultSeeds, SimulationSuite};
 use std::time::Duration;
@@ -62,6 +62,16 @@ const FAILOVERS: SimulationSuite = SimulationSuite {
     default_seeds: DefaultSeeds {
         time: Duration::from_secs(5),
         seeds_min: 4,
+        seeds_max: 100,
+        first: &[],
+    },
+};
+const QUOTAS: SimulationSuite = SimulationSuite {
+    env_prefix: "RINGD_CLUSTER",
+    test: "--test cluster_simulation hold_with_quotas",
+    default_seeds: DefaultSeeds {
+        time: Duration::from_secs(6),
+        seeds_min: 16,
         seeds_max: 100,
         first: &[],
     },
@@ -160,6 +170,28 @@ fn cluster_invariants_hold_with_the_autopilot() {
                 report.replica_promotions_refused
             }),
         ]);
+}
+
+#[test]
+fn cluster_invariants_hold_with_quotas() {
+    QUOTAS
+        .run(|seed| run_with_quotas(seed, InjectedClusterBug::None))
+        .summarize(&[
+            ("writes acknowledged", |report| report.acknowledged),
+            ("writes refused by a quota", |report| report.quota_refusals),
+            ("crashes", |report| report.crashes),
+            ("members joined", |report| report.joined),
+            ("snapshots installed", |report| report.installed),
+            ("turns of an older member after quotas", |report| {
+                report.turns_after_quotas
+            }),
+        ]);
+}
+
+#[test]
+fn sending_quotas_to_an_older_member_is_detected() {
+    let run = |seed| run_with_quotas(seed, InjectedClusterBug::OpenQuotaGate);
+    driver::assert_detected("OpenQuotaGate", 1..1 + CANARY_SEEDS, &["cannot enforce"], run);
 }
 
 #[test]

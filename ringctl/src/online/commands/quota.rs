@@ -82,7 +82,9 @@ fn prefix_operand(invocation: &CommandContext, command: &str) -> Result<Bytes> {
 fn limit(flag: &str, text: Option<&str>, parse: fn(&str) -> std::result::Result<u64, String>) -> Result<u64> {
     match text.map(parse) {
         None => Ok(0),
-        Some(Ok(0)) => Err(Failure::bad_arguments(format!("--{flag} must be at least 1; omit it for no limit"))),
+        Some(Ok(0)) => Err(Failure::bad_arguments(format!(
+            "--{flag} must be at least 1; omit it for no limit"
+        ))),
         Some(parsed) => parsed.map_err(|error| Failure::bad_arguments(format!("--{flag}: {error}"))),
     }
 }
@@ -103,7 +105,10 @@ async fn set(invocation: &CommandContext, bytes: Option<&str>, keys: Option<&str
         (0, keys) => format!("any size, {keys} keys"),
         (bytes, keys) => format!("{}, {keys} keys", size(bytes)),
     };
-    let output = (format!("Quota of {} set: {limits}", printable(&quota.prefix)), limits_json(&quota));
+    let output = (
+        format!("Quota of {} set: {limits}", printable(&quota.prefix)),
+        limits_json(&quota),
+    );
     let (client, _) = invocation.connect().await?;
     let request = QuotaSetRequest { quota: Some(quota) };
     let set = client.unary(Method::write("/ringdpb.Admin/QuotaSet"), &request);
@@ -141,7 +146,10 @@ async fn list(invocation: &CommandContext, limit: u64) -> Result<(String, Value)
 /// The quotas that may limit keys under `prefix`.
 pub fn overlapping(mut quotas: Vec<QuotaStatus>, prefix: &[u8]) -> Vec<QuotaStatus> {
     quotas.retain(|status| {
-        let pattern = status.quota.as_ref().and_then(|quota| Pattern::parse(&quota.prefix).ok());
+        let pattern = status
+            .quota
+            .as_ref()
+            .and_then(|quota| Pattern::parse(&quota.prefix).ok());
         status.prefixes > 0 || pattern.is_some_and(|pattern| pattern.head().starts_with(prefix))
     });
     quotas
@@ -159,7 +167,8 @@ fn row(name: String, quota: &pb::Quota, usage: Option<&QuotaPrefixUsage>) -> Vec
     let none = || "-".to_string();
     let limit = |max: u64, format: fn(u64) -> String| if max == 0 { none() } else { format(max) };
     let share = |used: u64, max: u64| if max == 0 { 0.0 } else { used as f64 / max as f64 };
-    let fullness = |usage: &QuotaPrefixUsage| share(usage.bytes, quota.max_bytes).max(share(usage.keys, quota.max_keys));
+    let fullness =
+        |usage: &QuotaPrefixUsage| share(usage.bytes, quota.max_bytes).max(share(usage.keys, quota.max_keys));
     vec![
         name,
         usage.map_or_else(none, |usage| size(usage.bytes)),
@@ -185,7 +194,9 @@ pub fn table(quotas: &[QuotaStatus]) -> Option<String> {
         omitted += status.prefixes.saturating_sub(status.fullest.len() as u64);
     }
     let mut lines = align(&rows, None);
-    lines.extend((omitted > 0).then(|| format!("Emptier prefixes not shown: {omitted}. Name a prefix or raise --limit.")));
+    lines.extend(
+        (omitted > 0).then(|| format!("Emptier prefixes not shown: {omitted}. Name a prefix or raise --limit.")),
+    );
     (!quotas.is_empty()).then(|| lines.join("\n"))
 }
 
@@ -198,9 +209,7 @@ fn limits_json(quota: &pb::Quota) -> Value {
 }
 
 pub fn json(quotas: &[QuotaStatus]) -> Value {
-    let usage = |usage: &QuotaPrefixUsage| {
-        json!({ "prefix": printable(&usage.prefix), "bytes": usage.bytes, "keys": usage.keys })
-    };
+    let usage = |usage: &QuotaPrefixUsage| json!({ "prefix": printable(&usage.prefix), "bytes": usage.bytes, "keys": usage.keys });
     let status = |status: &QuotaStatus| {
         let mut object = limits_json(&status.quota.clone().unwrap_or_default());
         object["prefixes"] = status.prefixes.into();

@@ -10,7 +10,9 @@ use crate::online::terminal;
 use crate::table::size;
 use ringd::mvcc::usage::KeyspaceUsageTotals;
 use ringd::proto::keys::printable;
-use ringd::proto::ringdpb::{KeyUsage, PrefixUsage, QuotaListRequest, QuotaListResponse, QuotaStatus, UsageRequest, UsageResponse};
+use ringd::proto::ringdpb::{
+    KeyUsage, PrefixUsage, QuotaListRequest, QuotaListResponse, QuotaStatus, UsageRequest, UsageResponse,
+};
 use ringd_client::{Bytes, Code, Method};
 use serde_json::{Value, json};
 use std::cmp::Reverse;

@@ -262,7 +262,10 @@ pub(super) fn administrative_fields(method: Method, message: &Bytes) -> Option<A
         Method::QuotaSet => {
             let quota = decoded::<ringdpb::QuotaSetRequest>(message)?.quota?;
             let limit = |max: u64| Number(max.try_into().unwrap_or(i64::MAX));
-            let limits = [("max_bytes", limit(quota.max_bytes)), ("max_keys", limit(quota.max_keys))];
+            let limits = [
+                ("max_bytes", limit(quota.max_bytes)),
+                ("max_keys", limit(quota.max_keys)),
+            ];
             [("prefix", text(quota.prefix))].into_iter().chain(limits).collect()
         }
         Method::QuotaDelete => vec![("prefix", text(decoded::<ringdpb::QuotaDeleteRequest>(message)?.prefix))],

@@ -19,7 +19,10 @@ pub(super) fn put(text: &mut MetricsText, report: &QuotaReport) {
             let (pattern, mut seen) = (printable(&quota.prefix), BTreeSet::new());
             for usage in status.fullest.iter().filter(|usage| seen.insert(&usage.prefix)) {
                 if let Some(value) = value(quota, usage) {
-                    text.series(&[("prefix", &printable(&usage.prefix)), ("quota", &pattern)], value as f64);
+                    text.series(
+                        &[("prefix", &printable(&usage.prefix)), ("quota", &pattern)],
+                        value as f64,
+                    );
                 }
             }
         }
@@ -29,14 +32,23 @@ pub(super) fn put(text: &mut MetricsText, report: &QuotaReport) {
     let help = "Live keys under a prefix that has a quota.";
     family("ringd_quota_used_keys", help, |_, usage| Some(usage.keys));
     let help = "The limit on ringd_quota_used_bytes, if there is one.";
-    family("ringd_quota_limit_bytes", help, |quota, _| Some(quota.max_bytes).filter(|max| *max > 0));
+    family("ringd_quota_limit_bytes", help, |quota, _| {
+        Some(quota.max_bytes).filter(|max| *max > 0)
+    });
     let help = "The limit on ringd_quota_used_keys, if there is one.";
-    family("ringd_quota_limit_keys", help, |quota, _| Some(quota.max_keys).filter(|max| *max > 0));
+    family("ringd_quota_limit_keys", help, |quota, _| {
+        Some(quota.max_keys).filter(|max| *max > 0)
+    });
     let help = "Writes that a quota has refused. Every member counts those of the whole cluster.";
     text.family("ringd_quota_refused_writes_total", Counter, help);
     for (quota, status) in quotas() {
         text.series(&[("quota", &printable(&quota.prefix))], status.refusals as f64);
     }
     let help = "Members that are kept out of the cluster because they cannot enforce quotas.";
-    text.single("ringd_quota_unsupported_members", Gauge, help, report.unsupported.len() as f64);
+    text.single(
+        "ringd_quota_unsupported_members",
+        Gauge,
+        help,
+        report.unsupported.len() as f64,
+    );
 }

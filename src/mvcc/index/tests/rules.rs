@@ -356,7 +356,7 @@ fn restored_tree_equals_tree_built_by_writes() {
             ..Default::default()
         };
         if !deleted {
-            let put = written.put(key.as_bytes(), at(main, 0), main % 2).current;
+            let put = written.put(key.as_bytes(), at(main, 0), main % 2, 0).current;
             (view.create_revision, view.version, view.lease) = (put.create_revision, put.version, put.lease);
         }
         batch.push(at(main, 0), &view, deleted).unwrap();

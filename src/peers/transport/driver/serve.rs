@@ -323,7 +323,11 @@ fn admit_stream(
     if inner.requires_quotas.get() && !features.contains(ClusterFeature::Quotas) {
         inner.sink.supports(id, features);
         let text = "this cluster has quotas; run a ringd that enforces them, or delete them";
-        return refuse(412, text, "rejected stream from remote peer because it cannot enforce quotas");
+        return refuse(
+            412,
+            text,
+            "rejected stream from remote peer because it cannot enforce quotas",
+        );
     }
     Ok((channel, peer))
 }

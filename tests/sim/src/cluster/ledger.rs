@@ -7,9 +7,11 @@ use super::alarms::index_growth_max;
 use crate::model::{ExpectedResponse, Op, ReferenceKvStore};
 use bytes::Bytes;
 use prost::Message as _;
-use raft::eraftpb::Entry;
+use raft::eraftpb::{ConfChange, Entry};
+use ringd::consensus::convert::kind;
 use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
-use ringd::proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
+use ringd::proto::etcdserverpb::{AlarmRequest, InternalQuotaRequest, InternalRaftRequest};
+use ringd::state::members::Members;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An applied entry.
@@ -48,6 +50,11 @@ pub struct AppliedLog {
     /// Newly applied alarm requests, with their IDs.
     alarm_requests: Vec<(u64, AlarmRequest)>,
     model: ReferenceKvStore,
+    /// The members' IDs, on which the first quota depends.
+    members: BTreeSet<u64>,
+    removed: BTreeSet<u64>,
+    /// The index of the first entry that left the cluster without quotas.
+    ended_quotas_at: Option<u64>,
 }
 
 /// The id in a request's header.
@@ -103,6 +110,38 @@ impl AppliedLog {
         std::mem::take(&mut self.alarm_requests)
     }
 
+    pub fn ended_quotas_at(&self) -> Option<u64> {
+        self.ended_quotas_at
+    }
+
+    /// Follows an entry that is applied for the first time, if it changes the members. `after` are those of a member
+    /// that has applied it, and show whether an addition was valid.
+    pub fn follow_members(&mut self, entry: &Entry, after: &Members) {
+        let is_new_change = entry.entry_type != 0 && entry.index > self.applied();
+        let Some(Ok(change)) = is_new_change.then(|| ConfChange::decode(entry.data.clone())) else {
+            return;
+        };
+        let id = change.node_id;
+        if change.change_type == kind::REMOVE {
+            self.members.remove(&id);
+            self.removed.insert(id);
+        } else if !self.removed.contains(&id) && (after.get(id).is_some() || after.is_removed(id)) {
+            self.members.insert(id);
+        }
+    }
+
+    fn change_quotas(&mut self, change: &InternalQuotaRequest) {
+        let (index, quotas) = (self.applied(), self.model.quotas_mut());
+        let is_supported = !quotas.limits.is_empty() || self.members.iter().all(|id| change.supporters.contains(id));
+        if let Some(quota) = change.quota.as_ref().filter(|_| is_supported) {
+            let (prefix, had_any) = (String::from_utf8_lossy(&quota.prefix), !quotas.limits.is_empty());
+            quotas.set(prefix.into_owned(), (quota.max_bytes, quota.max_keys));
+            if had_any && quotas.limits.is_empty() {
+                self.ended_quotas_at.get_or_insert(index);
+            }
+        }
+    }
+
     /// Checks and records an entry that a member has applied.
     pub fn record_applied(&mut self, entry: &Entry) -> Result<Option<LeaseEvent>, String> {
         let index = entry.index;
@@ -149,6 +188,10 @@ impl AppliedLog {
         self.alarm_requests.extend(request.alarm.map(|alarm| (id, alarm)));
         let Some(op) = self.requests.get(&id) else {
             // The request was proposed by a member, not a client.
+            request
+                .prefix_quota
+                .iter()
+                .for_each(|change| self.change_quotas(change));
             if let Some(alarm) = &request.alarm {
                 let member = alarm.member_id;
                 self.model.apply(&match alarm.action == AlarmAction::Activate as i32 {

@@ -29,7 +29,7 @@ pub use super::report::SimulationFailure;
 use ringd::consensus::node::FailoverBug;
 use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use world::SimulatedCluster;
-pub use world::{run, run_failovers, run_swarm, run_with_autopilot, run_with_small_index};
+pub use world::{run, run_failovers, run_swarm, run_with_autopilot, run_with_quotas, run_with_small_index};
 
 /// A deliberately injected bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +66,8 @@ pub enum InjectedClusterBug {
     EarlyAlarm,
     /// Injected bug: a member disarms NOSPACE while its key index is still full.
     EarlyDisarm,
+    /// Injected bug: a member that cannot enforce quotas is sent entries and snapshots like any other.
+    OpenQuotaGate,
 }
 
 /// Statistics of a successful cluster simulation run.
@@ -160,6 +162,10 @@ pub struct ClusterRunStats {
     pub alarms_raised: u64,
     /// NOSPACE alarms that members disarmed by themselves.
     pub alarms_disarmed: u64,
+    /// Writes that a quota by prefix refused.
+    pub quota_refusals: u64,
+    /// Loop iterations of a member that cannot enforce quotas, after it has caught up past their deletion.
+    pub turns_after_quotas: u64,
     /// A checksum of all observations; identical runs have the same digest.
     pub digest: u32,
 }

@@ -6,6 +6,7 @@ pub(super) mod clients;
 mod failover;
 pub(super) mod finish;
 pub(super) mod nemesis;
+mod quotas;
 pub(super) mod snapshots;
 mod space;
 
@@ -77,6 +78,8 @@ pub struct SimulatedCluster {
     alarm_proposals: Vec<(u64, AlarmRequest)>,
     /// Whether clients also disarm the alarms that members must disarm by themselves.
     disarms_all_alarms: bool,
+    /// When the operator next changes a quota; `None` in a run without quotas.
+    next_quota_change_us: Option<u64>,
     pub(super) report: ClusterRunStats,
 }
 
@@ -121,6 +124,17 @@ pub fn run_with_autopilot(seed: u64, canary: InjectedClusterBug) -> Result<Clust
     run_world(seed, world)
 }
 
+/// Runs a seed in which the operator sets and deletes quotas by prefix. In half of them, the first member to join three
+/// founders cannot enforce quotas.
+pub fn run_with_quotas(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
+    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::RandomFaults);
+    world.next_quota_change_us = Some(0);
+    if seed % 2 == 1 && world.plan.older_member == 0 && world.members.len() < 4 {
+        (world.plan.older_member, world.nemesis.membership) = (4, true);
+    }
+    run_world(seed, world)
+}
+
 /// Runs a seed with each of the faults that clients must hardly notice.
 pub fn run_failovers(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
     let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Failovers);
@@ -146,6 +160,7 @@ fn summarize(
     })?;
     let mut report = world.report;
     report.entries = world.ledger.applied();
+    report.quota_refusals = world.ledger.model().quotas().refusals;
     report.leaders = world.leaders.len() as u64;
     report.expired = world.leases.expired;
     report.renewed = world.leases.renewed;
@@ -226,6 +241,7 @@ impl SimulatedCluster {
             alarms: AlarmAudit::new(swarm.map_or(usize::MAX, |swarm| swarm.budget.log_core.index_max)),
             alarm_proposals: Vec::new(),
             disarms_all_alarms: seed % 4 == 3,
+            next_quota_change_us: None,
             report: ClusterRunStats {
                 initial_members: count,
                 ..ClusterRunStats::default()
@@ -366,6 +382,7 @@ impl SimulatedCluster {
         }
         self.advance_transfers()?;
         self.clients_act()?;
+        self.change_quotas();
         let due: Vec<u64> = self
             .members
             .values()
@@ -561,6 +578,8 @@ impl SimulatedCluster {
             };
             let Some(entry) = entry else { continue };
             digest.push(entry.index ^ entry.term << 32);
+            let core = self.members[&id].core.as_ref().expect("the member is up");
+            self.ledger.follow_members(&entry, core.state().members());
             let event = self
                 .ledger
                 .record_applied(&entry)
@@ -590,7 +609,7 @@ impl SimulatedCluster {
         }
         digest.into_iter().for_each(|value| self.note(value));
         expired.into_iter().for_each(|id| self.record_expiry(id));
-        Ok(())
+        self.check_quotas(id)
     }
 }
 
