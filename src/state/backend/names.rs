@@ -55,7 +55,7 @@ pub const QUOTAS: &[u8] = crate::pages::FORMAT_3_KEY;
 /// Not one of etcd's: with a revision appended, the keys in the `cluster` bucket that store how much a key has grown
 /// over its quota.
 pub const QUOTA_GROWTH: &[u8] = b"ringdQuotas/";
-/// Not one of etcd's: the key in the page store's `Meta` tree that stores the index at which the last quota was deleted.
+/// Not one of etcd's: the key in the page store's `Meta` tree for the index at which the last quota was deleted.
 pub const QUOTAS_ENDED: &[u8] = b"ringdQuotasEnded";
 /// The value of every ID in the `members_removed` bucket.
 pub const REMOVED: &[u8] = b"removed";

@@ -100,7 +100,7 @@ impl PrefixQuotas {
         Err(QuotaExceeded { prefix, limit })
     }
 
-    /// The first quota and prefix that the writes do not fit. `puts` is in key order, so those of a prefix are adjacent.
+    /// The first quota and prefix that the writes do not fit. `puts` is sorted, so those of a prefix are adjacent.
     fn first_excess<'a>(
         &self,
         keys: &KeyIndexTree,

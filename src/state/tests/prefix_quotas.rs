@@ -256,8 +256,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => bound().prop_map(|key| delete_op(key, "")),
     ];
     let limits = prop_oneof![Just((0, 0)), (1..20_000u64, 0..6u64)];
+    let quota = (prop::sample::select(&PATTERNS[..]), limits);
     let step = prop_oneof![
-        2 => (prop::sample::select(&PATTERNS[..]), limits).prop_map(|(text, (bytes, keys))| Step::Quota(text, bytes, keys)),
+        2 => quota.prop_map(|(text, (bytes, keys))| Step::Quota(text, bytes, keys)),
         5 => prop::collection::vec(write, 1..5).prop_map(Step::Writes),
         10 => put().prop_map(Step::Put),
         1 => Just(Step::Revoke),
@@ -336,7 +337,8 @@ proptest! {
                 Step::Put(put) => Some(InternalRaftRequest { put: Some(put), ..Default::default() }),
                 Step::Writes(writes) => Some(InternalRaftRequest { txn: Some(txn(writes)), ..Default::default() }),
                 Step::Quota(pattern, bytes, keys) => {
-                    let results = [&mut member, &mut twin].map(|each| each.apply_raw(&quota_entry(pattern, bytes, keys, &[])));
+                    let entry = quota_entry(pattern, bytes, keys, &[]);
+                    let results = [&mut member, &mut twin].map(|each| each.apply_raw(&entry));
                     prop_assert_eq!(results[0].result.is_ok(), quotas.remove(pattern).is_some() || bytes > 0);
                     quotas.extend((bytes > 0).then_some((pattern, (bytes, keys))));
                     None

@@ -180,6 +180,17 @@ ringctl() { command ringctl \"$@\" <<<y; }
 }
 
 #[test]
+fn quota_commands_succeed() {
+    run_page(
+        "docs/tenants.md",
+        &[],
+        &[MEMBER],
+        &[],
+        &["refused", "100.0%", "deleted"],
+    );
+}
+
+#[test]
 fn migration_commands_succeed() {
     // The test `cluster_faults::migration` runs the other sections of `docs/migration.md`.
     let parts = &["## From a backup"];

@@ -19,6 +19,7 @@ use crate::support::{
 };
 
 const RESOURCE_EXHAUSTED: i32 = 8;
+const EXPORT: [&str; 2] = ["export", "--etcd-version=3.7"];
 const SMALL: [&str; 2] = ["--cores=1", "--memory-budget=128MiB"];
 
 /// Runs ringctl with the words of `line`.
@@ -127,7 +128,7 @@ fn quotas_survive_restarts_and_restores_and_etcd_opens_the_files() {
     let mut server = Server::start(Program::Ringd, &SMALL);
     fill(&server);
     server.kill();
-    ProcessOutput::of(conversion::ringctl(&server, &["export"])).expect(1, &["stop it with SIGTERM"]);
+    ProcessOutput::of(conversion::ringctl(&server, &EXPORT)).expect(1, &["stop it with SIGTERM"]);
     server.restart();
     assert!(server.stop().success());
     server.restart();
@@ -230,7 +231,7 @@ fn etcd_is_kept_out_until_the_last_quota_is_deleted_and_never_replays_a_refused_
     assert!(!cluster.members[etcd].log().contains("elected leader"));
 
     assert!(cluster.members[2].stop().success());
-    ProcessOutput::of(conversion::ringctl(&cluster.members[2], &["export"])).expect(1, &["the cluster has quotas"]);
+    ProcessOutput::of(conversion::ringctl(&cluster.members[2], &EXPORT)).expect(1, &["the cluster has quotas"]);
     cluster.members[2].restart();
     block_on(cluster.leader());
     ringctl(&cluster.members[0], "quota delete /t/*").expect(0, &[]);

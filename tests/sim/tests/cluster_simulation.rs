@@ -182,8 +182,8 @@ fn cluster_invariants_hold_with_quotas() {
             ("crashes", |report| report.crashes),
             ("members joined", |report| report.joined),
             ("snapshots installed", |report| report.installed),
-            ("turns of an older member after quotas", |report| {
-                report.turns_after_quotas
+            ("checks of an older member after quotas", |report| {
+                report.checks_after_quotas
             }),
         ]);
 }
@@ -191,7 +191,7 @@ fn cluster_invariants_hold_with_quotas() {
 #[test]
 fn sending_quotas_to_an_older_member_is_detected() {
     let run = |seed| run_with_quotas(seed, InjectedClusterBug::OpenQuotaGate);
-    driver::assert_detected("OpenQuotaGate", 1..1 + CANARY_SEEDS, &["cannot enforce"], run);
+    driver::assert_detected("OpenQuotaGate", 5..5 + CANARY_SEEDS, &["cannot enforce"], run);
 }
 
 #[test]

@@ -209,7 +209,10 @@ fn limits_json(quota: &pb::Quota) -> Value {
 }
 
 pub fn json(quotas: &[QuotaStatus]) -> Value {
-    let usage = |usage: &QuotaPrefixUsage| json!({ "prefix": printable(&usage.prefix), "bytes": usage.bytes, "keys": usage.keys });
+    let usage = |usage: &QuotaPrefixUsage| {
+        let prefix = printable(&usage.prefix);
+        json!({ "prefix": prefix, "bytes": usage.bytes, "keys": usage.keys })
+    };
     let status = |status: &QuotaStatus| {
         let mut object = limits_json(&status.quota.clone().unwrap_or_default());
         object["prefixes"] = status.prefixes.into();

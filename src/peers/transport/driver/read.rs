@@ -71,10 +71,16 @@ async fn open_at(peer: &Peer, channel: PeerChannelKind, url: &str) -> Result<Out
     ];
     exchange.send_head(&line, local, &fields).await?;
     let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;
+    let header = |name: &str| head.get(&name.to_ascii_lowercase());
+    if head.status == 404 && header(field::VERSION).is_some() && peer.inner.requires_quotas.get() {
+        // The peer does not know this member yet, and is sent nothing to learn it from unless it supports quotas.
+        let names = header(field::ACCEPTS).unwrap_or_default().split(',').map(str::trim);
+        peer.inner.sink.supports(peer.id, FeatureSet::from_names(names));
+    }
     if head.status != 200 {
         return Err(exchange.refusal(&head).await);
     }
-    let version = head.get(&field::VERSION.to_ascii_lowercase()).unwrap_or("2.0.0");
+    let version = header(field::VERSION).unwrap_or("2.0.0");
     if !Version::parse(version).is_some_and(Version::has_streams) {
         return Err(DialError::NoStreams(version.to_string()));
     }

@@ -262,7 +262,10 @@ async fn stream(
     let (channel, peer) = match admit_stream(inner, request) {
         Ok(admitted) => admitted,
         Err(response) => {
-            let response = with_cluster_id(inner, response.with(field::VERSION, version));
+            // A member that is joining opens no stream before it has entries, so this is its only advertisement.
+            let features = Vec::from(FeatureSet::ALL).join(", ");
+            let response = response.with(field::VERSION, version).with(field::ACCEPTS, features);
+            let response = with_cluster_id(inner, response);
             return finish(served, response).await;
         }
     };

@@ -164,8 +164,8 @@ pub struct ClusterRunStats {
     pub alarms_disarmed: u64,
     /// Writes that a quota by prefix refused.
     pub quota_refusals: u64,
-    /// Loop iterations of a member that cannot enforce quotas, after it has caught up past their deletion.
-    pub turns_after_quotas: u64,
+    /// Checks of a member that cannot enforce quotas, after it has caught up past their deletion.
+    pub checks_after_quotas: u64,
     /// A checksum of all observations; identical runs have the same digest.
     pub digest: u32,
 }

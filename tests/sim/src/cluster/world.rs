@@ -338,6 +338,7 @@ impl SimulatedCluster {
     /// Checks a member's state after startup.
     fn check_startup(&mut self, id: u64) -> Result<(), String> {
         self.observe(id)?;
+        self.check_quotas(id)?;
         self.check_alarms_at_startup(id)?;
         let member = &self.members[&id];
         let core = member.core.as_ref().expect("the member is up");
@@ -607,9 +608,10 @@ impl SimulatedCluster {
                 None => {}
             }
         }
+        let has_applied = !digest.is_empty();
         digest.into_iter().for_each(|value| self.note(value));
         expired.into_iter().for_each(|id| self.record_expiry(id));
-        self.check_quotas(id)
+        if has_applied { self.check_quotas(id) } else { Ok(()) }
     }
 }
 

@@ -137,6 +137,7 @@ impl SimulatedCluster {
     /// Compares every member's entire state with the model.
     fn check_members(&mut self) -> Result<(), String> {
         for id in self.current() {
+            self.check_quotas(id)?;
             let member = self.members.get_mut(&id).expect("the member is up");
             let core = member.core.as_ref().expect("the member is up");
             let now = member.clock.at(self.now_us);

@@ -58,7 +58,7 @@ impl SimulatedCluster {
         }
         let (quotas, applied) = (core.state().quotas(), core.state().applied_index());
         if id == self.plan.older_member {
-            self.report.turns_after_quotas += u64::from(self.ledger.ended_quotas_at().is_some_and(|at| at <= applied));
+            self.report.checks_after_quotas += u64::from(self.ledger.ended_quotas_at().is_some_and(|at| at <= applied));
             return match quotas.is_empty() && quotas.ended_at() == 0 {
                 true => Ok(()),
                 false => Err(format!("member {id} was sent quotas, which it cannot enforce")),
