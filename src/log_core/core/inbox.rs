@@ -76,26 +76,30 @@ impl LogCore {
                 let status = Box::new(self.status(now));
                 self.replies.send(core, Reply::Status { token, status });
             }
-            Request::Quotas { token, within, limit } => {
-                let report = Box::new(self.quota_report(&within, limit));
-                self.replies.send(core, Reply::Quotas { token, report });
-            }
+            Request::Quotas { token, within, limit } => self.list_quotas(Waiter { core, token }, &within, limit),
             Request::Corrupt { description } => self.raise_corrupt(&description, now),
             Request::RaiseCorrupt { member } => {
                 self.proposals
                     .add_internal(space::alarm(AlarmType::Corrupt, member), now);
             }
-            Request::SetClusterVersion { version } => {
-                if self.leadership.is_established_leader() && !self.shutdown.is_stopping() {
-                    let request = attributes::set_version(version, self.state.members());
-                    self.proposals.add_leader_only(request, now);
-                }
-            }
+            Request::SetClusterVersion { version } => self.set_cluster_version(version, now),
             Request::Subscribe(subscription) => self.views.subscribe(core, subscription, &mut self.replies),
             Request::ProgressHints(message) => self.relay_hints(HintEndpoint::Core(core), message, now),
             Request::PeerProfile { profile } => self.on_profile(profile, now),
             // The request only wakes this thread; its next loop iteration checks whether readers block compaction.
             Request::CompactionHashed => {}
+        }
+    }
+
+    fn list_quotas(&mut self, Waiter { core, token }: Waiter, within: &[u8], limit: usize) {
+        let report = Box::new(self.quota_report(within, limit));
+        self.replies.send(core, Reply::Quotas { token, report });
+    }
+
+    fn set_cluster_version(&mut self, version: String, now: Duration) {
+        if self.leadership.is_established_leader() && !self.shutdown.is_stopping() {
+            let request = attributes::set_version(version, self.state.members());
+            self.proposals.add_leader_only(request, now);
         }
     }
 

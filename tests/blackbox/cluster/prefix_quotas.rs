@@ -10,7 +10,6 @@ use crate::names::eventually;
 use crate::support::{
     block_on, bump,
     cli::RINGCTL,
-    cluster::Cluster,
     conversion,
     etcd::{MEMBER_ADD, PUT, put},
     exited::ProcessOutput,
@@ -212,9 +211,9 @@ fn members_that_join_or_get_a_snapshot_enforce_the_same_quotas() {
 
 #[test]
 fn etcd_is_kept_out_until_the_last_quota_is_deleted_and_never_replays_a_refused_write() {
-    let mut cluster = Cluster::of_three(Program::Ringd);
+    let mut cluster = start(&[Program::Ringd; 3], |_| vec![]);
     fill(&cluster.members[0]);
-    let etcd = cluster.prepare(Program::Reference, "four");
+    let etcd = cluster.prepare_with(Program::Reference, "four", &["--log-level=info"]);
     let add = pb::MemberAddRequest {
         peer_ur_ls: vec![cluster.members[etcd].peer_url()],
         is_learner: true,
@@ -237,6 +236,7 @@ fn etcd_is_kept_out_until_the_last_quota_is_deleted_and_never_replays_a_refused_
     ringctl(&cluster.members[0], "quota delete /t/*").expect(0, &[]);
     let revision = |member| block_on(cluster.status(member)).and_then(|status| Some(status.header?.revision));
     eventually("etcd has the others' revision", || revision(etcd) == revision(0));
-    assert!(cluster.members[etcd].log().contains("applied snapshot"));
+    let log = cluster.members[etcd].log();
+    assert!(log.contains("elected leader") && log.contains("applying snapshot"));
     ringctl(&cluster.members[0], "quota set /a --keys 1").expect(1, &["runs etcd or an older ringd"]);
 }
