@@ -71,9 +71,10 @@ const QUOTAS: SimulationSuite = SimulationSuite {
     test: "--test cluster_simulation hold_with_quotas",
     default_seeds: DefaultSeeds {
         time: Duration::from_secs(6),
-        seeds_min: 16,
+        seeds_min: 8,
         seeds_max: 100,
-        first: &[],
+        // In these seeds, a member that cannot enforce quotas catches up after their deletion.
+        first: &[11, 23],
     },
 };
 /// Every injected bug must be detected within this many seeds.
