@@ -262,9 +262,11 @@ async fn stream(
     let (channel, peer) = match admit_stream(inner, request) {
         Ok(admitted) => admitted,
         Err(response) => {
-            // A member that is joining opens no stream before it has entries, so this is its only advertisement.
-            let features = Vec::from(FeatureSet::ALL).join(", ");
-            let response = response.with(field::VERSION, version).with(field::ACCEPTS, features);
+            let mut response = response.with(field::VERSION, version);
+            if header(request, field::ACCEPTS).is_some() {
+                // A member that is joining opens no stream before it has entries, so this is its only advertisement.
+                response = response.with(field::ACCEPTS, Vec::from(FeatureSet::ALL).join(", "));
+            }
             let response = with_cluster_id(inner, response);
             return finish(served, response).await;
         }
