@@ -12,6 +12,7 @@ pub mod diagnostics;
 pub mod flow;
 pub mod overload;
 pub mod pages;
+pub mod quotas;
 pub mod spans;
 pub mod tls;
 pub mod transport;

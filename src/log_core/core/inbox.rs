@@ -67,22 +67,30 @@ impl LogCore {
                 let status = Box::new(self.status(now));
                 self.replies.send(core, Reply::Status { token, status });
             }
+            Request::Quotas { token, within, limit } => self.list_quotas(Waiter { core, token }, &within, limit),
             Request::Corrupt { description } => self.raise_corrupt(&description, now),
             Request::RaiseCorrupt { member } => {
                 self.proposals
                     .add_internal(space::alarm(AlarmType::Corrupt, member), now);
             }
-            Request::SetClusterVersion { version } => {
-                if self.leadership.is_established_leader() && !self.shutdown.is_stopping() {
-                    let request = attributes::set_version(version, self.state.members());
-                    self.proposals.add_leader_only(request, now);
-                }
-            }
+            Request::SetClusterVersion { version } => self.set_cluster_version(version, now),
             Request::Subscribe(subscription) => self.views.subscribe(core, subscription, &mut self.replies),
             Request::ProgressHints(message) => self.relay_hints(HintEndpoint::Core(core), message, now),
             Request::PeerProfile { profile } => self.on_profile(profile, now),
             // The request only wakes this thread; its next loop iteration checks whether readers block compaction.
             Request::CompactionHashed => {}
+        }
+    }
+
+    fn list_quotas(&mut self, Waiter { core, token }: Waiter, within: &[u8], limit: usize) {
+        let report = Box::new(self.quota_report(within, limit));
+        self.replies.send(core, Reply::Quotas { token, report });
+    }
+
+    fn set_cluster_version(&mut self, version: String, now: Duration) {
+        if self.leadership.is_established_leader() && !self.shutdown.is_stopping() {
+            let request = attributes::set_version(version, self.state.members());
+            self.proposals.add_leader_only(request, now);
         }
     }
 
@@ -288,6 +296,9 @@ impl LogCore {
             // replaced.
             return;
         }
+        if matches!(&event, TransportEvent::Message(message) if self.is_excluded_by_quotas(message.from)) {
+            return;
+        }
         let node = self.replica.node();
         match event {
             TransportEvent::Message(message) => {
@@ -322,10 +333,13 @@ impl LogCore {
     /// validation is discarded. Otherwise this member stops using its current state.
     fn handle_snapshot(&mut self, received: ReceivedSnapshot, now: Duration) {
         let EntryIndexAndTerm { index, term } = received.position;
+        let is_excluded = self.is_excluded_by_quotas(received.message.from);
         let (node, members) = (self.replica.node(), self.state.members());
         let is_known = index <= node.commit_index() || node.term_at(index) == Some(term);
         let decision = if self.snapshot_install.is_in_progress() {
             Err("another snapshot is being installed".to_string())
+        } else if is_excluded {
+            Err("the sender is not known to enforce this cluster's quotas".to_string())
         } else if is_known {
             // raft advances its commit index to the snapshot, or replies that it already has the entries.
             self.incoming.step(*received.message, node, members, now);
