@@ -225,7 +225,7 @@ fn window_keeps_the_log_busy_and_short_at_any_distance() {
         let (completed, longest) = log.run(1000);
         assert!(completed > 9000, "{delay:?}: {completed}");
         assert!(
-            longest < (delay + delay.max(WINDOW_DELAY_MAX)) * 5 / 4,
+            longest < (delay + delay.max(WINDOW_QUEUE_DELAY)) * 5 / 4,
             "{delay:?}: {longest:?}"
         );
         assert!(

@@ -5,8 +5,7 @@
 //! the target is the lowest latency seen plus an allowance for queueing, and the size changes once per round trip.
 
 use crate::limits::flow::{
-    WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_DELAY_FACTOR, WINDOW_DELAY_MAX, WINDOW_DELAY_MIN, WINDOW_PROBE_INTERVAL,
-    WINDOW_REBASE_TIME,
+    WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_PROBE_INTERVAL, WINDOW_QUEUE_DELAY, WINDOW_REBASE_TIME,
 };
 use std::time::Duration;
 
@@ -74,8 +73,7 @@ impl WriteWindow {
             return;
         }
         let mean = round.latencies / round.writes;
-        let delay = (self.base_latency * WINDOW_DELAY_FACTOR).clamp(WINDOW_DELAY_MIN, WINDOW_DELAY_MAX);
-        let target = self.base_latency + self.base_latency.max(delay);
+        let target = self.base_latency + self.base_latency.max(WINDOW_QUEUE_DELAY);
         let (since, lowest) = self.too_slow.unwrap_or((admitted_at, mean));
         self.too_slow = (mean > target && self.size == WINDOW_BYTES_MIN).then_some((since, lowest.min(mean)));
         if let Some((_, lowest)) = self.too_slow.take_if(|_| now >= since + WINDOW_REBASE_TIME) {

@@ -8,11 +8,8 @@ pub const CALL_COST_BYTES: u64 = 1024;
 /// The bounds of the write window.
 pub const WINDOW_BYTES_MIN: u64 = 128 << 10;
 pub const WINDOW_BYTES_MAX: u64 = 16 << 20;
-/// Writes may queue in the log for this many times its base latency, within these bounds. That latency is mostly the
-/// fixed cost of a batch, which then takes a small part of the time.
-pub const WINDOW_DELAY_FACTOR: u32 = 20;
-pub const WINDOW_DELAY_MIN: Duration = Duration::from_millis(4);
-pub const WINDOW_DELAY_MAX: Duration = Duration::from_millis(16);
+/// How long writes may queue in the log. A shorter time makes batches smaller, and so costs throughput.
+pub const WINDOW_QUEUE_DELAY: Duration = Duration::from_millis(10);
 /// The base latency is raised once the smallest window has missed the target for this long.
 pub const WINDOW_REBASE_TIME: Duration = Duration::from_secs(1);
 /// How often a full window shrinks to a quarter, to measure the base latency again.
