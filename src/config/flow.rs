@@ -54,6 +54,9 @@ fn rules<T>(raw: &RawConfig, flag: &str, parse: ParseValue<T>) -> Result<Vec<(Fl
             _ if name.len() > PREFIX_BYTES_MAX => return Err(format!("a prefix has at most {PREFIX_BYTES_MAX} bytes")),
             _ => FlowSelector::Prefix(name.trim().to_string()),
         };
+        if matches!(&selector, FlowSelector::Prefix(name) | FlowSelector::User(name) if name.is_empty()) {
+            return Err("the prefix or user is empty".to_string());
+        }
         parse(&selector, value.trim()).map(|value| (selector, value))
     };
     let named = |entry: &String| rule(entry).map_err(|why| ConfigError::new(format!("--{flag}: {entry:?}: {why}")));
@@ -126,6 +129,7 @@ mod tests {
     fn invalid_rules_are_named() {
         for (argument, expected) in [
             ("--flow-weights=/a/", "\"/a/\": expected PREFIX=VALUE"),
+            ("--flow-weights=user:=1", "is empty"),
             ("--flow-weights=/a/=0", "from 1 to 100"),
             ("--flow-weights=/a*=1", "followed by /"),
             ("--flow-rate-limits=/*/=1", "takes no *"),

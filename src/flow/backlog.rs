@@ -33,14 +33,15 @@ pub struct WriteBacklog<C> {
     count: usize,
     bytes: usize,
     /// The cost of each flow's writes.
-    costs: FxHashMap<u64, u64>,
+    costs: FxHashMap<Flow, u64>,
+    /// The sum of those flows' weights.
+    weights: u64,
     /// Each flow's paused connections, and the size of its last write.
-    paused: FxHashMap<u64, (Vec<C>, usize)>,
+    paused: FxHashMap<Flow, (Vec<C>, usize)>,
     /// Whether a write has ended since `resume` last looked at the flows.
     has_shrunk: bool,
     /// When the log was last known not to be slow.
     fast_at: Duration,
-    leader: u64,
 }
 
 impl<C> WriteBacklog<C> {
@@ -50,23 +51,24 @@ impl<C> WriteBacklog<C> {
             count: 0,
             bytes: 0,
             costs: FxHashMap::default(),
+            weights: 0,
             paused: FxHashMap::default(),
             has_shrunk: false,
             fast_at: Duration::ZERO,
-            leader: 0,
         }
     }
 
     /// Decides on a new write of `bytes`. Unless it is refused, the caller adds it.
     pub fn check(&mut self, flow: Flow, bytes: usize, connection: C, now: Duration) -> Backpressure {
-        if !self.is_over_share(flow.id, bytes) {
+        if !self.is_over_share(flow, bytes) {
             return Backpressure::Accept;
         }
         // Each paused connection adds one write. The rest of the hard limit is left to the other flows.
-        if self.is_slow(now) || self.bytes >= API_WAITING_BYTES / 8 * 7 {
+        let bytes_max = (16 * self.limits.bytes).clamp(API_WAITING_BYTES / 8, API_WAITING_BYTES / 8 * 7);
+        if self.is_slow(now) || self.bytes >= bytes_max {
             return Backpressure::Refuse;
         }
-        let (connections, last_bytes) = self.paused.entry(flow.id).or_default();
+        let (connections, last_bytes) = self.paused.entry(flow).or_default();
         connections.push(connection);
         *last_bytes = bytes;
         Backpressure::Pause
@@ -77,7 +79,7 @@ impl<C> WriteBacklog<C> {
         let is_slow = self.is_slow(now);
         if !self.paused.is_empty() && (std::mem::take(&mut self.has_shrunk) || is_slow) {
             let mut paused = std::mem::take(&mut self.paused);
-            let resumed = paused.extract_if(|id, (_, bytes)| is_slow || !self.is_over_share(*id, *bytes));
+            let resumed = paused.extract_if(|flow, (_, bytes)| is_slow || !self.is_over_share(*flow, *bytes));
             resumed
                 .flat_map(|(_, (connections, _))| connections)
                 .for_each(&mut resume);
@@ -85,12 +87,12 @@ impl<C> WriteBacklog<C> {
         }
     }
 
-    /// Whether the limit is reached, and one more write would give a flow at least half as much as the average.
-    fn is_over_share(&self, id: u64, bytes: usize) -> bool {
+    /// Whether the limit is reached, and one more write would give a flow at least half of its share.
+    fn is_over_share(&self, flow: Flow, bytes: usize) -> bool {
         let total = self.count as u64 * CALL_COST_BYTES + self.bytes as u64;
-        let own = || self.costs.get(&id).unwrap_or(&0) + CALL_COST_BYTES + bytes as u64;
+        let own = || self.costs.get(&flow).unwrap_or(&0) + CALL_COST_BYTES + bytes as u64;
         (self.count >= self.limits.count || self.bytes >= self.limits.bytes)
-            && 2 * own() * self.costs.len() as u64 >= total
+            && 2 * own() * self.weights >= total * u64::from(flow.weight)
     }
 
     fn is_slow(&self, now: Duration) -> bool {
@@ -105,29 +107,25 @@ impl<C> WriteBacklog<C> {
         if self.count == 0 {
             self.fast_at = now;
         }
-        *self.costs.entry(flow.id).or_default() += CALL_COST_BYTES + bytes as u64;
+        let cost = self.costs.entry(flow).or_default();
+        self.weights += u64::from(*cost == 0) * u64::from(flow.weight);
+        *cost += CALL_COST_BYTES + bytes as u64;
         self.count += 1;
         self.bytes += bytes;
     }
 
     /// Records the end of a write that was added at `since`.
     pub fn remove(&mut self, flow: Flow, bytes: usize, since: Duration, now: Duration) {
-        let cost = self.costs.get_mut(&flow.id).expect("the write was added");
+        let cost = self.costs.get_mut(&flow).expect("the write was added");
         *cost -= CALL_COST_BYTES + bytes as u64;
         if *cost == 0 {
-            self.costs.remove(&flow.id);
+            self.costs.remove(&flow);
+            self.weights -= u64::from(flow.weight);
         }
         self.has_shrunk = true;
         self.count -= 1;
         self.bytes -= bytes;
         if now < since + SLOW_LOG_LATENCY {
-            self.fast_at = now;
-        }
-    }
-
-    /// The wait for an election does not make the log slow.
-    pub fn set_leader(&mut self, leader: u64, now: Duration) {
-        if leader != 0 && std::mem::replace(&mut self.leader, leader) != leader {
             self.fast_at = now;
         }
     }

@@ -343,8 +343,6 @@ fn backpressure_pauses_only_heavy_flows_and_refuses_them_while_the_log_is_slow()
     assert_eq!(resumed(&mut backlog, later), "a");
     assert_eq!(backlog.check(flow(1), 10, 'a', later), Backpressure::Refuse);
     assert_eq!(backlog.check(flow(2), 10, 'b', later), Backpressure::Accept);
-    backlog.set_leader(2, later);
-    assert_eq!(backlog.check(flow(1), 10, 'a', later), Backpressure::Pause);
 }
 
 #[test]
@@ -355,4 +353,28 @@ fn a_flow_for_each_write_does_not_evade_backpressure() {
     });
     (0..100).for_each(|id| backlog.add(flow(id), 10, SECOND));
     assert_eq!(backlog.check(flow(100), 10, (), SECOND), Backpressure::Pause);
+}
+
+#[test]
+fn lost_writes_do_not_hold_the_window() {
+    let mut log = FloodedLog::new(100 * SECOND);
+    log.run(3);
+    assert_eq!(log.scheduler.poll(), None);
+    assert!(log.scheduler.take_late().is_empty());
+    assert!(matches!(log.scheduler.poll(), Some(Verdict::Admit(_))));
+}
+
+#[test]
+fn backpressure_follows_weights_and_refuses_far_above_its_limit() {
+    let (light, heavy) = (flow(1), Flow { id: 2, weight: 10 });
+    let mut backlog = WriteBacklog::new(WriteLimits {
+        count: 100,
+        bytes: 1 << 20,
+    });
+    (0..100).for_each(|number| backlog.add(if number < 30 { heavy } else { light }, 10, SECOND));
+    assert_eq!(backlog.check(heavy, 10, (), SECOND), Backpressure::Accept);
+    assert_eq!(backlog.check(light, 10, (), SECOND), Backpressure::Pause);
+    backlog.add(light, 16 << 20, SECOND);
+    assert_eq!(backlog.check(light, 10, (), SECOND), Backpressure::Refuse);
+    assert_eq!(backlog.check(heavy, 10, (), SECOND), Backpressure::Accept);
 }

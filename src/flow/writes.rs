@@ -7,7 +7,7 @@ use super::throttle::{WatchPressure, WriteThrottle};
 use super::wait::{Wait, WaitReason, is_too_late};
 use super::window::WriteWindow;
 use crate::limits::PROPOSALS_PENDING_MAX;
-use crate::limits::flow::{CALL_COST_BYTES, THROTTLE_POLL, WRITE_QUEUE_BYTES_MAX};
+use crate::limits::flow::{CALL_COST_BYTES, THROTTLE_POLL, WINDOW_HOLD_TIME, WRITE_QUEUE_BYTES_MAX};
 use rustc_hash::FxHashMap;
 use std::time::Duration;
 
@@ -165,9 +165,15 @@ impl<T> WriteScheduler<T> {
         Some(wait)
     }
 
-    /// Removes the queued writes that are to be refused, because they would hardly complete in time.
+    /// Removes the queued writes that would hardly complete in time, to be refused. Call it periodically.
     pub fn take_late(&mut self) -> Vec<T> {
         let (latency, now) = (self.window.expected_latency(), self.now);
+        // A write that was lost, or that a snapshot contains, ends only when it times out. It must not hold the window.
+        for (cost, admitted_at, _) in self.in_flight.values_mut() {
+            if now >= *admitted_at + WINDOW_HOLD_TIME.max(2 * latency) {
+                self.window.in_flight -= std::mem::take(cost);
+            }
+        }
         self.take_if(|write| write.is_too_late(latency, now))
     }
 

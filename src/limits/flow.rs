@@ -12,6 +12,8 @@ pub const WINDOW_BYTES_MAX: u64 = 16 << 20;
 pub const WINDOW_QUEUE_DELAY: Duration = Duration::from_millis(10);
 /// The base latency is raised once the smallest window has missed the target for this long.
 pub const WINDOW_REBASE_TIME: Duration = Duration::from_secs(1);
+/// A write in flight counts against the window for this long, unless the log is known to be slower.
+pub const WINDOW_HOLD_TIME: Duration = Duration::from_millis(300);
 /// How often a full window shrinks to a quarter, to measure the base latency again.
 pub const WINDOW_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The cost of the writes that wait for the window, above which flows that have some there are refused more.

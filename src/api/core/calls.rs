@@ -11,7 +11,6 @@ use crate::flow::Flow;
 use crate::grpc::{Code, Status};
 use crate::io::ordered_slab::OrderedSlab;
 use crate::limits::API_HELD_BYTES;
-use crate::limits::overload::{HUGE_RANGE_OVERDUE, HUGE_RANGES_OVERDUE_MAX};
 use crate::net::Call;
 use crate::reactor::serve::Notify;
 use bytes::Bytes;
@@ -61,8 +60,6 @@ pub(in crate::api) struct CallState {
     pub keep_alives: KeepAlives,
     /// Whether the delivery of this stream's further request messages is paused, for backpressure.
     pub paused: bool,
-    /// When the call was admitted as a huge range.
-    pub(super) huge_since: Option<Duration>,
     pub(super) times: CallTimestamps,
     pub(super) progress: RaftWaitProgress,
     /// The client's address; `None` on a Unix socket. Kept here, because a call can outlive its connection.
@@ -100,7 +97,6 @@ impl CallState {
             flow: Flow::default(),
             keep_alives: KeepAlives::default(),
             paused: false,
-            huge_since: None,
             times: CallTimestamps::new(now),
             progress: RaftWaitProgress::Pending,
             address: None,
@@ -191,18 +187,6 @@ impl Calls {
             tag: key as u64,
         });
         callers.collect()
-    }
-
-    /// Counts a call as a huge range until it completes. Returns false if its connection has too many overdue ones.
-    pub fn admit_huge_range(&mut self, caller: Caller, now: Duration) -> bool {
-        let overdue = self.matching(|state| {
-            let is_overdue = state.huge_since.is_some_and(|since| now >= since + HUGE_RANGE_OVERDUE);
-            is_overdue && state.call.connection == caller.call.connection
-        });
-        if let Some(state) = self.get_mut(caller) {
-            state.huge_since = Some(now);
-        }
-        overdue.len() < HUGE_RANGES_OVERDUE_MAX
     }
 
     /// Wakes all tasks that wait for send capacity, so that they check their deadlines.

@@ -382,32 +382,13 @@ impl Context {
         };
         let payload = request.encode_to_vec().into();
         // Of these requests, only lease grants come in floods. The others must pass even when writes are throttled.
-        let applied = if request.lease_grant.is_some() {
-            let flow = self.connections.with(|core, _| core.flow_of(self.caller));
-            propose(
-                &self.connections,
-                rpc::Write {
-                    id,
-                    payload,
-                    quota_bytes,
-                    deadline,
-                    flow,
-                },
-                kind,
-            )
-            .await
-        } else {
-            propose(
-                &self.connections,
-                rpc::Propose {
-                    id,
-                    payload,
-                    quota_bytes,
-                    deadline,
-                },
-                kind,
-            )
-            .await
+        let flow = (request.lease_grant).map(|_| self.connections.with(|core, _| core.flow_of(self.caller)));
+        let proposal = rpc::Propose {
+            id,
+            payload,
+            quota_bytes,
+            deadline,
+            flow,
         };
         let AppliedProposal {
             outcome,
@@ -415,7 +396,7 @@ impl Context {
             apply_time,
             wait,
             ..
-        } = applied?;
+        } = propose(&self.connections, proposal, kind).await?;
         let header = self.connections.with(|core, net| {
             let at = net.now();
             core.add_wait(self.caller, wait);

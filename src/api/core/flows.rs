@@ -3,6 +3,7 @@
 use super::ApiCore;
 use super::caller::Caller;
 use crate::api::error;
+use crate::api::method::Method;
 use crate::flow::{Flow, Wait, WaitReason};
 use crate::grpc::Status;
 use crate::limits::flow::WAIT_MIN;
@@ -33,7 +34,11 @@ impl ApiCore {
         if let Some(permissions) = &self.reads.index.pin().view().permissions {
             let principal = self.auth(caller).principal(permissions);
             let key = if key.is_empty() { b"\0" } else { key };
-            if !principal.is_ok_and(|user| user.may_read(key, b"").is_ok() || user.may_write(key, b"").is_ok()) {
+            let may_read = !matches!(state.method, Method::Put | Method::DeleteRange);
+            let may_write = !may_read || state.method == Method::Txn;
+            if !principal.is_ok_and(|user| {
+                may_read && user.may_read(key, b"").is_ok() || may_write && user.may_write(key, b"").is_ok()
+            }) {
                 return Ok(());
             }
         }

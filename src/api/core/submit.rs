@@ -8,7 +8,7 @@ use crate::api::error;
 use crate::flow::{Backpressure, Flow};
 use crate::grpc::Status;
 use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
-use crate::log_core::mailbox::rpc::{self, AppliedProposal, RaftLoopRequest, Write};
+use crate::log_core::mailbox::rpc::{self, AppliedProposal, Propose, RaftLoopRequest};
 use crate::net::{Connections, Net};
 use bytes::Bytes;
 use std::ops::Range;
@@ -30,7 +30,7 @@ pub(super) async fn long_query<Q: RaftLoopRequest>(
 /// Proposes an entry and waits until it is applied.
 pub(super) async fn propose(
     connections: &Connections<ApiCore>,
-    proposal: impl RaftLoopRequest<Response = AppliedProposal>,
+    proposal: Propose,
     kind: TaskRequestKind,
 ) -> Result<AppliedProposal, Status> {
     round_trip(connections, proposal, kind).await
@@ -102,9 +102,9 @@ impl ApiCore {
         let payload = payload(&entry, length - proposal.message.len()..length);
         let deadline = self.deadline_for_log_core(net, caller);
         let request = |token| {
-            Write {
+            Propose {
                 id,
-                flow,
+                flow: Some(flow),
                 payload: entry,
                 quota_bytes,
                 deadline,
@@ -203,7 +203,6 @@ impl ApiCore {
     /// Fails the requests that have exceeded the request timeout. Called periodically.
     pub fn expire_requests(&mut self, net: &mut Net) {
         let now = net.now();
-        self.log.writes.set_leader(self.settings.raft_status.leader(), now);
         self.resume_delayed(net);
         for key in self.log.expired_keys(now, self.reads.compact_revision()) {
             let waiter = self.log.remove(key, now);

@@ -7,9 +7,7 @@ use crate::api::error;
 use crate::api::read::long_range::spawn_range;
 use crate::api::read::records::{PageCacheLookupResult, PageReader, Records};
 use crate::grpc::Status;
-use crate::limits::overload::HUGE_RANGE_KEYS;
 use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SHORT_LOADS, API_WHOLE_ROWS};
-use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::mvcc::index::PinnedIndex;
 use crate::mvcc::view::View;
 use crate::net::Net;
@@ -99,9 +97,6 @@ pub(in crate::api) fn serve_range(
     // Keys can be counted without a scan only at the newest revision.
     let is_new = run.at_main() == view.revision;
     let rows = (!found).then(|| RangeEvaluator::rows_at_most(request, pinned, view.revision));
-    if rows.is_some_and(|rows| rows > HUGE_RANGE_KEYS) && !core.calls.admit_huge_range(caller, net.now()) {
-        return Err(error::dropped(RequestDropReason::TooManyRequests));
-    }
     let is_whole = is_new && rows.is_some_and(|rows| rows <= API_WHOLE_ROWS);
     let held = view.clone();
     match short {

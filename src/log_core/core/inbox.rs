@@ -11,6 +11,7 @@ use crate::log_core::membership::changes::count_promotion;
 use crate::log_core::memory::MemoryUse;
 use crate::log_core::replication::incoming::admit;
 use crate::log_core::replication::progress_hints::HintEndpoint;
+use crate::log_core::replication::proposals::ClientProposal;
 use crate::log_core::replication::read_index::ReadWaiter;
 use crate::log_core::storage::space;
 use crate::mvcc::watch::ProgressHintMessage;
@@ -22,7 +23,24 @@ impl LogCore {
     /// Handles a request from the request-serving thread with index `core`.
     pub fn handle(&mut self, core: usize, request: Request, now: Duration) {
         match request {
-            Request::Propose { .. } | Request::Write { .. } => self.handle_proposal(core, request, now),
+            Request::Propose {
+                token,
+                id,
+                payload,
+                quota_bytes,
+                deadline,
+                flow,
+            } => {
+                let proposal = ClientProposal {
+                    waiter: Waiter { core, token },
+                    id,
+                    payload,
+                    quota_bytes,
+                    since: now,
+                    deadline,
+                };
+                self.schedule(proposal, flow, now)
+            }
             Request::WatchPressure(pressure) => self.set_watch_pressure(core, pressure),
             Request::ReadIndex { token } => self.reads.add(ReadWaiter::Reader(Waiter { core, token }), now),
             Request::ChangeMembers {
@@ -228,6 +246,7 @@ impl LogCore {
         let node = self.replica.node_ref();
         Status {
             write_window_bytes: self.writes.window_bytes(),
+            queued_write_bytes: self.writes.queued().1,
             load_percent: self.background().load_percent(),
             // Calls that require a leader are admitted by the published one, which outlasts a brief election.
             leader: match node.leader() {

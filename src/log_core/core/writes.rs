@@ -2,58 +2,23 @@
 
 use super::LogCore;
 use crate::flow::{BackgroundBudget, Flow, PendingWrite, Signals, Verdict, WatchPressure};
-use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
-use crate::log_core::mailbox::replies::Waiter;
+use crate::log_core::mailbox::messages::{Reply, RequestDropReason};
 use crate::log_core::replication::proposals::ClientProposal;
 use crate::log_core::storage::space::{self, WriteSpaceVerdict};
 use crate::proto::etcdserverpb::AlarmType;
 use std::time::Duration;
 
 impl LogCore {
-    /// Handles a `Propose` or a `Write`.
-    pub(super) fn handle_proposal(&mut self, core: usize, request: Request, now: Duration) {
-        let flow = if let Request::Write { flow, .. } = request {
-            Some(flow)
-        } else {
-            None
+    /// Proposes a client's request: at once if it has no flow, or else when it is its turn.
+    pub(super) fn schedule(&mut self, proposal: ClientProposal, flow: Option<Flow>, now: Duration) {
+        let flow = match flow {
+            _ if self.shutdown.is_stopping() => return self.replies.fail(proposal.waiter, RequestDropReason::Stopping),
+            None if self.proposals.is_full(proposal.payload.len()) => {
+                return self.follow(Verdict::Refuse(proposal), now);
+            }
+            None => return self.propose(proposal, now),
+            Some(flow) => flow,
         };
-        let (Request::Propose {
-            token,
-            id,
-            payload,
-            quota_bytes,
-            deadline,
-        }
-        | Request::Write {
-            token,
-            id,
-            payload,
-            quota_bytes,
-            deadline,
-            ..
-        }) = request
-        else {
-            return;
-        };
-        let waiter = Waiter { core, token };
-        let proposal = ClientProposal {
-            waiter,
-            id,
-            payload,
-            quota_bytes,
-            since: now,
-            deadline,
-        };
-        match flow {
-            _ if self.shutdown.is_stopping() => self.replies.fail(waiter, RequestDropReason::Stopping),
-            Some(flow) => self.schedule(proposal, flow, now),
-            None if self.proposals.is_full(proposal.payload.len()) => self.follow(Verdict::Refuse(proposal), now),
-            None => self.propose(proposal, now),
-        }
-    }
-
-    /// Proposes a client's write, now or when it is the turn of its flow.
-    fn schedule(&mut self, proposal: ClientProposal, flow: Flow, now: Duration) {
         let write = PendingWrite {
             id: (proposal.waiter.core, proposal.waiter.token),
             bytes: proposal.payload.len(),
@@ -65,9 +30,10 @@ impl LogCore {
         verdict.into_iter().for_each(|verdict| self.follow(verdict, now));
     }
 
-    /// Whether a scheduled write may be proposed. Half of the memory for proposals is left to those that cannot wait.
+    /// Whether a scheduled write may be proposed. The limit is half of that at which backpressure begins, so
+    /// that even with a small budget there is a queue to reorder.
     fn has_proposal_capacity(&self) -> bool {
-        !self.proposals.is_full(self.checkpoints.memory().pending_max / 2)
+        !self.proposals.is_full(self.checkpoints.memory().pending_max / 4 * 3)
     }
 
     fn follow(&mut self, verdict: Verdict<ClientProposal>, now: Duration) {

@@ -39,15 +39,8 @@ pub enum Request {
         quota_bytes: usize,
         /// The client's deadline on the log core's clock, after which the request is not proposed again.
         deadline: Option<Duration>,
-    },
-    /// Like `Propose`, for a client's write, which waits for the turn of its flow.
-    Write {
-        token: u64,
-        id: u64,
-        payload: Bytes,
-        quota_bytes: usize,
-        deadline: Option<Duration>,
-        flow: Flow,
+        /// The flow whose turn it waits for; `None` if it must not wait.
+        flow: Option<Flow>,
     },
     /// Reports that the lag of the sender's watches has changed. It has no reply.
     WatchPressure(WatchPressure),
@@ -396,8 +389,9 @@ pub struct QuotaReport {
 /// A member's status, for `Maintenance.Status`, the health endpoints and the metrics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Status {
-    /// The size of the write window, and the load that slows background work.
+    /// The size of the write window, the cost of the writes that wait for it, and the load.
     pub write_window_bytes: u64,
+    pub queued_write_bytes: u64,
     pub load_percent: u32,
     /// The leader's id; 0 for none.
     pub leader: u64,

@@ -236,51 +236,6 @@ async fn retry_until_memory_is_free<T>(call: impl AsyncFn() -> Result<T, Status>
     }
 }
 
-#[test]
-fn huge_ranges_are_refused_while_a_connection_has_four_overdue_ones() {
-    const KEYS: usize = 100_001;
-    let server = Server::start(Program::Ringd, &["--unsafe-no-fsync", "--max-txn-ops=10000"]);
-    block_on(async {
-        let other = Channel::connect(&server.address()).await.expect("a connection");
-        for first in (0..KEYS).step_by(10_000) {
-            let put = |number| etcd::operation(Request::RequestPut(etcd::put(format!("list/{number:07}"), "v")));
-            let success = (first..KEYS.min(first + 10_000)).map(put).collect();
-            let txn = pb::TxnRequest {
-                success,
-                ..Default::default()
-            };
-            other.call::<pb::TxnResponse>(etcd::TXN, &txn).await.expect("a txn");
-        }
-        let channel = Channel::connect_with_windows(&server.address(), 65_535, 16 << 20).await;
-        let (channel, all) = (channel.expect("a connection"), etcd::get_prefix("list/"));
-        let mut unread = Vec::new();
-        for _ in 0..4 {
-            let mut stream = channel.stream(etcd::RANGE, &[]).await.expect("a call");
-            stream.send(&all).expect("a request");
-            stream.finish_sending().expect("a request");
-            unread.push(stream);
-        }
-        let list = async |channel: &Channel, limit| {
-            let request = pb::RangeRequest { limit, ..all.clone() };
-            let response = channel.call::<pb::RangeResponse>(etcd::RANGE, &request).await;
-            response
-                .map(|response| response.kvs.len())
-                .map_err(|status| status.message)
-        };
-        assert_eq!(list(&channel, 10).await, Ok(10));
-        // The four have been admitted by now. They are reset after 30 s without progress.
-        let overdue = tokio::time::Instant::now() + Duration::from_secs(20);
-        assert_eq!(list(&channel, 0).await, Ok(KEYS), "none is overdue yet");
-        tokio::time::sleep_until(overdue).await;
-        assert_eq!(list(&channel, 10_000).await, Ok(10_000), "a page is not huge");
-        assert_eq!(list(&channel, 0).await, Err(TOO_MANY_REQUESTS.to_string()));
-        assert_eq!(list(&other, 0).await, Ok(KEYS));
-        drop(unread);
-        assert_eq!(list(&channel, 10).await, Ok(10));
-        assert_eq!(list(&channel, 0).await, Ok(KEYS));
-    });
-}
-
 /// Many clients request all keys, sorted and unsorted, unary and streamed, and read nothing. The smallest budget holds,
 /// and a client that does read is served.
 #[test]

@@ -305,13 +305,13 @@ impl OverloadRun {
                 },
             );
             let deadline = Some(now + REPLY_TIME_MAX * 9 / 10);
-            let write = Request::Write {
+            let write = Request::Propose {
                 token,
                 id: token,
                 payload: payload.into(),
                 quota_bytes: bytes,
                 deadline,
-                flow,
+                flow: Some(flow),
             };
             self.log_core.handle(core, write, now);
         }

@@ -31,6 +31,8 @@ pub(super) fn put(text: &mut MetricsText, registry: &Registry, status: Option<&S
     if let Some(status) = status {
         let help = "Size of the write window: the cost of the writes that may be in flight in the log.";
         text.single("ringd_flow_window_bytes", Gauge, help, status.write_window_bytes as f64);
+        let help = "Cost of the writes that wait for their turn.";
+        text.single("ringd_flow_queued_bytes", Gauge, help, status.queued_write_bytes as f64);
         let help = "The load that slows background work, from 0 to 1.";
         text.single(
             "ringd_flow_load_ratio",

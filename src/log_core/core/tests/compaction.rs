@@ -38,6 +38,7 @@ fn propose(harness: &mut RaftLoopHarness, request: InternalRaftRequest) {
         payload: request.encode_to_vec().into(),
         quota_bytes: 1,
         deadline: None,
+        flow: None,
     };
     harness.core.handle(0, request, harness.now);
 }

@@ -94,6 +94,7 @@ fn defragmentation_and_checkpoints_take_turns_under_constant_writes() {
             payload: request.encode_to_vec().into(),
             quota_bytes: 1,
             deadline: None,
+            flow: None,
         };
         harness.core.handle(0, propose, harness.now);
         turn(&mut harness)

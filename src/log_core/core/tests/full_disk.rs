@@ -112,6 +112,7 @@ fn a_checkpoint_that_keeps_failing_is_a_stall_once_writes_have_waited_a_minute()
         payload,
         quota_bytes: 0,
         deadline: None,
+        flow: None,
     };
     harness.core.handle(0, propose, harness.now);
     (0..APPLY_STALL.as_secs()).for_each(|_| harness.pass(Duration::from_secs(1)));

@@ -24,6 +24,7 @@ fn propose(harness: &mut RaftLoopHarness, token: u64, request: &InternalRaftRequ
         payload,
         quota_bytes,
         deadline: None,
+        flow: None,
     };
     harness.core.handle(0, request, harness.now);
 }

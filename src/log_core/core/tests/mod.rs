@@ -175,6 +175,7 @@ impl<D: Disk> RaftLoopHarness<D> {
                 payload,
                 quota_bytes: 1,
                 deadline: None,
+                flow: None,
             },
             self.now,
         );
@@ -351,6 +352,7 @@ fn checkpoint_commits_during_a_large_entry() {
                 payload: payload.encode_to_vec().into(),
                 quota_bytes: 0,
                 deadline: None,
+                flow: None,
             };
             harness.core.handle(0, propose, harness.now);
         }
@@ -405,6 +407,7 @@ fn a_full_quota_raises_nospace_and_refuses_writes() {
             payload,
             quota_bytes: 300,
             deadline: None,
+            flow: None,
         },
         harness.now,
     );

@@ -29,6 +29,7 @@ impl RaftLoopHarness {
             payload: request.encode_to_vec().into(),
             quota_bytes: 0,
             deadline: None,
+            flow: None,
         };
         self.core.handle(0, propose, self.now);
         self.next_token

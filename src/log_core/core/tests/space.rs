@@ -41,6 +41,7 @@ impl RaftLoopHarness<FaultyDisk> {
             payload,
             quota_bytes,
             deadline: None,
+            flow: None,
         };
         self.core.handle(0, propose, self.now);
         let replied = self.settle().into_iter().find_map(|reply| match reply {

@@ -1,7 +1,7 @@
 //! Rate limits, and the reports of how long requests have waited.
 
 use super::top::top_during;
-use super::{enable_auth, metric};
+use super::{enable_auth, metric, printed};
 use crate::support::grpc::Channel;
 use crate::support::pass_through::PassThroughFuseMount;
 use crate::support::server::{Program, Server};
@@ -64,6 +64,10 @@ fn denied_calls_use_up_no_rate_and_users_have_their_own() {
     let limits = "--flow-rate-limits=/bob/=1KiB,user:ann=1KiB";
     let server = Server::start(Program::Ringd, &["--bcrypt-cost=4", limits]);
     enable_auth(&server);
+    printed(
+        &server,
+        "--user root:root role grant-permission apps read /bob/ --prefix",
+    );
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
         let login =

@@ -90,6 +90,7 @@ impl SimulationRun {
             payload,
             quota_bytes,
             deadline: None,
+            flow: None,
         };
         core.handle(0, request, now);
         self.in_flight.push_back(InFlightRequest {

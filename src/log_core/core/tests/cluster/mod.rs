@@ -210,6 +210,7 @@ impl Cluster {
             payload: request.encode_to_vec().into(),
             quota_bytes: 1,
             deadline: None,
+            flow: None,
         })
     }
 

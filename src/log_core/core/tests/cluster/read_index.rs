@@ -155,6 +155,7 @@ fn grant(cluster: &mut Cluster, leader: u64, id: i64) {
         payload: grant.encode_to_vec().into(),
         quota_bytes: 0,
         deadline: None,
+        flow: None,
     });
     cluster.settle();
     assert!(matches!(cluster.take_reply(token), Some(Reply::Applied { .. })));

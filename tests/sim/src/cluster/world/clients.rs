@@ -212,6 +212,7 @@ impl SimulatedCluster {
             payload: request.encode_to_vec().into(),
             quota_bytes: quota::entry_bytes(&request),
             deadline: None,
+            flow: None,
         };
         self.history.push(RecordedOperation {
             input: OperationInput::Write(op.clone()),
