@@ -1,5 +1,7 @@
 //! Typed calls to the raft thread: each request type is paired with its response type.
 
+#![allow(clippy::result_large_err, reason = "the error is the reply that was passed in")]
+
 use super::messages::{
     LeaderAddress, MemberChange, MemberChangeError, MoveLeaderError, NotPrimary, Reply, Request, RequestDropReason,
 };
