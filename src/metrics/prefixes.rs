@@ -54,6 +54,12 @@ impl KeyPrefixMetrics {
         }
     }
 
+    /// Whether a pattern matches the whole of `prefix`, which may therefore be shown to anybody.
+    pub fn lists(&self, prefix: &[u8]) -> bool {
+        let mut patterns = self.patterns.iter();
+        patterns.any(|pattern| matched_prefix(pattern.as_bytes(), prefix) == Some(prefix))
+    }
+
     /// Each prefix (`None` for all other keys) and method that has had calls, with `counter` summed over the threads.
     pub fn sums(&self, counter: fn(&KeyPrefixCounters) -> &Cell) -> Vec<(Option<&[u8]>, &'static str, u64)> {
         let labels = self.labels.iter().map_while(OnceLock::get).map(|label| Some(&**label));

@@ -19,10 +19,10 @@ const MAGIC: &[u8; 8] = b"ringdpgs";
 pub(super) const FORMAT_PLAIN: u32 = 1;
 /// The file format that adds value checksums and compression.
 pub(super) const FORMAT_COMPRESSED: u32 = 2;
-/// Format 2 while the `Meta` tree has [`FORMAT_3_KEY`].
+/// Format 2 once a checkpoint has stored or deleted [`FORMAT_3_KEY`] in the `Meta` tree.
 pub(super) const FORMAT_QUOTAS: u32 = 3;
 /// The key of the quotas by prefix. Older releases would ignore it and replay the WAL wrongly, so they must not open
-/// the file.
+/// the file. That outlasts the quotas: the WAL keeps the refused writes, and a new member would be sent them.
 pub const FORMAT_3_KEY: &[u8] = b"ringdQuotas";
 /// The highest accepted commit number: far above any real one, and low enough that incrementing never overflows.
 const GENERATION_MAX: u64 = u64::MAX / 2;

@@ -45,7 +45,7 @@ impl State {
         if self.quotas.is_empty() {
             return Ok(());
         }
-        let put = (&put.key[..], value_of(put, inherited).len());
+        let put = (&put.key[..], &value_of(put, inherited)[..]);
         Ok(self.quotas.admit_put(self.index.tree(), put).map_err(Box::new)?)
     }
 
@@ -57,7 +57,7 @@ impl State {
         let writes = steps.iter().filter_map(|step| match step {
             TxnStep::Put { request, inherited } => Some(PlannedWrite::Put {
                 key: &request.key,
-                value_length: value_of(request, inherited.as_ref()).len(),
+                value: value_of(request, inherited.as_ref()),
             }),
             TxnStep::Delete(request) => Some(PlannedWrite::Delete {
                 key: &request.key,

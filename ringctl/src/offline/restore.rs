@@ -144,6 +144,12 @@ fn report(backup: &Backup, data: &Path, restored: &EtcdDbImportSummary) {
             peer.peer_urls.join(",")
         );
     }
+    if restored.has_quotas && backup.initial_members.len() > 1 {
+        stderr_line!(
+            "The backup has quotas by prefix: restore the other members with this release of ringctl too. One that is \
+             restored by etcdutl or an older ringctl is refused with `cluster ID mismatch`."
+        );
+    }
 }
 
 /// Warns if `database` is inside etcd's data directory. etcd commits its database only periodically, so the WAL has

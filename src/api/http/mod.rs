@@ -16,8 +16,7 @@ use super::peers::leader_requests;
 use super::peers::profiles::VersionQuery;
 use crate::grpc::{Status, quote};
 use crate::http::http1;
-use crate::limits::quotas::QUOTA_METRICS_PREFIXES_MAX;
-use crate::log_core::mailbox::messages::{QuotaReport, Status as MemberStatus};
+use crate::log_core::mailbox::messages::{QuotaQuery, QuotaReport, Status as MemberStatus};
 use crate::log_core::mailbox::rpc;
 use crate::net::{Connections, HttpExchangeId, Net};
 use crate::reactor::serve;
@@ -194,10 +193,10 @@ async fn query_and_respond(connections: Connections<ApiCore>, mut pending: HttpR
     };
     let has_quotas = |status: &MemberStatus| status.members.iter().any(|member| member.quotas.is_some());
     if matches!(pending.endpoint, StatusEndpoint::Metrics) && status.as_deref().is_ok_and(has_quotas) {
-        let (within, limit) = (Default::default(), QUOTA_METRICS_PREFIXES_MAX);
-        pending.quotas = query(&connections, rpc::Quotas { within, limit })
-            .await
-            .unwrap_or_default();
+        let request = rpc::Quotas {
+            query: QuotaQuery::Scrape,
+        };
+        pending.quotas = query(&connections, request).await.unwrap_or_default();
     }
     connections.with(|core, net| pending.respond(core, net, status.as_deref(), read_index_error.as_ref()));
 }

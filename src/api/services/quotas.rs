@@ -5,6 +5,7 @@ use crate::api::error;
 use crate::api::method::Method;
 use crate::grpc::{Code, Status};
 use crate::limits::quotas::QUOTA_LIST_PREFIXES_MAX;
+use crate::log_core::mailbox::messages::QuotaQuery;
 use crate::log_core::mailbox::rpc;
 use crate::proto::etcdserverpb::ResponseHeader;
 use crate::proto::keys::printable;
@@ -25,7 +26,8 @@ async fn change(cx: &Context, quota: Quota) -> Result<Option<ResponseHeader>, St
     // The members and quotas below must be current.
     cx.confirm_permission().await?;
     let within = Bytes::new();
-    let report = cx.query(rpc::Quotas { within, limit: 0 }).await?;
+    let query = QuotaQuery::List { within, limit: 0 };
+    let report = cx.query(rpc::Quotas { query }).await?;
     // Apply makes the same decisions. These spare the log an entry, and know more about the member at fault.
     if report.quotas.is_empty() {
         if quota.max_bytes == 0 && quota.max_keys == 0 {
@@ -67,7 +69,8 @@ pub(super) async fn list(cx: &Context, request: QuotaListRequest) -> Result<Quot
         limit => limit.min(QUOTA_LIST_PREFIXES_MAX),
     };
     let within = request.prefix;
-    let report = cx.query(rpc::Quotas { within, limit }).await?;
+    let query = QuotaQuery::List { within, limit };
+    let report = cx.query(rpc::Quotas { query }).await?;
     Ok(QuotaListResponse {
         header: Some(cx.header()),
         quotas: report.quotas,

@@ -1,8 +1,9 @@
 //! Restores a backup into the data directory of an initial member of a new cluster.
 //!
 //! The result looks like the directory of a member that has applied the bootstrap membership changes. All initial
-//! members restore the same backup and so hold the same state, including etcd members restored with etcdutl. No file
-//! records its own path, so the caller can build the directory under a temporary name and rename it when complete.
+//! members restore the same backup and so hold the same state, including etcd members restored with etcdutl unless the
+//! backup has quotas. No file records its own path, so the caller can build the directory under a temporary name and
+//! rename it when complete.
 
 use super::directory::{PAGE_FILE, make_guard};
 use crate::consensus::bootstrap::create_from_backup;
@@ -10,7 +11,7 @@ use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::{AppliedState, Identity, ReplicaError};
 use crate::io::disk::{Disk, DiskError, Operation};
 use crate::limits::pages::OPERATIONS;
-use crate::pages::{CompressionOptions, Options, StateMachineMetadata};
+use crate::pages::{CompressionOptions, Options};
 use crate::state::backend::{
     EtcdDbImportError, EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter, PageFileBuilder,
 };
@@ -130,7 +131,7 @@ fn complete<D: Disk>(
     backup: &Backup,
     imported: EtcdDbImportSummary,
 ) -> Result<EtcdDbImportSummary, BackupError> {
-    create_wal(disk, backup, &imported.fields)?;
+    create_wal(disk, backup, &imported)?;
     for path in [backup.directory.join("snap"), backup.directory.clone()] {
         disk.call(Operation::SyncDirectory { path })?;
     }
@@ -138,10 +139,14 @@ fn complete<D: Disk>(
 }
 
 /// Creates a WAL that starts after the page file's applied index.
-fn create_wal<D: Disk>(disk: &mut D, backup: &Backup, fields: &StateMachineMetadata) -> Result<(), ReplicaError> {
+fn create_wal<D: Disk>(disk: &mut D, backup: &Backup, imported: &EtcdDbImportSummary) -> Result<(), ReplicaError> {
+    let fields = &imported.fields;
     let voters: Vec<u64> = backup.initial_members.iter().map(|member| member.id).collect();
+    // Other tools drop the quotas, so their members would accept writes that this one refuses. Another cluster ID keeps
+    // the two kinds apart (safety rule 36).
+    let id = cluster_id(&voters);
     let identity = Identity {
-        cluster_id: cluster_id(&voters),
+        cluster_id: if imported.has_quotas { !id } else { id },
         member_id: backup.member_id,
     };
     let applied = AppliedState {

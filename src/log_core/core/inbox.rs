@@ -3,7 +3,7 @@
 use super::{LogCore, RaftLoopCounters};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::log_core::mailbox::messages::{
-    MemberChange, MemberChangeError, NotPrimary, Reply, Request, RequestDropReason, Status,
+    MemberChange, MemberChangeError, NotPrimary, QuotaQuery, Reply, Request, RequestDropReason, Status,
 };
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::attributes;
@@ -67,7 +67,7 @@ impl LogCore {
                 let status = Box::new(self.status(now));
                 self.replies.send(core, Reply::Status { token, status });
             }
-            Request::Quotas { token, within, limit } => self.list_quotas(Waiter { core, token }, &within, limit),
+            Request::Quotas { token, query } => self.list_quotas(Waiter { core, token }, query, now),
             Request::Corrupt { description } => self.raise_corrupt(&description, now),
             Request::RaiseCorrupt { member } => {
                 self.proposals
@@ -82,8 +82,11 @@ impl LogCore {
         }
     }
 
-    fn list_quotas(&mut self, Waiter { core, token }: Waiter, within: &[u8], limit: usize) {
-        let report = Box::new(self.quota_report(within, limit));
+    fn list_quotas(&mut self, Waiter { core, token }: Waiter, query: QuotaQuery, now: Duration) {
+        let report = Box::new(match query {
+            QuotaQuery::List { within, limit } => self.quota_report(&within, limit),
+            QuotaQuery::Scrape => self.scraped_quota_report(now),
+        });
         self.replies.send(core, Reply::Quotas { token, report });
     }
 

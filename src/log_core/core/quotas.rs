@@ -7,7 +7,9 @@
 
 use super::LogCore;
 use crate::limits::FEATURE_REPAIR_TICKS;
+use crate::limits::quotas::{QUOTA_METRICS_PREFIXES_MAX, QUOTA_METRICS_REUSE};
 use crate::log_core::mailbox::messages::QuotaReport;
+use crate::proto::ringdpb::QuotaStatus;
 use crate::state::features::ClusterFeature;
 use crate::state::members::QuotaSupport;
 use crate::state::prefix_quotas;
@@ -24,6 +26,25 @@ pub(super) struct QuotaGate {
     reported: BTreeSet<u64>,
     /// An injected bug for canary tests: every member is sent everything.
     is_open: bool,
+    scraped: ScrapedUsage,
+}
+
+/// The usage that the last scrape found. Reusing it bounds the share of the log core that scrapes can take.
+#[derive(Default)]
+struct ScrapedUsage {
+    quotas: Vec<QuotaStatus>,
+    expires: Duration,
+}
+
+impl ScrapedUsage {
+    fn get(&mut self, now: Duration, find: impl FnOnce() -> Vec<QuotaStatus>) -> Vec<QuotaStatus> {
+        if now >= self.expires {
+            self.quotas = find();
+            let visited: u64 = self.quotas.iter().map(|status| status.prefixes).sum();
+            self.expires = now + QUOTA_METRICS_REUSE * u32::try_from(visited).unwrap_or(u32::MAX);
+        }
+        self.quotas.clone()
+    }
 }
 
 impl LogCore {
@@ -104,8 +125,19 @@ impl LogCore {
 
     /// The quotas with the `limit` fullest prefixes that overlap `within`, and which members support them.
     pub fn quota_report(&self, within: &[u8], limit: usize) -> QuotaReport {
+        self.with_support(self.state.quotas().report(within, limit))
+    }
+
+    /// The report for `/metrics`.
+    pub(super) fn scraped_quota_report(&mut self, now: Duration) -> QuotaReport {
+        let find = || self.state.quotas().report(b"", QUOTA_METRICS_PREFIXES_MAX);
+        let quotas = self.quota_gate.scraped.get(now, find);
+        self.with_support(quotas)
+    }
+
+    fn with_support(&self, quotas: Vec<QuotaStatus>) -> QuotaReport {
         QuotaReport {
-            quotas: self.state.quotas().report(within, limit),
+            quotas,
             supporters: self.quota_supporters(),
             unsupported: self.members_without_quotas(),
         }
@@ -133,5 +165,24 @@ impl LogCore {
                 .add_leader_only(prefix_quotas::entry(None, supporters), now);
             self.quota_gate.next_check = now + FEATURE_REPAIR_TICKS * self.ticker.interval();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scrapes_share_a_report_in_proportion_to_its_cost() {
+        let mut scraped = ScrapedUsage::default();
+        let mut scrape = |ms, prefixes| {
+            let status = QuotaStatus {
+                prefixes,
+                ..Default::default()
+            };
+            scraped.get(Duration::from_millis(ms), || vec![status])[0].prefixes
+        };
+        let found = [scrape(0, 5), scrape(1, 1_000_000), scrape(10_000, 7), scrape(10_001, 8)];
+        assert_eq!(found, [5, 1_000_000, 1_000_000, 8]);
     }
 }

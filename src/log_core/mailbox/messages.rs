@@ -81,8 +81,8 @@ pub enum Request {
     Leader { token: u64 },
     /// Get the member's status. Reply: `Status`.
     Status { token: u64 },
-    /// List the quotas, with the `limit` fullest prefixes that overlap `within`. Reply: `Quotas`.
-    Quotas { token: u64, within: Bytes, limit: usize },
+    /// List the quotas. Reply: `Quotas`.
+    Quotas { token: u64, query: QuotaQuery },
     /// Wait until the published store view contains everything that was committed when this request was made. Reply:
     /// `ReadIndexConfirmed` or `Dropped`.
     ReadIndex { token: u64 },
@@ -381,6 +381,15 @@ pub enum RequestDropReason {
     NoSpace,
     /// The member is stopping.
     Stopping,
+}
+
+/// Which prefixes a [`QuotaReport`] has.
+#[derive(Clone, Debug, PartialEq)]
+pub enum QuotaQuery {
+    /// The `limit` fullest that overlap `within`.
+    List { within: Bytes, limit: usize },
+    /// Those for `/metrics`. Anybody may ask for them, so they are not found anew every time.
+    Scrape,
 }
 
 /// The quotas by prefix, and the members' support for them.

@@ -113,8 +113,8 @@ rpcs! {
     Leader {} -> Option<LeaderAddress> { Leader { leader } => leader }
     /// Returns the member's status.
     Status {} -> Box<super::messages::Status> { Status { status } => status }
-    /// Lists the quotas, with the `limit` fullest prefixes that overlap `within`.
-    Quotas { within: Bytes, limit: usize } -> super::messages::QuotaReport { Quotas { report } => *report }
+    /// Lists the quotas.
+    Quotas { query: super::messages::QuotaQuery } -> super::messages::QuotaReport { Quotas { report } => *report }
     /// Waits until the published store view is recent enough for a linearizable read.
     ReadIndex {} -> () { ReadIndexConfirmed {} => () }
     /// Changes the membership and returns the new member list.

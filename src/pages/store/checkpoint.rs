@@ -159,8 +159,8 @@ pub(in crate::pages) struct Checkpoint {
     trees: [TreeRef; TREE_COUNT],
     rewriter: BTreeRewriter,
     updates: BTreeMap<TreeId, TreeUpdates>,
-    /// Whether the checkpoint stores or deletes [`FORMAT_3_KEY`]; `None` if it does neither.
-    has_format_3_key: Option<bool>,
+    /// Whether the checkpoint stores or deletes [`FORMAT_3_KEY`].
+    has_format_3_key: bool,
     fields: StateMachineMetadata,
     now_ms: u64,
     reclaims_only: bool,
@@ -335,7 +335,7 @@ impl PageStore {
         let changes = PendingTreeChanges::records(cut.deletes, cut.records);
         let meta = cut.trees.get(&TreeId::Meta);
         self.activity = StoreActivity::Checkpoint(Box::new(Checkpoint {
-            has_format_3_key: meta.and_then(|meta| meta.get(FORMAT_3_KEY)).map(Option::is_some),
+            has_format_3_key: meta.is_some_and(|meta| meta.contains_key(FORMAT_3_KEY)),
             out,
             phase: CheckpointPhase::Reclaim { live, cursor },
             trees,
@@ -516,9 +516,8 @@ impl PageStore {
 
     fn format_after(&self, checkpoint: &Checkpoint) -> u32 {
         let format = match checkpoint.has_format_3_key {
-            Some(true) => FORMAT_QUOTAS,
-            Some(false) => self.format.min(FORMAT_COMPRESSED),
-            None => self.format,
+            true => FORMAT_QUOTAS,
+            false => self.format,
         };
         match checkpoint.out.values.has_encoded {
             true => format.max(FORMAT_COMPRESSED),

@@ -97,6 +97,8 @@ pub struct EtcdDbImportSummary {
     pub rows: u64,
     /// The bucket and key of the first few unknown key-value pairs, which the import skipped.
     pub skipped: Vec<String>,
+    /// Whether the page file has quotas by prefix.
+    pub has_quotas: bool,
 }
 
 /// An in-progress import of an etcd database file into a page file.
@@ -401,10 +403,10 @@ impl PageFileBuilder {
         Ok(())
     }
 
-    /// Stores the quotas if they are in force, after all key-value pairs have been imported.
-    fn keep_quotas(&mut self) {
+    /// Stores the quotas, after all key-value pairs have been imported. Returns false if none are in force.
+    fn keep_quotas(&mut self) -> bool {
         let Some(quotas) = self.metadata.quotas.take().filter(|_| self.metadata.enforces_quotas) else {
-            return;
+            return false;
         };
         let meta = self.batch.trees.entry(TreeId::Meta).or_default();
         meta.insert(names::QUOTAS.to_vec(), Some(quotas));
@@ -413,6 +415,7 @@ impl PageFileBuilder {
             self.batch
                 .put(TreeId::Members, &Row::Member(Member { quotas, ..member }));
         }
+        true
     }
 
     /// Adds a key-value pair of etcd's `bucket`. Pairs of the `key` bucket must come in revision order.
@@ -434,7 +437,7 @@ impl PageFileBuilder {
     /// Makes the imported store durable and closes the page file.
     pub fn finish(&mut self, disk: &mut dyn Disk) -> Result<EtcdDbImportSummary, EtcdDbImportError> {
         self.bump_revision()?;
-        self.keep_quotas();
+        let has_quotas = self.keep_quotas();
         if let Some(marker) = self.metadata.decoder.marker {
             let (bytes, length) = marker.to_bytes(false);
             let meta = self.batch.trees.entry(TreeId::Meta).or_default();
@@ -453,6 +456,7 @@ impl PageFileBuilder {
             records: self.metadata.decoder.records,
             rows: self.metadata.rows,
             skipped: std::mem::take(&mut self.metadata.skipped),
+            has_quotas,
         })
     }
 

@@ -3,8 +3,8 @@
 //! What counts is the entry's net effect on each prefix. It is refused if it raises a prefix's bytes or keys and leaves
 //! them above the limit. Updates that stay within each key's allowance are exempt from the limit on bytes.
 
-use super::{PrefixQuotas, TrackedQuota};
-use crate::limits::quotas::{QUOTA_KEY_GROWTH_BYTES, QUOTA_PREFIX_BYTES_MAX, QUOTA_TXN_DELETIONS_MAX};
+use super::{PrefixQuotas, TrackedQuota, allowance};
+use crate::limits::quotas::{QUOTA_PREFIX_BYTES_MAX, QUOTA_TXN_DELETIONS_MAX};
 use crate::mvcc::index::{KeyIndexTree, NEWEST};
 use crate::proto::interval::RangeEnd;
 use crate::proto::keys::{printable, truncated};
@@ -32,12 +32,12 @@ pub struct QuotaExceeded {
 
 /// A write of a transaction's chosen branches.
 pub(in crate::state) enum PlannedWrite<'a> {
-    Put { key: &'a [u8], value_length: usize },
+    Put { key: &'a [u8], value: &'a [u8] },
     Delete { key: &'a [u8], range_end: &'a [u8] },
 }
 
-/// A key and the length of the value that the entry leaves in it.
-type Put<'a> = (&'a [u8], usize);
+/// A key and the value that the entry leaves in it.
+type Put<'a> = (&'a [u8], &'a [u8]);
 /// The `key` and `range_end` of a delete.
 type Delete<'a> = (&'a [u8], &'a [u8]);
 
@@ -77,7 +77,7 @@ impl PrefixQuotas {
         let (mut puts, mut deletes) = (BTreeMap::new(), Vec::new());
         for write in writes {
             match write {
-                PlannedWrite::Put { key, value_length } => drop(puts.insert(key, value_length)),
+                PlannedWrite::Put { key, value } => drop(puts.insert(key, value)),
                 PlannedWrite::Delete { key, range_end } => {
                     // etcd's validation lets some transactions delete a key that they have put.
                     let end = RangeEnd::from_request(range_end);
@@ -134,17 +134,17 @@ impl PrefixQuotas {
 
     fn effect_of_puts<'a>(&self, keys: &KeyIndexTree, puts: impl Iterator<Item = &'a Put<'a>>) -> Effect {
         let mut effect = Effect::default();
-        for (key, value_length) in puts {
+        for (key, value) in puts {
             let Some((revision, old_length)) = keys.live_value(key) else {
-                effect.bytes += (key.len() + value_length) as i64;
+                effect.bytes += (key.len() + value.len()) as i64;
                 effect.keys += 1;
                 effect.has_large_put = true;
                 continue;
             };
-            let growth = *value_length as i64 - old_length as i64;
+            let growth = value.len() as i64 - old_length as i64;
             let used = self.growth.get(&revision).copied().unwrap_or(0);
             effect.bytes += growth;
-            effect.has_large_put |= i64::from(used) + growth > i64::from(QUOTA_KEY_GROWTH_BYTES);
+            effect.has_large_put |= !allowance::allows(used, growth, value);
         }
         effect
     }

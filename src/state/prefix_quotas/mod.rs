@@ -4,9 +4,11 @@
 //! stored. It is counted from the index, which knows the length of each live value, when a quota is set and at startup,
 //! and then follows every write.
 //!
-//! `admission` decides on writes, `stored` reads and writes the rows of a checkpoint, and `report` lists the usage.
+//! `admission` decides on writes and `allowance` on a key's growth, `stored` reads and writes the rows of a checkpoint,
+//! and `report` lists the usage.
 
 mod admission;
+mod allowance;
 mod pattern;
 mod report;
 mod stored;
@@ -16,7 +18,7 @@ pub use admission::{QuotaExceeded, QuotaLimit};
 pub use pattern::{InvalidPattern, Pattern};
 pub use stored::{decode_growth, decode_quotas};
 
-use crate::limits::quotas::{QUOTA_COUNT_KEYS, QUOTA_KEY_GROWTH_BYTES, QUOTA_TRACKING_BYTES, QUOTAS_MAX};
+use crate::limits::quotas::{QUOTA_COUNT_KEYS, QUOTA_KEY_GROWTH_BYTES_MAX, QUOTA_TRACKING_BYTES, QUOTAS_MAX};
 use crate::mvcc::index::KeyIndexTree;
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{InternalQuotaRequest, InternalRaftRequest, LeaseCheckpointRequest};
@@ -291,7 +293,7 @@ impl PrefixQuotas {
             Some(growth) => used + growth.max(0),
         };
         if used > 0 {
-            let used = used.min(QUOTA_KEY_GROWTH_BYTES.into()) as u32;
+            let used = used.min(QUOTA_KEY_GROWTH_BYTES_MAX.into()) as u32;
             self.growth.insert(new.revision, used);
             self.changed_growth.insert(new.revision);
         }

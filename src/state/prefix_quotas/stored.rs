@@ -1,7 +1,7 @@
 //! The quotas' rows in the page file's `Meta` tree. `docs/pages.md` describes them.
 
 use super::{Pattern, PrefixQuotas, TrackedQuota};
-use crate::limits::quotas::{QUOTA_COUNT_KEYS, QUOTA_KEY_GROWTH_BYTES, QUOTAS_MAX};
+use crate::limits::quotas::{QUOTA_COUNT_KEYS, QUOTA_KEY_GROWTH_BYTES_MAX, QUOTAS_MAX};
 use crate::mvcc::index::KeyIndexTree;
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::StoredQuotas;
@@ -23,7 +23,7 @@ pub fn decode_quotas(value: &[u8]) -> Result<Vec<Quota>, &'static str> {
 pub fn decode_growth(key: &[u8], value: &[u8]) -> Result<(Revision, u32), &'static str> {
     let revision = key.strip_prefix(QUOTA_GROWTH).and_then(Revision::from_bytes);
     match (revision, value.try_into().map(u32::from_be_bytes)) {
-        (Some((revision, false)), Ok(bytes @ 1..=QUOTA_KEY_GROWTH_BYTES)) => Ok((revision, bytes)),
+        (Some((revision, false)), Ok(bytes @ 1..=QUOTA_KEY_GROWTH_BYTES_MAX)) => Ok((revision, bytes)),
         _ => Err("an invalid growth of a key over its quota"),
     }
 }

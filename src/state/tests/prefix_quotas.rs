@@ -113,7 +113,7 @@ fn wildcard_gives_each_match_a_quota_unless_it_has_its_own() {
     assert_eq!(refusal(member.put(sized("/t/d/1", 1))).unwrap().0, "/t/");
     let report = member.state.quotas().report(b"/t/a/", 1);
     let counts = Vec::from_iter(report.iter().map(|status| (status.prefixes, status.fullest.len())));
-    assert_eq!(counts, [(1, 1), (1, 0), (0, 0)]);
+    assert_eq!(counts, [(1, 1), (1, 1), (0, 0)]);
 }
 
 #[test]
@@ -160,6 +160,30 @@ fn each_key_may_grow_a_little_over_the_quota_also_after_a_restart() {
     let shift = vec![put_op("/a/3", 10), put_op("/a/2", 100 + ALLOWANCE)];
     member.txn(txn(shift)).unwrap();
     assert!(refusal(member.put(sized("/a/3", 11))).is_some());
+}
+
+#[test]
+fn key_that_has_used_its_allowance_can_still_be_marked_for_deletion() {
+    let marked = |key: &str, length: usize| PutRequest {
+        value: format!("{:length$}", r#"{"deletionTimestamp":"2026-01-01T00:00:00Z"}"#).into(),
+        ..sized(key, 0)
+    };
+    let mut member = Member::new();
+    member.put(sized("/a/1", 0)).unwrap();
+    member.set_quota("/a/", 1, 0);
+    member.put(sized("/a/1", ALLOWANCE)).unwrap();
+    assert!(refusal(member.put(sized("/a/1", ALLOWANCE + 1))).is_some());
+    member.put(marked("/a/1", ALLOWANCE + 80)).unwrap();
+    member.checkpoint();
+    member.restart();
+    assert!(refusal(member.put(marked("/a/1", 2 * ALLOWANCE + 1))).is_some());
+    member.put(marked("/a/1", 2 * ALLOWANCE)).unwrap();
+    assert!(refusal(member.put(marked("/a/2", 80))).is_some());
+
+    // A new name does not renew the reserve.
+    let rename = vec![put_op("/a/3", 2 * ALLOWANCE), delete_op("/a/1", "")];
+    member.txn(txn(rename)).unwrap();
+    assert!(refusal(member.put(marked("/a/3", 2 * ALLOWANCE + 1))).is_some());
 }
 
 #[test]

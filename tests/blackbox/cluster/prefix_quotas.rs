@@ -61,7 +61,8 @@ fn assert_full(server: &Server) {
 fn commands_metrics_and_audit_log_show_a_full_prefix() {
     let directory = tempfile::tempdir().expect("a directory");
     let audit = directory.path().join("audit.log");
-    let mut server = Server::start(Program::Ringd, &[SMALL[0], &format!("--audit-log={}", audit.display())]);
+    let audit_flag = format!("--audit-log={}", audit.display());
+    let mut server = Server::start(Program::Ringd, &[SMALL[0], &audit_flag, "--metrics-prefixes=/t/b/"]);
     ringctl(&server, "quota list").expect(0, &["No quotas"]);
     fill(&server);
     assert_full(&server);
@@ -74,12 +75,13 @@ fn commands_metrics_and_audit_log_show_a_full_prefix() {
     ringctl(&server, "quota list --limit 1").expect(0, &["/t/a/", "not shown: 1."]);
     let metrics = server.http_body("/metrics").expect("metrics");
     for series in [
-        r#"ringd_quota_used_bytes{prefix="/t/a/",quota="/t/*/"} 3006"#,
+        r#"ringd_quota_used_bytes{prefix="/t/*/",quota="/t/*/"} 3006"#,
         r#"ringd_quota_limit_keys{prefix="/t/b/",quota="/t/*/"} 10"#,
         r#"ringd_quota_refused_writes_total{quota="/t/*/"} 3"#,
     ] {
         assert!(metrics.contains(series), "{series}");
     }
+    assert!(!metrics.contains("/t/a"), "only listed prefixes are named");
     for (line, error) in [
         ("quota set /a", "needs --bytes, --keys or both"),
         ("quota set /a --bytes 5x", "is not a size"),
@@ -153,6 +155,44 @@ fn quotas_survive_restarts_and_restores_and_etcd_opens_the_files() {
     server.set_program(Program::Ringd);
     server.restart();
     ringctl(&server, "quota list").expect(0, &["No quotas"]);
+}
+
+#[test]
+fn members_restored_with_and_without_the_quotas_refuse_each_other() {
+    let server = Server::start(Program::Ringd, &SMALL);
+    fill(&server);
+    let directory = tempfile::tempdir().expect("a directory");
+    let backup = directory.path().join("ringd.db");
+    bump::save(&server, &backup);
+    let cluster_id = |program| {
+        let mut member = Server::prepare(program, &[]);
+        bump::restore(&member, &backup, None, &[]);
+        member.set_program(Program::Ringd);
+        member.restart();
+        let written: pb::PutResponse = bump::call(&member, PUT, &put("/other", ""));
+        written.header.expect("a header").cluster_id
+    };
+    assert_ne!(cluster_id(Program::Ringd), cluster_id(Program::Reference));
+}
+
+#[test]
+fn older_releases_stay_out_after_the_last_quota_until_an_export_drops_the_refused_writes() {
+    let stopped_format = |server: &mut Server| {
+        assert!(server.stop().success());
+        let file = std::fs::read(server.data_directory().join("member/snap/db.ringd")).expect("the page file");
+        let metas = file.windows(9).filter(|bytes| bytes.starts_with(b"ringdpgs"));
+        metas.map(|bytes| bytes[8]).min()
+    };
+    let mut server = Server::start(Program::Ringd, &SMALL);
+    fill(&server);
+    ringctl(&server, "quota delete /t/*").expect(0, &[]);
+    assert!(server.stop().success());
+    server.restart();
+    assert!(fits(&server, "/t/a/3", 100));
+    assert_eq!(stopped_format(&mut server), Some(3));
+    ProcessOutput::of(conversion::ringctl(&server, &EXPORT)).expect(0, &[]);
+    server.restart();
+    assert_eq!(stopped_format(&mut server), Some(2));
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub enum Quota {
     /// Lists the quotas and their use
     #[command(override_usage = "[prefix]")]
     List {
-        /// Maximum prefixes shown; the fullest come first
+        /// Maximum prefixes shown, apart from the fullest of each quota; the fullest come first
         #[arg(long, default_value = "100")]
         limit: u64,
     },

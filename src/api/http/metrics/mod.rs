@@ -55,7 +55,7 @@ pub(super) fn render(core: &ApiCore, status: Option<&Status>, quotas: &QuotaRepo
         membership::put(&mut text, status);
         put_failover(&mut text, status);
     }
-    quotas::put(&mut text, quotas);
+    quotas::put(&mut text, quotas, core.settings.prefix_metrics.as_deref());
     put_versions(core, &mut text);
     put_gates(&mut text, &core.settings.gates);
     peers::put(&mut text, core.settings.identity.member_id, &core.settings.peers);

@@ -1,13 +1,16 @@
 //! The metrics of the quotas by prefix. They exist only while there are quotas, and only for the fullest prefixes.
+//!
+//! A scrape needs no login, and the match of a `*` is part of a key. So it is named only if `--metrics-prefixes` lists
+//! it. The fullest of the others appears under the quota's own prefix.
 
 use crate::log_core::mailbox::messages::QuotaReport;
 use crate::metrics::MetricType::{Counter, Gauge};
-use crate::metrics::MetricsText;
+use crate::metrics::{KeyPrefixMetrics, MetricsText};
 use crate::proto::keys::printable;
 use crate::proto::ringdpb::{Quota, QuotaPrefixUsage};
 use std::collections::BTreeSet;
 
-pub(super) fn put(text: &mut MetricsText, report: &QuotaReport) {
+pub(super) fn put(text: &mut MetricsText, report: &QuotaReport, listed: Option<&KeyPrefixMetrics>) {
     if report.quotas.is_empty() {
         return;
     }
@@ -15,14 +18,12 @@ pub(super) fn put(text: &mut MetricsText, report: &QuotaReport) {
     let mut family = |name, help, value: fn(&Quota, &QuotaPrefixUsage) -> Option<u64>| {
         text.family(name, Gauge, help);
         for (quota, status) in quotas() {
-            // Long prefixes can be equal once truncated, and a repeated series would fail the scrape.
             let (pattern, mut seen) = (printable(&quota.prefix), BTreeSet::new());
-            for usage in status.fullest.iter().filter(|usage| seen.insert(&usage.prefix)) {
-                if let Some(value) = value(quota, usage) {
-                    text.series(
-                        &[("prefix", &printable(&usage.prefix)), ("quota", &pattern)],
-                        value as f64,
-                    );
+            for usage in &status.fullest {
+                let is_listed = listed.is_some_and(|listed| listed.lists(&usage.prefix));
+                let prefix = if is_listed { &usage.prefix } else { &quota.prefix };
+                if let Some(value) = value(quota, usage).filter(|_| seen.insert(prefix)) {
+                    text.series(&[("prefix", &printable(prefix)), ("quota", &pattern)], value as f64);
                 }
             }
         }

@@ -1,9 +1,11 @@
 //! The reference model of quotas by prefix. It counts all live keys again for every decision.
 
-use ringd::limits::quotas::QUOTA_KEY_GROWTH_BYTES;
+use ringd::limits::quotas::{QUOTA_KEY_GROWTH_BYTES, QUOTA_KEY_GROWTH_BYTES_MAX};
 use std::collections::BTreeMap;
 
 const ALLOWANCE: i64 = QUOTA_KEY_GROWTH_BYTES as i64;
+/// With the reserve for Kubernetes' deletions, which no simulated value may use.
+const USED_MAX: i64 = QUOTA_KEY_GROWTH_BYTES_MAX as i64;
 
 /// The length of each live key's value.
 pub type ValueLengths = BTreeMap<String, i64>;
@@ -40,7 +42,9 @@ impl QuotaModel {
     pub fn admit(&mut self, before: &ValueLengths, after: &ValueLengths) -> bool {
         let is_small = |(key, length): (&String, &i64)| {
             let used = self.growth.get(key).copied().unwrap_or(0);
-            before.get(key).is_some_and(|old| used + length - old <= ALLOWANCE)
+            before
+                .get(key)
+                .is_some_and(|old| length <= old || used + length - old <= ALLOWANCE)
         };
         let fits = self.limits.iter().all(|(prefix, (max_bytes, max_keys))| {
             let (old, new) = (usage(before, prefix), usage(after, prefix));
@@ -60,10 +64,10 @@ impl QuotaModel {
         let used = match (is_over, old, is_only_write) {
             (false, _, true) => 0,
             (false, _, false) => used,
-            (true, None, _) => ALLOWANCE,
+            (true, None, _) => USED_MAX,
             (true, Some(old), true) => used + after[key] - old,
             (true, Some(old), false) => used.max(used + after[key] - old),
         };
-        self.growth.insert(key.to_string(), used.clamp(0, ALLOWANCE));
+        self.growth.insert(key.to_string(), used.clamp(0, USED_MAX));
     }
 }
