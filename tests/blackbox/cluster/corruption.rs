@@ -187,8 +187,8 @@ fn assert_leader_detects_divergence(leader: usize, flags: &[&str], act: impl Fn(
     let mut cluster = start_cluster(&[RINGD, Program::Reference, RINGD], flags);
     let id = block_on(cluster.id(2));
     diverge(&mut cluster, leader);
-    cluster.members[2].spawn().expect("a member starts");
     act(&cluster);
+    cluster.members[2].spawn().expect("a member starts");
     assert_eq!(alarmed(&cluster, leader), [id]);
     for (member, is_ringd) in cluster.members.iter().zip([true, false]) {
         let metrics = member.http_body("/metrics").expect("metrics");
@@ -219,12 +219,13 @@ fn compact_hash_check_detects_divergence() {
     for leader in [0, 1] {
         assert_leader_detects_divergence(leader, &flags, |cluster| {
             block_on(async {
-                let channel = Channel::connect(&cluster.members[0].address())
+                // etcd must have its hash before the diverged member does, or no hash has a majority.
+                let channel = Channel::connect(&cluster.members[1].address())
                     .await
                     .expect("a connection");
                 let request = pb::CompactionRequest {
                     revision: 3,
-                    physical: false,
+                    physical: true,
                 };
                 let _: pb::CompactionResponse = channel.call(COMPACT, &request).await.expect("a compaction");
             });

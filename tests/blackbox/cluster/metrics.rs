@@ -111,8 +111,10 @@ fn reads_that_lose_their_leader_are_counted() {
         let channel = Channel::connect(&cluster.members[1].address())
             .await
             .expect("a connection");
-        cluster.members[0].signal("STOP");
         let get = get("key");
+        // The reads of a member that is still starting are not counted.
+        channel.call::<pb::RangeResponse>(RANGE, &get).await.expect("a read");
+        cluster.members[0].signal("STOP");
         let read = channel.call::<pb::RangeResponse>(RANGE, &get);
         // The ReadIndex request goes to the paused leader, and is pending when the next one is elected.
         let _ = tokio::time::timeout(CLUSTER_TIMEOUT, read).await.expect("a response");
