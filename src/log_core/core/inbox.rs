@@ -74,12 +74,7 @@ impl LogCore {
                 let permitted = self.state.check_lease(&name, revision, id, writes);
                 self.replies.send(core, Reply::LeaseChecked { token, permitted });
             }
-            Request::Leader { token } => {
-                let leader = self
-                    .leadership
-                    .leader_address(self.replica.node(), self.state.members());
-                self.replies.send(core, Reply::Leader { token, leader });
-            }
+            Request::Leader { token } => self.reply_with_leader(core, token),
             Request::Leases { token } => self.leases.list_for(Waiter { core, token }),
             Request::Status { token } => {
                 let status = Box::new(self.status(now));
@@ -113,6 +108,11 @@ impl LogCore {
             let request = attributes::set_version(version, self.state.members());
             self.proposals.add_leader_only(request, now);
         }
+    }
+
+    fn reply_with_leader(&mut self, core: usize, token: u64) {
+        let leader = (self.leadership).leader_address(self.replica.node(), self.state.members());
+        self.replies.send(core, Reply::Leader { token, leader });
     }
 
     fn relay_hints(&mut self, from: HintEndpoint, message: ProgressHintMessage, now: Duration) {
