@@ -10,7 +10,7 @@ use crate::limits::flow::{CALL_COST_BYTES, SLOW_LOG_LATENCY};
 use rustc_hash::FxHashMap;
 use std::time::Duration;
 
-/// What becomes of a new write.
+/// The decision on a new write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backpressure {
     Accept,

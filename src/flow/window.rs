@@ -83,7 +83,7 @@ impl WriteWindow {
         // Half of the correction damps the noise of a single round. A stall must not empty the window.
         let mut factor = f64::midpoint(1.0, target.div_duration_f64(mean).clamp(0.75, 2.0));
         if now >= self.probed_at + WINDOW_PROBE_INTERVAL && mean > target / 2 {
-            // Its own queue would hide it if the disk or the network had become faster.
+            // A full window would hide that the disk or the network has become faster.
             self.probed_at = now;
             factor = 0.25;
         }

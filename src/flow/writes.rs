@@ -62,7 +62,7 @@ pub struct WriteScheduler<T> {
     in_flight: FxHashMap<WriteId, (u64, Duration, Wait)>,
     window: WriteWindow,
     throttle: WriteThrottle,
-    /// What has last held the queue.
+    /// The reason for which the queue was last blocked.
     reason: WaitReason,
     load: LoadMeter,
     leader: u64,
@@ -138,7 +138,7 @@ impl<T> WriteScheduler<T> {
         }
         self.queue.charge(flow, write.cost());
         match throttled {
-            // A write that has waited the longest time leaves the rate to the other flows.
+            // An overdue write is not charged to the throttle, or it would use up the rate of the other flows.
             Some(reason) => self.reason = reason,
             None => self.throttle.admitted(write.cost()),
         }

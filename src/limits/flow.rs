@@ -57,7 +57,7 @@ pub const COMPACTION_SLICE_TIME: Duration = Duration::from_millis(1);
 /// From this load on, free pages stay in the page file, because new records will soon fill them.
 pub const KEEP_FREE_PAGES_LOAD_PERCENT: u32 = 12;
 
-/// A shorter wait is not reported, and a shorter pause of a background task is put off.
+/// A shorter wait is not reported, and a shorter pause of background work is deferred.
 pub const WAIT_MIN: Duration = Duration::from_millis(1);
 /// A rate limit allows a burst of its rate times this.
 pub const RATE_LIMIT_BURST: Duration = Duration::from_secs(1);

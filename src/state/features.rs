@@ -8,7 +8,7 @@ pub enum ClusterFeature {
     /// Writes survive a change of leader, and a leader whose process is gone is replaced at once.
     Failover,
     /// Quotas by prefix. Apply does not depend on this being on: a single member has no features, and an added one
-    /// turns them off. What counts is each member's [`QuotaSupport`](super::members::QuotaSupport).
+    /// turns them off. Apply uses each member's [`QuotaSupport`](super::members::QuotaSupport).
     Quotas,
 }
 

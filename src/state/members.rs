@@ -41,7 +41,7 @@ pub struct Member {
     pub quotas: Option<QuotaSupport>,
 }
 
-/// What the log says about a member's ability to enforce quotas.
+/// A member's ability to enforce quotas, as recorded in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum QuotaSupport {

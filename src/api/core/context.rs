@@ -76,7 +76,7 @@ pub enum TaskPriority {
     /// The task is scheduled with ordinary short calls, because it does no more work than they do.
     Foreground,
     /// The task runs in the queue of long tasks, within the share of its flow.
-    Background,
+    Long,
 }
 
 /// Why a task exited without sending a response itself.
@@ -197,7 +197,7 @@ impl ApiCore {
         };
         match priority {
             TaskPriority::Foreground => serve::spawn(task),
-            TaskPriority::Background => serve::spawn_long(self.flow_of(caller), task),
+            TaskPriority::Long => serve::spawn_long(self.flow_of(caller), task),
         }
     }
 
@@ -207,7 +207,7 @@ impl ApiCore {
         caller: Caller,
         start: impl FnOnce(&mut ApiCore, &mut Net, ScanTurn) -> Result<(), Status> + 'static,
     ) {
-        self.spawn_task(caller, TaskPriority::Background, None, |cx| async move {
+        self.spawn_task(caller, TaskPriority::Long, None, |cx| async move {
             let turn = cx.scan_turn(ScanKind::Summary).await?;
             // The view may have advanced past a change of permissions during the wait.
             cx.authorize(Permission::Root)?;
@@ -244,7 +244,7 @@ impl ApiCore {
             return Err(error::dropped(RequestDropReason::TooManyRequests));
         }
         let bytes = Bytes::copy_from_slice(bytes);
-        self.spawn_task(caller, TaskPriority::Background, None, |task| async move {
+        self.spawn_task(caller, TaskPriority::Long, None, |task| async move {
             let sent = task.send_whole(bytes).await;
             drop(grant);
             sent

@@ -85,7 +85,7 @@ fn hash_history(
         caller,
         view,
         at_main,
-        TaskPriority::Background,
+        TaskPriority::Long,
         move |cx, view| async move {
             let check_open = || cx.check_open();
             let history = KvHistoryReader::new(&cx.pages, &cx.index, &check_open);

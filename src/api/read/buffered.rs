@@ -1,7 +1,7 @@
 //! Responses that are encoded whole before they are sent: read-only transactions, and writes that return records.
 //!
 //! Small ones are encoded in the same loop iteration, or after a few pages have been loaded. For a larger transaction,
-//! a background task first reserves memory for the records that it fetches and for twice the response, which briefly
+//! a long task first reserves memory for the records that it fetches and for twice the response, which briefly
 //! exists both as a message and encoded. Larger responses to writes are streamed instead, see `write_response`.
 
 use crate::api::core::{
@@ -105,7 +105,7 @@ fn serve_read_txn(
         caller,
         view,
         at_main,
-        TaskPriority::Background,
+        TaskPriority::Long,
         move |task, view| async move {
             let mut grant = task.grant();
             let bytes = encode_read_txn(&task, view, readable, &request, identity, &mut grant).await?;
@@ -137,7 +137,7 @@ fn after_load(
     });
 }
 
-/// Whether a response that needed disk reads, and has no memory to be buffered in, should move to a background task.
+/// Whether a response that needed disk reads, and has no memory to be buffered in, should move to a long task.
 /// That task waits for memory instead of failing.
 fn waits_for_memory(net: &Net, caller: Caller, answer: &[u8], loads: usize) -> bool {
     loads < API_SMALL_LOADS && !caller.has_memory(net, answer.len())
@@ -202,7 +202,7 @@ fn respond_to_write_within(
     // Start the time limit for reads, because an earlier compaction may already be waiting for this pinned revision.
     core.start_read_deadline();
     let response = WriteResponse::new(&write.payload, write.answer, core.settings.identity, view.term);
-    core.spawn_task(caller, TaskPriority::Background, reads_at, move |cx| async move {
+    core.spawn_task(caller, TaskPriority::Long, reads_at, move |cx| async move {
         response.send(&cx).await.map_err(failure_after_apply)
     });
 }

@@ -27,7 +27,7 @@ use bytes::Bytes;
 /// Peak memory for sorting a key-value, as a multiple of its size.
 const SORT_MEMORY_FACTOR: usize = 3;
 
-/// Continues a range in a background task, because it is long or needs the disk.
+/// Continues a range in a long task, because it is long or needs the disk.
 pub(in crate::api) fn spawn_range(core: &mut ApiCore, net: &mut Net, caller: Caller, view: View, run: &RangeEvaluator) {
     let (at_main, mut run) = (run.at_main(), run.restarted());
     core.reads.remainders.continue_list(&mut run, &core.reads.index.pin());
@@ -37,7 +37,7 @@ pub(in crate::api) fn spawn_range(core: &mut ApiCore, net: &mut Net, caller: Cal
         caller,
         view,
         at_main,
-        TaskPriority::Background,
+        TaskPriority::Long,
         move |task, view| async move {
             let walk = walk(&task, run, view).await?;
             send_range(&task, &header, walk).await
@@ -78,7 +78,7 @@ pub(in crate::api) fn range_stream_now(
         caller,
         view,
         at_main,
-        TaskPriority::Background,
+        TaskPriority::Long,
         move |task, view| async move {
             let walk = walk(&task, run, view).await?;
             send_stream(&task, &header, walk, at_main, chunk_bytes).await

@@ -70,7 +70,7 @@ pub(in crate::api) fn finish_cached<T>(
 }
 
 /// Serves a range from the published store view: immediately if it is short and in memory, otherwise from a task. A
-/// medium range is also encoded whole, in the background: measuring and then streaming it would take 50 % longer.
+/// medium range is also encoded whole, in a long task: measuring and then streaming it would take 50 % longer.
 pub(in crate::api) fn serve_range(
     core: &mut ApiCore,
     net: &mut Net,
@@ -104,7 +104,7 @@ pub(in crate::api) fn serve_range(
             spawn_short_range(core, net, caller, held, run, TaskPriority::Foreground);
         }
         ShortRange::SlowPath if is_whole => {
-            spawn_short_range(core, net, caller, held, run.restarted(), TaskPriority::Background);
+            spawn_short_range(core, net, caller, held, run.restarted(), TaskPriority::Long);
         }
         _ => spawn_range(core, net, caller, held, &run),
     }

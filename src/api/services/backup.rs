@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 pub(super) fn snapshot(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let _: SnapshotRequest = decode(message).map_err(|error| error::stream_status(&error))?;
     let file = PageFileReader::new(core.reads.store.file());
-    core.spawn_task(caller, TaskPriority::Background, None, |cx| send(cx, file));
+    core.spawn_task(caller, TaskPriority::Long, None, |cx| send(cx, file));
     Ok(())
 }
 

@@ -66,7 +66,7 @@ fn start_usage(
         memory.shrink(encoded.len());
         cx.send_whole(encoded.into()).await
     };
-    core.spawn_read(net, caller, view, at_main, TaskPriority::Background, respond);
+    core.spawn_read(net, caller, view, at_main, TaskPriority::Long, respond);
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Keeps members that cannot enforce quotas from applying entries that depend on them (safety rule 36).
 //!
-//! What a member runs is unknown when it is added. So while there are quotas, no raft message is exchanged with a
+//! A member's program is unknown when it is added. So while there are quotas, no raft message is exchanged with a
 //! member until it has advertised them. The leader then confirms it in the log, so that members that restart need not
 //! wait for that again. After the last quota is deleted, a member without support gets a snapshot in place of the
 //! entries up to that one: it would accept the writes among them that a quota refused.

@@ -381,7 +381,7 @@ pub enum RequestDropReason {
 pub enum QuotaQuery {
     /// The `limit` fullest that overlap `within`.
     List { within: Bytes, limit: usize },
-    /// Those for `/metrics`. Anybody may ask for them, so they are not found anew every time.
+    /// Those for `/metrics`. Anybody may ask for them, so they are not recomputed every time.
     Scrape,
 }
 

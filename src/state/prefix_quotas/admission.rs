@@ -1,6 +1,6 @@
 //! Decides whether the writes of an entry fit the quotas, before any of them is executed.
 //!
-//! What counts is the entry's net effect on each prefix. It is refused if it raises a prefix's bytes or keys and leaves
+//! An entry is checked by its net effect per prefix. It is refused if it raises a prefix's bytes or keys and leaves
 //! them above the limit. Updates that stay within each key's allowance are exempt from the limit on bytes.
 
 use super::{PrefixQuotas, TrackedQuota, allowance};

@@ -57,7 +57,7 @@ pub enum OverloadBug {
     NeverResumed,
 }
 
-/// What a run has exercised.
+/// The counters of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OverloadStats {
     pub applied: u64,
