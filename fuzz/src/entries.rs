@@ -53,6 +53,10 @@ pub const ENTRIES: &[Entry] = &[
     entry("page_file", 80_000, page_file),
     entry("page_node", 8_192, pages::fuzz::node),
     entry("page_meta", 8_192, pages::fuzz::meta_page),
+    entry("page_stream", 32_768, |input| {
+        pages::fuzz::stream(input);
+    }),
+    entry("native_messages", 1_024, transport::native::fuzz),
     entry("peer_streams", 4_096, transport::fuzz::streams),
     entry("bbolt_file", 65_536, |input| {
         bbolt::fuzz::file(input);

@@ -11,6 +11,7 @@ pub mod conversion;
 pub mod diagnostics;
 pub mod overload;
 pub mod pages;
+pub mod snapshots;
 pub mod spans;
 pub mod tls;
 pub mod transport;

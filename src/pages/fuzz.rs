@@ -10,6 +10,7 @@ use super::page::{NodeRef, checksum};
 use super::preload::PagePreloadProgress;
 use super::record::parse;
 use super::store::{Options, PageStore};
+use super::stream::PageStreamVerifier;
 use crate::io::disk::{Disk, DiskOpOutcome, OpenMode, Operation};
 use crate::io::memory::MemoryDisk;
 use crate::limits::pages::PAGE_BYTES;
@@ -115,6 +116,24 @@ pub fn node(bytes: &[u8]) {
             drop(parsed.decode(&[], &Dictionaries::default(), &address, &mut Vec::new()));
         }
     }
+}
+
+/// Verifies the bytes as a page stream. Each page is given by its length, a `u16`, and its bytes before the zeros.
+/// Returns whether the stream was accepted.
+pub fn stream(mut bytes: &[u8]) -> bool {
+    let mut verifier = PageStreamVerifier::default();
+    while let Some((length, rest)) = bytes.split_first_chunk() {
+        let length = usize::from(u16::from_le_bytes(*length)).min(rest.len()).min(PAGE_BYTES);
+        let mut page = [0; PAGE_BYTES];
+        page[..length].copy_from_slice(&rest[..length]);
+        bytes = &rest[length..];
+        // A receiver continues after a refused page of its partial file.
+        if verifier.push(&page).is_err() {
+            verifier.rewind();
+        }
+    }
+    let accepted = verifier.finish();
+    accepted.is_some_and(|stream| meta::is_page_file(&stream.meta_pages(stream.fields().membership.clone())))
 }
 
 /// Parses the bytes as a meta page, and as a free list.

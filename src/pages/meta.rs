@@ -16,7 +16,7 @@ const SECTOR_HEADER: usize = 16;
 const PAYLOAD: usize = SECTOR - SECTOR_HEADER;
 const MAGIC: &[u8; 8] = b"ringdpgs";
 /// The format of a file that has never held a record with a value checksum or a compressed value.
-pub(super) const FORMAT_PLAIN: u32 = 1;
+pub const FORMAT_PLAIN: u32 = 1;
 /// The newest file format, which adds value checksums and compression.
 pub(super) const FORMAT_COMPRESSED: u32 = 2;
 /// The highest accepted commit number: far above any real one, and low enough that incrementing never overflows.

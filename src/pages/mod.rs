@@ -32,6 +32,7 @@ mod root;
 mod runs;
 mod scan;
 mod store;
+mod stream;
 #[cfg(test)]
 pub(crate) mod tests;
 mod version_eviction;
@@ -43,7 +44,7 @@ pub use compression::{CompressedValues, CompressionJob, CompressionOptions, Dict
 pub use failure::{CheckpointAbortReason, CheckpointInputError, DefragmentationError, FatalStoreError};
 pub use leaf_cursor::LeafCursor;
 pub use merged_read::MergedPageRead;
-pub use meta::is_page_file;
+pub use meta::{FORMAT_PLAIN, is_page_file};
 pub use migration::FileFormatMigration;
 pub use page::{Corrupt, PageAddress, ReadFailure, TreeId};
 pub use preload::PagePreloadProgress;
@@ -55,4 +56,7 @@ pub use store::check::IntegrityReport;
 pub use store::checkpoint::{CheckpointInput, CheckpointProgress, DurableCheckpoint};
 pub use store::defragment::DefragmentationProgress;
 pub use store::{Options, PageStore, PinnedCommit};
+pub use stream::{
+    InvalidPageStream, PageStreamExporter, PageStreamPosition, PageStreamStep, PageStreamVerifier, VerifiedPageStream,
+};
 pub use version_eviction::StaleKeyVersionEvictor;

@@ -142,6 +142,11 @@ impl Root {
         self.inner.bytes_in_use
     }
 
+    /// The memory that this commit's compression dictionaries take.
+    pub fn dictionary_bytes(&self) -> usize {
+        self.inner.dictionaries.bytes()
+    }
+
     /// Verifies and caches the bytes of a page that a read reported as missing.
     pub fn insert(&self, cache: &mut PageCache, address: &PageAddress, bytes: &[u8]) -> Result<(), ReadFailure> {
         match VerifiedPageBytes::verified(address, bytes) {
@@ -161,7 +166,7 @@ impl Root {
         self.inner.expired.load(Ordering::SeqCst)
     }
 
-    fn expired(&self) -> ReadFailure {
+    pub(super) fn expired(&self) -> ReadFailure {
         ReadFailure::Expired {
             revision: self.inner.fields.revision,
         }

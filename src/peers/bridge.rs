@@ -1,18 +1,24 @@
 //! Runs the peer transport on a client-facing thread, and connects it to the raft thread through mailboxes.
 
+mod native;
+
 use super::snapshots::{self, SnapshotSender};
+use crate::limits::snapshots::FOLLOWER_SOURCE_BYTES_MIN;
 use crate::limits::{
     PEER_LANE, SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT, SNAPSHOT_BYTES_PER_SECOND, SNAPSHOT_CACHE_BYTES,
 };
 use crate::mvcc::watch::ProgressHintMessage;
 use crate::pages::{CompressionOptions, Root};
-use crate::peers::messages::{SnapshotInstallDecision, SnapshotStagingResult, TransportCommand, TransportEvent};
+use crate::peers::messages::{
+    ReceivedSnapshot, SnapshotInstallDecision, SnapshotStagingResult, TransportCommand, TransportEvent,
+};
 use crate::peers::transport::counters::TransportMetrics;
 use crate::peers::transport::identity::LocalMemberIdentity;
-use crate::peers::transport::{LocalFuture, PeerMessageSink, SnapshotBody, Transport};
+use crate::peers::transport::{LocalFuture, NativeSnapshotHandler, PeerMessageSink, SnapshotBody, Transport};
 use crate::reactor::mailbox::{Receiver, SendError, Sender};
 use crate::reactor::serve::{self, PageFileReader};
 use crate::state::features::FeatureSet;
+use native::NativeSnapshots;
 use raft::eraftpb::Message;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -34,6 +40,7 @@ pub struct RaftTransportBridge {
     transport: Transport,
     commands: Receiver<TransportCommand, 1>,
     link: Rc<LogCoreLink>,
+    native: Rc<NativeSnapshots>,
     page_file: PathBuf,
 }
 
@@ -48,6 +55,8 @@ struct LogCoreLink {
     compression: CompressionOptions,
     /// Whether a snapshot is being received. Only one is accepted at a time.
     receiving: Cell<bool>,
+    /// The number of snapshots whose installation has begun. Each may replace the page file.
+    installs: Cell<u64>,
     decision_state: Cell<SnapshotInstallWaitState>,
     decision: RefCell<Option<Result<SnapshotInstallDecision, String>>>,
 }
@@ -91,11 +100,29 @@ impl LogCoreLink {
 }
 
 impl LogCoreLink {
+    /// Claims the right to receive a snapshot, until [`Self::end_receiving`]. Returns false if another has it.
+    fn begin_receiving(&self) -> bool {
+        let is_free = !self.receiving.replace(true);
+        if is_free {
+            self.send(TransportEvent::SnapshotStarted);
+        }
+        is_free
+    }
+
+    fn end_receiving(&self) {
+        (self.receiving).set(self.decision_state.get() == SnapshotInstallWaitState::TimedOut);
+    }
+
     async fn receive(&self, message: Message, body: SnapshotBody) -> Result<u64, String> {
         let from = format!("{:x}", message.from);
         let index = message.get_snapshot().get_metadata().index;
         tracing::info!("remote-peer-id" = from, index, "writing incoming snapshot to disk");
         let (received, bytes) = snapshots::receive(self.directory.clone(), self.compression, message, body).await?;
+        self.install(received).await.map(|()| bytes)
+    }
+
+    /// Has the log core decide on a received snapshot, and stages or discards it.
+    async fn install(&self, received: ReceivedSnapshot) -> Result<(), String> {
         self.decision_state.set(SnapshotInstallWaitState::Pending);
         self.send(TransportEvent::Snapshot(received));
         let started = Instant::now();
@@ -104,16 +131,17 @@ impl LogCoreLink {
             let Some(decision) = self.decision.take() else { continue };
             return match decision {
                 Ok(SnapshotInstallDecision::Install) => {
+                    self.installs.set(self.installs.get() + 1);
                     let staged = snapshots::stage(self.directory.clone()).await;
                     self.send(TransportEvent::SnapshotStaged(staged.clone()));
                     match staged {
-                        SnapshotStagingResult::Staged => Ok(bytes),
+                        SnapshotStagingResult::Staged => Ok(()),
                         SnapshotStagingResult::Failed(reason) | SnapshotStagingResult::Uncertain(reason) => Err(reason),
                     }
                 }
                 Ok(SnapshotInstallDecision::AlreadyApplied) => {
                     snapshots::discard(self.directory.clone()).await;
-                    Ok(bytes)
+                    Ok(())
                 }
                 Err(reason) => {
                     snapshots::discard(self.directory.clone()).await;
@@ -150,7 +178,7 @@ impl LogCoreLink {
 }
 
 /// The [`PeerMessageSink`] that forwards the transport's incoming messages and delivery reports to the raft thread.
-struct LogCoreSink(Rc<LogCoreLink>);
+struct LogCoreSink(Rc<LogCoreLink>, Rc<NativeSnapshots>);
 
 impl PeerMessageSink for LogCoreSink {
     fn step(&self, message: Message) -> bool {
@@ -190,15 +218,17 @@ impl PeerMessageSink for LogCoreSink {
     fn receive_snapshot(&self, message: Message, body: SnapshotBody) -> LocalFuture<'static, Result<u64, String>> {
         let link = self.0.clone();
         Box::pin(async move {
-            if link.receiving.replace(true) {
+            if !link.begin_receiving() {
                 return Err("another snapshot is being received".to_string());
             }
-            link.send(TransportEvent::SnapshotStarted);
             let result = link.receive(message, body).await;
-            link.receiving
-                .set(link.decision_state.get() == SnapshotInstallWaitState::TimedOut);
+            link.end_receiving();
             result
         })
+    }
+
+    fn native_snapshots(&self) -> Option<Rc<dyn NativeSnapshotHandler>> {
+        Some(self.1.clone())
     }
 }
 
@@ -219,14 +249,17 @@ impl RaftTransportBridge {
             directory: page_file.parent().unwrap_or(Path::new(".")).to_path_buf(),
             compression,
             receiving: Cell::new(false),
+            installs: Cell::new(0),
             decision_state: Cell::default(),
             decision: RefCell::default(),
         });
-        let transport = Transport::new(local, Rc::new(LogCoreSink(link.clone())), counters);
+        let native = NativeSnapshots::start(link.clone(), counters.clone(), page_file.to_path_buf());
+        let transport = Transport::new(local, Rc::new(LogCoreSink(link.clone(), native.clone())), counters);
         RaftTransportBridge {
             transport,
             commands: mailboxes.commands,
             link,
+            native,
             page_file: page_file.to_path_buf(),
         }
     }
@@ -248,7 +281,12 @@ impl RaftTransportBridge {
             match command {
                 TransportCommand::Messages(messages) => self.transport.send(messages),
                 TransportCommand::ProgressHints { to, message } => self.transport.send_progress_hints(to, &message),
-                TransportCommand::Snapshot { message, root } => self.send_snapshot(*message, root),
+                TransportCommand::Snapshot {
+                    message,
+                    root,
+                    followers,
+                } => self.send_snapshot(*message, root, followers),
+                TransportCommand::Checkpoint(report) => self.native.reported(&report),
                 TransportCommand::SnapshotDecided(decision) => self.link.decided(decision),
                 TransportCommand::Members { members, removed } => {
                     let members = members.into_iter().map(|member| (member.id, member.peer_urls));
@@ -258,7 +296,10 @@ impl RaftTransportBridge {
         }
     }
 
-    fn send_snapshot(&self, message: Message, root: Root) {
+    fn send_snapshot(&self, message: Message, root: Root, mut followers: Vec<u64>) {
+        if root.bytes_in_use() < FOLLOWER_SOURCE_BYTES_MIN {
+            followers.clear();
+        }
         let (transport, link, path) = (self.transport.clone(), self.link.clone(), self.page_file.clone());
         serve::spawn(async move {
             match PageFileReader::open(&path).await {
@@ -270,6 +311,7 @@ impl RaftTransportBridge {
                         SNAPSHOT_CACHE_BYTES,
                         SNAPSHOT_BYTES_PER_SECOND,
                     )),
+                    followers,
                 ),
                 Err(error) => {
                     tracing::warn!("failed to open the database file to send a snapshot: {error}");

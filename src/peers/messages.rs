@@ -17,6 +17,21 @@ pub struct ReceivedSnapshot {
     pub position: EntryIndexAndTerm,
 }
 
+/// The newest durable checkpoint, and the format of its page file.
+#[derive(Clone, Debug)]
+pub struct StoredCheckpoint {
+    pub root: Root,
+    pub format: u32,
+}
+
+/// The log core's reply to [`TransportEvent::CheckpointWanted`].
+#[derive(Clone, Debug)]
+pub struct CheckpointReport {
+    pub applied_index: u64,
+    /// `None` if this member must not be the source of a snapshot.
+    pub checkpoint: Option<StoredCheckpoint>,
+}
+
 /// The raft thread's decision on whether to install a received snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotInstallDecision {
@@ -61,6 +76,8 @@ pub enum TransportEvent {
     Snapshot(ReceivedSnapshot),
     /// The result of renaming a received snapshot's database file after the raft thread decided to install it.
     SnapshotStaged(SnapshotStagingResult),
+    /// Requests a [`CheckpointReport`], and a checkpoint if the entry `index` is applied but not stored.
+    CheckpointWanted { index: u64 },
     /// An outgoing snapshot transfer has finished.
     SnapshotSent {
         id: u64,
@@ -77,7 +94,14 @@ pub enum TransportCommand {
     /// Progress hints or a subscription, which are dropped unless the peer accepts them.
     ProgressHints { to: u64, message: ProgressHintMessage },
     /// Sends a `MsgSnap`, followed by the store's contents as of the B-tree root `root`.
-    Snapshot { message: Box<Message>, root: Root },
+    /// A peer that takes native snapshots fetches one instead, from one of `followers` or from this member.
+    Snapshot {
+        message: Box<Message>,
+        root: Root,
+        followers: Vec<u64>,
+    },
+    /// The reply to [`TransportEvent::CheckpointWanted`].
+    Checkpoint(CheckpointReport),
     /// The raft thread's decision on whether to install the most recently received snapshot.
     SnapshotDecided(Result<SnapshotInstallDecision, String>),
     /// Updates the cluster membership.

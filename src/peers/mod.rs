@@ -2,10 +2,12 @@
 //!
 //! `transport` implements etcd's peer protocol (rafthttp). `bridge` runs it on a client-facing thread and connects it
 //! to the raft thread through mailboxes, which carry the types in `messages`. `snapshots` sends and receives raft
-//! snapshots, and `snapshot_receiver` converts a received one into a page file (ringd's database file).
+//! snapshots, and `snapshot_receiver` converts a received one into a page file (ringd's database file). Those
+//! snapshots are in bbolt's format; `native` transfers the page file itself, between members that support it.
 
 pub mod bridge;
 pub mod messages;
+pub mod native;
 pub mod snapshot_receiver;
 pub mod snapshots;
 pub mod transport;

@@ -24,6 +24,8 @@ pub const INSTALLING_FILE: &str = "db.ringd.installing";
 pub const RECEIVED_FILE: &str = "db.ringd.received";
 /// The snapshot as received, in etcd's database format. Startup deletes it.
 pub const SNAPSHOT_FILE: &str = "snapshot.received";
+/// The part of a native snapshot that has arrived. Startup keeps it, so that the transfer can resume.
+pub const PARTIAL_FILE: &str = "db.ringd.partial";
 
 /// Writes one incoming snapshot to disk.
 pub struct SnapshotReceiver {
@@ -39,7 +41,8 @@ pub struct SnapshotReceiver {
 impl SnapshotReceiver {
     /// Creates the file for the snapshot data that follows `message`, in `directory`, next to the member's database.
     pub fn begin<D: Disk>(disk: &mut D, directory: &Path, message: Message) -> Result<SnapshotReceiver, String> {
-        let opened = remove(disk, directory, SNAPSHOT_FILE)
+        let opened = remove(disk, directory, PARTIAL_FILE)
+            .and_then(|()| remove(disk, directory, SNAPSHOT_FILE))
             .and_then(|()| disk.open(&directory.join(SNAPSHOT_FILE), OpenMode::CreateNew));
         let (file, _) = opened.map_err(|error| error.to_string())?;
         Ok(SnapshotReceiver {
@@ -193,7 +196,7 @@ pub fn discard<D: Disk>(disk: &mut D, directory: &Path) {
 
 /// Deletes a file if it exists, after truncating it in steps with pauses. Freeing gigabytes at once can block all other
 /// writes to the file system for a second, including those of other members on the same disk.
-fn remove<D: Disk>(disk: &mut D, directory: &Path, name: &str) -> Result<(), DiskError> {
+pub(super) fn remove<D: Disk>(disk: &mut D, directory: &Path, name: &str) -> Result<(), DiskError> {
     let path = directory.join(name);
     let (file, length) = match disk.open(&path, OpenMode::Existing) {
         Err(error) if error.is_not_found() => return Ok(()),

@@ -289,7 +289,7 @@ pub async fn discard(directory: PathBuf) {
 }
 
 /// A `Disk` for use on a blocking thread.
-fn disk() -> Result<ThreadPoolDisk, String> {
+pub(super) fn disk() -> Result<ThreadPoolDisk, String> {
     let disk = Doorbell::new("snapshot").and_then(|doorbell| ThreadPoolDisk::new(DiskOptions::default(), &doorbell));
     disk.map_err(|error| format!("failed to set up disk I/O for a snapshot: {error}"))
 }

@@ -1,6 +1,6 @@
 //! The members' roles, such as standby or read-only replica, which only ringd reports.
 
-use ringd::proto::ringdpb::{MemberRole, MemberRolesRequest, MemberRolesResponse, member_role::Role};
+use ringd::proto::ringdpb::{MemberRole, MemberRolesRequest, MemberRolesResponse, SnapshotProgress, member_role::Role};
 use ringd_client::{Client, Method};
 use std::time::Duration;
 
@@ -51,6 +51,11 @@ impl MemberRaftRoles {
 
     pub fn leader_priority(&self, id: u64) -> u64 {
         self.get(id).map_or(0, |member| member.leader_priority.into())
+    }
+
+    /// The progress of the native snapshot that a member is fetching. Only the leader reports it.
+    pub fn snapshot(&self, id: u64) -> Option<SnapshotProgress> {
+        self.get(id)?.snapshot
     }
 
     /// Whether a member is a standby or a read-only replica.

@@ -31,6 +31,7 @@ use crate::mvcc::index::SharedKeyIndex;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::{Connections, InProcessGrpcClient, Net, OriginatingClientRequest, ResponseMemoryPermit};
+use crate::peers::transport::counters::TransportMetrics;
 use crate::proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, RequestHeader, ResponseHeader};
 use crate::proto::schema::HasSchema;
 use crate::reactor::serve::{self, Notify};
@@ -404,6 +405,10 @@ impl Context {
     /// A response header for the newest store view.
     pub(in crate::api) fn header(&self) -> ResponseHeader {
         self.connections.with(|core, _| core.header())
+    }
+
+    pub(in crate::api) fn transport_metrics(&self) -> Arc<TransportMetrics> {
+        self.connections.with(|core, _| core.settings.peers.clone())
     }
 
     /// The current users and roles, even if a raft snapshot has replaced the store that the task reads.

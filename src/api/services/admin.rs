@@ -10,6 +10,16 @@ use crate::state::members::Member;
 pub(super) async fn member_roles(cx: &Context, _: MemberRolesRequest) -> Result<MemberRolesResponse, Status> {
     let status = cx.query(rpc::Status {}).await?;
     let membership = &status.membership;
+    let transfers = cx.transport_metrics();
+    let snapshot_of = |id: u64| {
+        let (_, peer) = transfers.iter().find(|(peer, _)| *peer == id)?;
+        let progress = ringdpb::SnapshotProgress {
+            bytes: peer.snapshots_sent.bytes.get(),
+            total_bytes: peer.snapshots_sent.total_bytes.get(),
+            remaining_ms: peer.snapshots_sent.remaining_ms.get(),
+        };
+        Some(progress).filter(|progress| progress.total_bytes > 0)
+    };
     let message_of = |member: &Member| {
         let profile = membership.profile(member.id);
         let role = match MemberRole::of(member, profile) {
@@ -24,6 +34,7 @@ pub(super) async fn member_roles(cx: &Context, _: MemberRolesRequest) -> Result<
             leader_priority: profile.map_or(0, |profile| profile.leader_priority),
             reported: profile.is_some(),
             replaces: member.replaces.unwrap_or(0),
+            snapshot: snapshot_of(member.id),
         }
     };
     Ok(MemberRolesResponse {

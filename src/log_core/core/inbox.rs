@@ -14,7 +14,9 @@ use crate::log_core::replication::progress_hints::HintEndpoint;
 use crate::log_core::replication::read_index::ReadWaiter;
 use crate::log_core::storage::space::{self, WriteSpaceVerdict};
 use crate::mvcc::watch::ProgressHintMessage;
-use crate::peers::messages::{ReceivedSnapshot, SnapshotInstallDecision, TransportEvent};
+use crate::peers::messages::{
+    CheckpointReport, ReceivedSnapshot, SnapshotInstallDecision, StoredCheckpoint, TransportEvent,
+};
 use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use bytes::Bytes;
 use std::time::Duration;
@@ -359,7 +361,25 @@ impl LogCore {
             TransportEvent::Snapshot(received) => self.handle_snapshot(received, now),
             TransportEvent::SnapshotStarted => self.checkpoints.release_spare_wal(&mut self.replica),
             TransportEvent::SnapshotStaged(staging) => self.snapshot_install.on_staged(staging),
+            TransportEvent::CheckpointWanted { index } => self.report_checkpoint(index),
         }
+    }
+
+    /// Gives the transport the newest checkpoint, and requests another if that would add the entry `index`.
+    fn report_checkpoint(&mut self, index: u64) {
+        let (store, applied_index) = (self.checkpoints.store(), self.state.applied_index());
+        let (root, format) = (store.root().clone(), store.format());
+        // A corrupt leader is the last resort, and its damage may lie in no live page.
+        let is_unfit = self.corruption.is_corrupt(self.state.alarms()) && !self.replica.node_ref().is_leader();
+        let is_source = !is_unfit && !self.snapshot_install.is_in_progress();
+        let is_missing = root.fields().applied_index < index && index <= applied_index;
+        if is_source && is_missing && !self.checkpoints.is_active() {
+            self.checkpoints.request_checkpoint(&self.state);
+        }
+        self.outgoing.report_checkpoint(CheckpointReport {
+            applied_index,
+            checkpoint: is_source.then_some(StoredCheckpoint { root, format }),
+        });
     }
 
     /// Decides whether to install a received snapshot, and tells the transport. A snapshot that is stale or fails

@@ -345,8 +345,8 @@ impl LogCore {
         let node = self.replica.node();
         node.set_disk_stalled(is_stalled);
         self.leadership.poll_transfer(node, &mut self.replies, now);
-        let (stored, members) = (self.checkpoints.store().root(), self.state.members());
-        self.outgoing.send(node, stored, members, &mut self.counters, now);
+        let stored = self.checkpoints.store().root();
+        self.outgoing.send(node, stored, &self.state, &mut self.counters, now);
     }
 
     /// Starts a checkpoint if one is due, and advances the running one by a step.

@@ -5,9 +5,9 @@ use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::storage::conf_state;
 use crate::mvcc::watch::ProgressHintMessage;
 use crate::pages::Root;
-use crate::peers::messages::{SnapshotInstallDecision, TransportCommand};
-use crate::state::legacy;
+use crate::peers::messages::{CheckpointReport, SnapshotInstallDecision, TransportCommand};
 use crate::state::members::Members;
+use crate::state::{State, legacy};
 use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,7 +41,7 @@ impl PeerTransportCommands {
         &mut self,
         node: &mut Node,
         stored: &Root,
-        members: &Members,
+        state: &State,
         counters: &mut RaftLoopCounters,
         now: Duration,
     ) {
@@ -63,10 +63,11 @@ impl PeerTransportCommands {
             };
             message.snapshot = Some(Snapshot {
                 // etcd before 3.7 requires the v2 store's membership as the snapshot's data.
-                data: legacy::snapshot(members).into(),
+                data: legacy::snapshot(state.members()).into(),
                 metadata: Some(metadata),
             });
             self.commands.push(TransportCommand::Snapshot {
+                followers: snapshot_sources(node, stored, state, message.to),
                 message: Box::new(message),
                 root,
             });
@@ -117,8 +118,22 @@ impl PeerTransportCommands {
         });
     }
 
+    /// Replies to the transport's query for a checkpoint.
+    pub fn report_checkpoint(&mut self, report: CheckpointReport) {
+        self.commands.push(TransportCommand::Checkpoint(report));
+    }
+
     /// Tells the transport whether the snapshot received last will be installed.
     pub fn reply_to_snapshot(&mut self, decision: Result<SnapshotInstallDecision, String>) {
         self.commands.push(TransportCommand::SnapshotDecided(decision));
     }
+}
+
+/// The followers that can spare the leader a native snapshot for `receiver`, learners first: no write waits for them.
+fn snapshot_sources(node: &Node, stored: &Root, state: &State, receiver: u64) -> Vec<u64> {
+    let has_entries = |id| (node.progress(id)).is_some_and(|(matched, _)| matched >= stored.fields().applied_index);
+    let is_fit = |id| id != node.id() && id != receiver && has_entries(id) && !state.alarms().names(id);
+    let mut followers: Vec<_> = state.members().iter().filter(|member| is_fit(member.id)).collect();
+    followers.sort_by_key(|member| !member.is_learner);
+    followers.into_iter().map(|member| member.id).collect()
 }

@@ -1,5 +1,6 @@
 //! Per-peer metrics, written by the peer transport's thread and readable from any thread.
 
+use super::native::TransferProgress;
 use crate::limits::transport::COUNTED_PEERS_MAX;
 use crate::metrics::{Cell, SharedHistogram, exponential};
 use std::sync::OnceLock;
@@ -17,6 +18,10 @@ pub struct SnapshotCounters {
     pub in_flight: Cell,
     /// Durations of successful snapshot transfers.
     pub times: SharedHistogram,
+    /// The progress of the native snapshot in flight; zeros if there is none.
+    pub bytes: Cell,
+    pub total_bytes: Cell,
+    pub remaining_ms: Cell,
 }
 
 impl Default for SnapshotCounters {
@@ -26,11 +31,20 @@ impl Default for SnapshotCounters {
             failed: Cell::default(),
             in_flight: Cell::default(),
             times: SharedHistogram::new(&SNAPSHOT_BOUNDS),
+            bytes: Cell::default(),
+            total_bytes: Cell::default(),
+            remaining_ms: Cell::default(),
         }
     }
 }
 
 impl SnapshotCounters {
+    pub fn set_progress(&self, progress: TransferProgress) {
+        self.bytes.set(progress.bytes);
+        self.total_bytes.set(progress.total_bytes);
+        self.remaining_ms.set(progress.remaining_ms);
+    }
+
     /// Counts a snapshot transfer as in flight until the guard is dropped.
     pub fn begin(&self) -> InFlightGaugeGuard<'_> {
         self.in_flight.add(1);
@@ -88,6 +102,8 @@ pub struct TransportMetrics {
     peers: [OnceLock<(u64, PeerCounters)>; COUNTED_PEERS_MAX],
     /// The counters shared by all peers for which there is no free entry in `peers`.
     overflow: PeerCounters,
+    /// The checkpoints that this member pins as the source of native snapshots.
+    pub snapshot_pins: Cell,
 }
 
 impl Default for TransportMetrics {
@@ -95,6 +111,7 @@ impl Default for TransportMetrics {
         TransportMetrics {
             peers: [const { OnceLock::new() }; COUNTED_PEERS_MAX],
             overflow: PeerCounters::default(),
+            snapshot_pins: Cell::default(),
         }
     }
 }

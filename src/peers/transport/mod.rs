@@ -10,9 +10,11 @@ pub mod counters;
 mod driver;
 pub mod fuzz;
 pub mod identity;
+pub mod native;
 pub mod outbox;
 pub mod validate;
 pub mod wire;
 
+pub use driver::{IncomingPageStream, NativeSnapshotHandler, PageRequestError};
 pub use driver::{LocalFuture, PeerMessageSink, SnapshotBody, SnapshotSource, Transport};
 pub use driver::{PeerClient, PeerRequest, PeerResponse};

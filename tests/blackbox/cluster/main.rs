@@ -33,6 +33,7 @@ mod manual;
 mod members;
 mod metrics;
 mod names;
+mod native_snapshots;
 mod peer_revocation;
 mod peer_transport;
 mod peers;

@@ -39,6 +39,7 @@ pub struct PeerTrafficProxies {
     cuts: watch::Sender<CutMatrix>,
     processes: Arc<[AtomicU32]>,
     delay_ms: Arc<AtomicU64>,
+    severed: watch::Sender<()>,
 }
 
 impl PeerTrafficProxies {
@@ -48,6 +49,7 @@ impl PeerTrafficProxies {
         let (cuts, _) = watch::channel(vec![vec![false; count]; count]);
         let processes: Arc<[AtomicU32]> = (0..count).map(|_| AtomicU32::new(0)).collect();
         let delay_ms = Arc::new(AtomicU64::new(0));
+        let (severed, _) = watch::channel(());
         for (to, member) in cluster.members.iter_mut().enumerate() {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
             member.advertise_peers_at(listener.local_addr().expect("an address"));
@@ -57,6 +59,7 @@ impl PeerTrafficProxies {
                 cuts: cuts.clone(),
                 processes: processes.clone(),
                 delay_ms: delay_ms.clone(),
+                severed: severed.clone(),
             };
             thread::spawn(move || proxy.run(listener));
         }
@@ -64,6 +67,7 @@ impl PeerTrafficProxies {
             cuts,
             processes,
             delay_ms,
+            severed,
         }
     }
 
@@ -85,6 +89,11 @@ impl PeerTrafficProxies {
         self.delay_ms.store(time.as_millis() as u64, Ordering::SeqCst);
     }
 
+    /// Closes all connections between members. They may open new ones.
+    pub fn sever(&self) {
+        self.severed.send_replace(());
+    }
+
     /// Unblocks the traffic between all members.
     pub fn heal(&self) {
         self.cuts
@@ -99,6 +108,7 @@ struct PeerTrafficProxy {
     cuts: watch::Sender<CutMatrix>,
     processes: Arc<[AtomicU32]>,
     delay_ms: Arc<AtomicU64>,
+    severed: watch::Sender<()>,
 }
 
 impl PeerTrafficProxy {
@@ -111,7 +121,14 @@ impl PeerTrafficProxy {
                 // If no member's process has the connecting socket, the connection has already been closed.
                 let Ok(Some(from)) = self.owner(&stream) else { continue };
                 let (outbound, inbound) = (self.link(from, self.to), self.link(self.to, from));
-                tokio::spawn(forward(stream, self.member.clone(), outbound, inbound));
+                let forwarding = forward(stream, self.member.clone(), outbound, inbound);
+                let mut severed = self.severed.subscribe();
+                tokio::spawn(async move {
+                    tokio::select! {
+                        _ = forwarding => {}
+                        _ = severed.changed() => {}
+                    }
+                });
             }
         });
     }

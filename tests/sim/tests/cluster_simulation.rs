@@ -103,6 +103,14 @@ fn cluster_invariants_hold() {
         ("snapshots aborted", |report| report.broken_snapshots),
         ("snapshots duplicated", |report| report.repeated_snapshots),
         ("snapshots already applied", |report| report.known_snapshots),
+        ("native snapshots", |report| report.native_snapshots),
+        ("native snapshots from followers", |report| {
+            report.snapshots_from_followers
+        }),
+        ("native snapshots resumed", |report| report.resumed_snapshots),
+        ("partial snapshots found on disk", |report| {
+            report.partial_snapshots_found
+        }),
         ("snapshots installed", |report| report.installed),
         ("snapshots installed without a restart", |report| {
             report.installed_in_process
@@ -292,6 +300,26 @@ fn expiry_without_confirmed_leadership_is_detected() {
 #[test]
 fn corrupted_snapshot_value_is_detected() {
     assert_detected_as(InjectedClusterBug::AlteredSnapshot, 4, &["HashKV", "not linearizable"]);
+}
+
+#[test]
+fn unverified_pages_of_a_native_snapshot_are_detected() {
+    assert_detected_as(InjectedClusterBug::UnverifiedPages, 1, &["is corrupt"]);
+}
+
+#[test]
+fn unsynced_native_snapshot_is_detected() {
+    assert_detected_as(InjectedClusterBug::UnsyncedSnapshot, 1, &["db.ringd"]);
+}
+
+#[test]
+fn sources_identity_in_a_native_snapshot_is_detected() {
+    assert_detected_as(InjectedClusterBug::SourcesIdentity, 1, &["the WAL belongs to"]);
+}
+
+#[test]
+fn native_snapshot_older_than_its_offer_is_detected() {
+    assert_detected_as(InjectedClusterBug::StaleSnapshotSource, 1, &["installed outside raft"]);
 }
 
 #[test]

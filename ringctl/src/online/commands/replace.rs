@@ -10,6 +10,7 @@ use crate::online::failure::{Failure, Result};
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
 use ringd::config::urls::strict_url;
+use ringd::proto::ringdpb::SnapshotProgress;
 use ringd_client::proto::{Member, MemberAddResponse, StatusResponse};
 use ringd_client::{Client, Error, Reason};
 use std::time::{Duration, Instant};
@@ -126,6 +127,16 @@ async fn incomplete_command(client: &Client, old: &str) -> Failure {
     ))
 }
 
+fn snapshot_line(progress: &SnapshotProgress) -> String {
+    let (mib, total_mib) = (progress.bytes >> 20, progress.total_bytes >> 20);
+    let percent = 100 * u128::from(progress.bytes) / u128::from(progress.total_bytes.max(1));
+    let remaining = match progress.remaining_ms.div_ceil(1000) {
+        0 => String::new(),
+        seconds => format!(", about {seconds} s left"),
+    };
+    format!("Receiving a snapshot: {mib} of {total_mib} MiB ({percent}%){remaining}")
+}
+
 impl MemberReplacement {
     /// Takes the next step of the member replacement. Returns true once the new member is a voter.
     async fn step(&mut self) -> Result<bool, ReplacementStepError> {
@@ -161,7 +172,7 @@ impl MemberReplacement {
             ));
         }
         self.print_settings(new, &members)?;
-        self.promote_if_caught_up(new).await?;
+        self.promote_if_caught_up(new, &members).await?;
         Ok(false)
     }
 
@@ -287,7 +298,10 @@ impl MemberReplacement {
         ))
     }
 
-    async fn promote_if_caught_up(&mut self, new: &Member) -> Result<(), ReplacementStepError> {
+    async fn promote_if_caught_up(&mut self, new: &Member, members: &[Member]) -> Result<(), ReplacementStepError> {
+        if let Some(progress) = self.snapshot_progress(new, members).await {
+            return Ok(self.report(snapshot_line(&progress))?);
+        }
         if new.name.is_empty() {
             return Ok(self.report(format!("Waiting for member {:x} to start and catch up", new.id))?);
         }
@@ -305,6 +319,20 @@ impl MemberReplacement {
             Err(error) if error.reason() == Some(Reason::LearnerNotReady) => Ok(()),
             result => Ok(result.map(drop)?),
         }
+    }
+
+    /// Asks the leader for the progress of the new member's snapshot: that member serves no call before it has one.
+    async fn snapshot_progress(&self, new: &Member, members: &[Member]) -> Option<SnapshotProgress> {
+        let status = self
+            .client
+            .with_timeout(STATUS_TIMEOUT)
+            .maintenance()
+            .status()
+            .await
+            .ok()?;
+        let leader = members.iter().find(|member| member.id == status.leader)?;
+        let client = self.client.with_endpoint(leader.client_ur_ls.first()?).ok()?;
+        MemberRaftRoles::fetch(&client).await?.snapshot(new.id)
     }
 
     async fn applied_index(&self, member: &Member) -> Option<u64> {

@@ -97,6 +97,33 @@ const DIRECTIONS: [SnapshotMetrics; 2] = [
     },
 ];
 
+/// A gauge of a native snapshot's progress, and its selector.
+type ProgressMetric = (NameAndHelp, fn(&SnapshotCounters) -> f64);
+
+const PROGRESS: [ProgressMetric; 3] = [
+    (
+        (
+            "ringd_snapshot_transferred_bytes",
+            "Bytes of the native snapshot in flight that its receiver has.",
+        ),
+        |counters| counters.bytes.get() as f64,
+    ),
+    (
+        (
+            "ringd_snapshot_size_bytes",
+            "The size of the native snapshot in flight.",
+        ),
+        |counters| counters.total_bytes.get() as f64,
+    ),
+    (
+        (
+            "ringd_snapshot_remaining_seconds",
+            "The estimated time until the native snapshot in flight has arrived.",
+        ),
+        |counters| counters.remaining_ms.get() as f64 / 1e3,
+    ),
+];
+
 /// Writes all peer metrics. `local` is this member's id.
 pub(super) fn put(text: &mut MetricsText, local: u64, counters: &TransportMetrics) {
     let local = format!("{local:x}");
@@ -127,6 +154,26 @@ pub(super) fn put(text: &mut MetricsText, local: u64, counters: &TransportMetric
     }
     for direction in &DIRECTIONS {
         put_snapshots(text, direction, &peers);
+    }
+    put_progress(text, &peers);
+    if !peers.is_empty() {
+        let help = "Checkpoints that this member keeps as the source of native snapshots.";
+        text.family("ringd_snapshot_pinned_checkpoints", Gauge, help);
+        text.series(&[], counters.snapshot_pins.get() as f64);
+    }
+}
+
+/// Writes the progress of the native snapshots in flight, which both the leader and the receiver know.
+fn put_progress(text: &mut MetricsText, peers: &[(String, &PeerCounters)]) {
+    for ((name, help), number) in PROGRESS {
+        text.family(name, Gauge, help);
+        for (id, peer) in peers {
+            for (direction, counters) in [("send", &peer.snapshots_sent), ("receive", &peer.snapshots_received)] {
+                if counters.total_bytes.get() > 0 {
+                    text.series(&[("direction", direction), ("peer", id)], number(counters));
+                }
+            }
+        }
     }
 }
 

@@ -32,6 +32,8 @@ pub(super) enum DialError {
     Status { status: u16, text: String },
     #[error("peer version {0:?} does not support this stream type")]
     NoStreams(String),
+    #[error("peer failed to fetch the snapshot: {0}")]
+    Snapshot(String),
     /// The peer or the transport was stopped.
     #[error("request aborted: the peer connection or the transport was stopped")]
     Stopped,
@@ -40,8 +42,11 @@ pub(super) enum DialError {
 impl DialError {
     /// Whether the peer was reached and rejected the request, which rules out a network problem.
     pub fn is_rejection(&self) -> bool {
-        use DialError::{NoStreams, Refused, Removed, Status, Unknown};
-        matches!(self, Removed | Unknown | Refused(_) | Status { .. } | NoStreams(_))
+        use DialError::{NoStreams, Refused, Removed, Snapshot, Status, Unknown};
+        matches!(
+            self,
+            Removed | Unknown | Refused(_) | Status { .. } | NoStreams(_) | Snapshot(_)
+        )
     }
 }
 

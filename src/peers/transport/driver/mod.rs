@@ -10,6 +10,8 @@ mod client;
 mod clock;
 mod connections;
 mod dial;
+mod fetch;
+mod offer;
 mod peer;
 mod picker;
 mod pipeline;
@@ -23,6 +25,7 @@ mod wait;
 mod write;
 
 pub use client::{PeerClient, PeerRequest, PeerResponse};
+pub use fetch::{IncomingPageStream, PageRequestError};
 pub use served::SnapshotBody;
 
 use self::connections::ConnectionRegistry;
@@ -30,6 +33,7 @@ use self::peer::Peer;
 use self::startup::StartupGate;
 use super::counters::TransportMetrics;
 use super::identity::LocalMemberIdentity;
+use super::native::{FetchRequest, Offer, OfferResponse, PageStreamHead, SourceMember};
 use super::outbox::{PeerChannelKind, split_append};
 use super::wire;
 use crate::config::values::NetAddress;
@@ -78,6 +82,28 @@ pub trait PeerMessageSink {
     /// Receives a snapshot: its message and the database that follows. The sender gets its response when the future
     /// completes. On success the future returns the number of bytes, once they are durable and raft has the message.
     fn receive_snapshot(&self, message: Message, body: SnapshotBody) -> LocalFuture<'static, Result<u64, String>>;
+    /// The handler of native snapshots; `None` if this member sends and takes only bbolt.
+    fn native_snapshots(&self) -> Option<Rc<dyn NativeSnapshotHandler>> {
+        None
+    }
+}
+
+/// Handles peers' validated requests about native snapshots.
+pub trait NativeSnapshotHandler {
+    /// Starts to fetch the snapshot that the leader offers, or continues to, and responds within a moment.
+    fn offered(
+        self: Rc<Self>,
+        transport: Transport,
+        message: Message,
+        offer: Offer,
+    ) -> LocalFuture<'static, OfferResponse>;
+    /// Opens a page stream for the member `receiver`. The error is the reason for the peer.
+    #[allow(clippy::type_complexity)]
+    fn requested(
+        self: Rc<Self>,
+        receiver: u64,
+        request: FetchRequest,
+    ) -> LocalFuture<'static, Result<(PageStreamHead, Box<dyn SnapshotSource>), String>>;
 }
 
 /// Produces the database of an outgoing snapshot, in parts.
@@ -99,6 +125,8 @@ struct TransportState {
     startup: StartupGate,
     /// Incoming connections.
     served: Rc<ConnectionRegistry>,
+    /// Connections to the sources of native snapshots, which this member may not know as members yet.
+    fetches: Rc<ConnectionRegistry>,
     /// Memory held by request bodies that are still being received.
     body_bytes: Cell<usize>,
     /// The last warning logged about each peer, to suppress repeats.
@@ -236,6 +264,7 @@ impl Transport {
                 removed: RefCell::default(),
                 startup: StartupGate::default(),
                 served: Rc::default(),
+                fetches: Rc::default(),
                 body_bytes: Cell::new(0),
                 last_warnings: RefCell::default(),
                 warning_window: Cell::new(None),
@@ -246,6 +275,7 @@ impl Transport {
         if let Some(security) = security.filter(|security| security.can_revoke()) {
             let end = |inner: Rc<TransportState>, revocations: &_| {
                 inner.served.close_revoked(revocations);
+                inner.fetches.close_revoked(revocations);
                 for peer in inner.members.borrow().values().chain(inner.remotes.borrow().values()) {
                     peer.connections.close_revoked(revocations);
                 }
@@ -281,8 +311,9 @@ impl Transport {
         }
     }
 
-    /// Sends a `MsgSnap` and its database to a peer, and reports the result to the [`PeerMessageSink`].
-    pub fn send_snapshot(&self, message: Message, source: Box<dyn SnapshotSource>) {
+    /// Sends a `MsgSnap` and its database to a peer, and reports the result to the [`PeerMessageSink`]. A peer that
+    /// takes native snapshots is offered one instead, with `followers` as its preferred sources.
+    pub fn send_snapshot(&self, message: Message, source: Box<dyn SnapshotSource>, followers: Vec<u64>) {
         assert_eq!(
             message.msg_type(),
             MessageType::MsgSnapshot,
@@ -290,9 +321,19 @@ impl Transport {
             wire::name(message.msg_type())
         );
         match self.find(message.to) {
-            Some(peer) => core::spawn(snapshot::run(peer, message, source)),
+            Some(peer) => core::spawn(snapshot::run(peer, message, source, followers)),
             None => self.inner.sink.snapshot_sent(message.to, false),
         }
+    }
+
+    /// Requests a page stream from `source`. Each `attempt` takes the next of its URLs.
+    pub async fn fetch_pages(
+        &self,
+        source: &SourceMember,
+        attempt: usize,
+        request: &FetchRequest,
+    ) -> Result<(PageStreamHead, IncomingPageStream), PageRequestError> {
+        fetch::request(&self.inner, source, attempt, request).await
     }
 
     fn find(&self, id: u64) -> Option<Rc<Peer>> {
@@ -390,5 +431,6 @@ impl Transport {
         let learned = std::mem::take(&mut *self.inner.remotes.borrow_mut());
         peers.values().chain(learned.values()).for_each(|peer| peer.stop());
         self.inner.served.close();
+        self.inner.fetches.close();
     }
 }

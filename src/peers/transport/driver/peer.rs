@@ -35,6 +35,10 @@ pub(super) struct Peer {
     pub connections: Rc<ConnectionRegistry>,
     /// The number of running pipeline workers, which send one HTTP request per message.
     pub workers: Cell<usize>,
+    /// The sequence number of the newest snapshot for the peer. The offer of an older one stops.
+    pub snapshot_number: Cell<u64>,
+    /// Whether the peer has declined a native snapshot, so that the next one is bbolt.
+    pub needs_bbolt: Cell<bool>,
     active_since: Cell<Option<Instant>>,
     /// Whether the peer's port refused the last dial, and it has not been active since.
     is_refusing: Cell<bool>,
@@ -59,6 +63,8 @@ impl Peer {
             stream_number: Default::default(),
             connections: Rc::default(),
             workers: Cell::new(0),
+            snapshot_number: Cell::new(0),
+            needs_bbolt: Cell::new(false),
             active_since: Cell::new(None),
             is_refusing: Cell::new(false),
             last_failure: RefCell::default(),

@@ -1,5 +1,7 @@
 //! HTTP handlers for `/raft` and the paths below it, with etcd's status codes and response bodies.
 
+mod native;
+
 use super::clock;
 use super::connections::ConnectionGuard;
 use super::served::{IncomingConnection, ShortHttpResponse, SnapshotBody};
@@ -8,6 +10,7 @@ use crate::http::http1::{Connection, Request};
 use crate::limits::transport as limits;
 use crate::peers::transport::codec::{MessageDecoder, PeerStreamMessage};
 use crate::peers::transport::identity::{PROGRESS_HINTS, PeerCompatibilityError, field, parse_id, truncated};
+use crate::peers::transport::native::PROBE_PATH;
 use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::{validate, wire};
 use crate::reactor::serve::SocketStream;
@@ -75,6 +78,7 @@ async fn route(
         "/raft/probing" => probing(served).await,
         "/raft/snapshot" => snapshot(inner, served, request).await,
         path if path.starts_with("/raft/stream/") => stream(inner, served, request, registration).await,
+        path if path.starts_with(PROBE_PATH) => native::route(inner, served, request).await,
         _ => finish(served, ShortHttpResponse::error(404, "404 page not found")).await,
     }
 }

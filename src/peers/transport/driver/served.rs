@@ -125,6 +125,16 @@ impl IncomingConnection {
         self.flush().await
     }
 
+    /// Ends a streaming response.
+    pub async fn end(&mut self) -> io::Result<()> {
+        self.connection.finish_response().map_err(io::Error::other)?;
+        self.flush().await
+    }
+
+    pub fn set_idle_timeout(&mut self, idle_timeout: Duration) {
+        self.idle_timeout = idle_timeout;
+    }
+
     async fn flush(&mut self) -> io::Result<()> {
         let output = self.connection.take_output(Vec::new(), self.clock.elapsed());
         wait::send(&self.stream, &output, self.idle_timeout).await

@@ -1,6 +1,8 @@
-//! Sends a snapshot as one request: the `MsgSnap`, followed by the database as it is read.
+//! Sends a snapshot: as an offer if the peer takes native snapshots, and otherwise as one request that has the `MsgSnap`,
+//! followed by the bbolt database as it is read.
 
 use super::dial::{DialError, OutgoingConnection};
+use super::offer::{self, OfferOutcome};
 use super::peer::Peer;
 use super::{LocalFuture, SnapshotSource};
 use crate::limits::transport as limits;
@@ -12,7 +14,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 /// Sends the snapshot and reports the result to raft.
-pub(super) async fn run(peer: Rc<Peer>, message: Message, mut source: Box<dyn SnapshotSource>) {
+pub(super) async fn run(peer: Rc<Peer>, message: Message, source: Box<dyn SnapshotSource>, followers: Vec<u64>) {
     let counters = &peer.counters().snapshots_sent;
     let index = message.get_snapshot().get_metadata().index;
     let remote = format!("{:x}", peer.id);
@@ -24,15 +26,25 @@ pub(super) async fn run(peer: Rc<Peer>, message: Message, mut source: Box<dyn Sn
     let in_flight = counters.begin();
     let started = Instant::now();
     let url = peer.urls.borrow().pick();
+    peer.snapshot_number.set(peer.snapshot_number.get() + 1);
     let sent = match &url {
-        Ok(url) => post(&peer, url, &message, &mut *source).await,
+        Ok(url) => transfer(&peer, url, message, source, &followers).await,
         Err(error) => Err(io::Error::new(error.kind(), error.to_string()).into()),
     };
     drop(in_flight);
     match sent {
-        Ok(bytes) => {
+        Ok(OfferOutcome::Superseded) => {}
+        Ok(OfferOutcome::Declined(reason)) => {
+            tracing::warn!(
+                "remote-peer-id" = remote,
+                reason = super::truncated_reason(&reason),
+                "peer declined a native snapshot; sending it a bbolt snapshot"
+            );
+            peer.needs_bbolt.set(true);
+            peer.inner.sink.snapshot_sent(peer.id, false);
+        }
+        Ok(OfferOutcome::Received(bytes)) => {
             peer.activate();
-            peer.counters().sent_bytes.add(bytes);
             counters.succeeded.add(1);
             counters.times.observe(started.elapsed(), 1);
             tracing::info!(
@@ -66,6 +78,24 @@ pub(super) async fn run(peer: Rc<Peer>, message: Message, mut source: Box<dyn Sn
             peer.inner.sink.snapshot_sent(peer.id, false);
         }
     }
+}
+
+async fn transfer(
+    peer: &Peer,
+    url: &str,
+    message: Message,
+    mut source: Box<dyn SnapshotSource>,
+    followers: &[u64],
+) -> Result<OfferOutcome, DialError> {
+    let may_offer = !peer.needs_bbolt.take() && peer.inner.sink.native_snapshots().is_some();
+    if may_offer && offer::is_accepted(peer, url).await? {
+        // Unpin the checkpoint: whichever member becomes the source pins its own.
+        drop(source);
+        return offer::run(peer, url, message, followers).await;
+    }
+    let bytes = post(peer, url, &message, &mut *source).await?;
+    peer.counters().sent_bytes.add(bytes);
+    Ok(OfferOutcome::Received(bytes))
 }
 
 /// Posts the snapshot to `url`. Returns the number of bytes sent.

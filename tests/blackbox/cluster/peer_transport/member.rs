@@ -387,7 +387,7 @@ async fn run(
                 }
                 TestMemberCommand::ProgressHints(to, message) => transport.send_progress_hints(to, &message),
                 TestMemberCommand::Snapshot { to, bytes } => {
-                    transport.send_snapshot(snapshot(&replica, to), Box::new(MockSnapshot(bytes)));
+                    transport.send_snapshot(snapshot(&replica, to), Box::new(MockSnapshot(bytes)), Vec::new());
                 }
             }
         }

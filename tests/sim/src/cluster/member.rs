@@ -19,7 +19,7 @@ use ringd::log_core::boot::{BootError, BootOptions, start};
 use ringd::log_core::core::{FatalError, LogCore};
 use ringd::log_core::mailbox::messages::{Reply, Request};
 use ringd::mvcc::readers::ActiveReadRevisions;
-use ringd::pages::Root;
+use ringd::pages::{CompressionOptions, Root};
 use ringd::peers::messages::{SnapshotInstallDecision, TransportCommand, TransportEvent};
 use ringd::state::features::FeatureSet;
 use ringd::state::lease::DelegatedRenewer;
@@ -68,6 +68,8 @@ pub struct Member {
     pub is_gone: bool,
     /// Whether a snapshot is being received. Only one is received at a time.
     pub is_receiving: bool,
+    /// Whether the member has declined a native snapshot, so that its next one is bbolt.
+    pub needs_bbolt: bool,
     /// The member's decision on whether to install the received snapshot.
     pub decision: Option<Result<SnapshotInstallDecision, String>>,
     /// Whether a fault was injected into this member's disk.
@@ -80,8 +82,8 @@ pub struct Member {
 pub struct LoopIterationOutput {
     pub replies: Vec<Reply>,
     pub messages: Vec<Message>,
-    /// Snapshots to send: the raft message, and the checkpoint to export for it.
-    pub snapshots: Vec<(Message, Root)>,
+    /// Snapshots to send: the raft message, the checkpoint to export for it, and the followers that could send it.
+    pub snapshots: Vec<(Message, Root, Vec<u64>)>,
     /// The fatal condition that stopped the raft loop, if any.
     pub end: Option<FatalError>,
 }
@@ -124,6 +126,8 @@ pub struct ClusterConfig {
     pub pre_vote: bool,
     /// The member that supports no cluster feature, like etcd; 0 for none.
     pub older_member: u64,
+    /// Whether members that support native snapshots use them.
+    pub has_native_snapshots: bool,
     /// The bug that is injected to test the watch checks.
     pub watch_canary: report::InjectedBug,
     /// The configuration that the seed selects in a swarm run. It overrides `catchup_entries` and the other sizes.
@@ -195,6 +199,7 @@ impl Member {
             deadlines: BTreeMap::new(),
             is_gone: false,
             is_receiving: false,
+            needs_bbolt: false,
             decision: None,
             is_disk_failing: false,
             memory: plan.swarm.as_ref().map(SeedDerivedConfig::memory_checker),
@@ -209,6 +214,10 @@ impl Member {
     /// The cluster features that the member supports.
     pub fn features(&self) -> FeatureSet {
         self.boot.options.features
+    }
+
+    pub fn compression(&self) -> CompressionOptions {
+        self.boot.pages.compression
     }
 
     /// Whether the member is up and not paused.
@@ -363,9 +372,15 @@ impl Member {
         for command in core.take_to_peers() {
             match command {
                 TransportCommand::Messages(some) => messages.extend(some),
-                TransportCommand::Snapshot { message, root } => snapshots.push((*message, root)),
+                TransportCommand::Snapshot {
+                    message,
+                    root,
+                    followers,
+                } => snapshots.push((*message, root, followers)),
                 TransportCommand::SnapshotDecided(decision) => self.decision = Some(decision),
-                TransportCommand::Members { .. } | TransportCommand::ProgressHints { .. } => {}
+                TransportCommand::Checkpoint(_)
+                | TransportCommand::Members { .. }
+                | TransportCommand::ProgressHints { .. } => {}
             }
         }
         if end.is_some() {

@@ -52,6 +52,14 @@ pub enum InjectedClusterBug {
     UnconfirmedExpiry,
     /// Injected bug: one byte of a value is flipped in each part of a snapshot in transit.
     AlteredSnapshot,
+    /// Injected bug: a receiver writes pages of a native snapshot other than those that it has verified.
+    UnverifiedPages,
+    /// Injected bug: a native snapshot is installed without a sync.
+    UnsyncedSnapshot,
+    /// Injected bug: a native snapshot keeps its source as the owner of the page file.
+    SourcesIdentity,
+    /// Injected bug: a follower may send a checkpoint that is older than the leader's offer.
+    StaleSnapshotSource,
     /// Injected bug: automatic membership changes skip one of their safety rules.
     Without(MembershipSafetyRule),
     /// Injected bug: a leader can append a bound proposal a second time.
@@ -66,6 +74,16 @@ pub enum InjectedClusterBug {
     EarlyAlarm,
     /// Injected bug: a member disarms NOSPACE while its key index is still full.
     EarlyDisarm,
+}
+
+impl InjectedClusterBug {
+    fn is_in_native_snapshots(self) -> bool {
+        use InjectedClusterBug::{SourcesIdentity, StaleSnapshotSource, UnsyncedSnapshot, UnverifiedPages};
+        matches!(
+            self,
+            UnverifiedPages | UnsyncedSnapshot | SourcesIdentity | StaleSnapshotSource
+        )
+    }
 }
 
 /// Statistics of a successful cluster simulation run.
@@ -144,6 +162,14 @@ pub struct ClusterRunStats {
     pub repeated_snapshots: u64,
     /// Snapshots whose state the receiver already had.
     pub known_snapshots: u64,
+    /// Native snapshots that were fetched completely.
+    pub native_snapshots: u64,
+    /// Those of them whose source was a follower.
+    pub snapshots_from_followers: u64,
+    /// Connections that continued a native snapshot.
+    pub resumed_snapshots: u64,
+    /// Offers whose receiver had valid pages on its disk.
+    pub partial_snapshots_found: u64,
     /// Snapshots installed.
     pub installed: u64,
     /// Entries that leaders read from the WAL for lagging followers.

@@ -5,6 +5,7 @@ pub(super) mod autopilot;
 pub(super) mod clients;
 mod failover;
 pub(super) mod finish;
+mod native;
 pub(super) mod nemesis;
 pub(super) mod snapshots;
 mod space;
@@ -179,6 +180,8 @@ impl SimulatedCluster {
             pre_vote: random.below(5) > 0,
             // Member 4 is a founder of five, or the first to join three.
             older_member: [0, 0, 0, 0, 0, 2, 4][(seed % 7) as usize],
+            has_native_snapshots: canary.is_in_native_snapshots()
+                || canary == InjectedClusterBug::None && seed % 4 >= 2,
             watch_canary,
             swarm,
             roles: None,
@@ -420,10 +423,13 @@ impl SimulatedCluster {
             return self.handle_exit(id, end);
         }
         let lifetime = self.members[&id].lifetimes;
-        for (message, root) in turn.snapshots {
+        for (message, root, followers) in turn.snapshots {
             self.report.snapshots += 1;
-            self.transfers
-                .push(SnapshotTransfer::new(message, root, lifetime, self.now_us));
+            let transfer = match self.native_transfer(&message, &followers) {
+                Some(native) => SnapshotTransfer::native(message, native, lifetime, self.now_us),
+                None => SnapshotTransfer::bbolt(message, root, lifetime, self.now_us),
+            };
+            self.transfers.push(transfer);
         }
         for message in turn.messages {
             let to = message.to;

@@ -121,8 +121,9 @@ impl Cluster {
                 for order in harness.core.take_to_peers() {
                     match order {
                         TransportCommand::Messages(messages) => self.in_flight.extend(messages),
-                        TransportCommand::Snapshot { message, root } => self.snapshots.push((*message, root)),
+                        TransportCommand::Snapshot { message, root, .. } => self.snapshots.push((*message, root)),
                         TransportCommand::SnapshotDecided(_)
+                        | TransportCommand::Checkpoint(_)
                         | TransportCommand::Members { .. }
                         | TransportCommand::ProgressHints { .. } => {}
                     }

@@ -535,3 +535,26 @@ fn failed_wal_read_back_falls_back_to_a_snapshot() {
     assert_eq!((message.to, message.from), (3, leader));
     cluster.put(leader, "it goes on");
 }
+
+/// A follower as the source of a native snapshot must reach the index from which the leader retains its log.
+#[test]
+fn follower_checkpoints_an_applied_entry_that_a_snapshot_needs() {
+    let mut cluster = Cluster::new(&[1, 2, 3]);
+    let leader = cluster.elect();
+    cluster.put(leader, "key");
+    let follower = cluster.up.get_mut(&(leader % 3 + 1)).unwrap();
+    let applied = follower.core.state().applied_index();
+    let mut stored_index = |index| {
+        follower.settle();
+        (follower.core).handle_peer(TransportEvent::CheckpointWanted { index }, follower.now);
+        let report = follower.core.take_to_peers().find_map(|command| match command {
+            TransportCommand::Checkpoint(report) => report.checkpoint,
+            _ => None,
+        });
+        report.unwrap().root.fields().applied_index
+    };
+    let before = stored_index(applied + 1);
+    assert!(before < applied);
+    assert_eq!(stored_index(applied), before, "a checkpoint would not have helped");
+    assert_eq!(stored_index(applied), applied);
+}

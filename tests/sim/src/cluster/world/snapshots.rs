@@ -1,6 +1,7 @@
 //! Snapshot transfers between members, using the production export and receive code over a network that is slow, aborts
 //! transfers and duplicates them. Either side may crash at any time, the receiver even between any two disk operations.
 
+use super::native::{NativeStep, NativeTransfer};
 use crate::cluster::member::Member;
 use crate::cluster::{InjectedClusterBug, SimulatedCluster};
 use crate::member::page_file;
@@ -9,7 +10,7 @@ use raft::eraftpb::Message;
 use ringd::io::faulty::FaultyDisk;
 use ringd::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_STEP_RECORDS};
 use ringd::pages::{PageCache, ReadFailure, Root};
-use ringd::peers::messages::{SnapshotInstallDecision, SnapshotStagingResult, TransportEvent};
+use ringd::peers::messages::{ReceivedSnapshot, SnapshotInstallDecision, SnapshotStagingResult, TransportEvent};
 use ringd::peers::snapshot_receiver::{self, SnapshotReceiver};
 use ringd::peers::transport::validate;
 use ringd::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter};
@@ -18,7 +19,7 @@ use std::path::PathBuf;
 /// How often the receiver is polled for its decision whether to install a snapshot, in microseconds.
 const POLL_INTERVAL_US: u64 = 5_000;
 /// How long a sender waits for one part of a snapshot to be delivered.
-const SEND_TIMEOUT_US: u64 = 8_000_000;
+pub(super) const SEND_TIMEOUT_US: u64 = 8_000_000;
 /// An injected crash happens after at most this many disk operations.
 const CRASH_OPERATIONS_MAX: u64 = 60;
 
@@ -42,10 +43,14 @@ enum SnapshotSourceBytes {
     Pages(Box<(EtcdDbExporter, PageCache)>),
     /// The recorded bytes of an earlier snapshot transfer.
     Copy(Vec<u8>),
+    /// The receiver fetches a native snapshot.
+    Native,
 }
 
 enum SnapshotSendState {
     Dialing,
+    /// A native snapshot is being offered and fetched.
+    Fetching(Box<NativeTransfer>),
     Sending(SnapshotReceiver),
     /// All bytes of the snapshot have arrived and are to be imported.
     Received(SnapshotReceiver),
@@ -65,13 +70,13 @@ enum SnapshotStepResult {
 }
 
 /// The directory into which snapshots are received.
-fn directory() -> PathBuf {
+pub(super) fn directory() -> PathBuf {
     page_file().parent().expect("it is in a directory").to_path_buf()
 }
 
 impl SnapshotTransfer {
     /// Starts a snapshot transfer of the sender's checkpoint `root`.
-    pub fn new(message: Message, root: Root, sender: u64, now_us: u64) -> SnapshotTransfer {
+    pub fn bbolt(message: Message, root: Root, sender: u64, now_us: u64) -> SnapshotTransfer {
         let body = (EtcdDbExporter::new(root), PageCache::new(SNAPSHOT_CACHE_BYTES));
         SnapshotTransfer {
             message,
@@ -85,10 +90,25 @@ impl SnapshotTransfer {
         }
     }
 
+    /// Starts the transfer of a native snapshot.
+    pub fn native(message: Message, native: NativeTransfer, sender: u64, now_us: u64) -> SnapshotTransfer {
+        SnapshotTransfer {
+            message,
+            body: SnapshotSourceBytes::Native,
+            stage: SnapshotSendState::Fetching(Box::new(native)),
+            sent: Vec::new(),
+            sender: Some(sender),
+            receiver: None,
+            next_us: now_us,
+            until_us: u64::MAX,
+        }
+    }
+
     /// The snapshot transfer's state, for a failure message.
     pub fn describe(&self) -> String {
         let stage = match self.stage {
             SnapshotSendState::Dialing => "dialing",
+            SnapshotSendState::Fetching(_) => "fetching",
             SnapshotSendState::Sending(_) => "sending",
             SnapshotSendState::Received(_) => "importing",
             SnapshotSendState::AwaitingDecision => "awaiting the decision",
@@ -109,6 +129,7 @@ impl SnapshotTransfer {
         let (export, cache) = match &mut self.body {
             SnapshotSourceBytes::Copy(bytes) if bytes.is_empty() => return Ok(None),
             SnapshotSourceBytes::Copy(bytes) => return Ok(Some(std::mem::take(bytes))),
+            SnapshotSourceBytes::Native => unreachable!("a native snapshot is fetched"),
             SnapshotSourceBytes::Pages(body) => (&mut body.0, &mut body.1),
         };
         let disk = disk.ok_or("the sender has no disk")?;
@@ -194,6 +215,7 @@ impl SimulatedCluster {
         let stage = std::mem::replace(&mut transfer.stage, SnapshotSendState::Dialing);
         let next = match stage {
             SnapshotSendState::Dialing => self.dial(&mut transfer),
+            SnapshotSendState::Fetching(native) => self.fetch(&mut transfer, native)?,
             SnapshotSendState::Sending(incoming) => self.send_part(&mut transfer, incoming)?,
             SnapshotSendState::Received(incoming) => self.import(&mut transfer, incoming),
             SnapshotSendState::AwaitingDecision => self.poll_decision(&transfer),
@@ -219,7 +241,7 @@ impl SimulatedCluster {
                 let is_cut = !self.network.connects(from, to) || !self.network.connects(to, from);
                 is_cut || is_paused(to) || transfer.sender.is_some() && is_paused(from)
             }
-            SnapshotSendState::Responding(_) => false,
+            SnapshotSendState::Fetching(_) | SnapshotSendState::Responding(_) => false,
             _ => is_paused(to),
         }
     }
@@ -249,21 +271,47 @@ impl SimulatedCluster {
         SnapshotStepResult::At(self.after_latency(), Box::new(SnapshotSendState::Responding(false)))
     }
 
-    fn dial(&mut self, transfer: &mut SnapshotTransfer) -> SnapshotStepResult {
-        let (from, to) = (transfer.message.from, transfer.message.to);
-        let Some(receiver) = self.members.get_mut(&to).filter(|member| member.core.is_some()) else {
-            return self.fails();
+    /// Whether the receiver takes a snapshot's message now. It tells a sender that was removed.
+    pub(super) fn admits_snapshot(&mut self, message: &Message) -> bool {
+        let (from, to) = (message.from, message.to);
+        let Some(receiver) = self.members.get(&to).filter(|member| member.core.is_some()) else {
+            return false;
         };
         let core = receiver.core.as_ref().expect("the member is up");
         if core.state().members().is_removed(from) {
             if let Some(sender) = self.members.get_mut(&from).filter(|member| member.core.is_some()) {
                 sender.inbox.push(TransportEvent::Removed { by: to });
             }
+            return false;
+        }
+        !receiver.is_receiving && validate::stateless(message, to, Some(from)).is_ok()
+    }
+
+    fn fetch(
+        &mut self,
+        transfer: &mut SnapshotTransfer,
+        mut native: Box<NativeTransfer>,
+    ) -> Result<SnapshotStepResult, String> {
+        let (wait_us, next) = match self.step_native(&mut native, &transfer.message, transfer.sender.is_some())? {
+            NativeStep::Continue(wait_us) => (wait_us, SnapshotSendState::Fetching(native)),
+            NativeStep::Ended(received) => (self.network.delay_us(), SnapshotSendState::Responding(received)),
+            NativeStep::Fetched(position) => {
+                let receiver = self.members.get_mut(&transfer.message.to).expect("the member is up");
+                let message = Box::new(transfer.message.clone());
+                (transfer.receiver, receiver.decision) = (Some(receiver.lifetimes), None);
+                (receiver.inbox).push(TransportEvent::Snapshot(ReceivedSnapshot { message, position }));
+                receiver.wake(self.now_us);
+                (POLL_INTERVAL_US, SnapshotSendState::AwaitingDecision)
+            }
+        };
+        Ok(SnapshotStepResult::At(self.now_us + wait_us, Box::new(next)))
+    }
+
+    fn dial(&mut self, transfer: &mut SnapshotTransfer) -> SnapshotStepResult {
+        if !self.admits_snapshot(&transfer.message) {
             return self.fails();
         }
-        if receiver.is_receiving || validate::stateless(&transfer.message, to, Some(from)).is_err() {
-            return self.fails();
-        }
+        let receiver = self.members.get_mut(&transfer.message.to).expect("the member is up");
         let message = transfer.message.clone();
         let Ok(incoming) = SnapshotReceiver::begin(&mut receiver.disk.helper(u64::MAX), &directory(), message) else {
             return self.fails();
@@ -390,7 +438,8 @@ impl SimulatedCluster {
         let receiver = self.members.get_mut(&to).expect("the member is up");
         let mut helper_disk = receiver.disk.helper(left);
         let staged = snapshot_receiver::stage(&mut helper_disk, &directory());
-        if helper_disk.is_dead() {
+        // Startup syncs the file again, so only a crash before it shows a missing sync.
+        if helper_disk.is_dead() || self.canary == InjectedClusterBug::UnsyncedSnapshot {
             self.crash(to);
             return self.fails();
         }

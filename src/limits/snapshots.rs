@@ -1,0 +1,54 @@
+//! Limits of native snapshots.
+
+use std::time::Duration;
+
+/// Bytes of a page stream that its source produces between two yields: well under 1 ms of work.
+pub const STREAM_PART_BYTES: usize = 256 << 10;
+/// Nodes and extents that one step of a page stream's source visits at most, if it only skips them.
+pub const STREAM_STEP_ITEMS: usize = 512;
+/// Bytes of upcoming pages that the source of a page stream reads together.
+pub const STREAM_READ_BYTES: usize = 2 << 20;
+/// Concurrent disk reads of one page stream.
+pub const STREAM_READS: usize = 16;
+/// Dictionaries that a page stream may refer to: more than a share of 1 GiB holds.
+pub const STREAM_DICTIONARIES_MAX: usize = 1 << 22;
+/// Rate limit of one native snapshot, at its source.
+pub const BYTES_PER_SECOND: u64 = 1 << 30;
+
+/// The leader is the source of a smaller snapshot: that costs less than a checkpoint of a follower.
+pub const FOLLOWER_SOURCE_BYTES_MIN: u64 = 32 << 20;
+/// Sources in one offer, including the leader.
+pub const SOURCES_MAX: usize = 3;
+/// By how much a snapshot's dictionaries may exceed the receiver's share of the memory budget, in percent. A source
+/// with the same budget fills that share.
+pub const DICTIONARIES_EXCESS_PERCENT: u64 = 25;
+
+/// How long a receiver holds an offer before it responds with its progress.
+pub const OFFER_WAIT: Duration = Duration::from_millis(500);
+/// Interval of the log lines about a transfer's progress.
+pub const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a source waits for a checkpoint that is recent enough.
+pub const CHECKPOINT_WAIT: Duration = Duration::from_secs(5);
+/// How often it checks for that checkpoint.
+pub const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often pins and partial snapshots are checked for expiry.
+pub const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay between attempts to reach a source or a receiver.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How long a receiver retries a source whose transfer has stopped, before it turns to the next.
+pub const SOURCE_PATIENCE: Duration = Duration::from_secs(10);
+/// How long an interrupted transfer can resume: the leader repeats its offer, and the source keeps its checkpoint.
+pub const RESUME_TIME: Duration = Duration::from_secs(30);
+/// How long a source keeps a checkpoint that it has sent completely, in case the last bytes are lost.
+pub const SENT_PIN_TIME: Duration = Duration::from_secs(2);
+/// How long a receiver keeps a partial snapshot that nobody offers again.
+pub const PARTIAL_FILE_TIME: Duration = Duration::from_secs(60);
+/// A source must skip at least this many bytes a second to resume; it reads the tree nodes among them.
+pub const SKIP_BYTES_PER_SECOND: u64 = 64 << 20;
+
+const _: () = assert!(SOURCE_PATIENCE.as_secs() < RESUME_TIME.as_secs());
+const _: () = assert!(RESUME_TIME.as_secs() < PARTIAL_FILE_TIME.as_secs());
+// Retained entries must outlast the interruption.
+const _: () = assert!(RESUME_TIME.as_secs() < super::SNAPSHOT_CATCHUP_TIME.as_secs());
+const _: () = assert!(CHECKPOINT_WAIT.as_secs() < super::transport::SNAPSHOT_IO_TIMEOUT.as_secs());
+const _: () = assert!(super::SNAPSHOT_WRITE_BYTES.is_multiple_of(super::pages::PAGE_BYTES));

@@ -1,0 +1,250 @@
+//! Connects native snapshots to the log core: fetches and installs one when the leader offers it, and finds the
+//! checkpoint for a peer that fetches one.
+
+use super::LogCoreLink;
+use crate::limits::SNAPSHOT_ACCEPT_POLL_INTERVAL;
+use crate::limits::snapshots::{
+    CHECKPOINT_POLL_INTERVAL, CHECKPOINT_WAIT, EXPIRY_INTERVAL, OFFER_WAIT, PARTIAL_FILE_TIME, PROGRESS_LOG_INTERVAL,
+};
+use crate::peers::messages::{CheckpointReport, ReceivedSnapshot, TransportEvent};
+use crate::peers::native::fetch::{self, FetchError};
+use crate::peers::native::file::SnapshotRequirements;
+use crate::peers::native::source::{ReadableCheckpoint, SnapshotPins};
+use crate::peers::transport::counters::TransportMetrics;
+use crate::peers::transport::native::{FetchRequest, Offer, OfferResponse, PageStreamHead, TransferProgress};
+use crate::peers::transport::{LocalFuture, NativeSnapshotHandler, SnapshotSource, Transport};
+use crate::reactor::serve::{self, Notify, PageFileReader};
+use raft::eraftpb::Message;
+use std::cell::{Cell, RefCell};
+use std::path::PathBuf;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// A task that waits for the log core's [`CheckpointReport`].
+#[derive(Default)]
+struct ReportWaiter {
+    report: Cell<Option<CheckpointReport>>,
+    arrived: Notify,
+}
+
+/// The transfer that an offer has started.
+struct OfferedTransfer {
+    /// The leader, its term and the snapshot's index, which are the same when the offer is repeated.
+    key: (u64, u64, u64),
+    state: RefCell<OfferResponse>,
+}
+
+/// This member's native snapshots, in both directions.
+pub(super) struct NativeSnapshots {
+    link: Rc<LogCoreLink>,
+    counters: Arc<TransportMetrics>,
+    page_file: PathBuf,
+    pins: Rc<SnapshotPins>,
+    waiters: RefCell<Vec<Weak<ReportWaiter>>>,
+    /// The newest transfer. A successful one is kept, in case the response to the leader is lost.
+    transfer: RefCell<Option<Rc<OfferedTransfer>>>,
+    /// When to delete the partial snapshot that an earlier transfer or process may have left.
+    discard_at: Cell<Option<Instant>>,
+}
+
+impl NativeSnapshots {
+    pub fn start(link: Rc<LogCoreLink>, counters: Arc<TransportMetrics>, page_file: PathBuf) -> Rc<NativeSnapshots> {
+        let native = Rc::new(NativeSnapshots {
+            link,
+            counters,
+            page_file,
+            pins: Rc::default(),
+            waiters: RefCell::default(),
+            transfer: RefCell::default(),
+            discard_at: Cell::new(Some(Instant::now() + PARTIAL_FILE_TIME)),
+        });
+        let weak = Rc::downgrade(&native);
+        serve::spawn(async move {
+            loop {
+                serve::sleep(EXPIRY_INTERVAL).await;
+                let Some(native) = weak.upgrade() else { return };
+                native.expire().await;
+            }
+        });
+        native
+    }
+
+    /// Releases the pins and the partial snapshot of transfers that have not resumed in time.
+    async fn expire(&self) {
+        let now = Instant::now();
+        self.pins.expire(now);
+        self.counters.snapshot_pins.set(self.pins.count() as u64);
+        if self.discard_at.get().is_some_and(|at| at <= now) && !self.link.receiving.get() {
+            self.discard_at.set(None);
+            // A transfer that begins meanwhile opens the file later, on the same helper thread.
+            fetch::discard(self.link.directory.clone()).await;
+        }
+    }
+
+    /// Passes the log core's report to the tasks that wait for one.
+    pub fn reported(&self, report: &CheckpointReport) {
+        for waiter in self.waiters.take().iter().filter_map(Weak::upgrade) {
+            waiter.report.set(Some(report.clone()));
+            waiter.arrived.notify();
+        }
+    }
+
+    /// Queries the log core, and has it checkpoint the entry `index` if it has applied that.
+    async fn query(&self, index: u64) -> Result<CheckpointReport, String> {
+        let waiter = Rc::<ReportWaiter>::default();
+        self.waiters.borrow_mut().retain(|waiter| waiter.strong_count() > 0);
+        self.waiters.borrow_mut().push(Rc::downgrade(&waiter));
+        if self.link.try_send(TransportEvent::CheckpointWanted { index }) {
+            serve::timeout(CHECKPOINT_WAIT, waiter.arrived.notified()).await;
+        }
+        (waiter.report.take()).ok_or_else(|| "the log core is busy".to_string())
+    }
+
+    /// Waits for a checkpoint that contains the entry `index_min`.
+    async fn checkpoint(&self, index_min: u64) -> Result<ReadableCheckpoint, String> {
+        let (deadline, installs) = (Instant::now() + CHECKPOINT_WAIT, self.link.installs.get());
+        let stored = loop {
+            let stored = self.query(index_min).await?.checkpoint;
+            let stored = stored.ok_or("this member is corrupt or is installing a snapshot")?;
+            if stored.root.fields().applied_index >= index_min {
+                break stored;
+            }
+            if Instant::now() >= deadline {
+                return Err(format!("this member has no checkpoint of entry {index_min}"));
+            }
+            serve::sleep(CHECKPOINT_POLL_INTERVAL).await;
+        };
+        let opened = PageFileReader::open(&self.page_file).await;
+        let (file, _) = opened.map_err(|error| error.to_string())?;
+        // The pages of another file would look corrupt.
+        if self.link.installs.get() != installs {
+            return Err("this member is installing a snapshot".to_string());
+        }
+        Ok(ReadableCheckpoint { stored, file })
+    }
+
+    /// The transfer of this offer, which is started unless it is known. `None` while another snapshot is received.
+    fn transfer_of(
+        self: &Rc<Self>,
+        transport: Transport,
+        message: Message,
+        offer: Offer,
+    ) -> Option<Rc<OfferedTransfer>> {
+        let key = (message.from, message.term, message.get_snapshot().get_metadata().index);
+        if let Some(known) = self.transfer.borrow().as_ref().filter(|known| known.key == key) {
+            return Some(known.clone());
+        }
+        if !self.link.begin_receiving() {
+            return None;
+        }
+        let state = RefCell::new(OfferResponse::Running(TransferProgress::default()));
+        let transfer = Rc::new(OfferedTransfer { key, state });
+        self.transfer.replace(Some(transfer.clone()));
+        let (native, running) = (self.clone(), transfer.clone());
+        serve::spawn(async move {
+            let (counters, started) = (&native.counters.of(message.from).snapshots_received, Instant::now());
+            let in_flight = counters.begin();
+            let received = native.receive(&transport, message, &offer, &running).await;
+            counters.set_progress(TransferProgress::default());
+            drop(in_flight);
+            if received.is_ok() {
+                counters.succeeded.add(1);
+                counters.times.observe(started.elapsed(), 1);
+            } else {
+                counters.failed.add(1);
+                native.discard_at.set(Some(Instant::now() + PARTIAL_FILE_TIME));
+            }
+            running.state.replace(match received {
+                Ok(bytes) => OfferResponse::Received { bytes },
+                Err(FetchError::Unsuitable(reason)) => OfferResponse::Declined(reason),
+                Err(error) => OfferResponse::Failed(error.to_string()),
+            });
+            native.link.end_receiving();
+        });
+        Some(transfer)
+    }
+
+    /// Fetches and installs the offered snapshot. Returns the bytes received.
+    async fn receive(
+        &self,
+        transport: &Transport,
+        message: Message,
+        offer: &Offer,
+        transfer: &OfferedTransfer,
+    ) -> Result<u64, FetchError> {
+        let (leader, _, index_min) = transfer.key;
+        // The member may have installed the snapshot, and restarted before it responded.
+        let report = self.query(0).await.map_err(FetchError::Unavailable)?;
+        if report.applied_index >= index_min {
+            return Ok(0);
+        }
+        tracing::info!(
+            "remote-snapshot-sender-id" = format!("{leader:x}"),
+            "incoming-snapshot-index" = index_min,
+            "receiving database snapshot"
+        );
+        let requirements = SnapshotRequirements {
+            member_id: message.to,
+            index_min,
+            compression: self.link.compression,
+        };
+        let (started, logged_at) = (Instant::now(), Cell::new(Instant::now()));
+        let report = |progress: TransferProgress| {
+            transfer.state.replace(OfferResponse::Running(progress));
+            self.counters.of(leader).snapshots_received.set_progress(progress);
+            if logged_at.get().elapsed() >= PROGRESS_LOG_INTERVAL {
+                logged_at.set(Instant::now());
+                progress.log(leader);
+            }
+        };
+        let fetched = fetch::fetch(transport, &self.link.directory, &offer.sources, requirements, &report).await?;
+        let (position, bytes) = (fetched.position, fetched.bytes);
+        tracing::info!(index = position.index, bytes, took = ?started.elapsed(), "fetched a native snapshot");
+        let message = Box::new(message);
+        let installed = self.link.install(ReceivedSnapshot { message, position }).await;
+        installed.map(|()| bytes).map_err(FetchError::Unavailable)
+    }
+}
+
+impl NativeSnapshotHandler for NativeSnapshots {
+    fn offered(
+        self: Rc<Self>,
+        transport: Transport,
+        message: Message,
+        offer: Offer,
+    ) -> LocalFuture<'static, OfferResponse> {
+        Box::pin(async move {
+            let Some(transfer) = self.transfer_of(transport, message, offer) else {
+                return OfferResponse::Failed("another snapshot is being received".to_string());
+            };
+            let deadline = Instant::now() + OFFER_WAIT;
+            while matches!(*transfer.state.borrow(), OfferResponse::Running(_)) && Instant::now() < deadline {
+                serve::sleep(SNAPSHOT_ACCEPT_POLL_INTERVAL).await;
+            }
+            let response = transfer.state.borrow().clone();
+            if matches!(response, OfferResponse::Declined(_) | OfferResponse::Failed(_)) {
+                // The next offer is a new attempt, even if it is of the same checkpoint.
+                (self.transfer.borrow_mut()).take_if(|newest| Rc::ptr_eq(newest, &transfer));
+            }
+            response
+        })
+    }
+
+    fn requested(
+        self: Rc<Self>,
+        receiver: u64,
+        request: FetchRequest,
+    ) -> LocalFuture<'static, Result<(PageStreamHead, Box<dyn SnapshotSource>), String>> {
+        Box::pin(async move {
+            let checkpoint = match self.pins.pinned(receiver, request.index_min) {
+                Some(pinned) => pinned,
+                None => self.checkpoint(request.index_min).await?,
+            };
+            let opened = self.pins.open(receiver, checkpoint, request).await;
+            self.counters.snapshot_pins.set(self.pins.count() as u64);
+            let (head, sender) = opened.map_err(|error| error.to_string())?;
+            Ok((head, Box::new(sender) as Box<dyn SnapshotSource>))
+        })
+    }
+}

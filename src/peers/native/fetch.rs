@@ -1,0 +1,267 @@
+//! Pulls a native snapshot from the first source that delivers one, and resumes after interruptions.
+
+use super::file::{NativeReceiveError, NativeReceiver, SnapshotRequirements, discard_partial};
+use crate::consensus::position::EntryIndexAndTerm;
+use crate::limits::SNAPSHOT_WRITE_BYTES;
+use crate::limits::snapshots::{RETRY_PAUSE, SOURCE_PATIENCE};
+use crate::peers::snapshots::disk;
+use crate::peers::transport::native::{FetchRequest, PageStreamHead, SourceMember, TransferProgress};
+use crate::peers::transport::{IncomingPageStream, LocalFuture, PageRequestError, Transport};
+use crate::reactor::disk::ThreadPoolDisk;
+use crate::reactor::serve;
+use bytes::Bytes;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+/// Why no snapshot was fetched.
+#[derive(Debug, thiserror::Error)]
+pub enum FetchError {
+    /// A source's snapshot is invalid, or does not suit this member's flags. A bbolt snapshot may do.
+    #[error("{0}")]
+    Unsuitable(String),
+    /// No source could be reached or completed the transfer. The partial snapshot is kept.
+    #[error("{0}")]
+    Unavailable(String),
+    /// This member's disk failed or is full.
+    #[error("{0}")]
+    Disk(String),
+}
+
+impl From<NativeReceiveError> for FetchError {
+    fn from(error: NativeReceiveError) -> FetchError {
+        match error {
+            NativeReceiveError::Disk(_) => FetchError::Disk(error.to_string()),
+            _ => FetchError::Unsuitable(error.to_string()),
+        }
+    }
+}
+
+/// A snapshot that is complete and durable as [`RECEIVED_FILE`](crate::peers::snapshot_receiver::RECEIVED_FILE).
+#[derive(Clone, Copy, Debug)]
+pub struct FetchedSnapshot {
+    pub position: EntryIndexAndTerm,
+    /// The bytes that were received, over all connections.
+    pub bytes: u64,
+}
+
+/// Fetches a snapshot into `directory`, continuing a partial one there. The caller installs or discards it, and must
+/// not receive another snapshot meanwhile.
+pub async fn fetch(
+    transport: &Transport,
+    directory: &Path,
+    sources: &[SourceMember],
+    requirements: SnapshotRequirements,
+    report: &dyn Fn(TransferProgress),
+) -> Result<FetchedSnapshot, FetchError> {
+    let mut fetch = Fetch {
+        transport,
+        requirements,
+        report,
+        directory: directory.to_path_buf(),
+        writer: None,
+        bytes: 0,
+    };
+    let mut failure = FetchError::Unavailable("there is no source".to_string());
+    for source in sources {
+        let error = match fetch.try_source(source).await {
+            Ok(position) => {
+                let bytes = fetch.bytes;
+                return Ok(FetchedSnapshot { position, bytes });
+            }
+            Err(error) => error,
+        };
+        tracing::warn!("source-id" = format!("{:x}", source.id), %error, "failed to fetch a native snapshot");
+        if !matches!(
+            (&failure, &error),
+            (FetchError::Unsuitable(_), FetchError::Unavailable(_))
+        ) {
+            failure = error;
+        }
+        if matches!(failure, FetchError::Disk(_)) {
+            break;
+        }
+    }
+    fetch.close(matches!(failure, FetchError::Unavailable(_))).await;
+    Err(failure)
+}
+
+/// Deletes the partial snapshot in `directory`, if there is one.
+pub async fn discard(directory: PathBuf) {
+    serve::run_long(move || {
+        if let Ok(mut disk) = disk() {
+            discard_partial(&mut disk, &directory);
+        }
+    })
+    .await;
+}
+
+/// The partial snapshot and its disk, which move to a helper thread for each call.
+struct Writer {
+    disk: ThreadPoolDisk,
+    receiver: NativeReceiver,
+}
+
+impl Writer {
+    /// Appends `parts`. After the last ones of a connection, returns whether the stream is complete.
+    fn write(&mut self, parts: &[Bytes], is_last: bool) -> Result<bool, NativeReceiveError> {
+        (parts.iter()).try_for_each(|part| self.receiver.append(&mut self.disk, part))?;
+        Ok(is_last && self.receiver.flush(&mut self.disk)?)
+    }
+}
+
+/// About one write's worth of a stream.
+struct ReceivedParts {
+    parts: Vec<Bytes>,
+    bytes: usize,
+    /// Why no more will follow on this connection.
+    end: Option<PageRequestError>,
+}
+
+impl ReceivedParts {
+    async fn read(stream: &mut IncomingPageStream) -> ReceivedParts {
+        let (mut parts, mut bytes, mut end) = (Vec::new(), 0, None);
+        while bytes < SNAPSHOT_WRITE_BYTES && end.is_none() {
+            match stream.next_part().await {
+                Ok(Some(part)) => {
+                    bytes += part.len();
+                    parts.push(part);
+                }
+                Ok(None) => end = Some(PageRequestError::Broken("the snapshot is truncated".to_string())),
+                Err(error) => end = Some(error),
+            }
+        }
+        ReceivedParts { parts, bytes, end }
+    }
+}
+
+struct Fetch<'a> {
+    transport: &'a Transport,
+    requirements: SnapshotRequirements,
+    report: &'a dyn Fn(TransferProgress),
+    directory: PathBuf,
+    writer: Option<Writer>,
+    bytes: u64,
+}
+
+impl Fetch<'_> {
+    /// Requests the stream again and again, for as long as this source's transfer advances.
+    async fn try_source(&mut self, source: &SourceMember) -> Result<EntryIndexAndTerm, FetchError> {
+        let (mut furthest, mut patience_ends) = (0, None);
+        for attempt in 0.. {
+            let request = FetchRequest {
+                index_min: self.requirements.index_min,
+                from: self.open().await?.receiver.position(),
+            };
+            let interruption = match self.transport.fetch_pages(source, attempt, &request).await {
+                Ok((head, stream)) => {
+                    let Some(interruption) = self.receive(source.id, head, stream).await? else {
+                        break;
+                    };
+                    let reached = self.open().await?.receiver.position().pages;
+                    if reached > furthest || patience_ends.is_none() {
+                        (furthest, patience_ends) = (reached, Some(Instant::now() + SOURCE_PATIENCE));
+                    }
+                    interruption
+                }
+                Err(error) => error,
+            };
+            let may_retry = match patience_ends {
+                Some(end) => Instant::now() < end,
+                None => attempt + 1 < source.urls.len(),
+            };
+            if !may_retry || matches!(interruption, PageRequestError::Refused(_)) {
+                return Err(FetchError::Unavailable(interruption.to_string()));
+            }
+            serve::sleep(RETRY_PAUSE).await;
+        }
+        let (Writer { mut disk, receiver }, requirements) = (self.take().await?, self.requirements);
+        Ok(serve::run_long(move || receiver.finish(&mut disk, &requirements)).await?)
+    }
+
+    /// Writes the stream of one connection. Returns the interruption, unless the snapshot is complete.
+    async fn receive(
+        &mut self,
+        source: u64,
+        head: PageStreamHead,
+        mut stream: IncomingPageStream,
+    ) -> Result<Option<PageRequestError>, FetchError> {
+        self.requirements.check(&head)?;
+        tracing::info!(
+            "source-id" = format!("{source:x}"),
+            "snapshot-index" = head.index,
+            "total-bytes" = head.bytes,
+            "resumed-at-bytes" = head.from.bytes(),
+            "fetching a native snapshot"
+        );
+        let (started, bytes_before) = (Instant::now(), self.bytes);
+        let mut progress = TransferProgress {
+            source,
+            bytes: head.from.bytes(),
+            total_bytes: head.bytes,
+            remaining_ms: 0,
+        };
+        (self.report)(progress);
+        (self.call(move |writer| writer.receiver.begin(&mut writer.disk, head))).await?;
+        let mut next = Some(ReceivedParts::read(&mut stream).await);
+        loop {
+            let ReceivedParts { parts, bytes, end } = next.take().expect("the stream has not ended");
+            self.bytes += bytes as u64;
+            progress.bytes = head.bytes.min(progress.bytes + bytes as u64);
+            (self.report)(progress.with_estimate(self.bytes - bytes_before, started.elapsed()));
+            // The next parts arrive while these are verified and written.
+            let (is_last, mut written) = (end.is_some(), Ok(false));
+            let both: [LocalFuture<'_, ()>; 2] = [
+                Box::pin(async { written = self.call(move |writer| writer.write(&parts, is_last)).await }),
+                Box::pin(async {
+                    if !is_last {
+                        next = Some(ReceivedParts::read(&mut stream).await);
+                    }
+                }),
+            ];
+            serve::join(both.into_iter()).await;
+            let is_complete = written?;
+            if is_last {
+                return Ok(end.filter(|_| !is_complete));
+            }
+        }
+    }
+
+    /// Runs a short call on a helper thread.
+    async fn call<T: Send + 'static>(
+        &mut self,
+        call: impl FnOnce(&mut Writer) -> Result<T, NativeReceiveError> + Send + 'static,
+    ) -> Result<T, FetchError> {
+        let mut writer = self.take().await?;
+        let (result, writer) = serve::run_blocking(move || (call(&mut writer), writer)).await;
+        self.writer = Some(writer);
+        Ok(result?)
+    }
+
+    async fn open(&mut self) -> Result<&Writer, FetchError> {
+        let writer = self.take().await?;
+        Ok(self.writer.insert(writer))
+    }
+
+    /// Takes the partial snapshot, and opens it if it is not open.
+    async fn take(&mut self) -> Result<Writer, FetchError> {
+        if let Some(writer) = self.writer.take() {
+            return Ok(writer);
+        }
+        let directory = self.directory.clone();
+        let opened = serve::run_long(move || {
+            let mut disk = disk()?;
+            let receiver = NativeReceiver::open(&mut disk, &directory).map_err(|error| error.to_string())?;
+            Ok(Writer { disk, receiver })
+        });
+        opened.await.map_err(FetchError::Disk)
+    }
+
+    async fn close(self, keeps_file: bool) {
+        if let Some(Writer { mut disk, receiver }) = self.writer {
+            serve::run_blocking(move || receiver.close(&mut disk)).await;
+        }
+        if !keeps_file {
+            discard(self.directory).await;
+        }
+    }
+}

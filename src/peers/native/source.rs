@@ -1,0 +1,186 @@
+//! Serves native snapshots, on a leader or a follower.
+//!
+//! A source pins one checkpoint for each receiver, so that an interrupted transfer finds the same stream again. The
+//! pin ends shortly after the last byte, or after `RESUME_TIME` without a connection. While the transfer runs, the
+//! limits of safety rule 8 apply as to any reader.
+
+use crate::limits::snapshots::{BYTES_PER_SECOND, RESUME_TIME, SENT_PIN_TIME, STREAM_READS};
+use crate::pages::{MergedPageRead, PageStreamExporter, PageStreamStep, ReadFailure};
+use crate::peers::messages::StoredCheckpoint;
+use crate::peers::transport::native::{FetchRequest, PageStreamHead};
+use crate::peers::transport::{LocalFuture, SnapshotSource};
+use crate::reactor::serve::{self, PageFileReader};
+use bytes::Bytes;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// A checkpoint, and the page file that has its pages.
+#[derive(Clone)]
+pub struct ReadableCheckpoint {
+    pub stored: StoredCheckpoint,
+    pub file: PageFileReader,
+}
+
+/// The checkpoint that is kept for one receiver.
+struct Pin {
+    checkpoint: ReadableCheckpoint,
+    /// The number of the receiver's newest stream. Older ones stop.
+    stream: u64,
+    /// When the pin ends; `None` while that stream is open.
+    until: Option<Instant>,
+}
+
+/// The checkpoints that this member is sending, or keeps for a transfer to resume.
+#[derive(Default)]
+pub struct SnapshotPins {
+    by_receiver: RefCell<BTreeMap<u64, Pin>>,
+    streams: Cell<u64>,
+}
+
+impl SnapshotPins {
+    /// The checkpoint that is pinned for `receiver`, if it is still usable and contains the entry `index_min`.
+    pub fn pinned(&self, receiver: u64, index_min: u64) -> Option<ReadableCheckpoint> {
+        self.expire(Instant::now());
+        let checkpoint = self.by_receiver.borrow().get(&receiver)?.checkpoint.clone();
+        let root = &checkpoint.stored.root;
+        (!root.is_expired() && root.fields().applied_index >= index_min).then_some(checkpoint)
+    }
+
+    /// Pins `checkpoint` for `receiver`, and begins its stream.
+    pub async fn open(
+        self: &Rc<Self>,
+        receiver: u64,
+        checkpoint: ReadableCheckpoint,
+        request: FetchRequest,
+    ) -> io::Result<(PageStreamHead, PageStreamSender)> {
+        let StoredCheckpoint { root, format } = checkpoint.stored.clone();
+        let stream = self.streams.get() + 1;
+        self.streams.set(stream);
+        let mut sender = PageStreamSender {
+            exporter: PageStreamExporter::new(root.clone(), format, request.from),
+            file: checkpoint.file.clone(),
+            pins: self.clone(),
+            receiver,
+            stream,
+            pin_time: RESUME_TIME,
+            due: Instant::now(),
+        };
+        let pin = Pin {
+            checkpoint,
+            stream,
+            until: None,
+        };
+        self.by_receiver.borrow_mut().insert(receiver, pin);
+        let PageStreamStep::Starts(from) = sender.next_step().await? else {
+            unreachable!("a stream starts before its first part");
+        };
+        let head = PageStreamHead {
+            index: root.fields().applied_index,
+            bytes: root.bytes_in_use(),
+            format,
+            dictionary_bytes: root.dictionary_bytes() as u64,
+            from,
+        };
+        Ok((head, sender))
+    }
+
+    /// Releases the checkpoints whose time has passed.
+    pub fn expire(&self, now: Instant) {
+        (self.by_receiver.borrow_mut()).retain(|_, pin| pin.until.is_none_or(|until| now < until));
+    }
+
+    /// The number of pinned checkpoints.
+    pub fn count(&self) -> usize {
+        self.by_receiver.borrow().len()
+    }
+
+    fn is_newest(&self, receiver: u64, stream: u64) -> bool {
+        (self.by_receiver.borrow().get(&receiver)).is_some_and(|pin| pin.stream == stream)
+    }
+}
+
+/// Reads one page stream. Dropping it starts the time after which its checkpoint is released.
+pub struct PageStreamSender {
+    exporter: PageStreamExporter,
+    file: PageFileReader,
+    pins: Rc<SnapshotPins>,
+    receiver: u64,
+    stream: u64,
+    /// How long the checkpoint stays pinned after this stream.
+    pin_time: Duration,
+    /// When the rate limit allows the next part.
+    due: Instant,
+}
+
+impl PageStreamSender {
+    /// Runs the exporter until the stream starts, has a part, or ends.
+    async fn next_step(&mut self) -> io::Result<PageStreamStep> {
+        loop {
+            if !self.pins.is_newest(self.receiver, self.stream) {
+                return Err(io::Error::other("the receiver has requested the snapshot again"));
+            }
+            match self.exporter.step().map_err(|failure| self.failed(failure))? {
+                PageStreamStep::Skipping => self.pace(0).await,
+                PageStreamStep::Read(reads) => self.load(&reads).await?,
+                step => return Ok(step),
+            }
+        }
+    }
+
+    async fn load(&mut self, reads: &[MergedPageRead]) -> io::Result<()> {
+        for reads in reads.chunks(STREAM_READS) {
+            let results = serve::join(reads.iter().map(|read| self.file.read(read.offset(), read.length()))).await;
+            for (read, result) in reads.iter().zip(results) {
+                let (buffer, length) = result.map_err(io::Error::other)?;
+                let inserted = self.exporter.insert(read, &buffer[..length]);
+                inserted.map_err(|failure| self.failed(failure))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn failed(&mut self, failure: ReadFailure) -> io::Error {
+        self.pin_time = Duration::ZERO;
+        match failure {
+            ReadFailure::Corrupt(_) => io::Error::other(serve::report_corruption(&self.file, &failure)),
+            _ => io::Error::other(failure),
+        }
+    }
+
+    /// All pacing of a transfer: lets other tasks run, and waits until `bytes` more may be sent.
+    async fn pace(&mut self, bytes: usize) {
+        let now = Instant::now();
+        self.due = self.due.max(now) + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND as f64);
+        // Timers are too coarse for the time of one part.
+        match self.due - now {
+            early if early > Duration::from_millis(4) => serve::sleep(early).await,
+            _ => serve::yield_now().await,
+        }
+    }
+}
+
+impl SnapshotSource for PageStreamSender {
+    fn next_part(&mut self) -> LocalFuture<'_, io::Result<Option<Bytes>>> {
+        Box::pin(async {
+            let PageStreamStep::Part(part) = self.next_step().await? else {
+                self.pin_time = SENT_PIN_TIME;
+                return Ok(None);
+            };
+            self.pace(part.len()).await;
+            Ok(Some(part.into()))
+        })
+    }
+}
+
+impl Drop for PageStreamSender {
+    fn drop(&mut self) {
+        if let Some(pin) = self.pins.by_receiver.borrow_mut().get_mut(&self.receiver)
+            && pin.stream == self.stream
+        {
+            pin.until = Some(Instant::now() + self.pin_time);
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Requests the page stream of a native snapshot from a source.
+
+use super::TransportState;
+use super::dial::{DialError, OutgoingConnection};
+use crate::http::http1::client::ResponseEvent;
+use crate::limits::snapshots::SKIP_BYTES_PER_SECOND;
+use crate::limits::transport::SNAPSHOT_IO_TIMEOUT;
+use crate::peers::transport::identity::field;
+use crate::peers::transport::native::{
+    FetchRequest, NativeMessage, PAGES_PATH, PageStreamHead, SNAPSHOT_FIELD, SourceMember,
+};
+use bytes::Bytes;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Why a source did not deliver its page stream.
+#[derive(Debug, thiserror::Error)]
+pub enum PageRequestError {
+    /// The connection failed; another attempt may succeed.
+    #[error("{0}")]
+    Broken(String),
+    /// The source cannot send this snapshot, or this member is stopping.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl From<DialError> for PageRequestError {
+    fn from(error: DialError) -> PageRequestError {
+        match error.is_rejection() || matches!(error, DialError::Stopped) {
+            true => PageRequestError::Refused(error.to_string()),
+            false => PageRequestError::Broken(error.to_string()),
+        }
+    }
+}
+
+/// A page stream, as it arrives.
+pub struct IncomingPageStream {
+    inner: Rc<TransportState>,
+    source: u64,
+    exchange: OutgoingConnection,
+}
+
+impl IncomingPageStream {
+    /// The next bytes; `None` at the end.
+    pub async fn next_part(&mut self) -> Result<Option<Bytes>, PageRequestError> {
+        let ResponseEvent::Body(part) = self.exchange.event(SNAPSHOT_IO_TIMEOUT).await? else {
+            return Ok(None);
+        };
+        (self.inner.counters.of(self.source).received_bytes).add(part.len() as u64);
+        Ok(Some(part))
+    }
+}
+
+pub(super) async fn request(
+    inner: &Rc<TransportState>,
+    source: &SourceMember,
+    attempt: usize,
+    request: &FetchRequest,
+) -> Result<(PageStreamHead, IncomingPageStream), PageRequestError> {
+    let url = source.urls.iter().cycle().nth(attempt);
+    let url = url.ok_or_else(|| PageRequestError::Refused("the source has no URL".to_string()))?;
+    let mut exchange = OutgoingConnection::connect(url, &inner.local, &inner.fetches, u64::MAX).await?;
+    let fields = [
+        (field::RAFT_TO, format!("{:x}", source.id)),
+        (SNAPSHOT_FIELD, request.encode()),
+    ];
+    (exchange.send_head(&format!("GET {PAGES_PATH}"), &inner.local, &fields)).await?;
+    let skipping = Duration::from_secs(request.from.bytes() / SKIP_BYTES_PER_SECOND);
+    let response = exchange.head(SNAPSHOT_IO_TIMEOUT + skipping).await?;
+    if response.status != 200 {
+        return Err(exchange.refusal(&response).await.into());
+    }
+    let head = response.get(&SNAPSHOT_FIELD.to_ascii_lowercase()).unwrap_or_default();
+    let head = PageStreamHead::decode(head.as_bytes()).map_err(|error| PageRequestError::Refused(error.to_string()))?;
+    let stream = IncomingPageStream {
+        inner: inner.clone(),
+        source: source.id,
+        exchange,
+    };
+    Ok((head, stream))
+}

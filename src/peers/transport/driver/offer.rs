@@ -1,0 +1,123 @@
+//! The leader's side of a native snapshot: offers it, and follows the receiver's progress.
+//!
+//! Raft learns of no interruption that is shorter than `RESUME_TIME`. So it keeps the snapshot in flight, and the
+//! leader keeps the entries after it (`log_core::storage::retention`), which a resumed transfer still needs.
+
+use super::dial::{DialError, OutgoingConnection};
+use super::peer::Peer;
+use crate::limits::snapshots::{OFFER_WAIT, PROGRESS_LOG_INTERVAL, RESUME_TIME, RETRY_PAUSE, SOURCES_MAX};
+use crate::limits::transport::{CONNECTION_IO_TIMEOUT, RAFT_RESPONSE_BYTES_MAX, URLS_MAX};
+use crate::peers::transport::codec::encode_message;
+use crate::peers::transport::identity::field;
+use crate::peers::transport::native::{
+    NATIVE_SNAPSHOTS, NativeMessage, OFFER_PATH, Offer, OfferResponse, PROBE_PATH, SourceMember, TransferProgress,
+};
+use crate::reactor::serve;
+use raft::eraftpb::Message;
+use std::io;
+use std::time::Instant;
+
+/// How an offer has ended, other than by an error.
+pub(super) enum OfferOutcome {
+    /// The peer has the snapshot, for which it received this many bytes.
+    Received(u64),
+    /// The peer needs a bbolt snapshot, for this reason.
+    Declined(String),
+    /// Raft has sent a newer snapshot to the peer.
+    Superseded,
+}
+
+async fn connect(peer: &Peer, url: &str) -> Result<OutgoingConnection, DialError> {
+    OutgoingConnection::connect(url, &peer.inner.local, &peer.connections, RAFT_RESPONSE_BYTES_MAX).await
+}
+
+/// Whether the peer takes native snapshots. etcd and older releases do not know the path.
+pub(super) async fn is_accepted(peer: &Peer, url: &str) -> Result<bool, DialError> {
+    let mut exchange = connect(peer, url).await?;
+    (exchange.send_head(&format!("GET {PROBE_PATH}"), &peer.inner.local, &[])).await?;
+    let head = exchange.head(CONNECTION_IO_TIMEOUT).await?;
+    let accepted = head.get(&field::ACCEPTS.to_ascii_lowercase()).unwrap_or_default();
+    Ok(head.status == 200 && accepted.split(',').any(|name| name.trim() == NATIVE_SNAPSHOTS))
+}
+
+/// Repeats the offer until it has an outcome. The sources are some of `followers`, and last this member.
+pub(super) async fn run(
+    peer: &Peer,
+    url: &str,
+    message: Message,
+    followers: &[u64],
+) -> Result<OfferOutcome, DialError> {
+    let (number, counters) = (peer.snapshot_number.get(), &peer.counters().snapshots_sent);
+    let mut offer = offer(peer, followers);
+    let (mut exchange, mut responded_at, mut logged_at) = (None, Instant::now(), Instant::now());
+    let outcome = loop {
+        let response = post(peer, url, &mut exchange, &message, &offer).await;
+        if peer.snapshot_number.get() != number {
+            return Ok(OfferOutcome::Superseded);
+        }
+        match response {
+            Ok(OfferResponse::Running(progress)) => {
+                counters.set_progress(progress);
+                if logged_at.elapsed() >= PROGRESS_LOG_INTERVAL {
+                    logged_at = Instant::now();
+                    progress.log(peer.id);
+                }
+                // A receiver that restarts must return to the source whose pages it has.
+                offer.sources.sort_by_key(|source| source.id != progress.source);
+                // The receiver holds each offer; one that does not must not make this a busy loop.
+                serve::sleep(RETRY_PAUSE.saturating_sub(responded_at.elapsed())).await;
+                responded_at = Instant::now();
+            }
+            Ok(OfferResponse::Received { bytes }) => break Ok(OfferOutcome::Received(bytes)),
+            Ok(OfferResponse::Declined(reason)) => break Ok(OfferOutcome::Declined(reason)),
+            Ok(OfferResponse::Failed(reason)) => break Err(DialError::Snapshot(super::truncated_reason(&reason))),
+            Err(DialError::Io(_) | DialError::Response(_)) if responded_at.elapsed() < RESUME_TIME => {
+                serve::sleep(RETRY_PAUSE).await;
+            }
+            Err(error) => break Err(error),
+        }
+    };
+    counters.set_progress(TransferProgress::default());
+    outcome
+}
+
+fn offer(peer: &Peer, followers: &[u64]) -> Offer {
+    let source = |id: u64, urls: &[String]| SourceMember {
+        id,
+        urls: urls.iter().take(URLS_MAX).cloned().collect(),
+    };
+    let followers = followers.iter().filter_map(|id| peer.inner.member(*id));
+    let active = followers.filter(|follower| follower.active_since().is_some());
+    let mut sources: Vec<_> = (active.take(SOURCES_MAX - 1))
+        .map(|follower| source(follower.id, follower.urls.borrow().urls()))
+        .collect();
+    sources.push(source(peer.inner.local.member_id, &peer.inner.local.peer_urls));
+    Offer { sources }
+}
+
+/// Sends the offer once, on the connection in `idle` if there is one, and leaves it there for the next time.
+async fn post(
+    peer: &Peer,
+    url: &str,
+    idle: &mut Option<OutgoingConnection>,
+    message: &Message,
+    offer: &Offer,
+) -> Result<OfferResponse, DialError> {
+    let mut exchange = match idle.take() {
+        Some(exchange) => exchange,
+        None => connect(peer, url).await?,
+    };
+    let (mut message, mut body) = (message.clone(), Vec::new());
+    message.mut_snapshot().data = offer.encode().into_bytes().into();
+    encode_message(&message, &mut body).map_err(io::Error::other)?;
+    let fields = [("Content-Length", body.len().to_string())];
+    (exchange.send_head(&format!("POST {OFFER_PATH}"), &peer.inner.local, &fields)).await?;
+    exchange.send(&body).await?;
+    let head = exchange.head(OFFER_WAIT + CONNECTION_IO_TIMEOUT).await?;
+    if head.status != 200 {
+        return Err(exchange.refusal(&head).await);
+    }
+    let response = OfferResponse::decode(exchange.text().await?.as_bytes());
+    *idle = head.keeps_alive.then_some(exchange);
+    response.map_err(|error| DialError::Snapshot(error.to_string()))
+}

@@ -1,0 +1,322 @@
+//! Native snapshots between ringd members: their size, their source, interruptions, and the fallback to bbolt.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::process::Command;
+use std::time::Duration;
+
+use ringd::proto::etcdserverpb as pb;
+
+use crate::autopilot::{add_member, arguments};
+use crate::names::eventually;
+use crate::support::etcd::{COMPACT, DEFRAGMENT, DELETE_RANGE, PUT, delete, put};
+use crate::support::exited::ProcessOutput;
+use crate::support::http::{peer_request, send_raw};
+use crate::support::proxy::PeerTrafficProxies;
+use crate::support::server::{Program, Server};
+use crate::support::{block_on, cluster::Cluster, grpc::Channel, incompressible};
+
+/// Keeps the log short, so that a lagging member needs a snapshot.
+const FLAGS: [&str; 4] = [
+    "--snapshot-count=50",
+    "--snapshot-catchup-entries=10",
+    "--max-wals=1",
+    "--unsafe-no-fsync",
+];
+const VALUE_BYTES: usize = 200_000;
+/// Values that make a store small enough for the leader to send it, and large enough for a follower to.
+const SMALL: usize = 100;
+const LARGE: usize = 360;
+/// Slows a transfer to a few MiB a second.
+const LATENCY: Duration = Duration::from_millis(20);
+const RECEIVED: &str = "etcd_network_peer_received_bytes_total{";
+const FETCHED: &str = "fetched a native snapshot";
+
+/// Starts a cluster whose first member leads.
+fn start(programs: &[Program]) -> (Cluster, PeerTrafficProxies) {
+    let mut cluster = Cluster::unstarted(programs, &[]);
+    for (member, program) in cluster.members.iter_mut().zip(programs) {
+        member.set_arguments(&arguments(*program, &FLAGS));
+    }
+    let proxies = PeerTrafficProxies::between(&mut cluster);
+    cluster.bootstrap();
+    proxies.register_processes(&cluster);
+    cluster.wait();
+    block_on(cluster.transfer_leadership(0));
+    (cluster, proxies)
+}
+
+/// Writes values that compress to half their size, and checkpoints them. Returns the size in use.
+fn fill(cluster: &Cluster, keys: usize) -> u64 {
+    block_on(async {
+        let channel = Channel::connect(&cluster.members[0].address())
+            .await
+            .expect("a connection");
+        for key in 0..keys {
+            let halves = incompressible(key, VALUE_BYTES / 2);
+            let value: Vec<u8> = halves.chunks(1000).flat_map(|chunk| chunk.repeat(2)).collect();
+            let _: pb::PutResponse = channel.call(PUT, &put(key.to_string(), value)).await.expect("a put");
+        }
+        let stored = channel.call(DEFRAGMENT, &pb::DefragmentRequest {}).await;
+        let _: pb::DefragmentResponse = stored.expect("a checkpoint");
+        cluster.status(0).await.expect("a status").db_size_in_use as u64
+    })
+}
+
+/// A cluster of three whose last member is down and needs a snapshot of the returned size.
+fn lagging(programs: [Program; 3], keys: usize) -> (Cluster, PeerTrafficProxies, u64) {
+    let (mut cluster, proxies) = start(&programs);
+    cluster.members[2].kill();
+    let size = fill(&cluster, keys);
+    (cluster, proxies, size)
+}
+
+fn respawn(cluster: &mut Cluster, proxies: &PeerTrafficProxies) {
+    cluster.members[2].spawn().expect("the member starts");
+    proxies.register_processes(cluster);
+}
+
+/// Waits until the leader reports that its receiver has a part of the snapshot.
+fn await_bytes(cluster: &Cluster, bytes: u64) {
+    eventually("the transfer has advanced", || {
+        cluster.sum_series(0, r#"ringd_snapshot_transferred_bytes{direction="send""#) >= bytes
+    });
+}
+
+fn await_catch_up(cluster: &mut Cluster, proxies: &PeerTrafficProxies) {
+    proxies.delay(Duration::ZERO);
+    cluster.wait();
+    block_on(cluster.settle());
+}
+
+/// The bytes that `member` has received from `source`.
+fn received_from(cluster: &Cluster, member: usize, source: usize) -> u64 {
+    let id = block_on(cluster.id(source));
+    cluster.sum_series(member, &format!("{RECEIVED}From=\"{id:x}\""))
+}
+
+/// The positions at which a member's transfers have started, in bytes.
+fn resumed_at(member: &Server) -> Vec<u64> {
+    let log = member.log();
+    let lines = log.lines().filter(|line| line.contains("fetching a native snapshot"));
+    let fields = lines.map(|line| serde_json::from_str::<serde_json::Value>(line).expect("a JSON line"));
+    fields
+        .map(|fields| fields["resumed-at-bytes"].as_u64().expect("a position"))
+        .collect()
+}
+
+/// The disk space of the files next to a member's WAL.
+fn snap_bytes(member: &Server) -> u64 {
+    let files = fs::read_dir(member.data_directory().join("member/snap")).expect("a directory");
+    (files.flatten().filter_map(|file| file.metadata().ok()))
+        .map(|file| file.blocks() * 512)
+        .sum()
+}
+
+#[test]
+fn new_member_receives_only_the_live_pages_of_a_fragmented_store() {
+    let mut cluster = crate::autopilot::start(&[Program::Ringd], |_| FLAGS.to_vec());
+    fill(&cluster, 2 * SMALL);
+    let before = block_on(async {
+        let channel = Channel::connect(&cluster.members[0].address())
+            .await
+            .expect("a connection");
+        for key in (0..2 * SMALL).step_by(2) {
+            let deleted = channel.call(DELETE_RANGE, &delete(key.to_string())).await;
+            let _: pb::DeleteRangeResponse = deleted.expect("a delete");
+        }
+        let status = cluster.status(0).await.expect("a status");
+        let compaction = pb::CompactionRequest {
+            revision: status.header.expect("a header").revision,
+            physical: true,
+        };
+        let _: pb::CompactionResponse = channel.call(COMPACT, &compaction).await.expect("a compaction");
+        status.db_size_in_use
+    });
+    add_member(&mut cluster, "new", &FLAGS, true);
+    eventually("the new member has the store", || {
+        cluster.members[1].log().contains("applied snapshot")
+    });
+    let [source, copy] = [0, 1].map(|member| {
+        let mut status = None;
+        eventually("it serves", || {
+            status = block_on(cluster.status(member));
+            status.is_some()
+        });
+        status.expect("a status")
+    });
+    let (size, received) = (source.db_size_in_use as u64, cluster.sum_series(1, RECEIVED));
+    assert!(source.db_size_in_use < before * 2 / 3, "{source:?}");
+    assert!(
+        received > size * 9 / 10 && received <= size * 12 / 10,
+        "{received} for {size}"
+    );
+    assert!(copy.db_size as u64 <= size * 12 / 10, "{copy:?} for {size}");
+    // Startup refuses a page file that names another member as its owner.
+    cluster.members[1].kill();
+    cluster.members[1].restart();
+}
+
+#[test]
+fn follower_is_the_source_and_a_dropped_connection_resumes_within_the_bounds() {
+    let (mut cluster, proxies, size) = lagging([Program::Ringd; 3], LARGE);
+    let disk_before = snap_bytes(&cluster.members[2]);
+    proxies.delay(LATENCY);
+    respawn(&mut cluster, &proxies);
+    await_bytes(&cluster, size / 4);
+    let disk = snap_bytes(&cluster.members[2]).saturating_sub(disk_before);
+    assert!(disk >= size / 4 && disk <= size * 12 / 10, "{disk} for {size}");
+    assert_eq!(cluster.sum_series(1, "ringd_snapshot_pinned_checkpoints"), 1);
+    assert!(cluster.sum_series(2, r#"ringd_snapshot_size_bytes{direction="receive""#) > size * 9 / 10);
+    assert!(cluster.sum_series(2, "ringd_snapshot_remaining_seconds{") > 0);
+    proxies.sever();
+    await_catch_up(&mut cluster, &proxies);
+
+    let resumed = resumed_at(&cluster.members[2]);
+    assert!(resumed.len() == 2 && resumed[1] >= size / 5, "{resumed:?} of {size}");
+    let [leader, follower] = [0, 1].map(|source| received_from(&cluster, 2, source));
+    assert!(
+        leader < size / 10 && leader + follower <= size * 12 / 10,
+        "{leader} + {follower} for {size}"
+    );
+    assert_eq!(cluster.sum_series(0, "etcd_network_snapshot_send_failures{"), 0);
+    eventually("the pin ends", || {
+        cluster.sum_series(1, "ringd_snapshot_pinned_checkpoints") == 0
+    });
+}
+
+/// The leader must keep the log for the first snapshot, or the member would need a second.
+#[test]
+fn killed_receiver_resumes_although_the_source_has_moved_on() {
+    let (mut cluster, proxies, size) = lagging([Program::Ringd; 3], SMALL);
+    proxies.delay(5 * LATENCY);
+    respawn(&mut cluster, &proxies);
+    await_bytes(&cluster, size / 3);
+    cluster.members[2].kill();
+    proxies.delay(Duration::ZERO);
+    block_on(async {
+        let channel = Channel::connect(&cluster.members[0].address())
+            .await
+            .expect("a connection");
+        for round in 0..3 {
+            let mut revision = 0;
+            for key in 0..30 {
+                let request = put(key.to_string(), incompressible((key, round), VALUE_BYTES));
+                let written: pb::PutResponse = channel.call(PUT, &request).await.expect("a put");
+                revision = written.header.expect("a header").revision;
+            }
+            let physical = true;
+            let compacted = channel
+                .call(COMPACT, &pb::CompactionRequest { revision, physical })
+                .await;
+            let _: pb::CompactionResponse = compacted.expect("a compaction");
+        }
+    });
+    respawn(&mut cluster, &proxies);
+    await_catch_up(&mut cluster, &proxies);
+    let resumed = resumed_at(&cluster.members[2]);
+    assert!(resumed.len() == 2 && resumed[1] >= size / 8, "{resumed:?} of {size}");
+    assert_eq!(cluster.members[2].log().matches("applied snapshot").count(), 1);
+    assert!(
+        !cluster.members[2]
+            .data_directory()
+            .join("member/snap/db.ringd.partial")
+            .exists()
+    );
+}
+
+#[test]
+fn leader_takes_over_from_a_source_that_is_killed() {
+    let (mut cluster, proxies, size) = lagging([Program::Ringd; 3], LARGE);
+    proxies.delay(LATENCY);
+    respawn(&mut cluster, &proxies);
+    await_bytes(&cluster, size / 8);
+    cluster.members[1].kill();
+    await_catch_up(&mut cluster, &proxies);
+    assert!(cluster.members[2].log().contains(FETCHED));
+    assert!(received_from(&cluster, 2, 0) > size / 2);
+}
+
+#[test]
+fn etcd_follower_is_passed_over_as_a_source() {
+    let (mut cluster, proxies, size) = lagging([Program::Ringd, Program::Reference, Program::Ringd], LARGE);
+    respawn(&mut cluster, &proxies);
+    await_catch_up(&mut cluster, &proxies);
+    let received = received_from(&cluster, 2, 0);
+    assert!(
+        received > size * 9 / 10 && received <= size * 12 / 10,
+        "{received} for {size}"
+    );
+}
+
+#[test]
+fn member_without_compression_gets_bbolt_from_a_source_with_it() {
+    let (mut cluster, proxies, _) = lagging([Program::Ringd; 3], SMALL);
+    let flags = [&FLAGS[..], &["--value-compression=false"]].concat();
+    cluster.members[2].set_arguments(&arguments(Program::Ringd, &flags));
+    respawn(&mut cluster, &proxies);
+    await_catch_up(&mut cluster, &proxies);
+    let (leader, receiver) = (cluster.members[0].log(), cluster.members[2].log());
+    assert!(leader.contains("--value-compression is off"), "{leader}");
+    assert!(
+        receiver.contains("applied snapshot") && !receiver.contains(FETCHED),
+        "{receiver}"
+    );
+}
+
+#[test]
+fn member_replace_and_the_logs_show_the_progress() {
+    let (mut cluster, proxies, size) = lagging([Program::Ringd; 3], SMALL);
+    let members = cluster.etcdctl(&[0], &["member", "list"]).out;
+    let old = members
+        .lines()
+        .find(|line| line.contains(", three, "))
+        .expect("the third member");
+    let mut replace = Command::new(env!("CARGO_BIN_EXE_ringctl-under-test"));
+    replace.env_clear().args(["--command-timeout=60s", "member", "replace"]);
+    replace.args([old.split(',').next().expect("an ID"), "new"]);
+    replace.arg(format!("--peer-urls={}", cluster.members[2].peer_url()));
+    replace.arg(format!("--endpoints={}", cluster.members[1].address()));
+    let running = std::thread::spawn(|| ProcessOutput::of(replace));
+    eventually("both members know the new one", || {
+        [0, 1].iter().all(|member| {
+            cluster
+                .etcdctl(&[*member], &["member", "list"])
+                .out
+                .contains("unstarted")
+        })
+    });
+    fs::remove_dir_all(cluster.members[2].data_directory()).expect("the old directory is removed");
+    cluster.join(2, "new", &[0, 1]);
+    proxies.delay(5 * LATENCY);
+    respawn(&mut cluster, &proxies);
+    await_bytes(&cluster, size / 3);
+    eventually("both sides log the progress", || {
+        [0, 2]
+            .iter()
+            .all(|member| cluster.members[*member].log().contains("snapshot transfer in progress"))
+    });
+    proxies.delay(Duration::ZERO);
+    let output = running.join().expect("ringctl runs");
+    output.expect(0, &["Receiving a snapshot: ", " s left", "has replaced"]);
+}
+
+#[test]
+fn pages_are_served_only_to_members_of_the_cluster() {
+    let cluster = Cluster::start(&[Program::Ringd; 2]);
+    let header = block_on(cluster.status(0)).expect("a status").header.expect("a header");
+    let [id, own, peer] = [header.cluster_id, header.member_id, block_on(cluster.id(1))].map(|id| format!("{id:x}"));
+    let valid = r#"{"index_min":0,"from":{"pages":0,"digest":0}}"#;
+    for (from, cluster_id, to, fetch, status) in [
+        (&*peer, &*id, &*own, valid, 200),
+        ("77", &id, &own, valid, 404),
+        (&peer, "1", &own, valid, 412),
+        (&peer, &id, "77", valid, 412),
+        (&peer, &id, &own, "{}", 400),
+    ] {
+        let rest = format!("X-Raft-To: {to}\r\nX-Ringd-Snapshot: {fetch}\r\nConnection: close\r\n\r\n");
+        let request = peer_request("GET /raft/native/pages", from, cluster_id, "3.7.5", &rest);
+        let response = send_raw(&cluster.members[0].peer_address(), "GET", &request);
+        assert_eq!(response.status, status, "{from} {cluster_id} {to} {fetch}");
+    }
+}
