@@ -156,3 +156,7 @@ class SmokeTest(unittest.TestCase):
         self.assertNotIn("pods", heartbeats)
         self.assertGreater(scaling["backup_bytes"], 400 * 10_000)
         self.assertGreater(scaling["catch_up_seconds"], 0)
+        self.assertGreater(scaling["copy_and_restart_seconds"], scaling["restart_seconds"])
+        self.assertGreater(scaling["joiner_received_bytes"], scaling["used_bytes"] / 2)
+        self.assertGreater(scaling["joiner_disk_bytes"], 0)
+        self.assertGreater(scaling["catch_up_heartbeat_p99_us"], 0)

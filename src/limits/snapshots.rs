@@ -12,6 +12,8 @@ pub const STREAM_READ_BYTES: usize = 2 << 20;
 pub const STREAM_READS: usize = 16;
 /// Dictionaries that a page stream may refer to: more than a share of 1 GiB holds.
 pub const STREAM_DICTIONARIES_MAX: usize = 1 << 22;
+/// Socket reads that a receiver collects for one write, however short they are.
+pub const RECEIVED_PARTS_MAX: usize = 1024;
 /// Rate limit of one native snapshot, at its source.
 pub const BYTES_PER_SECOND: u64 = 1 << 30;
 

@@ -56,7 +56,13 @@ SCALING_ROWS = (
     ("restart, to the first read", "restart_seconds", "s"),
     ("backup size", "backup_bytes", "MiB"),
     ("backup", "backup_seconds", "s"),
+    ("size in use", "used_bytes", "MiB"),
     ("a new member's catch-up", "catch_up_seconds", "s"),
+    ("copying and syncing the store's file, plus the restart", "copy_and_restart_seconds", "s"),
+    ("received by the new member", "joiner_received_bytes", "MiB"),
+    ("the new member's peak disk space, without the WAL", "joiner_disk_bytes", "MiB"),
+    ("a new member's catch-up under load", "loaded_catch_up_seconds", "s"),
+    ("heartbeat p99 meanwhile", "catch_up_heartbeat_p99_us", "ms"),
     ("revisions compacted", "compacted_revisions", ""),
     ("compaction", "compaction_seconds", "s"),
     ("peak RSS", "peak_bytes", "MiB"),
@@ -208,7 +214,7 @@ def scaling_section(servers: Json) -> list[str]:
     rows.insert(
         0, ["history before the compaction", *(cell(each, "planned_seconds", "s") for each in measured.values())]
     )
-    text = "Without load, with a Node and a Lease for every four pods. The new member has the generator's core."
+    text = "Without load unless stated, with a Node and a Lease for every four pods. The new member has the generator's core."
     skipped = {f"Not measured: {run['skipped']}." for rounds in measured.values() for run in rounds if "skipped" in run}
     return [text, table(["", *measured], rows), *sorted(skipped)]
 

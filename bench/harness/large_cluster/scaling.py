@@ -1,11 +1,16 @@
 """Times a compaction, a restart, a backup and a new member's catch-up on a store of one size."""
 
+import concurrent.futures
+import contextlib
 import hashlib
+import os
 import pathlib
+import shutil
 import signal
 import struct
 import tempfile
 import time
+import urllib.request
 from collections.abc import Iterator
 
 from .. import grpc
@@ -18,6 +23,11 @@ TIMEOUT_SECONDS = 1800
 WINDOW_BYTES = 1 << 24
 SETTINGS_INITIAL_WINDOW_SIZE = 4
 MESSAGE_PREFIX_BYTES = 5
+COPY_BYTES = 1 << 20
+POLL_SECONDS = 0.02
+SAMPLE_SECONDS = 0.25
+RECEIVED_METRIC = "etcd_network_peer_received_bytes_total{"
+LOAD_FLAGS = ("--warm-up", 0, "--compact-interval", 0, "--events-per-write", 0, "--abort-after", TIMEOUT_SECONDS)
 
 
 def measure(server: StoreServer, pods: int, history_seconds: float) -> Json:
@@ -26,8 +36,7 @@ def measure(server: StoreServer, pods: int, history_seconds: float) -> Json:
     result: Json = {"node_count": nodes, "planned_seconds": history_seconds}
     # The first compaction removes the history of earlier runs, so that the timed one has a known amount.
     first_revision, _ = compact(server)
-    flags = ("--warm-up", 0, "--compact-interval", 0, "--events-per-write", 0, "--abort-after", TIMEOUT_SECONDS)
-    server.control_plane(nodes, history_seconds, *flags)
+    server.control_plane(nodes, history_seconds, *LOAD_FLAGS)
     server.settle()
     revision, result["compaction_seconds"] = compact(server)
     result["compacted_revisions"] = revision - first_revision
@@ -37,10 +46,14 @@ def measure(server: StoreServer, pods: int, history_seconds: float) -> Json:
     if server.pods() != stored_pods:
         raise Failure(f"{server.pods()} of {stored_pods} pods are left after a restart")
     result["store_bytes"] = server.file_bytes()["store_bytes"]
+    result["used_bytes"] = grpc.call(server.address, "etcdserverpb.Maintenance/Status", b"")[9]
     result["backup_bytes"], result["backup_seconds"] = back_up(server)
     try:
         server.require_disk(nodes * BACKUP_BYTES_PER_NODE + result["store_bytes"], f"a new member with {pods} pods")
-        result["catch_up_seconds"], result["joiner_peak_bytes"] = catch_up(server)
+        result["copy_and_restart_seconds"] = copy_and_sync(server) + result["restart_seconds"]
+        result |= catch_up(server)
+        # The load should outlast the catch-up, but not by so much that idle time decides the percentile.
+        result |= catch_up_under_load(server, nodes, 1 + 1.5 * result["catch_up_seconds"])
     except DiskTooSmall as reason:
         result["skipped"] = str(reason)
     result["peak_bytes"] = max(peak_bytes, server.memory()["peak_bytes"])
@@ -91,38 +104,93 @@ def back_up(server: StoreServer) -> tuple[int, float]:
     return size, time.monotonic() - began
 
 
-def catch_up(leader: StoreServer) -> tuple[float, int]:
-    """Adds a learner and removes it again. Returns the seconds until it had all data, and its peak memory."""
+def copy_and_sync(server: StoreServer) -> float:
+    """The seconds that it takes to copy and sync the largest file beside the WAL: the page file, or etcd's database."""
+    source = max((server.data / "member/snap").iterdir(), key=lambda path: path.stat().st_size)
+    os.sync()
+    with tempfile.TemporaryDirectory(dir=server.directory) as path, source.open("rb") as original:
+        began = time.monotonic()
+        # Not `shutil.copyfile`, which lets some file systems share the blocks.
+        with (pathlib.Path(path) / "copy").open("wb") as copy:
+            shutil.copyfileobj(original, copy, COPY_BYTES)
+            copy.flush()
+            os.fsync(copy.fileno())
+        return time.monotonic() - began
+
+
+@contextlib.contextmanager
+def learner(leader: StoreServer) -> Iterator[StoreServer]:
+    """Adds and starts a learner, and removes it again."""
     client_port, peer_port = free_ports(2)
     place = Place("joiner", client_port, {**leader.place.peers, "joiner": peer_port})
     peer_url = f"{leader.peer.rsplit(':', 1)[0]}:{peer_port}"
-    revision, pods = grpc.revision(leader.address), leader.pods()
     added = grpc.call(leader.address, "etcdserverpb.Cluster/MemberAdd", grpc.message(f1=peer_url.encode(), f2=True))
     try:
         with tempfile.TemporaryDirectory(dir=leader.directory) as path:
-            began = time.monotonic()
             joiner = StoreServer(leader.spec, pathlib.Path(path), place, joins=True)
             try:
-                await_revision(joiner, revision)
-                seconds = time.monotonic() - began
-                count = grpc.message(f1=PODS_PREFIX, f2=PODS_PREFIX[:-1] + b"0", f7=True, f9=True)
-                if (found := grpc.call(joiner.address, "etcdserverpb.KV/Range", count).get(4, 0)) != pods:
-                    raise Failure(f"the new member has {found} of {pods} pods")
-                return seconds, joiner.memory()["peak_bytes"]
+                yield joiner
             finally:
                 joiner.stop(signal.SIGKILL)
     finally:
         grpc.call(leader.address, "etcdserverpb.Cluster/MemberRemove", grpc.message(f1=grpc.fields(added[2])[1]))
 
 
-def await_revision(server: StoreServer, revision: int) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
+def catch_up(leader: StoreServer) -> Json:
+    """Measures a learner's time, network traffic, disk space and memory until it has all data."""
+    revision, pods = grpc.revision(leader.address), leader.pods()
+    with learner(leader) as joiner:
+        began = time.monotonic()
+        disk_bytes = await_revision(joiner, revision)
+        seconds = time.monotonic() - began
+        count = grpc.message(f1=PODS_PREFIX, f2=PODS_PREFIX[:-1] + b"0", f7=True, f9=True)
+        if (found := grpc.call(joiner.address, "etcdserverpb.KV/Range", count).get(4, 0)) != pods:
+            raise Failure(f"the new member has {found} of {pods} pods")
+        return {
+            "catch_up_seconds": seconds,
+            "joiner_peak_bytes": joiner.memory()["peak_bytes"],
+            "joiner_disk_bytes": disk_bytes,
+            "joiner_received_bytes": received_bytes(joiner),
+        }
+
+
+def catch_up_under_load(leader: StoreServer, nodes: int, seconds: float) -> Json:
+    """Adds a learner at the start of `seconds` of the control plane's load. Returns its time and the heartbeats' p99."""
+    idle_revision = grpc.revision(leader.address)
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        load = pool.submit(leader.control_plane, nodes, seconds, *LOAD_FLAGS)
+        # The load generator first lists the store, and creates the few pods that the last run left deleted.
+        while not load.done() and grpc.revision(leader.address) <= idle_revision + nodes // 1000:
+            time.sleep(POLL_SECONDS)
+        with learner(leader) as joiner:
+            began = time.monotonic()
+            await_revision(joiner, grpc.revision(leader.address))
+            caught_up = time.monotonic() - began
+            heartbeats = load.result()["heartbeats"]
+    return {"loaded_catch_up_seconds": caught_up, "catch_up_heartbeat_p99_us": heartbeats["p99_us"]}
+
+
+def received_bytes(server: StoreServer) -> int | None:
+    """The bytes that a member has received from its peers. Not measured with TLS."""
+    if grpc.TLS in os.environ:
+        return None
+    with urllib.request.urlopen(f"http://{server.address}/metrics", timeout=60) as response:
+        lines = response.read().decode().splitlines()
+    return int(sum(float(line.split()[-1]) for line in lines if line.startswith(RECEIVED_METRIC)))
+
+
+def await_revision(server: StoreServer, revision: int) -> int:
+    """Waits until a member serves this revision. Returns the most disk space that it took meanwhile, without its WAL."""
+    deadline, disk_bytes = time.monotonic() + TIMEOUT_SECONDS, 0
+    request = grpc.message(f1=PODS_PREFIX, f7=True)
     while time.monotonic() < deadline and not server.has_ended():
         try:
-            header = grpc.call(server.address, "etcdserverpb.KV/Range", grpc.message(f1=PODS_PREFIX, f7=True))[1]
+            # A member that is catching up delays calls, which must not keep its disk from being sampled.
+            disk_bytes = max(disk_bytes, server.file_bytes()["store_bytes"])
+            header = grpc.call(server.address, "etcdserverpb.KV/Range", request, SAMPLE_SECONDS)[1]
             if grpc.fields(header).get(3, 0) >= revision:
-                return
+                return max(disk_bytes, server.file_bytes()["store_bytes"])
         except grpc.CallFailed:
             pass  # The member does not serve clients yet.
-        time.sleep(0.02)
+        time.sleep(POLL_SECONDS)
     raise Failure(f"the new member did not reach revision {revision}; its log ends with:\n{server.log_end()}")

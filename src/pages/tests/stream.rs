@@ -6,8 +6,8 @@ use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{OpenMode, Operation};
 use crate::limits::pages::PAGE_BYTES;
 use proptest::prelude::{ProptestConfig, any, prop, prop_assert, proptest};
-use rand::rngs::StdRng;
 use rand::SeedableRng;
+use rand::rngs::StdRng;
 
 const START: PageStreamPosition = PageStreamPosition { pages: 0, digest: 0 };
 

@@ -10,6 +10,7 @@ use crate::peers::messages::{CheckpointReport, ReceivedSnapshot, TransportEvent}
 use crate::peers::native::fetch::{self, FetchError};
 use crate::peers::native::file::SnapshotRequirements;
 use crate::peers::native::source::{ReadableCheckpoint, SnapshotPins};
+use crate::peers::snapshot_receiver::PARTIAL_FILE;
 use crate::peers::transport::counters::TransportMetrics;
 use crate::peers::transport::native::{FetchRequest, Offer, OfferResponse, PageStreamHead, TransferProgress};
 use crate::peers::transport::{LocalFuture, NativeSnapshotHandler, SnapshotSource, Transport};
@@ -44,12 +45,13 @@ pub(super) struct NativeSnapshots {
     waiters: RefCell<Vec<Weak<ReportWaiter>>>,
     /// The newest transfer. A successful one is kept, in case the response to the leader is lost.
     transfer: RefCell<Option<Rc<OfferedTransfer>>>,
-    /// When to delete the partial snapshot that an earlier transfer or process may have left.
+    /// When to delete the partial snapshot that an earlier transfer or process has left.
     discard_at: Cell<Option<Instant>>,
 }
 
 impl NativeSnapshots {
     pub fn start(link: Rc<LogCoreLink>, counters: Arc<TransportMetrics>, page_file: PathBuf) -> Rc<NativeSnapshots> {
+        let has_partial = link.directory.join(PARTIAL_FILE).exists();
         let native = Rc::new(NativeSnapshots {
             link,
             counters,
@@ -57,7 +59,7 @@ impl NativeSnapshots {
             pins: Rc::default(),
             waiters: RefCell::default(),
             transfer: RefCell::default(),
-            discard_at: Cell::new(Some(Instant::now() + PARTIAL_FILE_TIME)),
+            discard_at: Cell::new(has_partial.then(|| Instant::now() + PARTIAL_FILE_TIME)),
         });
         let weak = Rc::downgrade(&native);
         serve::spawn(async move {
@@ -157,7 +159,9 @@ impl NativeSnapshots {
             }
             running.state.replace(match received {
                 Ok(bytes) => OfferResponse::Received { bytes },
-                Err(FetchError::Unsuitable(reason)) => OfferResponse::Declined(reason),
+                Err(FetchError::Unsuitable(reason) | FetchError::Unreachable(reason)) => {
+                    OfferResponse::Declined(reason)
+                }
                 Err(error) => OfferResponse::Failed(error.to_string()),
             });
             native.link.end_receiving();

@@ -3,7 +3,7 @@
 use super::file::{NativeReceiveError, NativeReceiver, SnapshotRequirements, discard_partial};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::limits::SNAPSHOT_WRITE_BYTES;
-use crate::limits::snapshots::{RETRY_PAUSE, SOURCE_PATIENCE};
+use crate::limits::snapshots::{RECEIVED_PARTS_MAX, RETRY_PAUSE, SOURCE_PATIENCE};
 use crate::peers::snapshots::disk;
 use crate::peers::transport::native::{FetchRequest, PageStreamHead, SourceMember, TransferProgress};
 use crate::peers::transport::{IncomingPageStream, LocalFuture, PageRequestError, Transport};
@@ -19,12 +19,21 @@ pub enum FetchError {
     /// A source's snapshot is invalid, or does not suit this member's flags. A bbolt snapshot may do.
     #[error("{0}")]
     Unsuitable(String),
-    /// No source could be reached or completed the transfer. The partial snapshot is kept.
+    /// This member cannot connect to the last source. A sender that connects to it may still deliver bbolt.
+    #[error("{0}")]
+    Unreachable(String),
+    /// No source completed the transfer.
     #[error("{0}")]
     Unavailable(String),
     /// This member's disk failed or is full.
     #[error("{0}")]
     Disk(String),
+}
+
+impl FetchError {
+    fn is_of_sources(&self) -> bool {
+        matches!(self, FetchError::Unreachable(_) | FetchError::Unavailable(_))
+    }
 }
 
 impl From<NativeReceiveError> for FetchError {
@@ -45,7 +54,7 @@ pub struct FetchedSnapshot {
 }
 
 /// Fetches a snapshot into `directory`, continuing a partial one there. The caller installs or discards it, and must
-/// not receive another snapshot meanwhile.
+/// not receive another snapshot meanwhile. The partial snapshot is kept if only the sources have failed.
 pub async fn fetch(
     transport: &Transport,
     directory: &Path,
@@ -63,7 +72,7 @@ pub async fn fetch(
     };
     let mut failure = FetchError::Unavailable("there is no source".to_string());
     for source in sources {
-        let error = match fetch.try_source(source).await {
+        let error = match fetch.try_source(&transport.with_known_urls(source)).await {
             Ok(position) => {
                 let bytes = fetch.bytes;
                 return Ok(FetchedSnapshot { position, bytes });
@@ -71,17 +80,14 @@ pub async fn fetch(
             Err(error) => error,
         };
         tracing::warn!("source-id" = format!("{:x}", source.id), %error, "failed to fetch a native snapshot");
-        if !matches!(
-            (&failure, &error),
-            (FetchError::Unsuitable(_), FetchError::Unavailable(_))
-        ) {
+        if failure.is_of_sources() || !error.is_of_sources() {
             failure = error;
         }
         if matches!(failure, FetchError::Disk(_)) {
             break;
         }
     }
-    fetch.close(matches!(failure, FetchError::Unavailable(_))).await;
+    fetch.close(failure.is_of_sources()).await;
     Err(failure)
 }
 
@@ -120,7 +126,7 @@ struct ReceivedParts {
 impl ReceivedParts {
     async fn read(stream: &mut IncomingPageStream) -> ReceivedParts {
         let (mut parts, mut bytes, mut end) = (Vec::new(), 0, None);
-        while bytes < SNAPSHOT_WRITE_BYTES && end.is_none() {
+        while bytes < SNAPSHOT_WRITE_BYTES && parts.len() < RECEIVED_PARTS_MAX && end.is_none() {
             match stream.next_part().await {
                 Ok(Some(part)) => {
                     bytes += part.len();
@@ -165,12 +171,11 @@ impl Fetch<'_> {
                 }
                 Err(error) => error,
             };
-            let may_retry = match patience_ends {
-                Some(end) => Instant::now() < end,
-                None => attempt + 1 < source.urls.len(),
-            };
-            if !may_retry || matches!(interruption, PageRequestError::Refused(_)) {
-                return Err(FetchError::Unavailable(interruption.to_string()));
+            match (interruption, patience_ends) {
+                (PageRequestError::Broken(_), Some(end)) if Instant::now() < end => {}
+                (_, None) if attempt + 1 < source.urls.len() => continue,
+                (PageRequestError::Broken(reason), None) => return Err(FetchError::Unreachable(reason)),
+                (error, _) => return Err(FetchError::Unavailable(error.to_string())),
             }
             serve::sleep(RETRY_PAUSE).await;
         }

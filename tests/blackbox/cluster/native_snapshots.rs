@@ -1,6 +1,8 @@
 //! Native snapshots between ringd members: their size, their source, interruptions, and the fallback to bbolt.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 use std::time::Duration;
@@ -9,9 +11,10 @@ use ringd::proto::etcdserverpb as pb;
 
 use crate::autopilot::{add_member, arguments};
 use crate::names::eventually;
+use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use crate::support::etcd::{COMPACT, DEFRAGMENT, DELETE_RANGE, PUT, delete, put};
 use crate::support::exited::ProcessOutput;
-use crate::support::http::{peer_request, send_raw};
+use crate::support::http::peer_request;
 use crate::support::proxy::PeerTrafficProxies;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, cluster::Cluster, grpc::Channel, incompressible};
@@ -316,7 +319,39 @@ fn pages_are_served_only_to_members_of_the_cluster() {
     ] {
         let rest = format!("X-Raft-To: {to}\r\nX-Ringd-Snapshot: {fetch}\r\nConnection: close\r\n\r\n");
         let request = peer_request("GET /raft/native/pages", from, cluster_id, "3.7.5", &rest);
-        let response = send_raw(&cluster.members[0].peer_address(), "GET", &request);
-        assert_eq!(response.status, status, "{from} {cluster_id} {to} {fetch}");
+        let mut stream = TcpStream::connect(cluster.members[0].peer_address()).expect("a connection");
+        let mut line = [0; 12];
+        stream.write_all(&request).expect("the request is sent");
+        stream.read_exact(&mut line).expect("a response");
+        let line = String::from_utf8_lossy(&line);
+        assert_eq!(line, format!("HTTP/1.1 {status}"), "{from} {cluster_id} {to} {fetch}");
     }
+}
+
+/// Members use the peer URLs of the membership, whatever `--initial-advertise-peer-urls` says after a restart.
+#[test]
+fn snapshot_is_fetched_over_mtls_from_a_leader_that_advertises_an_outdated_url() {
+    let authority = CertificateAuthority::new("peers");
+    let files = TlsFiles::of(&authority, &authority.certify("member"));
+    let flags = files.for_peers();
+    let mut cluster = Cluster::unstarted(
+        &[Program::Ringd; 3],
+        &[&as_args(&flags)[..], &FLAGS, &["--log-level=info"]].concat(),
+    );
+    cluster.bootstrap();
+    cluster.wait();
+    cluster.members[0].stop();
+    let outdated = format!("--initial-advertise-peer-urls={}", cluster.members[1].peer_url());
+    cluster.members[0].set_overrides(&[outdated]);
+    cluster.members[0].restart();
+    block_on(cluster.transfer_leadership(0));
+    cluster.members[2].kill();
+    fill(&cluster, SMALL);
+    cluster.members[2].restart();
+    block_on(cluster.settle());
+    assert!(
+        cluster.members[2].log().contains(FETCHED),
+        "{}",
+        cluster.members[2].log()
+    );
 }

@@ -8,7 +8,7 @@ use ringd::consensus::node::FailoverBug;
 use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use ringd_sim::cluster::{
     ClusterRunStats, InjectedClusterBug, SimulationFailure, run, run_failovers, run_swarm, run_with_autopilot,
-    run_with_small_index,
+    run_with_native_snapshots, run_with_small_index,
 };
 use ringd_sim::driver::{self, DefaultSeeds, SimulationSuite};
 use std::time::Duration;
@@ -52,6 +52,16 @@ const AUTOPILOT: SimulationSuite = SimulationSuite {
     default_seeds: DefaultSeeds {
         time: Duration::from_secs(6),
         seeds_min: 8,
+        seeds_max: 100,
+        first: &[],
+    },
+};
+const NATIVE_SNAPSHOTS: SimulationSuite = SimulationSuite {
+    env_prefix: "RINGD_CLUSTER",
+    test: "--test cluster_simulation hold_with_native_snapshots",
+    default_seeds: DefaultSeeds {
+        time: Duration::from_secs(6),
+        seeds_min: 14,
         seeds_max: 100,
         first: &[],
     },
@@ -104,13 +114,6 @@ fn cluster_invariants_hold() {
         ("snapshots duplicated", |report| report.repeated_snapshots),
         ("snapshots already applied", |report| report.known_snapshots),
         ("native snapshots", |report| report.native_snapshots),
-        ("native snapshots from followers", |report| {
-            report.snapshots_from_followers
-        }),
-        ("native snapshots resumed", |report| report.resumed_snapshots),
-        ("partial snapshots found on disk", |report| {
-            report.partial_snapshots_found
-        }),
         ("snapshots installed", |report| report.installed),
         ("snapshots installed without a restart", |report| {
             report.installed_in_process
@@ -167,6 +170,24 @@ fn cluster_invariants_hold_with_the_autopilot() {
             ("refused promotions of replicas", |report| {
                 report.replica_promotions_refused
             }),
+        ]);
+}
+
+#[test]
+fn cluster_invariants_hold_with_native_snapshots() {
+    NATIVE_SNAPSHOTS
+        .run(|seed| run_with_native_snapshots(seed, InjectedClusterBug::None))
+        .summarize(&[
+            ("snapshots", |report| report.snapshots),
+            ("native snapshots", |report| report.native_snapshots),
+            ("native snapshots from followers", |report| {
+                report.snapshots_from_followers
+            }),
+            ("native snapshots resumed", |report| report.resumed_snapshots),
+            ("partial snapshots found on disk", |report| {
+                report.partial_snapshots_found
+            }),
+            ("snapshots installed", |report| report.installed),
         ]);
 }
 
@@ -302,24 +323,30 @@ fn corrupted_snapshot_value_is_detected() {
     assert_detected_as(InjectedClusterBug::AlteredSnapshot, 4, &["HashKV", "not linearizable"]);
 }
 
+/// As `assert_detected_as`, in simulations with many native snapshots.
+fn assert_detected_with_native_snapshots(canary: InjectedClusterBug, from: u64, expected: &[&str]) {
+    let run = |seed| run_with_native_snapshots(seed, canary);
+    driver::assert_detected(&format!("{canary:?}"), from..from + CANARY_SEEDS, expected, run);
+}
+
 #[test]
 fn unverified_pages_of_a_native_snapshot_are_detected() {
-    assert_detected_as(InjectedClusterBug::UnverifiedPages, 1, &["is corrupt"]);
+    assert_detected_with_native_snapshots(InjectedClusterBug::UnverifiedPages, 1, &["is corrupt"]);
 }
 
 #[test]
 fn unsynced_native_snapshot_is_detected() {
-    assert_detected_as(InjectedClusterBug::UnsyncedSnapshot, 1, &["db.ringd"]);
+    assert_detected_with_native_snapshots(InjectedClusterBug::UnsyncedSnapshot, 1, &["db.ringd"]);
 }
 
 #[test]
 fn sources_identity_in_a_native_snapshot_is_detected() {
-    assert_detected_as(InjectedClusterBug::SourcesIdentity, 1, &["the WAL belongs to"]);
+    assert_detected_with_native_snapshots(InjectedClusterBug::SourcesIdentity, 1, &["the WAL belongs to"]);
 }
 
 #[test]
 fn native_snapshot_older_than_its_offer_is_detected() {
-    assert_detected_as(InjectedClusterBug::StaleSnapshotSource, 1, &["installed outside raft"]);
+    assert_detected_with_native_snapshots(InjectedClusterBug::StaleSnapshotSource, 1, &["installed outside raft"]);
 }
 
 #[test]

@@ -326,6 +326,18 @@ impl Transport {
         }
     }
 
+    /// Adds the URLs that this member knows for `source`. A leader's own are from its flags, and may be outdated.
+    pub fn with_known_urls(&self, source: &SourceMember) -> SourceMember {
+        let known = self
+            .inner
+            .member(source.id)
+            .map(|peer| peer.urls.borrow().urls().to_vec());
+        let mut urls = known.unwrap_or_default();
+        urls.retain(|url| !source.urls.contains(url));
+        urls.extend_from_slice(&source.urls);
+        SourceMember { id: source.id, urls }
+    }
+
     /// Requests a page stream from `source`. Each `attempt` takes the next of its URLs.
     pub async fn fetch_pages(
         &self,

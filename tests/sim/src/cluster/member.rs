@@ -137,6 +137,12 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
+    /// Keeps the log so short that a member needs a snapshot after any absence.
+    pub fn provoke_native_snapshots(&mut self) {
+        (self.catchup_entries, self.checkpoint_at) = (5, 2 << 10);
+        (self.has_small_segments, self.has_native_snapshots) = (false, true);
+    }
+
     /// Replaces the choices that provoke snapshots, blocked apply and needless elections.
     pub fn use_server_defaults(&mut self) {
         (self.catchup_entries, self.checkpoint_at) = (5_000, 32 << 20);

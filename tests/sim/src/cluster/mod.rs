@@ -29,7 +29,7 @@ pub use super::report::SimulationFailure;
 use ringd::consensus::node::FailoverBug;
 use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use world::SimulatedCluster;
-pub use world::{run, run_failovers, run_swarm, run_with_autopilot, run_with_small_index};
+pub use world::{run, run_failovers, run_swarm, run_with_autopilot, run_with_native_snapshots, run_with_small_index};
 
 /// A deliberately injected bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,16 +74,6 @@ pub enum InjectedClusterBug {
     EarlyAlarm,
     /// Injected bug: a member disarms NOSPACE while its key index is still full.
     EarlyDisarm,
-}
-
-impl InjectedClusterBug {
-    fn is_in_native_snapshots(self) -> bool {
-        use InjectedClusterBug::{SourcesIdentity, StaleSnapshotSource, UnsyncedSnapshot, UnverifiedPages};
-        matches!(
-            self,
-            UnverifiedPages | UnsyncedSnapshot | SourcesIdentity | StaleSnapshotSource
-        )
-    }
 }
 
 /// Statistics of a successful cluster simulation run.

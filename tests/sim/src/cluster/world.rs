@@ -87,6 +87,8 @@ enum Scenario {
     RandomFaults,
     /// Random faults, among members with the flags for automatic membership changes.
     Autopilot,
+    /// Random faults, with logs so short that members often need a native snapshot.
+    NativeSnapshots,
     /// One fault at a time.
     Failovers,
 }
@@ -120,6 +122,14 @@ pub fn run_with_autopilot(seed: u64, canary: InjectedClusterBug) -> Result<Clust
     world.nemesis.make_time_for_the_autopilot();
     world.pause_us = world.pause_us.max(400_000);
     run_world(seed, world)
+}
+
+/// Runs a seed in which members often need a native snapshot.
+pub fn run_with_native_snapshots(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
+    run_world(
+        seed,
+        SimulatedCluster::new(seed, canary, None, Scenario::NativeSnapshots),
+    )
 }
 
 /// Runs a seed with each of the faults that clients must hardly notice.
@@ -180,8 +190,7 @@ impl SimulatedCluster {
             pre_vote: random.below(5) > 0,
             // Member 4 is a founder of five, or the first to join three.
             older_member: [0, 0, 0, 0, 0, 2, 4][(seed % 7) as usize],
-            has_native_snapshots: canary.is_in_native_snapshots()
-                || canary == InjectedClusterBug::None && seed % 4 >= 2,
+            has_native_snapshots: canary == InjectedClusterBug::None && seed % 4 >= 2,
             watch_canary,
             swarm,
             roles: None,
@@ -190,8 +199,10 @@ impl SimulatedCluster {
         // Some runs start as a single-node cluster that others join.
         let is_alone = seed % 8 == 5 && scenario != Scenario::Failovers;
         let count = if is_alone { 1 } else { drawn };
-        if scenario == Scenario::Failovers {
-            plan.use_server_defaults();
+        match scenario {
+            Scenario::Failovers => plan.use_server_defaults(),
+            Scenario::NativeSnapshots => plan.provoke_native_snapshots(),
+            Scenario::RandomFaults | Scenario::Autopilot => {}
         }
         plan.roles = (scenario == Scenario::Autopilot).then_some(AutoMembershipFlagPlan {
             seed,
