@@ -214,7 +214,7 @@ def scaling_section(servers: Json) -> list[str]:
     rows.insert(
         0, ["history before the compaction", *(cell(each, "planned_seconds", "s") for each in measured.values())]
     )
-    text = "Without load unless stated, with a Node and a Lease for every four pods. The new member has the generator's core."
+    text = "Idle unless stated, with a Node and a Lease for every four pods. The new member has the generator's core."
     skipped = {f"Not measured: {run['skipped']}." for rounds in measured.values() for run in rounds if "skipped" in run}
     return [text, table(["", *measured], rows), *sorted(skipped)]
 

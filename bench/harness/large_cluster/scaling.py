@@ -155,7 +155,7 @@ def catch_up(leader: StoreServer) -> Json:
 
 
 def catch_up_under_load(leader: StoreServer, nodes: int, seconds: float) -> Json:
-    """Adds a learner at the start of `seconds` of the control plane's load. Returns its time and the heartbeats' p99."""
+    """Adds a learner at the start of `seconds` of load. Returns its time and the heartbeats' p99."""
     idle_revision = grpc.revision(leader.address)
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
         load = pool.submit(leader.control_plane, nodes, seconds, *LOAD_FLAGS)
@@ -179,17 +179,26 @@ def received_bytes(server: StoreServer) -> int | None:
     return int(sum(float(line.split()[-1]) for line in lines if line.startswith(RECEIVED_METRIC)))
 
 
+def snap_bytes(server: StoreServer) -> int:
+    """The disk space of a member's store and of the snapshots that it is receiving."""
+    total = 0
+    for path in server.data.glob("member/snap/*"):
+        with contextlib.suppress(FileNotFoundError):
+            total += path.stat().st_blocks * 512
+    return total
+
+
 def await_revision(server: StoreServer, revision: int) -> int:
-    """Waits until a member serves this revision. Returns the most disk space that it took meanwhile, without its WAL."""
+    """Waits until a member serves this revision. Returns the peak of its `snap_bytes` meanwhile."""
     deadline, disk_bytes = time.monotonic() + TIMEOUT_SECONDS, 0
     request = grpc.message(f1=PODS_PREFIX, f7=True)
     while time.monotonic() < deadline and not server.has_ended():
         try:
             # A member that is catching up delays calls, which must not keep its disk from being sampled.
-            disk_bytes = max(disk_bytes, server.file_bytes()["store_bytes"])
+            disk_bytes = max(disk_bytes, snap_bytes(server))
             header = grpc.call(server.address, "etcdserverpb.KV/Range", request, SAMPLE_SECONDS)[1]
             if grpc.fields(header).get(3, 0) >= revision:
-                return max(disk_bytes, server.file_bytes()["store_bytes"])
+                return max(disk_bytes, snap_bytes(server))
         except grpc.CallFailed:
             pass  # The member does not serve clients yet.
         time.sleep(POLL_SECONDS)

@@ -346,7 +346,7 @@ fn sources_identity_in_a_native_snapshot_is_detected() {
 
 #[test]
 fn native_snapshot_older_than_its_offer_is_detected() {
-    assert_detected_with_native_snapshots(InjectedClusterBug::StaleSnapshotSource, 1, &["installed outside raft"]);
+    assert_detected_with_native_snapshots(InjectedClusterBug::StaleSnapshotSource, 1, &["retained log"]);
 }
 
 #[test]

@@ -350,6 +350,11 @@ impl SimulatedCluster {
             Ok(position) => position,
             Err(error) => return Ok(Err(error)),
         };
+        if position.index < message.get_snapshot().get_metadata().index {
+            return Err(format!(
+                "member {to} has fetched a snapshot from before the leader's retained log"
+            ));
+        }
         let (pinned, _) = transfer.pin.take().expect("a checkpoint is pinned");
         let member = self.members.get_mut(&to).expect("the member is up");
         let (path, volume) = (directory().join(RECEIVED_FILE), member.disk.volume());
