@@ -16,7 +16,6 @@ use crate::limits;
 use crate::reactor::serve::{Notify, SocketStream};
 use bytes::Bytes;
 use slab::Slab;
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -38,8 +37,6 @@ pub struct TrafficStatistics {
 pub struct Net {
     pub(super) connections: Slab<Connection>,
     pub(super) dirty: Vec<usize>,
-    /// Connections paused by [`Net::pause_reading`], in FIFO order.
-    paused: VecDeque<ConnectionKey>,
     /// The in-process gRPC calls made by this thread's own tasks.
     pub(super) locals: InProcessGrpcCalls,
     pub(super) statistics: TrafficStatistics,
@@ -57,8 +54,6 @@ pub struct Net {
     pub(super) began: Instant,
     /// Extra work charged to the connection whose events are being dispatched, counted as a number of events.
     pub(super) spent: usize,
-    /// Whether the handler has asked for another round of `turn_end` and flush in this loop iteration.
-    pub(super) repeats_turn_end: bool,
     now: Duration,
     generation: u32,
 }
@@ -68,7 +63,6 @@ impl Net {
         Net {
             connections: Slab::new(),
             dirty: Vec::new(),
-            paused: VecDeque::new(),
             locals: InProcessGrpcCalls::default(),
             statistics: TrafficStatistics::default(),
             memory: ConnectionMemoryBudget::new(options.response_bytes_max, options.request_bytes_max),
@@ -80,7 +74,6 @@ impl Net {
             handed_off: Vec::new(),
             began: Instant::now(),
             spent: 0,
-            repeats_turn_end: false,
             now: Duration::ZERO,
             generation: 0,
         }
@@ -232,11 +225,6 @@ impl Net {
             && matches!(&connection.protocol, ConnectionProtocol::Grpc(grpc) if grpc.is_flushing(id))
     }
 
-    /// Makes `RequestHandler::turn_end` run again right after the flush, before any socket is read.
-    pub fn repeat_turn_end(&mut self) {
-        self.repeats_turn_end = true;
-    }
-
     /// The bytes queued on a call that its client has not consumed yet.
     pub fn queued(&self, call: Call) -> usize {
         match call.id {
@@ -261,22 +249,18 @@ impl Net {
     /// Applies backpressure to a connection: nothing is read or dispatched until [`Net::resume_reading`]. Output is
     /// still sent.
     pub fn pause_reading(&mut self, connection: ConnectionKey) {
-        let Some(slot) = self.find(connection) else { return };
-        if !std::mem::replace(&mut self.connections[slot].paused, true) {
-            self.paused.push_back(connection);
+        if let Some(slot) = self.find(connection) {
+            self.connections[slot].paused = true;
         }
     }
 
-    /// Resumes up to `count` paused connections, longest paused first.
-    pub fn resume_reading(&mut self, count: usize) {
-        for _ in 0..count {
-            let Some(connection) = self.paused.pop_front() else {
-                return;
-            };
-            if let Some(slot) = self.find(connection) {
-                self.connections[slot].paused = false;
-                self.mark(slot);
-            }
+    /// Resumes a paused connection.
+    pub fn resume_reading(&mut self, connection: ConnectionKey) {
+        let Some(slot) = self.find(connection) else { return };
+        self.connections[slot].paused = false;
+        self.connections[slot].resume.notify();
+        if !self.connections[slot].is_input_backlog {
+            self.mark(slot);
         }
     }
 
@@ -392,6 +376,7 @@ impl Net {
             drained: Vec::new(),
             dirty: false,
             has_backlog: false,
+            is_input_backlog: false,
             paused: false,
             resume: resume.clone(),
             expendable_since: None,

@@ -35,7 +35,6 @@ mod store;
 mod stream;
 #[cfg(test)]
 pub(crate) mod tests;
-mod version_eviction;
 
 pub use boot::{LeafDecodeOutcome, StartupLeafScan, UnverifiedLeafPages};
 pub use cache::{CacheUsage, PageCache};
@@ -59,4 +58,3 @@ pub use store::{Options, PageStore, PinnedCommit};
 pub use stream::{
     InvalidPageStream, PageStreamExporter, PageStreamPosition, PageStreamStep, PageStreamVerifier, VerifiedPageStream,
 };
-pub use version_eviction::StaleKeyVersionEvictor;

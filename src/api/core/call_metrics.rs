@@ -9,6 +9,7 @@
 //! therefore needs no extra clock reads, and does not depend on how fast the client reads.
 
 use crate::api::method::Method;
+use crate::flow::Wait;
 use crate::grpc::Code;
 use crate::metrics::{CoreMetrics, Registry};
 use std::ops::Deref;
@@ -31,6 +32,8 @@ pub(super) struct CallTimestamps {
     pub received: Duration,
     /// When a response that is sent in parts started. `None` if the response was sent as the call completed.
     pub responded: Option<Duration>,
+    /// How long the call has waited for its turn.
+    pub wait: Wait,
 }
 
 impl CallTimestamps {
@@ -40,6 +43,7 @@ impl CallTimestamps {
             started: now,
             received: now,
             responded: None,
+            wait: Wait::default(),
         }
     }
 

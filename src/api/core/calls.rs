@@ -7,6 +7,7 @@ use super::keep_alives::KeepAlives;
 use super::slow_log::{RaftWaitProgress, SlowCall, SlowLog};
 use super::spans::{SpanContext, Tracer};
 use crate::api::method::Method;
+use crate::flow::Flow;
 use crate::grpc::{Code, Status};
 use crate::io::ordered_slab::OrderedSlab;
 use crate::limits::API_HELD_BYTES;
@@ -53,6 +54,8 @@ impl RequestState {
 pub(in crate::api) struct CallState {
     pub(super) call: Call,
     pub method: Method,
+    /// The flow of the latest request message.
+    pub(super) flow: Flow,
     pub request: RequestState,
     /// Lease keep-alive requests that have no response yet.
     pub keep_alives: KeepAlives,
@@ -94,6 +97,7 @@ impl CallState {
             call,
             method,
             request: RequestState::Awaiting,
+            flow: Flow::default(),
             keep_alives: KeepAlives::default(),
             paused: false,
             huge_since: None,
@@ -290,11 +294,6 @@ impl Calls {
             writable.notify();
         }
         Some(method)
-    }
-
-    /// The number of calls completed in this loop iteration so far.
-    pub fn completed_count(&self) -> usize {
-        self.completed.len()
     }
 
     /// Moves the calls completed in this loop iteration into the metrics.

@@ -21,6 +21,7 @@ use crate::api::read::memory::{MemoryReserveResult, ReadMemoryBudget, ReadMemory
 use crate::api::read::records::{KeyValueReadError, PageReader, Records};
 use crate::api::read::scan_queue::ScanPermit;
 use crate::auth::Permissions;
+use crate::flow::is_too_late;
 use crate::grpc::Status;
 use crate::limits::{
     API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, COMPACTION_READER_GRACE, FETCHED_RECORD_BYTES, PIN_AGE_MAX,
@@ -75,7 +76,7 @@ pub struct ScanTurn {
 pub enum TaskPriority {
     /// The task is scheduled with ordinary short calls, because it does no more work than they do.
     Foreground,
-    /// The task runs in the background queue, with the long reads.
+    /// The task runs in the queue of long tasks, within the share of its flow.
     Background,
 }
 
@@ -151,7 +152,7 @@ impl ApiCore {
         view: View,
         at_main: i64,
         priority: TaskPriority,
-        body: impl FnOnce(Context, View) -> F,
+        body: impl FnOnce(Context, View) -> F + 'static,
     ) where
         F: Future<Output = Result<(), TaskExit>> + 'static,
     {
@@ -163,11 +164,11 @@ impl ApiCore {
             self.pins.unpin(at_main);
             return self.fail(net, caller, &error::status(&StateError::Compacted));
         }
-        // Keep an old revision cached for further reads, except the compact revision, which HashKV reads only once.
-        if view.compact_revision.max(0) < at_main && at_main < view.revision {
-            self.reads.horizon.note_read(at_main);
-        }
-        self.spawn_task(caller, priority, Some(at_main), |task| body(task, view));
+        let start = |task: Context| async move {
+            task.check_in_time()?;
+            body(task, view).await
+        };
+        self.spawn_task(caller, priority, Some(at_main), start);
     }
 
     /// Spawns a task, unless the call is closed or this thread is shutting down. `reads_at` is a revision that the
@@ -191,12 +192,13 @@ impl ApiCore {
             let result = body.await;
             connections.with(|core, net| {
                 reads_at.take().into_iter().for_each(|at_main| core.pins.unpin(at_main));
+                core.add_cpu_wait(caller);
                 core.task_ended(net, caller, result);
             });
         };
         match priority {
             TaskPriority::Foreground => serve::spawn(task),
-            TaskPriority::Background => serve::spawn_background(task),
+            TaskPriority::Background => serve::spawn_long(self.flow_of(caller), task),
         }
     }
 
@@ -380,20 +382,44 @@ impl Context {
             _ => TaskRequestKind::Proposal,
         };
         let payload = request.encode_to_vec().into();
-        let proposal = rpc::Propose {
-            id,
-            payload,
-            quota_bytes,
-            deadline,
+        // Of these requests, only lease grants come in floods. The others must pass even when writes are throttled.
+        let applied = if request.lease_grant.is_some() {
+            let flow = self.connections.with(|core, _| core.flow_of(self.caller));
+            propose(
+                &self.connections,
+                rpc::Write {
+                    id,
+                    payload,
+                    quota_bytes,
+                    deadline,
+                    flow,
+                },
+                kind,
+            )
+            .await
+        } else {
+            propose(
+                &self.connections,
+                rpc::Propose {
+                    id,
+                    payload,
+                    quota_bytes,
+                    deadline,
+                },
+                kind,
+            )
+            .await
         };
         let AppliedProposal {
             outcome,
             view,
             apply_time,
+            wait,
             ..
-        } = propose(&self.connections, proposal, kind).await?;
+        } = applied?;
         let header = self.connections.with(|core, net| {
             let at = net.now();
+            core.add_wait(self.caller, wait);
             core.calls
                 .set_progress(self.caller, RaftWaitProgress::Applied { at, apply_time });
             core.observers.applied(self.caller, &outcome);
@@ -512,6 +538,19 @@ impl Context {
             return Err(TaskExit::Failed(error::expired()));
         }
         Ok(())
+    }
+
+    /// Fails if the call has closed, or has waited for most of its client's timeout.
+    fn check_in_time(&self) -> Result<(), TaskExit> {
+        self.connections.with(|core, net| {
+            let state = core.calls.get(self.caller).ok_or(TaskExit::CallClosed)?;
+            match state.deadline {
+                Some(deadline) if is_too_late(state.times.received, deadline, net.now()) => {
+                    Err(error::dropped(RequestDropReason::TooManyRequests).into())
+                }
+                _ => Ok(()),
+            }
+        })
     }
 
     /// The time until the client's deadline, if it has set one.
