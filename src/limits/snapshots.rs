@@ -14,8 +14,6 @@ pub const STREAM_READS: usize = 16;
 pub const STREAM_DICTIONARIES_MAX: usize = 1 << 22;
 /// Socket reads that a receiver collects for one write, however short they are.
 pub const RECEIVED_PARTS_MAX: usize = 1024;
-/// Rate limit of one native snapshot, at its source.
-pub const BYTES_PER_SECOND: u64 = 1 << 30;
 
 /// The leader is the source of a smaller snapshot: that costs less than a checkpoint of a follower.
 pub const FOLLOWER_SOURCE_BYTES_MIN: u64 = 32 << 20;

@@ -60,6 +60,9 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
 const EXEMPT: &[(&str, &[&str])] = &[
     ("src/peers/transport/driver/", &["reactor", "http"]),
     ("src/peers/bridge.rs", &["reactor"]),
+    ("src/peers/bridge/", &["reactor"]),
+    ("src/peers/native/fetch.rs", &["reactor"]),
+    ("src/peers/native/source.rs", &["reactor"]),
     ("src/peers/snapshots.rs", &["reactor"]),
 ];
 

@@ -228,6 +228,7 @@ impl Fetch<'_> {
             if is_last {
                 return Ok(end.filter(|_| !is_complete));
             }
+            serve::pace().await;
         }
     }
 

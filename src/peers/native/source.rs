@@ -4,7 +4,7 @@
 //! pin ends shortly after the last byte, or after `RESUME_TIME` without a connection. While the transfer runs, the
 //! limits of safety rule 8 apply as to any reader.
 
-use crate::limits::snapshots::{BYTES_PER_SECOND, RESUME_TIME, SENT_PIN_TIME, STREAM_READS};
+use crate::limits::snapshots::{RESUME_TIME, SENT_PIN_TIME, STREAM_READS};
 use crate::pages::{MergedPageRead, PageStreamExporter, PageStreamStep, ReadFailure};
 use crate::peers::messages::StoredCheckpoint;
 use crate::peers::transport::native::{FetchRequest, PageStreamHead};
@@ -66,7 +66,6 @@ impl SnapshotPins {
             receiver,
             stream,
             pin_time: RESUME_TIME,
-            due: Instant::now(),
         };
         let pin = Pin {
             checkpoint,
@@ -111,19 +110,18 @@ pub struct PageStreamSender {
     stream: u64,
     /// How long the checkpoint stays pinned after this stream.
     pin_time: Duration,
-    /// When the rate limit allows the next part.
-    due: Instant,
 }
 
 impl PageStreamSender {
-    /// Runs the exporter until the stream starts, has a part, or ends.
+    /// Runs the exporter until the stream starts, has a part, or ends. All of it is background work.
     async fn next_step(&mut self) -> io::Result<PageStreamStep> {
         loop {
+            serve::pace().await;
             if !self.pins.is_newest(self.receiver, self.stream) {
                 return Err(io::Error::other("the receiver has requested the snapshot again"));
             }
             match self.exporter.step().map_err(|failure| self.failed(failure))? {
-                PageStreamStep::Skipping => self.pace(0).await,
+                PageStreamStep::Skipping => {}
                 PageStreamStep::Read(reads) => self.load(&reads).await?,
                 step => return Ok(step),
             }
@@ -149,17 +147,6 @@ impl PageStreamSender {
             _ => io::Error::other(failure),
         }
     }
-
-    /// All pacing of a transfer: lets other tasks run, and waits until `bytes` more may be sent.
-    async fn pace(&mut self, bytes: usize) {
-        let now = Instant::now();
-        self.due = self.due.max(now) + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND as f64);
-        // Timers are too coarse for the time of one part.
-        match self.due - now {
-            early if early > Duration::from_millis(4) => serve::sleep(early).await,
-            _ => serve::yield_now().await,
-        }
-    }
 }
 
 impl SnapshotSource for PageStreamSender {
@@ -169,7 +156,6 @@ impl SnapshotSource for PageStreamSender {
                 self.pin_time = SENT_PIN_TIME;
                 return Ok(None);
             };
-            self.pace(part.len()).await;
             Ok(Some(part.into()))
         })
     }

@@ -1,5 +1,5 @@
-//! Sends a snapshot: as an offer if the peer takes native snapshots, and otherwise as one request that has the `MsgSnap`,
-//! followed by the bbolt database as it is read.
+//! Sends a snapshot: as an offer if the peer takes native snapshots, and otherwise as one request that has the
+//! `MsgSnap`, followed by the bbolt database as it is read.
 
 use super::dial::{DialError, OutgoingConnection};
 use super::offer::{self, OfferOutcome};
