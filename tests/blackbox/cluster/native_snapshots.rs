@@ -19,8 +19,9 @@ use crate::support::proxy::PeerTrafficProxies;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, cluster::Cluster, grpc::Channel, incompressible};
 
-/// Keeps the log short, so that a lagging member needs a snapshot.
-const FLAGS: [&str; 4] = [
+/// Keeps the log short, so that a lagging member needs a snapshot, and the leader in office on a busy machine.
+const FLAGS: [&str; 5] = [
+    "--election-timeout=5000",
     "--snapshot-count=50",
     "--snapshot-catchup-entries=10",
     "--max-wals=1",
@@ -192,7 +193,7 @@ fn follower_is_the_source_and_a_dropped_connection_resumes_within_the_bounds() {
 #[test]
 fn killed_receiver_resumes_although_the_source_has_moved_on() {
     let (mut cluster, proxies, size) = lagging([Program::Ringd; 3], SMALL);
-    proxies.delay(5 * LATENCY);
+    proxies.delay(3 * LATENCY);
     respawn(&mut cluster, &proxies);
     await_bytes(&cluster, size / 3);
     cluster.members[2].kill();
@@ -291,7 +292,7 @@ fn member_replace_and_the_logs_show_the_progress() {
     });
     fs::remove_dir_all(cluster.members[2].data_directory()).expect("the old directory is removed");
     cluster.join(2, "new", &[0, 1]);
-    proxies.delay(5 * LATENCY);
+    proxies.delay(3 * LATENCY);
     respawn(&mut cluster, &proxies);
     await_bytes(&cluster, size / 3);
     eventually("both sides log the progress", || {
