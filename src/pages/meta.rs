@@ -16,7 +16,7 @@ const SECTOR_HEADER: usize = 16;
 const PAYLOAD: usize = SECTOR - SECTOR_HEADER;
 const MAGIC: &[u8; 8] = b"ringdpgs";
 /// The format of a file that has never held a record with a value checksum or a compressed value.
-pub(super) const FORMAT_PLAIN: u32 = 1;
+pub const FORMAT_PLAIN: u32 = 1;
 /// The file format that adds value checksums and compression.
 pub(super) const FORMAT_COMPRESSED: u32 = 2;
 /// Format 2 once a checkpoint has stored or deleted [`FORMAT_3_KEY`] in the `Meta` tree.

@@ -32,6 +32,7 @@ mod root;
 mod runs;
 mod scan;
 mod store;
+mod stream;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -42,7 +43,7 @@ pub use compression::{CompressedValues, CompressionJob, CompressionOptions, Dict
 pub use failure::{CheckpointAbortReason, CheckpointInputError, DefragmentationError, FatalStoreError};
 pub use leaf_cursor::LeafCursor;
 pub use merged_read::MergedPageRead;
-pub use meta::{FORMAT_3_KEY, is_page_file};
+pub use meta::{FORMAT_3_KEY, FORMAT_PLAIN, is_page_file};
 pub use migration::FileFormatMigration;
 pub use page::{Corrupt, PageAddress, ReadFailure, TreeId};
 pub use preload::PagePreloadProgress;
@@ -54,3 +55,6 @@ pub use store::check::IntegrityReport;
 pub use store::checkpoint::{CheckpointInput, CheckpointProgress, DurableCheckpoint};
 pub use store::defragment::DefragmentationProgress;
 pub use store::{Options, PageStore, PinnedCommit};
+pub use stream::{
+    InvalidPageStream, PageStreamExporter, PageStreamPosition, PageStreamStep, PageStreamVerifier, VerifiedPageStream,
+};

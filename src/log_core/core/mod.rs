@@ -365,8 +365,8 @@ impl LogCore {
         self.leadership.poll_transfer(node, &mut self.replies, now);
         self.withhold_quota_entries();
         let node = self.replica.node();
-        let (stored, members) = (self.checkpoints.store().root(), self.state.members());
-        self.outgoing.send(node, stored, members, &mut self.counters, now);
+        let stored = self.checkpoints.store().root();
+        self.outgoing.send(node, stored, &self.state, &mut self.counters, now);
     }
 
     /// Starts a checkpoint if one is due, and advances the running one by a step.

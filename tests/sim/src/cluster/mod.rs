@@ -29,7 +29,9 @@ pub use super::report::SimulationFailure;
 use ringd::consensus::node::FailoverBug;
 use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use world::SimulatedCluster;
-pub use world::{run, run_failovers, run_swarm, run_with_autopilot, run_with_quotas, run_with_small_index};
+pub use world::{
+    run, run_failovers, run_swarm, run_with_autopilot, run_with_native_snapshots, run_with_quotas, run_with_small_index,
+};
 
 /// A deliberately injected bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +54,14 @@ pub enum InjectedClusterBug {
     UnconfirmedExpiry,
     /// Injected bug: one byte of a value is flipped in each part of a snapshot in transit.
     AlteredSnapshot,
+    /// Injected bug: a receiver writes pages of a native snapshot other than those that it has verified.
+    UnverifiedPages,
+    /// Injected bug: a native snapshot is installed without a sync.
+    UnsyncedSnapshot,
+    /// Injected bug: a native snapshot keeps its source as the owner of the page file.
+    SourcesIdentity,
+    /// Injected bug: a follower may send a checkpoint that is older than the leader's offer.
+    StaleSnapshotSource,
     /// Injected bug: automatic membership changes skip one of their safety rules.
     Without(MembershipSafetyRule),
     /// Injected bug: a leader can append a bound proposal a second time.
@@ -146,6 +156,14 @@ pub struct ClusterRunStats {
     pub repeated_snapshots: u64,
     /// Snapshots whose state the receiver already had.
     pub known_snapshots: u64,
+    /// Native snapshots that were fetched completely.
+    pub native_snapshots: u64,
+    /// Those of them whose source was a follower.
+    pub snapshots_from_followers: u64,
+    /// Connections that continued a native snapshot.
+    pub resumed_snapshots: u64,
+    /// Offers whose receiver had valid pages on its disk.
+    pub partial_snapshots_found: u64,
     /// Snapshots installed.
     pub installed: u64,
     /// Entries that leaders read from the WAL for lagging followers.

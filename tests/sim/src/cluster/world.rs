@@ -5,6 +5,7 @@ pub(super) mod autopilot;
 pub(super) mod clients;
 mod failover;
 pub(super) mod finish;
+mod native;
 pub(super) mod nemesis;
 mod quotas;
 pub(super) mod snapshots;
@@ -89,6 +90,8 @@ enum Scenario {
     RandomFaults,
     /// Random faults, among members with the flags for automatic membership changes.
     Autopilot,
+    /// Random faults, with logs so short that members often need a native snapshot.
+    NativeSnapshots,
     /// One fault at a time.
     Failovers,
 }
@@ -133,6 +136,14 @@ pub fn run_with_quotas(seed: u64, canary: InjectedClusterBug) -> Result<ClusterR
         (world.plan.older_member, world.nemesis.membership) = (4, true);
     }
     run_world(seed, world)
+}
+
+/// Runs a seed in which members often need a native snapshot.
+pub fn run_with_native_snapshots(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
+    run_world(
+        seed,
+        SimulatedCluster::new(seed, canary, None, Scenario::NativeSnapshots),
+    )
 }
 
 /// Runs a seed with each of the faults that clients must hardly notice.
@@ -194,6 +205,7 @@ impl SimulatedCluster {
             pre_vote: random.below(5) > 0,
             // Member 4 is a founder of five, or the first to join three.
             older_member: [0, 0, 0, 0, 0, 2, 4][(seed % 7) as usize],
+            has_native_snapshots: canary == InjectedClusterBug::None && seed % 4 >= 2,
             watch_canary,
             swarm,
             roles: None,
@@ -202,8 +214,10 @@ impl SimulatedCluster {
         // Some runs start as a single-node cluster that others join.
         let is_alone = seed % 8 == 5 && scenario != Scenario::Failovers;
         let count = if is_alone { 1 } else { drawn };
-        if scenario == Scenario::Failovers {
-            plan.use_server_defaults();
+        match scenario {
+            Scenario::Failovers => plan.use_server_defaults(),
+            Scenario::NativeSnapshots => plan.provoke_native_snapshots(),
+            Scenario::RandomFaults | Scenario::Autopilot => {}
         }
         plan.roles = (scenario == Scenario::Autopilot).then_some(AutoMembershipFlagPlan {
             seed,
@@ -438,10 +452,13 @@ impl SimulatedCluster {
             return self.handle_exit(id, end);
         }
         let lifetime = self.members[&id].lifetimes;
-        for (message, root) in turn.snapshots {
+        for (message, root, followers) in turn.snapshots {
             self.report.snapshots += 1;
-            self.transfers
-                .push(SnapshotTransfer::new(message, root, lifetime, self.now_us));
+            let transfer = match self.native_transfer(&message, &followers) {
+                Some(native) => SnapshotTransfer::native(message, native, lifetime, self.now_us),
+                None => SnapshotTransfer::bbolt(message, root, lifetime, self.now_us),
+            };
+            self.transfers.push(transfer);
         }
         for message in turn.messages {
             let to = message.to;
