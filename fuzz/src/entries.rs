@@ -48,6 +48,7 @@ pub const ENTRIES: &[Entry] = &[
         grpc::fuzz::messages(input);
     }),
     entry("requests", 4_096, requests),
+    entry("delta_entry", 8_192, ringd::state::delta::fuzz),
     entry("json", 4_096, requests_in_json),
     entry("wal", 16_384, wal::fuzz),
     entry("page_file", 80_000, page_file),

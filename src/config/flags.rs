@@ -164,6 +164,7 @@ pub const FLAGS: &[Flag] = &[
     flag("wal-writer", "ring", Word, Used),
     flag("wal-pad-batches", "false", Boolean, Used),
     flag("value-compression", "true", Boolean, Used),
+    flag("value-deltas", "auto", Word, Used),
     flag("watch-eager-progress", "true", Boolean, Used),
     flag("watch-coalesce-interval", "5ms", Duration, Ignored),
     flag("write-coalesce-interval", "3ms", Duration, Ignored),

@@ -24,6 +24,7 @@ pub mod parse;
 pub mod raw;
 pub mod security;
 pub mod urls;
+pub mod value_deltas;
 pub mod values;
 mod wal_writer;
 mod yaml;
@@ -205,6 +206,8 @@ pub struct Config {
     pub flow: flow::FlowConfig,
     /// `--value-compression`.
     pub value_compression: bool,
+    /// `--value-deltas`.
+    pub value_deltas: value_deltas::ValueDeltas,
     /// TLS settings for client listeners.
     pub client_tls: TlsSettings,
     /// TLS settings for peer connections.
@@ -285,6 +288,7 @@ impl Config {
             watch_eager_progress: boolean(&raw, "watch-eager-progress")?,
             flow: flow::FlowConfig::from_raw(&raw)?,
             value_compression: boolean(&raw, "value-compression")?,
+            value_deltas: value_deltas::ValueDeltas::from_text(raw.get("value-deltas"))?,
             import_etcd_data: boolean(&raw, "import-etcd-data")?,
             wal_pad_batches: boolean(&raw, "wal-pad-batches")?,
             force_new_cluster: boolean(&raw, "force-new-cluster")?,

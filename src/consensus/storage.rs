@@ -8,6 +8,7 @@
 use super::on_disk_entries::OnDiskEntries;
 use super::position::EntryIndexAndTerm;
 use crate::limits::LOG_ENTRIES_CAPACITY;
+use crate::proto::delta::expanded_length;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::Cell;
@@ -34,7 +35,8 @@ pub struct LogStorage {
 #[derive(Debug)]
 struct StoredEntry {
     entry: Entry,
-    /// The running total of the raft log's payload bytes, up to and including this entry.
+    /// The running total of the raft log's payload bytes, up to and including this entry. A delta entry counts as
+    /// the entry that it expands to.
     bytes: u64,
 }
 
@@ -98,7 +100,7 @@ impl LogStorage {
                 let replaced = self.entries.pop_back().expect("longer than offset").entry;
                 assert!(replaced.index > self.applied, "entry {} is applied", replaced.index);
             }
-            let bytes = self.bytes_to(self.last()) + entry.data.len() as u64;
+            let bytes = self.bytes_to(self.last()) + expanded_length(&entry.data) as u64;
             self.entries.push_back(StoredEntry { entry, bytes });
         }
     }
@@ -279,7 +281,7 @@ fn limit_size<'a>(entries: impl ExactSizeIterator<Item = &'a Entry>, max_size: u
     let mut budget = max_size;
     let mut limited = Vec::with_capacity(entries.len().min(1024));
     for entry in entries {
-        let size = entry.data.len() as u64 + 24;
+        let size = expanded_length(&entry.data) as u64 + 24;
         if !limited.is_empty() && size > budget {
             break;
         }

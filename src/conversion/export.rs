@@ -13,11 +13,12 @@ use crate::io::disk::{Disk, DiskOpOutcome, Operation};
 use crate::limits::conversion::{EXPORT_CACHE_BYTES, EXPORT_STEP_RECORDS};
 use crate::limits::pages::{OPERATIONS, READ_AHEAD};
 use crate::log_core::boot::directory::{PAGE_FILE, make_guard, open_tracker};
-use crate::log_core::boot::{BootError, applied};
-use crate::pages::{Options, PageAddress, PageCache, PageStore, ReadFailure, TreeId};
+use crate::log_core::boot::{BootError, applied, read_state};
+use crate::pages::{Options, PageAddress, PageCache, PageStore, ReadFailure, RecordId, StoredKeyVersion, TreeId};
 use crate::peers::snapshot_receiver::INSTALLING_FILE;
 use crate::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter, names};
 use crate::state::members::Members;
+use crate::state::replay;
 use crate::state::version::MinorVersion;
 use crate::wal;
 use std::io::Write;
@@ -39,7 +40,7 @@ pub fn export<D: Disk>(
     let path = (directories.snap).join(if is_installing { INSTALLING_FILE } else { PAGE_FILE });
     let store = PageStore::open(disk, &path, Options::new(0..OPERATIONS as u64)).map_err(BootError::from)?;
     let segments = directories.segments()?;
-    let log = read_log(disk, &directories.wal, &store, is_installing).map_err(|error| match segments.is_empty() {
+    let mut log = read_log(disk, &directories.wal, &store, is_installing).map_err(|error| match segments.is_empty() {
         true => invalid(
             &directories.wal,
             "the WAL is missing; check --wal-dir and that its volume is mounted",
@@ -58,6 +59,7 @@ pub fn export<D: Disk>(
     }
     let warnings =
         check_quotas(exporter.meta(names::QUOTAS)?.is_some(), &log).map_err(|problem| invalid(&path, problem))?;
+    exporter.expand_deltas(&mut log, &directories.wal)?;
     let length = exporter.measure()?;
     directories.check_space(length, log.entry_bytes())?;
     // Only the guard keeps etcd out while the files are exchanged.
@@ -193,6 +195,29 @@ impl<D: Disk> EtcdDatabaseExporter<'_, D> {
                 Ok(value) => return Ok(value.map(|value| value.to_vec())),
                 Err(ReadFailure::Missing(address)) => self.load(&[address])?,
                 Err(failure) => return Err(invalid(self.store.path(), failure)),
+            }
+        }
+    }
+
+    /// Replaces the delta entries, which etcd cannot apply. Their bases may be written by the entries before them, so
+    /// those are applied in memory.
+    fn expand_deltas(&mut self, log: &mut RaftLog, directory: &Path) -> Result<(), ConversionError> {
+        let Some(last) = log.entries.iter().rposition(wal::Entry::is_delta) else {
+            return Ok(());
+        };
+        let mut state = read_state(self.disk, self.store)?;
+        for entry in &mut log.entries[..=last] {
+            let applied = replay::apply(&mut state, entry, &mut |id| Ok(self.record(id)?));
+            entry.data = applied.map_err(|error| invalid(directory, format!("WAL entry {}: {error}", entry.index)))?;
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, id: RecordId) -> Result<Option<StoredKeyVersion>, ConversionError> {
+        loop {
+            match self.store.root().record(&mut self.cache, id) {
+                Err(ReadFailure::Missing(address)) => self.load(&[address])?,
+                found => return found.map_err(|failure| invalid(self.store.path(), failure)),
             }
         }
     }

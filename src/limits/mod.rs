@@ -8,6 +8,7 @@ pub mod backup;
 pub mod bbolt;
 pub mod client;
 pub mod conversion;
+pub mod deltas;
 pub mod diagnostics;
 pub mod flow;
 pub mod overload;

@@ -81,6 +81,9 @@ pub struct RaftLoopCounters {
     pub compactions_ms: Histogram,
     /// Bytes written to the WAL.
     pub log_bytes: u64,
+    /// Delta entries applied, and by how many bytes they were shorter than the originals.
+    pub delta_entries: u64,
+    pub delta_saved_bytes: u64,
     /// Batches written to the WAL.
     pub group_commits: WalGroupCommitStats,
     /// Per checkpoint, the duration of its final write plus the time that writes were blocked by it.
@@ -113,6 +116,8 @@ impl Default for RaftLoopCounters {
             compacted_at: None,
             compactions_ms: Histogram::new(&COMPACTION_BOUNDS_MS),
             log_bytes: 0,
+            delta_entries: 0,
+            delta_saved_bytes: 0,
             group_commits: WalGroupCommitStats::default(),
             commits: disk_times(),
             lease_ttls: Histogram::new(&TTL_BOUNDS),
@@ -165,6 +170,12 @@ impl EntryOperationCounts {
 }
 
 impl RaftLoopCounters {
+    /// Counts a delta entry of `length` bytes that apply has expanded.
+    pub fn count_delta(&mut self, length: usize, expanded_length: usize) {
+        self.delta_entries += 1;
+        self.delta_saved_bytes += expanded_length.saturating_sub(length) as u64;
+    }
+
     /// Records the start time of the running compaction, unless it is already recorded.
     pub fn compacting(&mut self, now: Duration) {
         self.compaction_began.get_or_insert(now);

@@ -60,6 +60,12 @@ pub enum PageFileLoadError {
     /// The key index refers to a revision that the page store does not have.
     #[error("the key-value at {0:?} is in the key index but missing from the database file")]
     Missing(Revision),
+    /// A delta entry does not expand to the value that its checksum describes.
+    #[error(
+        "the key-value at {base:?} differs from that of the member that proposed entry {index}, which is a delta \
+         against it; the data of one of the two members is corrupt"
+    )]
+    OtherBase { index: u64, base: Revision },
     /// The checkpoint that was being read was released for page reuse during the read.
     #[error("failed to read the database file: the pages of its newest commit were released for reuse during the read")]
     Expired,

@@ -2,6 +2,7 @@
 
 use super::memory::MemoryLimits;
 use crate::config::membership::MembershipConfig;
+use crate::config::value_deltas::ValueDeltas;
 use crate::config::values::{AutoCompaction, CompactionPace};
 use crate::limits::PROPOSAL_TIMEOUT;
 use crate::state::features::FeatureSet;
@@ -18,8 +19,10 @@ pub struct Options {
     pub first_id: u64,
     /// The most learners that the cluster may have.
     pub learners_max: usize,
-    /// The cluster features that this member supports: all, except in simulations of older members.
+    /// The cluster features that this member supports.
     pub features: FeatureSet,
+    /// When this member proposes delta entries.
+    pub value_deltas: ValueDeltas,
     /// The flags for automatic membership changes.
     pub membership: MembershipConfig,
     /// Whether membership changes that endanger the quorum are refused.

@@ -8,7 +8,7 @@ mod class;
 mod dictionaries;
 mod encoder;
 mod family;
-mod lz4;
+pub mod lz4;
 mod plan;
 mod retired;
 mod samples;

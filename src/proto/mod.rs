@@ -6,6 +6,7 @@
 
 #![allow(missing_docs, clippy::doc_lazy_continuation, clippy::large_enum_variant)]
 
+pub mod delta;
 pub mod files;
 pub mod interval;
 pub mod json;

@@ -146,6 +146,7 @@ fn local(config: &Config, security: &TlsContexts, identity: Identity) -> LocalMe
         peer_urls: config.advertise_peer_urls.clone(),
         version: ETCD_VERSION,
         security: Some(security.peers.clone()),
+        features: crate::state::features::FeatureSet::supported(config.value_deltas),
     }
 }
 

@@ -457,7 +457,8 @@ fn boot(
         decoders,
         loader_tokens: 900..900 + LOADER_READS,
         options: Options {
-            features: FeatureSet::ALL,
+            features: FeatureSet::supported(config.value_deltas),
+            value_deltas: config.value_deltas,
             tick: config.heartbeat_interval,
             election_timeout: config.election_timeout,
             first_id: rand::random(),

@@ -1,5 +1,6 @@
 //! Cluster features: behaviour that etcd or an older ringd would not understand.
 
+use crate::config::value_deltas::ValueDeltas;
 use serde::{Deserialize, Serialize};
 
 /// A cluster feature.
@@ -10,17 +11,20 @@ pub enum ClusterFeature {
     /// Quotas by prefix. Apply does not depend on this being on: a single member has no features, and an added one
     /// turns them off. Apply uses each member's [`QuotaSupport`](super::members::QuotaSupport).
     Quotas,
+    /// Updates are proposed as delta entries. Apply expands one whether or not this is on.
+    Deltas,
 }
 
 impl ClusterFeature {
     /// The features of this release.
-    pub const ALL: [ClusterFeature; 2] = [ClusterFeature::Failover, ClusterFeature::Quotas];
+    pub const ALL: [ClusterFeature; 3] = [ClusterFeature::Failover, ClusterFeature::Quotas, ClusterFeature::Deltas];
 
     /// The feature's name in the peer protocol, the log, the page file and metrics.
     pub fn name(self) -> &'static str {
         match self {
             ClusterFeature::Failover => "failover",
             ClusterFeature::Quotas => "quotas",
+            ClusterFeature::Deltas => "deltas",
         }
     }
 }
@@ -34,6 +38,12 @@ impl FeatureSet {
     pub const NONE: FeatureSet = FeatureSet(0);
     /// The features of this release.
     pub const ALL: FeatureSet = FeatureSet((1 << ClusterFeature::ALL.len()) - 1);
+
+    /// The features that a member with this `--value-deltas` advertises.
+    pub fn supported(deltas: ValueDeltas) -> FeatureSet {
+        let declined = u32::from(deltas == ValueDeltas::Never) << ClusterFeature::Deltas as u32;
+        FeatureSet(FeatureSet::ALL.0 & !declined)
+    }
 
     /// The known features among `names`.
     pub fn from_names<'a>(names: impl Iterator<Item = &'a str>) -> FeatureSet {
@@ -81,10 +91,10 @@ mod tests {
     fn json_lists_names_and_ignores_those_of_later_releases() {
         assert_eq!(
             serde_json::to_string(&FeatureSet::ALL).unwrap(),
-            r#"["failover","quotas"]"#
+            r#"["failover","quotas","deltas"]"#
         );
         let read = |json| serde_json::from_str::<FeatureSet>(json).unwrap();
-        assert_eq!(read(r#"["quotas","later","failover"]"#), FeatureSet::ALL);
+        assert_eq!(read(r#"["quotas","later","deltas","failover"]"#), FeatureSet::ALL);
         assert_eq!(read(r#"["later"]"#), FeatureSet::NONE);
     }
 }

@@ -8,7 +8,8 @@
 //!
 //! The request-serving threads share the rest of this module: `validate` and `depth` check and decode requests;
 //! `range`, `plan` and `compare` evaluate them on an index; `hash` and `compaction_hash` compute hashes. `backend`
-//! exports the store as an etcd database file and imports one.
+//! exports the store as an etcd database file and imports one. `delta` compresses entries and expands them before
+//! apply, and `replay` applies them offline.
 
 pub mod alarm;
 pub mod apply;
@@ -20,6 +21,7 @@ mod checksum;
 mod compaction;
 pub mod compaction_hash;
 pub mod compare;
+pub mod delta;
 pub mod depth;
 pub mod error;
 pub mod features;
@@ -37,6 +39,7 @@ pub mod prefix_quotas;
 pub mod quota;
 pub mod range;
 pub mod read;
+pub mod replay;
 mod run;
 pub mod validate;
 pub mod version;

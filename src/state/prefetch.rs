@@ -2,6 +2,7 @@
 //!
 //! The result is only a hint. A malformed request has no key here and is rejected later, when it is decoded.
 
+use crate::proto::delta::{DeltaEntry, is_delta};
 use crate::proto::wire::{Value, take_field};
 use std::ops::RangeInclusive;
 
@@ -11,6 +12,9 @@ const TXN: u64 = 6;
 
 /// The key of a put or delete, or of a transaction's first compare or operation.
 pub fn likely_key(entry: &[u8]) -> Option<&[u8]> {
+    if is_delta(entry) {
+        return DeltaEntry::parse(entry).map(|delta| delta.key());
+    }
     let (number, request) = first(entry, PUT..=TXN)?;
     let (_, key) = match number {
         TXN => match first(request, 1..=2)? {

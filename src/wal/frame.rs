@@ -10,6 +10,7 @@
 //! * `M`: the **mark** that opens each batch. It holds a check value over key, segment, offset and running checksum, so
 //!   that no client data can look like one.
 //! * `P`: **padding** to the end of a block.
+//! * `V`: the **version** of the rest of the segment, if that is above 1.
 
 use super::record::{RawRecord, RecordKind, varint_length};
 use crate::io::buffer::is_zero;
@@ -26,6 +27,9 @@ const FORMAT_TAG: u8 = b'F';
 const FORMAT_VERSION: u8 = 1;
 const MARK_TAG: u8 = b'M';
 const PADDING_TAG: u8 = b'P';
+const VERSION_TAG: u8 = b'V';
+/// The newest version: that of a segment with delta entries.
+pub const DELTAS_VERSION: u8 = 2;
 /// The maximum size of the marker record that opens a batch: kind, checksum of up to 5 bytes, 5 bytes of data.
 const MARK_RECORD_MAX: u64 = 2 + 6 + 2 + 5;
 
@@ -55,6 +59,8 @@ pub enum ChecksumRecordKind {
     Mark([u8; 4]),
     /// Padding to the end of a block.
     Padding,
+    /// The version of the rest of the segment.
+    Version(u8),
 }
 
 impl ChecksumRecordKind {
@@ -68,6 +74,7 @@ impl ChecksumRecordKind {
             }
             [MARK_TAG, check @ ..] => Some(ChecksumRecordKind::Mark(check.try_into().ok()?)),
             [PADDING_TAG, ..] => Some(ChecksumRecordKind::Padding),
+            [VERSION_TAG, version] => Some(ChecksumRecordKind::Version(*version)),
             _ => None,
         }
     }
@@ -137,6 +144,11 @@ impl<'a> FrameWriter<'a> {
     pub fn put_mark(&mut self, key: BatchMarkerSecret, sequence: u64, offset: u64) {
         let [a, b, c, d] = key.check(sequence, offset, self.crc);
         self.put(RecordKind::Checksum, &[MARK_TAG, a, b, c, d], &[]);
+    }
+
+    /// Writes the record that raises the version of the rest of the segment.
+    pub fn put_version(&mut self, version: u8) {
+        self.put(RecordKind::Checksum, &[VERSION_TAG, version], &[]);
     }
 
     /// Writes a padding record with this many zeros.

@@ -5,7 +5,8 @@
 //! queue up while a batch is in flight, and each batch is one aligned, durable write.
 //!
 //! etcd's tools read ringd's WAL, and ringd reads etcd's. `docs/wal.md` describes the format, the invariants and the
-//! assumptions about the disk. This module knows nothing about entry payloads, raft's rules or the page store.
+//! assumptions about the disk. This module knows nothing about raft's rules or the page store, and about entry
+//! payloads only which of them are delta entries.
 
 mod error;
 mod frame;

@@ -27,6 +27,10 @@ impl WalRecordPayload {
             }
     }
 
+    pub fn is_delta_entry(&self) -> bool {
+        matches!(self, WalRecordPayload::Entry(entry) if entry.is_delta())
+    }
+
     pub fn write(&self, frames: &mut FrameWriter<'_>, scratch: &mut Vec<u8>) {
         scratch.clear();
         match self {

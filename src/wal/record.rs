@@ -130,6 +130,11 @@ impl Metadata {
 }
 
 impl Entry {
+    /// Whether this is a delta entry, which etcd and older releases cannot apply.
+    pub fn is_delta(&self) -> bool {
+        self.kind == 0 && crate::proto::delta::is_delta(&self.data)
+    }
+
     /// Appends the entry's protobuf encoding up to its payload, which the caller writes next.
     pub fn encode_head(&self, out: &mut Vec<u8>) {
         put_field(out, 1, self.kind);

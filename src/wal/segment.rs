@@ -1,7 +1,7 @@
 //! WAL segments: their names, their head records, and validating their contents.
 
 use super::frame::{
-    BatchMarkerSecret, ChecksumRecordKind, FrameReadResult, FrameWriter, claimed_length, find_mark, is_mark, is_torn,
+    BatchMarkerSecret, ChecksumRecordKind, DELTAS_VERSION, FrameReadResult, FrameWriter, claimed_length, find_mark, is_mark, is_torn,
     read_frame,
 };
 use super::record::{HardState, Metadata, RecordKind, Snapshot};
@@ -108,6 +108,10 @@ pub struct SegmentScanResult {
 /// Describes a record whose checksum differs from the running one.
 pub fn crc_mismatch(found: u32, running: u32) -> String {
     format!("crc mismatch: found {found:#010x}, expected {running:#010x}")
+}
+
+fn unknown_version(version: u8) -> String {
+    format!("it has version {version}, this program reads versions 1 to {DELTAS_VERSION}; start a newer ringd")
 }
 
 /// A frame's offset, and the running checksum before it.
@@ -221,6 +225,8 @@ impl SegmentScanner {
                 Some(RecordKind::Checksum) => match ChecksumRecordKind::of(record.data) {
                     Some(ChecksumRecordKind::Format(found)) if valid.key.is_none() => valid.key = Some(found),
                     Some(ChecksumRecordKind::Plain | ChecksumRecordKind::Padding) => {}
+                    Some(ChecksumRecordKind::Version(DELTAS_VERSION)) => {}
+                    Some(ChecksumRecordKind::Version(version)) => break (unknown_version(version), false),
                     _ if valid
                         .key
                         .is_some_and(|key| is_mark(&record, key, self.sequence, offset)) =>
@@ -307,8 +313,10 @@ pub struct ActiveSegment {
     pub(super) crc: u32,
     /// The key for the segment's batch markers. A segment without one was written by etcd and is never appended to.
     pub(super) key: Option<BatchMarkerSecret>,
-    /// Whether the segment holds any record after its header.
+    /// Whether the segment holds any record after its header, apart from a version record.
     pub(super) used: bool,
+    /// Whether this process has written the version record that must precede a delta entry.
+    pub(super) allows_deltas: bool,
 }
 
 impl ActiveSegment {
@@ -331,6 +339,7 @@ impl ActiveSegment {
             crc,
             key,
             used: true,
+            allows_deltas: false,
         }
     }
 

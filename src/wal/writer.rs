@@ -12,7 +12,7 @@
 //! [`Writer::deadline`]. An error from `completed` is fatal: it is unknown what is durable, nothing is retried, and the
 //! member must stop.
 
-use super::frame::{BatchMarkerSecret, FRAME_OVERHEAD_MAX, FrameWriter};
+use super::frame::{BatchMarkerSecret, DELTAS_VERSION, FRAME_OVERHEAD_MAX, FrameWriter};
 use super::housekeeping::SegmentCleanupQueue;
 use super::payload::WalRecordPayload;
 use super::preallocate::Preallocator;
@@ -58,6 +58,7 @@ enum WalWriterIoState {
         /// The active segment's state once the batch is durable: end offset, bytes of its last block, running checksum.
         end: (u64, Vec<u8>, u32),
         persisted: PersistedBatch,
+        raises_version: bool,
     },
     Rotation {
         step: SegmentRotationStep,
@@ -404,7 +405,10 @@ impl Writer {
         }
     }
 
-    /// The number of queued records for the next batch (at least one), and an upper bound on its size.
+    /// The number of queued records for the next batch, and an upper bound on its size.
+    ///
+    /// A batch without records raises the segment's version (safety rule 53). That needs a batch of its own, because an
+    /// older release could take an unknown record in the last batch for a torn write, and discard the entries after it.
     fn next_batch(&self) -> (usize, usize) {
         let (mut count, mut bytes) = (0, MARK_BYTES_MAX);
         for item in &self.queue {
@@ -417,7 +421,11 @@ impl Writer {
         if self.options.pad_batches {
             bytes += 2 * ALIGNMENT;
         }
-        (count, bytes)
+        let mut batch = self.queue.iter().take(count);
+        match !self.active.allows_deltas && batch.any(|item| item.payload.is_delta_entry()) {
+            true => (0, bytes),
+            false => (count, bytes),
+        }
     }
 
     /// Whether a batch of at most `bytes` fits in the active segment. An unused segment takes any batch and grows.
@@ -440,6 +448,9 @@ impl Writer {
         buffer[..start].copy_from_slice(&active.tail);
         let mut frames = FrameWriter::new(&mut buffer, start, active.crc);
         frames.put_mark(key, active.name.sequence, active.offset);
+        if count == 0 {
+            frames.put_version(DELTAS_VERSION);
+        }
         let (mut through, mut entries, mut scratch) = (self.durable, 0, Vec::new());
         for item in self.queue.drain(..count) {
             self.queued_bytes -= item.payload.bytes_max();
@@ -476,6 +487,7 @@ impl Writer {
                 entries,
                 bytes: written,
             },
+            raises_version: count == 0,
         };
         let operation = Operation::Write {
             file: active.file,
@@ -551,7 +563,7 @@ impl Writer {
 
     fn log_completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<Option<PersistedBatch>, Error> {
         match std::mem::replace(&mut self.current, WalWriterIoState::Failed) {
-            WalWriterIoState::Batch { end, persisted } => {
+            WalWriterIoState::Batch { end, persisted, raises_version } => {
                 if let DiskOpOutcome::Written { buffer } = result?
                     && buffer.capacity() <= WAL_SPARE_BUFFER_BYTES_MAX
                 {
@@ -560,7 +572,8 @@ impl Writer {
                 assert!(persisted.through >= self.durable);
                 self.spare_tail = std::mem::take(&mut self.active.tail);
                 (self.active.offset, self.active.tail, self.active.crc) = end;
-                self.active.used = true;
+                self.active.used |= !raises_version;
+                self.active.allows_deltas |= raises_version;
                 self.durable = persisted.through;
                 self.current = WalWriterIoState::Idle;
                 Ok(Some(persisted))

@@ -4,7 +4,10 @@ use super::directory::{self, LockMode, LockedDataDirectory};
 use super::{log, output};
 use prost::Message;
 use raft::eraftpb::{ConfChange, ConfChangeType};
+use ringd::proto::delta::DeltaEntry;
 use ringd::proto::etcdserverpb::InternalRaftRequest;
+use ringd::proto::etcdserverpb::request_op::Request;
+use ringd::state::delta::DeltaDecoder;
 use ringd::state::depth;
 use ringd::state::legacy::V2Request;
 use ringd::wal::Entry;
@@ -42,6 +45,7 @@ fn describe(entry: &Entry) -> String {
         return "a new leader".to_string();
     }
     let described = match entry.kind {
+        0 if entry.is_delta() => describe_delta(&entry.data),
         0 => describe_v2_request(&entry.data).or_else(|| describe_request(&depth::decode(entry.data.clone()).ok()?)),
         1 => ConfChange::decode(entry.data.clone())
             .ok()
@@ -49,6 +53,20 @@ fn describe(entry: &Entry) -> String {
         _ => None,
     };
     described.unwrap_or_else(|| format!("kind {}: {}", entry.kind, entry.data.escape_ascii()))
+}
+
+/// The request, and the sizes. A value with a base is left out, because the base may be compacted.
+fn describe_delta(data: &[u8]) -> Option<String> {
+    let delta = DeltaEntry::parse(data)?;
+    let mut request: InternalRaftRequest = depth::decode(DeltaDecoder::default().expand(&delta, None).ok()?).ok()?;
+    let mut note = format!("delta: a value of {} bytes in {}", delta.value_length, delta.blocks.len());
+    if delta.base_revision != 0 {
+        note += &format!(", against revision {}, not shown", delta.base_revision);
+        if let Some(Request::RequestPut(put)) = &mut request.txn.as_mut()?.success.first_mut()?.request {
+            put.value.clear();
+        }
+    }
+    Some(format!("{}\t{note}", describe_request(&request)?))
 }
 
 /// The method and path. The value is left out, because it can be a v2 user with its password hash.

@@ -385,6 +385,7 @@ impl Context {
         // Of these requests, only lease grants come in floods. The others must pass even when writes are throttled.
         let flow = (request.lease_grant).map(|_| self.connections.with(|core, _| core.flow_of(self.caller)));
         let proposal = rpc::Propose {
+            delta: None,
             id,
             payload,
             quota_bytes,

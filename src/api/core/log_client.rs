@@ -15,6 +15,7 @@ use crate::pages::prefetch::prefetch_ahead_of;
 use crate::proto::etcdserverpb::RequestHeader;
 use crate::proto::wire::{put_varint, varint_length};
 use crate::reactor::mailbox::{SendError, Sender};
+use crate::state::delta::GuardedPut;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use std::collections::VecDeque;
@@ -34,6 +35,8 @@ pub(in crate::api) struct Proposal<'a> {
     pub message: &'a [u8],
     /// The cost against the backend quota; 0 if the quota does not apply.
     pub quota_bytes: usize,
+    /// The position in `message` of a put to make a delta entry for.
+    pub guarded_put: Option<GuardedPut>,
 }
 
 /// A request to the raft thread that has no reply yet.

@@ -17,6 +17,7 @@ mod confirm;
 mod context;
 mod credentials;
 mod delayed;
+mod deltas;
 mod dispatch;
 mod flows;
 mod keep_alives;
@@ -74,6 +75,7 @@ use crate::proto::etcdserverpb::{ResponseHeader, TxnRequest};
 use crate::reactor::activity::ThreadStats;
 use crate::reactor::mailbox::Sender;
 use crate::state::compaction_hash::CompactionHasher;
+use crate::state::delta::DeltaEncoder;
 use crate::state::version::{ClusterVersionCap, MinorVersion};
 use admission::CallAdmission;
 use authn::{Authenticator, CallAuth};
@@ -237,6 +239,7 @@ pub struct ApiCore {
     pub(super) log: LogClient,
     /// An empty transaction whose allocations the next one reuses.
     pub(super) spare_txn: TxnRequest,
+    deltas: DeltaEncoder,
     pub(super) peers: PeerLink,
 }
 
@@ -275,6 +278,7 @@ impl ApiCore {
             pins: ReadPins::new(readers, number, metrics.clone()),
             compaction_hasher: None,
             spare_txn: TxnRequest::default(),
+            deltas: DeltaEncoder::default(),
             log: LogClient::new(requests, &settings, number),
             peers: PeerLink::new(settings.local.clone()),
             metrics,

@@ -99,13 +99,16 @@ impl ApiCore {
         let header = self.auth(caller).request_header(id)?;
         let entry = self.log.encode_entry(&header, proposal)?;
         let (length, quota_bytes) = (entry.len(), proposal.quota_bytes);
-        let payload = payload(&entry, length - proposal.message.len()..length);
+        let start = length - proposal.message.len();
+        let delta = (proposal.guarded_put.as_ref()).and_then(|put| self.encode_delta(caller, &entry, &put.shifted(start)));
+        let payload = payload(&entry, start..length);
         let deadline = self.deadline_for_log_core(net, caller);
         let request = |token| {
             Propose {
                 id,
                 flow: Some(flow),
                 payload: entry,
+                delta,
                 quota_bytes,
                 deadline,
             }

@@ -14,6 +14,7 @@ use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
 };
 use crate::proto::wire::EncodedResponseHeader;
+use crate::state::delta::GuardedPut;
 use crate::state::depth::{decode_hot, decode_txn, decode_txn_reusing};
 use crate::state::outcome::{ApplyResponse, PutOutcome};
 use crate::state::{quota, validate};
@@ -46,6 +47,7 @@ pub(super) fn put(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
         field: PUT,
         message: &message,
         quota_bytes: quota::put_bytes(&request),
+        guarded_put: None,
     };
     core.propose(net, caller, &proposal, |_, _| WriteRequest::Put)
 }
@@ -57,6 +59,7 @@ pub(super) fn delete_range(core: &mut ApiCore, net: &mut Net, caller: Caller, me
         field: DELETE_RANGE,
         message: &message,
         quota_bytes: 0,
+        guarded_put: None,
     };
     core.propose(net, caller, &proposal, |_, _| WriteRequest::Delete)
 }
@@ -85,6 +88,10 @@ pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
         field: TXN,
         message: &message,
         quota_bytes: quota::txn_bytes(&request),
+        guarded_put: match core.settings.raft_status.uses_deltas() {
+            true => GuardedPut::find_compressible(&request, &message),
+            false => None,
+        },
     };
     if request.compare.len() + request.success.len() + request.failure.len() <= SPARE_TXN_OPERATIONS_MAX {
         prost::Message::clear(&mut request);

@@ -10,7 +10,7 @@ use crate::limits::{APPLY_SLICE_BYTES, APPLY_SLICE_RECORDS, LOADER_AHEAD_RECORDS
 use crate::log_core::fatal::PageFileLoadError;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::pages::{CacheUsage, KeyVersionScan, PageAddress, PageCache, ReadFailure, RecordId, Root, TreeScanProgress};
+use crate::pages::{CacheUsage, KeyVersionScan, PageAddress, PageCache, ReadFailure, RecordId, Root, StoredKeyVersion, TreeScanProgress};
 use crate::state::placeholder::PlaceholderKeyValues;
 use bytes::{Bytes, BytesMut};
 use std::collections::HashMap;
@@ -35,6 +35,8 @@ pub struct ApplyPageLoader {
     made_progress: bool,
     /// The first read error, returned by the next `step` or `keys`.
     failed: Option<PageFileLoadError>,
+    /// Whether the last page reads were for `base`.
+    reads_bases: bool,
 }
 
 /// The progress of a fetch of MVCC records from the page store.
@@ -64,6 +66,7 @@ impl ApplyPageLoader {
             in_flight: HashMap::new(),
             made_progress: true,
             failed: None,
+            reads_bases: false,
         }
     }
 
@@ -73,7 +76,7 @@ impl ApplyPageLoader {
         assert!(!self.is_reading(), "one fetch at a time");
         debug_assert!(wanted.is_sorted());
         (self.root, self.wanted, self.placeholders) = (Some(root), wanted, placeholders);
-        (self.failed, self.made_progress) = (None, true);
+        (self.failed, self.made_progress, self.reads_bases) = (None, true, false);
         self.found.clear();
     }
 
@@ -134,7 +137,8 @@ impl ApplyPageLoader {
                 }
                 Ok(None) => return Err(PageFileLoadError::Missing(revision)),
                 Err(ReadFailure::Missing(address)) => {
-                    self.read_batch(disk, &root, address);
+                    let ahead: Vec<Revision> = self.wanted.iter().rev().skip(1).take(LOADER_AHEAD_RECORDS).copied().collect();
+                    self.read_batch(disk, &root, address, ahead.into_iter());
                     return Ok(KeyValueFetchProgress::Reading);
                 }
                 Err(failure) => return Err(failure.into()),
@@ -143,19 +147,53 @@ impl ApplyPageLoader {
         Ok(KeyValueFetchProgress::More)
     }
 
-    /// Reads the uncached page `first` together with the pages that the next MVCC records need. If the previous batch
-    /// of pages yielded no record, it did not fit in the cache, so only `first` is read.
-    fn read_batch<D: Disk + ?Sized>(&mut self, disk: &mut D, root: &Root, first: PageAddress) {
+    /// The record `revision` of the checkpoint `root`, as the base of a delta entry. `None` if it is not in memory. With
+    /// a `disk` it is then read, and the records `ahead` with it: call again once the loader is not reading. No fetch
+    /// may be in progress.
+    pub fn base<D: Disk + ?Sized>(
+        &mut self,
+        disk: Option<&mut D>,
+        root: &Root,
+        revision: Revision,
+        ahead: impl Iterator<Item = Revision>,
+    ) -> Result<Option<StoredKeyVersion>, PageFileLoadError> {
+        let failed = self.failed.take_if(|_| self.reads_bases && self.in_flight.is_empty());
+        match (root.record(&mut self.cache, id_of(revision)), failed) {
+            (Ok(record), _) => {
+                self.made_progress = true;
+                record.map(Some).ok_or(PageFileLoadError::Missing(revision))
+            }
+            (Err(ReadFailure::Missing(_)), Some(error)) => Err(error),
+            (Err(ReadFailure::Missing(address)), None) => {
+                if let Some(disk) = disk.filter(|_| !self.is_reading()) {
+                    (self.root, self.failed, self.reads_bases) = (Some(root.clone()), None, true);
+                    self.read_batch(disk, root, address, ahead);
+                }
+                Ok(None)
+            }
+            (Err(failure), _) => Err(failure.into()),
+        }
+    }
+
+    /// Reads the uncached page `first` together with the pages that the MVCC records `ahead` need. If the previous
+    /// batch of pages yielded no record, it did not fit in the cache, so only `first` is read.
+    fn read_batch<D: Disk + ?Sized>(
+        &mut self,
+        disk: &mut D,
+        root: &Root,
+        first: PageAddress,
+        ahead: impl Iterator<Item = Revision>,
+    ) {
         let mut bytes = first.length();
         let mut batch = vec![first];
         if std::mem::take(&mut self.made_progress) {
             let tokens = self.tokens.clone().count();
-            for revision in self.wanted.iter().rev().skip(1).take(LOADER_AHEAD_RECORDS) {
+            for revision in ahead {
                 if batch.len() == tokens || bytes >= self.read_batch_bytes {
                     break;
                 }
                 // Collect only uncached pages; other read errors are reported when the fetch reaches this key-value.
-                let Err(ReadFailure::Missing(address)) = root.record(&mut self.cache, id_of(*revision)) else {
+                let Some(address) = root.missing_page(&mut self.cache, id_of(revision), true) else {
                     continue;
                 };
                 if !batch.contains(&address) && bytes + address.length() <= self.read_batch_bytes {
@@ -193,6 +231,8 @@ impl ApplyPageLoader {
             }),
         };
         self.failed = self.failed.take().or(result.err());
+        // Holding the checkpoint keeps its pages from being reused, and `base` may not be called again.
+        self.root.take_if(|_| self.reads_bases && self.in_flight.is_empty());
     }
 }
 
@@ -259,7 +299,7 @@ impl ApplyPageLoader {
                     return Ok(Some((keys, Revision::new(next.main, next.sub).min(end))));
                 }
                 self.read(disk, self.tokens.start, address);
-                self.root = Some(root.clone());
+                (self.root, self.reads_bases) = (Some(root.clone()), false);
                 Ok(None)
             }
             Err(failure) => Err(failure.into()),

@@ -71,6 +71,7 @@ impl LogCore {
             id,
             payload: change.encode_to_vec().into(),
             deadline: now,
+            delta: None,
             leader_only: true,
         };
         // The change bypasses the queue: after any wait, the membership that it was planned for could be outdated.

@@ -29,9 +29,11 @@ impl LogCore {
         }
         self.checkpoints.update_overrun(self.replica.node_ref());
         let mut changed = false;
-        let written = self.state.window().appended_bytes();
+        let (written, saved) = (self.state.window().appended_bytes(), self.counters.delta_saved_bytes);
         for number in 0..APPLY_BATCH_ENTRIES {
-            if self.state.window().appended_bytes() - written > APPLY_SLICE_BYTES {
+            // Expanding a delta entry is work even if it writes nothing.
+            let expanded = self.counters.delta_saved_bytes - saved;
+            if expanded.max(self.state.window().appended_bytes() - written) > APPLY_SLICE_BYTES {
                 break;
             }
             if number % PREFETCH_BATCH == 0 {
@@ -46,7 +48,8 @@ impl LogCore {
                 if waits || !self.applier.may_begin_next(&mut self.replica) {
                     break;
                 }
-                let Some(entry) = self.replica.node().next_committed() else {
+                let next = self.take_committed(disk);
+                let Some(entry) = next.or_else(|error| self.apply_failed(error, now).map(|()| None))? else {
                     break;
                 };
                 if !self.begin_entry(entry, now)? {
@@ -79,7 +82,8 @@ impl LogCore {
     /// Handles an entry that can't be applied. That is fatal, but a member with a corrupt page first reports it to the
     /// other voters. It can't apply the alarm itself, whose entry follows the failed one.
     fn apply_failed(&mut self, error: FatalError, now: Duration) -> Result<(), FatalError> {
-        let FatalError::Load(problem @ (PageFileLoadError::Corrupt(_) | PageFileLoadError::Missing(_))) = &error else {
+        use PageFileLoadError::{Corrupt, Missing, OtherBase};
+        let FatalError::Load(problem @ (Corrupt(_) | Missing(_) | OtherBase { .. })) = &error else {
             return Err(error);
         };
         let path = self.checkpoints.store().path().display();

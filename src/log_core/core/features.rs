@@ -38,6 +38,7 @@ impl LogCore {
                 .encode_to_vec()
                 .into(),
             deadline: now,
+            delta: None,
             leader_only: false,
         };
         self.proposals.submit_conf_change(proposal, node, &mut self.replies);

@@ -11,6 +11,7 @@
 
 mod autopilot;
 mod batch;
+mod deltas;
 mod features;
 mod inbox;
 mod quotas;
@@ -63,6 +64,7 @@ use crate::peers::messages::TransportCommand;
 use crate::proto::etcdserverpb::RequestHeader;
 use crate::state::State;
 use crate::state::features::ClusterFeature;
+use deltas::DeltaExpansion;
 use quotas::QuotaGate;
 use shutdown::Shutdown;
 use std::sync::Arc;
@@ -81,6 +83,7 @@ pub struct LogCore {
     state: State,
     loader: ApplyPageLoader,
     applier: EntryApplier,
+    deltas: DeltaExpansion,
     checkpoints: CheckpointScheduler,
     compaction: Compaction,
     space: StorageSpaceTracker,
@@ -144,6 +147,7 @@ impl LogCore {
             state,
             loader,
             applier: EntryApplier::default(),
+            deltas: DeltaExpansion::new(options.value_deltas),
             checkpoints: CheckpointScheduler::new(store, &options),
             compaction: Compaction::new(&options),
             space,
@@ -350,7 +354,9 @@ impl LogCore {
 
     /// Submits queued proposals and ReadIndex requests to raft, drives the WAL, and queues raft's outgoing messages.
     fn drive_raft<D: Disk>(&mut self, disk: &mut D, now: Duration) {
-        let uses_failover = self.uses(ClusterFeature::Failover);
+        let usable = self.features.usable(self.state.members());
+        self.update_delta_use(usable);
+        let uses_failover = usable.contains(ClusterFeature::Failover);
         self.proposals.set_binding(uses_failover);
         let (node, replies) = (self.replica.node(), &mut self.replies);
         node.set_uses_failover(uses_failover);
@@ -364,6 +370,7 @@ impl LogCore {
         node.set_disk_stalled(is_stalled);
         self.leadership.poll_transfer(node, &mut self.replies, now);
         self.withhold_quota_entries();
+        self.substitute_delta_entries(disk);
         let node = self.replica.node();
         let stored = self.checkpoints.store().root();
         self.outgoing.send(node, stored, &self.state, &mut self.counters, now);

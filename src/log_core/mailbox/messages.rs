@@ -35,6 +35,8 @@ pub enum Request {
         id: u64,
         /// The encoded request.
         payload: Bytes,
+        /// The same as a delta entry, which is proposed in its place while the cluster uses those.
+        delta: Option<Bytes>,
         /// The bytes charged against the quota; 0 for requests that the quota never blocks.
         quota_bytes: usize,
         /// The client's deadline on the log core's clock, after which the request is not proposed again.

@@ -15,6 +15,7 @@ pub struct SharedRaftStatus {
     /// Whether the peers' automatic-membership flags should be polled once more.
     wants_profiles: AtomicBool,
     has_hint_subscribers: AtomicBool,
+    uses_deltas: AtomicBool,
 }
 
 impl SharedRaftStatus {
@@ -79,6 +80,16 @@ impl SharedRaftStatus {
     /// Records whether any serve core or peer wants progress hints.
     pub fn set_hint_subscribers(&self, has_any: bool) {
         self.has_hint_subscribers.store(has_any, Ordering::Relaxed);
+    }
+
+    /// Whether the log core proposes delta entries, so that they are worth making.
+    pub fn uses_deltas(&self) -> bool {
+        self.uses_deltas.load(Ordering::Relaxed)
+    }
+
+    /// Records whether the log core proposes delta entries.
+    pub fn set_uses_deltas(&self, uses_deltas: bool) {
+        self.uses_deltas.store(uses_deltas, Ordering::Relaxed);
     }
 
     /// Requests one poll of the peers' automatic-membership flags.

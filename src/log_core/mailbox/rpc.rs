@@ -90,8 +90,10 @@ pub struct AppliedProposal {
 
 rpcs! {
     /// Proposes a request and waits until it is applied.
-    Propose { id: u64, payload: Bytes, quota_bytes: usize, deadline: Option<Duration>, flow: Option<Flow> }
-        -> AppliedProposal {
+    Propose {
+        id: u64, payload: Bytes, delta: Option<Bytes>, quota_bytes: usize, deadline: Option<Duration>,
+        flow: Option<Flow>
+    } -> AppliedProposal {
         Applied { outcome, view, hold, apply_time, wait } => AppliedProposal { outcome, view, hold, apply_time, wait }
     }
     /// Renews a lease. Returns the TTL in seconds: 0 if the lease does not exist, `None` on a non-leader.

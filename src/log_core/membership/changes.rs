@@ -63,6 +63,7 @@ impl MemberChanges {
             id,
             payload: change.encode_to_vec().into(),
             deadline: now + self.timeout,
+            delta: None,
             leader_only: false,
         });
     }

@@ -47,6 +47,11 @@ impl FeatureSupport {
         self.peers.get(&id).map(|features| features.contains(feature))
     }
 
+    /// Whether any peer has advertised features without this one.
+    pub fn is_lacked_by_any(&self, feature: ClusterFeature) -> bool {
+        self.peers.values().any(|features| !features.contains(feature))
+    }
+
     /// The features to use. A member that was replaced in place by an older one lacks some before the log says so.
     pub fn usable(&self, members: &Members) -> FeatureSet {
         self.common(members, FeatureSet::ALL).intersection(members.features())

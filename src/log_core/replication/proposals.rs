@@ -22,6 +22,8 @@ pub struct ClientProposal {
     pub waiter: Waiter,
     pub id: u64,
     pub payload: Bytes,
+    /// The same as a delta entry.
+    pub delta: Option<Bytes>,
     /// Its cost against the backend quota; 0 if the quota does not apply.
     pub quota_bytes: usize,
     /// When the log core received it, and the client's own deadline.
@@ -45,6 +47,8 @@ pub struct Proposals {
     bytes_max: usize,
     /// Whether clients' proposals are bound to a term, and proposed again after it (`bound_proposals`).
     binds: bool,
+    /// Whether proposals are submitted as delta entries, if they have one.
+    uses_deltas: bool,
     next_sequence: u64,
     /// No bound proposal with a lower sequence number is still being forwarded.
     sequence_floor: u64,
@@ -66,6 +70,7 @@ impl Proposals {
             timeout: options.proposal_timeout(),
             bytes_max: options.memory.pending_max,
             binds: false,
+            uses_deltas: false,
             next_sequence: 0,
             sequence_floor: 0,
             resend_after: options.election_timeout / 2,
@@ -102,6 +107,7 @@ impl Proposals {
             id: proposal.id,
             deadline: self.client_deadline(&proposal),
             payload: proposal.payload,
+            delta: proposal.delta,
             leader_only: false,
         });
     }
@@ -135,6 +141,7 @@ impl Proposals {
             waiter: None,
             id,
             payload: request.encode_to_vec().into(),
+            delta: None,
             deadline: now + self.timeout,
             leader_only,
         });
@@ -191,7 +198,11 @@ impl Proposals {
     fn append(&mut self, node: &mut Node, replies: &mut Replies) {
         let mut proposals = self.take_queued();
         self.in_flight.bind_appended(node.term(), &mut self.next_sequence);
-        match node.propose(proposals.iter().map(|proposal| proposal.payload.clone())) {
+        let data = |proposal: &mut Proposal| match proposal.delta.take() {
+            Some(delta) if self.uses_deltas => delta,
+            _ => proposal.payload.clone(),
+        };
+        match node.propose(proposals.iter_mut().map(data)) {
             ProposeOutcome::Appended(first) => {
                 let mut replaced = Vec::new();
                 for (proposal, index) in proposals.drain(..).zip(first.index..) {
@@ -241,6 +252,7 @@ impl Proposals {
             waiter,
             id,
             payload,
+            delta,
             deadline,
             ..
         } in proposals
@@ -252,7 +264,8 @@ impl Proposals {
                 sequence,
                 resend_at,
             };
-            entries.push(entry_of(&bound));
+            let data = delta.filter(|_| self.uses_deltas);
+            entries.push(entry_of(sequence, data.unwrap_or_else(|| bound.payload.clone())));
             (self.in_flight).forwarded(id, node.term(), waiter, bound.payload.len(), now.max(deadline));
             self.in_flight.bind(id, bound);
         }
@@ -275,7 +288,7 @@ impl Proposals {
             floor = floor.min(bound.sequence);
             if may_resend && bound.resend_at <= now {
                 bound.resend_at = now + self.resend_after;
-                overdue.push(entry_of(bound));
+                overdue.push(entry_of(bound.sequence, bound.payload.clone()));
             }
         }
         self.sequence_floor = floor;
@@ -288,6 +301,11 @@ impl Proposals {
     /// Sets whether new proposals are bound to their term.
     pub fn set_binding(&mut self, binds: bool) {
         self.binds = binds;
+    }
+
+    /// Sets whether proposals are submitted as delta entries.
+    pub fn set_uses_deltas(&mut self, uses_deltas: bool) {
+        self.uses_deltas = uses_deltas;
     }
 
     /// Call this before each entry is applied. The first entry of a term follows everything that earlier terms have
@@ -369,10 +387,10 @@ impl Proposals {
 }
 
 /// The entry that forwards a bound proposal.
-fn entry_of(bound: &BoundProposal) -> Entry {
+fn entry_of(sequence: u64, data: Bytes) -> Entry {
     Entry {
-        index: bound.sequence,
-        data: bound.payload.clone(),
+        index: sequence,
+        data,
         ..Entry::default()
     }
 }

@@ -19,6 +19,8 @@ pub struct Proposal {
     pub id: u64,
     /// The encoded request.
     pub payload: Bytes,
+    /// The same as a delta entry. Only the first attempt uses it, so a leader without support cannot lose the write.
+    pub delta: Option<Bytes>,
     /// When the proposal times out.
     pub deadline: Duration,
     /// Whether to drop the proposal, rather than forward it, if this member is no longer the leader.
@@ -158,6 +160,7 @@ impl ProposalWaiters {
                     waiter,
                     id,
                     payload,
+                    delta: None,
                     deadline,
                     leader_only,
                 },

@@ -103,6 +103,12 @@ pub struct Compressor {
     scratch: Vec<u8>,
 }
 
+impl Default for Compressor {
+    fn default() -> Compressor {
+        Compressor::new()
+    }
+}
+
 impl Compressor {
     pub fn new() -> Compressor {
         let (stream, scratch) = (Lz4Stream::new(), Vec::new());

@@ -1,5 +1,6 @@
 //! The headers that identify a member in every peer request, and the compatibility check on them.
 
+use crate::state::features::FeatureSet;
 use crate::tls::TlsContext;
 use std::fmt;
 use std::sync::Arc;
@@ -24,6 +25,9 @@ pub mod field {
 /// The name of progress hints in [`field::ACCEPTS`].
 pub const PROGRESS_HINTS: &str = "progress-hints";
 
+/// The pipeline's path for a message with delta entries. A member that cannot read them responds with 404.
+pub const DELTAS_PIPELINE_PATH: &str = "/raft/deltas";
+
 /// The body of the 412 response to a peer with an incompatible version.
 pub const INCOMPATIBLE_VERSION: &str = "incompatible version";
 /// The body of the 412 response to a member of another cluster.
@@ -40,6 +44,8 @@ pub struct LocalMemberIdentity {
     pub version: &'static str,
     /// The TLS configuration for peer URLs that require it.
     pub security: Option<Arc<TlsContext>>,
+    /// The cluster features that this member advertises.
+    pub features: FeatureSet,
 }
 
 /// Why a peer's request is rejected.

@@ -1,5 +1,6 @@
 //! The simulated member's configuration.
 
+use ringd::config::value_deltas::ValueDeltas;
 use ringd::consensus::replica::{Identity, ReplicaOptions};
 use ringd::io::medium::SeededRng;
 use ringd::limits;
@@ -78,6 +79,7 @@ pub fn draw(random: &mut SeededRng, value_bytes_max: u64) -> BootOptions {
         loader_tokens: 10_000..10_000 + limits::LOADER_READS,
         options: Options {
             features: FeatureSet::ALL,
+            value_deltas: ValueDeltas::Auto,
             tick: Duration::from_millis(100),
             election_timeout: Duration::from_secs(1),
             first_id: MEMBER_ID << 48,

@@ -309,6 +309,7 @@ impl OverloadRun {
                 token,
                 id: token,
                 payload: payload.into(),
+                delta: None,
                 quota_bytes: bytes,
                 deadline,
                 flow: Some(flow),

@@ -28,6 +28,7 @@ pub(super) fn put(text: &mut MetricsText, core: &ApiCore, status: Option<&Status
     put_mailboxes(text, &activities.mailboxes);
     if let Some(status) = status {
         put_group_commits(text, status);
+        put_deltas(text, status);
         let help = "1 while writes have waited for a minute without apply making progress.";
         text.single("ringd_apply_stalled", Gauge, help, f64::from(status.stall.is_some()));
     }
@@ -42,6 +43,14 @@ pub(super) fn put(text: &mut MetricsText, core: &ApiCore, status: Option<&Status
     let of_log = memory.into_iter().flat_map(|memory| of_log_core(LOG, memory));
     let shares: Vec<MemoryShareRow> = of_cores.chain([reads]).chain(of_log).collect();
     put_memory(text, &shares);
+}
+
+fn put_deltas(text: &mut MetricsText, status: &Status) {
+    let (entries, saved) = (status.counters.delta_entries, status.counters.delta_saved_bytes);
+    let help = "Applied log entries that were delta entries.";
+    text.single("ringd_delta_entries_total", Counter, help, entries as f64);
+    let help = "Bytes by which the applied delta entries were shorter than the originals.";
+    text.single("ringd_delta_saved_bytes_total", Counter, help, saved as f64);
 }
 
 fn put_cores(text: &mut MetricsText, activities: &ThreadStats) {

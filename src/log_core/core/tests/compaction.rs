@@ -36,6 +36,7 @@ fn propose(harness: &mut RaftLoopHarness, request: InternalRaftRequest) {
         token: harness.next_token,
         id: harness.next_token,
         payload: request.encode_to_vec().into(),
+        delta: None,
         quota_bytes: 1,
         deadline: None,
         flow: None,

@@ -92,6 +92,7 @@ fn defragmentation_and_checkpoints_take_turns_under_constant_writes() {
             token,
             id: token,
             payload: request.encode_to_vec().into(),
+            delta: None,
             quota_bytes: 1,
             deadline: None,
             flow: None,

@@ -110,6 +110,7 @@ fn a_checkpoint_that_keeps_failing_is_a_stall_once_writes_have_waited_a_minute()
         token,
         id: token,
         payload,
+        delta: None,
         quota_bytes: 0,
         deadline: None,
         flow: None,

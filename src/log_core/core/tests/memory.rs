@@ -22,6 +22,7 @@ fn propose(harness: &mut RaftLoopHarness, token: u64, request: &InternalRaftRequ
         token,
         id: token,
         payload,
+        delta: None,
         quota_bytes,
         deadline: None,
         flow: None,

@@ -27,6 +27,7 @@ impl RaftLoopHarness {
             token: self.next_token,
             id: self.next_token,
             payload: request.encode_to_vec().into(),
+            delta: None,
             quota_bytes: 0,
             deadline: None,
             flow: None,

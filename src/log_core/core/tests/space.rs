@@ -39,6 +39,7 @@ impl RaftLoopHarness<FaultyDisk> {
             token: wanted,
             id: wanted,
             payload,
+            delta: None,
             quota_bytes,
             deadline: None,
             flow: None,

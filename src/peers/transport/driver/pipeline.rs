@@ -3,8 +3,10 @@
 use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use crate::limits::transport as limits;
+use crate::peers::transport::identity::DELTAS_PIPELINE_PATH;
 use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::wire;
+use crate::proto::delta::has_delta_entry;
 use crate::reactor::serve;
 use raft::eraftpb::Message;
 use std::rc::Rc;
@@ -82,7 +84,9 @@ async fn post(
         ("Content-Type", "application/protobuf".to_string()),
         ("Content-Length", body.len().to_string()),
     ];
-    exchange.send_head("POST /raft", &peer.inner.local, &fields).await?;
+    // Unlike a stream, a request does not show which program receives it (safety rule 51).
+    let path = if has_delta_entry(message) { DELTAS_PIPELINE_PATH } else { "/raft" };
+    exchange.send_head(&format!("POST {path}"), &peer.inner.local, &fields).await?;
     exchange.send(&body).await?;
     let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;
     if head.status != 204 {

@@ -8,7 +8,7 @@ use crate::peers::transport::identity::{PROGRESS_HINTS, Version, field};
 use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::{validate, wire};
 use crate::reactor::serve;
-use crate::state::features::FeatureSet;
+use crate::state::features::{ClusterFeature, FeatureSet};
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use std::rc::Rc;
@@ -64,7 +64,7 @@ async fn open_at(peer: &Peer, channel: PeerChannelKind, url: &str) -> Result<Out
         "message"
     };
     let line = format!("GET /raft/stream/{kind}/{:x}", local.member_id);
-    let accepted = Vec::from_iter(FeatureSet::ALL.names().chain([PROGRESS_HINTS]));
+    let accepted = Vec::from_iter(local.features.names().chain([PROGRESS_HINTS]));
     let fields = [
         (field::RAFT_TO, format!("{:x}", peer.id)),
         (field::ACCEPTS, accepted.join(", ")),
@@ -72,10 +72,14 @@ async fn open_at(peer: &Peer, channel: PeerChannelKind, url: &str) -> Result<Out
     exchange.send_head(&line, local, &fields).await?;
     let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;
     let header = |name: &str| head.get(&name.to_ascii_lowercase());
-    if head.status == 404 && header(field::VERSION).is_some() && peer.inner.requires_quotas.get() {
-        // The peer does not know this member yet, and is sent nothing to learn it from unless it supports quotas.
+    if head.status == 404 && header(field::VERSION).is_some() {
+        // The peer does not know this member yet. It is sent nothing to learn it from unless it supports quotas, and
+        // would refuse any append with a delta entry.
         let names = header(field::ACCEPTS).unwrap_or_default().split(',').map(str::trim);
-        peer.inner.sink.supports(peer.id, FeatureSet::from_names(names));
+        let features = FeatureSet::from_names(names);
+        if peer.inner.requires_quotas.get() || !features.contains(ClusterFeature::Deltas) {
+            peer.inner.sink.supports(peer.id, features);
+        }
     }
     if head.status != 200 {
         return Err(exchange.refusal(&head).await);

@@ -9,7 +9,7 @@ use super::{TransportState, write};
 use crate::http::http1::{Connection, Request};
 use crate::limits::transport as limits;
 use crate::peers::transport::codec::{MessageDecoder, PeerStreamMessage};
-use crate::peers::transport::identity::{PROGRESS_HINTS, PeerCompatibilityError, field, parse_id, truncated};
+use crate::peers::transport::identity::{DELTAS_PIPELINE_PATH, PROGRESS_HINTS, PeerCompatibilityError, field, parse_id, truncated};
 use crate::peers::transport::native::PROBE_PATH;
 use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::{validate, wire};
@@ -75,6 +75,9 @@ async fn route(
 ) -> Option<IncomingConnection> {
     match request.path() {
         "/raft" => pipeline(inner, served, request).await,
+        DELTAS_PIPELINE_PATH if inner.local.features.contains(ClusterFeature::Deltas) => {
+            pipeline(inner, served, request).await
+        }
         "/raft/probing" => probing(served).await,
         "/raft/snapshot" => snapshot(inner, served, request).await,
         path if path.starts_with("/raft/stream/") => stream(inner, served, request, registration).await,
@@ -269,7 +272,7 @@ async fn stream(
             let mut response = response.with(field::VERSION, version);
             if header(request, field::ACCEPTS).is_some() {
                 // A member that is joining opens no stream before it has entries, so this is its only advertisement.
-                response = response.with(field::ACCEPTS, Vec::from(FeatureSet::ALL).join(", "));
+                response = response.with(field::ACCEPTS, Vec::from(inner.local.features).join(", "));
             }
             let response = with_cluster_id(inner, response);
             return finish(served, response).await;
@@ -280,11 +283,15 @@ async fn stream(
     served.begin(&fields).await.ok()?;
     // The connection moves from the registry of incoming connections to that of its peer.
     registration.unregister();
+    let features = FeatureSet::from_names(accepted(request));
     if channel == PeerChannelKind::Message {
-        inner.sink.supports(peer.id, FeatureSet::from_names(accepted(request)));
+        inner.sink.supports(peer.id, features);
     }
-    let accepts_hints = accepted(request).any(|name| name == PROGRESS_HINTS);
-    write::run(peer, channel, accepts_hints, served).await;
+    let accepts = write::StreamExtensions {
+        progress_hints: accepted(request).any(|name| name == PROGRESS_HINTS),
+        deltas: features.contains(ClusterFeature::Deltas),
+    };
+    write::run(peer, channel, accepts, served).await;
     None
 }
 

@@ -6,6 +6,7 @@ use crate::limits::transport as limits;
 use crate::peers::transport::codec::{MsgAppStreamEncoder, encode_heartbeat, encode_message};
 use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::wire::EncodeError;
+use crate::proto::delta::has_delta_entry;
 use crate::reactor::serve::{self, Either, Notify};
 use raft::eraftpb::Message;
 use std::io;
@@ -33,8 +34,15 @@ impl PeerStreamEncoder {
     }
 }
 
+/// What the reader of a stream has advertised in its request.
+#[derive(Clone, Copy)]
+pub(super) struct StreamExtensions {
+    pub progress_hints: bool,
+    pub deltas: bool,
+}
+
 /// Writes the peer's messages to a stream whose response has started, until it breaks or is replaced.
-pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind, accepts_hints: bool, mut served: IncomingConnection) {
+pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind, accepts: StreamExtensions, mut served: IncomingConnection) {
     let Some(_registration) = peer.connections.register(&served.stream) else {
         return;
     };
@@ -47,7 +55,7 @@ pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind, accepts_hints:
     }
     peer.outbox.borrow_mut().open(channel);
     if channel == PeerChannelKind::Message {
-        peer.progress_hints.replace(accepts_hints.then(Vec::new));
+        peer.progress_hints.replace(accepts.progress_hints.then(Vec::new));
     }
     let wake = peer.take_wake(channel);
     peer.activate();
@@ -60,7 +68,7 @@ pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind, accepts_hints:
             "established TCP streaming connection with remote peer"
         );
     }
-    let result = write_messages(&peer, channel, number, &wake, &mut served).await;
+    let result = write_messages(&peer, channel, accepts, number, &wake, &mut served).await;
     if slot.get() == number {
         let lost = peer.outbox.borrow_mut().close(channel);
         if lost > 0 || result.is_err() {
@@ -80,6 +88,7 @@ pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind, accepts_hints:
 async fn write_messages(
     peer: &Peer,
     channel: PeerChannelKind,
+    accepts: StreamExtensions,
     number: u64,
     wake: &Notify,
     served: &mut IncomingConnection,
@@ -94,6 +103,12 @@ async fn write_messages(
         while out.len() < limits::STREAM_WRITE_BYTES
             && let Some((message, length)) = peer.pop(channel)
         {
+            // The log core may not know yet that another program runs there (safety rule 51).
+            if !accepts.deltas && has_delta_entry(&message) {
+                peer.counters().sent_failures.add(1);
+                peer.unreachable();
+                continue;
+            }
             match encoder.encode(&message, &mut out) {
                 Ok(()) => sent += length,
                 Err(error) => tracing::error!(

@@ -15,6 +15,7 @@ mod tests;
 
 use super::wire::{self, ConfChange};
 use crate::limits::transport::{CONTEXT_BYTES_MAX, POSITION_MAX};
+use crate::proto::delta::{DeltaEntry, is_delta_entry};
 use raft::StateRole;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType};
 
@@ -180,6 +181,10 @@ fn check_entry_sequence(message: &Message) -> Result<(), InvalidMessage> {
 fn check_proposal(message: &Message) -> Result<(), InvalidMessage> {
     if message.entries.is_empty() {
         return Err(InvalidMessage::Entries("empty proposal".to_string()));
+    }
+    let is_malformed = |entry: &Entry| is_delta_entry(entry) && DeltaEntry::parse(&entry.data).is_none();
+    if message.entries.iter().any(is_malformed) {
+        return Err(InvalidMessage::Entries("malformed or oversized delta entry".to_string()));
     }
     let mut entries = message.entries.iter();
     entries.try_for_each(|entry| check_entry_content(entry.entry_type, &entry.data))

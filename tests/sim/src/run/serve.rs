@@ -88,6 +88,7 @@ impl SimulationRun {
             token,
             id,
             payload,
+            delta: None,
             quota_bytes,
             deadline: None,
             flow: None,

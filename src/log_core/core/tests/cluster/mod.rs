@@ -209,6 +209,7 @@ impl Cluster {
             token,
             id: header_id,
             payload: request.encode_to_vec().into(),
+            delta: None,
             quota_bytes: 1,
             deadline: None,
             flow: None,

@@ -153,6 +153,7 @@ fn grant(cluster: &mut Cluster, leader: u64, id: i64) {
         token,
         id: token,
         payload: grant.encode_to_vec().into(),
+        delta: None,
         quota_bytes: 0,
         deadline: None,
         flow: None,

@@ -210,6 +210,7 @@ impl SimulatedCluster {
             token,
             id: token,
             payload: request.encode_to_vec().into(),
+            delta: None,
             quota_bytes: quota::entry_bytes(&request),
             deadline: None,
             flow: None,

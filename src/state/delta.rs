@@ -1,0 +1,253 @@
+//! Turns the entry of a guarded put into a delta entry, and back (safety rule 50).
+//!
+//! A guarded put is the transaction "if the key's mod revision is N, put it". Its value is compressed against the base,
+//! the key's value at N. If the compare holds at apply, the base is the key's live version, which every member has and
+//! no compaction removes. If it does not, the value is never used, and zeros take its place. Either way the state
+//! machine gets an ordinary entry of the original length, so permissions, quotas and alarms see no difference.
+
+use crate::io::crc::crc32c;
+use crate::limits::deltas::{
+    DELTA_BLOCK_BYTES, DELTA_BUFFER_BYTES, DELTA_EXPANDED_BYTES_MAX, DELTA_RANDOM_DISTINCT_BYTES,
+    DELTA_SAMPLE_RUN_BYTES, DELTA_SAMPLE_RUNS, DELTA_SHIFT_BYTES_MAX, DELTA_SIZE_PERCENT_MAX, DELTA_VALUE_BYTES_MIN,
+};
+use crate::mvcc::index::KeyIndexReader;
+use crate::mvcc::revision::Revision;
+use crate::pages::lz4::{Compressor, Lz4DictionarySource, decompress};
+use crate::proto::delta::DeltaEntry;
+use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::proto::etcdserverpb::request_op::Request;
+use crate::proto::etcdserverpb::{Compare, InternalRaftRequest, RequestOp, TxnRequest};
+use crate::proto::wire::{put_varint, take_bytes};
+use crate::state::depth;
+use bytes::{Bytes, BytesMut};
+use std::ops::Range;
+
+/// The position of a guarded put's key and value in its encoding.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GuardedPut {
+    pub key: Range<usize>,
+    pub value: Range<usize>,
+    /// The mod revision that the compare requires; 0 for a creation.
+    pub revision: i64,
+}
+
+impl GuardedPut {
+    /// The guarded put of a transaction that shares the memory of `encoded`, if its value may be worth compressing.
+    #[inline]
+    pub fn find_compressible(txn: &TxnRequest, encoded: &[u8]) -> Option<GuardedPut> {
+        let put = GuardedPut::find(txn, encoded, DELTA_VALUE_BYTES_MIN)?;
+        (!looks_random(&encoded[put.value.clone()])).then_some(put)
+    }
+
+    #[inline]
+    fn find(txn: &TxnRequest, encoded: &[u8], value_bytes_min: usize) -> Option<GuardedPut> {
+        let put = match &txn.success[..] {
+            [RequestOp { request }] if let Some(Request::RequestPut(put)) = request => put,
+            _ => return None,
+        };
+        if put.value.len() < value_bytes_min {
+            return None;
+        }
+        let mut compares = txn.compare.iter().filter(|compare| compare.key == put.key);
+        let (key, revision) = compares.find_map(|compare| Some((&compare.key, required_revision(compare)?)))?;
+        let (key, value) = (position_in(encoded, key)?, position_in(encoded, &put.value)?);
+        (key.end <= value.start).then_some(GuardedPut { key, value, revision })
+    }
+
+    /// The same put in an encoding that has `bytes` more in front.
+    pub fn shifted(&self, bytes: usize) -> GuardedPut {
+        GuardedPut {
+            key: self.key.start + bytes..self.key.end + bytes,
+            value: self.value.start + bytes..self.value.end + bytes,
+            revision: self.revision,
+        }
+    }
+}
+
+/// The mod revision that a compare requires of a single key.
+fn required_revision(compare: &Compare) -> Option<i64> {
+    let is_equality = compare.target == CompareTarget::Mod as i32 && compare.result == CompareResult::Equal as i32;
+    match compare.target_union {
+        Some(TargetUnion::ModRevision(revision @ 0..)) if is_equality && compare.range_end.is_empty() => Some(revision),
+        _ => None,
+    }
+}
+
+/// The position of `part` in `whole`; `None` if it is in other memory.
+fn position_in(whole: &[u8], part: &[u8]) -> Option<Range<usize>> {
+    let start = part.as_ptr().addr().checked_sub(whole.as_ptr().addr())?;
+    (start + part.len() <= whole.len()).then_some(start..start + part.len())
+}
+
+/// Whether a value looks encrypted or compressed. The sample avoids both ends, where an envelope would be.
+fn looks_random(value: &[u8]) -> bool {
+    let mut seen = [0u64; 4];
+    let stride = value.len() / (DELTA_SAMPLE_RUNS + 1);
+    for run in 1..=DELTA_SAMPLE_RUNS {
+        for byte in &value[run * stride..][..DELTA_SAMPLE_RUN_BYTES] {
+            seen[usize::from(byte >> 6)] |= 1 << (byte & 63);
+        }
+    }
+    seen.iter().map(|bits| bits.count_ones()).sum::<u32>() >= DELTA_RANDOM_DISTINCT_BYTES
+}
+
+/// The record of the key's version as of `at_main`, if that has the mod revision `revision`.
+pub fn find_base(keys: &impl KeyIndexReader, key: &[u8], revision: i64, at_main: i64) -> Option<Revision> {
+    if revision == 0 {
+        return None;
+    }
+    Some(keys.get(key, at_main)?.revision).filter(|found| found.main == revision)
+}
+
+/// The part of the base that the value's block number `block` may refer to.
+fn dictionary(base: &[u8], block: usize) -> &[u8] {
+    let end = base.len().min((block + 1) * DELTA_BLOCK_BYTES + DELTA_SHIFT_BYTES_MAX);
+    &base[end.saturating_sub(DELTA_BLOCK_BYTES + 2 * DELTA_SHIFT_BYTES_MAX)..end]
+}
+
+/// Makes delta entries.
+#[derive(Default)]
+pub struct DeltaEncoder {
+    compressor: Compressor,
+    block: Vec<u8>,
+    blocks: Vec<u8>,
+    /// Delta entries are split off this buffer, to avoid an allocation for each.
+    buffer: BytesMut,
+}
+
+impl DeltaEncoder {
+    /// The delta entry for `entry`, unless it saves too little. `base` is the key's value at the put's revision;
+    /// without it the value is compressed by itself.
+    pub fn encode(&mut self, entry: &[u8], put: &GuardedPut, base: Option<&[u8]>) -> Option<Bytes> {
+        if entry.len() > DELTA_EXPANDED_BYTES_MAX {
+            return None;
+        }
+        let value = &entry[put.value.clone()];
+        let frame_bytes = entry.len() - value.len();
+        let blocks_max = (entry.len() * DELTA_SIZE_PERCENT_MAX / 100).checked_sub(frame_bytes)?;
+        self.blocks.clear();
+        self.blocks.shrink_to(DELTA_BLOCK_BYTES);
+        for (number, part) in value.chunks(DELTA_BLOCK_BYTES).enumerate() {
+            let source = base.map_or(Lz4DictionarySource::None, |base| {
+                Lz4DictionarySource::Content(dictionary(base, number))
+            });
+            let is_valid = self.compressor.compress(part, source, &mut self.block);
+            if !is_valid || self.blocks.len() + self.block.len() > blocks_max {
+                return None;
+            }
+            put_varint(&mut self.blocks, self.block.len() as u64);
+            self.blocks.extend_from_slice(&self.block);
+        }
+        let delta = DeltaEntry {
+            base_revision: base.map_or(0, |_| put.revision),
+            checksum: crc32c(value),
+            value_length: value.len(),
+            key: put.key.clone(),
+            before: &entry[..put.value.start],
+            after: &entry[put.value.end..],
+            blocks: &self.blocks,
+        };
+        let length_max = delta.encoded_length_max();
+        if !self.buffer.try_reclaim(length_max) {
+            self.buffer = BytesMut::with_capacity(length_max.max(DELTA_BUFFER_BYTES));
+        }
+        delta.encode(&mut self.buffer);
+        Some(self.buffer.split().freeze())
+    }
+}
+
+/// Why a delta entry cannot be expanded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DeltaError {
+    #[error("the delta entry is malformed")]
+    Malformed,
+    /// The value is not the proposer's. If the entry has a base, the two members have different values for it.
+    #[error("the value of the delta entry does not match its checksum")]
+    Mismatch,
+    /// Without the base the value is unknown, and the transaction might store it all the same.
+    #[error("the delta entry has no compare on its base")]
+    Unguarded,
+}
+
+/// Expands delta entries.
+#[derive(Default)]
+pub struct DeltaDecoder {
+    /// Its memory is reused once the previous entry is dropped.
+    buffer: BytesMut,
+}
+
+impl DeltaDecoder {
+    /// The original entry. `base` is the key's value at the entry's base revision. Pass `None` if the entry has no base,
+    /// or if that will not be the key's live version at apply; in that case the value is zeros.
+    pub fn expand(&mut self, delta: &DeltaEntry<'_>, base: Option<&[u8]>) -> Result<Bytes, DeltaError> {
+        self.buffer.clear();
+        if !self.buffer.try_reclaim(delta.expanded_length()) {
+            self.buffer = BytesMut::with_capacity(delta.expanded_length());
+        }
+        self.buffer.extend_from_slice(delta.before);
+        self.buffer.resize(delta.value().end, 0);
+        self.buffer.extend_from_slice(delta.after);
+        if base.is_none() && delta.base_revision != 0 {
+            let entry = self.buffer.split().freeze();
+            return check_guard(delta, &entry).map(|()| entry);
+        }
+        let (value, mut blocks) = (&mut self.buffer[delta.value()], delta.blocks);
+        for (number, part) in value.chunks_mut(DELTA_BLOCK_BYTES).enumerate() {
+            let block = take_bytes(&mut blocks).ok_or(DeltaError::Malformed)?;
+            if !decompress(block, dictionary(base.unwrap_or_default(), number), part) {
+                return Err(DeltaError::Mismatch);
+            }
+        }
+        if !blocks.is_empty() {
+            return Err(DeltaError::Malformed);
+        }
+        if crc32c(value) != delta.checksum {
+            return Err(DeltaError::Mismatch);
+        }
+        Ok(self.buffer.split().freeze())
+    }
+}
+
+/// Checks that only a put which requires the base uses the value of `entry`.
+fn check_guard(delta: &DeltaEntry<'_>, entry: &Bytes) -> Result<(), DeltaError> {
+    let mut request = InternalRaftRequest::default();
+    depth::decode_entry(entry, &mut request).map_err(|_| DeltaError::Malformed)?;
+    let claimed = GuardedPut {
+        key: delta.key.clone(),
+        value: delta.value(),
+        revision: delta.base_revision,
+    };
+    match request.txn.and_then(|txn| GuardedPut::find(&txn, entry, 0)) {
+        Some(found) if found == claimed => Ok(()),
+        _ => Err(DeltaError::Unguarded),
+    }
+}
+
+/// Fuzz target. The input is a length byte, a base of eight times that length, and an entry.
+pub fn fuzz(input: &[u8]) {
+    let Some((base, data)) = (input.split_first()).and_then(|(length, rest)| rest.split_at_checked(8 * *length as usize))
+    else {
+        return;
+    };
+    let mut decoder = DeltaDecoder::default();
+    if let Some(delta) = DeltaEntry::parse(data) {
+        for base in [None, Some(base)] {
+            let Ok(entry) = decoder.expand(&delta, base) else { continue };
+            assert!(entry.len() <= crate::proto::delta::expanded_length(data));
+            let is_unused = base.is_none() && delta.base_revision != 0;
+            assert!(is_unused || crc32c(&entry[delta.value()]) == delta.checksum);
+        }
+    }
+    let put = GuardedPut {
+        key: 0..0,
+        value: 0..data.len(),
+        revision: 1,
+    };
+    if let Some(encoded) = DeltaEncoder::default().encode(data, &put, Some(base)) {
+        let delta = DeltaEntry::parse(&encoded).expect("the encoder's own entry");
+        assert_eq!(decoder.expand(&delta, Some(base)).as_deref(), Ok(data));
+    }
+}
+
+#[cfg(test)]
+mod tests;
